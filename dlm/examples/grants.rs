@@ -31,7 +31,7 @@ fn run_node(what: &str, held: usize, names: u64) {
         trees_idle_max: NAMES as usize,
         guarded: Default::default(),
         lease: std::time::Duration::from_secs(10),
-        remaster: node::Remaster::default(),
+        remaster: node::RemasterPolicy::default(),
     };
     let mut node = Node::new(config).expect("the default configuration is sound");
     let member = Member { node: NodeId(1), life: Incarnation(1), state: MemberState::Alive, speaks: 0 };

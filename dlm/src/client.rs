@@ -20,10 +20,13 @@
 //! A connection is a lock owner: closing its last descriptor releases its locks.
 
 mod connection;
-mod line;
-mod link;
-mod memory;
+mod lock_tracker;
+mod reconnect;
+mod sockets;
 pub mod status;
 pub mod wire;
 
-pub use connection::{Calls, Connection, Notices, SOCKET_VARIABLE, default_socket};
+pub use connection::{CallChannel, Connection, NoticeChannel, SOCKET_VARIABLE, default_socket};
+
+#[doc(hidden)]
+pub use crate::compat::client::*;

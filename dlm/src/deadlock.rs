@@ -10,14 +10,17 @@
 //! waiting actor does nothing else, so a cycle lasts until one of its waits is refused.
 
 use crate::event::{Actor, LockId};
-use crate::table::{Edge, Held};
+use crate::table::{BlockedBy, Edge};
 use base::NodeId;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+#[doc(hidden)]
+pub use crate::compat::deadlock::*;
+
 /// A wait-for edge and the node that reported it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Sighting {
+pub struct ObservedEdge {
     /// The node whose table has the edge.
     pub site: NodeId,
     /// The wait and its blocker.
@@ -28,7 +31,7 @@ pub struct Sighting {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cycle {
     /// Each edge's blocker is the next edge's waiter.
-    pub edges: Vec<Sighting>,
+    pub edges: Vec<ObservedEdge>,
 }
 
 /// The wait to refuse in order to break a deadlock.
@@ -46,7 +49,7 @@ pub struct Victim {
 
 impl Cycle {
     /// The youngest actor's wait, if every edge of the cycle is also in `again`.
-    pub fn victim(&self, again: &BTreeSet<Sighting>) -> Option<Victim> {
+    pub fn victim(&self, again: &BTreeSet<ObservedEdge>) -> Option<Victim> {
         let youngest = self.edges.first()?;
         let edge = youngest.edge;
         let victim = Victim { site: youngest.site, actor: edge.waiter, lock: edge.lock, wait: edge.wait };
@@ -58,66 +61,66 @@ impl Cycle {
 ///
 /// Cycles of grant edges come first. An actor that is merely queued ahead would be a useless victim, since the waiter behind it
 /// is blocked by the grant too.
-pub fn cycles(sightings: &[Sighting]) -> Vec<Cycle> {
-    let is_grant = |sighting: &&Sighting| matches!(sighting.edge.held, Held::Grant { .. });
-    let grants: Vec<Sighting> = sightings.iter().filter(is_grant).copied().collect();
-    let mut found = circles(Graph::new(&grants));
-    let mut all = Graph::new(sightings);
-    for circle in &found {
-        all.gives_up(circle.edges[0].edge.waiter);
+pub fn cycles(observed_edges: &[ObservedEdge]) -> Vec<Cycle> {
+    let is_grant = |observed: &&ObservedEdge| matches!(observed.edge.held, BlockedBy::Grant { .. });
+    let grants: Vec<ObservedEdge> = observed_edges.iter().filter(is_grant).copied().collect();
+    let mut found = extract_cycles(WaitForGraph::new(&grants));
+    let mut all = WaitForGraph::new(observed_edges);
+    for cycle in &found {
+        all.remove_waiter(cycle.edges[0].edge.waiter);
     }
-    found.extend(circles(all));
+    found.extend(extract_cycles(all));
     found
 }
 
-fn circles(mut graph: Graph) -> Vec<Cycle> {
+fn extract_cycles(mut graph: WaitForGraph) -> Vec<Cycle> {
     let mut found = Vec::new();
     graph.trim();
     // Youngest first, so that each actor is the youngest of any cycle still through it.
     for actor in graph.edges.keys().rev().copied().collect::<Vec<_>>() {
-        if let Some(edges) = graph.shortest_circle(actor) {
+        if let Some(edges) = graph.shortest_cycle(actor) {
             found.push(Cycle { edges });
-            graph.gives_up(actor);
+            graph.remove_waiter(actor);
             graph.trim();
         }
     }
     found
 }
 
-struct Graph {
-    edges: BTreeMap<Actor, BTreeSet<Sighting>>,
+struct WaitForGraph {
+    edges: BTreeMap<Actor, BTreeSet<ObservedEdge>>,
 }
 
-impl Graph {
-    fn new(sightings: &[Sighting]) -> Graph {
-        let mut edges: BTreeMap<Actor, BTreeSet<Sighting>> = BTreeMap::new();
-        for sighting in sightings {
-            edges.entry(sighting.edge.waiter).or_default().insert(*sighting);
+impl WaitForGraph {
+    fn new(observed_edges: &[ObservedEdge]) -> WaitForGraph {
+        let mut edges: BTreeMap<Actor, BTreeSet<ObservedEdge>> = BTreeMap::new();
+        for observed in observed_edges {
+            edges.entry(observed.edge.waiter).or_default().insert(*observed);
         }
-        Graph { edges }
+        WaitForGraph { edges }
     }
 
     /// Removes an actor's waits, and any node's request that no remaining owner or transaction waits for.
-    fn gives_up(&mut self, actor: Actor) {
+    fn remove_waiter(&mut self, actor: Actor) {
         self.edges.remove(&actor);
         let is_user = |waiter: &Actor| matches!(waiter, Actor::Owner(_) | Actor::Transaction(_));
         let users = self.edges.iter().filter(|(waiter, _)| is_user(waiter)).flat_map(|(_, waits)| waits);
-        let asked_for: BTreeSet<Actor> = users.map(|sighting| sighting.edge.blocker).collect();
+        let asked_for: BTreeSet<Actor> = users.map(|observed| observed.edge.blocker).collect();
         self.edges.retain(|waiter, _| !matches!(waiter, Actor::Asker(..)) || asked_for.contains(waiter));
     }
 
     /// Repeatedly removes actors whose blockers do not wait. Every remaining actor leads into a cycle.
     fn trim(&mut self) {
         let mut waiters: BTreeMap<Actor, Vec<Actor>> = BTreeMap::new();
-        for sighting in self.edges.values().flatten() {
-            waiters.entry(sighting.edge.blocker).or_default().push(sighting.edge.waiter);
+        for observed in self.edges.values().flatten() {
+            waiters.entry(observed.edge.blocker).or_default().push(observed.edge.waiter);
         }
         let mut free: Vec<Actor> =
             waiters.keys().filter(|actor| !self.edges.contains_key(actor)).copied().collect();
         while let Some(actor) = free.pop() {
             for waiter in waiters.remove(&actor).unwrap_or_default() {
                 let Some(waits) = self.edges.get_mut(&waiter) else { continue };
-                waits.retain(|sighting| sighting.edge.blocker != actor);
+                waits.retain(|observed| observed.edge.blocker != actor);
                 if waits.is_empty() {
                     self.edges.remove(&waiter);
                     free.push(waiter);
@@ -127,17 +130,17 @@ impl Graph {
     }
 
     /// The shortest cycle through `start`, by breadth-first search.
-    fn shortest_circle(&self, start: Actor) -> Option<Vec<Sighting>> {
-        let mut reached_by: BTreeMap<Actor, Sighting> = BTreeMap::new();
+    fn shortest_cycle(&self, start: Actor) -> Option<Vec<ObservedEdge>> {
+        let mut reached_by: BTreeMap<Actor, ObservedEdge> = BTreeMap::new();
         let mut next = VecDeque::from([start]);
         while let Some(actor) = next.pop_front() {
-            for sighting in self.edges.get(&actor).into_iter().flatten() {
-                let blocker = sighting.edge.blocker;
+            for observed in self.edges.get(&actor).into_iter().flatten() {
+                let blocker = observed.edge.blocker;
                 if blocker == start {
-                    return Some(Self::way(&reached_by, start, *sighting));
+                    return Some(Self::trace_path(&reached_by, start, *observed));
                 }
                 if let Entry::Vacant(place) = reached_by.entry(blocker) {
-                    place.insert(*sighting);
+                    place.insert(*observed);
                     next.push_back(blocker);
                 }
             }
@@ -145,16 +148,20 @@ impl Graph {
         None
     }
 
-    fn way(reached_by: &BTreeMap<Actor, Sighting>, start: Actor, last: Sighting) -> Vec<Sighting> {
-        let mut way = vec![last];
+    fn trace_path(
+        reached_by: &BTreeMap<Actor, ObservedEdge>,
+        start: Actor,
+        last: ObservedEdge,
+    ) -> Vec<ObservedEdge> {
+        let mut path = vec![last];
         let mut actor = last.edge.waiter;
         while actor != start {
-            let Some(sighting) = reached_by.get(&actor) else { break };
-            way.push(*sighting);
-            actor = sighting.edge.waiter;
+            let Some(observed) = reached_by.get(&actor) else { break };
+            path.push(*observed);
+            actor = observed.edge.waiter;
         }
-        way.reverse();
-        way
+        path.reverse();
+        path
     }
 }
 
@@ -164,16 +171,16 @@ mod tests {
     use crate::event::Transaction;
     use proptest::prelude::*;
 
-    fn edge(waiter: u64, blocker: u64) -> Sighting {
+    fn edge(waiter: u64, blocker: u64) -> ObservedEdge {
         let actor = |number| Actor::Transaction(Transaction(number));
         let edge = Edge {
             waiter: actor(waiter),
             lock: LockId(waiter),
             wait: waiter,
             blocker: actor(blocker),
-            held: Held::Grant { lock: LockId(blocker), token: blocker },
+            held: BlockedBy::Grant { lock: LockId(blocker), token: blocker },
         };
-        Sighting { site: NodeId((waiter % 3 + 1) as u32), edge }
+        ObservedEdge { site: NodeId((waiter % 3 + 1) as u32), edge }
     }
 
     #[test]
@@ -183,10 +190,10 @@ mod tests {
 
     #[test]
     fn the_youngest_of_a_circle_is_the_victim() {
-        let sightings = [edge(1, 2), edge(2, 3), edge(3, 1), edge(4, 1)];
-        let found = cycles(&sightings);
+        let observed_edges = [edge(1, 2), edge(2, 3), edge(3, 1), edge(4, 1)];
+        let found = cycles(&observed_edges);
         assert_eq!(found.len(), 1);
-        let again: BTreeSet<_> = sightings.into_iter().collect();
+        let again: BTreeSet<_> = observed_edges.into_iter().collect();
         let victim = found[0].victim(&again).unwrap();
         assert_eq!((victim.actor, victim.site), (Actor::Transaction(Transaction(3)), NodeId(1)));
     }
@@ -198,10 +205,10 @@ mod tests {
 
     #[test]
     fn a_circle_of_which_an_edge_is_gone_has_no_victim() {
-        let sightings = [edge(1, 2), edge(2, 1)];
-        let found = cycles(&sightings);
+        let observed_edges = [edge(1, 2), edge(2, 1)];
+        let found = cycles(&observed_edges);
         let mut later = edge(2, 1);
-        later.edge.held = Held::Grant { lock: LockId(1), token: 9 };
+        later.edge.held = BlockedBy::Grant { lock: LockId(1), token: 9 };
         assert_eq!(found[0].victim(&[edge(1, 2), later].into_iter().collect()), None);
     }
 
@@ -214,7 +221,7 @@ mod tests {
     #[test]
     fn who_is_only_ahead_in_a_queue_does_not_give_up_for_others() {
         let mut ahead = edge(1, 9);
-        ahead.edge.held = Held::Wait(9);
+        ahead.edge.held = BlockedBy::Wait(9);
         let found = cycles(&[edge(1, 2), edge(2, 1), ahead, edge(9, 2)]);
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].edges[0].edge.waiter, Actor::Transaction(Transaction(2)));
@@ -224,11 +231,11 @@ mod tests {
     proptest! {
         #[test]
         fn without_the_victims_no_circle_is_left(pairs in prop::collection::vec((0u64..12, 0u64..12), 0..40)) {
-            let sightings: Vec<_> = pairs.iter().map(|(waiter, blocker)| edge(*waiter, *blocker)).collect();
-            let again: BTreeSet<_> = sightings.iter().copied().collect();
-            let found = cycles(&sightings);
+            let observed_edges: Vec<_> = pairs.iter().map(|(waiter, blocker)| edge(*waiter, *blocker)).collect();
+            let again: BTreeSet<_> = observed_edges.iter().copied().collect();
+            let found = cycles(&observed_edges);
             let victims: Vec<_> = found.iter().map(|cycle| cycle.victim(&again).unwrap().actor).collect();
-            let left: Vec<_> = sightings.iter().filter(|s| !victims.contains(&s.edge.waiter)).copied().collect();
+            let left: Vec<_> = observed_edges.iter().filter(|s| !victims.contains(&s.edge.waiter)).copied().collect();
             prop_assert!(cycles(&left).is_empty());
             for cycle in &found {
                 for (one, next) in cycle.edges.iter().zip(cycle.edges.iter().cycle().skip(1)) {

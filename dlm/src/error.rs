@@ -53,7 +53,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// The lock manager refuses a call.
-    #[error("the lock manager refused the request: {}", crate::client::status::words(*status))]
+    #[error("the lock manager refused the request: {}", crate::client::status::describe(*status))]
     Refused {
         /// A code from [`crate::client::status`].
         status: u32,

@@ -14,7 +14,7 @@ use crate::message::Key;
 use crate::mode::Mode;
 use crate::name::Name;
 use crate::policy::Scope;
-use crate::resource::Value;
+use crate::resource::ValueBlock;
 use base::{Epoch, NodeId, Time};
 
 /// The size of a value block.
@@ -121,7 +121,7 @@ pub struct Unlock {
 
 /// Reclaims a lock that a client held before the daemon restarted.
 #[derive(Clone, Copy, Debug)]
-pub struct Declare {
+pub struct Reclaim {
     /// The lock as a request, which is granted immediately or refused.
     pub request: Request,
     /// The value block, if the client read or wrote it under this grant, in CW or higher.
@@ -132,7 +132,7 @@ pub struct Declare {
 
 /// Selects locks to purge, and gives the reason.
 #[derive(Clone, Copy, Debug)]
-pub enum Gone {
+pub enum PurgeCause {
     /// An owner's process exited.
     Holder(Owner),
     /// One lock of an owner is lost.
@@ -158,7 +158,7 @@ pub enum Event {
     /// Requests a new lock.
     Request(Request),
     /// Reclaims a lock held before a daemon restart.
-    Declare(Declare),
+    Declare(Reclaim),
     /// Ends the reclaim phase.
     Declared,
     /// Converts a lock to another mode.
@@ -175,7 +175,7 @@ pub enum Event {
         lock: LockId,
     },
     /// Purges the locks of a departed owner or node.
-    Gone(Gone),
+    Gone(PurgeCause),
     /// Refuses one wait if it is still pending. Sent by the deadlock detector.
     Victim {
         /// The waiting lock.
@@ -196,7 +196,7 @@ pub enum Event {
         /// The fencing token; 0 takes the table's next one.
         token: u64,
         /// The resource's value block.
-        value: Value,
+        value: ValueBlock,
     },
     /// Refuses an AWAIT request.
     Deny {
@@ -212,14 +212,14 @@ pub enum Event {
         /// The name of a root resource.
         name: Name,
         /// The new value block.
-        value: Value,
+        value: ValueBlock,
     },
     /// Sets the value block of a lock's resource.
     ValueOf {
         /// A lock on the resource.
         lock: LockId,
         /// The new value block.
-        value: Value,
+        value: ValueBlock,
     },
     /// A new membership view: later fencing tokens carry this epoch.
     Epoch(Epoch),
@@ -233,7 +233,7 @@ pub enum Event {
 
 /// Flags that accompany a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Status {
+pub struct GrantStatus {
     /// Granted in the alternate mode (ALTPR, ALTCW).
     pub is_other_mode: bool,
     /// The lock was demoted to NL while it waited (CONVDEADLK).
@@ -258,7 +258,7 @@ pub struct Grant {
     /// The fencing token, larger than any that this table issued before.
     pub token: u64,
     /// Flags of the grant.
-    pub status: Status,
+    pub status: GrantStatus,
     /// The value block and its serial number, if the request read it.
     pub value: Option<([u8; VALUE_BYTES], u64)>,
 }
@@ -371,7 +371,7 @@ impl Effect {
     }
 
     /// The lock of the operation that this effect completes.
-    pub(crate) fn lock_of_what_ended(&self) -> Option<LockId> {
+    pub(crate) fn completed_lock(&self) -> Option<LockId> {
         match self {
             Effect::Granted(grant) => Some(grant.lock),
             Effect::Refused { lock, .. } => *lock,

@@ -18,11 +18,11 @@ use crate::slab::NONE;
 use base::Prng;
 
 #[derive(Clone, Debug)]
-struct Node {
+struct TreapNode {
     span: Span,
     lock: u32,
     priority: u64,
-    last_most: u64,
+    max_last: u64,
     left: u32,
     right: u32,
 }
@@ -38,7 +38,7 @@ pub enum Interest {
 /// The ranges of one resource's locks.
 #[derive(Clone, Debug)]
 pub struct Extents {
-    nodes: Vec<Node>,
+    nodes: Vec<TreapNode>,
     free: Vec<u32>,
     roots: [[u32; 6]; 2],
     priorities: Prng,
@@ -54,7 +54,7 @@ impl Extents {
     /// Adds a lock's range.
     pub fn insert(&mut self, interest: Interest, mode: Mode, span: Span, lock: u32) {
         let priority = self.priorities.next_u64();
-        let node = Node { span, lock, priority, last_most: span.last, left: NONE, right: NONE };
+        let node = TreapNode { span, lock, priority, max_last: span.last, left: NONE, right: NONE };
         let index = match self.free.pop() {
             Some(index) => {
                 self.nodes[index as usize] = node;
@@ -99,10 +99,10 @@ impl Extents {
         for mode in modes.strongest_first() {
             for roots in self.roots {
                 let root = roots[mode as usize];
-                if let Some(last) = self.last_of_those_before(root, required.first) {
+                if let Some(last) = self.max_end_before(root, required.first) {
                     grown.first = grown.first.max(last.saturating_add(1).min(required.first));
                 }
-                if let Some(first) = self.first_of_those_beyond(root, required.last) {
+                if let Some(first) = self.min_start_after(root, required.last) {
                     grown.last = grown.last.min(first.saturating_sub(1).max(required.last));
                 }
             }
@@ -110,16 +110,16 @@ impl Extents {
         grown
     }
 
-    fn at(&self, index: u32) -> Option<&Node> {
+    fn at(&self, index: u32) -> Option<&TreapNode> {
         self.nodes.get(index as usize)
     }
 
     /// The largest `last` of the ranges that begin before `at`.
-    fn last_of_those_before(&self, mut root: u32, at: u64) -> Option<u64> {
+    fn max_end_before(&self, mut root: u32, at: u64) -> Option<u64> {
         let mut most = None;
         while let Some(node) = self.at(root) {
             if node.span.first < at {
-                let left = self.at(node.left).map(|left| left.last_most);
+                let left = self.at(node.left).map(|left| left.max_last);
                 most = most.max(left).max(Some(node.span.last));
                 root = node.right;
             } else {
@@ -130,9 +130,9 @@ impl Extents {
     }
 
     /// The smallest `first` of the ranges that end after `at`.
-    fn first_of_those_beyond(&self, mut root: u32, at: u64) -> Option<u64> {
+    fn min_start_after(&self, mut root: u32, at: u64) -> Option<u64> {
         while let Some(node) = self.at(root) {
-            if self.at(node.left).is_some_and(|left| left.last_most > at) {
+            if self.at(node.left).is_some_and(|left| left.max_last > at) {
                 root = node.left;
             } else if node.span.last > at {
                 return Some(node.span.first);
@@ -145,7 +145,7 @@ impl Extents {
 
     fn visit(&self, root: u32, span: Span, stop: &mut impl FnMut(u32) -> bool) -> bool {
         let Some(node) = self.at(root) else { return false };
-        if node.last_most < span.first {
+        if node.max_last < span.first {
             return false;
         }
         self.visit(node.left, span, stop)
@@ -155,8 +155,8 @@ impl Extents {
 
     fn refresh(&mut self, index: u32) {
         let node = &self.nodes[index as usize];
-        let below = [node.left, node.right].map(|side| self.at(side).map_or(0, |side| side.last_most));
-        self.nodes[index as usize].last_most = node.span.last.max(below[0]).max(below[1]);
+        let below = [node.left, node.right].map(|side| self.at(side).map_or(0, |side| side.max_last));
+        self.nodes[index as usize].max_last = node.span.last.max(below[0]).max(below[1]);
     }
 
     /// Splits a treap into the nodes before `key` and the rest.

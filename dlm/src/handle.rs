@@ -1,46 +1,46 @@
 //! The in-process API: the daemon feeds it membership changes, and its threads and tasks take locks through it.
 
-mod alone;
-mod holds;
+mod cache_lease;
 mod lock;
-mod locking;
+mod lock_cache;
+mod lock_future;
 mod parking;
-mod right;
-mod threads;
+mod process_owner;
+mod standalone;
 
 pub use lock::Lock;
-pub use locking::Locking;
+pub use lock_future::LockFuture;
 
 use crate::error::Error;
-use crate::event::{Effect, Event, Gone, Lockspace, Owner};
+use crate::event::{Effect, Event, Lockspace, Owner, PurgeCause};
 use crate::flags::Flags;
 use crate::message::Key;
 use crate::mode::Mode;
 use crate::name::Name;
 use crate::node::{Config, Member};
-use crate::server::{Book, Left, Listing, Order, Programs, Survey};
-use crate::shell::{self, Shared};
+use crate::runtime::{self, Runtime};
+use crate::server::{Listing, LocalClients, PurgeRequest, RecoveredState, RecoveryStore, WaitSnapshot};
 use base::{Epoch, NodeId, Time};
 use fabric::Endpoint;
 use membership::Clock;
+use process_owner::ProcessOwner;
 use std::sync::Arc;
 use std::task::Waker;
-use threads::Threads;
 use tokio::sync::mpsc::UnboundedSender;
 
 /// A handle to one node's lock manager. Clones share the same manager.
 #[derive(Clone)]
 pub struct Handle {
-    shared: Arc<Shared>,
-    threads: Arc<Threads>,
+    shared: Arc<Runtime>,
+    process_owner: Arc<ProcessOwner>,
 }
 
 impl Handle {
-    pub(crate) fn new(shared: Arc<Shared>, seed: u64) -> Handle {
-        let threads = Arc::new(Threads::new(seed));
-        let owner = shared.turn(|state, _| state.owners().join(threads.clone()));
-        threads.be(owner);
-        Handle { shared, threads }
+    pub(crate) fn new(shared: Arc<Runtime>, seed: u64) -> Handle {
+        let process_owner = Arc::new(ProcessOwner::new(seed));
+        let owner = shared.update(|state, _| state.owners().join(process_owner.clone()));
+        process_owner.set_owner(owner);
+        Handle { shared, process_owner }
     }
 
     /// Requests a lock on `name` for this process. Awaiting or waiting on the result gives a [`Lock`], held until dropped.
@@ -51,8 +51,8 @@ impl Handle {
     /// With NOQUEUE the request fails only if a conflicting lock is really in use, not merely cached. VALBLK reads the value
     /// block. Reacquiring a lock that this process released, and that no other owner has requested since, needs no message and no
     /// thread switch.
-    pub fn lock(&self, space: Lockspace, name: Name, mode: Mode, flags: Flags) -> Locking<'_> {
-        Locking::new(self, space, name, mode, flags)
+    pub fn lock(&self, space: Lockspace, name: Name, mode: Mode, flags: Flags) -> LockFuture<'_> {
+        LockFuture::new(self, space, name, mode, flags)
     }
 
     /// Starts the lock manager as a service of `endpoint`, with its own timer thread. It grants nothing before the first
@@ -61,7 +61,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Limit`]; [`Error::Thread`].
     pub fn start(config: Config, endpoint: Endpoint) -> Result<Handle, Error> {
-        shell::start(config, endpoint)
+        runtime::start(config, endpoint)
     }
 
     /// As `start` without the thread, for simulated time. The waker is woken when [`Handle::tick`] is due earlier than it last
@@ -69,9 +69,9 @@ impl Handle {
     ///
     /// # Errors
     /// [`Error::Limit`].
-    pub fn driven(config: Config, endpoint: Endpoint, clock: Clock, keeper: Waker) -> Result<Handle, Error> {
-        let handle = shell::driven(config, endpoint, clock, keeper)?;
-        handle.threads.right.simulate();
+    pub fn driven(config: Config, endpoint: Endpoint, clock: Clock, driver: Waker) -> Result<Handle, Error> {
+        let handle = runtime::driven(config, endpoint, clock, driver)?;
+        handle.process_owner.lease.simulate();
         Ok(handle)
     }
 
@@ -82,47 +82,47 @@ impl Handle {
 
     /// The current era and the resource trees that this node masters.
     pub fn mastered(&self) -> (Epoch, Vec<Key>) {
-        self.shared.look(|state| (state.core().era(), state.core().mastered().collect()))
+        self.shared.inspect(|state| (state.core().era(), state.core().mastered().collect()))
     }
 
     /// Starts the reclaim phase like [`Handle::resume`], but without a recovery store.
     pub fn declare_first(&self) {
-        self.shared.turn(|state, _| state.declare_first());
+        self.shared.update(|state, _| state.begin_reclaim());
     }
 
     /// Saves the state that the daemon's next run needs in the given store. If a previous run in this node incarnation left
     /// state, clients reclaim their locks ([`Event::Declare`]) before anything else, until [`Event::Declared`]. Call before the
     /// first view.
-    pub fn resume(&self, book: &mut Book, left: &Left) {
-        self.shared.turn(|state, _| state.resume(book, left));
+    pub fn resume(&self, store: &mut RecoveryStore, left: &RecoveredState) {
+        self.shared.update(|state, _| state.resume(store, left));
     }
 
     /// Applies a membership view. `era` is the last epoch in which an incarnation began or ended.
     pub fn view(&self, era: Epoch, members: Vec<Member>) {
-        self.shared.turn(|state, now| state.view(now, era, members));
+        self.shared.update(|state, now| state.view(now, era, members));
     }
 
     /// Reports whether the node holds its lease. Without it requests wait, even for locks that the node has cached.
     pub fn lease(&self, has_lease: bool) {
-        self.threads.right.tell(has_lease);
-        self.shared.turn(|state, now| state.lease(now, has_lease));
+        self.process_owner.lease.set_held(has_lease);
+        self.shared.update(|state, now| state.lease(now, has_lease));
     }
 
     /// The directory node of a resource tree in the current view.
     pub fn directory_of(&self, key: &Key) -> Option<NodeId> {
-        self.shared.look(|state| state.core().directory_of(key))
+        self.shared.inspect(|state| state.core().directory_of(key))
     }
 
     /// Applies membership's views and lease changes, until membership or the handle's last clone is gone.
     pub async fn follow(self, membership: membership::Handle) {
-        let (me, own) = (self.shared.node, shell::life(membership.local()));
+        let (me, own) = (self.shared.node, runtime::lock_incarnation(membership.local()));
         let mut views = membership.watch();
         let mut lease = membership.lease();
-        self.threads.right.serve_under(lease.clone());
-        self.shared.turn(|state, _| state.serve_under(lease.clone()));
+        self.process_owner.lease.attach(lease.clone());
+        self.shared.update(|state, _| state.attach_lease(lease.clone()));
         loop {
             let view = views.borrow_and_update().clone();
-            if let Some((era, members)) = shell::members(&view, me, own) {
+            if let Some((era, members)) = runtime::members(&view, me, own) {
                 self.view(era, members);
             }
             self.lease(lease.is_held());
@@ -150,7 +150,7 @@ impl Handle {
 
     /// Registers a new owner, whose effects are sent to `effects` in order. The owner's lock limit bounds the channel.
     pub fn join(&self, effects: UnboundedSender<Effect>) -> Owner {
-        self.shared.turn(|state, _| state.owners().join(Arc::new(effects)))
+        self.shared.update(|state, _| state.owners().join(Arc::new(effects)))
     }
 
     /// Submits an event on behalf of an owner.
@@ -160,46 +160,46 @@ impl Handle {
 
     /// Removes an owner and releases its locks. PERSISTENT locks remain as orphans.
     pub fn leave(&self, owner: Owner) {
-        self.shared.turn(|state, now| {
+        self.shared.update(|state, now| {
             state.owners().leave(owner);
-            state.submit(now, Event::Gone(Gone::Holder(owner)));
+            state.submit(now, Event::Gone(PurgeCause::Holder(owner)));
         });
     }
 
     /// True if the node may grant locks at all. Without a quorum it may not.
     pub fn serves(&self) -> bool {
-        self.shared.look(shell::State::has_right)
+        self.shared.inspect(runtime::RuntimeState::holds_lease)
     }
 
     /// Waits until the node may grant locks.
     pub async fn served(&self) {
-        if let Some(mut lease) = self.shared.look(|state| state.own_lease().cloned()) {
+        if let Some(mut lease) = self.shared.inspect(|state| state.own_lease().cloned()) {
             lease.wait().await;
         }
     }
 
     /// Nodes whose lock managers use an incompatible protocol version. Requests that need them wait.
     pub fn unlike(&self) -> Vec<NodeId> {
-        self.shared.look(shell::State::unlike)
+        self.shared.inspect(runtime::RuntimeState::incompatible)
     }
 
     /// Collects the wait-for graph from all nodes.
-    pub async fn survey(&self) -> Survey {
-        self.shared.survey().await
+    pub async fn survey(&self) -> WaitSnapshot {
+        self.shared.wait_snapshot().await
     }
 
     /// Sets the handler of other nodes' queries about this node's clients.
-    pub fn answer_with(&self, programs: Arc<dyn Programs>) {
+    pub fn answer_with(&self, programs: Arc<dyn LocalClients>) {
         self.shared.lists.set(programs);
     }
 
     /// Purges orphans on another node and returns a code from [`crate::client::status`].
-    pub async fn purge_at(&self, node: NodeId, order: &Order) -> u32 {
+    pub async fn purge_at(&self, node: NodeId, order: &PurgeRequest) -> u32 {
         self.shared.purge_at(node, order).await
     }
 
     /// Lists the locks of the clients on all other nodes.
     pub async fn list_elsewhere(&self) -> Listing {
-        self.shared.list_elsewhere().await
+        self.shared.list_remote().await
     }
 }

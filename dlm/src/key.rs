@@ -15,20 +15,20 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 
 /// A reserved bit of the lockspace id. The master table stores child resources under it, named by their digest.
-const BELOW: u32 = 1 << 31;
+const CHILD_BIT: u32 = 1 << 31;
 
 /// The SHA-256 digest of a resource's path below its root.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Branch(pub [u8; 32]);
+pub struct PathDigest(pub [u8; 32]);
 
-impl Branch {
+impl PathDigest {
     /// The root itself.
-    pub const ROOT: Branch = Branch([0; 32]);
+    pub const ROOT: PathDigest = PathDigest([0; 32]);
 
     /// The digest of the child `name` of the resource that has this digest in the tree `root`.
-    pub fn step(&self, root: Name, name: Name) -> Branch {
+    pub fn step(&self, root: Name, name: Name) -> PathDigest {
         let mut hash = Sha256::new();
-        if *self == Branch::ROOT {
+        if *self == PathDigest::ROOT {
             hash.update([0, root.as_bytes().len() as u8]);
             hash.update(root.as_bytes());
         } else {
@@ -36,13 +36,13 @@ impl Branch {
             hash.update(self.0);
         }
         hash.update(name.as_bytes());
-        Branch(hash.finalize().into())
+        PathDigest(hash.finalize().into())
     }
 }
 
-impl fmt::Debug for Branch {
+impl fmt::Debug for PathDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self == Branch::ROOT {
+        match *self == PathDigest::ROOT {
             true => f.write_str("root"),
             false => self.0[..4].iter().try_for_each(|byte| write!(f, "{byte:02x}")),
         }
@@ -57,14 +57,14 @@ pub struct Key {
     /// The root's name.
     pub name: Name,
     /// The path below the root.
-    pub branch: Branch,
+    pub branch: PathDigest,
 }
 
 impl Hash for Key {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.name.hash(state);
         // Most keys are roots, so skip hashing their all-zero digest.
-        if self.branch != Branch::ROOT {
+        if self.branch != PathDigest::ROOT {
             state.write(&self.branch.0);
         }
         state.write_u32(self.lockspace.0);
@@ -74,12 +74,12 @@ impl Hash for Key {
 impl Key {
     /// The key of a root.
     pub fn new(lockspace: Lockspace, name: Name) -> Key {
-        Key { lockspace, name, branch: Branch::ROOT }
+        Key { lockspace, name, branch: PathDigest::ROOT }
     }
 
     /// The key of this resource's root.
     pub fn root(&self) -> Key {
-        Key { branch: Branch::ROOT, ..*self }
+        Key { branch: PathDigest::ROOT, ..*self }
     }
 
     /// The key of the child resource `name`.
@@ -90,14 +90,16 @@ impl Key {
     /// The resource's name in the master table, which stores every resource as a root.
     pub(crate) fn flat(&self) -> (Lockspace, Name) {
         match self.branch {
-            Branch::ROOT => (self.lockspace, self.name),
-            Branch(digest) => (Lockspace(self.lockspace.0 | BELOW), Name::new(&digest).unwrap_or(self.name)),
+            PathDigest::ROOT => (self.lockspace, self.name),
+            PathDigest(digest) => {
+                (Lockspace(self.lockspace.0 | CHILD_BIT), Name::new(&digest).unwrap_or(self.name))
+            }
         }
     }
 
     /// True unless the id uses the reserved bit.
-    pub(crate) fn may_be(lockspace: Lockspace) -> bool {
-        lockspace.0 & BELOW == 0
+    pub(crate) fn is_valid_lockspace(lockspace: Lockspace) -> bool {
+        lockspace.0 & CHILD_BIT == 0
     }
 }
 
@@ -120,6 +122,6 @@ mod tests {
         ];
         let distinct: std::collections::BTreeSet<_> = keys.iter().map(Key::flat).collect();
         assert_eq!(distinct.len(), keys.len());
-        assert!(keys.iter().all(|key| key.root().branch == Branch::ROOT));
+        assert!(keys.iter().all(|key| key.root().branch == PathDigest::ROOT));
     }
 }

@@ -21,6 +21,7 @@
 //! to [`Effect`]s. `docs/design/locks.md` has the invariants and the protocol.
 
 pub mod client;
+mod compat;
 pub mod deadlock;
 mod error;
 mod event;
@@ -37,29 +38,35 @@ mod policy;
 pub mod posix;
 mod queue;
 mod resource;
+mod runtime;
 pub mod server;
-mod shell;
 mod slab;
 pub mod table;
 pub mod wire;
 
 pub use error::Error;
 pub use event::{
-    Actor, Config, Convert, Declare, Effect, Event, Gone, Grant, LockId, Lockspace, Owner, Refusal, Request,
-    Status, Transaction, Unlock, VALUE_BYTES,
+    Actor, Config, Convert, Effect, Event, Grant, GrantStatus, LockId, Lockspace, Owner, PurgeCause, Reclaim,
+    Refusal, Request, Transaction, Unlock, VALUE_BYTES,
 };
 pub use flags::Flags;
-pub use handle::{Handle, Lock, Locking};
-pub use key::{Branch, Key};
-pub use lock::State;
-pub use message::{Ask, Copy, Drop, Envelope, Message, Placed, Report, Scoped, ScopedCopy, Search};
+pub use handle::{Handle, Lock, LockFuture};
+pub use key::{Key, PathDigest};
+pub use lock::LockState;
+pub use message::{
+    DeadlockMessage, Envelope, LockRelease, LockReport, LockRequest, Message, RecoveryReport,
+    ScopedLockReport, ScopedPlacement, ScopedRequest,
+};
 pub use mode::{Mode, ModeSet};
 pub use name::{NAME_BYTES_MAX, Name};
 pub use node::Node;
 pub use policy::{Policy, Scope, Span};
-pub use resource::Value;
-pub use shell::life;
+pub use resource::ValueBlock;
+pub use runtime::lock_incarnation;
 pub use table::Table;
+
+#[doc(hidden)]
+pub use crate::compat::root::*;
 
 #[cfg(test)]
 #[path = "../tests/sim/mod.rs"]

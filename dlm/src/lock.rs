@@ -13,12 +13,12 @@ use crate::event::{Actor, LockId, Owner, Transaction};
 use crate::flags::Flags;
 use crate::mode::{Mode, ModeSet};
 use crate::policy::Scope;
-use crate::queue::Link;
+use crate::queue::ListLink;
 use base::Time;
 
 /// The queue of its resource that a lock is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum State {
+pub enum LockState {
     /// Holds a mode.
     Granted,
     /// Holds a mode and waits for another.
@@ -29,7 +29,7 @@ pub enum State {
 
 /// The parameters of a new request or a conversion.
 #[derive(Clone, Copy, Debug)]
-pub struct Wish {
+pub struct RequestedMode {
     pub tag: u64,
     pub mode: Mode,
     pub scope: Scope,
@@ -39,14 +39,14 @@ pub struct Wish {
 
 /// A queued request or conversion.
 #[derive(Clone, Copy, Debug)]
-pub struct Pending {
-    pub wish: Wish,
+pub struct PendingRequest {
+    pub request: RequestedMode,
     /// When it was queued.
     pub since: Time,
     /// The wait's sequence number, unique in its table.
     pub number: u64,
     /// Queue position; smaller is nearer the head.
-    pub place: i64,
+    pub position: i64,
 }
 
 /// One owner's lock on one resource.
@@ -56,18 +56,18 @@ pub struct Lock {
     pub owner_slot: u32,
     pub transaction: Transaction,
     pub resource: u32,
-    pub links: [Link; 2],
-    pub state: State,
+    pub links: [ListLink; 2],
+    pub state: LockState,
     pub granted: Option<Mode>,
-    pub pending: Option<Pending>,
+    pub pending: Option<PendingRequest>,
     /// The granted scope, or the required one while the lock waits.
     pub scope: Scope,
     /// The request's flags that stay with the lock. A conversion can change only PERSISTENT.
-    pub lasting: Flags,
+    pub sticky_flags: Flags,
     pub token: u64,
     /// The modes of the blocking callbacks sent since the last grant. For IBITS, `notified_bits` has the bits per mode.
-    pub called: ModeSet,
-    pub called_bits: Option<Box<[u64; 6]>>,
+    pub notified_modes: ModeSet,
+    pub notified_bits: Option<Box<[u64; 6]>>,
     /// The parent lock.
     pub parent: Option<LockId>,
     pub children: u32,
@@ -80,7 +80,7 @@ pub struct Lock {
 }
 
 /// The flags that a lock keeps.
-pub const LASTING: Flags =
+pub const STICKY_FLAGS: Flags =
     Flags(Flags::PERSISTENT.0 | Flags::GUARD.0 | Flags::NODLCKBLK.0 | Flags::NODLCKWT.0);
 
 impl Lock {

@@ -7,14 +7,16 @@
 
 mod report;
 
-pub use report::{Copy, Handed, Placed, Report, Restored, ScopedCopy};
+pub use report::{
+    LockReport, ReclaimResult, RecoveryReport, ScopedLockReport, ScopedPlacement, TransferReport,
+};
 
 use crate::event::{LockId, Refusal, Transaction, VALUE_BYTES};
 use crate::flags::Flags;
 pub use crate::key::Key;
 use crate::mode::Mode;
 use crate::policy::Scope;
-use crate::resource::Value;
+use crate::resource::ValueBlock;
 use crate::table::Edge;
 use base::{Epoch, Incarnation, NodeId};
 
@@ -33,7 +35,7 @@ pub struct Envelope {
 
 /// A node requests a lock from the master, or an up-conversion of its cached lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ask {
+pub struct LockRequest {
     /// The request id, never reused by the requester's incarnation.
     pub tag: u64,
     /// The resource.
@@ -49,12 +51,12 @@ pub struct Ask {
     /// request.
     pub reads: bool,
     /// Set for one owner's scoped lock, which is not cached. `holds` is then that lock's id at the master.
-    pub scoped: Option<Scoped>,
+    pub scoped: Option<ScopedRequest>,
 }
 
 /// The extra fields of a request for a scoped lock (IBITS or EXTENT).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Scoped {
+pub struct ScopedRequest {
     /// The lock's id in the requester's local table.
     pub lock: LockId,
     /// The owner's id on the requesting node.
@@ -69,7 +71,7 @@ pub struct Scoped {
 
 /// A node releases or down-converts a lock at its master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Drop {
+pub struct LockRelease {
     /// The resource.
     pub key: Key,
     /// The lock's id at the master.
@@ -86,7 +88,7 @@ pub struct Drop {
 
 /// A message of the deadlock detector. Valid only in the era in which it was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Search {
+pub enum DeadlockMessage {
     /// To the detector: a local wait has lasted long enough to start a search.
     Wanted,
     /// Detector to all nodes: report your wait-for edges.
@@ -128,9 +130,9 @@ pub enum Search {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
     /// To the directory: forward this request to the master, or make the sender the master.
-    Lookup(Ask),
+    Lookup(LockRequest),
     /// Requester to master: a lock request.
-    Ask(Ask),
+    Ask(LockRequest),
     /// Directory to master: a request from another node.
     Forward {
         /// The requester.
@@ -138,7 +140,7 @@ pub enum Message {
         /// The requester's incarnation.
         life: Incarnation,
         /// The request.
-        ask: Ask,
+        ask: LockRequest,
     },
     /// Directory to requester: you are now the master.
     Yours {
@@ -169,7 +171,7 @@ pub enum Message {
         /// A fencing token larger than any before.
         token: u64,
         /// The value block.
-        value: Value,
+        value: ValueBlock,
     },
     /// Master to requester: the request is refused.
     Denied {
@@ -226,7 +228,7 @@ pub enum Message {
         value: Option<([u8; VALUE_BYTES], bool)>,
     },
     /// Holder to master: a release or down-conversion.
-    Drop(Drop),
+    Drop(LockRelease),
     /// To a node: drop the orphans of one of its owners, or all its orphans.
     Purge {
         /// The owner's id; `None` for all owners.
@@ -252,7 +254,7 @@ pub enum Message {
         key: Key,
     },
     /// A step of deadlock detection.
-    Search(Search),
+    Search(DeadlockMessage),
     /// Master to holders: the tree is being remastered. Send nothing more about it until `Moved` names its master.
     Moving {
         /// The tree's root.
@@ -274,9 +276,9 @@ pub enum Message {
         /// The tree's root.
         key: Key,
         /// Each node's cached locks.
-        tokens: Vec<(NodeId, Copy)>,
+        tokens: Vec<(NodeId, LockReport)>,
         /// Each node's scoped locks.
-        scoped: Vec<(NodeId, ScopedCopy)>,
+        scoped: Vec<(NodeId, ScopedLockReport)>,
         /// The nodes that must receive `Moved`.
         nodes: Vec<NodeId>,
         /// The largest fencing token issued.
@@ -306,12 +308,12 @@ pub enum Message {
         /// The receiver's cached locks.
         tokens: Vec<(Key, LockId)>,
         /// The receiver's scoped locks.
-        scoped: Vec<Placed>,
+        scoped: Vec<ScopedPlacement>,
         /// More parts follow.
         more: bool,
     },
     /// To every partition owner at the start of an era: the sender's recovery report.
-    Report(Report),
+    Report(RecoveryReport),
     /// Partition owner to master: a restarted daemon reclaims these locks for its clients.
     Declared {
         /// The restarted node.
@@ -319,10 +321,10 @@ pub enum Message {
         /// The daemon's new incarnation.
         life: Incarnation,
         /// The reclaimed cached locks.
-        tokens: Vec<Copy>,
+        tokens: Vec<LockReport>,
     },
     /// Master to a restarted daemon: the result of each reclaim.
-    Restored(Vec<Restored>),
+    Restored(Vec<ReclaimResult>),
     /// A new incarnation to all nodes: reclaiming is over, so purge its predecessor's remaining locks.
     Settled,
     /// Partition owner to all nodes: its partitions are recovered, and these are the new ids of the receiver's locks.
@@ -330,7 +332,7 @@ pub enum Message {
         /// The receiver's cached locks that the sender now masters.
         trees: Vec<(Key, LockId)>,
         /// The receiver's scoped locks that the sender now masters.
-        scoped: Vec<Placed>,
+        scoped: Vec<ScopedPlacement>,
         /// This is the last part for this era.
         done: bool,
     },

@@ -36,9 +36,12 @@ pub enum Mode {
 
 use Mode::{CR, CW, EX, NL, PR, PW};
 
+#[doc(hidden)]
+pub use crate::compat::mode::*;
+
 /// What a grant does with the value block, if the caller wants it (VALBLK).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ValueMove {
+pub enum ValueTransfer {
     /// No transfer.
     Stays,
     /// The grant carries the resource's value.
@@ -122,13 +125,13 @@ impl Mode {
 ///  PW                w   w   w   w   w   r
 ///  EX                w   w   w   w   w   w
 /// ```
-pub fn value_move(granted: Option<Mode>, wanted: Mode) -> ValueMove {
+pub fn value_transfer(granted: Option<Mode>, wanted: Mode) -> ValueTransfer {
     match granted {
-        None => ValueMove::Read,
-        Some(EX) => ValueMove::Write,
-        Some(PW) if wanted != EX => ValueMove::Write,
-        Some(granted) if wanted >= granted => ValueMove::Read,
-        Some(_) => ValueMove::Stays,
+        None => ValueTransfer::Read,
+        Some(EX) => ValueTransfer::Write,
+        Some(PW) if wanted != EX => ValueTransfer::Write,
+        Some(granted) if wanted >= granted => ValueTransfer::Read,
+        Some(_) => ValueTransfer::Stays,
     }
 }
 
@@ -233,18 +236,18 @@ mod tests {
         let drawn = ["rrrrrr", ".rrrrr", "..rrrr", "...rrr", "wwwwwr", "wwwwww"];
         for (granted, wanted) in pairs() {
             let moves = match drawn[granted as usize].as_bytes()[wanted as usize] {
-                b'r' => ValueMove::Read,
-                b'w' => ValueMove::Write,
-                _ => ValueMove::Stays,
+                b'r' => ValueTransfer::Read,
+                b'w' => ValueTransfer::Write,
+                _ => ValueTransfer::Stays,
             };
-            assert_eq!(value_move(Some(granted), wanted), moves, "{granted:?} {wanted:?}");
+            assert_eq!(value_transfer(Some(granted), wanted), moves, "{granted:?} {wanted:?}");
         }
     }
 
     #[test]
     fn what_writes_the_value_never_waits() {
         for (granted, wanted) in pairs() {
-            if value_move(Some(granted), wanted) == ValueMove::Write {
+            if value_transfer(Some(granted), wanted) == ValueTransfer::Write {
                 assert!(!granted.may_queue(wanted) && granted.conflicts().has_all(wanted.conflicts()));
             }
         }

@@ -12,7 +12,7 @@
 //! Invariants: a cached lock's mode is never stronger at its holder than at its master, because it is lowered at the holder first
 //! and raised at the master first. The holders that survive a failure are therefore compatible. A tree has one master per era.
 
-mod asks;
+mod cached_locks;
 mod canary;
 mod cluster;
 mod detector;
@@ -20,49 +20,52 @@ mod directory;
 mod envelopes;
 #[cfg(test)]
 pub(crate) mod fingerprint;
-mod handed;
-mod hashed;
 mod idle;
+mod local_table;
 mod master;
-mod notes;
 mod recovery;
 mod remaster;
+mod request_counts;
 mod restart;
-mod row;
 mod scoped;
-mod tokens;
+mod small_map;
+mod sorted_hash_map;
+mod transferred;
 mod trees;
-mod tries;
-mod users;
+mod trylocks;
+mod value_journal;
 mod values;
 mod withdrawal;
 
-pub use asks::Remaster;
 pub use canary::Canary;
 pub use cluster::{Member, MemberState, PARTITIONS, partition};
 pub(crate) use detector::AT_MASTER;
-pub use notes::{NOTES_MAX, Note};
+pub use request_counts::RemasterPolicy;
+pub use value_journal::{JOURNAL_ENTRIES_MAX, JournalEntry};
+
+#[doc(hidden)]
+pub use crate::compat::node::*;
 
 use crate::error::Error;
 use crate::event::{self, LockId, Lockspace};
 use crate::message::{Envelope, Key};
 use crate::table::{Table, first_token};
 use base::{Epoch, Incarnation, NodeId, Time};
+use cached_locks::CachedLock;
 use cluster::Cluster;
 use detector::Detector;
 use directory::Directory;
-use hashed::{Forest, Hashed};
-use idle::Idle;
-use master::{Spot, Tree};
-use notes::Notes;
+use idle::IdleList;
+use master::{MasterResource, MasterTree};
 use recovery::Recovery;
-use remaster::Cargo;
-use restart::Restart;
-use scoped::{Ghost, ScopedLock};
+use remaster::TreeTransfer;
+use restart::RestartState;
+use scoped::{DeferredUnlock, ScopedLock};
+use sorted_hash_map::{ResourceMap, SortedHashMap};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
-use tokens::Token;
-use tries::Tries;
+use trylocks::ParkedDeadlines;
+use value_journal::ValueJournal;
 
 /// Settings of a node's lock manager.
 #[derive(Clone, Debug)]
@@ -82,7 +85,7 @@ pub struct Config {
     /// How long after being declared DOWN a node may still access storage.
     pub lease: Duration,
     /// When a tree moves to another master.
-    pub remaster: Remaster,
+    pub remaster: RemasterPolicy,
 }
 
 /// An input to a node's state machine.
@@ -126,31 +129,31 @@ pub struct Node {
     now: Time,
     cluster: Cluster,
     users: Table,
-    tokens: Forest<Token>,
-    last_ward: u64,
+    cached_locks: ResourceMap<CachedLock>,
+    last_proxy: u64,
     last_tag: u64,
     last_fetch: u64,
-    idle: Idle,
+    idle: IdleList,
     last_idle: u64,
     scoped: BTreeMap<LockId, ScopedLock>,
-    scoped_ghosts: BTreeMap<LockId, Ghost>,
-    scoped_asks: BTreeMap<u64, LockId>,
-    scoped_names: BTreeMap<(NodeId, LockId), LockId>,
+    deferred_unlocks: BTreeMap<LockId, DeferredUnlock>,
+    scoped_by_tag: BTreeMap<u64, LockId>,
+    scoped_by_master_id: BTreeMap<(NodeId, LockId), LockId>,
     scoped_deadlines: BTreeSet<(Time, LockId)>,
-    tries: Tries,
-    hints: Hashed<Key, NodeId>,
+    trylocks: ParkedDeadlines,
+    master_hints: SortedHashMap<Key, NodeId>,
     directory: Directory,
-    trees: Hashed<Key, Tree>,
-    spots: Forest<Spot>,
-    table: Table,
-    token_locks: Hashed<LockId, Key>,
-    scoped_locks: Hashed<LockId, (Key, NodeId, LockId)>,
-    empty: Idle,
-    arriving: BTreeMap<(NodeId, Key), Cargo>,
+    trees: SortedHashMap<Key, MasterTree>,
+    master_resources: ResourceMap<MasterResource>,
+    master_table: Table,
+    node_lock_keys: SortedHashMap<LockId, Key>,
+    scoped_locks: SortedHashMap<LockId, (Key, NodeId, LockId)>,
+    empty_trees: IdleList,
+    incoming_trees: BTreeMap<(NodeId, Key), TreeTransfer>,
     trees_taken: u64,
     recovery: Recovery,
-    restart: Restart,
-    notes: Notes,
+    restart: RestartState,
+    notes: ValueJournal,
     /// Messages from this node to itself. `early` holds messages from future eras.
     inbox: VecDeque<Envelope>,
     early: Vec<Envelope>,
@@ -160,7 +163,7 @@ pub struct Node {
     /// A reusable buffer for the local table's effects.
     scratch: Vec<event::Effect>,
     /// A reusable buffer for the master table's effects.
-    said: Vec<event::Effect>,
+    master_scratch: Vec<event::Effect>,
 }
 
 impl Node {
@@ -173,41 +176,44 @@ impl Node {
         Ok(Node {
             users: Table::new(config.table)?,
             // In the master table one owner is a whole node, so lift the per-owner limit.
-            table: Table::new(event::Config { locks_per_owner: config.table.locks_max, ..config.table })?,
+            master_table: Table::new(event::Config {
+                locks_per_owner: config.table.locks_max,
+                ..config.table
+            })?,
             now: Time::default(),
             cluster: Cluster::default(),
-            tokens: Forest::new(seed),
+            cached_locks: ResourceMap::new(seed),
             config,
-            last_ward: 0,
+            last_proxy: 0,
             last_tag: 0,
             last_fetch: 0,
-            idle: Idle::default(),
+            idle: IdleList::default(),
             last_idle: 0,
             scoped: BTreeMap::new(),
-            scoped_ghosts: BTreeMap::new(),
-            scoped_asks: BTreeMap::new(),
-            scoped_names: BTreeMap::new(),
+            deferred_unlocks: BTreeMap::new(),
+            scoped_by_tag: BTreeMap::new(),
+            scoped_by_master_id: BTreeMap::new(),
             scoped_deadlines: BTreeSet::new(),
-            tries: Tries::default(),
-            hints: Hashed::new(seed),
+            trylocks: ParkedDeadlines::default(),
+            master_hints: SortedHashMap::new(seed),
             directory: Directory::new(seed),
-            trees: Hashed::new(seed),
-            spots: Forest::new(seed),
-            token_locks: Hashed::new(seed),
-            scoped_locks: Hashed::new(seed),
-            empty: Idle::default(),
-            arriving: BTreeMap::new(),
+            trees: SortedHashMap::new(seed),
+            master_resources: ResourceMap::new(seed),
+            node_lock_keys: SortedHashMap::new(seed),
+            scoped_locks: SortedHashMap::new(seed),
+            empty_trees: IdleList::default(),
+            incoming_trees: BTreeMap::new(),
             trees_taken: 0,
             recovery: Recovery::default(),
-            restart: Restart::default(),
-            notes: Notes::default(),
+            restart: RestartState::default(),
+            notes: ValueJournal::default(),
             inbox: VecDeque::new(),
             early: Vec::new(),
             out: Vec::new(),
             detector: Detector::default(),
             canary: Canary::None,
             scratch: Vec::new(),
-            said: Vec::new(),
+            master_scratch: Vec::new(),
         })
     }
 
@@ -215,9 +221,9 @@ impl Node {
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         self.now = now;
         match event {
-            Event::View { epoch, members } => self.view(epoch, members),
+            Event::View { epoch, members } => self.on_view(epoch, members),
             Event::Message(envelope) => self.receive(envelope),
-            Event::User(event) => self.user(event),
+            Event::User(event) => self.on_local_event(event),
             Event::Tick => self.tick(),
             Event::Expire => self.expire(),
         }
@@ -229,15 +235,19 @@ impl Node {
 
     /// When the next [`Event::Tick`] is due.
     pub fn next_deadline(&self) -> Option<Time> {
-        let held = self.recovery.held_until();
-        let look_at = self.detector.look_at();
-        let tables = [self.users.next_deadline(), self.table.next_deadline()];
-        tables.into_iter().chain([held, look_at, self.next_expiry(), self.tries.expired_at]).flatten().min()
+        let held = self.recovery.next_lease_expiry();
+        let look_at = self.detector.check_at();
+        let tables = [self.users.next_deadline(), self.master_table.next_deadline()];
+        tables
+            .into_iter()
+            .chain([held, look_at, self.next_expiry(), self.trylocks.expired_at])
+            .flatten()
+            .min()
     }
 
     /// The trees that this node is master of.
     pub fn mastered(&self) -> impl Iterator<Item = Key> + '_ {
-        self.trees.keys_that(|_, tree| !tree.is_leaving && tree.handed.is_none()).into_iter()
+        self.trees.keys_where(|_, tree| !tree.is_releasing && tree.transferred.is_none()).into_iter()
     }
 
     /// The last era that this node knows.
@@ -252,7 +262,7 @@ impl Node {
 
     /// The incarnation of a live node in the current view. Messages to the node are for that incarnation only.
     pub fn life_of(&self, node: NodeId) -> Option<Incarnation> {
-        self.cluster.life(node)
+        self.cluster.incarnation(node)
     }
 
     /// The live nodes in the current view.
@@ -275,10 +285,10 @@ impl Node {
         let users = self.users.locks().filter(|lock| self.users.key_of(lock.lock) == Some(*key));
         format!(
             "token {:?}\nscoped {:?}\ntree {:?}\nspot {:?}\nusers {:#?}\nentry {:?}, lost {}",
-            self.tokens.get(key),
+            self.cached_locks.get(key),
             self.scoped_of(key),
             self.trees.get(&key.root()),
-            self.spots.get(key),
+            self.master_resources.get(key),
             users.collect::<Vec<_>>(),
             self.directory.entries.get(&key.root()),
             self.recovery.lost.contains(&key.root()),
@@ -296,27 +306,27 @@ impl Node {
 
     fn tick(&mut self) {
         let mut effects = Vec::new();
-        let has_expired = self.tries.expired_at.take().is_some();
+        let has_expired = self.trylocks.expired_at.take().is_some();
         self.users.handle(self.now, event::Event::Tick, &mut effects);
         if has_expired || !effects.is_empty() {
-            self.tell_users(effects);
-            self.settle_all();
+            self.deliver_local_effects(effects);
+            self.reconcile_all();
         }
         self.scoped_tick();
-        self.refuse_late();
-        self.master(event::Event::Tick);
-        self.release_held();
-        self.look_for_long_waits();
+        self.refuse_expired();
+        self.apply_at_master(event::Event::Tick);
+        self.resume_guarded();
+        self.check_long_waits();
     }
 
-    fn lift(&mut self, token: u64) {
+    fn raise_token_floor(&mut self, token: u64) {
         let mut none = Vec::new();
         self.users.handle(self.now, event::Event::Floor(token), &mut none);
-        self.table.handle(self.now, event::Event::Floor(token), &mut none);
+        self.master_table.handle(self.now, event::Event::Floor(token), &mut none);
     }
 
     fn enter_era(&mut self, era: Epoch) {
         self.detector.forget_search();
-        self.lift(first_token(era));
+        self.raise_token_floor(first_token(era));
     }
 }

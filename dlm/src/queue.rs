@@ -12,25 +12,25 @@ pub const OWNED: usize = 1;
 
 /// A lock's neighbours in one list.
 #[derive(Clone, Copy, Debug)]
-pub struct Link {
+pub struct ListLink {
     before: u32,
     after: u32,
 }
 
-impl Link {
-    pub const NOWHERE: Link = Link { before: NONE, after: NONE };
+impl ListLink {
+    pub const UNLINKED: ListLink = ListLink { before: NONE, after: NONE };
 }
 
 /// A list of locks that uses link `WHICH`.
 #[derive(Clone, Copy, Debug)]
-pub struct Chain<const WHICH: usize> {
+pub struct LockList<const WHICH: usize> {
     head: u32,
     tail: u32,
     length: u32,
 }
 
-impl<const WHICH: usize> Chain<WHICH> {
-    pub const EMPTY: Self = Chain { head: NONE, tail: NONE, length: 0 };
+impl<const WHICH: usize> LockList<WHICH> {
+    pub const EMPTY: Self = LockList { head: NONE, tail: NONE, length: 0 };
 
     pub fn len(&self) -> u32 {
         self.length
@@ -56,7 +56,7 @@ impl<const WHICH: usize> Chain<WHICH> {
     }
 
     pub fn push_back(&mut self, locks: &mut Slab<Lock>, index: u32) {
-        locks[index].links[WHICH] = Link { before: self.tail, after: NONE };
+        locks[index].links[WHICH] = ListLink { before: self.tail, after: NONE };
         match self.tail {
             NONE => self.head = index,
             tail => locks[tail].links[WHICH].after = index,
@@ -66,7 +66,7 @@ impl<const WHICH: usize> Chain<WHICH> {
     }
 
     pub fn push_front(&mut self, locks: &mut Slab<Lock>, index: u32) {
-        locks[index].links[WHICH] = Link { before: NONE, after: self.head };
+        locks[index].links[WHICH] = ListLink { before: NONE, after: self.head };
         match self.head {
             NONE => self.tail = index,
             head => locks[head].links[WHICH].before = index,
@@ -77,7 +77,8 @@ impl<const WHICH: usize> Chain<WHICH> {
 
     /// Unlinks `index`, which must be in this list.
     pub fn remove(&mut self, locks: &mut Slab<Lock>, index: u32) {
-        let Link { before, after } = std::mem::replace(&mut locks[index].links[WHICH], Link::NOWHERE);
+        let ListLink { before, after } =
+            std::mem::replace(&mut locks[index].links[WHICH], ListLink::UNLINKED);
         match before {
             NONE => self.head = after,
             before => locks[before].links[WHICH].after = after,

@@ -5,17 +5,17 @@
 
 use crate::event::{Lockspace, VALUE_BYTES};
 use crate::extents::Extents;
-use crate::key::Branch;
-use crate::lock::State;
+use crate::key::PathDigest;
+use crate::lock::LockState;
 use crate::mode::{Mode, ModeSet};
 use crate::name::Name;
 use crate::policy::Policy;
-use crate::queue::{Chain, QUEUE};
+use crate::queue::{LockList, QUEUE};
 use base::Time;
 
 /// The value block of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Value {
+pub struct ValueBlock {
     /// The contents.
     pub bytes: [u8; VALUE_BYTES],
     /// Counts the writes, so a larger serial is newer.
@@ -24,19 +24,19 @@ pub struct Value {
     pub is_valid: bool,
 }
 
-impl Value {
+impl ValueBlock {
     /// The value block of a resource that was never written.
-    pub const NEW: Value = Value { bytes: [0; VALUE_BYTES], serial: 0, is_valid: true };
+    pub const NEW: ValueBlock = ValueBlock { bytes: [0; VALUE_BYTES], serial: 0, is_valid: true };
 }
 
 /// The number of locks in each mode.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counts {
+pub struct ModeCounts {
     counts: [u32; 6],
     modes: ModeSet,
 }
 
-impl Counts {
+impl ModeCounts {
     pub fn add(&mut self, mode: Mode) {
         self.counts[mode as usize] += 1;
         self.modes.insert(mode);
@@ -76,30 +76,30 @@ pub struct Resource {
     pub children: u32,
     pub depth: u8,
     /// The digest of the path below the root.
-    pub branch: Branch,
+    pub branch: PathDigest,
     pub policy: Policy,
-    pub granted: Chain<QUEUE>,
-    pub converting: Chain<QUEUE>,
-    pub waiting: Chain<QUEUE>,
-    pub granted_count: Counts,
-    pub wanted_count: Counts,
+    pub granted: LockList<QUEUE>,
+    pub converting: LockList<QUEUE>,
+    pub waiting: LockList<QUEUE>,
+    pub granted_count: ModeCounts,
+    pub wanted_count: ModeCounts,
     /// The number of pending locks that ignore queue order (NOORDER).
-    pub passing: u32,
+    pub noorder_count: u32,
     /// The number of pending locks that accept an alternate mode (ALTPR, ALTCW).
-    pub flexible: u32,
-    pub value: Value,
+    pub alt_mode_count: u32,
+    pub value: ValueBlock,
     /// Keeps an empty resource until this time, so that the next requester learns that the value block is invalid.
-    pub loss_until: Option<Time>,
+    pub invalid_until: Option<Time>,
     pub extents: Option<Box<Extents>>,
 }
 
 impl Resource {
     /// The queue of the locks in `state`.
-    pub fn queue(&mut self, state: State) -> &mut Chain<QUEUE> {
+    pub fn queue(&mut self, state: LockState) -> &mut LockList<QUEUE> {
         match state {
-            State::Granted => &mut self.granted,
-            State::Converting => &mut self.converting,
-            State::Waiting => &mut self.waiting,
+            LockState::Granted => &mut self.granted,
+            LockState::Converting => &mut self.converting,
+            LockState::Waiting => &mut self.waiting,
         }
     }
 

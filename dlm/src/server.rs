@@ -9,19 +9,22 @@
 //! Invariant: every call is validated before it reaches the [`Handle`](crate::Handle). Closing a connection removes its owner,
 //! whatever was in progress. The registry is pure; only `connection.rs` has sockets and tasks.
 
-mod book;
-mod circles;
+mod completions;
 mod connection;
-mod elsewhere;
+mod connection_limits;
+mod cycles;
 mod orphans;
-mod places;
 mod records;
-mod register;
+mod recovery_state;
+mod registry;
+mod remote;
 mod session;
 mod spaces;
-mod told;
 
-pub use book::{Book, Left};
-pub use connection::{Keeping, run, run_keeping};
-pub use elsewhere::{Listing, Order, Programs, Survey};
+pub use connection::{Persistence, run, run_persistent};
+pub use recovery_state::{RecoveredState, RecoveryStore};
+pub use remote::{Listing, LocalClients, PurgeRequest, WaitSnapshot};
 pub use spaces::{GUARDING_SPACE, OPEN_SPACE, lockspace};
+
+#[doc(hidden)]
+pub use crate::compat::server::*;

@@ -11,12 +11,12 @@
 //! value block to report. Fencing tokens only grow. No output depends on hash order.
 
 mod admit;
-mod call;
+mod callbacks;
 mod convert;
-mod gone;
 mod grant;
 mod names;
 mod owners;
+mod purge;
 mod request;
 mod serve;
 mod timers;
@@ -24,7 +24,10 @@ mod unlock;
 mod waits;
 
 pub(crate) use admit::{check_conversion, check_request};
-pub use waits::{Edge, Held, HeldUp, LockInfo};
+pub use waits::{BlockedBy, BlockedWait, Edge, LockInfo};
+
+#[doc(hidden)]
+pub use crate::compat::table::*;
 
 use crate::error::Error;
 use crate::event::{Config, Effect, Event, LockId};
@@ -34,7 +37,7 @@ use crate::slab::Slab;
 use base::{Epoch, Time};
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
-use owners::Possessions;
+use owners::OwnerLocks;
 use std::collections::BTreeSet;
 use timers::Timer;
 
@@ -52,7 +55,7 @@ pub struct Table {
     last_wait: u64,
     locks: Slab<Lock>,
     resources: Slab<Resource>,
-    owners: Slab<Possessions>,
+    owners: Slab<OwnerLocks>,
     names: HashTable<u32>,
     owner_names: HashTable<u32>,
     hasher: FixedState,
@@ -91,24 +94,24 @@ impl Table {
             Event::Convert(convert) => self.convert(&convert, effects),
             Event::Unlock(unlock) => self.unlock(&unlock, effects),
             Event::Cancel { tag, owner, lock } => self.cancel(tag, owner, lock, effects),
-            Event::Gone(gone) => self.gone(gone, effects),
+            Event::Gone(gone) => self.on_purge(gone, effects),
             Event::Victim { lock, wait, why } => self.victim(lock, wait, why, effects),
             Event::Allow { lock, mode, scope, token, value } => {
                 // Grant with the master's fencing token, even if this table has since issued a larger one.
                 let last = self.last_token;
                 self.last_token = if token == 0 { last } else { token - 1 };
                 self.allow(lock, mode, scope, value, effects);
-                self.lift(last);
+                self.raise_token_floor(last);
             }
             Event::Deny { lock, why } => {
                 if let Some(lock) = self.locks.find(lock.0) {
-                    self.give_up(lock, why, effects);
+                    self.abort_wait(lock, why, effects);
                 }
             }
             Event::Value { lockspace, name, value } => self.set_value(lockspace, name, value),
             Event::ValueOf { lock, value } => self.set_value_of(lock, value),
-            Event::Epoch(epoch) => self.lift(first_token(epoch)),
-            Event::Floor(token) => self.lift(token),
+            Event::Epoch(epoch) => self.raise_token_floor(first_token(epoch)),
+            Event::Floor(token) => self.raise_token_floor(token),
             Event::Tick => self.tick(effects),
             Event::Expire => self.expire(effects),
         }
@@ -129,7 +132,7 @@ impl Table {
         self.resources.count()
     }
 
-    fn lift(&mut self, token: u64) {
+    fn raise_token_floor(&mut self, token: u64) {
         self.last_token = self.last_token.max(token);
     }
 

@@ -16,9 +16,9 @@
 //! [`Error::Wire`], whatever its sender. Allocation is bounded by the size of the input.
 
 mod bulk;
+mod deadlock;
 mod reader;
 mod records;
-mod search;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -31,13 +31,16 @@ use bytes::Bytes;
 use reader::Reader;
 use std::ops::RangeInclusive;
 
+#[doc(hidden)]
+pub use crate::compat::wire::*;
+
 /// The oldest and newest supported batch versions, after a marker by which a test finds and patches them in the binary to fake a
 /// future version. Changing or adding a record must raise the newest (`tests.rs` checks that) and keep reading and writing the
 /// older versions unchanged. Drop the oldest when upgrades from it are no longer supported.
-static SPOKEN: [u8; 27] = *b"versions of ssi's locks: \x02\x02";
+static VERSION_MARKER: [u8; 27] = *b"versions of ssi's locks: \x02\x02";
 /// The first byte of a query for a listing, wait-for edges or a purge. Replies are protobuf messages, independent of the batch
 /// version.
-pub const QUESTIONS: u8 = 1;
+pub const QUERY_MARKER: u8 = 1;
 /// Bytes before the first record.
 pub const HEADER_BYTES: usize = 48;
 /// A batch is closed once it reaches this size. A single record may be larger, up to the fabric's head limit.
@@ -46,16 +49,16 @@ pub const BATCH_BYTES: usize = 64 << 10;
 pub const RECORDS_MAX: u32 = 65_536;
 
 const KIND_BATCH: u8 = 0;
-const ANSWER_AT_ONCE: u16 = 1;
+const ACK_NOW: u16 = 1;
 
 /// The batch versions that this node supports.
 pub fn versions() -> RangeInclusive<u8> {
-    let [.., oldest, newest] = *std::hint::black_box(&SPOKEN);
+    let [.., oldest, newest] = *std::hint::black_box(&VERSION_MARKER);
     oldest..=newest
 }
 
 /// The version to use with a peer whose newest is `newest`; 0 means that it has not announced one.
-pub fn common(newest: u8) -> u8 {
+pub fn common_version(newest: u8) -> u8 {
     newest.clamp(*versions().start(), *versions().end())
 }
 
@@ -81,7 +84,7 @@ pub struct Header {
 impl Header {
     /// Writes the header, for `count` records, into the first [`HEADER_BYTES`] of a batch.
     pub fn write(&self, count: u32, batch: &mut [u8]) {
-        let flags = if self.is_urgent { ANSWER_AT_ONCE } else { 0 };
+        let flags = if self.is_urgent { ACK_NOW } else { 0 };
         let numbers = [self.life.0, self.to.0, self.era.0, self.number, self.ack];
         let Some(place) = batch.first_chunk_mut::<HEADER_BYTES>() else { return };
         place[..2].copy_from_slice(&[self.version, KIND_BATCH]);
@@ -122,9 +125,9 @@ pub fn header(bytes: &[u8]) -> Result<(Header, u32), Error> {
         return Err(Error::Wire("an unknown kind of message"));
     }
     let (flags, count) = (reader.u16()?, reader.u32()?);
-    let [life, to, era, number, ack] =
+    let [incarnation, to, era, number, ack] =
         [reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?, reader.u64()?];
-    if flags & !ANSWER_AT_ONCE != 0 {
+    if flags & !ACK_NOW != 0 {
         return Err(Error::Wire("unknown flags"));
     }
     if count > RECORDS_MAX || (number == 0) != (count == 0) {
@@ -132,12 +135,12 @@ pub fn header(bytes: &[u8]) -> Result<(Header, u32), Error> {
     }
     let header = Header {
         version,
-        life: Incarnation(life),
+        life: Incarnation(incarnation),
         to: Incarnation(to),
         era: Epoch(era),
         number,
         ack,
-        is_urgent: flags & ANSWER_AT_ONCE != 0,
+        is_urgent: flags & ACK_NOW != 0,
     };
     Ok((header, count))
 }

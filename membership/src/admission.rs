@@ -9,11 +9,11 @@
 //! Invariants: a peer that has proved only a joining key may send `Operation::Enter` and nothing else; token joins are refused
 //! during a rekey, so that no machine receives a key that is about to be retired.
 
-use crate::command::{Act, Command, Enter};
+use crate::command::{Command, Operation, TokenJoin};
 use crate::handle::{ATTEMPT_INTERVAL, CHANGE_DEADLINE, Handle};
-use crate::shell::{Shared, random_number};
-use crate::talk::{Answer, Ask, Change, Decided, Request, Say};
-use crate::token::{MachineNumber, SEEDS_MAX, Ticket, TicketId, Token, TokenError, wrap_for};
+use crate::rpc::{ChangeReply, ChangeRequest, ReplyBody, Request, RequestBody, RpcReply};
+use crate::runtime::{Shared, random_number};
+use crate::token::{MachineId, SEEDS_MAX, Ticket, TicketId, Token, TokenError, wrap_for};
 use crate::wire::{Node, View};
 use crate::{Error, clock};
 use base::NodeId;
@@ -27,13 +27,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a joining machine waits for one seed before it tries the next.
-const SEED_WITHIN: Duration = Duration::from_secs(3);
+const SEED_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a joining key that every seed rejects is retried, because its ticket may not have reached them yet.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The result of joining with a token.
 #[derive(Clone, Debug)]
-pub struct Entered {
+pub struct TokenJoinResult {
     /// The machine's node id.
     pub node: NodeId,
     /// A view that contains the node, which is DOWN until its membership starts.
@@ -58,11 +58,11 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if there are too many tickets, the lifetime or `uses` is out of range, or a rekey is in progress;
     /// [`Error::Undecided`].
-    pub async fn token_create(&self, life: Duration, uses: u32) -> Result<Token, Error> {
-        let key = settled_key(self.shared()).map_err(Error::Refused)?;
+    pub async fn token_create(&self, incarnation: Duration, uses: u32) -> Result<Token, Error> {
+        let key = stable_key(self.shared()).map_err(Error::Refused)?;
         let id = TicketId::generate().map_err(refused)?;
-        let ticket = Ticket::new(id, now() + life.as_secs(), uses);
-        let view = self.decide_and_see(Act::Ticket(ticket.clone())).await?;
+        let ticket = Ticket::new(id, now() + incarnation.as_secs(), uses);
+        let view = self.commit_and_wait(Operation::Ticket(ticket.clone())).await?;
         Token::new(&key, &ticket, &view.cluster, &seeds(&view, self.local())).map_err(refused)
     }
 
@@ -71,12 +71,12 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if there is no such ticket; [`Error::Undecided`].
     pub async fn token_revoke(&self, id: TicketId) -> Result<(), Error> {
-        self.decide_and_see(Act::Revoke(id.0.to_vec())).await.map(drop)
+        self.commit_and_wait(Operation::Revoke(id.0.to_vec())).await.map(drop)
     }
 
     /// Commits an operation, and waits until this node's view includes it.
-    async fn decide_and_see(&self, act: Act) -> Result<Arc<View>, Error> {
-        let number = self.decide(act).await?.outcome.unwrap_or_default().number;
+    async fn commit_and_wait(&self, operation: Operation) -> Result<Arc<View>, Error> {
+        let number = self.commit(operation).await?.outcome.unwrap_or_default().number;
         let mut views = self.watch();
         let known = views.wait_for(|view| view.epoch >= number);
         let known = tokio::time::timeout(CHANGE_DEADLINE, known).await.ok().and_then(Result::ok);
@@ -94,7 +94,7 @@ fn seeds(view: &View, local: &Node) -> Vec<SocketAddr> {
 }
 
 /// The cluster key, unless a rekey is in progress.
-fn settled_key(shared: &Shared) -> Result<ClusterKey, String> {
+fn stable_key(shared: &Shared) -> Result<ClusterKey, String> {
     match shared.keys.lock().unwrap_or_else(PoisonError::into_inner).as_slice() {
         [key] => Ok(ClusterKey::from_bytes(*key)),
         _ => {
@@ -104,37 +104,37 @@ fn settled_key(shared: &Shared) -> Result<ClusterKey, String> {
 }
 
 /// Handles the request of a machine that has proved a joining key.
-pub(crate) async fn answer(shared: &Arc<Shared>, request: Request) -> Answer {
+pub(crate) async fn handle_request(shared: &Arc<Shared>, request: Request) -> RpcReply {
     let admitted = match request.ask {
-        Some(Ask::Change(Change {
-            command: Some(Command { act: Some(Act::Enter(enter)), .. }),
+        Some(RequestBody::Change(ChangeRequest {
+            command: Some(Command { act: Some(Operation::Enter(enter)), .. }),
             session,
             ..
         })) => admit(shared, enter, session).await,
         _ => Err(Error::Refused("a join token permits only joining".into())),
     };
     match admitted {
-        Ok(decided) => Say::Decided(decided).answer(),
-        Err(Error::Undecided(_)) => Say::NotMaster(0).answer(),
-        Err(error) => Say::Refused(error.to_string()).answer(),
+        Ok(decided) => ReplyBody::Decided(decided).answer(),
+        Err(Error::Undecided(_)) => ReplyBody::NotMaster(0).answer(),
+        Err(error) => ReplyBody::Refused(error.to_string()).answer(),
     }
 }
 
-async fn admit(shared: &Arc<Shared>, enter: Enter, session: u64) -> Result<Decided, Error> {
-    let key = settled_key(shared).map_err(Error::Refused)?;
+async fn admit(shared: &Arc<Shared>, enter: TokenJoin, session: u64) -> Result<ChangeReply, Error> {
+    let key = stable_key(shared).map_err(Error::Refused)?;
     let (Some(id), Ok(machine)) =
-        (TicketId::read(&enter.ticket), MachineNumber::try_from(enter.machine.as_slice()))
+        (TicketId::read(&enter.ticket), MachineId::try_from(enter.machine.as_slice()))
     else {
         return Err(Error::Malformed("ticket and machine ids must have 16 bytes".into()));
     };
     let tickets = shared.history.view().tickets.clone();
     tickets.check(&key, id, &machine, &enter.row, &enter.proof, now()).map_err(refused)?;
     let ticket = tickets.ticket(id).ok_or_else(|| refused(TokenError::Unknown(id)))?;
-    let command = Some(Command { at_ms: 0, act: Some(Act::Enter(enter)) });
-    let ask = Ask::Change(Change { command, session, forwarded: false });
-    let decided = Handle::new(shared.clone()).change(ask).await?;
+    let command = Some(Command { at_ms: 0, act: Some(Operation::Enter(enter)) });
+    let body = RequestBody::Change(ChangeRequest { command, session, forwarded: false });
+    let decided = Handle::new(shared.clone()).change(body).await?;
     tracing::info!(ticket = %id, node = decided.outcome.as_ref().map_or(0, |it| it.node), "a machine joined with a token");
-    Ok(Decided { key: wrap_for(&key, ticket).map_err(refused)?.into(), ..decided })
+    Ok(ChangeReply { key: wrap_for(&key, ticket).map_err(refused)?.into(), ..decided })
 }
 
 /// Joins the cluster as `row` (its id is ignored), through the token's seeds. `endpoint` must identify itself as [`NEWCOMER`] and
@@ -143,13 +143,13 @@ async fn admit(shared: &Arc<Shared>, enter: Enter, session: u64) -> Result<Decid
 /// # Errors
 /// [`Error::Refused`] with the cluster's reason, or if every seed rejects the token; [`Error::Undecided`], with every address
 /// tried, if the join was not committed in time.
-pub async fn enter(
+pub async fn join_with_token(
     endpoint: &Endpoint,
     token: &Token,
     row: &Node,
     deadline: Duration,
-) -> Result<Entered, Error> {
-    let (began, head) = (Instant::now(), entry(token, row)?);
+) -> Result<TokenJoinResult, Error> {
+    let (began, head) = (Instant::now(), encode_join_request(token, row)?);
     let mut tried: BTreeMap<SocketAddr, String> = BTreeMap::new();
     let mut locked_out = BTreeMap::new();
     let mut attempts = tokio::time::interval(ATTEMPT_INTERVAL);
@@ -160,11 +160,11 @@ pub async fn enter(
             break;
         }
         let message = Message { head: head.clone(), bulk: Bytes::new() };
-        let within = left.min(SEED_WITHIN);
+        let within = left.min(SEED_TIMEOUT);
         let call = endpoint.call_address(seed, service::MEMBERSHIP, Priority::Control, message, within);
         locked_out.remove(&seed);
         match call.await {
-            Ok(reply) => match taken(token, reply.head)? {
+            Ok(reply) => match decode_join_reply(token, reply.head)? {
                 Some(entered) => return Ok(entered),
                 None => drop(tried.insert(seed, "has no quorum".into())),
             },
@@ -180,7 +180,7 @@ pub async fn enter(
             }
         }
         if locked_out.len() == tried.len() && tried.len() == token.seeds.len() && began.elapsed() > GRACE {
-            return Err(Error::Refused(no_good(token)));
+            return Err(Error::Refused(rejection_message(token)));
         }
     }
     let tried: Vec<String> = tried.iter().map(|(seed, why)| format!("{seed} ({why})")).collect();
@@ -188,32 +188,33 @@ pub async fn enter(
 }
 
 /// Encodes the join request, under a new random machine id.
-fn entry(token: &Token, row: &Node) -> Result<Bytes, Error> {
+fn encode_join_request(token: &Token, row: &Node) -> Result<Bytes, Error> {
     let TicketId(machine) = TicketId::generate().map_err(refused)?;
     let row = row.encode_to_vec();
     let proof = token.proof(&machine, &row).to_vec();
-    let enter = Enter { row, ticket: token.id.0.to_vec(), machine: machine.to_vec(), proof };
-    let command = Some(Command { at_ms: 0, act: Some(Act::Enter(enter)) });
-    let ask = Some(Ask::Change(Change { command, session: random_number(), forwarded: false }));
-    Ok(Request { sender: NEWCOMER.0, incarnation: 0, epoch: 0, ask }.encode_to_vec().into())
+    let enter = TokenJoin { row, ticket: token.id.0.to_vec(), machine: machine.to_vec(), proof };
+    let command = Some(Command { at_ms: 0, act: Some(Operation::Enter(enter)) });
+    let body =
+        Some(RequestBody::Change(ChangeRequest { command, session: random_number(), forwarded: false }));
+    Ok(Request { sender: NEWCOMER.0, incarnation: 0, epoch: 0, ask: body }.encode_to_vec().into())
 }
 
 /// Decodes the reply to a join request. `None` means retry.
-fn taken(token: &Token, answer: Bytes) -> Result<Option<Entered>, Error> {
+fn decode_join_reply(token: &Token, reply: Bytes) -> Result<Option<TokenJoinResult>, Error> {
     let malformed = |why: &str| Error::Malformed(why.into());
-    match Answer::decode(answer).map_err(|error| Error::Malformed(error.to_string()))?.say {
-        Some(Say::Decided(decided)) => Ok(Some(Entered {
+    match RpcReply::decode(reply).map_err(|error| Error::Malformed(error.to_string()))?.say {
+        Some(ReplyBody::Decided(decided)) => Ok(Some(TokenJoinResult {
             node: NodeId(decided.outcome.unwrap_or_default().node),
             view: decided.view.ok_or_else(|| malformed("no view"))?,
             key: token.open(&decided.key).map_err(refused)?,
         })),
-        Some(Say::Refused(why)) => Err(Error::Refused(why)),
+        Some(ReplyBody::Refused(why)) => Err(Error::Refused(why)),
         _ => Ok(None),
     }
 }
 
 /// The error message for a token that every seed rejects.
-fn no_good(token: &Token) -> String {
+fn rejection_message(token: &Token) -> String {
     if now() >= token.expires {
         return TokenError::Expired(token.id).to_string();
     }

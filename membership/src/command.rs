@@ -5,6 +5,9 @@
 use crate::token::Ticket;
 use crate::wire::{Node, Property, View};
 
+#[doc(hidden)]
+pub use crate::compat::command::*;
+
 /// One entry of the log.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Command {
@@ -13,15 +16,15 @@ pub struct Command {
     pub at_ms: u64,
     /// The operation; `None` if a later version wrote one that this version does not know.
     #[prost(
-        oneof = "Act",
+        oneof = "Operation",
         tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 25, 28, 30, 31, 130"
     )]
-    pub act: Option<Act>,
+    pub act: Option<Operation>,
 }
 
 /// An operation on the cluster table.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Act {
+pub enum Operation {
     /// Initializes an empty table with this view.
     #[prost(message, tag = "2")]
     Found(View),
@@ -33,19 +36,19 @@ pub enum Act {
     Rise(Node),
     /// Marks these incarnations STALLED, because a daemon is absent.
     #[prost(message, tag = "5")]
-    Stall(Lives),
+    Stall(IncarnationList),
     /// Marks these STALLED incarnations UP again.
     #[prost(message, tag = "6")]
-    Recover(Lives),
+    Recover(IncarnationList),
     /// Marks these incarnations DOWN.
     #[prost(message, tag = "7")]
-    Down(Lives),
+    Down(IncarnationList),
     /// Records the result of fencing an incarnation.
     #[prost(message, tag = "8")]
-    Fenced(Fenced),
+    Fenced(FenceReport),
     /// Ends an incarnation at its own request.
     #[prost(message, tag = "9")]
-    Leave(Life),
+    Leave(NodeIncarnation),
     /// Removes the node with this id from the table.
     #[prost(uint32, tag = "10")]
     Remove(u32),
@@ -57,37 +60,37 @@ pub enum Act {
     Drain(Drain),
     /// Sets a property of a node.
     #[prost(message, tag = "13")]
-    Describe(Describe),
+    Describe(SetProperty),
     /// Sets the desired number of voters.
     #[prost(uint32, tag = "14")]
     WantVoters(u32),
     /// Records the current voters.
     #[prost(message, tag = "15")]
-    Voters(Voters),
+    Voters(VoterList),
     /// Records the node with this id as the master.
     #[prost(uint32, tag = "16")]
     Reign(u32),
     /// Records that `ssid` restarted in these incarnations.
     #[prost(message, tag = "17")]
-    Run(Runs),
+    Run(DaemonRuns),
     /// Adds a join ticket. Its `used` list is ignored.
     #[prost(message, tag = "18")]
     Ticket(Ticket),
     /// Adds a machine as `Join` does, and spends one use of its ticket.
     #[prost(message, tag = "19")]
-    Enter(Enter),
+    Enter(TokenJoin),
     /// Revokes the ticket with this id.
     #[prost(bytes = "vec", tag = "28")]
     Revoke(Vec<u8>),
     /// Allocates a spare pid block to a live incarnation.
     #[prost(message, tag = "20")]
-    TakePids(Life),
+    TakePids(NodeIncarnation),
     /// Returns a live incarnation's spare pid block, in which no pid is in use.
     #[prost(message, tag = "21")]
     ReturnPids(ReturnPids),
     /// Permanently allocates a range of object ids to the node of a live incarnation.
     #[prost(message, tag = "22")]
-    TakeObjects(Life),
+    TakeObjects(NodeIncarnation),
     /// Sets the largest cluster size that uses direct mode.
     #[prost(uint32, tag = "25")]
     DirectMax(u32),
@@ -118,7 +121,7 @@ pub struct LimitUser {
 pub struct HoldShare {
     /// The requesting incarnation.
     #[prost(message, required, tag = "1")]
-    pub life: Life,
+    pub life: NodeIncarnation,
     /// The user id.
     #[prost(uint32, tag = "2")]
     pub uid: u32,
@@ -132,7 +135,7 @@ pub struct HoldShare {
 pub struct ReturnPids {
     /// The incarnation that holds the block.
     #[prost(message, required, tag = "1")]
-    pub life: Life,
+    pub life: NodeIncarnation,
     /// The block number.
     #[prost(uint32, tag = "2")]
     pub block: u32,
@@ -140,7 +143,7 @@ pub struct ReturnPids {
 
 /// A request to join with a token.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Enter {
+pub struct TokenJoin {
     /// The encoded row, exactly as `proof` covers it.
     #[prost(bytes = "vec", tag = "1")]
     pub row: Vec<u8>,
@@ -157,10 +160,10 @@ pub struct Enter {
 
 /// One run of a node's `ssid`, from a start to its exit.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Run {
+pub struct DaemonRun {
     /// The incarnation that the run belongs to.
     #[prost(message, required, tag = "1")]
-    pub life: Life,
+    pub life: NodeIncarnation,
     /// The run's random id.
     #[prost(fixed64, tag = "2")]
     pub daemon: u64,
@@ -171,15 +174,15 @@ pub struct Run {
 
 /// A list of `ssid` runs.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Runs {
+pub struct DaemonRuns {
     /// One run for each node whose `ssid` restarted.
     #[prost(message, repeated, tag = "1")]
-    pub runs: Vec<Run>,
+    pub runs: Vec<DaemonRun>,
 }
 
 /// One incarnation of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
-pub struct Life {
+pub struct NodeIncarnation {
     /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -190,10 +193,10 @@ pub struct Life {
 
 /// Incarnations whose state changes together, and the reason.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Lives {
+pub struct IncarnationList {
     /// The affected incarnations.
     #[prost(message, repeated, tag = "1")]
-    pub lives: Vec<Life>,
+    pub lives: Vec<NodeIncarnation>,
     /// The reason, for operators.
     #[prost(string, tag = "2")]
     pub why: String,
@@ -201,10 +204,10 @@ pub struct Lives {
 
 /// The result of a fencing attempt.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Fenced {
+pub struct FenceReport {
     /// The DOWN incarnation.
     #[prost(message, optional, tag = "1")]
-    pub life: Option<Life>,
+    pub life: Option<NodeIncarnation>,
     /// Fencing succeeded: the incarnation can no longer access shared resources.
     #[prost(bool, tag = "2")]
     pub done: bool,
@@ -243,7 +246,7 @@ pub struct Drain {
 
 /// A change of a node's property.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Describe {
+pub struct SetProperty {
     /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -254,7 +257,7 @@ pub struct Describe {
 
 /// The current voters.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Voters {
+pub struct VoterList {
     /// Their node ids, ascending.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
@@ -262,7 +265,7 @@ pub struct Voters {
 
 /// The outcome of a command, identical on all members.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Outcome {
+pub struct CommandOutcome {
     /// The number of the resulting transition, or the current epoch if nothing changed.
     #[prost(uint64, tag = "1")]
     pub number: u64,
@@ -277,28 +280,28 @@ pub struct Outcome {
     pub granted: u32,
 }
 
-impl Act {
+impl Operation {
     /// True if any node may request this operation. Only the master proposes the others.
     pub fn may_be_asked(&self) -> bool {
         matches!(
             self,
-            Act::Join(_)
-                | Act::Leave(_)
-                | Act::Remove(_)
-                | Act::Rename(_)
-                | Act::Drain(_)
-                | Act::Describe(_)
-                | Act::WantVoters(_)
-                | Act::DirectMax(_)
-                | Act::Timeouts(_)
-                | Act::Ticket(_)
-                | Act::Enter(_)
-                | Act::Revoke(_)
-                | Act::TakePids(_)
-                | Act::ReturnPids(_)
-                | Act::TakeObjects(_)
-                | Act::LimitUser(_)
-                | Act::HoldShare(_)
+            Operation::Join(_)
+                | Operation::Leave(_)
+                | Operation::Remove(_)
+                | Operation::Rename(_)
+                | Operation::Drain(_)
+                | Operation::Describe(_)
+                | Operation::WantVoters(_)
+                | Operation::DirectMax(_)
+                | Operation::Timeouts(_)
+                | Operation::Ticket(_)
+                | Operation::Enter(_)
+                | Operation::Revoke(_)
+                | Operation::TakePids(_)
+                | Operation::ReturnPids(_)
+                | Operation::TakeObjects(_)
+                | Operation::LimitUser(_)
+                | Operation::HoldShare(_)
         )
     }
 }

@@ -13,32 +13,37 @@
 //! they are sent (Raft's invariant).
 
 mod canary;
-mod echoing;
 mod event;
-mod following;
-mod healing;
-mod leading;
-mod logging;
-mod opinions;
-mod probing;
-mod watching;
+mod follower;
+mod lease_replies;
+mod master;
+mod observer_mode;
+mod path_probes;
+mod proposals;
+mod raft_log;
+mod voter_selection;
 
 pub use canary::Canary;
-pub use event::{Config, Effect, Event, NodeStatus, OnDisk, RequestId, Status};
-pub use leading::CHANGES_MAX;
+pub use event::{Config, Effect, Event, NodeStatus, RequestId, Status, StoredState};
+pub use master::CHANGES_MAX;
 
-use crate::detection::Detector;
+#[doc(hidden)]
+pub use crate::compat::core::*;
+
+use crate::detection::FailureDetector;
 use crate::heartbeat::Heartbeat;
-use crate::machine::Machine;
-use crate::table::{self, Feed, Table};
-use crate::talk::{Answer, Ask, Condition, DataDaemon, Hello, Noted, Request, Say};
+use crate::observers::{ObserverNode, ObserverTimings, observer_node};
+use crate::rpc::{
+    DataDaemonState, Hello, HelloReply, NodeCondition, ReplyBody, Request, RequestBody, RpcReply,
+};
+use crate::state_machine::TableMachine;
+use crate::table::{self, Table, TableUpdate};
 use crate::timeouts::Timeouts;
 use crate::timings::Timings;
-use crate::watch::{Pace, Station, station};
 use crate::wire::{Node, View};
 use base::{NodeId, Time};
-use following::Following;
-use leading::{Purpose, Reign};
+use follower::FollowerState;
+use master::{MasterState, ProposalPurpose};
 use replog::CommittedEntry;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,54 +53,54 @@ pub struct Core {
     config: Config,
     /// As configured; `config.timings` follows the view.
     base_timings: Timings,
-    condition: Condition,
+    condition: NodeCondition,
     log: replog::Core,
     /// The state applied from the Raft log; empty on a node that is not a Raft member.
-    machine: Machine,
+    machine: TableMachine,
     /// Committed entries that wait for the preceding snapshot to be read; `None` if no read is pending.
     restoring: Option<Vec<CommittedEntry>>,
     /// A later version wrote an unknown log entry, so `machine` stops before it.
     outdated: bool,
     /// The published table: everything known to be committed, from the local log or from the master.
     known: Table,
-    detector: Detector,
-    station: Station,
-    pace: Pace,
+    detector: FailureDetector,
+    observer_node: ObserverNode,
+    observer_timings: ObserverTimings,
     /// The first epoch known to record this run of `ssid`.
     recorded_in: Option<u64>,
     /// The term in which this node is the root of the tree.
-    office: Option<u64>,
+    root_term: Option<u64>,
     /// Leases that any master granted through the tree may last until this time.
     tree_leases: Time,
     /// The view's timeouts, and since when this core has known them.
     timeouts: Timeouts,
     timeouts_since: Time,
-    in_court: bool,
-    following: Following,
-    reign: Option<Reign>,
+    is_candidate: bool,
+    follower: FollowerState,
+    master_state: Option<MasterState>,
     /// Uncommitted proposals, by Raft request id.
-    proposed: BTreeMap<u64, Purpose>,
+    proposed: BTreeMap<u64, ProposalPurpose>,
     next_proposal: u64,
     downs: BTreeSet<NodeId>,
     reach: Vec<Node>,
-    answers: Vec<(RequestId, Say)>,
+    replies: Vec<(RequestId, ReplyBody)>,
     out: Vec<Effect>,
-    told_lease: Option<Time>,
+    reported_lease: Option<Time>,
     evicted: Option<View>,
     ended: bool,
     /// The last wall clock reading, and when it was taken.
     wall: (u64, Time),
     last_event: Time,
     /// When this run of `ssid` started.
-    began: Time,
+    started: Time,
     /// The last batch of heartbeats that has no lease replies yet, and when it was read.
-    unanswered: (Vec<Heartbeat>, Time),
+    unreplied_heartbeats: (Vec<Heartbeat>, Time),
     canary: Canary,
 }
 
 impl Core {
     /// Creates the core of the node in `config.row`. Pass it [`Event::Tick`] at once.
-    pub fn new(now: Time, mut config: Config, disk: OnDisk, seed: u64) -> Core {
+    pub fn new(now: Time, mut config: Config, disk: StoredState, seed: u64) -> Core {
         config.row.daemon = config.daemon;
         let mut settings = replog::Config::new(config.member, seed);
         settings.heartbeat = config.timings.interval;
@@ -107,43 +112,43 @@ impl Core {
         settings.catch_up = config.timings.heal_after * 2;
         // A master that cannot apply what is committed grants no leases.
         settings.disk_timeout = config.timings.election_min * 2;
-        let pace = Pace::default();
+        let timings = ObserverTimings::default();
         let mut core = Core {
-            condition: Condition {
+            condition: NodeCondition {
                 data_up: true,
                 daemon: config.daemon,
                 lock_version: config.row.lock_version,
-                data_daemon: DataDaemon::Working.into(),
+                data_daemon: DataDaemonState::Working.into(),
             },
             log: replog::Core::new(now, settings, disk.log),
-            machine: Machine::default(),
+            machine: TableMachine::default(),
             restoring: None,
             outdated: false,
             known: disk.table,
-            detector: Detector::new(config.timings, now),
-            station: Station::new(config.row.node_id(), config.row.incarnation(), pace, now),
-            pace,
+            detector: FailureDetector::new(config.timings, now),
+            observer_node: ObserverNode::new(config.row.node_id(), config.row.incarnation(), timings, now),
+            observer_timings: timings,
             recorded_in: None,
-            office: None,
+            root_term: None,
             tree_leases: Time(0),
             timeouts: Timeouts::FAST,
             timeouts_since: now,
-            in_court: true,
-            following: Following::new(now),
-            reign: None,
+            is_candidate: true,
+            follower: FollowerState::new(now),
+            master_state: None,
             proposed: BTreeMap::new(),
             next_proposal: 0,
             downs: BTreeSet::new(),
             reach: Vec::new(),
-            answers: Vec::new(),
+            replies: Vec::new(),
             out: Vec::new(),
-            told_lease: None,
+            reported_lease: None,
             evicted: None,
             ended: false,
             wall: (0, now),
             last_event: now,
-            began: now,
-            unanswered: (Vec::new(), now),
+            started: now,
+            unreplied_heartbeats: (Vec::new(), now),
             canary: Canary::None,
             base_timings: config.timings,
             config,
@@ -151,7 +156,7 @@ impl Core {
         core.track();
         // The previous run of `ssid` may have been a master that granted leases through the tree.
         let watched = core.known.was_watched();
-        core.moved(now, &Feed::default(), watched);
+        core.on_view_change(now, &TableUpdate::default(), watched);
         core
     }
 
@@ -165,15 +170,15 @@ impl Core {
             self.detector.was_away(away);
         }
         self.last_event = now;
-        self.steer(now);
+        self.update_tree_root(now);
         self.apply(now, event);
-        self.restore(now);
+        self.finish_event(now);
         self.effects(now)
     }
 
     /// The latest time for the next [`Event::Tick`], in addition to one every [`tick`](crate::Timings::tick).
     pub fn next_deadline(&self) -> Option<Time> {
-        let lease = self.told_lease.filter(|until| until.0 < u64::MAX);
+        let lease = self.reported_lease.filter(|until| until.0 < u64::MAX);
         [self.log.next_deadline(), lease].into_iter().flatten().min()
     }
 
@@ -199,18 +204,19 @@ impl Core {
 
     /// The term, if this node is the master now. A deposed master may not know it yet, but cannot commit anything.
     pub fn mastership(&self, now: Time) -> Option<u64> {
-        (self.is_ready(now) && self.reign.is_some()).then(|| self.log.term().0)
+        (self.is_ready(now) && self.master_state.is_some()).then(|| self.log.term().0)
     }
 
     /// When this node's lease expires; `None` if it has none.
     pub fn lease(&self, now: Time) -> Option<Time> {
-        let lives = !self.ended && lives_in(self.known.view(), self.me(), self.config.row.incarnation);
-        if !lives {
+        let incarnations =
+            !self.ended && is_alive_in(self.known.view(), self.me(), self.config.row.incarnation);
+        if !incarnations {
             return None;
         }
-        let own = self.log.followed_until().filter(|_| self.reign.is_some());
-        let until = own.max(self.following.lease);
-        until.filter(|&until| now < until || self.canary.keeps_its_lease())
+        let own = self.log.followed_until().filter(|_| self.master_state.is_some());
+        let until = own.max(self.follower.lease);
+        until.filter(|&until| now < until || self.canary.keeps_expired_lease())
     }
 
     /// The membership status, for operators.
@@ -224,7 +230,7 @@ impl Core {
         Status {
             quorum: lease.is_some(),
             master: self.master(now).filter(|_| !self.ended),
-            term: self.log.term().0.max(self.following.term),
+            term: self.log.term().0.max(self.follower.term),
             epoch: self.view().epoch(),
             lease: lease.map(|until| until.since(now)),
             nodes: nodes.collect(),
@@ -240,11 +246,11 @@ impl Core {
         if self.mastership(now).is_some() {
             return Some(self.me());
         }
-        let patience = match self.view().is_watched() {
-            true => self.pace.lease,
+        let timeout = match self.view().is_watched() {
+            true => self.observer_timings.lease,
             false => self.config.timings.master_after,
         };
-        self.following.master.filter(|_| now.since(self.following.heard) < patience)
+        self.follower.master.filter(|_| now.since(self.follower.last_heartbeat) < timeout)
     }
 
     fn apply(&mut self, now: Time, event: Event) {
@@ -252,12 +258,12 @@ impl Core {
             Event::Tick { wall_ms } => {
                 self.wall = (wall_ms, now);
                 self.drive(now, replog::Event::Tick);
-                self.steer(now);
-                self.tell_station(now, station::Event::Tick);
+                self.update_tree_root(now);
+                self.drive_observers(now, observer_node::Event::Tick);
             }
-            Event::Heard { beats, at } => {
-                self.unanswered = (self.detector.heard(&beats, at), at);
-                self.tell_station(now, station::Event::Heard { beats: &beats, at });
+            Event::Heard { beats: heartbeats, at } => {
+                self.unreplied_heartbeats = (self.detector.heard(&heartbeats, at), at);
+                self.drive_observers(now, observer_node::Event::Heard { beats: &heartbeats, at });
             }
             Event::Link { peer, linked } => {
                 self.detector.link(peer, linked, now);
@@ -272,50 +278,52 @@ impl Core {
             Event::StoreFailed(why) => self.drive(now, replog::Event::StoreFailed(why)),
             Event::SnapshotMade(meta) => self.drive(now, replog::Event::SnapshotMade(meta)),
             Event::SnapshotFailed => self.drive(now, replog::Event::SnapshotFailed),
-            Event::SnapshotRead(bytes) => self.take_snapshot(now, bytes),
+            Event::SnapshotRead(bytes) => self.restore_snapshot(now, bytes),
             Event::Fenced(fenced) => self.fenced(now, fenced),
-            Event::Answered { from, answer } => self.answered(now, from, answer),
+            Event::Answered { from, answer: reply } => self.on_reply(now, from, reply),
             Event::Request { id, from, request } => {
-                if let Some(say) = self.requested(now, id, from, request) {
-                    self.answers.push((id, say));
+                if let Some(body) = self.on_request(now, id, from, request) {
+                    self.replies.push((id, body));
                 }
             }
         }
     }
 
     /// Handles a request. Returns `None` if the reply comes later.
-    fn requested(&mut self, now: Time, id: RequestId, from: NodeId, request: Request) -> Option<Say> {
-        let Some(ask) = request.ask else { return Some(Say::Refused("empty request".into())) };
+    fn on_request(&mut self, now: Time, id: RequestId, from: NodeId, request: Request) -> Option<ReplyBody> {
+        let Some(body) = request.ask else { return Some(ReplyBody::Refused("empty request".into())) };
         if request.sender != from.0 {
-            return Some(Say::Refused(format!("node {from} claims to be node {}", request.sender)));
+            return Some(ReplyBody::Refused(format!("node {from} claims to be node {}", request.sender)));
         }
         if from.0 != 0 && from != self.me() && has_ended_in(self.view(), from, request.incarnation) {
-            return Some(Say::Evicted(self.view().clone()));
+            return Some(ReplyBody::Evicted(self.view().clone()));
         }
-        match ask {
-            Ask::Newer(newer) => Some(Say::News(self.known.feed(newer.than))),
-            Ask::Change(change) => self.change(now, id, from, change),
-            _ if from.0 == 0 => Some(Say::Refused("a machine that is not a member can only join".into())),
-            Ask::Replace(replace) => self.replace(now, id, replace),
-            Ask::Lead(lead) => Some(Say::Followed(self.led(now, from, lead))),
-            Ask::Hello(hello) => Some(self.greeted(now, from, hello, request.epoch)),
-            Ask::Note(note) => {
-                self.noted(now, from, &note);
-                Some(Say::Nothing(()))
+        match body {
+            RequestBody::Newer(newer) => Some(ReplyBody::News(self.known.feed(newer.than))),
+            RequestBody::Change(change) => self.change(now, id, from, change),
+            _ if from.0 == 0 => {
+                Some(ReplyBody::Refused("a machine that is not a member can only join".into()))
             }
-            Ask::Log(_) => Some(Say::Nothing(())),
+            RequestBody::Replace(replace) => self.replace(now, id, replace),
+            RequestBody::Lead(lead) => Some(ReplyBody::Followed(self.on_master_heartbeat(now, from, lead))),
+            RequestBody::Hello(hello) => Some(self.on_hello(now, from, hello, request.epoch)),
+            RequestBody::Note(note) => {
+                self.on_observer_message(now, from, &note);
+                Some(ReplyBody::Nothing(()))
+            }
+            RequestBody::Log(_) => Some(ReplyBody::Nothing(())),
         }
     }
 
-    fn greeted(&mut self, now: Time, from: NodeId, hello: Hello, knows: u64) -> Say {
+    fn on_hello(&mut self, now: Time, from: NodeId, hello: Hello, knows: u64) -> ReplyBody {
         let (Some(row), Some(condition)) = (hello.row, hello.condition) else {
-            return Say::Refused("incomplete hello message".into());
+            return ReplyBody::Refused("incomplete hello message".into());
         };
         if row.id != from.0 {
-            return Say::Refused(format!("node {from} sent a hello as node {}", row.id));
+            return ReplyBody::Refused(format!("node {from} sent a hello as node {}", row.id));
         }
         if let Err(why) = table::check_row(&row) {
-            return Say::Refused(why);
+            return ReplyBody::Refused(why);
         }
         if self.view().node(from).is_some_and(|known| {
             known.incarnation < row.incarnation && self.detector.returning(known).is_none()
@@ -327,21 +335,21 @@ impl Core {
             self.reach.push(row);
         }
         self.detector.answered(from, condition, now);
-        let feed = Some(self.known.feed(knows)).filter(|feed| !feed.is_empty());
-        Say::Noted(Noted { master: self.master(now).map_or(0, |id| id.0), feed })
+        let update = Some(self.known.feed(knows)).filter(|update| !update.is_empty());
+        ReplyBody::Noted(HelloReply { master: self.master(now).map_or(0, |id| id.0), feed: update })
     }
 
-    fn answered(&mut self, now: Time, from: NodeId, answer: Answer) {
-        match answer.say {
-            Some(Say::Followed(followed)) => self.followed(now, from, &followed),
-            Some(Say::Noted(noted)) => self.learn(now, &noted.feed.unwrap_or_default()),
-            Some(Say::News(feed)) => self.learn(now, &feed),
-            Some(Say::Evicted(view)) if view.epoch > self.view().epoch => self.learn_end(&view),
+    fn on_reply(&mut self, now: Time, from: NodeId, reply: RpcReply) {
+        match reply.say {
+            Some(ReplyBody::Followed(followed)) => self.on_heartbeat_reply(now, from, &followed),
+            Some(ReplyBody::Noted(noted)) => self.apply_update(now, &noted.feed.unwrap_or_default()),
+            Some(ReplyBody::News(update)) => self.apply_update(now, &update),
+            Some(ReplyBody::Evicted(view)) if view.epoch > self.view().epoch => self.check_eviction(&view),
             _ => {}
         }
     }
 
-    fn learn_end(&mut self, view: &View) {
+    fn check_eviction(&mut self, view: &View) {
         let same = view.cluster == self.view().cluster;
         if same && has_ended_in(view, self.me(), self.config.row.incarnation) {
             self.evicted = Some(view.clone());
@@ -349,11 +357,11 @@ impl Core {
     }
 
     /// Restores the invariants after an event.
-    fn restore(&mut self, now: Time) {
+    fn finish_event(&mut self, now: Time) {
         self.publish_log(now);
         self.track();
         self.lead(now);
-        self.steer(now);
+        self.update_tree_root(now);
         if let Some(why) = self.log.halted() {
             self.ended = true;
             self.out.push(Effect::Failed(why));
@@ -371,35 +379,35 @@ impl Core {
         let mut effects = std::mem::take(&mut self.out);
         self.update_downs(now, &mut effects);
         effects.extend(self.reach.drain(..).map(Effect::Reach));
-        self.say_hello(now, &mut effects);
-        let answers = self.answers.drain(..);
-        effects.extend(answers.map(|(id, say)| Effect::Answer { id, answer: say.answer() }));
+        self.send_hello(now, &mut effects);
+        let answers = self.replies.drain(..);
+        effects.extend(answers.map(|(id, body)| Effect::Answer { id, answer: body.answer() }));
         if let Some(view) = self.evicted.take() {
             self.ended = true;
             effects.push(Effect::Evicted(view));
         }
         let lease = self.lease(now);
-        if lease != self.told_lease {
-            self.told_lease = lease;
+        if lease != self.reported_lease {
+            self.reported_lease = lease;
             effects.push(Effect::Lease(lease));
         }
         effects
     }
 
-    fn request(&self, ask: Ask) -> Request {
+    fn request(&self, body: RequestBody) -> Request {
         let (sender, incarnation) = (self.config.row.id, self.config.row.incarnation);
-        Request { sender, incarnation, epoch: self.view().epoch, ask: Some(ask) }
+        Request { sender, incarnation, epoch: self.view().epoch, ask: Some(body) }
     }
 
     /// Injects a bug, to prove that the simulation's checks catch it.
     #[cfg(test)]
-    pub(crate) fn infect(&mut self, canary: Canary) {
+    pub(crate) fn inject_bug(&mut self, canary: Canary) {
         self.canary = canary;
     }
 }
 
 /// True if this incarnation of `node` is UP or STALLED.
-fn lives_in(view: &View, node: NodeId, incarnation: u64) -> bool {
+fn is_alive_in(view: &View, node: NodeId, incarnation: u64) -> bool {
     view.node(node).is_some_and(|row| row.is_alive() && row.incarnation == incarnation)
 }
 
@@ -413,6 +421,6 @@ fn has_ended_in(view: &View, node: NodeId, incarnation: u64) -> bool {
 
 fn refuse_all(event: Event) -> Vec<Effect> {
     let Event::Request { id, .. } = event else { return Vec::new() };
-    let why = Say::Refused("this node's incarnation has ended".into());
+    let why = ReplyBody::Refused("this node's incarnation has ended".into());
     vec![Effect::Answer { id, answer: why.answer() }]
 }

@@ -26,35 +26,38 @@
 //! paused node never declares another DOWN. A node has two signs of life, UDP heartbeats and `ssid`'s replies, and is not
 //! declared DOWN for slowness while either arrives.
 
-use crate::heartbeat::{Heartbeat, Replay};
+use crate::heartbeat::{Heartbeat, ReplayGuard};
 use crate::path_probe::PathProbe;
-use crate::talk::{Condition, DataDaemon, Hearsay};
+use crate::rpc::{DataDaemonState, NodeCondition, RelayedHeartbeat};
 use crate::timings::Timings;
 use crate::wire::{Node, NodeState};
 use base::{Incarnation, NodeId, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::detection::*;
+
 /// After this many missed heartbeats the master requests relayed ones from other nodes.
-const MISSED: u32 = 3;
+const MISSED_HEARTBEATS: u32 = 3;
 /// How long a link may take to work again after an outage as long as the failure timeout.
 const RECONNECT_TIME: Duration = Duration::from_secs(3);
 
 /// The observations of one other node.
 #[derive(Clone, Debug)]
-struct Peer {
-    replay: Replay,
-    heard: Time,
+struct PeerState {
+    replay: ReplayGuard,
+    last_heartbeat: Time,
     linked: bool,
-    condition: Option<Condition>,
+    condition: Option<NodeCondition>,
     /// Since when a reply has been awaited.
-    answered: Time,
+    awaiting_since: Time,
     /// When the node's `ssid` last replied.
-    witness: Option<Time>,
+    last_reply: Option<Time>,
     /// When the last message arrived for which the node was granted a lease.
     granted: Option<Time>,
     /// No heartbeat has arrived since this node became a candidate, so the peer may not be sending here yet.
-    unaimed: bool,
+    not_yet_targeted: bool,
     hello: Option<Node>,
     /// The incarnation in the view, which `probe` is about.
     incarnation: u64,
@@ -65,18 +68,18 @@ struct Peer {
 
 /// This node's observations of all other nodes.
 #[derive(Clone, Debug)]
-pub struct Detector {
+pub struct FailureDetector {
     timings: Timings,
     grace: Duration,
     /// Every heartbeat that arrived before this time has been read or lost.
-    listened: Time,
-    peers: BTreeMap<NodeId, Peer>,
+    drained_at: Time,
+    peers: BTreeMap<NodeId, PeerState>,
 }
 
-impl Detector {
+impl FailureDetector {
     /// Creates a detector that tracks no nodes yet.
-    pub fn new(timings: Timings, now: Time) -> Detector {
-        Detector { timings, grace: Duration::ZERO, listened: now, peers: BTreeMap::new() }
+    pub fn new(timings: Timings, now: Time) -> FailureDetector {
+        FailureDetector { timings, grace: Duration::ZERO, drained_at: now, peers: BTreeMap::new() }
     }
 
     /// Sets the extra time that a silent node stays STALLED before it is DOWN.
@@ -90,17 +93,17 @@ impl Detector {
 
     /// Tracks exactly the nodes in `rows`. A new node's silence counts from now.
     pub fn track<'a>(&mut self, rows: impl Iterator<Item = &'a Node> + Clone) {
-        let listened = self.listened;
+        let listened = self.drained_at;
         for row in rows.clone() {
-            let peer = self.peers.entry(row.node_id()).or_insert_with(|| Peer {
-                replay: Replay::default(),
-                heard: listened,
+            let peer = self.peers.entry(row.node_id()).or_insert_with(|| PeerState {
+                replay: ReplayGuard::default(),
+                last_heartbeat: listened,
                 linked: false,
                 condition: None,
-                answered: listened,
-                witness: None,
+                awaiting_since: listened,
+                last_reply: None,
                 granted: None,
-                unaimed: false,
+                not_yet_targeted: false,
                 hello: None,
                 incarnation: row.incarnation,
                 probe: PathProbe::default(),
@@ -116,30 +119,32 @@ impl Detector {
     /// Records that this node became a master candidate. Each `ssi-init` starts sending here once its daemon tells it to.
     pub fn attend(&mut self) {
         for peer in self.peers.values_mut() {
-            (peer.heard, peer.unaimed) = (peer.heard.max(self.listened), true);
+            (peer.last_heartbeat, peer.not_yet_targeted) = (peer.last_heartbeat.max(self.drained_at), true);
         }
     }
 
     /// True if no heartbeat of `node` has arrived since this node became a candidate, and `hung_after` has not passed yet.
     pub fn awaits(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.unaimed && self.silence(peer) < self.timings.hung_after)
+        self.peers
+            .get(&node)
+            .is_some_and(|peer| peer.not_yet_targeted && self.silence(peer) < self.timings.hung_after)
     }
 
     /// Records the heartbeats from draining the socket at `at`. Returns those that are not replays.
-    pub fn heard(&mut self, beats: &[Heartbeat], at: Time) -> Vec<Heartbeat> {
-        let away = at.since(self.listened);
+    pub fn heard(&mut self, heartbeats: &[Heartbeat], at: Time) -> Vec<Heartbeat> {
+        let away = at.since(self.drained_at);
         if away > self.timings.late_after {
             for peer in self.peers.values_mut() {
-                peer.heard = peer.heard + away;
+                peer.last_heartbeat = peer.last_heartbeat + away;
             }
         }
-        self.listened = self.listened.max(at);
+        self.drained_at = self.drained_at.max(at);
         let mut fresh = Vec::new();
-        for beat in beats {
-            let Some(peer) = self.peers.get_mut(&beat.node) else { continue };
-            if peer.replay.admit(beat) {
-                (peer.heard, peer.unaimed) = (peer.heard.max(at), false);
-                fresh.push(*beat);
+        for heartbeat in heartbeats {
+            let Some(peer) = self.peers.get_mut(&heartbeat.node) else { continue };
+            if peer.replay.admit(heartbeat) {
+                (peer.last_heartbeat, peer.not_yet_targeted) = (peer.last_heartbeat.max(at), false);
+                fresh.push(*heartbeat);
             }
         }
         fresh
@@ -147,28 +152,30 @@ impl Detector {
 
     /// True if the heartbeats of `node` are currently arriving.
     pub fn hears(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| self.silence(peer) <= self.timings.interval * MISSED)
+        self.peers
+            .get(&node)
+            .is_some_and(|peer| self.silence(peer) <= self.timings.interval * MISSED_HEARTBEATS)
     }
 
     /// The newest heartbeats received from these nodes, for relaying to the master.
-    pub fn hearsay(&self, of: &[u32]) -> Vec<Hearsay> {
+    pub fn hearsay(&self, of: &[u32]) -> Vec<RelayedHeartbeat> {
         let newest = of.iter().filter_map(|&node| {
             let peer = self.peers.get(&NodeId(node))?;
             let (incarnation, sequence) = peer.replay.newest()?;
             let ago_us = u64::try_from(self.silence(peer).as_micros()).unwrap_or(u64::MAX);
-            Some(Hearsay { node, incarnation: incarnation.0, sequence, ago_us })
+            Some(RelayedHeartbeat { node, incarnation: incarnation.0, sequence, ago_us })
         });
         newest.collect()
     }
 
     /// Records heartbeats that another node relayed.
-    pub fn told(&mut self, hearsay: &[Hearsay]) {
-        for heard in hearsay {
+    pub fn told(&mut self, relayed: &[RelayedHeartbeat]) {
+        for heard in relayed {
             let Some(peer) = self.peers.get_mut(&NodeId(heard.node)) else { continue };
             let (node, incarnation) = (NodeId(heard.node), Incarnation(heard.incarnation));
             if peer.replay.admit(&Heartbeat { node, incarnation, sequence: heard.sequence }) {
-                let at = Time(self.listened.0.saturating_sub(heard.ago_us.saturating_mul(1_000)));
-                (peer.heard, peer.unaimed) = (peer.heard.max(at), false);
+                let at = Time(self.drained_at.0.saturating_sub(heard.ago_us.saturating_mul(1_000)));
+                (peer.last_heartbeat, peer.not_yet_targeted) = (peer.last_heartbeat.max(at), false);
             }
         }
     }
@@ -176,8 +183,8 @@ impl Detector {
     /// Credits all peers with a local pause of `length`, during which no replies were read.
     pub fn was_away(&mut self, length: Duration) {
         for peer in self.peers.values_mut() {
-            peer.answered = peer.answered + length;
-            peer.witness = peer.witness.map(|at| at + length);
+            peer.awaiting_since = peer.awaiting_since + length;
+            peer.last_reply = peer.last_reply.map(|at| at + length);
             peer.granted = peer.granted.map(|at| at + length);
         }
     }
@@ -186,19 +193,19 @@ impl Detector {
     pub fn link(&mut self, node: NodeId, linked: bool, now: Time) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.linked = linked;
-        peer.answered = now;
+        peer.awaiting_since = now;
         if !linked {
-            (peer.condition, peer.witness) = (None, None);
+            (peer.condition, peer.last_reply) = (None, None);
         }
     }
 
     /// Records the condition that a node's `ssid` reported.
-    pub fn answered(&mut self, node: NodeId, condition: Condition, now: Time) {
+    pub fn answered(&mut self, node: NodeId, condition: NodeCondition, now: Time) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        (peer.answered, peer.witness) = (now, Some(now));
+        (peer.awaiting_since, peer.last_reply) = (now, Some(now));
         peer.condition = Some(condition);
-        if condition.data_daemon() != DataDaemon::Starting {
-            peer.data_has_failed = condition.data_daemon() == DataDaemon::Failed;
+        if condition.data_daemon() != DataDaemonState::Starting {
+            peer.data_has_failed = condition.data_daemon() == DataDaemonState::Failed;
         }
     }
 
@@ -218,7 +225,7 @@ impl Detector {
     /// True if `node` reports that its data daemon has failed.
     pub(crate) fn lacks_data_daemon(&self, node: NodeId) -> bool {
         let condition = self.peers.get(&node).and_then(|peer| peer.condition);
-        condition.is_some_and(|condition| condition.data_daemon() == DataDaemon::Failed)
+        condition.is_some_and(|condition| condition.data_daemon() == DataDaemonState::Failed)
     }
 
     /// True if `node` must leave the cluster although its heartbeats may arrive.
@@ -233,7 +240,7 @@ impl Detector {
     }
 
     /// The condition that the node last reported, if its link is still up.
-    pub fn condition(&self, row: &Node) -> Option<Condition> {
+    pub fn condition(&self, row: &Node) -> Option<NodeCondition> {
         self.peers.get(&row.node_id())?.condition
     }
 
@@ -249,7 +256,7 @@ impl Detector {
     pub fn ask_again(&mut self, now: Time) {
         for peer in self.peers.values_mut() {
             peer.condition = None;
-            peer.answered = now;
+            peer.awaiting_since = now;
             peer.probe = PathProbe::default();
         }
     }
@@ -275,10 +282,10 @@ impl Detector {
     /// This detector's verdict on the live incarnation in `row`.
     pub fn opinion(&self, row: &Node, now: Time) -> NodeState {
         let Some(peer) = self.peers.get(&row.node_id()) else { return row.state() };
-        if self.is_over(peer, row.incarnation(), now) {
+        if self.has_failed(peer, row.incarnation(), now) {
             return NodeState::Down;
         }
-        let hangs = now.since(peer.answered) >= self.timings.stall_after
+        let hangs = now.since(peer.awaiting_since) >= self.timings.stall_after
             || self.silence(peer) >= self.timings.stall_silence()
             || self.is_unreachable(row.node_id());
         self.standing(row, hangs)
@@ -300,7 +307,7 @@ impl Detector {
         self.peers.get(&row.node_id()).is_some_and(|peer| {
             let soon =
                 |length: Duration| length + self.timings.settle >= self.timings.down_after + self.grace;
-            !self.is_witnessed(peer, now)
+            !self.replied_recently(peer, now)
                 && soon(self.silence(peer))
                 && peer.granted.is_none_or(|at| soon(now.since(at)))
         })
@@ -339,26 +346,26 @@ impl Detector {
 
     /// The time since the last heartbeat of `node`, or since tracking began.
     pub fn heard_before(&self, node: NodeId, now: Time) -> Option<Duration> {
-        self.peers.get(&node).map(|peer| now.since(peer.heard))
+        self.peers.get(&node).map(|peer| now.since(peer.last_heartbeat))
     }
 
-    fn silence(&self, peer: &Peer) -> Duration {
-        self.listened.since(peer.heard)
+    fn silence(&self, peer: &PeerState) -> Duration {
+        self.drained_at.since(peer.last_heartbeat)
     }
 
-    fn is_witnessed(&self, peer: &Peer, now: Time) -> bool {
-        peer.witness.is_some_and(|at| now.since(at) < self.timings.witness)
+    fn replied_recently(&self, peer: &PeerState, now: Time) -> bool {
+        peer.last_reply.is_some_and(|at| now.since(at) < self.timings.witness)
     }
 
-    fn is_over(&self, peer: &Peer, life: Incarnation, now: Time) -> bool {
-        let outlived = peer.replay.incarnation().is_some_and(|newest| newest > life);
-        let patience = match self.is_witnessed(peer, now) || peer.unaimed {
+    fn has_failed(&self, peer: &PeerState, incarnation: Incarnation, now: Time) -> bool {
+        let outlived = peer.replay.incarnation().is_some_and(|newest| newest > incarnation);
+        let timeout = match self.replied_recently(peer, now) || peer.not_yet_targeted {
             true => self.timings.hung_after,
             false => self.timings.down_after,
         };
         // The node may serve until its lease expires, whatever else is observed.
         let leased = peer.granted.is_some_and(|at| now.since(at) < self.timings.down_after + self.grace);
-        outlived || (self.silence(peer) >= patience + self.grace && !leased)
+        outlived || (self.silence(peer) >= timeout + self.grace && !leased)
     }
 }
 

@@ -12,16 +12,20 @@ fn beat(sequence: u64) -> Heartbeat {
     Heartbeat { node: NodeId(2), incarnation: Incarnation(7), sequence }
 }
 
-fn detector() -> Detector {
-    let mut detector = Detector::new(Timings::default(), Time(0));
+fn detector() -> FailureDetector {
+    let mut detector = FailureDetector::new(Timings::default(), Time(0));
     detector.track([row(NodeState::Up)].iter());
     detector.link(NodeId(2), true, Time(0));
-    detector.answered(NodeId(2), Condition { data_up: true, daemon: 1, ..Condition::default() }, Time(0));
+    detector.answered(
+        NodeId(2),
+        NodeCondition { data_up: true, daemon: 1, ..NodeCondition::default() },
+        Time(0),
+    );
     detector
 }
 
 /// Drains an empty socket every 25 ms.
-fn listen(detector: &mut Detector, from_ms: u64, to_ms: u64) {
+fn listen(detector: &mut FailureDetector, from_ms: u64, to_ms: u64) {
     for at in (from_ms..=to_ms).step_by(25) {
         detector.heard(&[], Time(at * MS));
     }
@@ -43,11 +47,11 @@ fn a_silent_supervisor_whose_ssid_answers_is_stalled_and_down_only_when_it_stays
         listen(&mut detector, at, at);
         detector.answered(
             NodeId(2),
-            Condition { data_up: true, daemon: 1, ..Condition::default() },
+            NodeCondition { data_up: true, daemon: 1, ..NodeCondition::default() },
             Time(at * MS),
         );
-        let opinion = detector.opinion(&row(NodeState::Up), Time(at * MS));
-        assert_eq!(opinion, if at < 600 { NodeState::Up } else { NodeState::Stalled }, "{at} ms");
+        let verdict = detector.opinion(&row(NodeState::Up), Time(at * MS));
+        assert_eq!(verdict, if at < 600 { NodeState::Up } else { NodeState::Stalled }, "{at} ms");
     }
     // If heartbeats resume, the node is UP again.
     let mut resumed = detector.clone();
@@ -82,13 +86,13 @@ fn a_lost_link_or_an_absent_data_daemon_is_stalled_until_it_reports_again() {
     assert_eq!(detector.opinion(&row(NodeState::Stalled), Time(2 * MS)), NodeState::Stalled);
     detector.answered(
         NodeId(2),
-        Condition { data_up: false, daemon: 2, ..Condition::default() },
+        NodeCondition { data_up: false, daemon: 2, ..NodeCondition::default() },
         Time(3 * MS),
     );
     assert_eq!(detector.opinion(&row(NodeState::Stalled), Time(3 * MS)), NodeState::Stalled);
     detector.answered(
         NodeId(2),
-        Condition { data_up: true, daemon: 2, ..Condition::default() },
+        NodeCondition { data_up: true, daemon: 2, ..NodeCondition::default() },
         Time(4 * MS),
     );
     assert_eq!(detector.opinion(&row(NodeState::Stalled), Time(4 * MS)), NodeState::Up);
@@ -134,7 +138,7 @@ fn a_node_that_may_not_know_whom_to_serve_is_stalled_and_not_down() {
 #[test]
 fn a_supervisor_that_others_hear_lives_as_long_as_they_do() {
     let (mut here, mut there) = (detector(), detector());
-    let is_missed = |here: &Detector| !here.hears(NodeId(2));
+    let is_missed = |here: &FailureDetector| !here.hears(NodeId(2));
     for (sequence, at) in (25..=5_000).step_by(25).enumerate() {
         here.heard(&[], Time(at * MS));
         there.heard(&[beat(sequence as u64 + 1)], Time(at * MS));

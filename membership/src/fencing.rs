@@ -18,10 +18,13 @@ pub mod agent;
 pub mod device;
 pub mod feeder;
 pub mod fencer;
-mod guard;
+mod task;
 
-pub use agent::{Crew, Report};
-pub use device::{Action, Device, Fault, Level, Plan};
-pub use feeder::Feeder;
+pub use agent::{AgentReport, RunningAgents};
+pub use device::{Action, Device, DeviceError, FencePlan, Level};
+pub use feeder::WatchdogFeeder;
 pub use fencer::{Effect, Event, Fencer, RunId};
-pub(crate) use guard::{Guard, Wanted};
+
+#[doc(hidden)]
+pub use crate::compat::fencing::*;
+pub(crate) use task::{FenceRequest, FencingTask};

@@ -1,13 +1,15 @@
 //! The membership API for the rest of the daemon.
 
 use crate::Error;
-use crate::command::{Act, Command, Describe, Drain, HoldShare, Life, LimitUser, Rename, ReturnPids};
+use crate::command::{
+    Command, Drain, HoldShare, LimitUser, NodeIncarnation, Operation, Rename, ReturnPids, SetProperty,
+};
 use crate::core::Status;
 use crate::history::{History, Transitions};
 use crate::lease::Lease;
-use crate::shell::random_number;
-use crate::shell::{Ended, Input, Shared};
-use crate::talk::{Ask, Change, DataDaemon, Decided, Replace, Say};
+use crate::rpc::{ChangeReply, ChangeRequest, DataDaemonState, ReplaceVoter, ReplyBody, RequestBody};
+use crate::runtime::random_number;
+use crate::runtime::{ExitReason, Input, Shared};
 use crate::wire::{Node, Property, View};
 use base::{Epoch, NodeId, PidBlock};
 use std::sync::atomic::Ordering;
@@ -81,7 +83,7 @@ impl Handle {
     }
 
     /// Reports the data daemon's state to the master. If it has failed, this node loses its lease and is declared DOWN.
-    pub fn set_data_daemon(&self, state: DataDaemon) {
+    pub fn set_data_daemon(&self, state: DataDaemonState) {
         self.shared.data_daemon.store(state.into(), Ordering::Relaxed);
     }
 
@@ -100,7 +102,7 @@ impl Handle {
         let _ = self.shared.inbox.try_send(Input::Wake);
         let mut lease = self.lease();
         while lease.is_held() && lease.changed().await.is_some() {}
-        self.decide(Act::Leave(self.life())).await.map(drop)
+        self.commit(Operation::Leave(self.incarnation())).await.map(drop)
     }
 
     /// Allocates a spare pid block to this node, which keeps it across incarnations until it returns it.
@@ -108,7 +110,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if this incarnation has ended, no block is left, or the node has the maximum; [`Error::Undecided`].
     pub async fn take_pids(&self) -> Result<PidBlock, Error> {
-        self.decide(Act::TakePids(self.life())).await.map(|decided| PidBlock(granted(&decided)))
+        self.commit(Operation::TakePids(self.incarnation())).await.map(|decided| PidBlock(granted(&decided)))
     }
 
     /// Returns a spare pid block. No task on this node may have a pid in it.
@@ -116,7 +118,9 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if this incarnation has ended, or another node has the block; [`Error::Undecided`].
     pub async fn return_pids(&self, block: PidBlock) -> Result<(), Error> {
-        self.decide(Act::ReturnPids(ReturnPids { life: self.life(), block: block.0 })).await.map(drop)
+        self.commit(Operation::ReturnPids(ReturnPids { life: self.incarnation(), block: block.0 }))
+            .await
+            .map(drop)
     }
 
     /// Permanently allocates a range of object ids to this node, and returns its number ([`crate::ranges::object_ids`]).
@@ -124,7 +128,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if this incarnation has ended, or no range is left; [`Error::Undecided`].
     pub async fn take_objects(&self) -> Result<u32, Error> {
-        self.decide(Act::TakeObjects(self.life())).await.map(|decided| granted(&decided))
+        self.commit(Operation::TakeObjects(self.incarnation())).await.map(|decided| granted(&decided))
     }
 
     /// Sets a user's cluster-wide process limit; 0 removes it.
@@ -132,7 +136,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] for root, or if too many users have a limit; [`Error::Undecided`].
     pub async fn limit_user(&self, uid: u32, processes: u32) -> Result<(), Error> {
-        self.decide(Act::LimitUser(LimitUser { uid, processes })).await.map(drop)
+        self.commit(Operation::LimitUser(LimitUser { uid, processes })).await.map(drop)
     }
 
     /// Sets this node's share of a user's limit to `processes`, or to as much as is free, and returns the epoch at which that
@@ -141,12 +145,13 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if this incarnation has ended; [`Error::Undecided`], after which the change may still commit.
     pub async fn hold_share(&self, uid: u32, processes: u32) -> Result<Epoch, Error> {
-        let decided = self.decide(Act::HoldShare(HoldShare { life: self.life(), uid, processes })).await?;
+        let decided =
+            self.commit(Operation::HoldShare(HoldShare { life: self.incarnation(), uid, processes })).await?;
         Ok(Epoch(decided.outcome.map_or(0, |outcome| outcome.number)))
     }
 
-    fn life(&self) -> Life {
-        Life { node: self.shared.local.id, life: self.shared.local.incarnation }
+    fn incarnation(&self) -> NodeIncarnation {
+        NodeIncarnation { node: self.shared.local.id, life: self.shared.local.incarnation }
     }
 
     /// Permanently removes a DOWN node from the table. A voter is replaced first.
@@ -154,7 +159,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if it is alive or unknown, [`Error::Undecided`] without a master in time.
     pub async fn remove(&self, node: NodeId) -> Result<(), Error> {
-        self.decide(Act::Remove(node.0)).await.map(drop)
+        self.commit(Operation::Remove(node.0)).await.map(drop)
     }
 
     /// Renames a node.
@@ -162,7 +167,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if the name is invalid or in use; [`Error::Undecided`].
     pub async fn rename(&self, node: NodeId, name: &str) -> Result<(), Error> {
-        self.decide(Act::Rename(Rename { node: node.0, name: name.into() })).await.map(drop)
+        self.commit(Operation::Rename(Rename { node: node.0, name: name.into() })).await.map(drop)
     }
 
     /// Drains or undrains a node. No new work is placed on a drained node.
@@ -170,7 +175,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if there is no such node; [`Error::Undecided`].
     pub async fn drain(&self, node: NodeId, drained: bool) -> Result<(), Error> {
-        self.decide(Act::Drain(Drain { node: node.0, drained })).await.map(drop)
+        self.commit(Operation::Drain(Drain { node: node.0, drained })).await.map(drop)
     }
 
     /// Sets a property in a node's row. An empty value removes the key.
@@ -179,7 +184,7 @@ impl Handle {
     /// [`Error::Refused`] if the property is too long, or the node has too many; [`Error::Undecided`].
     pub async fn set_info(&self, node: NodeId, key: &str, value: &str) -> Result<(), Error> {
         let property = Some(Property { key: key.into(), value: value.into() });
-        self.decide(Act::Describe(Describe { node: node.0, property })).await.map(drop)
+        self.commit(Operation::Describe(SetProperty { node: node.0, property })).await.map(drop)
     }
 
     /// Sets the desired number of voters: 1, 3, 5 or 7. The master reconfigures in the background.
@@ -187,7 +192,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] for another number; [`Error::Undecided`].
     pub async fn set_voters(&self, wanted: u32) -> Result<(), Error> {
-        self.decide(Act::WantVoters(wanted)).await.map(drop)
+        self.commit(Operation::WantVoters(wanted)).await.map(drop)
     }
 
     /// Sets the largest cluster size, 3 to 256, at which the master monitors every node directly. A larger cluster uses observer
@@ -196,7 +201,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] for another number; [`Error::Undecided`].
     pub async fn set_direct_max(&self, most: u32) -> Result<(), Error> {
-        self.decide(Act::DirectMax(most)).await.map(drop)
+        self.commit(Operation::DirectMax(most)).await.map(drop)
     }
 
     /// Sets the lease, the failure timeout and the I/O timeout.
@@ -204,7 +209,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if their relations do not hold; [`Error::Undecided`].
     pub async fn set_timeouts(&self, timeouts: crate::Timeouts) -> Result<(), Error> {
-        self.decide(Act::Timeouts(timeouts)).await.map(drop)
+        self.commit(Operation::Timeouts(timeouts)).await.map(drop)
     }
 
     /// Replaces the voter `old` by `new`, and waits until that is done.
@@ -212,14 +217,14 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if `old` is not a voter, or `new` cannot become one; [`Error::Undecided`].
     pub async fn replace_voter(&self, old: NodeId, new: NodeId) -> Result<(), Error> {
-        self.change(Ask::Replace(Replace { old: old.0, new: new.0 })).await.map(drop)
+        self.change(RequestBody::Replace(ReplaceVoter { old: old.0, new: new.0 })).await.map(drop)
     }
 
     /// Waits until this node's membership ends, and returns the reason.
-    pub async fn ended(&self) -> Ended {
+    pub async fn ended(&self) -> ExitReason {
         let mut ended = self.shared.ended.clone();
         let seen = ended.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
-        seen.unwrap_or_else(|| Ended::Failed("its thread was stopped".into()))
+        seen.unwrap_or_else(|| ExitReason::Failed("its thread was stopped".into()))
     }
 
     /// Stops the threads within one tick, without notifying the cluster.
@@ -229,32 +234,37 @@ impl Handle {
     }
 
     /// Commits an operation exactly once, across retries.
-    pub(crate) async fn decide(&self, act: Act) -> Result<Decided, Error> {
-        let command = Some(Command { at_ms: 0, act: Some(act) });
-        self.change(Ask::Change(Change { command, session: random_number(), forwarded: false })).await
+    pub(crate) async fn commit(&self, operation: Operation) -> Result<ChangeReply, Error> {
+        let command = Some(Command { at_ms: 0, act: Some(operation) });
+        self.change(RequestBody::Change(ChangeRequest {
+            command,
+            session: random_number(),
+            forwarded: false,
+        }))
+        .await
     }
 
     /// Sends a change request to the current master, with retries.
-    pub(crate) async fn change(&self, ask: Ask) -> Result<Decided, Error> {
+    pub(crate) async fn change(&self, body: RequestBody) -> Result<ChangeReply, Error> {
         let local = self.shared.local.node_id();
         let deadline = Instant::now() + CHANGE_DEADLINE;
         let mut attempts = tokio::time::interval(ATTEMPT_INTERVAL);
         while Instant::now() < deadline {
             attempts.tick().await;
-            let mut answer = Some(self.shared.ask_core(local, self.shared.request(ask.clone())).await);
-            if let Some(Say::NotMaster(master)) = answer.as_ref().and_then(|answer| answer.say.as_ref()) {
-                answer = match master {
+            let mut reply = Some(self.shared.call_core(local, self.shared.request(body.clone())).await);
+            if let Some(ReplyBody::NotMaster(master)) = reply.as_ref().and_then(|reply| reply.say.as_ref()) {
+                reply = match master {
                     0 => None,
-                    master => self.shared.ask_peer(NodeId(*master), ask.clone()).await,
+                    master => self.shared.call_peer(NodeId(*master), body.clone()).await,
                 };
             }
-            match answer.and_then(|answer| answer.say) {
-                Some(Say::Decided(decided)) => return Ok(decided),
+            match reply.and_then(|reply| reply.say) {
+                Some(ReplyBody::Decided(decided)) => return Ok(decided),
                 // The leave was committed, but its reply was lost.
-                Some(Say::Evicted(_)) if self.shared.leaving.load(Ordering::Relaxed) => {
-                    return Ok(Decided::default());
+                Some(ReplyBody::Evicted(_)) if self.shared.leaving.load(Ordering::Relaxed) => {
+                    return Ok(ChangeReply::default());
                 }
-                Some(Say::Refused(why)) => return Err(Error::Refused(why)),
+                Some(ReplyBody::Refused(why)) => return Err(Error::Refused(why)),
                 _ => {}
             }
         }
@@ -262,6 +272,6 @@ impl Handle {
     }
 }
 
-fn granted(decided: &Decided) -> u32 {
+fn granted(decided: &ChangeReply) -> u32 {
     decided.outcome.as_ref().map_or(0, |outcome| outcome.granted)
 }

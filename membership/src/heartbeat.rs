@@ -12,9 +12,12 @@
 //! length as u32) and the preceding bytes. Invariant: a decoded heartbeat was made by a holder of *this* cluster's key;
 //! [`ReplayGuard`] also rejects one that was seen before.
 
-mod echo;
+mod lease_reply;
 
-pub use echo::{ECHO_BYTES, Echo};
+pub use lease_reply::{LEASE_REPLY_BYTES, LeaseReply};
+
+#[doc(hidden)]
+pub use crate::compat::heartbeat::*;
 
 use crate::Error;
 use base::{Incarnation, NodeId};
@@ -49,7 +52,7 @@ impl Heartbeat {
 
     /// The signed bytes.
     fn bytes(&self, magic: [u8; 4]) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(ECHO_BYTES);
+        let mut bytes = Vec::with_capacity(LEASE_REPLY_BYTES);
         bytes.extend_from_slice(&magic);
         bytes.extend_from_slice(&[VERSION, 0, 0, 0]);
         bytes.extend_from_slice(&self.node.0.to_le_bytes());
@@ -117,11 +120,11 @@ fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 
 /// Replay protection for one node: rejects a heartbeat that is not newer than the last one accepted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Replay {
+pub struct ReplayGuard {
     newest: Option<(Incarnation, u64)>,
 }
 
-impl Replay {
+impl ReplayGuard {
     /// Accepts and records `heartbeat` if it is newer than all earlier ones.
     pub fn admit(&mut self, heartbeat: &Heartbeat) -> bool {
         let stamp = (heartbeat.incarnation, heartbeat.sequence);
@@ -172,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_replay_and_an_older_life_are_refused() {
-        let mut replay = Replay::default();
+        let mut replay = ReplayGuard::default();
         assert!(replay.admit(&beat(1, 5)));
         assert!(!replay.admit(&beat(1, 5)));
         assert!(!replay.admit(&beat(1, 4)));

@@ -3,16 +3,19 @@
 //! Invariant: a reader of [`Transitions`] gets every transition after its starting point, once and in order, or an error if they
 //! are no longer kept.
 
-use crate::table::{Feed, Table};
+use crate::table::{Table, TableUpdate};
 use crate::transition::Transition;
 use crate::wire::View;
 use base::Epoch;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
+#[doc(hidden)]
+pub use crate::compat::history::*;
+
 /// Why there is no next transition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Missed {
+pub enum HistoryError {
     /// The requested transition is no longer kept. Restart from the current view.
     #[error("transitions before {oldest} are no longer kept; restart from the current membership view")]
     TooOld {
@@ -48,9 +51,9 @@ impl History {
     }
 
     /// Applies an update, and returns the new view if there is one.
-    pub fn take(&self, feed: &Feed) -> Option<Arc<View>> {
+    pub fn take(&self, update: &TableUpdate) -> Option<Arc<View>> {
         let mut table = self.table_locked();
-        if !table.take(feed) {
+        if !table.take(update) {
             return None;
         }
         let view = Arc::new(table.view().clone());
@@ -65,7 +68,7 @@ impl History {
     }
 
     /// The update for a reader that has everything up to epoch `after`.
-    pub fn feed(&self, after: u64) -> Feed {
+    pub fn feed(&self, after: u64) -> TableUpdate {
         self.table_locked().feed(after)
     }
 
@@ -90,12 +93,16 @@ impl History {
     }
 
     /// Transition `number` and the resulting view, which is derived from `before` if possible.
-    fn step(&self, number: u64, before: Option<View>) -> Result<Option<(Arc<Transition>, View)>, Missed> {
+    fn step(
+        &self,
+        number: u64,
+        before: Option<View>,
+    ) -> Result<Option<(Arc<Transition>, View)>, HistoryError> {
         let table = self.table_locked();
         if number > table.view().epoch {
             return Ok(None);
         }
-        let missed = Missed::TooOld { oldest: table.oldest() };
+        let missed = HistoryError::TooOld { oldest: table.oldest() };
         let step = table.transition(number).cloned().ok_or(missed)?;
         if let Some(mut view) = before
             && view.advance(&step)
@@ -129,7 +136,7 @@ impl Transitions {
     /// # Errors
     /// [`HistoryError::TooOld`] if it is no longer kept (at most [`HISTORY_MAX`](crate::table::HISTORY_MAX) are);
     /// [`HistoryError::Ended`].
-    pub async fn next(&mut self) -> Result<Arc<(Transition, View)>, Missed> {
+    pub async fn next(&mut self) -> Result<Arc<(Transition, View)>, HistoryError> {
         loop {
             // Mark the view as seen before checking, so that any later change wakes this task.
             self.views.borrow_and_update();
@@ -148,13 +155,13 @@ impl Transitions {
         Epoch(self.after)
     }
 
-    async fn wait(&mut self) -> Result<(), Missed> {
+    async fn wait(&mut self) -> Result<(), HistoryError> {
         let Some(ended) = &mut self.ended else {
-            return self.views.changed().await.map_err(|_| Missed::Ended);
+            return self.views.changed().await.map_err(|_| HistoryError::Ended);
         };
         tokio::select! {
-            changed = self.views.changed() => changed.map_err(|_| Missed::Ended),
-            _ = ended.wait_for(|ended| *ended) => Err(Missed::Ended),
+            changed = self.views.changed() => changed.map_err(|_| HistoryError::Ended),
+            _ = ended.wait_for(|ended| *ended) => Err(HistoryError::Ended),
         }
     }
 }

@@ -20,22 +20,22 @@ pub struct Lease {
 
 /// The side that sets the lease's expiry.
 #[derive(Debug)]
-pub struct Lessor {
+pub struct LeaseWriter {
     until: Arc<AtomicU64>,
     held: watch::Sender<bool>,
 }
 
 impl Lease {
     /// Creates an expired lease and its writer.
-    pub fn new() -> (Lessor, Lease) {
+    pub fn new() -> (LeaseWriter, Lease) {
         Lease::on(Clock::default())
     }
 
     /// As [`Lease::new`], on the given clock.
-    pub fn on(clock: Clock) -> (Lessor, Lease) {
+    pub fn on(clock: Clock) -> (LeaseWriter, Lease) {
         let until = Arc::new(AtomicU64::new(0));
         let (out, held) = watch::channel(false);
-        (Lessor { until: until.clone(), held: out }, Lease { until, held, clock })
+        (LeaseWriter { until: until.clone(), held: out }, Lease { until, held, clock })
     }
 
     /// True if this node may serve now, such as by granting a lock or writing to shared storage.
@@ -61,7 +61,7 @@ impl Lease {
     }
 }
 
-impl Lessor {
+impl LeaseWriter {
     /// Sets the expiry; `None` ends the lease.
     pub fn set(&self, until: Option<Time>) {
         let end = until.map_or(0, |until| until.0);

@@ -3,7 +3,7 @@
 //! Invariant: no link change is lost. If the fabric's event queue overflows, the state of all links is read again.
 
 use crate::core::Event;
-use crate::shell::{Inbox, Input};
+use crate::runtime::{Inbox, Input};
 use fabric::{Endpoint, LinkEvent, Peer, Role};
 use std::sync::mpsc;
 
@@ -14,14 +14,14 @@ pub(crate) async fn watch(endpoint: Endpoint, inbox: Inbox) {
     loop {
         if std::mem::take(&mut missed) {
             for status in endpoint.status().peers {
-                if tell_link(&inbox, status.peer, status.connected).await.is_none() {
+                if send_link_event(&inbox, status.peer, status.connected).await.is_none() {
                     return;
                 }
             }
         }
         let told = match links.recv().await {
-            Ok(LinkEvent::Connected(peer)) => tell_link(&inbox, peer, true).await,
-            Ok(LinkEvent::Lost(peer)) => tell_link(&inbox, peer, false).await,
+            Ok(LinkEvent::Connected(peer)) => send_link_event(&inbox, peer, true).await,
+            Ok(LinkEvent::Lost(peer)) => send_link_event(&inbox, peer, false).await,
             Err(tokio::sync::broadcast::error::RecvError::Lagged(_)) => {
                 missed = true;
                 Some(())
@@ -35,7 +35,7 @@ pub(crate) async fn watch(endpoint: Endpoint, inbox: Inbox) {
 }
 
 /// Returns `None` once the core is gone. Waits if the inbox is full, because a link event must not be lost.
-async fn tell_link(inbox: &Inbox, peer: Peer, linked: bool) -> Option<()> {
+async fn send_link_event(inbox: &Inbox, peer: Peer, linked: bool) -> Option<()> {
     if peer.role != Role::Control {
         return Some(());
     }

@@ -12,14 +12,17 @@
 use base::NodeId;
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use crate::compat::quota::*;
+
 /// The maximum number of users with a limit.
 pub const LIMITS_MAX: usize = 1_024;
 /// The node id under which the limit itself is stored.
-const WHOLE: u32 = 0;
+const LIMIT_KEY: u32 = 0;
 
 /// A user's limit, or a node's share of it.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Portion {
+pub struct LimitShare {
     /// The user id.
     #[prost(uint32, tag = "1")]
     pub uid: u32,
@@ -33,7 +36,7 @@ pub struct Portion {
 
 /// A change of a limit or share.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct PortionChange {
+pub struct LimitShareChange {
     /// The user id.
     #[prost(uint32, tag = "1")]
     pub uid: u32,
@@ -53,41 +56,41 @@ pub struct PortionChange {
 pub struct Quotas {
     /// Sorted by user, then by node.
     #[prost(message, repeated, tag = "1")]
-    pub portions: Vec<Portion>,
+    pub portions: Vec<LimitShare>,
 }
 
 impl Quotas {
     fn portion(&self, uid: u32, node: u32) -> u32 {
-        let place = self.portions.binary_search_by_key(&(uid, node), |known| (known.uid, known.node));
-        place.map_or(0, |at| self.portions[at].processes)
+        let position = self.portions.binary_search_by_key(&(uid, node), |known| (known.uid, known.node));
+        position.map_or(0, |at| self.portions[at].processes)
     }
 
     /// A user's process limit; `None` if there is none.
     pub fn limit(&self, uid: u32) -> Option<u32> {
-        Some(self.portion(uid, WHOLE)).filter(|limit| *limit > 0)
+        Some(self.portion(uid, LIMIT_KEY)).filter(|limit| *limit > 0)
     }
 
     /// Users with a limit, and their limits.
     pub fn limits(&self) -> impl Iterator<Item = (u32, u32)> + '_ {
-        let limits = self.portions.iter().filter(|portion| portion.node == WHOLE);
+        let limits = self.portions.iter().filter(|share| share.node == LIMIT_KEY);
         limits.map(|limit| (limit.uid, limit.processes))
     }
 
     /// A node's share of a user's limit.
     pub fn share(&self, uid: u32, node: NodeId) -> u32 {
-        if node.0 == WHOLE { 0 } else { self.portion(uid, node.0) }
+        if node.0 == LIMIT_KEY { 0 } else { self.portion(uid, node.0) }
     }
 
     /// The shares of a user, by node.
     pub fn shares(&self, uid: u32) -> impl Iterator<Item = (NodeId, u32)> + '_ {
-        let shares = self.portions.iter().filter(move |share| share.uid == uid && share.node != WHOLE);
+        let shares = self.portions.iter().filter(move |share| share.uid == uid && share.node != LIMIT_KEY);
         shares.map(|share| (NodeId(share.node), share.processes))
     }
 
     /// The part of a user's limit that no node holds.
     pub fn free(&self, uid: u32) -> u32 {
         let given: u32 = self.shares(uid).map(|(_, share)| share).sum();
-        self.portion(uid, WHOLE).saturating_sub(given)
+        self.portion(uid, LIMIT_KEY).saturating_sub(given)
     }
 
     /// Sets a user's limit, or removes it (0). Shares that exceed the new limit shrink proportionally.
@@ -107,7 +110,7 @@ impl Quotas {
             let smaller = u64::from(share) * u64::from(processes) / given;
             self.put(uid, node.0, u32::try_from(smaller).unwrap_or(share));
         }
-        self.put(uid, WHOLE, processes);
+        self.put(uid, LIMIT_KEY, processes);
         Ok(())
     }
 
@@ -120,21 +123,21 @@ impl Quotas {
 
     /// Frees the shares of the nodes for which `is_over` holds.
     pub(crate) fn forget(&mut self, is_over: impl Fn(NodeId) -> bool) {
-        self.portions.retain(|portion| portion.node == WHOLE || !is_over(NodeId(portion.node)));
+        self.portions.retain(|share| share.node == LIMIT_KEY || !is_over(NodeId(share.node)));
     }
 
     fn put(&mut self, uid: u32, node: u32, processes: u32) {
-        let place = self.portions.binary_search_by_key(&(uid, node), |known| (known.uid, known.node));
-        match (place, processes) {
+        let position = self.portions.binary_search_by_key(&(uid, node), |known| (known.uid, known.node));
+        match (position, processes) {
             (Ok(at), 0) => drop(self.portions.remove(at)),
             (Ok(at), _) => self.portions[at].processes = processes,
             (Err(_), 0) => {}
-            (Err(at), _) => self.portions.insert(at, Portion { uid, node, processes }),
+            (Err(at), _) => self.portions.insert(at, LimitShare { uid, node, processes }),
         }
     }
 
     /// The differences between these quotas and `after`.
-    pub(crate) fn changes_to(&self, after: &Quotas) -> Vec<PortionChange> {
+    pub(crate) fn changes_to(&self, after: &Quotas) -> Vec<LimitShareChange> {
         let mut changes: BTreeMap<(u32, u32), (u32, u32)> = BTreeMap::new();
         for old in &self.portions {
             changes.entry((old.uid, old.node)).or_default().0 = old.processes;
@@ -143,19 +146,19 @@ impl Quotas {
             changes.entry((new.uid, new.node)).or_default().1 = new.processes;
         }
         let differ = changes.into_iter().filter(|(_, (before, after))| before != after);
-        differ.map(|((uid, node), (before, after))| PortionChange { uid, node, before, after }).collect()
+        differ.map(|((uid, node), (before, after))| LimitShareChange { uid, node, before, after }).collect()
     }
 
     /// Applies a change. Applying its reverse undoes it.
-    pub(crate) fn set(&mut self, change: &PortionChange) {
+    pub(crate) fn set(&mut self, change: &LimitShareChange) {
         self.put(change.uid, change.node, change.after);
     }
 }
 
-impl PortionChange {
+impl LimitShareChange {
     /// The change that undoes this one.
-    pub(crate) fn reverse(self) -> PortionChange {
-        PortionChange { before: self.after, after: self.before, ..self }
+    pub(crate) fn reverse(self) -> LimitShareChange {
+        LimitShareChange { before: self.after, after: self.before, ..self }
     }
 }
 

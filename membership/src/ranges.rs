@@ -16,6 +16,9 @@ use base::regions::{PID_BLOCK, PID_BLOCKS};
 use base::{NodeId, ObjectId, Pid, PidBlock};
 use std::ops::Range;
 
+#[doc(hidden)]
+pub use crate::compat::ranges::*;
+
 /// The maximum number of spare pid blocks per node.
 pub const PID_BLOCKS_MAX: usize = 64;
 /// The maximum number of object id ranges in a cluster.
@@ -28,15 +31,15 @@ pub const OBJECT_RANGE_BITS: u32 = 40;
 pub struct Ranges {
     /// Spare blocks of pids, by number.
     #[prost(message, repeated, tag = "1")]
-    pub pids: Vec<Grant>,
+    pub pids: Vec<RangeGrant>,
     /// Ranges of object ids, by number.
     #[prost(message, repeated, tag = "2")]
-    pub objects: Vec<Grant>,
+    pub objects: Vec<RangeGrant>,
 }
 
 /// One range and its owner.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Grant {
+pub struct RangeGrant {
     /// The number of the range.
     #[prost(uint32, tag = "1")]
     pub number: u32,
@@ -118,7 +121,7 @@ impl Ranges {
     /// Applies a change. Applying its reverse undoes it.
     pub(crate) fn set(&mut self, change: &RangeChange) {
         let grants = if change.objects { &mut self.objects } else { &mut self.pids };
-        let grant = (change.after != 0).then_some(Grant { number: change.number, node: change.after });
+        let grant = (change.after != 0).then_some(RangeGrant { number: change.number, node: change.after });
         match (grants.binary_search_by_key(&change.number, |grant| grant.number), grant) {
             (Ok(at), Some(grant)) => grants[at] = grant,
             (Err(at), Some(grant)) => grants.insert(at, grant),
@@ -135,13 +138,13 @@ impl RangeChange {
     }
 }
 
-fn holder(grants: &[Grant], number: u32) -> Option<NodeId> {
+fn holder(grants: &[RangeGrant], number: u32) -> Option<NodeId> {
     let at = grants.binary_search_by_key(&number, |grant| grant.number).ok()?;
     Some(NodeId(grants[at].node))
 }
 
-fn differences(old: &[Grant], new: &[Grant], objects: bool) -> Vec<RangeChange> {
-    let node = |grants: &[Grant], number| holder(grants, number).map_or(0, |node| node.0);
+fn differences(old: &[RangeGrant], new: &[RangeGrant], objects: bool) -> Vec<RangeChange> {
+    let node = |grants: &[RangeGrant], number| holder(grants, number).map_or(0, |node| node.0);
     let mut numbers: Vec<u32> = old.iter().chain(new).map(|grant| grant.number).collect();
     numbers.sort_unstable();
     numbers.dedup();
@@ -155,9 +158,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn grants() -> impl Strategy<Value = Vec<Grant>> {
+    fn grants() -> impl Strategy<Value = Vec<RangeGrant>> {
         prop::collection::btree_map(0u32..40, 1u32..5, 0..20)
-            .prop_map(|grants| grants.into_iter().map(|(number, node)| Grant { number, node }).collect())
+            .prop_map(|grants| grants.into_iter().map(|(number, node)| RangeGrant { number, node }).collect())
     }
 
     fn ranges() -> impl Strategy<Value = Ranges> {
@@ -166,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_number_says_who_has_it() {
-        let grant = |number, node| Grant { number, node };
+        let grant = |number, node| RangeGrant { number, node };
         let ranges =
             Ranges { pids: vec![grant(4_000, 3), grant(4_095, 2)], objects: vec![grant(0, 1), grant(7, 2)] };
         assert_eq!(ranges.pid_holder(Pid(4_096_000)), Some(NodeId(3)));

@@ -1,9 +1,9 @@
 //! Offline recovery of a cluster that can never have a quorum again. All its nodes must be stopped.
 
-use crate::joining::{log_dir, remove_leftover};
+use crate::bootstrap::{log_dir, remove_leftover};
 use crate::table::Table;
 use crate::wire::{Node, NodeState, View};
-use crate::{Error, saved};
+use crate::{Error, table_file};
 use replog::Voters;
 use std::path::Path;
 
@@ -16,14 +16,14 @@ const EPOCH_GAP: u64 = 1 << 20;
 /// # Errors
 /// No table, one without this node, or a state directory that cannot be written.
 pub fn recover_table(state_dir: &Path, local: &Node) -> Result<View, Error> {
-    let (mut view, id) = (saved::load(state_dir)?.view().clone(), local.node_id());
+    let (mut view, id) = (table_file::load(state_dir)?.view().clone(), local.node_id());
     let row = view.nodes.iter_mut().find(|row| row.id == local.id).ok_or(Error::NotInTable(id))?;
     (row.control_address, row.data_address) = (local.control_address.clone(), local.data_address.clone());
     view.nodes.iter_mut().filter(|row| row.is_alive()).for_each(|row| row.set_state(NodeState::Down));
     view.epoch += EPOCH_GAP;
     (view.master, view.voters, view.era) = (local.id, vec![local.id], view.epoch);
     remove_leftover(state_dir)?;
-    saved::save(state_dir, &Table::from_view(view.clone()))?;
+    table_file::save(state_dir, &Table::from_view(view.clone()))?;
     replog::create(&log_dir(state_dir), id, |first| Some(Voters::of([first])))?;
     Ok(view)
 }

@@ -1,9 +1,9 @@
 //! The MEMBERSHIP fabric service: passes peers' requests to the core, and forwards join requests to the master.
 
 use crate::core::Event;
-use crate::shell::{Input, Shared};
-use crate::table::Feed;
-use crate::talk::{Answer, Ask, Change, Request, Say};
+use crate::rpc::{ChangeRequest, ReplyBody, Request, RequestBody, RpcReply};
+use crate::runtime::{Input, Shared};
+use crate::table::TableUpdate;
 use base::NodeId;
 use bytes::Bytes;
 use fabric::{Message, NEWCOMER, Peer, Priority, Reply, Role, Service, service};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// How long a long poll for a newer view waits before it returns an empty update.
-pub const NEWER_WAIT: Duration = Duration::from_secs(4);
+pub const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(4);
 /// The timeout of a change that is forwarded to the master.
 const FORWARD_DEADLINE: Duration = Duration::from_secs(2);
 
@@ -24,42 +24,42 @@ const SEND_DEADLINE: Duration = Duration::from_millis(500);
 const LOG: u64 = 0;
 
 /// The handler of the MEMBERSHIP service.
-pub(crate) struct Desk {
+pub(crate) struct RequestHandler {
     shared: Arc<Shared>,
 }
 
-impl Desk {
-    pub(crate) fn new(shared: Arc<Shared>) -> Desk {
-        Desk { shared }
+impl RequestHandler {
+    pub(crate) fn new(shared: Arc<Shared>) -> RequestHandler {
+        RequestHandler { shared }
     }
 
-    async fn answer(&self, from: NodeId, request: Request) -> Answer {
+    async fn handle_request(&self, from: NodeId, request: Request) -> RpcReply {
         if from == NEWCOMER {
-            return crate::admission::answer(&self.shared, request).await;
+            return crate::admission::handle_request(&self.shared, request).await;
         }
-        if let Some(Ask::Newer(newer)) = &request.ask {
-            return Say::News(self.news(newer.than).await).answer();
+        if let Some(RequestBody::Newer(newer)) = &request.ask {
+            return ReplyBody::News(self.wait_for_update(newer.than).await).answer();
         }
         let change = match &request.ask {
-            Some(Ask::Change(change)) if !change.forwarded => Some(change.clone()),
+            Some(RequestBody::Change(change)) if !change.forwarded => Some(change.clone()),
             _ => None,
         };
-        let answer = self.shared.ask_core(from, request).await;
-        match (change, &answer.say) {
+        let reply = self.shared.call_core(from, request).await;
+        match (change, &reply.say) {
             // Forward only for a machine that is not a node yet, and so cannot reach the master itself.
-            (Some(change), Some(Say::NotMaster(master))) if *master != 0 && from.0 == 0 => {
-                let ask = Ask::Change(Change { forwarded: true, ..change });
-                self.shared.ask_peer(NodeId(*master), ask).await.unwrap_or(answer)
+            (Some(change), Some(ReplyBody::NotMaster(master))) if *master != 0 && from.0 == 0 => {
+                let body = RequestBody::Change(ChangeRequest { forwarded: true, ..change });
+                self.shared.call_peer(NodeId(*master), body).await.unwrap_or(reply)
             }
-            _ => answer,
+            _ => reply,
         }
     }
 
     /// Waits for transitions after `epoch`. Returns an empty update on timeout.
-    async fn news(&self, epoch: u64) -> Feed {
+    async fn wait_for_update(&self, epoch: u64) -> TableUpdate {
         let mut views = self.shared.history.watch();
         // A timeout is not an error.
-        let _ = tokio::time::timeout(NEWER_WAIT, views.wait_for(|view| view.epoch > epoch)).await;
+        let _ = tokio::time::timeout(LONG_POLL_TIMEOUT, views.wait_for(|view| view.epoch > epoch)).await;
         self.shared.history.feed(epoch)
     }
 
@@ -76,63 +76,68 @@ impl Desk {
     }
 }
 
-impl Service for Desk {
+impl Service for RequestHandler {
     fn handle(self: Arc<Self>, from: Peer, message: Message) -> Reply {
         let mut decoded = Request::decode(message.head);
-        if let Ok(Request { ask: Some(Ask::Log(bytes)), .. }) = &mut decoded
+        if let Ok(Request { ask: Some(RequestBody::Log(bytes)), .. }) = &mut decoded
             && from.node != NEWCOMER
         {
             // Queue Raft messages synchronously, to keep their order.
             self.take_log(from, std::mem::take(bytes));
             return Reply::Now(Message {
-                head: Say::Nothing(()).answer().encode_to_vec().into(),
+                head: ReplyBody::Nothing(()).answer().encode_to_vec().into(),
                 bulk: Bytes::new(),
             });
         }
         Reply::later(async move {
-            let answer = match decoded {
-                Ok(request) => self.answer(from.node, request).await,
-                Err(error) => Say::Refused(format!("malformed request from {from}: {error}")).answer(),
+            let reply = match decoded {
+                Ok(request) => self.handle_request(from.node, request).await,
+                Err(error) => ReplyBody::Refused(format!("malformed request from {from}: {error}")).answer(),
             };
-            Message { head: Bytes::from(answer.encode_to_vec()), bulk: Bytes::new() }
+            Message { head: Bytes::from(reply.encode_to_vec()), bulk: Bytes::new() }
         })
     }
 }
 
 impl Shared {
     /// Sends a request to this node's core, and waits for the reply.
-    pub(crate) async fn ask_core(&self, from: NodeId, request: Request) -> Answer {
+    pub(crate) async fn call_core(&self, from: NodeId, request: Request) -> RpcReply {
         let (reply, answer) = oneshot::channel();
         if self.inbox.try_send(Input::Request { from, request, reply }).is_err() {
-            return Say::Refused("this node's membership is overloaded or has ended".into()).answer();
+            return ReplyBody::Refused("this node's membership is overloaded or has ended".into()).answer();
         }
-        answer.await.unwrap_or_else(|_| Say::Refused("this node's membership has ended".into()).answer())
+        answer
+            .await
+            .unwrap_or_else(|_| ReplyBody::Refused("this node's membership has ended".into()).answer())
     }
 
     /// Sends a request to another node's core; `None` if it cannot be reached.
-    pub(crate) async fn ask_peer(&self, node: NodeId, ask: Ask) -> Option<Answer> {
-        let request = self.request(ask);
+    pub(crate) async fn call_peer(&self, node: NodeId, body: RequestBody) -> Option<RpcReply> {
+        let request = self.request(body);
         let message = Message { head: Bytes::from(request.encode_to_vec()), bulk: Bytes::new() };
         let peer = Peer { node, role: Role::Control };
         let call =
             self.endpoint.call(peer, service::MEMBERSHIP, Priority::Control, message, FORWARD_DEADLINE);
-        Answer::decode(call.await.ok()?.head).ok()
+        RpcReply::decode(call.await.ok()?.head).ok()
     }
 
     /// Builds a request from this node.
-    pub(crate) fn request(&self, ask: Ask) -> Request {
+    pub(crate) fn request(&self, body: RequestBody) -> Request {
         let epoch = self.history.view().epoch;
-        Request { sender: self.local.id, incarnation: self.local.incarnation, epoch, ask: Some(ask) }
+        Request { sender: self.local.id, incarnation: self.local.incarnation, epoch, ask: Some(body) }
     }
 
     /// Sends a Raft message. It may be lost; Raft retransmits what it needs.
     pub(crate) fn send_log(&self, envelope: &Envelope) {
-        self.tell(envelope.to.node, &self.request(Ask::Log(replog::wire::encode(LOG, envelope).into())));
+        self.send_one_way(
+            envelope.to.node,
+            &self.request(RequestBody::Log(replog::wire::encode(LOG, envelope).into())),
+        );
     }
 
     /// Sends a one-way message, which may be lost. All messages to one node stay in order, because a Raft heartbeat that overtook
     /// entries would look like a gap.
-    pub(crate) fn tell(&self, node: NodeId, request: &Request) {
+    pub(crate) fn send_one_way(&self, node: NodeId, request: &Request) {
         let message = Message { head: Bytes::from(request.encode_to_vec()), bulk: Bytes::new() };
         let peer = Peer { node, role: Role::Control };
         let sent = self.endpoint.send(peer, service::MEMBERSHIP, Priority::Control, message, SEND_DEADLINE);

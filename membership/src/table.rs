@@ -9,18 +9,21 @@
 //! nothing or is refused makes none. The same commands make the same table. The last [`HISTORY_MAX`] transitions are part of the
 //! table.
 
-mod granting;
+mod allocation;
 pub mod rules;
 mod size;
 
-pub use rules::{NAME_BYTES_MAX, check_row, founded, join, reborn, remove};
+pub use rules::{NAME_BYTES_MAX, check_row, initial_view, join, remove, row_after_hello};
 
-use crate::command::{Act, Command, LimitUser, Outcome};
+#[doc(hidden)]
+pub use crate::compat::table::*;
+
+use crate::command::{Command, CommandOutcome, LimitUser, Operation};
 use crate::transition::{ChangeKind, Transition};
 use crate::wire::{NodeState, View};
 use base::NodeId;
 use prost::Message;
-use size::Size;
+use size::ViewSize;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -38,7 +41,7 @@ pub struct Table {
 
 /// What an older copy of the table needs to catch up.
 #[derive(Clone, PartialEq, Message)]
-pub struct Feed {
+pub struct TableUpdate {
     /// The next transitions, in order.
     #[prost(message, repeated, tag = "1")]
     pub steps: Vec<Transition>,
@@ -49,7 +52,7 @@ pub struct Feed {
 
 /// The stored encoding of a [`Table`].
 #[derive(Clone, PartialEq, Message)]
-struct Resting {
+struct TableSnapshot {
     #[prost(message, optional, tag = "1")]
     view: Option<View>,
     #[prost(message, repeated, tag = "2")]
@@ -57,25 +60,25 @@ struct Resting {
 }
 
 /// Describes what a command did to the draft view.
-struct Done {
+struct ChangeSummary {
     kind: ChangeKind,
     why: String,
     node: u32,
     granted: u32,
 }
 
-impl Done {
-    fn ok(kind: ChangeKind, node: u32, why: &str) -> Result<Done, String> {
-        Ok(Done { kind, node, why: why.to_owned(), granted: 0 })
+impl ChangeSummary {
+    fn ok(kind: ChangeKind, node: u32, why: &str) -> Result<ChangeSummary, String> {
+        Ok(ChangeSummary { kind, node, why: why.to_owned(), granted: 0 })
     }
 }
 
-impl Feed {
+impl TableUpdate {
     /// True if any view that this update leads to from `view` is, or may be, in observer mode.
     pub fn passes_watching(&self, view: &View) -> bool {
-        let mut size = Size::of(view);
+        let mut size = ViewSize::of(view);
         let mut steps = self.steps.iter().filter(|step| step.number > view.epoch);
-        self.view.is_some() || steps.any(|step| size.advance(step).is_watched())
+        self.view.is_some() || steps.any(|step| size.advance(step).is_observer_mode())
     }
 
     /// True if the update carries nothing.
@@ -87,8 +90,8 @@ impl Feed {
 impl Table {
     /// True if the current view, or any retained earlier one, is in observer mode.
     pub fn was_watched(&self) -> bool {
-        let mut size = Size::of(&self.view);
-        size.is_watched() || self.history.iter().rev().any(|step| size.retreat(step).is_watched())
+        let mut size = ViewSize::of(&self.view);
+        size.is_observer_mode() || self.history.iter().rev().any(|step| size.retreat(step).is_observer_mode())
     }
 
     /// A table that starts at `view`, with no history.
@@ -113,8 +116,8 @@ impl Table {
 
     /// Transition `number`, if it is retained.
     pub fn transition(&self, number: u64) -> Option<&Arc<Transition>> {
-        let place = usize::try_from(number.checked_sub(self.oldest())?).ok()?;
-        self.history.get(place)
+        let position = usize::try_from(number.checked_sub(self.oldest())?).ok()?;
+        self.history.get(position)
     }
 
     /// The retained transitions, oldest first.
@@ -134,16 +137,20 @@ impl Table {
     }
 
     /// Applies a command.
-    pub fn apply(&mut self, command: &Command) -> Outcome {
+    pub fn apply(&mut self, command: &Command) -> CommandOutcome {
         let mut draft = self.view.clone();
-        let done = match command.act.as_ref().map(|act| carry_out(&mut draft, act, command.at_ms)) {
-            Some(Ok(done)) => done,
-            Some(Err(refused)) => return Outcome { refused, number: self.view.epoch, ..Outcome::default() },
-            None => {
-                let refused = "empty command".into();
-                return Outcome { refused, number: self.view.epoch, ..Outcome::default() };
-            }
-        };
+        let done =
+            match command.act.as_ref().map(|operation| apply_operation(&mut draft, operation, command.at_ms))
+            {
+                Some(Ok(done)) => done,
+                Some(Err(refused)) => {
+                    return CommandOutcome { refused, number: self.view.epoch, ..CommandOutcome::default() };
+                }
+                None => {
+                    let refused = "empty command".into();
+                    return CommandOutcome { refused, number: self.view.epoch, ..CommandOutcome::default() };
+                }
+            };
         let View { nodes, quotas, .. } = &mut draft;
         let row = |node: NodeId| nodes.binary_search_by_key(&node.0, |row| row.id);
         quotas.forget(|node| !row(node).is_ok_and(|at| nodes[at].is_alive()));
@@ -159,18 +166,23 @@ impl Table {
             self.view = draft;
             self.remember(Arc::new(step));
         }
-        Outcome { number: self.view.epoch, node: done.node, refused: String::new(), granted: done.granted }
+        CommandOutcome {
+            number: self.view.epoch,
+            node: done.node,
+            refused: String::new(),
+            granted: done.granted,
+        }
     }
 
     /// Applies an update. Returns false if it had nothing new.
-    pub fn take(&mut self, feed: &Feed) -> bool {
+    pub fn take(&mut self, update: &TableUpdate) -> bool {
         let before = self.view.epoch;
-        for step in &feed.steps {
+        for step in &update.steps {
             if self.view.advance(step) {
                 self.remember(Arc::new(step.clone()));
             }
         }
-        if let Some(view) = feed.view.as_ref().filter(|view| view.epoch > self.view.epoch) {
+        if let Some(view) = update.view.as_ref().filter(|view| view.epoch > self.view.epoch) {
             self.view = view.clone();
             self.history.clear();
         }
@@ -178,31 +190,31 @@ impl Table {
     }
 
     /// Catches up with a newer copy of this table, and returns the update that was applied.
-    pub fn catch_up(&mut self, newer: &Table) -> Option<Feed> {
-        let mut whole = Feed::default();
+    pub fn catch_up(&mut self, newer: &Table) -> Option<TableUpdate> {
+        let mut whole = TableUpdate::default();
         while self.view.epoch < newer.view.epoch {
-            let feed = newer.feed(self.view.epoch);
-            if !self.take(&feed) {
+            let update = newer.feed(self.view.epoch);
+            if !self.take(&update) {
                 break;
             }
-            whole.steps.extend(feed.steps);
-            whole.view = feed.view.or(whole.view);
+            whole.steps.extend(update.steps);
+            whole.view = update.view.or(whole.view);
         }
         (!whole.is_empty()).then_some(whole)
     }
 
     /// The update for a copy at epoch `after`, with at most [`FEED_MAX`] transitions.
-    pub fn feed(&self, after: u64) -> Feed {
+    pub fn feed(&self, after: u64) -> TableUpdate {
         if after >= self.view.epoch {
-            return Feed::default();
+            return TableUpdate::default();
         }
         let first = after + 1;
         if first < self.oldest() {
-            return Feed { steps: Vec::new(), view: Some(self.view.clone()) };
+            return TableUpdate { steps: Vec::new(), view: Some(self.view.clone()) };
         }
         let skipped = usize::try_from(first - self.oldest()).unwrap_or(usize::MAX);
         let steps = self.history.iter().skip(skipped).take(FEED_MAX);
-        Feed { steps: steps.map(|step| Transition::clone(step)).collect(), view: None }
+        TableUpdate { steps: steps.map(|step| Transition::clone(step)).collect(), view: None }
     }
 
     fn remember(&mut self, step: Arc<Transition>) {
@@ -216,7 +228,7 @@ impl Table {
     pub fn encode(&self, most: usize) -> Vec<u8> {
         let skipped = self.history.len().saturating_sub(most);
         let history = self.history.iter().skip(skipped).map(|step| Transition::clone(step)).collect();
-        Resting { view: Some(self.view.clone()), history }.encode_to_vec()
+        TableSnapshot { view: Some(self.view.clone()), history }.encode_to_vec()
     }
 
     /// Decodes a table.
@@ -224,166 +236,167 @@ impl Table {
     /// # Errors
     /// A description of what is wrong with the bytes.
     pub fn decode(bytes: &[u8]) -> Result<Table, String> {
-        let resting = Resting::decode(bytes).map_err(|error| error.to_string())?;
-        let view = resting.view.ok_or("it holds no view")?;
-        if resting.history.len() > HISTORY_MAX {
-            return Err(format!("{} transitions; the maximum is {HISTORY_MAX}", resting.history.len()));
+        let snapshot = TableSnapshot::decode(bytes).map_err(|error| error.to_string())?;
+        let view = snapshot.view.ok_or("it holds no view")?;
+        if snapshot.history.len() > HISTORY_MAX {
+            return Err(format!("{} transitions; the maximum is {HISTORY_MAX}", snapshot.history.len()));
         }
         let mut number = view.epoch;
-        for step in resting.history.iter().rev() {
+        for step in snapshot.history.iter().rev() {
             if step.number != number || number == 0 {
                 return Err(format!("found transition {} where {number} was expected", step.number));
             }
             number -= 1;
         }
-        let history = resting.history.into_iter().map(Arc::new).collect();
+        let history = snapshot.history.into_iter().map(Arc::new).collect();
         Ok(Table { view, history })
     }
 }
 
 /// Applies an operation to the draft view.
-fn carry_out(draft: &mut View, act: &Act, at_ms: u64) -> Result<Done, String> {
+fn apply_operation(draft: &mut View, operation: &Operation, at_ms: u64) -> Result<ChangeSummary, String> {
     use ChangeKind as Kind;
     use NodeState::{Down, Stalled, Up};
-    let done = Done::ok;
-    if draft.epoch == 0 && !matches!(act, Act::Found(_)) {
+    let done = ChangeSummary::ok;
+    if draft.epoch == 0 && !matches!(operation, Operation::Found(_)) {
         return Err("there is no cluster yet".into());
     }
-    match act {
-        Act::Found(view) => {
+    match operation {
+        Operation::Found(view) => {
             if draft.epoch > 0 {
                 return Err("the cluster is already initialised".into());
             }
             *draft = view.clone();
             done(Kind::Founded, view.master, "")
         }
-        Act::Join(row) => {
+        Operation::Join(row) => {
             let node = rules::join(draft, row)?;
             done(Kind::Joined, node.0, "")
         }
-        Act::Rise(row) => {
-            rules::rise(draft, row)?;
+        Operation::Rise(row) => {
+            rules::start_incarnation(draft, row)?;
             done(Kind::Up, row.id, "")
         }
-        Act::Stall(lives) => {
-            rules::set_states(draft, &lives.lives, &[Up], Stalled);
-            done(Kind::Stalled, 0, &lives.why)
+        Operation::Stall(incarnations) => {
+            rules::set_states(draft, &incarnations.lives, &[Up], Stalled);
+            done(Kind::Stalled, 0, &incarnations.why)
         }
-        Act::Recover(lives) => {
-            rules::set_states(draft, &lives.lives, &[Stalled], Up);
-            done(Kind::Recovered, 0, &lives.why)
+        Operation::Recover(incarnations) => {
+            rules::set_states(draft, &incarnations.lives, &[Stalled], Up);
+            done(Kind::Recovered, 0, &incarnations.why)
         }
-        Act::Run(runs) => {
+        Operation::Run(runs) => {
             rules::set_runs(draft, &runs.runs);
             done(Kind::Restarted, 0, "")
         }
-        Act::Down(lives) => {
-            rules::set_states(draft, &lives.lives, &[Up, Stalled], Down);
-            done(Kind::Down, 0, &lives.why)
+        Operation::Down(incarnations) => {
+            rules::set_states(draft, &incarnations.lives, &[Up, Stalled], Down);
+            done(Kind::Down, 0, &incarnations.why)
         }
-        Act::Fenced(fenced) => {
+        Operation::Fenced(fenced) => {
             rules::fenced(draft, fenced, at_ms);
             let kind = if fenced.done { Kind::Fenced } else { Kind::NotFenced };
-            done(kind, fenced.life.unwrap_or_default().node, &rules::result_in_words(fenced))
+            done(kind, fenced.life.unwrap_or_default().node, &rules::describe_fence_result(fenced))
         }
-        Act::Leave(life) => {
-            rules::leave(draft, *life);
-            done(Kind::Left, life.node, "")
+        Operation::Leave(incarnation) => {
+            rules::leave(draft, *incarnation);
+            done(Kind::Left, incarnation.node, "")
         }
-        Act::Enter(enter) => {
-            let node = rules::enter(draft, enter, at_ms / 1_000)?;
+        Operation::Enter(enter) => {
+            let node = rules::join_with_ticket(draft, enter, at_ms / 1_000)?;
             done(Kind::Joined, node.0, "with a join token")
         }
-        Act::Ticket(ticket) => {
-            let id = rules::invite(draft, ticket, at_ms / 1_000)?;
+        Operation::Ticket(ticket) => {
+            let id = rules::add_ticket(draft, ticket, at_ms / 1_000)?;
             done(Kind::Invited, 0, &format!("ticket {id} for {}", ticket.uses))
         }
-        Act::Revoke(id) => {
+        Operation::Revoke(id) => {
             let id = rules::revoke(draft, id)?;
             done(Kind::Revoked, 0, &format!("ticket {id}"))
         }
-        act => settle(draft, act),
+        operation => apply_admin_operation(draft, operation),
     }
 }
 
 /// Applies the administrative operations, which concern no incarnation.
-fn settle(draft: &mut View, act: &Act) -> Result<Done, String> {
+fn apply_admin_operation(draft: &mut View, operation: &Operation) -> Result<ChangeSummary, String> {
     use ChangeKind as Kind;
-    let done = Done::ok;
-    match act {
-        Act::Remove(node) => {
+    let done = ChangeSummary::ok;
+    match operation {
+        Operation::Remove(node) => {
             rules::remove(draft, NodeId(*node))?;
             done(Kind::Removed, *node, "")
         }
-        Act::Rename(rename) => {
+        Operation::Rename(rename) => {
             rules::rename(draft, NodeId(rename.node), &rename.name)?;
             done(Kind::Renamed, rename.node, "")
         }
-        Act::Drain(drain) => {
+        Operation::Drain(drain) => {
             rules::drain(draft, NodeId(drain.node), drain.drained)?;
             done(if drain.drained { Kind::Drained } else { Kind::Undrained }, drain.node, "")
         }
-        Act::Describe(describe) => {
+        Operation::Describe(describe) => {
             let property = describe.property.clone().unwrap_or_default();
-            rules::describe(draft, NodeId(describe.node), &property)?;
+            rules::set_property(draft, NodeId(describe.node), &property)?;
             done(Kind::Described, describe.node, &property.key)
         }
-        Act::WantVoters(wanted) => {
+        Operation::WantVoters(wanted) => {
             rules::want_voters(draft, *wanted)?;
             done(Kind::Setting, 0, "voters")
         }
-        Act::Timeouts(timeouts) => {
+        Operation::Timeouts(timeouts) => {
             timeouts.check().map_err(|error| error.to_string())?;
             draft.timeouts = Some(timeouts.replacing(draft.timeouts()));
             done(Kind::Setting, 0, "timeouts")
         }
-        Act::DirectMax(most) => {
+        Operation::DirectMax(most) => {
             rules::set_direct_max(draft, *most)?;
             done(Kind::Setting, 0, "direct")
         }
-        Act::Voters(voters) => {
+        Operation::Voters(voters) => {
             draft.voters = voters.nodes.clone();
             done(Kind::Voters, 0, "")
         }
-        Act::Reign(node) => {
+        Operation::Reign(node) => {
             draft.master = *node;
             done(Kind::Master, *node, "")
         }
-        act => grant(draft, act),
+        operation => apply_allocation(draft, operation),
     }
 }
 
 /// Applies the operations on id ranges and process limits.
-fn grant(draft: &mut View, act: &Act) -> Result<Done, String> {
-    let done =
-        |node: u32, granted: u32, why: String| Ok(Done { kind: ChangeKind::Ranges, node, why, granted });
-    match act {
-        Act::TakePids(life) => {
-            let block = granting::take_pids(draft, *life)?;
+fn apply_allocation(draft: &mut View, operation: &Operation) -> Result<ChangeSummary, String> {
+    let done = |node: u32, granted: u32, why: String| {
+        Ok(ChangeSummary { kind: ChangeKind::Ranges, node, why, granted })
+    };
+    match operation {
+        Operation::TakePids(incarnation) => {
+            let block = allocation::take_pids(draft, *incarnation)?;
             let ids = block.ids();
-            done(life.node, block.0, format!("takes pids {}-{}", ids.start, ids.end - 1))
+            done(incarnation.node, block.0, format!("takes pids {}-{}", ids.start, ids.end - 1))
         }
-        Act::ReturnPids(back) => {
-            granting::return_pids(draft, *back)?;
+        Operation::ReturnPids(back) => {
+            allocation::return_pids(draft, *back)?;
             let ids = base::PidBlock(back.block).ids();
             done(back.life.node, 0, format!("gives back pids {}-{}", ids.start, ids.end.saturating_sub(1)))
         }
-        Act::TakeObjects(life) => {
-            let number = granting::take_objects(draft, *life)?;
-            done(life.node, number, format!("takes range {number} of object ids"))
+        Operation::TakeObjects(incarnation) => {
+            let number = allocation::take_objects(draft, *incarnation)?;
+            done(incarnation.node, number, format!("takes range {number} of object ids"))
         }
-        Act::LimitUser(LimitUser { uid, processes }) => {
+        Operation::LimitUser(LimitUser { uid, processes }) => {
             draft.quotas.set_limit(*uid, *processes)?;
             let why = match processes {
                 0 => format!("user {uid} has no limit"),
                 _ => format!("user {uid} may have {processes} processes"),
             };
-            Ok(Done { kind: ChangeKind::Limited, node: 0, why, granted: 0 })
+            Ok(ChangeSummary { kind: ChangeKind::Limited, node: 0, why, granted: 0 })
         }
-        Act::HoldShare(wanted) => {
-            let granted = granting::hold_share(draft, *wanted)?;
+        Operation::HoldShare(wanted) => {
+            let granted = allocation::hold_share(draft, *wanted)?;
             let why = format!("may let user {} have {granted} processes", wanted.uid);
-            Ok(Done { kind: ChangeKind::Shared, node: wanted.life.node, why, granted })
+            Ok(ChangeSummary { kind: ChangeKind::Shared, node: wanted.life.node, why, granted })
         }
         _ => Err("this command needs an incarnation".into()),
     }

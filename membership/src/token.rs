@@ -21,7 +21,10 @@ mod text;
 mod ticket;
 
 pub use text::{PREFIX, TEXT_BYTES_MAX};
-pub use ticket::{LIFE_SECONDS_MAX, TICKETS_MAX, Ticket, TicketChange, Tickets, USES_MAX, Use};
+pub use ticket::{LIFETIME_SECONDS_MAX, TICKETS_MAX, Ticket, TicketChange, TicketUse, Tickets, USES_MAX};
+
+#[doc(hidden)]
+pub use crate::compat::token::*;
 
 use fabric::{ClusterKey, KeyError};
 use hmac::{Hmac, KeyInit, Mac};
@@ -133,7 +136,7 @@ impl fmt::Debug for Token {
 }
 
 /// The random id that a joining machine chooses, so that its retries are recognized.
-pub type MachineNumber = [u8; 16];
+pub type MachineId = [u8; 16];
 
 impl Token {
     /// Creates the token of a ticket, for a machine that can reach one of `seeds`.
@@ -164,7 +167,7 @@ impl Token {
     }
 
     /// The MAC that proves that the machine with this id and row holds the token.
-    pub fn proof(&self, machine: &MachineNumber, row: &[u8]) -> [u8; 32] {
+    pub fn proof(&self, machine: &MachineId, row: &[u8]) -> [u8; 32] {
         prove(&self.key, self.id, machine, row).finalize().into_bytes().into()
     }
 
@@ -198,7 +201,7 @@ pub fn wrap_for(key: &ClusterKey, ticket: &Ticket) -> Result<Vec<u8>, TokenError
     })
 }
 
-fn prove(joining: &ClusterKey, id: TicketId, machine: &MachineNumber, row: &[u8]) -> Hmac<Sha256> {
+fn prove(joining: &ClusterKey, id: TicketId, machine: &MachineId, row: &[u8]) -> Hmac<Sha256> {
     let mut mac = Hmac::<Sha256>::new_from_slice(joining.as_bytes()).expect("HMAC takes keys of any length");
     mac.update(PROOF_PURPOSE);
     mac.update(&id.0);

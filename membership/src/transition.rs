@@ -3,11 +3,14 @@
 //! Invariants: numbers have no gaps; a transition holds the old and new values of what it changed, so it can be applied or
 //! undone; the same transitions on the same view give the same view.
 
-use crate::quota::PortionChange;
+use crate::quota::LimitShareChange;
 use crate::ranges::RangeChange;
 use crate::token::TicketChange;
 use crate::wire::{Node, NodeState, View};
 use base::{Epoch, NodeId};
+
+#[doc(hidden)]
+pub use crate::compat::transition::*;
 
 /// The maximum size of a change's reason, in bytes.
 pub const WHY_BYTES_MAX: usize = 200;
@@ -23,13 +26,13 @@ pub struct Transition {
     pub at_ms: u64,
     /// What changed, by node.
     #[prost(message, repeated, tag = "3")]
-    pub changes: Vec<Change>,
+    pub changes: Vec<NodeChange>,
     /// The old view header; `None` if it did not change.
     #[prost(message, optional, tag = "4")]
-    pub charter_before: Option<Charter>,
+    pub charter_before: Option<ViewHeader>,
     /// The new view header; `None` if it did not change.
     #[prost(message, optional, tag = "5")]
-    pub charter_after: Option<Charter>,
+    pub charter_after: Option<ViewHeader>,
     /// The changed tickets, by id.
     #[prost(message, repeated, tag = "6")]
     pub tickets: Vec<TicketChange>,
@@ -38,12 +41,12 @@ pub struct Transition {
     pub ranges: Vec<RangeChange>,
     /// Limits of users, and nodes' shares of them, that changed.
     #[prost(message, repeated, tag = "30")]
-    pub quotas: Vec<PortionChange>,
+    pub quotas: Vec<LimitShareChange>,
 }
 
 /// A change of one node, or a cluster-wide change attributed to it.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Change {
+pub struct NodeChange {
     /// The node id; 0 if the change concerns no node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -118,7 +121,7 @@ pub enum ChangeKind {
 
 /// A view's cluster-wide settings, without its rows and epoch.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Charter {
+pub struct ViewHeader {
     /// The cluster's name.
     #[prost(string, tag = "1")]
     pub cluster: String,
@@ -169,7 +172,7 @@ impl Transition {
         let why = shortened(why).to_owned();
         let row_change = |before: Option<&Node>, after: Option<&Node>| {
             let row = after.or(before).cloned().unwrap_or_default();
-            Change {
+            NodeChange {
                 node: row.id,
                 life: row.incarnation,
                 kind: kind as i32,
@@ -178,7 +181,7 @@ impl Transition {
                 after: after.cloned(),
             }
         };
-        let mut changes: Vec<Change> = Vec::new();
+        let mut changes: Vec<NodeChange> = Vec::new();
         for row in &new.nodes {
             let before = old.node(row.node_id());
             if before != Some(row) {
@@ -189,8 +192,15 @@ impl Transition {
         changes.extend(gone.map(|row| row_change(Some(row), None)));
         changes.sort_by_key(|change| change.node);
         if changes.is_empty() {
-            let life = new.node(NodeId(subject)).map_or(0, |row| row.incarnation);
-            changes.push(Change { node: subject, life, kind: kind as i32, why, before: None, after: None });
+            let incarnation = new.node(NodeId(subject)).map_or(0, |row| row.incarnation);
+            changes.push(NodeChange {
+                node: subject,
+                life: incarnation,
+                kind: kind as i32,
+                why,
+                before: None,
+                after: None,
+            });
         }
         let (before, after) = (old.charter(), new.charter());
         let differs = before != after;
@@ -213,7 +223,7 @@ pub(crate) fn shortened(why: &str) -> &str {
     &why[..at.unwrap_or(0)]
 }
 
-impl Change {
+impl NodeChange {
     /// The node concerned.
     pub fn node_id(&self) -> NodeId {
         NodeId(self.node)
@@ -263,8 +273,8 @@ impl ChangeKind {
 
 impl View {
     /// This view's cluster-wide settings.
-    pub fn charter(&self) -> Charter {
-        Charter {
+    pub fn charter(&self) -> ViewHeader {
+        ViewHeader {
             cluster: self.cluster.clone(),
             master: self.master,
             pid_region: self.pid_region,
@@ -278,8 +288,8 @@ impl View {
         }
     }
 
-    fn set_charter(&mut self, charter: &Charter) {
-        let Charter {
+    fn set_header(&mut self, header: &ViewHeader) {
+        let ViewHeader {
             cluster,
             master,
             pid_region,
@@ -290,7 +300,7 @@ impl View {
             era,
             direct_max,
             timeouts,
-        } = charter.clone();
+        } = header.clone();
         (self.cluster, self.master, self.pid_region, self.mds) = (cluster, master, pid_region, mds);
         (self.last_id, self.voters, self.voters_wanted, self.era) = (last_id, voters, voters_wanted, era);
         (self.direct_max, self.timeouts) = (direct_max, timeouts);
@@ -303,7 +313,7 @@ impl View {
             return false;
         }
         self.epoch = step.number;
-        step.charter_after.iter().for_each(|charter| self.set_charter(charter));
+        step.charter_after.iter().for_each(|header| self.set_header(header));
         step.tickets
             .iter()
             .for_each(|change| self.tickets.set(change.before.as_ref(), change.after.as_ref()));
@@ -320,7 +330,7 @@ impl View {
             return false;
         }
         self.epoch -= 1;
-        step.charter_before.iter().for_each(|charter| self.set_charter(charter));
+        step.charter_before.iter().for_each(|header| self.set_header(header));
         step.tickets
             .iter()
             .for_each(|change| self.tickets.set(change.after.as_ref(), change.before.as_ref()));

@@ -1,16 +1,16 @@
 //! The protobuf form of the cluster table, on the wire and on disk. Field numbers are stable.
 
 use crate::Timeouts;
+use crate::observers::timings::DIRECT_MAX;
 use crate::quota::Quotas;
 use crate::ranges::Ranges;
 use crate::token::Tickets;
-use crate::watch::pace::DIRECT_MAX;
 use base::regions::PID_LIMIT;
 use base::{Epoch, Incarnation, NodeId, Pid, PidRegions};
 use std::net::SocketAddr;
 
 /// Observer mode needs at least this many voters.
-const WATCHED_VOTERS_MIN: usize = 3;
+const OBSERVER_MODE_VOTERS_MIN: usize = 3;
 
 /// A node's state in a committed view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
@@ -226,7 +226,7 @@ impl View {
     /// master monitors and contacts every node. All nodes in the table count, alive or not, so failures never change the mode.
     /// Observer mode needs three voters: with fewer, a master could be left alone, with no observer to report failures.
     pub fn is_watched(&self) -> bool {
-        is_watched(self.nodes.len(), self.voters.len(), self.direct_max)
+        is_observer_mode(self.nodes.len(), self.voters.len(), self.direct_max)
     }
 
     /// The row of `id`.
@@ -264,7 +264,7 @@ impl View {
 }
 
 /// See [`View::is_watched`].
-pub(crate) fn is_watched(nodes: usize, voters: usize, direct_max: u32) -> bool {
+pub(crate) fn is_observer_mode(nodes: usize, voters: usize, direct_max: u32) -> bool {
     let most = if direct_max == 0 { DIRECT_MAX } else { direct_max };
-    u32::try_from(nodes).is_ok_and(|nodes| nodes > most) && voters >= WATCHED_VOTERS_MIN
+    u32::try_from(nodes).is_ok_and(|nodes| nodes > most) && voters >= OBSERVER_MODE_VOTERS_MIN
 }

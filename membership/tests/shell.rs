@@ -3,9 +3,9 @@
 use base::{Incarnation, NodeId, Pid};
 use fabric::{ClusterKey, Endpoint, Peer, Role};
 use membership::fencing::device::ANY;
-use membership::fencing::{Action, Device, Plan};
+use membership::fencing::{Action, Device, FencePlan};
 use membership::{
-    Config, Ended, Error, Handle, Heartbeat, Membership, Node, NodeState, Timeouts, Timings, View,
+    Config, Error, ExitReason, Handle, Heartbeat, Membership, Node, NodeState, Timeouts, Timings, View,
 };
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -66,37 +66,43 @@ fn row(id: u32, incarnation: u64, control: SocketAddr, data: SocketAddr) -> Node
     }
 }
 
-async fn beat(beat: Heartbeat, watchers: Watchers) {
+async fn beat(heartbeat: Heartbeat, observers: Watchers) {
     let socket = UdpSocket::bind(LOCALHOST).unwrap();
-    let mut pace = tokio::time::interval(Duration::from_millis(50));
+    let mut timings = tokio::time::interval(Duration::from_millis(50));
     for sequence in 0.. {
-        pace.tick().await;
-        let datagram = Heartbeat { sequence, ..beat }.encode(&KEY, CLUSTER);
-        for watcher in watchers.lock().unwrap().iter() {
-            socket.send_to(&datagram, watcher).unwrap();
+        timings.tick().await;
+        let datagram = Heartbeat { sequence, ..heartbeat }.encode(&KEY, CLUSTER);
+        for observer in observers.lock().unwrap().iter() {
+            socket.send_to(&datagram, observer).unwrap();
         }
     }
 }
 
 /// Starts an incarnation of node `id` with its table in `dir`. Without a table it first creates the cluster (node 1), or joins
 /// through `seed`.
-async fn start(id: u32, life: u64, dir: &Path, seed: Option<SocketAddr>, watchers: &Watchers) -> Running {
-    start_with(Plan::new(), id, life, dir, seed, watchers).await
+async fn start(
+    id: u32,
+    incarnation: u64,
+    dir: &Path,
+    seed: Option<SocketAddr>,
+    observers: &Watchers,
+) -> Running {
+    start_with(FencePlan::new(), id, incarnation, dir, seed, observers).await
 }
 
 /// As `start`, with a fencing plan.
 async fn start_with(
-    fencing: Plan,
+    fencing: FencePlan,
     id: u32,
-    life: u64,
+    incarnation: u64,
     dir: &Path,
     seed: Option<SocketAddr>,
-    watchers: &Watchers,
+    observers: &Watchers,
 ) -> Running {
     let endpoint = endpoint(id, Role::Control).await;
     let heartbeats = UdpSocket::bind(LOCALHOST).unwrap();
-    let local = row(id, life, endpoint.address(), heartbeats.local_addr().unwrap());
-    watchers.lock().unwrap().push(heartbeats.local_addr().unwrap());
+    let local = row(id, incarnation, endpoint.address(), heartbeats.local_addr().unwrap());
+    observers.lock().unwrap().push(heartbeats.local_addr().unwrap());
     if !dir.join("table").exists() {
         match seed {
             None => drop(membership::init_table_with(dir, CLUSTER, local.clone(), 16_384, TIMEOUTS).unwrap()),
@@ -107,8 +113,8 @@ async fn start_with(
             }
         }
     }
-    let heartbeat = Heartbeat { node: NodeId(id), incarnation: Incarnation(life), sequence: 0 };
-    let supervisor = tokio::spawn(beat(heartbeat, watchers.clone()));
+    let heartbeat = Heartbeat { node: NodeId(id), incarnation: Incarnation(incarnation), sequence: 0 };
+    let heartbeat_task = tokio::spawn(beat(heartbeat, observers.clone()));
     let config = Config {
         local,
         state_dir: dir.to_path_buf(),
@@ -119,13 +125,13 @@ async fn start_with(
         on_thread_start: || {},
     };
     let handle = Membership::start(config, endpoint.clone(), heartbeats).unwrap();
-    Running { handle, endpoint, supervisor }
+    Running { handle, endpoint, supervisor: heartbeat_task }
 }
 
 async fn join(seed: SocketAddr, wanted: Node) -> Result<(NodeId, View), Error> {
-    let stranger = endpoint(0, Role::Control).await;
-    let joined = membership::join(&stranger, seed, wanted, PATIENCE).await;
-    stranger.close().await;
+    let anonymous = endpoint(0, Role::Control).await;
+    let joined = membership::join(&anonymous, seed, wanted, PATIENCE).await;
+    anonymous.close().await;
     joined
 }
 
@@ -143,14 +149,14 @@ fn states(view: &View) -> Vec<NodeState> {
 async fn three_nodes_join_lose_one_and_get_it_back() {
     use NodeState::{Down, Stalled, Up};
     let dirs: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-    let watchers = Watchers::default();
-    let one = start(1, 10, dirs[0].path(), None, &watchers).await;
+    let observers = Watchers::default();
+    let one = start(1, 10, dirs[0].path(), None, &observers).await;
     wait_for(&one.handle, "up alone", |view| states(view) == [Up]).await;
     let seed = one.endpoint.address();
-    let two = start(2, 10, dirs[1].path(), Some(seed), &watchers).await;
+    let two = start(2, 10, dirs[1].path(), Some(seed), &observers).await;
     wait_for(&one.handle, "up with two", |view| states(view) == [Up, Up]).await;
     // Join through a member that is not the master, and so forwards the request.
-    let three = start(3, 10, dirs[2].path(), Some(two.endpoint.address()), &watchers).await;
+    let three = start(3, 10, dirs[2].path(), Some(two.endpoint.address()), &observers).await;
     let all_vote = |view: &Arc<View>| states(view) == [Up, Up, Up] && view.voters == [1, 2, 3];
     let agreed = wait_for(&one.handle, "up with three", all_vote).await;
     for node in [&two, &three] {
@@ -186,7 +192,7 @@ async fn three_nodes_join_lose_one_and_get_it_back() {
         wait_for(&node.handle, "three down", |view| states(view) == [Up, Up, Down]).await;
     }
     // A later incarnation starts from its own table, at another address.
-    let three = start(3, 11, dirs[2].path(), None, &watchers).await;
+    let three = start(3, 11, dirs[2].path(), None, &observers).await;
     let view = wait_for(&three.handle, "three back", |view| {
         states(view) == [Up, Up, Up] && view.nodes[2].incarnation == 11
     });
@@ -204,7 +210,7 @@ async fn three_nodes_join_lose_one_and_get_it_back() {
     assert!(tokio::time::timeout(PATIENCE, three.handle.lease().wait()).await.unwrap());
     three.handle.leave().await.unwrap();
     assert!(!three.handle.lease().is_held(), "it stopped to serve before it left");
-    assert!(matches!(three.handle.ended().await, Ended::Left));
+    assert!(matches!(three.handle.ended().await, ExitReason::Left));
     two.kill().await;
     three.kill().await;
     assert_eq!(membership::saved_view(dirs[1].path()).unwrap().cluster, CLUSTER);
@@ -213,16 +219,16 @@ async fn three_nodes_join_lose_one_and_get_it_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_life_that_was_declared_down_is_told() {
     let dirs: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-    let watchers = Watchers::default();
-    let one = start(1, 10, dirs[0].path(), None, &watchers).await;
+    let observers = Watchers::default();
+    let one = start(1, 10, dirs[0].path(), None, &observers).await;
     let seed = one.endpoint.address();
-    let two = start(2, 10, dirs[1].path(), Some(seed), &watchers).await;
-    let three = start(3, 10, dirs[2].path(), Some(seed), &watchers).await;
+    let two = start(2, 10, dirs[1].path(), Some(seed), &observers).await;
+    let three = start(3, 10, dirs[2].path(), Some(seed), &observers).await;
     wait_for(&one.handle, "all up", |view| states(view) == [NodeState::Up; 3]).await;
     // Its heartbeats stop while its ssid keeps running.
     three.supervisor.abort();
     let ended = tokio::time::timeout(PATIENCE, three.handle.ended()).await.expect("it is told");
-    assert!(matches!(ended, Ended::Evicted(view) if !view.node(NodeId(3)).unwrap().is_alive()));
+    assert!(matches!(ended, ExitReason::Evicted(view) if !view.node(NodeId(3)).unwrap().is_alive()));
     for node in [one, two, three] {
         node.kill().await;
     }
@@ -231,13 +237,13 @@ async fn a_life_that_was_declared_down_is_told() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_daemon_follows_its_ssid() {
     let dirs: Vec<TempDir> = (0..2).map(|_| tempfile::tempdir().unwrap()).collect();
-    let watchers = Watchers::default();
-    let one = start(1, 10, dirs[0].path(), None, &watchers).await;
+    let observers = Watchers::default();
+    let one = start(1, 10, dirs[0].path(), None, &observers).await;
     let data = endpoint(1, Role::Data).await;
     data.set_address(one.endpoint.local(), one.endpoint.address());
     let first = membership::saved_table(dirs[0].path()).unwrap();
     let mut views = membership::follow_transitions(data.clone(), one.endpoint.local(), first).watch();
-    let two = start(2, 10, dirs[1].path(), Some(one.endpoint.address()), &watchers).await;
+    let two = start(2, 10, dirs[1].path(), Some(one.endpoint.address()), &observers).await;
     let both = views.wait_for(|view| states(view) == [NodeState::Up; 2]);
     tokio::time::timeout(PATIENCE, both).await.expect("it follows").unwrap();
     let known = data.status().peers.into_iter().find(|peer| peer.peer == two.endpoint.local()).unwrap();
@@ -274,12 +280,12 @@ async fn starting_without_a_table_or_twice_is_a_clear_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_waits_for_transitions_sees_each_once_and_the_lease_ends_with_the_quorum() {
     let dirs: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-    let watchers = Watchers::default();
-    let one = start(1, 10, dirs[0].path(), None, &watchers).await;
+    let observers = Watchers::default();
+    let one = start(1, 10, dirs[0].path(), None, &observers).await;
     let seed = one.endpoint.address();
     let mut early = one.handle.transitions(one.handle.view().epoch());
-    let two = start(2, 10, dirs[1].path(), Some(seed), &watchers).await;
-    let three = start(3, 10, dirs[2].path(), Some(seed), &watchers).await;
+    let two = start(2, 10, dirs[1].path(), Some(seed), &observers).await;
+    let three = start(3, 10, dirs[2].path(), Some(seed), &observers).await;
     let voters = |view: &Arc<View>| states(view) == [NodeState::Up; 3] && view.voters == [1, 2, 3];
     for node in [&one, &two, &three] {
         wait_for(&node.handle, "three voters", voters).await;
@@ -324,12 +330,12 @@ async fn whoever_waits_for_transitions_sees_each_once_and_the_lease_ends_with_th
 async fn a_whole_cluster_comes_back_from_its_disks() {
     let dirs: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     let mut epoch = 0;
-    for life in [10, 11] {
-        let watchers = Watchers::default();
-        let one = start(1, life, dirs[0].path(), None, &watchers).await;
-        let seed = (life == 10).then(|| one.endpoint.address());
-        let two = start(2, life, dirs[1].path(), seed, &watchers).await;
-        let three = start(3, life, dirs[2].path(), seed, &watchers).await;
+    for incarnation in [10, 11] {
+        let observers = Watchers::default();
+        let one = start(1, incarnation, dirs[0].path(), None, &observers).await;
+        let seed = (incarnation == 10).then(|| one.endpoint.address());
+        let two = start(2, incarnation, dirs[1].path(), seed, &observers).await;
+        let three = start(3, incarnation, dirs[2].path(), seed, &observers).await;
         // The restart changed all ports, so set the addresses by hand. Real nodes keep theirs.
         for (node, other) in
             [(&one, &two), (&one, &three), (&two, &one), (&two, &three), (&three, &one), (&three, &two)]
@@ -339,7 +345,7 @@ async fn a_whole_cluster_comes_back_from_its_disks() {
         let up = |view: &Arc<View>| {
             states(view) == [NodeState::Up; 3]
                 && view.voters.len() == 3
-                && view.nodes.iter().all(|row| row.incarnation == life)
+                && view.nodes.iter().all(|row| row.incarnation == incarnation)
         };
         for node in [&one, &two, &three] {
             let view = wait_for(&node.handle, "all up in this life", up).await;
@@ -366,16 +372,16 @@ async fn a_node_that_is_down_is_fenced_by_its_agent() {
         retries: 1,
         parameters: Default::default(),
     };
-    let watchers = Watchers::default();
-    let plan: Plan = [(ANY.into(), vec![vec![device]])].into();
-    let one = start_with(plan, 1, 10, dirs[0].path(), None, &watchers).await;
-    let two = start(2, 10, dirs[1].path(), Some(one.endpoint.address()), &watchers).await;
+    let observers = Watchers::default();
+    let plan: FencePlan = [(ANY.into(), vec![vec![device]])].into();
+    let one = start_with(plan, 1, 10, dirs[0].path(), None, &observers).await;
+    let two = start(2, 10, dirs[1].path(), Some(one.endpoint.address()), &observers).await;
     wait_for(&one.handle, "both up", |view| states(view) == [NodeState::Up; 2]).await;
     two.kill().await;
     let fenced = [NodeState::Up, NodeState::Fenced];
     wait_for(&one.handle, "two fenced", |view| states(view) == fenced).await;
     assert_eq!(std::fs::read_to_string(said).unwrap(), "plug=node2\nnodename=node2\naction=off\n");
-    let two = start(2, 11, dirs[1].path(), None, &watchers).await;
+    let two = start(2, 11, dirs[1].path(), None, &observers).await;
     wait_for(&one.handle, "two back", |view| states(view) == [NodeState::Up; 2]).await;
     one.kill().await;
     two.kill().await;

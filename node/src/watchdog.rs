@@ -1,6 +1,6 @@
 //! The machine's watchdog device: opening, feeding and disarming it.
 //!
-//! Membership's `Feeder` makes the decisions; this module holds the descriptor, in the supervisor. Opening the device arms it,
+//! Membership's `WatchdogFeeder` makes the decisions; this module holds the descriptor, in the supervisor. Opening the device arms it,
 //! and only writing `V` just before closing disarms it. So if the supervisor dies, another must start in time, or the machine is
 //! reset.
 //!
@@ -9,7 +9,7 @@
 use crate::Error;
 use crate::sys;
 use base::Time;
-use membership::fencing::Feeder;
+use membership::fencing::WatchdogFeeder;
 use membership::fencing::feeder::{Effect, Event};
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -28,7 +28,7 @@ pub struct Watchdog {
     device: Option<File>,
     timeout: Duration,
     gap: Duration,
-    feeder: Feeder,
+    feeder: WatchdogFeeder,
     reliable: bool,
     /// The last write failed, and the error has been logged.
     failing: bool,
@@ -79,7 +79,7 @@ impl Watchdog {
             }
         };
         tracing::info!(device = %path.display(), ?timeout, "the watchdog device is armed");
-        let feeder = Feeder::new(timeout, gap);
+        let feeder = WatchdogFeeder::new(timeout, gap);
         Ok(Some(Watchdog {
             path: path.into(),
             device: Some(device),
@@ -103,7 +103,7 @@ impl Watchdog {
 
     /// The longest time after lease expiry during which the node can still access shared resources.
     pub fn harmless_after(&self) -> Duration {
-        Feeder::harmless_after(self.timeout, self.gap)
+        WatchdogFeeder::harmless_after(self.timeout, self.gap)
     }
 
     /// True while keepalives are withheld: the node's processes must be killed now.

@@ -1,6 +1,6 @@
 //! `ssi lock` and `ssi locks` against a standalone lock manager. Exit codes must match flock(1).
 
-use dlm::client::wire::{Completion, Convert, Lock, Open, Told, What};
+use dlm::client::wire::{Completion, Convert, Lock, NoticeKind, Open, Operation};
 use dlm::client::{Connection, status};
 use dlm::server;
 use dlm::{Flags, Handle};
@@ -155,15 +155,15 @@ fn a_lock_that_is_busy_is_no_failure_and_no_failure_looks_like_one() {
 fn enter(node: &Node, space: &str) -> Connection {
     let mut connection = Connection::connect(&node.socket()).unwrap();
     let open = Open { name: space.into(), ..Open::default() };
-    connection.calls.call(1, What::Open(open)).unwrap();
+    connection.calls.call(1, Operation::Open(open)).unwrap();
     connection
 }
 
-fn end_of(connection: &mut Connection, tag: u64, what: What) -> Completion {
+fn end_of(connection: &mut Connection, tag: u64, what: Operation) -> Completion {
     connection.calls.call(tag, what).unwrap();
     loop {
         let notice = connection.notices.wait().unwrap().unwrap();
-        if let Some(Told::Completion(end)) = notice.told
+        if let Some(NoticeKind::Completion(end)) = notice.told
             && end.tag == tag
         {
             return end;
@@ -177,15 +177,15 @@ fn a_lockspace_is_made_by_who_needs_it_and_the_end_of_a_command_is_no_writers_de
     assert_eq!(node.code(&["lock", "--space", "own", "res", "true"]), 0);
     let mut program = enter(&node, "own");
     let null = Lock { name: b"res".to_vec(), mode: 0, ..Lock::default() };
-    let held = end_of(&mut program, 2, What::Lock(null));
+    let held = end_of(&mut program, 2, Operation::Lock(null));
     assert_eq!(held.status, status::OK);
     for command in [&["true"][..], &["sh", "-c", "exit 3"], &["/no/such/program"]] {
         node.code(&[&["lock", "--space", "own", "res"], command].concat());
         let read = Convert { lkid: held.lkid, mode: 3, flags: Flags::VALBLK.0, ..Convert::default() };
-        let read = end_of(&mut program, 3, What::Convert(read));
+        let read = end_of(&mut program, 3, Operation::Convert(read));
         assert_eq!((read.status, read.flags), (status::OK, 0), "{command:?}");
         let null = Convert { lkid: held.lkid, mode: 0, ..Convert::default() };
-        assert_eq!(end_of(&mut program, 4, What::Convert(null)).status, status::OK);
+        assert_eq!(end_of(&mut program, 4, Operation::Convert(null)).status, status::OK);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::Cluster;
 use dlm::client::Connection;
-use dlm::client::wire::{Completion, Convert, Lock, Notice, Open, Told, Unlock, What};
+use dlm::client::wire::{Completion, Convert, Lock, Notice, NoticeKind, Open, Operation, Unlock};
 use dlm::server::OPEN_SPACE;
 use dlm::{Flags, Mode};
 use std::collections::VecDeque;
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 pub struct Program {
     connection: Connection,
     /// Notifications that were received but not consumed yet.
-    told: VecDeque<Told>,
+    told: VecDeque<NoticeKind>,
 }
 
 impl Program {
@@ -35,11 +35,11 @@ impl Program {
         let socket = cluster.node_dir(node).join("run/dlm.sock");
         let mut connection = Connection::connect(&socket).ok()?;
         let tag = connection.calls.next_tag();
-        connection.calls.call(tag, What::Open(open)).ok()?;
+        connection.calls.call(tag, Operation::Open(open)).ok()?;
         Some(Program { connection, told: VecDeque::new() })
     }
 
-    fn call(&mut self, what: What) -> u64 {
+    fn call(&mut self, what: Operation) -> u64 {
         let tag = self.connection.calls.next_tag();
         self.connection.calls.call(tag, what).unwrap();
         tag
@@ -48,7 +48,7 @@ impl Program {
     /// Requests a lock without waiting, and returns the request's tag.
     pub fn ask(&mut self, name: &str, mode: Mode, flags: Flags) -> u64 {
         let (name, mode) = (name.into(), mode as u32);
-        self.call(What::Lock(Lock { name, mode, flags: flags.0, ..Lock::default() }))
+        self.call(Operation::Lock(Lock { name, mode, flags: flags.0, ..Lock::default() }))
     }
 
     /// Requests a lock and waits for the completion.
@@ -60,20 +60,20 @@ impl Program {
     /// As `lock`; `None` if the lock manager disconnects.
     pub fn try_lock(&mut self, name: &str, mode: Mode) -> Option<Completion> {
         let (name, mode) = (name.into(), mode as u32);
-        self.try_call(What::Lock(Lock { name, mode, ..Lock::default() }))
+        self.try_call(Operation::Lock(Lock { name, mode, ..Lock::default() }))
     }
 
     /// As `unlock`; `None` if the lock manager disconnects.
     pub fn try_unlock(&mut self, lkid: u32) -> Option<Completion> {
-        self.try_call(What::Unlock(Unlock { lkid, ..Unlock::default() }))
+        self.try_call(Operation::Unlock(Unlock { lkid, ..Unlock::default() }))
     }
 
-    fn try_call(&mut self, what: What) -> Option<Completion> {
+    fn try_call(&mut self, what: Operation) -> Option<Completion> {
         let tag = self.connection.calls.next_tag();
         self.connection.calls.call(tag, what).ok()?;
         loop {
             match self.connection.notices.wait().ok()??.told {
-                Some(Told::Completion(end)) if end.tag == tag => return Some(end),
+                Some(NoticeKind::Completion(end)) if end.tag == tag => return Some(end),
                 Some(_) => {}
                 None => return None,
             }
@@ -85,20 +85,20 @@ impl Program {
         let mut block = value.to_vec();
         block.resize(32, 0);
         let (mode, flags) = (mode as u32, Flags::VALBLK.0);
-        let tag = self.call(What::Convert(Convert { lkid, mode, flags, value: block, timeout_ms: 0 }));
+        let tag = self.call(Operation::Convert(Convert { lkid, mode, flags, value: block, timeout_ms: 0 }));
         self.end_of(tag)
     }
 
     /// Releases a lock.
     pub fn unlock(&mut self, lkid: u32) -> Completion {
-        let tag = self.call(What::Unlock(Unlock { lkid, ..Unlock::default() }));
+        let tag = self.call(Operation::Unlock(Unlock { lkid, ..Unlock::default() }));
         self.end_of(tag)
     }
 
     /// Waits for the completion of request `tag`.
     pub fn end_of(&mut self, tag: u64) -> Completion {
-        let is_it = |told: &Told| match told {
-            Told::Completion(end) if end.tag == tag => Some(end.clone()),
+        let is_it = |told: &NoticeKind| match told {
+            NoticeKind::Completion(end) if end.tag == tag => Some(end.clone()),
             _ => None,
         };
         self.hear(is_it)
@@ -109,18 +109,18 @@ impl Program {
         while let Ok(Some(Notice { told: Some(told) })) = self.connection.notices.poll() {
             self.told.push_back(told);
         }
-        !self.told.iter().any(|told| matches!(told, Told::Completion(end) if end.tag == tag))
+        !self.told.iter().any(|told| matches!(told, NoticeKind::Completion(end) if end.tag == tag))
     }
 
     /// Waits for a blocking notification, and returns the id of the lock that blocks another request.
     pub fn blocking(&mut self) -> u32 {
         self.hear(|told| match told {
-            Told::Blocking(blocking) => Some(blocking.lkid),
-            Told::Completion(_) => None,
+            NoticeKind::Blocking(blocking) => Some(blocking.lkid),
+            NoticeKind::Completion(_) => None,
         })
     }
 
-    fn hear<T>(&mut self, is_it: impl Fn(&Told) -> Option<T>) -> T {
+    fn hear<T>(&mut self, is_it: impl Fn(&NoticeKind) -> Option<T>) -> T {
         if let Some(at) = self.told.iter().position(|told| is_it(told).is_some()) {
             return self.told.remove(at).as_ref().and_then(is_it).unwrap();
         }

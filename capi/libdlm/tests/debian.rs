@@ -11,18 +11,18 @@ use std::sync::{Arc, OnceLock};
 const HEADER: &str = "/usr/include/libdlm.h";
 
 /// The compiled test programs, and our libraries under their sonames.
-struct Bench {
+struct Fixture {
     dir: tempfile::TempDir,
 }
 
-impl Bench {
+impl Fixture {
     /// Returns `None`, and prints why, if the header or the compiler is missing.
-    fn get() -> Option<&'static Bench> {
-        static BENCH: OnceLock<Option<Bench>> = OnceLock::new();
-        BENCH.get_or_init(Bench::make).as_ref()
+    fn get() -> Option<&'static Fixture> {
+        static BENCH: OnceLock<Option<Fixture>> = OnceLock::new();
+        BENCH.get_or_init(Fixture::make).as_ref()
     }
 
-    fn make() -> Option<Bench> {
+    fn make() -> Option<Fixture> {
         if !Path::new(HEADER).exists() {
             eprintln!("skipped: {HEADER} is not there (package libdlm-dev)");
             return None;
@@ -31,7 +31,7 @@ impl Bench {
             eprintln!("skipped: gcc is not there");
             return None;
         }
-        let bench = Bench { dir: tempfile::tempdir().unwrap() };
+        let bench = Fixture { dir: tempfile::tempdir().unwrap() };
         std::fs::create_dir(bench.libraries()).unwrap();
         for name in ["libdlm", "libdlm_lt"] {
             let link = bench.libraries().join(format!("{name}.so.3"));
@@ -122,9 +122,9 @@ impl Drop for Node {
 }
 
 /// A child process that is killed on drop.
-struct Killed(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Killed {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -135,7 +135,7 @@ macro_rules! scenarios {
     ($($name:ident: $program:literal $what:literal;)*) => {$(
         #[test]
         fn $name() {
-            if let Some(bench) = Bench::get() {
+            if let Some(bench) = Fixture::get() {
                 bench.run($program, $what);
             }
         }
@@ -157,16 +157,16 @@ scenarios! {
 
 #[test]
 fn the_next_holder_learns_that_the_last_one_died() {
-    let Some(bench) = Bench::get() else { return };
+    let Some(bench) = Fixture::get() else { return };
     let node = Node::start();
     let mut holder = bench.program("threaded", "hold", &node);
-    let mut holder = Killed(holder.stdout(Stdio::piped()).spawn().unwrap());
-    let mut said = BufReader::new(holder.0.stdout.take().unwrap()).lines();
-    assert_eq!(said.next().unwrap().unwrap(), "held");
+    let mut holder = KillOnDrop(holder.stdout(Stdio::piped()).spawn().unwrap());
+    let mut value = BufReader::new(holder.0.stdout.take().unwrap()).lines();
+    assert_eq!(value.next().unwrap().unwrap(), "held");
     let mut heir = bench.program("light", "inherit", &node);
-    let mut heir = Killed(heir.stderr(Stdio::piped()).spawn().unwrap());
+    let mut heir = KillOnDrop(heir.stderr(Stdio::piped()).spawn().unwrap());
     // The holder's blocking callback proves that the second program is waiting.
-    assert_eq!(said.next().unwrap().unwrap(), "called");
+    assert_eq!(value.next().unwrap().unwrap(), "called");
     holder.0.kill().unwrap();
     let mut why = String::new();
     std::io::Read::read_to_string(&mut heir.0.stderr.take().unwrap(), &mut why).unwrap();
@@ -185,7 +185,7 @@ fn dlm_tool() -> Option<(PathBuf, PathBuf)> {
 
 #[test]
 fn dlm_tool_joins_and_leaves_a_lockspace() {
-    let Some(bench) = Bench::get() else { return };
+    let Some(bench) = Fixture::get() else { return };
     let Some((tool, more)) = dlm_tool() else {
         return eprintln!("skipped: dlm_tool is not there (cargo xtask setup gets it)");
     };

@@ -4,35 +4,40 @@
 
 #![allow(unsafe_code)]
 
-use crate::space::{Ask, Callback, Callbacks, Place, Space, State, Under};
+use crate::space::{CallKind, Callback, CallbackArg, Callbacks, LockspaceState, OpenLockspace, PendingCall};
 use dlm::client::status;
-use dlm::client::wire::{Blocking, Completion, Notice, Told};
+use dlm::client::wire::{Blocking, Completion, Notice, NoticeKind};
 
-impl State {
+impl LockspaceState {
     /// Removes the request or conversion that a forced unlock ended, which gets no completion of its own.
-    fn overtaken(&mut self, under: &Under, end: &Completion) -> Option<(u64, Under)> {
-        if under.kind != Ask::Unlock || end.status != status::UNLOCKED {
+    fn take_superseded(
+        &mut self,
+        pending_call: &PendingCall,
+        end: &Completion,
+    ) -> Option<(u64, PendingCall)> {
+        if pending_call.kind != CallKind::Unlock || end.status != status::UNLOCKED {
             return None;
         }
-        let is_pending = |(_, other): &(&u64, &Under)| other.kind == Ask::Lock && other.lkid == end.lkid;
+        let is_pending =
+            |(_, other): &(&u64, &PendingCall)| other.kind == CallKind::Lock && other.lkid == end.lkid;
         let tag = *self.calls.iter().find(is_pending)?.0;
         self.calls.remove_entry(&tag)
     }
 }
 
-fn call(callback: Option<Callback>, argument: Place) {
+fn call(callback: Option<Callback>, argument: CallbackArg) {
     if let Some(callback) = callback {
         // SAFETY: the program registered this function to be called with this argument on the dispatching thread.
         unsafe { callback(argument.0) };
     }
 }
 
-impl Space {
+impl OpenLockspace {
     /// Delivers one notice and gives up the reader role.
     pub(crate) fn deliver(&self, notice: Notice) {
         match notice.told {
-            Some(Told::Completion(end)) => self.complete(&end),
-            Some(Told::Blocking(Blocking { lkid, .. })) => {
+            Some(NoticeKind::Completion(end)) => self.complete(&end),
+            Some(NoticeKind::Blocking(Blocking { lkid, .. })) => {
                 let state = self.state.lock();
                 let callbacks = state.locks.get(&lkid).copied();
                 self.end_reading(state);
@@ -47,74 +52,81 @@ impl Space {
 
     fn complete(&self, end: &Completion) {
         let mut state = self.state.lock();
-        let Some(under) = state.calls.remove(&end.tag) else { return self.end_reading(state) };
-        let overtaken = state.overtaken(&under, end);
-        let callbacks = match under.kind {
-            Ask::Lock => under.callbacks,
-            Ask::Adopt => Callbacks { ast: None, ..under.callbacks },
-            Ask::Unlock => {
+        let Some(pending_call) = state.calls.remove(&end.tag) else { return self.end_reading(state) };
+        let overtaken = state.take_superseded(&pending_call, end);
+        let callbacks = match pending_call.kind {
+            CallKind::Lock => pending_call.callbacks,
+            CallKind::Adopt => Callbacks { ast: None, ..pending_call.callbacks },
+            CallKind::Unlock => {
                 let pending = overtaken.as_ref().map(|(_, pending)| &pending.callbacks);
-                of_unlock(&under, pending.or_else(|| state.locks.get(&end.lkid)))
+                unlock_callbacks(&pending_call, pending.or_else(|| state.locks.get(&end.lkid)))
             }
-            Ask::Cancel => Callbacks { block: None, ..under.callbacks },
+            CallKind::Cancel => Callbacks { block: None, ..pending_call.callbacks },
         };
-        match (under.kind, end.status, end.mode) {
-            (Ask::Unlock, status::UNLOCKED, _) => drop(state.locks.remove(&end.lkid)),
+        match (pending_call.kind, end.status, end.mode) {
+            (CallKind::Unlock, status::UNLOCKED, _) => drop(state.locks.remove(&end.lkid)),
             // After a grant or a refused conversion, the lock exists.
-            (Ask::Lock | Ask::Adopt, _, Some(_)) => drop(state.locks.insert(end.lkid, under.callbacks)),
-            (Ask::Lock, ..) => drop(state.locks.remove(&end.lkid)),
+            (CallKind::Lock | CallKind::Adopt, _, Some(_)) => {
+                drop(state.locks.insert(end.lkid, pending_call.callbacks))
+            }
+            (CallKind::Lock, ..) => drop(state.locks.remove(&end.lkid)),
             _ => {}
         }
         // A thread that awaits one of these tags must not try to read its completion from the socket.
-        state.ending.extend([end.tag].into_iter().chain(overtaken.as_ref().map(|(tag, _)| *tag)));
+        state.completing.extend([end.tag].into_iter().chain(overtaken.as_ref().map(|(tag, _)| *tag)));
         self.end_reading(state);
         fill(&callbacks, end);
-        if let (Ask::Cancel, status::OK, Some(block)) = (under.kind, end.status, under.callbacks.block) {
+        if let (CallKind::Cancel, status::OK, Some(block)) =
+            (pending_call.kind, end.status, pending_call.callbacks.block)
+        {
             block.set_status(status::CANCELLED);
         }
         call(callbacks.ast, callbacks.ast_argument);
-        self.note_end(end.tag, &under);
+        self.mark_completed(end.tag, &pending_call);
         if let Some((tag, pending)) = overtaken {
             fill(&pending.callbacks, end);
-            self.note_end(tag, &pending);
+            self.mark_completed(tag, &pending);
         }
     }
 
-    fn note_end(&self, tag: u64, under: &Under) {
+    fn mark_completed(&self, tag: u64, pending_call: &PendingCall) {
         let mut state = self.state.lock();
-        state.ending.remove(&tag);
-        if under.is_awaited {
-            state.ended.insert(tag);
+        state.completing.remove(&tag);
+        if pending_call.is_awaited {
+            state.completed.insert(tag);
             drop(state);
             self.changed.notify_all();
         }
     }
 
     /// Completes all pending calls with ENOTCONN, after the lock manager is gone.
-    pub(crate) fn break_off(&self) {
+    pub(crate) fn fail_pending(&self) {
         let mut state = self.state.lock();
         state.is_broken = true;
         let calls = std::mem::take(&mut state.calls);
         state.locks.clear();
         drop(state);
-        for (tag, under) in calls {
-            let end = Completion { tag, status: status::GONE, ..Completion::default() };
-            if under.kind != Ask::Cancel {
-                fill(&under.callbacks, &end);
-                call(under.callbacks.ast.filter(|_| under.kind != Ask::Adopt), under.callbacks.ast_argument);
+        for (tag, pending_call) in calls {
+            let end = Completion { tag, status: status::DISCONNECTED, ..Completion::default() };
+            if pending_call.kind != CallKind::Cancel {
+                fill(&pending_call.callbacks, &end);
+                call(
+                    pending_call.callbacks.ast.filter(|_| pending_call.kind != CallKind::Adopt),
+                    pending_call.callbacks.ast_argument,
+                );
             }
-            self.note_end(tag, &under);
+            self.mark_completed(tag, &pending_call);
         }
     }
 }
 
 /// The callbacks for an unlock: the lock's last AST, with the unlock's own argument and status block if given. An awaited unlock
 /// calls no AST.
-fn of_unlock(under: &Under, lock: Option<&Callbacks>) -> Callbacks {
-    let unlock = under.callbacks;
+fn unlock_callbacks(pending_call: &PendingCall, lock: Option<&Callbacks>) -> Callbacks {
+    let unlock = pending_call.callbacks;
     let Some(lock) = lock else { return unlock };
     let ast_argument = if unlock.ast_argument.0.is_null() { lock.ast_argument } else { unlock.ast_argument };
-    let ast = lock.ast.filter(|_| !under.is_awaited);
+    let ast = lock.ast.filter(|_| !pending_call.is_awaited);
     Callbacks { ast, ast_argument, block: unlock.block.or(lock.block), ..*lock }
 }
 

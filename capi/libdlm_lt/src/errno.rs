@@ -18,11 +18,11 @@ pub fn fail(value: c_int) -> c_int {
 }
 
 /// The `errno` value for a client error.
-pub fn of(error: &dlm::Error) -> c_int {
+pub fn from_error(error: &dlm::Error) -> c_int {
     let number = match error {
         dlm::Error::Refused { status } => *status,
         dlm::Error::NoServer { source, .. } => return source.raw_os_error().unwrap_or(libc::ENOENT),
-        _ => status::GONE,
+        _ => status::DISCONNECTED,
     };
     c_int::try_from(number).unwrap_or(libc::EIO)
 }

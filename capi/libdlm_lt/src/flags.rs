@@ -13,7 +13,7 @@ pub const WAIT: Flags = Flags(0x8000_0000);
 ///
 /// # Errors
 /// EINVAL.
-pub fn of_lock(given: Flags, mode: u32) -> Result<Flags, c_int> {
+pub fn lock_flags(given: Flags, mode: u32) -> Result<Flags, c_int> {
     if given.has(CANCEL) {
         return Err(libc::EINVAL);
     }
@@ -37,7 +37,7 @@ pub fn of_lock(given: Flags, mode: u32) -> Result<Flags, c_int> {
 ///
 /// # Errors
 /// EINVAL.
-pub fn of_unlock(given: Flags) -> Result<Flags, c_int> {
+pub fn unlock_flags(given: Flags) -> Result<Flags, c_int> {
     let known = WAIT | CANCEL | Flags::VALBLK | Flags::IVVALBLK | Flags::FORCEUNLOCK;
     if given.without(known) != Flags::NONE || given.has(CANCEL | Flags::FORCEUNLOCK) {
         return Err(libc::EINVAL);

@@ -15,19 +15,19 @@
 //! works; locks survive a daemon restart, and if the daemon does not return, pending calls complete with ENOTCONN.
 
 mod deliver;
+mod dispatch;
 mod errno;
 mod flags;
 mod lksb;
 mod lock;
-mod pump;
 mod registry;
 mod space;
 mod space_calls;
-mod waiting;
+mod wait_result;
 
 pub use errno::{fail, set as set_errno};
 pub use lksb::Lksb;
 pub use lock::{dlm_lock_wait, dlm_unlock_wait};
 pub use registry::{default_space, find, open_default, take_default};
-pub use space::{Handle, Space};
-pub use waiting::set_threaded;
+pub use space::{Handle, OpenLockspace};
+pub use wait_result::set_threaded;

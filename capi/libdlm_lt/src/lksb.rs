@@ -24,16 +24,16 @@ pub struct Lksb {
 
 /// A non-null pointer to a program's status block.
 #[derive(Clone, Copy, Debug)]
-pub struct Block(*mut Lksb);
+pub struct LksbPtr(*mut Lksb);
 
 // SAFETY: the program keeps the block valid and leaves it to the library until the completion, on whichever thread that runs.
-unsafe impl Send for Block {}
+unsafe impl Send for LksbPtr {}
 
-impl Block {
+impl LksbPtr {
     /// # Safety
     /// `block` is null, or valid for reads and writes until the completion of the call for which it is given.
-    pub unsafe fn new(block: *mut Lksb) -> Option<Block> {
-        (!block.is_null()).then_some(Block(block))
+    pub unsafe fn new(block: *mut Lksb) -> Option<LksbPtr> {
+        (!block.is_null()).then_some(LksbPtr(block))
     }
 
     /// Reads `sb_lkid`.

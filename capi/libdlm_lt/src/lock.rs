@@ -4,12 +4,12 @@
 
 use crate::errno::fail;
 use crate::flags::{self, CANCEL, CONVERT, WAIT};
-use crate::lksb::{Block, Lksb};
+use crate::lksb::{Lksb, LksbPtr};
 use crate::registry::{default_handle, find, open_default};
-use crate::space::{Ask, Callback, Callbacks, Handle, Place, Space, Under};
-use crate::waiting;
+use crate::space::{CallKind, Callback, CallbackArg, Callbacks, Handle, OpenLockspace, PendingCall};
+use crate::wait_result;
 use dlm::client::status;
-use dlm::client::wire::{self, Purge, What};
+use dlm::client::wire::{self, Operation, Purge};
 use dlm::{Flags, NAME_BYTES_MAX};
 use libc::{c_int, c_uint, c_void};
 use std::ptr::null_mut;
@@ -36,13 +36,13 @@ struct LockArguments {
 
 /// # Safety
 /// As for `dlm_lock`: pointers are null or valid, the status block until the completion.
-unsafe fn lock(space: &Space, arguments: &LockArguments) -> Result<(), c_int> {
+unsafe fn lock(space: &OpenLockspace, arguments: &LockArguments) -> Result<(), c_int> {
     let (mode, parent, given) = (arguments.mode, arguments.parent, Flags(arguments.flags));
     if !arguments.range.is_null() {
         return Err(libc::ENOSYS);
     }
     // SAFETY: the caller keeps `lksb` valid until the completion.
-    let block = unsafe { Block::new(arguments.lksb) }.ok_or(libc::EINVAL)?;
+    let block = unsafe { LksbPtr::new(arguments.lksb) }.ok_or(libc::EINVAL)?;
     if given.has(Flags::VALBLK) && !block.has_value() {
         return Err(libc::EINVAL);
     }
@@ -54,41 +54,41 @@ unsafe fn lock(space: &Space, arguments: &LockArguments) -> Result<(), c_int> {
         unsafe { name(arguments.name, arguments.name_length) }?
     };
     // Set before the call can be refused, so that the block never shows an earlier success.
-    block.set_status(status::UNDER_WAY);
+    block.set_status(status::IN_PROGRESS);
     if !waits && arguments.ast.is_none() {
         return Err(libc::EINVAL);
     }
-    let Flags(flags) = flags::of_lock(given, mode)?;
+    let Flags(flags) = flags::lock_flags(given, mode)?;
     let timeout_ms = if given.has(Flags::TIMEOUT) { arguments.timeout.saturating_mul(10) } else { 0 };
     let what = if is_conversion {
         let value = block.value().filter(|_| given.has(Flags::VALBLK));
         let value = value.map(|value| value.to_vec()).unwrap_or_default();
-        What::Convert(wire::Convert { lkid: block.lkid(), mode, flags, value, timeout_ms })
+        Operation::Convert(wire::Convert { lkid: block.lkid(), mode, flags, value, timeout_ms })
     } else {
         let transaction = arguments.transaction;
-        What::Lock(wire::Lock { name, mode, flags, parent, timeout_ms, transaction })
+        Operation::Lock(wire::Lock { name, mode, flags, parent, timeout_ms, transaction })
     };
     let is_function = |callback: &Callback| *callback as usize >= PLACEHOLDERS_END;
     let callbacks = Callbacks {
         ast: arguments.ast.filter(|_| !waits).filter(is_function),
-        ast_argument: Place(arguments.argument),
+        ast_argument: CallbackArg(arguments.argument),
         bast: arguments.bast.filter(is_function),
-        bast_argument: Place(arguments.argument),
+        bast_argument: CallbackArg(arguments.argument),
         block: Some(block),
     };
     let is_adoption = Flags(flags).has(Flags::ORPHAN);
-    let kind = if is_adoption { Ask::Adopt } else { Ask::Lock };
+    let kind = if is_adoption { CallKind::Adopt } else { CallKind::Lock };
     let (tag, lkid) =
-        space.begin(what, Under { kind, lkid: 0, callbacks, is_awaited: waits || is_adoption })?;
+        space.begin(what, PendingCall { kind, lkid: 0, callbacks, is_awaited: waits || is_adoption })?;
     if is_adoption {
         space.wait_for(tag);
         return if block.status() == status::OK { Ok(()) } else { Err(block.status().cast_signed()) };
     }
     if waits {
         space.wait_for(tag);
-        return waiting::result(Some(block));
+        return wait_result::result(Some(block));
     }
-    if !is_conversion && block.status() == status::UNDER_WAY {
+    if !is_conversion && block.status() == status::IN_PROGRESS {
         block.set_lkid(lkid);
     }
     Ok(())
@@ -108,7 +108,7 @@ unsafe fn name(name: *const c_void, length: c_uint) -> Result<Vec<u8>, c_int> {
 /// # Safety
 /// As for `dlm_unlock`: the status block is null, or valid until the completion.
 unsafe fn unlock(
-    space: &Space,
+    space: &OpenLockspace,
     lkid: u32,
     flags: u32,
     lksb: *mut Lksb,
@@ -118,25 +118,29 @@ unsafe fn unlock(
         return Err(libc::EINVAL);
     }
     // SAFETY: the caller keeps `lksb` valid until the completion.
-    let block = unsafe { Block::new(lksb) };
+    let block = unsafe { LksbPtr::new(lksb) };
     let is_awaited = Flags(flags).has(WAIT);
-    let flags = flags::of_unlock(Flags(flags))?;
-    let argument = Place(argument);
+    let flags = flags::unlock_flags(Flags(flags))?;
+    let argument = CallbackArg(argument);
     let callbacks =
         Callbacks { ast: None, ast_argument: argument, bast: None, bast_argument: argument, block };
     if flags.has(CANCEL) {
-        return cancel(space, What::Cancel(lkid), Under { kind: Ask::Cancel, lkid, callbacks, is_awaited });
+        return cancel(
+            space,
+            Operation::Cancel(lkid),
+            PendingCall { kind: CallKind::Cancel, lkid, callbacks, is_awaited },
+        );
     }
-    let value = block.and_then(Block::value).filter(|_| flags.has(Flags::VALBLK));
+    let value = block.and_then(LksbPtr::value).filter(|_| flags.has(Flags::VALBLK));
     // Drop VALBLK if there is no value block to write.
     let Flags(flags) = if value.is_none() { flags.without(Flags::VALBLK) } else { flags };
     let value = value.map(|value| value.to_vec()).unwrap_or_default();
-    block.inspect(|block| block.set_status(status::UNDER_WAY));
-    let what = What::Unlock(wire::Unlock { lkid, flags, value });
-    match space.begin(what, Under { kind: Ask::Unlock, lkid, callbacks, is_awaited }) {
+    block.inspect(|block| block.set_status(status::IN_PROGRESS));
+    let what = Operation::Unlock(wire::Unlock { lkid, flags, value });
+    match space.begin(what, PendingCall { kind: CallKind::Unlock, lkid, callbacks, is_awaited }) {
         Ok((tag, _)) if is_awaited => {
             space.wait_for(tag);
-            waiting::result(block)
+            wait_result::result(block)
         }
         Ok(_) => Ok(()),
         Err(libc::EINPROGRESS) => Err(libc::EBUSY),
@@ -145,11 +149,11 @@ unsafe fn unlock(
 }
 
 /// Cancels a wait, whose own completion reports the result. EBUSY is not an error: the request was granted meanwhile.
-fn cancel(space: &Space, what: What, under: Under) -> Result<(), c_int> {
-    match space.begin(what, under) {
-        Ok((tag, _)) if under.is_awaited => {
+fn cancel(space: &OpenLockspace, what: Operation, pending_call: PendingCall) -> Result<(), c_int> {
+    match space.begin(what, pending_call) {
+        Ok((tag, _)) if pending_call.is_awaited => {
             space.wait_for(tag);
-            waiting::result(under.callbacks.block)
+            wait_result::result(pending_call.callbacks.block)
         }
         Ok(_) | Err(libc::EBUSY) => Ok(()),
         Err(error) => Err(error),
@@ -359,12 +363,12 @@ pub unsafe extern "C" fn dlm_unlock_wait(lkid: u32, flags: u32, lksb: *mut Lksb)
 /// `ls` may be any value; an invalid handle is refused.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_ls_deadlock_cancel(ls: Handle, lkid: u32, _flags: u32) -> c_int {
-    let none = Place(null_mut());
+    let none = CallbackArg(null_mut());
     let callbacks = Callbacks { ast: None, ast_argument: none, bast: None, bast_argument: none, block: None };
-    let under = Under { kind: Ask::Cancel, lkid, callbacks, is_awaited: false };
+    let pending_call = PendingCall { kind: CallKind::Cancel, lkid, callbacks, is_awaited: false };
     outcome(find(ls).and_then(|space| match lkid {
         0 => Err(libc::EINVAL),
-        lkid => cancel(&space, What::DeadlockCancel(lkid), under),
+        lkid => cancel(&space, Operation::DeadlockCancel(lkid), pending_call),
     }))
 }
 
@@ -375,5 +379,5 @@ pub unsafe extern "C" fn dlm_ls_deadlock_cancel(ls: Handle, lkid: u32, _flags: u
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_ls_purge(ls: Handle, nodeid: c_int, pid: c_int) -> c_int {
     let (Ok(node), Ok(pid)) = (u32::try_from(nodeid), u32::try_from(pid)) else { return fail(libc::EINVAL) };
-    outcome(find(ls).and_then(|space| space.ask(What::Purge(Purge { node, pid })).map(drop)))
+    outcome(find(ls).and_then(|space| space.call(Operation::Purge(Purge { node, pid })).map(drop)))
 }

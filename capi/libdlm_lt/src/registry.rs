@@ -3,7 +3,7 @@
 //! Invariant: a valid handle is the address of a registered lockspace. Any other pointer is rejected.
 
 use crate::errno;
-use crate::space::{Handle, Space};
+use crate::space::{Handle, OpenLockspace};
 use dlm::client::wire::Open;
 use libc::c_int;
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ const DEFAULT_NAME: &[u8] = b"default";
 const DEFAULT_MODE: u32 = 0o600;
 
 struct Registry {
-    spaces: BTreeMap<usize, Arc<Space>>,
+    spaces: BTreeMap<usize, Arc<OpenLockspace>>,
     default: Option<usize>,
 }
 
@@ -27,7 +27,7 @@ static REGISTRY: Mutex<Registry> = Mutex::new(Registry { spaces: BTreeMap::new()
 ///
 /// # Errors
 /// ENOTCONN for a null handle, EINVAL for an unknown one.
-pub fn find(handle: Handle) -> Result<Arc<Space>, c_int> {
+pub fn find(handle: Handle) -> Result<Arc<OpenLockspace>, c_int> {
     if handle.is_null() {
         return Err(libc::ENOTCONN);
     }
@@ -38,12 +38,12 @@ pub fn find(handle: Handle) -> Result<Arc<Space>, c_int> {
 ///
 /// # Errors
 /// EBADF.
-pub fn find_fd(fd: RawFd) -> Result<Arc<Space>, c_int> {
+pub fn find_fd(fd: RawFd) -> Result<Arc<OpenLockspace>, c_int> {
     REGISTRY.lock().spaces.values().find(|space| space.fd() == fd).cloned().ok_or(libc::EBADF)
 }
 
 /// Registers a newly opened lockspace and returns its handle.
-pub fn add(space: Arc<Space>) -> Handle {
+pub fn add(space: Arc<OpenLockspace>) -> Handle {
     let handle = Arc::as_ptr(&space);
     REGISTRY.lock().spaces.insert(handle.addr(), space);
     handle.cast_mut().cast()
@@ -51,7 +51,7 @@ pub fn add(space: Arc<Space>) -> Handle {
 
 /// Opens a lockspace. On failure, sets `errno` and returns null.
 pub fn open(open: Open) -> Handle {
-    match Space::open(open) {
+    match OpenLockspace::open(open) {
         Ok(space) => add(Arc::new(space)),
         Err(error) => {
             errno::set(error);
@@ -60,7 +60,7 @@ pub fn open(open: Open) -> Handle {
     }
 }
 
-fn opening(create: bool) -> Open {
+fn default_open_call(create: bool) -> Open {
     Open {
         name: DEFAULT_NAME.to_vec(),
         create,
@@ -75,13 +75,13 @@ fn opening(create: bool) -> Open {
 ///
 /// # Errors
 /// An `errno`.
-pub fn default_space() -> Result<Arc<Space>, c_int> {
+pub fn default_space() -> Result<Arc<OpenLockspace>, c_int> {
     let mut registry = REGISTRY.lock();
     if let Some(space) = registry.default.and_then(|key| registry.spaces.get(&key)) {
         return Ok(Arc::clone(space));
     }
-    let opened = Space::open(opening(false)).or_else(|error| match error {
-        libc::ENOENT => Space::open(opening(true)),
+    let opened = OpenLockspace::open(default_open_call(false)).or_else(|error| match error {
+        libc::ENOENT => OpenLockspace::open(default_open_call(true)),
         error => Err(error),
     });
     let space = Arc::new(opened?);
@@ -107,7 +107,7 @@ pub fn open_default() -> Option<Handle> {
 }
 
 /// Unregisters and returns the default lockspace, if it is open.
-pub fn take_default() -> Option<Arc<Space>> {
+pub fn take_default() -> Option<Arc<OpenLockspace>> {
     let mut registry = REGISTRY.lock();
     let key = registry.default.take()?;
     registry.spaces.remove(&key)
@@ -117,7 +117,7 @@ pub fn take_default() -> Option<Arc<Space>> {
 ///
 /// # Errors
 /// As [`find`].
-pub fn close(handle: Handle) -> Result<Arc<Space>, c_int> {
+pub fn close(handle: Handle) -> Result<Arc<OpenLockspace>, c_int> {
     let space = find(handle)?;
     let mut registry = REGISTRY.lock();
     registry.spaces.remove(&handle.addr());

@@ -6,9 +6,9 @@
 #![allow(unsafe_code)]
 
 use crate::errno;
-use crate::lksb::Block;
-use dlm::client::wire::{Open, Release, What};
-use dlm::client::{Calls, Connection, Notices, default_socket};
+use crate::lksb::LksbPtr;
+use dlm::client::wire::{Open, Operation, Release};
+use dlm::client::{CallChannel, Connection, NoticeChannel, default_socket};
 use libc::{c_int, c_void};
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,28 +22,28 @@ pub type Callback = unsafe extern "C" fn(*mut c_void);
 
 /// The program's opaque argument for a callback.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place(pub *mut c_void);
+pub(crate) struct CallbackArg(pub *mut c_void);
 
 // SAFETY: the pointer is never dereferenced, only passed back to the program.
-unsafe impl Send for Place {}
+unsafe impl Send for CallbackArg {}
 
 /// The callbacks and status block of a lock or call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Callbacks {
     /// Called on a completion.
     pub ast: Option<Callback>,
-    pub ast_argument: Place,
+    pub ast_argument: CallbackArg,
     /// Called when the lock blocks another request.
     pub bast: Option<Callback>,
-    pub bast_argument: Place,
+    pub bast_argument: CallbackArg,
     /// The status block that receives the result.
-    pub block: Option<Block>,
+    pub block: Option<LksbPtr>,
 }
 
 /// A call that has not completed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Under {
-    pub kind: Ask,
+pub(crate) struct PendingCall {
+    pub kind: CallKind,
     /// The lock id; 0 until a new lock has been assigned one.
     pub lkid: u32,
     pub callbacks: Callbacks,
@@ -53,7 +53,7 @@ pub(crate) struct Under {
 
 /// The kind of a pending call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(crate) enum CallKind {
     /// A request or conversion. Its callbacks become the lock's.
     Lock,
     /// Adopts an orphan. As `Lock`, but the return value reports the result and no AST is called.
@@ -65,15 +65,15 @@ pub(crate) enum Ask {
 }
 
 #[derive(Default)]
-pub(crate) struct State {
-    pub calls: BTreeMap<u64, Under>,
+pub(crate) struct LockspaceState {
+    pub calls: BTreeMap<u64, PendingCall>,
     pub locks: BTreeMap<u32, Callbacks>,
     /// Awaited calls that have completed.
-    pub ended: BTreeSet<u64>,
+    pub completed: BTreeSet<u64>,
     /// A thread is reading the notice socket.
     pub is_reading: bool,
     /// Calls whose completion was read and whose callbacks are running.
-    pub ending: BTreeSet<u64>,
+    pub completing: BTreeSet<u64>,
     /// The connection is gone.
     pub is_broken: bool,
     /// The callback thread, if the program started one.
@@ -81,10 +81,10 @@ pub(crate) struct State {
 }
 
 /// An open lockspace.
-pub struct Space {
-    pub(crate) link: Mutex<Option<Calls>>,
-    pub(crate) notices: Mutex<Notices>,
-    pub(crate) state: Mutex<State>,
+pub struct OpenLockspace {
+    pub(crate) channel: Mutex<Option<CallChannel>>,
+    pub(crate) notices: Mutex<NoticeChannel>,
+    pub(crate) state: Mutex<LockspaceState>,
     pub(crate) changed: Condvar,
     pub(crate) worker: Mutex<Option<JoinHandle<()>>>,
     /// A duplicate of the notice socket, for polling and for shutting it down during a read.
@@ -92,7 +92,7 @@ pub struct Space {
 }
 
 /// After a reconnect, moves the new notice socket to the descriptor number that the program polls.
-fn renew(socket: BorrowedFd<'_>, number: RawFd) {
+fn replace_fd(socket: BorrowedFd<'_>, number: RawFd) {
     // SAFETY: both descriptors are open; the lockspace owns `number` for as long as its connection can reconnect.
     let renewed = unsafe { libc::dup3(socket.as_raw_fd(), number, libc::O_CLOEXEC) };
     debug_assert!(renewed == number, "a descriptor that is open is replaced");
@@ -113,14 +113,14 @@ fn without_signals<T>(start: impl FnOnce() -> T) -> T {
     started
 }
 
-impl Space {
+impl OpenLockspace {
     /// Connects, and opens or creates a lockspace.
     ///
     /// # Errors
     /// An `errno`.
-    pub(crate) fn open(open: Open) -> Result<Space, c_int> {
-        let space = Space::connect()?;
-        space.ask(What::Open(open))?;
+    pub(crate) fn open(open: Open) -> Result<OpenLockspace, c_int> {
+        let space = OpenLockspace::connect()?;
+        space.call(Operation::Open(open))?;
         Ok(space)
     }
 
@@ -128,15 +128,15 @@ impl Space {
     ///
     /// # Errors
     /// An `errno`.
-    pub(crate) fn connect() -> Result<Space, c_int> {
+    pub(crate) fn connect() -> Result<OpenLockspace, c_int> {
         let made = without_signals(|| Connection::keep(&default_socket()));
-        let Connection { calls, notices } = made.map_err(|error| errno::of(&error))?;
+        let Connection { calls, notices } = made.map_err(|error| errno::from_error(&error))?;
         let copied = notices.as_fd().try_clone_to_owned();
         let pollable = copied.map_err(|error| error.raw_os_error().unwrap_or(libc::EMFILE))?;
         let number = pollable.as_raw_fd();
-        calls.on_renewal(move |socket| renew(socket, number));
-        Ok(Space {
-            link: Mutex::new(Some(calls)),
+        calls.on_renewal(move |socket| replace_fd(socket, number));
+        Ok(OpenLockspace {
+            channel: Mutex::new(Some(calls)),
             notices: Mutex::new(notices),
             state: Mutex::default(),
             changed: Condvar::new(),
@@ -154,19 +154,19 @@ impl Space {
     ///
     /// # Errors
     /// An `errno`.
-    pub(crate) fn ask(&self, what: What) -> Result<u32, c_int> {
-        let mut link = self.link.lock();
+    pub(crate) fn call(&self, what: Operation) -> Result<u32, c_int> {
+        let mut link = self.channel.lock();
         let calls = link.as_mut().ok_or(libc::ENOTCONN)?;
         let tag = calls.next_tag();
-        Ok(calls.call(tag, what).map_err(|error| errno::of(&error))?.lkid)
+        Ok(calls.call(tag, what).map_err(|error| errno::from_error(&error))?.lkid)
     }
 
     /// Starts a call that completes later, and returns its tag and lock id.
     ///
     /// # Errors
     /// An `errno`; no completion will follow.
-    pub(crate) fn begin(&self, what: What, under: Under) -> Result<(u64, u32), c_int> {
-        let mut link = self.link.lock();
+    pub(crate) fn begin(&self, what: Operation, pending_call: PendingCall) -> Result<(u64, u32), c_int> {
+        let mut link = self.channel.lock();
         let calls = link.as_mut().ok_or(libc::ENOTCONN)?;
         let tag = calls.next_tag();
         {
@@ -175,18 +175,18 @@ impl Space {
                 return Err(libc::ENOTCONN);
             }
             // Register first: another thread may read the completion before the call returns.
-            state.calls.insert(tag, under);
+            state.calls.insert(tag, pending_call);
         }
         match calls.call(tag, what) {
             Ok(reply) => {
-                if let Some(under) = self.state.lock().calls.get_mut(&tag) {
-                    under.lkid = reply.lkid;
+                if let Some(pending_call) = self.state.lock().calls.get_mut(&tag) {
+                    pending_call.lkid = reply.lkid;
                 }
                 Ok((tag, reply.lkid))
             }
             Err(error) => {
                 self.state.lock().calls.remove(&tag);
-                Err(errno::of(&error))
+                Err(errno::from_error(&error))
             }
         }
     }
@@ -196,12 +196,12 @@ impl Space {
     /// # Errors
     /// An `errno`.
     pub(crate) fn release(&self, name: Vec<u8>, force: bool) -> Result<(), c_int> {
-        self.ask(What::Release(Release { name, force })).map(drop)
+        self.call(Operation::Release(Release { name, force })).map(drop)
     }
 
     /// Closes the connection and stops any callback thread. The locks are released when this returns.
     pub fn end(&self) {
-        let calls = self.link.lock().take();
+        let calls = self.channel.lock().take();
         if let Some(calls) = &calls {
             calls.end();
         }
@@ -209,8 +209,10 @@ impl Space {
             // Drop the pending calls without running their callbacks.
             let mut state = self.state.lock();
             state.is_broken = true;
-            let under = std::mem::take(&mut state.calls);
-            state.ended.extend(under.iter().filter(|(_, under)| under.is_awaited).map(|(tag, _)| *tag));
+            let pending_call = std::mem::take(&mut state.calls);
+            state.completed.extend(
+                pending_call.iter().filter(|(_, pending_call)| pending_call.is_awaited).map(|(tag, _)| *tag),
+            );
         }
         self.changed.notify_all();
         let _ = rustix::net::shutdown(&self.pollable, rustix::net::Shutdown::Both);

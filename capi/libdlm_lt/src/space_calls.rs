@@ -4,7 +4,7 @@
 
 use crate::errno::{fail, set};
 use crate::registry::{self, default_space, find, find_fd};
-use crate::space::{Handle, Space};
+use crate::space::{Handle, OpenLockspace};
 use dlm::client::wire::{Open, SPACE_BYTES_MAX};
 use libc::{c_char, c_int, mode_t};
 use std::ffi::CStr;
@@ -101,7 +101,7 @@ pub unsafe extern "C" fn dlm_release_lockspace(lockspace: *const c_char, ls: Han
         Err(error) => return fail(error),
     };
     let released = if ls.is_null() {
-        Space::connect().and_then(|space| release(&space, name, force))
+        OpenLockspace::connect().and_then(|space| release(&space, name, force))
     } else {
         // Debian's library returns 0 once it has closed the handle. Only `errno` shows that the lockspace stays.
         registry::close(ls).map(|space| release(&space, name, force).unwrap_or_else(set))
@@ -109,7 +109,7 @@ pub unsafe extern "C" fn dlm_release_lockspace(lockspace: *const c_char, ls: Han
     released.map_or_else(fail, |()| 0)
 }
 
-fn release(space: &Space, name: Vec<u8>, force: c_int) -> Result<(), c_int> {
+fn release(space: &OpenLockspace, name: Vec<u8>, force: c_int) -> Result<(), c_int> {
     let released = space.release(name, force != 0);
     space.end();
     released
@@ -145,7 +145,7 @@ pub unsafe extern "C" fn dlm_dispatch(fd: c_int) -> c_int {
 
 /// # Safety
 /// Each pointer is null or valid for a write.
-unsafe fn give_version(places: [*mut u32; 3]) {
+unsafe fn write_version(places: [*mut u32; 3]) {
     for (place, part) in places.into_iter().zip(VERSION) {
         if !place.is_null() {
             // SAFETY: the pointer is non-null, so the caller guarantees that it is writable.
@@ -161,7 +161,7 @@ unsafe fn give_version(places: [*mut u32; 3]) {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_kernel_version(maj: *mut u32, min: *mut u32, patch: *mut u32) -> c_int {
     // SAFETY: each pointer is null or writable, by this function's contract.
-    unsafe { give_version([maj, min, patch]) };
+    unsafe { write_version([maj, min, patch]) };
     0
 }
 
@@ -172,5 +172,5 @@ pub unsafe extern "C" fn dlm_kernel_version(maj: *mut u32, min: *mut u32, patch:
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dlm_library_version(maj: *mut u32, min: *mut u32, patch: *mut u32) {
     // SAFETY: each pointer is null or writable, by this function's contract.
-    unsafe { give_version([maj, min, patch]) };
+    unsafe { write_version([maj, min, patch]) };
 }

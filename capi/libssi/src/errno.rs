@@ -14,14 +14,14 @@ pub fn set(value: c_int) {
 }
 
 /// The `errno` value for an error.
-pub fn of(error: &Error) -> c_int {
+pub fn from_error(error: &Error) -> c_int {
     match error {
         Error::NoNode(_) => libc::ENOSYS,
         Error::NoDaemon { .. } | Error::Closed => libc::ENOTCONN,
         Error::Silent { .. } => libc::ETIMEDOUT,
         Error::Broken(_) => libc::EIO,
         Error::Frame(_) => libc::EPROTO,
-        Error::Refused { why, .. } => of_refusal(*why),
+        Error::Refused { why, .. } => from_refusal(*why),
         Error::Interrupted => libc::EINTR,
         Error::Invalid(_) => libc::EINVAL,
         Error::Unsupported(_) => libc::EOPNOTSUPP,
@@ -30,7 +30,7 @@ pub fn of(error: &Error) -> c_int {
     }
 }
 
-fn of_refusal(why: Why) -> c_int {
+fn from_refusal(why: Why) -> c_int {
     match why {
         Why::Failed => libc::EIO,
         Why::Unknown => libc::EOPNOTSUPP,

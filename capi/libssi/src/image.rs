@@ -20,7 +20,7 @@ use std::ptr::{null, null_mut};
 pub struct Registers {
     saved: [u64; 7],
     control: [u32; 2],
-    scaffold: [u64; 2],
+    trampoline: [u64; 2],
 }
 
 #[cfg(target_arch = "x86_64")]
@@ -78,13 +78,13 @@ pub const CAN_COPY: bool = cfg!(target_arch = "x86_64");
 /// Writes a byte to `ready` to signal that this process can be copied, and never returns in it. In the copy it returns the
 /// descriptor on which to report the result.
 #[cfg(target_arch = "x86_64")]
-pub fn point(registers: &mut Registers, ready: c_int) -> c_int {
+pub fn snapshot_point(registers: &mut Registers, ready: c_int) -> c_int {
     // SAFETY: the function writes only to `registers` and follows the calling convention. It returns once, in the copy, whose
     // memory and registers are those of this moment.
     let channel = unsafe { ssi_image_point(registers, ready) };
-    let [scaffold, length] = registers.scaffold;
+    let [trampoline, length] = registers.trampoline;
     // SAFETY: the restorer passed this range as its trampoline, which holds nothing else.
-    unsafe { libc::munmap(scaffold as *mut c_void, length as usize) };
+    unsafe { libc::munmap(trampoline as *mut c_void, length as usize) };
     channel as c_int
 }
 
@@ -95,7 +95,7 @@ pub fn entry() -> u64 {
 }
 
 #[cfg(not(target_arch = "x86_64"))]
-pub fn point(_registers: &mut Registers, _ready: c_int) -> c_int {
+pub fn snapshot_point(_registers: &mut Registers, _ready: c_int) -> c_int {
     -1
 }
 
@@ -111,7 +111,7 @@ const SET_BYTES: usize = 8;
 type Action = [u64; 4];
 
 /// The per-process kernel state that is not part of the memory image.
-pub struct Kept {
+pub struct KernelState {
     actions: [Action; SIGNALS],
     mask: u64,
     stack: libc::stack_t,
@@ -122,11 +122,11 @@ pub struct Kept {
     pub thread: u64,
 }
 
-impl Kept {
+impl KernelState {
     /// Captures this process's state and blocks all its signals.
-    pub fn take() -> Kept {
+    pub fn capture() -> KernelState {
         let all = u64::MAX;
-        let mut kept = Kept {
+        let mut kernel_state = KernelState {
             actions: [[0; 4]; SIGNALS],
             mask: 0,
             stack: libc::stack_t { ss_sp: null_mut(), ss_flags: libc::SS_DISABLE, ss_size: 0 },
@@ -138,20 +138,25 @@ impl Kept {
         // SAFETY: every pointer is to a live value of the size that the call writes or reads.
         unsafe {
             let set = libc::SYS_rt_sigprocmask;
-            libc::syscall(set, libc::SIG_BLOCK, &raw const all, &raw mut kept.mask, SET_BYTES);
-            for (signal, action) in (1..).zip(&mut kept.actions) {
+            libc::syscall(set, libc::SIG_BLOCK, &raw const all, &raw mut kernel_state.mask, SET_BYTES);
+            for (signal, action) in (1..).zip(&mut kernel_state.actions) {
                 libc::syscall(libc::SYS_rt_sigaction, signal, null::<Action>(), action, SET_BYTES);
             }
-            libc::sigaltstack(null(), &mut kept.stack);
-            libc::prctl(libc::PR_GET_NAME, kept.name.as_mut_ptr());
-            libc::prctl(libc::PR_GET_TID_ADDRESS, &raw mut kept.thread_id);
-            libc::syscall(libc::SYS_get_robust_list, 0, &raw mut kept.robust.0, &raw mut kept.robust.1);
+            libc::sigaltstack(null(), &mut kernel_state.stack);
+            libc::prctl(libc::PR_GET_NAME, kernel_state.name.as_mut_ptr());
+            libc::prctl(libc::PR_GET_TID_ADDRESS, &raw mut kernel_state.thread_id);
+            libc::syscall(
+                libc::SYS_get_robust_list,
+                0,
+                &raw mut kernel_state.robust.0,
+                &raw mut kernel_state.robust.1,
+            );
         }
-        kept
+        kernel_state
     }
 
     /// Restores the state, in the copy.
-    pub fn give_again(&self) {
+    pub fn restore(&self) {
         // SAFETY: the copy has the same address space as when the addresses were captured; the values are live.
         unsafe {
             libc::syscall(libc::SYS_set_tid_address, self.thread_id);

@@ -122,8 +122,8 @@ fn text<const N: usize>(from: &str) -> [c_char; N] {
 }
 
 /// Validates the size that a program passes for `T`: it must be that of this version or a later one.
-pub fn size<T>(said: c_int) -> Result<usize, c_int> {
-    let size = usize::try_from(said).map_err(|_| EINVAL)?;
+pub fn size<T>(value: c_int) -> Result<usize, c_int> {
+    let size = usize::try_from(value).map_err(|_| EINVAL)?;
     if (size_of::<T>()..=SIZE_MAX).contains(&size) { Ok(size) } else { Err(EINVAL) }
 }
 
@@ -131,7 +131,7 @@ pub fn size<T>(said: c_int) -> Result<usize, c_int> {
 ///
 /// # Safety
 /// `to` is writable for `size` bytes; `size` came from [`size`] for the same type.
-pub unsafe fn hand_over<T: Copy>(value: &T, to: *mut T, size: usize) {
+pub unsafe fn copy_out<T: Copy>(value: &T, to: *mut T, size: usize) {
     // SAFETY: the caller guarantees `size` writable bytes, at least the size of `T`. The writes need no alignment.
     unsafe {
         to.cast::<u8>().write_bytes(0, size);
@@ -143,7 +143,7 @@ pub unsafe fn hand_over<T: Copy>(value: &T, to: *mut T, size: usize) {
 ///
 /// # Safety
 /// `from` is readable for the size of `T`, and every bit pattern is a valid `T`.
-pub unsafe fn take_over<T: Copy>(from: *const T) -> T {
+pub unsafe fn copy_in<T: Copy>(from: *const T) -> T {
     let mut value = MaybeUninit::<T>::uninit();
     // SAFETY: the caller guarantees readable bytes that form a valid `T`. A byte copy needs no alignment.
     unsafe {
@@ -183,7 +183,7 @@ mod tests {
     fn a_longer_structure_is_filled_with_zeros_and_not_beyond() {
         let mut bytes = [0xffu8; 24];
         // SAFETY: the buffer has 24 bytes, of which 16 are written.
-        unsafe { hand_over(&7u64, bytes.as_mut_ptr().cast(), 16) };
+        unsafe { copy_out(&7u64, bytes.as_mut_ptr().cast(), 16) };
         assert_eq!(bytes[..8], 7u64.to_ne_bytes());
         assert_eq!(bytes[8..16], [0; 8]);
         assert_eq!(bytes[16..], [0xff; 8]);

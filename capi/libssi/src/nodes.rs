@@ -2,8 +2,8 @@
 
 #![allow(unsafe_code)]
 
-use crate::errno::{guard, of};
-use crate::layout::{NodeInfo, NodeNumber, hand_over, size, take_over};
+use crate::errno::{from_error, guard};
+use crate::layout::{NodeInfo, NodeNumber, copy_in, copy_out, size};
 use admin::{Cluster, State};
 use libc::{EINVAL, c_char, c_int};
 use std::cell::RefCell;
@@ -19,13 +19,13 @@ thread_local! {
 }
 
 /// The cluster that the program is in.
-pub fn here() -> Result<Cluster, c_int> {
-    Cluster::here().map_err(|error| of(&error))
+pub fn local_cluster() -> Result<Cluster, c_int> {
+    Cluster::here().map_err(|error| from_error(&error))
 }
 
 /// Validates a node id from C.
-pub fn number(said: NodeNumber) -> Result<u32, c_int> {
-    u32::try_from(said).ok().filter(|number| *number > 0).ok_or(EINVAL)
+pub fn number(value: NodeNumber) -> Result<u32, c_int> {
+    u32::try_from(value).ok().filter(|number| *number > 0).ok_or(EINVAL)
 }
 
 /// 1 if the program is in a cluster, otherwise 0.
@@ -40,7 +40,7 @@ pub extern "C" fn cluster_ssiconfig() -> c_int {
 #[unsafe(no_mangle)]
 pub extern "C" fn cluster_name() -> *mut c_char {
     guard(null_mut(), || {
-        let name = here()?.name().map_err(|error| of(&error))?;
+        let name = local_cluster()?.name().map_err(|error| from_error(&error))?;
         let name = CString::new(name).map_err(|_| libc::EPROTO)?;
         NAME.with(|place| {
             *place.borrow_mut() = name;
@@ -55,7 +55,7 @@ pub extern "C" fn cluster_name() -> *mut c_char {
 #[unsafe(no_mangle)]
 pub extern "C" fn cluster_maxnodes() -> c_int {
     guard(-1, || {
-        let most = here()?.nodes_max().map_err(|error| of(&error))?;
+        let most = local_cluster()?.nodes_max().map_err(|error| from_error(&error))?;
         Ok(c_int::try_from(most).unwrap_or(c_int::MAX))
     })
 }
@@ -75,7 +75,7 @@ pub unsafe extern "C" fn cluster_membership(
         if length > 0 && membershiparray.is_null() {
             return Err(EINVAL);
         }
-        let membership = here()?.membership().map_err(|error| of(&error))?;
+        let membership = local_cluster()?.membership().map_err(|error| from_error(&error))?;
         let numbers = membership.up.iter().map(|id| NodeNumber::from(*id));
         for (at, number) in numbers.chain(std::iter::repeat(0)).take(length).enumerate() {
             // SAFETY: `at` is below `arraylength`, and the caller guarantees that many writable elements.
@@ -101,7 +101,7 @@ pub unsafe extern "C" fn cluster_getnodebyname(nodename: *const c_char) -> NodeN
         }
         // SAFETY: `nodename` is non-null, so the caller guarantees a C string.
         let name = unsafe { CStr::from_ptr(nodename) }.to_str().map_err(|_| EINVAL)?;
-        let number = here()?.find(name).map_err(|error| of(&error))?;
+        let number = local_cluster()?.find(name).map_err(|error| from_error(&error))?;
         Ok(NodeNumber::from(number))
     })
 }
@@ -110,7 +110,7 @@ pub unsafe extern "C" fn cluster_getnodebyname(nodename: *const c_char) -> NodeN
 // SAFETY: no other symbol in a program linked to this library has this name.
 #[unsafe(no_mangle)]
 pub extern "C" fn clusternode_num() -> NodeNumber {
-    guard(-1, || Ok(NodeNumber::from(here()?.number().map_err(|error| of(&error))?)))
+    guard(-1, || Ok(NodeNumber::from(local_cluster()?.number().map_err(|error| from_error(&error))?)))
 }
 
 /// 1 if the node is UP, 0 if it is not.
@@ -119,7 +119,7 @@ pub extern "C" fn clusternode_num() -> NodeNumber {
 pub extern "C" fn clusternode_avail(nodenum: NodeNumber) -> c_int {
     guard(-1, || {
         let node = number(nodenum)?;
-        Ok(c_int::from(here()?.is_up(node).map_err(|error| of(&error))?))
+        Ok(c_int::from(local_cluster()?.is_up(node).map_err(|error| from_error(&error))?))
     })
 }
 
@@ -139,9 +139,9 @@ pub unsafe extern "C" fn clusternode_info(
         if nodeinfo.is_null() {
             return Err(EINVAL);
         }
-        let info = here()?.node(node).map_err(|error| of(&error))?;
+        let info = local_cluster()?.node(node).map_err(|error| from_error(&error))?;
         // SAFETY: the caller guarantees `bytes` writable bytes, and the size was checked.
-        unsafe { hand_over(&NodeInfo::from(&info), nodeinfo, bytes) };
+        unsafe { copy_out(&NodeInfo::from(&info), nodeinfo, bytes) };
         Ok(0)
     })
 }
@@ -164,9 +164,9 @@ pub unsafe extern "C" fn clusternode_setinfo(
             return Err(EINVAL);
         }
         // SAFETY: the caller guarantees `bytes` readable bytes, at least the structure's size, and all its fields are integers.
-        let wanted = unsafe { take_over(nodeinfo) }.state;
+        let wanted = unsafe { copy_in(nodeinfo) }.state;
         let wanted = State::try_from(wanted).map_err(|_| EINVAL)?;
-        here()?.set_state(node, wanted).map_err(|error| of(&error))?;
+        local_cluster()?.set_state(node, wanted).map_err(|error| from_error(&error))?;
         Ok(0)
     })
 }

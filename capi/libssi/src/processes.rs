@@ -2,9 +2,9 @@
 
 #![allow(unsafe_code)]
 
-use crate::errno::{guard, of};
+use crate::errno::{from_error, guard};
 use crate::layout::NodeNumber;
-use crate::nodes::{here, number};
+use crate::nodes::{local_cluster, number};
 use admin::{Cluster, Place, State};
 use libc::{EINVAL, c_int, pid_t};
 use pm::migrate::{Client, ClientError};
@@ -15,19 +15,19 @@ use std::io;
 pub const SHADOW: &CStr = c"/run/ssi/bin/ssi-shadow";
 
 /// The errno of the last system call.
-pub fn last() -> c_int {
+pub fn last_errno() -> c_int {
     io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)
 }
 
 /// Checks that a process can be started on a node. Returns the node's id and whether it is the local one.
 pub fn target(nodenum: NodeNumber) -> Result<(u32, bool), c_int> {
     let node = number(nodenum)?;
-    let cluster: Cluster = here()?;
+    let cluster: Cluster = local_cluster()?;
     if !cluster.is_inside() {
         // Outside the process view the pid is a host pid, which cannot be kept on another node.
         return Err(libc::ENOSYS);
     }
-    let info = cluster.node(node).map_err(|error| of(&error))?;
+    let info = cluster.node(node).map_err(|error| from_error(&error))?;
     match info.state {
         State::Up | State::Shutdown => Ok((node, info.local)),
         _ => Err(libc::EHOSTDOWN),
@@ -45,7 +45,7 @@ pub fn decimal(number: impl ToString) -> CString {
 pub extern "C" fn migrate(nodenum: NodeNumber) -> c_int {
     guard(-1, || {
         let (node, _) = target(nodenum)?;
-        let place = Place::find(None).map_err(|error| of(&error))?;
+        let place = Place::find(None).map_err(|error| from_error(&error))?;
         match Client::connect(&place.admin_socket()).and_then(|mut client| client.move_self(node)) {
             _ if place.node() == Some(node) => Ok(0),
             Ok(refused) => Err(refused.errno().map_or(libc::EAGAIN, |errno| errno.raw_os_error())),
@@ -61,7 +61,7 @@ pub extern "C" fn migrate(nodenum: NodeNumber) -> c_int {
 pub extern "C" fn where_pid(pid: pid_t) -> NodeNumber {
     guard(-1, || {
         let pid = u32::try_from(pid).ok().filter(|pid| *pid > 0).ok_or(EINVAL)?;
-        let node = here()?.where_pid(pid).map_err(|error| of(&error))?;
+        let node = local_cluster()?.where_pid(pid).map_err(|error| from_error(&error))?;
         node.map(NodeNumber::from).ok_or(libc::ESRCH)
     })
 }

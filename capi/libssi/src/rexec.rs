@@ -9,10 +9,10 @@
 
 #![allow(unsafe_code)]
 
-use crate::errno::{guard, of};
+use crate::errno::{from_error, guard};
 use crate::layout::NodeNumber;
 use crate::nodes::number;
-use crate::processes::{SHADOW, decimal, last, target};
+use crate::processes::{SHADOW, decimal, last_errno, target};
 use admin::Place;
 use base::NodeId;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use std::ffi::{CStr, CString};
 use std::ptr::null;
 
 /// The shadow program for a task that has already started. An older `ssi-init` does not provide it.
-const BEGUN: &CStr = c"/run/ssi/bin/ssi-begun";
+const EAGER_SHADOW: &CStr = c"/run/ssi/bin/ssi-begun";
 /// The kernel's limit on one string, MAX_ARG_STRLEN.
 const STRING_BYTES_MAX: usize = 32 * 4096;
 /// Room for the arguments that the shadow and the kernel add.
@@ -47,7 +47,7 @@ pub unsafe extern "C" fn ssi_rexec(
         if path.is_null() || argv.is_null() || envp.is_null() {
             return Err(libc::EFAULT);
         }
-        let place = Place::find(None).map_err(|error| of(&error))?;
+        let place = Place::find(None).map_err(|error| from_error(&error))?;
         if !place.in_view {
             // Outside the process view the pid is a host pid, which cannot be kept on another node.
             return Err(libc::ENOSYS);
@@ -56,11 +56,11 @@ pub unsafe extern "C" fn ssi_rexec(
         if place.node() == Some(node) {
             // SAFETY: the caller guarantees a C string and two null-terminated arrays.
             unsafe { libc::execve(path, argv, envp) };
-            return Err(last());
+            return Err(last_errno());
         }
         // SAFETY: the caller guarantees a C string and two null-terminated arrays.
         let (path, argv, environment) = unsafe { (CStr::from_ptr(path), strings(argv), strings(envp)) };
-        let path = as_execve_has_it(path)?;
+        let path = execve_path(path)?;
         if !fits(argv.iter().chain(&environment)) {
             return Err(libc::E2BIG);
         }
@@ -69,16 +69,16 @@ pub unsafe extern "C" fn ssi_rexec(
             let line: Vec<_> = [program].into_iter().chain(words).map(CStr::as_ptr).chain([null()]).collect();
             // SAFETY: `line` is null-terminated and points to live strings; the caller guarantees the same of `envp`.
             unsafe { libc::execve(program.as_ptr(), line.as_ptr(), envp) };
-            last()
+            last_errno()
         };
-        if !may_bear() {
+        if !can_be_shadow() {
             target(nodenum)?;
             return Err(execute(SHADOW, &[decimal(node), path]));
         }
-        let begun = begin(&place, node, &path, &argv, &environment).map_err(Errno::raw_os_error)?;
+        let begun = start_task(&place, node, &path, &argv, &environment).map_err(Errno::raw_os_error)?;
         let errno = begun.hand_over(|connection, session| {
             let words = [decimal(node), decimal(connection), decimal(session)];
-            Errno::from_raw_os_error(execute(BEGUN, &words))
+            Errno::from_raw_os_error(execute(EAGER_SHADOW, &words))
         });
         Err(errno.raw_os_error())
     })
@@ -95,7 +95,7 @@ fn fits<'a>(strings: impl Iterator<Item = &'a &'a CStr>) -> bool {
 }
 
 /// True if this process can act as the task's shadow before it calls execve(2).
-fn may_bear() -> bool {
+fn can_be_shadow() -> bool {
     let (mut real, mut effective, mut saved) = (0, 0, 0);
     // SAFETY: the calls take integers, pointers to live locals, and a static C string.
     unsafe {
@@ -106,12 +106,12 @@ fn may_bear() -> bool {
             && effective == saved
             // The standard streams must be open and not close-on-exec, so that no other descriptor takes their numbers.
             && (0..3).all(|stream| libc::fcntl(stream, libc::F_GETFD) == 0)
-            && libc::access(BEGUN.as_ptr(), libc::X_OK) == 0
+            && libc::access(EAGER_SHADOW.as_ptr(), libc::X_OK) == 0
     }
 }
 
 /// Starts the program on `node`, if it exists there.
-fn begin(place: &Place, node: u32, path: &CStr, argv: &[&CStr], envp: &[&CStr]) -> Result<Begun, Errno> {
+fn start_task(place: &Place, node: u32, path: &CStr, argv: &[&CStr], envp: &[&CStr]) -> Result<Begun, Errno> {
     let copy =
         |strings: &[&CStr]| strings.iter().map(|string| Bytes::copy_from_slice(string.to_bytes())).collect();
     // Connect first, so that the daemon identifies this process while the task is being prepared.
@@ -133,7 +133,7 @@ unsafe fn strings<'a>(array: *const *const c_char) -> Vec<&'a CStr> {
 }
 
 /// Applies execve's path rules: a name without a slash is in the working directory, not searched in PATH.
-fn as_execve_has_it(path: &CStr) -> Result<CString, c_int> {
+fn execve_path(path: &CStr) -> Result<CString, c_int> {
     let bytes = path.to_bytes();
     if bytes.is_empty() {
         return Err(libc::ENOENT);

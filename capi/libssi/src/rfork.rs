@@ -11,9 +11,9 @@
 #![allow(unsafe_code)]
 
 use crate::errno::guard;
-use crate::image::{CAN_COPY, Kept, Registers, entry, point};
+use crate::image::{CAN_COPY, KernelState, Registers, entry, snapshot_point};
 use crate::layout::NodeNumber;
-use crate::processes::{SHADOW, decimal, last, target};
+use crate::processes::{SHADOW, decimal, last_errno, target};
 use libc::{c_int, pid_t};
 use std::ffi::CStr;
 use std::ptr::null;
@@ -37,16 +37,16 @@ pub extern "C" fn rfork(nodenum: NodeNumber) -> pid_t {
         if !CAN_COPY || threads != 1 {
             return Err(libc::EOPNOTSUPP);
         }
-        let [hear, tell] = pipe()?;
+        let [status_read, status_write] = pipe()?;
         match fork() {
             Ok(0) => {
-                close(hear);
-                child(node, tell)
+                close(status_read);
+                child(node, status_write)
             }
             forked => {
-                close(tell);
-                let outcome = forked.and_then(|child| arrived(child, hear));
-                close(hear);
+                close(status_write);
+                let outcome = forked.and_then(|child| wait_for_copy(child, status_read));
+                close(status_read);
                 outcome
             }
         }
@@ -57,7 +57,7 @@ pub extern "C" fn rfork(nodenum: NodeNumber) -> pid_t {
 fn fork() -> Result<pid_t, c_int> {
     // SAFETY: as for any caller of fork(2); the child continues with a copy of all memory.
     match unsafe { libc::fork() } {
-        -1 => Err(last()),
+        -1 => Err(last_errno()),
         pid => Ok(pid),
     }
 }
@@ -66,7 +66,7 @@ fn fork() -> Result<pid_t, c_int> {
 fn pipe() -> Result<[c_int; 2], c_int> {
     let mut ends = [-1; 2];
     // SAFETY: `ends` has room for two descriptors.
-    if unsafe { libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC) } < 0 { Err(last()) } else { Ok(ends) }
+    if unsafe { libc::pipe2(ends.as_mut_ptr(), libc::O_CLOEXEC) } < 0 { Err(last_errno()) } else { Ok(ends) }
 }
 
 fn close(fd: c_int) {
@@ -75,13 +75,13 @@ fn close(fd: c_int) {
 }
 
 /// In the parent: waits until the remote copy runs, or reaps the child on failure.
-fn arrived(child: pid_t, hear: c_int) -> Result<pid_t, c_int> {
-    let mut said = [0u8; 4];
+fn wait_for_copy(child: pid_t, status_read: c_int) -> Result<pid_t, c_int> {
+    let mut value = [0u8; 4];
     let errno = loop {
         // SAFETY: the buffer has room for the length passed.
-        match unsafe { libc::read(hear, said.as_mut_ptr().cast(), said.len()) } {
-            4 => break i32::from_ne_bytes(said),
-            -1 if last() == libc::EINTR => {}
+        match unsafe { libc::read(status_read, value.as_mut_ptr().cast(), value.len()) } {
+            4 => break i32::from_ne_bytes(value),
+            -1 if last_errno() == libc::EINTR => {}
             // The child was killed before it could report.
             _ => break libc::ECHILD,
         }
@@ -90,21 +90,21 @@ fn arrived(child: pid_t, hear: c_int) -> Result<pid_t, c_int> {
         return Ok(child);
     }
     // SAFETY: a null status pointer is allowed. It does not matter if the program has already reaped the child.
-    while unsafe { libc::waitpid(child, std::ptr::null_mut(), 0) } < 0 && last() == libc::EINTR {}
+    while unsafe { libc::waitpid(child, std::ptr::null_mut(), 0) } < 0 && last_errno() == libc::EINTR {}
     Err(errno)
 }
 
 /// Turns the child into the shadow. Returns only in its copy on the other node.
-fn child(node: u32, tell: c_int) -> Result<pid_t, c_int> {
-    let kept = Kept::take();
+fn child(node: u32, status_write: c_int) -> Result<pid_t, c_int> {
+    let kernel_state = KernelState::capture();
     let mut registers = Registers::default();
     let place = &raw mut registers as u64;
     let errno = match pipe().and_then(|ready| Ok((ready, clone()?))) {
         Ok(([_, ready], 0)) => {
             // SAFETY: the call takes only integers. Nothing else would end the image if the shadow is killed.
             unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
-            let channel = point(&mut registers, ready);
-            kept.give_again();
+            let channel = snapshot_point(&mut registers, ready);
+            kernel_state.restore();
             let here = 0i32;
             // SAFETY: the copy owns the descriptor; `here` is live.
             unsafe { libc::write(channel, (&raw const here).cast(), size_of_val(&here)) };
@@ -118,16 +118,16 @@ fn child(node: u32, tell: c_int) -> Result<pid_t, c_int> {
                 image as u64,
                 place,
                 entry(),
-                kept.thread,
+                kernel_state.thread,
                 ready as u64,
-                tell as u64,
+                status_write as u64,
             ])
         }
         Err(errno) => errno,
     };
     // SAFETY: `errno` is live; `_exit` runs none of the program's handlers.
     unsafe {
-        libc::write(tell, (&raw const errno).cast(), size_of_val(&errno));
+        libc::write(status_write, (&raw const errno).cast(), size_of_val(&errno));
         libc::_exit(255)
     }
 }
@@ -137,15 +137,15 @@ fn child(node: u32, tell: c_int) -> Result<pid_t, c_int> {
 fn clone() -> Result<pid_t, c_int> {
     // SAFETY: without sharing flags or a new stack this equals fork(2); the process has one thread.
     match unsafe { libc::syscall(libc::SYS_clone, libc::SIGCHLD, 0, 0, 0, 0) } {
-        -1 => Err(last()),
+        -1 => Err(last_errno()),
         pid => Ok(pid as pid_t),
     }
 }
 
 /// Executes the shadow. Returns only on failure, with the errno.
 fn become_shadow(numbers: [u64; 7]) -> c_int {
-    let [.., ready, tell] = numbers;
-    for fd in [ready, tell] {
+    let [.., ready, status_write] = numbers;
+    for fd in [ready, status_write] {
         // SAFETY: the call takes only integers. Both descriptors must survive the exec.
         unsafe { libc::fcntl(fd as c_int, libc::F_SETFD, 0) };
     }
@@ -155,5 +155,5 @@ fn become_shadow(numbers: [u64; 7]) -> c_int {
     line.push(null());
     // SAFETY: `line` is null-terminated and points to live strings; `environ` is the program's.
     unsafe { libc::execve(SHADOW.as_ptr(), line.as_ptr(), environ) };
-    last()
+    last_errno()
 }

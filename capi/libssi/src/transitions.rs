@@ -4,9 +4,9 @@
 
 #![allow(unsafe_code)]
 
-use crate::errno::{guard, of};
-use crate::layout::{TransInfo, hand_over, size};
-use crate::nodes::here;
+use crate::errno::{from_error, guard};
+use crate::layout::{TransInfo, copy_out, size};
+use crate::nodes::local_cluster;
 use admin::{Change, Error, TransId, Which};
 use libc::{EINVAL, c_int};
 use std::time::Duration;
@@ -15,17 +15,17 @@ use std::time::Duration;
 const CHANGES_MAX: c_int = 4_096;
 
 /// The program's cursor and output buffer for changes.
-struct Reader {
+struct TransitionOutput {
     transid: *mut u64,
     bytes: usize,
     transinfo: *mut TransInfo,
 }
 
-impl Reader {
-    fn new(transid: *mut u64, bytes: c_int, transinfo: *mut TransInfo) -> Result<Reader, c_int> {
+impl TransitionOutput {
+    fn new(transid: *mut u64, bytes: c_int, transinfo: *mut TransInfo) -> Result<TransitionOutput, c_int> {
         let bytes = size::<TransInfo>(bytes)?;
         let usable = !transid.is_null() && !transinfo.is_null();
-        if usable { Ok(Reader { transid, bytes, transinfo }) } else { Err(EINVAL) }
+        if usable { Ok(TransitionOutput { transid, bytes, transinfo }) } else { Err(EINVAL) }
     }
 
     /// # Safety
@@ -39,12 +39,12 @@ impl Reader {
     ///
     /// # Safety
     /// `transid` is writable, and so is `transinfo` for one structure per change.
-    unsafe fn give(&self, changes: &[Change]) {
+    unsafe fn write(&self, changes: &[Change]) {
         for (at, change) in changes.iter().enumerate() {
             // SAFETY: the caller guarantees a writable array whose elements have the program's structure size.
             unsafe {
                 let place = self.transinfo.byte_add(at * self.bytes);
-                hand_over(&TransInfo::from(change), place, self.bytes);
+                copy_out(&TransInfo::from(change), place, self.bytes);
             }
         }
         if let Some(last) = changes.last() {
@@ -65,13 +65,13 @@ pub unsafe extern "C" fn cluster_transition(
     transinfo: *mut TransInfo,
 ) -> c_int {
     guard(-1, || {
-        let reader = Reader::new(transid, bytes, transinfo)?;
+        let reader = TransitionOutput::new(transid, bytes, transinfo)?;
         // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
         let position = unsafe { reader.position() };
-        let next = here()?.next_simple(position).map_err(|error| of(&error))?;
+        let next = local_cluster()?.next_simple(position).map_err(|error| from_error(&error))?;
         let next = next.ok_or(libc::EAGAIN)?;
         // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
-        unsafe { reader.give(&[next]) };
+        unsafe { reader.write(&[next]) };
         Ok(0)
     })
 }
@@ -88,17 +88,17 @@ pub unsafe extern "C" fn cluster_detailedtransition(
     transinfo: *mut TransInfo,
 ) -> c_int {
     guard(-1, || {
-        let reader = Reader::new(transid, bytes, transinfo)?;
+        let reader = TransitionOutput::new(transid, bytes, transinfo)?;
         let all = [Which::This, Which::Next, Which::Previous, Which::First, Which::Last];
         let which = usize::try_from(which).ok().and_then(|which| all.get(which)).ok_or(EINVAL)?;
         // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
         let position = unsafe { reader.position() };
-        let found = here()?.transition(*which, position).map_err(|error| match (error, which) {
+        let found = local_cluster()?.transition(*which, position).map_err(|error| match (error, which) {
             (Error::NoTransition, Which::Next) => libc::EAGAIN,
-            (error, _) => of(&error),
+            (error, _) => from_error(&error),
         })?;
         // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
-        unsafe { reader.give(&[found]) };
+        unsafe { reader.write(&[found]) };
         Ok(0)
     })
 }
@@ -117,7 +117,7 @@ pub unsafe extern "C" fn cluster_waittransition(
     transinfo: *mut TransInfo,
 ) -> c_int {
     guard(-1, || {
-        let reader = Reader::new(transid, bytes, transinfo)?;
+        let reader = TransitionOutput::new(transid, bytes, transinfo)?;
         if !(0..=1).contains(&detailed) || count < 1 {
             return Err(EINVAL);
         }
@@ -125,9 +125,11 @@ pub unsafe extern "C" fn cluster_waittransition(
         let limit = u64::try_from(timeout_ms).ok().map(Duration::from_millis);
         // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
         let position = unsafe { reader.position() };
-        let changes = here()?.wait(position, detailed == 0, most, limit).map_err(|error| of(&error))?;
+        let changes = local_cluster()?
+            .wait(position, detailed == 0, most, limit)
+            .map_err(|error| from_error(&error))?;
         // SAFETY: the pointers are non-null, so the caller guarantees that they are valid; there are at most `count` changes.
-        unsafe { reader.give(&changes) };
+        unsafe { reader.write(&changes) };
         Ok(c_int::try_from(changes.len()).unwrap_or(c_int::MAX))
     })
 }

@@ -4,13 +4,13 @@
 mod daemon;
 
 use admin::wire::{Cause, State};
-use daemon::{Daemon, change};
+use daemon::{FakeDaemon, change};
 use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 
 /// The compiled test program, and our library under its soname.
-struct Bench {
+struct Fixture {
     dir: tempfile::TempDir,
 }
 
@@ -26,14 +26,14 @@ fn built() -> PathBuf {
     library
 }
 
-impl Bench {
+impl Fixture {
     /// Returns `None`, and prints why, if there is no compiler.
-    fn make() -> Option<Bench> {
+    fn make() -> Option<Fixture> {
         if Command::new("gcc").arg("--version").output().is_err() {
             eprintln!("skipped: gcc is not there");
             return None;
         }
-        let bench = Bench { dir: tempfile::tempdir().unwrap() };
+        let bench = Fixture { dir: tempfile::tempdir().unwrap() };
         for name in ["libssi.so", "libssi.so.1"] {
             std::os::unix::fs::symlink(built(), bench.dir.path().join(name)).unwrap();
         }
@@ -63,23 +63,23 @@ impl Bench {
 
     fn run(&self, what: &str, dir: &Path) -> Output {
         let ended = self.command(what, dir).output().unwrap();
-        let said = String::from_utf8_lossy(&ended.stderr);
-        assert!(ended.status.success(), "{what}: {:?} {said}", ended.status);
+        let value = String::from_utf8_lossy(&ended.stderr);
+        assert!(ended.status.success(), "{what}: {:?} {value}", ended.status);
         ended
     }
 }
 
 /// A test program that waits for transitions. It is killed on drop.
-struct Waiting {
+struct WaitingProgram {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Waiting {
-    fn start(bench: &Bench, what: &str, daemon: &Daemon) -> Waiting {
+impl WaitingProgram {
+    fn start(bench: &Fixture, what: &str, daemon: &FakeDaemon) -> WaitingProgram {
         let mut child = bench.command(what, daemon.dir()).stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let mut waiting = Waiting { child, lines };
+        let mut waiting = WaitingProgram { child, lines };
         assert_eq!(waiting.line(), "ready");
         waiting
     }
@@ -93,7 +93,7 @@ impl Waiting {
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WaitingProgram {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -104,8 +104,8 @@ macro_rules! scenarios {
     ($($name:ident: $what:literal;)*) => {$(
         #[test]
         fn $name() {
-            if let Some(bench) = Bench::make() {
-                bench.run($what, Daemon::start().dir());
+            if let Some(bench) = Fixture::make() {
+                bench.run($what, FakeDaemon::start().dir());
             }
         }
     )*};
@@ -119,27 +119,27 @@ scenarios! {
 
 #[test]
 fn outside_of_a_cluster_there_is_none() {
-    let Some(bench) = Bench::make() else { return };
+    let Some(bench) = Fixture::make() else { return };
     bench.run("nowhere", tempfile::tempdir().unwrap().path());
-    bench.run("away", Daemon::away().dir());
+    bench.run("away", FakeDaemon::stopped().dir());
 }
 
 #[test]
 fn a_node_is_drained_and_stopped_by_its_state() {
-    let Some(bench) = Bench::make() else { return };
-    let daemon = Daemon::start();
+    let Some(bench) = Fixture::make() else { return };
+    let daemon = FakeDaemon::start();
     bench.run("drain", daemon.dir());
-    let wishes = daemon.wishes();
-    assert_eq!(wishes.len(), 3, "{wishes:?}");
-    assert!(wishes[0].contains("node: 1, drain: true"), "{wishes:?}");
-    assert!(wishes[1].contains("node: 5, drain: false"), "{wishes:?}");
-    assert!(wishes[2].contains("Stop"), "{wishes:?}");
+    let requests = daemon.change_requests();
+    assert_eq!(requests.len(), 3, "{requests:?}");
+    assert!(requests[0].contains("node: 1, drain: true"), "{requests:?}");
+    assert!(requests[1].contains("node: 5, drain: false"), "{requests:?}");
+    assert!(requests[2].contains("Stop"), "{requests:?}");
 }
 
 #[test]
 fn the_history_is_read_forwards_and_backwards() {
-    let Some(bench) = Bench::make() else { return };
-    let told = String::from_utf8(bench.run("history", Daemon::start().dir()).stdout).unwrap();
+    let Some(bench) = Fixture::make() else { return };
+    let told = String::from_utf8(bench.run("history", FakeDaemon::start().dir()).stdout).unwrap();
     let (simple, rest) = told.split_once("detailed\n").unwrap();
     let (detailed, back) = rest.split_once("back\n").unwrap();
     let expected = "3.65535 node 3 1->3 why 2 text 3\n\
@@ -159,9 +159,9 @@ fn the_history_is_read_forwards_and_backwards() {
 
 #[test]
 fn a_waiter_is_told_everything_in_order() {
-    let Some(bench) = Bench::make() else { return };
-    let daemon = Daemon::start();
-    let mut waiting = Waiting::start(&bench, "wait", &daemon);
+    let Some(bench) = Fixture::make() else { return };
+    let daemon = FakeDaemon::start();
+    let mut waiting = WaitingProgram::start(&bench, "wait", &daemon);
     daemon.push(vec![change(1, State::Up, State::Down, Cause::Failed)]);
     assert_eq!(waiting.line(), "8.65535 node 1 3->8 why 4 text 1");
     // Five changes at once, for a program whose buffer holds three.
@@ -177,9 +177,9 @@ fn a_waiter_is_told_everything_in_order() {
 
 #[test]
 fn a_waiter_for_simple_changes_is_told_no_others() {
-    let Some(bench) = Bench::make() else { return };
-    let daemon = Daemon::start();
-    let mut waiting = Waiting::start(&bench, "wait-simple", &daemon);
+    let Some(bench) = Fixture::make() else { return };
+    let daemon = FakeDaemon::start();
+    let mut waiting = WaitingProgram::start(&bench, "wait-simple", &daemon);
     daemon.push(vec![change(1, State::Down, State::Fenced, Cause::Fenced)]);
     daemon.push(vec![change(0, State::None, State::None, Cause::Voters)]);
     daemon.push(vec![change(99, State::Down, State::Up, Cause::Started)]);
@@ -189,11 +189,11 @@ fn a_waiter_for_simple_changes_is_told_no_others() {
 
 #[test]
 fn a_waiter_misses_nothing_when_the_daemon_is_restarted() {
-    let Some(bench) = Bench::make() else { return };
-    let daemon = Daemon::start();
-    let mut waiting = Waiting::start(&bench, "wait", &daemon);
+    let Some(bench) = Fixture::make() else { return };
+    let daemon = FakeDaemon::start();
+    let mut waiting = WaitingProgram::start(&bench, "wait", &daemon);
     daemon.wait_for_a_waiter();
-    daemon.vanish();
+    daemon.disconnect_all();
     daemon.push(vec![change(1, State::Up, State::Down, Cause::Failed)]);
     daemon.push(vec![change(1, State::Down, State::Up, Cause::Started)]);
     daemon.push(vec![change(99, State::None, State::NeverUp, Cause::Joined)]);
@@ -251,7 +251,7 @@ fn every_function_has_a_page_in_the_manual() {
 
 #[test]
 fn the_header_is_good_for_cpp() {
-    let Some(bench) = Bench::make() else { return };
+    let Some(bench) = Fixture::make() else { return };
     if Command::new("g++").arg("--version").output().is_err() {
         return eprintln!("skipped: g++ is not there");
     }

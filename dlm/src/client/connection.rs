@@ -2,9 +2,9 @@
 //!
 //! Invariant: the descriptors are close-on-exec unless the client makes them inheritable.
 
-use super::line::{self, Line};
-use super::link::{Fetched, Link};
-use super::wire::{Notice, Reply, What};
+use super::reconnect::{ClientSession, FetchResult};
+use super::sockets::{self, ClientSockets};
+use super::wire::{Notice, Operation, Reply};
 use crate::error::Error;
 use rustix::event::{PollFd, PollFlags, poll};
 use std::io::{self, Read};
@@ -26,22 +26,22 @@ pub fn default_socket() -> PathBuf {
 /// A client's connection to the lock manager of its node.
 pub struct Connection {
     /// Sends calls and receives their replies.
-    pub calls: Calls,
+    pub calls: CallChannel,
     /// Receives completions and blocking callbacks.
-    pub notices: Notices,
+    pub notices: NoticeChannel,
 }
 
 /// The call socket. One call is in flight at a time.
-pub struct Calls {
-    link: Arc<Link>,
-    line: Arc<Line>,
+pub struct CallChannel {
+    session: Arc<ClientSession>,
+    sockets: Arc<ClientSockets>,
     last_tag: u64,
 }
 
 /// The notice socket. It is readable when a notice is pending.
-pub struct Notices {
-    link: Arc<Link>,
-    line: Arc<Line>,
+pub struct NoticeChannel {
+    session: Arc<ClientSession>,
+    sockets: Arc<ClientSockets>,
 }
 
 impl Connection {
@@ -50,7 +50,7 @@ impl Connection {
     /// # Errors
     /// [`Error::NoServer`], or [`Error::Broken`] on a protocol mismatch.
     pub fn connect(socket: &Path) -> Result<Connection, Error> {
-        Ok(Connection::of(Link::new(line::open_first(socket)?, socket, false)))
+        Ok(Connection::from_session(ClientSession::new(sockets::open_with_retry(socket)?, socket, false)))
     }
 
     /// Connects to the lock manager at `socket`. If the daemon restarts, a background thread reconnects and reclaims the client's
@@ -59,15 +59,15 @@ impl Connection {
     /// # Errors
     /// As [`Connection::connect`]; [`Error::Thread`].
     pub fn keep(socket: &Path) -> Result<Connection, Error> {
-        let link = Link::new(line::open_first(socket)?, socket, true);
-        link.start_keeper()?;
-        Ok(Connection::of(link))
+        let link = ClientSession::new(sockets::open_with_retry(socket)?, socket, true);
+        link.start_reconnect_thread()?;
+        Ok(Connection::from_session(link))
     }
 
-    fn of(link: Arc<Link>) -> Connection {
-        let line = link.line();
-        let calls = Calls { link: Arc::clone(&link), line: Arc::clone(&line), last_tag: 0 };
-        Connection { calls, notices: Notices { link, line } }
+    fn from_session(session: Arc<ClientSession>) -> Connection {
+        let sockets = session.sockets();
+        let calls = CallChannel { session: Arc::clone(&session), sockets: Arc::clone(&sockets), last_tag: 0 };
+        Connection { calls, notices: NoticeChannel { session, sockets } }
     }
 
     /// Closes the connection and waits until the server has released its locks.
@@ -80,14 +80,14 @@ impl Connection {
     /// # Errors
     /// As fcntl(2).
     pub fn let_inherit(&self) -> io::Result<()> {
-        self.calls.link.let_inherit()
+        self.calls.session.set_inheritable()
     }
 }
 
-impl Calls {
+impl CallChannel {
     /// Closes the connection, also for processes that inherited it, and waits until the server has released the locks.
     pub fn close(self) {
-        let line = self.link.end();
+        let line = self.session.end();
         if line.calls.shutdown(std::net::Shutdown::Write).is_ok() {
             // Drain until EOF or an error.
             while let Ok(1..) = (&line.calls).read(&mut [0; 512]) {}
@@ -96,7 +96,7 @@ impl Calls {
 
     /// Marks the session as ended, so that it does not reconnect.
     pub fn end(&self) {
-        self.link.end();
+        self.session.end();
     }
 
     /// A tag that this connection has not used.
@@ -109,14 +109,14 @@ impl Calls {
     ///
     /// # Errors
     /// [`Error::Refused`], or [`Error::Broken`] if the server is gone.
-    pub fn call(&mut self, tag: u64, mut what: What) -> Result<Reply, Error> {
-        if let What::Open(open) = &mut what {
-            open.keeps = self.link.is_kept();
+    pub fn call(&mut self, tag: u64, mut what: Operation) -> Result<Reply, Error> {
+        if let Operation::Open(open) = &mut what {
+            open.keeps = self.session.is_resumable();
         }
         loop {
-            self.line = self.link.begin(tag, &what)?;
-            let outcome = self.line.call(tag, &what);
-            if let Some(reply) = self.link.finish(&self.line, tag, &what, outcome) {
+            self.sockets = self.session.begin(tag, &what)?;
+            let outcome = self.sockets.call(tag, &what);
+            if let Some(reply) = self.session.finish(&self.sockets, tag, &what, outcome) {
                 return reply;
             }
         }
@@ -124,32 +124,32 @@ impl Calls {
 
     /// Registers `hook`, which is called with the new notice socket after each reconnect.
     pub fn on_renewal(&self, hook: impl Fn(BorrowedFd<'_>) + Send + 'static) {
-        self.link.on_renewal(Box::new(hook));
+        self.session.on_reconnect(Box::new(hook));
     }
 }
 
-impl Drop for Calls {
+impl Drop for CallChannel {
     fn drop(&mut self) {
-        let line = self.link.end();
+        let line = self.session.end();
         // The socket may be closed already.
         let _ = line.calls.shutdown(std::net::Shutdown::Write);
     }
 }
 
-impl Notices {
+impl NoticeChannel {
     /// Blocks for the next notice. `None` means that the server is gone and all locks of this connection are lost.
     ///
     /// # Errors
     /// [`Error::Broken`].
     pub fn wait(&mut self) -> Result<Option<Notice>, Error> {
         loop {
-            match self.link.fetch()? {
-                Fetched::One(notice) => return Ok(Some(notice)),
-                Fetched::End => return Ok(None),
-                Fetched::Nothing => {}
+            match self.session.fetch()? {
+                FetchResult::One(notice) => return Ok(Some(notice)),
+                FetchResult::End => return Ok(None),
+                FetchResult::Nothing => {}
             }
-            self.line = self.link.line();
-            let mut readable = [PollFd::new(&self.line.notices, PollFlags::IN)];
+            self.sockets = self.session.sockets();
+            let mut readable = [PollFd::new(&self.sockets.notices, PollFlags::IN)];
             match poll(&mut readable, None) {
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(Error::Broken(error.into())),
@@ -162,19 +162,19 @@ impl Notices {
     /// # Errors
     /// [`Error::Broken`], also if the server is gone.
     pub fn poll(&mut self) -> Result<Option<Notice>, Error> {
-        match self.link.fetch()? {
-            Fetched::One(notice) => Ok(Some(notice)),
-            Fetched::Nothing => {
-                self.line = self.link.line();
+        match self.session.fetch()? {
+            FetchResult::One(notice) => Ok(Some(notice)),
+            FetchResult::Nothing => {
+                self.sockets = self.session.sockets();
                 Ok(None)
             }
-            Fetched::End => Err(Error::Broken(io::ErrorKind::UnexpectedEof.into())),
+            FetchResult::End => Err(Error::Broken(io::ErrorKind::UnexpectedEof.into())),
         }
     }
 }
 
-impl AsFd for Notices {
+impl AsFd for NoticeChannel {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.line.notices.as_fd()
+        self.sockets.notices.as_fd()
     }
 }

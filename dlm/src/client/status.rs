@@ -2,16 +2,19 @@
 
 use crate::event::Refusal;
 
+#[doc(hidden)]
+pub use crate::compat::client_status::*;
+
 /// Granted; also: a cancellation that was carried out.
 pub const OK: u32 = 0;
 /// Not permitted (EPERM).
 pub const NOT_PERMITTED: u32 = 1;
 /// No such lock, lockspace or orphan (ENOENT).
-pub const NOT_THERE: u32 = 2;
+pub const NOT_FOUND: u32 = 2;
 /// A NOQUEUE request cannot be granted immediately (EAGAIN).
 pub const AGAIN: u32 = 11;
 /// A limit is reached (ENOMEM).
-pub const NO_ROOM: u32 = 12;
+pub const LIMIT_REACHED: u32 = 12;
 /// The lockspace's permission bits deny access (EACCES).
 pub const NO_ACCESS: u32 = 13;
 /// The lock is waiting or converting, or the lockspace has locks (EBUSY).
@@ -19,11 +22,11 @@ pub const BUSY: u32 = 16;
 /// The lockspace already exists (EEXIST).
 pub const EXISTS: u32 = 17;
 /// The lockspace was removed (ENODEV).
-pub const NO_SPACE: u32 = 19;
+pub const LOCKSPACE_REMOVED: u32 = 19;
 /// Invalid or contradictory arguments (EINVAL).
 pub const INVALID: u32 = 22;
 /// The daemon's disk is full, so the client could not reclaim its locks after a restart (ENOSPC).
-pub const NOT_KEPT: u32 = 28;
+pub const NOT_PERSISTED: u32 = 28;
 /// The request was chosen as a deadlock victim (EDEADLK).
 pub const DEADLOCK: u32 = 35;
 /// The node has no quorum, and may grant nothing (ENOLCK).
@@ -31,7 +34,7 @@ pub const NO_QUORUM: u32 = 37;
 /// The lock has child locks (ENOTEMPTY).
 pub const HAS_CHILDREN: u32 = 39;
 /// The connection to the lock manager is gone, and the locks with it (ENOTCONN).
-pub const GONE: u32 = 107;
+pub const DISCONNECTED: u32 = 107;
 /// The request timed out (ETIMEDOUT).
 pub const TIMED_OUT: u32 = 110;
 /// The lock is being unlocked already (EINPROGRESS).
@@ -41,7 +44,7 @@ pub const CANCELLED: u32 = 0x1_0001;
 /// The unlock completed (libdlm's EUNLOCK).
 pub const UNLOCKED: u32 = 0x1_0002;
 /// The request is in progress (libdlm's EINPROG).
-pub const UNDER_WAY: u32 = 0x1_0003;
+pub const IN_PROGRESS: u32 = 0x1_0003;
 
 /// Completion flag: the lock was demoted to NL while it waited.
 pub const DEMOTED: u32 = 0x01;
@@ -51,45 +54,45 @@ pub const VALUE_NOT_VALID: u32 = 0x02;
 pub const OTHER_MODE: u32 = 0x04;
 
 /// The status code of a refusal.
-pub fn of(why: Refusal) -> u32 {
+pub fn from_refusal(why: Refusal) -> u32 {
     match why {
         Refusal::Again => AGAIN,
         Refusal::TimedOut => TIMED_OUT,
         Refusal::Cancelled => CANCELLED,
         Refusal::Deadlock => DEADLOCK,
-        Refusal::NoLock | Refusal::NoOrphan => NOT_THERE,
+        Refusal::NoLock | Refusal::NoOrphan => NOT_FOUND,
         Refusal::Busy | Refusal::NotPending => BUSY,
         Refusal::HasChildren => HAS_CHILDREN,
         Refusal::Invalid(_) => INVALID,
-        Refusal::Limit(_) => NO_ROOM,
+        Refusal::Limit(_) => LIMIT_REACHED,
     }
 }
 
 /// The message for a status code.
-pub fn words(status: u32) -> &'static str {
+pub fn describe(status: u32) -> &'static str {
     match status {
         OK => "granted",
         NOT_PERMITTED => "not permitted: requires root or the user who runs the node",
-        NOT_THERE => "there is no such lock or lockspace",
+        NOT_FOUND => "there is no such lock or lockspace",
         AGAIN => "the lock is held by another owner",
-        NO_ROOM => "a limit is reached",
+        LIMIT_REACHED => "a limit is reached",
         NO_ACCESS => "the lockspace's mode denies access to this user",
         BUSY => "it is in use, waiting or converting",
         EXISTS => "the lockspace already exists",
-        NO_SPACE => "the lockspace was removed",
+        LOCKSPACE_REMOVED => "the lockspace was removed",
         INVALID => "invalid request",
-        NOT_KEPT => {
+        NOT_PERSISTED => {
             "the lock manager cannot write to the node's disk, so a restart would lose the lock; check the free space"
         }
         DEADLOCK => "deadlock detected",
         NO_QUORUM => "the node has no quorum and cannot grant locks until it rejoins the majority",
         HAS_CHILDREN => "the lock still has child locks",
-        GONE => "the lock manager of this node exited; this connection's locks are lost",
+        DISCONNECTED => "the lock manager of this node exited; this connection's locks are lost",
         TIMED_OUT => "timed out waiting for the lock",
         UNLOCKING => "an unlock is already in progress",
         CANCELLED => "it was cancelled",
         UNLOCKED => "unlocked",
-        UNDER_WAY => "under way",
+        IN_PROGRESS => "under way",
         _ => "an unknown reason",
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Invariant: modes, flags and status codes have libdlm's values.
 
+#[doc(hidden)]
+pub use crate::compat::client_wire::*;
+
 /// The service name in the hello.
 pub const SERVICE: &str = "locks";
 /// The protocol version in the hello.
@@ -16,13 +19,13 @@ pub struct Call {
     #[prost(uint64, tag = "1")]
     pub tag: u64,
     /// The operation to perform.
-    #[prost(oneof = "What", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
-    pub what: Option<What>,
+    #[prost(oneof = "Operation", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
+    pub what: Option<Operation>,
 }
 
 /// The operation of a call.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum What {
+pub enum Operation {
     /// Opens a lockspace. Allowed once per connection.
     #[prost(message, tag = "2")]
     Open(Open),
@@ -58,7 +61,7 @@ pub enum What {
     Resume(u64),
     /// Between `Resume` and `Resumed`: reclaims a granted or waiting lock. A granted lock gets no completion.
     #[prost(message, tag = "13")]
-    Declare(Declare),
+    Declare(Reclaim),
     /// All locks have been reclaimed.
     #[prost(message, tag = "14")]
     Resumed(()),
@@ -72,7 +75,7 @@ pub enum What {
 
 /// Reclaims a lock that the client had before the daemon restarted.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Declare {
+pub struct Reclaim {
     /// The lock id that the client knows.
     #[prost(uint32, tag = "1")]
     pub lkid: u32,
@@ -206,10 +209,10 @@ pub struct Reply {
     pub lkid: u32,
     /// For `List`: one row per lock.
     #[prost(message, repeated, tag = "4")]
-    pub rows: Vec<Row>,
+    pub rows: Vec<LockRow>,
     /// For `Waits`: the edges of each cycle in order. Each blocker is the next edge's waiter.
     #[prost(message, repeated, tag = "5")]
-    pub waits: Vec<Wait>,
+    pub waits: Vec<WaitRow>,
     /// Another part of this reply follows.
     #[prost(bool, tag = "6")]
     pub more: bool,
@@ -221,12 +224,12 @@ pub struct Reply {
     pub ticket: u64,
     /// For `About`: the node's status.
     #[prost(message, optional, tag = "15")]
-    pub about: Option<About>,
+    pub about: Option<NodeStatus>,
 }
 
 /// The status of a node's lock manager.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct About {
+pub struct NodeStatus {
     /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -240,7 +243,7 @@ pub struct About {
 
 /// One lock in a listing.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Row {
+pub struct LockRow {
     /// The lockspace name.
     #[prost(bytes = "vec", tag = "1")]
     pub space: Vec<u8>,
@@ -287,13 +290,13 @@ pub struct Row {
 
 /// One edge of a wait-for cycle.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Wait {
+pub struct WaitRow {
     /// The waiting lock; `None` if a daemon owns it rather than a client.
     #[prost(message, optional, tag = "1")]
-    pub waiter: Option<Row>,
+    pub waiter: Option<LockRow>,
     /// The lock that blocks it; `None` if a daemon owns it.
     #[prost(message, optional, tag = "2")]
-    pub blocker: Option<Row>,
+    pub blocker: Option<LockRow>,
     /// The number of the cycle, from 1.
     #[prost(uint32, tag = "3")]
     pub circle: u32,
@@ -303,13 +306,13 @@ pub struct Wait {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Notice {
     /// The notification. `None` only wakes the client.
-    #[prost(oneof = "Told", tags = "1, 2")]
-    pub told: Option<Told>,
+    #[prost(oneof = "NoticeKind", tags = "1, 2")]
+    pub told: Option<NoticeKind>,
 }
 
 /// The kinds of notification.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Told {
+pub enum NoticeKind {
     /// A call has completed.
     #[prost(message, tag = "1")]
     Completion(Completion),

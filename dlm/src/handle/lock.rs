@@ -1,9 +1,9 @@
 //! The RAII guard of a granted lock.
 
-use super::holds::Place;
-use super::threads::Granted;
+use super::lock_cache::CacheSlot;
+use super::process_owner::LocalGrant;
 use super::{Handle, parking};
-use crate::event::{Convert, Event, LockId, Refusal, Status, Unlock, VALUE_BYTES};
+use crate::event::{Convert, Event, GrantStatus, LockId, Refusal, Unlock, VALUE_BYTES};
 use crate::flags::Flags;
 use crate::message::Key;
 use crate::mode::Mode;
@@ -17,24 +17,24 @@ use std::task::Waker;
 pub struct Lock {
     handle: Handle,
     key: Key,
-    place: Place,
+    slot: CacheSlot,
     mode: Mode,
     scope: Scope,
-    status: Status,
+    status: GrantStatus,
     value: Option<[u8; VALUE_BYTES]>,
-    is_gone: bool,
+    is_unlocked: bool,
 }
 
 impl std::fmt::Debug for Lock {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Lock({:?}, token {:#x})", self.mode, self.place.token)
+        write!(f, "Lock({:?}, token {:#x})", self.mode, self.slot.token)
     }
 }
 
 impl Lock {
-    pub(super) fn new(handle: Handle, key: Key, granted: Granted) -> Lock {
-        let Granted { place, mode, scope, status, value } = granted;
-        Lock { handle, key, place, mode, scope, status, value, is_gone: false }
+    pub(super) fn new(handle: Handle, key: Key, granted: LocalGrant) -> Lock {
+        let LocalGrant { slot, mode, scope, status, value } = granted;
+        Lock { handle, key, slot, mode, scope, status, value, is_unlocked: false }
     }
 
     pub(super) fn key(&self) -> Key {
@@ -42,7 +42,7 @@ impl Lock {
     }
 
     pub(super) fn id(&self) -> LockId {
-        self.place.lock
+        self.slot.lock
     }
 
     /// The granted mode.
@@ -57,11 +57,11 @@ impl Lock {
 
     /// The fencing token, with which storage can reject older holders. A lock reacquired from the cache keeps its token.
     pub fn token(&self) -> u64 {
-        self.place.token
+        self.slot.token
     }
 
     /// The flags of the last grant.
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> GrantStatus {
         self.status
     }
 
@@ -72,8 +72,8 @@ impl Lock {
 
     /// Waits for a blocking callback and returns the blocked request's mode. Releasing the lock then unblocks that request.
     pub async fn wanted(&self) -> Mode {
-        let holds = &self.handle.threads.holds;
-        poll_fn(|context| match holds.poll_wanted(self.place, context.waker()) {
+        let holds = &self.handle.process_owner.cache;
+        poll_fn(|context| match holds.poll_wanted(self.slot, context.waker()) {
             Some(mode) => std::task::Poll::Ready(mode),
             None => std::task::Poll::Pending,
         })
@@ -82,7 +82,7 @@ impl Lock {
 
     /// The mode of a request that this lock blocks now, if any.
     pub fn is_wanted(&self) -> Option<Mode> {
-        self.handle.threads.holds.poll_wanted(self.place, Waker::noop())
+        self.handle.process_owner.cache.poll_wanted(self.slot, Waker::noop())
     }
 
     /// Converts the lock to `mode`. With VALBLK, a down-conversion from PW or EX writes `value` and an up-conversion reads the
@@ -114,16 +114,16 @@ impl Lock {
         flags: Flags,
         value: Option<[u8; VALUE_BYTES]>,
     ) -> Result<(), Refusal> {
-        let threads = &self.handle.threads;
+        let threads = &self.handle.process_owner;
         // A converted lock may carry flags that the next requester did not ask for, so do not cache it.
-        threads.holds.set_single(self.place);
-        let tag = threads.convert(self.place);
-        let (owner, lock, deadline) = (threads.owner(), self.place.lock, None);
-        let waiting = Waiting { handle: &self.handle, tag };
+        threads.cache.set_uncached(self.slot);
+        let tag = threads.convert(self.slot);
+        let (owner, lock, deadline) = (threads.owner(), self.slot.lock, None);
+        let waiting = ReplyGuard { handle: &self.handle, tag };
         let event = Event::Convert(Convert { tag, owner, lock, mode, scope, flags, value, deadline });
         self.handle.shared.submit(event);
-        let granted = waiting.answer().await?.ok_or(Refusal::NoLock)?;
-        (self.place, self.mode, self.status) = (granted.place, granted.mode, granted.status);
+        let granted = waiting.reply().await?.ok_or(Refusal::NoLock)?;
+        (self.slot, self.mode, self.status) = (granted.slot, granted.mode, granted.status);
         self.scope = granted.scope;
         self.value = granted.value;
         Ok(())
@@ -147,16 +147,16 @@ impl Lock {
     /// # Errors
     /// [`Refusal::NoLock`] if the lock was already lost.
     pub async fn unlock(mut self, value: Option<[u8; VALUE_BYTES]>) -> Result<(), Refusal> {
-        let threads = &self.handle.threads;
+        let threads = &self.handle.process_owner;
         let tag = threads.unlock();
-        let (owner, lock) = (threads.owner(), self.place.lock);
+        let (owner, lock) = (threads.owner(), self.slot.lock);
         let written = if value.is_some() { Flags::VALBLK } else { Flags::NONE };
         let flags = written | Flags::FORCEUNLOCK;
-        let waiting = Waiting { handle: &self.handle, tag };
-        threads.holds.take_out(self.place);
+        let waiting = ReplyGuard { handle: &self.handle, tag };
+        threads.cache.take_out(self.slot);
         self.handle.shared.submit(Event::Unlock(Unlock { tag, owner, lock, flags, value }));
-        let ended = waiting.answer().await;
-        self.is_gone = true;
+        let ended = waiting.reply().await;
+        self.is_unlocked = true;
         ended.map(drop)
     }
 
@@ -171,8 +171,8 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        if !self.is_gone
-            && let Some(event) = self.handle.threads.let_go(self.place)
+        if !self.is_unlocked
+            && let Some(event) = self.handle.process_owner.release(self.slot)
         {
             self.handle.shared.submit(event);
         }
@@ -180,20 +180,20 @@ impl Drop for Lock {
 }
 
 /// Awaits an operation's completion, and abandons the operation on drop.
-struct Waiting<'a> {
+struct ReplyGuard<'a> {
     handle: &'a Handle,
     tag: u64,
 }
 
-impl Waiting<'_> {
-    async fn answer(&self) -> Result<Option<Granted>, Refusal> {
-        poll_fn(|context| self.handle.threads.poll(self.tag, context)).await
+impl ReplyGuard<'_> {
+    async fn reply(&self) -> Result<Option<LocalGrant>, Refusal> {
+        poll_fn(|context| self.handle.process_owner.poll(self.tag, context)).await
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for ReplyGuard<'_> {
     fn drop(&mut self) {
-        if let Some(event) = self.handle.threads.give_up(self.tag) {
+        if let Some(event) = self.handle.process_owner.abandon(self.tag) {
             self.handle.shared.submit(event);
         }
     }

@@ -6,23 +6,23 @@ use crate::event::{LockId, Transaction};
 use crate::key::Key;
 use crate::mode::Mode;
 use crate::policy::Scope;
-use crate::resource::Value;
+use crate::resource::ValueBlock;
 use base::{Epoch, NodeId};
 
 /// A node's cached lock, as reported to a new master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Copy {
+pub struct LockReport {
     /// The resource.
     pub key: Key,
     /// The granted mode.
     pub mode: Mode,
     /// The value block as the holder knows it.
-    pub value: Value,
+    pub value: ValueBlock,
 }
 
 /// A scoped lock, as reported to a new master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScopedCopy {
+pub struct ScopedLockReport {
     /// The resource.
     pub key: Key,
     /// The lock's id in its node's local table.
@@ -38,12 +38,12 @@ pub struct ScopedCopy {
     /// The mode of a pending conversion.
     pub wanted: Option<Mode>,
     /// The last value block that the reporting node saw.
-    pub value: Value,
+    pub value: ValueBlock,
 }
 
 /// Tells a node the id of one of its scoped locks at the new master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct ScopedPlacement {
     /// The resource.
     pub key: Key,
     /// The lock's id in its node's local table.
@@ -56,7 +56,7 @@ pub struct Placed {
 
 /// A tree in transfer, as its old master reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Handed {
+pub struct TransferReport {
     /// The tree's root.
     pub key: Key,
     /// The new master.
@@ -67,17 +67,17 @@ pub struct Handed {
 
 /// A node's report to one partition owner at the start of an era.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Report {
+pub struct RecoveryReport {
     /// Trees that the sender masters.
     pub masters: Vec<Key>,
     /// Trees that the sender transferred, without a confirmation yet.
-    pub handed: Vec<Handed>,
+    pub handed: Vec<TransferReport>,
     /// The sender's cached locks whose master died.
-    pub orphans: Vec<Copy>,
+    pub orphans: Vec<LockReport>,
     /// Cached locks that the sender reclaims after a daemon restart. Their master may be alive.
-    pub declared: Vec<Copy>,
+    pub declared: Vec<LockReport>,
     /// The sender's scoped locks whose master died.
-    pub scoped: Vec<ScopedCopy>,
+    pub scoped: Vec<ScopedLockReport>,
     /// The largest fencing token that the sender has issued or seen.
     pub floor: u64,
     /// More parts of this report follow.
@@ -86,11 +86,11 @@ pub struct Report {
 
 /// The master's result for one reclaimed lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Restored {
+pub struct ReclaimResult {
     /// The resource.
     pub key: Key,
     /// The lock's id at the master; `None` if the lock is lost.
     pub lock: Option<LockId>,
     /// The value block as the master knows it now.
-    pub value: Value,
+    pub value: ValueBlock,
 }

@@ -10,7 +10,7 @@ pub enum Canary {
     None,
     /// A new master forgets one survivor's lock and grants a conflicting one.
     #[cfg(test)]
-    ForgetsACopy,
+    ForgetsALock,
     /// A `Drop` sent before the current era is lost.
     #[cfg(test)]
     LosesADrop,
@@ -25,13 +25,13 @@ pub enum Canary {
     CountsOldReports,
     /// A dead node's guarded locks are regranted at once if no survivor knows of them.
     #[cfg(test)]
-    GivesOnGuards,
+    RegrantsGuardedLocks,
     /// A directory's reply is accepted although its partition has since moved.
     #[cfg(test)]
-    BelievesOldAnswers,
+    AcceptsStaleDirectory,
     /// A blocking callback is not withdrawn when its request ends.
     #[cfg(test)]
-    KeepsItsCalls,
+    KeepsCallbacks,
     /// A restarted daemon's frozen locks are regranted before it can reclaim them.
     #[cfg(test)]
     ThawsAtOnce,
@@ -43,27 +43,27 @@ pub enum Canary {
 impl Canary {
     /// True if `bug` is the injected bug.
     #[cfg(test)]
-    pub(super) fn sings(self, song: Canary) -> bool {
-        self == song
+    pub(super) fn has_bug(self, bug: Canary) -> bool {
+        self == bug
     }
 }
 
 /// True if the named bug is injected. Always false outside the crate's tests.
-macro_rules! sings {
+macro_rules! has_bug {
     ($node:expr, $song:ident) => {{
         #[cfg(test)]
-        let sings = $node.canary.sings(crate::node::Canary::$song);
+        let has_bug = $node.canary.has_bug(crate::node::Canary::$song);
         #[cfg(not(test))]
-        let sings = $node.canary != crate::node::Canary::None;
-        sings
+        let has_bug = $node.canary != crate::node::Canary::None;
+        has_bug
     }};
 }
-pub(super) use sings;
+pub(super) use has_bug;
 
 #[cfg(test)]
 impl super::Node {
     /// Injects a bug into this node.
-    pub(crate) fn infect(&mut self, canary: Canary) {
+    pub(crate) fn inject(&mut self, canary: Canary) {
         self.canary = canary;
     }
 }

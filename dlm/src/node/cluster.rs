@@ -63,20 +63,20 @@ pub struct Cluster {
     live: BTreeMap<NodeId, Incarnation>,
     stalled: BTreeSet<NodeId>,
     /// Indexed by partition; empty before the first view.
-    owners: Vec<Drawn>,
+    owners: Vec<RendezvousScore>,
     moved: Vec<Epoch>,
 }
 
 /// A node's rendezvous hash for a partition. The highest score owns it, so few partitions move when a node joins or leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Drawn {
-    number: u64,
+struct RendezvousScore {
+    score: u64,
     node: NodeId,
 }
 
-impl Drawn {
-    fn of(node: NodeId, partition: u32) -> Drawn {
-        Drawn { number: mix(u64::from(node.0) << 32 | u64::from(partition)), node }
+impl RendezvousScore {
+    fn of(node: NodeId, partition: u32) -> RendezvousScore {
+        RendezvousScore { score: mix(u64::from(node.0) << 32 | u64::from(partition)), node }
     }
 }
 
@@ -86,8 +86,8 @@ impl Cluster {
     }
 
     /// True if this incarnation of the node is UP or STALLED.
-    pub fn is_live_life(&self, node: NodeId, life: Incarnation) -> bool {
-        self.live.get(&node) == Some(&life)
+    pub fn is_live_incarnation(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.live.get(&node) == Some(&incarnation)
     }
 
     /// True if any incarnation of the node is UP or STALLED.
@@ -105,14 +105,14 @@ impl Cluster {
     }
 
     /// Replaces the set of STALLED nodes. Returns true if a node was added.
-    pub fn stall(&mut self, stalled: BTreeSet<NodeId>) -> bool {
+    pub fn set_stalled(&mut self, stalled: BTreeSet<NodeId>) -> bool {
         let is_more = !stalled.is_subset(&self.stalled);
         self.stalled = stalled;
         is_more
     }
 
     /// The incarnation of a node that is UP or STALLED.
-    pub fn life(&self, node: NodeId) -> Option<Incarnation> {
+    pub fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
         self.live.get(&node).copied()
     }
 
@@ -141,23 +141,23 @@ impl Cluster {
             return None;
         }
         let old = std::mem::replace(&mut self.live, live);
-        let ended = old.iter().filter(|(node, life)| !self.is_live_life(**node, **life));
+        let ended = old.iter().filter(|(node, incarnation)| !self.is_live_incarnation(**node, **incarnation));
         let ended: Vec<NodeId> = ended.map(|(node, _)| *node).collect();
         self.era = era;
         let begun = |node: &&NodeId| self.live.get(node) != old.get(node);
         let begun: Vec<NodeId> = self.live.keys().filter(begun).copied().collect();
         self.moved.resize(PARTITIONS as usize, era);
         for partition in 0..PARTITIONS {
-            self.draw(partition, &ended, &begun);
+            self.assign_owner(partition, &ended, &begun);
         }
         Some(ended)
     }
 
     /// Updates a partition's owner. It changes only if the owner left or a new node scores higher.
-    fn draw(&mut self, partition: u32, ended: &[NodeId], begun: &[NodeId]) {
+    fn assign_owner(&mut self, partition: u32, ended: &[NodeId], begun: &[NodeId]) {
         let at = partition as usize;
         let owner = self.owners.get(at).copied().filter(|owner| !ended.contains(&owner.node));
-        let drawn = |node: &NodeId| Drawn::of(*node, partition);
+        let drawn = |node: &NodeId| RendezvousScore::of(*node, partition);
         let best = match owner {
             Some(owner) => begun.iter().map(drawn).max().max(Some(owner)),
             None => self.live.keys().map(drawn).max(),

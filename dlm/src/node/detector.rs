@@ -17,13 +17,13 @@
 //! existed in between, and a cycle of such edges existed as a whole at the end of the first. A node that does not reply can hide
 //! a cycle but never create one.
 
-use super::users::NOWHERE;
-use super::values::Parked;
-use super::{Node, canary::sings};
-use crate::deadlock::{Cycle, Sighting, cycles};
+use super::local_table::PROXY_NODE;
+use super::values::ParkedRequest;
+use super::{Node, canary::has_bug};
+use crate::deadlock::{Cycle, ObservedEdge, cycles};
 use crate::event::{Actor, Event, LockId, Owner, Refusal};
-use crate::message::{Key, Message, Search};
-use crate::table::{Edge, Held};
+use crate::message::{DeadlockMessage, Key, Message};
+use crate::table::{BlockedBy, Edge};
 use base::{NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,31 +39,31 @@ const PARKED: LockId = LockId(u64::MAX);
 #[derive(Clone, Debug, Default)]
 pub struct Detector {
     /// Waiting locks of the local table; `master_waits` has those of the master table.
-    users_waiting: BTreeSet<LockId>,
-    tokens_waiting: BTreeSet<LockId>,
+    local_waits: BTreeSet<LockId>,
+    master_waits: BTreeSet<LockId>,
     /// Resources with parked requests.
     parked: BTreeSet<Key>,
     /// When to check for long waits next.
-    look_at: Option<Time>,
+    check_at: Option<Time>,
     last_round: u64,
-    search: Option<Round>,
+    search: Option<SearchRound>,
 }
 
 /// A search round in progress, on the detector node.
 #[derive(Clone, Debug)]
-struct Round {
+struct SearchRound {
     number: u64,
-    begun: Time,
+    started: Time,
     missing: BTreeSet<NodeId>,
-    seen: Vec<Sighting>,
+    seen: Vec<ObservedEdge>,
     /// The cycles to confirm; empty in the first round.
-    circles: Vec<Cycle>,
+    cycles: Vec<Cycle>,
 }
 
 impl Detector {
     /// When the next check is due.
-    pub fn look_at(&self) -> Option<Time> {
-        self.look_at
+    pub fn check_at(&self) -> Option<Time> {
+        self.check_at
     }
 
     /// Drops the search at a new era. Nodes that still wait will request another from that era's detector.
@@ -74,93 +74,93 @@ impl Detector {
 
 impl Node {
     /// Tracks a lock that was queued in the local table.
-    pub(super) fn user_waits(&mut self, lock: LockId) {
-        self.detector.users_waiting.insert(lock);
-        self.detector.look_at.get_or_insert(self.now + self.config.table.patience);
+    pub(super) fn track_local_wait(&mut self, lock: LockId) {
+        self.detector.local_waits.insert(lock);
+        self.detector.check_at.get_or_insert(self.now + self.config.table.patience);
     }
 
     /// Tracks a request that is parked until the master replies.
-    pub(super) fn user_parks(&mut self, key: Key) {
+    pub(super) fn track_parked(&mut self, key: Key) {
         self.detector.parked.insert(key);
-        self.detector.look_at.get_or_insert(self.now + self.config.table.patience);
+        self.detector.check_at.get_or_insert(self.now + self.config.table.patience);
     }
 
     /// Stops tracking a local lock if it no longer waits.
-    pub(super) fn user_may_wait_no_more(&mut self, lock: LockId) {
+    pub(super) fn untrack_local_wait(&mut self, lock: LockId) {
         if self.users.waits_since(lock).is_none() {
-            self.detector.users_waiting.remove(&lock);
+            self.detector.local_waits.remove(&lock);
         }
     }
 
     /// Tracks a lock that was queued in the master table.
-    pub(super) fn token_waits(&mut self, lock: LockId) {
-        self.detector.tokens_waiting.insert(lock);
+    pub(super) fn track_master_wait(&mut self, lock: LockId) {
+        self.detector.master_waits.insert(lock);
     }
 
     /// Stops tracking a lock of the master table if it no longer waits.
-    pub(super) fn token_may_wait_no_more(&mut self, lock: LockId) {
-        if self.table.waits_since(lock).is_none() {
-            self.detector.tokens_waiting.remove(&lock);
+    pub(super) fn untrack_master_wait(&mut self, lock: LockId) {
+        if self.master_table.waits_since(lock).is_none() {
+            self.detector.master_waits.remove(&lock);
         }
     }
 
     /// Requests a search if a local wait has outlasted the deadlock timeout.
-    pub(super) fn look_for_long_waits(&mut self) {
-        if self.detector.look_at.is_none_or(|look_at| look_at > self.now) {
+    pub(super) fn check_long_waits(&mut self) {
+        if self.detector.check_at.is_none_or(|look_at| look_at > self.now) {
             return;
         }
-        self.detector.look_at = None;
-        let tokens = &self.tokens;
+        self.detector.check_at = None;
+        let tokens = &self.cached_locks;
         self.detector.parked.retain(|key| tokens.get(key).is_some_and(|token| !token.parked.is_empty()));
-        if self.detector.users_waiting.is_empty() && self.detector.parked.is_empty() {
+        if self.detector.local_waits.is_empty() && self.detector.parked.is_empty() {
             return;
         }
-        self.detector.look_at = Some(self.now + self.config.table.patience);
-        let patience = self.config.table.patience;
-        let is_long = |since: Time| since + patience <= self.now;
-        let mut waits = self.detector.users_waiting.iter();
+        self.detector.check_at = Some(self.now + self.config.table.patience);
+        let timeout = self.config.table.patience;
+        let is_long = |since: Time| since + timeout <= self.now;
+        let mut waits = self.detector.local_waits.iter();
         let is_long = waits.any(|lock| self.users.waits_since(*lock).is_some_and(is_long));
         if (is_long || !self.detector.parked.is_empty())
             && let Some(detector) = self.cluster.live().first()
         {
-            self.post(*detector, Message::Search(Search::Wanted));
+            self.send(*detector, Message::Search(DeadlockMessage::Wanted));
         }
     }
 
     /// Handles a deadlock message of the current era.
-    pub(super) fn search(&mut self, from: NodeId, search: Search) {
+    pub(super) fn on_deadlock_message(&mut self, from: NodeId, search: DeadlockMessage) {
         match search {
-            Search::Wanted => self.search_wanted(),
-            Search::Gather { round } => {
+            DeadlockMessage::Wanted => self.on_search_request(),
+            DeadlockMessage::Gather { round } => {
                 let edges = self.long_waits();
-                self.post(from, Message::Search(Search::Waits { round, edges }));
+                self.send(from, Message::Search(DeadlockMessage::Waits { round, edges }));
             }
-            Search::Confirm { round, mut edges } => {
+            DeadlockMessage::Confirm { round, mut edges } => {
                 edges.retain(|edge| self.still_waits(edge));
-                self.post(from, Message::Search(Search::StillWaits { round, edges }));
+                self.send(from, Message::Search(DeadlockMessage::StillWaits { round, edges }));
             }
-            Search::Waits { round, edges } | Search::StillWaits { round, edges } => {
-                self.answered(from, round, edges);
+            DeadlockMessage::Waits { round, edges } | DeadlockMessage::StillWaits { round, edges } => {
+                self.on_edges(from, round, edges);
             }
-            Search::Victim { lock: PARKED, wait } => {
+            DeadlockMessage::Victim { lock: PARKED, wait } => {
                 for key in self.detector.parked.iter().copied().collect::<Vec<_>>() {
                     self.refuse_parked(key, wait, Refusal::Deadlock);
                 }
             }
-            Search::Victim { lock, wait } if lock.0 & AT_MASTER != 0 => {
+            DeadlockMessage::Victim { lock, wait } if lock.0 & AT_MASTER != 0 => {
                 let lock = LockId(lock.0 & !AT_MASTER);
-                self.master(Event::Victim { lock, wait, why: Refusal::Deadlock });
+                self.apply_at_master(Event::Victim { lock, wait, why: Refusal::Deadlock });
             }
-            Search::Victim { lock, wait } => {
-                self.user(Event::Victim { lock, wait, why: Refusal::Deadlock });
+            DeadlockMessage::Victim { lock, wait } => {
+                self.on_local_event(Event::Victim { lock, wait, why: Refusal::Deadlock });
             }
         }
     }
 
     /// Starts a search. If the current round has timed out on a silent node, concludes it with the edges so far.
-    fn search_wanted(&mut self) {
+    fn on_search_request(&mut self) {
         match self.detector.search.take() {
-            Some(round) if round.begun + self.config.table.patience > self.now => {
+            Some(round) if round.started + self.config.table.patience > self.now => {
                 self.detector.search = Some(round);
             }
             Some(round) => self.conclude(round),
@@ -168,23 +168,24 @@ impl Node {
                 let live = self.cluster.live();
                 let number = self.begin_round(live.iter().copied().collect(), Vec::new());
                 for node in live {
-                    self.post(node, Message::Search(Search::Gather { round: number }));
+                    self.send(node, Message::Search(DeadlockMessage::Gather { round: number }));
                 }
             }
         }
     }
 
-    fn begin_round(&mut self, missing: BTreeSet<NodeId>, circles: Vec<Cycle>) -> u64 {
+    fn begin_round(&mut self, missing: BTreeSet<NodeId>, found_cycles: Vec<Cycle>) -> u64 {
         self.detector.last_round += 1;
         let number = self.detector.last_round;
-        self.detector.search = Some(Round { number, begun: self.now, missing, seen: Vec::new(), circles });
+        self.detector.search =
+            Some(SearchRound { number, started: self.now, missing, seen: Vec::new(), cycles: found_cycles });
         number
     }
 
-    fn answered(&mut self, from: NodeId, number: u64, edges: Vec<Edge>) {
+    fn on_edges(&mut self, from: NodeId, number: u64, edges: Vec<Edge>) {
         let Some(mut round) = self.detector.search.take_if(|round| round.number == number) else { return };
         if round.missing.remove(&from) {
-            round.seen.extend(edges.into_iter().map(|edge| Sighting { site: from, edge }));
+            round.seen.extend(edges.into_iter().map(|edge| ObservedEdge { site: from, edge }));
         }
         if round.missing.is_empty() {
             self.conclude(round);
@@ -194,15 +195,15 @@ impl Node {
     }
 
     /// Ends a round: confirms the cycles after the first, refuses the victims after the second.
-    fn conclude(&mut self, round: Round) {
-        if round.circles.is_empty() {
+    fn conclude(&mut self, round: SearchRound) {
+        if round.cycles.is_empty() {
             let found = cycles(&round.seen);
-            if sings!(self, ConfirmsNothing) {
+            if has_bug!(self, ConfirmsNothing) {
                 return self.refuse_victims(&found, &round.seen);
             }
             return self.confirm(found);
         }
-        self.refuse_victims(&round.circles, &round.seen);
+        self.refuse_victims(&round.cycles, &round.seen);
     }
 
     /// Starts the second round, which checks that the edges of these cycles still exist.
@@ -210,23 +211,23 @@ impl Node {
         if found.is_empty() {
             return;
         }
-        let mut questions: BTreeMap<NodeId, BTreeSet<Edge>> = BTreeMap::new();
-        for sighting in found.iter().flat_map(|circle| &circle.edges) {
-            questions.entry(sighting.site).or_default().insert(sighting.edge);
+        let mut queries: BTreeMap<NodeId, BTreeSet<Edge>> = BTreeMap::new();
+        for observed in found.iter().flat_map(|cycle| &cycle.edges) {
+            queries.entry(observed.site).or_default().insert(observed.edge);
         }
-        let round = self.begin_round(questions.keys().copied().collect(), found);
-        for (site, edges) in questions {
+        let round = self.begin_round(queries.keys().copied().collect(), found);
+        for (site, edges) in queries {
             let edges = edges.into_iter().collect();
-            self.post(site, Message::Search(Search::Confirm { round, edges }));
+            self.send(site, Message::Search(DeadlockMessage::Confirm { round, edges }));
         }
     }
 
-    fn refuse_victims(&mut self, circles: &[Cycle], seen: &[Sighting]) {
-        let seen: BTreeSet<Sighting> = seen.iter().copied().collect();
-        for victim in circles.iter().filter_map(|circle| circle.victim(&seen)) {
+    fn refuse_victims(&mut self, found_cycles: &[Cycle], seen: &[ObservedEdge]) {
+        let seen: BTreeSet<ObservedEdge> = seen.iter().copied().collect();
+        for victim in found_cycles.iter().filter_map(|cycle| cycle.victim(&seen)) {
             if matches!(victim.actor, Actor::Owner(_) | Actor::Transaction(_)) {
                 let (lock, wait) = (victim.lock, victim.wait);
-                self.post(victim.site, Message::Search(Search::Victim { lock, wait }));
+                self.send(victim.site, Message::Search(DeadlockMessage::Victim { lock, wait }));
             }
         }
     }
@@ -245,14 +246,13 @@ impl Node {
     /// The edges of waits whose start time passes `is_meant`. `all` includes NODLCKWT waits.
     fn edges(&self, is_meant: impl Fn(Time) -> bool, all: bool, max: usize) -> Vec<Edge> {
         let is_meant = |since: Option<Time>| since.is_some_and(&is_meant);
-        let users =
-            self.detector.users_waiting.iter().filter(|lock| is_meant(self.users.waits_since(**lock)));
-        let users = users.flat_map(|lock| self.user_edges(*lock, all));
-        let tokens = self.detector.tokens_waiting.iter();
-        let tokens = tokens.filter(|lock| is_meant(self.table.waits_since(**lock)));
-        let tokens = tokens.flat_map(|lock| self.token_edges(*lock));
-        let called = self.tokens.that(|_, token| token.called.is_some());
-        let called = called.flat_map(|(key, _)| self.called_edges(key));
+        let users = self.detector.local_waits.iter().filter(|lock| is_meant(self.users.waits_since(**lock)));
+        let users = users.flat_map(|lock| self.local_edges(*lock, all));
+        let tokens = self.detector.master_waits.iter();
+        let tokens = tokens.filter(|lock| is_meant(self.master_table.waits_since(**lock)));
+        let tokens = tokens.flat_map(|lock| self.master_edges(*lock));
+        let called = self.cached_locks.entries_where(|_, token| token.callback_mode.is_some());
+        let called = called.flat_map(|(key, _)| self.callback_edges(key));
         let parked = self.detector.parked.iter().flat_map(|key| self.parked_edges(key));
         users.chain(parked).chain(tokens).chain(called).take(max).collect()
     }
@@ -263,26 +263,26 @@ impl Node {
                 Actor::Asker(_, key) => self.parked_edges(&key).contains(edge),
                 _ => false,
             },
-            Actor::Asker(..) => self.token_edges(edge.lock).contains(edge),
-            Actor::Holder(_, key) => self.called_edges(&key).contains(edge),
+            Actor::Asker(..) => self.master_edges(edge.lock).contains(edge),
+            Actor::Holder(_, key) => self.callback_edges(&key).contains(edge),
             _ if edge.lock.0 & AT_MASTER != 0 => {
-                self.token_edges(LockId(edge.lock.0 & !AT_MASTER)).contains(edge)
+                self.master_edges(LockId(edge.lock.0 & !AT_MASTER)).contains(edge)
             }
-            Actor::Owner(_) | Actor::Transaction(_) => self.user_edges(edge.lock, false).contains(edge),
+            Actor::Owner(_) | Actor::Transaction(_) => self.local_edges(edge.lock, false).contains(edge),
         }
     }
 
     /// The edges of a waiting local lock. The proxy's grant stands for a mode that the node has not cached. The proxy's wait
     /// stands for a mode being released, and blocks new requests only.
-    fn user_edges(&self, lock: LockId, all: bool) -> Vec<Edge> {
+    fn local_edges(&self, lock: LockId, all: bool) -> Vec<Edge> {
         let Some(key) = self.users.key_of(lock) else { return Vec::new() };
         let me = self.me();
         let edges = self.users.edges_of_lock(lock, all).into_iter();
         let seen = |edge: Edge| match (edge.blocker, edge.held) {
-            (Actor::Owner(Owner { node: NOWHERE, .. }), Held::Grant { .. }) => {
+            (Actor::Owner(Owner { node: PROXY_NODE, .. }), BlockedBy::Grant { .. }) => {
                 Edge { blocker: Actor::Asker(me, key), ..edge }
             }
-            (Actor::Owner(Owner { node: NOWHERE, .. }), Held::Wait(_)) => {
+            (Actor::Owner(Owner { node: PROXY_NODE, .. }), BlockedBy::Wait(_)) => {
                 Edge { blocker: Actor::Holder(me, key), ..edge }
             }
             _ => edge,
@@ -292,11 +292,11 @@ impl Node {
 
     /// The edges from parked requests to this node's outstanding request.
     fn parked_edges(&self, key: &Key) -> Vec<Edge> {
-        let Some(token) = self.tokens.get(key) else { return Vec::new() };
-        let Some(asked) = &token.asked else { return Vec::new() };
+        let Some(token) = self.cached_locks.get(key) else { return Vec::new() };
+        let Some(asked) = &token.outstanding else { return Vec::new() };
         let (blocker, held) =
-            (Actor::Asker(self.me(), *key), Held::Grant { lock: PARKED, token: asked.ask.tag });
-        let edge = |parked: &Parked| {
+            (Actor::Asker(self.me(), *key), BlockedBy::Grant { lock: PARKED, token: asked.request.tag });
+        let edge = |parked: &ParkedRequest| {
             let (waiter, wait) = (self.parked_actor(&parked.event)?, Self::parked_tag(&parked.event)?);
             Some(Edge { waiter, lock: PARKED, wait, blocker, held })
         };
@@ -304,30 +304,30 @@ impl Node {
     }
 
     /// The edges of a lock that waits in the master table: a node's request, or an owner's scoped lock.
-    fn token_edges(&self, lock: LockId) -> Vec<Edge> {
+    fn master_edges(&self, lock: LockId) -> Vec<Edge> {
         if self.scoped_locks.contains_key(&lock) {
-            let edges = self.table.edges_of_lock(lock, false).into_iter();
+            let edges = self.master_table.edges_of_lock(lock, false).into_iter();
             return edges.map(|edge| Edge { lock: LockId(edge.lock.0 | AT_MASTER), ..edge }).collect();
         }
-        let Some(key) = self.token_locks.get(&lock).copied() else { return Vec::new() };
-        let node = |actor: Actor| if let Actor::Owner(owner) = actor { owner.node } else { NOWHERE };
+        let Some(key) = self.node_lock_keys.get(&lock).copied() else { return Vec::new() };
+        let node = |actor: Actor| if let Actor::Owner(owner) = actor { owner.node } else { PROXY_NODE };
         let seen = |edge: Edge| {
             let waiter = Actor::Asker(node(edge.waiter), key);
             let blocker = match edge.held {
-                Held::Grant { .. } => Actor::Holder(node(edge.blocker), key),
-                Held::Wait(_) => Actor::Asker(node(edge.blocker), key),
+                BlockedBy::Grant { .. } => Actor::Holder(node(edge.blocker), key),
+                BlockedBy::Wait(_) => Actor::Asker(node(edge.blocker), key),
             };
             Edge { waiter, blocker, ..edge }
         };
-        self.table.edges_of_lock(lock, true).into_iter().map(seen).collect()
+        self.master_table.edges_of_lock(lock, true).into_iter().map(seen).collect()
     }
 
     /// The edges from a cached lock with a pending callback to the local grants that keep it from being released.
-    fn called_edges(&self, key: &Key) -> Vec<Edge> {
-        let Some(token) = self.tokens.get(key) else { return Vec::new() };
-        let Some(called) = token.called else { return Vec::new() };
+    fn callback_edges(&self, key: &Key) -> Vec<Edge> {
+        let Some(token) = self.cached_locks.get(key) else { return Vec::new() };
+        let Some(called) = token.callback_mode else { return Vec::new() };
         let waiter = Actor::Holder(self.me(), *key);
-        let users = self.users.in_the_way(token.ward, called).into_iter();
-        users.map(|(blocker, held)| Edge { waiter, lock: token.ward, wait: 0, blocker, held }).collect()
+        let users = self.users.in_the_way(token.proxy, called).into_iter();
+        users.map(|(blocker, held)| Edge { waiter, lock: token.proxy, wait: 0, blocker, held }).collect()
     }
 }

@@ -2,52 +2,55 @@
 //!
 //! Invariant: in an unfrozen partition a tree has at most one entry, and only the node in that entry may be its master.
 
-use super::hashed::Hashed;
+use super::sorted_hash_map::SortedHashMap;
 use super::{Node, partition};
-use crate::message::{Ask, Key, Message};
+use crate::message::{Key, LockRequest, Message};
 use base::{Incarnation, NodeId};
 
 /// Directory entries, and lookups that wait for recovery or fencing.
 #[derive(Clone, Debug)]
 pub struct Directory {
-    pub entries: Hashed<Key, NodeId>,
+    pub entries: SortedHashMap<Key, NodeId>,
     /// The largest fencing token of any tree released to this directory.
     pub floor: u64,
-    pub waiting: Vec<(NodeId, Incarnation, Ask)>,
+    pub waiting: Vec<(NodeId, Incarnation, LockRequest)>,
 }
 
 impl Directory {
     /// An empty directory with the given hash seed.
     pub fn new(seed: u64) -> Directory {
-        Directory { entries: Hashed::new(seed), floor: 0, waiting: Vec::new() }
+        Directory { entries: SortedHashMap::new(seed), floor: 0, waiting: Vec::new() }
     }
 }
 
 impl Node {
     /// Forwards a request to the tree's master, or makes the requester the master.
-    pub(super) fn lookup(&mut self, from: NodeId, life: Incarnation, ask: Ask) {
-        if self.cluster.owner(partition(&ask.key)) != Some(self.me()) {
+    pub(super) fn lookup(&mut self, from: NodeId, incarnation: Incarnation, request: LockRequest) {
+        if self.cluster.owner(partition(&request.key)) != Some(self.me()) {
             // The requester has an older view, and will resend after its next one.
             return;
         }
-        let root = ask.key.root();
+        let root = request.key.root();
         let master = self.directory.entries.get(&root).copied();
         let is_orphan = self.recovery.lost.contains(&root);
-        if self.is_frozen(partition(&ask.key)) || is_orphan || (master.is_none() && self.is_held(&ask.key)) {
-            self.directory.waiting.push((from, life, ask));
+        if self.is_frozen(partition(&request.key))
+            || is_orphan
+            || (master.is_none() && self.awaits_fencing(&request.key))
+        {
+            self.directory.waiting.push((from, incarnation, request));
             return;
         }
         match master {
-            Some(master) => self.post(master, Message::Forward { from, life, ask }),
+            Some(master) => self.send(master, Message::Forward { from, life: incarnation, ask: request }),
             None => {
                 self.directory.entries.insert(root, from);
-                self.post(from, Message::Yours { key: ask.key, floor: self.directory.floor });
+                self.send(from, Message::Yours { key: request.key, floor: self.directory.floor });
             }
         }
     }
 
     /// Removes the entry of a tree that its master released.
-    pub(super) fn release(&mut self, from: NodeId, key: Key, floor: u64) {
+    pub(super) fn on_tree_release(&mut self, from: NodeId, key: Key, floor: u64) {
         if self.cluster.owner(partition(&key)) != Some(self.me()) {
             // The master reports the tree to the partition's new owner.
             return;
@@ -60,6 +63,6 @@ impl Node {
             self.directory.entries.remove(&key);
             self.directory.floor = self.directory.floor.max(floor);
         }
-        self.post(from, Message::Released { key });
+        self.send(from, Message::Released { key });
     }
 }

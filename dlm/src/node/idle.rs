@@ -9,16 +9,16 @@ use crate::key::Key;
 use std::collections::VecDeque;
 
 /// Extra stale entries tolerated before compaction.
-const SPARE: usize = 64;
+const STALE_SLACK: usize = 64;
 
 /// Keys in the order in which they became idle.
 #[derive(Clone, Debug, Default)]
-pub struct Idle {
-    notes: VecDeque<(u64, Key)>,
+pub struct IdleList {
+    entries: VecDeque<(u64, Key)>,
     count: usize,
 }
 
-impl Idle {
+impl IdleList {
     /// The number of idle keys.
     pub fn len(&self) -> usize {
         self.count
@@ -26,10 +26,10 @@ impl Idle {
 
     /// Adds an idle key with the stamp `number`, the largest so far. `is_idle` tells whether an entry is still valid.
     pub fn enter(&mut self, number: u64, key: Key, is_idle: impl Fn(u64, &Key) -> bool) {
-        if self.notes.len() > 2 * self.count + SPARE {
-            self.notes.retain(|(number, key)| is_idle(*number, key));
+        if self.entries.len() > 2 * self.count + STALE_SLACK {
+            self.entries.retain(|(number, key)| is_idle(*number, key));
         }
-        self.notes.push_back((number, key));
+        self.entries.push_back((number, key));
         self.count += 1;
     }
 
@@ -44,10 +44,10 @@ impl Idle {
         is_idle: impl Fn(u64, &Key) -> bool,
         may_go: impl Fn(&Key) -> bool,
     ) -> Option<Key> {
-        while self.notes.front().is_some_and(|(number, key)| !is_idle(*number, key)) {
-            self.notes.pop_front();
+        while self.entries.front().is_some_and(|(number, key)| !is_idle(*number, key)) {
+            self.entries.pop_front();
         }
-        let mut all = self.notes.iter().filter(|(number, key)| is_idle(*number, key) && may_go(key));
+        let mut all = self.entries.iter().filter(|(number, key)| is_idle(*number, key) && may_go(key));
         all.next().map(|(_, key)| *key)
     }
 }
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn the_one_that_is_idle_for_longest_goes_first_and_notes_are_few() {
         let key_of = |k: u32| Key::new(Lockspace(1), Name::new(&k.to_le_bytes()).unwrap());
-        let (mut idle, mut since) = (Idle::default(), BTreeMap::new());
+        let (mut idle, mut since) = (IdleList::default(), BTreeMap::new());
         for number in 0..10_000u64 {
             let key = key_of((number * 7 % 100) as u32);
             if since.remove(&key).is_some() {
@@ -72,7 +72,7 @@ mod tests {
             idle.enter(number, key, |number, key| since.get(key) == Some(&number));
         }
         assert_eq!(idle.len(), since.len());
-        assert!(idle.notes.len() <= 2 * since.len() + SPARE + 1);
+        assert!(idle.entries.len() <= 2 * since.len() + STALE_SLACK + 1);
         let is_idle = |number: u64, key: &Key| since.get(key) == Some(&number);
         let first = since.iter().min_by_key(|(_, number)| **number).map(|(key, _)| *key);
         assert_eq!(idle.oldest(is_idle, |_| true), first);

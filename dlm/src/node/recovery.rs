@@ -10,16 +10,16 @@
 //! Invariants: O finishes era e only while its era is e. A live master's claim beats reports of masterless locks. Only partitions
 //! that moved, and trees whose master died, are frozen meanwhile.
 
-mod held;
-mod rebuilding;
+mod guarded;
+mod rebuild;
 
-use super::canary::sings;
+use super::canary::has_bug;
 use super::{Member, MemberState, Node, PARTITIONS, partition};
-use crate::event::{Event, Gone, LockId};
-use crate::message::{Ask, Copy, Key, Message, Report, ScopedCopy};
-use crate::resource::Value;
+use crate::event::{Event, LockId, PurgeCause};
+use crate::message::{Key, LockReport, LockRequest, Message, RecoveryReport, ScopedLockReport};
+use crate::resource::ValueBlock;
 use base::{Epoch, Incarnation, NodeId, Time};
-use rebuilding::Survivor;
+use rebuild::SurvivingLock;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum entries of each kind per report message, which keeps it within the fabric's size limit.
@@ -32,7 +32,7 @@ pub struct Recovery {
     pub frozen: BTreeSet<u32>,
     /// Trees whose master died, in unfrozen partitions.
     pub lost: BTreeSet<Key>,
-    reports: BTreeMap<NodeId, Report>,
+    reports: BTreeMap<NodeId, RecoveryReport>,
     finished: BTreeSet<NodeId>,
     is_done: bool,
     /// The last era whose recovery finished on this node.
@@ -44,16 +44,16 @@ pub struct Recovery {
     /// Nodes that are DOWN but not FENCED, and until when they may access storage.
     unfenced: BTreeMap<NodeId, Time>,
     /// Each node's last incarnation that was seen DOWN.
-    downs: BTreeMap<NodeId, Incarnation>,
+    down_incarnations: BTreeMap<NodeId, Incarnation>,
     /// Trees on which an unfenced node may hold locks that no survivor knows of.
-    pub held_keys: BTreeSet<Key>,
-    held_partitions: BTreeSet<u32>,
-    held_asks: Vec<(NodeId, Ask)>,
+    pub guarded_keys: BTreeSet<Key>,
+    guarded_partitions: BTreeSet<u32>,
+    guarded_requests: Vec<(NodeId, LockRequest)>,
 }
 
 impl Recovery {
     /// When the next lease of an unfenced node expires.
-    pub fn held_until(&self) -> Option<Time> {
+    pub fn next_lease_expiry(&self) -> Option<Time> {
         self.unfenced.values().min().copied()
     }
 }
@@ -64,50 +64,50 @@ impl Node {
     }
 
     /// True if an unfenced dead node may hold this guarded resource, unknown to all survivors, and still access its storage.
-    pub(super) fn is_held(&self, key: &Key) -> bool {
-        !sings!(self, GivesOnGuards)
+    pub(super) fn awaits_fencing(&self, key: &Key) -> bool {
+        !has_bug!(self, RegrantsGuardedLocks)
             && self.guards(key.lockspace)
             && !self.recovery.unfenced.is_empty()
-            && (self.recovery.held_keys.contains(&key.root())
-                || self.recovery.held_partitions.contains(&partition(key)))
+            && (self.recovery.guarded_keys.contains(&key.root())
+                || self.recovery.guarded_partitions.contains(&partition(key)))
     }
 
     /// Applies a membership view.
-    pub(super) fn view(&mut self, epoch: Epoch, members: Vec<Member>) {
+    pub(super) fn on_view(&mut self, epoch: Epoch, members: Vec<Member>) {
         let live = members.iter().filter(|member| member.state.lives());
         let live: BTreeMap<NodeId, Incarnation> = live.map(|member| (member.node, member.life)).collect();
         let last_era = self.cluster.era();
-        self.note_downs(&members);
+        self.track_down_nodes(&members);
         if let Some(ended) = self.cluster.change(epoch, live) {
-            self.end_moves();
+            self.abort_moves();
             self.enter_era(epoch);
-            self.end_hands(&ended);
+            self.mark_lost_transfers(&ended);
             self.forget_masters(&ended);
             for node in ended {
                 let state = members.iter().find(|member| member.node == node).map(|member| member.state);
                 self.node_ended(node, state);
             }
             self.renew_directory(epoch);
-            self.renew_leaving();
+            self.retry_tree_releases();
             self.send_reports(last_era);
-            self.settle_life();
+            self.announce_settled();
         }
         for member in members.iter().filter(|member| member.state != MemberState::Down) {
             if self.recovery.unfenced.remove(&member.node).is_some() {
-                self.master(Event::Gone(Gone::Fenced(member.node)));
+                self.apply_at_master(Event::Gone(PurgeCause::Fenced(member.node)));
             }
         }
-        self.note_stalled(&members);
-        self.release_held();
+        self.update_stalled(&members);
+        self.resume_guarded();
         let early = std::mem::take(&mut self.early);
         self.inbox.extend(early);
     }
 
     /// Records incarnations that are DOWN and not FENCED, including those that ended before this node joined.
-    fn note_downs(&mut self, members: &[Member]) {
+    fn track_down_nodes(&mut self, members: &[Member]) {
         let until = self.now + self.config.lease;
         for member in members.iter().filter(|member| member.state == MemberState::Down) {
-            if self.recovery.downs.insert(member.node, member.life) != Some(member.life) {
+            if self.recovery.down_incarnations.insert(member.node, member.life) != Some(member.life) {
                 self.recovery.unfenced.insert(member.node, until);
             }
         }
@@ -117,23 +117,23 @@ impl Node {
     fn node_ended(&mut self, node: NodeId, state: Option<MemberState>) {
         let until = self.now + self.config.lease;
         let gone = match state {
-            Some(MemberState::Down) => Gone::Down { node, until },
-            _ => Gone::Fenced(node),
+            Some(MemberState::Down) => PurgeCause::Down { node, until },
+            _ => PurgeCause::Fenced(node),
         };
         self.trees.for_each(|tree| tree.waiting.retain(|(from, _)| *from != node));
-        self.spots.for_each(|spot| {
-            spot.ahead.remove(&node);
-            spot.readers.retain(|reader| reader.from != node);
+        self.master_resources.for_each(|resource| {
+            resource.early_requests.remove(&node);
+            resource.readers.retain(|reader| reader.from != node);
         });
-        self.recovery.held_asks.retain(|(from, _)| *from != node);
+        self.recovery.guarded_requests.retain(|(from, _)| *from != node);
         self.recovery.recovered.remove(&node);
         if self.cluster.is_live(node) {
             self.freeze(node);
         } else {
-            self.forget_followed(node);
-            self.master(Event::Gone(gone));
+            self.forget_restarted(node);
+            self.apply_at_master(Event::Gone(gone));
         }
-        for key in self.spots.keys_that(|_, spot| !spot.readers.is_empty()) {
+        for key in self.master_resources.keys_where(|_, resource| !resource.readers.is_empty()) {
             self.release_readers(key);
         }
     }
@@ -141,19 +141,21 @@ impl Node {
     /// Clears the master of cached locks and requests whose master died.
     fn forget_masters(&mut self, ended: &[NodeId]) {
         let is_dead = |node: Option<NodeId>| node.is_some_and(|node| ended.contains(&node));
-        self.recovery.lost.extend(self.directory.entries.keys_that(|_, master| ended.contains(master)));
+        self.recovery.lost.extend(self.directory.entries.keys_where(|_, master| ended.contains(master)));
         self.directory.entries.retain(|_, master| !ended.contains(master));
         self.forget_scoped_masters(ended);
-        for key in self.tokens.keys_that(|_, token| token.called.is_some() && is_dead(token.master)) {
-            self.forget_call(key);
+        for key in
+            self.cached_locks.keys_where(|_, token| token.callback_mode.is_some() && is_dead(token.master))
+        {
+            self.clear_callback(key);
         }
-        self.tokens.for_each(|token| {
+        self.cached_locks.for_each(|token| {
             if is_dead(token.master) {
                 token.master = None;
                 token.lock = None;
             }
             token.moving.take_if(|(one, other)| is_dead(Some(*one)) || is_dead(Some(*other)));
-            if let Some(asked) = token.asked.as_mut().filter(|asked| is_dead(asked.to)) {
+            if let Some(asked) = token.outstanding.as_mut().filter(|asked| is_dead(asked.to)) {
                 asked.to = None;
                 asked.is_cancelled = false;
             }
@@ -173,11 +175,11 @@ impl Node {
             mine(partition) && !frozen.contains(&partition)
         });
         let cluster = &self.cluster;
-        self.directory
-            .waiting
-            .retain(|(from, life, ask)| mine(partition(&ask.key)) && cluster.is_live_life(*from, *life));
+        self.directory.waiting.retain(|(from, incarnation, request)| {
+            mine(partition(&request.key)) && cluster.is_live_incarnation(*from, *incarnation)
+        });
         self.recovery.lost.retain(|key| mine(partition(key)) && !frozen.contains(&partition(key)));
-        self.directory.floor = self.directory.floor.max(self.table.last_token());
+        self.directory.floor = self.directory.floor.max(self.master_table.last_token());
         self.recovery.reports.clear();
         self.recovery.finished.clear();
         self.recovery.releases.clear();
@@ -185,80 +187,80 @@ impl Node {
     }
 
     /// Resends `Release` for trees being released. If the partition has moved, drops the tree instead.
-    fn renew_leaving(&mut self) {
+    fn retry_tree_releases(&mut self) {
         let era = self.cluster.era();
         // A tree that the purge of dead nodes just emptied already sent its `Release` in this era.
-        let is_old = |tree: &super::Tree| tree.is_leaving && tree.left_in != era;
-        for key in self.trees.keys_that(|_, tree| is_old(tree)) {
+        let is_old = |tree: &super::MasterTree| tree.is_releasing && tree.release_era != era;
+        for key in self.trees.keys_where(|_, tree| is_old(tree)) {
             if !self.cluster.moved_since(partition(&key), Epoch(era.0 - 1)) {
-                self.leave(key);
+                self.release_tree(key);
                 continue;
             }
             // The old partition owner may have appointed another master. The tree is empty, so dropping it loses nothing.
             let waiting = self.remove_tree(&key).map(|tree| tree.waiting).unwrap_or_default();
-            for (from, ask) in waiting {
-                self.post(from, Message::NotMaster { tag: ask.tag, key: ask.key });
+            for (from, request) in waiting {
+                self.send(from, Message::NotMaster { tag: request.tag, key: request.key });
             }
         }
     }
 
     pub(super) fn send_reports(&mut self, last_era: Epoch) {
-        if self.is_declaring() {
+        if self.is_reclaiming() {
             return;
         }
         let era = self.cluster.era();
-        let mut reports: BTreeMap<NodeId, Report> = BTreeMap::new();
+        let mut reports: BTreeMap<NodeId, RecoveryReport> = BTreeMap::new();
         let needs_claim = |cluster: &super::Cluster, owner: NodeId, key: &Key| {
             self.recovery.recovered.get(&owner) != Some(&last_era)
                 || cluster.moved_since(partition(key), Epoch(era.0 - 1))
         };
-        for (key, tree) in self.trees.that(|_, tree| tree.handed.is_none()) {
+        for (key, tree) in self.trees.entries_where(|_, tree| tree.transferred.is_none()) {
             let Some(owner) = self.cluster.owner(partition(key)) else { continue };
             if needs_claim(&self.cluster, owner, key) || tree.taken_from.is_some() {
                 reports.entry(owner).or_default().masters.push(*key);
             }
         }
-        let is_orphan = |_: &Key, token: &super::Token| {
+        let is_orphan = |_: &Key, token: &super::CachedLock| {
             token.mode.is_some()
                 && token.master.is_none()
                 && token.moving.is_none()
-                && token.declared.is_none()
+                && token.reclaimed_value.is_none()
         };
-        for (key, token) in self.tokens.that(is_orphan) {
+        for (key, token) in self.cached_locks.entries_where(is_orphan) {
             let Some(mode) = token.mode else { continue };
             let Some(owner) = self.cluster.owner(partition(key)) else { continue };
-            let local = self.token_value(key);
+            let local = self.cached_value(key);
             let serial = token.serial + (local.serial - token.synced.min(local.serial));
-            let value = Value { serial, ..local };
-            reports.entry(owner).or_default().orphans.push(Copy { key: *key, mode, value });
+            let value = ValueBlock { serial, ..local };
+            reports.entry(owner).or_default().orphans.push(LockReport { key: *key, mode, value });
         }
-        for copy in self.scoped_orphans() {
+        for copy in self.masterless_scoped_locks() {
             let Some(owner) = self.cluster.owner(partition(&copy.key)) else { continue };
             reports.entry(owner).or_default().scoped.push(copy);
         }
-        for copy in self.declared_copies() {
+        for copy in self.reclaim_reports() {
             let Some(owner) = self.cluster.owner(partition(&copy.key)) else { continue };
             reports.entry(owner).or_default().declared.push(copy);
         }
-        for handed in self.report_handed() {
+        for handed in self.report_transfers() {
             let Some(owner) = self.cluster.owner(partition(&handed.key)) else { continue };
             reports.entry(owner).or_default().handed.push(handed);
         }
-        let floor = self.table.last_token().max(self.users.last_token());
+        let floor = self.master_table.last_token().max(self.users.last_token());
         for node in self.cluster.live() {
             let report = reports.remove(&node).unwrap_or_default();
             self.send_report(node, report, floor);
         }
     }
 
-    fn send_report(&mut self, to: NodeId, report: Report, floor: u64) {
+    fn send_report(&mut self, to: NodeId, report: RecoveryReport, floor: u64) {
         let (mut masters, mut orphans) =
             (report.masters.chunks(REPORT_MAX), report.orphans.chunks(REPORT_MAX));
         let (mut scoped, mut declared) =
             (report.scoped.chunks(REPORT_MAX), report.declared.chunks(REPORT_MAX));
         let mut handed = report.handed;
         loop {
-            let part = Report {
+            let part = RecoveryReport {
                 masters: masters.next().unwrap_or_default().to_vec(),
                 orphans: orphans.next().unwrap_or_default().to_vec(),
                 scoped: scoped.next().unwrap_or_default().to_vec(),
@@ -268,14 +270,14 @@ impl Node {
                 more: masters.len() + orphans.len() + scoped.len() + declared.len() > 0,
             };
             let more = part.more;
-            self.post(to, Message::Report(part));
+            self.send(to, Message::Report(part));
             if !more {
                 return;
             }
         }
     }
 
-    pub(super) fn report(&mut self, from: NodeId, report: Report) {
+    pub(super) fn on_report(&mut self, from: NodeId, report: RecoveryReport) {
         self.directory.floor = self.directory.floor.max(report.floor);
         let all = self.recovery.reports.entry(from).or_default();
         // In an unfrozen partition the directory entries are newer than a report from the start of the era.
@@ -290,19 +292,19 @@ impl Node {
         }
         // Only nodes live in this era send its reports, so counting them suffices.
         if !self.recovery.is_done && self.recovery.finished.len() == self.cluster.live_count() {
-            self.finish(&self.cluster.live());
+            self.finish_recovery(&self.cluster.live());
         }
     }
 
     /// Once all nodes have reported, rebuilds the lost trees and unfreezes the partitions.
-    fn finish(&mut self, live: &[NodeId]) {
+    fn finish_recovery(&mut self, live: &[NodeId]) {
         self.recovery.is_done = true;
         let floor = self.directory.floor;
-        self.lift(floor);
+        self.raise_token_floor(floor);
         let reports = std::mem::take(&mut self.recovery.reports);
-        let mut copies: Vec<Survivor> = Vec::new();
-        let mut scoped: BTreeMap<Key, Vec<(NodeId, ScopedCopy)>> = BTreeMap::new();
-        self.find_receivers(&reports);
+        let mut copies: Vec<SurvivingLock> = Vec::new();
+        let mut scoped: BTreeMap<Key, Vec<(NodeId, ScopedLockReport)>> = BTreeMap::new();
+        self.resolve_transfers(&reports);
         self.recovery.last_done = self.cluster.era();
         for (node, report) in reports {
             for key in report.masters {
@@ -311,7 +313,7 @@ impl Node {
                     self.directory.entries.insert(key, node);
                 }
             }
-            let survivor = |is_declared| move |copy| Survivor { node, copy, is_declared };
+            let survivor = |is_reclaimed| move |copy| SurvivingLock { node, report: copy, is_reclaimed };
             copies.extend(report.orphans.into_iter().map(survivor(false)));
             copies.extend(report.declared.into_iter().map(survivor(true)));
             for copy in report.scoped {
@@ -319,16 +321,16 @@ impl Node {
             }
         }
         let frozen = std::mem::take(&mut self.recovery.frozen);
-        self.recovery.held_partitions.extend(frozen);
+        self.recovery.guarded_partitions.extend(frozen);
         let lost = std::mem::take(&mut self.recovery.lost);
         let guarded: Vec<Key> = lost.into_iter().filter(|key| self.guards(key.lockspace)).collect();
-        self.recovery.held_keys.extend(guarded);
+        self.recovery.guarded_keys.extend(guarded);
         let copies = self.without_mastered(copies);
         scoped.retain(|key, _| !self.directory.entries.contains_key(&key.root()));
-        let told = self.rebuild_all(copies, scoped);
-        self.tell_recovered(live, told);
+        let output = self.rebuild_all(copies, scoped);
+        self.send_recovered(live, output);
         for (from, key, floor) in std::mem::take(&mut self.recovery.releases) {
-            self.release(from, key, floor);
+            self.on_tree_release(from, key, floor);
         }
         self.serve_waiting();
     }
@@ -336,53 +338,53 @@ impl Node {
     /// Purges the locks of a node that is no longer live.
     pub(super) fn purge_dead(&mut self, node: NodeId) {
         let gone = match self.recovery.unfenced.get(&node) {
-            Some(until) => Gone::Down { node, until: *until },
-            None => Gone::Fenced(node),
+            Some(until) => PurgeCause::Down { node, until: *until },
+            None => PurgeCause::Fenced(node),
         };
-        self.master(Event::Gone(gone));
+        self.apply_at_master(Event::Gone(gone));
     }
 
     /// Handles a partition owner's `Recovered`: rebinds cached locks to their new master and resends requests.
-    pub(super) fn recovered(&mut self, from: NodeId, era: Epoch, trees: &[(Key, LockId)], done: bool) {
+    pub(super) fn on_recovered(&mut self, from: NodeId, era: Epoch, trees: &[(Key, LockId)], done: bool) {
         for (key, lock) in trees {
-            self.token_placed(from, *key, *lock);
+            self.rebind_cached_lock(from, *key, *lock);
         }
         if done && era == self.cluster.era() {
             self.recovery.recovered.insert(from, era);
-            self.forget_lost_hands(from);
-            let again = |key: &Key, token: &super::Token| {
-                let lost = token.asked.as_ref().is_some_and(|asked| asked.to.is_none());
+            self.forget_lost_transfers(from);
+            let again = |key: &Key, token: &super::CachedLock| {
+                let lost = token.outstanding.as_ref().is_some_and(|asked| asked.to.is_none());
                 // While its tree moves, a cached lock has no id at a master. The request is resent after the move.
                 lost && token.moving.is_none() && self.cluster.owner(partition(key)) == Some(from)
             };
-            for key in self.tokens.keys_that(again) {
-                self.send_ask(key);
+            for key in self.cached_locks.keys_where(again) {
+                self.send_request(key);
             }
         }
         for (key, _) in trees {
-            self.settle(*key);
+            self.reconcile(*key);
         }
     }
 
     /// Resumes the requests deferred for fencing, once every dead node is fenced or past its lease.
-    pub(super) fn release_held(&mut self) {
+    pub(super) fn resume_guarded(&mut self) {
         let now = self.now;
         self.recovery.unfenced.retain(|_, until| *until > now);
         if !self.recovery.unfenced.is_empty() {
             return;
         }
-        self.recovery.held_keys.clear();
-        self.recovery.held_partitions.clear();
-        for (from, ask) in std::mem::take(&mut self.recovery.held_asks) {
-            self.asked(from, ask);
+        self.recovery.guarded_keys.clear();
+        self.recovery.guarded_partitions.clear();
+        for (from, request) in std::mem::take(&mut self.recovery.guarded_requests) {
+            self.on_request(from, request);
         }
         self.serve_waiting();
     }
 
     fn serve_waiting(&mut self) {
-        for (from, life, ask) in std::mem::take(&mut self.directory.waiting) {
-            if self.cluster.is_live_life(from, life) {
-                self.lookup(from, life, ask);
+        for (from, incarnation, request) in std::mem::take(&mut self.directory.waiting) {
+            if self.cluster.is_live_incarnation(from, incarnation) {
+                self.lookup(from, incarnation, request);
             }
         }
     }

@@ -15,23 +15,23 @@ mod recovery;
 
 pub use master::ScopedHolder;
 
-use super::tokens::Given;
+use super::cached_locks::MasterGrant;
 use super::{Effect as NodeEffect, Node, partition};
 use crate::event::{Convert, Effect, Event, LockId, Owner, Refusal, Request, Transaction, VALUE_BYTES};
 use crate::flags::Flags;
-use crate::message::{Ask, Drop, Key, Message, Scoped};
-use crate::mode::{Mode, ValueMove, value_move};
+use crate::message::{Key, LockRelease, LockRequest, Message, ScopedRequest};
+use crate::mode::{Mode, ValueTransfer, value_transfer};
 use crate::policy::Scope;
 use crate::table::check_request;
 use base::{NodeId, Time};
 
 /// The flags that the local table needs. The others are for the master.
-const KEPT: Flags = Flags(Flags::VALBLK.0 | Flags::GUARD.0 | Flags::NODLCKBLK.0 | Flags::NODLCKWT.0);
+const LOCAL_FLAGS: Flags = Flags(Flags::VALBLK.0 | Flags::GUARD.0 | Flags::NODLCKBLK.0 | Flags::NODLCKWT.0);
 /// Flags refused on scoped locks, because the state that they leave could not be tracked.
-const NOT_WITH_SCOPES: Flags =
+const UNSUPPORTED_FLAGS: Flags =
     Flags(Flags::PERSISTENT.0 | Flags::ORPHAN.0 | Flags::CONVDEADLK.0 | Flags::AWAIT.0);
 /// Flags not sent to the master: the value block travels separately, and timeouts run locally.
-const NOT_FOR_MASTERS: Flags = Flags(Flags::VALBLK.0 | Flags::IVVALBLK.0 | Flags::TIMEOUT.0 | Flags::AWAIT.0);
+const UNSENT_FLAGS: Flags = Flags(Flags::VALBLK.0 | Flags::IVVALBLK.0 | Flags::TIMEOUT.0 | Flags::AWAIT.0);
 /// Maximum number of cached master locations, for trees on which this node may hold nothing.
 const HINTS_MAX: usize = 65_536;
 
@@ -50,28 +50,28 @@ pub struct ScopedLock {
     /// The old and new master during a move. `Moved` tells which of them has the tree.
     moving: Option<(NodeId, NodeId)>,
     /// A down-conversion made while the lock had no master, with the value that it wrote.
-    behind: Option<Written>,
+    unsent_release: Option<ValueWrite>,
 }
 
 /// An unlock made while the tree was moving between two masters, with the value that it wrote.
 #[derive(Clone, Copy, Debug)]
-pub struct Ghost {
+pub struct DeferredUnlock {
     between: (NodeId, NodeId),
-    written: Written,
+    written: ValueWrite,
 }
 
 /// A written value block and whether it is valid, or `None` for no write.
-type Written = Option<([u8; VALUE_BYTES], bool)>;
+type ValueWrite = Option<([u8; VALUE_BYTES], bool)>;
 
 /// An outstanding request or conversion.
 #[derive(Clone, Copy, Debug)]
 struct ScopedWait {
-    ask: Ask,
+    request: LockRequest,
     /// The master that has the request; `None` if it went to the directory or is unsent.
     to: Option<NodeId>,
     deadline: Option<Time>,
     /// Set once the request is being aborted.
-    ends: Option<Refusal>,
+    abort_reason: Option<Refusal>,
     /// The tag of the owner's cancel.
     cancel: Option<u64>,
 }
@@ -87,7 +87,7 @@ impl Node {
         locks.map(|(lock, entry)| (*lock, *entry)).collect()
     }
 
-    pub(super) fn scoped_requests(&mut self, request: Request) {
+    pub(super) fn request_scoped(&mut self, request: Request) {
         let admitted = self.admit_scoped(&request);
         let key = match admitted {
             Ok(key) => key,
@@ -96,8 +96,9 @@ impl Node {
                 return self.out.push(NodeEffect::User(Effect::Refused { tag, lock, owner, mode, why }));
             }
         };
-        let flags = Flags(request.flags.0 & KEPT.0) | Flags::AWAIT;
-        let effects = self.show_all(Event::Request(Request { flags, deadline: None, ..request }));
+        let flags = Flags(request.flags.0 & LOCAL_FLAGS.0) | Flags::AWAIT;
+        let effects =
+            self.apply_local_and_collect(Event::Request(Request { flags, deadline: None, ..request }));
         if let Some(Effect::Queued { lock, .. }) = effects.first() {
             let (owner, transaction) = (request.owner, request.transaction);
             let entry = ScopedLock {
@@ -109,61 +110,63 @@ impl Node {
                 at_master: None,
                 wait: None,
                 moving: None,
-                behind: None,
+                unsent_release: None,
             };
             self.scoped.insert(*lock, entry);
-            self.ask_scoped(*lock, request.mode, request.flags, request.scope, request.deadline);
+            self.start_scoped_request(*lock, request.mode, request.flags, request.scope, request.deadline);
         }
     }
 
     fn admit_scoped(&self, request: &Request) -> Result<Key, Refusal> {
         check_request(request.flags, request.mode, request.deadline.is_some())?;
-        if request.flags.has_any(NOT_WITH_SCOPES) {
+        if request.flags.has_any(UNSUPPORTED_FLAGS) {
             return Err(Refusal::Invalid("PERSISTENT, ORPHAN or CONVDEADLK with a scope"));
         }
         self.key_for(request).map(|(key, _)| key)
     }
 
     /// Handles an owner's conversion, cancel or unlock of a scoped lock.
-    pub(super) fn scoped_user(&mut self, lock: LockId, event: Event) {
+    pub(super) fn on_scoped_event(&mut self, lock: LockId, event: Event) {
         let Some(entry) = self.scoped.get(&lock).copied() else { return };
         match event {
-            Event::Convert(convert) => self.scoped_converts(&entry, &convert),
+            Event::Convert(convert) => self.convert_scoped(&entry, &convert),
             Event::Cancel { tag, owner, .. } if entry.mode.is_some() && owner == entry.owner => {
-                self.scoped_cancels(lock, tag);
+                self.cancel_scoped_conversion(lock, tag);
             }
             Event::Unlock(unlock) => {
-                self.show(event);
-                self.scoped_left(lock, written(entry.mode, unlock.flags, unlock.value));
+                self.apply_local(event);
+                self.release_scoped(lock, written(entry.mode, unlock.flags, unlock.value));
             }
             Event::Cancel { .. } => {
-                self.show(event);
-                self.scoped_left(lock, None);
+                self.apply_local(event);
+                self.release_scoped(lock, None);
             }
             _ => {}
         }
     }
 
-    fn scoped_converts(&mut self, entry: &ScopedLock, convert: &Convert) {
+    fn convert_scoped(&mut self, entry: &ScopedLock, convert: &Convert) {
         let (lock, flags) = (convert.lock, convert.flags);
         let covers = entry.mode.is_some_and(|mode| mode.covers(convert.mode));
-        let reads = value_move(entry.mode, convert.mode) == ValueMove::Read && flags.has(Flags::VALBLK);
-        if (covers && !reads) || entry.wait.is_some() || flags.has_any(NOT_WITH_SCOPES) {
+        let reads =
+            value_transfer(entry.mode, convert.mode) == ValueTransfer::Read && flags.has(Flags::VALBLK);
+        if (covers && !reads) || entry.wait.is_some() || flags.has_any(UNSUPPORTED_FLAGS) {
             // The local table grants or refuses these immediately.
             let flags = flags.without(Flags::AWAIT);
-            let effects = self.show_all(Event::Convert(Convert { flags, ..*convert }));
+            let effects = self.apply_local_and_collect(Event::Convert(Convert { flags, ..*convert }));
             if let Some(Effect::Granted(grant)) = effects.first() {
                 let value = written(entry.mode, flags, convert.value);
                 self.scoped_lowered(lock, grant.mode, grant.scope, value);
             }
             return;
         }
-        let kept = Flags(flags.0 & KEPT.0) | Flags::AWAIT;
-        let effects = self.show_all(Event::Convert(Convert { flags: kept, deadline: None, ..*convert }));
+        let kept = Flags(flags.0 & LOCAL_FLAGS.0) | Flags::AWAIT;
+        let effects =
+            self.apply_local_and_collect(Event::Convert(Convert { flags: kept, deadline: None, ..*convert }));
         if let Some(Effect::Queued { .. }) = effects.first() {
             let had = self.users.scope_of(lock).unwrap_or(Scope::Plain);
             let scope = convert.scope.unwrap_or(had);
-            self.ask_scoped(lock, convert.mode, flags, scope, convert.deadline);
+            self.start_scoped_request(lock, convert.mode, flags, scope, convert.deadline);
         }
     }
 
@@ -179,48 +182,48 @@ impl Node {
         let Some(entry) = self.scoped.get_mut(&lock) else { return };
         entry.mode = Some(mode);
         let (Some(master), Some(at_master)) = (entry.master, entry.at_master) else {
-            let earlier = entry.behind.flatten();
-            entry.behind = Some(value.or(earlier));
+            let earlier = entry.unsent_release.flatten();
+            entry.unsent_release = Some(value.or(earlier));
             return;
         };
         let (key, mode, scope) = (entry.key, Some(mode), Some(scope));
-        self.post(master, Message::Drop(Drop { key, lock: at_master, mode, scope, value, floor }));
+        self.send(master, Message::Drop(LockRelease { key, lock: at_master, mode, scope, value, floor }));
     }
 
     /// If the lock has left the local table, cancels or releases it at the master.
-    pub(super) fn scoped_left(&mut self, lock: LockId, value: Option<([u8; VALUE_BYTES], bool)>) {
+    pub(super) fn release_scoped(&mut self, lock: LockId, value: Option<([u8; VALUE_BYTES], bool)>) {
         if self.users.key_of(lock).is_some() {
             return;
         }
         let Some(entry) = self.scoped.remove(&lock) else { return };
         let key = entry.key;
         if let Some(wait) = entry.wait {
-            self.scoped_asks.remove(&wait.ask.tag);
+            self.scoped_by_tag.remove(&wait.request.tag);
             self.forget_deadline(lock, &wait);
             if let (Some(to), None) = (wait.to, entry.mode) {
-                self.post(to, Message::Cancel { tag: wait.ask.tag, key });
+                self.send(to, Message::Cancel { tag: wait.request.tag, key });
             }
         }
         if let (Some(master), Some(at_master)) = (entry.master, entry.at_master) {
-            self.scoped_names.remove(&(master, at_master));
+            self.scoped_by_master_id.remove(&(master, at_master));
             let floor = self.users.last_token();
             let (mode, scope) = (None, None);
-            self.post(master, Message::Drop(Drop { key, lock: at_master, mode, scope, value, floor }));
+            self.send(master, Message::Drop(LockRelease { key, lock: at_master, mode, scope, value, floor }));
         } else if let Some(moving) = entry.moving {
             // Release it once the next master sends its id. If a master dies instead, the value is invalid anyway.
-            let written = value.or(entry.behind.flatten());
-            self.scoped_ghosts.insert(lock, Ghost { between: moving, written });
+            let written = value.or(entry.unsent_release.flatten());
+            self.deferred_unlocks.insert(lock, DeferredUnlock { between: moving, written });
         }
     }
 
     /// Releases a lock that was purged with its owner.
     pub(super) fn scoped_purged(&mut self, lock: LockId) {
         let mode = self.scoped.get(&lock).and_then(|entry| entry.mode);
-        self.scoped_left(lock, written(mode, Flags::IVVALBLK, None));
+        self.release_scoped(lock, written(mode, Flags::IVVALBLK, None));
     }
 
     /// Cancels a conversion. The master decides the outcome.
-    fn scoped_cancels(&mut self, lock: LockId, tag: u64) {
+    fn cancel_scoped_conversion(&mut self, lock: LockId, tag: u64) {
         let Some(entry) = self.scoped.get_mut(&lock) else { return };
         let owner = entry.owner;
         match &mut entry.wait {
@@ -238,11 +241,11 @@ impl Node {
     fn end_wait(&mut self, lock: LockId, why: Refusal) {
         let Some(entry) = self.scoped.get_mut(&lock) else { return };
         let key = entry.key;
-        let Some(wait) = entry.wait.as_mut().filter(|wait| wait.ends.is_none()) else { return };
-        wait.ends = Some(why);
-        let tag = wait.ask.tag;
+        let Some(wait) = entry.wait.as_mut().filter(|wait| wait.abort_reason.is_none()) else { return };
+        wait.abort_reason = Some(why);
+        let tag = wait.request.tag;
         if let Some(to) = wait.to {
-            self.post(to, Message::Cancel { tag, key });
+            self.send(to, Message::Cancel { tag, key });
         }
     }
 
@@ -257,28 +260,36 @@ impl Node {
         while let Some((due, lock)) = self.scoped_deadlines.first().copied().filter(|(due, _)| *due <= now) {
             self.scoped_deadlines.remove(&(due, lock));
             let Some(entry) = self.scoped.get(&lock) else { continue };
-            let asked = entry.wait.and_then(|wait| wait.ask.scoped);
-            let why = super::tries::lateness(asked.is_some_and(|asked| asked.flags.has(Flags::NOQUEUE)));
+            let asked = entry.wait.and_then(|wait| wait.request.scoped);
+            let why =
+                super::trylocks::timeout_refusal(asked.is_some_and(|asked| asked.flags.has(Flags::NOQUEUE)));
             if entry.mode.is_some() {
                 self.end_wait(lock, why);
             } else {
-                self.show(Event::Deny { lock, why });
-                self.scoped_left(lock, None);
+                self.apply_local(Event::Deny { lock, why });
+                self.release_scoped(lock, None);
             }
         }
     }
 
-    fn ask_scoped(&mut self, lock: LockId, mode: Mode, flags: Flags, scope: Scope, deadline: Option<Time>) {
-        let deadline = [deadline, self.try_until(flags)].into_iter().flatten().min();
+    fn start_scoped_request(
+        &mut self,
+        lock: LockId,
+        mode: Mode,
+        flags: Flags,
+        scope: Scope,
+        deadline: Option<Time>,
+    ) {
+        let deadline = [deadline, self.trylock_deadline(flags)].into_iter().flatten().min();
         let Some(entry) = self.scoped.get_mut(&lock) else { return };
         self.last_tag += 1;
-        let flags = flags.without(NOT_FOR_MASTERS);
+        let flags = flags.without(UNSENT_FLAGS);
         let (holder, transaction) = (entry.owner.holder, entry.transaction);
-        let scoped = Some(Scoped { lock, holder, transaction, flags, scope });
+        let scoped = Some(ScopedRequest { lock, holder, transaction, flags, scope });
         let (tag, key, holds) = (self.last_tag, entry.key, entry.at_master);
-        let ask = Ask { tag, key, mode, holds, tries: false, reads: false, scoped };
-        entry.wait = Some(ScopedWait { ask, to: None, deadline, ends: None, cancel: None });
-        self.scoped_asks.insert(tag, lock);
+        let request = LockRequest { tag, key, mode, holds, tries: false, reads: false, scoped };
+        entry.wait = Some(ScopedWait { request, to: None, deadline, abort_reason: None, cancel: None });
+        self.scoped_by_tag.insert(tag, lock);
         self.scoped_deadlines.extend(deadline.map(|deadline| (deadline, lock)));
         self.send_scoped(lock);
     }
@@ -288,68 +299,68 @@ impl Node {
     fn send_scoped(&mut self, lock: LockId) {
         let Some(entry) = self.scoped.get_mut(&lock) else { return };
         let Some(wait) = &mut entry.wait else { return };
-        let hint = self.hints.get(&entry.key.root()).copied();
+        let hint = self.master_hints.get(&entry.key.root()).copied();
         let master = entry.master.or(hint.filter(|_| entry.mode.is_none()));
-        wait.ask.holds = entry.at_master;
+        wait.request.holds = entry.at_master;
         wait.to = master;
-        let (ask, is_new) = (wait.ask, entry.mode.is_none());
-        match (master, self.cluster.owner(partition(&ask.key))) {
-            (Some(master), _) => self.post(master, Message::Ask(ask)),
-            (None, Some(owner)) if is_new => self.post(owner, Message::Lookup(ask)),
+        let (request, is_new) = (wait.request, entry.mode.is_none());
+        match (master, self.cluster.owner(partition(&request.key))) {
+            (Some(master), _) => self.send(master, Message::Ask(request)),
+            (None, Some(owner)) if is_new => self.send(owner, Message::Lookup(request)),
             _ => {}
         }
     }
 
     /// Resends waiting requests to this node, which has just become their master.
-    pub(super) fn ask_myself_scoped(&mut self, key: Key) {
+    pub(super) fn request_scoped_locally(&mut self, key: Key) {
         let me = self.me();
         let waits = |entry: &ScopedLock| {
             entry.key == key && entry.mode.is_none() && entry.wait.is_some_and(|wait| wait.to.is_none())
         };
         let locks = self.scoped.iter().filter(|(_, entry)| waits(entry)).map(|(lock, _)| *lock);
         for lock in locks.collect::<Vec<_>>() {
-            self.note_hint(&key, me);
+            self.set_master_hint(&key, me);
             self.send_scoped(lock);
         }
     }
 
-    fn note_hint(&mut self, key: &Key, master: NodeId) {
-        if self.hints.len() >= HINTS_MAX {
-            self.hints.clear();
+    fn set_master_hint(&mut self, key: &Key, master: NodeId) {
+        if self.master_hints.len() >= HINTS_MAX {
+            self.master_hints.clear();
         }
-        self.hints.insert(key.root(), master);
+        self.master_hints.insert(key.root(), master);
     }
 
     /// Handles `Queued`. Cancels the request if its owner has abandoned it.
     pub(super) fn scoped_queued(&mut self, from: NodeId, tag: u64, key: Key) {
-        self.note_hint(&key, from);
-        let lock = self.scoped_asks.get(&tag);
+        self.set_master_hint(&key, from);
+        let lock = self.scoped_by_tag.get(&tag);
         match lock.and_then(|lock| self.scoped.get_mut(lock)).and_then(|entry| entry.wait.as_mut()) {
             Some(wait) => wait.to = Some(from),
-            None => self.post(from, Message::Cancel { tag, key }),
+            None => self.send(from, Message::Cancel { tag, key }),
         }
     }
 
     pub(super) fn scoped_not_master(&mut self, from: NodeId, lock: LockId) {
         let Some(entry) = self.scoped.get(&lock).filter(|entry| entry.mode.is_none()) else { return };
         let root = entry.key.root();
-        if self.hints.get(&root) == Some(&from) {
-            self.hints.remove(&root);
+        if self.master_hints.get(&root) == Some(&from) {
+            self.master_hints.remove(&root);
         }
         self.send_scoped(lock);
     }
 
-    pub(super) fn scoped_granted(&mut self, from: NodeId, lock: LockId, given: Given) {
+    pub(super) fn scoped_granted(&mut self, from: NodeId, lock: LockId, given: MasterGrant) {
         let Some(entry) = self.scoped.get_mut(&lock) else { return };
         let Some(wait) = entry.wait.take() else { return };
         (entry.master, entry.at_master, entry.mode) = (Some(from), Some(given.lock), Some(given.mode));
         let (key, owner) = (entry.key, entry.owner);
-        self.scoped_names.insert((from, given.lock), lock);
-        self.note_hint(&key, from);
+        self.scoped_by_master_id.insert((from, given.lock), lock);
+        self.set_master_hint(&key, from);
         self.forget_deadline(lock, &wait);
-        let Given { mode, scope, token, value, .. } = given;
-        self.show(Event::Allow { lock, mode, scope, token, value });
-        self.lift(token);
+        let MasterGrant { mode, scope, token, value, .. } = given;
+        self.apply_local(Event::Allow { lock, mode, scope, token, value });
+        self.raise_token_floor(token);
         if let Some(tag) = wait.cancel {
             let (lock, mode, why) = (Some(lock), Some(mode), Refusal::NotPending);
             self.out.push(NodeEffect::User(Effect::Refused { tag, lock, owner, mode, why }));
@@ -364,23 +375,23 @@ impl Node {
         if let Some(tag) = wait.cancel {
             self.out.push(NodeEffect::User(Effect::Done { tag, lock, owner }));
         }
-        self.show(Event::Deny { lock, why: wait.ends.unwrap_or(why) });
-        self.scoped_left(lock, None);
+        self.apply_local(Event::Deny { lock, why: wait.abort_reason.unwrap_or(why) });
+        self.release_scoped(lock, None);
     }
 
     /// Delivers a blocking callback to the lock's owner.
     pub(super) fn scoped_callback(&mut self, from: NodeId, at_master: LockId, mode: Mode, scope: Scope) {
-        let Some(lock) = self.scoped_names.get(&(from, at_master)).copied() else { return };
+        let Some(lock) = self.scoped_by_master_id.get(&(from, at_master)).copied() else { return };
         if let Some(ScopedLock { owner, .. }) = self.scoped.get(&lock).copied() {
             self.out.push(NodeEffect::User(Effect::Blocking { lock, owner, mode, scope }));
         }
     }
 
     /// Applies an event to the local table, delivers its effects, and also returns them.
-    fn show_all(&mut self, event: Event) -> Vec<Effect> {
+    fn apply_local_and_collect(&mut self, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.users.handle(self.now, event, &mut effects);
-        self.tell_users(effects.clone());
+        self.deliver_local_effects(effects.clone());
         effects
     }
 }

@@ -9,20 +9,20 @@
 //! Invariant: the value read was current at some time between the owner's request and its grant. A fetch that began before a
 //! request cannot serve it, so each reading request to the master has its own fetch, and a later local request sends another.
 
-use super::master::Holder;
-use super::{Node, tokens::Token};
+use super::master::NodeLock;
+use super::{Node, cached_locks::CachedLock};
 use crate::event::{Event as TableEvent, LockId, VALUE_BYTES};
 use crate::flags::Flags;
-use crate::message::{Ask, Key, Message};
+use crate::message::{Key, LockRequest, Message};
 use crate::mode::Mode;
-use crate::resource::Value;
+use crate::resource::ValueBlock;
 use base::{NodeId, Time};
 
 /// A request at the master that waits for a fetched value block.
 #[derive(Clone, Copy, Debug)]
-pub struct Reader {
+pub struct ValueReader {
     pub from: NodeId,
-    pub ask: Ask,
+    pub request: LockRequest,
     /// The node that the `Fetch` went to.
     pub writer: NodeId,
     pub number: u64,
@@ -30,7 +30,7 @@ pub struct Reader {
 
 /// A local request that is kept out of the local table until the master replies.
 #[derive(Clone, Copy, Debug)]
-pub struct Parked {
+pub struct ParkedRequest {
     pub event: TableEvent,
     /// The tag of the node's last request before this one was parked. The value in that request's reply is too old for this one.
     pub after: u64,
@@ -38,7 +38,7 @@ pub struct Parked {
     pub until: Option<(Time, u64)>,
 }
 
-impl Parked {
+impl ParkedRequest {
     /// True if the request reads the value block.
     pub fn reads(&self) -> bool {
         match &self.event {
@@ -49,32 +49,32 @@ impl Parked {
     }
 
     /// True if the local table's value is still too old for this request after the reply to `answered`.
-    pub fn would_read_old(&self, token: &Token, answered: Option<Ask>) -> bool {
+    pub fn would_read_stale(&self, token: &CachedLock, answered: Option<LockRequest>) -> bool {
         let is_weak = token.mode.is_none_or(|mode| mode < Mode::CW);
-        let is_fresh = answered.is_some_and(|ask| ask.reads && ask.tag > self.after);
+        let is_fresh = answered.is_some_and(|request| request.reads && request.tag > self.after);
         self.reads() && is_weak && !is_fresh
     }
 }
 
 impl Node {
     /// Fetches the value block from its writer, if another node is one. Returns true if the request must wait for that.
-    pub(super) fn fetch_first(&mut self, from: NodeId, ask: Ask) -> bool {
-        let Some((writer, holder)) = self.writer_of(&ask.key, from) else { return false };
+    pub(super) fn fetch_first(&mut self, from: NodeId, request: LockRequest) -> bool {
+        let Some((writer, holder)) = self.writer_of(&request.key, from) else { return false };
         self.last_fetch += 1;
         let number = self.last_fetch;
-        if let Some(spot) = self.spots.get_mut(&ask.key) {
-            spot.readers.push(Reader { from, ask, writer, number });
+        if let Some(resource) = self.master_resources.get_mut(&request.key) {
+            resource.readers.push(ValueReader { from, request, writer, number });
         }
         // A frozen lock is queried after it has been reclaimed.
         if !holder.is_frozen {
-            self.post(writer, Message::Fetch { key: ask.key, lock: holder.lock, number });
+            self.send(writer, Message::Fetch { key: request.key, lock: holder.lock, number });
         }
         true
     }
 
     /// The live PW or EX holder other than `besides`.
-    fn writer_of(&self, key: &Key, besides: NodeId) -> Option<(NodeId, Holder)> {
-        let holders = self.spots.get(key)?.holders.iter();
+    fn writer_of(&self, key: &Key, besides: NodeId) -> Option<(NodeId, NodeLock)> {
+        let holders = self.master_resources.get(key)?.holders.iter();
         let mut writers = holders.filter(|(node, holder)| {
             **node != besides && holder.mode.is_some_and(Mode::writes_value) && self.cluster.is_live(**node)
         });
@@ -82,20 +82,20 @@ impl Node {
     }
 
     /// Replies to the master's `Fetch`.
-    pub(super) fn fetch(&mut self, from: NodeId, key: Key, lock: LockId, number: u64) {
-        let is_mine = |token: &Token| token.lock == Some(lock) && token.master == Some(from);
-        let value = match self.tokens.get(&key).is_some_and(is_mine) {
+    pub(super) fn on_fetch(&mut self, from: NodeId, key: Key, lock: LockId, number: u64) {
+        let is_mine = |token: &CachedLock| token.lock == Some(lock) && token.master == Some(from);
+        let value = match self.cached_locks.get(&key).is_some_and(is_mine) {
             true => self.changed_value(key),
             // A `Drop` with the value precedes this reply.
             false => None,
         };
-        self.post(from, Message::Fetched { key, number, value });
+        self.send(from, Message::Fetched { key, number, value });
     }
 
     /// Returns the value block if it changed since the master last saw it, and marks it as synchronized.
     pub(super) fn changed_value(&mut self, key: Key) -> Option<([u8; VALUE_BYTES], bool)> {
-        let local = self.token_value(&key);
-        let token = self.tokens.get_mut(&key)?;
+        let local = self.cached_value(&key);
+        let token = self.cached_locks.get_mut(&key)?;
         let is_changed = local.serial != token.synced;
         token.serial += u64::from(is_changed);
         token.synced = local.serial;
@@ -103,43 +103,47 @@ impl Node {
     }
 
     /// Stores a fetched value block and resumes the request that waited for it.
-    pub(super) fn fetched(
+    pub(super) fn on_fetched(
         &mut self,
         from: NodeId,
         key: Key,
         number: u64,
         value: Option<([u8; VALUE_BYTES], bool)>,
     ) {
-        if self.put_aside(from, &key, Message::Fetched { key, number, value }) {
+        if self.defer_if_moving(from, &key, Message::Fetched { key, number, value }) {
             return;
         }
-        let Some(spot) = self.spots.get_mut(&key) else { return };
-        let is_asked = |reader: &Reader| reader.number == number && reader.writer == from;
-        let reader = spot.readers.iter().position(is_asked).map(|at| spot.readers.remove(at));
+        let Some(resource) = self.master_resources.get_mut(&key) else { return };
+        let is_asked = |reader: &ValueReader| reader.number == number && reader.writer == from;
+        let reader = resource.readers.iter().position(is_asked).map(|at| resource.readers.remove(at));
         if let Some((bytes, is_valid)) = value {
             let (lockspace, name) = key.flat();
-            let serial = self.table.value(lockspace, name).map_or(0, |value| value.serial) + 1;
-            self.set_master_value(key, Value { bytes, serial, is_valid });
+            let serial = self.master_table.value(lockspace, name).map_or(0, |value| value.serial) + 1;
+            self.set_master_value(key, ValueBlock { bytes, serial, is_valid });
         }
-        if let Some(Reader { from, ask, .. }) = reader {
-            self.asked(from, Ask { reads: false, ..ask });
+        if let Some(ValueReader { from, request, .. }) = reader {
+            self.on_request(from, LockRequest { reads: false, ..request });
         }
     }
 
     /// Resumes the readers whose writer has released or died. The master then has the value, or knows that it is invalid.
     pub(super) fn release_readers(&mut self, key: Key) {
-        let Some(spot) = self.spots.get_mut(&key).filter(|spot| !spot.readers.is_empty()) else { return };
+        let Some(resource) =
+            self.master_resources.get_mut(&key).filter(|resource| !resource.readers.is_empty())
+        else {
+            return;
+        };
         let cluster = &self.cluster;
-        let holders = &spot.holders;
-        let may_write = |reader: &Reader| {
+        let holders = &resource.holders;
+        let may_write = |reader: &ValueReader| {
             let writer = holders.get(&reader.writer);
             writer.is_some_and(|held| held.mode.is_some_and(Mode::writes_value))
                 && cluster.is_live(reader.writer)
         };
-        let (waiting, ready): (Vec<_>, Vec<_>) = spot.readers.drain(..).partition(may_write);
-        spot.readers = waiting;
-        for Reader { from, ask, .. } in ready {
-            self.asked(from, ask);
+        let (waiting, ready): (Vec<_>, Vec<_>) = resource.readers.drain(..).partition(may_write);
+        resource.readers = waiting;
+        for ValueReader { from, request, .. } in ready {
+            self.on_request(from, request);
         }
     }
 }

@@ -11,38 +11,38 @@ impl Node {
     ///
     /// Also withdraws a request for a mode that the first local waiter no longer needs. It would needlessly block others in the
     /// master's queue.
-    pub(super) fn perhaps_cancel(&mut self, key: Key) {
-        if self.asks_too_much(key) {
-            return self.cancel_own_ask(key);
+    pub(super) fn withdraw_if_needed(&mut self, key: Key) {
+        if self.requests_too_much(key) {
+            return self.withdraw_request(key);
         }
-        let Some(token) = self.tokens.get_mut(&key) else { return };
-        if token.mode.is_none_or(|mode| token.called.is_some_and(|called| mode.goes_with(called))) {
-            token.called = None;
+        let Some(token) = self.cached_locks.get_mut(&key) else { return };
+        if token.mode.is_none_or(|mode| token.callback_mode.is_some_and(|called| mode.goes_with(called))) {
+            token.callback_mode = None;
         }
-        let (Some(called), Some(asked)) = (token.called, &token.asked) else { return };
-        let used = self.users.joined_besides(token.ward);
+        let (Some(called), Some(asked)) = (token.callback_mode, &token.outstanding) else { return };
+        let used = self.users.joined_besides(token.proxy);
         if asked.is_cancelled || used.is_some_and(|used| !used.goes_with(called)) {
             return;
         }
-        self.cancel_own_ask(key);
+        self.withdraw_request(key);
     }
 
-    fn asks_too_much(&self, key: Key) -> bool {
-        let Some(token) = self.tokens.get(&key) else { return false };
-        let Some(asked) = token.asked.as_ref().filter(|asked| asked.is_queued) else { return false };
+    fn requests_too_much(&self, key: Key) -> bool {
+        let Some(token) = self.cached_locks.get(&key) else { return false };
+        let Some(asked) = token.outstanding.as_ref().filter(|asked| asked.is_queued) else { return false };
         self.need(key).is_none_or(|(mode, _, _)| {
             let wanted = token.mode.map_or(mode, |held| held.join(mode));
-            !wanted.covers(asked.ask.mode)
+            !wanted.covers(asked.request.mode)
         })
     }
 
-    fn cancel_own_ask(&mut self, key: Key) {
-        let asked = self.tokens.get_mut(&key).and_then(|token| token.asked.as_mut());
+    fn withdraw_request(&mut self, key: Key) {
+        let asked = self.cached_locks.get_mut(&key).and_then(|token| token.outstanding.as_mut());
         let Some(asked) = asked.filter(|asked| !asked.is_cancelled) else { return };
         if let Some(to) = asked.to {
             asked.is_cancelled = true;
-            let tag = asked.ask.tag;
-            self.post(to, Message::Cancel { tag, key });
+            let tag = asked.request.tag;
+            self.send(to, Message::Cancel { tag, key });
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an orphan stays here until it is adopted or purged.
 
-use crate::client::wire::Row;
+use crate::client::wire::LockRow;
 use crate::event::{LockId, Owner};
 use base::Time;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug)]
 struct Orphan {
     owner: Owner,
-    row: Row,
+    row: LockRow,
     since: Time,
 }
 
@@ -26,7 +26,7 @@ pub struct Orphans {
 
 impl Orphans {
     /// Adds the locks of `owner`, which exited at `now`.
-    pub fn add(&mut self, owner: Owner, rows: Vec<(LockId, Row)>, now: Time) {
+    pub fn add(&mut self, owner: Owner, rows: Vec<(LockId, LockRow)>, now: Time) {
         for (lock, row) in rows {
             self.lkids.insert(row.lkid);
             *self.of_users.entry(row.uid).or_default() += 1;
@@ -50,7 +50,7 @@ impl Orphans {
     }
 
     /// Removes the orphans that match `wanted`, and returns their owners and client lock ids.
-    pub fn take(&mut self, wanted: impl Fn(&Row) -> bool) -> (Vec<Owner>, Vec<u32>) {
+    pub fn take(&mut self, wanted: impl Fn(&LockRow) -> bool) -> (Vec<Owner>, Vec<u32>) {
         let taken = self.by_name.iter().filter(|(_, orphan)| wanted(&orphan.row)).map(|(lock, _)| *lock);
         let taken: Vec<LockId> = taken.collect();
         let taken: Vec<Orphan> = taken.into_iter().filter_map(|lock| self.remove(lock)).collect();
@@ -60,7 +60,7 @@ impl Orphans {
     }
 
     /// True if any orphan matches `wanted`.
-    pub fn have(&self, wanted: impl Fn(&Row) -> bool) -> bool {
+    pub fn any(&self, wanted: impl Fn(&LockRow) -> bool) -> bool {
         self.by_name.values().any(|orphan| wanted(&orphan.row))
     }
 
@@ -70,17 +70,17 @@ impl Orphans {
     }
 
     /// The number of this user's orphans.
-    pub fn of(&self, uid: u32) -> usize {
+    pub fn count_for(&self, uid: u32) -> usize {
         self.of_users.get(&uid).copied().unwrap_or_default()
     }
 
-    fn row(orphan: &Orphan, now: Time) -> Row {
+    fn row(orphan: &Orphan, now: Time) -> LockRow {
         let longer = u64::try_from(now.since(orphan.since).as_millis()).unwrap_or(u64::MAX);
-        Row { since_ms: orphan.row.since_ms.saturating_add(longer), ..orphan.row.clone() }
+        LockRow { since_ms: orphan.row.since_ms.saturating_add(longer), ..orphan.row.clone() }
     }
 
     /// A listing row for each orphan.
-    pub fn rows(&self, now: Time) -> impl Iterator<Item = Row> {
+    pub fn rows(&self, now: Time) -> impl Iterator<Item = LockRow> {
         self.by_name.values().map(move |orphan| Self::row(orphan, now))
     }
 }

@@ -29,28 +29,28 @@ use std::time::Duration;
 const RECORDS: Lockspace = Lockspace(0);
 const VERSION: u8 = 1;
 /// A daemon that has just started gets its lease within this time.
-const SERVED_WITHIN: Duration = Duration::from_secs(1);
+const LEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Conflicting locks on a record are brief, unless a node lacks its lease.
-const FOUND_WITHIN: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The record locks of the lockspaces that this node has joined.
 #[derive(Default)]
-pub struct Records {
+pub struct LockspaceRecords {
     held: BTreeMap<Vec<u8>, Lock>,
 }
 
 /// The result of looking up a lockspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum RecordLookup {
     /// This node was already a member, or has just created the lockspace.
-    Ours,
+    Local,
     /// Other nodes are members, and this node has now joined.
-    Theirs(Attributes),
+    Remote(Attributes),
     /// The lockspace does not exist.
-    Nobodys,
+    Missing,
 }
 
-impl Records {
+impl LockspaceRecords {
     /// Joins a lockspace, or creates it with the attributes `ours` if it does not exist.
     ///
     /// # Errors
@@ -60,14 +60,14 @@ impl Records {
         locks: &Handle,
         name: &[u8],
         ours: Option<Attributes>,
-    ) -> Result<Found, u32> {
+    ) -> Result<RecordLookup, u32> {
         if self.held.contains_key(name) {
-            return Ok(Found::Ours);
+            return Ok(RecordLookup::Local);
         }
-        tokio::time::timeout(SERVED_WITHIN, locks.served()).await.map_err(|_| status::NO_QUORUM)?;
+        tokio::time::timeout(LEASE_TIMEOUT, locks.served()).await.map_err(|_| status::NO_QUORUM)?;
         let resource = Name::new(name).map_err(|_| status::INVALID)?;
-        let found = tokio::time::timeout(FOUND_WITHIN, enter(locks, resource, ours)).await;
-        let (found, lock) = found.map_err(|_| status::TIMED_OUT)?.map_err(status::of)?;
+        let found = tokio::time::timeout(LOOKUP_TIMEOUT, enter(locks, resource, ours)).await;
+        let (found, lock) = found.map_err(|_| status::TIMED_OUT)?.map_err(status::from_refusal)?;
         if let Some(lock) = lock {
             self.held.insert(name.to_vec(), lock);
         }
@@ -75,7 +75,7 @@ impl Records {
     }
 
     /// Releases the records of the lockspaces for which `is_in` is false.
-    pub fn keep(&mut self, is_in: impl Fn(&[u8]) -> bool) {
+    pub fn retain(&mut self, is_in: impl Fn(&[u8]) -> bool) {
         self.held.retain(|name, _| is_in(name));
     }
 }
@@ -84,24 +84,24 @@ async fn enter(
     locks: &Handle,
     name: Name,
     ours: Option<Attributes>,
-) -> Result<(Found, Option<Lock>), Refusal> {
+) -> Result<(RecordLookup, Option<Lock>), Refusal> {
     let mut lock = locks.lock(RECORDS, name, Mode::PW, Flags::VALBLK).await?;
-    let theirs = lock.value().and_then(read).unwrap_or_default();
+    let theirs = lock.value().and_then(decode).unwrap_or_default();
     match (lock.convert(Mode::EX, Flags::NOQUEUE, None).await, ours) {
-        (Ok(()), None) => Ok((Found::Nobodys, None)),
+        (Ok(()), None) => Ok((RecordLookup::Missing, None)),
         (Ok(()), Some(ours)) => {
-            lock.convert(Mode::CR, Flags::VALBLK, Some(written(ours))).await?;
-            Ok((Found::Ours, Some(lock)))
+            lock.convert(Mode::CR, Flags::VALBLK, Some(encode(ours))).await?;
+            Ok((RecordLookup::Local, Some(lock)))
         }
         (Err(Refusal::Again), _) => {
             lock.convert(Mode::CR, Flags::NONE, None).await?;
-            Ok((Found::Theirs(theirs), Some(lock)))
+            Ok((RecordLookup::Remote(theirs), Some(lock)))
         }
         (Err(other), _) => Err(other),
     }
 }
 
-fn written(attributes: Attributes) -> [u8; VALUE_BYTES] {
+fn encode(attributes: Attributes) -> [u8; VALUE_BYTES] {
     let mut value = [0; VALUE_BYTES];
     value[0] = VERSION;
     value[2..4].copy_from_slice(&(attributes.mode as u16).to_le_bytes());
@@ -110,7 +110,7 @@ fn written(attributes: Attributes) -> [u8; VALUE_BYTES] {
     value
 }
 
-fn read(value: &[u8; VALUE_BYTES]) -> Option<Attributes> {
+fn decode(value: &[u8; VALUE_BYTES]) -> Option<Attributes> {
     let [VERSION, 0, m0, m1, u0, u1, u2, u3, g0, g1, g2, g3, rest @ ..] = *value else { return None };
     let (uid, gid) = (u32::from_le_bytes([u0, u1, u2, u3]), u32::from_le_bytes([g0, g1, g2, g3]));
     let is_known = rest.iter().all(|byte| *byte == 0);
@@ -124,13 +124,13 @@ mod tests {
     #[test]
     fn a_record_is_read_as_it_was_written_and_nothing_else_is_one() {
         let attributes = Attributes { uid: 70_000, gid: 80_000, mode: 0o640 };
-        let value = written(attributes);
-        assert_eq!(read(&value), Some(attributes));
+        let value = encode(attributes);
+        assert_eq!(decode(&value), Some(attributes));
         for (at, byte) in [(0, 2), (1, 1), (31, 1)] {
             let mut other = value;
             other[at] = byte;
-            assert_eq!(read(&other), None);
+            assert_eq!(decode(&other), None);
         }
-        assert_eq!(read(&[0; VALUE_BYTES]), None);
+        assert_eq!(decode(&[0; VALUE_BYTES]), None);
     }
 }

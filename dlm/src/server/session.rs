@@ -11,11 +11,11 @@
 //! Invariant: an accepted call stays in `pending_calls` until its one completion. A lock without a table id yet (`id` is `None`)
 //! has at most one deferred call.
 
-mod declaring;
+mod reclaim;
 
-use super::told::Told;
+use super::completions::EffectOutcome;
 use crate::client::status;
-use crate::client::wire::{self, Row};
+use crate::client::wire::{self, LockRow};
 use crate::event::{Convert, Event, LockId, Lockspace, Owner, Request, Transaction, Unlock, VALUE_BYTES};
 use crate::flags::Flags;
 use crate::mode::Mode;
@@ -33,7 +33,7 @@ const KNOWN: u32 = 0x7_fff9 | Flags::TRANSIENT.0;
 
 /// The credentials of the connected client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Peer {
+pub struct PeerCredentials {
     pub pid: u32,
     pub uid: u32,
     pub gid: u32,
@@ -41,22 +41,22 @@ pub struct Peer {
 
 /// The kind of a pending call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum CallKind {
     Lock,
     Convert,
     Unlock,
     Cancel,
     /// Reclaims a lock held before a daemon restart.
-    Declare,
+    Reclaim,
 }
 
 /// An accepted call that has not completed.
 #[derive(Clone, Copy, Debug)]
-pub struct Doing {
+pub struct PendingCall {
     /// The client's tag.
     pub tag: u64,
     pub lkid: u32,
-    pub kind: Kind,
+    pub kind: CallKind,
     /// A forced unlock has superseded the call, so it sends no completion.
     pub is_overtaken: bool,
     /// Report a cancellation as a deadlock.
@@ -67,7 +67,7 @@ pub struct Doing {
 
 /// A lock of a session.
 #[derive(Clone, Debug)]
-pub struct Held {
+pub struct SessionLock {
     /// The lock's id in the local table, once assigned.
     pub id: Option<LockId>,
     pub name: Name,
@@ -81,12 +81,12 @@ pub struct Held {
     pub token: u64,
     pub flags: Flags,
     /// The call to submit once the table has assigned the lock's id.
-    pub early: Option<Early>,
+    pub deferred: Option<DeferredCall>,
 }
 
 /// A cancel or unlock that waits for its lock's table id.
 #[derive(Clone, Copy, Debug)]
-pub enum Early {
+pub enum DeferredCall {
     Cancel(u64),
     Unlock(u64, Flags),
 }
@@ -95,16 +95,16 @@ pub enum Early {
 #[derive(Debug)]
 pub struct Session {
     pub owner: Owner,
-    pub peer: Peer,
+    pub peer: PeerCredentials,
     /// The client runs outside the cluster's process view, so its pid is a host pid.
     pub on_host: bool,
     /// The open lockspace and its name.
     pub space: Option<(Lockspace, Vec<u8>)>,
-    pub(super) locks: BTreeMap<u32, Held>,
+    pub(super) locks: BTreeMap<u32, SessionLock>,
     /// The number of child locks of each lock that has any.
     children: BTreeMap<u32, usize>,
     pub(super) names: BTreeMap<LockId, u32>,
-    pub(super) doing: BTreeMap<u64, Doing>,
+    pub(super) pending_calls: BTreeMap<u64, PendingCall>,
     last_tag: u64,
     /// The ticket with which the client resumes after a daemon restart.
     pub ticket: Option<u64>,
@@ -124,7 +124,7 @@ fn value(bytes: &[u8]) -> Result<Option<[u8; VALUE_BYTES]>, u32> {
 }
 
 /// Converts a call's flags and timeout into the table's flags and deadline.
-fn patience(flags: u32, timeout_ms: u64, now: Time) -> (Flags, Option<Time>) {
+fn flags_and_deadline(flags: u32, timeout_ms: u64, now: Time) -> (Flags, Option<Time>) {
     let flags = Flags(flags & KNOWN & !Flags::TIMEOUT.0);
     match timeout_ms {
         0 => (flags, None),
@@ -134,7 +134,7 @@ fn patience(flags: u32, timeout_ms: u64, now: Time) -> (Flags, Option<Time>) {
 
 impl Session {
     /// A session with no lockspace open.
-    pub fn new(owner: Owner, peer: Peer) -> Session {
+    pub fn new(owner: Owner, peer: PeerCredentials) -> Session {
         Session {
             owner,
             peer,
@@ -143,7 +143,7 @@ impl Session {
             locks: BTreeMap::new(),
             children: BTreeMap::new(),
             names: BTreeMap::new(),
-            doing: BTreeMap::new(),
+            pending_calls: BTreeMap::new(),
             last_tag: 0,
             ticket: None,
             is_resuming: false,
@@ -164,11 +164,11 @@ impl Session {
         self.locks.contains_key(&lkid)
     }
 
-    fn begin(&mut self, tag: u64, lkid: u32, kind: Kind) -> u64 {
+    fn begin(&mut self, tag: u64, lkid: u32, kind: CallKind) -> u64 {
         self.last_tag += 1;
-        let doing =
-            Doing { tag, lkid, kind, is_overtaken: false, as_deadlock: false, conversion: Flags::NONE };
-        self.doing.insert(self.last_tag, doing);
+        let call =
+            PendingCall { tag, lkid, kind, is_overtaken: false, as_deadlock: false, conversion: Flags::NONE };
+        self.pending_calls.insert(self.last_tag, call);
         self.last_tag
     }
 
@@ -179,10 +179,10 @@ impl Session {
     pub fn lock(&mut self, tag: u64, lkid: u32, call: &wire::Lock, now: Time) -> Result<Event, u32> {
         let (lockspace, _) = *self.space.as_ref().ok_or(status::INVALID)?;
         let (mode, name) = (mode(call.mode)?, Name::new(&call.name).map_err(|_| status::INVALID)?);
-        let (flags, deadline) = patience(call.flags, call.timeout_ms, now);
-        check_request(flags, mode, deadline.is_some()).map_err(status::of)?;
+        let (flags, deadline) = flags_and_deadline(call.flags, call.timeout_ms, now);
+        check_request(flags, mode, deadline.is_some()).map_err(status::from_refusal)?;
         if self.locks.len() >= LOCKS_MAX {
-            return Err(status::NO_ROOM);
+            return Err(status::LIMIT_REACHED);
         }
         let parent = match call.parent {
             0 => None,
@@ -191,8 +191,8 @@ impl Session {
                 Some(above.and_then(|held| held.id).ok_or(status::INVALID)?)
             }
         };
-        let tag = self.begin(tag, lkid, Kind::Lock);
-        let held = Held {
+        let tag = self.begin(tag, lkid, CallKind::Lock);
+        let held = SessionLock {
             id: None,
             name,
             parent: call.parent,
@@ -203,7 +203,7 @@ impl Session {
             since: now,
             token: 0,
             flags,
-            early: None,
+            deferred: None,
         };
         if held.parent != 0 {
             *self.children.entry(held.parent).or_default() += 1;
@@ -232,16 +232,16 @@ impl Session {
     /// A status code; the session is unchanged.
     pub fn convert(&mut self, tag: u64, call: &wire::Convert, now: Time) -> Result<Event, u32> {
         let (mode, value) = (mode(call.mode)?, value(&call.value)?);
-        let (flags, deadline) = patience(call.flags, call.timeout_ms, now);
-        let held = self.locks.get(&call.lkid).ok_or(status::NOT_THERE)?;
+        let (flags, deadline) = flags_and_deadline(call.flags, call.timeout_ms, now);
+        let held = self.locks.get(&call.lkid).ok_or(status::NOT_FOUND)?;
         let (Some(granted), Some(lock), None, false) =
             (held.granted, held.id, held.pending, held.is_unlocking)
         else {
             return Err(status::BUSY);
         };
-        check_conversion(flags, granted, mode, deadline.is_some()).map_err(status::of)?;
-        let tag = self.begin(tag, call.lkid, Kind::Convert);
-        self.doing.entry(tag).and_modify(|doing| doing.conversion = flags);
+        check_conversion(flags, granted, mode, deadline.is_some()).map_err(status::from_refusal)?;
+        let tag = self.begin(tag, call.lkid, CallKind::Convert);
+        self.pending_calls.entry(tag).and_modify(|doing| doing.conversion = flags);
         if let Some(held) = self.locks.get_mut(&call.lkid) {
             (held.pending, held.wanted, held.since) = (Some(tag), Some(mode), now);
         }
@@ -271,25 +271,25 @@ impl Session {
         let value = value(&call.value)?;
         let flags = Flags(call.flags & KNOWN);
         let is_parent = self.children.contains_key(&call.lkid);
-        let held = self.locks.get(&call.lkid).ok_or(status::NOT_THERE)?;
+        let held = self.locks.get(&call.lkid).ok_or(status::NOT_FOUND)?;
         let is_forced = flags.has(Flags::FORCEUNLOCK);
         if held.is_unlocking {
             return Err(status::UNLOCKING);
         }
-        if held.pending.is_some() && !is_forced || held.early.is_some() {
+        if held.pending.is_some() && !is_forced || held.deferred.is_some() {
             return Err(status::BUSY);
         }
         if is_parent && !is_forced {
             return Err(status::HAS_CHILDREN);
         }
         let (id, pending) = (held.id, held.pending);
-        let tag = self.begin(tag, call.lkid, Kind::Unlock);
-        if let Some(doing) = pending.and_then(|pending| self.doing.get_mut(&pending)) {
+        let tag = self.begin(tag, call.lkid, CallKind::Unlock);
+        if let Some(doing) = pending.and_then(|pending| self.pending_calls.get_mut(&pending)) {
             doing.is_overtaken = true;
         }
         if let Some(held) = self.locks.get_mut(&call.lkid) {
             held.is_unlocking = true;
-            held.early = id.is_none().then_some(Early::Unlock(tag, flags));
+            held.deferred = id.is_none().then_some(DeferredCall::Unlock(tag, flags));
         }
         Ok(id.map(|lock| Event::Unlock(Unlock { tag, owner: self.owner, lock, flags, value })))
     }
@@ -299,17 +299,17 @@ impl Session {
     /// # Errors
     /// A status code: there is nothing to cancel.
     pub fn cancel(&mut self, tag: u64, lkid: u32, as_deadlock: bool) -> Result<Option<Event>, u32> {
-        let held = self.locks.get(&lkid).ok_or(status::NOT_THERE)?;
-        let Some(pending) = held.pending.filter(|_| !held.is_unlocking && held.early.is_none()) else {
+        let held = self.locks.get(&lkid).ok_or(status::NOT_FOUND)?;
+        let Some(pending) = held.pending.filter(|_| !held.is_unlocking && held.deferred.is_none()) else {
             return Err(status::BUSY);
         };
         let id = held.id;
-        if let Some(doing) = self.doing.get_mut(&pending) {
-            doing.as_deadlock = as_deadlock;
+        if let Some(call) = self.pending_calls.get_mut(&pending) {
+            call.as_deadlock = as_deadlock;
         }
-        let tag = self.begin(tag, lkid, Kind::Cancel);
+        let tag = self.begin(tag, lkid, CallKind::Cancel);
         if let Some(held) = self.locks.get_mut(&lkid) {
-            held.early = id.is_none().then_some(Early::Cancel(tag));
+            held.deferred = id.is_none().then_some(DeferredCall::Cancel(tag));
         }
         Ok(id.map(|lock| Event::Cancel { tag, owner: self.owner, lock }))
     }
@@ -319,17 +319,17 @@ impl Session {
         self.locks.clear();
         self.children.clear();
         self.names.clear();
-        self.doing.clear();
+        self.pending_calls.clear();
     }
 
     /// A listing row for each lock.
-    pub fn rows(&self, now: Time) -> impl Iterator<Item = Row> {
+    pub fn rows(&self, now: Time) -> impl Iterator<Item = LockRow> {
         let space = self.space.as_ref().map(|(_, name)| name.clone()).unwrap_or_default();
         self.locks.iter().map(move |(lkid, held)| self.row(*lkid, held, &space, now))
     }
 
-    fn row(&self, lkid: u32, held: &Held, space: &[u8], now: Time) -> Row {
-        Row {
+    fn row(&self, lkid: u32, held: &SessionLock, space: &[u8], now: Time) -> LockRow {
+        LockRow {
             space: space.to_vec(),
             name: held.name.as_bytes().to_vec(),
             node: self.owner.node.0,
@@ -348,19 +348,19 @@ impl Session {
     }
 
     /// The granted PERSISTENT locks, which become orphans, with their table ids.
-    pub fn lasting(&self, now: Time) -> Vec<(LockId, Row)> {
+    pub fn persistent_locks(&self, now: Time) -> Vec<(LockId, LockRow)> {
         let space = self.space.as_ref().map(|(_, name)| name.clone()).unwrap_or_default();
         let lasting = self.locks.iter().filter(|(_, held)| {
             held.flags.has(Flags::PERSISTENT) && held.granted.is_some() && !held.is_unlocking
         });
-        let as_orphan = |(lkid, held): (&u32, &Held)| {
-            Some((held.id?, Row { orphan: true, wanted: None, ..self.row(*lkid, held, &space, now) }))
+        let as_orphan = |(lkid, held): (&u32, &SessionLock)| {
+            Some((held.id?, LockRow { orphan: true, wanted: None, ..self.row(*lkid, held, &space, now) }))
         };
         lasting.filter_map(as_orphan).collect()
     }
 
     /// Applies an effect and returns the resulting notices and events.
-    pub fn effect(&mut self, effect: crate::event::Effect, now: Time) -> Told {
-        super::told::apply(self, effect, now)
+    pub fn effect(&mut self, effect: crate::event::Effect, now: Time) -> EffectOutcome {
+        super::completions::apply(self, effect, now)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: no two lockspaces of a node share an id. The id is a hash of the name, so it is the same on all nodes.
 
-use super::session::Peer;
+use super::session::PeerCredentials;
 use crate::client::status;
 use crate::client::wire::SPACE_BYTES_MAX;
 use crate::event::Lockspace;
@@ -28,17 +28,17 @@ pub struct Attributes {
 
 /// A lockspace that this node has joined.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Space {
+pub struct LockspaceEntry {
     #[prost(bytes = "vec", tag = "1")]
     pub name: Vec<u8>,
     #[prost(message, required, tag = "2")]
     attributes: Attributes,
     /// Local creations not yet released. 0 if other nodes created it and local clients only opened it.
     #[prost(uint32, tag = "3")]
-    made: u32,
+    create_count: u32,
 }
 
-impl Space {
+impl LockspaceEntry {
     pub fn number(&self) -> Lockspace {
         lockspace(&self.name)
     }
@@ -46,8 +46,8 @@ impl Space {
 
 /// The lockspaces of this node.
 #[derive(Debug)]
-pub struct Spaces {
-    by_name: BTreeMap<Vec<u8>, Space>,
+pub struct Lockspaces {
+    by_name: BTreeMap<Vec<u8>, LockspaceEntry>,
     /// The daemon's uid.
     owner: u32,
 }
@@ -62,30 +62,31 @@ pub fn lockspace(name: &[u8]) -> Lockspace {
 }
 
 /// True for the lockspaces that always exist.
-pub fn is_lasting(name: &[u8]) -> bool {
+pub fn is_builtin(name: &[u8]) -> bool {
     name == OPEN_SPACE.as_bytes() || name == GUARDING_SPACE.as_bytes()
 }
 
 /// True if a lockspace can have this name.
-pub fn is_name(name: &[u8]) -> bool {
+pub fn is_valid_name(name: &[u8]) -> bool {
     (1..=SPACE_BYTES_MAX).contains(&name.len()) && !name.iter().any(|byte| *byte == b'/' || *byte == 0)
 }
 
-impl Spaces {
+impl Lockspaces {
     /// Starts with the built-in lockspaces. `owner` is the daemon's uid, which has root's privileges here.
-    pub fn new(owner: u32) -> Spaces {
+    pub fn new(owner: u32) -> Lockspaces {
         let attributes = Attributes { uid: owner, gid: 0, mode: 0o666 };
-        let open = |name: &str| (name.into(), Space { name: name.into(), attributes, made: 1 });
-        Spaces { by_name: BTreeMap::from([OPEN_SPACE, GUARDING_SPACE].map(open)), owner }
+        let open =
+            |name: &str| (name.into(), LockspaceEntry { name: name.into(), attributes, create_count: 1 });
+        Lockspaces { by_name: BTreeMap::from([OPEN_SPACE, GUARDING_SPACE].map(open)), owner }
     }
 
     /// Restores a lockspace that the previous run saved.
-    pub fn restore(&mut self, space: Space) {
+    pub fn restore(&mut self, space: LockspaceEntry) {
         self.by_name.insert(space.name.clone(), space);
     }
 
     /// Looks up a lockspace without a permission check, for clients that opened it earlier.
-    pub fn find(&self, name: &[u8]) -> Option<&Space> {
+    pub fn find(&self, name: &[u8]) -> Option<&LockspaceEntry> {
         self.by_name.get(name)
     }
 
@@ -98,8 +99,8 @@ impl Spaces {
     ///
     /// # Errors
     /// A status code.
-    pub fn open(&self, name: &[u8], peer: &Peer) -> Result<Space, u32> {
-        let space = self.by_name.get(name).ok_or(status::NOT_THERE)?;
+    pub fn open(&self, name: &[u8], peer: &PeerCredentials) -> Result<LockspaceEntry, u32> {
+        let space = self.by_name.get(name).ok_or(status::NOT_FOUND)?;
         let Attributes { uid, gid, mode } = space.attributes;
         let shift = if peer.uid == uid {
             6
@@ -117,25 +118,31 @@ impl Spaces {
     ///
     /// # Errors
     /// A status code.
-    pub fn create(&mut self, name: &[u8], peer: &Peer, mode: u32, exclusive: bool) -> Result<Space, u32> {
-        if !is_name(name) {
+    pub fn create(
+        &mut self,
+        name: &[u8],
+        peer: &PeerCredentials,
+        mode: u32,
+        exclusive: bool,
+    ) -> Result<LockspaceEntry, u32> {
+        if !is_valid_name(name) {
             return Err(status::INVALID);
         }
         let attributes = self.attributes(peer, mode)?;
         if let Some(space) = self.by_name.get_mut(name) {
-            if exclusive && space.made > 0 {
+            if exclusive && space.create_count > 0 {
                 return Err(status::EXISTS);
             }
-            space.made = space.made.saturating_add(1);
+            space.create_count = space.create_count.saturating_add(1);
             return Ok(space.clone());
         }
         self.add(name, attributes, 1)
     }
 
     /// Undoes the last `create`.
-    pub fn take_back(&mut self, name: &[u8]) {
+    pub fn undo_create(&mut self, name: &[u8]) {
         if let Some(space) = self.by_name.get_mut(name) {
-            space.made = space.made.saturating_sub(1);
+            space.create_count = space.create_count.saturating_sub(1);
         }
     }
 
@@ -143,22 +150,22 @@ impl Spaces {
     ///
     /// # Errors
     /// [`status::NOT_PERMITTED`].
-    pub fn attributes(&self, peer: &Peer, mode: u32) -> Result<Attributes, u32> {
+    pub fn attributes(&self, peer: &PeerCredentials, mode: u32) -> Result<Attributes, u32> {
         if !self.is_privileged(peer.uid) {
             return Err(status::NOT_PERMITTED);
         }
         Ok(Attributes { uid: peer.uid, gid: peer.gid, mode: mode & 0o777 })
     }
 
-    fn add(&mut self, name: &[u8], attributes: Attributes, made: u32) -> Result<Space, u32> {
+    fn add(&mut self, name: &[u8], attributes: Attributes, create_count: u32) -> Result<LockspaceEntry, u32> {
         let number = lockspace(name);
         if self.by_name.len() >= SPACES_MAX {
-            return Err(status::NO_ROOM);
+            return Err(status::LIMIT_REACHED);
         }
         if self.by_name.values().any(|other| other.number() == number) {
             return Err(status::EXISTS);
         }
-        let space = Space { name: name.to_vec(), attributes, made };
+        let space = LockspaceEntry { name: name.to_vec(), attributes, create_count };
         self.by_name.insert(name.to_vec(), space.clone());
         Ok(space)
     }
@@ -167,7 +174,7 @@ impl Spaces {
     ///
     /// # Errors
     /// A status code.
-    pub fn found(&mut self, name: &[u8], attributes: Attributes) -> Result<(), u32> {
+    pub fn add_remote(&mut self, name: &[u8], attributes: Attributes) -> Result<(), u32> {
         match self.by_name.get_mut(name) {
             Some(space) => space.attributes = attributes,
             None => drop(self.add(name, attributes, 0)?),
@@ -182,7 +189,7 @@ impl Spaces {
 
     /// All lockspaces except the built-in ones.
     pub fn all(&self) -> Vec<(Vec<u8>, Attributes)> {
-        let named = self.by_name.values().filter(|space| !is_lasting(&space.name));
+        let named = self.by_name.values().filter(|space| !is_builtin(&space.name));
         named.map(|space| (space.name.clone(), space.attributes)).collect()
     }
 
@@ -190,7 +197,7 @@ impl Spaces {
     pub fn forget_unused(&mut self, is_used: impl Fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
         let mut gone = Vec::new();
         self.by_name.retain(|name, space| {
-            let is_kept = space.made > 0 || is_used(name);
+            let is_kept = space.create_count > 0 || is_used(name);
             if !is_kept {
                 gone.push(name.clone());
             }
@@ -203,16 +210,22 @@ impl Spaces {
     ///
     /// # Errors
     /// A status code.
-    pub fn release(&mut self, name: &[u8], peer: &Peer, is_used: bool, force: bool) -> Result<bool, u32> {
+    pub fn release(
+        &mut self,
+        name: &[u8],
+        peer: &PeerCredentials,
+        is_used: bool,
+        force: bool,
+    ) -> Result<bool, u32> {
         if !self.is_privileged(peer.uid) {
             return Err(status::NOT_PERMITTED);
         }
-        let space = self.by_name.get_mut(name).ok_or(status::NOT_THERE)?;
-        if space.made > 1 {
-            space.made -= 1;
+        let space = self.by_name.get_mut(name).ok_or(status::NOT_FOUND)?;
+        if space.create_count > 1 {
+            space.create_count -= 1;
             return Ok(false);
         }
-        if is_lasting(name) || is_used && !force {
+        if is_builtin(name) || is_used && !force {
             return Err(status::BUSY);
         }
         self.by_name.remove(name);
@@ -224,22 +237,22 @@ impl Spaces {
 mod tests {
     use super::*;
 
-    const ROOT: Peer = Peer { pid: 1, uid: 0, gid: 0 };
-    const ANN: Peer = Peer { pid: 2, uid: 1000, gid: 100 };
-    const BOB: Peer = Peer { pid: 3, uid: 1001, gid: 100 };
+    const ROOT: PeerCredentials = PeerCredentials { pid: 1, uid: 0, gid: 0 };
+    const ANN: PeerCredentials = PeerCredentials { pid: 2, uid: 1000, gid: 100 };
+    const BOB: PeerCredentials = PeerCredentials { pid: 3, uid: 1001, gid: 100 };
 
     #[test]
     fn the_mode_says_who_may_use_a_lockspace() {
-        let mut spaces = Spaces::new(1000);
+        let mut spaces = Lockspaces::new(1000);
         spaces.create(b"s", &ANN, 0o660, false).unwrap();
         assert!(spaces.open(b"s", &ROOT).is_ok() && spaces.open(b"s", &BOB).is_ok());
-        assert_eq!(spaces.open(b"s", &Peer { gid: 7, ..BOB }).unwrap_err(), status::NO_ACCESS);
-        assert!(spaces.open(OPEN_SPACE.as_bytes(), &Peer { gid: 7, ..BOB }).is_ok());
+        assert_eq!(spaces.open(b"s", &PeerCredentials { gid: 7, ..BOB }).unwrap_err(), status::NO_ACCESS);
+        assert!(spaces.open(OPEN_SPACE.as_bytes(), &PeerCredentials { gid: 7, ..BOB }).is_ok());
     }
 
     #[test]
     fn only_root_and_who_runs_the_node_make_and_release() {
-        let mut spaces = Spaces::new(1000);
+        let mut spaces = Lockspaces::new(1000);
         assert_eq!(spaces.create(b"s", &BOB, 0o666, false).unwrap_err(), status::NOT_PERMITTED);
         spaces.create(b"s", &ROOT, 0o600, false).unwrap();
         assert_eq!(spaces.release(b"s", &BOB, false, true).unwrap_err(), status::NOT_PERMITTED);
@@ -248,20 +261,20 @@ mod tests {
 
     #[test]
     fn a_lockspace_goes_when_it_is_released_as_often_as_made() {
-        let mut spaces = Spaces::new(0);
+        let mut spaces = Lockspaces::new(0);
         spaces.create(b"s", &ROOT, 0o600, true).unwrap();
         assert_eq!(spaces.create(b"s", &ROOT, 0o600, true).unwrap_err(), status::EXISTS);
         spaces.create(b"s", &ROOT, 0o600, false).unwrap();
         assert!(!spaces.release(b"s", &ROOT, true, false).unwrap());
         assert_eq!(spaces.release(b"s", &ROOT, true, false).unwrap_err(), status::BUSY);
         assert!(spaces.release(b"s", &ROOT, true, true).unwrap());
-        assert_eq!(spaces.open(b"s", &ROOT).unwrap_err(), status::NOT_THERE);
+        assert_eq!(spaces.open(b"s", &ROOT).unwrap_err(), status::NOT_FOUND);
     }
 
     #[test]
     fn what_other_nodes_made_is_open_to_whom_they_say_until_nobody_here_is_in_it() {
-        let mut spaces = Spaces::new(0);
-        spaces.found(b"s", Attributes { uid: ANN.uid, gid: 7, mode: 0o600 }).unwrap();
+        let mut spaces = Lockspaces::new(0);
+        spaces.add_remote(b"s", Attributes { uid: ANN.uid, gid: 7, mode: 0o600 }).unwrap();
         assert!(spaces.open(b"s", &ANN).is_ok());
         assert_eq!(spaces.open(b"s", &BOB).unwrap_err(), status::NO_ACCESS);
         // Creating an existing lockspace does not change its permissions.
@@ -270,7 +283,7 @@ mod tests {
         assert_eq!(spaces.open(b"s", &BOB).unwrap_err(), status::NO_ACCESS);
         spaces.forget_unused(|_| false);
         assert!(spaces.has(b"s") && spaces.has(OPEN_SPACE.as_bytes()));
-        spaces.found(b"t", Attributes::default()).unwrap();
+        spaces.add_remote(b"t", Attributes::default()).unwrap();
         spaces.forget_unused(|name| name == b"t");
         assert!(spaces.has(b"t"));
         spaces.forget_unused(|_| false);
@@ -282,14 +295,14 @@ mod tests {
         let guards = |name: &str| lockspace(name.as_bytes()).guards();
         assert!(guards(GUARDING_SPACE) && guards("guard.disks"));
         assert!(!guards(OPEN_SPACE) && !guards("guards") && !guards("my.guard"));
-        let mut spaces = Spaces::new(0);
+        let mut spaces = Lockspaces::new(0);
         assert!(spaces.open(GUARDING_SPACE.as_bytes(), &BOB).is_ok());
         assert_eq!(spaces.release(GUARDING_SPACE.as_bytes(), &ROOT, false, true), Err(status::BUSY));
     }
 
     #[test]
     fn names_that_are_none_make_nothing() {
-        let mut spaces = Spaces::new(0);
+        let mut spaces = Lockspaces::new(0);
         for name in [&b""[..], &[b'a'; 65], b"a/b", b"a\0"] {
             assert_eq!(spaces.create(name, &ROOT, 0o600, false).unwrap_err(), status::INVALID);
         }

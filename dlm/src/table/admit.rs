@@ -3,18 +3,18 @@
 //! Invariant: nothing here changes the table.
 
 use super::Table;
-use super::names::Place;
+use super::names::ResourceName;
 use crate::event::{Convert, LockId, Owner, Refusal, Request};
 use crate::flags::Flags;
-use crate::lock::State;
-use crate::mode::{Mode, ValueMove, value_move};
+use crate::lock::LockState;
+use crate::mode::{Mode, ValueTransfer, value_transfer};
 use crate::slab::NONE;
 
 /// Flags that are invalid on a new request.
-const NOT_OF_REQUESTS: Flags =
+const INVALID_IN_REQUESTS: Flags =
     Flags(Flags::QUECVT.0 | Flags::CONVDEADLK.0 | Flags::FORCEUNLOCK.0 | Flags::IVVALBLK.0);
 /// Flags that are invalid on a conversion.
-const NOT_OF_CONVERSIONS: Flags = Flags(Flags::EXPEDITE.0 | Flags::ORPHAN.0 | Flags::FORCEUNLOCK.0);
+const INVALID_IN_CONVERSIONS: Flags = Flags(Flags::EXPEDITE.0 | Flags::ORPHAN.0 | Flags::FORCEUNLOCK.0);
 
 fn check(holds: bool, why: &'static str) -> Result<(), Refusal> {
     if holds { Ok(()) } else { Err(Refusal::Invalid(why)) }
@@ -33,7 +33,7 @@ fn check_flags(flags: Flags, mode: Mode, has_deadline: bool) -> Result<(), Refus
 /// Validates the flags of a new request.
 pub(crate) fn check_request(flags: Flags, mode: Mode, has_deadline: bool) -> Result<(), Refusal> {
     check_flags(flags, mode, has_deadline)?;
-    check(!flags.has_any(NOT_OF_REQUESTS), "a conversion or unlock flag on a new lock")
+    check(!flags.has_any(INVALID_IN_REQUESTS), "a conversion or unlock flag on a new lock")
 }
 
 /// Validates the flags of a conversion from `granted` to `mode`.
@@ -44,14 +44,14 @@ pub(crate) fn check_conversion(
     has_deadline: bool,
 ) -> Result<(), Refusal> {
     check_flags(flags, mode, has_deadline)?;
-    check(!flags.has_any(NOT_OF_CONVERSIONS), "a new-lock or unlock flag on a conversion")?;
+    check(!flags.has_any(INVALID_IN_CONVERSIONS), "a new-lock or unlock flag on a conversion")?;
     let asks_for_more = granted.may_queue(mode);
     check(!flags.has(Flags::QUECVT) || asks_for_more, "QUECVT without an up-conversion")
 }
 
 impl Table {
     /// Validates a request and returns its resource's name. `owner` is the owner's slot, if it has locks.
-    pub(super) fn admit(&self, request: &Request, owner: Option<u32>) -> Result<Place, Refusal> {
+    pub(super) fn admit(&self, request: &Request, owner: Option<u32>) -> Result<ResourceName, Refusal> {
         check_request(request.flags, request.mode, request.deadline.is_some())?;
         check(request.scope.is_sound(), "an empty scope, or a desired range smaller than the required one")?;
         if self.locks.count() >= self.config.locks_max {
@@ -68,22 +68,24 @@ impl Table {
             lockspace = self.resources[parent].lockspace;
             check(self.resources[parent].depth < super::DEPTH_MAX, "the tree would be deeper than 8")?;
         }
-        Ok(Place { lockspace, parent, name: request.name })
+        Ok(ResourceName { lockspace, parent, name: request.name })
     }
 
     /// The lock's index, if `owner` owns it.
     pub(super) fn own_lock(&self, owner: Owner, id: LockId) -> Result<u32, Refusal> {
         let index = self.locks.find(id.0).ok_or(Refusal::NoLock)?;
         let lock = &self.locks[index];
-        let is_his = lock.owner == owner && !lock.held_over && !lock.orphan;
-        if is_his { Ok(index) } else { Err(Refusal::NoLock) }
+        let is_own = lock.owner == owner && !lock.held_over && !lock.orphan;
+        if is_own { Ok(index) } else { Err(Refusal::NoLock) }
     }
 
     /// Validates a conversion and returns its lock's index.
     pub(super) fn admit_convert(&self, convert: &Convert) -> Result<u32, Refusal> {
         let index = self.own_lock(convert.owner, convert.lock)?;
         let lock = &self.locks[index];
-        let (State::Granted, Some(granted)) = (lock.state, lock.granted) else { return Err(Refusal::Busy) };
+        let (LockState::Granted, Some(granted)) = (lock.state, lock.granted) else {
+            return Err(Refusal::Busy);
+        };
         let flags = convert.flags;
         check_conversion(flags, granted, convert.mode, convert.deadline.is_some())?;
         let queues = granted.may_queue(convert.mode);
@@ -91,7 +93,7 @@ impl Table {
             check(scope.is_sound() && lock.scope.holds(scope), "a scope that is not within the lock's")?;
             check(scope == lock.scope || !queues, "a scope change in an up-conversion")?;
         }
-        let writes = value_move(Some(granted), convert.mode) == ValueMove::Write;
+        let writes = value_transfer(Some(granted), convert.mode) == ValueTransfer::Write;
         let lacks_value = writes && flags.has(Flags::VALBLK) && convert.value.is_none();
         check(!lacks_value || flags.has(Flags::IVVALBLK), "VALBLK without a value to write")?;
         Ok(index)

@@ -3,28 +3,29 @@
 use super::Table;
 use crate::event::{Convert, Effect, Refusal};
 use crate::flags::Flags;
-use crate::lock::{Lock, Wish};
+use crate::lock::{Lock, RequestedMode};
 use crate::mode::Mode;
 use crate::policy::Policy;
 
 /// A converting lock and its request, for the deadlock check.
-struct Half<'a> {
+struct Conversion<'a> {
     lock: &'a Lock,
-    wish: &'a Wish,
+    request: &'a RequestedMode,
 }
 
-impl Half<'_> {
+impl Conversion<'_> {
     /// True if this lock's granted mode conflicts with the request of `other`.
-    fn holds_up(&self, other: &Half<'_>) -> bool {
-        self.lock.granted.is_some_and(|mode| !mode.goes_with(other.wish.mode))
-            && self.lock.scope.meets(other.wish.scope)
+    fn blocks(&self, other: &Conversion<'_>) -> bool {
+        self.lock.granted.is_some_and(|mode| !mode.goes_with(other.request.mode))
+            && self.lock.scope.meets(other.request.scope)
     }
 
     /// True if queue order keeps this conversion from being granted before `ahead`.
-    fn stands_behind(&self, ahead: &Half<'_>, policy: Policy) -> bool {
+    fn is_queued_behind(&self, ahead: &Conversion<'_>, policy: Policy) -> bool {
         let in_the_way = policy == Policy::Plain
-            || !self.wish.mode.goes_with(ahead.wish.mode) && self.wish.scope.meets(ahead.wish.scope);
-        in_the_way && !self.wish.flags.has(Flags::NOORDER)
+            || !self.request.mode.goes_with(ahead.request.mode)
+                && self.request.scope.meets(ahead.request.scope);
+        in_the_way && !self.request.flags.has(Flags::NOORDER)
     }
 }
 
@@ -57,62 +58,62 @@ impl Table {
             (lock.resource, lock.scope, lock.granted)
         };
         let scope = convert.scope.unwrap_or(old_scope);
-        let wish = Wish {
+        let requested = RequestedMode {
             tag: convert.tag,
             mode: convert.mode,
             scope,
             flags: convert.flags,
             deadline: convert.deadline,
         };
-        if let Some(mode) = self.mode_at_once(resource, lock, &wish) {
-            self.grant(resource, lock, &wish, mode, convert.value, effects);
+        if let Some(mode) = self.immediate_mode(resource, lock, &requested) {
+            self.grant(resource, lock, &requested, mode, convert.value, effects);
             let gives_up = old_mode.is_some_and(|old| !mode.covers(old)) || scope != old_scope;
             if gives_up {
                 self.serve(resource, Some(old_scope), effects);
             }
             return Ok(());
         }
-        if wish.flags.has_any(Flags::NOQUEUE | Flags::NODLCKWT | Flags::AWAIT)
-            || !self.would_deadlock(resource, lock, &wish)
+        if requested.flags.has_any(Flags::NOQUEUE | Flags::NODLCKWT | Flags::AWAIT)
+            || !self.would_deadlock(resource, lock, &requested)
         {
-            return self.wait(resource, lock, &wish, effects);
+            return self.wait(resource, lock, &requested, effects);
         }
-        if !wish.flags.has(Flags::CONVDEADLK) {
+        if !requested.flags.has(Flags::CONVDEADLK) {
             return Err(Refusal::Deadlock);
         }
-        self.demote(resource, lock, &wish, effects);
+        self.demote(resource, lock, &requested, effects);
         Ok(())
     }
 
     /// Demotes the lock to NL, serves the requests that this unblocks, and retries the conversion.
-    fn demote(&mut self, resource: u32, lock: u32, wish: &Wish, effects: &mut Vec<Effect>) {
+    fn demote(&mut self, resource: u32, lock: u32, requested: &RequestedMode, effects: &mut Vec<Effect>) {
         let scope = self.locks[lock].scope;
         self.set_granted(resource, lock, Mode::NL, scope);
         self.locks[lock].demoted = true;
         self.serve(resource, Some(scope), effects);
-        if let Some(mode) = self.mode_at_once(resource, lock, wish) {
-            self.grant(resource, lock, wish, mode, None, effects);
-        } else if let Err(why) = self.wait(resource, lock, wish, effects) {
+        if let Some(mode) = self.immediate_mode(resource, lock, requested) {
+            self.grant(resource, lock, requested, mode, None, effects);
+        } else if let Err(why) = self.wait(resource, lock, requested, effects) {
             let (owner, id) = (self.locks[lock].owner, self.id(lock));
-            let (tag, mode) = (wish.tag, Some(Mode::NL));
+            let (tag, mode) = (requested.tag, Some(Mode::NL));
             effects.push(Effect::Refused { tag, lock: Some(id), owner, mode, why });
         }
     }
 
     /// True if the conversion would wait for one that waits for it. Checking pairs suffices: in a longer cycle within one queue,
     /// some conversion waits for one behind it, which in turn waits for all ahead of it.
-    fn would_deadlock(&self, resource: u32, lock: u32, wish: &Wish) -> bool {
+    fn would_deadlock(&self, resource: u32, lock: u32, requested: &RequestedMode) -> bool {
         let held = &self.resources[resource];
-        let mine = Half { lock: &self.locks[lock], wish };
+        let mine = Conversion { lock: &self.locks[lock], request: requested };
         held.converting.iter(&self.locks).any(|other| {
             let Some(pending) = &self.locks[other].pending else { return false };
-            if pending.wish.flags.has(Flags::YIELD) {
+            if pending.request.flags.has(Flags::YIELD) {
                 return false;
             }
-            let other = Half { lock: &self.locks[other], wish: &pending.wish };
+            let other = Conversion { lock: &self.locks[other], request: &pending.request };
             let (first, second) =
-                if wish.flags.has(Flags::HEADQUE) { (&mine, &other) } else { (&other, &mine) };
-            second.holds_up(first) && (first.holds_up(second) || second.stands_behind(first, held.policy))
+                if requested.flags.has(Flags::HEADQUE) { (&mine, &other) } else { (&other, &mine) };
+            second.blocks(first) && (first.blocks(second) || second.is_queued_behind(first, held.policy))
         })
     }
 }

@@ -4,66 +4,66 @@
 
 use super::Table;
 use super::timers::Timer;
-use crate::event::{Effect, Grant, LockId, Status, VALUE_BYTES};
+use crate::event::{Effect, Grant, GrantStatus, LockId, VALUE_BYTES};
 use crate::extents::{Extents, Interest};
 use crate::flags::Flags;
-use crate::lock::{Pending, State, Wish};
-use crate::mode::{Mode, ModeSet, ValueMove, value_move};
+use crate::lock::{LockState, PendingRequest, RequestedMode};
+use crate::mode::{Mode, ModeSet, ValueTransfer, value_transfer};
 use crate::policy::{Policy, Scope};
-use crate::resource::{Resource, Value};
+use crate::resource::{Resource, ValueBlock};
 use crate::slab::NONE;
 
 impl Table {
     /// The mode in which a new request or conversion can be granted immediately; `None` if it must wait.
-    pub(super) fn mode_at_once(&self, resource: u32, lock: u32, wish: &Wish) -> Option<Mode> {
-        let passes = if wish.flags.has_any(Flags::NOORDER | Flags::EXPEDITE) {
+    pub(super) fn immediate_mode(&self, resource: u32, lock: u32, requested: &RequestedMode) -> Option<Mode> {
+        let passes = if requested.flags.has_any(Flags::NOORDER | Flags::EXPEDITE) {
             true
         } else if self.locks[lock].granted.is_some() {
-            !wish.flags.has(Flags::QUECVT)
-                || wish.flags.has(Flags::HEADQUE)
-                || !self.is_behind(resource, State::Converting, wish)
+            !requested.flags.has(Flags::QUECVT)
+                || requested.flags.has(Flags::HEADQUE)
+                || !self.is_behind(resource, LockState::Converting, requested)
         } else {
-            let at_head = wish.flags.has(Flags::HEADQUE);
-            !self.is_behind(resource, State::Converting, wish)
-                && (at_head || !self.is_behind(resource, State::Waiting, wish))
+            let at_head = requested.flags.has(Flags::HEADQUE);
+            !self.is_behind(resource, LockState::Converting, requested)
+                && (at_head || !self.is_behind(resource, LockState::Waiting, requested))
         };
-        if passes { self.free_mode(resource, lock, wish) } else { None }
+        if passes { self.grantable_mode(resource, lock, requested) } else { None }
     }
 
     /// True if a request in the given queue must be served before this new one.
-    fn is_behind(&self, resource: u32, state: State, wish: &Wish) -> bool {
+    fn is_behind(&self, resource: u32, state: LockState, requested: &RequestedMode) -> bool {
         let held = &self.resources[resource];
-        let queue = if state == State::Converting { held.converting } else { held.waiting };
+        let queue = if state == LockState::Converting { held.converting } else { held.waiting };
         if queue.is_empty() || held.policy == Policy::Plain {
             return !queue.is_empty();
         }
-        let conflicts = wish.mode.conflicts();
+        let conflicts = requested.mode.conflicts();
         if conflicts.and(held.wanted_count.modes()).is_empty() {
             return false;
         }
         match &held.extents {
-            Some(extents) => extents.any(Interest::Wanted, conflicts, wish.scope.span(), |other| {
+            Some(extents) => extents.any(Interest::Wanted, conflicts, requested.scope.span(), |other| {
                 self.locks[other].state == state
             }),
             None => queue.iter(&self.locks).any(|other| {
                 self.locks[other]
                     .pending
-                    .is_some_and(|p| conflicts.has(p.wish.mode) && p.wish.scope.meets(wish.scope))
+                    .is_some_and(|p| conflicts.has(p.request.mode) && p.request.scope.meets(requested.scope))
             }),
         }
     }
 
     /// The requested mode, or else the alternate mode, if no granted lock conflicts with it.
-    pub(super) fn free_mode(&self, resource: u32, lock: u32, wish: &Wish) -> Option<Mode> {
-        if wish.flags.has(Flags::AWAIT) {
+    pub(super) fn grantable_mode(&self, resource: u32, lock: u32, requested: &RequestedMode) -> Option<Mode> {
+        if requested.flags.has(Flags::AWAIT) {
             return None;
         }
-        if self.is_free(resource, lock, wish.mode, wish.scope) {
-            return Some(wish.mode);
+        if self.is_free(resource, lock, requested.mode, requested.scope) {
+            return Some(requested.mode);
         }
-        let other = if wish.flags.has(Flags::ALTPR) && wish.mode != Mode::PR {
+        let other = if requested.flags.has(Flags::ALTPR) && requested.mode != Mode::PR {
             Mode::PR
-        } else if wish.flags.has(Flags::ALTCW) && wish.mode != Mode::CW {
+        } else if requested.flags.has(Flags::ALTCW) && requested.mode != Mode::CW {
             Mode::CW
         } else {
             return None;
@@ -71,7 +71,7 @@ impl Table {
         // The alternate mode must not be a down-conversion, which could write the value block long after the caller supplied the
         // value.
         let gains = self.locks[lock].granted.is_none_or(|granted| !granted.covers(other));
-        (gains && self.is_free(resource, lock, other, wish.scope)).then_some(other)
+        (gains && self.is_free(resource, lock, other, requested.scope)).then_some(other)
     }
 
     /// True if no granted lock other than `lock` conflicts with this mode and scope.
@@ -99,35 +99,36 @@ impl Table {
         &mut self,
         resource: u32,
         lock: u32,
-        wish: &Wish,
+        requested: &RequestedMode,
         mode: Mode,
         value: Option<[u8; VALUE_BYTES]>,
         effects: &mut Vec<Effect>,
     ) {
         let is_new = self.locks[lock].granted.is_none();
-        let moves = value_move(self.locks[lock].granted, mode);
+        let moves = value_transfer(self.locks[lock].granted, mode);
         if self.locks[lock].pending.is_some() {
             self.dequeue(resource, lock);
         }
-        if self.locks[lock].state != State::Granted {
-            self.locks[lock].state = State::Granted;
+        if self.locks[lock].state != LockState::Granted {
+            self.locks[lock].state = LockState::Granted;
             self.resources[resource].granted.push_back(&mut self.locks, lock);
         }
-        let scope = if is_new { self.granted_scope(resource, mode, wish.scope) } else { wish.scope };
+        let scope =
+            if is_new { self.granted_scope(resource, mode, requested.scope) } else { requested.scope };
         self.set_granted(resource, lock, mode, scope);
         if !is_new && scope == Scope::Plain {
-            self.locks[lock].lasting = self.locks[lock].lasting.converted(wish.flags);
+            self.locks[lock].sticky_flags = self.locks[lock].sticky_flags.converted(requested.flags);
         }
-        if moves == ValueMove::Write {
-            self.write_value(resource, wish.flags, value);
+        if moves == ValueTransfer::Write {
+            self.write_value(resource, requested.flags, value);
         }
-        let read = moves == ValueMove::Read && wish.flags.has(Flags::VALBLK);
+        let read = moves == ValueTransfer::Read && requested.flags.has(Flags::VALBLK);
         let held = &self.resources[resource].value;
         let value = read.then_some((held.bytes, held.serial));
         let mut status = self.status(resource, lock);
-        status.is_other_mode = mode != wish.mode;
-        self.tell_grant(lock, wish.tag, status, value, effects);
-        self.call_new_holder(resource, lock, effects);
+        status.is_other_mode = mode != requested.mode;
+        self.emit_grant(lock, requested.tag, status, value, effects);
+        self.notify_new_holder(resource, lock, effects);
     }
 
     /// Grants an AWAIT request, as its master decided.
@@ -136,15 +137,15 @@ impl Table {
         id: LockId,
         mode: Mode,
         scope: Scope,
-        value: Value,
+        value: ValueBlock,
         effects: &mut Vec<Effect>,
     ) {
         let Some(lock) = self.locks.find(id.0) else { return };
-        let Some(Pending { wish, .. }) = self.locks[lock].pending else { return };
+        let Some(PendingRequest { request: requested, .. }) = self.locks[lock].pending else { return };
         let resource = self.locks[lock].resource;
         debug_assert!(self.is_free(resource, lock, mode, scope), "what is allowed goes with what is here");
         self.resources[resource].value = value;
-        self.grant(resource, lock, &Wish { scope, ..wish }, mode, None, effects);
+        self.grant(resource, lock, &RequestedMode { scope, ..requested }, mode, None, effects);
     }
 
     /// The scope of a new lock. An extent grows within the desired range, up to the nearest conflicting lock or request.
@@ -158,8 +159,8 @@ impl Table {
         }
     }
 
-    pub(super) fn status(&self, resource: u32, lock: u32) -> Status {
-        Status {
+    pub(super) fn status(&self, resource: u32, lock: u32) -> GrantStatus {
+        GrantStatus {
             is_other_mode: false,
             was_demoted: self.locks[lock].demoted,
             value_not_valid: !self.resources[resource].value.is_valid,
@@ -167,11 +168,11 @@ impl Table {
     }
 
     /// Issues a fencing token and emits `Granted`.
-    pub(super) fn tell_grant(
+    pub(super) fn emit_grant(
         &mut self,
         index: u32,
         tag: u64,
-        status: Status,
+        status: GrantStatus,
         value: Option<([u8; VALUE_BYTES], u64)>,
         effects: &mut Vec<Effect>,
     ) {
@@ -179,8 +180,8 @@ impl Table {
         let id = LockId(self.locks.id(index));
         let lock = &mut self.locks[index];
         lock.token = self.last_token;
-        lock.called = ModeSet::default();
-        lock.called_bits = None;
+        lock.notified_modes = ModeSet::default();
+        lock.notified_bits = None;
         lock.demoted = false;
         let mode = lock.granted.expect("only granted locks are told of");
         let (owner, scope, token) = (lock.owner, lock.scope, lock.token);
@@ -196,7 +197,7 @@ impl Table {
             held.value.serial += 1;
             held.value.bytes = bytes;
             held.value.is_valid = true;
-            self.forget_loss(resource);
+            self.cancel_invalid_timer(resource);
         }
     }
 
@@ -223,29 +224,30 @@ impl Table {
     }
 
     /// Adds a request to the converting or the waiting queue.
-    pub(super) fn enqueue(&mut self, resource: u32, lock: u32, wish: &Wish) {
+    pub(super) fn enqueue(&mut self, resource: u32, lock: u32, requested: &RequestedMode) {
         self.last_wait += 1;
         let number = self.last_wait;
-        let at_head = wish.flags.has(Flags::HEADQUE);
-        let place = if at_head { -(number as i64) } else { number as i64 };
+        let at_head = requested.flags.has(Flags::HEADQUE);
+        let position = if at_head { -(number as i64) } else { number as i64 };
         let held = &mut self.resources[resource];
         if self.locks[lock].granted.is_some() {
             held.granted.remove(&mut self.locks, lock);
-            self.locks[lock].state = State::Converting;
+            self.locks[lock].state = LockState::Converting;
         }
         let queue = held.queue(self.locks[lock].state);
         match at_head {
             true => queue.push_front(&mut self.locks, lock),
             false => queue.push_back(&mut self.locks, lock),
         }
-        held.wanted_count.add(wish.mode);
-        held.passing += u32::from(wish.flags.has(Flags::NOORDER));
-        held.flexible += u32::from(wish.flags.has_any(Flags::ALTPR | Flags::ALTCW));
+        held.wanted_count.add(requested.mode);
+        held.noorder_count += u32::from(requested.flags.has(Flags::NOORDER));
+        held.alt_mode_count += u32::from(requested.flags.has_any(Flags::ALTPR | Flags::ALTCW));
         if let Some(extents) = &mut held.extents {
-            extents.insert(Interest::Wanted, wish.mode, wish.scope.span(), lock);
+            extents.insert(Interest::Wanted, requested.mode, requested.scope.span(), lock);
         }
-        self.locks[lock].pending = Some(Pending { wish: *wish, since: self.now, number, place });
-        if let Some(deadline) = wish.deadline {
+        self.locks[lock].pending =
+            Some(PendingRequest { request: *requested, since: self.now, number, position });
+        if let Some(deadline) = requested.deadline {
             self.timers.insert((deadline, Timer::Deadline(self.locks.id(lock))));
         }
     }
@@ -253,16 +255,16 @@ impl Table {
     /// Removes a lock's pending request. The lock is then in no queue.
     pub(super) fn dequeue(&mut self, resource: u32, lock: u32) {
         let id = self.locks.id(lock);
-        let Some(Pending { wish, .. }) = self.locks[lock].pending.take() else { return };
+        let Some(PendingRequest { request: requested, .. }) = self.locks[lock].pending.take() else { return };
         let held: &mut Resource = &mut self.resources[resource];
         held.queue(self.locks[lock].state).remove(&mut self.locks, lock);
-        held.wanted_count.take(wish.mode);
-        held.passing -= u32::from(wish.flags.has(Flags::NOORDER));
-        held.flexible -= u32::from(wish.flags.has_any(Flags::ALTPR | Flags::ALTCW));
+        held.wanted_count.take(requested.mode);
+        held.noorder_count -= u32::from(requested.flags.has(Flags::NOORDER));
+        held.alt_mode_count -= u32::from(requested.flags.has_any(Flags::ALTPR | Flags::ALTCW));
         if let Some(extents) = &mut held.extents {
-            Extents::remove(extents, Interest::Wanted, wish.mode, wish.scope.span(), lock);
+            Extents::remove(extents, Interest::Wanted, requested.mode, requested.scope.span(), lock);
         }
-        if let Some(deadline) = wish.deadline {
+        if let Some(deadline) = requested.deadline {
             self.timers.remove(&(deadline, Timer::Deadline(id)));
         }
         debug_assert!(resource != NONE);

@@ -5,18 +5,18 @@
 use super::Table;
 use super::timers::Timer;
 use crate::event::{LockId, Lockspace};
-use crate::key::{Branch, Key};
+use crate::key::{Key, PathDigest};
 use crate::mode::ModeSet;
 use crate::name::Name;
 use crate::policy::Policy;
-use crate::queue::Chain;
-use crate::resource::{Counts, Resource, Value};
+use crate::queue::LockList;
+use crate::resource::{ModeCounts, Resource, ValueBlock};
 use crate::slab::NONE;
 use std::hash::BuildHasher;
 
 /// A resource's full name within a table.
 #[derive(Clone, Copy)]
-pub struct Place {
+pub struct ResourceName {
     pub lockspace: Lockspace,
     /// The parent resource, or `NONE`.
     pub parent: u32,
@@ -24,11 +24,11 @@ pub struct Place {
 }
 
 impl Table {
-    fn place_hash(&self, place: &Place) -> u64 {
+    fn name_hash(&self, place: &ResourceName) -> u64 {
         self.hasher.hash_one((place.lockspace, place.parent, place.name))
     }
 
-    fn find_by_hash(&self, hash: u64, place: &Place) -> Option<u32> {
+    fn find_by_hash(&self, hash: u64, place: &ResourceName) -> Option<u32> {
         let same = |index: &u32| {
             let resource = &self.resources[*index];
             resource.name == place.name
@@ -38,20 +38,20 @@ impl Table {
         self.names.find(hash, same).copied()
     }
 
-    pub(super) fn find_resource(&self, place: &Place) -> Option<u32> {
-        self.find_by_hash(self.place_hash(place), place)
+    pub(super) fn find_resource(&self, place: &ResourceName) -> Option<u32> {
+        self.find_by_hash(self.name_hash(place), place)
     }
 
     /// Finds a resource, or creates it with `policy`. Returns `None` at the resource limit.
-    pub(super) fn resource(&mut self, place: &Place, policy: Policy) -> Option<u32> {
-        let hash = self.place_hash(place);
+    pub(super) fn resource(&mut self, place: &ResourceName, policy: Policy) -> Option<u32> {
+        let hash = self.name_hash(place);
         if let Some(found) = self.find_by_hash(hash, place) {
             return Some(found);
         }
         if self.resources.count() >= self.config.resources_max {
             return None;
         }
-        let (mut depth, mut branch) = (1, Branch::ROOT);
+        let (mut depth, mut branch) = (1, PathDigest::ROOT);
         if place.parent != NONE {
             branch = self.resources[place.parent].branch.step(self.root_of(place.parent), place.name);
             self.resources[place.parent].children += 1;
@@ -66,15 +66,15 @@ impl Table {
             depth,
             branch,
             policy,
-            granted: Chain::EMPTY,
-            converting: Chain::EMPTY,
-            waiting: Chain::EMPTY,
-            granted_count: Counts::default(),
-            wanted_count: Counts::default(),
-            passing: 0,
-            flexible: 0,
-            value: Value::NEW,
-            loss_until: None,
+            granted: LockList::EMPTY,
+            converting: LockList::EMPTY,
+            waiting: LockList::EMPTY,
+            granted_count: ModeCounts::default(),
+            wanted_count: ModeCounts::default(),
+            noorder_count: 0,
+            alt_mode_count: 0,
+            value: ValueBlock::NEW,
+            invalid_until: None,
             extents: (policy == Policy::Extent).then(Box::default),
         });
         let resources = &self.resources;
@@ -83,13 +83,13 @@ impl Table {
     }
 
     /// The value of a root resource.
-    pub fn value(&self, lockspace: Lockspace, name: Name) -> Option<Value> {
-        let index = self.find_resource(&Place { lockspace, parent: NONE, name })?;
+    pub fn value(&self, lockspace: Lockspace, name: Name) -> Option<ValueBlock> {
+        let index = self.find_resource(&ResourceName { lockspace, parent: NONE, name })?;
         Some(self.resources[index].value)
     }
 
     /// The value of a lock's resource.
-    pub fn value_of(&self, lock: LockId) -> Option<Value> {
+    pub fn value_of(&self, lock: LockId) -> Option<ValueBlock> {
         Some(self.resources[self.locks[self.locks.find(lock.0)?].resource].value)
     }
 
@@ -107,23 +107,23 @@ impl Table {
         self.resources[index].name
     }
 
-    pub(super) fn set_value(&mut self, lockspace: Lockspace, name: Name, value: Value) {
-        let Some(index) = self.find_resource(&Place { lockspace, parent: NONE, name }) else { return };
+    pub(super) fn set_value(&mut self, lockspace: Lockspace, name: Name, value: ValueBlock) {
+        let Some(index) = self.find_resource(&ResourceName { lockspace, parent: NONE, name }) else { return };
         self.resources[index].value = value;
         if value.is_valid {
-            self.forget_loss(index);
+            self.cancel_invalid_timer(index);
             self.drop_if_idle(index);
         }
     }
 
     /// The value block is valid again, so an empty resource no longer has to be kept to report it.
-    pub(super) fn forget_loss(&mut self, index: u32) {
-        if let Some(until) = self.resources[index].loss_until.take() {
-            self.timers.remove(&(until, Timer::Loss(self.resources.id(index))));
+    pub(super) fn cancel_invalid_timer(&mut self, index: u32) {
+        if let Some(until) = self.resources[index].invalid_until.take() {
+            self.timers.remove(&(until, Timer::InvalidValue(self.resources.id(index))));
         }
     }
 
-    pub(super) fn set_value_of(&mut self, lock: LockId, value: Value) {
+    pub(super) fn set_value_of(&mut self, lock: LockId, value: ValueBlock) {
         if let Some(lock) = self.locks.find(lock.0) {
             let resource = self.locks[lock].resource;
             self.resources[resource].value = value;
@@ -134,7 +134,7 @@ impl Table {
     pub(super) fn drop_if_idle(&mut self, mut index: u32) {
         while index != NONE {
             let resource = &self.resources[index];
-            let has_loss = resource.loss_until.is_some_and(|until| until > self.now);
+            let has_loss = resource.invalid_until.is_some_and(|until| until > self.now);
             if !resource.has_no_lock() || resource.children > 0 || has_loss {
                 return;
             }

@@ -4,15 +4,15 @@
 
 use super::Table;
 use crate::event::Owner;
-use crate::queue::{Chain, OWNED};
+use crate::queue::{LockList, OWNED};
 use base::NodeId;
 use std::hash::BuildHasher;
 
 /// The locks of one owner.
 #[derive(Clone, Debug)]
-pub struct Possessions {
+pub struct OwnerLocks {
     pub owner: Owner,
-    pub locks: Chain<OWNED>,
+    pub locks: LockList<OWNED>,
 }
 
 impl Table {
@@ -35,7 +35,7 @@ impl Table {
     pub(super) fn own(&mut self, lock: u32, slot: Option<u32>) {
         let owner = self.locks[lock].owner;
         let slot = slot.unwrap_or_else(|| {
-            let slot = self.owners.insert(Possessions { owner, locks: Chain::EMPTY });
+            let slot = self.owners.insert(OwnerLocks { owner, locks: LockList::EMPTY });
             let (owners, hasher) = (&self.owners, &self.hasher);
             let rehash = |slot: &u32| hasher.hash_one(owners[*slot].owner);
             self.owner_names.insert_unique(hasher.hash_one(owner), slot, rehash);
@@ -48,9 +48,9 @@ impl Table {
     /// Removes `lock` from its owner's list.
     pub(super) fn disown(&mut self, lock: u32) {
         let slot = self.locks[lock].owner_slot;
-        let possessions = &mut self.owners[slot];
-        possessions.locks.remove(&mut self.locks, lock);
-        if possessions.locks.is_empty() {
+        let owned = &mut self.owners[slot];
+        owned.locks.remove(&mut self.locks, lock);
+        if owned.locks.is_empty() {
             let hash = self.owner_hash(self.locks[lock].owner);
             if let Ok(entry) = self.owner_names.find_entry(hash, |other| *other == slot) {
                 entry.remove();
@@ -60,16 +60,16 @@ impl Table {
     }
 
     /// The locks of `owner`, oldest first.
-    pub(super) fn possessions(&self, owner: Owner) -> Vec<u32> {
+    pub(super) fn owned_locks(&self, owner: Owner) -> Vec<u32> {
         let slot = self.owner_slot(owner);
         slot.map_or_else(Vec::new, |slot| self.owners[slot].locks.iter(&self.locks).collect())
     }
 
     /// All locks of all owners on `node`, owner by owner.
-    pub(super) fn possessions_of_node(&self, node: NodeId) -> Vec<u32> {
-        let here = self.owners.iter().map(|(_, possessions)| possessions.owner);
+    pub(super) fn node_locks(&self, node: NodeId) -> Vec<u32> {
+        let here = self.owners.iter().map(|(_, owned)| owned.owner);
         let mut owners: Vec<Owner> = here.filter(|owner| owner.node == node).collect();
         owners.sort_unstable();
-        owners.into_iter().flat_map(|owner| self.possessions(owner)).collect()
+        owners.into_iter().flat_map(|owner| self.owned_locks(owner)).collect()
     }
 }

@@ -3,13 +3,13 @@
 //! Invariant: a refused request leaves no state behind.
 
 use super::Table;
-use super::names::Place;
-use crate::event::{Declare, Effect, Refusal, Request};
+use super::names::ResourceName;
+use crate::event::{Effect, Reclaim, Refusal, Request};
 use crate::flags::Flags;
-use crate::lock::{LASTING, Lock, State, Wish};
+use crate::lock::{Lock, LockState, RequestedMode, STICKY_FLAGS};
 use crate::mode::ModeSet;
-use crate::queue::Link;
-use crate::resource::Value;
+use crate::queue::ListLink;
+use crate::resource::ValueBlock;
 use crate::slab::NONE;
 
 impl Table {
@@ -21,15 +21,15 @@ impl Table {
     }
 
     /// Reclaims a lock. It neither waits nor reads the value block, and a value that it supplies replaces the table's.
-    pub(super) fn declare(&mut self, declare: &Declare, effects: &mut Vec<Effect>) {
-        self.lift(declare.token);
-        let lasting = Flags(declare.request.flags.0 & LASTING.0);
+    pub(super) fn declare(&mut self, declare: &Reclaim, effects: &mut Vec<Effect>) {
+        self.raise_token_floor(declare.token);
+        let lasting = Flags(declare.request.flags.0 & STICKY_FLAGS.0);
         let request = Request { flags: lasting | Flags::NOQUEUE, deadline: None, ..declare.request };
         let first = effects.len();
         self.request(&request, effects);
         if let (Some(Effect::Granted(grant)), Some(bytes)) = (effects.get(first), declare.value) {
             let serial = self.value_of(grant.lock).map_or(0, |value| value.serial) + 1;
-            self.set_value_of(grant.lock, Value { bytes, serial, is_valid: true });
+            self.set_value_of(grant.lock, ValueBlock { bytes, serial, is_valid: true });
         }
     }
 
@@ -44,7 +44,7 @@ impl Table {
         if self.resources[resource].policy != request.scope.policy() {
             return Err(Refusal::Invalid("the policy differs from that of the resource's other locks"));
         }
-        let wish = Wish {
+        let requested = RequestedMode {
             tag: request.tag,
             mode: request.mode,
             scope: request.scope,
@@ -52,11 +52,11 @@ impl Table {
             deadline: request.deadline,
         };
         let lock = self.enter(request, owner, resource);
-        if let Some(mode) = self.mode_at_once(resource, lock, &wish) {
-            self.grant(resource, lock, &wish, mode, None, effects);
+        if let Some(mode) = self.immediate_mode(resource, lock, &requested) {
+            self.grant(resource, lock, &requested, mode, None, effects);
             return Ok(());
         }
-        let outcome = self.wait(resource, lock, &wish, effects);
+        let outcome = self.wait(resource, lock, &requested, effects);
         if outcome.is_err() {
             self.forget(lock);
             self.drop_if_idle(resource);
@@ -69,12 +69,12 @@ impl Table {
         &mut self,
         resource: u32,
         lock: u32,
-        wish: &Wish,
+        requested: &RequestedMode,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
-        if wish.flags.has(Flags::NOQUEUE) {
-            if wish.flags.has(Flags::NOQUEUEBAST) {
-                self.call_holders(resource, lock, wish, effects);
+        if requested.flags.has(Flags::NOQUEUE) {
+            if requested.flags.has(Flags::NOQUEUEBAST) {
+                self.notify_holders(resource, lock, requested, effects);
             }
             return Err(Refusal::Again);
         }
@@ -82,11 +82,11 @@ impl Table {
         if queued.converting.len() + queued.waiting.len() >= self.config.queue_max {
             return Err(Refusal::Limit("queue_max"));
         }
-        self.enqueue(resource, lock, wish);
+        self.enqueue(resource, lock, requested);
         let owner = self.locks[lock].owner;
-        effects.push(Effect::Queued { tag: wish.tag, lock: self.id(lock), owner });
-        if !wish.flags.has(Flags::AWAIT) {
-            self.call_holders(resource, lock, wish, effects);
+        effects.push(Effect::Queued { tag: requested.tag, lock: self.id(lock), owner });
+        if !requested.flags.has(Flags::AWAIT) {
+            self.notify_holders(resource, lock, requested, effects);
         }
         Ok(())
     }
@@ -98,15 +98,15 @@ impl Table {
             owner_slot: NONE,
             transaction: request.transaction,
             resource,
-            links: [Link::NOWHERE; 2],
-            state: State::Waiting,
+            links: [ListLink::UNLINKED; 2],
+            state: LockState::Waiting,
             granted: None,
             pending: None,
             scope: request.scope,
-            lasting: Flags(request.flags.0 & LASTING.0),
+            sticky_flags: Flags(request.flags.0 & STICKY_FLAGS.0),
             token: 0,
-            called: ModeSet::default(),
-            called_bits: None,
+            notified_modes: ModeSet::default(),
+            notified_bits: None,
             parent: request.parent,
             children: 0,
             held_over: false,
@@ -131,7 +131,12 @@ impl Table {
     }
 
     /// Gives an orphan of the same node to the requester.
-    fn adopt(&mut self, request: &Request, place: &Place, effects: &mut Vec<Effect>) -> Result<(), Refusal> {
+    fn adopt(
+        &mut self,
+        request: &Request,
+        place: &ResourceName,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
         let resource = self.find_resource(place).ok_or(Refusal::NoOrphan)?;
         let is_orphan = |lock: &Lock| lock.orphan && lock.owner.node == request.owner.node;
         let granted = self.resources[resource].granted.iter(&self.locks);
@@ -148,14 +153,14 @@ impl Table {
         let adopted = &mut self.locks[lock];
         adopted.owner = request.owner;
         adopted.transaction = request.transaction;
-        adopted.lasting = Flags(request.flags.0 & LASTING.0);
+        adopted.sticky_flags = Flags(request.flags.0 & STICKY_FLAGS.0);
         adopted.orphan = false;
         let owner = self.owner_slot(request.owner);
         self.own(lock, owner);
         let status = self.status(resource, lock);
-        self.tell_grant(lock, request.tag, status, None, effects);
+        self.emit_grant(lock, request.tag, status, None, effects);
         // Callbacks sent while the lock was an orphan had no receiver.
-        self.call_new_holder(resource, lock, effects);
+        self.notify_new_holder(resource, lock, effects);
         Ok(())
     }
 }

@@ -11,32 +11,32 @@ use super::Table;
 use crate::event::Effect;
 use crate::extents::Interest;
 use crate::flags::Flags;
-use crate::lock::{Pending, State, Wish};
+use crate::lock::{LockState, PendingRequest, RequestedMode};
 use crate::mode::{Mode, ModeSet};
 use crate::policy::{Policy, Scope, Span};
-use crate::queue::{Chain, QUEUE};
+use crate::queue::{LockList, QUEUE};
 
 /// A summary of the blocked requests passed so far, for PLAIN and IBITS.
 #[derive(Default)]
-struct Ahead {
+struct WaitersAhead {
     bits: [u64; 6],
     any: bool,
     /// YIELD conversions, which stop only new requests.
-    yielding: Vec<Wish>,
+    yielding: Vec<RequestedMode>,
 }
 
-impl Ahead {
-    fn add(&mut self, wish: &Wish) {
+impl WaitersAhead {
+    fn add(&mut self, requested: &RequestedMode) {
         self.any = true;
-        if let Scope::Bits(bits) = wish.scope {
-            self.bits[wish.mode as usize] |= bits;
+        if let Scope::Bits(bits) = requested.scope {
+            self.bits[requested.mode as usize] |= bits;
         }
     }
 
-    fn stops(&self, wish: &Wish) -> bool {
-        match wish.scope {
+    fn stops(&self, requested: &RequestedMode) -> bool {
+        match requested.scope {
             Scope::Bits(bits) => {
-                wish.mode.conflicts().strongest_first().any(|mode| self.bits[mode as usize] & bits != 0)
+                requested.mode.conflicts().strongest_first().any(|mode| self.bits[mode as usize] & bits != 0)
             }
             _ => self.any,
         }
@@ -59,38 +59,38 @@ impl Table {
     }
 
     fn serve_queues(&mut self, resource: u32, effects: &mut Vec<Effect>) {
-        let mut ahead = Ahead::default();
-        while self.serve_queue(resource, State::Converting, &mut ahead, effects) {
-            ahead = Ahead::default();
+        let mut ahead = WaitersAhead::default();
+        while self.serve_queue(resource, LockState::Converting, &mut ahead, effects) {
+            ahead = WaitersAhead::default();
         }
-        for wish in std::mem::take(&mut ahead.yielding) {
-            ahead.add(&wish);
+        for requested in std::mem::take(&mut ahead.yielding) {
+            ahead.add(&requested);
         }
-        self.serve_queue(resource, State::Waiting, &mut ahead, effects);
+        self.serve_queue(resource, LockState::Waiting, &mut ahead, effects);
     }
 
     /// Serves one queue from its head. Returns true if a conversion gave up access, so that the queue must be rescanned.
     fn serve_queue(
         &mut self,
         resource: u32,
-        state: State,
-        ahead: &mut Ahead,
+        state: LockState,
+        ahead: &mut WaitersAhead,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let is_plain = self.resources[resource].policy == Policy::Plain;
         let mut next = self.resources[resource].queue(state).head();
         while let Some(lock) = next {
-            if is_plain && ahead.any && self.resources[resource].passing == 0 {
+            if is_plain && ahead.any && self.resources[resource].noorder_count == 0 {
                 break;
             }
-            next = Chain::<QUEUE>::after(&self.locks, lock);
-            let Some(Pending { wish, .. }) = self.locks[lock].pending else { continue };
-            let passes = wish.flags.has(Flags::NOORDER) || !ahead.stops(&wish);
-            match self.free_mode(resource, lock, &wish).filter(|_| passes) {
-                Some(mode) if self.grant_waiting(resource, lock, &wish, mode, effects) => return true,
+            next = LockList::<QUEUE>::after(&self.locks, lock);
+            let Some(PendingRequest { request: requested, .. }) = self.locks[lock].pending else { continue };
+            let passes = requested.flags.has(Flags::NOORDER) || !ahead.stops(&requested);
+            match self.grantable_mode(resource, lock, &requested).filter(|_| passes) {
+                Some(mode) if self.grant_waiting(resource, lock, &requested, mode, effects) => return true,
                 Some(_) => {}
-                None if wish.flags.has(Flags::YIELD) => ahead.yielding.push(wish),
-                None => ahead.add(&wish),
+                None if requested.flags.has(Flags::YIELD) => ahead.yielding.push(requested),
+                None => ahead.add(&requested),
             }
         }
         false
@@ -101,12 +101,12 @@ impl Table {
         &mut self,
         resource: u32,
         lock: u32,
-        wish: &Wish,
+        requested: &RequestedMode,
         mode: Mode,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let old = self.locks[lock].granted;
-        self.grant(resource, lock, wish, mode, None, effects);
+        self.grant(resource, lock, requested, mode, None, effects);
         old.is_some_and(|old| !mode.covers(old))
     }
 
@@ -125,14 +125,14 @@ impl Table {
         );
         candidates.sort_unstable();
         for (rank, lock) in candidates {
-            let Some(Pending { wish, .. }) = self.locks[lock].pending else { continue };
-            if !wish.flags.has(Flags::NOORDER) && self.is_stopped(resource, rank, &wish) {
+            let Some(PendingRequest { request: requested, .. }) = self.locks[lock].pending else { continue };
+            if !requested.flags.has(Flags::NOORDER) && self.is_stopped(resource, rank, &requested) {
                 continue;
             }
-            let Some(mode) = self.free_mode(resource, lock, &wish) else { continue };
-            let gave_up = self.grant_waiting(resource, lock, &wish, mode, effects);
-            if gave_up || self.resources[resource].flexible > 0 {
-                return Some(wish.scope.span());
+            let Some(mode) = self.grantable_mode(resource, lock, &requested) else { continue };
+            let gave_up = self.grant_waiting(resource, lock, &requested, mode, effects);
+            if gave_up || self.resources[resource].alt_mode_count > 0 {
+                return Some(requested.scope.span());
             }
         }
         None
@@ -141,18 +141,18 @@ impl Table {
     /// The sort key of queue order; smaller is served first.
     fn rank(&self, lock: u32) -> (bool, i64) {
         let lock = &self.locks[lock];
-        (lock.state == State::Waiting, lock.pending.map_or(0, |pending| pending.place))
+        (lock.state == LockState::Waiting, lock.pending.map_or(0, |pending| pending.position))
     }
 
     /// True if other conversions may overtake this lock's (YIELD).
     fn yields(&self, lock: u32) -> bool {
-        self.locks[lock].pending.is_some_and(|pending| pending.wish.flags.has(Flags::YIELD))
+        self.locks[lock].pending.is_some_and(|pending| pending.request.flags.has(Flags::YIELD))
     }
 
     /// True if a conflicting request is still queued ahead.
-    fn is_stopped(&self, resource: u32, rank: (bool, i64), wish: &Wish) -> bool {
+    fn is_stopped(&self, resource: u32, rank: (bool, i64), requested: &RequestedMode) -> bool {
         self.resources[resource].extents.as_ref().is_some_and(|extents| {
-            extents.any(Interest::Wanted, wish.mode.conflicts(), wish.scope.span(), |other| {
+            extents.any(Interest::Wanted, requested.mode.conflicts(), requested.scope.span(), |other| {
                 self.rank(other) < rank && (rank.0 || !self.yields(other))
             })
         })

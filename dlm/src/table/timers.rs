@@ -14,7 +14,7 @@ pub enum Timer {
     /// The lease of a held-over lock's node expires.
     HeldOver(u64),
     /// A resource need no longer be kept to report its invalid value block.
-    Loss(u64),
+    InvalidValue(u64),
     /// A wait timed out while nothing could be granted, so the resource's queues still need serving.
     Unserved(u64),
 }
@@ -58,7 +58,7 @@ impl Table {
         match timer {
             Timer::Deadline(id) => {
                 if let Some(lock) = self.locks.find(id) {
-                    self.give_up(lock, Refusal::TimedOut, effects);
+                    self.abort_wait(lock, Refusal::TimedOut, effects);
                 }
             }
             Timer::HeldOver(id) => {
@@ -74,9 +74,9 @@ impl Table {
                     self.serve(resource, None, effects);
                 }
             }
-            Timer::Loss(id) => {
+            Timer::InvalidValue(id) => {
                 if let Some(resource) = self.resources.find(id) {
-                    self.resources[resource].loss_until = None;
+                    self.resources[resource].invalid_until = None;
                     self.drop_if_idle(resource);
                 }
             }

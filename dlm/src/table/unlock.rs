@@ -3,7 +3,7 @@
 use super::Table;
 use crate::event::{Effect, LockId, Owner, Refusal, Unlock};
 use crate::flags::Flags;
-use crate::lock::State;
+use crate::lock::LockState;
 use crate::policy::Scope;
 
 impl Table {
@@ -21,7 +21,7 @@ impl Table {
                     self.write_value(resource, unlock.flags, unlock.value);
                 }
                 if let Some(pending) = self.locks[lock].pending {
-                    let (tag, why) = (pending.wish.tag, Refusal::Cancelled);
+                    let (tag, why) = (pending.request.tag, Refusal::Cancelled);
                     let mode = self.locks[lock].granted;
                     effects.push(Effect::Refused { tag, lock: Some(id), owner, mode, why });
                 }
@@ -38,7 +38,7 @@ impl Table {
         let index = self.own_lock(unlock.owner, unlock.lock)?;
         let lock = &self.locks[index];
         let is_forced = unlock.flags.has(Flags::FORCEUNLOCK);
-        if lock.state != State::Granted && !is_forced {
+        if lock.state != LockState::Granted && !is_forced {
             return Err(Refusal::Busy);
         }
         if lock.children > 0 && !is_forced {
@@ -70,7 +70,7 @@ impl Table {
         match pending {
             Ok(lock) => {
                 effects.push(Effect::Done { tag, lock: id, owner });
-                self.give_up(lock, Refusal::Cancelled, effects);
+                self.abort_wait(lock, Refusal::Cancelled, effects);
             }
             Err(why) => {
                 let known = self.own_lock(owner, id).ok();
@@ -83,12 +83,12 @@ impl Table {
     pub(super) fn victim(&mut self, id: LockId, wait: u64, why: Refusal, effects: &mut Vec<Effect>) {
         let Some(lock) = self.locks.find(id.0) else { return };
         if self.locks[lock].pending.is_some_and(|pending| pending.number == wait) {
-            self.give_up(lock, why, effects);
+            self.abort_wait(lock, why, effects);
         }
     }
 
     /// Refuses a wait and serves the requests behind it.
-    pub(super) fn give_up(&mut self, lock: u32, why: Refusal, effects: &mut Vec<Effect>) {
+    pub(super) fn abort_wait(&mut self, lock: u32, why: Refusal, effects: &mut Vec<Effect>) {
         let resource = self.locks[lock].resource;
         let Some(scope) = self.end_wait(lock, why, effects) else { return };
         self.serve(resource, Some(scope), effects);
@@ -101,19 +101,19 @@ impl Table {
         let pending = self.locks[lock].pending?;
         let (resource, owner, id) = (self.locks[lock].resource, self.locks[lock].owner, self.id(lock));
         let mode = self.locks[lock].granted;
-        effects.push(Effect::Refused { tag: pending.wish.tag, lock: Some(id), owner, mode, why });
+        effects.push(Effect::Refused { tag: pending.request.tag, lock: Some(id), owner, mode, why });
         if mode.is_some() {
             self.fall_back(resource, lock);
         } else {
             self.remove(resource, lock);
         }
-        Some(pending.wish.scope)
+        Some(pending.request.scope)
     }
 
     /// Returns a converting lock to the granted queue in its old mode.
     pub(super) fn fall_back(&mut self, resource: u32, lock: u32) {
         self.dequeue(resource, lock);
-        self.locks[lock].state = State::Granted;
+        self.locks[lock].state = LockState::Granted;
         self.locks[lock].demoted = false;
         self.resources[resource].granted.push_back(&mut self.locks, lock);
     }

@@ -6,7 +6,7 @@
 use super::Table;
 use crate::event::{Actor, LockId, Lockspace, Owner, Transaction};
 use crate::flags::Flags;
-use crate::lock::{Lock, Pending, State, Wish};
+use crate::lock::{Lock, LockState, PendingRequest, RequestedMode};
 use crate::mode::Mode;
 use crate::name::Name;
 use crate::policy::{Policy, Scope};
@@ -24,7 +24,7 @@ pub struct LockInfo {
     /// The resource's name.
     pub name: Name,
     /// The queue that the lock is in.
-    pub state: State,
+    pub state: LockState,
     /// The granted mode.
     pub granted: Option<Mode>,
     /// The requested mode, while the lock waits or converts.
@@ -41,7 +41,7 @@ pub struct LockInfo {
 
 /// The grant or the earlier wait that blocks a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Held {
+pub enum BlockedBy {
     /// A conflicting grant.
     Grant {
         /// The blocking lock.
@@ -65,12 +65,12 @@ pub struct Edge {
     /// The blocking actor.
     pub blocker: Actor,
     /// The blocker's grant or wait.
-    pub held: Held,
+    pub held: BlockedBy,
 }
 
 /// A wait that is blocked by one lock only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HeldUp {
+pub struct BlockedWait {
     /// The lock that waits.
     pub lock: LockId,
     /// The wait's sequence number.
@@ -104,35 +104,36 @@ impl Table {
     }
 
     /// The first wait on the resource of `lock` that only `lock` blocks.
-    pub fn held_up_by(&self, lock: LockId) -> Option<HeldUp> {
+    pub fn held_up_by(&self, lock: LockId) -> Option<BlockedWait> {
         let index = self.locks.find(lock.0)?;
         let resource = self.locks[index].resource;
         let held = &self.resources[resource];
         let waits = held.converting.iter(&self.locks).chain(held.waiting.iter(&self.locks));
-        let mut ahead: Vec<&Wish> = Vec::new();
+        let mut ahead: Vec<&RequestedMode> = Vec::new();
         for other in waits.filter(|other| *other != index) {
             let waiter = &self.locks[other];
             let Some(pending) = &waiter.pending else { continue };
-            let wish = &pending.wish;
-            let stops = |first: &&Wish| {
+            let requested = &pending.request;
+            let stops = |first: &&RequestedMode| {
                 held.policy == Policy::Plain
-                    || !first.mode.goes_with(wish.mode) && first.scope.meets(wish.scope)
+                    || !first.mode.goes_with(requested.mode) && first.scope.meets(requested.scope)
             };
             let blocks = |holder: u32| {
                 let holds = &self.locks[holder];
-                holds.granted.is_some_and(|mode| !mode.goes_with(wish.mode)) && holds.scope.meets(wish.scope)
+                holds.granted.is_some_and(|mode| !mode.goes_with(requested.mode))
+                    && holds.scope.meets(requested.scope)
             };
             let mut holders = held.granted.iter(&self.locks).chain(held.converting.iter(&self.locks));
-            let is_stopped = !wish.flags.has(Flags::NOORDER) && ahead.iter().any(stops);
+            let is_stopped = !requested.flags.has(Flags::NOORDER) && ahead.iter().any(stops);
             if !is_stopped
                 && blocks(index)
                 && !holders.any(|holder| holder != index && holder != other && blocks(holder))
             {
-                let (lock, converts) = (self.id(other), waiter.state == State::Converting);
-                return Some(HeldUp { lock, wait: pending.number, mode: wish.mode, converts });
+                let (lock, converts) = (self.id(other), waiter.state == LockState::Converting);
+                return Some(BlockedWait { lock, wait: pending.number, mode: requested.mode, converts });
             }
-            ahead.push(wish);
-            if held.policy == Policy::Plain && held.passing == 0 {
+            ahead.push(requested);
+            if held.policy == Policy::Plain && held.noorder_count == 0 {
                 return None;
             }
         }
@@ -165,7 +166,7 @@ impl Table {
         let held = &self.resources[self.locks[self.locks.find(lock.0)?].resource];
         let waits = held.converting.iter(&self.locks).chain(held.waiting.iter(&self.locks));
         let pending = waits.filter_map(|other| self.locks[other].pending);
-        let reads = pending.filter(|p| p.wish.mode < Mode::CW && p.wish.flags.has(Flags::VALBLK));
+        let reads = pending.filter(|p| p.request.mode < Mode::CW && p.request.flags.has(Flags::VALBLK));
         reads.map(|pending| pending.number).max()
     }
 
@@ -200,7 +201,7 @@ impl Table {
                 name: resource.name,
                 state: lock.state,
                 granted: lock.granted,
-                wanted: lock.pending.map(|pending| pending.wish.mode),
+                wanted: lock.pending.map(|pending| pending.request.mode),
                 scope: lock.scope,
                 token: lock.token,
                 held_over: lock.held_over,
@@ -214,7 +215,8 @@ impl Table {
         let mut edges = Vec::new();
         for (index, lock) in self.locks.iter() {
             let Some(pending) = &lock.pending else { continue };
-            let left_out = (pending.wish.flags | lock.lasting).has_any(Flags::NODLCKWT | Flags::AWAIT);
+            let left_out =
+                (pending.request.flags | lock.sticky_flags).has_any(Flags::NODLCKWT | Flags::AWAIT);
             if pending.since < since_before && !left_out {
                 self.edges_of(index, lock, pending, &mut edges);
             }
@@ -228,7 +230,7 @@ impl Table {
         let Some(index) = self.locks.find(lock.0) else { return edges };
         let lock = &self.locks[index];
         let Some(pending) = &lock.pending else { return edges };
-        if all || !(pending.wish.flags | lock.lasting).has_any(Flags::NODLCKWT | Flags::AWAIT) {
+        if all || !(pending.request.flags | lock.sticky_flags).has_any(Flags::NODLCKWT | Flags::AWAIT) {
             self.edges_of(index, lock, pending, &mut edges);
         }
         edges
@@ -250,45 +252,46 @@ impl Table {
     }
 
     /// The other grants on the resource of `lock` that conflict with `mode`, excluding NODLCKBLK holders.
-    pub fn in_the_way(&self, lock: LockId, mode: Mode) -> Vec<(Actor, Held)> {
+    pub fn in_the_way(&self, lock: LockId, mode: Mode) -> Vec<(Actor, BlockedBy)> {
         let Some(index) = self.locks.find(lock.0) else { return Vec::new() };
         let held = &self.resources[self.locks[index].resource];
         let holders = held.granted.iter(&self.locks).chain(held.converting.iter(&self.locks));
         let blocks = |holder: &u32| {
             let lock = &self.locks[*holder];
             *holder != index
-                && !lock.lasting.has(Flags::NODLCKBLK)
+                && !lock.sticky_flags.has(Flags::NODLCKBLK)
                 && lock.granted.is_some_and(|granted| !granted.goes_with(mode))
         };
         let named = |holder: u32| {
             let lock = &self.locks[holder];
-            (lock.actor(), Held::Grant { lock: self.id(holder), token: lock.token })
+            (lock.actor(), BlockedBy::Grant { lock: self.id(holder), token: lock.token })
         };
         holders.filter(blocks).map(named).collect()
     }
 
-    fn edges_of(&self, index: u32, lock: &Lock, pending: &Pending, edges: &mut Vec<Edge>) {
+    fn edges_of(&self, index: u32, lock: &Lock, pending: &PendingRequest, edges: &mut Vec<Edge>) {
         let held = &self.resources[lock.resource];
-        let wish = &pending.wish;
-        let mut edge = |other: &Lock, held: Held| {
+        let requested = &pending.request;
+        let mut edge = |other: &Lock, held: BlockedBy| {
             let (waiter, blocker) = (lock.actor(), other.actor());
             edges.push(Edge { waiter, lock: self.id(index), wait: pending.number, blocker, held });
         };
-        let rank = (lock.state == State::Waiting, pending.place);
+        let rank = (lock.state == LockState::Waiting, pending.position);
         let queues = [held.granted, held.converting, held.waiting];
         for other in queues.iter().flat_map(|queue| queue.iter(&self.locks)).filter(|other| *other != index) {
             let (id, other) = (self.id(other), &self.locks[other]);
-            let blocks = other.granted.is_some_and(|mode| !mode.goes_with(wish.mode));
-            if blocks && other.scope.meets(wish.scope) && !other.lasting.has(Flags::NODLCKBLK) {
-                edge(other, Held::Grant { lock: id, token: other.token });
+            let blocks = other.granted.is_some_and(|mode| !mode.goes_with(requested.mode));
+            if blocks && other.scope.meets(requested.scope) && !other.sticky_flags.has(Flags::NODLCKBLK) {
+                edge(other, BlockedBy::Grant { lock: id, token: other.token });
             }
             let Some(ahead) = other.pending else { continue };
-            let is_ahead = (other.state == State::Waiting, ahead.place) < rank;
+            let is_ahead = (other.state == LockState::Waiting, ahead.position) < rank;
             let in_the_way = held.policy == Policy::Plain
-                || !ahead.wish.mode.goes_with(wish.mode) && ahead.wish.scope.meets(wish.scope);
-            let is_passed = lock.state == State::Converting && ahead.wish.flags.has(Flags::YIELD);
-            if is_ahead && in_the_way && !is_passed && !wish.flags.has(Flags::NOORDER) {
-                edge(other, Held::Wait(ahead.number));
+                || !ahead.request.mode.goes_with(requested.mode)
+                    && ahead.request.scope.meets(requested.scope);
+            let is_passed = lock.state == LockState::Converting && ahead.request.flags.has(Flags::YIELD);
+            if is_ahead && in_the_way && !is_passed && !requested.flags.has(Flags::NOORDER) {
+                edge(other, BlockedBy::Wait(ahead.number));
             }
         }
     }

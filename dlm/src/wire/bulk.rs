@@ -20,7 +20,9 @@ use super::writer::{Writer, value_flags};
 use crate::error::Error;
 use crate::event::{LockId, Transaction};
 use crate::key::Key;
-use crate::message::{Copy, Handed, Message, Placed, Report, Restored, ScopedCopy};
+use crate::message::{
+    LockReport, Message, ReclaimResult, RecoveryReport, ScopedLockReport, ScopedPlacement, TransferReport,
+};
 use crate::mode::Mode;
 use base::{Epoch, Incarnation, NodeId};
 
@@ -36,7 +38,7 @@ const NO_MODE: u8 = 255;
 /// No table issues this lock id.
 const NO_LOCK: LockId = LockId(0);
 
-pub fn put_report(writer: &mut Writer<'_>, report: &Report) {
+pub fn put_report(writer: &mut Writer<'_>, report: &RecoveryReport) {
     let flags = if report.more { MORE } else { 0 };
     writer.head(REPORT, flags, None, None).u64(report.floor);
     writer.list(&report.masters, |writer, key| {
@@ -49,18 +51,23 @@ pub fn put_report(writer: &mut Writer<'_>, report: &Report) {
     writer.list(&report.orphans, put_copy).list(&report.scoped, put_scoped).list(&report.declared, put_copy);
 }
 
-pub fn put_declared(writer: &mut Writer<'_>, node: NodeId, life: Incarnation, tokens: &[Copy]) {
-    writer.head(DECLARED, 0, None, None).u32(node.0).u64(life.0).list(tokens, put_copy);
+pub fn put_declared(writer: &mut Writer<'_>, node: NodeId, incarnation: Incarnation, tokens: &[LockReport]) {
+    writer.head(DECLARED, 0, None, None).u32(node.0).u64(incarnation.0).list(tokens, put_copy);
 }
 
-pub fn put_restored(writer: &mut Writer<'_>, tokens: &[Restored]) {
+pub fn put_restored(writer: &mut Writer<'_>, tokens: &[ReclaimResult]) {
     writer.head(RESTORED, 0, None, None).list(tokens, |writer, restored| {
         let (lock, value) = (restored.lock.unwrap_or(NO_LOCK), &restored.value);
         writer.listed(&restored.key).u64(lock.0).u8(value_flags(value)).value(value);
     });
 }
 
-pub fn put_recovered(writer: &mut Writer<'_>, trees: &[(Key, LockId)], scoped: &[Placed], done: bool) {
+pub fn put_recovered(
+    writer: &mut Writer<'_>,
+    trees: &[(Key, LockId)],
+    scoped: &[ScopedPlacement],
+    done: bool,
+) {
     let flags = if done { MORE } else { 0 };
     writer.head(RECOVERED, flags, None, None).list(trees, put_place).list(scoped, put_placed);
 }
@@ -69,7 +76,7 @@ pub fn put_moved(
     writer: &mut Writer<'_>,
     key: &Key,
     tokens: &[(Key, LockId)],
-    scoped: &[Placed],
+    scoped: &[ScopedPlacement],
     more: bool,
 ) {
     let flags = if more { MORE } else { 0 };
@@ -77,16 +84,16 @@ pub fn put_moved(
 }
 
 /// The borrowed fields of a `Tree` message.
-pub struct Freight<'a> {
+pub struct TreeRecord<'a> {
     pub key: &'a Key,
-    pub tokens: &'a [(NodeId, Copy)],
-    pub scoped: &'a [(NodeId, ScopedCopy)],
+    pub tokens: &'a [(NodeId, LockReport)],
+    pub scoped: &'a [(NodeId, ScopedLockReport)],
     pub nodes: &'a [NodeId],
     pub floor: u64,
     pub more: bool,
 }
 
-pub fn put_tree(writer: &mut Writer<'_>, tree: &Freight<'_>) {
+pub fn put_tree(writer: &mut Writer<'_>, tree: &TreeRecord<'_>) {
     let flags = if tree.more { MORE } else { 0 };
     writer.head(TREE, flags, None, Some(tree.key)).u64(tree.floor);
     writer.list(tree.tokens, |writer, (node, copy)| put_copy(writer.u32(node.0), copy));
@@ -97,12 +104,12 @@ pub fn put_tree(writer: &mut Writer<'_>, tree: &Freight<'_>) {
     writer.name(tree.key);
 }
 
-fn put_copy(writer: &mut Writer<'_>, copy: &Copy) {
+fn put_copy(writer: &mut Writer<'_>, copy: &LockReport) {
     let value = &copy.value;
     writer.listed(&copy.key).u8(copy.mode as u8).u8(value_flags(value)).value(value);
 }
 
-fn put_scoped(writer: &mut Writer<'_>, copy: &ScopedCopy) {
+fn put_scoped(writer: &mut Writer<'_>, copy: &ScopedLockReport) {
     let value = &copy.value;
     writer.listed(&copy.key).u64(copy.lock.0).u64(copy.holder).u64(copy.transaction.0);
     writer.u8(copy.mode as u8).scope(&copy.scope).u8(copy.wanted.map_or(NO_MODE, |mode| mode as u8));
@@ -113,7 +120,7 @@ fn put_place(writer: &mut Writer<'_>, (key, lock): &(Key, LockId)) {
     writer.listed(key).u64(lock.0);
 }
 
-fn put_placed(writer: &mut Writer<'_>, placed: &Placed) {
+fn put_placed(writer: &mut Writer<'_>, placed: &ScopedPlacement) {
     writer.listed(&placed.key).u64(placed.lock.0).u64(placed.at_master.0).u8(placed.mode as u8);
 }
 
@@ -127,7 +134,7 @@ fn all<'a, T>(
 }
 
 pub fn take_report(reader: &mut Reader<'_>, flags: u8) -> Result<Message, Error> {
-    Ok(Message::Report(Report {
+    Ok(Message::Report(RecoveryReport {
         floor: reader.u64()?,
         masters: all(reader, Reader::listed)?,
         handed: all(reader, handed)?,
@@ -139,22 +146,22 @@ pub fn take_report(reader: &mut Reader<'_>, flags: u8) -> Result<Message, Error>
 }
 
 pub fn take_declared(reader: &mut Reader<'_>) -> Result<Message, Error> {
-    let (node, life) = (NodeId(reader.u32()?), Incarnation(reader.u64()?));
-    Ok(Message::Declared { node, life, tokens: all(reader, copy)? })
+    let (node, incarnation) = (NodeId(reader.u32()?), Incarnation(reader.u64()?));
+    Ok(Message::Declared { node, life: incarnation, tokens: all(reader, copy)? })
 }
 
 pub fn take_restored(reader: &mut Reader<'_>) -> Result<Message, Error> {
     let restored = |reader: &mut Reader<'_>| {
         let (key, lock, flags) = (reader.listed()?, LockId(reader.u64()?), reader.u8()?);
         let lock = (lock != NO_LOCK).then_some(lock);
-        Ok(Restored { key, lock, value: reader.value(flags)? })
+        Ok(ReclaimResult { key, lock, value: reader.value(flags)? })
     };
     Ok(Message::Restored(all(reader, restored)?))
 }
 
-fn handed(reader: &mut Reader<'_>) -> Result<Handed, Error> {
+fn handed(reader: &mut Reader<'_>) -> Result<TransferReport, Error> {
     let (key, to, ended) = (reader.listed()?, NodeId(reader.u32()?), Epoch(reader.u64()?));
-    Ok(Handed { key, to, ended: (ended != Epoch(0)).then_some(ended) })
+    Ok(TransferReport { key, to, ended: (ended != Epoch(0)).then_some(ended) })
 }
 
 pub fn take_recovered(reader: &mut Reader<'_>, flags: u8) -> Result<Message, Error> {
@@ -183,18 +190,18 @@ pub fn take_tree(
     Ok(Message::Tree { key: key(reader)?, tokens, scoped, nodes, floor, more: flags & MORE != 0 })
 }
 
-fn copy(reader: &mut Reader<'_>) -> Result<Copy, Error> {
+fn copy(reader: &mut Reader<'_>) -> Result<LockReport, Error> {
     let (key, mode, flags) = (reader.listed()?, reader.mode()?, reader.u8()?);
-    Ok(Copy { key, mode, value: reader.value(flags)? })
+    Ok(LockReport { key, mode, value: reader.value(flags)? })
 }
 
-fn scoped(reader: &mut Reader<'_>) -> Result<ScopedCopy, Error> {
+fn scoped(reader: &mut Reader<'_>) -> Result<ScopedLockReport, Error> {
     let key = reader.listed()?;
     let (lock, holder) = (LockId(reader.u64()?), reader.u64()?);
     let (transaction, mode, scope) = (Transaction(reader.u64()?), reader.mode()?, reader.scope()?);
     let wanted = wanted(reader.u8()?)?;
     let flags = reader.u8()?;
-    Ok(ScopedCopy { key, lock, holder, transaction, mode, scope, wanted, value: reader.value(flags)? })
+    Ok(ScopedLockReport { key, lock, holder, transaction, mode, scope, wanted, value: reader.value(flags)? })
 }
 
 fn wanted(number: u8) -> Result<Option<Mode>, Error> {
@@ -205,7 +212,7 @@ fn place(reader: &mut Reader<'_>) -> Result<(Key, LockId), Error> {
     Ok((reader.listed()?, LockId(reader.u64()?)))
 }
 
-fn placed(reader: &mut Reader<'_>) -> Result<Placed, Error> {
+fn placed(reader: &mut Reader<'_>) -> Result<ScopedPlacement, Error> {
     let (key, lock) = (reader.listed()?, LockId(reader.u64()?));
-    Ok(Placed { key, lock, at_master: LockId(reader.u64()?), mode: reader.mode()? })
+    Ok(ScopedPlacement { key, lock, at_master: LockId(reader.u64()?), mode: reader.mode()? })
 }

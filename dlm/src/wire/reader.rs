@@ -2,14 +2,14 @@
 //!
 //! Invariant: it never reads past the end, and its results are within their limits.
 
-use super::writer::{BELOW, VALID, VALUE};
+use super::writer::{HAS_PATH, VALID, VALUE};
 use crate::error::Error;
 use crate::event::{Lockspace, VALUE_BYTES};
-use crate::key::{Branch, Key};
+use crate::key::{Key, PathDigest};
 use crate::mode::Mode;
 use crate::name::Name;
 use crate::policy::{Scope, Span};
-use crate::resource::Value;
+use crate::resource::ValueBlock;
 
 /// A cursor over the undecoded bytes.
 pub struct Reader<'a> {
@@ -59,11 +59,11 @@ impl<'a> Reader<'a> {
     pub fn key(&mut self, lockspace: u32, length: u8) -> Result<Key, Error> {
         let (name, rest) = self
             .bytes
-            .split_at_checked(usize::from(length & !BELOW))
+            .split_at_checked(usize::from(length & !HAS_PATH))
             .ok_or(Error::Wire("truncated record"))?;
         self.bytes = rest;
         let name = Name::new(name)?;
-        let branch = if length & BELOW == 0 { Branch::ROOT } else { Branch(self.array()?) };
+        let branch = if length & HAS_PATH == 0 { PathDigest::ROOT } else { PathDigest(self.array()?) };
         Ok(Key { lockspace: Lockspace(lockspace), name, branch })
     }
 
@@ -92,11 +92,11 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a value block if `flags` says that one is present.
-    pub fn value(&mut self, flags: u8) -> Result<Value, Error> {
+    pub fn value(&mut self, flags: u8) -> Result<ValueBlock, Error> {
         if flags & VALUE == 0 {
-            return Ok(Value::NEW);
+            return Ok(ValueBlock::NEW);
         }
-        Ok(Value { serial: self.u64()?, bytes: self.value_bytes()?, is_valid: flags & VALID != 0 })
+        Ok(ValueBlock { serial: self.u64()?, bytes: self.value_bytes()?, is_valid: flags & VALID != 0 })
     }
 
     /// Reads `count` entries. Preallocates only as many as the remaining bytes could hold.

@@ -35,12 +35,12 @@
 
 use super::reader::{Reader, mode};
 use super::writer::{VALID, VALUE, Writer, value_flags};
-use super::{bulk, search};
+use super::{bulk, deadlock};
 use crate::error::Error;
 use crate::event::{LockId, Refusal, Transaction, VALUE_BYTES};
 use crate::flags::Flags;
 use crate::key::Key;
-use crate::message::{Ask, Drop, Message, Scoped};
+use crate::message::{LockRelease, LockRequest, Message, ScopedRequest};
 use crate::mode::Mode;
 use crate::policy::Scope;
 use base::{Incarnation, NodeId};
@@ -105,10 +105,10 @@ fn number(why: Refusal) -> u8 {
 pub fn put(message: &Message, out: &mut Vec<u8>) {
     let writer = &mut Writer::new(out);
     match message {
-        Message::Lookup(ask) => put_ask(writer, LOOKUP, ask).name(&ask.key),
-        Message::Ask(ask) => put_ask(writer, ASK, ask).name(&ask.key),
-        Message::Forward { from, life, ask } => {
-            put_ask(writer, FORWARD, ask).u32(from.0).u64(life.0).name(&ask.key);
+        Message::Lookup(request) => put_ask(writer, LOOKUP, request).name(&request.key),
+        Message::Ask(request) => put_ask(writer, ASK, request).name(&request.key),
+        Message::Forward { from, life: incarnation, ask: request } => {
+            put_ask(writer, FORWARD, request).u32(from.0).u64(incarnation.0).name(&request.key);
         }
         Message::Yours { key, floor } => put_number(writer, YOURS, *floor, key),
         Message::Queued { tag, key } => put_number(writer, QUEUED, *tag, key),
@@ -149,7 +149,7 @@ pub fn put(message: &Message, out: &mut Vec<u8>) {
         Message::Noted { key, number } => put_number(writer, NOTED, *number, key),
         Message::Tree { key, tokens, scoped, nodes, floor, more } => {
             let (floor, more) = (*floor, *more);
-            bulk::put_tree(writer, &bulk::Freight { key, tokens, scoped, nodes, floor, more });
+            bulk::put_tree(writer, &bulk::TreeRecord { key, tokens, scoped, nodes, floor, more });
         }
         Message::Took { key } => put_name(writer, TOOK, key),
         Message::Confirmed { key } => put_name(writer, CONFIRMED, key),
@@ -157,10 +157,12 @@ pub fn put(message: &Message, out: &mut Vec<u8>) {
         Message::Moved { key, tokens, scoped, more } => bulk::put_moved(writer, key, tokens, scoped, *more),
         Message::Report(report) => bulk::put_report(writer, report),
         Message::Recovered { trees, scoped, done } => bulk::put_recovered(writer, trees, scoped, *done),
-        Message::Declared { node, life, tokens } => bulk::put_declared(writer, *node, *life, tokens),
+        Message::Declared { node, life: incarnation, tokens } => {
+            bulk::put_declared(writer, *node, *incarnation, tokens)
+        }
         Message::Restored(tokens) => bulk::put_restored(writer, tokens),
         Message::Settled => _ = writer.head(SETTLED, 0, None, None),
-        Message::Search(said) => search::put(writer, said),
+        Message::Search(said) => deadlock::put(writer, said),
     }
 }
 
@@ -195,21 +197,22 @@ fn written(value: &Written) -> &[u8] {
     value.as_ref().map_or(&[], |(bytes, _)| bytes)
 }
 
-fn put_ask<'w, 'a>(writer: &'w mut Writer<'a>, kind: u8, ask: &Ask) -> &'w mut Writer<'a> {
+fn put_ask<'w, 'a>(writer: &'w mut Writer<'a>, kind: u8, request: &LockRequest) -> &'w mut Writer<'a> {
     let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
-    let flags = flag(ask.tries, TRIES) | flag(ask.holds.is_some(), HOLDS) | flag(ask.reads, READS);
-    let flags = flags | flag(ask.scoped.is_some(), SCOPED);
-    writer.head(kind, flags, Some(ask.mode), Some(&ask.key)).u64(ask.tag);
-    if let Some(lock) = ask.holds {
+    let flags =
+        flag(request.tries, TRIES) | flag(request.holds.is_some(), HOLDS) | flag(request.reads, READS);
+    let flags = flags | flag(request.scoped.is_some(), SCOPED);
+    writer.head(kind, flags, Some(request.mode), Some(&request.key)).u64(request.tag);
+    if let Some(lock) = request.holds {
         writer.u64(lock.0);
     }
-    if let Some(Scoped { lock, holder, transaction, flags, scope }) = &ask.scoped {
+    if let Some(ScopedRequest { lock, holder, transaction, flags, scope }) = &request.scoped {
         writer.u64(lock.0).u64(*holder).u64(transaction.0).u32(flags.0).scope(scope);
     }
     writer
 }
 
-fn put_drop(writer: &mut Writer<'_>, drop: &Drop) {
+fn put_drop(writer: &mut Writer<'_>, drop: &LockRelease) {
     let keeps = if drop.mode.is_some() { KEEPS } else { 0 };
     let flags = keeps | written_flags(&drop.value) | drop.scope.map_or(0, |_| KEEPS_SCOPE);
     writer.head(DROP, flags, drop.mode, Some(&drop.key)).u64(drop.lock.0).u64(drop.floor);
@@ -267,7 +270,7 @@ pub fn take(reader: &mut Reader<'_>) -> Result<Message, Error> {
         bulk::DECLARED => bulk::take_declared(reader),
         bulk::RESTORED => bulk::take_restored(reader),
         SETTLED => Ok(Message::Settled),
-        search::WANTED..=search::VICTIM => search::take(reader, kind).map(Message::Search),
+        deadlock::WANTED..=deadlock::VICTIM => deadlock::take(reader, kind).map(Message::Search),
         _ => Err(Error::Wire("an unknown kind of record")),
     }
 }
@@ -336,16 +339,16 @@ impl Record {
         let (tag, mode) = (reader.u64()?, self.mode()?);
         let holds = if self.flags & HOLDS != 0 { Some(LockId(reader.u64()?)) } else { None };
         let scoped = if self.flags & SCOPED != 0 { Some(scoped(reader)?) } else { None };
-        let asker = match self.kind {
+        let requester = match self.kind {
             FORWARD => Some((NodeId(reader.u32()?), Incarnation(reader.u64()?))),
             _ => None,
         };
         let (tries, reads) = (self.flags & TRIES != 0, self.flags & READS != 0);
-        let ask = Ask { tag, key: self.key(reader)?, mode, holds, tries, reads, scoped };
-        Ok(match (self.kind, asker) {
-            (_, Some((from, life))) => Message::Forward { from, life, ask },
-            (LOOKUP, None) => Message::Lookup(ask),
-            (_, None) => Message::Ask(ask),
+        let request = LockRequest { tag, key: self.key(reader)?, mode, holds, tries, reads, scoped };
+        Ok(match (self.kind, requester) {
+            (_, Some((from, incarnation))) => Message::Forward { from, life: incarnation, ask: request },
+            (LOOKUP, None) => Message::Lookup(request),
+            (_, None) => Message::Ask(request),
         })
     }
 
@@ -353,12 +356,12 @@ impl Record {
         let (lock, floor) = (LockId(reader.u64()?), reader.u64()?);
         let mode = if self.flags & KEEPS != 0 { Some(self.mode()?) } else { None };
         let (value, scope) = (self.written(reader)?, self.scope(reader, KEEPS_SCOPE)?);
-        Ok(Message::Drop(Drop { key: self.key(reader)?, lock, mode, scope, value, floor }))
+        Ok(Message::Drop(LockRelease { key: self.key(reader)?, lock, mode, scope, value, floor }))
     }
 }
 
-fn scoped(reader: &mut Reader<'_>) -> Result<Scoped, Error> {
-    Ok(Scoped {
+fn scoped(reader: &mut Reader<'_>) -> Result<ScopedRequest, Error> {
+    Ok(ScopedRequest {
         lock: LockId(reader.u64()?),
         holder: reader.u64()?,
         transaction: Transaction(reader.u64()?),

@@ -3,13 +3,16 @@
 use super::*;
 use crate::event::{Actor, LockId, Lockspace, Owner, Refusal, Transaction};
 use crate::flags::Flags;
-use crate::key::{Branch, Key};
-use crate::message::{Ask, Copy, Drop, Handed, Placed, Report, Restored, Scoped, ScopedCopy, Search};
+use crate::key::{Key, PathDigest};
+use crate::message::{
+    DeadlockMessage, LockRelease, LockReport, LockRequest, ReclaimResult, RecoveryReport, ScopedLockReport,
+    ScopedPlacement, ScopedRequest, TransferReport,
+};
 use crate::mode::Mode;
 use crate::name::Name;
 use crate::policy::{Scope, Span};
-use crate::resource::Value;
-use crate::table::{Edge, Held};
+use crate::resource::ValueBlock;
+use crate::table::{BlockedBy, Edge};
 use base::NodeId;
 use proptest::collection::vec;
 use proptest::option;
@@ -19,7 +22,7 @@ use proptest::test_runner::TestRunner;
 use sha2::{Digest, Sha256};
 
 fn keys() -> impl Strategy<Value = Key> {
-    let branches = prop_oneof![Just(Branch::ROOT), any::<[u8; 32]>().prop_map(Branch)];
+    let branches = prop_oneof![Just(PathDigest::ROOT), any::<[u8; 32]>().prop_map(PathDigest)];
     (any::<u32>(), vec(any::<u8>(), 1..=64), branches).prop_map(|(space, name, branch)| Key {
         lockspace: Lockspace(space),
         name: Name::new(&name).unwrap(),
@@ -35,10 +38,10 @@ fn locks() -> impl Strategy<Value = LockId> {
     any::<u64>().prop_map(LockId)
 }
 
-fn values() -> impl Strategy<Value = Value> {
+fn values() -> impl Strategy<Value = ValueBlock> {
     let written = (any::<[u8; 32]>(), any::<u64>(), any::<bool>())
-        .prop_map(|(bytes, serial, is_valid)| Value { bytes, serial, is_valid });
-    prop_oneof![Just(Value::NEW), written]
+        .prop_map(|(bytes, serial, is_valid)| ValueBlock { bytes, serial, is_valid });
+    prop_oneof![Just(ValueBlock::NEW), written]
 }
 
 fn scopes() -> impl Strategy<Value = Scope> {
@@ -53,30 +56,30 @@ fn scopes() -> impl Strategy<Value = Scope> {
     ]
 }
 
-fn scoped() -> impl Strategy<Value = Scoped> {
+fn scoped() -> impl Strategy<Value = ScopedRequest> {
     (locks(), any::<u64>(), any::<u64>(), any::<u32>(), scopes()).prop_map(
         |(lock, holder, transaction, flags, scope)| {
             let (transaction, flags) = (Transaction(transaction), Flags(flags));
-            Scoped { lock, holder, transaction, flags, scope }
+            ScopedRequest { lock, holder, transaction, flags, scope }
         },
     )
 }
 
-fn scoped_copies() -> impl Strategy<Value = ScopedCopy> {
+fn scoped_copies() -> impl Strategy<Value = ScopedLockReport> {
     (keys(), locks(), any::<[u64; 2]>(), modes(), scopes(), option::of(modes()), values()).prop_map(
         |(key, lock, [holder, transaction], mode, scope, wanted, value)| {
             let transaction = Transaction(transaction);
-            ScopedCopy { key, lock, holder, transaction, mode, scope, wanted, value }
+            ScopedLockReport { key, lock, holder, transaction, mode, scope, wanted, value }
         },
     )
 }
 
-fn copies() -> impl Strategy<Value = Copy> {
-    (keys(), modes(), values()).prop_map(|(key, mode, value)| Copy { key, mode, value })
+fn copies() -> impl Strategy<Value = LockReport> {
+    (keys(), modes(), values()).prop_map(|(key, mode, value)| LockReport { key, mode, value })
 }
 
-fn placed() -> impl Strategy<Value = Placed> {
-    (keys(), locks(), locks(), modes()).prop_map(|(key, lock, at_master, mode)| Placed {
+fn placed() -> impl Strategy<Value = ScopedPlacement> {
+    (keys(), locks(), locks(), modes()).prop_map(|(key, lock, at_master, mode)| ScopedPlacement {
         key,
         lock,
         at_master,
@@ -88,9 +91,17 @@ fn nodes() -> impl Strategy<Value = NodeId> {
     any::<u32>().prop_map(NodeId)
 }
 
-fn asks() -> impl Strategy<Value = Ask> {
+fn asks() -> impl Strategy<Value = LockRequest> {
     (any::<u64>(), keys(), modes(), option::of(locks()), any::<[bool; 2]>(), option::of(scoped())).prop_map(
-        |(tag, key, mode, holds, [tries, reads], scoped)| Ask { tag, key, mode, holds, tries, reads, scoped },
+        |(tag, key, mode, holds, [tries, reads], scoped)| LockRequest {
+            tag,
+            key,
+            mode,
+            holds,
+            tries,
+            reads,
+            scoped,
+        },
     )
 }
 
@@ -98,19 +109,20 @@ fn refusals() -> impl Strategy<Value = Refusal> {
     prop_oneof![Just(Refusal::Again), Just(Refusal::Deadlock), Just(Refusal::Cancelled), Just(Refusal::Busy)]
 }
 
-fn drops() -> impl Strategy<Value = Drop> {
+fn drops() -> impl Strategy<Value = LockRelease> {
     let value = option::of((any::<[u8; 32]>(), any::<bool>()));
-    (keys(), locks(), option::of(modes()), option::of(scopes()), value, any::<u64>())
-        .prop_map(|(key, lock, mode, scope, value, floor)| Drop { key, lock, mode, scope, value, floor })
+    (keys(), locks(), option::of(modes()), option::of(scopes()), value, any::<u64>()).prop_map(
+        |(key, lock, mode, scope, value, floor)| LockRelease { key, lock, mode, scope, value, floor },
+    )
 }
 
-fn reports() -> impl Strategy<Value = Report> {
+fn reports() -> impl Strategy<Value = RecoveryReport> {
     let ended = option::of((1_u64..).prop_map(Epoch));
-    let handed = (keys(), nodes(), ended).prop_map(|(key, to, ended)| Handed { key, to, ended });
+    let handed = (keys(), nodes(), ended).prop_map(|(key, to, ended)| TransferReport { key, to, ended });
     let trees = (vec(keys(), 0..5), vec(handed, 0..5));
     let tokens = (vec(copies(), 0..5), vec(copies(), 0..5));
     (trees, tokens, vec(scoped_copies(), 0..5), any::<u64>(), any::<bool>()).prop_map(
-        |((masters, handed), (orphans, declared), scoped, floor, more)| Report {
+        |((masters, handed), (orphans, declared), scoped, floor, more)| RecoveryReport {
             masters,
             handed,
             orphans,
@@ -125,14 +137,12 @@ fn reports() -> impl Strategy<Value = Report> {
 /// The messages of a daemon restart.
 fn restarts() -> impl Strategy<Value = Message> {
     let lock = option::of((1_u64..).prop_map(LockId));
-    let restored = (keys(), lock, values()).prop_map(|(key, lock, value)| Restored { key, lock, value });
+    let restored = (keys(), lock, values()).prop_map(|(key, lock, value)| ReclaimResult { key, lock, value });
     prop_oneof![
         Just(Message::Settled),
         vec(restored, 0..5).prop_map(Message::Restored),
-        (nodes(), any::<u64>(), vec(copies(), 0..5)).prop_map(|(node, life, tokens)| Message::Declared {
-            node,
-            life: Incarnation(life),
-            tokens,
+        (nodes(), any::<u64>(), vec(copies(), 0..5)).prop_map(|(node, incarnation, tokens)| {
+            Message::Declared { node, life: Incarnation(incarnation), tokens }
         }),
     ]
 }
@@ -171,8 +181,8 @@ fn actors() -> impl Strategy<Value = Actor> {
 
 fn edges() -> impl Strategy<Value = Edge> {
     let held = prop_oneof![
-        (locks(), any::<u64>()).prop_map(|(lock, token)| Held::Grant { lock, token }),
-        any::<u64>().prop_map(Held::Wait),
+        (locks(), any::<u64>()).prop_map(|(lock, token)| BlockedBy::Grant { lock, token }),
+        any::<u64>().prop_map(BlockedBy::Wait),
     ];
     (actors(), locks(), any::<u64>(), actors(), held).prop_map(|(waiter, lock, wait, blocker, held)| Edge {
         waiter,
@@ -183,14 +193,14 @@ fn edges() -> impl Strategy<Value = Edge> {
     })
 }
 
-fn searches() -> impl Strategy<Value = Search> {
+fn searches() -> impl Strategy<Value = DeadlockMessage> {
     (0..6, any::<u64>(), locks(), vec(edges(), 0..4)).prop_map(|(kind, round, lock, edges)| match kind {
-        0 => Search::Wanted,
-        1 => Search::Gather { round },
-        2 => Search::Waits { round, edges },
-        3 => Search::Confirm { round, edges },
-        4 => Search::StillWaits { round, edges },
-        _ => Search::Victim { lock, wait: round },
+        0 => DeadlockMessage::Wanted,
+        1 => DeadlockMessage::Gather { round },
+        2 => DeadlockMessage::Waits { round, edges },
+        3 => DeadlockMessage::Confirm { round, edges },
+        4 => DeadlockMessage::StillWaits { round, edges },
+        _ => DeadlockMessage::Victim { lock, wait: round },
     })
 }
 
@@ -220,10 +230,10 @@ fn any_message() -> impl Strategy<Value = Message> {
     prop_oneof![
         asks().prop_map(Message::Lookup),
         asks().prop_map(Message::Ask),
-        (any::<u32>(), any::<u64>(), asks()).prop_map(|(from, life, ask)| Message::Forward {
+        (any::<u32>(), any::<u64>(), asks()).prop_map(|(from, incarnation, request)| Message::Forward {
             from: NodeId(from),
-            life: Incarnation(life),
-            ask
+            life: Incarnation(incarnation),
+            ask: request
         }),
         (keys(), any::<u64>()).prop_map(|(key, floor)| Message::Yours { key, floor }),
         (keys(), any::<u64>()).prop_map(|(key, floor)| Message::Release { key, floor }),
@@ -252,7 +262,7 @@ fn batch(messages: &[Message]) -> Bytes {
     let mut out = vec![0; HEADER_BYTES];
     let number = u64::from(!messages.is_empty());
     let header = Header {
-        version: common(0),
+        version: common_version(0),
         life: Incarnation(7),
         to: Incarnation(9),
         era: Epoch(3),
@@ -299,12 +309,16 @@ fn what_is_said_most_often_is_short() {
         put(&message, &mut out);
         out.len()
     };
-    let ask = Ask { tag: 1, key, mode: Mode::EX, holds: None, tries: false, reads: false, scoped: None };
-    assert_eq!(size(Message::Ask(ask)), 24);
-    let (lock, mode, scope, value) = (LockId(1), Mode::EX, Scope::Plain, Value::NEW);
+    let request =
+        LockRequest { tag: 1, key, mode: Mode::EX, holds: None, tries: false, reads: false, scoped: None };
+    assert_eq!(size(Message::Ask(request)), 24);
+    let (lock, mode, scope, value) = (LockId(1), Mode::EX, Scope::Plain, ValueBlock::NEW);
     assert_eq!(size(Message::Granted { tag: 1, key, lock, mode, scope, token: 1, value }), 40);
     assert_eq!(size(Message::Callback { key, lock, mode, scope, tries: false }), 24);
-    assert_eq!(size(Message::Drop(Drop { key, lock, mode: None, scope: None, value: None, floor: 1 })), 32);
+    assert_eq!(
+        size(Message::Drop(LockRelease { key, lock, mode: None, scope: None, value: None, floor: 1 })),
+        32
+    );
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! Appends integers, names, modes and scopes to a batch.
 
-use crate::key::{Branch, Key};
+use crate::key::{Key, PathDigest};
 use crate::mode::Mode;
 use crate::policy::Scope;
-use crate::resource::Value;
+use crate::resource::ValueBlock;
 
 /// The bit in a name's length that says that a path digest follows.
-pub const BELOW: u8 = 0x80;
+pub const HAS_PATH: u8 = 0x80;
 /// Value flag: a value block is present.
 pub const VALUE: u8 = 1;
 /// Value flag: the value block is valid.
@@ -50,7 +50,7 @@ impl<'a> Writer<'a> {
 
     pub fn name(&mut self, key: &Key) {
         self.bytes(key.name.as_bytes());
-        if key.branch != Branch::ROOT {
+        if key.branch != PathDigest::ROOT {
             self.bytes(&key.branch.0);
         }
     }
@@ -65,8 +65,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    pub fn value(&mut self, value: &Value) -> &mut Self {
-        if *value == Value::NEW {
+    pub fn value(&mut self, value: &ValueBlock) -> &mut Self {
+        if *value == ValueBlock::NEW {
             return self;
         }
         self.u64(value.serial).bytes(&value.bytes)
@@ -86,12 +86,12 @@ impl<'a> Writer<'a> {
 }
 
 fn length(key: &Key) -> u8 {
-    let below = if key.branch == Branch::ROOT { 0 } else { BELOW };
+    let below = if key.branch == PathDigest::ROOT { 0 } else { HAS_PATH };
     key.name.as_bytes().len() as u8 | below
 }
 
 /// The `VALUE` and `VALID` flags for a value block.
-pub fn value_flags(value: &Value) -> u8 {
-    let there = if *value == Value::NEW { 0 } else { VALUE };
+pub fn value_flags(value: &ValueBlock) -> u8 {
+    let there = if *value == ValueBlock::NEW { 0 } else { VALUE };
     there | if value.is_valid { VALID } else { 0 }
 }

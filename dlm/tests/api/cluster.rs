@@ -1,7 +1,7 @@
 //! Tests of the in-process API, with several nodes in one process on real fabric endpoints.
 
 pub mod nodes;
-mod shares;
+mod scopes_and_guards;
 
 use base::Epoch;
 use dlm::node::MemberState;
@@ -68,7 +68,7 @@ async fn what_was_let_go_is_had_again_until_somebody_wants_it() {
 }
 
 /// The frames that all nodes have sent on outbound links: calls and their slot upkeep.
-fn asked(nodes: &Nodes) -> u64 {
+fn frames_sent(nodes: &Nodes) -> u64 {
     let peers = nodes.endpoints.iter().flat_map(|endpoint| endpoint.status().peers);
     peers.flat_map(|peer| peer.links).map(|link| link.traffic.frames_sent).sum()
 }
@@ -85,7 +85,7 @@ async fn a_lock_that_goes_to_and_fro_costs_a_message_each_way() {
     let to_and_fro = async |nodes: Arc<Nodes>, node: usize| {
         let mut frames = u64::MAX;
         for _ in 0..STRETCHES {
-            let before = asked(&nodes);
+            let before = frames_sent(&nodes);
             for _ in 0..TURNS {
                 nodes.handles[node]
                     .lock(space(), name("hot"), Mode::EX, Flags::NONE)
@@ -94,7 +94,7 @@ async fn a_lock_that_goes_to_and_fro_costs_a_message_each_way() {
                     .wanted()
                     .await;
             }
-            frames = asked(&nodes) - before;
+            frames = frames_sent(&nodes) - before;
             if frames < FRAMES_MAX {
                 break;
             }

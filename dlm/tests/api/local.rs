@@ -2,7 +2,7 @@
 
 use dlm::client::status;
 use dlm::client::wire::{
-    Blocking, Completion, Convert, Lock, Notice, Open, Purge, Release, Told, Unlock, What,
+    Blocking, Completion, Convert, Lock, Notice, NoticeKind, Open, Operation, Purge, Release, Unlock,
 };
 use dlm::client::{Connection, wire};
 use dlm::server::{self, OPEN_SPACE};
@@ -39,18 +39,18 @@ impl Node {
         Node { _dir: dir, socket }
     }
 
-    fn open(&self, space: &str) -> Program {
-        let mut program = Program(Connection::connect(&self.socket).unwrap());
+    fn open(&self, space: &str) -> TestClient {
+        let mut program = TestClient(Connection::connect(&self.socket).unwrap());
         let open = Open { name: space.into(), create: space != OPEN_SPACE, mode: 0o600, ..Open::default() };
-        program.call(What::Open(open)).unwrap();
+        program.call(Operation::Open(open)).unwrap();
         program
     }
 }
 
-struct Program(Connection);
+struct TestClient(Connection);
 
-impl Program {
-    fn call(&mut self, what: What) -> Result<(u64, u32), u32> {
+impl TestClient {
+    fn call(&mut self, what: Operation) -> Result<(u64, u32), u32> {
         let tag = self.0.calls.next_tag();
         match self.0.calls.call(tag, what) {
             Ok(reply) => Ok((tag, reply.lkid)),
@@ -61,7 +61,7 @@ impl Program {
 
     fn request(&mut self, name: &str, mode: Mode, flags: Flags) -> (u64, u32) {
         let lock = Lock { name: name.into(), mode: mode as u32, flags: flags.0, ..Lock::default() };
-        self.call(What::Lock(lock)).unwrap()
+        self.call(Operation::Lock(lock)).unwrap()
     }
 
     fn lock(&mut self, name: &str, mode: Mode) -> (u32, Completion) {
@@ -73,34 +73,34 @@ impl Program {
 
     fn convert(&mut self, lkid: u32, mode: Mode, value: Vec<u8>) -> (u64, u32) {
         let mode = mode as u32;
-        self.call(What::Convert(Convert { lkid, mode, flags: Flags::VALBLK.0, value, timeout_ms: 0 }))
+        self.call(Operation::Convert(Convert { lkid, mode, flags: Flags::VALBLK.0, value, timeout_ms: 0 }))
             .unwrap()
     }
 
     fn unlock(&mut self, lkid: u32, flags: Flags) -> u64 {
-        self.call(What::Unlock(Unlock { lkid, flags: flags.0, value: Vec::new() })).unwrap().0
+        self.call(Operation::Unlock(Unlock { lkid, flags: flags.0, value: Vec::new() })).unwrap().0
     }
 
-    fn told(&mut self) -> Told {
-        let Notice { told } = self.0.notices.wait().unwrap().expect("the server lives");
-        told.unwrap()
+    fn next_notice(&mut self) -> NoticeKind {
+        let Notice { told: output } = self.0.notices.wait().unwrap().expect("the server lives");
+        output.unwrap()
     }
 
     fn completion(&mut self, tag: u64) -> Completion {
-        match self.told() {
-            Told::Completion(end) if end.tag == tag => end,
+        match self.next_notice() {
+            NoticeKind::Completion(end) if end.tag == tag => end,
             other => panic!("{other:?} instead of the completion of {tag}"),
         }
     }
 
     fn blocking(&mut self) -> Blocking {
-        match self.told() {
-            Told::Blocking(blocking) => blocking,
+        match self.next_notice() {
+            NoticeKind::Blocking(blocking) => blocking,
             other => panic!("{other:?} instead of a blocking callback"),
         }
     }
 
-    fn is_told_nothing(&mut self) -> bool {
+    fn has_no_notice(&mut self) -> bool {
         self.0.notices.poll().unwrap().is_none()
     }
 }
@@ -112,7 +112,7 @@ fn a_holder_is_called_back_and_gives_way() {
     let (held, _) = ann.lock("r", Mode::EX);
     let (tag, waits) = bob.request("r", Mode::PR, Flags::NONE);
     assert_eq!(ann.blocking(), Blocking { lkid: held, mode: Mode::PR as u32 });
-    assert!(bob.is_told_nothing());
+    assert!(bob.has_no_notice());
     let gone = ann.unlock(held, Flags::NONE);
     assert_eq!(ann.completion(gone).status, status::UNLOCKED);
     let end = bob.completion(tag);
@@ -142,9 +142,9 @@ fn what_cannot_wait_is_refused_and_leaves_no_lock() {
     ann.lock("r", Mode::PW);
     let (tag, lkid) = bob.request("r", Mode::PW, Flags::NOQUEUE);
     assert_eq!(bob.completion(tag).status, status::AGAIN);
-    assert_eq!(bob.call(What::Unlock(Unlock { lkid, ..Unlock::default() })), Err(status::NOT_THERE));
+    assert_eq!(bob.call(Operation::Unlock(Unlock { lkid, ..Unlock::default() })), Err(status::NOT_FOUND));
     let timed = Lock { name: "r".into(), mode: 5, timeout_ms: 20, ..Lock::default() };
-    let (tag, _) = bob.call(What::Lock(timed)).unwrap();
+    let (tag, _) = bob.call(Operation::Lock(timed)).unwrap();
     assert_eq!(bob.completion(tag).status, status::TIMED_OUT);
 }
 
@@ -154,21 +154,21 @@ fn a_wait_can_be_cancelled_or_unlocked_by_force_and_ends_once() {
     let (mut ann, mut bob) = (node.open("s"), node.open("s"));
     ann.lock("r", Mode::EX);
     let (waits, lkid) = bob.request("r", Mode::PR, Flags::NONE);
-    assert_eq!(bob.call(What::Unlock(Unlock { lkid, ..Unlock::default() })), Err(status::BUSY));
-    let (cancel, _) = bob.call(What::Cancel(lkid)).unwrap();
-    let (first, second) = (bob.told(), bob.told());
+    assert_eq!(bob.call(Operation::Unlock(Unlock { lkid, ..Unlock::default() })), Err(status::BUSY));
+    let (cancel, _) = bob.call(Operation::Cancel(lkid)).unwrap();
+    let (first, second) = (bob.next_notice(), bob.next_notice());
     let expected =
-        |tag, code| Told::Completion(Completion { tag, lkid, status: code, ..Completion::default() });
+        |tag, code| NoticeKind::Completion(Completion { tag, lkid, status: code, ..Completion::default() });
     assert_eq!(first, expected(cancel, status::OK));
     assert_eq!(second, expected(waits, status::CANCELLED));
     let (_, lkid) = bob.request("r", Mode::PR, Flags::NONE);
     let gone = bob.unlock(lkid, Flags::FORCEUNLOCK);
     assert_eq!(bob.completion(gone).status, status::UNLOCKED);
     let (waits, lkid) = bob.request("r", Mode::PR, Flags::NONE);
-    let (cancel, _) = bob.call(What::DeadlockCancel(lkid)).unwrap();
+    let (cancel, _) = bob.call(Operation::DeadlockCancel(lkid)).unwrap();
     assert_eq!(bob.completion(cancel).status, status::OK);
     assert_eq!(bob.completion(waits).status, status::DEADLOCK);
-    assert!(bob.is_told_nothing());
+    assert!(bob.has_no_notice());
 }
 
 #[test]
@@ -185,12 +185,12 @@ fn a_persistent_lock_outlives_its_program_and_can_be_adopted_or_purged() {
     let (tag, _) = bob.request("adopted", Mode::EX, Flags::ORPHAN);
     // Bob's request may arrive before the server has seen Ann disconnect.
     let mut end = bob.completion(tag);
-    while end.status == status::NOT_THERE {
+    while end.status == status::NOT_FOUND {
         let (tag, _) = bob.request("adopted", Mode::EX, Flags::ORPHAN);
         end = bob.completion(tag);
     }
     assert_eq!(end.status, status::OK);
-    bob.call(What::Purge(Purge::default())).unwrap();
+    bob.call(Operation::Purge(Purge::default())).unwrap();
     assert_eq!(bob.completion(waits).status, status::OK);
     let gone = bob.unlock(end.lkid, Flags::NONE);
     assert_eq!(bob.completion(gone).status, status::UNLOCKED);
@@ -203,7 +203,7 @@ fn a_program_can_let_go_of_all_it_has() {
     ann.lock("r", Mode::EX);
     let pid = std::process::id();
     // Both connections have this process's pid, from the socket credentials.
-    ann.call(What::Purge(Purge { node: 0, pid })).unwrap();
+    ann.call(Operation::Purge(Purge { node: 0, pid })).unwrap();
     bob.lock("r", Mode::EX);
 }
 
@@ -213,12 +213,12 @@ fn lockspaces_do_not_share_names_and_are_released_when_empty_or_by_force() {
     let (mut ann, mut bob) = (node.open("one"), node.open("two"));
     ann.lock("r", Mode::EX);
     let (lkid, _) = bob.lock("r", Mode::EX);
-    let release = |name: &str, force| What::Release(Release { name: name.into(), force });
+    let release = |name: &str, force| Operation::Release(Release { name: name.into(), force });
     assert_eq!(ann.call(release("two", false)), Err(status::BUSY));
     ann.call(release("two", true)).unwrap();
-    assert_eq!(bob.call(What::Unlock(Unlock { lkid, ..Unlock::default() })), Err(status::NOT_THERE));
+    assert_eq!(bob.call(Operation::Unlock(Unlock { lkid, ..Unlock::default() })), Err(status::NOT_FOUND));
     let lock = Lock { name: "r".into(), mode: 5, ..Lock::default() };
-    assert_eq!(bob.call(What::Lock(lock)), Err(status::INVALID));
+    assert_eq!(bob.call(Operation::Lock(lock)), Err(status::INVALID));
 }
 
 /// Regression: without a per-user limit, one user could take every connection.
@@ -248,7 +248,7 @@ fn one_user_cannot_take_all_connections() {
         });
         user.join().unwrap()
     });
-    assert!(matches!(why, Error::Refused { status: status::NO_ROOM }), "{why}");
+    assert!(matches!(why, Error::Refused { status: status::LIMIT_REACHED }), "{why}");
     assert!((1..=1_024).contains(&had.len()), "{}", had.len());
     node.open(OPEN_SPACE).lock("r", Mode::EX);
 }
@@ -260,12 +260,12 @@ fn lists_show_holders_and_waiters_and_circles() {
     ann.lock("a", Mode::EX);
     bob.lock("b", Mode::EX);
     let (_, lkid) = ann.request("a", Mode::PR, Flags::NONE);
-    let rows = bob.0.calls.call(90, What::List(())).unwrap().rows;
+    let rows = bob.0.calls.call(90, Operation::List(())).unwrap().rows;
     let names: Vec<_> = rows.iter().map(|row| (row.space.as_slice(), row.name.as_slice())).collect();
     assert_eq!(names, [(&b"s"[..], &b"a"[..]), (b"s", b"a"), (b"ssi", b"b")]);
     assert!(rows.iter().all(|row| row.node == 1 && row.pid == std::process::id()));
     assert_eq!((rows[1].lkid, rows[1].granted, rows[1].wanted), (lkid, None, Some(Mode::PR as u32)));
-    let waits = bob.0.calls.call(91, What::Waits(())).unwrap().waits;
+    let waits = bob.0.calls.call(91, Operation::Waits(())).unwrap().waits;
     assert_eq!(waits.len(), 1);
     // The process waits for its own lock: a cycle of one.
     assert_eq!((waits[0].circle, waits[0].waiter.as_ref().unwrap().lkid), (1, lkid));
@@ -275,9 +275,9 @@ fn lists_show_holders_and_waiters_and_circles() {
 fn one_of_two_transactions_that_wait_for_each_other_is_told() {
     let node = Node::start();
     let (mut ann, mut bob) = (node.open("s"), node.open("s"));
-    let request = |program: &mut Program, name: &str, transaction| {
+    let request = |program: &mut TestClient, name: &str, transaction| {
         let lock = Lock { name: name.into(), mode: 5, transaction, ..Lock::default() };
-        program.call(What::Lock(lock)).unwrap().0
+        program.call(Operation::Lock(lock)).unwrap().0
     };
     for (program, name, transaction) in [(&mut ann, "a", 1), (&mut bob, "b", 2)] {
         let tag = request(program, name, transaction);
@@ -316,15 +316,15 @@ proptest! {
         let mut program = node.open(OPEN_SPACE);
         for (kind, lkid, mode, flags, bytes) in calls {
             let what = match kind {
-                0 => What::Open(Open { name: bytes, create: true, exclusive: true, mode, ..Open::default() }),
-                1 => What::Lock(Lock { name: bytes, mode, flags, parent: lkid % 3, timeout_ms: 1, transaction: 0 }),
-                2 => What::Convert(Convert { lkid, mode, flags, value: bytes, timeout_ms: 0 }),
-                3 => What::Unlock(Unlock { lkid, flags, value: bytes }),
-                4 => What::Cancel(lkid),
-                5 => What::DeadlockCancel(lkid),
-                6 => What::Purge(Purge { node: mode, pid: lkid }),
-                7 => What::Waits(()),
-                _ => What::List(()),
+                0 => Operation::Open(Open { name: bytes, create: true, exclusive: true, mode, ..Open::default() }),
+                1 => Operation::Lock(Lock { name: bytes, mode, flags, parent: lkid % 3, timeout_ms: 1, transaction: 0 }),
+                2 => Operation::Convert(Convert { lkid, mode, flags, value: bytes, timeout_ms: 0 }),
+                3 => Operation::Unlock(Unlock { lkid, flags, value: bytes }),
+                4 => Operation::Cancel(lkid),
+                5 => Operation::DeadlockCancel(lkid),
+                6 => Operation::Purge(Purge { node: mode, pid: lkid }),
+                7 => Operation::Waits(()),
+                _ => Operation::List(()),
             };
             let tag = program.0.calls.next_tag();
             match program.0.calls.call(tag, what) {

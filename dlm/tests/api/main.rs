@@ -1,10 +1,10 @@
 //! Tests of the public API. They form one binary to save build time.
 
+mod clients;
 mod cluster;
+mod daemon_restart;
+mod feature_sim;
 mod local;
 mod model;
 mod nodes;
-mod programs;
-mod resuming;
-mod shapes;
 mod table;

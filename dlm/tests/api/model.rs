@@ -4,7 +4,7 @@
 //! invariants hold.
 
 mod history;
-mod laws;
+mod invariants;
 mod spec;
 
 use history::{Runner, Step, step};

@@ -2,10 +2,10 @@
 //! hit.
 
 use base::{Epoch, Incarnation, NodeId, Time};
-use dlm::node::{Config, Effect, Event, Member, MemberState, Node, Remaster};
+use dlm::node::{Config, Effect, Event, Member, MemberState, Node, RemasterPolicy};
 use dlm::{
-    Convert, Effect as Told, Envelope, Event as Asked, Flags, Grant, LockId, Lockspace, Message, Mode, Name,
-    Owner, Refusal, Request, Scope, Transaction,
+    Convert, Effect as UserEffect, Envelope, Event as UserEvent, Flags, Grant, LockId, Lockspace, Message,
+    Mode, Name, Owner, Refusal, Request, Scope, Transaction,
 };
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use std::time::Duration;
 struct Nodes {
     nodes: BTreeMap<NodeId, Node>,
     wire: VecDeque<(NodeId, Envelope)>,
-    told: Vec<(NodeId, Told)>,
+    effects: Vec<(NodeId, UserEffect)>,
     now: u64,
 }
 
@@ -33,11 +33,11 @@ impl Nodes {
                 trees_idle_max: 10,
                 guarded: BTreeSet::new(),
                 lease: Duration::from_secs(1),
-                remaster: Remaster::default(),
+                remaster: RemasterPolicy::default(),
             };
             nodes.insert(node, Node::new(config).unwrap());
         }
-        let mut cluster = Nodes { nodes, wire: VecDeque::new(), told: Vec::new(), now: 0 };
+        let mut cluster = Nodes { nodes, wire: VecDeque::new(), effects: Vec::new(), now: 0 };
         cluster.view(1, &[]);
         cluster
     }
@@ -52,7 +52,7 @@ impl Nodes {
             |node: &NodeId| Member { node: *node, life: Incarnation(1), state: state(*node), speaks: 0 };
         let members: Vec<Member> = all.iter().map(member).collect();
         for node in self.nodes.keys().copied().collect::<Vec<_>>() {
-            self.show(node, Event::View { epoch: Epoch(epoch), members: members.clone() });
+            self.apply(node, Event::View { epoch: Epoch(epoch), members: members.clone() });
         }
         self.deliver(|_, _| true);
     }
@@ -67,11 +67,11 @@ impl Nodes {
             |node: &NodeId| Member { node: *node, life: Incarnation(1), state: state(*node), speaks: 0 };
         let members: Vec<Member> = self.nodes.keys().map(member).collect();
         for node in self.nodes.keys().copied().filter(|node| node.0 != stalled).collect::<Vec<_>>() {
-            self.show(node, Event::View { epoch: Epoch(epoch), members: members.clone() });
+            self.apply(node, Event::View { epoch: Epoch(epoch), members: members.clone() });
         }
     }
 
-    fn show(&mut self, node: NodeId, event: Event) {
+    fn apply(&mut self, node: NodeId, event: Event) {
         self.now += 1;
         let mut effects = Vec::new();
         let Some(shown) = self.nodes.get_mut(&node) else { return };
@@ -79,7 +79,7 @@ impl Nodes {
         for effect in effects {
             match effect {
                 Effect::Send { to, envelope } => self.wire.push_back((to, envelope)),
-                Effect::User(told) => self.told.push((node, told)),
+                Effect::User(output) => self.effects.push((node, output)),
             }
         }
     }
@@ -88,43 +88,47 @@ impl Nodes {
     fn deliver(&mut self, arrives: impl Fn(NodeId, &Message) -> bool) {
         while let Some((to, envelope)) = self.wire.pop_front() {
             if arrives(to, &envelope.message) {
-                self.show(to, Event::Message(envelope));
+                self.apply(to, Event::Message(envelope));
             }
         }
     }
 
-    fn ask(&mut self, node: u32, name: Name, mode: Mode, scope: Scope) {
-        self.ask_with(node, name, mode, scope, Flags::NONE);
+    fn request(&mut self, node: u32, name: Name, mode: Mode, scope: Scope) {
+        self.request_with(node, name, mode, scope, Flags::NONE);
     }
 
-    fn ask_with(&mut self, node: u32, name: Name, mode: Mode, scope: Scope, flags: Flags) {
+    fn request_with(&mut self, node: u32, name: Name, mode: Mode, scope: Scope, flags: Flags) {
         let (owner, lockspace, transaction) = (owner(node), Lockspace(1), Transaction(0));
         let (tag, parent, deadline) = (self.now, None, None);
         let request =
             Request { tag, owner, transaction, lockspace, parent, name, mode, scope, flags, deadline };
-        self.show(NodeId(node), Event::User(Asked::Request(request)));
+        self.apply(NodeId(node), Event::User(UserEvent::Request(request)));
     }
 
     fn convert(&mut self, node: u32, lock: LockId, mode: Mode) {
         let (owner, tag, scope, flags) = (owner(node), self.now, None, Flags::NONE);
         let (value, deadline) = (None, None);
         let convert = Convert { tag, owner, lock, mode, scope, flags, value, deadline };
-        self.show(NodeId(node), Event::User(Asked::Convert(convert)));
+        self.apply(NodeId(node), Event::User(UserEvent::Convert(convert)));
     }
 
     /// The last refusal on a node.
     fn refusal(&self, node: u32) -> Option<Refusal> {
-        let refusals = self.told.iter().rev().filter(|(at, _)| at.0 == node);
+        let refusals = self.effects.iter().rev().filter(|(at, _)| at.0 == node);
         refusals
-            .filter_map(|(_, told)| if let Told::Refused { why, .. } = told { Some(*why) } else { None })
+            .filter_map(
+                |(_, output)| if let UserEffect::Refused { why, .. } = output { Some(*why) } else { None },
+            )
             .next()
     }
 
     /// The last grant on a node.
     fn grant(&self, node: u32) -> Option<Grant> {
-        let grants = self.told.iter().rev().filter(|(at, _)| at.0 == node);
+        let grants = self.effects.iter().rev().filter(|(at, _)| at.0 == node);
         grants
-            .filter_map(|(_, told)| if let Told::Granted(grant) = told { Some(*grant) } else { None })
+            .filter_map(
+                |(_, output)| if let UserEffect::Granted(grant) = output { Some(*grant) } else { None },
+            )
             .next()
     }
 }
@@ -140,8 +144,8 @@ fn name_of_node(node: u32) -> Name {
     let names = (0..100).map(|number| Name::new(format!("n{number}").as_bytes()).unwrap());
     let mut names = names.filter(|name| {
         let mut probe =
-            Nodes { nodes: cluster.nodes.clone(), wire: VecDeque::new(), told: Vec::new(), now: 9 };
-        probe.ask(node, *name, Mode::NL, Scope::Bits(1));
+            Nodes { nodes: cluster.nodes.clone(), wire: VecDeque::new(), effects: Vec::new(), now: 9 };
+        probe.request(node, *name, Mode::NL, Scope::Bits(1));
         probe.wire.is_empty()
     });
     names.next().expect("a third of all names are each node's")
@@ -151,11 +155,11 @@ fn name_of_node(node: u32) -> Name {
 fn a_conversion_that_a_dead_master_has_granted_is_not_taken_back() {
     let (name, bits) = (name_of_node_3(), Scope::Bits(1));
     let mut cluster = Nodes::new(3);
-    cluster.ask(3, name, Mode::NL, bits);
-    cluster.ask(1, name, Mode::PR, bits);
+    cluster.request(3, name, Mode::NL, bits);
+    cluster.request(1, name, Mode::PR, bits);
     cluster.deliver(|_, _| true);
     let lock = cluster.grant(1).expect("nobody else has it").lock;
-    cluster.ask(2, name, Mode::CW, bits);
+    cluster.request(2, name, Mode::CW, bits);
     cluster.deliver(|_, _| true);
     assert!(cluster.grant(2).is_none(), "PR is in its way");
     // The master grants both, but its `Granted` to node 1 is lost when it dies.
@@ -175,9 +179,9 @@ fn a_conversion_that_a_dead_master_has_granted_is_not_taken_back() {
 fn a_conversion_that_nobody_can_have_granted_is_asked_for_again() {
     let (name, bits) = (name_of_node_3(), Scope::Bits(1));
     let mut cluster = Nodes::new(3);
-    cluster.ask(3, name, Mode::NL, bits);
-    cluster.ask(1, name, Mode::PR, bits);
-    cluster.ask(2, name, Mode::PR, bits);
+    cluster.request(3, name, Mode::NL, bits);
+    cluster.request(1, name, Mode::PR, bits);
+    cluster.request(2, name, Mode::PR, bits);
     cluster.deliver(|_, _| true);
     let [one, two] = [1, 2].map(|node| cluster.grant(node).unwrap().lock);
     cluster.convert(1, one, Mode::CW);
@@ -194,14 +198,14 @@ fn a_conversion_that_nobody_can_have_granted_is_asked_for_again() {
 fn silent_holder() -> (Nodes, Name) {
     let name = name_of_node(2);
     let mut cluster = Nodes::new(3);
-    cluster.ask(2, name, Mode::NL, Scope::Plain);
-    cluster.ask(3, name, Mode::EX, Scope::Plain);
+    cluster.request(2, name, Mode::NL, Scope::Plain);
+    cluster.request(3, name, Mode::EX, Scope::Plain);
     cluster.deliver(|_, _| true);
     assert_eq!(cluster.grant(3).map(|grant| grant.mode), Some(Mode::EX));
     (cluster, name)
 }
 
-fn is_heard(to: NodeId, _: &Message) -> bool {
+fn is_delivered(to: NodeId, _: &Message) -> bool {
     to != NodeId(3)
 }
 
@@ -209,23 +213,23 @@ fn is_heard(to: NodeId, _: &Message) -> bool {
 #[test]
 fn a_try_does_not_wait_for_a_holder_that_is_stalled() {
     let (mut cluster, name) = silent_holder();
-    cluster.ask_with(1, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
-    cluster.deliver(is_heard);
+    cluster.request_with(1, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
+    cluster.deliver(is_delivered);
     assert_eq!(cluster.refusal(1), None, "nobody knows yet that node 3 is silent");
     // Now a view marks node 3 as STALLED.
     cluster.stalls(2, 3);
-    cluster.deliver(is_heard);
+    cluster.deliver(is_delivered);
     assert_eq!(cluster.refusal(1), Some(Refusal::Again));
-    cluster.told.clear();
+    cluster.effects.clear();
     // From now on conflicting trylocks fail at once, compatible ones succeed, and ordinary requests wait.
-    cluster.ask_with(1, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
-    cluster.deliver(is_heard);
+    cluster.request_with(1, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
+    cluster.deliver(is_delivered);
     assert_eq!(cluster.refusal(1), Some(Refusal::Again));
-    cluster.ask_with(1, name, Mode::NL, Scope::Plain, Flags::NOQUEUE);
-    cluster.deliver(is_heard);
+    cluster.request_with(1, name, Mode::NL, Scope::Plain, Flags::NOQUEUE);
+    cluster.deliver(is_delivered);
     assert_eq!(cluster.grant(1).map(|grant| grant.mode), Some(Mode::NL));
-    cluster.ask(2, name, Mode::PR, Scope::Plain);
-    cluster.deliver(is_heard);
+    cluster.request(2, name, Mode::PR, Scope::Plain);
+    cluster.deliver(is_delivered);
     assert!(cluster.refusal(2).is_none() && cluster.grant(2).is_none_or(|grant| grant.mode == Mode::NL));
 }
 
@@ -233,13 +237,13 @@ fn a_try_does_not_wait_for_a_holder_that_is_stalled() {
 fn a_try_does_not_wait_for_a_master_or_directory_that_is_stalled() {
     let name = name_of_node_3();
     let mut cluster = Nodes::new(3);
-    cluster.ask_with(1, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
-    cluster.deliver(is_heard);
+    cluster.request_with(1, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
+    cluster.deliver(is_delivered);
     assert_eq!(cluster.refusal(1), None);
     cluster.stalls(2, 3);
     assert_eq!(cluster.refusal(1), Some(Refusal::Again));
-    cluster.told.clear();
-    cluster.ask_with(2, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
+    cluster.effects.clear();
+    cluster.request_with(2, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
     assert_eq!(cluster.refusal(2), Some(Refusal::Again));
 }
 
@@ -250,24 +254,24 @@ fn a_try_ends_by_the_clock_though_no_view_explains_it() {
     for scope in [Scope::Plain, bits] {
         let (mut cluster, name) = if scope == bits {
             let mut cluster = Nodes::new(3);
-            cluster.ask(3, name_of_node_3(), Mode::NL, bits);
+            cluster.request(3, name_of_node_3(), Mode::NL, bits);
             (cluster, name_of_node_3())
         } else {
             silent_holder()
         };
-        cluster.ask_with(1, name, Mode::EX, scope, Flags::NOQUEUE);
-        cluster.deliver(is_heard);
+        cluster.request_with(1, name, Mode::EX, scope, Flags::NOQUEUE);
+        cluster.deliver(is_delivered);
         let due = cluster.nodes[&NodeId(1)].next_deadline().expect("it does not wait for ever");
         assert!(due <= Time(cluster.now) + dlm::Config::default().try_within);
         assert_eq!(cluster.refusal(1), None);
         cluster.now = due.0;
-        cluster.show(NodeId(1), Event::Tick);
+        cluster.apply(NodeId(1), Event::Tick);
         assert_eq!(cluster.refusal(1), Some(Refusal::Again), "{scope:?}");
-        cluster.deliver(is_heard);
+        cluster.deliver(is_delivered);
         if scope == Scope::Plain {
             // The EX request was withdrawn, so NL is granted without a reply from node 3.
-            cluster.ask(1, name, Mode::NL, Scope::Plain);
-            cluster.deliver(is_heard);
+            cluster.request(1, name, Mode::NL, Scope::Plain);
+            cluster.deliver(is_delivered);
             assert_eq!(cluster.grant(1).map(|grant| grant.mode), Some(Mode::NL));
         }
     }
@@ -284,11 +288,11 @@ fn what_the_table_has_not_seen_ends_at_its_deadline() {
         let (flags, deadline) = (Flags::TIMEOUT, Some(Time(cluster.now + 100)));
         let request =
             Request { tag, owner, transaction, lockspace, parent, name, mode, scope, flags, deadline };
-        cluster.show(NodeId(1), Event::User(Asked::Request(request)));
-        cluster.deliver(is_heard);
+        cluster.apply(NodeId(1), Event::User(UserEvent::Request(request)));
+        cluster.deliver(is_delivered);
         assert_eq!(cluster.nodes[&NodeId(1)].next_expiry(), deadline);
         cluster.now += 100;
-        cluster.show(NodeId(1), if has_lease { Event::Tick } else { Event::Expire });
+        cluster.apply(NodeId(1), if has_lease { Event::Tick } else { Event::Expire });
         assert_eq!(cluster.refusal(1), Some(Refusal::TimedOut));
     }
 }
@@ -299,21 +303,21 @@ fn what_the_table_has_not_seen_ends_at_its_deadline() {
 fn what_a_wait_without_a_lease_had_asked_for_is_taken_back_when_the_lease_is_there() {
     let name = name_of_node(2);
     let mut cluster = Nodes::new(3);
-    cluster.ask(2, name, Mode::PR, Scope::Plain);
+    cluster.request(2, name, Mode::PR, Scope::Plain);
     let (owner, lockspace, transaction) = (owner(1), Lockspace(1), Transaction(0));
     let (tag, parent, scope, mode) = (7, None, Scope::Plain, Mode::EX);
     let (flags, deadline) = (Flags::TIMEOUT, Some(Time(cluster.now + 100)));
     let request = Request { tag, owner, transaction, lockspace, parent, name, mode, scope, flags, deadline };
-    cluster.show(NodeId(1), Event::User(Asked::Request(request)));
+    cluster.apply(NodeId(1), Event::User(UserEvent::Request(request)));
     cluster.deliver(|_, _| true);
     cluster.now += 100;
-    cluster.show(NodeId(1), Event::Expire);
+    cluster.apply(NodeId(1), Event::Expire);
     assert_eq!(cluster.refusal(1), Some(Refusal::TimedOut));
     assert!(cluster.nodes[&NodeId(1)].next_deadline().is_some_and(|due| due <= Time(cluster.now)));
-    cluster.show(NodeId(1), Event::Tick);
+    cluster.apply(NodeId(1), Event::Tick);
     cluster.deliver(|_, _| true);
     // The EX request is gone, so a reader is not queued behind it.
-    cluster.ask(3, name, Mode::PR, Scope::Plain);
+    cluster.request(3, name, Mode::PR, Scope::Plain);
     cluster.deliver(|_, _| true);
     assert_eq!(cluster.grant(3).map(|grant| grant.mode), Some(Mode::PR));
 }

@@ -5,10 +5,10 @@
 //!
 //! A failure prints its seed. `DLM_SEED=N` runs that seed alone, with its history; `DLM_SEEDS=N` runs N seeds per test.
 
-mod circles;
-mod every;
+mod cycles;
+mod exhaustive;
 mod oracle;
-mod scenes;
+mod regressions;
 #[path = "../../../replog/tests/sim/seeds.rs"]
 mod seeds;
 mod users;
@@ -16,11 +16,11 @@ mod world;
 
 use crate::node::Canary;
 use seeds::number;
-use users::Habit;
-use world::{Plan, Weather, World};
+use users::Workload;
+use world::{FaultSet, Plan, World};
 
 /// Runs a seed. On failure, reruns it to print its history.
-fn judge(seed: u64, plan: Plan) -> World {
+fn run_seed(seed: u64, plan: Plan) -> World {
     let mut world = World::new(seed, plan, false);
     if world.run().is_err() {
         let mut again = World::new(seed, plan, true);
@@ -31,10 +31,10 @@ fn judge(seed: u64, plan: Plan) -> World {
 }
 
 /// Runs a test's seeds and checks that they covered enough.
-fn judge_all(few: u64, plan: Plan) {
+fn run_seeds(few: u64, plan: Plan) {
     let (mut grants, mut values, mut victims, mut declared, mut count) = (0, 0, 0, 0, 0);
     for seed in seeds::sweep("DLM", 0, few) {
-        let world = judge(seed, plan);
+        let world = run_seed(seed, plan);
         let (more_grants, more_values) = world.counted();
         (grants, values, victims) = (grants + more_grants, values + more_values, victims + world.victims);
         declared += world.declared;
@@ -49,56 +49,56 @@ fn judge_all(few: u64, plan: Plan) {
     // The mean is close to a half, so a short sweep needs a wider margin.
     let share = if count < 2_000 { 4 } else { 2 };
     assert!(few || declared >= count * u64::from(plan.restarts) / share, "no lock was held over a restart");
-    assert!(few || values > count * 5 || plan.habit != Habit::One, "no value was looked at");
+    assert!(few || values > count * 5 || plan.workload != Workload::One, "no value was looked at");
 }
 
 #[test]
 fn without_faults_everybody_is_served() {
-    judge_all(20, Plan { nodes: 4, ..Plan::default() });
+    run_seeds(20, Plan { nodes: 4, ..Plan::default() });
 }
 
 #[test]
 fn one_death_costs_nobody_else_anything() {
-    judge_all(30, Plan { nodes: 4, faults: 1, ..Plan::default() });
+    run_seeds(30, Plan { nodes: 4, faults: 1, ..Plan::default() });
 }
 
 #[test]
 fn many_deaths_and_returns_are_survived() {
-    judge_all(50, Plan { nodes: 6, faults: 6, ..Plan::default() });
+    run_seeds(50, Plan { nodes: 6, faults: 6, ..Plan::default() });
 }
 
 #[test]
 fn storms_are_survived() {
-    judge_all(100, Plan { nodes: 5, faults: 12, weather: Weather::Storm, ..Plan::default() });
+    run_seeds(100, Plan { nodes: 5, faults: 12, fault_set: FaultSet::All, ..Plan::default() });
 }
 
 #[test]
 fn conversions_between_modes_that_do_not_cover_each_other_survive_deaths() {
-    judge_all(20, Plan { nodes: 4, faults: 6, keys: 2, habit: Habit::Swaps, ..Plan::default() });
+    run_seeds(20, Plan { nodes: 4, faults: 6, keys: 2, workload: Workload::Swaps, ..Plan::default() });
 }
 
 #[test]
 fn restarts_of_daemons_cost_nobody_a_lock() {
-    judge_all(30, Plan { nodes: 4, restarts: 2, ..Plan::default() });
-    judge_all(30, Plan { nodes: 3, restarts: 6, habit: Habit::Several, ..Plan::default() });
+    run_seeds(30, Plan { nodes: 4, restarts: 2, ..Plan::default() });
+    run_seeds(30, Plan { nodes: 3, restarts: 6, workload: Workload::Several, ..Plan::default() });
 }
 
 #[test]
 fn restarts_of_daemons_are_survived_in_storms() {
-    let storm = Plan { nodes: 5, faults: 8, restarts: 6, weather: Weather::Storm, ..Plan::default() };
-    judge_all(50, storm);
+    let storm = Plan { nodes: 5, faults: 8, restarts: 6, fault_set: FaultSet::All, ..Plan::default() };
+    run_seeds(50, storm);
 }
 
 #[test]
 fn deadlocks_over_nodes_are_broken_and_nobody_else_suffers() {
-    judge_all(20, Plan { nodes: 4, habit: Habit::Exclusive, keys: 8, ..Plan::default() });
+    run_seeds(20, Plan { nodes: 4, workload: Workload::Exclusive, keys: 8, ..Plan::default() });
 }
 
 #[test]
 fn deadlocks_over_nodes_are_broken_in_storms() {
-    let plan = Plan { nodes: 5, faults: 8, weather: Weather::Storm, keys: 8, ..Plan::default() };
-    judge_all(20, Plan { habit: Habit::Exclusive, ..plan });
-    judge_all(20, Plan { habit: Habit::Several, ..plan });
+    let plan = Plan { nodes: 5, faults: 8, fault_set: FaultSet::All, keys: 8, ..Plan::default() };
+    run_seeds(20, Plan { workload: Workload::Exclusive, ..plan });
+    run_seeds(20, Plan { workload: Workload::Several, ..plan });
 }
 
 /// `DLM_NODES` nodes (by default 40, or 200 in the long run), of which two die. Prints the time and the message count.
@@ -109,7 +109,7 @@ fn a_large_cluster_survives_two_deaths() {
     let plan = Plan { nodes, users: 1, faults: 2, keys: u64::from(nodes) / 2, ..Plan::default() };
     let seed = number("DLM_SEED").unwrap_or(0);
     let begin = std::time::Instant::now();
-    let world = judge(seed, plan);
+    let world = run_seed(seed, plan);
     let (grants, _) = world.counted();
     println!(
         "seed {seed}: {nodes} nodes, {grants} grants, {} messages a node, at rest after {} of its time (a message takes 1 to 60), {:.1} s",
@@ -136,21 +136,21 @@ fn caught(canary: Canary, plan: Plan, first: u64) -> (u64, String) {
 #[test]
 fn canaries_are_heard() {
     let calm = Plan { nodes: 5, ..Plan::default() };
-    let storm = Plan { faults: 12, weather: Weather::Storm, ..calm };
-    let several = Plan { faults: 8, habit: Habit::Several, keys: 8, ..storm };
+    let storm = Plan { faults: 12, fault_set: FaultSet::All, ..calm };
+    let several = Plan { faults: 8, workload: Workload::Several, keys: 8, ..storm };
     for (canary, plan) in [
-        (Canary::ForgetsACopy, storm),
+        (Canary::ForgetsALock, storm),
         (Canary::LosesADrop, storm),
         (Canary::TrustsAnyValue, storm),
         (Canary::TokensGoBack, calm),
         (Canary::CountsOldReports, storm),
-        (Canary::GivesOnGuards, storm),
-        (Canary::BelievesOldAnswers, storm),
-        (Canary::KeepsItsCalls, several),
+        (Canary::RegrantsGuardedLocks, storm),
+        (Canary::AcceptsStaleDirectory, storm),
+        (Canary::KeepsCallbacks, several),
         (Canary::ThawsAtOnce, Plan { restarts: 6, ..calm }),
     ] {
         // This bug is rare: the search begins shortly before the first seed that shows it.
-        let first = if canary == Canary::BelievesOldAnswers { 500 } else { 0 };
+        let first = if canary == Canary::AcceptsStaleDirectory { 500 } else { 0 };
         let (seed, fault) = caught(canary, plan, first);
         println!("{canary:?}: seed {seed}: {fault}");
     }
@@ -158,7 +158,7 @@ fn canaries_are_heard() {
 
 #[test]
 fn a_seed_is_a_run() {
-    let plan = Plan { nodes: 5, faults: 12, weather: Weather::Storm, ..Plan::default() };
+    let plan = Plan { nodes: 5, faults: 12, fault_set: FaultSet::All, ..Plan::default() };
     for seed in [3, 14] {
         let run = || {
             let mut world = World::new(seed, plan, true);

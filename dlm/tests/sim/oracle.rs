@@ -2,14 +2,14 @@
 //!
 //! Invariant: it sees only users' requests and effects, and which nodes are dead or fenced, never protocol state.
 
-use super::users::{Doing, GUARDED, User, bytes};
-use crate::mode::{ValueMove, value_move};
+use super::users::{GUARDED, User, UserState, bytes};
+use crate::mode::{ValueTransfer, value_transfer};
 use crate::{Event, Flags, Grant, Key, Mode, Owner, Refusal};
 use base::{Epoch, NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, Debug)]
-struct Hold {
+struct HeldLock {
     mode: Mode,
     /// The mode that the holder may rely on during a conversion.
     relies_on: Mode,
@@ -18,7 +18,7 @@ struct Hold {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Truth {
+struct ExpectedValue {
     value: u64,
     is_lost: bool,
     /// The resource had no locks at some point, so it may have been dropped with its value.
@@ -27,9 +27,9 @@ struct Truth {
 
 #[derive(Default)]
 pub struct Oracle {
-    holds: BTreeMap<Key, BTreeMap<Owner, Hold>>,
+    holds: BTreeMap<Key, BTreeMap<Owner, HeldLock>>,
     tokens: BTreeMap<(Key, Mode), u64>,
-    values: BTreeMap<Key, Truth>,
+    values: BTreeMap<Key, ExpectedValue>,
     /// Nodes declared DOWN, and until when their locks count as held.
     dead: BTreeMap<NodeId, Time>,
     /// For each tree, the nodes that claim to master it, with their eras.
@@ -41,21 +41,21 @@ pub struct Oracle {
 
 impl Oracle {
     /// Records a user's operation. A conversion or unlock lowers the mode that it relies on immediately.
-    pub fn asks(&mut self, key: Key, owner: Owner, event: &Event, value: u64) {
+    pub fn on_request(&mut self, key: Key, owner: Owner, event: &Event, value: u64) {
         let Some(hold) = self.holds.entry(key).or_default().get_mut(&owner) else { return };
         // A write on a DOWN node never reaches the others.
         let is_heard = hold.until.is_none();
         match event {
             Event::Convert(convert) => {
                 hold.relies_on = hold.mode.meet(convert.mode);
-                let writes = value_move(Some(hold.mode), convert.mode) == ValueMove::Write;
+                let writes = value_transfer(Some(hold.mode), convert.mode) == ValueTransfer::Write;
                 if writes && is_heard && convert.flags.has(Flags::VALBLK) {
-                    self.values.insert(key, Truth { value, ..Truth::default() });
+                    self.values.insert(key, ExpectedValue { value, ..ExpectedValue::default() });
                 }
             }
             Event::Unlock(unlock) => {
                 if hold.mode.writes_value() && is_heard && unlock.flags.has(Flags::VALBLK) {
-                    self.values.insert(key, Truth { value, ..Truth::default() });
+                    self.values.insert(key, ExpectedValue { value, ..ExpectedValue::default() });
                 }
                 self.holds.entry(key).or_default().remove(&owner);
                 self.forget(key);
@@ -73,7 +73,7 @@ impl Oracle {
 
     /// Checks a refusal. A deadlock victim must have been in a wait-for cycle.
     pub fn refused(&mut self, key: Key, user: &User, why: Refusal, mode: Option<Mode>) -> Result<(), String> {
-        let is_new = user.doing == Doing::Requesting;
+        let is_new = user.state == UserState::Requesting;
         if let Some(hold) = self.holds.entry(key).or_default().get_mut(&user.owner) {
             hold.relies_on = hold.mode;
             // For a DOWN node the oracle keeps the mode that may still be in use, whatever its users requested since.
@@ -82,7 +82,7 @@ impl Oracle {
             }
         }
         match why {
-            Refusal::Deadlock if !user.was_in_circle => Err(format!("a false victim: {user:?}")),
+            Refusal::Deadlock if !user.was_in_cycle => Err(format!("a false victim: {user:?}")),
             Refusal::Deadlock | Refusal::Again | Refusal::TimedOut | Refusal::Cancelled => Ok(()),
             why => Err(format!("{user:?} is refused: {why}")),
         }
@@ -101,7 +101,7 @@ impl Oracle {
             }
         }
         let (mode, relies_on) = (grant.mode, grant.mode);
-        holds.insert(grant.owner, Hold { mode, relies_on, until: None });
+        holds.insert(grant.owner, HeldLock { mode, relies_on, until: None });
         for mode in Mode::ALL {
             let last = self.tokens.get(&(key, mode)).copied().unwrap_or(0);
             if !mode.goes_with(grant.mode) && last >= grant.token {
@@ -120,10 +120,11 @@ impl Oracle {
             return Ok(());
         }
         self.values_read += 1;
-        let truth = self.values.entry(key).or_insert(Truth { may_be_new: true, ..Truth::default() });
+        let truth =
+            self.values.entry(key).or_insert(ExpectedValue { may_be_new: true, ..ExpectedValue::default() });
         let is_kept = !truth.is_lost && value == bytes(truth.value);
         if truth.may_be_new && value == bytes(0) {
-            *truth = Truth::default();
+            *truth = ExpectedValue::default();
         } else if is_kept {
             truth.may_be_new = false;
         } else {
@@ -135,7 +136,7 @@ impl Oracle {
 
     /// A node's daemon exited while its users live on. Each pending conversion resolves to the weaker outcome.
     pub fn interrupted(&mut self, node: NodeId) {
-        self.masters_nothing(node);
+        self.clear_masters(node);
         for holds in self.holds.values_mut() {
             for (_, hold) in holds.iter_mut().filter(|(owner, _)| owner.node == node) {
                 hold.mode = hold.relies_on;
@@ -145,7 +146,7 @@ impl Oracle {
 
     /// Records a node's death. Its guarded locks count as held until `until`.
     pub fn node_gone(&mut self, node: NodeId, until: Time) {
-        self.masters_nothing(node);
+        self.clear_masters(node);
         self.dead.insert(node, until);
         for (key, holds) in &mut self.holds {
             for (_, hold) in
@@ -214,7 +215,7 @@ impl Oracle {
     }
 
     /// Forgets a node's claims to be master, when its incarnation ends or all claims are resampled.
-    pub fn masters_nothing(&mut self, node: NodeId) {
+    pub fn clear_masters(&mut self, node: NodeId) {
         for key in self.trees.remove(&node).unwrap_or_default() {
             self.masters.get_mut(&key).and_then(|masters| masters.remove(&node));
         }

@@ -2,9 +2,9 @@
 //!
 //! Invariant: a user has one pending operation at a time, plus possibly its cancel.
 
-use crate::mode::{ValueMove, value_move};
+use crate::mode::{ValueTransfer, value_transfer};
 use crate::{
-    Convert, Declare, Effect, Event, Flags, Grant, Key, LockId, Lockspace, Mode, Name, Owner, Refusal,
+    Convert, Effect, Event, Flags, Grant, Key, LockId, Lockspace, Mode, Name, Owner, Reclaim, Refusal,
     Request, Scope, Transaction, Unlock,
 };
 use base::{NodeId, Prng, Time};
@@ -13,11 +13,11 @@ use base::{NodeId, Prng, Time};
 pub const GUARDED: Lockspace = Lockspace(2);
 
 /// The tags of reclaims start here.
-pub const DECLARED: u64 = 1 << 63;
+pub const RECLAIM_TAG_BASE: u64 = 1 << 63;
 
 /// The users' locking pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Habit {
+pub enum Workload {
     /// One lock at a time, in any mode, with occasional conversions.
     One,
     /// One lock at a time, in PR and CW only, neither of which covers the other.
@@ -29,7 +29,7 @@ pub enum Habit {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Doing {
+pub enum UserState {
     Nothing,
     Requesting,
     Converting,
@@ -38,7 +38,7 @@ pub enum Doing {
 
 /// A lock that a user holds.
 #[derive(Clone, Copy, Debug)]
-pub struct Held {
+pub struct UserLock {
     pub key: Key,
     pub lock: LockId,
     pub mode: Mode,
@@ -50,28 +50,28 @@ pub struct Held {
 
 /// What an effect means for a user.
 #[derive(Clone, Copy, Debug)]
-pub enum Heard {
+pub enum UserOutcome {
     /// The pending operation is unaffected.
-    Aside,
+    Ignored,
     /// One of its locks was reclaimed.
-    Declared,
+    Reclaimed,
     Granted(Grant),
     /// Refused, leaving the lock in this mode.
     Refused(Refusal, Option<Mode>),
     /// The unlock completed.
-    Left,
+    Unlocked,
 }
 
 #[derive(Clone, Debug)]
 pub struct User {
     pub owner: Owner,
     pub transaction: Transaction,
-    habit: Habit,
+    workload: Workload,
     keys: u64,
     /// The unit of the user's timeouts, in nanoseconds.
-    pub moment: u64,
-    pub doing: Doing,
-    pub held: Vec<Held>,
+    pub time_unit: u64,
+    pub state: UserState,
+    pub held: Vec<UserLock>,
     /// The resource of the pending operation.
     pub key: Option<Key>,
     pub wanted: Option<Mode>,
@@ -87,26 +87,26 @@ pub struct User {
     /// The user releases all its locks before it requests more.
     gives_up: bool,
     /// Since when the wait is in a cycle. `was_in_cycle`: it was, or may have been, in one.
-    pub in_circle: Option<Time>,
-    pub was_in_circle: bool,
+    pub in_cycle: Option<Time>,
+    pub was_in_cycle: bool,
 }
 
-impl Habit {
+impl Workload {
     /// Maximum locks per user.
     fn locks_max(self) -> usize {
-        if matches!(self, Habit::One | Habit::Swaps) { 1 } else { 3 }
+        if matches!(self, Workload::One | Workload::Swaps) { 1 } else { 3 }
     }
 }
 
 impl User {
-    pub fn new(node: NodeId, holder: u64, habit: Habit, keys: u64) -> User {
+    pub fn new(node: NodeId, holder: u64, workload: Workload, keys: u64) -> User {
         User {
             owner: Owner { node, holder },
             transaction: Transaction(0),
-            habit,
+            workload,
             keys,
-            moment: 1,
-            doing: Doing::Nothing,
+            time_unit: 1,
+            state: UserState::Nothing,
             held: Vec::new(),
             key: None,
             wanted: None,
@@ -116,14 +116,14 @@ impl User {
             queued: None,
             cancels: None,
             gives_up: false,
-            in_circle: None,
-            was_in_circle: false,
+            in_cycle: None,
+            was_in_cycle: false,
         }
     }
 
     /// True if a request or conversion is pending.
     pub fn waits(&self) -> bool {
-        matches!(self.doing, Doing::Requesting | Doing::Converting)
+        matches!(self.state, UserState::Requesting | UserState::Converting)
     }
 
     /// The mode in which the user holds `key`.
@@ -133,13 +133,13 @@ impl User {
 
     /// The user's next operation. `clock` is its node's time. With `last` it only releases.
     pub fn step(&mut self, prng: &mut Prng, now: Time, clock: Time, tag: u64, last: bool) -> Option<Event> {
-        if self.doing != Doing::Nothing {
+        if self.state != UserState::Nothing {
             return None;
         }
-        let most = self.habit.locks_max();
+        let most = self.workload.locks_max();
         self.gives_up = (self.gives_up || last || self.held.len() >= most) && !self.held.is_empty();
-        let converts = self.habit != Habit::Exclusive && !last && prng.one_in(2);
-        (self.tag, self.since, self.in_circle, self.was_in_circle) = (tag, now, None, false);
+        let converts = self.workload != Workload::Exclusive && !last && prng.one_in(2);
+        (self.tag, self.since, self.in_cycle, self.was_in_cycle) = (tag, now, None, false);
         if self.held.is_empty() && last {
             return None;
         }
@@ -156,17 +156,17 @@ impl User {
     }
 
     /// Makes a deadlock victim release all its locks and start over.
-    pub fn is_victim(&mut self) {
+    pub fn mark_victim(&mut self) {
         self.gives_up = true;
     }
 
     fn mode(&self, prng: &mut Prng) -> Mode {
         let modes = [Mode::NL, Mode::CR, Mode::CW, Mode::PR, Mode::PR, Mode::PW, Mode::EX, Mode::EX];
-        match self.habit {
-            Habit::Exclusive => Mode::EX,
-            Habit::One => modes[prng.below(8) as usize],
-            Habit::Swaps => [Mode::PR, Mode::CW][prng.below(2) as usize],
-            Habit::Several => modes[1 + prng.below(7) as usize],
+        match self.workload {
+            Workload::Exclusive => Mode::EX,
+            Workload::One => modes[prng.below(8) as usize],
+            Workload::Swaps => [Mode::PR, Mode::CW][prng.below(2) as usize],
+            Workload::Several => modes[1 + prng.below(7) as usize],
         }
     }
 
@@ -186,17 +186,17 @@ impl User {
         let key = self.key(prng);
         let mut flags = Flags::NONE;
         let mut deadline = None;
-        if self.habit == Habit::One {
+        if self.workload == Workload::One {
             flags = Flags::VALBLK;
             if prng.one_in(5) {
                 flags = flags | Flags::NOQUEUE;
             }
-            let patience = Time(clock.0 + (2_000 + prng.below(20_000)) * self.moment);
-            deadline = prng.one_in(6).then_some(patience);
+            let timeout = Time(clock.0 + (2_000 + prng.below(20_000)) * self.time_unit);
+            deadline = prng.one_in(6).then_some(timeout);
         }
         let mode = self.mode(prng);
         self.tries = flags.has(Flags::NOQUEUE);
-        (self.doing, self.key, self.wanted) = (Doing::Requesting, Some(key), Some(mode));
+        (self.state, self.key, self.wanted) = (UserState::Requesting, Some(key), Some(mode));
         Event::Request(Request {
             tag,
             owner: self.owner,
@@ -214,11 +214,11 @@ impl User {
     fn convert(&mut self, prng: &mut Prng, tag: u64) -> Event {
         let held = self.held[prng.below(self.held.len() as u64) as usize];
         let mode = self.mode(prng);
-        (self.doing, self.key, self.wanted) = (Doing::Converting, Some(held.key), Some(mode));
-        let tries = self.habit == Habit::One && prng.one_in(5);
+        (self.state, self.key, self.wanted) = (UserState::Converting, Some(held.key), Some(mode));
+        let tries = self.workload == Workload::One && prng.one_in(5);
         self.tries = tries;
         let noqueue = if tries { Flags::NOQUEUE } else { Flags::NONE };
-        let valblk = if self.habit == Habit::One { Flags::VALBLK } else { Flags::NONE };
+        let valblk = if self.workload == Workload::One { Flags::VALBLK } else { Flags::NONE };
         Event::Convert(Convert {
             tag,
             owner: self.owner,
@@ -233,9 +233,9 @@ impl User {
 
     fn unlock(&mut self, prng: &mut Prng, tag: u64) -> Event {
         let held = self.held[prng.below(self.held.len() as u64) as usize];
-        (self.doing, self.key, self.wanted) = (Doing::Unlocking, Some(held.key), None);
+        (self.state, self.key, self.wanted) = (UserState::Unlocking, Some(held.key), None);
         self.tries = false;
-        let valblk = if self.habit == Habit::One { Flags::VALBLK } else { Flags::NONE };
+        let valblk = if self.workload == Workload::One { Flags::VALBLK } else { Flags::NONE };
         Event::Unlock(Unlock {
             tag,
             owner: self.owner,
@@ -256,28 +256,28 @@ impl User {
     ///
     /// # Errors
     /// The effect matches no pending operation.
-    pub fn hears(&mut self, told: &Effect) -> Result<Heard, String> {
-        match *told {
-            Effect::Granted(grant) if grant.tag >= DECLARED => {
+    pub fn on_effect(&mut self, output: &Effect) -> Result<UserOutcome, String> {
+        match *output {
+            Effect::Granted(grant) if grant.tag >= RECLAIM_TAG_BASE => {
                 self.declared(&grant);
-                return Ok(Heard::Declared);
+                return Ok(UserOutcome::Reclaimed);
             }
-            Effect::Blocking { .. } => return Ok(Heard::Aside),
+            Effect::Blocking { .. } => return Ok(UserOutcome::Ignored),
             Effect::Queued { tag, lock, .. } if tag == self.tag => {
                 self.queued = Some(lock);
-                return Ok(Heard::Aside);
+                return Ok(UserOutcome::Ignored);
             }
             Effect::Done { tag, .. } | Effect::Refused { tag, .. } if self.cancels == Some(tag) => {
                 self.cancels = None;
-                return Ok(Heard::Aside);
+                return Ok(UserOutcome::Ignored);
             }
-            _ if told.ended() != Some(self.tag) => return Err(format!("{self:?} is told {told:?}")),
+            _ if output.ended() != Some(self.tag) => return Err(format!("{self:?} is told {output:?}")),
             _ => {}
         }
-        Ok(match *told {
-            Effect::Granted(grant) => Heard::Granted(grant),
-            Effect::Refused { why, mode, .. } => Heard::Refused(why, mode),
-            _ => Heard::Left,
+        Ok(match *output {
+            Effect::Granted(grant) => UserOutcome::Granted(grant),
+            Effect::Refused { why, mode, .. } => UserOutcome::Refused(why, mode),
+            _ => UserOutcome::Unlocked,
         })
     }
 
@@ -285,45 +285,45 @@ impl User {
     pub fn granted(&mut self, grant: &Grant) {
         let key = self.key.unwrap();
         let before = self.held.iter().find(|held| held.key == key).map(|held| (held.mode, held.value));
-        let wrote = value_move(before.map(|(mode, _)| mode), grant.mode) == ValueMove::Write;
+        let wrote = value_transfer(before.map(|(mode, _)| mode), grant.mode) == ValueTransfer::Write;
         let value = match (grant.value, before) {
             _ if grant.mode < Mode::CW || grant.status.value_not_valid => None,
             (Some((bytes, _)), _) => Some(bytes),
-            (None, _) if wrote && self.habit == Habit::One => Some(bytes(self.tag)),
+            (None, _) if wrote && self.workload == Workload::One => Some(bytes(self.tag)),
             (None, before) => before.filter(|(mode, _)| *mode >= Mode::CW).and_then(|(_, value)| value),
         };
         self.held.retain(|held| held.key != key);
-        self.held.push(Held { key, lock: grant.lock, mode: grant.mode, value, token: grant.token });
-        (self.doing, self.queued) = (Doing::Nothing, None);
+        self.held.push(UserLock { key, lock: grant.lock, mode: grant.mode, value, token: grant.token });
+        (self.state, self.queued) = (UserState::Nothing, None);
     }
 
     /// The daemon exited: abandons the pending operation and keeps only the mode that is safe either way.
     pub fn interrupted(&mut self) {
         let (key, wanted) = (self.key, self.wanted);
-        if self.doing == Doing::Converting {
+        if self.state == UserState::Converting {
             for held in self.held.iter_mut().filter(|held| Some(held.key) == key) {
                 let new = wanted.map_or(held.mode, |wanted| held.mode.meet(wanted));
-                let writes = value_move(Some(held.mode), new) == ValueMove::Write;
+                let writes = value_transfer(Some(held.mode), new) == ValueTransfer::Write;
                 // Carried out or not, the conversion's value is now current: no other owner can have written since.
-                if writes && self.habit == Habit::One && Some(new) == wanted {
+                if writes && self.workload == Workload::One && Some(new) == wanted {
                     held.value = Some(bytes(self.tag));
                 }
                 held.value = held.value.filter(|_| new >= Mode::CW);
                 held.mode = new;
             }
         }
-        if self.doing == Doing::Unlocking {
+        if self.state == UserState::Unlocking {
             self.held.retain(|held| Some(held.key) != key);
         }
-        (self.doing, self.queued, self.cancels) = (Doing::Nothing, None, None);
+        (self.state, self.queued, self.cancels) = (UserState::Nothing, None, None);
     }
 
     /// The events that reclaim the user's locks from a restarted daemon.
-    pub fn declares(&self) -> Vec<Event> {
-        let declare = |held: &Held| {
+    pub fn reclaims(&self) -> Vec<Event> {
+        let declare = |held: &UserLock| {
             let (owner, transaction) = (self.owner, self.transaction);
             let request = Request {
-                tag: DECLARED + held.token,
+                tag: RECLAIM_TAG_BASE + held.token,
                 owner,
                 transaction,
                 lockspace: held.key.lockspace,
@@ -334,20 +334,21 @@ impl User {
                 flags: Flags::NONE,
                 deadline: None,
             };
-            Event::Declare(Declare { request, value: held.value, token: held.token })
+            Event::Declare(Reclaim { request, value: held.value, token: held.token })
         };
         self.held.iter().map(declare).collect()
     }
 
     /// Records the new id of a reclaimed lock.
     fn declared(&mut self, grant: &Grant) {
-        let is_it = |held: &&mut Held| DECLARED + held.token == grant.tag && held.mode == grant.mode;
+        let is_it =
+            |held: &&mut UserLock| RECLAIM_TAG_BASE + held.token == grant.tag && held.mode == grant.mode;
         let held = self.held.iter_mut().find(is_it).expect("what is declared is what is granted");
         held.lock = grant.lock;
     }
 
     /// Ends the pending operation, leaving the lock in `mode`.
-    pub fn has_left(&mut self, mode: Option<Mode>) {
+    pub fn finish(&mut self, mode: Option<Mode>) {
         let key = self.key.unwrap();
         match mode {
             None => self.held.retain(|held| held.key != key),
@@ -355,7 +356,7 @@ impl User {
                 self.held.iter_mut().filter(|held| held.key == key).for_each(|held| held.mode = mode);
             }
         }
-        (self.doing, self.queued) = (Doing::Nothing, None);
+        (self.state, self.queued) = (UserState::Nothing, None);
     }
 }
 

@@ -3,18 +3,18 @@
 //! Invariant: the same seed gives the same run, with or without a history. Views reach each node in order. All randomness comes
 //! from the seed.
 
+mod effects;
 mod faults;
 mod machine;
 mod network;
+mod report;
 mod restarts;
-mod seen;
-mod told;
 
-use super::circles;
+use super::cycles;
 use super::oracle::Oracle;
-use super::users::{Doing, Habit, User};
+use super::users::{User, UserState, Workload};
 use crate::Envelope;
-use crate::node::{Canary, Effect, Event, Member, Note};
+use crate::node::{Canary, Effect, Event, JournalEntry, Member};
 use base::{Epoch, Incarnation, NodeId, Prng, Time};
 use faults::Fault;
 use machine::Machine;
@@ -28,20 +28,20 @@ const BUSY: u64 = 60_000;
 /// The cluster must be quiescent by this time.
 const REST_BY: u64 = 1_000_000;
 /// How long a wait lasts before it triggers a deadlock search.
-pub const PATIENCE: u64 = 3_000;
+pub const DEADLOCK_TIMEOUT: u64 = 3_000;
 /// A request issued up to this much later than another may still be queued ahead of it.
-pub const OVERTAKES: u64 = 16_000;
+pub const REORDER_WINDOW: u64 = 16_000;
 /// Maximum simulation steps per node.
 const STEPS_MAX: u64 = 200_000;
 const HISTORY_LINES: usize = 2000;
 
 /// The kinds of fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Weather {
+pub enum FaultSet {
     /// Crashes and partitions.
     Deaths,
     /// Every kind.
-    Storm,
+    All,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,8 +52,8 @@ pub struct Plan {
     pub faults: u32,
     /// The number of daemon restarts, which the users survive.
     pub restarts: u32,
-    pub weather: Weather,
-    pub habit: Habit,
+    pub fault_set: FaultSet,
+    pub workload: Workload,
     /// The number of resources.
     pub keys: u64,
     /// Maximum idle cached locks, and empty trees, per node.
@@ -68,8 +68,8 @@ impl Default for Plan {
             users: 3,
             faults: 0,
             restarts: 0,
-            weather: Weather::Deaths,
-            habit: Habit::One,
+            fault_set: FaultSet::Deaths,
+            workload: Workload::One,
             keys: 6,
             idle_max: 3,
             canary: Canary::None,
@@ -77,7 +77,7 @@ impl Default for Plan {
     }
 }
 
-pub enum Happening {
+pub enum SimEvent {
     Arrives {
         to: NodeId,
         to_life: Incarnation,
@@ -88,7 +88,7 @@ pub enum Happening {
         epoch: Epoch,
         members: Vec<Member>,
     },
-    UserActs {
+    UserStep {
         node: NodeId,
         user: usize,
     },
@@ -102,18 +102,18 @@ pub enum Happening {
         fault: Fault,
     },
     LeaseEnds(NodeId, Incarnation),
-    GoesOn(NodeId, Incarnation),
-    Declared(NodeId),
+    Unpauses(NodeId, Incarnation),
+    DeclaredDown(NodeId),
     Fenced(NodeId),
     Returns(NodeId),
     /// A daemon restarts. Its users' reclaims and the end of the grace period follow.
     Resumes(NodeId, Incarnation),
-    UserDeclares {
+    UserReclaims {
         node: NodeId,
         life: Incarnation,
         user: usize,
     },
-    AllDeclared(NodeId, Incarnation),
+    ReclaimEnds(NodeId, Incarnation),
 }
 
 pub struct World {
@@ -121,7 +121,7 @@ pub struct World {
     prng: Prng,
     now: Time,
     order: u64,
-    agenda: BTreeMap<(Time, u64), Happening>,
+    event_queue: BTreeMap<(Time, u64), SimEvent>,
     machines: BTreeMap<NodeId, Machine>,
     members: BTreeMap<NodeId, Member>,
     epoch: Epoch,
@@ -133,7 +133,7 @@ pub struct World {
     /// The time of the last fault or view change.
     disturbed: Time,
     users_acted: bool,
-    oldest_circle: Option<Time>,
+    oldest_cycle: Option<Time>,
     /// The number of messages between nodes.
     pub messages: u64,
     pub victims: u64,
@@ -150,7 +150,7 @@ impl World {
             prng: Prng::new(seed),
             now: Time(1),
             order: 0,
-            agenda: BTreeMap::new(),
+            event_queue: BTreeMap::new(),
             machines: BTreeMap::new(),
             members: BTreeMap::new(),
             epoch: Epoch(0),
@@ -161,7 +161,7 @@ impl World {
             last_holder: 0,
             disturbed: Time(0),
             users_acted: false,
-            oldest_circle: None,
+            oldest_cycle: None,
             messages: 0,
             victims: 0,
             declared: 0,
@@ -171,13 +171,13 @@ impl World {
         for node in 1..=plan.nodes {
             world.start(NodeId(node), Incarnation(1));
         }
-        world.agree();
+        world.publish_view();
         world.plan_faults();
         world.plan_restarts();
         world
     }
 
-    fn note(&mut self, line: impl FnOnce() -> String) {
+    fn log(&mut self, line: impl FnOnce() -> String) {
         let Some(history) = &mut self.history else { return };
         if history.len() >= HISTORY_LINES {
             history.pop_front();
@@ -185,18 +185,18 @@ impl World {
         history.push_back(format!("{} {}", self.now.0, line()));
     }
 
-    fn later(&mut self, length: u64, happening: Happening) {
-        self.at(Time(self.now.0 + length), happening);
+    fn later(&mut self, length: u64, event: SimEvent) {
+        self.at(Time(self.now.0 + length), event);
     }
 
-    fn at(&mut self, when: Time, happening: Happening) {
+    fn at(&mut self, when: Time, event: SimEvent) {
         self.order += 1;
-        self.agenda.insert((when, self.order), happening);
+        self.event_queue.insert((when, self.order), event);
     }
 
     /// Runs until the cluster is quiescent.
     pub fn run(&mut self) -> Result<(), String> {
-        while let Some(((when, _), happening)) = self.agenda.pop_first() {
+        while let Some(((when, _), event)) = self.event_queue.pop_first() {
             if when.0 > REST_BY {
                 return self.at_rest();
             }
@@ -205,115 +205,117 @@ impl World {
             if self.steps > STEPS_MAX * u64::from(self.plan.nodes) {
                 return Err("it goes round and round".to_owned());
             }
-            self.happen(happening)?;
-            self.circles()?;
+            self.step(event)?;
+            self.check_cycles()?;
         }
         self.at_rest()
     }
 
     /// Checks that no user waits and no message is in flight. Timers may remain.
     fn at_rest(&self) -> Result<(), String> {
-        if self.agenda.values().any(|happening| !matches!(happening, Happening::Tick(..))) {
+        if self.event_queue.values().any(|event| !matches!(event, SimEvent::Tick(..))) {
             return Err("no rest".to_owned());
         }
         for (id, machine) in self.machines.iter().filter(|(_, machine)| machine.runs) {
-            let busy = |user: &&User| user.doing != Doing::Nothing || !user.held.is_empty();
+            let busy = |user: &&User| user.state != UserState::Nothing || !user.held.is_empty();
             if let Some(user) = machine.users.iter().find(busy) {
                 let key = user.key.unwrap();
-                return Err(format!("{id} at rest, and not served: {user:?}\n{}", self.tokens(&key)));
+                return Err(format!("{id} at rest, and not served: {user:?}\n{}", self.describe(&key)));
             }
         }
         Ok(())
     }
 
-    fn happen(&mut self, happening: Happening) -> Result<(), String> {
-        let Some(happening) = self.unless_paused(happening) else { return Ok(()) };
-        match happening {
-            Happening::Arrives { to, to_life, envelope } => {
+    fn step(&mut self, event: SimEvent) -> Result<(), String> {
+        let Some(event) = self.unless_paused(event) else { return Ok(()) };
+        match event {
+            SimEvent::Arrives { to, to_life, envelope } => {
                 let receiver = &self.machines[&to];
-                if receiver.life != to_life || receiver.is_deaf {
+                if receiver.incarnation != to_life || receiver.drops_incoming {
                     return Ok(());
                 }
-                self.show(to, Event::Message(*envelope))
+                self.apply_event(to, Event::Message(*envelope))
             }
-            Happening::View { to, epoch, members } => self.view(to, epoch, members),
-            Happening::UserActs { node, user } => self.user_acts(node, user),
-            Happening::UserCancels { node, tag } => self.user_cancels(node, tag),
-            Happening::Tick(node, life) => {
+            SimEvent::View { to, epoch, members } => self.view(to, epoch, members),
+            SimEvent::UserStep { node, user } => self.user_acts(node, user),
+            SimEvent::UserCancels { node, tag } => self.user_cancels(node, tag),
+            SimEvent::Tick(node, incarnation) => {
                 let machine = self.machines.get_mut(&node).unwrap();
-                if machine.life != life {
+                if machine.incarnation != incarnation {
                     return Ok(());
                 }
                 machine.next_tick = None;
-                self.show(node, Event::Tick)
+                self.apply_event(node, Event::Tick)
             }
-            Happening::Fault { node, fault } => self.fault(node, fault),
-            Happening::LeaseEnds(node, life) => {
-                if self.machines[&node].life == life {
+            SimEvent::Fault { node, fault } => self.fault(node, fault),
+            SimEvent::LeaseEnds(node, incarnation) => {
+                if self.machines[&node].incarnation == incarnation {
                     self.ends(node);
                 }
                 Ok(())
             }
-            Happening::GoesOn(node, life) => self.goes_on(node, life),
-            Happening::Declared(node) => {
+            SimEvent::Unpauses(node, incarnation) => self.unpause(node, incarnation),
+            SimEvent::DeclaredDown(node) => {
                 self.declared(node);
                 Ok(())
             }
-            Happening::Fenced(node) => {
+            SimEvent::Fenced(node) => {
                 self.fenced(node);
                 Ok(())
             }
-            Happening::Returns(node) => {
+            SimEvent::Returns(node) => {
                 self.returns(node);
                 Ok(())
             }
-            Happening::Resumes(node, life) => {
-                self.resumes(node, life);
+            SimEvent::Resumes(node, incarnation) => {
+                self.resumes(node, incarnation);
                 Ok(())
             }
-            Happening::UserDeclares { node, life, user } => self.user_declares(node, life, user),
-            Happening::AllDeclared(node, life) => self.all_declared(node, life),
+            SimEvent::UserReclaims { node, life: incarnation, user } => {
+                self.user_reclaims(node, incarnation, user)
+            }
+            SimEvent::ReclaimEnds(node, incarnation) => self.end_reclaim(node, incarnation),
         }
     }
 
     /// Queues an event if its machine is paused. Drops a message that the network loses.
-    fn unless_paused(&mut self, happening: Happening) -> Option<Happening> {
-        let node = match &happening {
-            Happening::Arrives { to, envelope, .. } => {
-                if !self.network.is_heard(self.now, (envelope.from, envelope.life), *to) {
+    fn unless_paused(&mut self, event: SimEvent) -> Option<SimEvent> {
+        let node = match &event {
+            SimEvent::Arrives { to, envelope, .. } => {
+                if !self.network.is_delivered(self.now, (envelope.from, envelope.life), *to) {
                     return None;
                 }
                 to
             }
-            Happening::View { to, .. } => to,
-            Happening::UserActs { node, .. } | Happening::UserCancels { node, .. } => node,
-            Happening::Tick(node, _) => node,
-            Happening::UserDeclares { node, .. } | Happening::AllDeclared(node, _) => node,
-            _ => return Some(happening),
+            SimEvent::View { to, .. } => to,
+            SimEvent::UserStep { node, .. } | SimEvent::UserCancels { node, .. } => node,
+            SimEvent::Tick(node, _) => node,
+            SimEvent::UserReclaims { node, .. } | SimEvent::ReclaimEnds(node, _) => node,
+            _ => return Some(event),
         };
         match self.machines.get_mut(node) {
             Some(machine) if machine.is_paused && machine.runs => {
-                machine.held.push_back(happening);
+                machine.held.push_back(event);
                 None
             }
-            _ => Some(happening),
+            _ => Some(event),
         }
     }
 
     /// Delivers a view, sometimes twice, unless it is for an earlier incarnation or the node receives nothing.
     fn view(&mut self, to: NodeId, epoch: Epoch, members: Vec<Member>) -> Result<(), String> {
         let machine = self.machines.get_mut(&to).unwrap();
-        let is_in_it = members.iter().any(|member| member.node == to && member.life == machine.life);
-        if machine.is_deaf || !is_in_it || epoch < machine.epoch {
+        let is_in_it = members.iter().any(|member| member.node == to && member.life == machine.incarnation);
+        if machine.drops_incoming || !is_in_it || epoch < machine.epoch {
             return Ok(());
         }
         let is_first = machine.epoch < epoch;
         machine.epoch = epoch;
         if is_first && self.prng.one_in(8) {
             let again = self.prng.below(500);
-            self.later(again, Happening::View { to, epoch, members: members.clone() });
+            self.later(again, SimEvent::View { to, epoch, members: members.clone() });
         }
-        self.show(to, Event::View { epoch, members })
+        self.apply_event(to, Event::View { epoch, members })
     }
 
     fn user_acts(&mut self, node: NodeId, user: usize) -> Result<(), String> {
@@ -324,51 +326,51 @@ impl World {
             return Ok(());
         };
         if !machine.may_act() {
-            self.later(100, Happening::UserActs { node, user });
+            self.later(100, SimEvent::UserStep { node, user });
             return Ok(());
         }
-        let clock = machine.clock.shows(now);
+        let clock = machine.clock.local_time(now);
         self.users_acted = true;
         let acting = &mut machine.users[user];
         let Some(event) = acting.step(&mut self.prng, now, clock, tag, last) else { return Ok(()) };
         let (key, owner, waits) = (acting.key.unwrap(), acting.owner, acting.waits());
-        self.oracle.asks(key, owner, &event, tag);
-        self.note(|| format!("{node} user {event:?}"));
-        if waits && self.plan.weather == Weather::Storm && self.prng.one_in(8) {
-            let patience = self.prng.below(6_000);
-            self.later(patience, Happening::UserCancels { node, tag });
+        self.oracle.on_request(key, owner, &event, tag);
+        self.log(|| format!("{node} user {event:?}"));
+        if waits && self.plan.fault_set == FaultSet::All && self.prng.one_in(8) {
+            let timeout = self.prng.below(6_000);
+            self.later(timeout, SimEvent::UserCancels { node, tag });
         }
         // Update the oracle first, since a request that closes a cycle may be refused at once.
-        self.circles()?;
-        self.show(node, Event::User(event))
+        self.check_cycles()?;
+        self.apply_event(node, Event::User(event))
     }
 
-    fn show(&mut self, to: NodeId, event: Event) -> Result<(), String> {
+    fn apply_event(&mut self, to: NodeId, event: Event) -> Result<(), String> {
         if !self.machines[&to].runs {
             return Ok(());
         }
         if let Event::Message(envelope) = &event {
-            self.note(|| format!("{} -> {to} era {}: {:?}", envelope.from, envelope.era, envelope.message));
+            self.log(|| format!("{} -> {to} era {}: {:?}", envelope.from, envelope.era, envelope.message));
         }
         let machine = self.machines.get_mut(&to).unwrap();
         let mut effects = Vec::new();
-        machine.node.handle(machine.clock.shows(self.now), event, &mut effects);
-        for Note { key, value } in machine.node.notes() {
+        machine.node.handle(machine.clock.local_time(self.now), event, &mut effects);
+        for JournalEntry { key, value } in machine.node.notes() {
             match value {
-                Some(value) => machine.notes.insert(key, value),
-                None => machine.notes.remove(&key),
+                Some(value) => machine.journal.insert(key, value),
+                None => machine.journal.remove(&key),
             };
         }
-        let due = machine.node.next_deadline().map(|due| machine.clock.moment(due));
+        let due = machine.node.next_deadline().map(|due| machine.clock.global_time(due));
         if let Some(due) = due.filter(|due| machine.next_tick.is_none_or(|tick| tick > *due)) {
             machine.next_tick = Some(due);
-            let life = machine.life;
-            self.at(Time(due.0.max(self.now.0 + 1)), Happening::Tick(to, life));
+            let incarnation = machine.incarnation;
+            self.at(Time(due.0.max(self.now.0 + 1)), SimEvent::Tick(to, incarnation));
         }
         for effect in effects {
             match effect {
                 Effect::Send { to: receiver, envelope } => self.send(to, receiver, envelope),
-                Effect::User(told) => self.told(to, told)?,
+                Effect::User(output) => self.on_effect(to, output)?,
             }
         }
         let machine = &self.machines[&to];
@@ -383,6 +385,6 @@ impl World {
         };
         let envelope = Box::new(envelope);
         let when = self.network.arrival(&mut self.prng, self.now, from, to);
-        self.at(when, Happening::Arrives { to, to_life, envelope });
+        self.at(when, SimEvent::Arrives { to, to_life, envelope });
     }
 }

@@ -11,7 +11,7 @@ use crate::rpc::{FORMAT, Registration};
 use crate::transport::Transport;
 use crate::{Client, Options};
 use base::{Incarnation, NodeId, Prng, Time};
-use membership::{Lease, Lessor, Node, NodeState, Timeouts, View};
+use membership::{Lease, LeaseWriter, Node, NodeState, Timeouts, View};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub struct Daemon {
     pub client: Client,
     pub objects: Arc<ObjectServer>,
     pub has_store: bool,
-    lessor: Lessor,
+    lessor: LeaseWriter,
 }
 
 pub struct Machine {

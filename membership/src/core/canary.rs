@@ -10,56 +10,56 @@ pub enum Canary {
     None,
     /// A master grants leases that outlast its own.
     #[cfg(test)]
-    GrantsBlindly,
+    GrantsBeyondOwnLease,
     /// A node keeps serving after its lease has expired.
     #[cfg(test)]
-    KeepsItsLease,
+    KeepsExpiredLease,
     /// A master declares nodes DOWN without going through the Raft log.
     #[cfg(test)]
-    DecidesAlone,
+    BypassesLog,
     /// A master that was elected early declares nodes DOWN at once, although the previous master may be alive.
     #[cfg(test)]
-    JudgesAtOnce,
+    SkipsEarlyElectionWait,
     /// When it enters or leaves observer mode, a master ignores leases granted in the other mode or by the previous master.
     #[cfg(test)]
-    GoesOverBlindly,
+    IgnoresModeSwitch,
     /// Not a bug: simulates an older version that does not know `Operation::DirectMax`.
     #[cfg(test)]
     IsOlder,
 }
 
 impl Canary {
-    pub(super) fn grants_blindly(self) -> bool {
+    pub(super) fn grants_beyond_own_lease(self) -> bool {
         #[cfg(test)]
-        return self == Canary::GrantsBlindly;
+        return self == Canary::GrantsBeyondOwnLease;
         #[cfg(not(test))]
         false
     }
 
-    pub(super) fn keeps_its_lease(self) -> bool {
+    pub(super) fn keeps_expired_lease(self) -> bool {
         #[cfg(test)]
-        return self == Canary::KeepsItsLease;
+        return self == Canary::KeepsExpiredLease;
         #[cfg(not(test))]
         false
     }
 
-    pub(super) fn judges_at_once(self) -> bool {
+    pub(super) fn skips_early_election_wait(self) -> bool {
         #[cfg(test)]
-        return self == Canary::JudgesAtOnce;
+        return self == Canary::SkipsEarlyElectionWait;
         #[cfg(not(test))]
         false
     }
 
-    pub(super) fn goes_over_blindly(self) -> bool {
+    pub(super) fn ignores_mode_switch(self) -> bool {
         #[cfg(test)]
-        return self == Canary::GoesOverBlindly;
+        return self == Canary::IgnoresModeSwitch;
         #[cfg(not(test))]
         false
     }
 
-    pub(super) fn decides_alone(self) -> bool {
+    pub(super) fn bypasses_log(self) -> bool {
         #[cfg(test)]
-        return self == Canary::DecidesAlone;
+        return self == Canary::BypassesLog;
         #[cfg(not(test))]
         false
     }
@@ -67,8 +67,8 @@ impl Canary {
     #[cfg(test)]
     pub(super) fn is_older_than(self, command: &[u8]) -> bool {
         use prost::Message as _;
-        let act = crate::Command::decode(command).ok().and_then(|command| command.act);
-        self == Canary::IsOlder && matches!(act, Some(crate::Act::DirectMax(_)))
+        let operation = crate::Command::decode(command).ok().and_then(|command| command.act);
+        self == Canary::IsOlder && matches!(operation, Some(crate::Operation::DirectMax(_)))
     }
 
     #[cfg(not(test))]

@@ -1,9 +1,9 @@
 //! The membership core's settings, inputs and outputs.
 
-use crate::command::Fenced;
-use crate::heartbeat::{Echo, Heartbeat};
-use crate::table::{Feed, Table};
-use crate::talk::{Answer, DataDaemon, Request};
+use crate::command::FenceReport;
+use crate::heartbeat::{Heartbeat, LeaseReply};
+use crate::rpc::{DataDaemonState, Request, RpcReply};
+use crate::table::{Table, TableUpdate};
 use crate::timings::Timings;
 use crate::wire::{Node, View};
 use base::{Epoch, NodeId, Time};
@@ -30,7 +30,7 @@ pub struct Config {
 
 /// The state that a node reads from its disk at start-up.
 #[derive(Clone, Debug, PartialEq)]
-pub struct OnDisk {
+pub struct StoredState {
     /// The recovered Raft state.
     pub log: RecoveredState,
     /// The last saved table.
@@ -77,12 +77,12 @@ pub enum Event {
         /// The replying node.
         from: NodeId,
         /// The decoded reply.
-        answer: Answer,
+        answer: RpcReply,
     },
     /// This node's `ssid --data` became available or unavailable.
     DataUp(bool),
     /// The data daemon's state, as its heartbeats show it.
-    DataDaemon(DataDaemon),
+    DataDaemon(DataDaemonState),
     /// A Raft message from an authenticated sender.
     Log(Envelope),
     /// This write and all earlier ones are durable.
@@ -96,7 +96,7 @@ pub enum Event {
     /// The snapshot could not be written; the core retries later.
     SnapshotFailed,
     /// The result of an [`Effect::Fence`].
-    Fenced(Fenced),
+    Fenced(FenceReport),
 }
 
 /// An output of the core. Effects must be executed in order.
@@ -107,11 +107,11 @@ pub enum Effect {
     /// Send this Raft message.
     Log(Envelope),
     /// Publish these committed transitions.
-    Publish(Feed),
+    Publish(TableUpdate),
     /// Set this node's lease expiry; `None` if it has no lease.
     Lease(Option<Time>),
     /// Send this lease reply to the `ssi-init` that sent the heartbeat.
-    Echo(Echo),
+    Echo(LeaseReply),
     /// Make calls to this peer fail at once, or allow them again.
     Down {
         /// The peer's node.
@@ -140,7 +140,7 @@ pub enum Effect {
         /// The request's id.
         id: RequestId,
         /// The reply to send.
-        answer: Answer,
+        answer: RpcReply,
     },
     /// Fence this DOWN incarnation, then report [`Event::Fenced`].
     Fence {

@@ -14,6 +14,9 @@ use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
+#[doc(hidden)]
+pub use crate::compat::fencing_agent::*;
+
 /// The maximum bytes kept of an agent's output.
 pub const OUTPUT_BYTES_MAX: usize = 4_096;
 /// How long to wait for output after the agent exits, since a child may hold the pipe open.
@@ -21,7 +24,7 @@ const DRAIN: Duration = Duration::from_millis(200);
 
 /// The result of one agent run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct AgentReport {
     /// The exit code; `None` if the agent was killed or never ran.
     pub code: Option<i32>,
     /// The agent's standard error or, if that is blank, its standard output.
@@ -30,18 +33,18 @@ pub struct Report {
     pub fault: Option<String>,
 }
 
-impl Report {
+impl AgentReport {
     /// The result to pass to [`super::Fencer`].
     ///
     /// # Errors
     /// Why the node cannot be considered off.
     pub fn result(&self) -> Result<(), String> {
-        let words = if self.words.is_empty() { String::new() } else { format!(" ({})", self.words) };
+        let output = if self.words.is_empty() { String::new() } else { format!(" ({})", self.words) };
         match (&self.fault, self.code) {
-            (Some(fault), _) => Err(format!("{fault}{words}")),
+            (Some(fault), _) => Err(format!("{fault}{output}")),
             (None, Some(0)) => Ok(()),
-            (None, Some(code)) => Err(format!("exit code {code}{words}")),
-            (None, None) => Err(format!("it was killed{words}")),
+            (None, Some(code)) => Err(format!("exit code {code}{output}")),
+            (None, None) => Err(format!("it was killed{output}")),
         }
     }
 
@@ -54,50 +57,57 @@ impl Report {
         }
     }
 
-    fn failed(fault: String) -> Report {
-        Report { code: None, words: String::new(), fault: Some(fault) }
+    fn failed(fault: String) -> AgentReport {
+        AgentReport { code: None, words: String::new(), fault: Some(fault) }
     }
 }
 
 /// Runs the device's agent for the node called `name`, until it exits or times out.
-pub async fn run(device: &Device, action: Action, name: &str) -> Report {
+pub async fn run(device: &Device, action: Action, name: &str) -> AgentReport {
     let mut command = Command::new(&device.agent);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.process_group(0).kill_on_drop(true).current_dir("/");
     let mut child = match command.spawn() {
         Ok(child) => child,
-        Err(error) => return Report::failed(format!("it cannot be started: {error}")),
+        Err(error) => return AgentReport::failed(format!("it cannot be started: {error}")),
     };
-    let group = Group::of(&child);
-    let talk = talk(&mut child, device.request(action, name));
+    let group = ProcessGroup::of(&child);
+    let talk = communicate(&mut child, device.request(action, name));
     match tokio::time::timeout(device.timeout, talk).await {
-        Ok((status, words)) => report(status, words),
+        Ok((status, output)) => report(status, output),
         Err(_) => {
             drop(group);
             // The agent was killed, so this reaps it at once.
             let _ = child.wait().await;
-            Report::failed(format!("it did not end within {} s and was killed", device.timeout.as_secs()))
+            AgentReport::failed(format!(
+                "it did not end within {} s and was killed",
+                device.timeout.as_secs()
+            ))
         }
     }
 }
 
-fn report(status: std::io::Result<ExitStatus>, words: String) -> Report {
+fn report(status: std::io::Result<ExitStatus>, output: String) -> AgentReport {
     match status {
-        Ok(status) => Report { code: status.code(), words, fault: None },
-        Err(error) => Report { code: None, words, fault: Some(format!("it cannot be waited for: {error}")) },
+        Ok(status) => AgentReport { code: status.code(), words: output, fault: None },
+        Err(error) => AgentReport {
+            code: None,
+            words: output,
+            fault: Some(format!("it cannot be waited for: {error}")),
+        },
     }
 }
 
 /// An agent's process group, which is killed on drop so that no process outlives the run.
-struct Group(Option<Pid>);
+struct ProcessGroup(Option<Pid>);
 
-impl Group {
-    fn of(child: &Child) -> Group {
-        Group(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)))
+impl ProcessGroup {
+    fn of(child: &Child) -> ProcessGroup {
+        ProcessGroup(child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)))
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(group) = self.0.take() {
             // Fails harmlessly if all processes have exited.
@@ -106,7 +116,7 @@ impl Drop for Group {
     }
 }
 
-async fn talk(child: &mut Child, request: String) -> (std::io::Result<ExitStatus>, String) {
+async fn communicate(child: &mut Child, request: String) -> (std::io::Result<ExitStatus>, String) {
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let mut said = (Vec::new(), Vec::new());
     let status = {
@@ -143,15 +153,15 @@ async fn read(pipe: Option<impl AsyncRead + Unpin>, kept: &mut Vec<u8>) {
 
 /// The agents that are currently running. Needs a tokio runtime.
 #[derive(Debug)]
-pub struct Crew {
+pub struct RunningAgents {
     ended: mpsc::UnboundedSender<Event>,
     running: BTreeMap<RunId, AbortHandle>,
 }
 
-impl Crew {
+impl RunningAgents {
     /// Each agent's exit is sent to `ended` as [`Event::Ended`]. [`super::fencer::RUNNING_MAX`] bounds that channel.
-    pub fn new(ended: mpsc::UnboundedSender<Event>) -> Crew {
-        Crew { ended, running: BTreeMap::new() }
+    pub fn new(ended: mpsc::UnboundedSender<Event>) -> RunningAgents {
+        RunningAgents { ended, running: BTreeMap::new() }
     }
 
     /// Starts or kills an agent, and ignores other effects.

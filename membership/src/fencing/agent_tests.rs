@@ -15,7 +15,7 @@ fn script(dir: &Path, name: &str, body: &str) -> PathBuf {
     path
 }
 
-async fn ran(body: &str, timeout_ms: u64) -> Report {
+async fn ran(body: &str, timeout_ms: u64) -> AgentReport {
     let dir = tempfile::tempdir().unwrap();
     let agent = script(dir.path(), "agent", body);
     let device = Device { timeout: Duration::from_millis(timeout_ms), ..device(agent.to_str().unwrap()) };
@@ -96,14 +96,14 @@ async fn a_fencer_goes_through_its_levels_with_real_agents() {
         ["/nowhere/none", bad.to_str().unwrap(), good.to_str().unwrap()].map(|agent| vec![device(agent)]);
     let mut fencer = Fencer::new([("node2".to_owned(), levels.to_vec())].into());
     let (sender, mut receiver) = mpsc::unbounded_channel();
-    let mut crew = Crew::new(sender);
+    let mut agents = RunningAgents::new(sender);
     let mut event =
         Event::Fence { node: NodeId(2), name: "node2".into(), life: Incarnation(3), harmless: None };
     let mut runs = 0;
     let by = loop {
         let mut effects = Vec::new();
         fencer.handle(Time(1), event, &mut effects);
-        effects.iter().for_each(|effect| crew.carry_out(effect));
+        effects.iter().for_each(|effect| agents.carry_out(effect));
         runs += effects.iter().filter(|effect| matches!(effect, Effect::Run { .. })).count();
         if let Some(Effect::Fenced { by, .. }) = effects.pop() {
             break by;
@@ -121,13 +121,13 @@ async fn a_run_that_is_given_up_leaves_no_process() {
     rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR).unwrap();
     let agent = script(dir.path(), "agent", &format!("echo $$ > {}; sleep 600", fifo.display()));
     let (sender, mut receiver) = mpsc::unbounded_channel();
-    let mut crew = Crew::new(sender);
+    let mut agents = RunningAgents::new(sender);
     let run = RunId(1);
-    crew.carry_out(&Effect::Run { run, name: "node2".into(), device: device(agent.to_str().unwrap()) });
+    agents.carry_out(&Effect::Run { run, name: "node2".into(), device: device(agent.to_str().unwrap()) });
     let pid = tokio::task::spawn_blocking(move || std::fs::read_to_string(fifo)).await;
     let pid = pid.unwrap().unwrap().trim().to_owned();
-    crew.carry_out(&Effect::Kill(run));
-    drop(crew);
+    agents.carry_out(&Effect::Kill(run));
+    drop(agents);
     assert!(receiver.recv().await.is_none(), "nobody speaks any more: the task has ended");
     assert!(ends(&pid), "{pid}");
 }

@@ -10,6 +10,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::fencing_device::*;
+
 /// The maximum number of devices in a level.
 pub const DEVICES_MAX: usize = 8;
 /// The maximum number of levels for a node.
@@ -82,13 +85,13 @@ impl fmt::Debug for Device {
 pub type Level = Vec<Device>;
 
 /// The levels of each node, by name. Those of [`ANY`] apply to nodes without their own.
-pub type Plan = BTreeMap<String, Vec<Level>>;
+pub type FencePlan = BTreeMap<String, Vec<Level>>;
 
 /// The wildcard for all nodes that are not named.
 pub const ANY: &str = "*";
 
 /// The levels of the node called `name`.
-pub fn levels<'a>(plan: &'a Plan, name: &str) -> &'a [Level] {
+pub fn levels<'a>(plan: &'a FencePlan, name: &str) -> &'a [Level] {
     plan.get(name).or_else(|| plan.get(ANY)).map_or(&[], Vec::as_slice)
 }
 
@@ -105,7 +108,7 @@ pub(super) fn steps(level: &[Device]) -> Vec<Device> {
 
 /// An error in a device's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
+pub enum DeviceError {
     /// No agent is named.
     #[error("no agent is named")]
     NoAgent,
@@ -134,30 +137,30 @@ impl Device {
     ///
     /// # Errors
     /// [`DeviceError`], which never quotes a value.
-    pub fn check(&self) -> Result<(), Fault> {
+    pub fn check(&self) -> Result<(), DeviceError> {
         if self.agent.as_os_str().is_empty() {
-            return Err(Fault::NoAgent);
+            return Err(DeviceError::NoAgent);
         }
         if !matches!(self.action, Action::Off | Action::Reboot) {
-            return Err(Fault::Action(self.action.name()));
+            return Err(DeviceError::Action(self.action.name()));
         }
         if self.timeout < Duration::from_secs(1) || self.timeout > TIMEOUT_MAX {
-            return Err(Fault::Timeout);
+            return Err(DeviceError::Timeout);
         }
         if self.retries > RETRIES_MAX {
-            return Err(Fault::TooMany("retries", RETRIES_MAX as usize));
+            return Err(DeviceError::TooMany("retries", RETRIES_MAX as usize));
         }
         if self.parameters.len() > PARAMETERS_MAX {
-            return Err(Fault::TooMany("parameters", PARAMETERS_MAX));
+            return Err(DeviceError::TooMany("parameters", PARAMETERS_MAX));
         }
         for (name, value) in &self.parameters {
             let plain = |c: char| c.is_ascii_alphanumeric() || "_-.".contains(c);
             let sayable = !name.is_empty() && name.chars().all(plain);
             if !sayable || value.len() > VALUE_BYTES_MAX || value.contains(['\n', '\r', '\0']) {
-                return Err(Fault::Parameter(name.clone()));
+                return Err(DeviceError::Parameter(name.clone()));
             }
             if ["action", "option", "nodename"].contains(&name.as_str()) {
-                return Err(Fault::Ours(name.clone()));
+                return Err(DeviceError::Ours(name.clone()));
             }
         }
         Ok(())
@@ -182,12 +185,12 @@ impl Device {
 ///
 /// # Errors
 /// [`DeviceError`].
-pub fn check_levels(levels: &[Level]) -> Result<(), Fault> {
+pub fn check_levels(levels: &[Level]) -> Result<(), DeviceError> {
     if levels.len() > LEVELS_MAX {
-        return Err(Fault::TooMany("levels of a node", LEVELS_MAX));
+        return Err(DeviceError::TooMany("levels of a node", LEVELS_MAX));
     }
     if levels.iter().any(|level| level.len() > DEVICES_MAX) {
-        return Err(Fault::TooMany("devices of a level", DEVICES_MAX));
+        return Err(DeviceError::TooMany("devices of a level", DEVICES_MAX));
     }
     levels.iter().flatten().try_for_each(Device::check)
 }
@@ -219,11 +222,11 @@ pub(crate) mod tests {
 
     #[test]
     fn a_node_that_is_not_named_has_the_levels_of_any() {
-        let plan: Plan =
+        let plan: FencePlan =
             [("node2".into(), vec![vec![device("a")]]), (ANY.into(), vec![vec![device("b")]])].into();
         let first = |name| levels(&plan, name)[0][0].agent.clone();
         assert_eq!((first("node2"), first("node3")), ("a".into(), "b".into()));
-        assert!(levels(&Plan::new(), "node2").is_empty());
+        assert!(levels(&FencePlan::new(), "node2").is_empty());
     }
 
     #[test]
@@ -240,13 +243,16 @@ pub(crate) mod tests {
             device.parameters.insert(name.into(), value.into());
             device.check()
         };
-        assert_eq!(with("a b", "1"), Err(Fault::Parameter("a b".into())));
-        assert_eq!(with("a=b", "1"), Err(Fault::Parameter("a=b".into())));
-        assert_eq!(with("a", "1\naction=on"), Err(Fault::Parameter("a".into())));
-        assert_eq!(with("action", "on"), Err(Fault::Ours("action".into())));
-        assert_eq!(Device { action: Action::Status, ..device("x") }.check(), Err(Fault::Action("status")));
-        assert_eq!(device("").check(), Err(Fault::NoAgent));
-        assert_eq!(Device { timeout: Duration::ZERO, ..device("x") }.check(), Err(Fault::Timeout));
+        assert_eq!(with("a b", "1"), Err(DeviceError::Parameter("a b".into())));
+        assert_eq!(with("a=b", "1"), Err(DeviceError::Parameter("a=b".into())));
+        assert_eq!(with("a", "1\naction=on"), Err(DeviceError::Parameter("a".into())));
+        assert_eq!(with("action", "on"), Err(DeviceError::Ours("action".into())));
+        assert_eq!(
+            Device { action: Action::Status, ..device("x") }.check(),
+            Err(DeviceError::Action("status"))
+        );
+        assert_eq!(device("").check(), Err(DeviceError::NoAgent));
+        assert_eq!(Device { timeout: Duration::ZERO, ..device("x") }.check(), Err(DeviceError::Timeout));
         assert!(check_levels(&vec![vec![device("x")]; LEVELS_MAX + 1]).is_err());
         assert!(check_levels(&[vec![device("x"); DEVICES_MAX + 1]]).is_err());
     }

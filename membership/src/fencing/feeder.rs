@@ -19,6 +19,9 @@
 use base::Time;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::fencing_feeder::*;
+
 /// The number of feeds within the device's timeout.
 pub const FEEDS: u32 = 4;
 
@@ -56,7 +59,7 @@ enum State {
 
 /// The state machine that feeds one watchdog device.
 #[derive(Clone, Copy, Debug)]
-pub struct Feeder {
+pub struct WatchdogFeeder {
     state: State,
     interval: Duration,
     gap: Duration,
@@ -64,10 +67,10 @@ pub struct Feeder {
     fed: Option<Time>,
 }
 
-impl Feeder {
+impl WatchdogFeeder {
     /// For a device that resets the machine after `timeout`, on a node that may lack a lease for up to `gap`.
-    pub fn new(timeout: Duration, gap: Duration) -> Feeder {
-        Feeder { state: State::Idle, interval: timeout / FEEDS, gap, lease: Time(0), fed: None }
+    pub fn new(timeout: Duration, gap: Duration) -> WatchdogFeeder {
+        WatchdogFeeder { state: State::Idle, interval: timeout / FEEDS, gap, lease: Time(0), fed: None }
     }
 
     /// How long a node with such a device may stay alive after its lease ends.
@@ -77,10 +80,10 @@ impl Feeder {
 
     /// The latest time for the next [`Event::Tick`].
     pub fn due(&self, now: Time) -> Option<Time> {
-        let feed = self.fed.map_or(now, |at| at + self.interval);
+        let update = self.fed.map_or(now, |at| at + self.interval);
         match self.state {
-            State::Idle => Some(feed),
-            State::Serving => Some(feed.min(self.lease + self.gap)),
+            State::Idle => Some(update),
+            State::Serving => Some(update.min(self.lease + self.gap)),
             State::Starved | State::Disarmed => None,
         }
     }
@@ -133,7 +136,7 @@ mod tests {
         Time(0) + MS * ms
     }
 
-    fn after(feeder: &mut Feeder, now: Time, event: Event) -> Vec<Effect> {
+    fn after(feeder: &mut WatchdogFeeder, now: Time, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         feeder.handle(now, event, &mut effects);
         effects
@@ -141,7 +144,7 @@ mod tests {
 
     #[test]
     fn it_is_fed_while_the_lease_holds_and_starves_after_it() {
-        let mut feeder = Feeder::new(MS * 4_000, Duration::ZERO);
+        let mut feeder = WatchdogFeeder::new(MS * 4_000, Duration::ZERO);
         assert_eq!(after(&mut feeder, at(1), Event::Tick), [Effect::Feed], "an idle node is no danger");
         assert_eq!(after(&mut feeder, at(500), Event::Lease(at(2_000))), []);
         assert_eq!(after(&mut feeder, at(1_001), Event::Tick), [Effect::Feed]);
@@ -152,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_lease_that_comes_too_late_does_not_feed_it() {
-        let mut feeder = Feeder::new(MS * 4_000, Duration::ZERO);
+        let mut feeder = WatchdogFeeder::new(MS * 4_000, Duration::ZERO);
         after(&mut feeder, at(1), Event::Lease(at(1_000)));
         assert_eq!(after(&mut feeder, at(1_001), Event::Lease(at(9_000))), [Effect::Starve]);
         assert_eq!(after(&mut feeder, at(3_000), Event::Tick), []);
@@ -163,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_gap_in_the_lease_is_forgiven_and_a_longer_one_is_not() {
-        let mut feeder = Feeder::new(MS * 4_000, MS * 3_000);
+        let mut feeder = WatchdogFeeder::new(MS * 4_000, MS * 3_000);
         after(&mut feeder, at(1), Event::Lease(at(400)));
         assert_eq!(after(&mut feeder, at(1_500), Event::Tick), [Effect::Feed], "its ssid starts again");
         after(&mut feeder, at(3_399), Event::Lease(at(3_800)));
@@ -171,13 +174,13 @@ mod tests {
         assert_eq!(after(&mut feeder, at(6_799), Event::Tick), [Effect::Feed]);
         assert_eq!(after(&mut feeder, at(6_800), Event::Tick), [Effect::Starve]);
         assert_eq!(after(&mut feeder, at(6_801), Event::Lease(at(9_000))), []);
-        let harmless = Feeder::harmless_after(MS * 4_000, MS * 3_000);
+        let harmless = WatchdogFeeder::harmless_after(MS * 4_000, MS * 3_000);
         assert!(at(6_799) + MS * 4_000 <= at(3_800) + harmless, "reset by the last food at the latest");
     }
 
     #[test]
     fn a_node_that_is_stopped_in_order_disarms_it_once() {
-        let mut feeder = Feeder::new(MS * 4_000, Duration::ZERO);
+        let mut feeder = WatchdogFeeder::new(MS * 4_000, Duration::ZERO);
         after(&mut feeder, at(1), Event::Lease(at(1_000)));
         assert_eq!(after(&mut feeder, at(2), Event::Stop), [Effect::Disarm]);
         assert_eq!(after(&mut feeder, at(5_000), Event::Tick), []);
@@ -190,7 +193,7 @@ mod tests {
             gap in 0u32..2_000,
             steps in prop::collection::vec((0u8..4, 1u32..900), 0..200),
         ) {
-            let mut feeder = Feeder::new(MS * 1_000, MS * gap);
+            let mut feeder = WatchdogFeeder::new(MS * 1_000, MS * gap);
             let (mut now, mut lease, mut serving) = (at(1), at(0), false);
             for (step, ms) in steps {
                 now = now + MS * ms;

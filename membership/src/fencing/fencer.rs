@@ -14,10 +14,13 @@
 //! Invariant: one agent runs per node, and at most [`RUNNING_MAX`] in all; the result of a superseded run is ignored; an
 //! incarnation is reported FENCED at most once.
 
-use super::device::{self, Action, Device, Plan};
+use super::device::{self, Action, Device, FencePlan};
 use base::{Incarnation, NodeId, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+#[doc(hidden)]
+pub use crate::compat::fencing_fencer::*;
 
 /// The maximum number of agents that run at once.
 pub const RUNNING_MAX: usize = 16;
@@ -30,7 +33,7 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// How long the master waits for a watchdog reset before it marks the node FENCED. By the node's own clock, the reset comes
 /// within `after` of its lease's end. The margin covers clock drift below 25%, and a device that counts whole seconds.
-pub fn patience(after: Duration) -> Duration {
+pub fn watchdog_wait(after: Duration) -> Duration {
     after + after / 4 + Duration::from_secs(1)
 }
 
@@ -128,8 +131,8 @@ struct Job {
     tries: u32,
     running: Option<Running>,
     not_before: Time,
-    pause: Duration,
-    words: Vec<String>,
+    backoff: Duration,
+    errors: Vec<String>,
     /// When the node's watchdog device must have reset it.
     harmless_at: Option<Time>,
 }
@@ -137,14 +140,14 @@ struct Job {
 /// The state of all nodes that are being fenced.
 #[derive(Clone, Debug)]
 pub struct Fencer {
-    plan: Plan,
+    plan: FencePlan,
     jobs: BTreeMap<NodeId, Job>,
     runs: u64,
 }
 
 impl Fencer {
     /// Creates a fencer for `plan`, whose devices must have been validated.
-    pub fn new(plan: Plan) -> Fencer {
+    pub fn new(plan: FencePlan) -> Fencer {
         Fencer { plan, jobs: BTreeMap::new(), runs: 0 }
     }
 
@@ -162,48 +165,56 @@ impl Fencer {
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         match event {
             Event::Tick => self.expire(now, effects),
-            Event::Fence { node, name, life, harmless } => {
-                self.take(node, name, (now, life, harmless), effects);
+            Event::Fence { node, name, life: incarnation, harmless } => {
+                self.add_job(node, name, (now, incarnation, harmless), effects);
             }
             Event::Ended { run, result, status } => self.ended(now, run, result, status, effects),
-            Event::Settled { node, confirmed } => self.settle(node, confirmed.then_some("operator"), effects),
+            Event::Settled { node, confirmed } => {
+                self.finish_job(node, confirmed.then_some("operator"), effects)
+            }
         }
-        self.outlast(now, effects);
+        self.check_watchdogs(now, effects);
         self.start(now, effects);
     }
 
-    fn take(
+    fn add_job(
         &mut self,
         node: NodeId,
         name: String,
-        (now, life, harmless): (Time, Incarnation, Option<Duration>),
+        (now, incarnation, harmless): (Time, Incarnation, Option<Duration>),
         effects: &mut Vec<Effect>,
     ) {
-        if self.jobs.get(&node).is_some_and(|job| job.life >= life) {
+        if self.jobs.get(&node).is_some_and(|job| job.life >= incarnation) {
             return;
         }
-        self.settle(node, None, effects);
+        self.finish_job(node, None, effects);
         if !self.can_fence(&name) && harmless.is_none() {
             let why = format!("no fence device is configured for {name}");
-            return effects.push(Effect::Failed { node, life, by: String::new(), status: None, why });
+            return effects.push(Effect::Failed {
+                node,
+                life: incarnation,
+                by: String::new(),
+                status: None,
+                why,
+            });
         }
         let job = Job {
             harmless_at: harmless.map(|harmless| now + harmless),
             level: first_level(device::levels(&self.plan, &name)),
             name,
-            life,
+            life: incarnation,
             device: 0,
             tries: 0,
             running: None,
             not_before: now,
-            pause: PAUSE_MIN,
-            words: Vec::new(),
+            backoff: PAUSE_MIN,
+            errors: Vec::new(),
         };
         self.jobs.insert(node, job);
     }
 
     /// Ends the job for `node`, and reports it as fenced if `by` is given.
-    fn settle(&mut self, node: NodeId, by: Option<&str>, effects: &mut Vec<Effect>) {
+    fn finish_job(&mut self, node: NodeId, by: Option<&str>, effects: &mut Vec<Effect>) {
         let Some(job) = self.jobs.remove(&node) else { return };
         effects.extend(job.running.map(|running| Effect::Kill(running.run)));
         if let Some(by) = by {
@@ -212,7 +223,7 @@ impl Fencer {
     }
 
     /// Reports as fenced the nodes whose watchdog must have reset them by now, regardless of their agents.
-    fn outlast(&mut self, now: Time, effects: &mut Vec<Effect>) {
+    fn check_watchdogs(&mut self, now: Time, effects: &mut Vec<Effect>) {
         // A power cycle in several steps is finished first, or the machine would stay off.
         let is_cycling = |job: &Job| {
             let level = device::levels(&self.plan, &job.name).get(job.level);
@@ -223,7 +234,7 @@ impl Fencer {
         let nodes: Vec<NodeId> =
             self.jobs.iter().filter(|(_, job)| reset(job)).map(|(&node, _)| node).collect();
         for node in nodes {
-            self.settle(node, Some("watchdog"), effects);
+            self.finish_job(node, Some("watchdog"), effects);
         }
     }
 
@@ -282,20 +293,20 @@ impl Fencer {
             Ok(()) if job.device + 1 < steps.len() => (job.device, job.tries) = (job.device + 1, 0),
             Ok(()) => {
                 let agents: Vec<_> = level.iter().map(|device| device.agent.display().to_string()).collect();
-                let (life, by) = (job.life, agents.join(", "));
+                let (incarnation, by) = (job.life, agents.join(", "));
                 self.jobs.remove(&node);
-                effects.push(Effect::Fenced { node, life, by, status });
+                effects.push(Effect::Fenced { node, life: incarnation, by, status });
             }
             Err(_) if job.tries < step.retries => job.tries += 1,
             Err(why) => {
                 let by = step.agent.display().to_string();
-                job.words.push(format!("{by}: {why}"));
+                job.errors.push(format!("{by}: {why}"));
                 (job.device, job.tries) = (0, 0);
                 let next = (job.level + 1..levels.len()).find(|at| !levels[*at].is_empty());
                 match next {
                     Some(next) => job.level = next,
                     None => {
-                        let why = job.give_up(now, levels);
+                        let why = job.schedule_retry(now, levels);
                         effects.push(Effect::Failed { node, life: job.life, by, status, why });
                     }
                 }
@@ -306,11 +317,11 @@ impl Fencer {
 
 impl Job {
     /// Schedules a retry after all levels have failed, and returns their errors.
-    fn give_up(&mut self, now: Time, levels: &[Vec<Device>]) -> String {
+    fn schedule_retry(&mut self, now: Time, levels: &[Vec<Device>]) -> String {
         self.level = first_level(levels);
-        self.not_before = now + self.pause;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
-        std::mem::take(&mut self.words).join("; ")
+        self.not_before = now + self.backoff;
+        self.backoff = (self.backoff * 2).min(PAUSE_MAX);
+        std::mem::take(&mut self.errors).join("; ")
     }
 }
 

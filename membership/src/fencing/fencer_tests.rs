@@ -6,22 +6,22 @@ use proptest::prelude::*;
 
 const S: Duration = Duration::from_secs(1);
 
-struct Bench {
+struct Harness {
     fencer: Fencer,
     now: Time,
     running: Vec<(RunId, String)>,
-    told: Vec<Effect>,
+    reported: Vec<Effect>,
 }
 
-impl Bench {
-    fn new(levels: &[&[&str]]) -> Bench {
+impl Harness {
+    fn new(levels: &[&[&str]]) -> Harness {
         let levels: Vec<Vec<Device>> =
             levels.iter().map(|level| level.iter().map(|agent| device(agent)).collect()).collect();
         let plan = (1..=40).map(|id| (format!("node{id}"), levels.clone())).collect();
-        Bench { fencer: Fencer::new(plan), now: Time(1), running: Vec::new(), told: Vec::new() }
+        Harness { fencer: Fencer::new(plan), now: Time(1), running: Vec::new(), reported: Vec::new() }
     }
 
-    fn give(&mut self, event: Event) {
+    fn deliver(&mut self, event: Event) {
         let mut effects = Vec::new();
         self.fencer.handle(self.now, event, &mut effects);
         for effect in effects {
@@ -30,16 +30,16 @@ impl Bench {
                     self.running.push((run, format!("{name} {}", device.agent.display())));
                 }
                 Effect::Kill(run) => self.running.retain(|(id, _)| *id != run),
-                other => self.told.push(other),
+                other => self.reported.push(other),
             }
         }
     }
 
-    fn fence(&mut self, id: u32, life: u64) {
-        self.give(Event::Fence {
+    fn fence(&mut self, id: u32, incarnation: u64) {
+        self.deliver(Event::Fence {
             node: NodeId(id),
             name: format!("node{id}"),
-            life: Incarnation(life),
+            life: Incarnation(incarnation),
             harmless: None,
         });
     }
@@ -48,7 +48,7 @@ impl Bench {
     fn end(&mut self, ok: bool) -> String {
         assert_eq!(self.running.len(), 1, "{:?}", self.running);
         let (run, what) = self.running.remove(0);
-        self.give(ended(run, ok));
+        self.deliver(ended(run, ok));
         what
     }
 }
@@ -60,21 +60,21 @@ fn ended(run: RunId, ok: bool) -> Event {
     }
 }
 
-fn fenced(id: u32, life: u64, by: &str) -> Effect {
+fn fenced(id: u32, incarnation: u64, by: &str) -> Effect {
     let status = (!["operator", "watchdog"].contains(&by)).then_some(0);
-    Effect::Fenced { node: NodeId(id), life: Incarnation(life), by: by.into(), status }
+    Effect::Fenced { node: NodeId(id), life: Incarnation(incarnation), by: by.into(), status }
 }
 
 #[test]
 fn all_devices_of_a_level_must_succeed() {
-    let mut bench = Bench::new(&[&["a", "b"]]);
-    bench.fence(2, 7);
-    bench.fence(2, 7);
-    assert_eq!(bench.end(true), "node2 a");
-    assert!(bench.told.is_empty());
-    assert_eq!(bench.end(true), "node2 b");
-    assert_eq!(bench.told, [fenced(2, 7, "a, b")]);
-    assert_eq!(bench.fencer.pending().count(), 0);
+    let mut harness = Harness::new(&[&["a", "b"]]);
+    harness.fence(2, 7);
+    harness.fence(2, 7);
+    assert_eq!(harness.end(true), "node2 a");
+    assert!(harness.reported.is_empty());
+    assert_eq!(harness.end(true), "node2 b");
+    assert_eq!(harness.reported, [fenced(2, 7, "a, b")]);
+    assert_eq!(harness.fencer.pending().count(), 0);
 }
 
 #[test]
@@ -98,104 +98,104 @@ fn two_power_supplies_are_both_off_before_either_is_on() {
 
 #[test]
 fn a_device_is_tried_again_then_the_next_level_is() {
-    let mut bench = Bench::new(&[&["a", "b"], &[], &["c"]]);
-    bench.fence(2, 7);
-    assert_eq!(bench.end(true), "node2 a");
-    assert_eq!(bench.end(false), "node2 b");
-    assert_eq!(bench.end(false), "node2 b");
-    assert_eq!(bench.end(false), "node2 c");
-    assert_eq!(bench.end(true), "node2 c");
-    assert_eq!(bench.told, [fenced(2, 7, "c")]);
+    let mut harness = Harness::new(&[&["a", "b"], &[], &["c"]]);
+    harness.fence(2, 7);
+    assert_eq!(harness.end(true), "node2 a");
+    assert_eq!(harness.end(false), "node2 b");
+    assert_eq!(harness.end(false), "node2 b");
+    assert_eq!(harness.end(false), "node2 c");
+    assert_eq!(harness.end(true), "node2 c");
+    assert_eq!(harness.reported, [fenced(2, 7, "c")]);
 }
 
 #[test]
 fn when_all_has_failed_it_says_why_and_tries_again_after_a_growing_pause() {
-    let mut bench = Bench::new(&[&["a"], &["b"]]);
-    bench.fence(2, 7);
+    let mut harness = Harness::new(&[&["a"], &["b"]]);
+    harness.fence(2, 7);
     for pause in [2, 4, 8, 16, 32, 60, 60] {
-        let order: Vec<_> = (0..4).map(|_| bench.end(false)).collect();
-        assert_eq!(order, ["node2 a", "node2 a", "node2 b", "node2 b"]);
+        let op: Vec<_> = (0..4).map(|_| harness.end(false)).collect();
+        assert_eq!(op, ["node2 a", "node2 a", "node2 b", "node2 b"]);
         let why = "a: no; b: no".to_owned();
-        let (node, life, by, status) = (NodeId(2), Incarnation(7), "b".into(), Some(1));
-        assert_eq!(bench.told.pop(), Some(Effect::Failed { node, life, by, status, why }));
-        bench.now = bench.now + S * (pause - 1);
-        bench.give(Event::Tick);
-        assert!(bench.running.is_empty());
-        bench.now = bench.now + S;
-        bench.give(Event::Tick);
+        let (node, incarnation, by, status) = (NodeId(2), Incarnation(7), "b".into(), Some(1));
+        assert_eq!(harness.reported.pop(), Some(Effect::Failed { node, life: incarnation, by, status, why }));
+        harness.now = harness.now + S * (pause - 1);
+        harness.deliver(Event::Tick);
+        assert!(harness.running.is_empty());
+        harness.now = harness.now + S;
+        harness.deliver(Event::Tick);
     }
-    bench.end(true);
-    assert_eq!(bench.told, [fenced(2, 7, "a")]);
+    harness.end(true);
+    assert_eq!(harness.reported, [fenced(2, 7, "a")]);
 }
 
 #[test]
 fn a_node_without_a_device_is_told_at_once() {
-    let mut bench = Bench::new(&[]);
-    bench.fence(2, 7);
-    assert!(matches!(&bench.told[..], [Effect::Failed { why, .. }] if why.contains("no fence device")));
-    assert!(bench.running.is_empty() && !bench.fencer.can_fence("node2"));
+    let mut harness = Harness::new(&[]);
+    harness.fence(2, 7);
+    assert!(matches!(&harness.reported[..], [Effect::Failed { why, .. }] if why.contains("no fence device")));
+    assert!(harness.running.is_empty() && !harness.fencer.can_fence("node2"));
 }
 
 #[test]
 fn a_node_with_a_watchdog_is_fenced_when_the_time_of_that_is_over_and_not_before() {
     for levels in [&[][..], &[&["a"][..]][..]] {
-        let mut bench = Bench::new(levels);
+        let mut harness = Harness::new(levels);
         let name = "node2".to_owned();
-        let harmless = Some(patience(S * 8));
-        bench.give(Event::Fence { node: NodeId(2), name, life: Incarnation(7), harmless });
-        bench.now = bench.now + Duration::from_millis(10_999);
+        let harmless = Some(watchdog_wait(S * 8));
+        harness.deliver(Event::Fence { node: NodeId(2), name, life: Incarnation(7), harmless });
+        harness.now = harness.now + Duration::from_millis(10_999);
         // A repeated request from the core does not restart the timer.
-        let (node, life) = (NodeId(2), Incarnation(7));
-        bench.give(Event::Fence { node, name: "node2".into(), life, harmless });
-        bench.give(Event::Tick);
-        assert!(bench.told.is_empty(), "{:?}", bench.told);
-        bench.now = bench.now + Duration::from_millis(1);
-        bench.give(Event::Tick);
-        assert_eq!(bench.told, [fenced(2, 7, "watchdog")]);
-        assert!(bench.running.is_empty(), "no agent is needed any more");
+        let (node, incarnation) = (NodeId(2), Incarnation(7));
+        harness.deliver(Event::Fence { node, name: "node2".into(), life: incarnation, harmless });
+        harness.deliver(Event::Tick);
+        assert!(harness.reported.is_empty(), "{:?}", harness.reported);
+        harness.now = harness.now + Duration::from_millis(1);
+        harness.deliver(Event::Tick);
+        assert_eq!(harness.reported, [fenced(2, 7, "watchdog")]);
+        assert!(harness.running.is_empty(), "no agent is needed any more");
     }
 }
 
 #[test]
 fn an_agent_that_never_ends_is_given_up_and_its_late_answer_changes_nothing() {
-    let mut bench = Bench::new(&[&["a"]]);
-    bench.fence(2, 7);
-    let (lost, _) = bench.running[0].clone();
-    bench.now = bench.now + S * 5 + SLACK;
-    bench.give(Event::Tick);
-    assert_eq!(bench.running.len(), 1);
-    assert_ne!(bench.running[0].0, lost, "it was tried again");
-    bench.give(ended(lost, true));
-    assert!(bench.told.is_empty());
+    let mut harness = Harness::new(&[&["a"]]);
+    harness.fence(2, 7);
+    let (lost, _) = harness.running[0].clone();
+    harness.now = harness.now + S * 5 + SLACK;
+    harness.deliver(Event::Tick);
+    assert_eq!(harness.running.len(), 1);
+    assert_ne!(harness.running[0].0, lost, "it was tried again");
+    harness.deliver(ended(lost, true));
+    assert!(harness.reported.is_empty());
 }
 
 #[test]
 fn an_operator_may_vouch_for_a_node_and_a_later_life_ends_the_matter() {
-    let mut bench = Bench::new(&[&["a"]]);
-    bench.fence(2, 7);
-    bench.give(Event::Settled { node: NodeId(2), confirmed: true });
-    assert_eq!(bench.told, [fenced(2, 7, "operator")]);
-    assert!(bench.running.is_empty());
-    bench.fence(3, 4);
-    bench.give(Event::Settled { node: NodeId(3), confirmed: false });
-    assert_eq!((bench.told.len(), bench.running.len()), (1, 0));
-    bench.fence(2, 8);
-    bench.fence(2, 9);
-    bench.fence(2, 8);
-    bench.end(true);
-    assert_eq!(bench.told[1], fenced(2, 9, "a"));
+    let mut harness = Harness::new(&[&["a"]]);
+    harness.fence(2, 7);
+    harness.deliver(Event::Settled { node: NodeId(2), confirmed: true });
+    assert_eq!(harness.reported, [fenced(2, 7, "operator")]);
+    assert!(harness.running.is_empty());
+    harness.fence(3, 4);
+    harness.deliver(Event::Settled { node: NodeId(3), confirmed: false });
+    assert_eq!((harness.reported.len(), harness.running.len()), (1, 0));
+    harness.fence(2, 8);
+    harness.fence(2, 9);
+    harness.fence(2, 8);
+    harness.end(true);
+    assert_eq!(harness.reported[1], fenced(2, 9, "a"));
 }
 
 #[test]
 fn many_nodes_wait_for_a_place() {
-    let mut bench = Bench::new(&[&["a"]]);
-    (1..=40).for_each(|id| bench.fence(id, 1));
-    assert_eq!(bench.running.len(), RUNNING_MAX);
-    while let Some((run, _)) = bench.running.pop() {
-        bench.give(ended(run, true));
-        assert!(bench.running.len() <= RUNNING_MAX);
+    let mut harness = Harness::new(&[&["a"]]);
+    (1..=40).for_each(|id| harness.fence(id, 1));
+    assert_eq!(harness.running.len(), RUNNING_MAX);
+    while let Some((run, _)) = harness.running.pop() {
+        harness.deliver(ended(run, true));
+        assert!(harness.running.len() <= RUNNING_MAX);
     }
-    assert_eq!(bench.told.len(), 40);
+    assert_eq!(harness.reported.len(), 40);
 }
 
 proptest! {
@@ -203,26 +203,26 @@ proptest! {
     /// success.
     #[test]
     fn any_order_of_events_keeps_the_invariants(steps in prop::collection::vec((0u8..6, 1u32..5, any::<bool>()), 0..200)) {
-        let mut bench = Bench::new(&[&["a", "b"], &["c"]]);
-        let mut lives = 0;
+        let mut harness = Harness::new(&[&["a", "b"], &["c"]]);
+        let mut incarnations = 0;
         let mut seen = std::collections::BTreeSet::new();
         for (step, id, ok) in steps {
             match step {
-                0 => { lives += 1; bench.fence(id, lives); }
-                1 | 2 if !bench.running.is_empty() => {
-                    let (run, _) = bench.running.remove(id as usize % bench.running.len());
-                    bench.give(ended(run, ok));
+                0 => { incarnations += 1; harness.fence(id, incarnations); }
+                1 | 2 if !harness.running.is_empty() => {
+                    let (run, _) = harness.running.remove(id as usize % harness.running.len());
+                    harness.deliver(ended(run, ok));
                 }
-                3 => bench.give(Event::Settled { node: NodeId(id), confirmed: ok }),
-                4 => bench.give(ended(RunId(u64::from(id)), false)),
-                _ => { bench.now = bench.now + S * id; bench.give(Event::Tick); }
+                3 => harness.deliver(Event::Settled { node: NodeId(id), confirmed: ok }),
+                4 => harness.deliver(ended(RunId(u64::from(id)), false)),
+                _ => { harness.now = harness.now + S * id; harness.deliver(Event::Tick); }
             }
-            let mut names: Vec<_> = bench.fencer.jobs.values().filter_map(|job| job.running.as_ref()).collect();
+            let mut names: Vec<_> = harness.fencer.jobs.values().filter_map(|job| job.running.as_ref()).collect();
             names.dedup_by_key(|running| running.run);
-            prop_assert!(names.len() <= bench.fencer.jobs.len());
-            for effect in bench.told.drain(..) {
-                if let Effect::Fenced { node, life, .. } = effect {
-                    prop_assert!(seen.insert((node, life)), "{node} fenced twice");
+            prop_assert!(names.len() <= harness.fencer.jobs.len());
+            for effect in harness.reported.drain(..) {
+                if let Effect::Fenced { node, life: incarnation, .. } = effect {
+                    prop_assert!(seen.insert((node, incarnation)), "{node} fenced twice");
                 }
             }
         }

@@ -3,16 +3,19 @@
 //! Invariants: node ids increase and are never reused; names are unique; a DOWN incarnation never returns, only a later one of
 //! the same node. After a refusal the draft must be discarded.
 
-use crate::command::{Enter, Fenced, Life, Run};
+use crate::command::{DaemonRun, FenceReport, NodeIncarnation, TokenJoin};
+use crate::observers::timings::{DIRECT_MAX, DIRECT_MAX_RANGE};
 use crate::quota::Quotas;
-use crate::ranges::{Grant, Ranges};
-use crate::token::{MachineNumber, Ticket, TicketId, Tickets, TokenError};
+use crate::ranges::{RangeGrant, Ranges};
+use crate::token::{MachineId, Ticket, TicketId, Tickets, TokenError};
 use crate::transition::shortened;
-use crate::watch::pace::{DIRECT_MAX, DIRECT_MAX_RANGE};
 use crate::wire::{FenceResult, Node, NodeState, Property, View};
 use base::NodeId;
 use base::limits::NODES_MAX;
 use prost::Message as _;
+
+#[doc(hidden)]
+pub use crate::compat::table_rules::*;
 
 /// The desired number of voters in a new cluster.
 pub const VOTERS_WANTED: u32 = 3;
@@ -24,7 +27,7 @@ pub const INFO_BYTES_MAX: usize = 256;
 pub const NAME_BYTES_MAX: usize = 63;
 
 /// The first view of a new cluster: `first` is node 1, and DOWN until its `ssid` sends a hello.
-pub fn founded(cluster: &str, first: &Node, pid_region: u32) -> View {
+pub fn initial_view(cluster: &str, first: &Node, pid_region: u32) -> View {
     // Incarnation 1 is a placeholder that has already ended: the node may vote, and its first real incarnation is later.
     let row = Node { id: 1, state: NodeState::Down as i32, incarnation: 1, ..first.clone() };
     View {
@@ -41,7 +44,7 @@ pub fn founded(cluster: &str, first: &Node, pid_region: u32) -> View {
         direct_max: DIRECT_MAX,
         tickets: Tickets::default(),
         // The metadata server allocates object ids from range 0.
-        ranges: Ranges { pids: Vec::new(), objects: vec![Grant { number: 0, node: 1 }] },
+        ranges: Ranges { pids: Vec::new(), objects: vec![RangeGrant { number: 0, node: 1 }] },
         quotas: Quotas::default(),
         timeouts: None,
     }
@@ -107,7 +110,7 @@ pub fn join(view: &mut View, wanted: &Node) -> Result<NodeId, String> {
 ///
 /// # Errors
 /// The reason for the refusal.
-pub fn invite(view: &mut View, ticket: &Ticket, now: u64) -> Result<TicketId, String> {
+pub fn add_ticket(view: &mut View, ticket: &Ticket, now: u64) -> Result<TicketId, String> {
     let ticket = Ticket { used: Vec::new(), ..ticket.clone() };
     let id = ticket.ticket_id().ok_or("a ticket id must have 16 bytes")?;
     view.tickets.add(ticket, now).map_err(|error| error.to_string())?;
@@ -128,9 +131,9 @@ pub fn revoke(view: &mut View, id: &[u8]) -> Result<TicketId, String> {
 ///
 /// # Errors
 /// The reason for the refusal, for the user.
-pub fn enter(view: &mut View, enter: &Enter, now: u64) -> Result<NodeId, String> {
+pub fn join_with_ticket(view: &mut View, enter: &TokenJoin, now: u64) -> Result<NodeId, String> {
     let id = TicketId::read(&enter.ticket).ok_or("a ticket id must have 16 bytes")?;
-    let machine: MachineNumber =
+    let machine: MachineId =
         enter.machine.as_slice().try_into().map_err(|_| "a machine id must have 16 bytes")?;
     let wanted = Node::decode(enter.row.as_slice()).map_err(|error| format!("its row: {error}"))?;
     match view.tickets.admits(id, &machine, now).map_err(|error| error.to_string())? {
@@ -169,23 +172,24 @@ pub fn remove(view: &mut View, id: NodeId) -> Result<(), String> {
 }
 
 /// Ends an incarnation at its own request. Does nothing if it has already ended.
-pub fn leave(view: &mut View, life: Life) {
-    let row = view.nodes.iter_mut().find(|row| row.id == life.node && row.incarnation == life.life);
+pub fn leave(view: &mut View, incarnation: NodeIncarnation) {
+    let row =
+        view.nodes.iter_mut().find(|row| row.id == incarnation.node && row.incarnation == incarnation.life);
     if let Some(row) = row.filter(|row| row.is_alive()) {
         (row.state, row.left) = (NodeState::Down as i32, true);
     }
 }
 
 /// Records the result of fencing a DOWN incarnation, and marks it FENCED on success. A repeated failure changes nothing.
-pub fn fenced(view: &mut View, fenced: &Fenced, at_ms: u64) {
-    let life = fenced.life.unwrap_or_default();
+pub fn fenced(view: &mut View, fenced: &FenceReport, at_ms: u64) {
+    let incarnation = fenced.life.unwrap_or_default();
     let down = |row: &&mut Node| {
-        row.id == life.node && row.incarnation == life.life && row.state() == NodeState::Down
+        row.id == incarnation.node && row.incarnation == incarnation.life && row.state() == NodeState::Down
     };
     let Some(row) = view.nodes.iter_mut().find(down) else { return };
-    let Fenced { done, by, status, said, .. } = fenced.clone();
+    let FenceReport { done, by, status, said, .. } = fenced.clone();
     let (by, said) = (shortened(&by).to_owned(), shortened(&said).to_owned());
-    let result = FenceResult { life: life.life, at_ms, done, by, status, said };
+    let result = FenceResult { life: incarnation.life, at_ms, done, by, status, said };
     let known = row.fencing.as_ref().is_some_and(|known| FenceResult { at_ms, ..known.clone() } == result);
     if !known {
         row.fencing = Some(result);
@@ -196,7 +200,7 @@ pub fn fenced(view: &mut View, fenced: &Fenced, at_ms: u64) {
 }
 
 /// The row of a node's new incarnation: UP, and otherwise as its hello describes it.
-pub fn reborn(row: &Node, hello: &Node) -> Node {
+pub fn row_after_hello(row: &Node, hello: &Node) -> Node {
     Node {
         id: row.id,
         name: row.name.clone(),
@@ -213,20 +217,22 @@ pub fn reborn(row: &Node, hello: &Node) -> Node {
 ///
 /// # Errors
 /// The reason for the refusal.
-pub fn rise(view: &mut View, hello: &Node) -> Result<(), String> {
+pub fn start_incarnation(view: &mut View, hello: &Node) -> Result<(), String> {
     check_row(hello)?;
     let row = view.nodes.iter_mut().find(|row| row.id == hello.id);
     let row = row.ok_or_else(|| format!("there is no node {}", hello.id))?;
     if !row.is_alive() && hello.incarnation > row.incarnation {
-        *row = reborn(row, hello);
+        *row = row_after_hello(row, hello);
     }
     Ok(())
 }
 
 /// Sets the state of each listed incarnation that is in one of the states `from`.
-pub fn set_states(view: &mut View, lives: &[Life], from: &[NodeState], to: NodeState) {
+pub fn set_states(view: &mut View, incarnations: &[NodeIncarnation], from: &[NodeState], to: NodeState) {
     for row in &mut view.nodes {
-        let named = lives.iter().any(|life| life.node == row.id && life.life == row.incarnation);
+        let named = incarnations
+            .iter()
+            .any(|incarnation| incarnation.node == row.id && incarnation.life == row.incarnation);
         if named && from.contains(&row.state()) {
             row.state = to as i32;
         }
@@ -234,9 +240,9 @@ pub fn set_states(view: &mut View, lives: &[Life], from: &[NodeState], to: NodeS
 }
 
 /// Records the current `ssid` run of each listed incarnation that is alive.
-pub fn set_runs(view: &mut View, runs: &[Run]) {
+pub fn set_runs(view: &mut View, runs: &[DaemonRun]) {
     for row in view.nodes.iter_mut().filter(|row| row.is_alive()) {
-        let is_its = |run: &&Run| run.life.node == row.id && run.life.life == row.incarnation;
+        let is_its = |run: &&DaemonRun| run.life.node == row.id && run.life.life == row.incarnation;
         if let Some(run) = runs.iter().find(is_its) {
             (row.daemon, row.lock_version) = (run.daemon, run.lock_version);
         }
@@ -244,8 +250,8 @@ pub fn set_runs(view: &mut View, runs: &[Run]) {
 }
 
 /// Describes a fencing result, for operators.
-pub fn result_in_words(fenced: &Fenced) -> String {
-    let Fenced { by, said, status, .. } = fenced;
+pub fn describe_fence_result(fenced: &FenceReport) -> String {
+    let FenceReport { by, said, status, .. } = fenced;
     let status = status.map_or_else(String::new, |status| format!(", exit code {status}"));
     if said.is_empty() { format!("by {by}{status}") } else { format!("by {by}{status}: {said}") }
 }
@@ -276,7 +282,7 @@ pub fn drain(view: &mut View, id: NodeId, drained: bool) -> Result<(), String> {
 ///
 /// # Errors
 /// The reason for the refusal.
-pub fn describe(view: &mut View, id: NodeId, property: &Property) -> Result<(), String> {
+pub fn set_property(view: &mut View, id: NodeId, property: &Property) -> Result<(), String> {
     let Property { key, value } = property;
     if key.is_empty() || key.len() > NAME_BYTES_MAX || value.len() > INFO_BYTES_MAX {
         return Err(format!(
@@ -372,7 +378,7 @@ mod tests {
 
     #[test]
     fn ids_go_up_and_are_not_used_twice() {
-        let mut view = founded("blue", &machine("one", 10), 16_384);
+        let mut view = initial_view("blue", &machine("one", 10), 16_384);
         assert_eq!(join(&mut view, &machine("two", 20)), Ok(NodeId(2)));
         assert_eq!(join(&mut view, &machine("three", 30)), Ok(NodeId(3)));
         remove(&mut view, NodeId(3)).unwrap();
@@ -381,7 +387,7 @@ mod tests {
 
     #[test]
     fn a_name_keeps_its_id_and_cannot_be_taken_from_a_live_node() {
-        let mut view = founded("blue", &machine("one", 10), 16_384);
+        let mut view = initial_view("blue", &machine("one", 10), 16_384);
         join(&mut view, &machine("two", 20)).unwrap();
         assert_eq!(join(&mut view, &machine("two", 40)), Ok(NodeId(2)));
         view.nodes[1].state = NodeState::Up as i32;
@@ -392,7 +398,7 @@ mod tests {
 
     #[test]
     fn a_machine_that_joins_again_bears_how_its_last_life_ended() {
-        let mut view = founded("blue", &machine("one", 10), 16_384);
+        let mut view = initial_view("blue", &machine("one", 10), 16_384);
         join(&mut view, &machine("two", 20)).unwrap();
         let ended = |state: NodeState, left: bool| Node {
             state: state as i32,
@@ -414,7 +420,7 @@ mod tests {
 
     #[test]
     fn a_full_cluster_says_so() {
-        let mut view = founded("blue", &machine("one", 10), 1 << 20);
+        let mut view = initial_view("blue", &machine("one", 10), 1 << 20);
         join(&mut view, &machine("two", 20)).unwrap();
         join(&mut view, &machine("three", 30)).unwrap();
         assert!(join(&mut view, &machine("four", 40)).unwrap_err().contains("at most 3 nodes"));

@@ -2,35 +2,35 @@
 //!
 //! Invariant: applying or undoing transitions gives the size of the view that the same steps would give.
 
-use crate::transition::{Charter, Transition};
+use crate::transition::{Transition, ViewHeader};
 use crate::wire::{self, Node, View};
 
 /// The numbers that determine whether a view is in observer mode.
 #[derive(Clone, Copy)]
-pub(super) struct Size {
+pub(super) struct ViewSize {
     nodes: usize,
     voters: usize,
     direct_max: u32,
 }
 
-impl Size {
-    pub(super) fn of(view: &View) -> Size {
-        Size { nodes: view.nodes.len(), voters: view.voters.len(), direct_max: view.direct_max }
+impl ViewSize {
+    pub(super) fn of(view: &View) -> ViewSize {
+        ViewSize { nodes: view.nodes.len(), voters: view.voters.len(), direct_max: view.direct_max }
     }
 
     /// True if a view of this size is in observer mode.
-    pub(super) fn is_watched(self) -> bool {
-        wire::is_watched(self.nodes, self.voters, self.direct_max)
+    pub(super) fn is_observer_mode(self) -> bool {
+        wire::is_observer_mode(self.nodes, self.voters, self.direct_max)
     }
 
     /// Applies a transition, and returns the new size.
-    pub(super) fn advance(&mut self, step: &Transition) -> Size {
+    pub(super) fn advance(&mut self, step: &Transition) -> ViewSize {
         let rows = step.changes.iter().map(|change| (&change.before, &change.after));
         self.go(rows, step.charter_after.as_ref())
     }
 
     /// Undoes a transition, and returns the new size.
-    pub(super) fn retreat(&mut self, step: &Transition) -> Size {
+    pub(super) fn retreat(&mut self, step: &Transition) -> ViewSize {
         let rows = step.changes.iter().map(|change| (&change.after, &change.before));
         self.go(rows, step.charter_before.as_ref())
     }
@@ -38,13 +38,13 @@ impl Size {
     fn go<'a>(
         &mut self,
         rows: impl Iterator<Item = (&'a Option<Node>, &'a Option<Node>)>,
-        charter: Option<&Charter>,
-    ) -> Size {
+        header: Option<&ViewHeader>,
+    ) -> ViewSize {
         for (old, new) in rows {
             self.nodes = (self.nodes + usize::from(new.is_some())).saturating_sub(usize::from(old.is_some()));
         }
-        if let Some(charter) = charter {
-            (self.voters, self.direct_max) = (charter.voters.len(), charter.direct_max);
+        if let Some(header) = header {
+            (self.voters, self.direct_max) = (header.voters.len(), header.direct_max);
         }
         *self
     }

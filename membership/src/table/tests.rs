@@ -1,7 +1,9 @@
 //! Tests of the table: transitions are numbered without gaps and can be undone, and updates reproduce the same view.
 
 use super::*;
-use crate::command::{Drain, Enter, Fenced, HoldShare, Life, LimitUser, Lives, Rename, ReturnPids};
+use crate::command::{
+    Drain, FenceReport, HoldShare, IncarnationList, LimitUser, NodeIncarnation, Rename, ReturnPids, TokenJoin,
+};
 use crate::token::{Ticket, TicketId};
 use crate::wire::Node;
 use proptest::prelude::*;
@@ -16,8 +18,8 @@ fn machine(n: u16) -> Node {
     }
 }
 
-fn command(act: Act) -> Command {
-    Command { at_ms: 7, act: Some(act) }
+fn command(operation: Operation) -> Command {
+    Command { at_ms: 7, act: Some(operation) }
 }
 
 fn ticket(id: u8, expires: u64, uses: u32) -> Ticket {
@@ -25,19 +27,19 @@ fn ticket(id: u8, expires: u64, uses: u32) -> Ticket {
 }
 
 /// Machine `n` joins with ticket `id`; its proof is assumed to be checked.
-fn entering(id: u8, n: u8) -> Act {
+fn entering(id: u8, n: u8) -> Operation {
     let row = machine(n.into()).encode_to_vec();
-    Act::Enter(Enter { row, ticket: vec![id; 16], machine: vec![n; 16], proof: Vec::new() })
+    Operation::Enter(TokenJoin { row, ticket: vec![id; 16], machine: vec![n; 16], proof: Vec::new() })
 }
 
-fn at_second(seconds: u64, act: Act) -> Command {
-    Command { at_ms: seconds * 1_000, act: Some(act) }
+fn at_second(seconds: u64, operation: Operation) -> Command {
+    Command { at_ms: seconds * 1_000, act: Some(operation) }
 }
 
 #[test]
 fn a_ticket_is_spent_by_the_transition_that_adds_the_row_and_once() {
     let mut table = founded_table();
-    let outcome = table.apply(&at_second(100, Act::Ticket(ticket(1, 200, 1))));
+    let outcome = table.apply(&at_second(100, Operation::Ticket(ticket(1, 200, 1))));
     assert_eq!((outcome.number, outcome.node, outcome.refused.as_str()), (2, 0, ""));
     assert_eq!(table.transition(2).unwrap().changes[0].kind(), ChangeKind::Invited);
     let joined = table.apply(&at_second(110, entering(1, 2)));
@@ -50,7 +52,7 @@ fn a_ticket_is_spent_by_the_transition_that_adds_the_row_and_once() {
     let second = table.apply(&at_second(120, entering(1, 3)));
     assert!(second.refused.contains("used already") && second.number == 3, "{second:?}");
     assert_eq!(table.view().nodes.len(), 2);
-    table.apply(&at_second(130, Act::Remove(2)));
+    table.apply(&at_second(130, Operation::Remove(2)));
     let again = table.apply(&at_second(140, entering(1, 2)));
     assert!(again.refused.contains("since been removed"), "{again:?}");
 }
@@ -58,9 +60,9 @@ fn a_ticket_is_spent_by_the_transition_that_adds_the_row_and_once() {
 #[test]
 fn a_ticket_that_was_taken_back_lets_nobody_in_and_can_be_taken_back_once() {
     let mut table = founded_table();
-    table.apply(&at_second(100, Act::Ticket(ticket(1, 200, 2))));
+    table.apply(&at_second(100, Operation::Ticket(ticket(1, 200, 2))));
     assert_eq!(table.apply(&at_second(100, entering(1, 7))).refused, "");
-    assert_eq!(table.apply(&at_second(100, Act::Revoke(vec![1; 16]))).refused, "");
+    assert_eq!(table.apply(&at_second(100, Operation::Revoke(vec![1; 16]))).refused, "");
     assert!(table.view().tickets.tickets.is_empty());
     let nodes = table.view().nodes.len();
     // The ticket admits neither a new machine nor the one that used it, which stays a node.
@@ -69,18 +71,18 @@ fn a_ticket_that_was_taken_back_lets_nobody_in_and_can_be_taken_back_once() {
     }
     assert_eq!(table.view().nodes.len(), nodes);
     for id in [vec![1; 16], vec![1; 15]] {
-        assert!(!table.apply(&at_second(100, Act::Revoke(id))).refused.is_empty());
+        assert!(!table.apply(&at_second(100, Operation::Revoke(id))).refused.is_empty());
     }
 }
 
 #[test]
 fn a_ticket_that_has_expired_lets_nobody_in_and_is_forgotten() {
     let mut table = founded_table();
-    table.apply(&at_second(100, Act::Ticket(ticket(1, 200, 1))));
-    table.apply(&at_second(100, Act::Ticket(ticket(2, 900, 2))));
+    table.apply(&at_second(100, Operation::Ticket(ticket(1, 200, 1))));
+    table.apply(&at_second(100, Operation::Ticket(ticket(2, 900, 2))));
     assert!(table.apply(&at_second(200, entering(1, 2))).refused.contains("expired"));
     assert!(table.apply(&at_second(200, entering(7, 2))).refused.contains("not known"));
-    assert!(table.apply(&at_second(200, Act::Ticket(ticket(3, 100, 1)))).refused.contains("expired"));
+    assert!(table.apply(&at_second(200, Operation::Ticket(ticket(3, 100, 1)))).refused.contains("expired"));
     assert_eq!(table.view().tickets.tickets.len(), 2);
     assert_eq!(table.apply(&at_second(200, entering(2, 2))).node, 2);
     assert_eq!(table.view().tickets.tickets.len(), 1, "the expired one is gone");
@@ -88,50 +90,52 @@ fn a_ticket_that_has_expired_lets_nobody_in_and_is_forgotten() {
     let mut taken = machine(1);
     taken.control_address = "nowhere".into();
     let row = taken.encode_to_vec();
-    let enter = Enter { row, ticket: vec![2; 16], machine: vec![9; 16], proof: Vec::new() };
-    assert!(table.apply(&at_second(210, Act::Enter(enter))).refused.contains("not a valid ip:port"));
+    let enter = TokenJoin { row, ticket: vec![2; 16], machine: vec![9; 16], proof: Vec::new() };
+    assert!(table.apply(&at_second(210, Operation::Enter(enter))).refused.contains("not a valid ip:port"));
     assert_eq!(table.apply(&at_second(220, entering(2, 3))).node, 3);
 }
 
 fn founded_table() -> Table {
     let mut table = Table::default();
-    let view = founded("blue", &machine(1), 16_384);
-    assert_eq!(table.apply(&command(Act::Found(view.clone()))).refused, "");
+    let view = initial_view("blue", &machine(1), 16_384);
+    assert_eq!(table.apply(&command(Operation::Found(view.clone()))).refused, "");
     assert_eq!(table.view(), &view);
     table
 }
 
-fn any_act() -> impl Strategy<Value = Act> {
-    let life = (1..6u32, 1..4u64).prop_map(|(node, life)| Life { node, life });
-    let lives =
-        prop::collection::vec(life.clone(), 0..4).prop_map(|lives| Lives { lives, why: "silent".into() });
+fn any_operation() -> impl Strategy<Value = Operation> {
+    let life = (1..6u32, 1..4u64).prop_map(|(node, life)| NodeIncarnation { node, life });
+    let incarnations = prop::collection::vec(life.clone(), 0..4)
+        .prop_map(|incarnations| IncarnationList { lives: incarnations, why: "silent".into() });
     prop_oneof![
-        (1..6u16).prop_map(|n| Act::Join(machine(n))),
-        (1..6u32, 1..5u64).prop_map(|(id, incarnation)| Act::Rise(Node {
+        (1..6u16).prop_map(|n| Operation::Join(machine(n))),
+        (1..6u32, 1..5u64).prop_map(|(id, incarnation)| Operation::Rise(Node {
             id,
             incarnation,
             ..machine(id as u16)
         })),
-        lives.clone().prop_map(Act::Stall),
-        lives.clone().prop_map(Act::Recover),
-        lives.prop_map(Act::Down),
+        incarnations.clone().prop_map(Operation::Stall),
+        incarnations.clone().prop_map(Operation::Recover),
+        incarnations.prop_map(Operation::Down),
         (life.clone(), any::<bool>()).prop_map(|(life, done)| fencing(life, done, "fence_x")),
-        life.clone().prop_map(Act::TakePids),
-        life.clone().prop_map(Act::TakeObjects),
-        (life.clone(), 4_090u32..4_096).prop_map(|(life, block)| Act::ReturnPids(ReturnPids { life, block })),
-        (life.clone(), 0..50u32).prop_map(|(life, processes)| Act::HoldShare(HoldShare {
+        life.clone().prop_map(Operation::TakePids),
+        life.clone().prop_map(Operation::TakeObjects),
+        (life.clone(), 4_090u32..4_096)
+            .prop_map(|(life, block)| Operation::ReturnPids(ReturnPids { life, block })),
+        (life.clone(), 0..50u32).prop_map(|(life, processes)| Operation::HoldShare(HoldShare {
             life,
             uid: 7,
             processes
         })),
-        (0..50u32).prop_map(|processes| Act::LimitUser(LimitUser { uid: 7, processes })),
-        life.prop_map(Act::Leave),
-        (1..6u32).prop_map(Act::Remove),
-        (1..6u32, 1..9u32).prop_map(|(node, n)| Act::Rename(Rename { node, name: format!("n{n}") })),
-        (1..6u32, any::<bool>()).prop_map(|(node, drained)| Act::Drain(Drain { node, drained })),
-        (0..9u32).prop_map(Act::WantVoters),
-        (1..6u32).prop_map(Act::Reign),
-        (0..4u8, 1..20u64, 0..3u32).prop_map(|(id, expires, uses)| Act::Ticket(ticket(id, expires, uses))),
+        (0..50u32).prop_map(|processes| Operation::LimitUser(LimitUser { uid: 7, processes })),
+        life.prop_map(Operation::Leave),
+        (1..6u32).prop_map(Operation::Remove),
+        (1..6u32, 1..9u32).prop_map(|(node, n)| Operation::Rename(Rename { node, name: format!("n{n}") })),
+        (1..6u32, any::<bool>()).prop_map(|(node, drained)| Operation::Drain(Drain { node, drained })),
+        (0..9u32).prop_map(Operation::WantVoters),
+        (1..6u32).prop_map(Operation::Reign),
+        (0..4u8, 1..20u64, 0..3u32)
+            .prop_map(|(id, expires, uses)| Operation::Ticket(ticket(id, expires, uses))),
         (0..4u8, 0..6u8).prop_map(|(id, machine)| entering(id, machine)),
     ]
 }
@@ -139,10 +143,10 @@ fn any_act() -> impl Strategy<Value = Act> {
 #[test]
 fn a_refused_command_and_one_that_changes_nothing_make_no_transition() {
     let mut table = founded_table();
-    let outcome = table.apply(&command(Act::Remove(9)));
+    let outcome = table.apply(&command(Operation::Remove(9)));
     assert!(outcome.refused.contains("no node 9") && outcome.number == 1, "{outcome:?}");
-    assert_eq!(table.apply(&command(Act::Reign(1))).number, 1);
-    assert_eq!(table.apply(&command(Act::Reign(2))).number, 2);
+    assert_eq!(table.apply(&command(Operation::Reign(1))).number, 1);
+    assert_eq!(table.apply(&command(Operation::Reign(2))).number, 2);
     assert_eq!(table.transition(2).unwrap().changes[0].kind(), ChangeKind::Master);
 }
 
@@ -150,13 +154,14 @@ fn a_refused_command_and_one_that_changes_nothing_make_no_transition() {
 fn several_lives_that_end_together_are_one_transition() {
     let mut table = founded_table();
     for n in 2..=4 {
-        table.apply(&command(Act::Join(machine(n))));
+        table.apply(&command(Operation::Join(machine(n))));
         let row = Node { id: n.into(), incarnation: 5, ..machine(n) };
-        table.apply(&command(Act::Rise(row)));
+        table.apply(&command(Operation::Rise(row)));
     }
-    let lives = (2..=4).map(|node| Life { node, life: 5 }).collect();
+    let incarnations = (2..=4).map(|node| NodeIncarnation { node, life: 5 }).collect();
     let before = table.view().epoch;
-    let outcome = table.apply(&command(Act::Down(Lives { lives, why: "silent".into() })));
+    let outcome =
+        table.apply(&command(Operation::Down(IncarnationList { lives: incarnations, why: "silent".into() })));
     assert_eq!(outcome.number, before + 1);
     let step = table.transition(before + 1).unwrap();
     assert_eq!(step.changes.len(), 3);
@@ -164,30 +169,35 @@ fn several_lives_that_end_together_are_one_transition() {
         && change.to() == Some(NodeState::Down)
         && change.kind() == ChangeKind::Down));
     // A DOWN incarnation stays DOWN, and only a DOWN one can be fenced.
-    table.apply(&command(Act::Recover(Lives { lives: vec![Life { node: 2, life: 5 }], why: String::new() })));
-    table.apply(&command(Act::Rise(Node { id: 2, incarnation: 5, ..machine(2) })));
+    table.apply(&command(Operation::Recover(IncarnationList {
+        lives: vec![NodeIncarnation { node: 2, life: 5 }],
+        why: String::new(),
+    })));
+    table.apply(&command(Operation::Rise(Node { id: 2, incarnation: 5, ..machine(2) })));
     assert_eq!(table.view().nodes[1].state(), NodeState::Down);
-    table.apply(&command(fencing(Life { node: 2, life: 5 }, true, "fence_x")));
+    table.apply(&command(fencing(NodeIncarnation { node: 2, life: 5 }, true, "fence_x")));
     assert_eq!(table.view().nodes[1].state(), NodeState::Fenced);
 }
 
-fn fencing(life: Life, done: bool, by: &str) -> Act {
+fn fencing(incarnation: NodeIncarnation, done: bool, by: &str) -> Operation {
     let (status, said) = (Some(i32::from(!done)), if done { "" } else { "no such plug" });
-    Act::Fenced(Fenced { life: Some(life), done, said: said.into(), by: by.into(), status })
+    Operation::Fenced(FenceReport { life: Some(incarnation), done, said: said.into(), by: by.into(), status })
 }
 
 #[test]
 fn a_fencing_that_fails_is_written_down_once_and_so_is_the_one_that_succeeds() {
     let mut table = founded_table();
-    table.apply(&command(Act::Join(machine(2))));
-    let (life, row) = (Life { node: 2, life: 5 }, Node { id: 2, incarnation: 5, ..machine(2) });
-    table.apply(&command(Act::Rise(row)));
+    table.apply(&command(Operation::Join(machine(2))));
+    let (incarnation, row) =
+        (NodeIncarnation { node: 2, life: 5 }, Node { id: 2, incarnation: 5, ..machine(2) });
+    table.apply(&command(Operation::Rise(row)));
     let before = table.view().epoch;
-    table.apply(&command(fencing(life, false, "fence_x")));
+    table.apply(&command(fencing(incarnation, false, "fence_x")));
     assert_eq!(table.view().epoch, before, "who lives is not fenced");
-    table.apply(&command(Act::Down(Lives { lives: vec![life], why: "silent".into() })));
+    table
+        .apply(&command(Operation::Down(IncarnationList { lives: vec![incarnation], why: "silent".into() })));
     for at in [100, 200] {
-        table.apply(&at_second(at, fencing(life, false, "fence_x")));
+        table.apply(&at_second(at, fencing(incarnation, false, "fence_x")));
         assert_eq!(table.view().epoch, before + 2, "the same failure again is nothing new");
     }
     let step = table.transition(before + 2).unwrap();
@@ -196,13 +206,13 @@ fn a_fencing_that_fails_is_written_down_once_and_so_is_the_one_that_succeeds() {
         (ChangeKind::NotFenced, Some(NodeState::Down))
     );
     assert_eq!(step.changes[0].why, "by fence_x, exit code 1: no such plug");
-    table.apply(&at_second(300, fencing(life, true, "fence_y")));
+    table.apply(&at_second(300, fencing(incarnation, true, "fence_y")));
     let row = table.view().nodes[1].clone();
     let result = row.fencing.clone().unwrap();
     assert_eq!((row.state(), result.done, result.at_ms), (NodeState::Fenced, true, 300_000));
     assert_eq!((result.by.as_str(), result.status, result.life), ("fence_y", Some(0), 5));
     // The next incarnation is UP, and keeps the fencing result of the last.
-    table.apply(&command(Act::Rise(Node { id: 2, incarnation: 6, ..machine(2) })));
+    table.apply(&command(Operation::Rise(Node { id: 2, incarnation: 6, ..machine(2) })));
     assert_eq!(table.view().nodes[1].fencing, Some(result));
     assert_eq!(table.view().nodes[1].state(), NodeState::Up);
 }
@@ -210,47 +220,48 @@ fn a_fencing_that_fails_is_written_down_once_and_so_is_the_one_that_succeeds() {
 #[test]
 fn what_is_granted_is_told_and_a_life_that_left_is_known_to_have() {
     let mut table = founded_table();
-    let life = Life { node: 1, life: 5 };
-    assert!(table.apply(&command(Act::TakePids(life))).refused.contains("has ended"));
-    table.apply(&command(Act::Rise(Node { id: 1, incarnation: 5, ..machine(1) })));
-    let outcome = table.apply(&command(Act::TakePids(life)));
+    let incarnation = NodeIncarnation { node: 1, life: 5 };
+    assert!(table.apply(&command(Operation::TakePids(incarnation))).refused.contains("has ended"));
+    table.apply(&command(Operation::Rise(Node { id: 1, incarnation: 5, ..machine(1) })));
+    let outcome = table.apply(&command(Operation::TakePids(incarnation)));
     assert_eq!((outcome.node, outcome.granted), (1, 4_095));
     let step = table.transition(outcome.number).unwrap();
     assert_eq!(
         (step.changes[0].kind(), step.changes[0].why.as_str()),
         (ChangeKind::Ranges, "takes pids 4193280-4194303")
     );
-    table.apply(&command(Act::ReturnPids(ReturnPids { life, block: 4_095 })));
+    table.apply(&command(Operation::ReturnPids(ReturnPids { life: incarnation, block: 4_095 })));
     assert!(table.view().ranges.pids.is_empty());
-    assert_eq!(table.apply(&command(Act::TakeObjects(life))).granted, 1);
-    table.apply(&command(Act::Leave(life)));
+    assert_eq!(table.apply(&command(Operation::TakeObjects(incarnation))).granted, 1);
+    table.apply(&command(Operation::Leave(incarnation)));
     assert!(table.view().nodes[0].left);
-    table.apply(&command(Act::Rise(Node { id: 1, incarnation: 6, ..machine(1) })));
+    table.apply(&command(Operation::Rise(Node { id: 1, incarnation: 6, ..machine(1) })));
     assert!(!table.view().nodes[0].left);
 }
 
 #[test]
 fn the_share_of_a_dead_node_is_free_again() {
     let mut table = founded_table();
-    let life = Life { node: 1, life: 5 };
-    table.apply(&command(Act::LimitUser(LimitUser { uid: 7, processes: 9 })));
-    let hold = |processes| command(Act::HoldShare(HoldShare { life, uid: 7, processes }));
+    let incarnation = NodeIncarnation { node: 1, life: 5 };
+    table.apply(&command(Operation::LimitUser(LimitUser { uid: 7, processes: 9 })));
+    let hold = |processes| command(Operation::HoldShare(HoldShare { life: incarnation, uid: 7, processes }));
     assert!(table.apply(&hold(4)).refused.contains("has ended"));
-    table.apply(&command(Act::Rise(Node { id: 1, incarnation: 5, ..machine(1) })));
+    table.apply(&command(Operation::Rise(Node { id: 1, incarnation: 5, ..machine(1) })));
     assert_eq!((table.apply(&hold(4)).granted, table.view().quotas.free(7)), (4, 5));
     assert_eq!(table.apply(&hold(20)).granted, 9);
-    table.apply(&command(Act::Down(Lives { lives: vec![life], why: "silent".into() })));
+    table
+        .apply(&command(Operation::Down(IncarnationList { lives: vec![incarnation], why: "silent".into() })));
     assert_eq!(table.view().quotas.free(7), 9);
 }
 
 proptest! {
     #[test]
-    fn numbers_have_no_holes_and_every_step_can_be_taken_back(acts in prop::collection::vec(any_act(), 0..60)) {
+    fn numbers_have_no_holes_and_every_step_can_be_taken_back(acts in prop::collection::vec(any_operation(), 0..60)) {
         let mut table = founded_table();
         let mut views = vec![View::default(), table.view().clone()];
-        for act in acts {
+        for operation in acts {
             let before = table.view().clone();
-            let outcome = table.apply(&command(act));
+            let outcome = table.apply(&command(operation));
             if table.view().epoch == before.epoch {
                 prop_assert_eq!(table.view(), &before);
             } else {

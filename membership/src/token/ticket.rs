@@ -3,7 +3,7 @@
 //! Invariant: operations on tickets depend only on the table and the master's timestamp, so all nodes that apply the same
 //! transitions have the same tickets.
 
-use super::{MachineNumber, TicketId, TokenError, joining_key, prove};
+use super::{MachineId, TicketId, TokenError, joining_key, prove};
 use fabric::ClusterKey;
 use hmac::Mac;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,13 +13,13 @@ pub const TICKETS_MAX: usize = 256;
 /// The maximum number of machines that one ticket admits.
 pub const USES_MAX: u32 = 64;
 /// The maximum lifetime of a ticket, in seconds: a week.
-pub const LIFE_SECONDS_MAX: u64 = 7 * 86_400;
+pub const LIFETIME_SECONDS_MAX: u64 = 7 * 86_400;
 /// The allowed clock skew between a ticket's creator and the master.
 const SKEW_SECONDS_MAX: u64 = 3_600;
 
 /// One use of a ticket.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Use {
+pub struct TicketUse {
     /// The random id that the machine chose.
     #[prost(bytes = "vec", tag = "1")]
     pub machine: Vec<u8>,
@@ -42,7 +42,7 @@ pub struct Ticket {
     pub uses: u32,
     /// The machines admitted so far.
     #[prost(message, repeated, tag = "4")]
-    pub used: Vec<Use>,
+    pub used: Vec<TicketUse>,
 }
 
 impl Ticket {
@@ -95,7 +95,7 @@ impl Tickets {
         if now >= ticket.expires {
             return Err(TokenError::Expired(id));
         }
-        if ticket.expires - now > LIFE_SECONDS_MAX + SKEW_SECONDS_MAX {
+        if ticket.expires - now > LIFETIME_SECONDS_MAX + SKEW_SECONDS_MAX {
             return Err(TokenError::Field("expiry time (at most a week)"));
         }
         if self.ticket(id).is_some() {
@@ -148,7 +148,7 @@ impl Tickets {
     ///
     /// # Errors
     /// [`TokenError::Unknown`], [`TokenError::Expired`], [`TokenError::Used`].
-    pub fn admits(&self, id: TicketId, machine: &MachineNumber, now: u64) -> Result<Option<u32>, TokenError> {
+    pub fn admits(&self, id: TicketId, machine: &MachineId, now: u64) -> Result<Option<u32>, TokenError> {
         let ticket = self.ticket(id).ok_or(TokenError::Unknown(id))?;
         if now >= ticket.expires {
             return Err(TokenError::Expired(id));
@@ -187,7 +187,7 @@ impl Tickets {
         &self,
         key: &ClusterKey,
         id: TicketId,
-        machine: &MachineNumber,
+        machine: &MachineId,
         row: &[u8],
         proof: &[u8],
         now: u64,
@@ -202,7 +202,7 @@ impl Tickets {
     ///
     /// # Errors
     /// [`TokenError::Unknown`]; [`TokenError::Used`] if a concurrent join took the last use.
-    pub fn spend(&mut self, id: TicketId, machine: &MachineNumber, node: u32) -> Result<(), TokenError> {
+    pub fn spend(&mut self, id: TicketId, machine: &MachineId, node: u32) -> Result<(), TokenError> {
         let ticket =
             self.tickets.iter_mut().find(|ticket| ticket.id == id.0).ok_or(TokenError::Unknown(id))?;
         if ticket.used.iter().any(|used| used.machine == machine && used.node == node) {
@@ -211,7 +211,7 @@ impl Tickets {
         if ticket.used.len() >= ticket.uses as usize {
             return Err(TokenError::Used(id));
         }
-        ticket.used.push(Use { machine: machine.to_vec(), node });
+        ticket.used.push(TicketUse { machine: machine.to_vec(), node });
         Ok(())
     }
 }

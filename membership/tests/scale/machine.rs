@@ -1,23 +1,23 @@
 //! A simulated machine: the heartbeat sender of `ssi-init`, and a daemon that runs the production `ObserverNode`.
 
-use super::agenda::Message;
+use super::event_queue::Message;
 use base::{Incarnation, NodeId, Time};
-use membership::watch::wire::Say;
-use membership::watch::{Beats, Pace, Roster, Station};
+use membership::observers::wire::MessageBody;
+use membership::observers::{HeartbeatSchedule, ObserverNode, ObserverTimings, Roster};
 use std::sync::Arc;
 
 /// The number of datagrams that the socket of a paused daemon holds; more are dropped.
 const SOCKET_MAX: usize = 512;
 
-pub const LIFE: Incarnation = Incarnation(5);
+pub const INCARNATION: Incarnation = Incarnation(5);
 
 pub struct Machine {
-    pace: Pace,
-    pub beats: Beats,
+    timings: ObserverTimings,
+    pub schedule: HeartbeatSchedule,
     /// The heartbeat targets.
-    pub listeners: Vec<NodeId>,
+    pub targets: Vec<NodeId>,
     pub sequence: u64,
-    pub station: Station,
+    pub observer_node: ObserverNode,
     /// All outgoing messages are dropped.
     pub mute: bool,
     /// All incoming messages are dropped.
@@ -35,13 +35,13 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub fn new(id: NodeId, pace: Pace, start: Time, phase: Time) -> Machine {
+    pub fn new(id: NodeId, timings: ObserverTimings, start: Time, phase: Time) -> Machine {
         Machine {
-            pace,
-            listeners: Vec::new(),
-            beats: Beats::new(phase),
+            timings,
+            targets: Vec::new(),
+            schedule: HeartbeatSchedule::new(phase),
             sequence: 0,
-            station: Station::new(id, LIFE, pace, start),
+            observer_node: ObserverNode::new(id, INCARNATION, timings, start),
             mute: false,
             deaf: false,
             paused: false,
@@ -54,14 +54,14 @@ impl Machine {
     }
 
     pub fn follow(&mut self, roster: &Arc<Roster>, id: NodeId, now: Time) {
-        self.listeners = roster.watchers(id).collect();
-        self.beats.serve(self.listeners.len(), self.pace.heartbeat, true);
+        self.targets = roster.watchers(id).collect();
+        self.schedule.serve(self.targets.len(), self.timings.heartbeat, true);
         (self.epoch, self.since) = (roster.epoch.0, now);
     }
 
     /// Buffers a message that arrives while the daemon is paused.
     pub fn keep(&mut self, from: NodeId, message: Message) {
-        let stream = matches!(&message, Message::Note(say) if matches!(**say, Say::Beat(_) | Say::Ack(_)));
+        let stream = matches!(&message, Message::Note(body) if matches!(**body, MessageBody::Beat(_) | MessageBody::Ack(_)));
         if stream || self.inbox.len() < SOCKET_MAX {
             self.inbox.push((from, message));
         }

@@ -4,14 +4,14 @@
 //! `cargo xtask sim membership --nodes 10000` runs the large one. Every test prints its measurements. A failure names its seed,
 //! which reproduces the run.
 
-mod agenda;
+mod event_queue;
 mod machine;
 mod run;
 mod traffic;
 mod world;
 
 use base::NodeId;
-use membership::watch::pace::MESSAGES_PER_SECOND_MAX;
+use membership::observers::timings::MESSAGES_PER_SECOND_MAX;
 use run::Run;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -138,7 +138,7 @@ fn who_cannot_send_goes_and_who_cannot_receive_accuses_nobody() {
     assert_eq!(run.world.decisions.len(), 1, "seed {}", seed());
     for node in deaf {
         let machine = &run.world.machines[node.0 as usize];
-        assert!(machine.station.lease_until() < run.world.now, "who hears nothing serves nobody");
+        assert!(machine.observer_node.lease_until() < run.world.now, "who hears nothing serves nobody");
     }
     let deaf: BTreeSet<_> = deaf.iter().copied().collect();
     let hangs = |node: &NodeId| run.world.cut().hangs(*node, false, run.world.now);

@@ -3,10 +3,10 @@
 use base::{NodeId, Time};
 
 #[derive(Clone, Copy, Debug)]
-pub enum Kind {
+pub enum MessageKind {
     Heartbeat,
     Tree,
-    Alarm,
+    Alert,
 }
 
 /// Messages of one node, by kind.
@@ -14,7 +14,7 @@ type Counts = [u32; 3];
 
 /// The traffic of one second.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Second {
+pub struct TrafficSample {
     /// The messages of the busiest member: heartbeats, tree messages and alerts.
     pub busiest: Counts,
     /// The mean number of messages per member.
@@ -28,7 +28,7 @@ pub struct Traffic {
     master: NodeId,
     members: usize,
     ends: Time,
-    pub seconds: Vec<Second>,
+    pub seconds: Vec<TrafficSample>,
 }
 
 const SECOND: std::time::Duration = std::time::Duration::from_secs(1);
@@ -45,7 +45,7 @@ impl Traffic {
     }
 
     /// Counts one sent or received message.
-    pub fn count(&mut self, node: NodeId, kind: Kind, now: Time) {
+    pub fn count(&mut self, node: NodeId, kind: MessageKind, now: Time) {
         while now >= self.ends {
             self.close();
         }
@@ -57,14 +57,14 @@ impl Traffic {
         let master = sum(&std::mem::take(&mut self.counts[self.master.0 as usize]));
         let busiest = self.counts.iter().copied().max_by_key(sum).unwrap_or_default();
         let all: u64 = self.counts.iter().map(|counts| u64::from(sum(counts))).sum();
-        self.seconds.push(Second { busiest, mean: all as f64 / self.members as f64, master });
+        self.seconds.push(TrafficSample { busiest, mean: all as f64 / self.members as f64, master });
         self.counts.fill(Counts::default());
         self.ends = self.ends + SECOND;
     }
 
     /// The peak values over all seconds from `from` on.
-    pub fn worst(&self, from: usize) -> Second {
-        self.seconds.iter().skip(from).fold(Second::default(), |worst, second| Second {
+    pub fn worst(&self, from: usize) -> TrafficSample {
+        self.seconds.iter().skip(from).fold(TrafficSample::default(), |worst, second| TrafficSample {
             busiest: if second.most() > worst.most() { second.busiest } else { worst.busiest },
             mean: worst.mean.max(second.mean),
             master: worst.master.max(second.master),
@@ -72,7 +72,7 @@ impl Traffic {
     }
 }
 
-impl Second {
+impl TrafficSample {
     /// The total of the busiest member.
     pub fn most(&self) -> u32 {
         self.busiest.iter().sum()

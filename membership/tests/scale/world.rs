@@ -3,26 +3,26 @@
 //!
 //! Two simplifications: heartbeats travel as decoded values, without signatures, and committing a transition takes a fixed time.
 
-use super::agenda::{Agenda, Message, What};
-use super::machine::{LIFE, Machine};
-use super::traffic::{Kind, Traffic};
+use super::event_queue::{EventQueue, Message, SimEvent};
+use super::machine::{INCARNATION, Machine};
+use super::traffic::{MessageKind, Traffic};
 use base::{Epoch, NodeId, Prng, Time};
 use membership::Heartbeat;
-use membership::watch::station::{Effect, Event};
-use membership::watch::wire::{Body, Say, Transition};
-use membership::watch::{Cut, Office, Pace, Roster};
+use membership::observers::observer_node::{Effect, Event};
+use membership::observers::wire::{EncodedTransition, MessageBody, TransitionBody};
+use membership::observers::{CutDetector, MasterTerm, ObserverTimings, Roster};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub const MS: Duration = Duration::from_millis(1);
 pub const MASTER: NodeId = NodeId(1);
 /// The time for the voters to store and acknowledge a transition.
-const AGREEMENT: Duration = Duration::from_millis(20);
+const COMMIT_TIME: Duration = Duration::from_millis(20);
 const START: Time = Time(1_000_000_000);
 
 pub struct World {
     pub now: Time,
-    pub pace: Pace,
+    pub timings: ObserverTimings,
     pub prng: Prng,
     pub lost_per_mille: u64,
     pub delay_us_max: u64,
@@ -35,24 +35,24 @@ pub struct World {
     pub faults: Vec<String>,
     pub roster: Arc<Roster>,
     rosters: Vec<Arc<Roster>>,
-    agenda: Agenda,
+    queue: EventQueue,
 }
 
 impl World {
     /// Creates nodes 1 to `size`, all UP, and runs them for two seconds.
     pub fn new(seed: u64, size: u32) -> World {
-        let pace = Pace::default();
-        let alive = (1..=size).map(|id| (NodeId(id), LIFE));
-        let roster = Arc::new(Roster::new(Epoch(1), MASTER, alive, &pace));
+        let timings = ObserverTimings::default();
+        let alive = (1..=size).map(|id| (NodeId(id), INCARNATION));
+        let roster = Arc::new(Roster::new(Epoch(1), MASTER, alive, &timings));
         let mut prng = Prng::new(seed);
         let phase =
             |prng: &mut Prng, of: Duration| START + Duration::from_nanos(prng.below(of.as_nanos() as u64));
         let machines = (0..=size)
-            .map(|id| Machine::new(NodeId(id), pace, START, phase(&mut prng, pace.heartbeat)))
+            .map(|id| Machine::new(NodeId(id), timings, START, phase(&mut prng, timings.heartbeat)))
             .collect();
         let mut world = World {
             now: START,
-            pace,
+            timings,
             prng,
             lost_per_mille: 0,
             delay_us_max: 2_000,
@@ -62,17 +62,17 @@ impl World {
             faults: Vec::new(),
             roster: roster.clone(),
             rosters: vec![roster],
-            agenda: Agenda::default(),
+            queue: EventQueue::default(),
         };
         for id in (1..=size).map(NodeId) {
             world.give_roster(id, 1);
-            let tick = phase(&mut world.prng, pace.tick);
-            world.agenda.plan(tick, What::Tick(id));
-            if let Some(due) = world.machines[id.0 as usize].beats.due() {
-                world.agenda.plan(due, What::Pulse(id));
+            let tick = phase(&mut world.prng, timings.tick);
+            world.queue.schedule(tick, SimEvent::Tick(id));
+            if let Some(due) = world.machines[id.0 as usize].schedule.due() {
+                world.queue.schedule(due, SimEvent::HeartbeatDue(id));
             }
         }
-        world.tell(MASTER, Event::Lead(Some(Office { term: 1, inherited: START })));
+        world.drive_node(MASTER, Event::Lead(Some(MasterTerm { term: 1, inherited: START })));
         world.run(2_000);
         world.machines.iter_mut().for_each(|machine| machine.lapsed = 0);
         world
@@ -95,14 +95,14 @@ impl World {
     }
 
     pub fn events(&self) -> u64 {
-        self.agenda.count()
+        self.queue.count()
     }
 
     pub fn run(&mut self, ms: u32) {
         let end = self.now + MS * ms;
-        while let Some((at, what)) = self.agenda.take_before(end) {
+        while let Some((at, what)) = self.queue.take_before(end) {
             self.now = at;
-            self.happen(what);
+            self.dispatch(what);
         }
         self.now = end;
     }
@@ -111,14 +111,14 @@ impl World {
     pub fn pause(&mut self, id: NodeId, frozen: bool, ms: u32) {
         let machine = self.machine(id);
         (machine.paused, machine.frozen) = (true, frozen);
-        self.agenda.plan(self.now + MS * ms, What::Resume(id));
+        self.queue.schedule(self.now + MS * ms, SimEvent::Resume(id));
     }
 
-    fn happen(&mut self, what: What) {
+    fn dispatch(&mut self, what: SimEvent) {
         match what {
-            What::Tick(id) => self.tick(id),
-            What::Pulse(id) => self.pulse(id),
-            What::Arrive { from, to, message } => {
+            SimEvent::Tick(id) => self.tick(id),
+            SimEvent::HeartbeatDue(id) => self.emit_heartbeat(id),
+            SimEvent::Arrive { from, to, message } => {
                 if self.machine(to).deaf {
                     return;
                 }
@@ -129,12 +129,12 @@ impl World {
                     self.arrive(from, to, message);
                 }
             }
-            What::Agreed(down) => self.agreed(&down),
-            What::Resume(id) => {
+            SimEvent::Committed(down) => self.commit(&down),
+            SimEvent::Resume(id) => {
                 let machine = self.machine(id);
                 (machine.paused, machine.frozen) = (false, false);
                 // Tick before delivering the buffered messages, which is the worst order for timeouts.
-                self.look(id);
+                self.poll_daemon(id);
                 for (from, message) in std::mem::take(&mut self.machine(id).inbox) {
                     self.arrive(from, id, message);
                 }
@@ -143,30 +143,30 @@ impl World {
     }
 
     fn tick(&mut self, id: NodeId) {
-        self.agenda.plan(self.now + self.pace.tick, What::Tick(id));
+        self.queue.schedule(self.now + self.timings.tick, SimEvent::Tick(id));
         if !self.machine(id).paused {
-            self.look(id);
+            self.poll_daemon(id);
         }
     }
 
     /// Ticks a daemon and drains its socket.
-    fn look(&mut self, id: NodeId) {
+    fn poll_daemon(&mut self, id: NodeId) {
         let now = self.now;
         let machine = self.machine(id);
-        machine.lapsed += u32::from(id != MASTER && now >= machine.station.lease_until());
-        self.tell(id, Event::Tick);
-        self.tell(id, Event::Heard { beats: &[], at: now });
+        machine.lapsed += u32::from(id != MASTER && now >= machine.observer_node.lease_until());
+        self.drive_node(id, Event::Tick);
+        self.drive_node(id, Event::Heard { beats: &[], at: now });
     }
 
-    fn pulse(&mut self, id: NodeId) {
+    fn emit_heartbeat(&mut self, id: NodeId) {
         let now = self.now;
         let machine = self.machine(id);
-        let turn = machine.beats.next(now);
-        let to: Vec<_> = if machine.frozen { Vec::new() } else { machine.listeners[turn].to_vec() };
-        let due = machine.beats.due().unwrap_or(now).max(now + MS);
+        let turn = machine.schedule.next(now);
+        let to: Vec<_> = if machine.frozen { Vec::new() } else { machine.targets[turn].to_vec() };
+        let due = machine.schedule.due().unwrap_or(now).max(now + MS);
         machine.sequence += 1;
-        let heartbeat = Heartbeat { node: id, incarnation: LIFE, sequence: machine.sequence };
-        self.agenda.plan(due, What::Pulse(id));
+        let heartbeat = Heartbeat { node: id, incarnation: INCARNATION, sequence: machine.sequence };
+        self.queue.schedule(due, SimEvent::HeartbeatDue(id));
         for to in to {
             self.send(id, to, Message::Heartbeat(heartbeat));
         }
@@ -179,22 +179,24 @@ impl World {
             return;
         }
         let delay = Duration::from_micros(100 + self.prng.below(self.delay_us_max));
-        self.agenda.plan(self.now + delay, What::Arrive { from, to, message });
+        self.queue.schedule(self.now + delay, SimEvent::Arrive { from, to, message });
     }
 
     fn arrive(&mut self, from: NodeId, to: NodeId, message: Message) {
         match message {
-            Message::Heartbeat(beat) => self.tell(to, Event::Heard { beats: &[beat], at: self.now }),
-            Message::Note(say) => self.tell(to, Event::Note { from, say: *say }),
+            Message::Heartbeat(heartbeat) => {
+                self.drive_node(to, Event::Heard { beats: &[heartbeat], at: self.now })
+            }
+            Message::Note(body) => self.drive_node(to, Event::Note { from, say: *body }),
         }
     }
 
-    fn tell(&mut self, id: NodeId, event: Event<'_>) {
+    fn drive_node(&mut self, id: NodeId, event: Event<'_>) {
         let mut effects = Vec::new();
-        self.machines[id.0 as usize].station.handle(self.now, event, &mut effects);
+        self.machines[id.0 as usize].observer_node.handle(self.now, event, &mut effects);
         for effect in effects {
             match effect {
-                Effect::Send { to, say } => self.send(id, to, Message::Note(say.into())),
+                Effect::Send { to, say: body } => self.send(id, to, Message::Note(body.into())),
                 Effect::Apply(transition) => self.give_roster(id, transition.epoch),
                 // Models a request for the table that succeeds at once.
                 Effect::Behind(epoch) => self.give_roster(id, epoch),
@@ -206,27 +208,27 @@ impl World {
 
     fn decided(&mut self, down: Vec<NodeId>) {
         for node in &down {
-            if self.machines[node.0 as usize].station.lease_until() > self.now {
+            if self.machines[node.0 as usize].observer_node.lease_until() > self.now {
                 self.faults.push(format!("node {node} is declared DOWN and holds a lease"));
             }
         }
-        self.agenda.plan(self.now + AGREEMENT, What::Agreed(down.clone()));
+        self.queue.schedule(self.now + COMMIT_TIME, SimEvent::Committed(down.clone()));
         self.decisions.push((self.now, down));
     }
 
     /// The master's cut detector.
-    pub fn cut(&self) -> &Cut {
-        self.machines[MASTER.0 as usize].station.cut().expect("node 1 is master all the time")
+    pub fn cut(&self) -> &CutDetector {
+        self.machines[MASTER.0 as usize].observer_node.cut().expect("node 1 is master all the time")
     }
 
-    fn agreed(&mut self, down: &[NodeId]) {
+    fn commit(&mut self, down: &[NodeId]) {
         let epoch = self.roster.epoch.0 + 1;
         let left = self.roster.members().chain([MASTER]).filter(|node| !down.contains(node));
-        let alive: Vec<_> = left.map(|node| (node, LIFE)).collect();
-        self.roster = Arc::new(Roster::new(Epoch(epoch), MASTER, alive, &self.pace));
+        let alive: Vec<_> = left.map(|node| (node, INCARNATION)).collect();
+        self.roster = Arc::new(Roster::new(Epoch(epoch), MASTER, alive, &self.timings));
         self.rosters.push(self.roster.clone());
-        let transition = Transition { after: epoch - 1, epoch, body: bytes(down) };
-        self.tell(MASTER, Event::Transition(transition));
+        let transition = EncodedTransition { after: epoch - 1, epoch, body: bytes(down) };
+        self.drive_node(MASTER, Event::Transition(transition));
         self.give_roster(MASTER, epoch);
     }
 
@@ -237,21 +239,21 @@ impl World {
             self.faults.push(format!("node {id} is told of epoch {epoch} again"));
         }
         self.machine(id).follow(&roster, id, now);
-        self.tell(id, Event::Roster(roster));
+        self.drive_node(id, Event::Roster(roster));
     }
 }
 
 /// The body of a transition: the nodes that it declares DOWN.
-fn bytes(down: &[NodeId]) -> Body {
+fn bytes(down: &[NodeId]) -> TransitionBody {
     down.iter().flat_map(|node| node.0.to_le_bytes()).collect::<Vec<u8>>().into()
 }
 
-fn kind(message: &Message) -> Kind {
+fn kind(message: &Message) -> MessageKind {
     match message {
-        Message::Heartbeat(_) => Kind::Heartbeat,
-        Message::Note(say) => match **say {
-            Say::Alarm(_) | Say::Alarms(_) => Kind::Alarm,
-            Say::Beat(_) | Say::Ack(_) => Kind::Tree,
+        Message::Heartbeat(_) => MessageKind::Heartbeat,
+        Message::Note(body) => match **body {
+            MessageBody::Alarm(_) | MessageBody::Alarms(_) => MessageKind::Alert,
+            MessageBody::Beat(_) | MessageBody::Ack(_) => MessageKind::Tree,
         },
     }
 }

@@ -1,6 +1,6 @@
 //! Scenarios that check that a lease expires before its node is declared DOWN.
 
-use super::scenes::all_say;
+use super::scenarios::all_see;
 use super::world::World;
 use crate::NodeState;
 
@@ -12,7 +12,7 @@ fn a_lease_is_over_before_its_node_is_declared_down() {
     let cut = world.now;
     assert!(world.run_until(450, |world| !world.is_leased(victim)), "{}", world.describe());
     assert!(world.now.since(cut) >= super::world::MS * 300);
-    assert!(world.run_until(300, |world| all_say(world, victim, NodeState::Down)), "{}", world.describe());
+    assert!(world.run_until(300, |world| all_see(world, victim, NodeState::Down)), "{}", world.describe());
     assert!(world.now.since(cut) >= super::world::MS * 550);
     super::check(&world, 9);
 }
@@ -25,11 +25,15 @@ fn a_node_that_is_cut_off_without_its_daemon_is_not_upheld_when_it_is_declared_d
         let victim = 1 + (seed % 3) as u32;
         world.kill_daemon(victim);
         world.run(500 + (seed % 100) as u32);
-        assert!(world.is_upheld(victim), "seed {seed}: {}", world.describe());
+        assert!(world.has_init_lease(victim), "seed {seed}: {}", world.describe());
         world.isolate(victim, true);
         let cut = world.now;
-        assert!(world.run_until(450, |world| !world.is_upheld(victim)), "seed {seed}: {}", world.describe());
-        let done = world.run_until(1_000, |world| all_say(world, victim, NodeState::Down));
+        assert!(
+            world.run_until(450, |world| !world.has_init_lease(victim)),
+            "seed {seed}: {}",
+            world.describe()
+        );
+        let done = world.run_until(1_000, |world| all_see(world, victim, NodeState::Down));
         assert!(done && world.now.since(cut) >= super::world::MS * 550, "seed {seed}: {}", world.describe());
         super::check(&world, seed);
     }

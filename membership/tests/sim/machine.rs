@@ -1,10 +1,10 @@
 //! A simulated machine: its clock, its `ssi-init`, its daemon with the core, and its disk.
 
 use super::disk::SimDisk;
-use super::ground::{Drift, row};
-use crate::core::{Config, OnDisk};
-use crate::talk::{Answer, DataDaemon};
-use crate::watch::{Aim, Beats, Pace};
+use super::fixtures::{DriftingClock, row};
+use crate::core::{Config, StoredState};
+use crate::observers::{HeartbeatSchedule, HeartbeatTargets, ObserverTimings};
+use crate::rpc::{DataDaemonState, RpcReply};
 use crate::{Core, Heartbeat, Node, RequestId, Table, Timings};
 use base::{Incarnation, NodeId, Prng, Time};
 use replog::{DiskId, DiskOp, Member, RecoveredState, Store, Voters};
@@ -17,7 +17,7 @@ const SNAPSHOT_AFTER_BYTES: usize = 3_000;
 pub struct Daemon {
     pub core: Core,
     pub store: Store<SimDisk>,
-    pub orders: VecDeque<DiskOp>,
+    pub disk_ops: VecDeque<DiskOp>,
     /// The pending content of the file `table`.
     pub saving: Option<Table>,
     pub table: Table,
@@ -25,12 +25,12 @@ pub struct Daemon {
 }
 
 pub struct Machine {
-    pub clock: Drift,
+    pub clock: DriftingClock,
     pub daemon: Option<Daemon>,
     pub disk: Option<SimDisk>,
     pub disk_id: DiskId,
     pub saved: Table,
-    pub life: u64,
+    pub incarnation: u64,
     /// `ssi-init` is running.
     pub alive: bool,
     pub run: u64,
@@ -38,14 +38,14 @@ pub struct Machine {
     pub sequence: u64,
     /// The local send time of each heartbeat of this incarnation. The next field is the expiry from their lease replies.
     pub sent: BTreeMap<u64, Time>,
-    pub upheld: Time,
+    pub init_lease: Time,
     /// The heartbeat targets that the daemon last gave `ssi-init`.
-    pub aim: Option<Aim>,
-    pub beats: Beats,
+    pub targets: Option<HeartbeatTargets>,
+    pub schedule: HeartbeatSchedule,
     /// `ssi-init` hangs and sends no heartbeats.
     pub hangs: bool,
     /// What each `ssid` of this machine sees of the data daemon at its start.
-    pub data_daemon: DataDaemon,
+    pub data_daemon: DataDaemonState,
     pub inbox: Vec<Heartbeat>,
     pub waiting: BTreeMap<RequestId, (u32, u64)>,
     pub downs: BTreeSet<NodeId>,
@@ -54,35 +54,35 @@ pub struct Machine {
     /// The node left at its own request.
     pub left: bool,
     /// The replies to the test's own requests.
-    pub answers: Vec<Answer>,
+    pub replies: Vec<RpcReply>,
 }
 
 impl Machine {
     /// Creates a powered-off machine with `table` on its disk. With `founds`, it is its log's only voter.
     pub fn new(id: u32, table: &Table, founds: bool, prng: &mut Prng) -> Machine {
         let mut machine = Machine {
-            clock: Drift::new(prng),
+            clock: DriftingClock::new(prng),
             daemon: None,
             disk: None,
             disk_id: DiskId(0),
             saved: table.clone(),
-            life: 0,
+            incarnation: 0,
             alive: false,
             run: 0,
             paused_until: Time(0),
             sequence: 0,
             sent: BTreeMap::new(),
-            upheld: Time(0),
-            aim: None,
-            beats: Beats::new(Time(0)),
+            init_lease: Time(0),
+            targets: None,
+            schedule: HeartbeatSchedule::new(Time(0)),
             hangs: false,
-            data_daemon: DataDaemon::Working,
+            data_daemon: DataDaemonState::Working,
             inbox: Vec::new(),
             waiting: BTreeMap::new(),
             downs: BTreeSet::new(),
             evictions: 0,
             left: false,
-            answers: Vec::new(),
+            replies: Vec::new(),
         };
         machine.make_disk(id, founds, prng);
         machine
@@ -103,11 +103,17 @@ impl Machine {
     }
 
     /// Updates the heartbeat targets from the newest view.
-    pub fn aim(&mut self, id: u32) {
-        let (view, life) = (self.table().view(), Incarnation(self.life));
-        let aim = Aim::of(view, NodeId(id), life, &Timings::default(), &Pace::default());
-        self.beats.serve(aim.listeners.len(), aim.interval, aim.by_turns);
-        self.aim = Some(aim);
+    pub fn targets(&mut self, id: u32) {
+        let (view, incarnation) = (self.table().view(), Incarnation(self.incarnation));
+        let targets = HeartbeatTargets::of(
+            view,
+            NodeId(id),
+            incarnation,
+            &Timings::default(),
+            &ObserverTimings::default(),
+        );
+        self.schedule.serve(targets.listeners.len(), targets.interval, targets.by_turns);
+        self.targets = Some(targets);
     }
 
     /// Starts `ssid`.
@@ -115,28 +121,28 @@ impl Machine {
         let Some(disk) = self.disk.take() else { return };
         let (store, log): (_, RecoveredState) = Store::open(disk).unwrap();
         let config = Config {
-            row: Node { incarnation: self.life, ..row(id) },
+            row: Node { incarnation: self.incarnation, ..row(id) },
             daemon: prng.next_u64(),
             timings: Timings::default(),
             member: Member { node: NodeId(id), disk: self.disk_id },
             fencing,
             snapshot_after_bytes: SNAPSHOT_AFTER_BYTES,
         };
-        let on_disk = OnDisk { log, table: self.saved.clone() };
-        let core = Core::new(self.clock.show(now), config, on_disk, prng.next_u64());
+        let on_disk = StoredState { log, table: self.saved.clone() };
+        let core = Core::new(self.clock.local_time(now), config, on_disk, prng.next_u64());
         let table = self.saved.clone();
         self.daemon =
-            Some(Daemon { core, store, orders: VecDeque::new(), saving: None, table, wake: Time(0) });
-        self.aim(id);
+            Some(Daemon { core, store, disk_ops: VecDeque::new(), saving: None, table, wake: Time(0) });
+        self.targets(id);
     }
 
     /// Kills `ssid`. With `power`, unsynced data is lost or torn.
     pub fn stop(&mut self, power: bool, prng: &mut Prng) {
-        let Some(Daemon { mut store, mut orders, .. }) = self.daemon.take() else { return };
+        let Some(Daemon { mut store, mut disk_ops, .. }) = self.daemon.take() else { return };
         // A prefix of the queued writes may be written but not synced.
-        let begun = if orders.is_empty() { 0 } else { prng.below(orders.len() as u64 + 1) as usize };
-        for order in orders.drain(..begun) {
-            if let DiskOp::Write(write) = order {
+        let begun = if disk_ops.is_empty() { 0 } else { prng.below(disk_ops.len() as u64 + 1) as usize };
+        for op in disk_ops.drain(..begun) {
+            if let DiskOp::Write(write) = op {
                 store.write(&write);
             } else {
                 break;

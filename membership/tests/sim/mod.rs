@@ -4,31 +4,31 @@
 //!
 //! A failure prints its seed. `MEMBERSHIP_SEED=N` runs that seed alone; `MEMBERSHIP_SEEDS=N` runs N seeds of each test.
 
-mod agenda;
-mod cuts;
+mod cut_links;
 #[allow(dead_code, reason = "replog damages it too")]
 #[path = "../../../replog/tests/sim/disk.rs"]
 mod disk;
+mod event;
+mod event_queue;
+mod fault_test;
 mod fencing;
-mod ground;
+mod fixtures;
 mod leases;
 mod machine;
 mod network;
+mod observer_mode;
 mod oracle;
 mod restarts;
-mod scenes;
+mod scenarios;
 #[path = "../../../replog/tests/sim/seeds.rs"]
 mod seeds;
-mod storm;
 mod timeouts;
 mod tokens;
 mod unfit;
-mod watched;
-mod what;
 mod world;
 
 use crate::core::Canary;
-use storm::{Kind, judge, storm};
+use fault_test::{ClusterKind, check_seed, run_with_faults};
 use world::World;
 
 fn seeds(first: u64, count: u64) -> seeds::Sweep {
@@ -39,14 +39,14 @@ fn check(world: &World, seed: u64) {
     assert!(world.oracle.faults.is_empty(), "seed {seed}: {:#?}{}", world.oracle.faults, world.describe());
 }
 
-fn judge_all(first: u64, few: u64, kind: Kind) {
+fn check_seeds(first: u64, few: u64, kind: ClusterKind) {
     let (mut ends, mut looks, mut steps, mut epochs) = (0, 0, 0, 0);
     let mut count = 0;
     for seed in seeds(first, few) {
         count += 1;
-        let world = judge(seed, kind);
+        let world = check_seed(seed, kind);
         ends += world.oracle.ends.len() as u64;
-        looks += world.oracle.looks;
+        looks += world.oracle.checks;
         steps += world.steps;
         epochs += world.oracle.epoch();
     }
@@ -59,58 +59,63 @@ fn judge_all(first: u64, few: u64, kind: Kind) {
 
 #[test]
 fn storms_leave_one_history_and_end_in_peace_1() {
-    judge_all(0, 50, Kind::Small);
+    check_seeds(0, 50, ClusterKind::Direct);
 }
 
 #[test]
 fn storms_leave_one_history_and_end_in_peace_2() {
-    judge_all(10_000, 50, Kind::Small);
+    check_seeds(10_000, 50, ClusterKind::Direct);
 }
 
 #[test]
 fn storms_leave_one_history_and_end_in_peace_3() {
-    judge_all(20_000, 50, Kind::Small);
+    check_seeds(20_000, 50, ClusterKind::Direct);
 }
 
 #[test]
 fn storms_leave_one_history_and_end_in_peace_4() {
-    judge_all(30_000, 50, Kind::Small);
+    check_seeds(30_000, 50, ClusterKind::Direct);
 }
 
 #[test]
 fn storms_over_nodes_that_watch_one_another_1() {
-    judge_all(40_000, 25, Kind::Watched);
+    check_seeds(40_000, 25, ClusterKind::Observers);
 }
 
 #[test]
 fn storms_over_nodes_that_watch_one_another_2() {
-    judge_all(50_000, 25, Kind::Watched);
+    check_seeds(50_000, 25, ClusterKind::Observers);
 }
 
 #[test]
 fn storms_over_a_cluster_that_crosses_the_size_1() {
-    judge_all(60_000, 25, Kind::Crossing);
+    check_seeds(60_000, 25, ClusterKind::Switching);
 }
 
 #[test]
 fn storms_over_a_cluster_that_crosses_the_size_2() {
-    judge_all(70_000, 25, Kind::Crossing);
+    check_seeds(70_000, 25, ClusterKind::Switching);
 }
 
 /// The first seed for which the oracle detects the injected bug.
-fn heard(kind: Kind, canary: Canary, within: u64) -> Option<u64> {
-    (0..within).find(|&seed| !storm(seed, kind, canary).oracle.faults.is_empty())
+fn first_failing_seed(kind: ClusterKind, canary: Canary, within: u64) -> Option<u64> {
+    (0..within).find(|&seed| !run_with_faults(seed, kind, canary).oracle.faults.is_empty())
 }
 
 #[test]
 fn the_oracle_hears_every_canary() {
-    let small = [Canary::GrantsBlindly, Canary::KeepsItsLease, Canary::DecidesAlone, Canary::JudgesAtOnce];
-    let watched = [Canary::KeepsItsLease, Canary::DecidesAlone];
-    let crossing = [Canary::GoesOverBlindly];
-    let all = small.map(|canary| (Kind::Small, canary)).into_iter();
-    let all = all.chain(watched.map(|canary| (Kind::Watched, canary)));
-    for (kind, canary) in all.chain(crossing.map(|canary| (Kind::Crossing, canary))) {
-        let seed = heard(kind, canary, 4_000);
+    let small = [
+        Canary::GrantsBeyondOwnLease,
+        Canary::KeepsExpiredLease,
+        Canary::BypassesLog,
+        Canary::SkipsEarlyElectionWait,
+    ];
+    let watched = [Canary::KeepsExpiredLease, Canary::BypassesLog];
+    let crossing = [Canary::IgnoresModeSwitch];
+    let all = small.map(|canary| (ClusterKind::Direct, canary)).into_iter();
+    let all = all.chain(watched.map(|canary| (ClusterKind::Observers, canary)));
+    for (kind, canary) in all.chain(crossing.map(|canary| (ClusterKind::Switching, canary))) {
+        let seed = first_failing_seed(kind, canary, 4_000);
         println!("{canary:?}: heard with seed {seed:?}");
         assert!(seed.is_some(), "nobody hears {canary:?}");
     }
@@ -118,6 +123,6 @@ fn the_oracle_hears_every_canary() {
 
 #[test]
 fn a_seed_is_a_run() {
-    let run = |seed| storm(seed, Kind::Crossing, Canary::None).describe();
+    let run = |seed| run_with_faults(seed, ClusterKind::Switching, Canary::None).describe();
     assert_eq!(run(11), run(11));
 }

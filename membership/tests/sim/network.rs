@@ -6,44 +6,44 @@ use std::time::Duration;
 
 /// The network's delay, loss and duplication.
 #[derive(Clone, Copy, Debug)]
-pub struct Air {
+pub struct NetworkFaults {
     /// The maximum delay in microseconds.
     pub delay_us_max: u64,
     /// The messages and datagrams lost, per thousand.
     pub lost_per_mille: u64,
     /// The messages and datagrams duplicated, per thousand.
-    pub doubled_per_mille: u64,
+    pub duplicated_per_mille: u64,
 }
 
-impl Default for Air {
-    fn default() -> Air {
-        Air { delay_us_max: 2_000, lost_per_mille: 0, doubled_per_mille: 0 }
+impl Default for NetworkFaults {
+    fn default() -> NetworkFaults {
+        NetworkFaults { delay_us_max: 2_000, lost_per_mille: 0, duplicated_per_mille: 0 }
     }
 }
 
-impl Air {
+impl NetworkFaults {
     /// Draws the delay of the next message.
     pub fn delay(&self, prng: &mut Prng) -> Duration {
         Duration::from_micros(50 + prng.below(self.delay_us_max))
     }
 
     /// Draws how many copies of a message arrive.
-    pub fn copies(&self, cuts: &Cuts, prng: &mut Prng, from: u32, to: u32) -> u32 {
+    pub fn copies(&self, cuts: &CutLinks, prng: &mut Prng, from: u32, to: u32) -> u32 {
         let strikes = |per_mille: u64, prng: &mut Prng| per_mille > 0 && prng.below(1_000) < per_mille;
         if !cuts.connects(from, to) || strikes(self.lost_per_mille, prng) {
             return 0;
         }
-        1 + u32::from(strikes(self.doubled_per_mille, prng))
+        1 + u32::from(strikes(self.duplicated_per_mille, prng))
     }
 }
 
 /// The directed links that silently drop all packets.
 #[derive(Default)]
-pub struct Cuts(BTreeMap<(u32, u32), Time>);
+pub struct CutLinks(BTreeMap<(u32, u32), Time>);
 
-impl Cuts {
+impl CutLinks {
     /// Cuts or heals the link from one node to another.
-    pub fn set_way(&mut self, from: u32, to: u32, cut: bool, now: Time) {
+    pub fn set_direction(&mut self, from: u32, to: u32, cut: bool, now: Time) {
         if cut {
             self.0.entry((from, to)).or_insert(now);
         } else {
@@ -69,7 +69,7 @@ impl Cuts {
 /// The directed links that drop large packets. A connection that has lost one delivers nothing until TCP times out.
 #[derive(Default)]
 pub struct BlackHoles {
-    pub ways: BTreeSet<(u32, u32)>,
+    pub links: BTreeSet<(u32, u32)>,
     /// When each stall ends, by the node that opened the connection, its peer, and the sending end.
     blocked: BTreeMap<(u32, u32, u32), Time>,
 }
@@ -80,7 +80,7 @@ impl BlackHoles {
 
     /// Whether a message passes; a reply uses the connection of its request.
     pub fn passes(&mut self, now: Time, (from, to): (u32, u32), is_reply: bool, bytes: usize) -> bool {
-        if !self.ways.contains(&(from, to)) {
+        if !self.links.contains(&(from, to)) {
             return true;
         }
         let connection = if is_reply { (to, from, from) } else { (from, to, from) };

@@ -1,6 +1,6 @@
 //! The oracle: membership's safety invariants, checked after every step.
 
-use crate::{Feed, Table, Transition, View};
+use crate::{Table, TableUpdate, Transition, View};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The global history against which nodes are checked.
@@ -15,13 +15,13 @@ pub struct Oracle {
     pub ends: Vec<(u32, u64)>,
     /// Invariant violations; a run passes if this stays empty.
     pub faults: Vec<String>,
-    pub looks: u64,
+    pub checks: u64,
 }
 
 impl Oracle {
     /// Checks that a term has one master, and that at most one node holds the Raft lease.
     pub fn master(&mut self, node: u32, term: u64, sure: &[u32]) {
-        self.looks += 1;
+        self.checks += 1;
         let master = *self.masters.entry(term).or_insert(node);
         if master != node {
             self.faults.push(format!("term {term} has the masters {master} and {node}"));
@@ -33,24 +33,24 @@ impl Oracle {
 
     /// Checks that a node publishes the same transitions as all others, in order and without gaps. Returns the incarnations that
     /// just ended.
-    pub fn published(&mut self, node: u32, before: &Table, feed: &Feed) -> Vec<(u32, u64)> {
-        self.looks += 1;
+    pub fn published(&mut self, node: u32, before: &Table, update: &TableUpdate) -> Vec<(u32, u64)> {
+        self.checks += 1;
         let mut table = before.clone();
         let mut ended = Vec::new();
-        for step in &feed.steps {
+        for step in &update.steps {
             let known = self.steps.entry(step.number).or_insert_with(|| step.clone());
             if known != step {
                 self.faults.push(format!("node {node}: transition {known:?} is also {step:?}"));
             }
         }
         let epoch = table.view().epoch;
-        if !table.take(feed) {
-            self.faults.push(format!("node {node} publishes nothing new at {epoch}: {feed:?}"));
+        if !table.take(update) {
+            self.faults.push(format!("node {node} publishes nothing new at {epoch}: {update:?}"));
         }
-        if feed.view.is_none() && table.view().epoch != feed.steps.last().map_or(0, |step| step.number) {
-            self.faults.push(format!("node {node} has a hole behind {epoch}: {feed:?}"));
+        if update.view.is_none() && table.view().epoch != update.steps.last().map_or(0, |step| step.number) {
+            self.faults.push(format!("node {node} has a hole behind {epoch}: {update:?}"));
         }
-        let first = if feed.view.is_some() { table.view().epoch } else { epoch + 1 };
+        let first = if update.view.is_some() { table.view().epoch } else { epoch + 1 };
         for number in first..=table.view().epoch {
             let Some(view) = table.view_at(number) else { continue };
             ended.extend(self.learn(node, &view));
@@ -69,14 +69,15 @@ impl Oracle {
         let newest = self.views.last_key_value().map(|(_, view)| view);
         let mut ended = Vec::new();
         for row in &view.nodes {
-            let life = (row.id, row.incarnation);
+            let incarnation = (row.id, row.incarnation);
             let before = newest.and_then(|view| view.node(row.node_id()));
-            let lived = before.is_some_and(|before| before.is_alive() && before.incarnation == life.1);
+            let lived = before.is_some_and(|before| before.is_alive() && before.incarnation == incarnation.1);
             if lived && !row.is_alive() {
-                ended.push(life);
+                ended.push(incarnation);
             }
-            if row.is_alive() && self.dead.contains(&life) {
-                self.faults.push(format!("epoch {}: life {} of node {} is back", view.epoch, life.1, row.id));
+            if row.is_alive() && self.dead.contains(&incarnation) {
+                self.faults
+                    .push(format!("epoch {}: life {} of node {} is back", view.epoch, incarnation.1, row.id));
             }
         }
         self.views.insert(view.epoch, view.clone());
@@ -86,10 +87,10 @@ impl Oracle {
     }
 
     /// Checks that a lease holder is not DOWN.
-    pub fn leased(&mut self, node: u32, life: u64) {
-        self.looks += 1;
-        if self.dead.contains(&(node, life)) {
-            self.faults.push(format!("node {node} has a lease in life {life}, which is DOWN"));
+    pub fn leased(&mut self, node: u32, incarnation: u64) {
+        self.checks += 1;
+        if self.dead.contains(&(node, incarnation)) {
+            self.faults.push(format!("node {node} has a lease in life {incarnation}, which is DOWN"));
         }
     }
 

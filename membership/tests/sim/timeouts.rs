@@ -1,15 +1,15 @@
 //! Tests of the cluster's lease and failure timeout, in direct and observer mode.
 
-use super::scenes::all_say;
-use super::storm::Kind;
+use super::fault_test::ClusterKind;
+use super::scenarios::all_see;
 use super::world::World;
 use crate::core::Canary;
-use crate::{Act, NodeState, Timeouts};
+use crate::{NodeState, Operation, Timeouts};
 
 /// Five nodes and a victim; over ten seeds, each node in each mode.
 fn cluster(seed: u64, timeouts: Timeouts) -> (World, u32) {
     let mut world = World::settled_to(seed, 5, [32, 3][(seed % 2) as usize], Canary::None);
-    world.change(world.master().unwrap(), Act::Timeouts(timeouts));
+    world.change(world.master().unwrap(), Operation::Timeouts(timeouts));
     world.run(2_000);
     (world, 1 + (seed % 5) as u32)
 }
@@ -28,12 +28,16 @@ fn an_outage_of_ten_seconds_ends_no_node_and_a_long_one_does() {
             world.run(10_000);
             world.heal();
             world.run(8_000);
-            assert!(world.at_rest() && world.oracle.ends.is_empty(), "seed {seed}: {}", world.describe());
+            assert!(
+                world.has_converged() && world.oracle.ends.is_empty(),
+                "seed {seed}: {}",
+                world.describe()
+            );
         }
         world.kill_node(victim);
         world.run(14_000);
-        assert!(all_say(&world, victim, NodeState::Stalled), "seed {seed}: {}", world.describe());
-        assert!(world.run_until(4_000, |world| all_say(world, victim, NodeState::Down)), "seed {seed}");
+        assert!(all_see(&world, victim, NodeState::Stalled), "seed {seed}: {}", world.describe());
+        assert!(world.run_until(4_000, |world| all_see(world, victim, NodeState::Down)), "seed {seed}");
         super::check(&world, seed);
     }
 }
@@ -50,7 +54,7 @@ fn with_rare_heartbeats_the_masters_death_costs_nobody_a_lease() {
         let (timeouts, interval) = settings[seed as usize % settings.len()];
         let mut world = World::settled_to(seed, 5, 32, Canary::None);
         let master = world.master().unwrap();
-        world.change(master, Act::Timeouts(timeouts));
+        world.change(master, Operation::Timeouts(timeouts));
         world.run(2_000);
         let core = &world.machines[&master].daemon.as_ref().unwrap().core;
         assert_eq!(core.timings().interval.as_millis(), interval);
@@ -58,7 +62,7 @@ fn with_rare_heartbeats_the_masters_death_costs_nobody_a_lease() {
         world.kill_node(master);
         let lost = world.run_until(5_000, |world| others.iter().any(|node| !world.is_leased(*node)));
         let state = if timeouts.failure_ms > 5_000 { NodeState::Stalled } else { NodeState::Down };
-        assert!(!lost && all_say(&world, master, state), "seed {seed}: {}", world.describe());
+        assert!(!lost && all_see(&world, master, state), "seed {seed}: {}", world.describe());
         super::check(&world, seed);
     }
 }
@@ -69,15 +73,15 @@ fn a_long_lease_is_honoured_after_the_setting_was_shortened() {
         let (mut world, victim) = cluster(seed, Timeouts::new(8_000, 12_000, 0));
         world.isolate(victim, true);
         world.run(2_000);
-        world.change(world.master().unwrap(), Act::Timeouts(Timeouts::FAST));
+        world.change(world.master().unwrap(), Operation::Timeouts(Timeouts::FAST));
         world.run(5_000);
         assert!(world.is_leased(victim) && world.oracle.ends.is_empty(), "seed {seed}: {}", world.describe());
-        assert!(world.run_until(10_000, |world| all_say(world, victim, NodeState::Down)), "seed {seed}");
+        assert!(world.run_until(10_000, |world| all_see(world, victim, NodeState::Down)), "seed {seed}");
         super::check(&world, seed);
     }
 }
 
 #[test]
 fn no_node_is_down_with_a_lease_while_the_timeouts_change() {
-    super::judge_all(80_000, 30, Kind::Retimed);
+    super::check_seeds(80_000, 30, ClusterKind::Retimed);
 }

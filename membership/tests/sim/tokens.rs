@@ -2,12 +2,12 @@
 //!
 //! Invariant: whatever fails, a single-use token admits one machine, which may retry.
 
-use super::ground::row;
+use super::fixtures::row;
 use super::world::World;
-use crate::command::Enter;
-use crate::talk::{Ask, Change, Say};
-use crate::token::{MachineNumber, Ticket, TicketId, Token};
-use crate::{Act, Command, Node};
+use crate::command::TokenJoin;
+use crate::rpc::{ChangeRequest, ReplyBody, RequestBody};
+use crate::token::{MachineId, Ticket, TicketId, Token};
+use crate::{Command, Node, Operation};
 use fabric::ClusterKey;
 use prost::Message as _;
 
@@ -16,22 +16,22 @@ const TICKET: TicketId = TicketId([7; 16]);
 const EXPIRES: u64 = 86_400;
 
 /// A joining machine, which sends the same request in every attempt.
-struct Newcomer {
-    machine: MachineNumber,
+struct JoiningMachine {
+    machine: MachineId,
     row: Node,
-    enter: Enter,
+    enter: TokenJoin,
     session: u64,
 }
 
-impl Newcomer {
-    fn new(number: u8, token: &Token) -> Newcomer {
-        let machine: MachineNumber = [number; 16];
+impl JoiningMachine {
+    fn new(number: u8, token: &Token) -> JoiningMachine {
+        let machine: MachineId = [number; 16];
         // Both machines use the same name.
         let row = Node { name: "twin".into(), ..row(10 + u32::from(number)) };
         let bytes = row.encode_to_vec();
         let proof = token.proof(&machine, &bytes).to_vec();
-        let enter = Enter { row: bytes, ticket: TICKET.0.to_vec(), machine: machine.to_vec(), proof };
-        Newcomer { machine, row, enter, session: 1_000 + u64::from(number) }
+        let enter = TokenJoin { row: bytes, ticket: TICKET.0.to_vec(), machine: machine.to_vec(), proof };
+        JoiningMachine { machine, row, enter, session: 1_000 + u64::from(number) }
     }
 
     /// Checks the token as a seed would, against that member's view.
@@ -41,25 +41,28 @@ impl Newcomer {
         tickets.check(&key, TICKET, &self.machine, &enter.row, &enter.proof, 0).is_ok()
     }
 
-    fn asks(&self, world: &mut World, master: u32) {
-        let command = Some(Command { at_ms: 0, act: Some(Act::Enter(self.enter.clone())) });
-        world.ask(master, Ask::Change(Change { command, session: self.session, forwarded: true }));
+    fn send_join(&self, world: &mut World, master: u32) {
+        let command = Some(Command { at_ms: 0, act: Some(Operation::Enter(self.enter.clone())) });
+        world.request(
+            master,
+            RequestBody::Change(ChangeRequest { command, session: self.session, forwarded: true }),
+        );
     }
 
     /// Retries at the current master until there is a reply. Returns the node id, or the refusal.
-    fn asks_on(&self, world: &mut World) -> Result<u32, String> {
+    fn join_with_retries(&self, world: &mut World) -> Result<u32, String> {
         for _ in 0..100 {
             let Some(master) = world.master() else {
                 world.run(50);
                 continue;
             };
-            let before = world.machines[&master].answers.len();
-            self.asks(world, master);
-            let answered = |world: &World| world.machines[&master].answers.len() > before;
+            let before = world.machines[&master].replies.len();
+            self.send_join(world, master);
+            let answered = |world: &World| world.machines[&master].replies.len() > before;
             world.run_until(1_000, answered);
-            match world.machines[&master].answers.get(before).and_then(|answer| answer.say.clone()) {
-                Some(Say::Decided(decided)) => return Ok(decided.outcome.unwrap_or_default().node),
-                Some(Say::Refused(why)) => return Err(why),
+            match world.machines[&master].replies.get(before).and_then(|reply| reply.say.clone()) {
+                Some(ReplyBody::Decided(decided)) => return Ok(decided.outcome.unwrap_or_default().node),
+                Some(ReplyBody::Refused(why)) => return Err(why),
                 _ => world.run(50),
             }
         }
@@ -76,17 +79,17 @@ fn two_machines_with_one_token_and_one_name_are_one_node_though_the_master_is_lo
         let mut world = World::settled(seed, 3);
         let ticket = Ticket::new(TICKET, EXPIRES, 1);
         let master = world.master().unwrap();
-        world.change(master, Act::Ticket(ticket.clone()));
+        world.change(master, Operation::Ticket(ticket.clone()));
         let known = |world: &World| (1..=3).all(|node| world.view(node).tickets.ticket(TICKET).is_some());
         assert!(world.run_until(1_000, known), "seed {seed}: {}", world.describe());
         let seeds = ["10.0.0.1:7100".parse().unwrap()];
         let token = Token::new(&ClusterKey::from_bytes(KEY), &ticket, "c", &seeds).unwrap();
-        let twins = [1, 2].map(|number| Newcomer::new(number, &token));
+        let twins = [1, 2].map(|number| JoiningMachine::new(number, &token));
         // Each machine contacts a different member.
         let others: Vec<u32> = (1..=3).filter(|node| *node != master).collect();
         for (twin, member) in twins.iter().zip(&others) {
             assert!(twin.is_checked_by(&world, *member), "seed {seed}: nobody has used it");
-            twin.asks(&mut world, master);
+            twin.send_join(&mut world, master);
         }
         let moment = world.prng.below(12) as u32;
         world.run(moment);
@@ -95,7 +98,7 @@ fn two_machines_with_one_token_and_one_name_are_one_node_though_the_master_is_lo
         let late = 1 - early;
         let mut said = [const { None }; 2];
         for one in [early, late] {
-            said[one] = Some(twins[one].asks_on(&mut world));
+            said[one] = Some(twins[one].join_with_retries(&mut world));
         }
         let let_in: Vec<usize> = (0..2).filter(|one| matches!(said[*one], Some(Ok(_)))).collect();
         assert_eq!(let_in.len(), 1, "seed {seed}: {said:?}");
@@ -105,7 +108,7 @@ fn two_machines_with_one_token_and_one_name_are_one_node_though_the_master_is_lo
             matches!(&said[loser], Some(Err(why)) if why.contains("used already")),
             "seed {seed}: {said:?}"
         );
-        let again = twins[winner].asks_on(&mut world);
+        let again = twins[winner].join_with_retries(&mut world);
         assert_eq!(again, said[winner].clone().unwrap(), "seed {seed}: it is the node that it is");
         world.start_node(master, 100);
         assert!(

@@ -1,21 +1,21 @@
 //! The simulated cluster: virtual time, drifting clocks, a network with delay, loss, duplication and partitions, and disks that
 //! keep only synced data.
 
+mod delivery;
+mod dispatch;
 mod effects;
-mod happening;
-mod sending;
 
-use super::agenda::Agenda;
-use super::ground::row;
+use super::event::SimEvent;
+use super::event_queue::EventQueue;
+use super::fixtures::row;
 use super::machine::Machine;
-use super::network::{Air, BlackHoles, Cuts};
+use super::network::{BlackHoles, CutLinks, NetworkFaults};
 use super::oracle::Oracle;
-use super::what::What;
 use crate::core::Canary;
+use crate::observers::timings::DIRECT_MAX;
+use crate::rpc::{ChangeRequest, Request, RequestBody};
 use crate::table::rules;
-use crate::talk::{Ask, Change, Request};
-use crate::watch::pace::DIRECT_MAX;
-use crate::{Act, Command, Event, NodeState, RequestId, Table, Timings, View, table};
+use crate::{Command, Event, NodeState, Operation, RequestId, Table, Timings, View, table};
 use base::{NodeId, Prng, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub const MS: Duration = Duration::from_millis(1);
 pub struct World {
     pub now: Time,
     pub prng: Prng,
-    pub air: Air,
+    pub network_faults: NetworkFaults,
     pub black_holes: BlackHoles,
     pub machines: BTreeMap<u32, Machine>,
     pub oracle: Oracle,
@@ -34,14 +34,14 @@ pub struct World {
     /// The maximum disk latency in microseconds.
     pub disk_us_max: u64,
     /// How long a daemon takes to pass new heartbeat targets to `ssi-init`.
-    pub aim_ms: u32,
+    pub retarget_ms: u32,
     pub fencing: bool,
     pub canary: Canary,
     pub steps: u64,
-    cuts: Cuts,
-    agenda: Agenda<What>,
+    cuts: CutLinks,
+    queue: EventQueue<SimEvent>,
     next_request: u64,
-    next_life: u64,
+    next_incarnation: u64,
     timings: Timings,
 }
 
@@ -53,7 +53,7 @@ impl World {
 
     /// As `new`, with direct mode up to `direct_max` nodes.
     pub fn set_to(seed: u64, size: u32, direct_max: u32) -> World {
-        let mut view = table::founded("blue", &row(1), 16_384);
+        let mut view = table::initial_view("blue", &row(1), 16_384);
         view.direct_max = direct_max;
         for id in 2..=size {
             rules::join(&mut view, &row(id)).unwrap();
@@ -61,20 +61,20 @@ impl World {
         let mut world = World {
             now: Time(1),
             prng: Prng::new(seed),
-            air: Air::default(),
+            network_faults: NetworkFaults::default(),
             black_holes: BlackHoles::default(),
             machines: BTreeMap::new(),
             oracle: Oracle::default(),
             torn_one_in: 0,
             disk_us_max: 2_000,
-            aim_ms: 1,
+            retarget_ms: 1,
             fencing: false,
             canary: Canary::None,
             steps: 0,
-            cuts: Cuts::default(),
-            agenda: Agenda::new(),
+            cuts: CutLinks::default(),
+            queue: EventQueue::new(),
             next_request: 0,
-            next_life: 10,
+            next_incarnation: 10,
             timings: Timings::default(),
         };
         for id in 1..=size {
@@ -95,7 +95,7 @@ impl World {
     pub fn settled_to(seed: u64, size: u32, direct_max: u32, canary: Canary) -> World {
         let mut world = World::set_to(seed, size, direct_max);
         world.canary = canary;
-        assert!(world.run_until(10_000, World::at_rest), "seed {seed}: {}", world.describe());
+        assert!(world.run_until(10_000, World::has_converged), "seed {seed}: {}", world.describe());
         world
     }
 
@@ -103,7 +103,7 @@ impl World {
         let table = Table::from_view(view.clone());
         let machine = Machine::new(id, &table, id == 1, &mut self.prng);
         self.machines.insert(id, machine);
-        self.plan(Duration::ZERO, What::StartNode { node: id });
+        self.schedule(Duration::ZERO, SimEvent::StartNode { node: id });
     }
 
     /// Runs for `ms` of virtual time.
@@ -115,15 +115,15 @@ impl World {
     pub fn run_until(&mut self, ms: u32, done: impl Fn(&World) -> bool) -> bool {
         let end = self.now + MS * ms;
         while !done(self) {
-            let Some(at) = self.agenda.next_time() else { break };
+            let Some(at) = self.queue.next_time() else { break };
             if at > end {
                 self.now = end;
                 return done(self);
             }
             self.now = at;
-            let Some(what) = self.agenda.take_due(at) else { break };
+            let Some(what) = self.queue.take_due(at) else { break };
             self.steps += 1;
-            self.happen(what);
+            self.dispatch(what);
         }
         done(self)
     }
@@ -145,7 +145,7 @@ impl World {
         machine.stop(power, prng);
         machine.run += 1;
         machine.waiting.clear();
-        self.tell_links(node, false);
+        self.notify_links(node, false);
     }
 
     /// Wipes the Raft store of a powered-off node. The file `table` stays.
@@ -163,28 +163,28 @@ impl World {
     }
 
     /// Injects a bug into this run of a node's `ssid`.
-    pub fn infect(&mut self, node: u32, canary: Canary) {
+    pub fn inject_bug(&mut self, node: u32, canary: Canary) {
         let daemon = self.machine(node).daemon.as_mut();
-        daemon.expect("it runs").core.infect(canary);
+        daemon.expect("it runs").core.inject_bug(canary);
     }
 
     pub fn start_daemon(&mut self, node: u32, after_ms: u32) {
-        self.plan(MS * after_ms, What::StartDaemon { node });
+        self.schedule(MS * after_ms, SimEvent::StartDaemon { node });
     }
 
     pub fn start_node(&mut self, node: u32, after_ms: u32) {
-        self.plan(MS * after_ms, What::StartNode { node });
+        self.schedule(MS * after_ms, SimEvent::StartNode { node });
     }
 
     /// Cuts or heals the link between two nodes. Packets are dropped silently.
     pub fn set_cut(&mut self, one: u32, other: u32, cut: bool) {
-        self.set_way(one, other, cut);
-        self.set_way(other, one, cut);
+        self.set_direction(one, other, cut);
+        self.set_direction(other, one, cut);
     }
 
     /// Cuts or heals one direction only.
-    pub fn set_way(&mut self, from: u32, to: u32, cut: bool) {
-        self.cuts.set_way(from, to, cut, self.now);
+    pub fn set_direction(&mut self, from: u32, to: u32, cut: bool) {
+        self.cuts.set_direction(from, to, cut, self.now);
     }
 
     pub fn isolate(&mut self, node: u32, cut: bool) {
@@ -207,8 +207,8 @@ impl World {
                 continue;
             }
             let (run, lost) = (self.machines[&other].run, self.delay());
-            self.plan(lost, What::Closed { node: other, run, peer: node });
-            self.plan(lost + MS * 30, What::Link { node: other, run, peer: node, linked: true });
+            self.schedule(lost, SimEvent::Closed { node: other, run, peer: node });
+            self.schedule(lost + MS * 30, SimEvent::Link { node: other, run, peer: node, linked: true });
         }
     }
 
@@ -218,21 +218,21 @@ impl World {
         self.black_holes = BlackHoles::default();
         let running: Vec<u32> =
             self.machines.iter().filter(|(_, machine)| machine.daemon.is_some()).map(|(&id, _)| id).collect();
-        running.into_iter().for_each(|node| self.tell_links(node, true));
+        running.into_iter().for_each(|node| self.notify_links(node, true));
     }
 
     /// Delivers an event to a core now.
-    pub fn give(&mut self, node: u32, event: Event) {
+    pub fn send_event(&mut self, node: u32, event: Event) {
         let now = self.now;
         let machine = self.machine(node);
-        let shown = machine.clock.show(now);
+        let shown = machine.clock.local_time(now);
         let Some(daemon) = machine.daemon.as_mut() else { return };
         let effects = daemon.core.handle(shown, event);
         let mastership = daemon.core.mastership(shown);
         let run = machine.run;
-        self.carry_out(node, effects);
+        self.execute(node, effects);
         if let Some(term) = mastership {
-            let sure = self.surely_masters();
+            let sure = self.raft_lease_holders();
             self.oracle.master(node, term, &sure);
         }
         self.wake(node, run);
@@ -244,17 +244,17 @@ impl World {
         let clock = machine.clock;
         let Some(daemon) = machine.daemon.as_mut().filter(|_| machine.run == run) else { return };
         let Some(deadline) = daemon.core.next_deadline() else { return };
-        let at = clock.truly(deadline).max(now + Duration::from_micros(10));
+        let at = clock.global_time(deadline).max(now + Duration::from_micros(10));
         if daemon.wake <= now || at < daemon.wake {
             daemon.wake = at;
-            self.agenda.plan(at, What::Wake { node, run });
+            self.queue.schedule(at, SimEvent::Wake { node, run });
         }
     }
 
     /// All nodes that consider themselves master now.
     pub fn masters(&self) -> Vec<u32> {
         let is_master = |machine: &Machine| {
-            let shown = machine.clock.show(self.now);
+            let shown = machine.clock.local_time(self.now);
             machine.daemon.as_ref().is_some_and(|daemon| {
                 daemon.core.log().is_leader() && daemon.core.mastership(shown).is_some()
             })
@@ -263,29 +263,29 @@ impl World {
     }
 
     /// The nodes that hold a Raft lease, and so are sure to be the only master.
-    fn surely_masters(&self) -> Vec<u32> {
+    fn raft_lease_holders(&self) -> Vec<u32> {
         let is_sure = |machine: &Machine| {
             let until = machine.daemon.as_ref().and_then(|daemon| daemon.core.log().lease_until());
-            until.is_some_and(|until| machine.clock.show(self.now) < until)
+            until.is_some_and(|until| machine.clock.local_time(self.now) < until)
         };
         self.machines.iter().filter(|(_, machine)| is_sure(machine)).map(|(&id, _)| id).collect()
     }
 
     /// Sends a node a request in its own name. The reply is stored in its machine's `replies`.
-    pub fn ask(&mut self, node: u32, ask: Ask) {
+    pub fn request(&mut self, node: u32, body: RequestBody) {
         self.next_request += 1;
         let id = RequestId(self.next_request);
-        let incarnation = self.machines[&node].life;
-        let request = Request { sender: node, incarnation, epoch: 0, ask: Some(ask) };
+        let incarnation = self.machines[&node].incarnation;
+        let request = Request { sender: node, incarnation, epoch: 0, ask: Some(body) };
         self.machine(node).waiting.insert(id, (0, 0));
-        self.give(node, Event::Request { id, from: NodeId(node), request });
+        self.send_event(node, Event::Request { id, from: NodeId(node), request });
     }
 
     /// Requests a change of the table at a node.
-    pub fn change(&mut self, node: u32, act: Act) {
+    pub fn change(&mut self, node: u32, operation: Operation) {
         let session = self.prng.next_u64();
-        let command = Some(Command { at_ms: 0, act: Some(act) });
-        self.ask(node, Ask::Change(Change { command, session, forwarded: false }));
+        let command = Some(Command { at_ms: 0, act: Some(operation) });
+        self.request(node, RequestBody::Change(ChangeRequest { command, session, forwarded: false }));
     }
 
     pub fn view(&self, node: u32) -> &View {
@@ -302,14 +302,14 @@ impl World {
 
     pub fn is_leased(&self, node: u32) -> bool {
         let machine = &self.machines[&node];
-        let shown = machine.clock.show(self.now);
+        let shown = machine.clock.local_time(self.now);
         machine.daemon.as_ref().is_some_and(|daemon| daemon.core.lease(shown).is_some())
     }
 
     /// True if the machine's `ssi-init` holds a lease from lease replies, regardless of its daemon.
-    pub fn is_upheld(&self, node: u32) -> bool {
+    pub fn has_init_lease(&self, node: u32) -> bool {
         let machine = &self.machines[&node];
-        machine.alive && machine.clock.show(self.now) < machine.upheld
+        machine.alive && machine.clock.local_time(self.now) < machine.init_lease
     }
 
     /// True if every machine runs, all have the same view, and it shows each UP in its current incarnation.
@@ -319,13 +319,14 @@ impl World {
             let view = machine.table().view();
             let row = view.node(NodeId(id));
             machine.daemon.is_some()
-                && row.is_some_and(|row| row.state() == NodeState::Up && row.incarnation == machine.life)
+                && row
+                    .is_some_and(|row| row.state() == NodeState::Up && row.incarnation == machine.incarnation)
                 && Some(view) == first
         })
     }
 
     /// True if all nodes are UP with a lease, and have one master and the right number of voters.
-    pub fn at_rest(&self) -> bool {
+    pub fn has_converged(&self) -> bool {
         let few = self.machines.len().min(3);
         let voters = if few == 2 { 1 } else { few };
         self.all_up()
@@ -335,7 +336,7 @@ impl World {
     }
 
     /// True if all voters have the same configuration, and it names their current disks.
-    pub fn keeps_all_promises(&self) -> bool {
+    pub fn voters_are_intact(&self) -> bool {
         let voters = |machine: &Machine| {
             let log = machine.daemon.as_ref().map(|daemon| daemon.core.log().voters().clone());
             log.filter(|voters| !voters.is_joint()).map(|voters| voters.voters).unwrap_or_default()
@@ -351,7 +352,7 @@ impl World {
     }
 
     /// True if the master's configuration has this many voters.
-    pub fn keeps_promises_on(&self, nodes: usize) -> bool {
+    pub fn has_voters(&self, nodes: usize) -> bool {
         let master = self.master().and_then(|id| self.machines[&id].daemon.as_ref());
         master.is_some_and(|daemon| daemon.core.log_voters().len() == nodes)
     }
@@ -361,14 +362,17 @@ impl World {
             let view = machine.table().view();
             let rows: Vec<String> =
                 view.nodes.iter().map(|n| format!("{}:{:?}/{}", n.id, n.state(), n.incarnation)).collect();
-            let (running, life) = (machine.daemon.is_some(), machine.life);
+            let (running, incarnation) = (machine.daemon.is_some(), machine.incarnation);
             let core = machine.daemon.as_ref().map(|daemon| &daemon.core);
-            let status = core.map(|core| (core.status(machine.clock.show(self.now)), core.log().status()));
+            let status =
+                core.map(|core| (core.status(machine.clock.local_time(self.now)), core.log().status()));
             let status = status.map(|(status, log)| {
                 (status.master, status.lease, log.role, log.term, log.voters.voters, log.commit, log.last)
             });
             let (epoch, voters) = (view.epoch, &view.voters);
-            format!("\n  {id}: runs {running} life {life} epoch {epoch} {rows:?} {voters:?} {status:?}")
+            format!(
+                "\n  {id}: runs {running} life {incarnation} epoch {epoch} {rows:?} {voters:?} {status:?}"
+            )
         };
         let machines: String = self.machines.iter().map(machine).collect();
         format!("\n  at {:?}{machines}", self.now)
@@ -378,7 +382,7 @@ impl World {
         self.machines.get_mut(&node).expect("the test names machines that exist")
     }
 
-    fn plan(&mut self, after: Duration, what: What) {
-        self.agenda.plan(self.now + after, what);
+    fn schedule(&mut self, after: Duration, what: SimEvent) {
+        self.queue.schedule(self.now + after, what);
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::error::Error;
 use membership::fencing::device::{ANY, check_levels};
-use membership::fencing::{Action, Device, Plan};
+use membership::fencing::{Action, Device, FencePlan};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -121,7 +121,7 @@ impl Fence {
 }
 
 /// Builds the fencing plan from the tables.
-pub fn plan(fences: &[Fence]) -> Plan {
+pub fn plan(fences: &[Fence]) -> FencePlan {
     let mut nodes: BTreeMap<String, BTreeMap<u32, Vec<Device>>> = BTreeMap::new();
     for fence in fences {
         nodes.entry(fence.node.clone()).or_default().entry(fence.level).or_default().push(fence.device());

@@ -12,8 +12,8 @@ use crate::error::Error;
 use base::{Incarnation, NodeId};
 use fabric::Role;
 use loadlevel::LoadLevel;
-use membership::watch::{Aim, Pace};
-use membership::{Ended, Membership, Timings};
+use membership::observers::{HeartbeatTargets, ObserverTimings};
+use membership::{ExitReason, Membership, Timings};
 use pm::procfs::ProcFs;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
@@ -172,7 +172,7 @@ async fn aim_heartbeats(pm: pm::Handle, membership: membership::Handle, node: No
     let mut told = None;
     loop {
         let view = views.borrow_and_update().clone();
-        let aim = Aim::of(&view, node, life, &Timings::default(), &Pace::default());
+        let aim = HeartbeatTargets::of(&view, node, life, &Timings::default(), &ObserverTimings::default());
         let rows = aim.listeners.iter().filter_map(|listener| view.node(*listener));
         let addresses: Vec<SocketAddr> = rows.filter_map(membership::Node::control_addr).collect();
         let wanted = Some((addresses, aim.interval, aim.by_turns));
@@ -195,19 +195,19 @@ async fn tell_lease(pm: pm::Handle, membership: membership::Handle) {
 /// Exits as soon as the cluster evicts this incarnation. The supervisor starts a new one, unless the node was removed.
 async fn leave_when_evicted(membership: membership::Handle, node: NodeId) {
     let code = match membership.ended().await {
-        Ended::Evicted(view) if view.node(node).is_none() => {
+        ExitReason::Evicted(view) if view.node(node).is_none() => {
             tracing::warn!(epoch = view.epoch, "this node was removed from cluster {}", view.cluster);
             REMOVED
         }
-        Ended::Evicted(view) => {
+        ExitReason::Evicted(view) => {
             tracing::warn!(
                 epoch = view.epoch,
                 "this node was declared DOWN; restarting as a new incarnation"
             );
             EVICTED
         }
-        Ended::Left => return,
-        Ended::Failed(why) => {
+        ExitReason::Left => return,
+        ExitReason::Failed(why) => {
             tracing::error!(%why, "membership failed");
             1
         }

@@ -4,7 +4,7 @@
 //! which its runtime sends a byte every second. An older data daemon has only the first, and counts as working.
 
 use crate::admin::server::watch_presence;
-use membership::DataDaemon;
+use membership::DataDaemonState;
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -114,7 +114,7 @@ impl DataWatch {
         if std::mem::take(&mut seen.silence).seconds >= STALLED_AFTER {
             self.membership.set_data_up(seen.presences > 0);
         }
-        self.membership.set_data_daemon(DataDaemon::Working);
+        self.membership.set_data_daemon(DataDaemonState::Working);
     }
 
     async fn run(self) {
@@ -134,7 +134,7 @@ impl DataWatch {
                             "ssid-data hangs or cannot start; this node leaves the cluster until it works"
                         );
                     }
-                    self.membership.set_data_daemon(DataDaemon::Failed);
+                    self.membership.set_data_daemon(DataDaemonState::Failed);
                 }
                 Action::EndIncarnation if has_successor && self.membership.lease().is_held() => {
                     super::log::exit(super::control::EVICTED)

@@ -79,7 +79,7 @@ fn too_old(after: u64) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use membership::{Act, Command, Feed, Table, View};
+    use membership::{Command, Operation, Table, TableUpdate, View};
 
     /// The initial table, and the table after each of `count` changes.
     fn tables(count: u64) -> Vec<Table> {
@@ -88,7 +88,7 @@ mod tests {
         let mut all = vec![table.clone()];
         for n in 0..count {
             let drain = membership::command::Drain { node: 1, drained: n % 2 == 0 };
-            table.apply(&Command { at_ms: n, act: Some(Act::Drain(drain)) });
+            table.apply(&Command { at_ms: n, act: Some(Operation::Drain(drain)) });
             all.push(table.clone());
         }
         all
@@ -129,7 +129,7 @@ mod tests {
         let waiting = TransitionsWanted { wait_ms: 20_000, ..wanted(1) };
         let (answered, ()) = tokio::join!(answer(&history, waiting), async {
             tokio::task::yield_now().await;
-            let feed: Feed = all[1].feed(1);
+            let feed: TableUpdate = all[1].feed(1);
             assert!(history.take(&feed).is_some());
         });
         assert_eq!(numbers(&answered), [2]);

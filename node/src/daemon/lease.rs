@@ -8,7 +8,7 @@
 //! Invariant: a receiver never extends the lease. While `ssid` is down, the last expiry that it sent still applies.
 
 use base::Time;
-use membership::{Lease, Lessor};
+use membership::{Lease, LeaseWriter};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -76,7 +76,7 @@ pub async fn pass_to_supervisor(mut lease: Lease, is_sole_voter: impl Fn() -> bo
 
 /// Receives the lease from the `ssid` at `socket`, reconnecting when it restarts. Until the first message, which an older `ssid`
 /// never sends, the lease counts as held.
-pub async fn follow(socket: PathBuf, lessor: Lessor) {
+pub async fn follow(socket: PathBuf, lessor: LeaseWriter) {
     lessor.set(Some(Time(u64::MAX)));
     loop {
         if let Ok(mut stream) = super::connect_service(&socket, "lease").await {

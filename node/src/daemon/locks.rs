@@ -4,7 +4,7 @@ use crate::admin::server::listen;
 use crate::config::StateDir;
 use crate::error::Error;
 use dlm::node::Config;
-use dlm::server::{Book, Keeping};
+use dlm::server::{Persistence, RecoveryStore};
 use dlm::{Handle, server};
 use fabric::Endpoint;
 use std::collections::BTreeSet;
@@ -28,22 +28,22 @@ pub fn start(
     let seed = getrandom::u64().map_err(Error::said)?;
     let config = Config {
         node: membership.local().node_id(),
-        life: dlm::life(membership.local()),
+        life: dlm::lock_incarnation(membership.local()),
         table: dlm::Config { seed, ..Default::default() },
         tokens_idle_max: IDLE_MAX,
         trees_idle_max: IDLE_MAX,
         // A user whose locks guard storage declares that per lockspace (`Lockspace::guarding`).
         guarded: BTreeSet::new(),
         lease: LEASE,
-        remaster: dlm::node::Remaster::default(),
+        remaster: dlm::node::RemasterPolicy::default(),
     };
     let locks = Handle::start(config, endpoint.clone()).map_err(Error::said)?;
-    let (mut book, left) = Book::open(&state.lock_book(), membership.local().incarnation)
+    let (mut book, left) = RecoveryStore::open(&state.lock_book(), membership.local().incarnation)
         .map_err(Error::step("open the lock manager's state directory"))?;
     locks.resume(&mut book, &left);
     tokio::spawn(locks.clone().follow(membership.clone()));
     let listener = listen(&state.lock_socket()).map_err(Error::step("open the lock manager's socket"))?;
-    let keeping = Keeping { book, left, seed: getrandom::u64().map_err(Error::said)? };
-    tokio::spawn(server::run_keeping(listener, locks.clone(), keeping));
+    let keeping = Persistence { book, left, seed: getrandom::u64().map_err(Error::said)? };
+    tokio::spawn(server::run_persistent(listener, locks.clone(), keeping));
     Ok(locks)
 }

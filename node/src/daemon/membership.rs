@@ -82,9 +82,9 @@ pub async fn enter(
     limit: Duration,
 ) -> Result<(NodeConfig, ClusterKey), Error> {
     let endpoint = Endpoint::bind(config.newcomer_endpoint(&token.key)).await.map_err(Error::said)?;
-    let entered = membership::enter(&endpoint, token, &row(&config, Incarnation(0)), limit).await;
+    let entered = membership::join_with_token(&endpoint, token, &row(&config, Incarnation(0)), limit).await;
     endpoint.close().await;
-    let membership::Entered { node, view, key } =
+    let membership::TokenJoinResult { node, view, key } =
         entered.map_err(|error| Error::Said(format!("join cluster {}: {error}", token.cluster)))?;
     membership::persist_joined(&state.0, &view).map_err(Error::said)?;
     Ok((NodeConfig { id: node.0, pid_region: view.pid_region, ..config }, key))

@@ -7,17 +7,17 @@ use admin::wire::{
 };
 use base::PidBlock;
 use membership::ChangeKind;
-use membership::ranges::{Grant, object_ids};
+use membership::ranges::{RangeGrant, object_ids};
 
 pub fn view(view: &membership::View) -> View {
     let mut nodes: Vec<Node> = view.nodes.iter().map(node).collect();
     nodes.iter_mut().for_each(|node| node.voter = view.voters.contains(&node.id));
-    let range = |grant: &Grant, ids: std::ops::Range<u64>| IdRange {
+    let range = |grant: &RangeGrant, ids: std::ops::Range<u64>| IdRange {
         node: grant.node,
         first: ids.start,
         last: ids.end.saturating_sub(1),
     };
-    let pids = |grant: &Grant| {
+    let pids = |grant: &RangeGrant| {
         let ids = PidBlock(grant.number).ids();
         range(grant, ids.start.into()..ids.end.into())
     };
@@ -118,7 +118,7 @@ pub fn transition(step: &membership::Transition) -> Transition {
 }
 
 /// The node's name at the time of the change.
-fn name(change: &membership::Change) -> String {
+fn name(change: &membership::NodeChange) -> String {
     let row = change.before.as_ref().or(change.after.as_ref());
     row.map_or_else(String::new, |row| row.name.clone())
 }
@@ -147,7 +147,7 @@ fn cause(kind: ChangeKind) -> Cause {
 }
 
 /// Detail text that the cause alone does not give.
-fn text(step: &membership::Transition, change: &membership::Change) -> String {
+fn text(step: &membership::Transition, change: &membership::NodeChange) -> String {
     let said = |word: &str| match change.why.as_str() {
         "" => word.to_owned(),
         why => format!("{word}: {why}"),
@@ -237,7 +237,7 @@ mod tests {
     fn what_a_command_does_is_told() {
         let mut table = membership::Table::from_view(views().0);
         let drain = membership::command::Drain { node: 2, drained: true };
-        let outcome = table.apply(&Command { at_ms: 9, act: Some(membership::Act::Drain(drain)) });
+        let outcome = table.apply(&Command { at_ms: 9, act: Some(membership::Operation::Drain(drain)) });
         assert_eq!(outcome.refused, "");
         let told = transition(table.transition(5).unwrap());
         assert_eq!((told.changes[0].node, told.changes[0].to()), (2, State::Shutdown));

@@ -2,7 +2,7 @@
 
 use super::Finding;
 use futures_util::StreamExt;
-use membership::probe::{self, PROBE_BYTES};
+use membership::ping::{self, PROBE_BYTES};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, SystemTime};
@@ -98,9 +98,9 @@ async fn ping(address: SocketAddr) -> io::Result<Offset> {
     let (mut sent, mut datagram) = (Vec::new(), [0; PROBE_BYTES + 1]);
     for attempt in 0..UDP_ATTEMPTS {
         sent.push(seconds(SystemTime::now()));
-        socket.send(&probe::request(attempt.into())).await?;
+        socket.send(&ping::request(attempt.into())).await?;
         let Ok(length) = timeout(TIMEOUT / UDP_ATTEMPTS, socket.recv(&mut datagram)).await else { continue };
-        if let Some((token, theirs)) = probe::parse_reply(&datagram[..length?])
+        if let Some((token, theirs)) = ping::parse_reply(&datagram[..length?])
             && let Some(sent) = usize::try_from(token).ok().and_then(|attempt| sent.get(attempt))
         {
             let error = (seconds(SystemTime::now()) - sent) / 2.0;
@@ -195,7 +195,7 @@ mod tests {
         let peer = std::thread::spawn(move || {
             let mut datagram = [0; PROBE_BYTES];
             let (_, from) = socket.recv_from(&mut datagram).unwrap();
-            let reply = probe::reply(&datagram, || SystemTime::now() - Duration::from_secs(3_600)).unwrap();
+            let reply = ping::reply(&datagram, || SystemTime::now() - Duration::from_secs(3_600)).unwrap();
             socket.send_to(&reply, from).unwrap();
             socket
         });

@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(next(&state, NodeId(1), 2 * now), 2 * now + 1);
         let row = membership::Node { id: 1, incarnation: 3 * now, ..Default::default() };
         let view = membership::View { nodes: vec![row], ..Default::default() };
-        membership::saved::save(dir.path(), &membership::Table::from_view(view)).unwrap();
+        membership::table_file::save(dir.path(), &membership::Table::from_view(view)).unwrap();
         assert_eq!(next(&state, NodeId(1), 0), 3 * now + 1);
         assert!(next(&state, NodeId(2), 0) < 2 * now, "another one's life is no matter");
     }

@@ -5,7 +5,7 @@ use crate::{Error, say};
 use admin::Place;
 use admin::wire::{Answer, Ask, ChangeWanted, JoinToken, TokenWanted, Why, Wish};
 use clap::Args;
-use membership::token::{LIFE_SECONDS_MAX, Token, USES_MAX};
+use membership::token::{LIFETIME_SECONDS_MAX, Token, USES_MAX};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -47,7 +47,7 @@ fn seconds(text: &str) -> Result<u32, String> {
         _ => return Err("a number and s, m, h or d, such as 10m".into()),
     };
     let number: u32 = number.parse().map_err(|_| format!("{number:?} is not a number"))?;
-    let seconds = number.checked_mul(factor).filter(|seconds| u64::from(*seconds) <= LIFE_SECONDS_MAX);
+    let seconds = number.checked_mul(factor).filter(|seconds| u64::from(*seconds) <= LIFETIME_SECONDS_MAX);
     seconds.filter(|seconds| *seconds > 0).ok_or_else(|| "from 1s to 7d".into())
 }
 

@@ -16,7 +16,7 @@ use super::{Outcome, view};
 use crate::{Error, sys};
 use admin::Place;
 use dlm::client::Connection;
-use dlm::client::wire::{Row, What};
+use dlm::client::wire::{LockRow, Operation};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
@@ -71,7 +71,7 @@ fn show_locks(space: &str) -> Result<(), Error> {
     let (_, local) = view(&place)?;
     let mut connection = Connection::connect(&place.lock_socket()).map_err(Error::said)?;
     let tag = connection.calls.next_tag();
-    let mut rows = connection.calls.call(tag, What::List(())).map_err(Error::said)?.rows;
+    let mut rows = connection.calls.call(tag, Operation::List(())).map_err(Error::said)?.rows;
     rows.retain(|row| row.node == local && row.space == space.as_bytes());
     sys::unshare(libc::CLONE_NEWNS).map_err(Error::step("make a mount namespace"))?;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
@@ -83,7 +83,7 @@ fn show_locks(space: &str) -> Result<(), Error> {
     std::fs::write(directory.join(format!("{space}_locks")), listed(&rows)).map_err(Error::step("write it"))
 }
 
-fn listed(rows: &[Row]) -> String {
+fn listed(rows: &[LockRow]) -> String {
     const WAITING: u8 = 1;
     const GRANTED: u8 = 2;
     const CONVERTING: u8 = 3;
@@ -119,14 +119,14 @@ mod tests {
 
     #[test]
     fn the_file_is_the_kernels() {
-        let row = |granted, wanted| Row {
+        let row = |granted, wanted| LockRow {
             name: b"a b\x01".to_vec(),
             lkid: 26,
             pid: 77,
             granted,
             wanted,
             since_ms: 5,
-            ..Row::default()
+            ..LockRow::default()
         };
         let text = listed(&[row(Some(5), None), row(Some(0), Some(3)), row(None, Some(5))]);
         let lines: Vec<&str> = text.lines().skip(1).collect();

@@ -10,7 +10,7 @@ use super::Outcome;
 use admin::Place;
 use clap::{Args, ValueEnum};
 use dlm::client::status;
-use dlm::client::wire::{self, Completion, Unlock, What};
+use dlm::client::wire::{self, Completion, Operation, Unlock};
 use dlm::server::{GUARDING_SPACE, OPEN_SPACE};
 use dlm::{Flags, Mode, NAME_BYTES_MAX};
 pub use failure::USAGE;
@@ -139,7 +139,7 @@ impl Lock {
         match end.status {
             status::OK => {}
             status::DEADLOCK => {
-                eprintln!("ssi lock: {}: {}", self.name.to_string_lossy(), status::words(end.status));
+                eprintln!("ssi lock: {}: {}", self.name.to_string_lossy(), status::describe(end.status));
                 return Ok(self.conflict_exit_code);
             }
             status::AGAIN | status::TIMED_OUT => {
@@ -158,7 +158,7 @@ impl Lock {
             [(TRANSACTION_VARIABLE, transaction), (TOKEN_VARIABLE, end.token)],
         );
         // Unlock explicitly: closing the connection would count as the holder's death and invalidate the value block.
-        let end = talk.end_of(What::Unlock(Unlock { lkid: end.lkid, ..Unlock::default() }));
+        let end = talk.end_of(Operation::Unlock(Unlock { lkid: end.lkid, ..Unlock::default() }));
         talk.connection.close();
         let is_had = end.is_ok_and(|end| end.status == status::UNLOCKED);
         code.and_then(|code| if is_had { Ok(code) } else { Err(self.lost(code)) })
@@ -229,7 +229,7 @@ impl Lock {
             transaction,
             ..wire::Lock::default()
         };
-        talk.end_of(What::Lock(lock))
+        talk.end_of(Operation::Lock(lock))
     }
 
     /// Runs the command. Without `-o` it inherits the connection, so it keeps the lock if we are killed, and listings show its
@@ -257,7 +257,7 @@ impl Lock {
         };
         if !self.close {
             // The pid is only for listings; the lock does not depend on it.
-            let _ = talk.call(What::Process(child.id()));
+            let _ = talk.call(Operation::Process(child.id()));
         }
         child.wait().map(exit_code).map_err(|error| failed("wait for the command", &error))
     }

@@ -6,7 +6,7 @@ use admin::Place;
 use clap::Args;
 use dlm::Mode;
 use dlm::client::Connection;
-use dlm::client::wire::{Reply, Row, Wait, What};
+use dlm::client::wire::{LockRow, Operation, Reply, WaitRow};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -46,7 +46,7 @@ impl Locks {
             let tag = connection.calls.next_tag();
             connection.calls.call(tag, what).map_err(Error::said)
         };
-        let what = if self.deadlocks { What::Waits(()) } else { What::List(()) };
+        let what = if self.deadlocks { Operation::Waits(()) } else { Operation::List(()) };
         let Reply { mut rows, waits, silent, .. } = ask(what)?;
         for node in silent {
             eprintln!("ssi locks: node {node} does not answer: its locks are missing");
@@ -73,7 +73,7 @@ fn mode(number: Option<u32>) -> Option<String> {
     number.and_then(Mode::from_number).map(|mode| format!("{mode:?}"))
 }
 
-fn state(row: &Row) -> &'static str {
+fn state(row: &LockRow) -> &'static str {
     match (row.orphan, row.granted, row.wanted) {
         (true, ..) => "orphan",
         (_, Some(_), Some(_)) => "converting",
@@ -94,11 +94,11 @@ fn length(ms: u64) -> String {
 }
 
 /// The owner's pid. A host process is marked, because its pid means another process in the node view.
-fn process(row: &Row) -> String {
+fn process(row: &LockRow) -> String {
     if row.on_host { format!("{} (host)", row.pid) } else { row.pid.to_string() }
 }
 
-fn cells(row: &Row) -> Vec<String> {
+fn cells(row: &LockRow) -> Vec<String> {
     vec![
         text(&row.space),
         text(&row.name),
@@ -112,7 +112,7 @@ fn cells(row: &Row) -> Vec<String> {
     ]
 }
 
-fn as_json(row: &Row) -> Value {
+fn as_json(row: &LockRow) -> Value {
     json!({
         "space": text(&row.space), "name": text(&row.name), "node": row.node, "pid": row.pid, "on_host": row.on_host, "uid": row.uid,
         "lock": row.lkid, "state": state(row), "granted": mode(row.granted), "wanted": mode(row.wanted),
@@ -121,15 +121,15 @@ fn as_json(row: &Row) -> Value {
 }
 
 /// Prints each deadlock cycle. Returns exit code 1 if there is any.
-fn print_circles(waits: &[Wait], as_values: bool) -> Outcome {
-    let mut circles: BTreeMap<u32, Vec<&Wait>> = BTreeMap::new();
+fn print_circles(waits: &[WaitRow], as_values: bool) -> Outcome {
+    let mut circles: BTreeMap<u32, Vec<&WaitRow>> = BTreeMap::new();
     for wait in waits {
         circles.entry(wait.circle).or_default().push(wait);
     }
     let code = u8::from(!circles.is_empty());
     if as_values {
-        let row = |row: &Option<Row>| row.as_ref().map(as_json);
-        let wait = |wait: &&Wait| json!({ "waiter": row(&wait.waiter), "blocker": row(&wait.blocker) });
+        let row = |row: &Option<LockRow>| row.as_ref().map(as_json);
+        let wait = |wait: &&WaitRow| json!({ "waiter": row(&wait.waiter), "blocker": row(&wait.blocker) });
         let circles = circles.values().map(|waits| Value::Array(waits.iter().map(wait).collect()));
         return print_json(&Value::Array(circles.collect())).map(|_| code);
     }
@@ -146,8 +146,8 @@ fn print_circles(waits: &[Wait], as_values: bool) -> Outcome {
 }
 
 /// Describes one edge of a cycle. A lock without a row belongs to a daemon.
-fn sentence(Wait { waiter, blocker, .. }: &Wait) -> String {
-    let who = |row: &Option<Row>| match row {
+fn sentence(WaitRow { waiter, blocker, .. }: &WaitRow) -> String {
+    let who = |row: &Option<LockRow>| match row {
         Some(row) => format!("process {} on node {}", process(row), row.node),
         None => "a daemon".to_owned(),
     };
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_lock_is_in_one_state() {
-        let row = |granted, wanted, orphan| Row { granted, wanted, orphan, ..Row::default() };
+        let row = |granted, wanted, orphan| LockRow { granted, wanted, orphan, ..LockRow::default() };
         assert_eq!(state(&row(Some(5), None, false)), "granted");
         assert_eq!(state(&row(Some(3), Some(5), false)), "converting");
         assert_eq!(state(&row(None, Some(5), false)), "waiting");

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use crate::wire::Started;
     use crate::wire::origin::Moved;
-    use membership::ranges::{Grant, Ranges};
+    use membership::ranges::{RangeGrant, Ranges};
     use membership::{Node, NodeState, View};
     use std::sync::Arc;
 
@@ -205,7 +205,7 @@ mod tests {
         let mut routes = Routes::new(NodeId(1), PidRegions::new(1024).unwrap());
         let node = |id, state: NodeState| Node { id, state: state as i32, ..Node::default() };
         let nodes = vec![node(1, NodeState::Up), node(2, NodeState::Stalled), node(3, NodeState::Down)];
-        let grant = |number, node| Grant { number, node };
+        let grant = |number, node| RangeGrant { number, node };
         let ranges = Ranges { pids: vec![grant(4_094, 1), grant(4_095, 2)], objects: Vec::new() };
         routes.nodes.update(&Arc::new(View { epoch: 1, nodes, ranges, ..View::default() }));
         for pid in [1030, 3080] {

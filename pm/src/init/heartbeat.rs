@@ -2,9 +2,9 @@
 
 use crate::wire::init;
 use base::{Incarnation, NodeId, Time};
-use membership::Echo;
-use membership::heartbeat::ECHO_BYTES;
-use membership::watch::Beats;
+use membership::LeaseReply;
+use membership::heartbeat::LEASE_REPLY_BYTES;
+use membership::observers::HeartbeatSchedule;
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ pub struct Heart {
     /// When the last heartbeats were sent, by the clock of leases.
     sent: VecDeque<(u64, Time)>,
     upheld: Time,
-    beats: Beats,
+    beats: HeartbeatSchedule,
     /// The epoch of the heartbeat schedule.
     began: Instant,
 }
@@ -47,7 +47,7 @@ impl Heart {
             sequence: 0,
             sent: VecDeque::new(),
             upheld: Time(0),
-            beats: Beats::new(Time(0)),
+            beats: HeartbeatSchedule::new(Time(0)),
             began: Instant::now(),
         }
     }
@@ -60,11 +60,13 @@ impl Heart {
     /// Receives pending echoes.
     pub fn listen(&mut self) {
         // One byte more than an echo has, so that a longer datagram is seen to be longer.
-        let mut datagram = [0; ECHO_BYTES + 1];
+        let mut datagram = [0; LEASE_REPLY_BYTES + 1];
         for (_, socket) in &self.watchers {
             for _ in 0..ECHOES_MAX {
                 let Ok(length) = socket.recv(&mut datagram) else { break };
-                let Ok(echo) = Echo::decode(&datagram[..length], &self.key, &self.cluster) else { continue };
+                let Ok(echo) = LeaseReply::decode(&datagram[..length], &self.key, &self.cluster) else {
+                    continue;
+                };
                 let heard = echo.heartbeat;
                 let sent = self.sent.iter().find(|(sequence, _)| *sequence == heard.sequence);
                 let ours = (heard.node, heard.incarnation) == (self.node, self.incarnation);
@@ -147,7 +149,7 @@ mod tests {
             sequence: 0,
             sent: VecDeque::new(),
             upheld: Time(0),
-            beats: Beats::new(Time(0)),
+            beats: HeartbeatSchedule::new(Time(0)),
             began: Instant::now(),
         }
     }
@@ -194,11 +196,11 @@ mod tests {
         let stranger = membership::Heartbeat { incarnation: Incarnation(1), ..heartbeat };
         let unsent = membership::Heartbeat { sequence: 7, ..heartbeat };
         for (wrong, key) in [(stranger, [1; 32]), (unsent, [1; 32]), (heartbeat, [2; 32])] {
-            ear.send_to(&Echo { heartbeat: wrong, granted }.encode(&key, "blue"), from).unwrap();
+            ear.send_to(&LeaseReply { heartbeat: wrong, granted }.encode(&key, "blue"), from).unwrap();
         }
         heart.listen();
         assert_eq!(heart.upheld(), Time(0));
-        ear.send_to(&Echo { heartbeat, granted }.encode(&[1; 32], "blue"), from).unwrap();
+        ear.send_to(&LeaseReply { heartbeat, granted }.encode(&[1; 32], "blue"), from).unwrap();
         heart.listen();
         assert!((before + granted..=after + granted).contains(&heart.upheld()));
     }

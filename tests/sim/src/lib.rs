@@ -25,25 +25,25 @@
 //! `CLUSTER_SEEDS=N` runs N seeds, and `CLUSTER_NODES=N` sets the size.
 #![cfg(test)]
 
-#[path = "../../../membership/tests/sim/agenda.rs"]
-mod agenda;
-#[allow(dead_code, reason = "of delays and cuts this world has those of the fabric")]
-#[path = "../../../membership/tests/sim/network.rs"]
-mod air;
 #[allow(dead_code, reason = "here a circle need only be known, not timed")]
-#[path = "../../../dlm/tests/sim/circles.rs"]
-mod circles;
+#[path = "../../../dlm/tests/sim/cycles.rs"]
+mod cycles;
 #[allow(dead_code, reason = "replog damages it, too")]
 #[path = "../../../replog/tests/sim/disk.rs"]
 mod disk;
-#[path = "../../../membership/tests/sim/ground.rs"]
-mod ground;
+#[path = "../../../membership/tests/sim/event_queue.rs"]
+mod event_queue;
+mod fault_test;
+#[path = "../../../membership/tests/sim/fixtures.rs"]
+mod fixtures;
 #[path = "../../../dlm/tests/sim/oracle.rs"]
 mod locks;
-mod scenes;
+#[allow(dead_code, reason = "of delays and cuts this world has those of the fabric")]
+#[path = "../../../membership/tests/sim/network.rs"]
+mod network_faults;
+mod scenarios;
 #[path = "../../../replog/tests/sim/seeds.rs"]
 mod seeds;
-mod storm;
 #[allow(dead_code, reason = "here programs have fewer habits")]
 #[path = "../../../dlm/tests/sim/users.rs"]
 mod users;
@@ -54,17 +54,17 @@ mod world;
 
 // The shared files import these names from `crate`.
 use dlm::{
-    Convert, Declare, Effect, Event, Flags, Grant, Key, LockId, Lockspace, Mode, Name, Owner, Refusal,
+    Convert, Effect, Event, Flags, Grant, Key, LockId, Lockspace, Mode, Name, Owner, Reclaim, Refusal,
     Request, Scope, Transaction, Unlock, mode,
 };
-use membership::{Feed, Node, Table, Transition, View};
+use fault_test::{check_seed, run_with_faults};
+use membership::{Node, Table, TableUpdate, Transition, View};
 use replog::Disk;
 use seeds::number;
-use storm::{judge, storm};
-use world::{Plan, Wrong};
+use world::{InjectedBug, SimConfig};
 
-fn plan() -> Plan {
-    Plan { nodes: number("CLUSTER_NODES").map(|nodes| nodes as u32), ..Plan::default() }
+fn plan() -> SimConfig {
+    SimConfig { nodes: number("CLUSTER_NODES").map(|nodes| nodes as u32), ..SimConfig::default() }
 }
 
 #[test]
@@ -73,9 +73,10 @@ fn locks_obey_views_and_leases_whatever_happens() {
     let (mut grants, mut values, mut ends, mut declared) = (0, 0, 0, 0);
     for seed in seeds::sweep("CLUSTER", 0, 40) {
         count += 1;
-        let world = judge(seed, plan());
+        let world = check_seed(seed, plan());
         if count == 1 {
-            let (nodes, peace, end) = (world.size(), world.peace.0 / 1_000_000, world.now.0 / 1_000_000);
+            let (nodes, peace, end) =
+                (world.size(), world.faults_ended.0 / 1_000_000, world.now.0 / 1_000_000);
             println!(
                 "seed {seed}: {nodes} nodes, faults for {peace} ms of its time, at rest {} ms later",
                 end - peace
@@ -95,19 +96,22 @@ fn locks_obey_views_and_leases_whatever_happens() {
 /// Bugs between membership and locks, injected by misconfiguring correct code.
 #[test]
 fn canaries_are_heard() {
-    for wrong in [Wrong::GivesOnAtOnce, Wrong::LeaseOutlasts, Wrong::ForgetsPrograms] {
+    for bug in [InjectedBug::RegrantsAtOnce, InjectedBug::LeaseOutlasts, InjectedBug::ForgetsPrograms] {
         let heard = (0..2_000).find_map(|seed| {
-            Some((seed, storm(seed, Plan { wrong, ..Plan::default() }, false).fault.take()?))
+            Some((
+                seed,
+                run_with_faults(seed, SimConfig { bug, ..SimConfig::default() }, false).fault.take()?,
+            ))
         });
-        let (seed, fault) = heard.unwrap_or_else(|| panic!("nobody hears {wrong:?}"));
-        println!("{wrong:?}: seed {seed}: {}", fault.lines().next().unwrap_or_default());
+        let (seed, fault) = heard.unwrap_or_else(|| panic!("nobody hears {bug:?}"));
+        println!("{bug:?}: seed {seed}: {}", fault.lines().next().unwrap_or_default());
     }
 }
 
 #[test]
 fn a_seed_is_a_run() {
     let run = |seed| {
-        let world = storm(seed, plan(), true);
+        let world = run_with_faults(seed, plan(), true);
         (world.trace(), world.now)
     };
     assert_eq!(run(11), run(11));

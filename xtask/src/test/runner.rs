@@ -17,7 +17,8 @@ const ALONE: &[&str] = &["ssi-tests storms::on_a_machine_with_every_core_busy"];
 /// Further prefixes that run alone with `--long`, where clusters are large and latency limits exact.
 const ALONE_IF_LONG: &[&str] = &["ssi-tests ", "fabric load::", "fabric storm::"];
 /// Prefixes of tests in virtual time, which no delay can disturb. They run at the lowest priority.
-const BACKGROUND: &[&str] = &["ssi-sim ", "replog sim::", "membership sim::", "dlm sim::", "dlm shapes::"];
+const BACKGROUND: &[&str] =
+    &["ssi-sim ", "replog sim::", "membership sim::", "dlm sim::", "dlm feature_sim::"];
 /// Cluster tests that keep their state on the disk in the default run too, since they are about storage.
 const ON_DISK: &[&str] = &["ssi-tests files::"];
 /// Only a hung test takes this long, even on a slow machine.

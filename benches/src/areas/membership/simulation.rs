@@ -1,8 +1,8 @@
 //! Cuts off 100 of 10,000 simulated nodes at once. It runs the production failure detector in virtual time, with the simulator of
 //! the membership crate's tests, so a seed gives the same results on any machine.
 
-#[path = "../../../../membership/tests/scale/agenda.rs"]
-mod agenda;
+#[path = "../../../../membership/tests/scale/event_queue.rs"]
+mod event_queue;
 #[path = "../../../../membership/tests/scale/machine.rs"]
 mod machine;
 #[allow(dead_code, reason = "the tests do more with it")]
@@ -16,7 +16,7 @@ mod traffic;
 mod world;
 
 use crate::Error;
-use membership::watch::pace::MESSAGES_PER_SECOND_MAX;
+use membership::observers::timings::MESSAGES_PER_SECOND_MAX;
 use ssi_benches::{Figure, Target, Unit};
 
 const NODES: u32 = 10_000;

@@ -17,33 +17,33 @@ const OLDEST: u64 = 3;
 
 /// The daemon's transitions, and the requests that it has received.
 #[derive(Default)]
-struct Known {
+struct DaemonState {
     steps: Vec<Transition>,
-    wishes: Vec<String>,
+    change_requests: Vec<String>,
     /// Open connections, kept so that the test can cut them.
     open: Vec<UnixStream>,
     waiters: usize,
 }
 
 /// A node's state directory, served by the fake daemon.
-pub struct Daemon {
+pub struct FakeDaemon {
     dir: tempfile::TempDir,
-    known: Arc<(Mutex<Known>, Condvar)>,
+    state: Arc<(Mutex<DaemonState>, Condvar)>,
 }
 
-impl Daemon {
+impl FakeDaemon {
     /// A state directory whose daemon is not running.
-    pub fn away() -> Daemon {
+    pub fn stopped() -> FakeDaemon {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("node.toml"), "").unwrap();
         std::fs::create_dir(dir.path().join("run")).unwrap();
-        let known = Known { steps: first_steps(), ..Known::default() };
-        Daemon { dir, known: Arc::new((Mutex::new(known), Condvar::new())) }
+        let known = DaemonState { steps: first_steps(), ..DaemonState::default() };
+        FakeDaemon { dir, state: Arc::new((Mutex::new(known), Condvar::new())) }
     }
 
     /// A running daemon.
-    pub fn start() -> Daemon {
-        let daemon = Daemon::away();
+    pub fn start() -> FakeDaemon {
+        let daemon = FakeDaemon::stopped();
         daemon.listen();
         daemon
     }
@@ -51,20 +51,20 @@ impl Daemon {
     /// Starts serving the admin socket.
     pub fn listen(&self) {
         let listener = UnixListener::bind(self.dir.path().join("run/admin.sock")).unwrap();
-        let known = Arc::clone(&self.known);
+        let known = Arc::clone(&self.state);
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 known.0.lock().unwrap().open.push(stream.try_clone().unwrap());
                 let known = Arc::clone(&known);
-                std::thread::spawn(move || converse(stream, &known));
+                std::thread::spawn(move || serve(stream, &known));
             }
         });
     }
 
     /// Removes the socket and cuts every connection.
-    pub fn vanish(&self) {
+    pub fn disconnect_all(&self) {
         std::fs::remove_file(self.dir.path().join("run/admin.sock")).unwrap();
-        for stream in self.known.0.lock().unwrap().open.drain(..) {
+        for stream in self.state.0.lock().unwrap().open.drain(..) {
             let _ = stream.shutdown(std::net::Shutdown::Both);
         }
     }
@@ -76,25 +76,25 @@ impl Daemon {
 
     /// Appends a transition and wakes the waiters.
     pub fn push(&self, changes: Vec<Change>) {
-        let mut known = self.known.0.lock().unwrap();
+        let mut known = self.state.0.lock().unwrap();
         let number = known.steps.last().unwrap().number + 1;
         known.steps.push(Transition { number, at_ms: number * 1_000, changes });
-        self.known.1.notify_all();
+        self.state.1.notify_all();
     }
 
     /// Blocks until a client is waiting for a transition.
     pub fn wait_for_a_waiter(&self) {
         let limit = Duration::from_secs(20);
-        let known = self.known.0.lock().unwrap();
+        let known = self.state.0.lock().unwrap();
         let (known, ended) =
-            self.known.1.wait_timeout_while(known, limit, |known| known.waiters == 0).unwrap();
+            self.state.1.wait_timeout_while(known, limit, |known| known.waiters == 0).unwrap();
         assert!(!ended.timed_out(), "nobody waits");
         drop(known);
     }
 
     /// The change and stop requests received, as debug text.
-    pub fn wishes(&self) -> Vec<String> {
-        self.known.0.lock().unwrap().wishes.clone()
+    pub fn change_requests(&self) -> Vec<String> {
+        self.state.0.lock().unwrap().change_requests.clone()
     }
 }
 
@@ -151,12 +151,12 @@ fn view(epoch: u64) -> View {
     View { epoch, cluster: "blue".into(), master: 1, nodes, pid_region: 16_384, ..View::default() }
 }
 
-fn converse(mut stream: UnixStream, known: &(Mutex<Known>, Condvar)) {
+fn serve(mut stream: UnixStream, known: &(Mutex<DaemonState>, Condvar)) {
     let mut reader = FrameReader::default();
     let Some(hello) = next::<ServiceHello>(&mut stream, &mut reader) else { return };
     assert_eq!(hello.service, "admin");
     while let Some(request) = next::<Request>(&mut stream, &mut reader) {
-        let answer = answer(request.ask.unwrap(), known);
+        let answer = reply_to(request.ask.unwrap(), known);
         if stream.write_all(&encode_frame(&answer)).is_err() {
             return;
         }
@@ -178,7 +178,7 @@ fn next<M: prost::Message + Default>(stream: &mut impl Read, reader: &mut FrameR
     }
 }
 
-fn answer(ask: Ask, known: &(Mutex<Known>, Condvar)) -> Answer {
+fn reply_to(ask: Ask, known: &(Mutex<DaemonState>, Condvar)) -> Answer {
     match ask {
         Ask::Nodes(()) => {
             let epoch = known.0.lock().unwrap().steps.last().unwrap().number;
@@ -189,14 +189,14 @@ fn answer(ask: Ask, known: &(Mutex<Known>, Condvar)) -> Answer {
             Answer { error: "not yours".into(), why: Why::NotPermitted as i32, ..Answer::default() }
         }
         Ask::Change(_) | Ask::Stop(()) => {
-            known.0.lock().unwrap().wishes.push(format!("{ask:?}"));
+            known.0.lock().unwrap().change_requests.push(format!("{ask:?}"));
             Answer::default()
         }
         other => panic!("nobody asks {other:?}"),
     }
 }
 
-fn transitions(wanted: TransitionsWanted, known: &(Mutex<Known>, Condvar)) -> Answer {
+fn transitions(wanted: TransitionsWanted, known: &(Mutex<DaemonState>, Condvar)) -> Answer {
     if wanted.after > 0 && wanted.after + 1 < OLDEST {
         return Answer { error: "gone".into(), why: Why::TooOld as i32, ..Answer::default() };
     }

@@ -4,9 +4,9 @@
 
 use crate::event::{Convert, Effect, Event, LockId, Owner, Refusal, Request, Unlock};
 use crate::flags::Flags;
-use crate::message::{Ask, Drop, Key, Message, Scoped};
+use crate::message::{Key, LockRelease, LockRequest, Message, ScopedRequest};
 use crate::node::Node;
-use crate::node::master::NO_ANSWER;
+use crate::node::master::NO_REPLY;
 use base::NodeId;
 
 /// The master's record of one scoped lock.
@@ -19,90 +19,108 @@ pub struct ScopedHolder {
 
 impl Node {
     /// Handles a request for a scoped lock, or a conversion of one.
-    pub(in crate::node) fn scoped_asked(&mut self, from: NodeId, ask: &Ask, scoped: &Scoped) {
+    pub(in crate::node) fn on_scoped_request(
+        &mut self,
+        from: NodeId,
+        request: &LockRequest,
+        scoped: &ScopedRequest,
+    ) {
         let name = (from, scoped.lock);
-        let held = self.spots.get(&ask.key).and_then(|spot| spot.scoped.get(&name)).copied();
-        let (tag, key) = (ask.tag, ask.key);
+        let held =
+            self.master_resources.get(&request.key).and_then(|resource| resource.scoped.get(&name)).copied();
+        let (tag, key) = (request.tag, request.key);
         let event = match held {
             // A duplicate, resent around a view change.
             Some(held) if held.tag == tag => return,
-            Some(held) if ask.holds == Some(held.lock) => {
-                let spot = self.spots.get_mut(&key).and_then(|spot| spot.scoped.get_mut(&name));
-                if let Some(held) = spot {
+            Some(held) if request.holds == Some(held.lock) => {
+                let resource =
+                    self.master_resources.get_mut(&key).and_then(|resource| resource.scoped.get_mut(&name));
+                if let Some(held) = resource {
                     held.tag = tag;
                 }
-                self.scoped_conversion(from, ask, scoped, held.lock)
+                self.scoped_conversion(from, request, scoped, held.lock)
             }
-            None if ask.holds.is_none() => Event::Request(self.scoped_request(from, ask, scoped)),
-            _ => return self.post(from, Message::Denied { tag, key, why: Refusal::NoLock }),
+            None if request.holds.is_none() => Event::Request(self.scoped_request(from, request, scoped)),
+            _ => return self.send(from, Message::Denied { tag, key, why: Refusal::NoLock }),
         };
         let mut effects = Vec::new();
-        self.table.handle(self.now, event, &mut effects);
+        self.master_table.handle(self.now, event, &mut effects);
         for effect in effects {
-            if let Some(lock) = effect.lock_of_what_ended() {
-                self.token_may_wait_no_more(lock);
+            if let Some(lock) = effect.completed_lock() {
+                self.untrack_master_wait(lock);
             }
             match effect {
                 Effect::Refused { lock, why, .. }
                     if effect.ended() == Some(tag)
                         && lock.is_none_or(|lock| !self.scoped_locks.contains_key(&lock)) =>
                 {
-                    self.post(from, Message::Denied { tag, key, why });
+                    self.send(from, Message::Denied { tag, key, why });
                     continue;
                 }
-                Effect::Queued { lock, .. } => self.note_scoped(key, name, lock, tag),
-                Effect::Granted(grant) => self.note_scoped(key, name, grant.lock, tag),
+                Effect::Queued { lock, .. } => self.record_scoped(key, name, lock, tag),
+                Effect::Granted(grant) => self.record_scoped(key, name, grant.lock, tag),
                 _ => {}
             }
-            self.master_says(&event, None, effect);
+            self.on_master_effect(&event, None, effect);
         }
-        self.note_empty(key);
+        self.update_empty(key);
     }
 
-    pub(super) fn scoped_request(&self, from: NodeId, ask: &Ask, scoped: &Scoped) -> Request {
-        let token = self.token_request(from, ask.tag, ask.key, ask.mode);
+    pub(super) fn scoped_request(
+        &self,
+        from: NodeId,
+        request: &LockRequest,
+        scoped: &ScopedRequest,
+    ) -> Request {
+        let token = self.node_lock_request(from, request.tag, request.key, request.mode);
         let owner = Owner { node: from, holder: scoped.holder };
         let (transaction, scope) = (scoped.transaction, scoped.scope);
         Request { owner, transaction, scope, flags: scoped.flags | token.flags, ..token }
     }
 
-    fn scoped_conversion(&self, from: NodeId, ask: &Ask, scoped: &Scoped, lock: LockId) -> Event {
+    fn scoped_conversion(
+        &self,
+        from: NodeId,
+        request: &LockRequest,
+        scoped: &ScopedRequest,
+        lock: LockId,
+    ) -> Event {
         let owner = Owner { node: from, holder: scoped.holder };
-        let (tag, mode, flags, scope) = (ask.tag, ask.mode, scoped.flags, Some(scoped.scope));
+        let (tag, mode, flags, scope) = (request.tag, request.mode, scoped.flags, Some(scoped.scope));
         Event::Convert(Convert { tag, owner, lock, mode, scope, flags, value: None, deadline: None })
     }
 
     /// Records a scoped lock if it is new to this master.
-    pub(super) fn note_scoped(&mut self, key: Key, name: (NodeId, LockId), lock: LockId, tag: u64) {
+    pub(super) fn record_scoped(&mut self, key: Key, name: (NodeId, LockId), lock: LockId, tag: u64) {
         let is_new = !self.scoped_locks.contains_key(&lock);
         if !self.scoped_locks.contains_key(&lock) {
             self.scoped_locks.insert(lock, (key, name.0, name.1));
         }
         if is_new {
-            self.spot(key).scoped.insert(name, ScopedHolder { lock, tag });
+            self.ensure_resource(key).scoped.insert(name, ScopedHolder { lock, tag });
         }
     }
 
     fn forget_scoped(&mut self, lock: LockId) {
         let Some((key, node, name)) = self.scoped_locks.remove(&lock) else { return };
-        if let Some(spot) = self.spots.get_mut(&key) {
-            spot.scoped.remove(&(node, name));
+        if let Some(resource) = self.master_resources.get_mut(&key) {
+            resource.scoped.remove(&(node, name));
         }
-        self.note_empty(key);
+        self.update_empty(key);
     }
 
     fn scoped_owner(&self, lock: LockId) -> Option<Owner> {
-        self.table.owner_of(lock)
+        self.master_table.owner_of(lock)
     }
 
     pub(in crate::node) fn cancel_scoped(&mut self, from: NodeId, lock: LockId) {
         if let Some(owner) = self.scoped_owner(lock).filter(|owner| owner.node == from) {
-            self.master(Event::Cancel { tag: NO_ANSWER, owner, lock });
+            self.apply_at_master(Event::Cancel { tag: NO_REPLY, owner, lock });
         }
     }
 
     /// Handles the release or down-conversion of a scoped lock.
-    pub(in crate::node) fn scoped_dropped(&mut self, from: NodeId, drop: &Drop) {
+    pub(in crate::node) fn on_scoped_release(&mut self, from: NodeId, drop: &LockRelease) {
         let lock = drop.lock;
         let Some(owner) = self.scoped_owner(lock).filter(|owner| owner.node == from) else { return };
         let (value, flags) = match drop.value {
@@ -110,8 +128,8 @@ impl Node {
             Some((bytes, true)) => (Some(bytes), Flags::VALBLK),
             Some((bytes, false)) => (Some(bytes), Flags::IVVALBLK),
         };
-        let (tag, scope, deadline) = (NO_ANSWER, drop.scope, None);
-        self.master(match drop.mode {
+        let (tag, scope, deadline) = (NO_REPLY, drop.scope, None);
+        self.apply_at_master(match drop.mode {
             Some(mode) => Event::Convert(Convert { tag, owner, lock, mode, scope, flags, value, deadline }),
             None => {
                 let flags = flags | Flags::FORCEUNLOCK;
@@ -121,7 +139,7 @@ impl Node {
     }
 
     /// Handles an effect of the master table. Returns false if it does not concern a scoped lock.
-    pub(in crate::node) fn scoped_master_says(&mut self, event: &Event, effect: &Effect) -> bool {
+    pub(in crate::node) fn on_scoped_master_effect(&mut self, event: &Event, effect: &Effect) -> bool {
         let lock = match *effect {
             Effect::Granted(grant) => grant.lock,
             Effect::Refused { lock: Some(lock), .. } => lock,
@@ -134,19 +152,19 @@ impl Node {
         let Some((key, node, _)) = self.scoped_locks.get(&lock).copied() else { return false };
         match *effect {
             Effect::Queued { tag, .. } => {
-                self.token_waits(lock);
-                self.post(node, Message::Queued { tag, key });
+                self.track_master_wait(lock);
+                self.send(node, Message::Queued { tag, key });
             }
-            Effect::Granted(grant) if grant.tag != NO_ANSWER => {
+            Effect::Granted(grant) if grant.tag != NO_REPLY => {
                 let (space, name) = key.flat();
-                let Some(value) = self.table.value(space, name) else { return true };
+                let Some(value) = self.master_table.value(space, name) else { return true };
                 let (tag, mode, scope, token) = (grant.tag, grant.mode, grant.scope, grant.token);
-                self.post(node, Message::Granted { tag, key, lock, mode, scope, token, value });
+                self.send(node, Message::Granted { tag, key, lock, mode, scope, token, value });
             }
             Effect::Granted(_) => {}
             Effect::Refused { tag, why, .. } => {
-                if tag != NO_ANSWER {
-                    self.post(node, Message::Denied { tag, key, why });
+                if tag != NO_REPLY {
+                    self.send(node, Message::Denied { tag, key, why });
                 }
                 self.forget_gone(lock);
             }
@@ -154,14 +172,14 @@ impl Node {
             Effect::Done { .. } if matches!(event, Event::Cancel { .. }) => {}
             Effect::Done { .. } | Effect::Purged { .. } => self.forget_gone(lock),
             Effect::Blocking { mode, scope, .. } => {
-                self.post(node, Message::Callback { key, lock, mode, scope, tries: false });
+                self.send(node, Message::Callback { key, lock, mode, scope, tries: false });
             }
         }
         true
     }
 
     fn forget_gone(&mut self, lock: LockId) {
-        if self.table.owner_of(lock).is_none() {
+        if self.master_table.owner_of(lock).is_none() {
             self.forget_scoped(lock);
         }
     }

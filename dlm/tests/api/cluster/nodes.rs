@@ -10,21 +10,21 @@ use std::time::Duration;
 const LOCALHOST: std::net::SocketAddr =
     std::net::SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
 
-fn config(node: u32, life: u64, lease: Duration) -> Config {
+fn config(node: u32, incarnation: u64, lease: Duration) -> Config {
     Config {
         node: NodeId(node),
-        life: Incarnation(life),
+        life: Incarnation(incarnation),
         table: dlm::Config::default(),
         tokens_idle_max: 1_000,
         trees_idle_max: 1_000,
         guarded: BTreeSet::new(),
         lease,
-        remaster: dlm::node::Remaster::default(),
+        remaster: dlm::node::RemasterPolicy::default(),
     }
 }
 
-pub fn member(node: u32, life: u64, state: MemberState) -> Member {
-    Member { node: NodeId(node), life: Incarnation(life), state, speaks: 0 }
+pub fn member(node: u32, incarnation: u64, state: MemberState) -> Member {
+    Member { node: NodeId(node), life: Incarnation(incarnation), state, speaks: 0 }
 }
 
 /// Nodes 1 to `n`.

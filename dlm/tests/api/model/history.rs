@@ -2,12 +2,12 @@
 //!
 //! Invariant: a step identifies a lock by the tag of the request that created it, so it means the same to both.
 
-use crate::model::laws::Laws;
-use crate::model::spec::{Outcome, Spec, Told};
+use crate::model::invariants::Invariants;
+use crate::model::spec::{Completion, Outcome, Spec};
 use base::{NodeId, Time};
 use dlm::{
-    Config, Convert, Effect, Event, Flags, Gone, LockId, Lockspace, Mode, Name, Owner, Refusal, Request,
-    Scope, Span, Table, Transaction, Unlock,
+    Config, Convert, Effect, Event, Flags, LockId, Lockspace, Mode, Name, Owner, PurgeCause, Refusal,
+    Request, Scope, Span, Table, Transaction, Unlock,
 };
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ pub const LOSS_KEPT: u64 = 30;
 
 #[derive(Clone, Debug)]
 pub enum Step {
-    Request { owner: u8, name: u8, mode: u8, flags: u32, at: (u8, u8, u8), patience: u8 },
-    Convert { owner: u8, lock: prop::sample::Index, mode: u8, flags: u32, value: u8, patience: u8 },
+    Request { owner: u8, name: u8, mode: u8, flags: u32, at: (u8, u8, u8), timeout: u8 },
+    Convert { owner: u8, lock: prop::sample::Index, mode: u8, flags: u32, value: u8, timeout: u8 },
     Unlock { lock: prop::sample::Index, flags: u32, value: u8 },
     Cancel { lock: prop::sample::Index },
     HolderGone { owner: u8 },
@@ -74,9 +74,9 @@ pub fn step() -> impl Strategy<Value = Step> {
     let lock = || any::<prop::sample::Index>();
     prop_oneof![
         8 => (0u8..6, 0u8..3, 0u8..6, flags(OF_REQUESTS), (0u8..16, 0u8..6, 0u8..9), 0u8..40).prop_map(
-            |(owner, name, mode, flags, at, patience)| Step::Request { owner, name, mode, flags, at, patience }),
+            |(owner, name, mode, flags, at, timeout)| Step::Request { owner, name, mode, flags, at, timeout }),
         7 => (0u8..6, lock(), 0u8..6, flags(OF_CONVERSIONS), any::<u8>(), 0u8..40).prop_map(
-            |(owner, lock, mode, flags, value, patience)| Step::Convert { owner, lock, mode, flags, value, patience }),
+            |(owner, lock, mode, flags, value, timeout)| Step::Convert { owner, lock, mode, flags, value, timeout }),
         5 => (lock(), flags(OF_UNLOCKS), any::<u8>()).prop_map(|(lock, flags, value)| Step::Unlock { lock, flags, value }),
         1 => lock().prop_map(|lock| Step::Cancel { lock }),
         1 => (0u8..6).prop_map(|owner| Step::HolderGone { owner }),
@@ -93,11 +93,11 @@ impl Step {
     pub fn crowded(self) -> Step {
         match self {
             Step::Request { owner, name, mode, at, .. } => {
-                Step::Request { owner, name: name % 3, mode, flags: Flags::VALBLK.0, at, patience: 0 }
+                Step::Request { owner, name: name % 3, mode, flags: Flags::VALBLK.0, at, timeout: 0 }
             }
             Step::Convert { owner, lock, mode, flags, value, .. } => {
                 let flags = flags & (Flags::CONVDEADLK | Flags::VALBLK | Flags::QUECVT).0;
-                Step::Convert { owner, lock, mode, flags, value, patience: 0 }
+                Step::Convert { owner, lock, mode, flags, value, timeout: 0 }
             }
             Step::HolderGone { .. } | Step::LockGone { .. } | Step::Fenced { .. } => Step::Wait { length: 1 },
             other => other,
@@ -110,9 +110,9 @@ pub fn owner(number: u8) -> Owner {
 }
 
 fn scope(name: u8, at: (u8, u8, u8)) -> Scope {
-    let (first, length, wish) = (u64::from(at.0), u64::from(at.1), u64::from(at.2));
+    let (first, length, requested) = (u64::from(at.0), u64::from(at.1), u64::from(at.2));
     let span = Span { first, last: first + length };
-    let desired = Span { first: first.saturating_sub(wish), last: span.last + wish };
+    let desired = Span { first: first.saturating_sub(requested), last: span.last + requested };
     match name {
         0 => Scope::Plain,
         1 => Scope::Bits(u64::from(at.0)),
@@ -124,7 +124,7 @@ fn scope(name: u8, at: (u8, u8, u8)) -> Scope {
 pub struct Runner {
     table: Table,
     spec: Spec,
-    laws: Laws,
+    invariants: Invariants,
     now: u64,
     tag: u64,
     /// The table's lock ids, by request tag.
@@ -142,7 +142,7 @@ impl Runner {
         Runner {
             table: Table::new(config).unwrap(),
             spec: Spec::default(),
-            laws: Laws::default(),
+            invariants: Invariants::default(),
             now: 0,
             tag: 0,
             ids: BTreeMap::new(),
@@ -156,9 +156,9 @@ impl Runner {
             if let Step::Wait { length } = step {
                 self.now += u64::from(*length);
             }
-            self.show(None, Event::Tick)?;
+            self.apply(None, Event::Tick)?;
             if let Some((lock, event)) = self.event(step) {
-                self.show(lock, event)?;
+                self.apply(lock, event)?;
             }
         }
         Ok(())
@@ -167,8 +167,8 @@ impl Runner {
     /// The event of a step, and the model's key of the lock that it refers to.
     fn event(&self, step: &Step) -> Option<(Option<u64>, Event)> {
         let tag = self.tag;
-        let deadline = |flags: u32, patience: u8| {
-            (flags & Flags::TIMEOUT.0 != 0 && patience > 2).then(|| Time(self.now + u64::from(patience)))
+        let deadline = |flags: u32, timeout: u8| {
+            (flags & Flags::TIMEOUT.0 != 0 && timeout > 2).then(|| Time(self.now + u64::from(timeout)))
         };
         let pick = |index: &prop::sample::Index| {
             let known: Vec<u64> = self.spec.locks.iter().map(|lock| lock.key).collect();
@@ -177,7 +177,7 @@ impl Runner {
         let id = |key: u64| self.ids.get(&key).copied().unwrap_or(LockId(u64::MAX));
         let owner_of = |key: u64| self.spec.lock(key).map_or(owner(0), |lock| lock.owner);
         Some(match step {
-            Step::Request { owner: by, name, mode, flags, at, patience } => (
+            Step::Request { owner: by, name, mode, flags, at, timeout } => (
                 None,
                 Event::Request(Request {
                     tag,
@@ -189,13 +189,13 @@ impl Runner {
                     mode: Mode::ALL[usize::from(*mode)],
                     scope: scope(*name, *at),
                     flags: Flags(*flags),
-                    deadline: deadline(*flags, *patience),
+                    deadline: deadline(*flags, *timeout),
                 }),
             ),
-            Step::Convert { owner: by, lock, mode, flags, value, patience } => {
+            Step::Convert { owner: by, lock, mode, flags, value, timeout } => {
                 let key = pick(lock)?;
                 // Occasionally convert another owner's lock.
-                let owner = if *patience == 1 { owner(*by) } else { owner_of(key) };
+                let owner = if *timeout == 1 { owner(*by) } else { owner_of(key) };
                 (
                     Some(key),
                     Event::Convert(Convert {
@@ -206,7 +206,7 @@ impl Runner {
                         scope: None,
                         flags: Flags(*flags),
                         value: (*value > 8).then_some([*value; 32]),
-                        deadline: deadline(*flags, *patience),
+                        deadline: deadline(*flags, *timeout),
                     }),
                 )
             }
@@ -220,22 +220,22 @@ impl Runner {
                 let key = pick(lock)?;
                 (Some(key), Event::Cancel { tag, owner: owner_of(key), lock: id(key) })
             }
-            Step::HolderGone { owner: by } => (None, Event::Gone(Gone::Holder(owner(*by)))),
+            Step::HolderGone { owner: by } => (None, Event::Gone(PurgeCause::Holder(owner(*by)))),
             Step::LockGone { lock } => {
                 let key = pick(lock)?;
-                (Some(key), Event::Gone(Gone::Lock(owner_of(key), id(key))))
+                (Some(key), Event::Gone(PurgeCause::Lock(owner_of(key), id(key))))
             }
             Step::Down { node, lease } => {
                 let until = Time(self.now + u64::from(*lease));
-                (None, Event::Gone(Gone::Down { node: NodeId(u32::from(*node)), until }))
+                (None, Event::Gone(PurgeCause::Down { node: NodeId(u32::from(*node)), until }))
             }
-            Step::Fenced { node } => (None, Event::Gone(Gone::Fenced(NodeId(u32::from(*node))))),
-            Step::Orphans { node } => (None, Event::Gone(Gone::Orphans(NodeId(u32::from(*node))))),
+            Step::Fenced { node } => (None, Event::Gone(PurgeCause::Fenced(NodeId(u32::from(*node))))),
+            Step::Orphans { node } => (None, Event::Gone(PurgeCause::Orphans(NodeId(u32::from(*node))))),
             Step::Wait { .. } => return None,
         })
     }
 
-    fn show(&mut self, lock: Option<u64>, event: Event) -> Result<(), TestCaseError> {
+    fn apply(&mut self, lock: Option<u64>, event: Event) -> Result<(), TestCaseError> {
         let mut effects = Vec::new();
         self.table.handle(Time(self.now), event, &mut effects);
         let mut expected = self.spec.handle(self.now, lock, &event);
@@ -250,15 +250,15 @@ impl Runner {
                 _ => {}
             }
         }
-        let mut told: Vec<Told> = effects.iter().filter_map(Self::told).collect();
-        told.sort_by_key(|told| told.tag);
-        expected.sort_by_key(|told| told.tag);
-        prop_assert_eq!(told, expected, "at {} {:?}", self.now, event);
+        let mut output: Vec<Completion> = effects.iter().filter_map(Self::completion).collect();
+        output.sort_by_key(|output| output.tag);
+        expected.sort_by_key(|output| output.tag);
+        prop_assert_eq!(output, expected, "at {} {:?}", self.now, event);
         self.compare_locks()?;
-        self.laws.check(&self.table, &effects)
+        self.invariants.check(&self.table, &effects)
     }
 
-    fn told(effect: &Effect) -> Option<Told> {
+    fn completion(effect: &Effect) -> Option<Completion> {
         let (tag, outcome) = match effect {
             Effect::Granted(grant) => {
                 let value = grant.value.map(|(bytes, _)| bytes[0]);
@@ -273,7 +273,7 @@ impl Runner {
             Effect::Purged { tag, .. } => ((*tag)?, Outcome::Purged),
             Effect::Queued { .. } | Effect::Blocking { .. } => return None,
         };
-        Some(Told { tag, outcome })
+        Some(Completion { tag, outcome })
     }
 
     fn compare_locks(&self) -> Result<(), TestCaseError> {

@@ -2,22 +2,22 @@
 //!
 //! It may be slow, but must not be clever.
 
-mod verbs;
+mod operations;
 
-use dlm::mode::{ValueMove, value_move};
-use dlm::{Event, Flags, Mode, Name, Owner, Policy, Refusal, Scope, Span, Status};
+use dlm::mode::{ValueTransfer, value_transfer};
+use dlm::{Event, Flags, GrantStatus, Mode, Name, Owner, Policy, Refusal, Scope, Span};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    Granted { mode: Mode, scope: Scope, status: Status, value: Option<u8> },
+    Granted { mode: Mode, scope: Scope, status: GrantStatus, value: Option<u8> },
     Refused { why: Refusal, mode: Option<Mode> },
     Done,
     Purged,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Told {
+pub struct Completion {
     pub tag: u64,
     pub outcome: Outcome,
 }
@@ -49,7 +49,7 @@ pub struct SpecLock {
 }
 
 #[derive(Clone, Debug)]
-struct Block {
+struct SpecValue {
     byte: u8,
     is_valid: bool,
     loss_until: u64,
@@ -58,10 +58,10 @@ struct Block {
 #[derive(Default)]
 pub struct Spec {
     pub locks: Vec<SpecLock>,
-    blocks: BTreeMap<Vec<u8>, Block>,
+    blocks: BTreeMap<Vec<u8>, SpecValue>,
     places: i64,
     now: u64,
-    told: Vec<Told>,
+    completions: Vec<Completion>,
 }
 
 fn meets(one: Scope, other: Scope) -> bool {
@@ -69,7 +69,7 @@ fn meets(one: Scope, other: Scope) -> bool {
 }
 
 impl Spec {
-    pub fn handle(&mut self, now: u64, key: Option<u64>, event: &Event) -> Vec<Told> {
+    pub fn handle(&mut self, now: u64, key: Option<u64>, event: &Event) -> Vec<Completion> {
         self.now = now;
         match event {
             Event::Request(request) => self.request(request),
@@ -84,13 +84,13 @@ impl Spec {
             Event::Declare(_) | Event::Declared => {}
         }
         self.forget_idle();
-        let mut told = std::mem::take(&mut self.told);
-        for told in &mut told {
-            if let Outcome::Refused { why: Refusal::Invalid(text), .. } = &mut told.outcome {
+        let mut output = std::mem::take(&mut self.completions);
+        for output in &mut output {
+            if let Outcome::Refused { why: Refusal::Invalid(text), .. } = &mut output.outcome {
                 *text = "";
             }
         }
-        told
+        output
     }
 
     pub fn lock(&self, key: u64) -> Option<&SpecLock> {
@@ -113,17 +113,17 @@ impl Spec {
         });
     }
 
-    fn tell(&mut self, tag: u64, outcome: Outcome) {
-        self.told.push(Told { tag, outcome });
+    fn complete(&mut self, tag: u64, outcome: Outcome) {
+        self.completions.push(Completion { tag, outcome });
     }
 
     fn refuse(&mut self, tag: u64, key: u64, why: Refusal) {
         let mode = self.lock(key).and_then(|lock| lock.granted);
-        self.tell(tag, Outcome::Refused { why, mode });
+        self.complete(tag, Outcome::Refused { why, mode });
     }
 
-    fn block(&mut self, name: &Name) -> &mut Block {
-        let new = Block { byte: 0, is_valid: true, loss_until: 0 };
+    fn block(&mut self, name: &Name) -> &mut SpecValue {
+        let new = SpecValue { byte: 0, is_valid: true, loss_until: 0 };
         self.blocks.entry(name.as_bytes().to_vec()).or_insert(new)
     }
 
@@ -139,42 +139,42 @@ impl Spec {
         })
     }
 
-    fn fitting_mode(&self, key: u64, wish: &Pending) -> Option<Mode> {
-        let other = match wish.flags {
-            flags if flags.has(Flags::ALTPR) && wish.mode != Mode::PR => Some(Mode::PR),
-            flags if flags.has(Flags::ALTCW) && wish.mode != Mode::CW => Some(Mode::CW),
+    fn fitting_mode(&self, key: u64, requested: &Pending) -> Option<Mode> {
+        let other = match requested.flags {
+            flags if flags.has(Flags::ALTPR) && requested.mode != Mode::PR => Some(Mode::PR),
+            flags if flags.has(Flags::ALTCW) && requested.mode != Mode::CW => Some(Mode::CW),
             _ => None,
         };
         let granted = self.lock(key).unwrap().granted;
         let other = other.filter(|other| granted.is_none_or(|granted| !granted.covers(*other)));
-        let mut modes = [Some(wish.mode), other].into_iter().flatten();
-        modes.find(|mode| self.is_free(key, *mode, wish.scope))
+        let mut modes = [Some(requested.mode), other].into_iter().flatten();
+        modes.find(|mode| self.is_free(key, *mode, requested.scope))
     }
 
-    fn in_the_way(ahead: &Pending, wish: &Pending) -> bool {
-        wish.scope.policy() == Policy::Plain
-            || !ahead.mode.goes_with(wish.mode) && meets(ahead.scope, wish.scope)
+    fn in_the_way(ahead: &Pending, requested: &Pending) -> bool {
+        requested.scope.policy() == Policy::Plain
+            || !ahead.mode.goes_with(requested.mode) && meets(ahead.scope, requested.scope)
     }
 
     fn rank(lock: &SpecLock) -> Option<(bool, i64)> {
         Some((lock.granted.is_none(), lock.pending.as_ref()?.place))
     }
 
-    fn mode_at_once(&self, key: u64, wish: &Pending) -> Option<Mode> {
+    fn mode_at_once(&self, key: u64, requested: &Pending) -> Option<Mode> {
         let is_conversion = self.lock(key).unwrap().granted.is_some();
         let behind = |converting_only: bool| {
             self.others(key).any(|other| {
                 let Some(pending) = &other.pending else { return false };
-                (other.granted.is_some() || !converting_only) && Self::in_the_way(pending, wish)
+                (other.granted.is_some() || !converting_only) && Self::in_the_way(pending, requested)
             })
         };
-        let at_head = wish.flags.has(Flags::HEADQUE);
-        let passes = wish.flags.has_any(Flags::NOORDER | Flags::EXPEDITE)
+        let at_head = requested.flags.has(Flags::HEADQUE);
+        let passes = requested.flags.has_any(Flags::NOORDER | Flags::EXPEDITE)
             || match is_conversion {
-                true => !wish.flags.has(Flags::QUECVT) || at_head || !behind(true),
+                true => !requested.flags.has(Flags::QUECVT) || at_head || !behind(true),
                 false => !behind(at_head),
             };
-        passes.then(|| self.fitting_mode(key, wish)).flatten()
+        passes.then(|| self.fitting_mode(key, requested)).flatten()
     }
 
     fn grown(&self, key: u64, mode: Mode, span: Span, desired: Span) -> Span {
@@ -203,10 +203,10 @@ impl Spec {
         grown
     }
 
-    fn grant(&mut self, key: u64, wish: &Pending, mode: Mode, value: Option<[u8; 32]>) {
+    fn grant(&mut self, key: u64, requested: &Pending, mode: Mode, value: Option<[u8; 32]>) {
         let (old, name) = (self.lock(key).unwrap().granted, self.lock(key).unwrap().name);
         self.at(key).pending = None;
-        let scope = match (old, wish.scope) {
+        let scope = match (old, requested.scope) {
             (None, Scope::Extent { span, desired }) => {
                 let grown = self.grown(key, mode, span, desired);
                 Scope::Extent { span: grown, desired: grown }
@@ -217,22 +217,28 @@ impl Spec {
         lock.granted = Some(mode);
         lock.scope = scope;
         if old.is_some() && scope == Scope::Plain {
-            if wish.flags.has(Flags::PERSISTENT) {
+            if requested.flags.has(Flags::PERSISTENT) {
                 lock.lasting = lock.lasting | Flags::PERSISTENT;
-            } else if wish.flags.has(Flags::TRANSIENT) {
+            } else if requested.flags.has(Flags::TRANSIENT) {
                 lock.lasting = lock.lasting.without(Flags::PERSISTENT);
             }
         }
         let was_demoted = std::mem::take(&mut lock.demoted);
-        let moves = value_move(old, mode);
-        if moves == ValueMove::Write {
-            self.write(&name, wish.flags, value);
+        let moves = value_transfer(old, mode);
+        if moves == ValueTransfer::Write {
+            self.write(&name, requested.flags, value);
         }
         let block = self.block(&name).clone();
-        let read = moves == ValueMove::Read && wish.flags.has(Flags::VALBLK);
-        let status =
-            Status { is_other_mode: mode != wish.mode, was_demoted, value_not_valid: !block.is_valid };
-        self.tell(wish.tag, Outcome::Granted { mode, scope, status, value: read.then_some(block.byte) });
+        let read = moves == ValueTransfer::Read && requested.flags.has(Flags::VALBLK);
+        let status = GrantStatus {
+            is_other_mode: mode != requested.mode,
+            was_demoted,
+            value_not_valid: !block.is_valid,
+        };
+        self.complete(
+            requested.tag,
+            Outcome::Granted { mode, scope, status, value: read.then_some(block.byte) },
+        );
     }
 
     fn write(&mut self, name: &Name, flags: Flags, value: Option<[u8; 32]>) {
@@ -240,7 +246,7 @@ impl Spec {
         if flags.has(Flags::IVVALBLK) {
             block.is_valid = false;
         } else if let (true, Some(bytes)) = (flags.has(Flags::VALBLK), value) {
-            *block = Block { byte: bytes[0], is_valid: true, loss_until: 0 };
+            *block = SpecValue { byte: bytes[0], is_valid: true, loss_until: 0 };
         }
     }
 
@@ -251,17 +257,17 @@ impl Spec {
                 self.locks.iter().filter_map(|lock| Some((Self::rank(lock)?, lock.key))).collect();
             pending.sort_unstable();
             let next = pending.iter().find_map(|(rank, key)| {
-                let wish = self.lock(*key)?.pending.clone()?;
+                let requested = self.lock(*key)?.pending.clone()?;
                 let stopped = self.others(*key).any(|other| {
                     Self::rank(other).is_some_and(|others| others < *rank)
-                        && Self::in_the_way(other.pending.as_ref().unwrap(), &wish)
+                        && Self::in_the_way(other.pending.as_ref().unwrap(), &requested)
                 });
-                let passes = !stopped || wish.flags.has(Flags::NOORDER);
-                let mode = self.fitting_mode(*key, &wish).filter(|_| passes)?;
-                Some((*key, wish, mode))
+                let passes = !stopped || requested.flags.has(Flags::NOORDER);
+                let mode = self.fitting_mode(*key, &requested).filter(|_| passes)?;
+                Some((*key, requested, mode))
             });
-            let Some((key, wish, mode)) = next else { return };
-            self.grant(key, &wish, mode, None);
+            let Some((key, requested, mode)) = next else { return };
+            self.grant(key, &requested, mode, None);
         }
     }
 }

@@ -2,15 +2,15 @@
 
 use super::*;
 
-fn range(bench: &mut Bench, holder: u64, first: u64, last: u64) -> Vec<Effect> {
+fn range(bench: &mut Fixture, holder: u64, first: u64, last: u64) -> Vec<Effect> {
     let request = bench.request(holder, "ranges", Mode::PW, Flags::NONE);
     let scope = Scope::Extent { span: Span { first, last }, desired: Span::ALL };
-    bench.tell(Event::Request(Request { scope, ..request }))
+    bench.apply(Event::Request(Request { scope, ..request }))
 }
 
 #[test]
 fn a_range_grows_where_nobody_else_is_interested() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let all = granted(&range(&mut bench, 1, 100, 199)).unwrap();
     assert_eq!(all.scope.span(), Span::ALL);
     range(&mut bench, 2, 200, 299);
@@ -30,17 +30,17 @@ fn a_range_grows_where_nobody_else_is_interested() {
 #[test]
 fn thousands_of_ranges_on_one_resource_stay_fast() {
     const RANGES: u64 = 20_000;
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let mut grants = Vec::new();
     for n in 0..RANGES {
         let request = bench.request(n, "ranges", Mode::PW, Flags::NONE);
         let scope = Scope::extent(n * 10, n * 10 + 9);
-        grants.push(granted(&bench.tell(Event::Request(Request { scope, ..request }))).unwrap());
+        grants.push(granted(&bench.apply(Event::Request(Request { scope, ..request }))).unwrap());
     }
     for n in 0..RANGES {
         let request = bench.request(n + 1, "ranges", Mode::PW, Flags::NONE);
         let scope = Scope::extent(n * 10 + 5, n * 10 + 5);
-        assert!(granted(&bench.tell(Event::Request(Request { scope, ..request }))).is_none());
+        assert!(granted(&bench.apply(Event::Request(Request { scope, ..request }))).is_none());
     }
     for grant in &grants {
         assert!(granted(&bench.unlock(grant, Flags::NONE, None)).is_some());
@@ -50,13 +50,13 @@ fn thousands_of_ranges_on_one_resource_stay_fast() {
 
 #[test]
 fn aspects_are_locked_apart_and_may_be_dropped() {
-    let mut bench = Bench::new();
+    let mut bench = Fixture::new();
     let request = bench.request(1, "bits", Mode::EX, Flags::NONE);
-    let one = granted(&bench.tell(Event::Request(Request { scope: Scope::Bits(7), ..request }))).unwrap();
+    let one = granted(&bench.apply(Event::Request(Request { scope: Scope::Bits(7), ..request }))).unwrap();
     let request = bench.request(2, "bits", Mode::PR, Flags::NONE);
-    assert!(granted(&bench.tell(Event::Request(Request { scope: Scope::Bits(8), ..request }))).is_some());
+    assert!(granted(&bench.apply(Event::Request(Request { scope: Scope::Bits(8), ..request }))).is_some());
     let request = bench.request(3, "bits", Mode::PR, Flags::NONE);
-    let effects = bench.tell(Event::Request(Request { scope: Scope::Bits(4), ..request }));
+    let effects = bench.apply(Event::Request(Request { scope: Scope::Bits(4), ..request }));
     assert!(matches!(effects[..], [Effect::Queued { .. }, Effect::Blocking { mode: Mode::PR, .. }]));
     let dropped = Convert {
         tag: 99,
@@ -68,7 +68,7 @@ fn aspects_are_locked_apart_and_may_be_dropped() {
         value: None,
         deadline: None,
     };
-    let effects = bench.tell(Event::Convert(dropped));
+    let effects = bench.apply(Event::Convert(dropped));
     let owners: Vec<Owner> = effects
         .iter()
         .filter_map(|effect| match effect {
@@ -78,5 +78,5 @@ fn aspects_are_locked_apart_and_may_be_dropped() {
         .collect();
     assert_eq!(owners, [one.owner, owner(3)]);
     // All locks of a resource have one policy.
-    assert!(matches!(refused(&bench.ask(4, "bits", Mode::NL, Flags::NONE)), Some(Refusal::Invalid(_))));
+    assert!(matches!(refused(&bench.submit(4, "bits", Mode::NL, Flags::NONE)), Some(Refusal::Invalid(_))));
 }

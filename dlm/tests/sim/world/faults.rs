@@ -9,10 +9,10 @@
 //!
 //! Invariant: no running node is declared DOWN; its lease expires first.
 
-use super::{BUSY, Happening, LEASE, Weather, World};
+use super::{BUSY, FaultSet, LEASE, SimEvent, World};
 use crate::node::{Member, MemberState};
 use crate::sim::users::User;
-use crate::{Event as UserEvent, Gone, Owner};
+use crate::{Event as UserEvent, Owner, PurgeCause};
 use base::{Incarnation, NodeId, Time};
 
 /// A fault on one node.
@@ -40,12 +40,12 @@ impl World {
             let node = NodeId(1 + self.prng.below(u64::from(self.plan.nodes)) as u32);
             let fault = self.draw_fault();
             let when = 1_000 + self.prng.below(BUSY - 2_000);
-            self.later(when, Happening::Fault { node, fault });
+            self.later(when, SimEvent::Fault { node, fault });
         }
     }
 
     fn draw_fault(&mut self) -> Fault {
-        let kinds = if self.plan.weather == Weather::Deaths { 3 } else { 9 };
+        let kinds = if self.plan.fault_set == FaultSet::Deaths { 3 } else { 9 };
         let to = NodeId(1 + self.prng.below(u64::from(self.plan.nodes)) as u32);
         match self.prng.below(kinds) {
             0 | 1 => Fault::Crash,
@@ -61,7 +61,8 @@ impl World {
 
     /// Injects a fault, unless too few healthy nodes would remain.
     pub(super) fn fault(&mut self, node: NodeId, fault: Fault) -> Result<(), String> {
-        let is_healthy = |machine: &super::Machine| machine.runs && !machine.is_deaf && !machine.is_mute;
+        let is_healthy =
+            |machine: &super::Machine| machine.runs && !machine.drops_incoming && !machine.drops_outgoing;
         let healthy = self.machines.values().filter(|machine| is_healthy(machine)).count();
         if !is_healthy(&self.machines[&node]) {
             return Ok(());
@@ -71,18 +72,18 @@ impl World {
         if ends && healthy <= 2 || is_paused && matches!(fault, Fault::Daemon) {
             return Ok(());
         }
-        self.note(|| format!("{node}: {fault:?}"));
+        self.log(|| format!("{node}: {fault:?}"));
         self.disturbed = self.now;
         match fault {
             Fault::Crash => {
                 self.ends(node);
                 let declared = 500 + self.prng.below(1_500);
-                self.later(declared, Happening::Declared(node));
+                self.later(declared, SimEvent::DeclaredDown(node));
             }
             Fault::Restart => {
                 self.ends(node);
                 let returns = 1 + self.prng.below(1_000);
-                self.later(returns, Happening::Returns(node));
+                self.later(returns, SimEvent::Returns(node));
             }
             Fault::Cut { is_deaf, is_mute } => self.cut(node, is_deaf, is_mute),
             Fault::Daemon => self.daemon_ends(node),
@@ -99,15 +100,15 @@ impl World {
 
     fn cut(&mut self, node: NodeId, is_deaf: bool, is_mute: bool) {
         let machine = self.machines.get_mut(&node).unwrap();
-        (machine.is_deaf, machine.is_mute) = (is_deaf, is_mute);
-        let life = machine.life;
+        (machine.drops_incoming, machine.drops_outgoing) = (is_deaf, is_mute);
+        let incarnation = machine.incarnation;
         if is_mute {
-            self.network.silence(&mut self.prng, self.now, (node, life), self.plan.nodes);
+            self.network.silence(&mut self.prng, self.now, (node, incarnation), self.plan.nodes);
         }
         let lease_ends = 1 + self.prng.below(2_000);
-        self.later(lease_ends, Happening::LeaseEnds(node, life));
+        self.later(lease_ends, SimEvent::LeaseEnds(node, incarnation));
         let declared = lease_ends + 1 + self.prng.below(500);
-        self.later(declared, Happening::Declared(node));
+        self.later(declared, SimEvent::DeclaredDown(node));
     }
 
     /// Stops the node's current incarnation. The others do not know yet.
@@ -115,41 +116,42 @@ impl World {
         let machine = self.machines.get_mut(&node).unwrap();
         machine.runs = false;
         machine.held.clear();
-        let life = machine.life;
-        self.network.silence(&mut self.prng, self.now, (node, life), self.plan.nodes);
+        let incarnation = machine.incarnation;
+        self.network.silence(&mut self.prng, self.now, (node, incarnation), self.plan.nodes);
     }
 
     fn pause(&mut self, node: NodeId) {
         let machine = self.machines.get_mut(&node).unwrap();
         machine.is_paused = true;
-        let life = machine.life;
+        let incarnation = machine.incarnation;
         let goes_on = 1 + self.prng.below(8_000);
-        self.later(goes_on, Happening::GoesOn(node, life));
+        self.later(goes_on, SimEvent::Unpauses(node, incarnation));
         if self.prng.one_in(2) {
-            self.calls(node, MemberState::Stalled);
+            self.set_member_state(node, MemberState::Stalled);
         }
     }
 
     /// Publishes a new state for a live node.
-    fn calls(&mut self, node: NodeId, state: MemberState) {
-        let life = self.machines[&node].life;
-        let member = self.members.get_mut(&node).filter(|member| member.life == life && member.state.lives());
+    fn set_member_state(&mut self, node: NodeId, state: MemberState) {
+        let incarnation = self.machines[&node].incarnation;
+        let member =
+            self.members.get_mut(&node).filter(|member| member.life == incarnation && member.state.lives());
         if let Some(member) = member.filter(|member| member.state != state) {
             member.state = state;
-            self.agree();
+            self.publish_view();
         }
     }
 
-    pub(super) fn goes_on(&mut self, node: NodeId, life: Incarnation) -> Result<(), String> {
-        let Some(machine) = self.machines.get_mut(&node).filter(|machine| machine.life == life) else {
+    pub(super) fn unpause(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), String> {
+        let Some(machine) = self.machines.get_mut(&node).filter(|machine| machine.incarnation == incarnation)
+        else {
             return Ok(());
         };
         machine.is_paused = false;
         self.disturbed = self.now;
-        self.calls(node, MemberState::Alive);
-        while let Some(happening) = self.machines.get_mut(&node).and_then(|machine| machine.held.pop_front())
-        {
-            self.happen(happening)?;
+        self.set_member_state(node, MemberState::Alive);
+        while let Some(event) = self.machines.get_mut(&node).and_then(|machine| machine.held.pop_front()) {
+            self.step(event)?;
         }
         Ok(())
     }
@@ -160,19 +162,19 @@ impl World {
         }
         if !self.machines[&node].may_act() {
             // The runtime defers all events until reclaiming is over.
-            self.later(100, Happening::Fault { node, fault: Fault::UserDies { user } });
+            self.later(100, SimEvent::Fault { node, fault: Fault::UserDies { user } });
             return Ok(());
         }
         let owner = self.user_leaves(node, user);
         let pause = 1 + self.prng.below(1_500);
-        self.later(pause, Happening::UserActs { node, user });
-        self.show(node, crate::node::Event::User(UserEvent::Gone(Gone::Holder(owner))))
+        self.later(pause, SimEvent::UserStep { node, user });
+        self.apply_event(node, crate::node::Event::User(UserEvent::Gone(PurgeCause::Holder(owner))))
     }
 
     /// Replaces a user with a new one, and returns the old owner.
     pub(super) fn user_leaves(&mut self, node: NodeId, user: usize) -> Owner {
         self.last_holder += 1;
-        let (habit, keys, number) = (self.plan.habit, self.plan.keys, self.last_holder);
+        let (habit, keys, number) = (self.plan.workload, self.plan.keys, self.last_holder);
         let fresh = User::new(node, number, habit, keys);
         let machine = self.machines.get_mut(&node).unwrap();
         let owner = std::mem::replace(&mut machine.users[user], fresh).owner;
@@ -183,17 +185,18 @@ impl World {
     pub(super) fn declared(&mut self, node: NodeId) {
         let machine = &self.machines[&node];
         assert!(!machine.runs, "{node} is declared DOWN and still runs");
-        self.members.insert(node, Member { node, life: machine.life, state: MemberState::Down, speaks: 0 });
+        self.members
+            .insert(node, Member { node, life: machine.incarnation, state: MemberState::Down, speaks: 0 });
         self.oracle.node_gone(node, Time(self.now.0 + LEASE));
         let fenced = 1 + self.prng.below(LEASE / 2);
         if self.prng.one_in(2) {
-            self.later(fenced, Happening::Fenced(node));
+            self.later(fenced, SimEvent::Fenced(node));
         }
         if self.prng.one_in(2) {
             let returns = 1 + fenced + self.prng.below(10_000);
-            self.later(returns, Happening::Returns(node));
+            self.later(returns, SimEvent::Returns(node));
         }
-        self.agree();
+        self.publish_view();
     }
 
     pub(super) fn fenced(&mut self, node: NodeId) {
@@ -201,7 +204,7 @@ impl World {
             member.state = MemberState::Fenced;
         }
         self.oracle.fenced(node);
-        self.agree();
+        self.publish_view();
     }
 
     /// Starts the node's next incarnation, which implies that the previous one is fenced.
@@ -209,24 +212,24 @@ impl World {
         self.oracle.node_gone(node, self.now);
         self.oracle.fenced(node);
         self.oracle.returns(node);
-        let life = self.machines[&node].life;
-        self.start(node, Incarnation(life.0 + 1));
-        self.agree();
+        let incarnation = self.machines[&node].incarnation;
+        self.start(node, Incarnation(incarnation.0 + 1));
+        self.publish_view();
     }
 
     /// Publishes a new view, which reaches each live member after a random delay.
-    pub(super) fn agree(&mut self) {
+    pub(super) fn publish_view(&mut self) {
         self.epoch = self.epoch.next();
         self.disturbed = self.now;
         let members: Vec<Member> = self.members.values().copied().collect();
         let epoch = self.epoch;
-        self.note(|| format!("view {epoch}: {members:?}"));
+        self.log(|| format!("view {epoch}: {members:?}"));
         for member in members.iter().filter(|member| member.state.lives()) {
             let delay = 1 + if self.prng.one_in(4) { self.prng.below(20) } else { self.prng.below(800) };
             let last = self.last_view.get(&member.node).copied().unwrap_or_default();
             let when = Time((self.now.0 + delay).max(last.0 + 1));
             self.last_view.insert(member.node, when);
-            self.at(when, Happening::View { to: member.node, epoch, members: members.clone() });
+            self.at(when, SimEvent::View { to: member.node, epoch, members: members.clone() });
         }
     }
 }

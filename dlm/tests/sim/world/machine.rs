@@ -2,8 +2,8 @@
 //!
 //! Invariant: events for a paused machine wait in `held`, in order.
 
-use super::{Happening, LEASE, PATIENCE, World};
-use crate::node::{Config, Member, MemberState, Remaster};
+use super::{DEADLOCK_TIMEOUT, LEASE, SimEvent, World};
+use crate::node::{Config, Member, MemberState, RemasterPolicy};
 use crate::sim::users::{GUARDED, User};
 use crate::{Key, Node};
 use base::{Epoch, Incarnation, NodeId, Prng, Time};
@@ -26,12 +26,12 @@ impl Clock {
         Clock { offset: 1 + prng.below(1 << 40), rate: 1_000_000 - DRIFT_MAX + prng.below(2 * DRIFT_MAX) }
     }
 
-    pub fn shows(&self, now: Time) -> Time {
+    pub fn local_time(&self, now: Time) -> Time {
         Time(self.offset + (u128::from(now.0) * u128::from(self.rate) / 1_000_000) as u64)
     }
 
     /// A simulation time by which this clock reads at least `shown`.
-    pub fn moment(&self, shown: Time) -> Time {
+    pub fn global_time(&self, shown: Time) -> Time {
         let length = u128::from(shown.0.saturating_sub(self.offset));
         Time((length * 1_000_000 / u128::from(self.rate)) as u64 + 2)
     }
@@ -39,21 +39,21 @@ impl Clock {
 
 pub struct Machine {
     pub node: Node,
-    pub life: Incarnation,
+    pub incarnation: Incarnation,
     pub clock: Clock,
     pub users: Vec<User>,
     pub runs: bool,
     /// The two directions of a partition.
-    pub is_deaf: bool,
-    pub is_mute: bool,
+    pub drops_incoming: bool,
+    pub drops_outgoing: bool,
     pub is_paused: bool,
-    pub held: VecDeque<Happening>,
+    pub held: VecDeque<SimEvent>,
     pub next_tick: Option<Time>,
     pub epoch: Epoch,
     /// The daemon restarted, and its users hold locks from the previous run.
     pub resumes: bool,
     /// The value journal, kept for the next run.
-    pub notes: BTreeMap<Key, [u8; 32]>,
+    pub journal: BTreeMap<Key, [u8; 32]>,
 }
 
 impl Machine {
@@ -65,18 +65,18 @@ impl Machine {
 
 impl World {
     /// A fresh lock manager core.
-    pub(super) fn core(&self, node: NodeId, life: Incarnation) -> Node {
-        let (patience, try_within) =
-            (Duration::from_nanos(PATIENCE), Duration::from_nanos(super::told::TRY_WITHIN));
+    pub(super) fn core(&self, node: NodeId, incarnation: Incarnation) -> Node {
+        let (timeout, try_within) =
+            (Duration::from_nanos(DEADLOCK_TIMEOUT), Duration::from_nanos(super::effects::TRY_WITHIN));
         let config = Config {
             node,
-            life,
-            table: crate::Config { patience, try_within, ..crate::Config::default() },
+            life: incarnation,
+            table: crate::Config { patience: timeout, try_within, ..crate::Config::default() },
             tokens_idle_max: self.plan.idle_max,
             trees_idle_max: self.plan.idle_max,
             guarded: BTreeSet::from([GUARDED]),
             lease: Duration::from_nanos(LEASE + LEASE * 3 * DRIFT_MAX / 1_000_000),
-            remaster: Remaster {
+            remaster: RemasterPolicy {
                 asks_min: 5,
                 halved: Duration::from_nanos(8_000),
                 watched: Duration::from_nanos(300),
@@ -84,36 +84,36 @@ impl World {
             },
         };
         let mut core = Node::new(config).unwrap();
-        core.infect(self.plan.canary);
+        core.inject(self.plan.canary);
         core
     }
 
     /// Starts a node in a new incarnation, with new users.
-    pub(super) fn start(&mut self, node: NodeId, life: Incarnation) {
-        let core = self.core(node, life);
-        let (habit, keys, first) = (self.plan.habit, self.plan.keys, self.last_holder + 1);
+    pub(super) fn start(&mut self, node: NodeId, incarnation: Incarnation) {
+        let core = self.core(node, incarnation);
+        let (habit, keys, first) = (self.plan.workload, self.plan.keys, self.last_holder + 1);
         self.last_holder += self.plan.users;
         let users = (first..=self.last_holder).map(|holder| User::new(node, holder, habit, keys)).collect();
         let machine = Machine {
             node: core,
-            life,
+            incarnation,
             clock: Clock::new(&mut self.prng),
             users,
             runs: true,
-            is_deaf: false,
-            is_mute: false,
+            drops_incoming: false,
+            drops_outgoing: false,
             is_paused: false,
             held: VecDeque::new(),
             next_tick: None,
             epoch: Epoch(0),
             resumes: false,
-            notes: BTreeMap::new(),
+            journal: BTreeMap::new(),
         };
         self.machines.insert(node, machine);
-        self.members.insert(node, Member { node, life, state: MemberState::Alive, speaks: 0 });
+        self.members.insert(node, Member { node, life: incarnation, state: MemberState::Alive, speaks: 0 });
         for user in 0..self.plan.users as usize {
             let when = self.prng.below(2_000);
-            self.later(when, Happening::UserActs { node, user });
+            self.later(when, SimEvent::UserStep { node, user });
         }
     }
 }

@@ -37,7 +37,7 @@ impl Network {
         }
     }
 
-    pub fn is_heard(&self, now: Time, from: (NodeId, Incarnation), to: NodeId) -> bool {
+    pub fn is_delivered(&self, now: Time, from: (NodeId, Incarnation), to: NodeId) -> bool {
         self.silent_from.get(&(from.0, from.1, to)).is_none_or(|until| now < *until)
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! Invariant: the new run learns only what the users know and what the value journal holds.
 
-use super::{BUSY, Happening, World};
+use super::{BUSY, SimEvent, World};
 use crate::Event as UserEvent;
 use crate::node::{Event, Member, MemberState};
 use base::{Incarnation, NodeId};
@@ -20,7 +20,7 @@ impl World {
         for _ in 0..self.plan.restarts {
             let node = NodeId(1 + self.prng.below(u64::from(self.plan.nodes)) as u32);
             let when = 1_000 + self.prng.below(BUSY - 2_000);
-            self.later(when, Happening::Fault { node, fault: super::faults::Fault::Daemon });
+            self.later(when, SimEvent::Fault { node, fault: super::faults::Fault::Daemon });
         }
     }
 
@@ -31,12 +31,12 @@ impl World {
         let machine = self.machines.get_mut(&node).unwrap();
         machine.users.iter_mut().for_each(|user| user.interrupted());
         self.users_acted = true;
-        let life = machine.life;
+        let incarnation = machine.incarnation;
         let again = 1 + self.prng.below(1_000);
         match self.prng.one_in(8) {
             // Sometimes the whole node goes down with its daemon.
-            true => self.later(again, Happening::Declared(node)),
-            false => self.later(again, Happening::Resumes(node, life)),
+            true => self.later(again, SimEvent::DeclaredDown(node)),
+            false => self.later(again, SimEvent::Resumes(node, incarnation)),
         }
         for user in 0..self.plan.users as usize {
             if self.prng.one_in(12) {
@@ -46,48 +46,48 @@ impl World {
     }
 
     /// Starts the daemon's next run and schedules its users' reclaims.
-    pub(super) fn resumes(&mut self, node: NodeId, life: Incarnation) {
-        let next = Incarnation(life.0 + 1);
+    pub(super) fn resumes(&mut self, node: NodeId, incarnation: Incarnation) {
+        let next = Incarnation(incarnation.0 + 1);
         let mut core = self.core(node, next);
         core.resume();
         let machine = self.machines.get_mut(&node).unwrap();
-        core.remember(machine.notes.clone());
-        (machine.node, machine.life, machine.runs, machine.resumes) = (core, next, true, true);
+        core.remember(machine.journal.clone());
+        (machine.node, machine.incarnation, machine.runs, machine.resumes) = (core, next, true, true);
         (machine.next_tick, machine.epoch) = (None, base::Epoch(0));
         self.members.insert(node, Member { node, life: next, state: MemberState::Alive, speaks: 0 });
         for user in 0..self.plan.users as usize {
             let when = 1 + self.prng.below(GRACE);
-            self.later(when, Happening::UserDeclares { node, life: next, user });
+            self.later(when, SimEvent::UserReclaims { node, life: next, user });
             let acts = when + self.prng.below(1_500);
-            self.later(acts, Happening::UserActs { node, user });
+            self.later(acts, SimEvent::UserStep { node, user });
         }
-        self.later(GRACE + 1, Happening::AllDeclared(node, next));
-        self.agree();
+        self.later(GRACE + 1, SimEvent::ReclaimEnds(node, next));
+        self.publish_view();
     }
 
-    pub(super) fn user_declares(
+    pub(super) fn user_reclaims(
         &mut self,
         node: NodeId,
-        life: Incarnation,
+        incarnation: Incarnation,
         user: usize,
     ) -> Result<(), String> {
         let machine = &self.machines[&node];
-        if machine.life != life || !machine.runs {
+        if machine.incarnation != incarnation || !machine.runs {
             return Ok(());
         }
-        for event in machine.users[user].declares() {
-            self.note(|| format!("{node} user {event:?}"));
-            self.show(node, Event::User(event))?;
+        for event in machine.users[user].reclaims() {
+            self.log(|| format!("{node} user {event:?}"));
+            self.apply_event(node, Event::User(event))?;
         }
         Ok(())
     }
 
-    pub(super) fn all_declared(&mut self, node: NodeId, life: Incarnation) -> Result<(), String> {
-        if self.machines[&node].life != life {
+    pub(super) fn end_reclaim(&mut self, node: NodeId, incarnation: Incarnation) -> Result<(), String> {
+        if self.machines[&node].incarnation != incarnation {
             return Ok(());
         }
         self.disturbed = self.now;
-        self.note(|| format!("{node}: all is declared"));
-        self.show(node, Event::User(UserEvent::Declared))
+        self.log(|| format!("{node}: all is declared"));
+        self.apply_event(node, Event::User(UserEvent::Declared))
     }
 }

@@ -1,11 +1,11 @@
 //! Executes a core's effects in order, with crashes between them if the test enables that.
 
 use super::{MS, World};
-use crate::Feed;
+use crate::TableUpdate;
 use crate::core::{Effect, Event, RequestId};
+use crate::rpc::{Request, RpcReply};
+use crate::sim::event::SimEvent;
 use crate::sim::machine::Daemon;
-use crate::sim::what::What;
-use crate::talk::{Answer, Request};
 use base::NodeId;
 use prost::Message;
 use replog::{DiskOutcome, Envelope};
@@ -15,7 +15,7 @@ use std::time::Duration;
 const CHUNK_BYTES: usize = 1_000;
 
 impl World {
-    pub(super) fn carry_out(&mut self, node: u32, effects: Vec<Effect>) {
+    pub(super) fn execute(&mut self, node: u32, effects: Vec<Effect>) {
         for effect in effects {
             if self.torn_one_in > 0 && self.prng.one_in(self.torn_one_in) {
                 self.kill_daemon(node);
@@ -23,18 +23,18 @@ impl World {
                 return;
             }
             match effect {
-                Effect::Store(order) => {
-                    self.with_daemon(node, |daemon| daemon.orders.push_back(order));
-                    self.order_disk(node);
+                Effect::Store(op) => {
+                    self.with_daemon(node, |daemon| daemon.disk_ops.push_back(op));
+                    self.schedule_disk(node);
                 }
                 Effect::Log(envelope) => self.send_log(node, envelope),
-                Effect::Publish(feed) => self.publish(node, &feed),
-                Effect::Lease(Some(_)) => self.oracle.leased(node, self.machines[&node].life),
+                Effect::Publish(update) => self.publish(node, &update),
+                Effect::Lease(Some(_)) => self.oracle.leased(node, self.machines[&node].incarnation),
                 Effect::Lease(None) | Effect::Reach(_) | Effect::Outdated => {}
                 Effect::Echo(echo) => {
                     for _ in 0..self.copies(node, echo.heartbeat.node.0) {
                         let delay = self.delay();
-                        self.plan(delay, What::Echo(echo));
+                        self.schedule(delay, SimEvent::LeaseReply(echo));
                     }
                 }
                 Effect::Down { peer, down } => {
@@ -46,15 +46,15 @@ impl World {
                     };
                 }
                 Effect::Ask { to, request } | Effect::Tell { to, request } => self.send(node, to, &request),
-                Effect::Answer { id, answer } => self.send_answer(node, id, answer),
-                Effect::Fence { node: of, life } => {
+                Effect::Answer { id, answer: reply } => self.send_reply(node, id, reply),
+                Effect::Fence { node: of, life: incarnation } => {
                     let run = self.machines[&node].run;
-                    if self.machines[&of.0].life == life {
+                    if self.machines[&of.0].incarnation == incarnation {
                         self.kill_node(of.0);
                         self.start_node(of.0, 400);
                     }
                     let after = Duration::from_millis(100);
-                    self.plan(after, What::Fenced { node, run, of: of.0, life });
+                    self.schedule(after, SimEvent::Fenced { node, run, of: of.0, life: incarnation });
                 }
                 Effect::Evicted(_) => {
                     self.machine(node).evictions += 1;
@@ -76,40 +76,44 @@ impl World {
         }
     }
 
-    fn publish(&mut self, node: u32, feed: &Feed) {
+    fn publish(&mut self, node: u32, update: &TableUpdate) {
         let before = self.machines[&node].table().clone();
-        let ended = self.oracle.published(node, &before, feed);
+        let ended = self.oracle.published(node, &before, update);
         self.with_daemon(node, |daemon| {
-            daemon.table.take(feed);
+            daemon.table.take(update);
             daemon.saving = Some(daemon.table.clone());
         });
-        let (run, after) = (self.machines[&node].run, MS * self.aim_ms);
-        self.plan(after, What::Aim { node, run });
-        self.order_disk(node);
-        for (dead, life) in ended {
+        let (run, after) = (self.machines[&node].run, MS * self.retarget_ms);
+        self.schedule(after, SimEvent::UpdateTargets { node, run });
+        self.schedule_disk(node);
+        for (dead, incarnation) in ended {
             let machine = &self.machines[&dead];
-            if machine.life == life && !machine.left && (self.is_leased(dead) || self.is_upheld(dead)) {
-                let fault = format!("life {life} of node {dead} is DOWN and has a lease{}", self.describe());
+            if machine.incarnation == incarnation
+                && !machine.left
+                && (self.is_leased(dead) || self.has_init_lease(dead))
+            {
+                let fault =
+                    format!("life {incarnation} of node {dead} is DOWN and has a lease{}", self.describe());
                 self.oracle.faults.push(fault);
             }
         }
     }
 
-    fn order_disk(&mut self, node: u32) {
+    fn schedule_disk(&mut self, node: u32) {
         let (run, after) = (self.machines[&node].run, self.prng.below(self.disk_us_max));
-        self.plan(Duration::from_micros(after), What::Disk { node, run });
+        self.schedule(Duration::from_micros(after), SimEvent::Disk { node, run });
     }
 
     /// Executes a node's queued disk operations.
-    pub(super) fn turn_disk(&mut self, node: u32) {
+    pub(super) fn run_disk(&mut self, node: u32) {
         let machine = self.machine(node);
         let Some(daemon) = &mut machine.daemon else { return };
         if let Some(table) = daemon.saving.take() {
             machine.saved = table;
         }
         let (mut ticket, mut events, mut chunks) = (None, Vec::new(), Vec::new());
-        while let Some(order) = daemon.orders.pop_front() {
-            match daemon.store.obey(order, daemon.core.log().config().me, CHUNK_BYTES).unwrap() {
+        while let Some(op) = daemon.disk_ops.pop_front() {
+            match daemon.store.obey(op, daemon.core.log().config().me, CHUNK_BYTES).unwrap() {
                 DiskOutcome::Written(given) => ticket = Some(given),
                 DiskOutcome::Chunk(envelope) => chunks.push(envelope),
                 DiskOutcome::SnapshotMade(meta) => events.push(Event::SnapshotMade(meta)),
@@ -123,7 +127,7 @@ impl World {
         chunks.into_iter().for_each(|envelope| self.send_log(node, envelope));
         for event in events.into_iter().chain(ticket.map(Event::Stored)) {
             if self.machines[&node].run == run {
-                self.give(node, event);
+                self.send_event(node, event);
             }
         }
     }
@@ -137,7 +141,7 @@ impl World {
             return;
         }
         for delay in self.arrivals(from, to) {
-            self.plan(delay, What::Log { to, envelope: envelope.clone() });
+            self.schedule(delay, SimEvent::Log { to, envelope: envelope.clone() });
         }
     }
 
@@ -150,20 +154,20 @@ impl World {
         }
         let run = self.machines[&from].run;
         for delay in self.arrivals(from, to.0) {
-            self.plan(delay, What::Request { from, run, to: to.0, request: request.clone() });
+            self.schedule(delay, SimEvent::Request { from, run, to: to.0, request: request.clone() });
         }
     }
 
-    fn send_answer(&mut self, from: u32, id: RequestId, answer: Answer) {
+    fn send_reply(&mut self, from: u32, id: RequestId, reply: RpcReply) {
         let Some((to, run)) = self.machine(from).waiting.remove(&id) else { return };
         if to == 0 {
-            return self.machine(from).answers.push(answer);
+            return self.machine(from).replies.push(reply);
         }
-        if !self.black_holes.passes(self.now, (from, to), true, answer.encoded_len()) {
+        if !self.black_holes.passes(self.now, (from, to), true, reply.encoded_len()) {
             return;
         }
         for delay in self.arrivals(from, to) {
-            self.plan(delay, What::Answer { to, run, from, answer: answer.clone() });
+            self.schedule(delay, SimEvent::Reply { to, run, from, answer: reply.clone() });
         }
     }
 }

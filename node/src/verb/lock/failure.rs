@@ -35,13 +35,15 @@ impl Failure {
     /// The lock manager refused a request about `what` with `status`.
     pub fn of_status(what: &str, status: u32) -> Failure {
         let code = match status {
-            status::NOT_THERE => NOT_THERE,
+            status::NOT_FOUND => NOT_THERE,
             status::NOT_PERMITTED | status::NO_ACCESS => NOT_PERMITTED,
-            status::GONE | status::NO_SPACE | status::NO_QUORUM | status::TIMED_OUT => UNAVAILABLE,
-            status::NO_ROOM | status::NOT_KEPT => SYSTEM,
+            status::DISCONNECTED | status::LOCKSPACE_REMOVED | status::NO_QUORUM | status::TIMED_OUT => {
+                UNAVAILABLE
+            }
+            status::LIMIT_REACHED | status::NOT_PERSISTED => SYSTEM,
             _ => SOFTWARE,
         };
-        Failure::new(code, format!("{what}: {}", status::words(status)))
+        Failure::new(code, format!("{what}: {}", status::describe(status)))
     }
 
     /// A call about `what` has failed.
@@ -65,6 +67,9 @@ mod tests {
             assert!(failure.words.starts_with("lockspace s on node 3: "));
         }
         let code = |status| Failure::of_status("x", status).code;
-        assert_eq!([code(status::NO_ACCESS), code(status::NO_QUORUM), code(status::NO_ROOM)], [77, 69, 71]);
+        assert_eq!(
+            [code(status::NO_ACCESS), code(status::NO_QUORUM), code(status::LIMIT_REACHED)],
+            [77, 69, 71]
+        );
     }
 }

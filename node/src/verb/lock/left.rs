@@ -6,33 +6,33 @@ use super::Lock;
 use super::failure::{Failure, NOT_THERE};
 use super::talk::Talk;
 use dlm::client::status;
-use dlm::client::wire::{Purge, Row, Unlock, What};
+use dlm::client::wire::{LockRow, Operation, Purge, Unlock};
 use dlm::{Flags, Mode};
 use std::os::unix::ffi::OsStrExt;
 
 impl Lock {
     /// Finds the orphan lock, adopts it and releases it.
     pub(super) fn let_go(&self, mut talk: Talk) -> Result<u8, Failure> {
-        let mut rows = talk.call(What::List(()))?.rows;
+        let mut rows = talk.call(Operation::List(()))?.rows;
         rows.retain(|row| row.orphan && row.space == self.space().as_bytes());
-        let is_meant = |row: &&Row| row.name == self.name.as_bytes();
+        let is_meant = |row: &&LockRow| row.name == self.name.as_bytes();
         let Some(row) = rows.iter().find(is_meant) else {
             let words = format!("{}: no such persistent lock", self.name.to_string_lossy());
             return Err(Failure::new(NOT_THERE, words));
         };
         let end = match row.granted.and_then(Mode::from_number) {
             Some(mode) => self.take(&mut talk, mode, Flags::ORPHAN | Flags::NOQUEUE, 0)?,
-            None => return Err(self.refused(status::NOT_THERE)),
+            None => return Err(self.refused(status::NOT_FOUND)),
         };
         match end.status {
             status::OK => {}
-            status::NOT_THERE => return self.let_go_there(&mut talk, row, &rows),
+            status::NOT_FOUND => return self.let_go_there(&mut talk, row, &rows),
             other => {
                 talk.tell_why("was not released");
                 return Err(self.refused(other));
             }
         }
-        let end = talk.end_of(What::Unlock(Unlock { lkid: end.lkid, ..Unlock::default() }))?;
+        let end = talk.end_of(Operation::Unlock(Unlock { lkid: end.lkid, ..Unlock::default() }))?;
         match end.status {
             status::UNLOCKED => Ok(0),
             other => Err(self.refused(other)),
@@ -41,15 +41,15 @@ impl Lock {
 
     /// Releases a lock held on another node. That purges all orphans of the owning process there, so it is refused if there are
     /// several.
-    fn let_go_there(&self, talk: &mut Talk, left: &Row, rows: &[Row]) -> Result<u8, Failure> {
-        let Row { node, pid, .. } = *left;
+    fn let_go_there(&self, talk: &mut Talk, left: &LockRow, rows: &[LockRow]) -> Result<u8, Failure> {
+        let LockRow { node, pid, .. } = *left;
         if rows.iter().filter(|row| (row.node, row.pid) == (node, pid)).count() > 1 {
             let name = self.name.to_string_lossy();
             let words =
                 format!("{name}: process {pid} left several locks on node {node}: release this one there");
             return Err(Failure::new(NOT_THERE, words));
         }
-        talk.call(What::Purge(Purge { node, pid }))?;
+        talk.call(Operation::Purge(Purge { node, pid }))?;
         Ok(0)
     }
 }

@@ -4,7 +4,7 @@
 
 use super::failure::{Failure, SYSTEM, UNAVAILABLE};
 use admin::Place;
-use dlm::client::wire::{About, Completion, Open, Reply, Told, What};
+use dlm::client::wire::{Completion, NodeStatus, NoticeKind, Open, Operation, Reply};
 use dlm::client::{Connection, status};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::Mode as FileMode;
@@ -39,11 +39,11 @@ impl Talk {
         let mut talk = Talk { connection, what: name.to_string_lossy().into_owned(), has_told: false };
         let pid = std::process::id();
         let open = Open { name: space.as_bytes().to_vec(), pid, ..Open::default() };
-        let mut opened = talk.ask(What::Open(open.clone()));
+        let mut opened = talk.ask(Operation::Open(open.clone()));
         let mut is_there = true;
-        if matches!(opened, Err(dlm::Error::Refused { status: status::NOT_THERE })) {
+        if matches!(opened, Err(dlm::Error::Refused { status: status::NOT_FOUND })) {
             is_there = false;
-            opened = talk.ask(What::Open(Open { create: true, mode: mode_of_new_files(), ..open }));
+            opened = talk.ask(Operation::Open(Open { create: true, mode: mode_of_new_files(), ..open }));
         }
         let space = space.to_string_lossy();
         opened.map(|_| ()).map_err(|error| match error {
@@ -57,14 +57,14 @@ impl Talk {
         Ok(talk)
     }
 
-    fn ask(&mut self, what: What) -> Result<Reply, dlm::Error> {
+    fn ask(&mut self, what: Operation) -> Result<Reply, dlm::Error> {
         let tag = self.connection.calls.next_tag();
         self.connection.calls.call(tag, what)
     }
 
     /// The lock manager's status; `None` if it is unavailable.
-    fn about(&mut self) -> Option<About> {
-        self.ask(What::About(())).ok()?.about
+    fn about(&mut self) -> Option<NodeStatus> {
+        self.ask(Operation::About(())).ok()?.about
     }
 
     /// The node's name in messages.
@@ -73,19 +73,19 @@ impl Talk {
     }
 
     /// Sends a request and waits for its immediate reply.
-    pub fn call(&mut self, what: What) -> Result<Reply, Failure> {
+    pub fn call(&mut self, what: Operation) -> Result<Reply, Failure> {
         self.ask(what).map_err(|error| Failure::of_call(&self.what, error))
     }
 
     /// Sends a request and waits for its asynchronous completion.
-    pub fn end_of(&mut self, what: What) -> Result<Completion, Failure> {
+    pub fn end_of(&mut self, what: Operation) -> Result<Completion, Failure> {
         let tag = self.connection.calls.next_tag();
         let called = self.connection.calls.call(tag, what);
         called.map_err(|error| Failure::of_call(&self.what, error))?;
         loop {
             while let Some(notice) = self.connection.notices.poll().map_err(|_| self.is_gone())? {
                 match notice.told {
-                    Some(Told::Completion(end)) if end.tag == tag => return Ok(end),
+                    Some(NoticeKind::Completion(end)) if end.tag == tag => return Ok(end),
                     _ => {}
                 }
             }
@@ -99,7 +99,7 @@ impl Talk {
     }
 
     fn is_gone(&self) -> Failure {
-        Failure::of_status(&self.what, status::GONE)
+        Failure::of_status(&self.what, status::DISCONNECTED)
     }
 
     /// Warns, once, if the lock manager cannot grant locks. `how` describes the lock's state in the message.
@@ -107,7 +107,7 @@ impl Talk {
         if self.has_told {
             return;
         }
-        let Some(About { node, serves, unlike }) = self.about() else { return };
+        let Some(NodeStatus { node, serves, unlike }) = self.about() else { return };
         let why = if !serves {
             format!("node {node} has no quorum, and grants nothing until it rejoins the majority")
         } else if !unlike.is_empty() {

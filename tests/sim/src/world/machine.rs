@@ -2,18 +2,18 @@
 //!
 //! Invariant: programs outlive their daemon, and only the disk outlives the incarnation.
 
-use super::bell::{Bell, Hurry};
-use super::what::What;
-use super::{Plan, Wrong};
+use super::event::SimEvent;
+use super::wake_flag::{SpinDetector, WakeFlag};
+use super::{InjectedBug, SimConfig};
 use crate::disk::SimDisk;
-use crate::ground::{Drift, row};
+use crate::fixtures::{DriftingClock, row};
 use crate::users::{GUARDED, User};
 use crate::{Effect, Owner, Table, View};
 use base::{Incarnation, NodeId, Prng, Time};
 use fabric::sim::Network;
 use fabric::{ClusterKey, Endpoint, Peer, Role};
-use membership::watch::{Aim, Beats, Pace};
-use membership::{Clock, Driven, Heartbeat, Setup, Timings};
+use membership::observers::{HeartbeatSchedule, HeartbeatTargets, ObserverTimings};
+use membership::{Clock, DrivenMembership, DrivenSetup, Heartbeat, Timings};
 use replog::{DiskId, Member, Store, Voters};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -37,17 +37,17 @@ pub struct Program {
 /// The state of a running daemon.
 pub struct Daemon {
     pub endpoint: Endpoint,
-    pub driven: Driven<SimDisk>,
+    pub driven: DrivenMembership<SimDisk>,
     pub membership: membership::Handle,
     pub locks: dlm::Handle,
     /// When membership and the lock manager are next due, apart from wake-ups.
     pub turn_at: Option<Time>,
     pub tick_at: Option<Time>,
-    pub turn_bell: Arc<Bell>,
-    pub tick_bell: Arc<Bell>,
+    pub turn_flag: Arc<WakeFlag>,
+    pub tick_flag: Arc<WakeFlag>,
     /// The spin detectors of the lock manager and of membership.
-    pub hurry: Hurry,
-    pub turn_hurry: Hurry,
+    pub tick_spins: SpinDetector,
+    pub turn_spins: SpinDetector,
     pub is_writing: bool,
     /// The daemon's table as the oracle last saw it.
     pub table: Table,
@@ -55,21 +55,21 @@ pub struct Daemon {
 
 pub struct Machine {
     pub id: u32,
-    pub clock: Drift,
+    pub clock: DriftingClock,
     disk: Option<SimDisk>,
     disk_id: DiskId,
     saved: Arc<Mutex<Table>>,
     pub daemon: Option<Daemon>,
     /// The number of starts and exits of the daemon so far.
     pub run: u64,
-    pub life: u64,
+    pub incarnation: u64,
     /// `ssi-init` is running.
     pub is_alive: bool,
     pub paused_until: Option<Time>,
     /// The events deferred by the pause.
-    pub put_off: Vec<What>,
-    pub beats: Beats,
-    pub aim: Option<Aim>,
+    pub deferred: Vec<SimEvent>,
+    pub schedule: HeartbeatSchedule,
+    pub targets: Option<HeartbeatTargets>,
     pub sequence: u64,
     pub inbox: Vec<Heartbeat>,
     pub programs: Vec<Program>,
@@ -89,18 +89,18 @@ impl Machine {
         Store::create(&mut disk, disk_id, (id == 1).then(|| Voters::of([me]))).expect("it is empty");
         Machine {
             id,
-            clock: Drift::new(prng),
+            clock: DriftingClock::new(prng),
             disk: Some(disk),
             disk_id,
             saved: Arc::new(Mutex::new(Table::from_view(view.clone()))),
             daemon: None,
             run: 0,
-            life: 0,
+            incarnation: 0,
             is_alive: false,
             paused_until: None,
-            put_off: Vec::new(),
-            beats: Beats::new(Time(0)),
-            aim: None,
+            deferred: Vec::new(),
+            schedule: HeartbeatSchedule::new(Time(0)),
+            targets: None,
             sequence: 0,
             inbox: Vec::new(),
             programs: Vec::new(),
@@ -114,19 +114,19 @@ impl Machine {
     }
 
     /// Starts an incarnation with new programs.
-    pub fn begin(&mut self, life: u64, now: Time, plan: &Plan) {
-        (self.life, self.is_alive, self.sequence, self.aim) = (life, true, 0, None);
-        (self.beats, self.paused_until) = (Beats::new(now), None);
-        self.put_off.clear();
+    pub fn begin(&mut self, incarnation: u64, now: Time, plan: &SimConfig) {
+        (self.incarnation, self.is_alive, self.sequence, self.targets) = (incarnation, true, 0, None);
+        (self.schedule, self.paused_until) = (HeartbeatSchedule::new(now), None);
+        self.deferred.clear();
         self.programs = (0..plan.programs).map(|_| self.program(plan)).collect();
     }
 
     /// A program that no daemon knows yet.
-    pub fn program(&mut self, plan: &Plan) -> Program {
+    pub fn program(&mut self, plan: &SimConfig) -> Program {
         self.last_holder += 1;
         let mut user = User::new(NodeId(self.id), self.last_holder, plan.habit, plan.keys);
         // Gives the program a timeout of 0.1 to 1 s.
-        user.moment = 50_000;
+        user.time_unit = 50_000;
         Program { user, run: 0 }
     }
 
@@ -134,7 +134,7 @@ impl Machine {
     pub fn start(
         &mut self,
         network: &Network,
-        plan: &Plan,
+        plan: &SimConfig,
         all: &Arc<AtomicBool>,
         told: &UnboundedSender<Effect>,
         prng: &mut Prng,
@@ -145,11 +145,11 @@ impl Machine {
         let config = fabric::Config::new(local, address(self.id), ClusterKey::from_bytes([7; 32]), "blue");
         let endpoint = network.endpoint(config).expect("there are descriptors");
         let (shows, drift) = (network.clock(), self.clock);
-        let clock = Clock::simulated(move || drift.show(shows()));
-        let (turn_bell, tick_bell) = (Bell::new(all), Bell::new(all));
+        let clock = Clock::simulated(move || drift.local_time(shows()));
+        let (turn_flag, tick_flag) = (WakeFlag::new(all), WakeFlag::new(all));
         let table = self.saved.lock().unwrap().clone();
         let saved = self.saved.clone();
-        let setup = Setup {
+        let setup = DrivenSetup {
             config: self.config(plan, prng),
             table: table.clone(),
             disk,
@@ -158,13 +158,14 @@ impl Machine {
                 Ok(())
             }),
             clock: clock.clone(),
-            bell: turn_bell.waker(),
+            bell: turn_flag.waker(),
             seed: prng.next_u64(),
         };
-        let (driven, membership) = Driven::start(setup, &endpoint).expect("what was synced is whole");
+        let (driven, membership) =
+            DrivenMembership::start(setup, &endpoint).expect("what was synced is whole");
         let config = lock_config(plan, &membership);
-        let locks = dlm::Handle::driven(config, endpoint.clone(), clock, tick_bell.waker()).unwrap();
-        if self.programs.iter().any(|program| program.run > 0) && plan.wrong != Wrong::ForgetsPrograms {
+        let locks = dlm::Handle::driven(config, endpoint.clone(), clock, tick_flag.waker()).unwrap();
+        if self.programs.iter().any(|program| program.run > 0) && plan.bug != InjectedBug::ForgetsPrograms {
             locks.declare_first();
         }
         self.join_all(&locks, told);
@@ -177,23 +178,23 @@ impl Machine {
             locks,
             turn_at,
             tick_at,
-            turn_bell,
-            tick_bell,
-            hurry: Hurry::default(),
-            turn_hurry: Hurry::default(),
+            turn_flag,
+            tick_flag,
+            tick_spins: SpinDetector::default(),
+            turn_spins: SpinDetector::default(),
             is_writing,
             table,
         });
-        self.take_aim();
+        self.update_targets();
     }
 
-    fn config(&self, plan: &Plan, prng: &mut Prng) -> membership::core::Config {
+    fn config(&self, plan: &SimConfig, prng: &mut Prng) -> membership::core::Config {
         let mut timings = Timings::default();
-        if plan.wrong == Wrong::LeaseOutlasts {
+        if plan.bug == InjectedBug::LeaseOutlasts {
             timings.lease = timings.down_after * 5;
         }
         membership::core::Config {
-            row: crate::Node { incarnation: self.life, ..row(self.id) },
+            row: crate::Node { incarnation: self.incarnation, ..row(self.id) },
             daemon: prng.next_u64(),
             timings,
             member: Member { node: NodeId(self.id), disk: self.disk_id },
@@ -212,7 +213,7 @@ impl Machine {
     }
 
     /// Replaces a program by a new one, and returns the old one.
-    pub fn replace(&mut self, at: usize, plan: &Plan, told: &UnboundedSender<Effect>) -> Program {
+    pub fn replace(&mut self, at: usize, plan: &SimConfig, told: &UnboundedSender<Effect>) -> Program {
         let mut next = self.program(plan);
         if let Some(daemon) = &self.daemon {
             next.user.owner = join(&daemon.locks, told, next.user.owner.holder);
@@ -223,12 +224,18 @@ impl Machine {
     }
 
     /// Updates the heartbeat targets from the newest view.
-    pub fn take_aim(&mut self) {
+    pub fn update_targets(&mut self) {
         let Some(daemon) = &self.daemon else { return };
-        let (view, life) = (daemon.table.view(), Incarnation(self.life));
-        let aim = Aim::of(view, NodeId(self.id), life, &Timings::default(), &Pace::default());
-        self.beats.serve(aim.listeners.len(), aim.interval, aim.by_turns);
-        self.aim = Some(aim);
+        let (view, incarnation) = (daemon.table.view(), Incarnation(self.incarnation));
+        let targets = HeartbeatTargets::of(
+            view,
+            NodeId(self.id),
+            incarnation,
+            &Timings::default(),
+            &ObserverTimings::default(),
+        );
+        self.schedule.serve(targets.listeners.len(), targets.interval, targets.by_turns);
+        self.targets = Some(targets);
     }
 
     /// Kills `ssid`. With a power failure, unsynced data is lost or torn.
@@ -260,17 +267,17 @@ fn join(locks: &dlm::Handle, told: &UnboundedSender<Effect>, holder: u64) -> Own
     }
 }
 
-fn lock_config(plan: &Plan, membership: &membership::Handle) -> dlm::node::Config {
-    let at_once = plan.wrong == Wrong::GivesOnAtOnce;
+fn lock_config(plan: &SimConfig, membership: &membership::Handle) -> dlm::node::Config {
+    let at_once = plan.bug == InjectedBug::RegrantsAtOnce;
     dlm::node::Config {
         node: membership.local().node_id(),
-        life: dlm::life(membership.local()),
+        life: dlm::lock_incarnation(membership.local()),
         table: dlm::Config::default(),
         tokens_idle_max: 3,
         trees_idle_max: 3,
         guarded: BTreeSet::from([GUARDED]),
         lease: if at_once { Duration::ZERO } else { LEASE },
-        remaster: dlm::node::Remaster {
+        remaster: dlm::node::RemasterPolicy {
             asks_min: 5,
             halved: Duration::from_millis(400),
             watched: Duration::from_millis(20),

@@ -1,0 +1,77 @@
+//! Deadlocks between scoped locks on two nodes.
+//!
+//! Invariant: the masters' edges suffice to find the cycle. One request is refused and the other proceeds.
+
+use super::*;
+use crate::Refusal;
+
+impl ManualCluster {
+    /// Requests a scoped lock.
+    fn request_part(&mut self, node: NodeId, key: Key, mode: Mode, scope: Scope) -> u64 {
+        self.last_tag += 1;
+        let (tag, owner, transaction) = (self.last_tag, Self::owner(node), Transaction(0));
+        let (lockspace, parent, name, flags) = (key.lockspace, None, key.name, Flags::NONE);
+        let deadline = None;
+        self.apply(
+            node,
+            Event::User(UserEvent::Request(Request {
+                tag,
+                owner,
+                transaction,
+                lockspace,
+                parent,
+                name,
+                mode,
+                scope,
+                flags,
+                deadline,
+            })),
+        );
+        self.settle();
+        tag
+    }
+
+    fn refusal(&self, tag: u64) -> Option<Refusal> {
+        self.effects.iter().find_map(|output| match output {
+            UserEffect::Refused { tag: refused, why, .. } if *refused == tag => Some(*why),
+            _ => None,
+        })
+    }
+}
+
+/// Two users each request the resource that the other holds.
+fn crossed(scope: Scope) {
+    let mut stage = ManualCluster::new(Canary::None);
+    let named = |name: &str| Key::new(Lockspace(1), Name::new(name.as_bytes()).unwrap());
+    let (one, other) = (named("one"), named("other"));
+    let first = stage.request_part(TWO, one, Mode::EX, scope);
+    let second = stage.request_part(THREE, other, Mode::EX, scope);
+    let kept = stage.grant(first).expect("nothing is in its way");
+    stage.grant(second).expect("nothing is in its way");
+    let waits =
+        [stage.request_part(TWO, other, Mode::PR, scope), stage.request_part(THREE, one, Mode::PR, scope)];
+    assert!(waits.iter().all(|tag| stage.grant(*tag).is_none()), "both wait");
+    for _ in 0..3 {
+        stage.advance_time(crate::Config::default().patience);
+    }
+    // The victim is the youngest: the one with the largest owner id.
+    assert_eq!(waits.map(|tag| stage.refusal(tag)), [None, Some(Refusal::Deadlock)]);
+    let lock = stage.grant(second).unwrap().lock;
+    stage.unlock(THREE, lock, 0);
+    stage.settle();
+    assert!(stage.grant(waits[0]).is_some(), "{kept:?} is not alone any more");
+    // A resolved deadlock causes no further effects.
+    let output = stage.effects.len();
+    stage.advance_time(crate::Config::default().patience * 3);
+    assert_eq!(stage.effects.len(), output);
+}
+
+#[test]
+fn a_deadlock_over_ranges_of_two_nodes_has_one_victim() {
+    crossed(Scope::extent(0, 9));
+}
+
+#[test]
+fn a_deadlock_over_bits_of_two_nodes_has_one_victim() {
+    crossed(Scope::Bits(5));
+}
