@@ -1,22 +1,22 @@
 //! The public API: a handle to the engine, which is driven either by a tokio task or by the threads that wait on it.
 
+mod broadcast_tree;
 mod bulk;
-mod calling;
-mod driving;
-mod passing;
+mod call;
+mod driver_slot;
+mod driver_task;
+mod relay_forward;
 mod shared;
 mod simulated;
-mod tree;
-mod waiting;
 
 use crate::setup::Keys;
 use crate::{
     Config, Error, LinkEvent, Message, Peer, Priority, RdmaSettings, RdmaStatus, Service, ServiceId, Status,
 };
 pub use bulk::Region;
-use calling::Calling;
-use shared::{Driven, Shared};
-pub(crate) use simulated::Simulated;
+use call::CallFuture;
+use shared::{DriverKind, Shared};
+pub(crate) use simulated::SimEndpoint;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,16 +36,16 @@ pub enum Wait {
 /// dropped (a service that holds a clone keeps it open).
 #[derive(Clone)]
 pub struct Endpoint {
-    parts: Arc<Parts>,
+    inner: Arc<EndpointInner>,
 }
 
-struct Parts {
+struct EndpointInner {
     shared: Arc<Shared>,
 }
 
-impl Drop for Parts {
+impl Drop for EndpointInner {
     fn drop(&mut self) {
-        self.shared.shut();
+        self.shared.shut_down();
     }
 }
 
@@ -64,9 +64,9 @@ impl Endpoint {
     /// [`Error::Listen`]. A port that cannot be used is no error: see [`Endpoint::rdma_status`].
     pub async fn bind_with_rdma(config: Config, rdma: &RdmaSettings) -> Result<Endpoint, Error> {
         let runtime = tokio::runtime::Handle::current();
-        let shared = Shared::new(config, rdma, Driven::ByTask(runtime.clone()))?;
-        runtime.spawn(driving::drive(shared.clone()));
-        Ok(Endpoint { parts: Arc::new(Parts { shared }) })
+        let shared = Shared::new(config, rdma, DriverKind::ByTask(runtime.clone()))?;
+        runtime.spawn(driver_task::drive(shared.clone()));
+        Ok(Endpoint { inner: Arc::new(EndpointInner { shared }) })
     }
 
     /// Listens and is ready to serve and to call, driven by the threads that wait in [`Endpoint::block_on`], so that no task or
@@ -83,29 +83,29 @@ impl Endpoint {
     /// # Errors
     /// [`Error::Listen`].
     pub fn driven_with_rdma(config: Config, rdma: &RdmaSettings) -> Result<Endpoint, Error> {
-        let shared = Shared::new(config, rdma, Driven::ByCaller)?;
-        Ok(Endpoint { parts: Arc::new(Parts { shared }) })
+        let shared = Shared::new(config, rdma, DriverKind::ByCaller)?;
+        Ok(Endpoint { inner: Arc::new(EndpointInner { shared }) })
     }
 
     /// Runs a future on this thread and drives the endpoint while it waits. If several threads do so at once, one drives for all.
     /// Only for an endpoint made by [`Endpoint::driven`].
     pub fn block_on<F: Future>(&self, wait: Wait, future: F) -> F::Output {
-        waiting::block_on(&self.parts.shared, wait, future)
+        driver_slot::block_on(&self.inner.shared, wait, future)
     }
 
     /// This endpoint's identity.
     pub fn local(&self) -> Peer {
-        self.parts.shared.local
+        self.inner.shared.local
     }
 
     /// The primary listening address.
     pub fn address(&self) -> SocketAddr {
-        self.parts.shared.address
+        self.inner.shared.address
     }
 
     /// Registers a service, replacing any handler with the same id.
     pub fn serve(&self, service: ServiceId, handler: Arc<dyn Service>) {
-        self.parts.shared.services.offer(service, handler);
+        self.inner.shared.services.register(service, handler);
     }
 
     /// Sets a peer's address. Links to it at another address are closed.
@@ -115,40 +115,40 @@ impl Endpoint {
 
     /// Sets a peer's address on each of its rails. The peer may advertise further rails itself.
     pub fn set_addresses(&self, peer: Peer, addresses: &[SocketAddr]) {
-        self.parts.shared.with(|engine, now| engine.set_addresses(peer, addresses, now));
+        self.inner.shared.with(|engine, now| engine.set_addresses(peer, addresses, now));
     }
 
     /// Marks a peer as down or up. While it is down, all calls to it, including those in flight, fail at once with
     /// [`Error::NodeDown`]. Its own requests are still served.
     pub fn set_down(&self, peer: Peer, down: bool) {
-        self.parts.shared.with(|engine, now| engine.set_down(peer, down, now));
+        self.inner.shared.with(|engine, now| engine.set_down(peer, down, now));
     }
 
     /// Keeps the link to a peer up: dials as soon as its address is known, and redials with backoff whenever the connection is
     /// lost, until [`Endpoint::forget`]. Suspended while the peer is marked down.
     pub fn keep_connected(&self, peer: Peer) {
-        self.parts.shared.with(|engine, now| engine.keep(peer, now));
+        self.inner.shared.with(|engine, now| engine.keep_connected(peer, now));
     }
 
     /// Closes all links to a peer and forgets its address and its keep-connected and down marks.
     pub fn forget(&self, peer: Peer) {
-        self.parts.shared.with(|engine, _| engine.forget(peer));
+        self.inner.shared.with(|engine, _| engine.forget(peer));
     }
 
     /// Replaces the cluster keys. Established links stay; new ones authenticate with these keys.
     pub fn set_keys(&self, keys: Keys) {
-        self.parts.shared.with(|engine, now| engine.set_keys(keys, now));
+        self.inner.shared.with(|engine, now| engine.set_keys(keys, now));
     }
 
     /// Starts to reconnect every outbound link under the current key. An old link closes once its replacement is up, and stays if
     /// that fails. No call is lost.
     pub fn renew_links(&self) {
-        self.parts.shared.with(|engine, now| engine.renew_links(now));
+        self.inner.shared.with(|engine, now| engine.renew_links(now));
     }
 
     /// True until [`Endpoint::renew_links`] has finished.
     pub fn is_renewing(&self) -> bool {
-        self.parts.shared.with(|engine, _| engine.is_renewing())
+        self.inner.shared.with(|engine, _| engine.is_renewing())
     }
 
     /// Calls a peer's service and waits for the reply. The deadline covers connecting, queueing and the reply. The request
@@ -164,7 +164,7 @@ impl Endpoint {
         request: Message,
         deadline: Duration,
     ) -> Result<Message, Error> {
-        calling::call(&self.parts.shared, peer, service, priority, request, deadline).await
+        call::call(&self.inner.shared, peer, service, priority, request, deadline).await
     }
 
     /// Calls a service on many peers through a tree with a fan-out of 8, and returns each peer's result. This endpoint may be
@@ -177,8 +177,8 @@ impl Endpoint {
         request: Message,
         deadline: Duration,
     ) -> Vec<(Peer, Result<Message, Error>)> {
-        let ask = tree::Ask { from: self.local(), service, priority, request };
-        tree::broadcast(self.parts.shared.clone(), peers.to_vec(), ask, deadline).await
+        let ask = broadcast_tree::BroadcastRequest { from: self.local(), service, priority, request };
+        broadcast_tree::broadcast(self.inner.shared.clone(), peers.to_vec(), ask, deadline).await
     }
 
     /// Sends a one-way request, ordered with calls and likewise executed once. It is cancelled if it has not started within
@@ -195,12 +195,12 @@ impl Endpoint {
         request: Message,
         deadline: Duration,
     ) -> Result<(), Error> {
-        let request = calling::request(service, priority, request, deadline, true)?;
-        if peer == self.parts.shared.local {
-            calling::send_local(&self.parts.shared, request);
+        let request = call::request(service, priority, request, deadline, true)?;
+        if peer == self.inner.shared.local {
+            call::send_local(&self.inner.shared, request);
             return Ok(());
         }
-        self.parts.shared.with(|engine, now| engine.call(peer, request, now)).map(|_| ())
+        self.inner.shared.with(|engine, now| engine.call(peer, request, now)).map(|_| ())
     }
 
     /// Runs a future in the background until it completes or the endpoint closes: as a task of the endpoint's runtime, or on the
@@ -209,7 +209,7 @@ impl Endpoint {
         let mut work = Box::pin(work);
         // A no-op waker is enough: if the future is pending, the next poll registers a real one.
         if work.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_pending() {
-            self.parts.shared.spawn(work);
+            self.inner.shared.spawn(work);
         }
     }
 
@@ -226,25 +226,25 @@ impl Endpoint {
         request: Message,
         deadline: Duration,
     ) -> Result<Message, Error> {
-        let request = calling::request(service, priority, request, deadline, false)?;
-        let shared = &self.parts.shared;
-        let stranger = calling::Stranger::new(shared, address);
-        Calling::begin(shared, |engine, now| engine.call_remote(stranger.place(), request, now))?.await
+        let request = call::request(service, priority, request, deadline, false)?;
+        let shared = &self.inner.shared;
+        let stranger = call::AnonymousPeer::new(shared, address);
+        CallFuture::begin(shared, |engine, now| engine.call_remote(stranger.index(), request, now))?.await
     }
 
     /// Subscribes to link events. A subscriber whose receiver reports lag should resynchronise from [`Endpoint::status`].
     pub fn links(&self) -> broadcast::Receiver<LinkEvent> {
-        self.parts.shared.events.subscribe()
+        self.inner.shared.events.subscribe()
     }
 
     /// The RDMA ports in use, the reasons for any fallback to TCP, and the one-sided byte counters.
     pub fn rdma_status(&self) -> RdmaStatus {
-        self.parts.shared.with(|engine, _| engine.rdma_status())
+        self.inner.shared.with(|engine, _| engine.rdma_status())
     }
 
     /// A snapshot of peers, links and counters, for operators.
     pub fn status(&self) -> Status {
-        self.parts.shared.with(|engine, _| engine.status())
+        self.inner.shared.with(|engine, _| engine.status())
     }
 
     /// Allocates a region of `length` bytes to which peers can be granted access.
@@ -252,21 +252,21 @@ impl Endpoint {
     /// # Errors
     /// [`Error::NoMemory`].
     pub fn register(&self, length: usize) -> Result<Region, Error> {
-        Region::new(self.parts.shared.clone(), length)
+        Region::new(self.inner.shared.clone(), length)
     }
 
     /// Closes the endpoint: calls fail with [`Error::Closed`] and running requests are dropped. On return none of its tasks or
     /// sockets is left.
     pub async fn close(&self) {
-        self.parts.shared.shut();
-        self.parts.shared.closed().await;
+        self.inner.shared.shut_down();
+        self.inner.shared.closed().await;
         // Only now: while its links were up, a peer must not have been answered with `NoService`.
-        self.parts.shared.services.clear();
+        self.inner.shared.services.clear();
     }
 }
 
 impl Endpoint {
     fn shared(&self) -> &Arc<Shared> {
-        &self.parts.shared
+        &self.inner.shared
     }
 }

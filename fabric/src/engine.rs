@@ -11,67 +11,67 @@
 //! releasing the engine's lock. The current time is passed in. Invariant: a link that has room and frames to send is either
 //! marked dirty or waits for a readiness event that will mark it.
 
+mod acceptor;
 mod calls;
 mod devices;
-mod dialling;
+mod dial;
+mod dispatch;
 mod fallback;
-mod filling;
-mod gate;
-mod guest;
+mod handshake;
 mod hotplug;
-mod inlet;
+mod inbound;
+mod link_start;
 mod links;
 mod memory;
-mod outgoing;
+mod outbound;
 mod peers;
-mod proving;
-mod raising;
-mod receiving;
-mod recents;
-mod remote;
-mod renewing;
+mod poll_set;
+mod receive;
+mod reconnect;
+mod relay_dial;
 mod report;
-mod rounds;
+mod send;
 mod setups;
 mod simulated;
+mod submit;
 mod timers;
 
 use crate::provider::Provider;
 use crate::reactor::{Reactor, Ready, Token};
-use crate::region::{Regions, Registrations};
-use crate::serving::Outcome;
-use crate::session::{Completed, Grants, Start, Turn};
+use crate::region::{Regions, RegistrationCache};
+use crate::services::Outcome;
+use crate::session::{Completed, Grants, ReadyRequest, RequestHandle};
 use crate::setup::{Identity, Security};
 use crate::{Config, Error, Limits, LinkEvent, Message, Peer, RdmaSettings, ServiceId};
+use acceptor::Acceptor;
 use base::time::Time;
-use calls::Calls;
+use calls::PendingCalls;
 use devices::Devices;
-use gate::Gate;
-use guest::Guests;
 use hotplug::Hotplug;
+use inbound::InboundPeers;
 use links::Links;
-use memory::Awaiting;
-use remote::Remote;
-use rounds::Rounds;
-use setups::Setups;
-use simulated::Simulated;
+use memory::ArrivalWaiter;
+use outbound::OutboundPeer;
+use relay_dial::RelayState;
+use setups::ConnectionSetups;
+use simulated::SimAttachment;
 use slab::Slab;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::task::Waker;
-use timers::{Alarm, Timers};
+use timers::{TimerEvent, Timers};
 
-pub use outgoing::{Request, Transfer, judge};
-pub use rounds::Passed;
+pub use relay_dial::RelayedConnection;
+pub use submit::{Request, Transfer, verdict_to_result};
 
 /// A received request that is ready to be started.
-pub struct Arrived {
+pub struct IncomingRequest {
     /// Index of the inbound peer.
-    pub guest: usize,
+    pub inbound: usize,
     /// The session's incarnation, to detect that it expired while the request ran.
-    pub life: u64,
+    pub incarnation: u64,
     /// Identifies the request within the session.
-    pub turn: Turn,
+    pub handle: RequestHandle,
     pub from: Peer,
     pub service: ServiceId,
     pub message: Message,
@@ -79,29 +79,29 @@ pub struct Arrived {
 
 /// Work that the endpoint does for the engine after releasing its lock.
 #[derive(Default)]
-pub struct Errands {
+pub struct DeferredWork {
     /// Requests to start, in order.
-    pub inbox: Vec<Arrived>,
+    pub inbox: Vec<IncomingRequest>,
     /// Callers to wake.
     pub wakes: Vec<Waker>,
     /// Events to publish.
     pub events: Vec<LinkEvent>,
     /// Connections to relay.
-    pub passed: Vec<Passed>,
+    pub relayed: Vec<RelayedConnection>,
     /// Immediate replies of services; kept here only to reuse the allocation.
-    pub answers: Vec<((usize, u64, Turn), Outcome)>,
+    pub replies: Vec<((usize, u64, RequestHandle), Outcome)>,
 }
 
-impl Errands {
+impl DeferredWork {
     /// True if there is nothing to do.
     pub fn is_empty(&self) -> bool {
-        self.inbox.is_empty() && self.wakes.is_empty() && self.events.is_empty() && self.passed.is_empty()
+        self.inbox.is_empty() && self.wakes.is_empty() && self.events.is_empty() && self.relayed.is_empty()
     }
 }
 
 /// The object that a reactor token refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Entry {
+enum TokenOwner {
     Listener(usize),
     Device(usize),
     Setup(u64),
@@ -110,7 +110,7 @@ enum Entry {
 
 /// The protocol state of one endpoint.
 pub struct Engine {
-    simulated: Option<Simulated>,
+    simulated: Option<SimAttachment>,
     identity: Identity,
     limits: Limits,
     security: Security,
@@ -118,27 +118,27 @@ pub struct Engine {
     grants: Grants,
     host: Vec<u8>,
     reactor: Reactor,
-    entries: Slab<Entry>,
-    gate: Gate,
+    entries: Slab<TokenOwner>,
+    acceptor: Acceptor,
     devices: Devices,
     hotplug: Hotplug,
-    setups: Setups,
+    setups: ConnectionSetups,
     links: Links,
-    remotes: Slab<Remote>,
+    outbound: Slab<OutboundPeer>,
     by_peer: HashMap<Peer, usize>,
     last_found: Option<(Peer, usize)>,
-    guests: Guests,
-    calls: Calls,
+    inbound: InboundPeers,
+    calls: PendingCalls,
     timers: Timers,
-    rounds: Rounds,
+    relay: RelayState,
     regions: Regions,
-    registrations: Registrations,
-    awaiting: Vec<Awaiting>,
+    registrations: RegistrationCache,
+    arrival_waiters: Vec<ArrivalWaiter>,
     ready: Vec<Ready>,
     completed: Vec<Completed>,
-    starts: Vec<Start>,
+    starts: Vec<ReadyRequest>,
     /// Work for the endpoint to do after unlocking.
-    pub errands: Errands,
+    pub deferred: DeferredWork,
     closed: bool,
     /// The time of the last full turn.
     now: Time,
@@ -151,7 +151,7 @@ impl Engine {
     /// [`Error::Listen`], or the system gives no descriptors.
     pub fn new(config: Config, rdma: &RdmaSettings) -> Result<Engine, Error> {
         let (listen, rails, shm) = (config.listen, config.rails.clone(), config.shm.clone());
-        let mut engine = Engine::unheard(config)?;
+        let mut engine = Engine::without_listeners(config)?;
         engine.listen(listen)?;
         for rail in rails {
             engine.listen(rail)?;
@@ -162,7 +162,7 @@ impl Engine {
     }
 
     /// An engine that does not listen yet.
-    fn unheard(config: Config) -> Result<Engine, Error> {
+    fn without_listeners(config: Config) -> Result<Engine, Error> {
         let (listen, registered_bytes) = (config.listen, config.limits.registered_bytes);
         let cannot =
             |source: std::io::Error| Error::Listen { address: listen, source: std::sync::Arc::new(source) };
@@ -180,25 +180,25 @@ impl Engine {
             host: host_identity(),
             reactor: Reactor::new().map_err(cannot)?,
             entries: Slab::new(),
-            gate: Gate::default(),
+            acceptor: Acceptor::default(),
             devices: Devices::default(),
             hotplug: Hotplug::default(),
-            setups: Setups::default(),
+            setups: ConnectionSetups::default(),
             links: Links::default(),
-            remotes: Slab::new(),
+            outbound: Slab::new(),
             by_peer: HashMap::new(),
             last_found: None,
-            guests: Guests::default(),
-            calls: Calls::new(),
+            inbound: InboundPeers::default(),
+            calls: PendingCalls::new(),
             timers: Timers::default(),
-            rounds: Rounds::default(),
+            relay: RelayState::default(),
             regions: Regions::new(config.local),
-            registrations: Registrations::new(registered_bytes),
-            awaiting: Vec::new(),
+            registrations: RegistrationCache::new(registered_bytes),
+            arrival_waiters: Vec::new(),
             ready: Vec::new(),
             completed: Vec::new(),
             starts: Vec::new(),
-            errands: Errands::default(),
+            deferred: DeferredWork::default(),
             closed: false,
             now: Time(0),
         })
@@ -216,13 +216,13 @@ impl Engine {
 
     /// The primary listening address.
     pub fn address(&self) -> SocketAddr {
-        self.simulated.as_ref().map_or_else(|| self.gate.address(), |simulated| simulated.address)
+        self.simulated.as_ref().map_or_else(|| self.acceptor.address(), |simulated| simulated.address)
     }
 
     /// A full turn: handles ready descriptors and due timers, then sends. True if more work is ready.
     pub fn turn(&mut self, now: Time) -> bool {
         self.now = now;
-        self.links.look();
+        self.links.begin_turn();
         let mut ready = std::mem::take(&mut self.ready);
         ready.clear();
         if let Err(error) = self.reactor.wait(Some(std::time::Duration::ZERO), &mut ready) {
@@ -233,17 +233,17 @@ impl Engine {
         }
         let full = ready.len() >= ready.capacity();
         self.ready = ready;
-        self.note_silent();
+        self.queue_unarmed();
         let again = self.receive_ready(now);
         self.arm_quiet(now);
-        self.alarms(now);
+        self.run_timers(now);
         self.pump(now);
         again || full && !self.ready.is_empty() || self.links.are_busy()
     }
 
     /// A fast poll: checks only the recently active links, without calling epoll or reading the clock. For a spinning driver,
     /// which must also run a full turn periodically.
-    pub fn glance(&mut self) -> bool {
+    pub fn fast_poll(&mut self) -> bool {
         let now = self.now;
         self.pump(now);
         let seen = self.receive_recent(now);
@@ -254,8 +254,8 @@ impl Engine {
     }
 
     /// True if a fast poll is not enough: bulk links have used up their quantum, or links outside the poll set may have input.
-    pub fn owes_turn(&self) -> bool {
-        self.links.recent.may_miss_some()
+    pub fn needs_full_turn(&self) -> bool {
+        self.links.poll_set.may_miss_some()
             || self.links.may_receive() == 0
             || self.links.may_send() == 0
             || self.links.have_more()
@@ -272,64 +272,69 @@ impl Engine {
     }
 
     /// The earliest call deadline or timer, if any.
-    pub fn earliest(&self) -> Option<Time> {
+    pub fn next_deadline(&self) -> Option<Time> {
         [self.calls.earliest(), self.timers.next()].into_iter().flatten().min()
     }
 
     /// Arms the links and returns how long the driver may sleep (`None`: indefinitely). Zero if work arrived meanwhile.
-    pub fn rest(&mut self, now: Time) -> Option<std::time::Duration> {
-        if self.closed && self.errands.is_empty() {
+    pub fn prepare_sleep(&mut self, now: Time) -> Option<std::time::Duration> {
+        if self.closed && self.deferred.is_empty() {
             return None;
         }
-        if !self.errands.is_empty() || self.arm(now) {
+        if !self.deferred.is_empty() || self.arm(now) {
             return Some(std::time::Duration::ZERO);
         }
-        self.earliest().map(|at| at.since(now))
+        self.next_deadline().map(|at| at.since(now))
     }
 
     /// Handles a readiness event. Links are only queued here, and served once all events are known.
     fn ready(&mut self, ready: Ready, now: Time) {
         let Some(entry) = self.entries.get(ready.token.0 as usize).copied() else { return };
         match entry {
-            Entry::Listener(at) => self.accept(at, now),
-            Entry::Device(at) => self.device_tells(at, now),
-            Entry::Setup(number) => self.step(number, now),
-            Entry::Link(link) => {
+            TokenOwner::Listener(at) => self.accept(at, now),
+            TokenOwner::Device(at) => self.handle_device_events(at, now),
+            TokenOwner::Setup(number) => self.step_setup(number, now),
+            TokenOwner::Link(link) => {
                 if ready.writable {
-                    self.links.mark(link);
+                    self.links.mark_dirty(link);
                 }
                 if ready.readable {
-                    self.links.look_again(link);
+                    self.links.queue_receive(link);
                 }
             }
         }
     }
 
-    fn alarms(&mut self, now: Time) {
-        for (ticket, about) in self.calls.due(now) {
-            self.expire(ticket, about);
+    fn run_timers(&mut self, now: Time) {
+        for (ticket, info) in self.calls.due(now) {
+            self.expire(ticket, info);
         }
-        while let Some(alarm) = self.timers.due(now) {
-            match alarm {
-                Alarm::Dial(remote) => self.dial_again(remote, now),
-                Alarm::Setup(number) => self.setup_is_late(number, now),
-                Alarm::Guest(session) => self.forget_guest(session, now),
-                Alarm::Accept => self.accept_again(now),
-                Alarm::Devices => self.look_after_devices(now),
-                Alarm::Hotplug => self.search_ports(now),
-                Alarm::Unheard => self.look_for_unheard(now),
+        while let Some(timer) = self.timers.due(now) {
+            match timer {
+                TimerEvent::Dial(remote) => self.on_redial_timer(remote, now),
+                TimerEvent::Setup(number) => self.setup_timed_out(number, now),
+                TimerEvent::SessionExpiry(session) => self.expire_session(session, now),
+                TimerEvent::Accept => self.resume_accepting(now),
+                TimerEvent::StallCheck => self.close_stalled_links(now),
+                TimerEvent::Hotplug => self.search_ports(now),
+                TimerEvent::SilenceCheck => self.check_silence(now),
             }
         }
     }
 
     /// Queues a service's reply to a request.
-    pub fn answer(&mut self, arrived: (usize, u64, Turn), verdict: crate::frame::Verdict, message: Message) {
-        let (place, life, turn) = arrived;
-        let Some(guest) = self.guests.living(place, life) else { return };
+    pub fn reply(
+        &mut self,
+        arrived: (usize, u64, RequestHandle),
+        verdict: crate::frame::Verdict,
+        message: Message,
+    ) {
+        let (place, incarnation, turn) = arrived;
+        let Some(inbound) = self.inbound.with_incarnation(place, incarnation) else { return };
         let lane = crate::session::Lane::of(turn.channel());
-        guest.callee.answered(turn, verdict, message);
+        inbound.callee.answered(turn, verdict, message);
         // The reply goes back over the request's link, which may be on any rail.
-        for link in &guest.links {
+        for link in &inbound.links {
             self.links.mark_lane(*link, lane);
         }
     }
@@ -339,9 +344,9 @@ impl Engine {
         if std::mem::replace(&mut self.closed, true) {
             return;
         }
-        for remote in self.remotes.iter().map(|(at, _)| at).collect::<Vec<_>>() {
+        for remote in self.outbound.iter().map(|(at, _)| at).collect::<Vec<_>>() {
             self.fail_all(remote, &Error::Closed);
-            self.remotes[remote].kept = false;
+            self.outbound[remote].keep_connected = false;
         }
         for link in self.links.ids() {
             self.drop_link(link, true);
@@ -349,8 +354,8 @@ impl Engine {
         for number in self.setups.numbers() {
             self.drop_setup(number);
         }
-        self.unlisten();
-        if let Some(Simulated { wire, address }) = &self.simulated {
+        self.close_listeners();
+        if let Some(SimAttachment { wire, address }) = &self.simulated {
             wire.lock().leave(*address);
         }
     }
@@ -365,7 +370,7 @@ impl Engine {
         u64::from_le_bytes(bytes)
     }
 
-    fn token(&mut self, entry: Entry) -> Token {
+    fn token(&mut self, entry: TokenOwner) -> Token {
         Token(self.entries.insert(entry) as u64)
     }
 

@@ -33,8 +33,9 @@
 //! No message is read before the peer has proved that it holds the cluster key. Every queue is bounded in count, bytes and
 //! time, and a request executes once. `docs/design/fabric.md` has the contract and the wire format.
 
-pub mod bystander;
+mod compat;
 mod config;
+pub mod decoder;
 mod endpoint;
 mod engine;
 mod error;
@@ -45,7 +46,7 @@ pub mod provider;
 mod rdma;
 pub mod reactor;
 pub mod region;
-mod serving;
+mod services;
 pub mod session;
 pub mod setup;
 pub mod shm;
@@ -67,3 +68,6 @@ pub use reactor::Io;
 pub use region::{RemoteKey, Rights, Span};
 pub use setup::{Keys, Security};
 pub use status::{ChannelStatus, LinkStatus, PeerStatus, RailState, Refusals, Status};
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

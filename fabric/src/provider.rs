@@ -21,6 +21,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::provider::*;
+
 /// The transport of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Provider {
@@ -86,7 +89,7 @@ pub struct Frame {
 
 /// Where the bytes of a one-sided piece go.
 #[derive(Debug)]
-pub enum Place {
+pub enum Placement {
     /// Into this memory, which is as long as the piece.
     Span(Span),
     /// Discard them, because the transfer has ended or was refused. `Sink::placed` is not called.
@@ -104,7 +107,7 @@ pub trait Sink {
     ///
     /// # Errors
     /// The peer violated the protocol: the link closes.
-    fn place(&mut self, header: &Header, access: &Access) -> Result<Place, WireError>;
+    fn place(&mut self, header: &Header, access: &Access) -> Result<Placement, WireError>;
     /// Reports that the whole payload has been stored where `place` directed.
     ///
     /// # Errors

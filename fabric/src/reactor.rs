@@ -6,7 +6,10 @@
 
 mod buffers;
 
-pub use buffers::{Buffers, RECEIVE_BYTES, SPARE_BYTES_MIN};
+pub use buffers::{BufferPool, RECEIVE_BYTES, SPARE_BYTES_MIN};
+
+#[doc(hidden)]
+pub use crate::compat::reactor::*;
 
 use rustix::event::epoll;
 use std::collections::BTreeMap;
@@ -40,7 +43,7 @@ pub struct Reactor {
     /// For each registered stream, whether a hang-up has been seen.
     streams: BTreeMap<Token, bool>,
     hung_up: usize,
-    buffers: Arc<Buffers>,
+    buffers: Arc<BufferPool>,
 }
 
 /// The I/O mechanism for TCP. Every variant selects epoll.
@@ -83,7 +86,7 @@ impl Reactor {
     }
 
     /// The buffers that links of this reactor share.
-    pub fn buffers(&self) -> &Arc<Buffers> {
+    pub fn buffers(&self) -> &Arc<BufferPool> {
         &self.buffers
     }
 

@@ -15,8 +15,11 @@ mod key;
 mod memory;
 mod table;
 
-pub use attachment::{ATTACHMENTS_MAX, Attachment, DeviceUse};
-pub use cache::Registrations;
+pub use attachment::{ATTACHMENTS_MAX, Attachment, RegistrationId};
+pub use cache::RegistrationCache;
 pub use key::{DeviceKey, KEY_BYTES, KEY_DEVICES_MAX, KeyError, RemoteKey, Rights};
 pub use memory::{Memory, Span};
-pub use table::{GRANTS_MAX, NotGranted, REGIONS_MAX, RegionId, Regions};
+pub use table::{GRANTS_MAX, GrantError, REGIONS_MAX, RegionId, Regions};
+
+#[doc(hidden)]
+pub use crate::compat::region::*;

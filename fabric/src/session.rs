@@ -18,13 +18,16 @@
 mod assembly;
 mod callee;
 mod caller;
+mod chunking;
 mod credit;
-mod cutting;
 #[cfg(test)]
 mod tests;
 
-pub use callee::{Callee, Start, Turn};
-pub use caller::{Caller, Completed, Outgoing};
+pub use callee::{Callee, ReadyRequest, RequestHandle};
+pub use caller::{Caller, Completed, OutgoingRequest};
+
+#[doc(hidden)]
+pub use crate::compat::session::*;
 
 use crate::Priority;
 

@@ -15,16 +15,19 @@
 //! Invariant: nothing beyond the handshake is read from an end that has not proved, for this connection, that it holds the key.
 
 mod noise;
-mod onward;
 mod preamble;
+mod relay_header;
 mod terms;
 
 pub use noise::{
-    Accepting, Dialled, Dialling, Identity, Keys, Opened, RecordKeys, SEALED_HELLO_BYTES, Step,
-    TERMS_BYTES_MAX, refusal,
+    AcceptHandshake, AcceptResult, DialHandshake, DialResult, HandshakeStep, Identity, Keys, RecordKeys,
+    SEALED_HELLO_BYTES, TERMS_BYTES_MAX, refusal,
 };
-pub use onward::{ONWARD_BYTES, ONWARD_MAGIC, onward, read_onward};
 pub use preamble::{
-    ANSWER_BYTES, Answer, MAGIC, PREAMBLE_BYTES, Preamble, VERSION_MAX, VERSION_MIN, Versions,
+    MAGIC, PREAMBLE_BYTES, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, VERSION_MAX, VERSION_MIN, Versions,
 };
-pub use terms::{Open, QueuePair, Rail, Security, Welcome};
+pub use relay_header::{RELAY_HEADER_BYTES, RELAY_MAGIC, encode_relay_header, read_relay_header};
+pub use terms::{Open, QueuePairParams, Rail, Security, Welcome};
+
+#[doc(hidden)]
+pub use crate::compat::setup::*;

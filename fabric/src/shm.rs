@@ -12,18 +12,21 @@
 //! Invariant: the other process can at worst end a link. Whatever it writes into the memory, nothing here panics, blocks, or
 //! accesses unchecked addresses.
 
-mod bell;
-mod incoming;
+mod doorbell;
+mod fd_passing;
 mod lending;
 mod link;
-mod outgoing;
-mod passing;
+mod receiver;
 mod ring;
+mod ring_layout;
+mod sender;
 mod setup;
 mod sys;
 #[cfg(test)]
 mod tests;
-mod track;
 
 pub use link::ShmLink;
-pub use setup::{BULK_RING_BYTES, End, Setup, Step, URGENT_RING_BYTES};
+pub use setup::{BULK_RING_BYTES, SetupRole, SetupStep, ShmSetup, URGENT_RING_BYTES};
+
+#[doc(hidden)]
+pub use crate::compat::shm::*;

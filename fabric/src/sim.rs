@@ -13,12 +13,12 @@
 
 mod link;
 mod network;
-mod ways;
+mod reachability;
 mod wire;
 
 pub use network::Network;
 pub use wire::Faults;
 
 pub(crate) use link::SimLink;
-pub(crate) use ways::Path;
-pub(crate) use wire::{Arrival, End, Wire};
+pub(crate) use reachability::Path;
+pub(crate) use wire::{ConnectionEnd, SimEvent, SimWire};

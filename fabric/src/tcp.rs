@@ -7,26 +7,26 @@
 //! Owns a connected stream socket and its buffers. Invariant: the other end receives the pushed frames whole, in order and once,
 //! or the link fails at both ends.
 
+mod cipher;
 mod inbox;
 mod outbox;
-mod parcel;
 pub mod record;
-mod seal;
+mod send_buffer;
 mod sys;
 #[cfg(test)]
 mod tests;
 mod tuning;
 
+pub use cipher::KEY_BYTES;
 pub use outbox::ROOM_BYTES;
-pub use seal::KEY_BYTES;
 pub use tuning::tune;
 
 use crate::provider::{Frame, Link, LinkError, Provider, Sink, Traffic};
 use crate::reactor::{Reactor, Token};
 use crate::region::Memory;
+use cipher::{Decryptor, Encryptor};
 use inbox::Inbox;
 use outbox::Outbox;
-use seal::{Opener, Sealer};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -57,7 +57,7 @@ pub struct TcpLink {
     traffic: Traffic,
     /// Bytes read beyond the handshake have not been processed yet.
     early: bool,
-    over: Option<LinkError>,
+    error: Option<LinkError>,
 }
 
 impl TcpLink {
@@ -73,11 +73,13 @@ impl TcpLink {
         protection: Protection,
         early: Vec<u8>,
     ) -> io::Result<TcpLink> {
-        tuning::fit(&socket);
+        tuning::fit_send_buffer(&socket);
         rustix::io::ioctl_fionbio(&socket, true)?;
         reactor.watch_stream(&socket, token)?;
         let (sealer, opener) = match protection {
-            Protection::Sealed { send, receive } => (Some(Sealer::new(&send)), Some(Opener::new(&receive))),
+            Protection::Sealed { send, receive } => {
+                (Some(Encryptor::new(&send)), Some(Decryptor::new(&receive)))
+            }
             Protection::Plain => (None, None),
         };
         Ok(TcpLink {
@@ -87,13 +89,13 @@ impl TcpLink {
             inbox: Inbox::new(opener, &early, reactor.buffers()),
             traffic: Traffic::default(),
             early: !early.is_empty(),
-            over: None,
+            error: None,
         })
     }
 
     /// As [`Link::forsake`], but identifies the region by its memory instead of its number.
     pub fn forsake_memory(&mut self, memory: &Arc<Memory>) {
-        self.inbox.forsake(|_, place| Arc::ptr_eq(place, memory));
+        self.inbox.discard_piece(|_, place| Arc::ptr_eq(place, memory));
     }
 
     fn send_all(&mut self) -> Result<(), LinkError> {
@@ -122,8 +124,13 @@ impl TcpLink {
         }
     }
 
-    fn take_in(&mut self, reactor: &Reactor, sink: &mut dyn Sink, most: usize) -> Result<bool, LinkError> {
-        self.inbox.digest(sink)?;
+    fn receive_all(
+        &mut self,
+        reactor: &Reactor,
+        sink: &mut dyn Sink,
+        most: usize,
+    ) -> Result<bool, LinkError> {
+        self.inbox.deliver(sink)?;
         let mut left = most;
         while left > 0 {
             let filled = match self.inbox.fill(self.socket.as_fd(), reactor.buffers()) {
@@ -136,7 +143,7 @@ impl TcpLink {
             }
             self.traffic.bytes_received += filled.bytes as u64;
             left = left.saturating_sub(filled.bytes);
-            self.inbox.digest(sink)?;
+            self.inbox.deliver(sink)?;
             // The end of the stream raises no second edge, so after a hang-up keep reading until EOF.
             if filled.drained && !reactor.hung_up(self.token) {
                 return Ok(false);
@@ -146,9 +153,9 @@ impl TcpLink {
     }
 
     /// Stores an error, so that later calls fail too.
-    fn ended<T>(&mut self, result: Result<T, LinkError>) -> Result<T, LinkError> {
+    fn remember_error<T>(&mut self, result: Result<T, LinkError>) -> Result<T, LinkError> {
         if let Err(error) = &result {
-            self.over = Some(error.clone());
+            self.error = Some(error.clone());
         }
         result
     }
@@ -164,8 +171,8 @@ impl Link for TcpLink {
         Provider::Tcp
     }
 
-    fn is_unheard(&self, patience: Duration) -> bool {
-        sys::is_unheard(self.socket.as_fd(), patience)
+    fn is_unheard(&self, timeout: Duration) -> bool {
+        sys::is_unresponsive(self.socket.as_fd(), timeout)
     }
 
     fn room(&self) -> usize {
@@ -178,11 +185,11 @@ impl Link for TcpLink {
     }
 
     fn flush(&mut self, _reactor: &mut Reactor) -> Result<(), LinkError> {
-        if let Some(error) = &self.over {
+        if let Some(error) = &self.error {
             return Err(error.clone());
         }
         let sent = self.send_all();
-        self.ended(sent)
+        self.remember_error(sent)
     }
 
     fn receive(
@@ -191,13 +198,13 @@ impl Link for TcpLink {
         sink: &mut dyn Sink,
         most: usize,
     ) -> Result<bool, LinkError> {
-        if let Some(error) = &self.over {
+        if let Some(error) = &self.error {
             return Err(error.clone());
         }
         self.early = false;
-        let more = self.take_in(reactor, sink, most.min(RECEIVE_BYTES_MAX));
-        self.inbox.rest(reactor.buffers());
-        self.ended(more)
+        let more = self.receive_all(reactor, sink, most.min(RECEIVE_BYTES_MAX));
+        self.inbox.release_buffer(reactor.buffers());
+        self.remember_error(more)
     }
 
     fn always_rings(&self) -> bool {
@@ -205,7 +212,7 @@ impl Link for TcpLink {
     }
 
     fn arm(&mut self, _reactor: &mut Reactor) -> Result<bool, LinkError> {
-        if let Some(error) = &self.over {
+        if let Some(error) = &self.error {
             return Err(error.clone());
         }
         // Any further input raises an edge: `receive` has drained the socket.
@@ -213,7 +220,7 @@ impl Link for TcpLink {
     }
 
     fn forsake(&mut self, region: u64) {
-        self.inbox.forsake(|access, _| access.region == region);
+        self.inbox.discard_piece(|access, _| access.region == region);
     }
 
     fn traffic(&self) -> Traffic {
@@ -221,7 +228,7 @@ impl Link for TcpLink {
     }
 
     fn close(&mut self, reactor: &mut Reactor) {
-        self.over.get_or_insert_with(|| closed().into());
+        self.error.get_or_insert_with(|| closed().into());
         if let Err(error) = reactor.forget_stream(&self.socket, self.token) {
             tracing::debug!(%error, "socket was already deregistered");
         }

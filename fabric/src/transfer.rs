@@ -24,18 +24,21 @@
 //! Invariants: every ticket finishes once; the target's memory changes only between the first piece and `Done`, within the
 //! checked access; the initiator's memory changes only until its ticket finishes; each notifying write counts one arrival.
 
+mod inbound;
 mod initiator;
-mod job;
 mod op;
-mod outgoing;
-mod pieces;
+mod outbound;
 mod ranges;
+mod scatter_list;
 mod target;
 #[cfg(test)]
 mod tests;
 
 pub use initiator::Initiator;
 pub use target::Target;
+
+#[doc(hidden)]
+pub use crate::compat::transfer::*;
 
 use crate::frame::Verdict;
 use crate::provider::DeviceAddress;
@@ -52,7 +55,7 @@ pub const PIECES_MAX: usize = 1_024;
 /// aligned.
 pub const PIECE_BYTES: u64 = 128 << 10;
 /// The largest RDMA operation.
-pub const NATIVE_BYTES: u64 = 1 << 20;
+pub const RDMA_OPERATION_BYTES: u64 = 1 << 20;
 /// Limit of disjoint placed ranges per transfer. Reordering between links cannot produce more, so a peer that does is faulty.
 const RANGES_MAX: usize = 2 * PIECES_MAX;
 
@@ -80,7 +83,7 @@ impl TransferOp {
 
 /// A finished transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Finished {
+pub struct FinishedTransfer {
     /// The engine's id for the transfer.
     pub ticket: Ticket,
     /// `Answered`: all bytes are placed. `Unheard`: it was cancelled. `Denied`, `Revoked`, `OutOfBounds`: the owner refused it.
@@ -89,7 +92,7 @@ pub struct Finished {
 
 /// Why a transfer was not submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotTaken {
+pub enum SubmitError {
     /// [`WAITING_MAX`] transfers are already queued.
     #[error("{WAITING_MAX} transfers to this peer are already queued")]
     Full,
@@ -103,7 +106,7 @@ pub enum NotTaken {
 
 /// An RDMA operation to post. Report its completion to [`Initiator::posted`].
 #[derive(Clone, Debug)]
-pub struct NativePiece {
+pub struct RdmaOperation {
     /// The id to report with the completion.
     pub work: u64,
     /// True: from `span` to `remote`. False: from `remote` to `span`.
@@ -116,14 +119,14 @@ pub struct NativePiece {
 
 /// A range that a link is currently writing into memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Placing {
+struct PlacementInProgress {
     link: LinkId,
     at: u64,
     length: u64,
 }
 
 /// Removes this range of `link` from `placing`; false if it is not there.
-fn take_placing(placing: &mut Vec<Placing>, link: LinkId, at: u64, length: u64) -> bool {
-    let known = placing.iter().position(|one| *one == Placing { link, at, length });
+fn take_placing(placing: &mut Vec<PlacementInProgress>, link: LinkId, at: u64, length: u64) -> bool {
+    let known = placing.iter().position(|one| *one == PlacementInProgress { link, at, length });
     known.map(|known| placing.swap_remove(known)).is_some()
 }

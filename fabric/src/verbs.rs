@@ -22,36 +22,41 @@ mod discovery;
 mod error;
 mod event;
 mod ffi;
-mod incoming;
 mod library;
 mod link;
 mod memory;
-mod outgoing;
 mod pending;
 mod pool;
 mod port;
 mod probe;
 mod queue_pair;
-mod receiver;
+mod receive;
+mod receive_share;
 mod request;
 mod selection;
+mod send;
 mod srq;
 
-pub use adapter::{Adapter, News};
-pub use completion::{COMPLETIONS_MAX, Completion, CompletionQueue, Completions, Failure, Work};
-pub use connection::{Coordinates, State};
-pub use device::{Atomics, Device, Limits};
+pub use adapter::{Adapter, EventSummary};
+pub use completion::{
+    COMPLETIONS_MAX, Completion, CompletionBuffer, CompletionError, CompletionQueue, WorkId,
+};
+pub use connection::{QueuePairAddress, QueuePairState};
+pub use device::{Atomics, Device, DeviceLimits};
 pub(crate) use discovery::{discover, fingerprint};
 pub use error::Error;
 pub use event::DeviceEvent;
 pub use link::VerbsLink;
-pub use memory::{Access, MemoryRegion, ProtectionDomain, RemotePlace, Segment};
-pub use pending::Pending;
+pub use memory::{MemoryRegion, ProtectionDomain, RemoteAccess, RemoteAddress, Segment};
+pub use pending::PendingConnection;
 pub use port::{AddressKind, Mtu, PortAddress, PortStatus};
 pub use probe::{Capabilities, probe};
 pub use queue_pair::{QueuePair, QueuePairConfig};
-pub use request::{Operation, Request, Source};
-pub use srq::{REPOST_BATCH, Received, SharedReceiveQueue};
+pub use request::{Operation, Source, WorkRequest};
+pub use srq::{REPOST_BATCH, ReceivedMessage, SharedReceiveQueue};
+
+#[doc(hidden)]
+pub use crate::compat::verbs::*;
 
 /// The size of a link's largest RDMA message, and of a receive buffer.
 const SLOT_BYTES: usize = 8 << 10;

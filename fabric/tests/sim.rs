@@ -211,8 +211,8 @@ fn nobody_at_an_address_is_unreachable_and_a_deadline_is_kept() {
     server.serve(ServiceId(101), Arc::new(Never));
     caller.set_address(peer(3), address(3));
     let story = async {
-        let nobody = caller.call(peer(3), ECHO, Priority::Control, request(1, 0), SOON).await;
-        assert!(matches!(nobody, Err(Error::Unreachable { .. })), "{nobody:?}");
+        let peer_gone = caller.call(peer(3), ECHO, Priority::Control, request(1, 0), SOON).await;
+        assert!(matches!(peer_gone, Err(Error::Unreachable { .. })), "{peer_gone:?}");
         let begun = network.now();
         let late = caller.call(peer(2), ServiceId(101), Priority::Control, request(1, 0), SOON).await;
         assert!(matches!(late, Err(Error::Deadline { .. })), "{late:?}");

@@ -1,7 +1,7 @@
 //! The public API for registered memory and one-sided transfers.
 
 use super::Endpoint;
-use super::calling::Calling;
+use super::call::CallFuture;
 use super::shared::Shared;
 use crate::engine::Transfer;
 use crate::region::{Memory, RegionId, RemoteKey, Rights, Span};
@@ -140,14 +140,15 @@ impl Endpoint {
         offset: u64,
         pieces: &[Span],
         notify: bool,
-        after: Duration,
+        timeout: Duration,
     ) -> Result<(), Error> {
         let shared = self.shared();
         if key.owner == shared.local {
             let target = Target::Peer(key.owner);
-            return shared.with(|engine, _| engine.transfer_here(write, key, offset, pieces, notify, target));
+            return shared
+                .with(|engine, _| engine.transfer_local(write, key, offset, pieces, notify, target));
         }
-        let transfer = Transfer { write, key: *key, offset, pieces: pieces.to_vec(), notify, after };
-        Calling::begin(shared, |engine, now| engine.transfer(transfer, now))?.await.map(|_| ())
+        let transfer = Transfer { write, key: *key, offset, pieces: pieces.to_vec(), notify, timeout };
+        CallFuture::begin(shared, |engine, now| engine.transfer(transfer, now))?.await.map(|_| ())
     }
 }

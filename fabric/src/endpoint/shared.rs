@@ -2,13 +2,13 @@
 //!
 //! Invariant: no service is called and no task is woken while the engine's lock is held.
 
-use super::passing::Passing;
-use super::tree::Tree;
-use super::waiting::Seat;
-use crate::engine::{Arrived, Engine, Errands};
-use crate::serving::{Outcome, Services, Started};
-use crate::session::{Ticket, Turn};
-use crate::sim::Wire;
+use super::broadcast_tree::BroadcastService;
+use super::driver_slot::DriverSlot;
+use super::relay_forward::RelayForwarder;
+use crate::engine::{DeferredWork, Engine, IncomingRequest};
+use crate::services::{Outcome, Services, StartedRequest};
+use crate::session::{RequestHandle, Ticket};
+use crate::sim::SimWire;
 use crate::{Config, Error, LinkEvent, Message, Peer, RdmaSettings};
 use base::time::Time;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,7 +24,7 @@ use tokio::sync::{Notify, broadcast, watch};
 const EVENTS_MAX: usize = 4_096;
 
 /// What runs an endpoint's event loop.
-pub enum Driven {
+pub enum DriverKind {
     /// A task of this runtime.
     ByTask(tokio::runtime::Handle),
     /// One of the threads that wait in `block_on`.
@@ -40,12 +40,12 @@ pub struct Shared {
     pub local: Peer,
     /// The primary listening address.
     pub address: SocketAddr,
-    pub driven: Driven,
+    pub driver_kind: DriverKind,
     /// Wakes the driving task for an earlier deadline or for shutdown.
-    pub nudge: Notify,
+    pub wake_driver: Notify,
     /// Held by the thread that drives the engine.
-    pub seat: Seat,
-    passing: Passing,
+    pub driver_slot: DriverSlot,
+    forwarder: RelayForwarder,
     clock: Clock,
     closing: watch::Sender<bool>,
     open: AtomicBool,
@@ -56,7 +56,7 @@ pub enum Clock {
     /// The system's monotonic clock.
     Real,
     /// The virtual time of a simulated network.
-    Virtual(Arc<Mutex<Wire>>),
+    Virtual(Arc<Mutex<SimWire>>),
 }
 
 /// Reads the monotonic clock.
@@ -67,15 +67,15 @@ pub fn now() -> Time {
 
 impl Shared {
     /// Creates a listening engine and the state around it.
-    pub fn new(config: Config, rdma: &RdmaSettings, driven: Driven) -> Result<Arc<Shared>, Error> {
-        Shared::around(Engine::new(config, rdma)?, driven, Clock::Real)
+    pub fn new(config: Config, rdma: &RdmaSettings, driven: DriverKind) -> Result<Arc<Shared>, Error> {
+        Shared::from_engine(Engine::new(config, rdma)?, driven, Clock::Real)
     }
 
     /// Wraps an existing engine.
-    pub fn around(engine: Engine, driven: Driven, clock: Clock) -> Result<Arc<Shared>, Error> {
+    pub fn from_engine(engine: Engine, driver_kind: DriverKind, clock: Clock) -> Result<Arc<Shared>, Error> {
         let local = engine.local();
         let address = engine.address();
-        let seat = Seat::new(engine.reactor())
+        let driver_slot = DriverSlot::new(engine.reactor())
             .map_err(|source| Error::Listen { address, source: Arc::new(source) })?;
         let shared = Arc::new(Shared {
             engine: Mutex::new(engine),
@@ -83,15 +83,15 @@ impl Shared {
             events: broadcast::Sender::new(EVENTS_MAX),
             local,
             address,
-            driven,
-            nudge: Notify::new(),
-            seat,
-            passing: Passing::default(),
+            driver_kind,
+            wake_driver: Notify::new(),
+            driver_slot,
+            forwarder: RelayForwarder::default(),
             clock,
             closing: watch::Sender::new(false),
             open: AtomicBool::new(true),
         });
-        shared.services.offer(crate::service::TREE, Arc::new(Tree(Arc::downgrade(&shared))));
+        shared.services.register(crate::service::TREE, Arc::new(BroadcastService(Arc::downgrade(&shared))));
         Ok(shared)
     }
 
@@ -107,11 +107,11 @@ impl Shared {
     pub fn with<R>(self: &Arc<Shared>, work: impl FnOnce(&mut Engine, Time) -> R) -> R {
         // On the driver's thread, leave sending to the driver. A driving task runs after the other ready tasks of this thread,
         // so their frames go out in one batch.
-        let collects = self.seat.is_ours();
-        let drives = collects && matches!(self.driven, Driven::ByCaller);
+        let collects = self.driver_slot.is_ours();
+        let drives = collects && matches!(self.driver_kind, DriverKind::ByCaller);
         let mut engine = self.engine.lock();
         let now = self.now();
-        let before = if drives { None } else { engine.earliest() };
+        let before = if drives { None } else { engine.next_deadline() };
         let result = work(&mut engine, now);
         if !collects {
             engine.pump(now);
@@ -119,14 +119,16 @@ impl Shared {
         // Remaining work and an earlier deadline need the driver to wake up.
         let sooner = !drives
             && (engine.is_busy()
-                || engine.earliest().is_some_and(|earliest| before.is_none_or(|before| earliest < before)));
-        let errands = (!engine.errands.is_empty()).then(|| std::mem::take(&mut engine.errands));
+                || engine
+                    .next_deadline()
+                    .is_some_and(|earliest| before.is_none_or(|before| earliest < before)));
+        let deferred = (!engine.deferred.is_empty()).then(|| std::mem::take(&mut engine.deferred));
         drop(engine);
-        if let Some(mut errands) = errands {
-            self.run(&mut errands);
+        if let Some(mut deferred) = deferred {
+            self.run_deferred(&mut deferred);
         }
         if sooner {
-            self.nudge();
+            self.wake_driver();
         }
         result
     }
@@ -137,101 +139,104 @@ impl Shared {
     }
 
     /// Wakes the driver.
-    pub fn nudge(&self) {
-        match self.driven {
-            Driven::ByTask(_) => self.nudge.notify_one(),
-            Driven::ByCaller => self.seat.ring(),
+    pub fn wake_driver(&self) {
+        match self.driver_kind {
+            DriverKind::ByTask(_) => self.wake_driver.notify_one(),
+            DriverKind::ByCaller => self.driver_slot.wake(),
         }
     }
 
     /// Runs one engine turn, or a fast poll if allowed, and then its deferred work. True if more work is ready.
-    pub fn turn(self: &Arc<Shared>, errands: &mut Errands, glance: bool) -> bool {
+    pub fn turn(self: &Arc<Shared>, deferred: &mut DeferredWork, fast_poll: bool) -> bool {
         let mut engine = self.engine.lock();
-        let more = if glance && !engine.owes_turn() {
-            engine.glance()
+        let more = if fast_poll && !engine.needs_full_turn() {
+            engine.fast_poll()
         } else {
             let now = self.now();
             engine.pump(now);
             engine.turn(now)
         };
-        if engine.errands.is_empty() {
+        if engine.deferred.is_empty() {
             // A thread that waits for the lock gets it before the next turn.
             MutexGuard::unlock_fair(engine);
             return more;
         }
-        std::mem::swap(&mut engine.errands, errands);
+        std::mem::swap(&mut engine.deferred, deferred);
         drop(engine);
-        self.run(errands);
+        self.run_deferred(deferred);
         true
     }
 
     /// The engine's next deadline.
-    pub fn earliest(&self) -> Option<Time> {
-        self.engine.lock().earliest()
+    pub fn next_deadline(&self) -> Option<Time> {
+        self.engine.lock().next_deadline()
     }
 
     /// How long the driver may sleep; `None`: until a descriptor is ready.
-    pub fn rest(self: &Arc<Shared>) -> Option<std::time::Duration> {
-        self.engine.lock().rest(self.now())
+    pub fn prepare_sleep(self: &Arc<Shared>) -> Option<std::time::Duration> {
+        self.engine.lock().prepare_sleep(self.now())
     }
 
     /// Wakes callers, publishes events and starts requests. Immediate replies are sent in one batch.
-    fn run(self: &Arc<Shared>, errands: &mut Errands) {
-        for waker in errands.wakes.drain(..) {
+    fn run_deferred(self: &Arc<Shared>, deferred: &mut DeferredWork) {
+        for waker in deferred.wakes.drain(..) {
             waker.wake();
         }
-        for event in errands.events.drain(..) {
+        for event in deferred.events.drain(..) {
             // There may be no subscriber.
             let _ = self.events.send(event);
         }
-        for passed in errands.passed.drain(..) {
+        for relayed in deferred.relayed.drain(..) {
             // Only an endpoint with a runtime relays.
-            if let (Driven::ByTask(_), Some(work)) = (&self.driven, self.passing.pass(passed)) {
+            if let (DriverKind::ByTask(_), Some(work)) = (&self.driver_kind, self.forwarder.forward(relayed))
+            {
                 self.spawn(work);
             }
         }
-        if errands.inbox.is_empty() {
+        if deferred.inbox.is_empty() {
             return;
         }
-        let mut answers = std::mem::take(&mut errands.answers);
-        let mut inbox = errands.inbox.drain(..).peekable();
+        let mut answers = std::mem::take(&mut deferred.replies);
+        let mut inbox = deferred.inbox.drain(..).peekable();
         while let Some(service) = inbox.peek().map(|first| first.service) {
             let found = self.services.find(service);
             while let Some(arrived) = inbox.next_if(|next| next.service == service) {
-                let Arrived { guest, life, turn, from, message, .. } = arrived;
+                let IncomingRequest { inbound, incarnation, handle, from, message, .. } = arrived;
                 match found.start(from, message) {
-                    Started::Done(outcome) => answers.push(((guest, life, turn), outcome)),
-                    Started::Running(running) => self.run_later((guest, life, turn), running),
+                    StartedRequest::Done(outcome) => answers.push(((inbound, incarnation, handle), outcome)),
+                    StartedRequest::Running(running) => {
+                        self.run_later((inbound, incarnation, handle), running)
+                    }
                 }
             }
             found.all_started();
         }
         if !answers.is_empty() {
             let mut engine = self.engine.lock();
-            for (turn, (verdict, message)) in answers.drain(..) {
-                engine.answer(turn, verdict, message);
+            for (handle, (verdict, message)) in answers.drain(..) {
+                engine.reply(handle, verdict, message);
             }
             engine.pump_now();
         }
-        errands.answers = answers;
+        deferred.replies = answers;
     }
 
     fn run_later(
         self: &Arc<Shared>,
-        turn: (usize, u64, Turn),
+        turn: (usize, u64, RequestHandle),
         running: Pin<Box<dyn Future<Output = Outcome> + Send>>,
     ) {
         let shared = self.clone();
         self.spawn(async move {
             let (verdict, message) = running.await;
-            shared.with(|engine, _| engine.answer(turn, verdict, message));
+            shared.with(|engine, _| engine.reply(turn, verdict, message));
         });
     }
 
     /// Runs a future until it completes or the endpoint closes.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        match &self.driven {
-            Driven::ByTask(runtime) => {
+        match &self.driver_kind {
+            DriverKind::ByTask(runtime) => {
                 let mut closing = self.closing.subscribe();
                 runtime.spawn(async move {
                     tokio::select! {
@@ -240,17 +245,17 @@ impl Shared {
                     }
                 });
             }
-            Driven::ByCaller => self.seat.spawn(Box::pin(work)),
+            DriverKind::ByCaller => self.driver_slot.spawn(Box::pin(work)),
         }
     }
 
     /// Closes the engine and cancels all background work.
-    pub fn shut(self: &Arc<Shared>) {
+    pub fn shut_down(self: &Arc<Shared>) {
         if self.open.swap(false, Relaxed) {
             self.with(|engine, _| engine.close());
             self.closing.send_replace(true);
-            self.seat.clear();
-            self.nudge();
+            self.driver_slot.clear();
+            self.wake_driver();
         }
     }
 
@@ -315,10 +320,10 @@ mod tests {
                 let message = Message::default();
                 asking.send(asked.local(), LISTENER, Priority::Control, message, LONGEST).unwrap();
             }
-            let mut errands = Errands::default();
+            let mut deferred = DeferredWork::default();
             for _ in 0..1 << 20 {
-                asking.parts.shared.turn(&mut errands, false);
-                asked.parts.shared.turn(&mut errands, false);
+                asking.inner.shared.turn(&mut deferred, false);
+                asked.inner.shared.turn(&mut deferred, false);
                 if listener.0.lock().matches('1').count() == requests {
                     break;
                 }

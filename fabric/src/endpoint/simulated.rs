@@ -1,9 +1,9 @@
 //! Lets a simulated network drive an endpoint.
 
-use super::shared::{Clock, Driven, Shared};
-use super::{Endpoint, Parts};
-use crate::engine::{Engine, Errands};
-use crate::sim::{Arrival, Wire};
+use super::shared::{Clock, DriverKind, Shared};
+use super::{Endpoint, EndpointInner};
+use crate::engine::{DeferredWork, Engine};
+use crate::sim::{SimEvent, SimWire};
 use crate::{Config, Error};
 use base::time::Time;
 use parking_lot::Mutex;
@@ -11,10 +11,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 /// The simulated network's handle to one endpoint.
-pub struct Simulated {
+pub struct SimEndpoint {
     shared: Weak<Shared>,
     address: SocketAddr,
-    errands: Errands,
+    deferred: DeferredWork,
     /// The last turn left work undone.
     has_more: bool,
     paused_until: Option<Time>,
@@ -22,21 +22,24 @@ pub struct Simulated {
 
 impl Endpoint {
     /// Creates an endpoint on a simulated network, and the network's handle to it.
-    pub(crate) fn simulated(config: Config, wire: Arc<Mutex<Wire>>) -> Result<(Endpoint, Simulated), Error> {
+    pub(crate) fn simulated(
+        config: Config,
+        wire: Arc<Mutex<SimWire>>,
+    ) -> Result<(Endpoint, SimEndpoint), Error> {
         let engine = Engine::simulated(config, wire.clone())?;
-        let shared = Shared::around(engine, Driven::ByCaller, Clock::Virtual(wire))?;
-        let simulated = Simulated {
+        let shared = Shared::from_engine(engine, DriverKind::ByCaller, Clock::Virtual(wire))?;
+        let simulated = SimEndpoint {
             shared: Arc::downgrade(&shared),
             address: shared.address,
-            errands: Errands::default(),
+            deferred: DeferredWork::default(),
             has_more: true,
             paused_until: None,
         };
-        Ok((Endpoint { parts: Arc::new(Parts { shared }) }, simulated))
+        Ok((Endpoint { inner: Arc::new(EndpointInner { shared }) }, simulated))
     }
 }
 
-impl Simulated {
+impl SimEndpoint {
     fn shared(&self) -> Option<Arc<Shared>> {
         self.shared.upgrade().filter(|shared| !shared.is_closed())
     }
@@ -62,19 +65,19 @@ impl Simulated {
     }
 
     /// When the endpoint next needs to run.
-    pub fn earliest(&self) -> Option<Time> {
+    pub fn next_deadline(&self) -> Option<Time> {
         let shared = self.shared()?;
-        let earliest = shared.earliest();
+        let earliest = shared.next_deadline();
         // Work that arose during a pause is due when the pause ends.
-        let is_pressed = self.has_more || shared.seat.is_rung();
+        let is_pressed = self.has_more || shared.driver_slot.is_woken();
         earliest.max(self.paused_until.filter(|_| earliest.is_some() || is_pressed))
     }
 
     /// Delivers a network event to the engine.
-    pub fn arrive(&self, arrival: Arrival) {
+    pub fn arrive(&self, arrival: SimEvent) {
         if let Some(shared) = self.shared() {
             shared.with(|engine, now| engine.arrive(arrival, now));
-            shared.seat.ring();
+            shared.driver_slot.wake();
         }
     }
 
@@ -85,12 +88,12 @@ impl Simulated {
         }
         self.paused_until = None;
         let Some(shared) = self.shared() else { return false };
-        let is_due = || shared.earliest().is_some_and(|due| due <= now);
-        if !shared.seat.take_ring() && !self.has_more && !is_due() {
+        let is_due = || shared.next_deadline().is_some_and(|due| due <= now);
+        if !shared.driver_slot.take_wakeup() && !self.has_more && !is_due() {
             return false;
         }
-        self.has_more = shared.turn(&mut self.errands, false);
-        shared.seat.work_on();
-        self.has_more || shared.seat.is_rung()
+        self.has_more = shared.turn(&mut self.deferred, false);
+        shared.driver_slot.poll_background();
+        self.has_more || shared.driver_slot.is_woken()
     }
 }

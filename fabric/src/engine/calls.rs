@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The kind of a pending operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
+pub enum CallKind {
     /// An RPC that waits for its reply.
     Call,
     /// A one-way message; no caller waits for it.
@@ -22,73 +22,73 @@ pub enum Purpose {
 
 /// A call's metadata, without its message.
 #[derive(Clone, Copy, Debug)]
-pub struct About {
+pub struct CallInfo {
     /// Index of the outbound peer.
     pub remote: usize,
-    pub purpose: Purpose,
+    pub kind: CallKind,
     pub service: ServiceId,
     pub channel: Priority,
     /// The caller's timeout.
-    pub after: Duration,
+    pub timeout: Duration,
     /// When the timeout expires.
     pub deadline: Time,
 }
 
-enum State {
+enum CallState {
     Waiting(Option<Waker>),
-    Settled(Result<Message, Error>),
+    Completed(Result<Message, Error>),
 }
 
-struct Call {
+struct PendingCall {
     generation: u32,
-    about: About,
-    state: State,
+    info: CallInfo,
+    state: CallState,
 }
 
 /// All pending calls of an endpoint.
-pub struct Calls {
-    calls: Slab<Call>,
+pub struct PendingCalls {
+    calls: Slab<PendingCall>,
     generation: u32,
     /// A lower bound on all deadlines.
     earliest: Option<Time>,
 }
 
-impl Calls {
-    pub fn new() -> Calls {
-        Calls { calls: Slab::new(), generation: 0, earliest: None }
+impl PendingCalls {
+    pub fn new() -> PendingCalls {
+        PendingCalls { calls: Slab::new(), generation: 0, earliest: None }
     }
 
     /// Adds a call and returns its ticket.
-    pub fn open(&mut self, about: About) -> Ticket {
+    pub fn open(&mut self, info: CallInfo) -> Ticket {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
-        self.earliest = Some(self.earliest.map_or(about.deadline, |earliest| earliest.min(about.deadline)));
-        let index = self.calls.insert(Call { generation, about, state: State::Waiting(None) });
+        self.earliest = Some(self.earliest.map_or(info.deadline, |earliest| earliest.min(info.deadline)));
+        let index = self.calls.insert(PendingCall { generation, info, state: CallState::Waiting(None) });
         Ticket((index as u64) << 32 | u64::from(generation))
     }
 
-    fn call(&mut self, ticket: Ticket) -> Option<&mut Call> {
+    fn call(&mut self, ticket: Ticket) -> Option<&mut PendingCall> {
         let call = self.calls.get_mut((ticket.0 >> 32) as usize)?;
         (call.generation == ticket.0 as u32).then_some(call)
     }
 
     /// The call's metadata, while it is pending.
-    pub fn about(&self, ticket: Ticket) -> Option<&About> {
+    pub fn info(&self, ticket: Ticket) -> Option<&CallInfo> {
         let call = self.calls.get((ticket.0 >> 32) as usize)?;
-        let waits = call.generation == ticket.0 as u32 && matches!(call.state, State::Waiting(_));
-        waits.then_some(&call.about)
+        let waits = call.generation == ticket.0 as u32 && matches!(call.state, CallState::Waiting(_));
+        waits.then_some(&call.info)
     }
 
     /// Stores the call's result and queues its waker. Does nothing if the call was cancelled.
-    pub fn settle(&mut self, ticket: Ticket, outcome: Result<Message, Error>, wakes: &mut Vec<Waker>) {
+    pub fn complete(&mut self, ticket: Ticket, outcome: Result<Message, Error>, wakes: &mut Vec<Waker>) {
         let Some(call) = self.call(ticket) else { return };
-        if call.about.purpose == Purpose::OneWay {
+        if call.info.kind == CallKind::OneWay {
             self.calls.remove((ticket.0 >> 32) as usize);
             return;
         }
-        if let State::Waiting(waker) = &mut call.state {
+        if let CallState::Waiting(waker) = &mut call.state {
             wakes.extend(waker.take());
-            call.state = State::Settled(outcome);
+            call.state = CallState::Completed(outcome);
         }
     }
 
@@ -96,53 +96,53 @@ impl Calls {
     pub fn poll(&mut self, ticket: Ticket, context: &mut Context<'_>) -> Poll<Result<Message, Error>> {
         let Some(call) = self.call(ticket) else { return Poll::Ready(Err(Error::Closed)) };
         match &mut call.state {
-            State::Waiting(Some(waker)) if waker.will_wake(context.waker()) => Poll::Pending,
-            State::Waiting(waker) => {
+            CallState::Waiting(Some(waker)) if waker.will_wake(context.waker()) => Poll::Pending,
+            CallState::Waiting(waker) => {
                 *waker = Some(context.waker().clone());
                 Poll::Pending
             }
-            State::Settled(_) => match self.calls.remove((ticket.0 >> 32) as usize).state {
-                State::Settled(outcome) => Poll::Ready(outcome),
-                State::Waiting(_) => Poll::Pending,
+            CallState::Completed(_) => match self.calls.remove((ticket.0 >> 32) as usize).state {
+                CallState::Completed(outcome) => Poll::Ready(outcome),
+                CallState::Waiting(_) => Poll::Pending,
             },
         }
     }
 
     /// Removes the call. True if it was still pending.
-    pub fn give_up(&mut self, ticket: Ticket) -> bool {
+    pub fn remove(&mut self, ticket: Ticket) -> bool {
         let Some(call) = self.call(ticket) else { return false };
-        let waited = matches!(call.state, State::Waiting(_));
+        let waited = matches!(call.state, CallState::Waiting(_));
         self.calls.remove((ticket.0 >> 32) as usize);
         waited
     }
 
     /// The outbound peer and lane of each call that has been pending for at least the given time.
-    pub fn waiting_since(&self, now: Time, patience: Duration) -> impl Iterator<Item = (usize, Lane)> {
-        let is_old = move |about: &About| about.deadline + patience <= now + about.after;
+    pub fn waiting_since(&self, now: Time, timeout: Duration) -> impl Iterator<Item = (usize, Lane)> {
+        let is_old = move |info: &CallInfo| info.deadline + timeout <= now + info.timeout;
         self.waiting()
-            .filter(move |(_, about)| is_old(about))
-            .map(|(_, about)| (about.remote, Lane::of(about.channel)))
+            .filter(move |(_, info)| is_old(info))
+            .map(|(_, info)| (info.remote, Lane::of(info.channel)))
     }
 
     /// The pending calls to one outbound peer.
-    pub fn of(&self, remote: usize) -> Vec<(Ticket, About)> {
-        self.waiting().filter(|(_, about)| about.remote == remote).collect()
+    pub fn to_peer(&self, remote: usize) -> Vec<(Ticket, CallInfo)> {
+        self.waiting().filter(|(_, info)| info.remote == remote).collect()
     }
 
     /// The number of pending calls to one outbound peer.
     pub fn count(&self, remote: usize) -> usize {
-        self.waiting().filter(|(_, about)| about.remote == remote).count()
+        self.waiting().filter(|(_, info)| info.remote == remote).count()
     }
 
     /// The pending calls whose deadline has passed.
-    pub fn due(&mut self, now: Time) -> Vec<(Ticket, About)> {
+    pub fn due(&mut self, now: Time) -> Vec<(Ticket, CallInfo)> {
         if self.earliest.is_none_or(|earliest| now < earliest) {
             return Vec::new();
         }
-        let due = self.waiting().filter(|(_, about)| about.deadline <= now).collect();
+        let due = self.waiting().filter(|(_, info)| info.deadline <= now).collect();
         // The caller of this function completes the expired calls.
         self.earliest =
-            self.waiting().map(|(_, about)| about.deadline).filter(|deadline| *deadline > now).min();
+            self.waiting().map(|(_, info)| info.deadline).filter(|deadline| *deadline > now).min();
         due
     }
 
@@ -151,11 +151,11 @@ impl Calls {
         self.earliest
     }
 
-    fn waiting(&self) -> impl Iterator<Item = (Ticket, About)> + '_ {
+    fn waiting(&self) -> impl Iterator<Item = (Ticket, CallInfo)> + '_ {
         self.calls
             .iter()
-            .filter(|(_, call)| matches!(call.state, State::Waiting(_)))
-            .map(|(index, call)| (Ticket((index as u64) << 32 | u64::from(call.generation)), call.about))
+            .filter(|(_, call)| matches!(call.state, CallState::Waiting(_)))
+            .map(|(index, call)| (Ticket((index as u64) << 32 | u64::from(call.generation)), call.info))
     }
 }
 
@@ -163,40 +163,40 @@ impl Calls {
 mod tests {
     use super::*;
 
-    fn about(deadline: u64) -> About {
-        About {
+    fn about(deadline: u64) -> CallInfo {
+        CallInfo {
             remote: 3,
-            purpose: Purpose::Call,
+            kind: CallKind::Call,
             service: ServiceId(1),
             channel: Priority::Meta,
-            after: Duration::ZERO,
+            timeout: Duration::ZERO,
             deadline: Time(deadline),
         }
     }
 
     #[test]
     fn a_call_is_settled_once_and_taken_once() {
-        let (mut calls, mut wakes) = (Calls::new(), Vec::new());
+        let (mut calls, mut wakes) = (PendingCalls::new(), Vec::new());
         let mut context = Context::from_waker(Waker::noop());
         let ticket = calls.open(about(9));
         assert!(calls.poll(ticket, &mut context).is_pending());
-        calls.settle(ticket, Ok(Message::default()), &mut wakes);
-        calls.settle(ticket, Err(Error::Closed), &mut wakes);
+        calls.complete(ticket, Ok(Message::default()), &mut wakes);
+        calls.complete(ticket, Err(Error::Closed), &mut wakes);
         assert_eq!(wakes.len(), 1);
         assert!(matches!(calls.poll(ticket, &mut context), Poll::Ready(Ok(_))));
         let next = calls.open(about(9));
         assert_ne!(ticket, next);
-        assert!(!calls.give_up(ticket) && calls.give_up(next));
+        assert!(!calls.remove(ticket) && calls.remove(next));
     }
 
     #[test]
     fn only_what_is_due_is_due() {
-        let mut calls = Calls::new();
+        let mut calls = PendingCalls::new();
         let (early, late) = (calls.open(about(5)), calls.open(about(9)));
         assert!(calls.due(Time(4)).is_empty());
         assert_eq!(calls.due(Time(5)).iter().map(|(ticket, _)| *ticket).collect::<Vec<_>>(), [early]);
         assert_eq!(calls.earliest(), Some(Time(9)));
         assert_eq!((calls.count(3), calls.count(4)), (2, 0));
-        assert!(calls.give_up(late));
+        assert!(calls.remove(late));
     }
 }

@@ -4,17 +4,17 @@
 //!
 //! Invariant: a pending queue pair belongs to a connection setup, and is destroyed with it.
 
-use super::links::{Linked, Links};
-use super::remote::Place;
-use super::setups::{Phase, Proved, Setup, SetupError};
-use super::{Alarm, Engine};
+use super::links::{LinkEntry, Links};
+use super::outbound::PathAddress;
+use super::setups::{Authenticated, ConnectionSetup, SetupError, SetupPhase};
+use super::{Engine, TimerEvent};
 use crate::RdmaStatus;
 use crate::provider::Provider;
 use crate::reactor::{Reactor, Token};
 use crate::region::{DeviceKey, Memory, RemoteKey};
 use crate::session::{Lane, LinkId};
-use crate::setup::{Open, QueuePair};
-use crate::verbs::{Adapter, Pending, VerbsLink};
+use crate::setup::{Open, QueuePairParams};
+use crate::verbs::{Adapter, PendingConnection, VerbsLink};
 use base::time::Time;
 use std::collections::BTreeMap;
 use std::io;
@@ -23,16 +23,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a device may go without completing any outstanding operation. Its last retransmission comes earlier than this.
-const PATIENCE: Duration = Duration::from_millis(1500);
+const STALL_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The devices of an endpoint.
 #[derive(Default)]
 pub struct Devices {
-    pub rails: Vec<Rail>,
+    pub rails: Vec<RdmaRail>,
     /// Bytes read and written by the rails that were removed.
     removed_bytes: (u64, u64),
     /// Queue pairs being connected, by setup number.
-    pending: BTreeMap<u64, Pending>,
+    pending: BTreeMap<u64, PendingConnection>,
     /// The timer that detects stuck operations is set.
     watched: bool,
     /// Why listening addresses have no port.
@@ -40,7 +40,7 @@ pub struct Devices {
 }
 
 /// An adapter that is in use.
-pub struct Rail {
+pub struct RdmaRail {
     /// The rail number used in device keys.
     pub number: u8,
     pub token: Token,
@@ -57,12 +57,12 @@ impl Devices {
     }
 
     /// The rail with this address.
-    pub fn at(&self, ip: IpAddr) -> Option<&Rail> {
+    pub fn at(&self, ip: IpAddr) -> Option<&RdmaRail> {
         self.rails.iter().find(|rail| rail.adapter.ip() == ip.to_canonical())
     }
 
     /// Removes a rail, and keeps its byte counters.
-    pub fn remove(&mut self, number: u8) -> Option<Rail> {
+    pub fn remove(&mut self, number: u8) -> Option<RdmaRail> {
         let rail = self.rails.remove(self.rails.iter().position(|rail| rail.number == number)?);
         let mut status = RdmaStatus::default();
         rail.adapter.report(&mut status);
@@ -87,7 +87,7 @@ impl Devices {
     }
 
     /// The local address to connect to `ip` from: that of the rail with the longest common prefix, and so in the same network.
-    pub fn toward(&self, ip: IpAddr) -> Option<IpAddr> {
+    pub fn source_ip_for(&self, ip: IpAddr) -> Option<IpAddr> {
         let ip = ip.to_canonical();
         let same =
             self.rails.iter().map(|rail| rail.adapter.ip()).filter(|ours| ours.is_ipv4() == ip.is_ipv4());
@@ -98,18 +98,19 @@ impl Devices {
     ///
     /// # Errors
     /// There is no device any more.
-    pub fn source(&self, place: &Place, provider: Provider) -> io::Result<Option<IpAddr>> {
+    pub fn source(&self, place: &PathAddress, provider: Provider) -> io::Result<Option<IpAddr>> {
         match place {
-            Place::Inet(to) if provider == Provider::Verbs => {
-                self.toward(to.ip()).map(Some).ok_or_else(|| io::Error::other("there is no RDMA device"))
-            }
+            PathAddress::Inet(to) if provider == Provider::Verbs => self
+                .source_ip_for(to.ip())
+                .map(Some)
+                .ok_or_else(|| io::Error::other("there is no RDMA device")),
             _ => Ok(None),
         }
     }
 
     /// Registers a region for remote access on each adapter, and adds the device keys to `key`.
     pub fn expose(&self, key: &mut RemoteKey, memory: &Arc<Memory>) {
-        for Rail { number, adapter, .. } in &self.rails {
+        for RdmaRail { number, adapter, .. } in &self.rails {
             match adapter.expose(memory, key.length, key.rights) {
                 // Rails that do not fit into the key transfer by frames.
                 Ok(at) => drop(key.add_device(DeviceKey { rail: *number, at })),
@@ -146,20 +147,20 @@ fn common_bits(ours: IpAddr, theirs: IpAddr) -> u32 {
 
 impl Engine {
     /// Handles the asynchronous events of this rail's device.
-    pub(super) fn device_tells(&mut self, number: usize, now: Time) {
+    pub(super) fn handle_device_events(&mut self, number: usize, now: Time) {
         let Some(rail) = self.devices.rails.iter().find(|rail| usize::from(rail.number) == number) else {
             return;
         };
         let (number, adapter) = (rail.number, rail.adapter.clone());
         match adapter.news() {
-            Ok(news) if !adapter.device().is_gone() => {
-                if news.up {
+            Ok(events) if !adapter.device().is_gone() => {
+                if events.up {
                     self.retry_rdma(now);
                 }
-                if news.failed {
+                if events.failed {
                     self.check_verbs_links(now);
                 }
-                if news.failed && !adapter.is_active() {
+                if events.failed && !adapter.is_active() {
                     self.restart_search(now);
                 }
             }
@@ -181,20 +182,20 @@ impl Engine {
     }
 
     /// Starts the timer that detects stuck RDMA operations, so that they end even if the device never completes them.
-    pub(super) fn watch_devices(&mut self, now: Time) {
+    pub(super) fn start_stall_timer(&mut self, now: Time) {
         if !std::mem::replace(&mut self.devices.watched, true) {
-            self.timers.set(now + PATIENCE, Alarm::Devices);
+            self.timers.set(now + STALL_TIMEOUT, TimerEvent::StallCheck);
         }
     }
 
     /// Closes links whose operations make no progress (Soft-RoCE occasionally hangs after a key was invalidated).
-    pub(super) fn look_after_devices(&mut self, now: Time) {
+    pub(super) fn close_stalled_links(&mut self, now: Time) {
         let links = self.links.carried_by(Provider::Verbs);
         self.devices.watched = false;
         for id in &links {
-            match self.links.look_after(*id) {
+            match self.links.is_stalled(*id) {
                 None => {}
-                Some(false) => self.watch_devices(now),
+                Some(false) => self.start_stall_timer(now),
                 Some(true) => {
                     let silent = io::Error::new(io::ErrorKind::TimedOut, "the RDMA device does not answer");
                     self.link_lost(*id, &silent.into(), now);
@@ -204,32 +205,40 @@ impl Engine {
     }
 
     /// Dialling end: the parameters of the local queue pair, created on first use. `None` if the setup is not for RDMA.
-    pub(super) fn offered(&mut self, setup: &Setup, open: &Open) -> Result<Option<QueuePair>, SetupError> {
-        if open.provider != super::proving::provider_number(Provider::Verbs) {
+    pub(super) fn offer_queue_pair(
+        &mut self,
+        setup: &ConnectionSetup,
+        open: &Open,
+    ) -> Result<Option<QueuePairParams>, SetupError> {
+        if open.provider != super::handshake::provider_number(Provider::Verbs) {
             return Ok(None);
         }
         if !self.devices.pending.contains_key(&setup.number) {
-            let pending = self.half(setup, open)?;
+            let pending = self.create_queue_pair(setup, open)?;
             self.devices.pending.insert(setup.number, pending);
         }
-        Ok(self.devices.pending.get(&setup.number).map(Pending::terms))
+        Ok(self.devices.pending.get(&setup.number).map(PendingConnection::terms))
     }
 
     /// Accepting end: creates a queue pair, connects it to the peer's, and returns its parameters.
-    pub(super) fn taken(&mut self, setup: &Setup, open: &Open) -> Result<QueuePair, io::Error> {
+    pub(super) fn accept_queue_pair(
+        &mut self,
+        setup: &ConnectionSetup,
+        open: &Open,
+    ) -> Result<QueuePairParams, io::Error> {
         if open.encrypted {
             return Err(io::Error::other("RDMA cannot be encrypted"));
         }
         let theirs =
             open.queue_pair.as_ref().ok_or(io::Error::other("there is no queue pair to connect to"))?;
-        let mut pending = self.half(setup, open)?;
+        let mut pending = self.create_queue_pair(setup, open)?;
         pending.connect(theirs).map_err(io::Error::other)?;
         let terms = pending.terms();
         self.devices.pending.insert(setup.number, pending);
         Ok(terms)
     }
 
-    fn half(&self, setup: &Setup, open: &Open) -> io::Result<Pending> {
+    fn create_queue_pair(&self, setup: &ConnectionSetup, open: &Open) -> io::Result<PendingConnection> {
         let stream = setup.stream.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         let local = SocketAddr::try_from(rustix::net::getsockname(stream)?)?;
         let rail = self
@@ -237,35 +246,42 @@ impl Engine {
             .at(local.ip())
             .ok_or_else(|| io::Error::other(format!("no RDMA device has the address {}", local.ip())))?;
         let lane = if open.lane == 0 { Lane::Urgent } else { Lane::Bulk };
-        Pending::new(&rail.adapter, rail.number, lane).map_err(io::Error::other)
+        PendingConnection::new(&rail.adapter, rail.number, lane).map_err(io::Error::other)
     }
 
     /// True if this setup is for an RDMA link.
-    pub(super) fn is_for_device(&self, setup: &Setup) -> bool {
+    pub(super) fn is_rdma_setup(&self, setup: &ConnectionSetup) -> bool {
         self.devices.pending.contains_key(&setup.number)
     }
 
     /// After authentication, the accepting end starts its link; the dialling end tests the RDMA path first.
-    pub(super) fn raise_device(&mut self, mut setup: Setup, proved: Proved, now: Time) {
+    pub(super) fn start_rdma_link(
+        &mut self,
+        mut setup: ConnectionSetup,
+        authenticated: Authenticated,
+        now: Time,
+    ) {
         let Some(pending) = self.devices.pending.get_mut(&setup.number) else { return };
-        let Proved::Dialled(dialled) = &proved else { return self.link_device(setup, proved, now) };
+        let Authenticated::Dialled(dialled) = &authenticated else {
+            return self.finish_rdma_link(setup, authenticated, now);
+        };
         let Some(theirs) = &dialled.welcome.queue_pair else {
             let why = "the other end has no queue pair for it".to_owned();
-            return self.setup_failed(setup, SetupError::Useless(why), now);
+            return self.setup_failed(setup, SetupError::Unsupported(why), now);
         };
         let trying = pending.connect(theirs).and_then(|()| pending.try_path()).map_err(io::Error::other);
         let trying = trying.and_then(|()| self.reactor.watch_level(&*pending, setup.token));
         match trying {
             Ok(()) => {
-                setup.phase = Phase::Trying(Box::new(proved));
-                self.try_device(setup, now);
+                setup.phase = SetupPhase::PathTest(Box::new(authenticated));
+                self.poll_path_test(setup, now);
             }
             Err(error) => self.setup_failed(setup, error.into(), now),
         }
     }
 
     /// Checks whether the path test has completed, and starts the link if so.
-    pub(super) fn try_device(&mut self, mut setup: Setup, now: Time) {
+    pub(super) fn poll_path_test(&mut self, mut setup: ConnectionSetup, now: Time) {
         let Some(pending) = self.devices.pending.get_mut(&setup.number) else { return };
         let through = setup.receive().and_then(|()| pending.is_through().map_err(io::Error::other));
         match through {
@@ -276,27 +292,29 @@ impl Engine {
             Ok(true) => {
                 // `start_rdma_link` registered it with the reactor. The link registers it again.
                 let _ = self.reactor.forget(&*pending);
-                if let Phase::Trying(proved) = std::mem::replace(&mut setup.phase, Phase::Connecting) {
-                    self.link_device(setup, *proved, now);
+                if let SetupPhase::PathTest(authenticated) =
+                    std::mem::replace(&mut setup.phase, SetupPhase::Connecting)
+                {
+                    self.finish_rdma_link(setup, *authenticated, now);
                 }
             }
             Err(error) => self.setup_failed(setup, error.into(), now),
         }
     }
 
-    fn link_device(&mut self, mut setup: Setup, proved: Proved, now: Time) {
+    fn finish_rdma_link(&mut self, mut setup: ConnectionSetup, authenticated: Authenticated, now: Time) {
         let (Some(stream), Some(pending)) = (setup.stream.take(), self.devices.pending.remove(&setup.number))
         else {
             return;
         };
-        let lane = super::raising::lane_of(&mut self.remotes, &setup, &proved);
+        let lane = super::link_start::lane_of(&mut self.outbound, &setup, &authenticated);
         let link = self
             .reactor
             .forget(&stream)
             .and_then(|()| crate::tcp::tune(&stream, self.limits.silence))
             .and_then(|()| VerbsLink::new(pending, stream, setup.token, &mut self.reactor));
         match link {
-            Ok(link) => self.linked(setup, Box::new(link), proved, lane, now),
+            Ok(link) => self.add_link(setup, Box::new(link), authenticated, lane, now),
             Err(error) => self.setup_failed(setup, error.into(), now),
         }
     }
@@ -305,12 +323,12 @@ impl Engine {
 impl Links {
     /// The links of this provider.
     pub fn carried_by(&self, provider: Provider) -> Vec<LinkId> {
-        let is_meant = |linked: &Linked| linked.link().is_some_and(|link| link.provider() == provider);
-        self.links.iter().filter(|(_, linked)| is_meant(linked)).map(|(at, _)| LinkId(at as u32)).collect()
+        let predicate = |linked: &LinkEntry| linked.link().is_some_and(|link| link.provider() == provider);
+        self.links.iter().filter(|(_, linked)| predicate(linked)).map(|(at, _)| LinkId(at as u32)).collect()
     }
 
     /// Whether an RDMA link's operations are stuck; `None` if it has none outstanding.
-    pub fn look_after(&mut self, id: LinkId) -> Option<bool> {
+    pub fn is_stalled(&mut self, id: LinkId) -> Option<bool> {
         let device = self.links.get_mut(id.0 as usize)?.link.as_mut()?.one_sided()?;
         device.is_busy().then(|| device.is_stuck())
     }

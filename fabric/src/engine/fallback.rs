@@ -1,7 +1,7 @@
 //! Peers that TCP reaches and RDMA does not: the reason is logged once and kept for the status, and retries back off.
 
 use super::Engine;
-use super::remote::{LaneState, Remote};
+use super::outbound::{LaneState, OutboundPeer};
 use super::setups::SetupError;
 use crate::RdmaStatus;
 use crate::provider::Provider;
@@ -12,10 +12,10 @@ use std::time::Duration;
 /// The longest pause between two attempts. Each one may register megabytes of receive buffers.
 pub const RETRY_MAX: Duration = Duration::from_secs(30);
 
-impl Remote {
+impl OutboundPeer {
     /// Records a failed dial if it is a failure of RDMA alone, and returns whether it is.
     pub(super) fn note_fallback(&mut self, path: usize, error: &SetupError) -> bool {
-        let path = &mut self.ways[path];
+        let path = &mut self.paths[path];
         let Some(peer) = self.peer.filter(|_| path.provider == Provider::Verbs && !self.links.is_empty())
         else {
             return false;
@@ -25,10 +25,10 @@ impl Remote {
             SetupError::Io(error) if error.kind() == ErrorKind::ConnectionRefused => return false,
             SetupError::Refused(_) => return false,
             SetupError::Io(error) => error.to_string(),
-            SetupError::Useless(why) => format!("the peer reports: {why}"),
+            SetupError::Unsupported(why) => format!("the peer reports: {why}"),
         };
         if path.fallback.is_none() {
-            tracing::warn!(%peer, address = %path.place, "RDMA failed, falling back to another rail or TCP: {reason}");
+            tracing::warn!(%peer, address = %path.address, "RDMA failed, falling back to another rail or TCP: {reason}");
         }
         path.fallback = Some(reason);
         true
@@ -36,10 +36,10 @@ impl Remote {
 
     /// Forgets the failure of a path once none of its lanes waits for a retry.
     pub(super) fn clear_fallback(&mut self, path: usize) {
-        let path = &mut self.ways[path];
+        let path = &mut self.paths[path];
         let recovered = path.lanes.iter().all(|lane| matches!(lane, LaneState::Up(_) | LaneState::Idle));
         if let (Some(peer), Some(_)) = (self.peer, path.fallback.take_if(|_| recovered)) {
-            tracing::info!(%peer, address = %path.place, "RDMA works again");
+            tracing::info!(%peer, address = %path.address, "RDMA works again");
         }
     }
 
@@ -47,10 +47,10 @@ impl Remote {
         if self.links.is_empty() {
             return Vec::new();
         }
-        if self.ways.iter().all(|path| path.provider == Provider::Tcp) {
+        if self.paths.iter().all(|path| path.provider == Provider::Tcp) {
             return vec!["the peer offers no RDMA; its own status says why".into()];
         }
-        self.ways.iter().filter_map(|path| path.fallback.clone()).collect()
+        self.paths.iter().filter_map(|path| path.fallback.clone()).collect()
     }
 }
 
@@ -58,11 +58,11 @@ impl Engine {
     /// A local port came up: ends the back-off of all RDMA paths.
     pub(super) fn retry_rdma(&mut self, now: Time) {
         let mut waiting = Vec::new();
-        for (at, remote) in &mut self.remotes {
-            for path in remote.ways.iter_mut().filter(|path| path.fallback.is_some()) {
-                path.rest = self.limits.reconnect_min;
-                for lane in path.lanes.iter_mut().filter(|lane| matches!(lane, LaneState::Rest(_))) {
-                    *lane = LaneState::Rest(now);
+        for (at, remote) in &mut self.outbound {
+            for path in remote.paths.iter_mut().filter(|path| path.fallback.is_some()) {
+                path.backoff = self.limits.reconnect_min;
+                for lane in path.lanes.iter_mut().filter(|lane| matches!(lane, LaneState::Backoff(_))) {
+                    *lane = LaneState::Backoff(now);
                 }
                 waiting.push(at);
             }
@@ -73,7 +73,7 @@ impl Engine {
     /// Where RDMA is used, and why not elsewhere.
     pub fn rdma_status(&self) -> RdmaStatus {
         let mut status = self.devices.status();
-        for (_, remote) in self.remotes.iter().filter(|_| !status.ports.is_empty()) {
+        for (_, remote) in self.outbound.iter().filter(|_| !status.ports.is_empty()) {
             let Some(peer) = remote.peer else { continue };
             status.fallbacks.extend(remote.fallback_reasons().into_iter().map(|reason| (peer, reason)));
         }

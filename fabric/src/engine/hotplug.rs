@@ -3,8 +3,8 @@
 //! While a listening address has no active port, a timer compares the machine's tables with their last state. Opening a device takes
 //! milliseconds, so that is tried only a few times after each change.
 
-use super::devices::Rail;
-use super::{Alarm, Engine, Entry};
+use super::devices::RdmaRail;
+use super::{Engine, TimerEvent, TokenOwner};
 use crate::provider::Provider;
 use crate::setup::Security;
 use crate::verbs::{Adapter, discover, fingerprint};
@@ -57,7 +57,7 @@ impl Engine {
         let is_complete = self.listening_ips().into_iter().all(|ip| self.devices.is_active(ip));
         self.hotplug.due = (!is_complete).then(|| now + self.hotplug.interval);
         if let Some(due) = self.hotplug.due {
-            self.timers.set(due, Alarm::Hotplug);
+            self.timers.set(due, TimerEvent::Hotplug);
         }
     }
 
@@ -81,7 +81,7 @@ impl Engine {
     }
 
     fn listening_ips(&self) -> Vec<IpAddr> {
-        self.gate.inet_addresses().iter().map(|at| at.ip().to_canonical()).collect()
+        self.acceptor.inet_addresses().iter().map(|at| at.ip().to_canonical()).collect()
     }
 
     /// Returns whether it has added a rail. A problem is logged when it is new.
@@ -132,20 +132,20 @@ impl Engine {
         while self.devices.rails.iter().any(|rail| rail.number == number) {
             number = (number + 1) % RAIL_NUMBERS;
         }
-        let token = self.token(Entry::Device(number.into()));
+        let token = self.token(TokenOwner::Device(number.into()));
         if let Err(error) = self.reactor.watch_level(&adapter, token) {
             self.release(token);
             return Err(format!("cannot poll RDMA port {}: {error}", adapter.port()));
         }
         tracing::info!(port = %adapter.port(), address = %adapter.ip(), "RDMA port selected");
         self.hotplug.next_rail = (number + 1) % RAIL_NUMBERS;
-        self.devices.rails.push(Rail { number, token, adapter });
+        self.devices.rails.push(RdmaRail { number, token, adapter });
         Ok(())
     }
 
     /// Stops using an adapter, and ends its links.
     pub(super) fn remove_rail(&mut self, number: u8, now: Time) {
-        let Some(Rail { token, adapter, .. }) = self.devices.remove(number) else { return };
+        let Some(RdmaRail { token, adapter, .. }) = self.devices.remove(number) else { return };
         // The descriptor of a device that is gone may not be watched any more.
         let _ = self.reactor.forget(&adapter);
         self.release(token);

@@ -4,7 +4,7 @@
 //! control call waits for at most one quantum of a transfer, not for everything that the sockets would take.
 
 use super::Engine;
-use super::recents::Recents;
+use super::poll_set::PollSet;
 use crate::provider::{Link, LinkError, Traffic};
 use crate::reactor::Token;
 use crate::session::{Lane, LinkId};
@@ -21,21 +21,21 @@ const URGENT_TURNS: u32 = 64;
 
 /// Which end dialled a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum LinkOwner {
     /// This end, to the outbound peer with this index.
-    Out(usize),
+    Outbound(usize),
     /// The inbound peer with this index.
-    In(usize),
+    Inbound(usize),
 }
 
 /// A link and its scheduling state.
-pub struct Linked {
+pub struct LinkEntry {
     pub(super) link: Option<Box<dyn Link>>,
-    pub side: Side,
+    pub side: LinkOwner,
     pub lane: Lane,
     token: Token,
     dirty: bool,
-    again: bool,
+    receive_queued: bool,
     /// The link will not make a descriptor ready until it is armed.
     disarmed: bool,
     /// The link's sent bytes at the last accounting.
@@ -44,14 +44,14 @@ pub struct Linked {
     bytes_received: u64,
 }
 
-impl Linked {
+impl LinkEntry {
     /// The link, unless it is checked out by `take`.
     pub fn link(&self) -> Option<&dyn Link> {
         self.link.as_deref()
     }
 
     /// False if the link certainly has no input.
-    pub fn may_have_spoken(&self) -> bool {
+    pub fn may_have_input(&self) -> bool {
         self.link().is_some_and(|link| !link.is_quiet())
     }
 
@@ -61,12 +61,12 @@ impl Linked {
     }
 
     /// True if input on this link goes unnoticed until it is polled or armed.
-    pub fn is_silent(&self) -> bool {
-        self.disarmed && !self.always_rings()
+    pub fn needs_polling(&self) -> bool {
+        self.disarmed && !self.always_signals()
     }
 
     /// True if input always makes the link's descriptor ready.
-    pub fn always_rings(&self) -> bool {
+    pub fn always_signals(&self) -> bool {
         self.link().is_none_or(|link| link.always_rings())
     }
 }
@@ -74,11 +74,11 @@ impl Linked {
 /// All links of an endpoint.
 #[derive(Default)]
 pub struct Links {
-    pub(super) links: Slab<Linked>,
+    pub(super) links: Slab<LinkEntry>,
     /// Links that may have something to send, by lane.
     dirty: [VecDeque<LinkId>; 2],
     /// Links that may have input, by lane.
-    again: [VecDeque<LinkId>; 2],
+    receive_queue: [VecDeque<LinkId>; 2],
     /// Bytes that bulk links received since the last full turn.
     received: u64,
     /// Bytes that bulk links sent since the last full turn.
@@ -86,37 +86,37 @@ pub struct Links {
     /// Remaining turns for which urgent links count as active.
     urgent_turns: u32,
     /// The links that most recently received data or sent a request.
-    pub recent: Recents,
+    pub poll_set: PollSet,
     disarmed: Vec<LinkId>,
     lost: Vec<LinkId>,
 }
 
 impl Links {
-    pub fn insert(&mut self, link: Box<dyn Link>, side: Side, lane: Lane, token: Token) -> LinkId {
-        let linked = Linked {
+    pub fn insert(&mut self, link: Box<dyn Link>, side: LinkOwner, lane: Lane, token: Token) -> LinkId {
+        let linked = LinkEntry {
             link: Some(link),
             side,
             lane,
             token,
             dirty: false,
-            again: false,
+            receive_queued: false,
             disarmed: false,
             bytes_sent: 0,
             bytes_received: 0,
         };
         let id = LinkId(self.links.insert(linked) as u32);
         // Data that arrived with the handshake's last bytes raises no further event.
-        self.look_again(id);
-        self.mark(id);
+        self.queue_receive(id);
+        self.mark_dirty(id);
         id
     }
 
     /// Queues the link for receiving.
-    pub fn look_again(&mut self, id: LinkId) {
+    pub fn queue_receive(&mut self, id: LinkId) {
         if let Some(linked) = self.links.get_mut(id.0 as usize)
-            && !std::mem::replace(&mut linked.again, true)
+            && !std::mem::replace(&mut linked.receive_queued, true)
         {
-            self.again[linked.lane as usize].push_back(id);
+            self.receive_queue[linked.lane as usize].push_back(id);
         }
     }
 
@@ -136,14 +136,14 @@ impl Links {
     }
 
     /// Resets the quantum at the start of a full turn.
-    pub fn look(&mut self) {
+    pub fn begin_turn(&mut self) {
         (self.received, self.sent) = (0, 0);
-        self.recent.full_turn();
+        self.poll_set.full_turn();
         self.urgent_turns = self.urgent_turns.saturating_sub(1);
     }
 
     /// Accounts for the bytes that a checked-out link has moved.
-    pub fn moved(&mut self, id: LinkId, link: &dyn Link) {
+    pub fn account_traffic(&mut self, id: LinkId, link: &dyn Link) {
         let Some(linked) = self.links.get_mut(id.0 as usize) else { return };
         let Traffic { bytes_sent, bytes_received, .. } = link.traffic();
         let sent = bytes_sent - std::mem::replace(&mut linked.bytes_sent, bytes_sent);
@@ -158,10 +158,10 @@ impl Links {
         }
     }
 
-    /// As [`Links::mark`], if it is a link of this lane.
+    /// As [`Links::mark_dirty`], if it is a link of this lane.
     pub fn mark_lane(&mut self, id: LinkId, lane: Lane) {
         if self.at(id).is_some_and(|linked| linked.lane == lane) {
-            self.mark(id);
+            self.mark_dirty(id);
         }
     }
 
@@ -172,7 +172,7 @@ impl Links {
 
     /// True if any link is queued for receiving.
     pub fn have_more(&self) -> bool {
-        self.again.iter().any(|lane| !lane.is_empty())
+        self.receive_queue.iter().any(|lane| !lane.is_empty())
     }
 
     /// True if any link may have something to send or to receive.
@@ -181,7 +181,7 @@ impl Links {
     }
 
     /// Marks the link dirty: it may have something to send.
-    pub fn mark(&mut self, id: LinkId) {
+    pub fn mark_dirty(&mut self, id: LinkId) {
         if let Some(linked) = self.links.get_mut(id.0 as usize)
             && !std::mem::replace(&mut linked.dirty, true)
         {
@@ -190,19 +190,19 @@ impl Links {
     }
 
     /// Queues all links for receiving and sending.
-    pub fn all_again(&mut self) {
+    pub fn queue_all(&mut self) {
         for id in self.ids() {
-            self.look_again(id);
-            self.mark(id);
+            self.queue_receive(id);
+            self.mark_dirty(id);
         }
     }
 
     /// Queues the link to be closed at the next opportunity.
-    pub fn lose(&mut self, id: LinkId) {
+    pub fn queue_close(&mut self, id: LinkId) {
         self.lost.push(id);
     }
 
-    pub fn at(&self, id: LinkId) -> Option<&Linked> {
+    pub fn at(&self, id: LinkId) -> Option<&LinkEntry> {
         self.links.get(id.0 as usize)
     }
 
@@ -211,24 +211,24 @@ impl Links {
     }
 
     /// Stops all inbound links from writing into a local region. On outbound links, region numbers are the peer's.
-    pub fn forsake(&mut self, region: u64) {
+    pub fn detach_region(&mut self, region: u64) {
         for (_, linked) in &mut self.links {
-            if let (Side::In(_), Some(link)) = (linked.side, &mut linked.link) {
+            if let (LinkOwner::Inbound(_), Some(link)) = (linked.side, &mut linked.link) {
                 link.forsake(region);
             }
         }
     }
 
     /// The number of a lane's links that are queued for receiving.
-    pub fn count_again(&self, lane: Lane) -> usize {
-        self.again[lane as usize].len()
+    pub fn receive_queue_len(&self, lane: Lane) -> usize {
+        self.receive_queue[lane as usize].len()
     }
 
     /// Dequeues a lane's next link that may have input.
-    pub fn next_again(&mut self, lane: Lane) -> Option<LinkId> {
-        let id = self.again[lane as usize].pop_front()?;
+    pub fn next_to_receive(&mut self, lane: Lane) -> Option<LinkId> {
+        let id = self.receive_queue[lane as usize].pop_front()?;
         if let Some(linked) = self.links.get_mut(id.0 as usize) {
-            linked.again = false;
+            linked.receive_queued = false;
         }
         Some(id)
     }
@@ -257,13 +257,13 @@ impl Links {
     }
 
     /// Checks a link out of the table until `put_back`.
-    pub fn take(&mut self, id: LinkId) -> Option<(Box<dyn Link>, Side, Lane)> {
+    pub fn take(&mut self, id: LinkId) -> Option<(Box<dyn Link>, LinkOwner, Lane)> {
         let linked = self.links.get_mut(id.0 as usize)?;
         Some((linked.link.take()?, linked.side, linked.lane))
     }
 
     /// Returns a checked-out link.
-    pub fn give_back(&mut self, id: LinkId, link: Box<dyn Link>) {
+    pub fn put_back(&mut self, id: LinkId, link: Box<dyn Link>) {
         if let Some(linked) = self.links.get_mut(id.0 as usize) {
             linked.link = Some(link);
         }
@@ -287,7 +287,7 @@ impl Engine {
     pub(super) fn arm_quiet(&mut self, now: Time) {
         let mut at = 0;
         while let Some(id) = self.links.disarmed.get(at).copied() {
-            if self.links.recent.has(id) {
+            if self.links.poll_set.has(id) {
                 at += 1;
             } else {
                 self.links.disarmed.swap_remove(at);
@@ -302,16 +302,16 @@ impl Engine {
         let armed = link.arm(&mut self.reactor);
         // Arming may have drained the link's send buffer, and nothing else would then refill it.
         let drained = full && link.room() > 0;
-        self.links.give_back(id, link);
+        self.links.put_back(id, link);
         if drained {
-            self.links.mark(id);
+            self.links.mark_dirty(id);
         }
         if let Some(linked) = self.links.links.get_mut(id.0 as usize) {
             linked.disarmed = false;
         }
         match armed {
             Ok(false) => return drained,
-            Ok(true) => self.links.look_again(id),
+            Ok(true) => self.links.queue_receive(id),
             Err(error) => self.link_lost(id, &error, now),
         }
         true
@@ -322,20 +322,20 @@ impl Engine {
         let Some(side) = self.links.at(id).map(|linked| linked.side) else { return };
         if let (LinkError::Wire(error), Some(peer)) = (error, self.peer_of(side)) {
             tracing::warn!(%peer, %error, "link closed");
-            self.gate.count(crate::Refusal::Garbage);
+            self.acceptor.count(crate::Refusal::Garbage);
         }
         self.drop_link(id, false);
         match side {
-            Side::Out(at) => self.remote_lost(at, id, error, now),
-            Side::In(at) => self.guest_lost(at, id, now),
+            LinkOwner::Outbound(at) => self.outbound_link_lost(at, id, error, now),
+            LinkOwner::Inbound(at) => self.inbound_link_lost(at, id, now),
         }
     }
 
     /// The peer at the other end.
-    pub(super) fn peer_of(&mut self, side: Side) -> Option<crate::Peer> {
+    pub(super) fn peer_of(&mut self, side: LinkOwner) -> Option<crate::Peer> {
         match side {
-            Side::Out(at) => self.remotes.get(at).and_then(|remote| remote.peer),
-            Side::In(at) => self.guests.at(at).map(|guest| guest.peer),
+            LinkOwner::Outbound(at) => self.outbound.get(at).and_then(|remote| remote.peer),
+            LinkOwner::Inbound(at) => self.inbound.at(at).map(|inbound| inbound.peer),
         }
     }
 
@@ -350,19 +350,19 @@ impl Engine {
                 let _ = link.flush(&mut self.reactor);
             }
             link.close(&mut self.reactor);
-            if let Side::Out(at) = linked.side
-                && let Some(remote) = self.remotes.get_mut(at)
+            if let LinkOwner::Outbound(at) = linked.side
+                && let Some(remote) = self.outbound.get_mut(at)
             {
-                remote.carried += link.traffic();
+                remote.closed_traffic += link.traffic();
             }
         }
         self.release(linked.token);
         self.links.disarmed.retain(|other| *other != id);
         self.links.lost.retain(|other| *other != id);
-        for list in self.links.dirty.iter_mut().chain(&mut self.links.again) {
+        for list in self.links.dirty.iter_mut().chain(&mut self.links.receive_queue) {
             list.retain(|other| *other != id);
         }
-        self.links.recent.forget(id);
+        self.links.poll_set.forget(id);
     }
 }
 

@@ -6,11 +6,11 @@ use crate::reactor::Reactor;
 use crate::{ClusterKey, Config, Peer, Role};
 
 /// A link whose send buffer drains just when it is armed.
-struct Late {
+struct DrainsWhenArmed {
     waits: bool,
 }
 
-impl Link for Late {
+impl Link for DrainsWhenArmed {
     fn provider(&self) -> Provider {
         Provider::Shm
     }
@@ -49,9 +49,14 @@ fn a_link_that_has_room_again_when_the_engine_goes_to_sleep_is_filled_first() {
     let listen = "127.0.0.1:0".parse().unwrap();
     let config = Config::new(local, listen, ClusterKey::from_bytes([7; 32]), "links");
     let mut engine = Engine::new(config, &crate::RdmaSettings::default()).unwrap();
-    let id = engine.links.insert(Box::new(Late { waits: true }), Side::In(0), Lane::Bulk, Token(9));
+    let id = engine.links.insert(
+        Box::new(DrainsWhenArmed { waits: true }),
+        LinkOwner::Inbound(0),
+        Lane::Bulk,
+        Token(9),
+    );
     engine.links.next_dirty(Lane::Bulk);
-    engine.links.next_again(Lane::Bulk);
+    engine.links.next_to_receive(Lane::Bulk);
     for is_news in [true, false] {
         engine.links.disarm(id);
         assert_eq!(engine.arm(Time(0)), is_news);

@@ -1,7 +1,7 @@
 //! The engine's operations on regions: registering, granting, revoking, and waiting for arrivals.
 
 use super::Engine;
-use super::outgoing::judge;
+use super::submit::verdict_to_result;
 use crate::frame::Access;
 use crate::region::{Memory, RegionId, RemoteKey, Rights, Span};
 use crate::{Error, Message, Peer, Target};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 /// A task that waits for notifying writes to a region.
-pub struct Awaiting {
+pub struct ArrivalWaiter {
     region: RegionId,
     seen: u64,
     waker: Waker,
@@ -61,12 +61,12 @@ impl Engine {
         if self.regions.memory(id).is_some_and(|memory| !memory.conceal()) {
             tracing::error!(region = %id, "a device does not confirm that a region is revoked; its memory is never used again");
         }
-        for guest in self.guests.iter_mut() {
-            guest.target.forsake(id);
+        for inbound in self.inbound.iter_mut() {
+            inbound.target.forsake(id);
         }
-        self.links.forsake(id.0);
+        self.links.detach_region(id.0);
         for link in self.links.ids() {
-            self.links.mark(link);
+            self.links.mark_dirty(link);
         }
     }
 
@@ -80,8 +80,12 @@ impl Engine {
         if self.arrivals(id) >= count {
             return Poll::Ready(());
         }
-        if !self.awaiting.iter().any(|other| other.region == id && other.waker.will_wake(context.waker())) {
-            self.awaiting.push(Awaiting {
+        if !self
+            .arrival_waiters
+            .iter()
+            .any(|other| other.region == id && other.waker.will_wake(context.waker()))
+        {
+            self.arrival_waiters.push(ArrivalWaiter {
                 region: id,
                 seen: self.arrivals(id),
                 waker: context.waker().clone(),
@@ -91,21 +95,21 @@ impl Engine {
     }
 
     /// Wakes the tasks whose region has new arrivals.
-    pub(super) fn tell_arrivals(&mut self) {
+    pub(super) fn wake_arrival_waiters(&mut self) {
         // A linear scan, as waiters are few. One whose count is not reached yet registers again.
         let regions = &self.regions;
-        let changed = |awaiting: &mut Awaiting| {
+        let changed = |awaiting: &mut ArrivalWaiter| {
             regions.arrivals(awaiting.region).is_none_or(|count| count > awaiting.seen)
         };
-        let woken = self.awaiting.extract_if(.., changed).map(|awaiting| awaiting.waker);
-        self.errands.wakes.extend(woken);
+        let woken = self.arrival_waiters.extract_if(.., changed).map(|awaiting| awaiting.waker);
+        self.deferred.wakes.extend(woken);
     }
 
     /// A transfer within this endpoint: the same checks, but no link.
     ///
     /// # Errors
     /// As for a remote transfer.
-    pub fn transfer_here(
+    pub fn transfer_local(
         &mut self,
         write: bool,
         key: &RemoteKey,
@@ -128,7 +132,7 @@ impl Engine {
             };
             let there = match self.regions.check(self.identity.local, &access, write) {
                 Ok(there) => there,
-                Err(verdict) => return judge(target, verdict, Message::default()).map(|_| ()),
+                Err(verdict) => return verdict_to_result(target, verdict, Message::default()).map(|_| ()),
             };
             if write {
                 there.copy_from(piece)
@@ -139,7 +143,7 @@ impl Engine {
         }
         if notify {
             self.regions.notify(RegionId(key.region));
-            self.tell_arrivals();
+            self.wake_arrival_waiters();
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Manages outbound peers: their addresses, their down and keep-connected marks, and their calls when links are lost.
 
-use super::remote::{LaneState, Place, Remote, Way};
-use super::{Alarm, Engine};
+use super::outbound::{LaneState, OutboundPeer, PathAddress, PeerPath};
+use super::{Engine, TimerEvent};
 use crate::provider::LinkError;
 use crate::session::{Lane, LinkId};
 use crate::{Error, LinkEvent, Peer};
@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 impl Engine {
     /// The index of an outbound peer, which is created if it is unknown.
-    pub(super) fn remote(&mut self, peer: Peer) -> usize {
+    pub(super) fn outbound_index(&mut self, peer: Peer) -> usize {
         if let Some((_, at)) = self.last_found.filter(|(found, _)| *found == peer) {
             return at;
         }
@@ -18,7 +18,7 @@ impl Engine {
             Some(at) => *at,
             None => {
                 let session = self.random();
-                let at = self.remotes.insert(Remote::new(Some(peer), session, &self.limits));
+                let at = self.outbound.insert(OutboundPeer::new(Some(peer), session, &self.limits));
                 self.by_peer.insert(peer, at);
                 at
             }
@@ -28,86 +28,86 @@ impl Engine {
     }
 
     /// Creates a temporary outbound peer that is known only by its address. Remove it with `remove_anonymous`.
-    pub fn stranger(&mut self, address: SocketAddr) -> usize {
+    pub fn add_anonymous(&mut self, address: SocketAddr) -> usize {
         let session = self.random();
-        let mut remote = Remote::new(None, session, &self.limits);
-        remote.ways.push(Way::new(self.inet_provider(), Place::Inet(address), &self.limits));
-        self.remotes.insert(remote)
+        let mut remote = OutboundPeer::new(None, session, &self.limits);
+        remote.paths.push(PeerPath::new(self.inet_provider(), PathAddress::Inet(address), &self.limits));
+        self.outbound.insert(remote)
     }
 
     /// Closes and removes a temporary peer.
-    pub fn forget_stranger(&mut self, at: usize) {
-        self.end_remote(at, &Error::Closed);
-        self.remotes.try_remove(at);
+    pub fn remove_anonymous(&mut self, at: usize) {
+        self.disconnect(at, &Error::Closed);
+        self.outbound.try_remove(at);
     }
 
     /// Handles the loss of an outbound link.
-    pub(super) fn remote_lost(&mut self, at: usize, id: LinkId, error: &LinkError, now: Time) {
-        let remote = &mut self.remotes[at];
+    pub(super) fn outbound_link_lost(&mut self, at: usize, id: LinkId, error: &LinkError, now: Time) {
+        let remote = &mut self.outbound[at];
         tracing::debug!(peer = ?remote.peer, %error, "link lost");
         remote.caller.link_lost(id);
         remote.initiator.link_lost(id);
         remote.links.retain(|link| *link != id);
-        let lane = remote.way_of_link(id).map(|(way, lane)| {
+        let lane = remote.path_of_link(id).map(|(path, lane)| {
             // A replacement that is being set up becomes the lane's setup.
-            let renewal = remote.ways[way].renewals[lane as usize].take();
-            remote.ways[way].lanes[lane as usize] = renewal.map_or(LaneState::Idle, LaneState::Setup);
+            let renewal = remote.paths[path].renewals[lane as usize].take();
+            remote.paths[path].lanes[lane as usize] = renewal.map_or(LaneState::Idle, LaneState::Setup);
             lane
         });
-        remote.settle_homes();
-        let homes = remote.home;
-        for home in homes.into_iter().flatten() {
-            self.links.mark(home);
+        remote.choose_primary_links();
+        let primaries = remote.primary;
+        for primary in primaries.into_iter().flatten() {
+            self.links.mark_dirty(primary);
         }
-        self.mark_carrying(at, Lane::Bulk);
+        self.mark_active_links(at, Lane::Bulk);
         // A transfer may have been waiting only for this link to release its memory.
-        self.settle_replies(at);
-        self.tell(at);
+        self.complete_calls(at);
+        self.publish_link_event(at);
         let Some(lane) = lane else { return };
-        if self.wants(at, lane) {
+        if self.needs_lane(at, lane) {
             // Redial at once if calls are pending; a link that is only kept connected backs off first.
             if self.calls.count(at) > 0 {
                 self.dial_lane(at, lane, true, now);
             } else {
-                self.timers.set(now + self.limits.reconnect_min, Alarm::Dial(at));
+                self.timers.set(now + self.limits.reconnect_min, TimerEvent::Dial(at));
             }
         } else if self.is_up(at, lane) {
             // Redial, so that the path is used again when it recovers.
-            self.timers.set(now + self.limits.reconnect_min, Alarm::Dial(at));
+            self.timers.set(now + self.limits.reconnect_min, TimerEvent::Dial(at));
         }
     }
 
     /// True if a lane should be up.
-    pub(super) fn wants(&self, at: usize, lane: Lane) -> bool {
-        let Some(remote) = self.remotes.get(at) else { return false };
+    pub(super) fn needs_lane(&self, at: usize, lane: Lane) -> bool {
+        let Some(remote) = self.outbound.get(at) else { return false };
         if remote.down || self.closed {
             return false;
         }
-        let busy = || self.calls.of(at).iter().any(|(_, about)| Lane::of(about.channel) == lane);
-        remote.kept && lane == Lane::Urgent || busy()
+        let busy = || self.calls.to_peer(at).iter().any(|(_, info)| Lane::of(info.channel) == lane);
+        remote.keep_connected && lane == Lane::Urgent || busy()
     }
 
     /// Publishes a `LinkEvent` if the peer's connectivity has changed.
-    pub(super) fn tell(&mut self, at: usize) {
-        let remote = &mut self.remotes[at];
-        let (Some(peer), up) = (remote.peer, remote.home[Lane::Urgent as usize].is_some()) else { return };
-        if std::mem::replace(&mut remote.told_connected, up) != up {
-            self.errands.events.push(if up { LinkEvent::Connected(peer) } else { LinkEvent::Lost(peer) });
+    pub(super) fn publish_link_event(&mut self, at: usize) {
+        let remote = &mut self.outbound[at];
+        let (Some(peer), up) = (remote.peer, remote.primary[Lane::Urgent as usize].is_some()) else { return };
+        if std::mem::replace(&mut remote.reported_connected, up) != up {
+            self.deferred.events.push(if up { LinkEvent::Connected(peer) } else { LinkEvent::Lost(peer) });
         }
     }
 
     /// Handles the failure of all paths in a lane. Calls of an established session wait for a path to return; without a session
     /// the lane's calls fail. If the peer is gone, all calls fail.
-    pub(super) fn unreachable(&mut self, at: usize, lane: Lane, error: &Error, nobody: bool) {
-        for (ticket, about) in self.calls.of(at) {
-            let waits = Lane::of(about.channel) != lane || self.remotes[at].caller.is_granted();
-            if waits && !nobody {
+    pub(super) fn unreachable(&mut self, at: usize, lane: Lane, error: &Error, peer_gone: bool) {
+        for (ticket, info) in self.calls.to_peer(at) {
+            let waits = Lane::of(info.channel) != lane || self.outbound[at].caller.is_granted();
+            if waits && !peer_gone {
                 continue;
             }
-            self.withdraw(ticket, &about);
-            self.calls.settle(ticket, Err(error.clone()), &mut self.errands.wakes);
+            self.withdraw(ticket, &info);
+            self.calls.complete(ticket, Err(error.clone()), &mut self.deferred.wakes);
         }
-        if nobody && self.remotes[at].links.is_empty() {
+        if peer_gone && self.outbound[at].links.is_empty() {
             self.new_session(at);
         }
     }
@@ -115,7 +115,7 @@ impl Engine {
     /// Starts a new session with a peer, because the other end of the old one is gone.
     pub(super) fn new_session(&mut self, at: usize) {
         let session = self.random();
-        let remote = &mut self.remotes[at];
+        let remote = &mut self.outbound[at];
         remote.session = session;
         remote.caller.drain();
         remote.initiator.drain();
@@ -123,91 +123,91 @@ impl Engine {
 
     /// Fails all pending calls and transfers to a peer.
     pub(super) fn fail_all(&mut self, at: usize, error: &Error) {
-        for (ticket, _) in self.calls.of(at) {
-            self.calls.settle(ticket, Err(error.clone()), &mut self.errands.wakes);
+        for (ticket, _) in self.calls.to_peer(at) {
+            self.calls.complete(ticket, Err(error.clone()), &mut self.deferred.wakes);
         }
-        self.remotes[at].queue.clear();
+        self.outbound[at].overflow.clear();
         self.new_session(at);
     }
 
     /// Closes all links to a peer and fails its pending calls.
-    fn end_remote(&mut self, at: usize, error: &Error) {
+    fn disconnect(&mut self, at: usize, error: &Error) {
         self.fail_all(at, error);
-        for id in std::mem::take(&mut self.remotes[at].links) {
+        for id in std::mem::take(&mut self.outbound[at].links) {
             self.drop_link(id, true);
         }
-        for number in self.remotes[at].setups() {
+        for number in self.outbound[at].setups() {
             self.drop_setup(number);
         }
-        for way in &mut self.remotes[at].ways {
-            (way.lanes, way.renewals) = ([LaneState::Idle; 2], [None; 2]);
+        for path in &mut self.outbound[at].paths {
+            (path.lanes, path.renewals) = ([LaneState::Idle; 2], [None; 2]);
         }
-        self.remotes[at].home = [None; 2];
-        self.tell(at);
+        self.outbound[at].primary = [None; 2];
+        self.publish_link_event(at);
     }
 
     /// Sets the addresses at which a peer is dialled.
     pub fn set_addresses(&mut self, peer: Peer, addresses: &[SocketAddr], now: Time) {
         let provider = self.inet_provider();
-        let at = self.remote(peer);
-        let remote = &self.remotes[at];
-        let known: Vec<SocketAddr> = remote.given.clone();
+        let at = self.outbound_index(peer);
+        let remote = &self.outbound[at];
+        let known: Vec<SocketAddr> = remote.addresses.clone();
         if known == addresses {
             return;
         }
         let moved = known.iter().any(|address| !addresses.contains(address));
         if moved {
-            self.leave(at);
+            self.close_old_links(at);
         }
-        let remote = &mut self.remotes[at];
-        remote.given = addresses.to_vec();
+        let remote = &mut self.outbound[at];
+        remote.addresses = addresses.to_vec();
         if moved {
-            remote.ways.clear();
+            remote.paths.clear();
         }
         for address in addresses {
-            let place = Place::Inet(*address);
-            if !remote.ways.iter().any(|way| way.place == place) {
-                remote.ways.push(Way::new(provider, place, &self.limits));
+            let place = PathAddress::Inet(*address);
+            if !remote.paths.iter().any(|path| path.address == place) {
+                remote.paths.push(PeerPath::new(provider, place, &self.limits));
             }
         }
         self.dial_wanted(at, now);
     }
 
     /// Closes the links to a peer whose address has changed. Its calls continue at the new address.
-    fn leave(&mut self, at: usize) {
-        let links = std::mem::take(&mut self.remotes[at].links);
+    fn close_old_links(&mut self, at: usize) {
+        let links = std::mem::take(&mut self.outbound[at].links);
         for id in links {
-            let remote = &mut self.remotes[at];
+            let remote = &mut self.outbound[at];
             remote.caller.link_lost(id);
             remote.initiator.link_lost(id);
             self.drop_link(id, true);
         }
-        let setups = self.remotes[at].setups();
+        let setups = self.outbound[at].setups();
         for number in setups {
             self.drop_setup(number);
         }
-        self.remotes[at].home = [None; 2];
-        self.settle_replies(at);
-        self.tell(at);
+        self.outbound[at].primary = [None; 2];
+        self.complete_calls(at);
+        self.publish_link_event(at);
     }
 
     /// Marks a peer as down or up.
     pub fn set_down(&mut self, peer: Peer, down: bool, now: Time) {
-        let at = self.remote(peer);
-        if std::mem::replace(&mut self.remotes[at].down, down) == down {
+        let at = self.outbound_index(peer);
+        if std::mem::replace(&mut self.outbound[at].down, down) == down {
             return;
         }
         if down {
-            self.end_remote(at, &Error::NodeDown(peer));
+            self.disconnect(at, &Error::NodeDown(peer));
         } else {
             self.dial_wanted(at, now);
         }
     }
 
     /// Keeps the link to a peer connected.
-    pub fn keep(&mut self, peer: Peer, now: Time) {
-        let at = self.remote(peer);
-        self.remotes[at].kept = true;
+    pub fn keep_connected(&mut self, peer: Peer, now: Time) {
+        let at = self.outbound_index(peer);
+        self.outbound[at].keep_connected = true;
         self.dial_wanted(at, now);
     }
 
@@ -215,7 +215,7 @@ impl Engine {
     pub fn forget(&mut self, peer: Peer) {
         let Some(at) = self.by_peer.remove(&peer) else { return };
         self.last_found = None;
-        self.end_remote(at, &Error::Closed);
-        self.remotes.try_remove(at);
+        self.disconnect(at, &Error::Closed);
+        self.outbound.try_remove(at);
     }
 }

@@ -1,7 +1,7 @@
 //! Builds the status report for operators.
 
 use super::Engine;
-use super::remote::{LaneState, Remote};
+use super::outbound::{LaneState, OutboundPeer};
 use crate::session::{Lane, LinkId};
 use crate::status::{ChannelStatus, LinkStatus, PeerStatus, RailState};
 use crate::{Priority, Status};
@@ -12,39 +12,39 @@ impl Engine {
     /// A snapshot of peers, links and counters.
     pub fn status(&self) -> Status {
         let mut peers: Vec<PeerStatus> =
-            self.remotes.iter().filter_map(|(at, remote)| self.peer(at, remote)).collect();
+            self.outbound.iter().filter_map(|(at, remote)| self.peer(at, remote)).collect();
         peers.sort_by_key(|peer| peer.peer);
         Status {
             local: self.identity.local,
             address: self.address(),
             peers,
-            accepted: self.guests.iter().map(|guest| guest.links.len()).sum(),
+            accepted: self.inbound.iter().map(|inbound| inbound.links.len()).sum(),
             half_open: self.setups.half_open(),
-            refused: self.gate.refused(),
+            refused: self.acceptor.refused(),
         }
     }
 
-    fn peer(&self, at: usize, remote: &Remote) -> Option<PeerStatus> {
+    fn peer(&self, at: usize, remote: &OutboundPeer) -> Option<PeerStatus> {
         let links: Vec<LinkStatus> = remote
-            .ways
+            .paths
             .iter()
-            .flat_map(|way| [(way, Lane::Urgent), (way, Lane::Bulk)])
-            .map(|(way, lane)| {
-                let (state, link) = match way.lanes[lane as usize] {
+            .flat_map(|path| [(path, Lane::Urgent), (path, Lane::Bulk)])
+            .map(|(path, lane)| {
+                let (state, link) = match path.lanes[lane as usize] {
                     LaneState::Idle => (RailState::Idle, None),
                     LaneState::Setup(_) => (RailState::Connecting, None),
-                    LaneState::Rest(_) => (RailState::Failed, None),
-                    LaneState::Up(link) if remote.home[lane as usize] == Some(link) => {
+                    LaneState::Backoff(_) => (RailState::Failed, None),
+                    LaneState::Up(link) if remote.primary[lane as usize] == Some(link) => {
                         (RailState::Calls, Some(link))
                     }
-                    LaneState::Up(link) if remote.best_up(lane) == Some(way.rank()) => {
+                    LaneState::Up(link) if remote.best_up(lane) == Some(path.rank()) => {
                         (RailState::Bulk, Some(link))
                     }
                     LaneState::Up(link) => (RailState::Standby, Some(link)),
                 };
                 LinkStatus {
-                    provider: way.provider,
-                    place: way.place.to_string(),
+                    provider: path.provider,
+                    place: path.address.to_string(),
                     lane,
                     state,
                     traffic: link.map(|link| self.traffic(link)).unwrap_or_default(),
@@ -56,13 +56,13 @@ impl Engine {
         });
         Some(PeerStatus {
             peer: remote.peer?,
-            address: remote.given.first().copied(),
-            connected: remote.home[Lane::Urgent as usize].is_some(),
+            address: remote.addresses.first().copied(),
+            connected: remote.primary[Lane::Urgent as usize].is_some(),
             down: remote.down,
             in_flight: self.calls.count(at),
             calls: remote.calls,
-            bytes_sent: remote.carried.bytes_sent + sent,
-            bytes_received: remote.carried.bytes_received + received,
+            bytes_sent: remote.closed_traffic.bytes_sent + sent,
+            bytes_received: remote.closed_traffic.bytes_received + received,
             links,
             channels: CHANNELS
                 .map(|channel| ChannelStatus {

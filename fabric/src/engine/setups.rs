@@ -8,7 +8,7 @@
 //! Invariant: an unauthenticated connection costs one socket for at most the handshake timeout.
 
 use crate::reactor::Token;
-use crate::setup::{Accepting, Dialled, Dialling, Opened};
+use crate::setup::{AcceptHandshake, AcceptResult, DialHandshake, DialResult};
 use crate::shm;
 use crate::{Peer, Refusal};
 use base::time::Time;
@@ -17,41 +17,41 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 /// The phase of a setup.
-pub enum Phase {
+pub enum SetupPhase {
     /// connect(2) is under way.
     Connecting,
     /// The dialling end's handshake.
-    Dialling(Box<Dialling>),
+    Dialling(Box<DialHandshake>),
     /// The accepting end's handshake.
-    Accepting(Box<Accepting>),
+    Accepting(Box<AcceptHandshake>),
     /// The welcome is being sent to the inbound peer with this index; then the link starts.
-    Welcoming(Box<Opened>, usize),
+    Welcoming(Box<AcceptResult>, usize),
     /// The dialling end tests the RDMA path.
-    Trying(Box<Proved>),
+    PathTest(Box<Authenticated>),
     /// The connection is to be relayed to this peer.
-    Onward(Peer),
+    Relay(Peer),
     /// The ends exchange shared memory descriptors.
-    Passing(Box<shm::Setup>, Box<Proved>),
+    ShmSetup(Box<shm::ShmSetup>, Box<Authenticated>),
 }
 
 /// The result of a successful handshake.
-pub enum Proved {
+pub enum Authenticated {
     /// At the dialling end.
-    Dialled(Dialled),
+    Dialled(DialResult),
     /// At the accepting end, with the inbound peer's index.
-    Opened(Opened, usize),
+    Accepted(AcceptResult, usize),
 }
 
 /// Which end dialled a connection.
 #[derive(Clone, Debug)]
-pub enum Whose {
+pub enum SetupOrigin {
     /// This end.
-    Ours {
+    Outbound {
         /// Index of the outbound peer.
         remote: usize,
     },
     /// The other end.
-    Theirs {
+    Inbound {
         /// Its address, for the log.
         from: String,
         /// It came over the Unix socket.
@@ -60,7 +60,7 @@ pub enum Whose {
 }
 
 /// A connection that is not a link yet.
-pub struct Setup {
+pub struct ConnectionSetup {
     /// A number that is never reused.
     pub number: u64,
     /// The connection's reactor token.
@@ -68,11 +68,11 @@ pub struct Setup {
     /// The socket; `None` once it is handed over.
     pub stream: Option<OwnedFd>,
     /// The deadline of the current phase.
-    pub late: Time,
+    pub deadline: Time,
     /// The current phase.
-    pub phase: Phase,
+    pub phase: SetupPhase,
     /// Which end dialled.
-    pub whose: Whose,
+    pub origin: SetupOrigin,
     /// Received bytes that are not parsed yet.
     pub input: Vec<u8>,
     /// Bytes waiting to be sent.
@@ -89,7 +89,7 @@ pub enum SetupError {
     /// One of the ends refuses the other.
     Refused(Refusal),
     /// The other end cannot carry a link on this path.
-    Useless(String),
+    Unsupported(String),
 }
 
 impl From<io::Error> for SetupError {
@@ -107,7 +107,7 @@ impl From<Refusal> for SetupError {
 /// The most bytes that a setup reads ahead: a link takes what follows the handshake.
 const INPUT_BYTES_MAX: usize = 64 << 10;
 
-impl Setup {
+impl ConnectionSetup {
     /// True once connect(2) has succeeded.
     ///
     /// # Errors
@@ -157,36 +157,36 @@ impl Setup {
 
 /// All setups, the oldest first.
 #[derive(Default)]
-pub struct Setups {
-    setups: BTreeMap<u64, Setup>,
+pub struct ConnectionSetups {
+    setups: BTreeMap<u64, ConnectionSetup>,
     last: u64,
 }
 
-impl Setups {
+impl ConnectionSetups {
     /// Allocates a setup number.
     pub fn number(&mut self) -> u64 {
         self.last += 1;
         self.last
     }
 
-    pub fn insert(&mut self, setup: Setup) {
+    pub fn insert(&mut self, setup: ConnectionSetup) {
         self.setups.insert(setup.number, setup);
     }
 
-    pub fn take(&mut self, number: u64) -> Option<Setup> {
+    pub fn take(&mut self, number: u64) -> Option<ConnectionSetup> {
         self.setups.remove(&number)
     }
 
     /// The number of accepted connections that are not authenticated yet.
     pub fn half_open(&self) -> usize {
-        self.setups.values().filter(|setup| matches!(setup.phase, Phase::Accepting(_))).count()
+        self.setups.values().filter(|setup| matches!(setup.phase, SetupPhase::Accepting(_))).count()
     }
 
     /// The oldest accepted connection that is not authenticated yet.
     pub fn oldest_half_open(&self) -> Option<u64> {
         self.setups
             .values()
-            .find(|setup| matches!(setup.phase, Phase::Accepting(_)))
+            .find(|setup| matches!(setup.phase, SetupPhase::Accepting(_)))
             .map(|setup| setup.number)
     }
 

@@ -1,13 +1,13 @@
 //! Dialling and accepting on a simulated network instead of sockets. The rest of the engine is unchanged.
 
-use super::links::Side;
-use super::remote::Place;
-use super::setups::{Phase, Proved, Setup, SetupError, Whose};
-use super::{Alarm, Engine, Entry};
+use super::links::LinkOwner;
+use super::outbound::PathAddress;
+use super::setups::{Authenticated, ConnectionSetup, SetupError, SetupOrigin, SetupPhase};
+use super::{Engine, TimerEvent, TokenOwner};
 use crate::provider::Provider;
 use crate::session::Lane;
-use crate::setup::{Dialled, Open, RecordKeys, VERSION_MAX, Welcome};
-use crate::sim::{Arrival, End, Path, SimLink, Wire};
+use crate::setup::{DialResult, Open, RecordKeys, VERSION_MAX, Welcome};
+use crate::sim::{ConnectionEnd, Path, SimEvent, SimLink, SimWire};
 use crate::{Config, Error, Peer};
 use base::time::Time;
 use parking_lot::Mutex;
@@ -16,8 +16,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// An engine's attachment to a simulated network.
-pub struct Simulated {
-    pub wire: Arc<Mutex<Wire>>,
+pub struct SimAttachment {
+    pub wire: Arc<Mutex<SimWire>>,
     pub address: SocketAddr,
 }
 
@@ -26,11 +26,11 @@ impl Engine {
     ///
     /// # Errors
     /// The system gives no descriptors.
-    pub fn simulated(config: Config, wire: Arc<Mutex<Wire>>) -> Result<Engine, Error> {
+    pub fn simulated(config: Config, wire: Arc<Mutex<SimWire>>) -> Result<Engine, Error> {
         let address = config.listen;
         let config = Config { providers: vec![Provider::Sim], ..config };
-        let mut engine = Engine::unheard(config)?;
-        engine.simulated = Some(Simulated { wire, address });
+        let mut engine = Engine::without_listeners(config)?;
+        engine.simulated = Some(SimAttachment { wire, address });
         Ok(engine)
     }
 
@@ -41,89 +41,90 @@ impl Engine {
 
     /// Dials on the simulated network. False if the engine is not simulated or the setup is gone.
     pub(super) fn dial_simulated(&mut self, at: usize, number: u64, now: Time) -> bool {
-        let Ok(terms) = self.terms(at, number) else { return false };
-        let Some(Simulated { wire, address }) = &self.simulated else { return false };
-        let Some((way, _)) = self.remotes[at].way_of_setup(number) else { return false };
-        let remote = &self.remotes[at];
-        let (to, by) = match remote.ways[way].place {
-            Place::Inet(to) => (Some(to), None),
-            Place::Round(by) => (remote.given.first().copied(), Some(by)),
-            Place::Unix(_) => (None, None),
+        let Ok(terms) = self.open_message(at, number) else { return false };
+        let Some(SimAttachment { wire, address }) = &self.simulated else { return false };
+        let Some((path, _)) = self.outbound[at].path_of_setup(number) else { return false };
+        let remote = &self.outbound[at];
+        let (to, relay) = match remote.paths[path].address {
+            PathAddress::Inet(to) => (Some(to), None),
+            PathAddress::Relay(relay) => (remote.addresses.first().copied(), Some(relay)),
+            PathAddress::Unix(_) => (None, None),
         };
         if let Some(to) = to {
-            wire.lock().dial(Path { from: *address, by, to }, self.identity.local, number, terms);
-            self.timers.set(now + self.limits.connect, Alarm::Setup(number));
+            wire.lock().dial(Path { from: *address, relay, to }, self.identity.local, number, terms);
+            self.timers.set(now + self.limits.connect, TimerEvent::Setup(number));
         }
         true
     }
 
     /// Handles the timeout of a simulated dial.
-    pub(super) fn simulated_is_late(&mut self, number: u64, now: Time) {
+    pub(super) fn simulated_dial_timed_out(&mut self, number: u64, now: Time) {
         if let Some(at) = self.remote_of_setup(number) {
             self.dial_failed(at, number, SetupError::Io(io::Error::from(io::ErrorKind::TimedOut)), now);
         }
     }
 
     fn remote_of_setup(&mut self, number: u64) -> Option<usize> {
-        self.remotes.iter_mut().find_map(|(at, remote)| remote.way_of_setup(number).map(|_| at))
+        self.outbound.iter_mut().find_map(|(at, remote)| remote.path_of_setup(number).map(|_| at))
     }
 
     /// Handles an event of the simulated network.
-    pub fn arrive(&mut self, arrival: Arrival, now: Time) {
+    pub fn arrive(&mut self, arrival: SimEvent, now: Time) {
         match arrival {
-            Arrival::Dialled { path, peer, setup, open } if path.to != self.address() => {
-                if let Some(Simulated { wire, .. }) = &self.simulated {
-                    wire.lock().pass_on(path, peer, setup, open);
+            SimEvent::Dialled { path, peer, setup, open } if path.to != self.address() => {
+                if let Some(SimAttachment { wire, .. }) = &self.simulated {
+                    wire.lock().forward_dial(path, peer, setup, open);
                 }
             }
-            Arrival::Dialled { path, peer, setup, open } => self.dialled_by(path, peer, setup, &open),
-            Arrival::Welcomed { setup, peer, welcome, end } => {
+            SimEvent::Dialled { path, peer, setup, open } => self.dialled_by(path, peer, setup, &open),
+            SimEvent::Welcomed { setup, peer, welcome, end } => {
                 self.welcomed_by(setup, peer, welcome, end, now)
             }
-            Arrival::Refused { setup } => {
+            SimEvent::Refused { setup } => {
                 if let Some(at) = self.remote_of_setup(setup) {
                     let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
                     self.dial_failed(at, setup, SetupError::Io(refused), now);
                 }
             }
-            Arrival::Frames { .. } => self.links.all_again(),
+            SimEvent::Frames { .. } => self.links.queue_all(),
         }
     }
 
     fn dialled_by(&mut self, path: Path, peer: Peer, setup: u64, open: &Open) {
-        let welcome = self.granted(peer, open);
+        let welcome = self.grant_session(peer, open);
         let Some(wire) = self.simulated.as_ref().map(|simulated| simulated.wire.clone()) else { return };
         let end = wire.lock().welcome(path, setup, self.identity.local, welcome);
-        let Some(guest) = self.guests.known(peer, open.session) else { return };
+        let Some(inbound) = self.inbound.index_of(peer, open.session) else { return };
         let lane = if open.lane == 0 { Lane::Urgent } else { Lane::Bulk };
-        let token = self.token(Entry::Setup(0));
-        let id = self.links.insert(Box::new(SimLink::new(wire, end)), Side::In(guest), lane, token);
-        self.entries[token.0 as usize] = Entry::Link(id);
-        self.guest_linked(guest, id);
+        let token = self.token(TokenOwner::Setup(0));
+        let id =
+            self.links.insert(Box::new(SimLink::new(wire, end)), LinkOwner::Inbound(inbound), lane, token);
+        self.entries[token.0 as usize] = TokenOwner::Link(id);
+        self.add_inbound_link(inbound, id);
     }
 
-    fn welcomed_by(&mut self, number: u64, peer: Peer, welcome: Welcome, end: End, now: Time) {
+    fn welcomed_by(&mut self, number: u64, peer: Peer, welcome: Welcome, end: ConnectionEnd, now: Time) {
         let Some(wire) = self.simulated.as_ref().map(|simulated| simulated.wire.clone()) else { return };
         let link = SimLink::new(wire, end);
         // If the setup has already timed out, the link is dropped.
         let Some(at) = self.remote_of_setup(number) else { return };
-        let Some((_, lane)) = self.remotes[at].way_of_setup(number) else { return };
-        let token = self.token(Entry::Setup(number));
-        let setup = Setup {
+        let Some((_, lane)) = self.outbound[at].path_of_setup(number) else { return };
+        let token = self.token(TokenOwner::Setup(number));
+        let setup = ConnectionSetup {
             number,
             token,
             stream: None,
-            late: now,
-            phase: Phase::Connecting,
-            whose: Whose::Ours { remote: at },
+            deadline: now,
+            phase: SetupPhase::Connecting,
+            origin: SetupOrigin::Outbound { remote: at },
             input: Vec::new(),
             output: Vec::new(),
             ended: false,
         };
         let keys = RecordKeys { send: [0; 32], receive: [0; 32] };
-        let proved = Proved::Dialled(Dialled { peer, version: VERSION_MAX, welcome, keys });
-        match self.check(&setup, &proved) {
-            Ok(()) => self.linked(setup, Box::new(link), proved, lane, now),
+        let authenticated = Authenticated::Dialled(DialResult { peer, version: VERSION_MAX, welcome, keys });
+        match self.check_peer(&setup, &authenticated) {
+            Ok(()) => self.add_link(setup, Box::new(link), authenticated, lane, now),
             Err(error) => {
                 drop(link);
                 self.setup_failed(setup, error, now);

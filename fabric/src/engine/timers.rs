@@ -6,46 +6,46 @@ use std::collections::BinaryHeap;
 
 /// What to do when a timer fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Alarm {
+pub enum TimerEvent {
     /// Redial the outbound peer with this index.
     Dial(usize),
     /// Time out the setup with this number.
     Setup(u64),
     /// Expire the inbound session with this id, if it has no links.
-    Guest(u64),
+    SessionExpiry(u64),
     /// Resume accepting connections.
     Accept,
     /// Check for stuck RDMA operations.
-    Devices,
+    StallCheck,
     /// Search for RDMA ports.
     Hotplug,
     /// Check for unresponsive links.
-    Unheard,
+    SilenceCheck,
 }
 
 /// Timers ordered by due time.
 #[derive(Debug, Default)]
 pub struct Timers {
-    alarms: BinaryHeap<Reverse<(Time, Alarm)>>,
+    heap: BinaryHeap<Reverse<(Time, TimerEvent)>>,
 }
 
 impl Timers {
     /// Sets a timer. Timers cannot be cancelled, so each handler checks whether its event still applies.
-    pub fn set(&mut self, at: Time, alarm: Alarm) {
-        self.alarms.push(Reverse((at, alarm)));
+    pub fn set(&mut self, at: Time, timer: TimerEvent) {
+        self.heap.push(Reverse((at, timer)));
     }
 
     /// Removes and returns the next timer that is due.
-    pub fn due(&mut self, now: Time) -> Option<Alarm> {
-        let Reverse((at, _)) = self.alarms.peek()?;
+    pub fn due(&mut self, now: Time) -> Option<TimerEvent> {
+        let Reverse((at, _)) = self.heap.peek()?;
         if *at > now {
             return None;
         }
-        self.alarms.pop().map(|Reverse((_, alarm))| alarm)
+        self.heap.pop().map(|Reverse((_, timer))| timer)
     }
 
     /// When the next timer is due.
     pub fn next(&self) -> Option<Time> {
-        self.alarms.peek().map(|Reverse((at, _))| *at)
+        self.heap.peek().map(|Reverse((at, _))| *at)
     }
 }

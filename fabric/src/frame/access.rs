@@ -28,7 +28,7 @@ pub struct Access {
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
-struct Raw {
+struct RawAccess {
     region: U64,
     token: U64,
     epoch: U32,
@@ -43,7 +43,7 @@ const NOTIFY: u32 = 1;
 impl Access {
     /// The wire encoding.
     pub fn encode(&self) -> [u8; ACCESS_BYTES] {
-        let raw = Raw {
+        let raw = RawAccess {
             region: U64::new(self.region),
             token: U64::new(self.token),
             epoch: U32::new(self.epoch),
@@ -60,7 +60,7 @@ impl Access {
     /// # Errors
     /// An unknown flag, or a range that overflows or does not contain `at`.
     pub fn decode(bytes: &[u8; ACCESS_BYTES]) -> Result<Access, WireError> {
-        let raw: Raw = zerocopy::transmute!(*bytes);
+        let raw: RawAccess = zerocopy::transmute!(*bytes);
         if raw.flags.get() & !NOTIFY != 0 {
             return Err(WireError("invalid access flag"));
         }
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn an_access_is_drawn_as_it_is_written() {
-        assert_eq!(size_of::<Raw>(), ACCESS_BYTES);
+        assert_eq!(size_of::<RawAccess>(), ACCESS_BYTES);
         let access = Access { region: 1, token: 2, epoch: 3, notify: true, offset: 4, length: 6, at: 5 };
         let numbers: Vec<u8> = access.encode().iter().copied().filter(|byte| *byte != 0).collect();
         assert_eq!(numbers, [1, 2, 3, 1, 4, 6, 5]);

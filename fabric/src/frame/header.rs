@@ -123,7 +123,7 @@ pub struct Header {
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
-struct Raw {
+struct RawHeader {
     kind: u8,
     channel: u8,
     service: U16,
@@ -188,7 +188,7 @@ impl Header {
     /// The wire encoding.
     #[inline]
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        let raw = Raw {
+        let raw = RawHeader {
             kind: self.kind as u8,
             channel: self.channel as u8,
             service: U16::new(self.service.0),
@@ -210,7 +210,7 @@ impl Header {
     /// An unknown value, or a length above the maximum.
     #[inline]
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Header, WireError> {
-        let raw: Raw = zerocopy::transmute!(*bytes);
+        let raw: RawHeader = zerocopy::transmute!(*bytes);
         let kind = *KINDS.get(usize::from(raw.kind)).ok_or(WireError("invalid frame kind"))?;
         let channel = *CHANNELS.get(usize::from(raw.channel)).ok_or(WireError("invalid channel"))?;
         let verdict = *VERDICTS.get(usize::from(raw.verdict)).ok_or(WireError("invalid status"))?;
@@ -275,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_header_is_drawn_as_it_is_written() {
-        assert_eq!(size_of::<Raw>(), HEADER_BYTES);
+        assert_eq!(size_of::<RawHeader>(), HEADER_BYTES);
         let header = Header {
             service: ServiceId(0x0102),
             verdict: Verdict::Crashed,

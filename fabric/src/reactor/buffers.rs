@@ -18,12 +18,12 @@ const SEND_BYTES: usize = 4 << 10;
 
 /// A pool of send and receive buffers.
 #[derive(Default)]
-pub struct Buffers {
+pub struct BufferPool {
     receive: Mutex<Vec<BytesMut>>,
     send: Mutex<Vec<Vec<u8>>>,
 }
 
-impl Buffers {
+impl BufferPool {
     /// An empty receive buffer with spare capacity. Received data may be handed out as slices of it; the memory is reused once
     /// all of them are dropped.
     pub fn borrow_receive(&self) -> BytesMut {
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn a_buffer_comes_back_and_hoards_do_not_grow() {
-        let buffers = Buffers::default();
+        let buffers = BufferPool::default();
         let mut send = buffers.borrow_send();
         send.extend_from_slice(&[1; 9000]);
         let (place, room) = (send.as_ptr(), send.capacity());
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_full_buffer_is_used_again_when_nothing_of_it_is_held() {
-        let buffers = Buffers::default();
+        let buffers = BufferPool::default();
         let mut first = buffers.borrow_receive();
         first.resize(first.capacity(), 7);
         let place = first.as_ptr();

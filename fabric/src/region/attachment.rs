@@ -18,7 +18,7 @@ pub trait Attachment: Any + Send + Sync {
 
 /// Identifies a registration by its device and its kind of access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeviceUse {
+pub struct RegistrationId {
     /// The device's number in this process.
     pub device: u32,
     /// True for remote access: the registration ends when the region is revoked or dropped. False if it serves only this end's
@@ -28,15 +28,15 @@ pub struct DeviceUse {
 
 /// The registrations of one memory.
 #[derive(Default)]
-pub(super) struct Attachments(Mutex<Vec<(DeviceUse, Arc<dyn Attachment>)>>);
+pub(super) struct Attachments(Mutex<Vec<(RegistrationId, Arc<dyn Attachment>)>>);
 
 impl Attachments {
-    pub(super) fn find(&self, which: DeviceUse) -> Option<Arc<dyn Attachment>> {
+    pub(super) fn find(&self, which: RegistrationId) -> Option<Arc<dyn Attachment>> {
         self.0.lock().iter().find(|(known, _)| *known == which).map(|(_, attachment)| attachment.clone())
     }
 
     /// Adds a registration. False if this device and use already have one, or there are too many.
-    pub(super) fn add(&self, which: DeviceUse, attachment: Arc<dyn Attachment>) -> bool {
+    pub(super) fn add(&self, which: RegistrationId, attachment: Arc<dyn Attachment>) -> bool {
         let mut all = self.0.lock();
         if all.len() >= ATTACHMENTS_MAX || all.iter().any(|(known, _)| *known == which) {
             return false;
@@ -46,7 +46,7 @@ impl Attachments {
     }
 
     /// Ends the registrations for remote access. False if one could not be ended; it then stays.
-    pub(super) fn conceal(&self) -> bool {
+    pub(super) fn end_remote_access(&self) -> bool {
         self.end(|which| which.exposed)
     }
 
@@ -54,7 +54,7 @@ impl Attachments {
         self.end(|_| true)
     }
 
-    fn end(&self, chosen: impl Fn(&DeviceUse) -> bool) -> bool {
+    fn end(&self, chosen: impl Fn(&RegistrationId) -> bool) -> bool {
         let mut all = self.0.lock();
         all.retain(|(which, attachment)| !chosen(which) || !attachment.end());
         !all.iter().any(|(which, _)| chosen(which))

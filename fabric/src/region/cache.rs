@@ -16,25 +16,25 @@ const CLASS_BYTES_MIN: usize = 4 << 10;
 /// The number of size classes; the largest is 1 GiB. Longer memory is never cached.
 const CLASSES_MAX: usize = 19;
 
-struct Kept {
+struct CachedMemory {
     memory: Arc<Memory>,
     /// The insertion count when it was cached, for evicting the oldest.
     since: u64,
 }
 
 /// A cache of unused memory with its registrations.
-pub struct Registrations {
+pub struct RegistrationCache {
     /// The oldest of each class first.
-    classes: [VecDeque<Kept>; CLASSES_MAX],
+    classes: [VecDeque<CachedMemory>; CLASSES_MAX],
     bytes: usize,
     bytes_max: usize,
-    comings: u64,
+    insertions: u64,
 }
 
-impl Registrations {
+impl RegistrationCache {
     /// A cache of at most `bytes_max` bytes.
-    pub fn new(bytes_max: usize) -> Registrations {
-        Registrations { classes: Default::default(), bytes: 0, bytes_max, comings: 0 }
+    pub fn new(bytes_max: usize) -> RegistrationCache {
+        RegistrationCache { classes: Default::default(), bytes: 0, bytes_max, insertions: 0 }
     }
 
     /// Memory of at least `length` bytes: from the cache, with its registrations and old contents, or else new.
@@ -58,9 +58,9 @@ impl Registrations {
         if !memory.conceal() || memory.file_offset().is_some() {
             return;
         }
-        self.comings += 1;
+        self.insertions += 1;
         self.bytes += length;
-        self.classes[class].push_back(Kept { memory, since: self.comings });
+        self.classes[class].push_back(CachedMemory { memory, since: self.insertions });
         while self.bytes > self.bytes_max {
             self.drop_oldest();
         }
@@ -82,7 +82,7 @@ impl Registrations {
     }
 
     fn drop_oldest(&mut self) {
-        let age = |class: &&mut VecDeque<Kept>| class.front().map_or(u64::MAX, |kept| kept.since);
+        let age = |class: &&mut VecDeque<CachedMemory>| class.front().map_or(u64::MAX, |kept| kept.since);
         let oldest = self.classes.iter_mut().min_by_key(age).and_then(VecDeque::pop_front);
         match oldest {
             Some(kept) => self.bytes -= kept.memory.length(),
@@ -100,7 +100,7 @@ fn class(length: usize) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::attachment::{Attachment, DeviceUse};
+    use super::super::attachment::{Attachment, RegistrationId};
     use super::super::memory::Span;
     use super::*;
 
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn memory_comes_back_once_nobody_holds_it() {
-        let mut kept = Registrations::new(64 * K);
+        let mut kept = RegistrationCache::new(64 * K);
         let memory = kept.obtain(5 * K).unwrap();
         assert_eq!(memory.length(), 8 * K);
         let (span, address) = (Span::of(&memory, 0, 1).unwrap(), memory.address());
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_oldest_goes_first_when_it_is_too_much() {
-        let mut kept = Registrations::new(16 * K);
+        let mut kept = RegistrationCache::new(16 * K);
         let [first, second, third] = [4 * K, 8 * K, 8 * K].map(|length| kept.obtain(length).unwrap());
         let addresses = [second.address(), third.address()];
         for memory in [first, second, third] {
@@ -141,9 +141,9 @@ mod tests {
         assert_eq!(kept.bytes(), 0, "longer than all that may be kept");
     }
 
-    struct Stubborn;
+    struct FailingDeregistration;
 
-    impl Attachment for Stubborn {
+    impl Attachment for FailingDeregistration {
         fn end(&self) -> bool {
             false
         }
@@ -151,9 +151,9 @@ mod tests {
 
     #[test]
     fn memory_that_a_device_does_not_let_go_is_not_used_again() {
-        let mut kept = Registrations::new(64 * K);
+        let mut kept = RegistrationCache::new(64 * K);
         let memory = kept.obtain(4 * K).unwrap();
-        assert!(memory.attach(DeviceUse { device: 0, exposed: true }, Arc::new(Stubborn)));
+        assert!(memory.attach(RegistrationId { device: 0, exposed: true }, Arc::new(FailingDeregistration)));
         kept.give(memory);
         assert_eq!(kept.bytes(), 0);
     }

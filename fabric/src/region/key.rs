@@ -74,7 +74,7 @@ pub struct RemoteKey {
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
-struct Raw {
+struct RawKey {
     node: U32,
     role: u8,
     rights: u8,
@@ -127,7 +127,7 @@ impl RemoteKey {
         let address = |device: Option<DeviceKey>| U64::new(device.map_or(0, |device| device.at.address));
         let rkey = |device: Option<DeviceKey>| U32::new(device.map_or(0, |device| device.at.rkey));
         let [first, second] = self.devices;
-        let raw = Raw {
+        let raw = RawKey {
             node: U32::new(self.owner.node.0),
             role: match self.owner.role {
                 Role::Control => 0,
@@ -152,7 +152,7 @@ impl RemoteKey {
     /// # Errors
     /// An unknown role or right, a duplicate rail, or a non-zero unused field.
     pub fn decode(bytes: &[u8; KEY_BYTES]) -> Result<RemoteKey, KeyError> {
-        let raw: Raw = zerocopy::transmute!(*bytes);
+        let raw: RawKey = zerocopy::transmute!(*bytes);
         let role = match raw.role {
             0 => Role::Control,
             1 => Role::Data,
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_key_is_drawn_as_it_is_written() {
-        assert_eq!(size_of::<Raw>(), KEY_BYTES);
+        assert_eq!(size_of::<RawKey>(), KEY_BYTES);
         let mut key = RemoteKey {
             owner: Peer { node: NodeId(1), role: Role::Data },
             region: 7,

@@ -1,7 +1,7 @@
 //! The memory of a region.
 #![allow(unsafe_code)]
 
-use super::attachment::{Attachment, Attachments, DeviceUse};
+use super::attachment::{Attachment, Attachments, RegistrationId};
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, ftruncate, memfd_create};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use std::fmt;
@@ -95,20 +95,20 @@ impl Memory {
     }
 
     /// The registration for this device and use.
-    pub fn attached(&self, which: DeviceUse) -> Option<Arc<dyn Attachment>> {
+    pub fn attached(&self, which: RegistrationId) -> Option<Arc<dyn Attachment>> {
         self.attachments.find(which)
     }
 
     /// Keeps a device's registration of this memory for as long as the memory lives or until [`Memory::conceal`]. False (and the
     /// registration is not kept, so the caller ends it) if there is one for this use already, or too many.
-    pub fn attach(&self, which: DeviceUse, attachment: Arc<dyn Attachment>) -> bool {
+    pub fn attach(&self, which: RegistrationId, attachment: Arc<dyn Attachment>) -> bool {
         self.attachments.add(which, attachment)
     }
 
     /// Ends all registrations for remote access. If this returns true, no peer's device touches the memory any more; if false,
     /// that is unknown, and the memory must not be reused.
     pub fn conceal(&self) -> bool {
-        self.attachments.conceal()
+        self.attachments.end_remote_access()
     }
 }
 
@@ -235,7 +235,7 @@ mod tests {
         let memory = Memory::new(1).unwrap();
         let both: [Arc<Registered>; 2] =
             std::array::from_fn(|_| Arc::new(Registered(false.into(), true.into())));
-        let [own, exposed] = [false, true].map(|exposed| DeviceUse { device: 3, exposed });
+        let [own, exposed] = [false, true].map(|exposed| RegistrationId { device: 3, exposed });
         assert!(memory.attach(own, both[0].clone()) && memory.attach(exposed, both[1].clone()));
         assert!(!memory.attach(own, both[1].clone()), "one for each use");
         both[1].1.store(false, Relaxed);

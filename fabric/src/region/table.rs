@@ -27,7 +27,7 @@ impl fmt::Display for RegionId {
 
 /// Why a key could not be granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotGranted {
+pub enum GrantError {
     /// No such region, or it was dropped.
     #[error("the region is gone")]
     Gone,
@@ -59,7 +59,7 @@ struct Region {
 #[derive(Debug, Default)]
 struct Slot {
     /// The slot's generation: how many regions used it before.
-    former: u64,
+    generation: u64,
     region: Option<Region>,
 }
 
@@ -94,7 +94,7 @@ impl Regions {
         };
         let slot = &mut self.slots[at];
         slot.region = Some(Region { memory, length, epoch: 1, grants: Vec::new(), arrivals: 0 });
-        Some(RegionId(slot.former << SLOT_BITS | at as u64))
+        Some(RegionId(slot.generation << SLOT_BITS | at as u64))
     }
 
     /// Removes a region, which invalidates its keys, and returns its memory. As after [`Regions::revoke`], transfers in flight
@@ -102,7 +102,7 @@ impl Regions {
     pub fn unregister(&mut self, id: RegionId) -> Option<Arc<Memory>> {
         let at = self.index(id)?;
         let slot = &mut self.slots[at];
-        slot.former += 1;
+        slot.generation += 1;
         self.free.push(at);
         slot.region.take().map(|region| region.memory)
     }
@@ -118,9 +118,9 @@ impl Regions {
         peer: Peer,
         rights: Rights,
         token: u64,
-    ) -> Result<RemoteKey, NotGranted> {
+    ) -> Result<RemoteKey, GrantError> {
         let owner = self.owner;
-        let region = self.region_mut(id).ok_or(NotGranted::Gone)?;
+        let region = self.region_mut(id).ok_or(GrantError::Gone)?;
         let same = region.grants.iter().find(|grant| grant.peer == peer && grant.rights == rights);
         let token = match same {
             Some(grant) => grant.token,
@@ -146,7 +146,7 @@ impl Regions {
     pub fn check(&self, peer: Peer, access: &Access, write: bool) -> Result<Span, Verdict> {
         let Some(region) = self.region(RegionId(access.region)) else {
             let slot = self.slots.get(access.region as usize % REGIONS_MAX);
-            let was = slot.is_some_and(|slot| access.region >> SLOT_BITS < slot.former);
+            let was = slot.is_some_and(|slot| access.region >> SLOT_BITS < slot.generation);
             return Err(if was { Verdict::Revoked } else { Verdict::Denied });
         };
         if access.epoch < region.epoch {
@@ -207,7 +207,7 @@ impl Regions {
     fn index(&self, id: RegionId) -> Option<usize> {
         let at = id.0 as usize % REGIONS_MAX;
         let slot = self.slots.get(at)?;
-        (slot.region.is_some() && slot.former == id.0 >> SLOT_BITS).then_some(at)
+        (slot.region.is_some() && slot.generation == id.0 >> SLOT_BITS).then_some(at)
     }
 
     fn region(&self, id: RegionId) -> Option<&Region> {
@@ -221,13 +221,13 @@ impl Regions {
 
 impl Region {
     /// Adds a grant and returns its token.
-    fn add(&mut self, grant: Grant) -> Result<u64, NotGranted> {
+    fn add(&mut self, grant: Grant) -> Result<u64, GrantError> {
         if self.grants.len() >= GRANTS_MAX {
-            return Err(NotGranted::TooMany);
+            return Err(GrantError::TooMany);
         }
         let token = grant.token;
         match self.grants.binary_search_by_key(&token, |grant| grant.token) {
-            Ok(_) => Err(NotGranted::TokenInUse),
+            Ok(_) => Err(GrantError::TokenInUse),
             Err(at) => {
                 self.grants.insert(at, grant);
                 Ok(token)
@@ -284,7 +284,7 @@ mod tests {
         assert_eq!(regions.check(peer(2), &access(&old, 0, 1), true).unwrap_err(), Verdict::Revoked);
         assert!(regions.check(peer(2), &access(&new, 0, 1), true).is_ok());
         assert!(regions.unregister(id).is_some() && regions.unregister(id).is_none());
-        assert_eq!(regions.grant(id, peer(2), Rights::ALL, 1), Err(NotGranted::Gone));
+        assert_eq!(regions.grant(id, peer(2), Rights::ALL, 1), Err(GrantError::Gone));
         let next = regions.register(Memory::new(1).unwrap(), 1).unwrap();
         assert_ne!(next, id);
         assert_eq!(regions.check(peer(2), &access(&new, 0, 1), true).unwrap_err(), Verdict::Revoked);
@@ -299,10 +299,10 @@ mod tests {
         for node in 0..GRANTS_MAX as u32 {
             regions.grant(id, peer(node), Rights::ALL, u64::from(node)).unwrap();
         }
-        assert_eq!(regions.grant(id, peer(9999), Rights::ALL, 1 << 40), Err(NotGranted::TooMany));
+        assert_eq!(regions.grant(id, peer(9999), Rights::ALL, 1 << 40), Err(GrantError::TooMany));
         regions.revoke(id);
         assert!(regions.grant(id, peer(9999), Rights::ALL, 1).is_ok());
-        assert_eq!(regions.grant(id, peer(9998), Rights::ALL, 1), Err(NotGranted::TokenInUse));
+        assert_eq!(regions.grant(id, peer(9998), Rights::ALL, 1), Err(GrantError::TokenInUse));
         assert!(regions.span(id, 4999, 1).is_some() && regions.span(id, 5000, 1).is_none());
     }
 }

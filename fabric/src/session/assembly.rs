@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 /// Splits the payload of a single-frame message into head and bulk.
 #[inline]
-pub(super) fn whole(header: &Header, mut body: Bytes) -> Result<Message, WireError> {
+pub(super) fn split_message(header: &Header, mut body: Bytes) -> Result<Message, WireError> {
     let head = header.head as usize;
     if body.len() != head + header.bulk as usize {
         return Err(WireError("frame length mismatch"));

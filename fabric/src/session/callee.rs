@@ -15,7 +15,7 @@ use channel::Channel;
 
 /// Identifies a started request within its session; passed back with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Turn {
+pub struct RequestHandle {
     channel: Priority,
     slot: u16,
     /// KiB of credit returned to the peer when the request is served.
@@ -23,7 +23,7 @@ pub struct Turn {
     sequence: u64,
 }
 
-impl Turn {
+impl RequestHandle {
     /// The channel of the request.
     pub fn channel(&self) -> Priority {
         self.channel
@@ -37,9 +37,9 @@ impl Turn {
 
 /// A request that is next in sequence and must be started.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Start {
+pub struct ReadyRequest {
     /// The handle to pass to [`Callee::answered`].
-    pub turn: Turn,
+    pub turn: RequestHandle,
     /// The service to call.
     pub service: ServiceId,
     /// The request's payload.
@@ -80,7 +80,7 @@ impl Callee {
         link: LinkId,
         header: &Header,
         body: Bytes,
-        out: &mut Vec<Start>,
+        out: &mut Vec<ReadyRequest>,
     ) -> Result<(), WireError> {
         let before = out.len();
         let outcome = self.channels[header.channel as usize].received(link, header, body, out);
@@ -91,7 +91,7 @@ impl Callee {
     /// Stores the reply to a started request; call it once for each. The message is dropped if the request was one-way or
     /// cancelled.
     #[inline]
-    pub fn answered(&mut self, turn: Turn, verdict: Verdict, message: Message) {
+    pub fn answered(&mut self, turn: RequestHandle, verdict: Verdict, message: Message) {
         self.in_service -= 1;
         self.channels[turn.channel as usize].answered(turn, verdict, message);
     }

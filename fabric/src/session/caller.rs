@@ -18,7 +18,7 @@ const CONFIRMED_FROM: u16 = 3;
 
 /// A request to send to the peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outgoing {
+pub struct OutgoingRequest {
     /// The engine's id for the call.
     pub ticket: Ticket,
     /// The service to call.
@@ -86,7 +86,7 @@ impl Caller {
     /// # Errors
     /// The channel's queue is full: the request is returned.
     #[inline]
-    pub fn submit(&mut self, request: Outgoing) -> Result<(), Outgoing> {
+    pub fn submit(&mut self, request: OutgoingRequest) -> Result<(), OutgoingRequest> {
         let channel = &mut self.channels[request.channel as usize];
         if channel.waiting() >= self.waiting_max {
             return Err(request);
@@ -99,10 +99,10 @@ impl Caller {
     #[inline]
     pub fn next(&mut self, lane: Lane, link: LinkId) -> Option<Frame> {
         let [urgent, other] = lane.channels().map(|channel| channel as usize);
-        if let Some(notice) = self.channels[urgent].next_notice(link) {
+        if let Some(notice) = self.channels[urgent].next_control_frame(link) {
             return Some(notice);
         }
-        if let Some(notice) = self.channels[other].next_notice(link) {
+        if let Some(notice) = self.channels[other].next_control_frame(link) {
             return Some(notice);
         }
         self.channels[urgent].next_request(link).or_else(|| self.channels[other].next_request(link))
@@ -113,15 +113,15 @@ impl Caller {
     pub fn next_rest(&mut self, lane: Lane, link: LinkId) -> Option<Frame> {
         let [urgent, other] = lane.channels().map(|channel| channel as usize);
         for channel in [urgent, other] {
-            if let Some(notice) = self.channels[channel].next_notice(link) {
+            if let Some(notice) = self.channels[channel].next_control_frame(link) {
                 return Some(notice);
             }
         }
-        self.channels[urgent].next_rest(link).or_else(|| self.channels[other].next_rest(link))
+        self.channels[urgent].next_chunk(link).or_else(|| self.channels[other].next_chunk(link))
     }
 
     /// Takes out the requests of which no byte was sent, in their order.
-    pub fn take_unsent(&mut self) -> Vec<Outgoing> {
+    pub fn take_unsent(&mut self) -> Vec<OutgoingRequest> {
         self.channels.iter_mut().flat_map(Channel::take_unsent).collect()
     }
 

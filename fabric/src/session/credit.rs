@@ -23,16 +23,16 @@ fn weight(bytes: u64, window: u32) -> u32 {
 }
 
 /// The caller's credit account.
-pub(super) struct Purse {
+pub(super) struct SenderCredit {
     window: u32,
     spent: u32,
     allowed: u32,
 }
 
-impl Purse {
-    pub(super) fn new(granted_kib: u32) -> Purse {
+impl SenderCredit {
+    pub(super) fn new(granted_kib: u32) -> SenderCredit {
         let window = window(granted_kib);
-        Purse { window, spent: 0, allowed: window }
+        SenderCredit { window, spent: 0, allowed: window }
     }
 
     /// The remaining credit in KiB.
@@ -55,7 +55,7 @@ impl Purse {
 
     /// Applies the callee's cumulative credit limit. Updates may arrive out of order.
     #[inline]
-    pub(super) fn told(&mut self, credit: u32) -> Result<(), WireError> {
+    pub(super) fn update(&mut self, credit: u32) -> Result<(), WireError> {
         if ahead(credit, self.allowed) <= 0 {
             return Ok(());
         }
@@ -68,7 +68,7 @@ impl Purse {
 }
 
 /// The callee's account of the credit used and returned.
-pub(super) struct Till {
+pub(super) struct ReceiverCredit {
     window: u32,
     charged: u32,
     allowed: u32,
@@ -76,10 +76,10 @@ pub(super) struct Till {
     due: bool,
 }
 
-impl Till {
-    pub(super) fn new(granted_kib: u32) -> Till {
+impl ReceiverCredit {
+    pub(super) fn new(granted_kib: u32) -> ReceiverCredit {
         let window = window(granted_kib);
-        Till { window, charged: 0, allowed: window, due: false }
+        ReceiverCredit { window, charged: 0, allowed: window, due: false }
     }
 
     /// The cost of this request, in KiB.
@@ -114,13 +114,13 @@ impl Till {
 
     /// The credit limit for an outgoing frame; marks it as sent.
     #[inline]
-    pub(super) fn tell(&mut self) -> u32 {
+    pub(super) fn advertise(&mut self) -> u32 {
         self.due = false;
         self.allowed
     }
 
     /// Schedules another credit update, because the last may have been lost.
-    pub(super) fn tell_again(&mut self) {
+    pub(super) fn readvertise(&mut self) {
         self.due |= self.allowed != self.window;
     }
 }
@@ -141,46 +141,50 @@ mod tests {
 
     #[test]
     fn both_ends_weigh_alike_and_nothing_weighs_more_than_the_window() {
-        let (purse, till) = (Purse::new(10), Till::new(10));
+        let (sender_credit, receiver_credit) = (SenderCredit::new(10), ReceiverCredit::new(10));
         for (bytes, price) in [(0, 1), (1023, 1), (1024, 2), (9 << 10, 10), (10 << 10, 10), (4 << 20, 10)] {
-            assert_eq!(purse.price(&message(bytes)), price);
-            assert_eq!(till.price(&request(bytes as u32)), price);
+            assert_eq!(sender_credit.price(&message(bytes)), price);
+            assert_eq!(receiver_credit.price(&request(bytes as u32)), price);
         }
     }
 
     #[test]
     fn what_is_refunded_can_be_spent_again_beyond_the_end_of_all_numbers() {
-        let (mut purse, mut till) = (Purse::new(WINDOW_KIB_MAX), Till::new(u32::MAX));
+        let (mut sender_credit, mut receiver_credit) =
+            (SenderCredit::new(WINDOW_KIB_MAX), ReceiverCredit::new(u32::MAX));
         for _ in 0..20 {
-            let price = purse.left();
-            purse.pay(price);
-            till.charge(price).unwrap();
-            assert_eq!(till.charge(1), Err(WireError("a request beyond the credit")));
-            till.refund(price);
-            purse.told(till.tell()).unwrap();
+            let price = sender_credit.left();
+            sender_credit.pay(price);
+            receiver_credit.charge(price).unwrap();
+            assert_eq!(receiver_credit.charge(1), Err(WireError("a request beyond the credit")));
+            receiver_credit.refund(price);
+            sender_credit.update(receiver_credit.advertise()).unwrap();
         }
-        assert_eq!(purse.left(), WINDOW_KIB_MAX);
+        assert_eq!(sender_credit.left(), WINDOW_KIB_MAX);
     }
 
     #[test]
     fn old_credit_is_ignored_and_too_much_is_refused() {
-        let mut purse = Purse::new(8);
-        purse.pay(5);
-        purse.told(8 + 5).unwrap();
-        purse.told(8).unwrap();
-        assert_eq!(purse.left(), 8);
-        assert!(purse.told(8 + 6).is_err());
+        let mut sender_credit = SenderCredit::new(8);
+        sender_credit.pay(5);
+        sender_credit.update(8 + 5).unwrap();
+        sender_credit.update(8).unwrap();
+        assert_eq!(sender_credit.left(), 8);
+        assert!(sender_credit.update(8 + 6).is_err());
     }
 
     #[test]
     fn credit_is_told_once_and_again_only_if_there_was_any() {
-        let mut till = Till::new(8);
-        till.tell_again();
-        assert!(!till.is_due());
-        till.charge(3).unwrap();
-        till.refund(3);
-        assert_eq!((till.is_due(), till.tell(), till.is_due()), (true, 11, false));
-        till.tell_again();
-        assert!(till.is_due());
+        let mut receiver_credit = ReceiverCredit::new(8);
+        receiver_credit.readvertise();
+        assert!(!receiver_credit.is_due());
+        receiver_credit.charge(3).unwrap();
+        receiver_credit.refund(3);
+        assert_eq!(
+            (receiver_credit.is_due(), receiver_credit.advertise(), receiver_credit.is_due()),
+            (true, 11, false)
+        );
+        receiver_credit.readvertise();
+        assert!(receiver_credit.is_due());
     }
 }

@@ -1,16 +1,16 @@
 //! Tests of caller and callee together: a seeded simulation with a checker, injected bugs that it must catch, scripted cases, and
 //! fuzzing.
 
-mod commands;
-mod ends;
-mod garbage;
-mod ledger;
+mod checker;
+mod fuzz;
 mod network;
-mod scene;
-mod world;
+mod pair;
+mod scenario;
+mod scripted;
+mod simulation;
 
-use scene::{Sabotage, Scene};
-use world::World;
+use scenario::{Coverage, InjectedBug};
+use simulation::Simulation;
 
 /// Seeds of the default run; `SSI_TEST_LONG` selects more.
 const SEEDS: u64 = 2_000;
@@ -20,53 +20,53 @@ fn seeds() -> u64 {
     if std::env::var_os("SSI_TEST_LONG").is_some() { SEEDS_LONG } else { SEEDS }
 }
 
-fn run(seed: u64, sabotage: Sabotage) -> Result<Scene, String> {
-    World::new(seed, sabotage).run().map_err(|complaint| format!("seed {seed}: {complaint}"))
+fn run(seed: u64, bug: InjectedBug) -> Result<Coverage, String> {
+    Simulation::new(seed, bug).run().map_err(|complaint| format!("seed {seed}: {complaint}"))
 }
 
 #[test]
 fn every_call_is_carried_out_and_answered_once_whatever_happens_to_links() {
-    let mut seen = Scene::default();
+    let mut seen = Coverage::default();
     for seed in 0..seeds() {
-        seen += run(seed, Sabotage::None).unwrap();
+        seen += run(seed, InjectedBug::None).unwrap();
     }
     println!("{seen:?}");
-    assert!(seen.is_rich(seeds()), "the world is too quiet to prove anything: {seen:?}");
+    assert!(seen.is_sufficient(seeds()), "the world is too quiet to prove anything: {seen:?}");
 }
 
 /// Asserts that the checker catches this injected bug within a few seeds, with the expected message.
-fn is_caught(sabotage: Sabotage, complaint: &str) {
-    let caught: Vec<String> = (0..200).filter_map(|seed| run(seed, sabotage).err()).collect();
-    assert!(caught.len() >= 3, "{sabotage:?} was noticed {} times only", caught.len());
-    assert!(caught.iter().any(|found| found.contains(complaint)), "{sabotage:?}: {:?}", caught[0]);
+fn is_caught(bug: InjectedBug, complaint: &str) {
+    let caught: Vec<String> = (0..200).filter_map(|seed| run(seed, bug).err()).collect();
+    assert!(caught.len() >= 3, "{bug:?} was noticed {} times only", caught.len());
+    assert!(caught.iter().any(|found| found.contains(complaint)), "{bug:?}: {:?}", caught[0]);
 }
 
 #[test]
 fn canary_a_frame_that_is_lost_without_its_link_is_caught() {
-    is_caught(Sabotage::FrameLost, "did not complete");
+    is_caught(InjectedBug::FrameLost, "did not complete");
 }
 
 #[test]
 fn canary_a_caller_that_does_not_learn_of_lost_links_is_caught() {
-    is_caught(Sabotage::DeafCaller, "did not complete");
+    is_caught(InjectedBug::DeafCaller, "did not complete");
 }
 
 #[test]
 fn canary_a_callee_that_does_not_learn_of_lost_links_is_caught() {
-    is_caught(Sabotage::DeafCallee, "did not complete");
+    is_caught(InjectedBug::DeafCallee, "did not complete");
 }
 
 #[test]
 fn canary_a_repeated_request_that_is_started_again_is_caught() {
-    is_caught(Sabotage::StartedAgain, "was started twice");
+    is_caught(InjectedBug::StartedAgain, "was started twice");
 }
 
 #[test]
 fn canary_a_reply_to_the_wrong_call_is_caught() {
-    is_caught(Sabotage::WrongReply, "has the reply of another");
+    is_caught(InjectedBug::WrongReply, "has the reply of another");
 }
 
 #[test]
 fn canary_a_service_that_never_ends_is_caught() {
-    is_caught(Sabotage::NeverServed, "in service");
+    is_caught(InjectedBug::NeverServed, "in service");
 }

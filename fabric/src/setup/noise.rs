@@ -1,6 +1,8 @@
 //! The two ends of the Noise handshake, as state machines without I/O.
 
-use super::preamble::{ANSWER_BYTES, Answer, HELLO_BYTES, Hello, PREAMBLE_BYTES, Preamble, Versions};
+use super::preamble::{
+    HELLO_BYTES, Hello, PREAMBLE_BYTES, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, Versions,
+};
 use super::terms::{Open, Welcome};
 use crate::{ClusterKey, NEWCOMER, Peer, Refusal};
 use hmac::{Hmac, KeyInit, Mac};
@@ -48,7 +50,7 @@ pub struct RecordKeys {
 
 /// The result of advancing a handshake.
 #[derive(Debug)]
-pub enum Step<T> {
+pub enum HandshakeStep<T> {
     /// More input is needed.
     More,
     /// These bytes must be sent.
@@ -89,18 +91,18 @@ fn read_hello(noise: &mut HandshakeState, message: &[u8; SEALED_HELLO_BYTES]) ->
 }
 
 /// The keys established by the two Noise messages.
-struct Agreed {
+struct NoiseSession {
     cipher: StatelessTransportState,
     keys: RecordKeys,
 }
 
-impl Agreed {
-    fn new(mut noise: HandshakeState, dials: bool) -> Agreed {
+impl NoiseSession {
+    fn new(mut noise: HandshakeState, dials: bool) -> NoiseSession {
         let (dialling, accepting) = noise.dangerously_get_raw_split();
         let [dialling, accepting] = [dialling, accepting].map(|secret| record_key(&secret));
         let (send, receive) = if dials { (dialling, accepting) } else { (accepting, dialling) };
         let cipher = noise.into_stateless_transport_mode().expect("both messages are through");
-        Agreed { cipher, keys: RecordKeys { send, receive } }
+        NoiseSession { cipher, keys: RecordKeys { send, receive } }
     }
 
     /// Encrypts the only message that this end sends under the handshake's cipher.
@@ -146,14 +148,14 @@ fn take<const N: usize>(input: &mut Vec<u8>) -> Option<[u8; N]> {
 }
 
 /// The handshake state of the dialling end.
-pub struct Dialling {
+pub struct DialHandshake {
     versions: Versions,
     noise: Option<HandshakeState>,
-    agreed: Option<(Hello, Agreed)>,
+    session: Option<(Hello, NoiseSession)>,
 }
 
 /// The dialling end's result of a handshake.
-pub struct Dialled {
+pub struct DialResult {
     /// The accepting end.
     pub peer: Peer,
     /// The negotiated protocol version.
@@ -164,27 +166,27 @@ pub struct Dialled {
     pub keys: RecordKeys,
 }
 
-impl std::fmt::Debug for Dialled {
+impl std::fmt::Debug for DialResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Dialled({}, version {})", self.peer, self.version)
     }
 }
 
-impl Dialling {
+impl DialHandshake {
     /// Starts a handshake, and returns the first bytes to send.
-    pub fn begin(identity: &Identity) -> (Dialling, Vec<u8>) {
-        Dialling::speaking(identity, Versions::default())
+    pub fn begin(identity: &Identity) -> (DialHandshake, Vec<u8>) {
+        DialHandshake::speaking(identity, Versions::default())
     }
 
     /// As `begin`, but offers only these versions.
-    pub fn speaking(identity: &Identity, versions: Versions) -> (Dialling, Vec<u8>) {
+    pub fn speaking(identity: &Identity, versions: Versions) -> (DialHandshake, Vec<u8>) {
         let key = &identity.keys.current;
         let preamble = Preamble::new(&identity.cluster, key, versions);
         let mut noise = noise(&identity.cluster, key, &preamble, true);
         let mut first = preamble.as_bytes().to_vec();
         let hello = Hello { peer: identity.local, version: versions.max };
         first.extend_from_slice(&write_hello(&mut noise, hello));
-        (Dialling { versions, noise: Some(noise), agreed: None }, first)
+        (DialHandshake { versions, noise: Some(noise), session: None }, first)
     }
 
     /// Consumes handshake bytes from `input`, leaving those that follow the handshake.
@@ -195,27 +197,27 @@ impl Dialling {
         &mut self,
         input: &mut Vec<u8>,
         open: &dyn Fn(Peer) -> Open,
-    ) -> Result<Step<Dialled>, Refusal> {
-        let Some((hello, agreed)) = &self.agreed else { return self.answered(input, open) };
-        let Some(welcome) = agreed.open::<Welcome>(input)? else { return Ok(Step::More) };
+    ) -> Result<HandshakeStep<DialResult>, Refusal> {
+        let Some((hello, agreed)) = &self.session else { return self.answered(input, open) };
+        let Some(welcome) = agreed.open::<Welcome>(input)? else { return Ok(HandshakeStep::More) };
         let (peer, version) = (hello.peer, hello.version);
         let keys = RecordKeys { send: agreed.keys.send, receive: agreed.keys.receive };
-        Ok(Step::Done(Dialled { peer, version, welcome, keys }))
+        Ok(HandshakeStep::Done(DialResult { peer, version, welcome, keys }))
     }
 
     fn answered(
         &mut self,
         input: &mut Vec<u8>,
         open: &dyn Fn(Peer) -> Open,
-    ) -> Result<Step<Dialled>, Refusal> {
-        if let Some(answer) = input.first_chunk::<ANSWER_BYTES>() {
-            let answer: Answer = zerocopy::transmute!(*answer);
+    ) -> Result<HandshakeStep<DialResult>, Refusal> {
+        if let Some(answer) = input.first_chunk::<PREAMBLE_REPLY_BYTES>() {
+            let answer: PreambleReply = zerocopy::transmute!(*answer);
             answer.check()?;
         }
-        if input.len() < ANSWER_BYTES + SEALED_HELLO_BYTES {
-            return Ok(Step::More);
+        if input.len() < PREAMBLE_REPLY_BYTES + SEALED_HELLO_BYTES {
+            return Ok(HandshakeStep::More);
         }
-        input.drain(..ANSWER_BYTES);
+        input.drain(..PREAMBLE_REPLY_BYTES);
         let (Some(message), Some(mut noise)) = (take(input), self.noise.take()) else {
             return Err(Refusal::Garbage);
         };
@@ -223,23 +225,23 @@ impl Dialling {
         if !(self.versions.min..=self.versions.max).contains(&hello.version) {
             return Err(Refusal::Version);
         }
-        let agreed = Agreed::new(noise, true);
+        let agreed = NoiseSession::new(noise, true);
         let third = agreed.seal(&open(hello.peer));
-        self.agreed = Some((hello, agreed));
-        Ok(Step::Send(third))
+        self.session = Some((hello, agreed));
+        Ok(HandshakeStep::Send(third))
     }
 }
 
 /// The handshake state of the accepting end.
 #[derive(Default)]
-pub struct Accepting {
+pub struct AcceptHandshake {
     versions: Versions,
     preamble: Option<Preamble>,
-    agreed: Option<(Peer, u16, Agreed)>,
+    session: Option<(Peer, u16, NoiseSession)>,
 }
 
 /// The accepting end's result of a handshake. It must still reply, with `welcome`.
-pub struct Opened {
+pub struct AcceptResult {
     /// The dialling end.
     pub peer: Peer,
     /// The negotiated protocol version.
@@ -248,64 +250,68 @@ pub struct Opened {
     pub open: Open,
     /// The keys that encrypt the records.
     pub keys: RecordKeys,
-    agreed: Agreed,
+    session: NoiseSession,
 }
 
-impl std::fmt::Debug for Opened {
+impl std::fmt::Debug for AcceptResult {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Opened({}, version {})", self.peer, self.version)
     }
 }
 
-impl Opened {
+impl AcceptResult {
     /// Encrypts the `Welcome` message for sending.
     pub fn welcome(&self, welcome: &Welcome) -> Vec<u8> {
-        self.agreed.seal(welcome)
+        self.session.seal(welcome)
     }
 }
 
 /// The plaintext reply to a refused connection. It is unauthenticated, so it is good only for an error message.
 pub fn refusal(why: Refusal) -> Vec<u8> {
-    Answer::new(Some(why)).as_bytes().to_vec()
+    PreambleReply::new(Some(why)).as_bytes().to_vec()
 }
 
-impl Accepting {
+impl AcceptHandshake {
     /// An end that accepts only these versions.
-    pub fn speaking(versions: Versions) -> Accepting {
-        Accepting { versions, ..Accepting::default() }
+    pub fn speaking(versions: Versions) -> AcceptHandshake {
+        AcceptHandshake { versions, ..AcceptHandshake::default() }
     }
 
     /// True once the answer has been produced. Later bytes are encrypted, so a [`refusal`] would not be understood.
     pub fn has_answered(&self) -> bool {
-        self.agreed.is_some()
+        self.session.is_some()
     }
 
     /// True if no input has been consumed.
     pub fn is_fresh(&self) -> bool {
-        self.preamble.is_none() && self.agreed.is_none()
+        self.preamble.is_none() && self.session.is_none()
     }
 
     /// Consumes handshake bytes from `input`, leaving those that follow the handshake.
     ///
     /// # Errors
     /// The other end is refused.
-    pub fn advance(&mut self, input: &mut Vec<u8>, identity: &Identity) -> Result<Step<Opened>, Refusal> {
-        if let Some((peer, version, agreed)) = self.agreed.take() {
-            let Some(open) = agreed.open::<Open>(input)? else {
-                self.agreed = Some((peer, version, agreed));
-                return Ok(Step::More);
+    pub fn advance(
+        &mut self,
+        input: &mut Vec<u8>,
+        identity: &Identity,
+    ) -> Result<HandshakeStep<AcceptResult>, Refusal> {
+        if let Some((peer, version, session)) = self.session.take() {
+            let Some(open) = session.open::<Open>(input)? else {
+                self.session = Some((peer, version, session));
+                return Ok(HandshakeStep::More);
             };
-            let keys = RecordKeys { send: agreed.keys.send, receive: agreed.keys.receive };
-            return Ok(Step::Done(Opened { peer, version, open, keys, agreed }));
+            let keys = RecordKeys { send: session.keys.send, receive: session.keys.receive };
+            return Ok(HandshakeStep::Done(AcceptResult { peer, version, open, keys, session }));
         }
         let Some(preamble) = self.preamble.or_else(|| self.read_preamble(input)) else {
-            return Ok(Step::More);
+            return Ok(HandshakeStep::More);
         };
         let version = preamble.accept(&identity.cluster, self.versions);
         if let Err(Refusal::Garbage) = version {
             return Err(Refusal::Garbage);
         }
-        let Some(message) = take::<SEALED_HELLO_BYTES>(input) else { return Ok(Step::More) };
+        let Some(message) = take::<SEALED_HELLO_BYTES>(input) else { return Ok(HandshakeStep::More) };
         let version = version?;
         let (key, joins) = identity.keys.find(&preamble).ok_or(Refusal::WrongKey)?;
         let mut noise = noise(&identity.cluster, key, &preamble, false);
@@ -314,10 +320,10 @@ impl Accepting {
         if joins != (hello.peer.node == NEWCOMER) {
             return Err(Refusal::WrongKey);
         }
-        let mut reply = Answer::new(None).as_bytes().to_vec();
+        let mut reply = PreambleReply::new(None).as_bytes().to_vec();
         reply.extend_from_slice(&write_hello(&mut noise, Hello { peer: identity.local, version }));
-        self.agreed = Some((hello.peer, version, Agreed::new(noise, false)));
-        Ok(Step::Send(reply))
+        self.session = Some((hello.peer, version, NoiseSession::new(noise, false)));
+        Ok(HandshakeStep::Send(reply))
     }
 
     fn read_preamble(&mut self, input: &mut Vec<u8>) -> Option<Preamble> {

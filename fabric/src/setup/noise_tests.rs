@@ -20,9 +20,9 @@ fn meet(
     ours: &Identity,
     theirs: &Identity,
     cut: usize,
-) -> Result<(Dialled, Opened), (&'static str, Refusal)> {
-    let (mut dialling, mut to_them) = Dialling::begin(ours);
-    let (mut accepting, mut to_us) = (Accepting::default(), Vec::new());
+) -> Result<(DialResult, AcceptResult), (&'static str, Refusal)> {
+    let (mut dialling, mut to_them) = DialHandshake::begin(ours);
+    let (mut accepting, mut to_us) = (AcceptHandshake::default(), Vec::new());
     let (mut their_input, mut our_input) = (Vec::new(), Vec::new());
     let mut opened = None;
     for _ in 0..10_000 {
@@ -30,9 +30,9 @@ fn meet(
         their_input.extend(to_them.drain(..taken));
         if opened.is_none() {
             match accepting.advance(&mut their_input, theirs).map_err(|why| ("accepting", why))? {
-                Step::More => {}
-                Step::Send(bytes) => to_us.extend(bytes),
-                Step::Done(done) => {
+                HandshakeStep::More => {}
+                HandshakeStep::Send(bytes) => to_us.extend(bytes),
+                HandshakeStep::Done(done) => {
                     to_us.extend(done.welcome(&Welcome { resumed: true, ..Welcome::default() }));
                     opened = Some(done);
                 }
@@ -41,9 +41,9 @@ fn meet(
         let taken = cut.min(to_us.len());
         our_input.extend(to_us.drain(..taken));
         match dialling.advance(&mut our_input, &open).map_err(|why| ("dialling", why))? {
-            Step::More => {}
-            Step::Send(bytes) => to_them.extend(bytes),
-            Step::Done(dialled) => return Ok((dialled, opened.unwrap())),
+            HandshakeStep::More => {}
+            HandshakeStep::Send(bytes) => to_them.extend(bytes),
+            HandshakeStep::Done(dialled) => return Ok((dialled, opened.unwrap())),
         }
     }
     panic!("the handshake does not end");
@@ -92,28 +92,28 @@ fn while_the_key_changes_both_keys_are_taken() {
 #[test]
 fn a_recorded_dialling_end_gets_no_further_than_the_answer() {
     let theirs = identity(2, 7, "c");
-    let (mut dialling, first) = Dialling::begin(&identity(1, 7, "c"));
+    let (mut dialling, first) = DialHandshake::begin(&identity(1, 7, "c"));
     let mut replies = Vec::new();
     for _ in 0..2 {
-        let mut accepting = Accepting::default();
-        let Ok(Step::Send(reply)) = accepting.advance(&mut first.clone(), &theirs) else {
+        let mut accepting = AcceptHandshake::default();
+        let Ok(HandshakeStep::Send(reply)) = accepting.advance(&mut first.clone(), &theirs) else {
             panic!("no answer")
         };
         replies.push((accepting, reply));
     }
-    let Ok(Step::Send(third)) = dialling.advance(&mut replies[0].1.clone(), &open) else {
+    let Ok(HandshakeStep::Send(third)) = dialling.advance(&mut replies[0].1.clone(), &open) else {
         panic!("no third message")
     };
-    assert!(matches!(replies[0].0.advance(&mut third.clone(), &theirs), Ok(Step::Done(_))));
+    assert!(matches!(replies[0].0.advance(&mut third.clone(), &theirs), Ok(HandshakeStep::Done(_))));
     assert_eq!(replies[1].0.advance(&mut third.clone(), &theirs).unwrap_err(), Refusal::Garbage);
 }
 
 #[test]
 fn who_lowers_the_version_on_the_way_spoils_the_handshake() {
     let theirs = identity(2, 7, "c");
-    let (_, mut first) = Dialling::begin(&identity(1, 7, "c"));
+    let (_, mut first) = DialHandshake::begin(&identity(1, 7, "c"));
     first[10] = 2;
-    assert_eq!(Accepting::default().advance(&mut first, &theirs).unwrap_err(), Refusal::WrongKey);
+    assert_eq!(AcceptHandshake::default().advance(&mut first, &theirs).unwrap_err(), Refusal::WrongKey);
 }
 
 proptest! {
@@ -121,13 +121,13 @@ proptest! {
     #[test]
     fn no_bytes_get_through_or_panic(bytes in prop::collection::vec(any::<u8>(), 0..400), flip in any::<prop::sample::Index>(), bit in 0u8..8) {
         let theirs = identity(2, 7, "c");
-        let done = |step| matches!(step, Ok(Step::Done(_)));
-        prop_assert!(!done(Accepting::default().advance(&mut bytes.clone(), &theirs)));
-        let (mut dialling, mut first) = Dialling::begin(&identity(1, 7, "c"));
+        let done = |step| matches!(step, Ok(HandshakeStep::Done(_)));
+        prop_assert!(!done(AcceptHandshake::default().advance(&mut bytes.clone(), &theirs)));
+        let (mut dialling, mut first) = DialHandshake::begin(&identity(1, 7, "c"));
         let mut answer = bytes.clone();
-        prop_assert!(!matches!(dialling.advance(&mut answer, &open), Ok(Step::Done(_))));
+        prop_assert!(!matches!(dialling.advance(&mut answer, &open), Ok(HandshakeStep::Done(_))));
         let at = flip.index(first.len());
         first[at] ^= 1 << bit;
-        prop_assert!(Accepting::default().advance(&mut first, &theirs).is_err());
+        prop_assert!(AcceptHandshake::default().advance(&mut first, &theirs).is_err());
     }
 }

@@ -44,7 +44,7 @@ impl Default for Versions {
 /// Bytes of a [`Preamble`].
 pub const PREAMBLE_BYTES: usize = 24;
 /// Bytes of a `PreambleReply`.
-pub const ANSWER_BYTES: usize = 16;
+pub const PREAMBLE_REPLY_BYTES: usize = 16;
 /// Bytes of a [`Hello`].
 pub const HELLO_BYTES: usize = 16;
 
@@ -118,7 +118,7 @@ fn cluster_tag(cluster: &str) -> u64 {
 /// The accepting end's first message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
-pub struct Answer {
+pub struct PreambleReply {
     magic: [u8; 8],
     status: U16,
     version_min: U16,
@@ -126,9 +126,9 @@ pub struct Answer {
     reserved: U16,
 }
 
-impl Answer {
+impl PreambleReply {
     /// A reply that continues the handshake (`None`) or gives the reason for refusing.
-    pub fn new(refused: Option<Refusal>) -> Answer {
+    pub fn new(refused: Option<Refusal>) -> PreambleReply {
         let status = match refused {
             None => 0,
             Some(Refusal::Version) => 1,
@@ -136,7 +136,7 @@ impl Answer {
             Some(Refusal::WrongKey) => 3,
             Some(_) => 4,
         };
-        Answer {
+        PreambleReply {
             magic: MAGIC,
             status: U16::new(status),
             version_min: U16::new(VERSION_MIN),
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn the_layouts_are_as_long_as_they_are_drawn() {
         assert_eq!(size_of::<Preamble>(), PREAMBLE_BYTES);
-        assert_eq!(size_of::<Answer>(), ANSWER_BYTES);
+        assert_eq!(size_of::<PreambleReply>(), PREAMBLE_REPLY_BYTES);
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub enum Security {
 
 /// The parameters that a peer needs to connect to an RDMA queue pair.
 #[derive(Clone, PartialEq, Message)]
-pub struct QueuePair {
+pub struct QueuePairParams {
     /// The queue pair number (QPN).
     #[prost(uint32, tag = "1")]
     pub number: u32,
@@ -62,7 +62,7 @@ pub struct Open {
     pub host: Vec<u8>,
     /// For verbs: the dialling end's queue pair.
     #[prost(message, optional, tag = "6")]
-    pub queue_pair: Option<QueuePair>,
+    pub queue_pair: Option<QueuePairParams>,
     /// The number of the dialling end's rail.
     #[prost(uint32, tag = "7")]
     pub rail: u32,
@@ -102,7 +102,7 @@ pub struct Welcome {
     pub shm: String,
     /// For verbs: the accepting end's queue pair.
     #[prost(message, optional, tag = "7")]
-    pub queue_pair: Option<QueuePair>,
+    pub queue_pair: Option<QueuePairParams>,
     /// The accepting end's rails.
     #[prost(message, repeated, tag = "8")]
     pub rails: Vec<Rail>,

@@ -9,8 +9,8 @@
 //! Invariant: neither table is longer than [`LENT_MAX`]; the sender's does not keep memory alive; nothing is mapped that could
 //! shrink.
 
-use super::passing;
-use super::sys::Foreign;
+use super::fd_passing;
+use super::sys::ReadOnlyMapping;
 use crate::frame::WireError;
 use crate::provider::LinkError;
 use crate::region::Memory;
@@ -54,7 +54,7 @@ impl Lender {
         let end = memory.file_offset().unwrap_or(0) + memory.length() as u64;
         message[8..].copy_from_slice(&end.to_le_bytes());
         // If the socket is full or broken, the data goes through the ring instead; the receive path detects a dead link.
-        passing::send(socket, &message, &[memory.file()]).ok()?;
+        fd_passing::send(socket, &message, &[memory.file()]).ok()?;
         let index = (self.next % LENT_MAX as u64) as usize;
         let entry = (self.next, Arc::downgrade(memory));
         match self.entries.get_mut(index) {
@@ -88,7 +88,7 @@ const FORGOTTEN: u64 = u64::MAX;
 #[derive(Default)]
 pub struct Borrower {
     /// By number modulo [`LENT_MAX`].
-    entries: Vec<(u64, Option<Foreign>)>,
+    entries: Vec<(u64, Option<ReadOnlyMapping>)>,
     next: u64,
 }
 
@@ -97,7 +97,7 @@ impl Borrower {
     ///
     /// # Errors
     /// The number is unknown, or the file cannot be mapped.
-    pub fn memory(&mut self, number: u64, socket: impl AsFd) -> Result<&Foreign, LinkError> {
+    pub fn memory(&mut self, number: u64, socket: impl AsFd) -> Result<&ReadOnlyMapping, LinkError> {
         // A record introduces at most one new memory, since the first record that refers to it directly follows its file.
         if number == self.next {
             self.take(socket)?;
@@ -107,7 +107,7 @@ impl Borrower {
     }
 
     fn take(&mut self, socket: impl AsFd) -> Result<(), LinkError> {
-        let (message, descriptors) = passing::receive::<MESSAGE_BYTES>(socket)?
+        let (message, descriptors) = fd_passing::receive::<MESSAGE_BYTES>(socket)?
             .ok_or(LinkError::Wire(WireError("a shared buffer was not received")))?;
         let [file]: [OwnedFd; 1] = descriptors
             .try_into()
@@ -120,7 +120,7 @@ impl Borrower {
         }
         let length = usize::try_from(length).map_err(|_| WireError("shared buffer too large"))?;
         check_sealed(&file, length)?;
-        let entry = (number, Some(Foreign::map(&file, length)?));
+        let entry = (number, Some(ReadOnlyMapping::map(&file, length)?));
         match self.entries.get_mut((number % LENT_MAX as u64) as usize) {
             Some(place) => *place = entry,
             None => self.entries.push(entry),

@@ -7,9 +7,9 @@
 //! Invariant: an end sleeps only after setting the flag and then finding nothing, so no wake-up for a record or for free space is
 //! lost.
 
-use super::bell::Bell;
-use super::incoming::Incoming;
-use super::outgoing::Outgoing;
+use super::doorbell::Doorbell;
+use super::receiver::ShmReceiver;
+use super::sender::ShmSender;
 use crate::provider::{Frame, Link, LinkError, Provider, Sink, Traffic};
 use crate::reactor::{Reactor, Token};
 use std::io;
@@ -22,10 +22,10 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// One end of a link through shared memory.
 pub struct ShmLink {
-    outgoing: Outgoing,
-    incoming: Incoming,
-    ours: Bell,
-    theirs: Bell,
+    sender: ShmSender,
+    receiver: ShmReceiver,
+    our_doorbell: Doorbell,
+    peer_doorbell: Doorbell,
     socket: OwnedFd,
     token: Token,
     armed: bool,
@@ -34,24 +34,24 @@ pub struct ShmLink {
 impl ShmLink {
     /// Registers the doorbell and the socket with the reactor.
     pub(super) fn start(
-        halves: (Outgoing, Incoming),
-        bells: (Bell, Bell),
+        halves: (ShmSender, ShmReceiver),
+        bells: (Doorbell, Doorbell),
         socket: OwnedFd,
         token: Token,
         reactor: &mut Reactor,
     ) -> io::Result<ShmLink> {
-        let (ours, theirs) = bells;
-        reactor.watch(&ours, token)?;
+        let (our_doorbell, peer_doorbell) = bells;
+        reactor.watch(&our_doorbell, token)?;
         reactor.watch_stream(&socket, token)?;
-        let (outgoing, incoming) = halves;
-        Ok(ShmLink { outgoing, incoming, ours, theirs, socket, token, armed: false })
+        let (sender, receiver) = halves;
+        Ok(ShmLink { sender, receiver, our_doorbell, peer_doorbell, socket, token, armed: false })
     }
 
     /// Called when the other end has hung up: true if it wrote a record since the last check, else an error.
     #[cold]
-    fn has_left_something(&self) -> Result<bool, LinkError> {
-        let left = self.incoming.park();
-        self.incoming.unpark();
+    fn check_after_hangup(&self) -> Result<bool, LinkError> {
+        let left = self.receiver.park();
+        self.receiver.unpark();
         let gone = || io::Error::new(io::ErrorKind::ConnectionReset, "the process at the other end is gone");
         if left { Ok(true) } else { Err(gone().into()) }
     }
@@ -63,20 +63,20 @@ impl Link for ShmLink {
     }
 
     fn room(&self) -> usize {
-        self.outgoing.room()
+        self.sender.room()
     }
 
     #[inline]
     fn push(&mut self, frame: Frame) {
-        self.outgoing.push(frame, self.socket.as_fd());
+        self.sender.push(frame, self.socket.as_fd());
     }
 
     #[inline]
     fn flush(&mut self, _reactor: &mut Reactor) -> Result<(), LinkError> {
         loop {
-            let done = !self.outgoing.is_waiting() || self.outgoing.pump(self.socket.as_fd())?;
-            if self.outgoing.must_ring() {
-                self.theirs.ring();
+            let done = !self.sender.is_waiting() || self.sender.pump(self.socket.as_fd())?;
+            if self.sender.must_ring() {
+                self.peer_doorbell.ring();
             }
             if done {
                 return Ok(());
@@ -86,7 +86,7 @@ impl Link for ShmLink {
 
     #[inline]
     fn is_quiet(&self) -> bool {
-        !self.armed && !self.outgoing.is_waiting() && self.incoming.is_quiet()
+        !self.armed && !self.sender.is_waiting() && self.receiver.is_quiet()
     }
 
     #[inline]
@@ -97,17 +97,17 @@ impl Link for ShmLink {
         most: usize,
     ) -> Result<bool, LinkError> {
         if std::mem::take(&mut self.armed) {
-            self.incoming.unpark();
+            self.receiver.unpark();
         }
         // Space may have become free, and a spinning driver does not see the doorbell that signals it.
-        if self.outgoing.is_waiting() {
+        if self.sender.is_waiting() {
             self.flush(reactor)?;
         }
         let mut bytes = 0;
         for _ in 0..RECORDS_MAX {
-            match self.incoming.take(self.socket.as_fd(), &self.theirs, sink)? {
+            match self.receiver.take(self.socket.as_fd(), &self.peer_doorbell, sink)? {
                 Some(more) => bytes += more,
-                None if reactor.hung_up(self.token) => return self.has_left_something(),
+                None if reactor.hung_up(self.token) => return self.check_after_hangup(),
                 None => return Ok(false),
             }
             if bytes >= most.min(BYTES_MAX) {
@@ -118,11 +118,11 @@ impl Link for ShmLink {
     }
 
     fn arm(&mut self, reactor: &mut Reactor) -> Result<bool, LinkError> {
-        self.outgoing.tidy()?;
-        self.incoming.tidy();
+        self.sender.release_memory()?;
+        self.receiver.shrink();
         self.flush(reactor)?;
         self.armed = true;
-        Ok(self.incoming.park())
+        Ok(self.receiver.park())
     }
 
     fn forsake(&mut self, _region: u64) {
@@ -130,7 +130,7 @@ impl Link for ShmLink {
     }
 
     fn traffic(&self) -> Traffic {
-        let (sent, received) = (self.outgoing.traffic(), self.incoming.traffic());
+        let (sent, received) = (self.sender.traffic(), self.receiver.traffic());
         Traffic {
             frames_sent: sent.0,
             frames_received: received.0,
@@ -141,7 +141,7 @@ impl Link for ShmLink {
 
     fn close(&mut self, reactor: &mut Reactor) {
         // Closing would not deregister them if a concurrently forked process still holds the descriptors.
-        let _ = reactor.forget(&self.ours);
+        let _ = reactor.forget(&self.our_doorbell);
         let _ = reactor.forget_stream(&self.socket, self.token);
     }
 }

@@ -11,11 +11,11 @@
 //! Invariant: the producer writes only into space that the published head has freed. The consumer trusts nothing: it reads a
 //! control word once, and an invalid length ends the link.
 
-use super::sys::Shared;
-use super::track::{
-    FORM_SHIFT, FORMS, Form, LAP_BYTES, LINE, LINE_BYTES, NUMBER_SHIFT, PUBLISH_BYTES, Track, line_number,
-    record_bytes,
+use super::ring_layout::{
+    KIND_SHIFT, LAP_BYTES, LINE, LINE_BYTES, NUMBER_SHIFT, PUBLISH_BYTES, RECORD_KINDS, RecordKind,
+    RingLayout, line_number, record_bytes,
 };
+use super::sys::SharedMapping;
 use crate::frame::WireError;
 use crate::region::Span;
 use bytes::BytesMut;
@@ -25,8 +25,8 @@ use std::sync::atomic::fence;
 
 /// The writing end of a ring.
 pub struct Producer {
-    shared: Arc<Shared>,
-    track: Track,
+    shared: Arc<SharedMapping>,
+    layout: RingLayout,
     /// Where the next record begins, counted from the beginning of the link.
     tail: u64,
     /// The consumer's head as last read; head <= tail <= head + size.
@@ -37,14 +37,14 @@ pub struct Producer {
 
 impl Producer {
     /// The producer of a new, zeroed ring.
-    pub fn new(shared: Arc<Shared>, track: Track) -> Producer {
-        Producer { shared, track, tail: 0, head: 0, lap_end: LAP_BYTES }
+    pub fn new(shared: Arc<SharedMapping>, layout: RingLayout) -> Producer {
+        Producer { shared, layout, tail: 0, head: 0, lap_end: LAP_BYTES }
     }
 
     /// Free bytes according to the cached head.
     #[inline]
     pub fn free(&self) -> usize {
-        self.track.size - (self.tail - self.head) as usize
+        self.layout.size - (self.tail - self.head) as usize
     }
 
     /// Where the next record begins.
@@ -62,7 +62,7 @@ impl Producer {
     /// # Errors
     /// The published head is invalid.
     pub fn refresh(&mut self) -> Result<(), WireError> {
-        let head = self.track.head(&self.shared).load(Acquire);
+        let head = self.layout.head(&self.shared).load(Acquire);
         if head < self.head || head > self.tail || !head.is_multiple_of(LINE as u64) {
             return Err(WireError("invalid ring head"));
         }
@@ -82,7 +82,7 @@ impl Producer {
         if self.tail >= self.lap_end {
             self.end_lap()?;
         }
-        let most = wanted.min(self.track.content_max());
+        let most = wanted.min(self.layout.content_max());
         if self.free() < record_bytes(most) {
             self.refresh()?;
         }
@@ -92,35 +92,35 @@ impl Producer {
     /// Writes bytes into the next record, from `at` on.
     #[inline]
     pub fn write(&self, at: usize, bytes: &[u8]) {
-        for (address, done, part) in self.track.parts(self.tail, at, bytes.len()) {
+        for (address, done, part) in self.layout.parts(self.tail, at, bytes.len()) {
             self.shared.write(address, &bytes[done..done + part]);
         }
     }
 
     /// Writes `length` bytes of a span, from `from` on, into the next record.
     pub fn write_span(&self, at: usize, span: &Span, from: usize, length: usize) {
-        for (address, done, part) in self.track.parts(self.tail, at, length) {
+        for (address, done, part) in self.layout.parts(self.tail, at, length) {
             self.shared.write_span(address, span, from + done, part);
         }
     }
 
     /// Publishes the next record.
     #[inline]
-    pub fn publish(&mut self, form: Form, content: usize) {
+    pub fn publish(&mut self, form: RecordKind, content: usize) {
         self.publish_until(form, content, self.tail + record_bytes(content) as u64);
     }
 
     #[inline]
-    fn publish_until(&mut self, form: Form, content: usize, next: u64) {
-        let word = line_number(self.tail) << NUMBER_SHIFT | (form as u64) << FORM_SHIFT | content as u64;
-        self.track.word(&self.shared, self.tail).store(word, Release);
+    fn publish_until(&mut self, form: RecordKind, content: usize, next: u64) {
+        let word = line_number(self.tail) << NUMBER_SHIFT | (form as u64) << KIND_SHIFT | content as u64;
+        self.layout.word(&self.shared, self.tail).store(word, Release);
         self.tail = next;
     }
 
     /// Wraps to the start if the consumer is close enough behind that the start of the ring is free.
     fn end_lap(&mut self) -> Result<(), WireError> {
         self.refresh()?;
-        if self.track.offset(self.tail) as u64 >= LAP_BYTES && self.tail - self.head <= LAP_BYTES / 2 {
+        if self.layout.offset(self.tail) as u64 >= LAP_BYTES && self.tail - self.head <= LAP_BYTES / 2 {
             self.jump();
         }
         self.lap_end = self.tail + LAP_BYTES;
@@ -129,7 +129,7 @@ impl Producer {
 
     /// Publishes a jump to the start of the ring, which must be free.
     fn jump(&mut self) {
-        self.publish_until(Form::Jump, 0, self.tail + self.track.to_end(self.tail) as u64);
+        self.publish_until(RecordKind::Jump, 0, self.tail + self.layout.to_end(self.tail) as u64);
     }
 
     /// After publishing records: true if the consumer sleeps and its doorbell must be rung.
@@ -137,7 +137,7 @@ impl Producer {
     pub fn must_ring(&self) -> bool {
         // With the fence in `Consumer::park`: either the consumer sees the record, or this sees that it is parked.
         fence(SeqCst);
-        let parked = self.track.parked(&self.shared);
+        let parked = self.layout.parked(&self.shared);
         parked.load(Relaxed) != 0 && parked.swap(0, Relaxed) != 0
     }
 
@@ -147,49 +147,49 @@ impl Producer {
     /// # Errors
     /// As [`Producer::refresh`].
     pub fn await_head(&mut self, position: u64) -> Result<bool, WireError> {
-        let wanted = self.track.wanted(&self.shared);
+        let wanted = self.layout.wanted(&self.shared);
         wanted.store(position.max(1), Relaxed);
         // With the fence in `Consumer::publish`: either the consumer sees the request, or this sees the head.
         fence(SeqCst);
         self.refresh()?;
         let there = self.head >= position;
         if there {
-            self.track.wanted(&self.shared).store(0, Relaxed);
+            self.layout.wanted(&self.shared).store(0, Relaxed);
         }
         Ok(there)
     }
 
     /// The position of the head at which a quarter of the ring is free.
     pub fn quarter_free(&self) -> u64 {
-        (self.tail + self.track.size as u64 / 4).saturating_sub(self.track.size as u64)
+        (self.tail + self.layout.size as u64 / 4).saturating_sub(self.layout.size as u64)
     }
 }
 
 /// The validated control word of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record {
-    pub form: Form,
+    pub kind: RecordKind,
     /// Bytes of its content.
     pub length: usize,
 }
 
 /// The reading end of a ring.
 pub struct Consumer {
-    shared: Arc<Shared>,
-    track: Track,
+    shared: Arc<SharedMapping>,
+    layout: RingLayout,
     head: u64,
     published: u64,
 }
 
 impl Consumer {
     /// The consumer of a new, zeroed ring.
-    pub fn new(shared: Arc<Shared>, track: Track) -> Consumer {
-        Consumer { shared, track, head: 0, published: 0 }
+    pub fn new(shared: Arc<SharedMapping>, layout: RingLayout) -> Consumer {
+        Consumer { shared, layout, head: 0, published: 0 }
     }
 
     #[inline]
     fn word(&self) -> u64 {
-        self.track.word(&self.shared, self.head).load(Acquire)
+        self.layout.word(&self.shared, self.head).load(Acquire)
     }
 
     /// The next record, if there is one.
@@ -202,9 +202,9 @@ impl Consumer {
         if word >> NUMBER_SHIFT != line_number(self.head) {
             return Ok(None);
         }
-        let (form, length) = (word >> FORM_SHIFT & 7, usize::from(word as u16));
-        match FORMS.get((form as usize).wrapping_sub(1)) {
-            Some(form) if length <= self.track.content_max() => Ok(Some(Record { form: *form, length })),
+        let (form, length) = (word >> KIND_SHIFT & 7, usize::from(word as u16));
+        match RECORD_KINDS.get((form as usize).wrapping_sub(1)) {
+            Some(form) if length <= self.layout.content_max() => Ok(Some(Record { kind: *form, length })),
             _ => Err(WireError("invalid shared memory record")),
         }
     }
@@ -219,7 +219,7 @@ impl Consumer {
     #[inline]
     pub fn read<const N: usize>(&self, at: usize) -> [u8; N] {
         let mut bytes = [0; N];
-        for (address, done, part) in self.track.parts(self.head, at, N) {
+        for (address, done, part) in self.layout.parts(self.head, at, N) {
             self.shared.read(address, &mut bytes[done..done + part]);
         }
         bytes
@@ -228,14 +228,14 @@ impl Consumer {
     /// Appends bytes of the next record to `out`, which must have room for them.
     #[inline]
     pub fn append_to(&self, at: usize, length: usize, out: &mut BytesMut) {
-        for (address, _, part) in self.track.parts(self.head, at, length) {
+        for (address, _, part) in self.layout.parts(self.head, at, length) {
             self.shared.append_to(address, part, out);
         }
     }
 
     /// Fills a span from the next record, from `at` on.
     pub fn read_span(&self, at: usize, span: &Span) {
-        for (address, done, part) in self.track.parts(self.head, at, span.length()) {
+        for (address, done, part) in self.layout.parts(self.head, at, span.length()) {
             self.shared.read_span(address, span, done, part);
         }
     }
@@ -243,8 +243,8 @@ impl Consumer {
     /// Consumes this record. True if the head should now be published.
     #[inline]
     pub fn advance(&mut self, record: &Record) -> bool {
-        self.head += match record.form {
-            Form::Jump => self.track.to_end(self.head) as u64,
+        self.head += match record.kind {
+            RecordKind::Jump => self.layout.to_end(self.head) as u64,
             _ => record_bytes(record.length) as u64,
         };
         self.head - self.published >= PUBLISH_BYTES
@@ -253,22 +253,22 @@ impl Consumer {
     /// Publishes the head. True if the producer waits for it, so that its doorbell must be rung.
     pub fn publish(&mut self) -> bool {
         self.published = self.head;
-        self.track.head(&self.shared).store(self.head, Release);
+        self.layout.head(&self.shared).store(self.head, Release);
         fence(SeqCst);
-        let wanted = self.track.wanted(&self.shared);
+        let wanted = self.layout.wanted(&self.shared);
         let position = wanted.load(Relaxed);
         position != 0 && position <= self.head && wanted.swap(0, Relaxed) != 0
     }
 
     /// Asks the producer to ring the doorbell from now on. True if a record, valid or not, is already there.
     pub fn park(&self) -> bool {
-        self.track.parked(&self.shared).store(1, Relaxed);
+        self.layout.parked(&self.shared).store(1, Relaxed);
         fence(SeqCst);
         self.word() >> NUMBER_SHIFT == line_number(self.head)
     }
 
     /// Tells the producer to stop ringing the doorbell.
     pub fn unpark(&self) {
-        self.track.parked(&self.shared).store(0, Relaxed);
+        self.layout.parked(&self.shared).store(0, Relaxed);
     }
 }

@@ -13,31 +13,31 @@ use std::ptr::NonNull;
 use std::sync::atomic::AtomicU64;
 
 /// A mapping of a memory file, shared with another process.
-pub struct Shared {
+pub struct SharedMapping {
     start: NonNull<u8>,
     length: usize,
 }
 
 // SAFETY: the mapping belongs to this value until it is dropped, and is reached through atomics and raw copies only.
-unsafe impl Send for Shared {}
+unsafe impl Send for SharedMapping {}
 // SAFETY: as above; concurrent access by two threads is no different from that by two processes.
-unsafe impl Sync for Shared {}
+unsafe impl Sync for SharedMapping {}
 
-impl Shared {
+impl SharedMapping {
     /// Maps the first `length` bytes of a file. The caller must have checked that it is long enough and sealed against shrinking:
     /// an access beyond the end would raise SIGBUS.
     ///
     /// # Errors
     /// mmap(2).
-    pub fn map(file: impl AsFd, length: usize) -> io::Result<Shared> {
-        Shared::map_as(file, length, ProtFlags::READ | ProtFlags::WRITE)
+    pub fn map(file: impl AsFd, length: usize) -> io::Result<SharedMapping> {
+        SharedMapping::map_as(file, length, ProtFlags::READ | ProtFlags::WRITE)
     }
 
-    fn map_as(file: impl AsFd, length: usize, protection: ProtFlags) -> io::Result<Shared> {
+    fn map_as(file: impl AsFd, length: usize, protection: ProtFlags) -> io::Result<SharedMapping> {
         // SAFETY: a fresh shared mapping at an address that the kernel chooses; it is unmapped once, in drop.
         let start = unsafe { mmap(std::ptr::null_mut(), length, protection, MapFlags::SHARED, file, 0) }?;
         let start = NonNull::new(start.cast()).ok_or_else(|| io::Error::other("mmap gave the null page"))?;
-        Ok(Shared { start, length })
+        Ok(SharedMapping { start, length })
     }
 
     #[inline]
@@ -109,7 +109,7 @@ impl Shared {
     }
 }
 
-impl Drop for Shared {
+impl Drop for SharedMapping {
     fn drop(&mut self) {
         // SAFETY: mapped in `map_as` with this length; references to words do not outlive `self`.
         let unmapped = unsafe { munmap(self.start.as_ptr().cast(), self.length) };
@@ -118,15 +118,15 @@ impl Drop for Shared {
 }
 
 /// Memory of another process, mapped for reading only.
-pub struct Foreign(Shared);
+pub struct ReadOnlyMapping(SharedMapping);
 
-impl Foreign {
+impl ReadOnlyMapping {
     /// Maps a file that the caller has checked to be long enough and sealed against shrinking.
     ///
     /// # Errors
     /// mmap(2).
-    pub fn map(file: impl AsFd, length: usize) -> io::Result<Foreign> {
-        Shared::map_as(file, length, ProtFlags::READ).map(Foreign)
+    pub fn map(file: impl AsFd, length: usize) -> io::Result<ReadOnlyMapping> {
+        SharedMapping::map_as(file, length, ProtFlags::READ).map(ReadOnlyMapping)
     }
 
     /// True if the range lies inside the mapping.
@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn what_one_mapping_writes_another_reads() {
         let memory = Memory::new(4096).unwrap();
-        let foreign = Foreign::map(memory.file(), 4096).unwrap();
+        let foreign = ReadOnlyMapping::map(memory.file(), 4096).unwrap();
         let span = |at, length| Span::of(&memory, at, length).unwrap();
         span(100, 3).fill(b"abc");
         foreign.read_span(100, &span(200, 3));

@@ -3,9 +3,9 @@
 mod hostile;
 mod processes;
 
-use super::{End, Setup, ShmLink, Step, URGENT_RING_BYTES};
+use super::{SetupRole, SetupStep, ShmLink, ShmSetup, URGENT_RING_BYTES};
 use crate::frame::{ACCESS_BYTES, Access, CHUNK_BYTES, Flags, Header, Kind, WireError};
-use crate::provider::{Body, Frame, Link, LinkError, Place, Sink};
+use crate::provider::{Body, Frame, Link, LinkError, Placement, Sink};
 use crate::reactor::{Reactor, Token};
 use crate::region::{Memory, Span};
 use crate::{Priority, ServiceId};
@@ -22,39 +22,39 @@ const RING_BYTES: usize = 32 << 10;
 const LONG: Duration = Duration::from_secs(20);
 
 /// One end of a link, and what it has received.
-struct Side {
+struct TestEnd {
     reactor: Reactor,
     link: Box<ShmLink>,
-    seen: Seen,
+    sink: RecordingSink,
 }
 
 /// A sink that records frames, and places pieces into `memory`.
-struct Seen {
+struct RecordingSink {
     frames: VecDeque<(Header, Bytes)>,
     memory: Option<Arc<Memory>>,
     skip: bool,
 }
 
-impl Seen {
+impl RecordingSink {
     fn span(&self, header: &Header, access: &Access) -> Option<Span> {
         let at = usize::try_from(access.offset.checked_add(access.at)?).ok()?;
         Span::of(self.memory.as_ref()?, at, header.bulk as usize)
     }
 }
 
-impl Sink for Seen {
+impl Sink for RecordingSink {
     fn frame(&mut self, header: Header, body: Bytes) -> Result<(), WireError> {
         assert_eq!(body.len(), header.carried());
         self.frames.push_back((header, body));
         Ok(())
     }
 
-    fn place(&mut self, header: &Header, access: &Access) -> Result<Place, WireError> {
+    fn place(&mut self, header: &Header, access: &Access) -> Result<Placement, WireError> {
         if self.skip {
             self.frames.push_back((*header, Bytes::new()));
-            return Ok(Place::Skip);
+            return Ok(Placement::Skip);
         }
-        self.span(header, access).map(Place::Span).ok_or(WireError("a piece out of bounds"))
+        self.span(header, access).map(Placement::Span).ok_or(WireError("a piece out of bounds"))
     }
 
     fn placed(&mut self, header: &Header, access: &Access) -> Result<(), WireError> {
@@ -73,12 +73,12 @@ impl Sink for Seen {
     }
 }
 
-impl Side {
-    fn set_up(socket: OwnedFd, end: End) -> Side {
+impl TestEnd {
+    fn set_up(socket: OwnedFd, end: SetupRole) -> TestEnd {
         let mut reactor = Reactor::new().unwrap();
-        let setup = Setup::start(socket, end, Token(1), &mut reactor).unwrap();
+        let setup = ShmSetup::start(socket, end, Token(1), &mut reactor).unwrap();
         let link = finish(setup, &mut reactor);
-        Side { reactor, link, seen: Seen { frames: VecDeque::new(), memory: None, skip: false } }
+        TestEnd { reactor, link, sink: RecordingSink { frames: VecDeque::new(), memory: None, skip: false } }
     }
 
     fn push(&mut self, frame: Frame) {
@@ -88,7 +88,7 @@ impl Side {
 
     /// Receives everything available.
     fn receive(&mut self) -> Result<(), LinkError> {
-        while self.link.receive(&mut self.reactor, &mut self.seen, usize::MAX)? {}
+        while self.link.receive(&mut self.reactor, &mut self.sink, usize::MAX)? {}
         Ok(())
     }
 
@@ -104,11 +104,11 @@ impl Side {
 
     fn next(&mut self) -> Result<(Header, Bytes), LinkError> {
         loop {
-            if let Some(frame) = self.seen.frames.pop_front() {
+            if let Some(frame) = self.sink.frames.pop_front() {
                 return Ok(frame);
             }
             self.receive()?;
-            if self.seen.frames.is_empty() {
+            if self.sink.frames.is_empty() {
                 assert!(self.sleep(), "nothing came");
             }
         }
@@ -119,11 +119,11 @@ impl Side {
     }
 }
 
-fn finish(mut setup: Setup, reactor: &mut Reactor) -> Box<ShmLink> {
+fn finish(mut setup: ShmSetup, reactor: &mut Reactor) -> Box<ShmLink> {
     loop {
         match setup.advance(reactor).unwrap() {
-            Step::Linked(link) => return link,
-            Step::Waiting(waiting) => setup = waiting,
+            SetupStep::Linked(link) => return link,
+            SetupStep::Waiting(waiting) => setup = waiting,
         }
         let mut ready = Vec::new();
         reactor.wait(Some(LONG), &mut ready).unwrap();
@@ -136,10 +136,10 @@ fn sockets() -> (OwnedFd, OwnedFd) {
     (ours.into(), theirs.into())
 }
 
-fn pair(ring_bytes: usize) -> (Side, Side) {
+fn pair(ring_bytes: usize) -> (TestEnd, TestEnd) {
     let (ours, theirs) = sockets();
-    let other = std::thread::spawn(move || Side::set_up(theirs, End::Accepted));
-    let dialled = Side::set_up(ours, End::Dialled { ring_bytes });
+    let other = std::thread::spawn(move || TestEnd::set_up(theirs, SetupRole::Accepted));
+    let dialled = TestEnd::set_up(ours, SetupRole::Dialled { ring_bytes });
     (dialled, other.join().unwrap())
 }
 
@@ -230,7 +230,7 @@ fn frames_of_every_kind_come_whole_and_in_order_however_the_ring_wraps() {
     for (seed, ring_bytes) in [(1, RING_BYTES), (2, RING_BYTES), (3, URGENT_RING_BYTES)] {
         let mut rng = Prng::new(seed);
         let (mut dialled, mut accepted) = pair(ring_bytes);
-        accepted.seen.memory = Some(Memory::new(CHUNK_BYTES + 4096).unwrap());
+        accepted.sink.memory = Some(Memory::new(CHUNK_BYTES + 4096).unwrap());
         let mut sent = VecDeque::new();
         for sequence in 1..1500 {
             while dialled.link.room() == 0 {
@@ -243,7 +243,7 @@ fn frames_of_every_kind_come_whole_and_in_order_however_the_ring_wraps() {
             if rng.below(9) == 0 {
                 accepted.receive().unwrap();
             }
-            while let Some(came) = accepted.seen.frames.pop_front() {
+            while let Some(came) = accepted.sink.frames.pop_front() {
                 assert_same(came, &sent.pop_front().unwrap());
             }
         }
@@ -260,7 +260,7 @@ fn frames_of_every_kind_come_whole_and_in_order_however_the_ring_wraps() {
 #[test]
 fn what_is_skipped_is_followed_by_the_next_frame() {
     let (mut dialled, mut accepted) = pair(RING_BYTES);
-    accepted.seen.skip = true;
+    accepted.sink.skip = true;
     let source = memory(CHUNK_BYTES, 1);
     for (sequence, length) in [(1, 10), (2, 4095), (3, 8000)] {
         dialled.push(piece(Kind::Write, sequence, Span::of(&source, 5, length).unwrap()));
@@ -274,7 +274,7 @@ fn what_is_skipped_is_followed_by_the_next_frame() {
 fn a_full_ring_takes_no_more_and_rings_when_it_has_been_read() {
     for large in [false, true] {
         let (mut dialled, mut accepted) = pair(RING_BYTES);
-        accepted.seen.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
+        accepted.sink.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
         let source = memory(CHUNK_BYTES, 1);
         let mut pushed = 0;
         while dialled.link.room() > 0 {
@@ -325,7 +325,7 @@ fn two_sleepers_always_wake_each_other() {
 #[test]
 fn a_sleeping_sender_and_a_sleeping_receiver_get_a_stream_through_a_small_ring() {
     let (mut dialled, mut accepted) = pair(RING_BYTES);
-    accepted.seen.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
+    accepted.sink.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
     const FRAMES: u64 = 4000;
     let sender = std::thread::spawn(move || {
         let (source, mut rng) = (memory(CHUNK_BYTES, 1), Prng::new(6));
@@ -376,5 +376,5 @@ fn the_end_of_the_other_end_is_seen_in_the_same_turn_as_its_last_frame() {
     let mut ready = Vec::new();
     accepted.reactor.wait(Some(LONG), &mut ready).unwrap();
     assert!(!ready.is_empty() && matches!(accepted.receive(), Err(LinkError::Lost(_))));
-    assert_eq!(accepted.seen.frames.len(), 1);
+    assert_eq!(accepted.sink.frames.len(), 1);
 }

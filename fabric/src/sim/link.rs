@@ -1,8 +1,8 @@
 //! A link of the simulated network.
 
-use super::wire::{End, Wire};
+use super::wire::{ConnectionEnd, SimWire};
 use crate::frame::{ACCESS_BYTES, HEADER_BYTES, Header};
-use crate::provider::{Body, Frame, Link, LinkError, Place, Provider, Sink, Traffic};
+use crate::provider::{Body, Frame, Link, LinkError, Placement, Provider, Sink, Traffic};
 use crate::reactor::Reactor;
 use crate::region::Span;
 use bytes::{Bytes, BytesMut};
@@ -16,15 +16,15 @@ const FRAMES_MAX: usize = 64;
 
 /// One end of a simulated connection.
 pub struct SimLink {
-    wire: Arc<Mutex<Wire>>,
-    end: End,
+    wire: Arc<Mutex<SimWire>>,
+    end: ConnectionEnd,
     pushed: Vec<Frame>,
     pushed_bytes: usize,
     traffic: Traffic,
 }
 
 impl SimLink {
-    pub fn new(wire: Arc<Mutex<Wire>>, end: End) -> SimLink {
+    pub fn new(wire: Arc<Mutex<SimWire>>, end: ConnectionEnd) -> SimLink {
         SimLink { wire, end, pushed: Vec::new(), pushed_bytes: 0, traffic: Traffic::default() }
     }
 
@@ -33,7 +33,7 @@ impl SimLink {
         let header = Header::decode(&frame.header.encode())?;
         match frame.body {
             Body::Piece(access, span) => {
-                if let Place::Span(place) = sink.place(&header, &access)? {
+                if let Placement::Span(place) = sink.place(&header, &access)? {
                     place.copy_from(&span);
                     sink.placed(&header, &access)?;
                 }
@@ -125,8 +125,8 @@ impl Link for SimLink {
         Ok(true)
     }
 
-    fn is_unheard(&self, patience: Duration) -> bool {
-        self.wire.lock().is_unheard(self.end, patience)
+    fn is_unheard(&self, timeout: Duration) -> bool {
+        self.wire.lock().is_unresponsive(self.end, timeout)
     }
 
     fn always_rings(&self) -> bool {

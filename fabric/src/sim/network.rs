@@ -1,7 +1,7 @@
 //! The simulated network's endpoints, clock and executor.
 
-use super::wire::{Faults, Wire};
-use crate::endpoint::{Endpoint, Simulated};
+use super::wire::{Faults, SimWire};
+use crate::endpoint::{Endpoint, SimEndpoint};
 use crate::{Config, Error};
 use base::time::Time;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -14,13 +14,13 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
+type BackgroundFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A waker that sets a flag.
 #[derive(Default)]
-struct Woken(AtomicBool);
+struct WakeFlag(AtomicBool);
 
-impl Wake for Woken {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, SeqCst);
     }
@@ -28,9 +28,9 @@ impl Wake for Woken {
 
 /// A simulated network.
 pub struct Network {
-    wire: Arc<Mutex<Wire>>,
-    endpoints: Mutex<Vec<Simulated>>,
-    arriving: Mutex<Vec<Work>>,
+    wire: Arc<Mutex<SimWire>>,
+    endpoints: Mutex<Vec<SimEndpoint>>,
+    arriving: Mutex<Vec<BackgroundFuture>>,
     sleeping: Arc<Mutex<Vec<(Time, Waker)>>>,
 }
 
@@ -38,7 +38,7 @@ impl Network {
     /// An empty network; the same seed and the same calls give the same run.
     pub fn new(seed: u64, faults: Faults) -> Network {
         Network {
-            wire: Arc::new(Mutex::new(Wire::new(seed, faults))),
+            wire: Arc::new(Mutex::new(SimWire::new(seed, faults))),
             endpoints: Mutex::default(),
             arriving: Mutex::default(),
             sleeping: Arc::default(),
@@ -52,7 +52,7 @@ impl Network {
     pub fn endpoint(&self, config: Config) -> Result<Endpoint, Error> {
         let (endpoint, simulated) = Endpoint::simulated(config, self.wire.clone())?;
         let mut endpoints = self.endpoints.lock();
-        endpoints.retain(Simulated::is_open);
+        endpoints.retain(SimEndpoint::is_open);
         endpoints.push(simulated);
         Ok(endpoint)
     }
@@ -139,10 +139,10 @@ impl Network {
     /// Runs the network until the future completes; `None` if no events are left before that.
     pub fn run<F: Future>(&self, future: F) -> Option<F::Output> {
         let mut future = pin!(future);
-        let woken = Arc::new(Woken::default());
+        let woken = Arc::new(WakeFlag::default());
         let waker = Waker::from(woken.clone());
         let mut context = Context::from_waker(&waker);
-        let mut running: FuturesUnordered<Work> = FuturesUnordered::new();
+        let mut running: FuturesUnordered<BackgroundFuture> = FuturesUnordered::new();
         loop {
             woken.0.store(false, SeqCst);
             if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
@@ -160,7 +160,7 @@ impl Network {
 
     /// Advances the clock to the next event, and delivers it. False if there is none before `end`.
     fn step(&self, end: Option<Time>) -> bool {
-        let alarms = self.endpoints.lock().iter().filter_map(|simulated| simulated.earliest()).min();
+        let alarms = self.endpoints.lock().iter().filter_map(|simulated| simulated.next_deadline()).min();
         let sleeper = self.sleeping.lock().iter().map(|(until, _)| *until).min();
         let arrival = self.wire.lock().next();
         let Some(next) = [alarms, sleeper, arrival].into_iter().flatten().min() else { return false };
@@ -175,23 +175,23 @@ impl Network {
             let endpoints = self.endpoints.lock();
             match endpoints.iter().find(|simulated| simulated.is_at(to)) {
                 Some(simulated) => match simulated.paused_until().filter(|until| *until > now) {
-                    Some(until) => self.wire.lock().put_off(until, to, arrival),
+                    Some(until) => self.wire.lock().postpone(until, to, arrival),
                     None => simulated.arrive(arrival),
                 },
-                None => super::Arrival::nobody(arrival, &mut self.wire.lock()),
+                None => super::SimEvent::nobody(arrival, &mut self.wire.lock()),
             }
         }
         true
     }
 }
 
-impl super::Arrival {
+impl super::SimEvent {
     /// Handles an event for an address at which no endpoint listens.
-    fn nobody(self, wire: &mut Wire) {
+    fn nobody(self, wire: &mut SimWire) {
         match self {
-            super::Arrival::Dialled { path, setup, .. } => wire.refuse(path.from, setup),
-            super::Arrival::Welcomed { end, .. } | super::Arrival::Frames { end } => wire.close(end),
-            super::Arrival::Refused { .. } => {}
+            super::SimEvent::Dialled { path, setup, .. } => wire.refuse(path.from, setup),
+            super::SimEvent::Welcomed { end, .. } | super::SimEvent::Frames { end } => wire.close(end),
+            super::SimEvent::Refused { .. } => {}
         }
     }
 }

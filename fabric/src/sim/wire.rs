@@ -1,6 +1,6 @@
 //! The frames and events in flight in a simulated network, and their arrival times.
 
-use super::ways::{Path, Ways};
+use super::reachability::{Path, Reachability};
 use crate::Peer;
 use crate::provider::Frame;
 use crate::setup::{Open, Welcome};
@@ -39,7 +39,7 @@ impl Default for Faults {
 
 /// An event for the endpoint at some address.
 #[derive(Debug)]
-pub enum Arrival {
+pub enum SimEvent {
     /// A connection request, for this endpoint or to be relayed by it.
     Dialled {
         path: Path,
@@ -58,7 +58,7 @@ pub enum Arrival {
         peer: Peer,
         welcome: Welcome,
         /// This endpoint's end of the new connection.
-        end: End,
+        end: ConnectionEnd,
     },
     /// A dial of this endpoint found no listener.
     Refused {
@@ -66,7 +66,7 @@ pub enum Arrival {
         setup: u64,
     },
     /// A connection has frames, has room again, or has closed.
-    Frames { end: End },
+    Frames { end: ConnectionEnd },
 }
 
 /// Limit of bytes in flight in one direction; the last frame may exceed it.
@@ -74,21 +74,21 @@ const ROOM_BYTES: usize = 256 << 10;
 
 /// One end of a simulated connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct End {
+pub struct ConnectionEnd {
     /// The connection's id.
-    pub cable: u64,
+    pub connection: u64,
     /// True for the end that dialled.
     pub dialled: bool,
 }
 
-impl End {
-    fn other(self) -> End {
-        End { dialled: !self.dialled, ..self }
+impl ConnectionEnd {
+    fn other(self) -> ConnectionEnd {
+        ConnectionEnd { dialled: !self.dialled, ..self }
     }
 }
 
 /// One direction of a connection: the frames in flight to one end.
-struct Lane {
+struct Pipe {
     /// From the sender to the receiving end.
     path: Path,
     /// Arrival time, frame and size.
@@ -104,28 +104,28 @@ struct Lane {
 }
 
 /// The simulated network's clock, connections and event queue.
-pub struct Wire {
+pub struct SimWire {
     now: Time,
     prng: Prng,
     faults: Faults,
-    arrivals: BTreeMap<(Time, u64), (SocketAddr, Arrival)>,
+    events: BTreeMap<(Time, u64), (SocketAddr, SimEvent)>,
     number: u64,
-    cables: u64,
-    lanes: BTreeMap<End, Lane>,
-    ways: Ways,
+    connections: u64,
+    pipes: BTreeMap<ConnectionEnd, Pipe>,
+    reachability: Reachability,
 }
 
-impl Wire {
-    pub fn new(seed: u64, faults: Faults) -> Wire {
-        Wire {
+impl SimWire {
+    pub fn new(seed: u64, faults: Faults) -> SimWire {
+        SimWire {
             now: Time(0),
             prng: Prng::new(seed),
             faults,
-            arrivals: BTreeMap::new(),
+            events: BTreeMap::new(),
             number: 0,
-            cables: 0,
-            lanes: BTreeMap::new(),
-            ways: Ways::default(),
+            connections: 0,
+            pipes: BTreeMap::new(),
+            reachability: Reachability::default(),
         }
     }
 
@@ -145,92 +145,92 @@ impl Wire {
 
     /// The time of the next event.
     pub fn next(&self) -> Option<Time> {
-        let arrival = self.arrivals.keys().next().map(|(at, _)| *at);
-        [arrival, self.ways.next()].into_iter().flatten().min()
+        let arrival = self.events.keys().next().map(|(at, _)| *at);
+        [arrival, self.reachability.next()].into_iter().flatten().min()
     }
 
     /// Advances the clock, and cuts the connections that time out.
     pub fn advance(&mut self, to: Time) {
         self.now = self.now.max(to);
-        while let Some((from, to)) = self.ways.given_up(self.now) {
-            self.cut_cables(|path| path.ways().any(|way| way == (from, to)));
+        while let Some((from, to)) = self.reachability.next_timed_out(self.now) {
+            self.cut_connections(|path| path.hops().any(|way| way == (from, to)));
         }
     }
 
     /// Removes and returns the next event, if it is due.
-    pub fn due(&mut self) -> Option<(SocketAddr, Arrival)> {
-        let entry = self.arrivals.first_entry()?;
+    pub fn due(&mut self) -> Option<(SocketAddr, SimEvent)> {
+        let entry = self.events.first_entry()?;
         (entry.key().0 <= self.now).then(|| entry.remove())
     }
 
     /// Sends a connection request, which is dropped if either direction is blocked.
     pub fn dial(&mut self, path: Path, peer: Peer, setup: u64, open: Open) {
-        if self.ways.carry(path) && self.ways.carry(path.back()) {
-            self.later(path.by.unwrap_or(path.to), Arrival::Dialled { path, peer, setup, open });
+        if self.reachability.is_open(path) && self.reachability.is_open(path.back()) {
+            self.later(path.relay.unwrap_or(path.to), SimEvent::Dialled { path, peer, setup, open });
         }
     }
 
     /// Forwards a connection request from the relay to its destination.
-    pub fn pass_on(&mut self, path: Path, peer: Peer, setup: u64, open: Open) {
-        self.later(path.to, Arrival::Dialled { path, peer, setup, open });
+    pub fn forward_dial(&mut self, path: Path, peer: Peer, setup: u64, open: Open) {
+        self.later(path.to, SimEvent::Dialled { path, peer, setup, open });
     }
 
     /// Cuts the connections that this endpoint relays.
     pub fn leave(&mut self, by: SocketAddr) {
-        self.cut_cables(|path| path.by == Some(by));
+        self.cut_connections(|path| path.relay == Some(by));
     }
 
     /// True if either direction of this connection has been blocked for this long.
-    pub fn is_unheard(&self, end: End, patience: Duration) -> bool {
-        let Some(lane) = self.lanes.get(&end.other()) else { return false };
+    pub fn is_unresponsive(&self, end: ConnectionEnd, timeout: Duration) -> bool {
+        let Some(lane) = self.pipes.get(&end.other()) else { return false };
         let closed =
-            [lane.path, lane.path.back()].into_iter().filter_map(|path| self.ways.closed_since(path));
-        closed.min().is_some_and(|since| self.now.since(since) >= patience)
+            [lane.path, lane.path.back()].into_iter().filter_map(|path| self.reachability.closed_since(path));
+        closed.min().is_some_and(|since| self.now.since(since) >= timeout)
     }
 
     /// Refuses a connection request for lack of a listener.
     pub fn refuse(&mut self, from: SocketAddr, setup: u64) {
-        self.later(from, Arrival::Refused { setup });
+        self.later(from, SimEvent::Refused { setup });
     }
 
     /// Accepts a connection request, and returns the accepting end of the new connection.
-    pub fn welcome(&mut self, path: Path, setup: u64, peer: Peer, welcome: Welcome) -> End {
-        self.cables += 1;
-        let end = End { cable: self.cables, dialled: false };
+    pub fn welcome(&mut self, path: Path, setup: u64, peer: Peer, welcome: Welcome) -> ConnectionEnd {
+        self.connections += 1;
+        let end = ConnectionEnd { connection: self.connections, dialled: false };
         for (end, path) in [(end, path), (end.other(), path.back())] {
             let (frames, last) = (VecDeque::new(), self.now);
-            self.lanes.insert(end, Lane { path, frames, bytes: 0, full: false, last, cut: false });
+            self.pipes.insert(end, Pipe { path, frames, bytes: 0, full: false, last, cut: false });
         }
-        self.later(path.from, Arrival::Welcomed { setup, peer, welcome, end: end.other() });
+        self.later(path.from, SimEvent::Welcomed { setup, peer, welcome, end: end.other() });
         end
     }
 
     /// Sends a frame from one end of a connection to the other.
-    pub fn send(&mut self, end: End, frame: Frame, bytes: usize) {
+    pub fn send(&mut self, end: ConnectionEnd, frame: Frame, bytes: usize) {
         let cut = self.faults.cut_one_in > 0 && self.prng.one_in(self.faults.cut_one_in);
         if cut {
-            return self.cut_cable(end.cable);
+            return self.cut_connection(end.connection);
         }
         let delay = self.delay(bytes);
-        let Some(lane) = self.lanes.get_mut(&end.other()) else { return };
+        let Some(lane) = self.pipes.get_mut(&end.other()) else { return };
         let at = (self.now + delay).max(lane.last);
         lane.last = at;
         lane.frames.push_back((at, frame, bytes));
         lane.bytes += bytes;
         let owner = lane.path.to;
-        self.arrive(at, owner, Arrival::Frames { end: end.other() });
+        self.arrive(at, owner, SimEvent::Frames { end: end.other() });
     }
 
     /// The next frame that has arrived at this end.
     ///
     /// # Errors
     /// The connection is cut.
-    pub fn receive(&mut self, end: End) -> Result<Option<Frame>, ()> {
-        let Some(lane) = self.lanes.get_mut(&end) else { return Err(()) };
+    pub fn receive(&mut self, end: ConnectionEnd) -> Result<Option<Frame>, ()> {
+        let Some(lane) = self.pipes.get_mut(&end) else { return Err(()) };
         if lane.cut {
             return Err(());
         }
-        if !self.ways.carry(lane.path) {
+        if !self.reachability.is_open(lane.path) {
             return Ok(None);
         }
         if lane.frames.front().is_none_or(|(at, ..)| *at > self.now) {
@@ -239,43 +239,43 @@ impl Wire {
         let Some((_, frame, bytes)) = lane.frames.pop_front() else { return Ok(None) };
         lane.bytes -= bytes;
         if lane.bytes < ROOM_BYTES / 2 && std::mem::take(&mut lane.full) {
-            let sender = self.lanes.get(&end.other()).map(|lane| lane.path.to);
+            let sender = self.pipes.get(&end.other()).map(|lane| lane.path.to);
             if let Some(sender) = sender {
-                self.later(sender, Arrival::Frames { end: end.other() });
+                self.later(sender, SimEvent::Frames { end: end.other() });
             }
         }
         Ok(Some(frame))
     }
 
     /// Bytes that this end may still send. If that is 0, the end gets an event once there is room.
-    pub fn room(&mut self, end: End) -> usize {
-        let Some(lane) = self.lanes.get_mut(&end.other()) else { return ROOM_BYTES };
+    pub fn room(&mut self, end: ConnectionEnd) -> usize {
+        let Some(lane) = self.pipes.get_mut(&end.other()) else { return ROOM_BYTES };
         let room = ROOM_BYTES.saturating_sub(lane.bytes);
         lane.full |= room == 0;
         room
     }
 
     /// Closes this end, and notifies the other.
-    pub fn close(&mut self, end: End) {
-        self.lanes.remove(&end);
-        if let Some(lane) = self.lanes.get_mut(&end.other()) {
+    pub fn close(&mut self, end: ConnectionEnd) {
+        self.pipes.remove(&end);
+        if let Some(lane) = self.pipes.get_mut(&end.other()) {
             // Frames in flight still arrive before the close.
             let (owner, at) = (lane.path.to, (self.now + self.faults.latency_min).max(lane.last));
-            self.arrive(at, owner, Arrival::Frames { end: end.other() });
+            self.arrive(at, owner, SimEvent::Frames { end: end.other() });
         }
     }
 
     /// True if the other end has closed, the close could reach this end, and no frames are left.
-    pub fn is_over(&self, end: End) -> bool {
-        let is_told = |lane: &Lane| lane.frames.is_empty() && self.ways.carry(lane.path);
-        !self.lanes.contains_key(&end.other()) && self.lanes.get(&end).is_none_or(is_told)
+    pub fn is_over(&self, end: ConnectionEnd) -> bool {
+        let is_told = |lane: &Pipe| lane.frames.is_empty() && self.reachability.is_open(lane.path);
+        !self.pipes.contains_key(&end.other()) && self.pipes.get(&end).is_none_or(is_told)
     }
 
     /// Cuts all connections between two endpoints, and blocks both directions until `join`.
     pub fn part(&mut self, one: SocketAddr, other: SocketAddr) {
         self.set_way(one, other, false);
         self.set_way(other, one, false);
-        self.cut_cables(|path| path.ways().any(|way| way == (one, other)));
+        self.cut_connections(|path| path.hops().any(|way| way == (one, other)));
     }
 
     /// Opens both directions between two endpoints.
@@ -286,41 +286,41 @@ impl Wire {
 
     /// Opens or blocks one direction. Blocked frames wait until it opens or their link times out.
     pub fn set_way(&mut self, from: SocketAddr, to: SocketAddr, is_open: bool) {
-        self.ways.set(from, to, is_open, self.now, self.now + self.faults.silence);
+        self.reachability.set(from, to, is_open, self.now, self.now + self.faults.silence);
         if is_open {
-            self.look_again(|path| path.ways().any(|way| way == (from, to)));
+            self.notify_ends(|path| path.hops().any(|way| way == (from, to)));
         }
     }
 
     /// Switches an endpoint's machine on or off. Peers learn that its links have closed only when it is on again.
     pub fn set_power(&mut self, address: SocketAddr, is_on: bool) {
-        let others = self.lanes.values().map(|lane| lane.path.to).filter(|to| *to != address).collect();
-        self.ways.set_power(address, is_on, others, self.now, self.now + self.faults.silence);
+        let others = self.pipes.values().map(|lane| lane.path.to).filter(|to| *to != address).collect();
+        self.reachability.set_power(address, is_on, others, self.now, self.now + self.faults.silence);
         if is_on {
-            self.cut_cables(|path| path.ways().any(|way| way.0 == address));
+            self.cut_connections(|path| path.hops().any(|way| way.0 == address));
         }
     }
 
-    fn look_again(&mut self, which: impl Fn(Path) -> bool) {
-        let chosen = self.lanes.iter().filter(|(_, lane)| which(lane.path));
-        let ends: Vec<(End, SocketAddr)> = chosen.map(|(end, lane)| (*end, lane.path.to)).collect();
-        ends.into_iter().for_each(|(end, owner)| self.later(owner, Arrival::Frames { end }));
+    fn notify_ends(&mut self, which: impl Fn(Path) -> bool) {
+        let chosen = self.pipes.iter().filter(|(_, lane)| which(lane.path));
+        let ends: Vec<(ConnectionEnd, SocketAddr)> = chosen.map(|(end, lane)| (*end, lane.path.to)).collect();
+        ends.into_iter().for_each(|(end, owner)| self.later(owner, SimEvent::Frames { end }));
     }
 
-    fn cut_cables(&mut self, which: impl Fn(Path) -> bool) {
-        let chosen = self.lanes.iter().filter(|(_, lane)| which(lane.path));
-        let cables: Vec<u64> = chosen.map(|(end, _)| end.cable).collect();
-        cables.into_iter().for_each(|cable| self.cut_cable(cable));
+    fn cut_connections(&mut self, which: impl Fn(Path) -> bool) {
+        let chosen = self.pipes.iter().filter(|(_, lane)| which(lane.path));
+        let cables: Vec<u64> = chosen.map(|(end, _)| end.connection).collect();
+        cables.into_iter().for_each(|cable| self.cut_connection(cable));
     }
 
-    fn cut_cable(&mut self, cable: u64) {
+    fn cut_connection(&mut self, connection: u64) {
         for dialled in [false, true] {
-            let end = End { cable, dialled };
+            let end = ConnectionEnd { connection, dialled };
             let delay = self.delay(0);
-            let Some(lane) = self.lanes.get_mut(&end) else { continue };
+            let Some(lane) = self.pipes.get_mut(&end) else { continue };
             (lane.cut, lane.frames) = (true, VecDeque::new());
             let owner = lane.path.to;
-            self.arrive(self.now + delay, owner, Arrival::Frames { end });
+            self.arrive(self.now + delay, owner, SimEvent::Frames { end });
         }
     }
 
@@ -333,17 +333,17 @@ impl Wire {
     }
 
     /// Postpones an event for a paused endpoint until `at`.
-    pub fn put_off(&mut self, at: Time, to: SocketAddr, arrival: Arrival) {
+    pub fn postpone(&mut self, at: Time, to: SocketAddr, arrival: SimEvent) {
         self.arrive(at, to, arrival);
     }
 
-    fn later(&mut self, to: SocketAddr, arrival: Arrival) {
+    fn later(&mut self, to: SocketAddr, arrival: SimEvent) {
         let delay = self.delay(0);
         self.arrive(self.now + delay, to, arrival);
     }
 
-    fn arrive(&mut self, at: Time, to: SocketAddr, arrival: Arrival) {
+    fn arrive(&mut self, at: Time, to: SocketAddr, arrival: SimEvent) {
         self.number += 1;
-        self.arrivals.insert((at, self.number), (to, arrival));
+        self.events.insert((at, self.number), (to, arrival));
     }
 }

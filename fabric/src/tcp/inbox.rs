@@ -12,12 +12,12 @@
 //! Invariant: while `detached` is set, every byte in `buffer` comes after its body; a region's memory is written only while
 //! `piece` refers to it.
 
+use super::cipher::{Decryptor, TAG_BYTES};
 use super::record::{DIRECT_BYTES_MIN, PREFIX_BYTES, Record, SHARED_BYTES_MAX};
-use super::seal::{Opener, TAG_BYTES};
-use super::sys::{self, Area};
+use super::sys::{self, ReadTarget};
 use crate::frame::{ACCESS_BYTES, Access, HEADER_BYTES, Header, Kind, WireError};
-use crate::provider::{Place, Sink};
-use crate::reactor::{Buffers, RECEIVE_BYTES, SPARE_BYTES_MIN};
+use crate::provider::{Placement, Sink};
+use crate::reactor::{BufferPool, RECEIVE_BYTES, SPARE_BYTES_MIN};
 use crate::region::{Memory, Span};
 use bytes::{Buf, Bytes, BytesMut};
 use std::io;
@@ -25,23 +25,24 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 /// Bytes read beyond a detached record: its tag, the next one-sided frame's record, and the prefix of that frame's payload.
-const BEHIND_BYTES: usize = TAG_BYTES + PREFIX_BYTES + HEADER_BYTES + ACCESS_BYTES + TAG_BYTES + PREFIX_BYTES;
+const LOOKAHEAD_BYTES: usize =
+    TAG_BYTES + PREFIX_BYTES + HEADER_BYTES + ACCESS_BYTES + TAG_BYTES + PREFIX_BYTES;
 
 /// A record whose body is received outside the shared buffer.
-struct Apart {
+struct DetachedRecord {
     prefix: [u8; PREFIX_BYTES],
     record: Record,
     filled: usize,
-    into: Into,
+    destination: Destination,
 }
 
-enum Into {
+enum Destination {
     Span(Span),
-    Fresh(BytesMut),
+    Buffer(BytesMut),
 }
 
 /// A one-sided frame whose payload is still arriving.
-struct Piece {
+struct ArrivingPiece {
     header: Header,
     access: Access,
     /// The payload's destination; `None` discards it.
@@ -52,16 +53,16 @@ struct Piece {
 /// The receive state of a link.
 pub struct Inbox {
     buffer: BytesMut,
-    apart: Option<Apart>,
-    piece: Option<Piece>,
-    opener: Option<Opener>,
+    detached: Option<DetachedRecord>,
+    piece: Option<ArrivingPiece>,
+    opener: Option<Decryptor>,
     frames: u64,
     /// The last record was detached, so the next one may be too.
     bulk: bool,
 }
 
 /// The result of one read.
-pub struct Filled {
+pub struct ReadResult {
     pub bytes: usize,
     /// The read was short, so the socket was empty.
     pub drained: bool,
@@ -69,13 +70,13 @@ pub struct Filled {
 
 impl Inbox {
     /// An inbox that starts with the bytes read beyond the handshake.
-    pub fn new(opener: Option<Opener>, early: &[u8], buffers: &Buffers) -> Inbox {
+    pub fn new(opener: Option<Decryptor>, early: &[u8], buffers: &BufferPool) -> Inbox {
         let mut buffer = BytesMut::new();
         if !early.is_empty() {
             buffer = buffers.borrow_receive();
             buffer.extend_from_slice(early);
         }
-        Inbox { buffer, apart: None, piece: None, opener, frames: 0, bulk: false }
+        Inbox { buffer, detached: None, piece: None, opener, frames: 0, bulk: false }
     }
 
     /// The capacity of the buffer that it holds.
@@ -93,27 +94,31 @@ impl Inbox {
     ///
     /// # Errors
     /// recv(2).
-    pub fn fill(&mut self, socket: BorrowedFd<'_>, buffers: &Buffers) -> io::Result<Filled> {
+    pub fn fill(&mut self, socket: BorrowedFd<'_>, buffers: &BufferPool) -> io::Result<ReadResult> {
         self.make_room(buffers);
         let spare = self.buffer.capacity() - self.buffer.len();
-        let more = if self.bulk || self.piece.is_some() { BEHIND_BYTES } else { spare };
-        let Some(apart) = &mut self.apart else {
-            let (_, bytes) = sys::receive(socket, Area::None, &mut self.buffer, more)?;
-            return Ok(Filled { bytes, drained: bytes < more });
+        let more = if self.bulk || self.piece.is_some() { LOOKAHEAD_BYTES } else { spare };
+        let Some(apart) = &mut self.detached else {
+            let (_, bytes) = sys::receive(socket, ReadTarget::None, &mut self.buffer, more)?;
+            return Ok(ReadResult { bytes, drained: bytes < more });
         };
         let missing = apart.record.length - apart.filled;
-        let (there, behind) = match &mut apart.into {
-            Into::Fresh(fresh) => sys::receive(socket, Area::Fresh(fresh, missing), &mut self.buffer, more)?,
-            Into::Span(span) => match span.part(apart.filled, missing) {
-                Some(rest) if missing > 0 => sys::receive(socket, Area::Span(&rest), &mut self.buffer, more)?,
-                _ => sys::receive(socket, Area::None, &mut self.buffer, more)?,
+        let (there, behind) = match &mut apart.destination {
+            Destination::Buffer(fresh) => {
+                sys::receive(socket, ReadTarget::Buffer(fresh, missing), &mut self.buffer, more)?
+            }
+            Destination::Span(span) => match span.part(apart.filled, missing) {
+                Some(rest) if missing > 0 => {
+                    sys::receive(socket, ReadTarget::Span(&rest), &mut self.buffer, more)?
+                }
+                _ => sys::receive(socket, ReadTarget::None, &mut self.buffer, more)?,
             },
         };
         apart.filled += there;
-        Ok(Filled { bytes: there + behind, drained: there + behind < missing + more })
+        Ok(ReadResult { bytes: there + behind, drained: there + behind < missing + more })
     }
 
-    fn make_room(&mut self, buffers: &Buffers) {
+    fn make_room(&mut self, buffers: &BufferPool) {
         if self.buffer.capacity() == 0 {
             self.buffer = buffers.borrow_receive();
         }
@@ -128,7 +133,7 @@ impl Inbox {
     }
 
     /// Returns the buffer to the pool if it is empty.
-    pub fn rest(&mut self, buffers: &Buffers) {
+    pub fn release_buffer(&mut self, buffers: &BufferPool) {
         if self.buffer.is_empty() && self.buffer.capacity() > 0 {
             buffers.give_receive(std::mem::take(&mut self.buffer));
         }
@@ -138,13 +143,13 @@ impl Inbox {
     ///
     /// # Errors
     /// The other end violated the protocol.
-    pub fn digest(&mut self, sink: &mut dyn Sink) -> Result<(), WireError> {
+    pub fn deliver(&mut self, sink: &mut dyn Sink) -> Result<(), WireError> {
         let tag = if self.opener.is_some() { TAG_BYTES } else { 0 };
         loop {
-            if let Some(mut apart) = self.apart.take() {
+            if let Some(mut apart) = self.detached.take() {
                 apart.take_from(&mut self.buffer);
                 if apart.filled < apart.record.length || self.buffer.len() < tag {
-                    self.apart = Some(apart);
+                    self.detached = Some(apart);
                     return Ok(());
                 }
                 self.finish(apart, sink)?;
@@ -153,7 +158,7 @@ impl Inbox {
             let Some(prefix) = self.buffer.first_chunk::<PREFIX_BYTES>().copied() else { return Ok(()) };
             let record = Record::decode(prefix, tag)?;
             if record.direct || record.length > SHARED_BYTES_MAX {
-                self.begin_apart(prefix, record)?;
+                self.begin_detached(prefix, record)?;
                 continue;
             }
             self.bulk = false;
@@ -182,15 +187,15 @@ impl Inbox {
         self.unpack(body.freeze(), sink)
     }
 
-    fn begin_apart(&mut self, prefix: [u8; PREFIX_BYTES], record: Record) -> Result<(), WireError> {
-        let into = match (&self.piece, record.direct) {
+    fn begin_detached(&mut self, prefix: [u8; PREFIX_BYTES], record: Record) -> Result<(), WireError> {
+        let destination = match (&self.piece, record.direct) {
             (Some(piece), true) => {
                 if record.length > piece.header.bulk as usize - piece.done {
                     return Err(WireError("more bytes than the piece has"));
                 }
                 match &piece.place {
                     Some(span) if self.opener.is_none() => {
-                        span.part(piece.done, record.length).map(Into::Span)
+                        span.part(piece.done, record.length).map(Destination::Span)
                     }
                     // Ciphertext must not be read into the region: another link may already have placed the same bytes there.
                     _ => None,
@@ -199,26 +204,27 @@ impl Inbox {
             (None, false) => None,
             _ => return Err(WireError("unexpected or missing transfer data")),
         };
-        let into = into.unwrap_or_else(|| Into::Fresh(BytesMut::with_capacity(record.length)));
+        let destination =
+            destination.unwrap_or_else(|| Destination::Buffer(BytesMut::with_capacity(record.length)));
         self.bulk = true;
         self.buffer.advance(PREFIX_BYTES);
-        self.apart = Some(Apart { prefix, record, filled: 0, into });
+        self.detached = Some(DetachedRecord { prefix, record, filled: 0, destination });
         Ok(())
     }
 
     /// Processes a complete detached record; its tag is in the shared buffer.
-    fn finish(&mut self, mut apart: Apart, sink: &mut dyn Sink) -> Result<(), WireError> {
+    fn finish(&mut self, mut apart: DetachedRecord, sink: &mut dyn Sink) -> Result<(), WireError> {
         if let Some(opener) = &mut self.opener {
             let tag = self.buffer.first_chunk().copied().unwrap_or_default();
             self.buffer.advance(TAG_BYTES);
-            if let Into::Fresh(fresh) = &mut apart.into {
+            if let Destination::Buffer(fresh) = &mut apart.destination {
                 opener.open(apart.prefix, fresh, tag)?;
             }
         }
-        match apart.into {
-            Into::Fresh(fresh) if !apart.record.direct => return self.unpack(fresh.freeze(), sink),
-            Into::Fresh(fresh) => self.fill_piece(&fresh),
-            Into::Span(_) => {}
+        match apart.destination {
+            Destination::Buffer(fresh) if !apart.record.direct => return self.unpack(fresh.freeze(), sink),
+            Destination::Buffer(fresh) => self.fill_piece(&fresh),
+            Destination::Span(_) => {}
         }
         self.piece_grown(apart.record.length, sink)
     }
@@ -239,7 +245,7 @@ impl Inbox {
         }
         self.frames += 1;
         match self.piece.take() {
-            Some(Piece { header, access, place: Some(_), .. }) => sink.placed(&header, &access),
+            Some(ArrivingPiece { header, access, place: Some(_), .. }) => sink.placed(&header, &access),
             _ => Ok(()),
         }
     }
@@ -282,12 +288,12 @@ impl Inbox {
             return Err(WireError("missing transfer data"));
         }
         let place = match sink.place(&header, &access)? {
-            Place::Span(span) if span.length() == length => Some(span),
-            Place::Span(_) => return Err(WireError("transfer data length mismatch")),
-            Place::Skip => None,
+            Placement::Span(span) if span.length() == length => Some(span),
+            Placement::Span(_) => return Err(WireError("transfer data length mismatch")),
+            Placement::Skip => None,
         };
         if direct {
-            self.piece = Some(Piece { header, access, place, done: 0 });
+            self.piece = Some(ArrivingPiece { header, access, place, done: 0 });
             return Ok(());
         }
         self.frames += 1;
@@ -302,26 +308,26 @@ impl Inbox {
     }
 
     /// If the arriving piece matches the predicate, stops placing it; the rest is read and discarded.
-    pub fn forsake(&mut self, is_meant: impl Fn(&Access, &Arc<Memory>) -> bool) {
+    pub fn discard_piece(&mut self, predicate: impl Fn(&Access, &Arc<Memory>) -> bool) {
         let Some(piece) = &mut self.piece else { return };
-        if !piece.place.as_ref().is_some_and(|span| is_meant(&piece.access, span.memory().0)) {
+        if !piece.place.as_ref().is_some_and(|span| predicate(&piece.access, span.memory().0)) {
             return;
         }
         piece.place = None;
-        let Some(apart) = &mut self.apart else { return };
-        if let Into::Span(span) = &apart.into {
+        let Some(apart) = &mut self.detached else { return };
+        if let Destination::Span(span) = &apart.destination {
             // The record must still be read to its end, so continue in a private buffer.
             let mut fresh = BytesMut::with_capacity(apart.record.length);
             fresh.resize(apart.filled, 0);
             if let Some(came) = span.part(0, apart.filled) {
                 came.copy_to(&mut fresh);
             }
-            apart.into = Into::Fresh(fresh);
+            apart.destination = Destination::Buffer(fresh);
         }
     }
 }
 
-impl Apart {
+impl DetachedRecord {
     /// Moves body bytes out of the shared buffer.
     fn take_from(&mut self, buffer: &mut BytesMut) {
         let took = self.put(buffer);
@@ -334,9 +340,9 @@ impl Apart {
         if took == 0 {
             return 0;
         }
-        match &mut self.into {
-            Into::Fresh(fresh) => fresh.extend_from_slice(&bytes[..took]),
-            Into::Span(span) => {
+        match &mut self.destination {
+            Destination::Buffer(fresh) => fresh.extend_from_slice(&bytes[..took]),
+            Destination::Span(span) => {
                 if let Some(part) = span.part(self.filled, took) {
                     part.fill(&bytes[..took]);
                 }

@@ -10,15 +10,15 @@
 //!
 //! Invariant: records lie in the send buffer in the order in which they were begun, and only the last one may still grow.
 
-use super::parcel::{Parcel, Part};
+use super::cipher::{Encryptor, TAG_BYTES};
 use super::record::{
     DIRECT_BYTES_MIN, PREFIX_BYTES, RECORD_BYTES_MAX, Record, SHARED_BYTES_MAX, SMALL_BYTES_MAX,
 };
-use super::seal::{Sealer, TAG_BYTES};
-use super::sys::{self, Gather};
+use super::send_buffer::{Part, SendBuffer};
+use super::sys::{self, IoVector};
 use crate::frame::{HEADER_BYTES, Kind};
 use crate::provider::{Body, Frame};
-use crate::reactor::Buffers;
+use crate::reactor::BufferPool;
 use crate::region::Span;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ const HELD_BYTES_MIN: usize = 4 << 10;
 const SEALED_PIECE_BYTES: usize = 64 << 10;
 
 /// The record to which frames are being appended.
-struct Open {
+struct OpenRecord {
     /// The offset of its prefix in `copied`.
     at: usize,
     /// Bytes of its body so far.
@@ -40,17 +40,17 @@ struct Open {
 
 /// The send state of a link.
 pub struct Outbox {
-    parcel: Parcel,
-    open: Option<Open>,
-    sealer: Option<Sealer>,
+    buffer: SendBuffer,
+    open: Option<OpenRecord>,
+    sealer: Option<Encryptor>,
     queued: usize,
     blocked: bool,
-    buffers: Arc<Buffers>,
+    buffers: Arc<BufferPool>,
 }
 
 impl Outbox {
-    pub fn new(sealer: Option<Sealer>, buffers: Arc<Buffers>) -> Outbox {
-        Outbox { parcel: Parcel::default(), open: None, sealer, queued: 0, blocked: false, buffers }
+    pub fn new(sealer: Option<Encryptor>, buffers: Arc<BufferPool>) -> Outbox {
+        Outbox { buffer: SendBuffer::default(), open: None, sealer, queued: 0, blocked: false, buffers }
     }
 
     /// Bytes that may still be pushed.
@@ -61,7 +61,7 @@ impl Outbox {
     /// The capacity of the buffer that it holds.
     #[cfg(test)]
     pub fn held_bytes(&self) -> usize {
-        self.parcel.copied.capacity()
+        self.buffer.copied.capacity()
     }
 
     /// Records that the socket is full.
@@ -116,7 +116,7 @@ impl Outbox {
             debug_assert!(header.len() + carried <= RECORD_BYTES_MAX, "a frame carries a chunk at most");
             self.end();
             self.begin();
-            self.parcel.copied.reserve(if self.sealer.is_some() {
+            self.buffer.copied.reserve(if self.sealer.is_some() {
                 carried + TAG_BYTES + header.len()
             } else {
                 0
@@ -139,10 +139,10 @@ impl Outbox {
     }
 
     fn begin(&mut self) {
-        if self.parcel.copied.capacity() == 0 {
-            self.parcel.copied = self.buffers.borrow_send();
+        if self.buffer.copied.capacity() == 0 {
+            self.buffer.copied = self.buffers.borrow_send();
         }
-        self.open = Some(Open { at: self.parcel.copied.len(), length: 0 });
+        self.open = Some(OpenRecord { at: self.buffer.copied.len(), length: 0 });
         self.copy(&[0; PREFIX_BYTES]);
     }
 
@@ -150,7 +150,7 @@ impl Outbox {
     pub fn end(&mut self) {
         let Some(open) = self.open.take() else { return };
         let prefix = Record { length: open.length, direct: false }.encode(self.tag_bytes());
-        let (front, body) = self.parcel.copied[open.at..].split_at_mut(PREFIX_BYTES);
+        let (front, body) = self.buffer.copied[open.at..].split_at_mut(PREFIX_BYTES);
         front.copy_from_slice(&prefix);
         if let Some(sealer) = &mut self.sealer {
             let tag = sealer.seal(prefix, body);
@@ -179,7 +179,7 @@ impl Outbox {
         }
         self.grow(bytes.len());
         self.queued += bytes.len();
-        self.parcel.parts.push_back(Part::Held(bytes));
+        self.buffer.parts.push_back(Part::Held(bytes));
     }
 
     fn grow(&mut self, bytes: usize) {
@@ -193,52 +193,52 @@ impl Outbox {
         let Some(sealer) = &mut self.sealer else {
             self.copy(&Record { length: span.length(), direct: true }.encode(0));
             self.queued += span.length();
-            self.parcel.parts.push_back(Part::Piece(span));
+            self.buffer.parts.push_back(Part::Piece(span));
             return;
         };
-        let before = self.parcel.copied.len();
+        let before = self.buffer.copied.len();
         let records = span.length().div_ceil(SEALED_PIECE_BYTES);
-        self.parcel.copied.reserve(span.length() + records * (PREFIX_BYTES + TAG_BYTES));
+        self.buffer.copied.reserve(span.length() + records * (PREFIX_BYTES + TAG_BYTES));
         for at in (0..span.length()).step_by(SEALED_PIECE_BYTES) {
             let length = SEALED_PIECE_BYTES.min(span.length() - at);
             let Some(part) = span.part(at, length) else { break };
             let prefix = Record { length, direct: true }.encode(TAG_BYTES);
-            self.parcel.copied.extend_from_slice(&prefix);
-            let body = self.parcel.copied.len();
-            sys::append(&part, &mut self.parcel.copied);
-            let tag = sealer.seal(prefix, &mut self.parcel.copied[body..]);
-            self.parcel.copied.extend_from_slice(&tag);
+            self.buffer.copied.extend_from_slice(&prefix);
+            let body = self.buffer.copied.len();
+            sys::append(&part, &mut self.buffer.copied);
+            let tag = sealer.seal(prefix, &mut self.buffer.copied[body..]);
+            self.buffer.copied.extend_from_slice(&tag);
         }
-        self.copied_more(self.parcel.copied.len() - before);
+        self.copied_more(self.buffer.copied.len() - before);
     }
 
     fn copy(&mut self, bytes: &[u8]) {
-        self.parcel.copied.extend_from_slice(bytes);
+        self.buffer.copied.extend_from_slice(bytes);
         self.copied_more(bytes.len());
     }
 
     fn copy_span(&mut self, span: &Span) {
-        sys::append(span, &mut self.parcel.copied);
+        sys::append(span, &mut self.buffer.copied);
         self.copied_more(span.length());
     }
 
     fn copied_more(&mut self, bytes: usize) {
         self.queued += bytes;
-        self.parcel.copied_more(bytes);
+        self.buffer.copied_more(bytes);
     }
 
     /// The I/O vector for the next send; empty if all is sent.
-    pub fn gather(&self) -> Gather<'_> {
-        self.parcel.gather()
+    pub fn gather(&self) -> IoVector<'_> {
+        self.buffer.gather()
     }
 
     /// Consumes bytes that have been sent.
     pub fn advance(&mut self, bytes: usize) {
         self.queued -= bytes;
-        self.parcel.advance(bytes);
-        if self.parcel.is_empty() {
+        self.buffer.advance(bytes);
+        if self.buffer.is_empty() {
             self.blocked = false;
-            self.buffers.give_send(self.parcel.empty());
+            self.buffers.give_send(self.buffer.take_allocation());
         }
     }
 }

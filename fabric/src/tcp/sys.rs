@@ -13,34 +13,34 @@ pub const GATHER_MAX: usize = 32;
 const NOTHING: libc::iovec = libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 };
 
 /// A contiguous piece of memory to send.
-pub enum Stretch<'a> {
+pub enum SendSlice<'a> {
     /// Ordinary memory.
     Bytes(&'a [u8]),
     /// A region's memory.
     Span(&'a Span),
 }
 
-impl Stretch<'_> {
+impl SendSlice<'_> {
     fn iovec(&self) -> libc::iovec {
         let (start, length) = match self {
-            Stretch::Bytes(bytes) => (bytes.as_ptr().cast_mut(), bytes.len()),
-            Stretch::Span(span) => (span.address(), span.length()),
+            SendSlice::Bytes(bytes) => (bytes.as_ptr().cast_mut(), bytes.len()),
+            SendSlice::Span(span) => (span.address(), span.length()),
         };
         libc::iovec { iov_base: start.cast(), iov_len: length }
     }
 }
 
 /// An I/O vector for sending, which borrows the memory it points to.
-pub struct Gather<'a> {
+pub struct IoVector<'a> {
     parts: [libc::iovec; GATHER_MAX],
     count: usize,
     bytes: usize,
     memory: PhantomData<&'a [u8]>,
 }
 
-impl<'a> Gather<'a> {
-    pub fn new() -> Gather<'a> {
-        Gather { parts: [NOTHING; GATHER_MAX], count: 0, bytes: 0, memory: PhantomData }
+impl<'a> IoVector<'a> {
+    pub fn new() -> IoVector<'a> {
+        IoVector { parts: [NOTHING; GATHER_MAX], count: 0, bytes: 0, memory: PhantomData }
     }
 
     /// The total length.
@@ -49,7 +49,7 @@ impl<'a> Gather<'a> {
     }
 
     /// Appends a slice; at most [`GATHER_MAX`] fit.
-    pub fn add(&mut self, stretch: Stretch<'a>) {
+    pub fn add(&mut self, stretch: SendSlice<'a>) {
         let part = stretch.iovec();
         self.parts[self.count] = part;
         self.count += 1;
@@ -61,7 +61,7 @@ impl<'a> Gather<'a> {
 ///
 /// # Errors
 /// send(2); `WouldBlock` if it takes none.
-pub fn send(socket: BorrowedFd<'_>, gather: &Gather<'_>) -> io::Result<usize> {
+pub fn send(socket: BorrowedFd<'_>, gather: &IoVector<'_>) -> io::Result<usize> {
     const FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
     retried(|| {
         if gather.count == 1 {
@@ -79,13 +79,13 @@ pub fn send(socket: BorrowedFd<'_>, gather: &Gather<'_>) -> io::Result<usize> {
 }
 
 /// The first destination of a read, before the shared buffer.
-pub enum Area<'a> {
+pub enum ReadTarget<'a> {
     /// All bytes go to the shared buffer.
     None,
     /// This part of a region.
     Span(&'a Span),
     /// The end of this buffer, for this many bytes.
-    Fresh(&'a mut BytesMut, usize),
+    Buffer(&'a mut BytesMut, usize),
 }
 
 /// Reads into `area`, and then at most `more` bytes to the end of `buffer`, which must have room for them. Returns the bytes read
@@ -95,16 +95,16 @@ pub enum Area<'a> {
 /// recv(2); `WouldBlock` if there is nothing.
 pub fn receive(
     socket: BorrowedFd<'_>,
-    area: Area<'_>,
+    area: ReadTarget<'_>,
     buffer: &mut BytesMut,
     more: usize,
 ) -> io::Result<(usize, usize)> {
     let spare = buffer.spare_capacity_mut();
     let behind = libc::iovec { iov_base: spare.as_mut_ptr().cast(), iov_len: more.min(spare.len()) };
     let first = match &area {
-        Area::None => NOTHING,
-        Area::Span(span) => libc::iovec { iov_base: span.address().cast(), iov_len: span.length() },
-        Area::Fresh(fresh, missing) => {
+        ReadTarget::None => NOTHING,
+        ReadTarget::Span(span) => libc::iovec { iov_base: span.address().cast(), iov_len: span.length() },
+        ReadTarget::Buffer(fresh, missing) => {
             assert!(*missing <= fresh.capacity() - fresh.len(), "a fresh buffer has room for its record");
             // SAFETY: one past the bytes that are there is still inside the allocation, which has room for `missing` more.
             let end = unsafe { fresh.as_ptr().add(fresh.len()) };
@@ -127,7 +127,7 @@ pub fn receive(
         unsafe { libc::recvmsg(socket.as_raw_fd(), &raw mut message, libc::MSG_DONTWAIT) }
     })?;
     let there = got.min(first.iov_len);
-    if let Area::Fresh(fresh, _) = area {
+    if let ReadTarget::Buffer(fresh, _) = area {
         // SAFETY: the kernel has written `there` bytes to its end.
         unsafe { fresh.set_len(fresh.len() + there) };
     }
@@ -143,10 +143,10 @@ pub fn round_trip(socket: BorrowedFd<'_>) -> Option<Duration> {
 }
 
 /// True if the kernel is retransmitting or probing, and has received no acknowledgement for this long.
-pub fn is_unheard(socket: BorrowedFd<'_>, patience: Duration) -> bool {
+pub fn is_unresponsive(socket: BorrowedFd<'_>, timeout: Duration) -> bool {
     tcp_info(socket).is_some_and(|info| {
         let is_repeated = info.tcpi_retransmits > 0 || info.tcpi_probes > 0;
-        is_repeated && Duration::from_millis(info.tcpi_last_ack_recv.into()) >= patience
+        is_repeated && Duration::from_millis(info.tcpi_last_ack_recv.into()) >= timeout
     })
 }
 

@@ -1,13 +1,13 @@
 //! Helpers for testing TCP links: pairs of links, and links whose other end is a raw socket.
 
-mod broken;
 mod flow;
+mod framing;
+mod malformed;
 mod shared;
-mod whole;
 
 use super::{Protection, TcpLink};
 use crate::frame::{Access, Flags, HEADER_BYTES, Header, Kind, WireError};
-use crate::provider::{Body, Frame, Link, LinkError, Place, Sink};
+use crate::provider::{Body, Frame, Link, LinkError, Placement, Sink};
 use crate::reactor::{Reactor, Token};
 use crate::region::{Memory, Span};
 use crate::{Priority, ServiceId};
@@ -27,24 +27,24 @@ fn protection(sealed: bool, first: bool) -> Protection {
 
 /// What a link delivered to its sink.
 #[derive(Clone, Debug, PartialEq)]
-enum Heard {
+enum Delivered {
     Frame(Header, Vec<u8>),
     Placed(Header, Access),
 }
 
 /// A sink that records frames, and places pieces into its regions.
 #[derive(Default)]
-struct Ear {
-    heard: Vec<Heard>,
+struct RecordingSink {
+    delivered: Vec<Delivered>,
     regions: BTreeMap<u64, Span>,
     skipped: usize,
 }
 
-impl Ear {
-    fn with_region(number: u64, length: usize) -> Ear {
+impl RecordingSink {
+    fn with_region(number: u64, length: usize) -> RecordingSink {
         let memory = Memory::new(length).unwrap();
         let regions = BTreeMap::from([(number, Span::of(&memory, 0, length).unwrap())]);
-        Ear { regions, ..Ear::default() }
+        RecordingSink { regions, ..RecordingSink::default() }
     }
 
     fn bytes(&self, region: u64) -> Vec<u8> {
@@ -55,26 +55,26 @@ impl Ear {
     }
 }
 
-impl Sink for Ear {
+impl Sink for RecordingSink {
     fn frame(&mut self, header: Header, body: Bytes) -> Result<(), WireError> {
-        self.heard.push(Heard::Frame(header, body.to_vec()));
+        self.delivered.push(Delivered::Frame(header, body.to_vec()));
         Ok(())
     }
 
-    fn place(&mut self, header: &Header, access: &Access) -> Result<Place, WireError> {
+    fn place(&mut self, header: &Header, access: &Access) -> Result<Placement, WireError> {
         let region = self.regions.get(&access.region);
         let at = usize::try_from(access.offset.saturating_add(access.at)).unwrap_or(usize::MAX);
         Ok(match region.and_then(|span| span.part(at, header.bulk as usize)) {
-            Some(span) => Place::Span(span),
+            Some(span) => Placement::Span(span),
             None => {
                 self.skipped += 1;
-                Place::Skip
+                Placement::Skip
             }
         })
     }
 
     fn placed(&mut self, header: &Header, access: &Access) -> Result<(), WireError> {
-        self.heard.push(Heard::Placed(*header, *access));
+        self.delivered.push(Delivered::Placed(*header, *access));
         Ok(())
     }
 
@@ -88,31 +88,31 @@ impl Sink for Ear {
 }
 
 /// A link with its reactor and sink.
-struct End {
+struct TestEnd {
     link: TcpLink,
     reactor: Reactor,
-    ear: Ear,
+    sink: RecordingSink,
 }
 
-impl End {
-    fn new(socket: UnixStream, protection: Protection, early: Vec<u8>) -> End {
+impl TestEnd {
+    fn new(socket: UnixStream, protection: Protection, early: Vec<u8>) -> TestEnd {
         let mut reactor = Reactor::new().unwrap();
         let link = TcpLink::new(socket.into(), Token(1), &mut reactor, protection, early).unwrap();
-        End { link, reactor, ear: Ear::default() }
+        TestEnd { link, reactor, sink: RecordingSink::default() }
     }
 
     /// A link, and the raw socket at its other end.
-    fn alone(sealed: bool, first: bool) -> (End, UnixStream) {
+    fn alone(sealed: bool, first: bool) -> (TestEnd, UnixStream) {
         let (ours, theirs) = UnixStream::pair().unwrap();
         theirs.set_nonblocking(true).unwrap();
-        (End::new(ours, protection(sealed, first), Vec::new()), theirs)
+        (TestEnd::new(ours, protection(sealed, first), Vec::new()), theirs)
     }
 
     /// Two connected links.
-    fn pair(sealed: bool) -> (End, End) {
+    fn pair(sealed: bool) -> (TestEnd, TestEnd) {
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let first = End::new(ours, protection(sealed, true), Vec::new());
-        (first, End::new(theirs, protection(sealed, false), Vec::new()))
+        let first = TestEnd::new(ours, protection(sealed, true), Vec::new());
+        (first, TestEnd::new(theirs, protection(sealed, false), Vec::new()))
     }
 
     fn flush(&mut self) {
@@ -121,14 +121,14 @@ impl End {
 
     /// Receives everything available.
     fn receive(&mut self) -> Result<(), LinkError> {
-        while self.link.receive(&mut self.reactor, &mut self.ear, usize::MAX)? {}
+        while self.link.receive(&mut self.reactor, &mut self.sink, usize::MAX)? {}
         Ok(())
     }
 }
 
 /// The bytes of these frames on the wire.
 fn wire(frames: &[Frame], sealed: bool) -> Vec<u8> {
-    let (mut end, mut wire) = End::alone(sealed, true);
+    let (mut end, mut wire) = TestEnd::alone(sealed, true);
     let mut bytes = Vec::new();
     for frame in frames {
         end.link.push(frame.clone());
@@ -181,12 +181,14 @@ fn piece(region: u64, at: u64, length: usize, fill: u8) -> Frame {
 }
 
 /// What the sink should get for a frame that is not skipped.
-fn heard_of(frame: &Frame) -> Heard {
+fn expected_delivery(frame: &Frame) -> Delivered {
     match &frame.body {
-        Body::Message(head, bulk) => Heard::Frame(frame.header, [&head[..], &bulk[..]].concat()),
-        Body::Piece(access, span) if span.length() > 0 => Heard::Placed(frame.header, *access),
-        Body::Piece(access, _) | Body::Access(access) => Heard::Frame(frame.header, access.encode().to_vec()),
-        Body::Empty => Heard::Frame(frame.header, Vec::new()),
+        Body::Message(head, bulk) => Delivered::Frame(frame.header, [&head[..], &bulk[..]].concat()),
+        Body::Piece(access, span) if span.length() > 0 => Delivered::Placed(frame.header, *access),
+        Body::Piece(access, _) | Body::Access(access) => {
+            Delivered::Frame(frame.header, access.encode().to_vec())
+        }
+        Body::Empty => Delivered::Frame(frame.header, Vec::new()),
     }
 }
 

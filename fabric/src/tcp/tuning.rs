@@ -36,7 +36,7 @@ const NEAR_SEND_BYTES: usize = 256 << 10;
 
 /// Limits the socket's send buffer for a nearby peer. The kernel's autotuning suits distant peers; for a near one it queues
 /// megabytes, which have left the CPU caches when they are read. (Measured on one host: a third less CPU time per byte.)
-pub fn fit(stream: impl AsFd) {
+pub fn fit_send_buffer(stream: impl AsFd) {
     let stream = stream.as_fd();
     let near = sys::round_trip(stream).is_some_and(|trip| trip <= NEAR);
     if near && let Err(error) = sockopt::set_socket_send_buffer_size(stream, NEAR_SEND_BYTES) {
@@ -57,7 +57,7 @@ mod tests {
         assert_eq!(sockopt::tcp_user_timeout(&stream).unwrap(), 8000);
         assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), Duration::from_secs(4));
         assert!(sys::round_trip(stream.as_fd()).is_some(), "the handshake is a first measure");
-        fit(&stream);
+        fit_send_buffer(&stream);
         let (local, _other) = std::os::unix::net::UnixStream::pair().unwrap();
         tune(&local, Duration::from_secs(8)).unwrap();
         assert_eq!(sys::round_trip(local.as_fd()), None);

@@ -3,11 +3,13 @@
 //! Owns their tickets, slots and sequence numbers. Invariant: the slot of a write, or of a cancelled read, is reused only after
 //! the target's `Done`; every submitted ticket is returned exactly once, by `finished` or `drain`.
 
-use super::op::Op;
-use super::outgoing::Outgoing;
-use super::{Finished, NativePiece, NotTaken, PIECE_BYTES, PIECES_MAX, SLOTS_MAX, TransferOp, WAITING_MAX};
+use super::op::SubmittedOp;
+use super::outbound::OutboundTransfer;
+use super::{
+    FinishedTransfer, PIECE_BYTES, PIECES_MAX, RdmaOperation, SLOTS_MAX, SubmitError, TransferOp, WAITING_MAX,
+};
 use crate::frame::{Access, Header, Kind, Verdict, WireError};
-use crate::provider::{Frame, Place};
+use crate::provider::{Frame, Placement};
 use crate::session::{LinkId, Ticket};
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -15,7 +17,7 @@ use std::collections::VecDeque;
 #[derive(Debug, Default)]
 struct Slot {
     sequence: u64,
-    transfer: Option<Outgoing>,
+    transfer: Option<OutboundTransfer>,
     is_ready: bool,
 }
 
@@ -30,14 +32,14 @@ impl Default for Initiator {
 pub struct Initiator {
     slots: Vec<Slot>,
     idle: Vec<u16>,
-    ops: Vec<Option<Op>>,
+    ops: Vec<Option<SubmittedOp>>,
     free_ops: Vec<usize>,
     /// Indices of operations with parts that have no slot yet.
     waiting: VecDeque<usize>,
     /// Slots that may have something to send, served round-robin.
     ready: VecDeque<u16>,
-    finished: VecDeque<Finished>,
-    works: u64,
+    finished: VecDeque<FinishedTransfer>,
+    next_work_id: u64,
     /// The number of cancelled writes that the target has not confirmed.
     closing: usize,
     piece_bytes: u64,
@@ -59,7 +61,7 @@ impl Initiator {
             waiting: VecDeque::new(),
             ready: VecDeque::new(),
             finished: VecDeque::new(),
-            works: 0,
+            next_work_id: 0,
             closing: 0,
             piece_bytes: piece_bytes.clamp(1, PIECE_BYTES),
         }
@@ -69,21 +71,22 @@ impl Initiator {
     ///
     /// # Errors
     /// See `SubmitError`; the ticket is then never returned.
-    pub fn submit(&mut self, ticket: Ticket, mut what: TransferOp) -> Result<(), NotTaken> {
+    pub fn submit(&mut self, ticket: Ticket, mut request: TransferOp) -> Result<(), SubmitError> {
         if self.waiting.len() >= WAITING_MAX {
-            return Err(NotTaken::Full);
+            return Err(SubmitError::Full);
         }
-        if what.pieces.len() > PIECES_MAX {
-            return Err(NotTaken::TooManyPieces);
+        if request.pieces.len() > PIECES_MAX {
+            return Err(SubmitError::TooManyPieces);
         }
-        if !what.key.rights.allow(what.write) {
-            return Err(NotTaken::Refused(Verdict::Denied));
+        if !request.key.rights.allow(request.write) {
+            return Err(SubmitError::Refused(Verdict::Denied));
         }
-        let offset = what.offset;
-        let end = offset.checked_add(what.length()).filter(|end| *end <= what.key.length);
-        let end = end.ok_or(NotTaken::Refused(Verdict::OutOfBounds))?;
-        what.pieces.retain(|span| span.length() > 0);
-        let op = Op { ticket, what, started: 0, running: 0, offset, end, verdict: Verdict::Answered };
+        let offset = request.offset;
+        let end = offset.checked_add(request.length()).filter(|end| *end <= request.key.length);
+        let end = end.ok_or(SubmitError::Refused(Verdict::OutOfBounds))?;
+        request.pieces.retain(|span| span.length() > 0);
+        let op =
+            SubmittedOp { ticket, request, started: 0, running: 0, offset, end, verdict: Verdict::Answered };
         let at = match self.free_ops.pop() {
             Some(at) => at,
             None => {
@@ -125,21 +128,21 @@ impl Initiator {
 
     /// True while [`Initiator::next`] has a frame.
     pub fn has_next(&self) -> bool {
-        let wants = |at: &u16| self.transfer(*at).is_some_and(Outgoing::wants_frame);
+        let wants = |at: &u16| self.transfer(*at).is_some_and(OutboundTransfer::wants_frame);
         self.ready.iter().any(wants)
     }
 
     /// The next RDMA operation, of a transfer whose key has this rail and that has sent no frames. Call this before pulling
     /// frames: the first piece decides how the rest of a transfer goes. After an RDMA failure the transfer falls back to frames,
     /// so that the target reports the reason.
-    pub fn take_native(&mut self, link: LinkId, rail: u8) -> Option<NativePiece> {
+    pub fn take_native(&mut self, link: LinkId, rail: u8) -> Option<RdmaOperation> {
         for _ in 0..self.ready.len() {
             let at = self.ready.pop_front()?;
-            let work = self.works << 16 | u64::from(at);
+            let work = self.next_work_id << 16 | u64::from(at);
             let transfer = self.slots[usize::from(at)].transfer.as_mut();
             let piece = transfer.and_then(|transfer| {
                 let write = transfer.write;
-                transfer.native(link, rail, work).map(|(span, remote)| NativePiece {
+                transfer.native(link, rail, work).map(|(span, remote)| RdmaOperation {
                     work,
                     write,
                     span,
@@ -148,7 +151,7 @@ impl Initiator {
             });
             self.put_back(at);
             if piece.is_some() {
-                self.works += 1;
+                self.next_work_id += 1;
                 return piece;
             }
         }
@@ -160,7 +163,7 @@ impl Initiator {
         let at = (work & 0xffff) as u16;
         let transfer = self.slots.get_mut(usize::from(at)).and_then(|slot| slot.transfer.as_mut());
         if transfer.is_some_and(|transfer| transfer.posted(link, work, good)) {
-            self.settle(at);
+            self.update_slot(at);
         }
     }
 
@@ -168,21 +171,21 @@ impl Initiator {
     ///
     /// # Errors
     /// The data was not requested: the link closes.
-    pub fn place(&mut self, link: LinkId, header: &Header, access: &Access) -> Result<Place, WireError> {
+    pub fn place(&mut self, link: LinkId, header: &Header, access: &Access) -> Result<Placement, WireError> {
         if header.kind != Kind::ReadData {
             return Err(WireError("unexpected data for an initiator"));
         }
-        match self.named(header)? {
+        match self.transfer_of(header)? {
             Some(transfer) => transfer.place(link, header, access),
-            None => Ok(Place::Skip),
+            None => Ok(Placement::Skip),
         }
     }
 
     /// Reports that a `ReadData` frame's payload has been placed.
     pub fn placed(&mut self, link: LinkId, header: &Header, access: &Access) {
-        if let Ok(Some(transfer)) = self.named(header) {
+        if let Ok(Some(transfer)) = self.transfer_of(header) {
             transfer.placed(link, access.at, u64::from(header.bulk));
-            self.settle(header.slot);
+            self.update_slot(header.slot);
         }
     }
 
@@ -194,9 +197,9 @@ impl Initiator {
         if header.kind != Kind::Done {
             return Err(WireError("unexpected frame for an initiator"));
         }
-        if let Some(transfer) = self.named(header)? {
+        if let Some(transfer) = self.transfer_of(header)? {
             transfer.done(header.verdict, header.flags.has(crate::frame::Flags::AGAIN))?;
-            self.settle(header.slot);
+            self.update_slot(header.slot);
         }
         Ok(())
     }
@@ -206,7 +209,7 @@ impl Initiator {
         for at in 0..self.slots.len() as u16 {
             if let Some(transfer) = &mut self.slots[usize::from(at)].transfer {
                 transfer.link_lost(link);
-                self.settle(at);
+                self.update_slot(at);
             }
         }
     }
@@ -230,9 +233,9 @@ impl Initiator {
             };
             transfer.cancel();
             self.closing += usize::from(transfer.write);
-            self.settle(at);
+            self.update_slot(at);
         }
-        self.settle_op(op);
+        self.finish_op(op);
         self.start();
     }
 
@@ -252,7 +255,7 @@ impl Initiator {
     }
 
     /// The next finished transfer. Check after every call that takes `&mut self`.
-    pub fn finished(&mut self) -> Option<Finished> {
+    pub fn finished(&mut self) -> Option<FinishedTransfer> {
         self.finished.pop_front()
     }
 
@@ -260,7 +263,11 @@ impl Initiator {
     pub fn drain(&mut self) -> Vec<Ticket> {
         let tickets = self.ops.iter().flatten().map(|op| op.ticket).collect();
         let finished = std::mem::take(&mut self.finished);
-        *self = Initiator { finished, works: self.works, ..Initiator::with_pieces(self.piece_bytes) };
+        *self = Initiator {
+            finished,
+            next_work_id: self.next_work_id,
+            ..Initiator::with_pieces(self.piece_bytes)
+        };
         tickets
     }
 
@@ -274,12 +281,12 @@ impl Initiator {
         self.count() == 0 && self.idle.len() == self.slots.len()
     }
 
-    fn transfer(&self, at: u16) -> Option<&Outgoing> {
+    fn transfer(&self, at: u16) -> Option<&OutboundTransfer> {
         self.slots.get(usize::from(at))?.transfer.as_ref()
     }
 
     /// The transfer that a target's frame refers to; `None` if it has ended.
-    fn named(&mut self, header: &Header) -> Result<Option<&mut Outgoing>, WireError> {
+    fn transfer_of(&mut self, header: &Header) -> Result<Option<&mut OutboundTransfer>, WireError> {
         let slot = self.slots.get_mut(usize::from(header.slot));
         let slot = slot.ok_or(WireError("a transfer in a slot that was never used"))?;
         match header.sequence.cmp(&slot.sequence) {
@@ -292,7 +299,7 @@ impl Initiator {
     /// Appends a slot to the ready queue if it has more to send.
     fn put_back(&mut self, at: u16) {
         let slot = &mut self.slots[usize::from(at)];
-        let wants = |transfer: &Outgoing| transfer.wants_frame() || transfer.wants_device();
+        let wants = |transfer: &OutboundTransfer| transfer.wants_frame() || transfer.wants_device();
         slot.is_ready = slot.transfer.as_ref().is_some_and(wants);
         if slot.is_ready {
             self.ready.push_back(at);
@@ -300,7 +307,7 @@ impl Initiator {
     }
 
     /// After a change to a slot's transfer: reports its result, and frees or requeues the slot.
-    fn settle(&mut self, at: u16) {
+    fn update_slot(&mut self, at: u16) {
         let slot = &mut self.slots[usize::from(at)];
         let Some(transfer) = &mut slot.transfer else { return };
         let ended = transfer.verdict().and_then(|verdict| Some((transfer.op.take()?, verdict)));
@@ -329,13 +336,13 @@ impl Initiator {
             op.started = op.parts();
             self.waiting.retain(|waiting| *waiting != at);
         }
-        self.settle_op(at);
+        self.finish_op(at);
     }
 
-    fn settle_op(&mut self, at: usize) {
+    fn finish_op(&mut self, at: usize) {
         let Some(op) = self.ops[at].take_if(|op| op.running == 0 && op.started == op.parts()) else { return };
         self.free_ops.push(at);
-        self.finished.push_back(Finished { ticket: op.ticket, verdict: op.verdict });
+        self.finished.push_back(FinishedTransfer { ticket: op.ticket, verdict: op.verdict });
     }
 
     /// Assigns free slots to queued operations.
@@ -347,9 +354,9 @@ impl Initiator {
             if self.idle.is_empty() && self.slots.len() >= usize::from(SLOTS_MAX) {
                 break;
             }
-            let (region, offset, end) = (op.what.key.region, op.offset, op.end);
+            let (region, offset, end) = (op.request.key.region, op.offset, op.end);
             let in_the_way = |slot: &Slot| {
-                slot.transfer.as_ref().is_some_and(|transfer| transfer.is_in_the_way(region, offset, end))
+                slot.transfer.as_ref().is_some_and(|transfer| transfer.blocks_range(region, offset, end))
             };
             if self.closing > 0 && self.slots.iter().any(in_the_way) {
                 from += 1;
@@ -365,7 +372,7 @@ impl Initiator {
         op.started += 1;
         op.running += 1;
         op.offset += access.length;
-        let transfer = Outgoing::new(at, op.what.write, op.what.key, access, pieces);
+        let transfer = OutboundTransfer::new(at, op.request.write, op.request.key, access, pieces);
         if op.started == op.parts() {
             self.waiting.remove(from);
         }

@@ -3,15 +3,15 @@
 //! Invariant: its parts are started in order, and together cover each byte once.
 
 use super::TransferOp;
-use super::pieces::Pieces;
+use super::scatter_list::ScatterList;
 use crate::frame::{Access, Verdict};
 use crate::session::Ticket;
 
 /// A ticket's transfers: one write, or one read for each local span (the target splits its data without knowing the spans).
 #[derive(Debug)]
-pub(super) struct Op {
+pub(super) struct SubmittedOp {
     pub(super) ticket: Ticket,
-    pub(super) what: TransferOp,
+    pub(super) request: TransferOp,
     /// Parts that were started.
     pub(super) started: usize,
     pub(super) running: usize,
@@ -21,25 +21,25 @@ pub(super) struct Op {
     pub(super) verdict: Verdict,
 }
 
-impl Op {
+impl SubmittedOp {
     /// The number of transfers that the operation needs.
     pub(super) fn parts(&self) -> usize {
-        if self.what.write { 1 } else { self.what.pieces.len().max(1) }
+        if self.request.write { 1 } else { self.request.pieces.len().max(1) }
     }
 
     /// The access and memory of the next part.
-    pub(super) fn next_part(&mut self) -> (Access, Pieces) {
-        let key = &self.what.key;
-        let pieces = if self.what.write {
-            Pieces::of(std::mem::take(&mut self.what.pieces))
+    pub(super) fn next_part(&mut self) -> (Access, ScatterList) {
+        let key = &self.request.key;
+        let pieces = if self.request.write {
+            ScatterList::of(std::mem::take(&mut self.request.pieces))
         } else {
-            Pieces::of(self.what.pieces.get(self.started).cloned().into_iter().collect())
+            ScatterList::of(self.request.pieces.get(self.started).cloned().into_iter().collect())
         };
         let access = Access {
             region: key.region,
             token: key.token,
             epoch: key.epoch,
-            notify: self.what.write && self.what.notify,
+            notify: self.request.write && self.request.notify,
             offset: self.offset,
             length: pieces.length(),
             at: 0,

@@ -4,9 +4,9 @@
 
 /// A set of ranges `[start, end)`.
 #[derive(Debug, Default)]
-pub(super) struct Ranges(Vec<(u64, u64)>);
+pub(super) struct RangeSet(Vec<(u64, u64)>);
 
-impl Ranges {
+impl RangeSet {
     /// Adds a range, merging it with its neighbours.
     pub(super) fn insert(&mut self, start: u64, end: u64) {
         if start >= end {
@@ -25,7 +25,7 @@ impl Ranges {
     }
 
     /// Adds all of another set.
-    pub(super) fn merge(&mut self, other: &Ranges) {
+    pub(super) fn merge(&mut self, other: &RangeSet) {
         other.0.iter().for_each(|(start, end)| self.insert(*start, *end));
     }
 
@@ -73,7 +73,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_set_of_ranges_is_a_set_of_bytes(ranges in prop::collection::vec((0u64..60, 0u64..9), 0..30), taken in 0u64..5) {
-            let mut set = Ranges::default();
+            let mut set = RangeSet::default();
             let mut bytes = [false; 80];
             for (start, length) in ranges {
                 set.insert(start, start + length);
@@ -91,7 +91,7 @@ mod tests {
             }
             prop_assert_eq!(set.first_missing(), bytes.iter().position(|byte| !byte).unwrap() as u64);
             prop_assert!(set.0.windows(2).all(|pair| pair[0].1 < pair[1].0) && set.0.iter().all(|range| range.0 < range.1));
-            let mut other = Ranges::default();
+            let mut other = RangeSet::default();
             other.merge(&set);
             prop_assert_eq!(other.0, set.0);
         }

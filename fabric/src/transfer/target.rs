@@ -3,10 +3,10 @@
 //! Keeps each slot's last transfer and its status until the slot is reused. Invariant: a piece is placed only while its transfer
 //! runs and its key is valid; `Done` is sent only when no link is placing a piece of the transfer.
 
-use super::job::Job;
-use super::{PIECE_BYTES, Placing, SLOTS_MAX};
+use super::inbound::InboundTransfer;
+use super::{PIECE_BYTES, PlacementInProgress, SLOTS_MAX};
 use crate::frame::{ACCESS_BYTES, Access, Flags, Header, Kind, Verdict, WireError};
-use crate::provider::{Body, Frame, Place};
+use crate::provider::{Body, Frame, Placement};
 use crate::region::{RegionId, Regions};
 use crate::session::LinkId;
 use crate::{Peer, Priority};
@@ -16,9 +16,9 @@ use std::collections::VecDeque;
 #[derive(Debug, Default)]
 struct Slot {
     sequence: u64,
-    job: Option<Job>,
+    transfer: Option<InboundTransfer>,
     /// The slot is in `done_queue`.
-    is_owing: bool,
+    in_done_queue: bool,
     /// The slot is in `reading`.
     is_reading: bool,
 }
@@ -30,7 +30,7 @@ pub struct Target {
     /// Grows up to the highest slot ever used.
     slots: Vec<Slot>,
     /// Slots whose `Done` must be sent.
-    owing: VecDeque<u16>,
+    done_queue: VecDeque<u16>,
     /// Slots whose read is being served, round-robin.
     reading: VecDeque<u16>,
     given_up: Vec<LinkId>,
@@ -49,7 +49,7 @@ impl Target {
             peer,
             piece_bytes: piece_bytes.clamp(1, PIECE_BYTES),
             slots: Vec::new(),
-            owing: VecDeque::new(),
+            done_queue: VecDeque::new(),
             reading: VecDeque::new(),
             given_up: Vec::new(),
         }
@@ -65,7 +65,7 @@ impl Target {
         header: &Header,
         access: &Access,
         regions: &Regions,
-    ) -> Result<Place, WireError> {
+    ) -> Result<Placement, WireError> {
         if header.kind != Kind::Write || header.bulk == 0 || header.flags.has(Flags::ONE_WAY) {
             return Err(WireError("unexpected data for a target"));
         }
@@ -74,42 +74,42 @@ impl Target {
             return Err(WireError("a piece beyond the end of its write"));
         }
         let again = header.flags.has(Flags::AGAIN);
-        if self.turn(header, access, true)? == Turn::Past {
-            return Ok(Place::Skip);
+        if self.match_slot(header, access, true)? == SlotMatch::Stale {
+            return Ok(Placement::Skip);
         }
         let index = usize::from(header.slot);
-        let Some(job) = &mut self.slots[index].job else { return Ok(Place::Skip) };
-        if !job.is_running() {
-            job.is_owed |= again && job.is_ended();
-            self.settle(header.slot);
-            return Ok(Place::Skip);
+        let Some(transfer) = &mut self.slots[index].transfer else { return Ok(Placement::Skip) };
+        if !transfer.is_running() {
+            transfer.done_pending |= again && transfer.is_ended();
+            self.enqueue(header.slot);
+            return Ok(Placement::Skip);
         }
         // Check every piece, so that a revocation ends the transfer even if `forsake` was not called.
         let span = match regions.check(self.peer, access, true) {
             Ok(span) => span,
             Err(verdict) => {
-                job.end(verdict);
-                job.settle();
-                self.settle(header.slot);
-                return Ok(Place::Skip);
+                transfer.end(verdict);
+                transfer.try_end();
+                self.enqueue(header.slot);
+                return Ok(Placement::Skip);
             }
         };
-        let wanted = job.take(Placing { link, at, length }, again, &mut self.given_up)?;
+        let wanted = transfer.take(PlacementInProgress { link, at, length }, again, &mut self.given_up)?;
         // Both fit into `usize`: they are within the span's length.
         let part = span.part(at as usize, length as usize).filter(|_| wanted);
-        Ok(part.map_or(Place::Skip, Place::Span))
+        Ok(part.map_or(Placement::Skip, Placement::Span))
     }
 
     /// Reports that a `Write` frame's payload has been placed. The last piece completes the write.
     pub fn placed(&mut self, link: LinkId, header: &Header, access: &Access, regions: &mut Regions) {
         let slot = self.slots.get_mut(usize::from(header.slot));
         let Some(slot) = slot.filter(|slot| slot.sequence == header.sequence) else { return };
-        let Some(job) = &mut slot.job else { return };
-        job.placed(link, access.at, u64::from(header.bulk));
-        if job.settle() {
-            complete(job, regions);
+        let Some(transfer) = &mut slot.transfer else { return };
+        transfer.placed(link, access.at, u64::from(header.bulk));
+        if transfer.try_end() {
+            complete(transfer, regions);
         }
-        self.settle(header.slot);
+        self.enqueue(header.slot);
     }
 
     /// Handles a `Read`, or a `Write` without payload: an empty write, or a cancel.
@@ -131,22 +131,23 @@ impl Target {
         if write && !cancel && access.length > 0 {
             return Err(WireError("a piece of a write without bytes"));
         }
-        let turn = self.turn(header, access, write)?;
-        let Some(job) = self.slots[usize::from(header.slot)].job.as_mut().filter(|_| turn != Turn::Past)
+        let turn = self.match_slot(header, access, write)?;
+        let Some(transfer) =
+            self.slots[usize::from(header.slot)].transfer.as_mut().filter(|_| turn != SlotMatch::Stale)
         else {
             return Ok(());
         };
         let again = header.flags.has(Flags::AGAIN);
         if cancel {
-            job.is_owed |= job.is_ended();
-            job.end(Verdict::Unheard);
-            job.settle();
+            transfer.done_pending |= transfer.is_ended();
+            transfer.end(Verdict::Unheard);
+            transfer.try_end();
         } else if write {
-            wrote_nothing(job, self.peer, again, regions);
-        } else if turn == Turn::New || again {
-            asked(job, self.peer, access, regions);
+            on_empty_write(transfer, self.peer, again, regions);
+        } else if turn == SlotMatch::New || again {
+            on_read(transfer, self.peer, access, regions);
         }
-        self.settle(header.slot);
+        self.enqueue(header.slot);
         Ok(())
     }
 
@@ -157,24 +158,28 @@ impl Target {
 
     /// The next frame, which may go on any link of the bulk lane. Reads are served round-robin, piece by piece.
     pub fn next(&mut self, link: LinkId) -> Option<Frame> {
-        while let Some(at) = self.owing.pop_front() {
+        while let Some(at) = self.done_queue.pop_front() {
             let slot = &mut self.slots[usize::from(at)];
-            slot.is_owing = false;
-            let Some(job) = slot.job.as_mut().filter(|job| job.is_owed) else { continue };
+            slot.in_done_queue = false;
+            let Some(transfer) = slot.transfer.as_mut().filter(|transfer| transfer.done_pending) else {
+                continue;
+            };
             let mut header = header(Kind::Done, at, slot.sequence);
-            header.verdict = job.verdict();
-            header.flags = header.flags.with(Flags::AGAIN, job.is_lossy);
-            job.said(link);
+            header.verdict = transfer.verdict();
+            header.flags = header.flags.with(Flags::AGAIN, transfer.data_lost);
+            transfer.done_sent(link);
             return Some(Frame { header, body: Body::Empty });
         }
         while let Some(at) = self.reading.pop_front() {
             let slot = &mut self.slots[usize::from(at)];
             slot.is_reading = false;
             let sequence = slot.sequence;
-            let Some(job) = slot.job.as_mut().filter(|job| job.is_serving()) else { continue };
-            let access = job.access;
-            let piece = job.served(link, self.piece_bytes);
-            self.settle(at);
+            let Some(transfer) = slot.transfer.as_mut().filter(|transfer| transfer.is_serving()) else {
+                continue;
+            };
+            let access = transfer.access;
+            let piece = transfer.next_piece(link, self.piece_bytes);
+            self.enqueue(at);
             let Some((at_byte, span)) = piece else { continue };
             let mut header = header(Kind::ReadData, at, sequence);
             header.head = ACCESS_BYTES as u32;
@@ -186,20 +191,20 @@ impl Target {
 
     /// True while [`Target::next`] has a frame.
     pub fn has_next(&self) -> bool {
-        let job = |at: &u16| self.slots[usize::from(*at)].job.as_ref();
-        self.owing.iter().any(|at| job(at).is_some_and(|job| job.is_owed))
-            || self.reading.iter().any(|at| job(at).is_some_and(Job::is_serving))
+        let transfer = |at: &u16| self.slots[usize::from(*at)].transfer.as_ref();
+        self.done_queue.iter().any(|at| transfer(at).is_some_and(|transfer| transfer.done_pending))
+            || self.reading.iter().any(|at| transfer(at).is_some_and(InboundTransfer::is_serving))
     }
 
     /// Handles the loss of a link, which no longer touches any memory, and schedules recovery of what was lost with it.
     pub fn link_lost(&mut self, link: LinkId, regions: &mut Regions) {
         self.given_up.retain(|known| *known != link);
         for at in 0..self.slots.len() as u16 {
-            let Some(job) = &mut self.slots[usize::from(at)].job else { continue };
-            if job.link_lost(link) {
-                complete(job, regions);
+            let Some(transfer) = &mut self.slots[usize::from(at)].transfer else { continue };
+            if transfer.link_lost(link) {
+                complete(transfer, regions);
             }
-            self.settle(at);
+            self.enqueue(at);
         }
     }
 
@@ -213,22 +218,22 @@ impl Target {
     /// [`crate::provider::Link::forsake`] on every link.
     pub fn forsake(&mut self, region: RegionId) {
         for at in 0..self.slots.len() as u16 {
-            let job = self.slots[usize::from(at)].job.as_mut();
-            if let Some(job) = job.filter(|job| job.access.region == region.0) {
-                job.forsake();
-                self.settle(at);
+            let transfer = self.slots[usize::from(at)].transfer.as_mut();
+            if let Some(transfer) = transfer.filter(|transfer| transfer.access.region == region.0) {
+                transfer.abort();
+                self.enqueue(at);
             }
         }
     }
 
     /// True if no transfer is in progress.
     pub fn is_idle(&self) -> bool {
-        let ended = |slot: &Slot| slot.job.as_ref().is_none_or(Job::is_ended);
+        let ended = |slot: &Slot| slot.transfer.as_ref().is_none_or(InboundTransfer::is_ended);
         !self.has_next() && self.slots.iter().all(ended)
     }
 
     /// Compares a frame's sequence number with its slot's, and starts a new transfer if it is newer.
-    fn turn(&mut self, header: &Header, access: &Access, write: bool) -> Result<Turn, WireError> {
+    fn match_slot(&mut self, header: &Header, access: &Access, write: bool) -> Result<SlotMatch, WireError> {
         if header.slot >= SLOTS_MAX || header.sequence == 0 {
             return Err(WireError("a transfer in a slot that does not exist"));
         }
@@ -238,30 +243,34 @@ impl Target {
         }
         let slot = &mut self.slots[index];
         match header.sequence.cmp(&slot.sequence) {
-            Ordering::Less => Ok(Turn::Past),
-            Ordering::Equal if slot.job.as_ref().is_some_and(|job| job.is_named(write, access)) => {
-                Ok(Turn::Same)
+            Ordering::Less => Ok(SlotMatch::Stale),
+            Ordering::Equal
+                if slot.transfer.as_ref().is_some_and(|transfer| transfer.matches(write, access)) =>
+            {
+                Ok(SlotMatch::Same)
             }
             Ordering::Equal => Err(WireError("a transfer changed its parameters")),
             // The initiator may have finished a read while this end is still resending its data.
-            Ordering::Greater if slot.job.as_ref().is_none_or(|job| job.is_ended() || !job.write) => {
+            Ordering::Greater
+                if slot.transfer.as_ref().is_none_or(|transfer| transfer.is_ended() || !transfer.write) =>
+            {
                 slot.sequence = header.sequence;
-                slot.job = Some(Job::new(write, access));
-                Ok(Turn::New)
+                slot.transfer = Some(InboundTransfer::new(write, access));
+                Ok(SlotMatch::New)
             }
             Ordering::Greater => Err(WireError("a transfer in a slot that is in use")),
         }
     }
 
     /// Adds a slot to the `Done` and read queues, as needed.
-    fn settle(&mut self, at: u16) {
+    fn enqueue(&mut self, at: u16) {
         let slot = &mut self.slots[usize::from(at)];
-        let Some(job) = &slot.job else { return };
-        if job.is_owed && !slot.is_owing {
-            slot.is_owing = true;
-            self.owing.push_back(at);
+        let Some(transfer) = &slot.transfer else { return };
+        if transfer.done_pending && !slot.in_done_queue {
+            slot.in_done_queue = true;
+            self.done_queue.push_back(at);
         }
-        if job.is_serving() && !slot.is_reading {
+        if transfer.is_serving() && !slot.is_reading {
             slot.is_reading = true;
             self.reading.push_back(at);
         }
@@ -269,9 +278,9 @@ impl Target {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Turn {
+enum SlotMatch {
     /// The slot has a newer transfer.
-    Past,
+    Stale,
     Same,
     New,
 }
@@ -281,39 +290,39 @@ fn header(kind: Kind, slot: u16, sequence: u64) -> Header {
 }
 
 /// Counts the arrival of a completed notifying write.
-fn complete(job: &Job, regions: &mut Regions) {
-    if job.access.notify {
+fn complete(transfer: &InboundTransfer, regions: &mut Regions) {
+    if transfer.access.notify {
         // If the region is gone by now, nothing is counted.
-        regions.notify(RegionId(job.access.region));
+        regions.notify(RegionId(transfer.access.region));
     }
 }
 
 /// Handles a write of length 0.
-fn wrote_nothing(job: &mut Job, peer: Peer, again: bool, regions: &mut Regions) {
-    if !job.is_running() {
-        job.is_owed |= again && job.is_ended();
+fn on_empty_write(transfer: &mut InboundTransfer, peer: Peer, again: bool, regions: &mut Regions) {
+    if !transfer.is_running() {
+        transfer.done_pending |= again && transfer.is_ended();
         return;
     }
-    if let Err(verdict) = regions.check(peer, &job.access, true) {
-        job.end(verdict);
+    if let Err(verdict) = regions.check(peer, &transfer.access, true) {
+        transfer.end(verdict);
     }
-    if job.settle() {
-        complete(job, regions);
+    if transfer.try_end() {
+        complete(transfer, regions);
     }
 }
 
 /// Handles a read request, which starts at `access.at` if it is repeated.
-fn asked(job: &mut Job, peer: Peer, access: &Access, regions: &Regions) {
-    if !job.is_running() && job.verdict() != Verdict::Answered {
-        job.is_owed = true;
+fn on_read(transfer: &mut InboundTransfer, peer: Peer, access: &Access, regions: &Regions) {
+    if !transfer.is_running() && transfer.verdict() != Verdict::Answered {
+        transfer.done_pending = true;
         return;
     }
-    match regions.check(peer, &job.access, false) {
-        Ok(span) => job.serve(span, access.at),
+    match regions.check(peer, &transfer.access, false) {
+        Ok(span) => transfer.serve(span, access.at),
         Err(verdict) => {
-            job.restart();
-            job.end(verdict);
-            job.settle();
+            transfer.restart();
+            transfer.end(verdict);
+            transfer.try_end();
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Tests of initiator and target together: a seeded simulation, scripted cases, and fuzzing.
 
-mod asking;
-mod book;
+mod checker;
 mod fuzz;
-mod storm;
-mod trips;
+mod scripted;
+mod seeds;
+mod simulation;
 mod wire;
-mod world;
+mod workload;

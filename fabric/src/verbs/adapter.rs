@@ -7,15 +7,15 @@
 //! The device does not know to which peer an rkey was given: any connected peer that knew it could use it. So it is sent to one
 //! peer only, over an authenticated channel, and masked with that peer's identity (`RemoteKey::turned`).
 
-use super::attached::Attached;
-use super::memory::{Access, ProtectionDomain};
+use super::attached::AttachedRegistration;
+use super::memory::{ProtectionDomain, RemoteAccess};
 use super::pool::{Pools, Reservation};
 use super::port::PortAddress;
-use super::receiver::{Draining, Status};
+use super::receive_share::{DrainingConnection, QueuePairStatus};
 use super::selection::pkey_index;
 use super::{Device, DeviceEvent, Error, QueuePairConfig};
 use crate::provider::DeviceAddress;
-use crate::region::{Attachment, DeviceUse, Memory, Rights};
+use crate::region::{Attachment, Memory, RegistrationId, Rights};
 use crate::{DevicePort, RdmaSettings, RdmaStatus};
 use parking_lot::Mutex;
 use std::any::Any;
@@ -36,9 +36,9 @@ pub struct Adapter {
     settings: RdmaSettings,
     number: u32,
     pub(super) pools: Pools,
-    draining: Mutex<Vec<Draining>>,
+    draining: Mutex<Vec<DrainingConnection>>,
     /// The status of its connections, by queue pair number.
-    connections: Mutex<Vec<(u32, Weak<Status>)>>,
+    connections: Mutex<Vec<(u32, Weak<QueuePairStatus>)>>,
     pub(super) counters: Arc<Counters>,
     /// The first failure to register a region.
     registration_failure: OnceLock<String>,
@@ -53,7 +53,7 @@ pub(super) struct Counters {
 
 /// A summary of a device's asynchronous events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct News {
+pub struct EventSummary {
     /// Some connections have failed; their links notice at the next poll.
     pub failed: bool,
     /// The port has come up.
@@ -159,7 +159,7 @@ impl Adapter {
     }
 
     /// Keeps a closed connection until it has drained.
-    pub(super) fn drain(&self, connection: Draining) {
+    pub(super) fn drain(&self, connection: DrainingConnection) {
         self.draining.lock().push(connection);
         self.reap();
     }
@@ -170,7 +170,7 @@ impl Adapter {
     }
 
     /// Registers a connection, and returns the status through which device events are reported to it.
-    pub(super) fn enter(&self, queue_pair: u32) -> Arc<Status> {
+    pub(super) fn register_connection(&self, queue_pair: u32) -> Arc<QueuePairStatus> {
         let status = Arc::default();
         let mut connections = self.connections.lock();
         connections.retain(|(_, other)| other.strong_count() > 0);
@@ -182,29 +182,29 @@ impl Adapter {
     ///
     /// # Errors
     /// `Device` if the device is gone.
-    pub fn news(&self) -> Result<News, Error> {
-        let mut news = News::default();
+    pub fn news(&self) -> Result<EventSummary, Error> {
+        let mut events = EventSummary::default();
         while let Some(event) = self.device.next_event()? {
             tracing::debug!(device = self.device.name(), ?event, "an RDMA device tells");
             match event {
-                DeviceEvent::PortUp { port } => news.up |= port == self.gid.port,
+                DeviceEvent::PortUp { port } => events.up |= port == self.gid.port,
                 DeviceEvent::PortDown { port } if port == self.gid.port => {
                     tracing::warn!(device = self.device.name(), address = %self.ip, "an RDMA port is down");
-                    news.failed |= self.fail(|_| true);
+                    events.failed |= self.fail(|_| true);
                 }
                 DeviceEvent::QueuePairDrained { queue_pair } => {
                     for status in self.statuses(|other| other == queue_pair) {
                         status.drained.store(true, Relaxed);
-                        news.failed |= !status.failed.swap(true, Relaxed);
+                        events.failed |= !status.failed.swap(true, Relaxed);
                     }
                 }
                 DeviceEvent::QueuePairFailed { queue_pair } => {
-                    news.failed |= self.fail(|other| other == queue_pair);
+                    events.failed |= self.fail(|other| other == queue_pair);
                 }
                 DeviceEvent::Fatal
                 | DeviceEvent::CompletionQueueFailed
                 | DeviceEvent::SharedReceiveQueueFailed => {
-                    news.failed |= self.fail(|_| true);
+                    events.failed |= self.fail(|_| true);
                 }
                 DeviceEvent::PortDown { .. }
                 | DeviceEvent::AddressesChanged { .. }
@@ -212,17 +212,17 @@ impl Adapter {
             }
         }
         self.reap();
-        Ok(news)
+        Ok(events)
     }
 
-    fn statuses(&self, is_meant: impl Fn(u32) -> bool) -> Vec<Arc<Status>> {
+    fn statuses(&self, predicate: impl Fn(u32) -> bool) -> Vec<Arc<QueuePairStatus>> {
         let connections = self.connections.lock();
-        let meant = connections.iter().filter(|(number, _)| is_meant(*number));
+        let meant = connections.iter().filter(|(number, _)| predicate(*number));
         meant.filter_map(|(_, status)| status.upgrade()).collect()
     }
 
-    fn fail(&self, is_meant: impl Fn(u32) -> bool) -> bool {
-        let statuses = self.statuses(is_meant);
+    fn fail(&self, predicate: impl Fn(u32) -> bool) -> bool {
+        let statuses = self.statuses(predicate);
         statuses.iter().for_each(|status| status.failed.store(true, Relaxed));
         !statuses.is_empty()
     }
@@ -233,43 +233,47 @@ impl Adapter {
     /// # Errors
     /// `Device` if the registration fails.
     pub fn expose(&self, memory: &Arc<Memory>, length: u64, rights: Rights) -> Result<DeviceAddress, Error> {
-        let access = Access { read: rights.read, write: rights.write, ..Access::LOCAL };
+        let access = RemoteAccess { read: rights.read, write: rights.write, ..RemoteAccess::LOCAL };
         let length = usize::try_from(length).unwrap_or(usize::MAX).min(memory.length());
         let (address, rkey) = self.attached(memory, length, access, true)?.place();
         Ok(DeviceAddress { address, rkey })
     }
 
     /// A memory's registration for local access.
-    pub(super) fn known(&self, memory: &Arc<Memory>) -> Result<Arc<Attached>, Error> {
-        self.attached(memory, memory.length(), Access::LOCAL, false)
+    pub(super) fn local_registration(
+        &self,
+        memory: &Arc<Memory>,
+    ) -> Result<Arc<AttachedRegistration>, Error> {
+        self.attached(memory, memory.length(), RemoteAccess::LOCAL, false)
     }
 
     fn attached(
         &self,
         memory: &Arc<Memory>,
         length: usize,
-        access: Access,
+        access: RemoteAccess,
         exposed: bool,
-    ) -> Result<Arc<Attached>, Error> {
+    ) -> Result<Arc<AttachedRegistration>, Error> {
         // Each set of rights has a registration of its own.
-        let ways = u32::from(access.read) | u32::from(access.write) << 1;
-        let which = DeviceUse { device: self.number << 2 | ways, exposed };
+        let paths = u32::from(access.read) | u32::from(access.write) << 1;
+        let which = RegistrationId { device: self.number << 2 | paths, exposed };
         if let Some(attached) = memory.attached(which) {
             let attached: Arc<dyn Any + Send + Sync> = attached;
             // A registration whose deregistration failed may still be attached, but must not be reused.
             return attached
-                .downcast::<Attached>()
+                .downcast::<AttachedRegistration>()
                 .ok()
-                .filter(|known| known.is_known())
+                .filter(|known| known.is_registered())
                 .ok_or(Error::Revoked);
         }
-        let attached = Attached::register(&self.domain, memory, length, access).inspect_err(|error| {
-            self.registration_failure.get_or_init(|| {
-                let problem = format!("some transfers were copied instead of one-sided: {error}");
-                tracing::warn!("{problem}");
-                problem
-            });
-        })?;
+        let attached =
+            AttachedRegistration::register(&self.domain, memory, length, access).inspect_err(|error| {
+                self.registration_failure.get_or_init(|| {
+                    let problem = format!("some transfers were copied instead of one-sided: {error}");
+                    tracing::warn!("{problem}");
+                    problem
+                });
+            })?;
         if !memory.attach(which, attached.clone()) {
             if !attached.end() {
                 // The memory may still be registered, so it must never be unmapped.

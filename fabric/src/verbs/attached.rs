@@ -7,7 +7,7 @@
 
 use super::Error;
 use super::ffi::{ACCESS_RELAXED_ORDERING, Mr, Sge};
-use super::memory::{Access, ProtectionDomain, Segment};
+use super::memory::{ProtectionDomain, RemoteAccess, Segment};
 use crate::region::{Attachment, Memory, Span};
 use parking_lot::Mutex;
 use std::ffi::c_int;
@@ -15,7 +15,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 
 enum State {
-    Known(NonNull<Mr>),
+    Registered(NonNull<Mr>),
     /// Deregistered.
     Ended,
     /// Deregistration failed: the device may still access the memory.
@@ -26,7 +26,7 @@ enum State {
 unsafe impl Send for State {}
 
 /// A registration attached to its memory.
-pub struct Attached {
+pub struct AttachedRegistration {
     state: Mutex<State>,
     start: u64,
     length: usize,
@@ -35,7 +35,7 @@ pub struct Attached {
     domain: Arc<ProtectionDomain>,
 }
 
-impl Attached {
+impl AttachedRegistration {
     /// Registers the first `length` bytes of a memory. The caller must keep the memory until [`Attachment::end`] returns true,
     /// best by [`Memory::attach`].
     ///
@@ -45,7 +45,7 @@ impl Attached {
         domain: &Arc<ProtectionDomain>,
         memory: &Memory,
         length: usize,
-        access: Access,
+        access: RemoteAccess,
     ) -> Result<Arc<Self>, Error> {
         let device = domain.device();
         let limit = usize::try_from(device.limits().region_length).unwrap_or(usize::MAX).min(memory.length());
@@ -62,7 +62,7 @@ impl Attached {
         // SAFETY: the library filled it in and does not change it.
         let (local_key, remote_key) = unsafe { ((*raw.as_ptr()).lkey, (*raw.as_ptr()).rkey) };
         Ok(Arc::new(Self {
-            state: Mutex::new(State::Known(raw)),
+            state: Mutex::new(State::Registered(raw)),
             start: start.addr() as u64,
             length,
             local_key,
@@ -72,8 +72,8 @@ impl Attached {
     }
 
     /// True until `end` is called.
-    pub(super) fn is_known(&self) -> bool {
-        matches!(*self.state.lock(), State::Known(_))
+    pub(super) fn is_registered(&self) -> bool {
+        matches!(*self.state.lock(), State::Registered(_))
     }
 
     /// The address and rkey for remote access.
@@ -98,11 +98,11 @@ impl Attached {
     }
 }
 
-impl Attachment for Attached {
+impl Attachment for AttachedRegistration {
     fn end(&self) -> bool {
         // The lock is held until the kernel has confirmed: a second caller must not return earlier.
         let mut state = self.state.lock();
-        let State::Known(raw) = *state else { return matches!(*state, State::Ended) };
+        let State::Registered(raw) = *state else { return matches!(*state, State::Ended) };
         let device = self.domain.device();
         // SAFETY: deregistered only once: the state changes below, whatever the result.
         let status = unsafe { (device.library().dereg_mr)(raw.as_ptr()) };

@@ -23,7 +23,7 @@ const RECEIVE: u64 = 1 << 63;
 
 /// The work request that a completion belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Work {
+pub enum WorkId {
     /// A request of a send queue, and all before it.
     Send {
         /// The request's sequence number in its queue pair.
@@ -38,18 +38,20 @@ pub enum Work {
     },
 }
 
-impl Work {
-    pub(super) fn identity(self) -> u64 {
+impl WorkId {
+    pub(super) fn wr_id(self) -> u64 {
         match self {
-            Work::Send { sequence } => sequence & !RECEIVE,
-            Work::Receive { queue, slot } => RECEIVE | u64::from(queue & 0x7fff_ffff) << 32 | u64::from(slot),
+            WorkId::Send { sequence } => sequence & !RECEIVE,
+            WorkId::Receive { queue, slot } => {
+                RECEIVE | u64::from(queue & 0x7fff_ffff) << 32 | u64::from(slot)
+            }
         }
     }
 
-    fn of_identity(identity: u64) -> Self {
+    fn from_wr_id(identity: u64) -> Self {
         match identity & RECEIVE {
-            0 => Work::Send { sequence: identity },
-            _ => Work::Receive {
+            0 => WorkId::Send { sequence: identity },
+            _ => WorkId::Receive {
                 queue: ((identity & !RECEIVE) >> 32) as u32,
                 slot: (identity & u64::from(u32::MAX)) as u32,
             },
@@ -59,7 +61,7 @@ impl Work {
 
 /// Why a work request failed. The queue pair is then in the error state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum CompletionError {
     /// The queue pair had failed before; a remote write may or may not have been carried out.
     Flushed,
     /// The peer's key is not, or no longer, valid for this address and operation.
@@ -89,38 +91,38 @@ pub enum Failure {
     },
 }
 
-impl Failure {
+impl CompletionError {
     fn of(wc: &Wc) -> Option<Self> {
         Some(match wc.status {
             0 => return None,
-            1 => Failure::LocalLength,
-            2 => Failure::LocalOperation,
-            4 | 8 => Failure::LocalProtection,
-            5 => Failure::Flushed,
-            9 => Failure::RemoteRequest,
-            10 => Failure::RemoteAccess,
-            11 => Failure::RemoteOperation,
-            12 | 20 => Failure::NoAnswer,
-            13 => Failure::NotReady,
-            status => Failure::Other { status, vendor: wc.vendor_err },
+            1 => CompletionError::LocalLength,
+            2 => CompletionError::LocalOperation,
+            4 | 8 => CompletionError::LocalProtection,
+            5 => CompletionError::Flushed,
+            9 => CompletionError::RemoteRequest,
+            10 => CompletionError::RemoteAccess,
+            11 => CompletionError::RemoteOperation,
+            12 | 20 => CompletionError::NoAnswer,
+            13 => CompletionError::NotReady,
+            status => CompletionError::Other { status, vendor: wc.vendor_err },
         })
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for CompletionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Failure::Flushed => "the queue pair had failed before",
-            Failure::RemoteAccess => "remote access error: the key does not cover this memory",
-            Failure::RemoteRequest => "the peer refused the request",
-            Failure::RemoteOperation => "the peer could not carry the request out",
-            Failure::LocalProtection => "local protection error: the memory is not registered",
-            Failure::LocalOperation => "local device error",
-            Failure::LocalLength => "a receive buffer is too short",
-            Failure::NoAnswer => "the peer does not answer",
-            Failure::NotReady => "the peer has no receive buffers",
-            Failure::Foreign => "unexpected completion",
-            Failure::Other { status, vendor } => {
+            CompletionError::Flushed => "the queue pair had failed before",
+            CompletionError::RemoteAccess => "remote access error: the key does not cover this memory",
+            CompletionError::RemoteRequest => "the peer refused the request",
+            CompletionError::RemoteOperation => "the peer could not carry the request out",
+            CompletionError::LocalProtection => "local protection error: the memory is not registered",
+            CompletionError::LocalOperation => "local device error",
+            CompletionError::LocalLength => "a receive buffer is too short",
+            CompletionError::NoAnswer => "the peer does not answer",
+            CompletionError::NotReady => "the peer has no receive buffers",
+            CompletionError::Foreign => "unexpected completion",
+            CompletionError::Other { status, vendor } => {
                 return write!(f, "completion status {status}, vendor's code {vendor:#x}");
             }
         })
@@ -139,16 +141,16 @@ impl Completion {
     }
 
     /// The work request that completed.
-    pub fn work(&self) -> Work {
-        Work::of_identity(self.raw.wr_id)
+    pub fn work(&self) -> WorkId {
+        WorkId::from_wr_id(self.raw.wr_id)
     }
 
     /// The completion's status.
     ///
     /// # Errors
     /// The work request failed.
-    pub fn outcome(&self) -> Result<(), Failure> {
-        Failure::of(&self.raw).map_or(Ok(()), Err)
+    pub fn outcome(&self) -> Result<(), CompletionError> {
+        CompletionError::of(&self.raw).map_or(Ok(()), Err)
     }
 }
 
@@ -159,12 +161,12 @@ impl fmt::Debug for Completion {
 }
 
 /// A reusable buffer for polled completions.
-pub struct Completions {
+pub struct CompletionBuffer {
     raw: [Wc; COMPLETIONS_MAX],
     length: usize,
 }
 
-impl Completions {
+impl CompletionBuffer {
     /// An empty buffer.
     pub fn new() -> Self {
         // SAFETY: only integers, for which zero is valid.
@@ -178,7 +180,7 @@ impl Completions {
     }
 }
 
-impl Default for Completions {
+impl Default for CompletionBuffer {
     fn default() -> Self {
         Self::new()
     }
@@ -242,7 +244,7 @@ impl CompletionQueue {
     ///
     /// # Errors
     /// `Device` if the queue has failed.
-    pub fn poll(&self, into: &mut Completions) -> Result<usize, Error> {
+    pub fn poll(&self, into: &mut CompletionBuffer) -> Result<usize, Error> {
         let Some(poll) = self.device.ops().poll_cq else { return Err(self.unsupported()) };
         let room = &mut into.raw[into.length..];
         // SAFETY: a live queue, and room for the stated number of completions.
@@ -334,8 +336,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_requests_identity_tells_its_work(sequence in 0..RECEIVE, queue in 0..=0x7fff_ffff_u32, slot: u32) {
-            for work in [Work::Send { sequence }, Work::Receive { queue, slot }] {
-                prop_assert_eq!(Work::of_identity(work.identity()), work);
+            for work in [WorkId::Send { sequence }, WorkId::Receive { queue, slot }] {
+                prop_assert_eq!(WorkId::from_wr_id(work.wr_id()), work);
             }
         }
 

@@ -5,7 +5,7 @@
 #![allow(unsafe_code)]
 
 use super::ffi::{self, AhAttr, Gid, QpAttr, QpInitAttr};
-use super::memory::Access;
+use super::memory::RemoteAccess;
 use super::port::{Mtu, PortAddress, PortStatus};
 use super::queue_pair::{PACKET_MASK, QueuePair, QueuePairConfig, RawQueuePair};
 use super::{Atomics, Device, Error};
@@ -15,7 +15,7 @@ const HOPS_MAX: u8 = 64;
 
 /// What the peer needs to connect to a queue pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Coordinates {
+pub struct QueuePairAddress {
     /// The queue pair number (QPN).
     pub number: u32,
     /// The initial packet sequence number (PSN).
@@ -32,7 +32,7 @@ pub struct Coordinates {
 
 /// The state of a queue pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum QueuePairState {
     /// Created but not connected (RESET or INIT).
     Made,
     /// Ready to receive (RTR).
@@ -43,7 +43,7 @@ pub enum State {
     Failed,
 }
 
-impl Coordinates {
+impl QueuePairAddress {
     pub(super) fn of(
         number: u32,
         own: &PortAddress,
@@ -67,7 +67,7 @@ impl QueuePair {
     ///
     /// # Errors
     /// `Device` if the peer's address cannot be reached from this port, or the pair is already connected.
-    pub fn connect(&self, peer: &Coordinates) -> Result<(), Error> {
+    pub fn connect(&self, peer: &QueuePairAddress) -> Result<(), Error> {
         self.begin_receiving(peer)?;
         self.begin_sending(peer)
     }
@@ -85,7 +85,7 @@ impl QueuePair {
     ///
     /// # Errors
     /// `Device` if the device is gone.
-    pub fn state(&self) -> Result<State, Error> {
+    pub fn state(&self) -> Result<QueuePairState, Error> {
         let mut attr = empty_attr();
         // SAFETY: only pointers and integers, for which zero is valid.
         let mut init: QpInitAttr = unsafe { std::mem::zeroed() };
@@ -95,10 +95,10 @@ impl QueuePair {
         };
         self.device().outcome(status, "read the state of a queue pair")?;
         Ok(match attr.qp_state {
-            ffi::QPS_RESET | ffi::QPS_INIT => State::Made,
-            ffi::QPS_RTR => State::Receiving,
-            ffi::QPS_RTS => State::Connected,
-            _ => State::Failed,
+            ffi::QPS_RESET | ffi::QPS_INIT => QueuePairState::Made,
+            ffi::QPS_RTR => QueuePairState::Receiving,
+            ffi::QPS_RTS => QueuePairState::Connected,
+            _ => QueuePairState::Failed,
         })
     }
 
@@ -106,7 +106,7 @@ impl QueuePair {
         let atomic = self.device().limits().atomics != Atomics::None;
         let attr = QpAttr {
             qp_state: ffi::QPS_INIT,
-            qp_access_flags: Access { atomic, ..Access::READ_WRITE }.flags(),
+            qp_access_flags: RemoteAccess { atomic, ..RemoteAccess::READ_WRITE }.flags(),
             port_num: self.own.port,
             pkey_index: self.config.pkey_index,
             ..empty_attr()
@@ -115,7 +115,7 @@ impl QueuePair {
         self.raw.modify(attr, mask, "prepare a queue pair")
     }
 
-    fn begin_receiving(&self, peer: &Coordinates) -> Result<(), Error> {
+    fn begin_receiving(&self, peer: &QueuePairAddress) -> Result<(), Error> {
         let attr = QpAttr {
             qp_state: ffi::QPS_RTR,
             path_mtu: u32::from(self.coordinates.mtu.min(peer.mtu).code()),
@@ -149,7 +149,7 @@ impl QueuePair {
         self.raw.modify(attr, mask, "connect a queue pair to its peer's address")
     }
 
-    fn begin_sending(&self, peer: &Coordinates) -> Result<(), Error> {
+    fn begin_sending(&self, peer: &QueuePairAddress) -> Result<(), Error> {
         let sent = self.config.reads.min(self.device().limits().reads_sent);
         let attr = QpAttr {
             qp_state: ffi::QPS_RTS,

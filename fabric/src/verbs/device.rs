@@ -19,7 +19,7 @@ pub struct Device {
     context: NonNull<Context>,
     library: &'static Library,
     name: String,
-    limits: Limits,
+    limits: DeviceLimits,
     is_gone: AtomicBool,
 }
 
@@ -42,7 +42,7 @@ pub enum Atomics {
 
 /// The limits that a device reports. All numbers are maxima.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct DeviceLimits {
     /// Ports, numbered from 1.
     pub ports: u8,
     /// Queue pairs.
@@ -77,7 +77,7 @@ impl Device {
     /// # Errors
     /// `Unavailable` if there is no library or the kernel knows nothing of RDMA.
     pub fn names() -> Result<Vec<String>, Error> {
-        let list = List::read(Library::of_this_machine()?)?;
+        let list = DeviceList::read(Library::of_this_machine()?)?;
         Ok(list.entries().iter().map(|entry| list.name(*entry)).collect())
     }
 
@@ -87,7 +87,7 @@ impl Device {
     /// `Unavailable` if there is no such device; `Device` if it does not open (often: no right to /dev/infiniband).
     pub fn open(name: &str) -> Result<Arc<Self>, Error> {
         let library = Library::of_this_machine()?;
-        let list = List::read(library)?;
+        let list = DeviceList::read(library)?;
         let found = list.entries().iter().find(|entry| list.name(**entry) == name);
         let Some(entry) = found else {
             return Err(Error::Unavailable { why: format!("there is no device {name} (see `rdma link`)") });
@@ -96,8 +96,13 @@ impl Device {
         let context = NonNull::new(unsafe { (library.open_device)(*entry) })
             .ok_or_else(|| device_error(name, "open it", io::Error::last_os_error()))?;
         // From here on, dropping the device closes the context. The limits are filled in before it is returned.
-        let mut device =
-            Self { context, library, name: name.to_owned(), limits: Limits::NONE, is_gone: false.into() };
+        let mut device = Self {
+            context,
+            library,
+            name: name.to_owned(),
+            limits: DeviceLimits::NONE,
+            is_gone: false.into(),
+        };
         device.limits = device.read_limits()?;
         device.make_events_nonblocking()?;
         Ok(Arc::new(device))
@@ -109,7 +114,7 @@ impl Device {
     }
 
     /// The limits that the device reports.
-    pub fn limits(&self) -> &Limits {
+    pub fn limits(&self) -> &DeviceLimits {
         &self.limits
     }
 
@@ -192,13 +197,13 @@ impl Device {
         set.map_err(|error| device_error(&self.name, "make its events nonblocking", error.into()))
     }
 
-    fn read_limits(&self) -> Result<Limits, Error> {
+    fn read_limits(&self) -> Result<DeviceLimits, Error> {
         // SAFETY: only integers, for which zero is valid.
         let mut attr: DeviceAttr = unsafe { std::mem::zeroed() };
         // SAFETY: an open context and a structure of the header's size.
         let status = unsafe { (self.library.query_device)(self.context(), &mut attr) };
         self.outcome(status, "read its limits")?;
-        Ok(Limits::of(&attr))
+        Ok(DeviceLimits::of(&attr))
     }
 }
 
@@ -212,7 +217,7 @@ impl Drop for Device {
     }
 }
 
-impl Limits {
+impl DeviceLimits {
     /// The placeholder until the device has been queried.
     const NONE: Self = Self {
         ports: 0,
@@ -255,13 +260,13 @@ impl Limits {
 }
 
 /// The library's list of devices, freed when dropped.
-struct List {
+struct DeviceList {
     first: NonNull<*mut DeviceEntry>,
     length: usize,
     library: &'static Library,
 }
 
-impl List {
+impl DeviceList {
     fn read(library: &'static Library) -> Result<Self, Error> {
         let mut length: c_int = 0;
         // SAFETY: a valid output pointer for the length.
@@ -286,7 +291,7 @@ impl List {
     }
 }
 
-impl Drop for List {
+impl Drop for DeviceList {
     fn drop(&mut self) {
         // SAFETY: freed once; devices that were opened from it stay valid (ibv_free_device_list(3)).
         unsafe { (self.library.free_device_list)(self.first.as_ptr()) };

@@ -7,12 +7,12 @@
 //! Invariant: memory given to the device is kept until its request completes, or until the queue pair is destroyed.
 
 use super::adapter::{Adapter, Counters};
-use super::completion::{Completion, CompletionQueue, Completions, Work};
-use super::incoming::Incoming;
-use super::memory::RemotePlace;
-use super::outgoing::Outgoing;
-use super::pending::Pending;
-use super::receiver::Receiver;
+use super::completion::{Completion, CompletionBuffer, CompletionQueue, WorkId};
+use super::memory::RemoteAddress;
+use super::pending::PendingConnection;
+use super::receive::VerbsReceiver;
+use super::receive_share::ReceiveShare;
+use super::send::VerbsSender;
 use super::{COMPLETIONS_MAX, Error};
 use crate::provider::{DeviceAddress, Frame, Link, LinkError, OneSided, Provider, Sink, Traffic};
 use crate::reactor::{Reactor, Token};
@@ -27,39 +27,39 @@ const POLLS_MAX: usize = 4;
 
 /// One end of a link through an RDMA device.
 pub struct VerbsLink {
-    news: Completions,
-    ends: Ends,
+    polled: CompletionBuffer,
+    state: LinkState,
     completions: Arc<CompletionQueue>,
     adapter: Arc<Adapter>,
-    life: OwnedFd,
+    socket: OwnedFd,
     token: Token,
     their_rail: u8,
     armed: bool,
-    over: Option<LinkError>,
+    error: Option<LinkError>,
     /// Ids of operations that could not be posted.
     unposted: Vec<u64>,
 }
 
 /// The part of a link that completions update.
-struct Ends {
-    outgoing: Outgoing,
-    incoming: Incoming,
-    receiver: Receiver,
-    works: Works,
+struct LinkState {
+    send: VerbsSender,
+    receive: VerbsReceiver,
+    receive_share: ReceiveShare,
+    operations: OperationCounters,
     counters: Arc<Counters>,
     /// The peer is ready to receive: the path test has completed (dialling end) or has arrived (accepting end).
-    heard: bool,
+    peer_ready: bool,
 }
 
 /// Counters of one-sided operations.
 #[derive(Default)]
-struct Works {
+struct OperationCounters {
     posted: u64,
     done: u64,
     written: u64,
     read: u64,
     /// The value of `done` at the last stall check that found operations outstanding.
-    looked: Option<u64>,
+    done_at_last_check: Option<u64>,
 }
 
 impl VerbsLink {
@@ -68,66 +68,66 @@ impl VerbsLink {
     /// # Errors
     /// They cannot be registered with the reactor.
     pub fn new(
-        pending: Pending,
-        life: OwnedFd,
+        pending: PendingConnection,
+        incarnation: OwnedFd,
         token: Token,
         reactor: &mut Reactor,
     ) -> io::Result<VerbsLink> {
-        let Pending {
+        let PendingConnection {
             adapter,
             pair,
             slots,
             completions,
-            receiver,
-            promised,
+            receive_share,
+            window,
             allowed,
             their_rail,
-            through,
+            path_tested,
             ..
         } = pending;
         reactor.watch_level(&completions, token)?;
-        reactor.watch_stream(&life, token)?;
-        let ends = Ends {
-            outgoing: Outgoing::new(pair, slots, allowed),
-            incoming: Incoming::new(promised),
-            receiver,
-            works: Works::default(),
+        reactor.watch_stream(&incarnation, token)?;
+        let state = LinkState {
+            send: VerbsSender::new(pair, slots, allowed),
+            receive: VerbsReceiver::new(window),
+            receive_share,
+            operations: OperationCounters::default(),
             counters: adapter.counters.clone(),
-            heard: through,
+            peer_ready: path_tested,
         };
         Ok(VerbsLink {
-            news: Completions::new(),
-            ends,
+            polled: CompletionBuffer::new(),
+            state,
             completions,
             adapter,
-            life,
+            socket: incarnation,
             token,
             their_rail,
             armed: false,
-            over: None,
+            error: None,
             unposted: Vec::new(),
         })
     }
 
-    fn take_in(&mut self, sink: &mut dyn Sink) -> Result<bool, LinkError> {
-        while !self.ends.receiver.backlog.is_empty() {
-            let completion = self.ends.receiver.backlog.remove(0);
-            self.ends.completed(completion, sink)?;
+    fn process_completions(&mut self, sink: &mut dyn Sink) -> Result<bool, LinkError> {
+        while !self.state.receive_share.backlog.is_empty() {
+            let completion = self.state.receive_share.backlog.remove(0);
+            self.state.completed(completion, sink)?;
         }
         for _ in 0..POLLS_MAX {
             // Completions that `arm` has polled are already in the buffer, and come first.
-            self.completions.poll(&mut self.news).map_err(lost)?;
+            self.completions.poll(&mut self.polled).map_err(lost)?;
             let (mut count, mut outcome) = (0, Ok(()));
-            for completion in self.news.drain() {
+            for completion in self.polled.drain() {
                 count += 1;
                 match &outcome {
-                    Ok(()) => outcome = self.ends.completed(completion, sink),
+                    Ok(()) => outcome = self.state.completed(completion, sink),
                     // After an error, only return the receive buffer.
-                    Err(_) => drop(self.ends.receiver.queue().take(completion)),
+                    Err(_) => drop(self.state.receive_share.queue().take(completion)),
                 }
             }
             outcome?;
-            self.ends.go_on().map_err(lost)?;
+            self.state.send_pending().map_err(lost)?;
             if count < COMPLETIONS_MAX {
                 return Ok(false);
             }
@@ -136,9 +136,9 @@ impl VerbsLink {
     }
 
     /// Fails if the queue pair has failed or the peer has closed the TCP socket.
-    fn check_life(&self, reactor: &Reactor) -> Result<(), LinkError> {
+    fn check_alive(&self, reactor: &Reactor) -> Result<(), LinkError> {
         let gone = |what| Err(io::Error::new(io::ErrorKind::ConnectionReset, what).into());
-        if self.ends.receiver.has_failed() {
+        if self.state.receive_share.has_failed() {
             return gone("the RDMA connection failed");
         }
         if reactor.hung_up(self.token) {
@@ -148,15 +148,15 @@ impl VerbsLink {
     }
 
     /// Stores an error, so that later calls fail too.
-    fn ended<T>(&mut self, result: Result<T, LinkError>) -> Result<T, LinkError> {
+    fn remember_error<T>(&mut self, result: Result<T, LinkError>) -> Result<T, LinkError> {
         if let Err(error) = &result {
-            self.over = Some(error.clone());
+            self.error = Some(error.clone());
         }
         result
     }
 
     fn post(&mut self, work: u64, write: bool, span: &Span, at: DeviceAddress) -> Result<(), LinkError> {
-        let known = match self.adapter.known(span.memory().0) {
+        let known = match self.adapter.local_registration(span.memory().0) {
             Ok(known) => known,
             Err(error) => {
                 tracing::debug!(%error, "a transfer falls back from RDMA to messages");
@@ -164,30 +164,31 @@ impl VerbsLink {
                 return Ok(());
             }
         };
-        let place = RemotePlace { address: at.address, key: at.rkey };
-        let posted = self.ends.outgoing.post(work, write, span, &known, place).map_err(lost);
-        self.ends.works.posted += 1;
-        self.ended(posted)
+        let place = RemoteAddress { address: at.address, key: at.rkey };
+        let posted = self.state.send.post(work, write, span, &known, place).map_err(lost);
+        self.state.operations.posted += 1;
+        self.remember_error(posted)
     }
 }
 
-impl Ends {
+impl LinkState {
     fn completed(&mut self, completion: Completion, sink: &mut dyn Sink) -> Result<(), LinkError> {
-        let Work::Send { sequence } = completion.work() else {
-            let received = self.receiver.queue().take(completion).map_err(|failure| lost_by(&failure))?;
+        let WorkId::Send { sequence } = completion.work() else {
+            let received =
+                self.receive_share.queue().take(completion).map_err(|failure| lost_by(&failure))?;
             let Some(taken) = received.immediate().filter(|_| received.written().is_none()) else {
                 return Err(crate::frame::WireError("a message that does not count").into());
             };
-            if !std::mem::replace(&mut self.heard, true) {
+            if !std::mem::replace(&mut self.peer_ready, true) {
                 // The path test.
                 return Ok(());
             }
-            self.outgoing.taken(taken);
-            return Ok(self.incoming.take(&received, sink)?);
+            self.send.taken(taken);
+            return Ok(self.receive.take(&received, sink)?);
         };
         completion.outcome().map_err(|failure| lost_by(&failure))?;
-        let works = &mut self.works;
-        self.outgoing.completed(sequence, |done| {
+        let works = &mut self.operations;
+        self.send.completed(sequence, |done| {
             works.done += 1;
             works.read += done.read as u64;
             self.counters.read.fetch_add(done.read as u64, Relaxed);
@@ -198,17 +199,17 @@ impl Ends {
     }
 
     /// Sends queued frames as far as credit allows, and a credit update if one is due.
-    fn go_on(&mut self) -> Result<(), Error> {
-        if !self.heard {
+    fn send_pending(&mut self) -> Result<(), Error> {
+        if !self.peer_ready {
             return Ok(());
         }
-        if self.outgoing.can_go() {
-            let told = self.incoming.tell();
-            self.outgoing.pump(told)?;
+        if self.send.can_send() {
+            let told = self.receive.advertise();
+            self.send.pump(told)?;
         }
-        if self.incoming.must_tell() {
-            let told = self.incoming.tell();
-            self.outgoing.say(told)?;
+        if self.receive.needs_credit_update() {
+            let told = self.receive.advertise();
+            self.send.send_credit_update(told)?;
         }
         Ok(())
     }
@@ -220,19 +221,19 @@ impl Link for VerbsLink {
     }
 
     fn room(&self) -> usize {
-        if self.ends.heard { self.ends.outgoing.room() } else { 0 }
+        if self.state.peer_ready { self.state.send.room() } else { 0 }
     }
 
     fn push(&mut self, frame: Frame) {
-        self.ends.outgoing.push(frame);
+        self.state.send.push(frame);
     }
 
     fn flush(&mut self, _reactor: &mut Reactor) -> Result<(), LinkError> {
-        if let Some(error) = &self.over {
+        if let Some(error) = &self.error {
             return Err(error.clone());
         }
-        let gone = self.ends.go_on().map_err(lost);
-        self.ended(gone)
+        let gone = self.state.send_pending().map_err(lost);
+        self.remember_error(gone)
     }
 
     fn receive(
@@ -241,41 +242,42 @@ impl Link for VerbsLink {
         sink: &mut dyn Sink,
         _most: usize,
     ) -> Result<bool, LinkError> {
-        if let Some(error) = &self.over {
+        if let Some(error) = &self.error {
             return Err(error.clone());
         }
         for work in self.unposted.drain(..) {
             let unposted = io::Error::other("the device cannot register this memory");
             sink.posted(work, Err(unposted.into()));
-            self.ends.works.done += 1;
+            self.state.operations.done += 1;
         }
         if std::mem::take(&mut self.armed) {
             let acknowledged = self.completions.acknowledge().map(drop).map_err(lost);
-            self.ended(acknowledged)?;
+            self.remember_error(acknowledged)?;
         }
-        let more = self.take_in(sink);
-        let alive = self.check_life(reactor);
-        self.ended(more.and_then(|more| if more { Ok(true) } else { alive.map(|()| false) }))
+        let more = self.process_completions(sink);
+        let alive = self.check_alive(reactor);
+        self.remember_error(more.and_then(|more| if more { Ok(true) } else { alive.map(|()| false) }))
     }
 
     fn arm(&mut self, _reactor: &mut Reactor) -> Result<bool, LinkError> {
-        if let Some(error) = &self.over {
+        if let Some(error) = &self.error {
             return Err(error.clone());
         }
-        if !self.ends.receiver.backlog.is_empty()
+        if !self.state.receive_share.backlog.is_empty()
             || !self.unposted.is_empty()
-            || self.ends.receiver.has_failed()
+            || self.state.receive_share.has_failed()
         {
             return Ok(true);
         }
         self.armed = true;
-        let armed = self.completions.arm().and_then(|()| self.completions.poll(&mut self.news)).map_err(lost);
-        self.ended(armed).map(|count| count > 0)
+        let armed =
+            self.completions.arm().and_then(|()| self.completions.poll(&mut self.polled)).map_err(lost);
+        self.remember_error(armed).map(|count| count > 0)
     }
 
     fn forsake(&mut self, region: u64) {
         // This covers only framed writes; RDMA writes stop when the memory is deregistered.
-        self.ends.incoming.forsake(region);
+        self.state.receive.detach_region(region);
     }
 
     fn one_sided(&mut self) -> Option<&mut dyn OneSided> {
@@ -283,8 +285,8 @@ impl Link for VerbsLink {
     }
 
     fn traffic(&self) -> Traffic {
-        let (sent, received) = (self.ends.outgoing.traffic(), self.ends.incoming.traffic());
-        let works = &self.ends.works;
+        let (sent, received) = (self.state.send.traffic(), self.state.receive.traffic());
+        let works = &self.state.operations;
         // An RDMA operation counts as a sent frame when posted, and as a received one when it completes.
         Traffic {
             frames_sent: sent.0 + works.posted,
@@ -297,30 +299,30 @@ impl Link for VerbsLink {
     fn close(&mut self, reactor: &mut Reactor) {
         // They may never have been registered with the reactor.
         let _ = reactor.forget(&self.completions);
-        let _ = reactor.forget_stream(&self.life, self.token);
+        let _ = reactor.forget_stream(&self.socket, self.token);
         // The peer notices through the TCP socket.
-        let _ = self.ends.outgoing.pair().fail();
-        self.ends.receiver.backlog.extend(self.news.drain());
-        if self.ends.outgoing.has_works() {
+        let _ = self.state.send.pair().fail();
+        self.state.receive_share.backlog.extend(self.polled.drain());
+        if self.state.send.has_operations() {
             // Their buffers will be reused, which is safe only once the queue pair is destroyed.
-            self.ends.receiver.abort();
+            self.state.receive_share.abort();
         }
     }
 }
 
 impl OneSided for VerbsLink {
     fn room(&self) -> usize {
-        if self.over.is_some() { 0 } else { self.ends.outgoing.work_room() }
+        if self.error.is_some() { 0 } else { self.state.send.work_room() }
     }
 
     fn is_busy(&self) -> bool {
-        self.ends.outgoing.has_works()
+        self.state.send.has_operations()
     }
 
     fn is_stuck(&mut self) -> bool {
-        let Works { done, looked, .. } = self.ends.works;
-        self.ends.works.looked = Some(done).filter(|_| self.ends.outgoing.has_works());
-        looked == Some(done) && self.ends.outgoing.has_works()
+        let OperationCounters { done, done_at_last_check, .. } = self.state.operations;
+        self.state.operations.done_at_last_check = Some(done).filter(|_| self.state.send.has_operations());
+        done_at_last_check == Some(done) && self.state.send.has_operations()
     }
 
     fn rail(&self) -> u8 {
@@ -338,7 +340,7 @@ impl OneSided for VerbsLink {
             // A write with immediate data would consume a receive buffer that is reserved for messages.
             return Err(io::Error::from(io::ErrorKind::Unsupported).into());
         }
-        self.ends.works.written += from.length() as u64;
+        self.state.operations.written += from.length() as u64;
         self.post(work, true, from, to)
     }
 
@@ -351,6 +353,6 @@ fn lost(error: Error) -> LinkError {
     io::Error::other(error).into()
 }
 
-fn lost_by(failure: &super::Failure) -> LinkError {
+fn lost_by(failure: &super::CompletionError) -> LinkError {
     io::Error::new(io::ErrorKind::ConnectionReset, failure.to_string()).into()
 }

@@ -61,7 +61,7 @@ impl Drop for ProtectionDomain {
 
 /// The remote access rights of a region. The local device may always read and write it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Access {
+pub struct RemoteAccess {
     /// Peers may read it.
     pub read: bool,
     /// Peers may write it.
@@ -70,7 +70,7 @@ pub struct Access {
     pub atomic: bool,
 }
 
-impl Access {
+impl RemoteAccess {
     /// No remote access.
     pub const LOCAL: Self = Self { read: false, write: false, atomic: false };
     /// Remote reads and writes, but no atomics.
@@ -89,14 +89,14 @@ impl Access {
 
 /// An address in a peer's registered memory, with the region's rkey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RemotePlace {
+pub struct RemoteAddress {
     /// Address in the peer's process.
     pub address: u64,
     /// Key of the peer's region.
     pub key: u32,
 }
 
-impl RemotePlace {
+impl RemoteAddress {
     /// The address `offset` bytes further on.
     pub fn further(self, offset: u64) -> Self {
         Self { address: self.address.wrapping_add(offset), key: self.key }
@@ -142,7 +142,7 @@ impl MemoryRegion {
     pub fn register(
         domain: &Arc<ProtectionDomain>,
         memory: &Arc<Memory>,
-        access: Access,
+        access: RemoteAccess,
     ) -> Result<Self, Error> {
         let limit = domain.device().limits().region_length;
         if u64::try_from(memory.length()).unwrap_or(u64::MAX) > limit {
@@ -159,7 +159,11 @@ impl MemoryRegion {
     ///
     /// # Errors
     /// As `register`, and `Device` if there is no memory.
-    pub fn allocate(domain: &Arc<ProtectionDomain>, length: usize, access: Access) -> Result<Self, Error> {
+    pub fn allocate(
+        domain: &Arc<ProtectionDomain>,
+        length: usize,
+        access: RemoteAccess,
+    ) -> Result<Self, Error> {
         let memory = Memory::new(length).map_err(|source| Error::Device {
             device: domain.device().name().to_owned(),
             action: "find memory for a region",
@@ -179,8 +183,8 @@ impl MemoryRegion {
     }
 
     /// The remote address and rkey of the first byte. Send them only over an authenticated channel.
-    pub fn place(&self) -> RemotePlace {
-        RemotePlace { address: self.memory.address().addr() as u64, key: self.remote_key }
+    pub fn place(&self) -> RemoteAddress {
+        RemoteAddress { address: self.memory.address().addr() as u64, key: self.remote_key }
     }
 
     /// The scatter/gather entry of a span of this region's memory.
@@ -260,7 +264,11 @@ struct Registration {
 unsafe impl Send for Registration {}
 
 impl Registration {
-    fn new(domain: &Arc<ProtectionDomain>, memory: &Arc<Memory>, access: Access) -> Result<Self, Error> {
+    fn new(
+        domain: &Arc<ProtectionDomain>,
+        memory: &Arc<Memory>,
+        access: RemoteAccess,
+    ) -> Result<Self, Error> {
         let (start, length) = (memory.address().cast(), memory.length());
         let device = domain.device();
         // SAFETY: `Memory` is mapped as long as it lives, and it is held until the registration has ended.

@@ -14,14 +14,14 @@
 //! Invariant: the peer's parameters are validated before they are passed to the device.
 
 use super::adapter::Adapter;
-use super::completion::{CompletionQueue, Completions, Work};
-use super::connection::Coordinates;
-use super::memory::{Access, MemoryRegion};
-use super::outgoing::WORKS_MAX;
+use super::completion::{CompletionBuffer, CompletionQueue, WorkId};
+use super::connection::QueuePairAddress;
+use super::memory::{MemoryRegion, RemoteAccess};
 use super::port::Mtu;
 use super::queue_pair::{QueuePair, QueuePairConfig};
-use super::receiver::Receiver;
-use super::request::{Operation, Request, Source};
+use super::receive_share::ReceiveShare;
+use super::request::{Operation, Source, WorkRequest};
+use super::send::OPERATIONS_MAX;
 use super::{Error, SLOT_BYTES};
 use crate::session::Lane;
 use crate::setup;
@@ -29,67 +29,67 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 
 /// Messages that may be in flight beyond the window: the path test, and a credit update for each half of the window.
-const WORDS_MAX: u32 = 4;
+const CONTROL_MESSAGES_MAX: u32 = 4;
 /// The depth of the send queue.
 const DEPTH: u32 = 128;
 /// Inline sizes to try; the first that the device accepts is used.
 const INLINE_BYTES: [u32; 4] = [256, 128, 64, 0];
 /// The largest window that a peer may advertise.
-const PROMISED_MAX: u32 = 4096;
+const WINDOW_MAX: u32 = 4096;
 /// A flag above the 24 bits of `first_packet`: this end discards the bytes of the path test. Release 0.1.0 ignores the flag,
 /// and gets an empty test.
 const DISCARDS_PATH_TEST: u32 = 1 << 24;
 
 /// The buffer counts of a link.
-struct Sizes {
+struct BufferCounts {
     /// The receive window in messages.
-    promised: u32,
+    window: u32,
     /// Send slots, for messages that are not inline.
     slots: usize,
 }
 
 /// Bulk data moves by one-sided operations, which need no slots, so a small window costs little.
-fn sizes(lane: Lane, is_crowded: bool) -> Sizes {
+fn sizes(lane: Lane, is_crowded: bool) -> BufferCounts {
     match lane {
-        _ if is_crowded => Sizes { promised: 8, slots: 4 },
-        Lane::Urgent => Sizes { promised: 32, slots: 16 },
-        Lane::Bulk => Sizes { promised: 64, slots: 32 },
+        _ if is_crowded => BufferCounts { window: 8, slots: 4 },
+        Lane::Urgent => BufferCounts { window: 32, slots: 16 },
+        Lane::Bulk => BufferCounts { window: 64, slots: 32 },
     }
 }
 
 /// A connection that is being set up.
-pub struct Pending {
+pub struct PendingConnection {
     pub(super) adapter: Arc<Adapter>,
     pub(super) pair: QueuePair,
     pub(super) slots: MemoryRegion,
     pub(super) completions: Arc<CompletionQueue>,
-    pub(super) receiver: Receiver,
-    pub(super) promised: u32,
+    pub(super) receive_share: ReceiveShare,
+    pub(super) window: u32,
     /// The peer's receive window in messages.
     pub(super) allowed: u32,
     /// The other end's number for its rail.
     pub(super) their_rail: u8,
     /// The path test has succeeded.
-    pub(super) through: bool,
+    pub(super) path_tested: bool,
     path_test_bytes: usize,
     rail: u8,
 }
 
-impl Pending {
+impl PendingConnection {
     /// Creates this end's queue pair and buffers, on the rail with this number.
     ///
     /// # Errors
     /// The port is down, or the device or the memory does not suffice.
-    pub fn new(adapter: &Arc<Adapter>, rail: u8, lane: Lane) -> Result<Pending, Error> {
+    pub fn new(adapter: &Arc<Adapter>, rail: u8, lane: Lane) -> Result<PendingConnection, Error> {
         adapter.reap();
-        let Sizes { promised, slots } = sizes(lane, adapter.pools.are_crowded());
+        let BufferCounts { window, slots } = sizes(lane, adapter.pools.are_crowded());
         let own = adapter.address()?;
         let path = adapter.queue_pair_defaults()?;
         // Only a signalled request frees the slots before it.
         let signal_every = path.signal_every.min(slots as u32);
-        let reservation = adapter.reserve(promised + WORDS_MAX)?;
+        let reservation = adapter.reserve(window + CONTROL_MESSAGES_MAX)?;
         let completions = CompletionQueue::create(adapter.device(), DEPTH + reservation.slots(), 0)?;
-        let slots = MemoryRegion::allocate(adapter.domain(), slots * SLOT_BYTES, Access::LOCAL)?;
+        let slots = MemoryRegion::allocate(adapter.domain(), slots * SLOT_BYTES, RemoteAccess::LOCAL)?;
         let mut number = [0; 4];
         getrandom::fill(&mut number).expect("the kernel has randomness once it has booted");
         let make = |inline: u32| {
@@ -107,32 +107,32 @@ impl Pending {
         // A device refuses to create the queue pair if the inline size is too large.
         let [first, others @ ..] = INLINE_BYTES;
         let pair = others.into_iter().fold(make(first), |made, inline| made.or_else(|_| make(inline)))?;
-        let receiver = Receiver::new(adapter, &pair, &completions, reservation);
-        Ok(Pending {
+        let receive_share = ReceiveShare::new(adapter, &pair, &completions, reservation);
+        Ok(PendingConnection {
             adapter: adapter.clone(),
             pair,
             slots,
             completions,
-            receiver,
-            promised,
+            receive_share,
+            window,
             allowed: 0,
             their_rail: 0,
-            through: false,
+            path_tested: false,
             path_test_bytes: 0,
             rail,
         })
     }
 
     /// The parameters to send to the peer.
-    pub fn terms(&self) -> setup::QueuePair {
+    pub fn terms(&self) -> setup::QueuePairParams {
         let own = self.pair.coordinates();
-        setup::QueuePair {
+        setup::QueuePairParams {
             number: own.number,
             first_packet: own.first_packet | DISCARDS_PATH_TEST,
             gid: own.gid.to_vec(),
             lid: u32::from(own.lid),
             mtu: u32::from(own.mtu.code()),
-            receives: self.promised,
+            receives: self.window,
             rail: u32::from(self.rail),
             reads: u32::from(own.reads_served),
         }
@@ -142,10 +142,10 @@ impl Pending {
     ///
     /// # Errors
     /// The peer's parameters are invalid, or its address cannot be reached.
-    pub fn connect(&mut self, theirs: &setup::QueuePair) -> Result<(), Error> {
+    pub fn connect(&mut self, theirs: &setup::QueuePairParams) -> Result<(), Error> {
         let (coordinates, rail) = checked(theirs)
             .ok_or_else(|| Error::Unavailable { why: "the peer's queue pair is invalid".to_owned() })?;
-        self.receiver.connected = true;
+        self.receive_share.connected = true;
         self.pair.connect(&coordinates)?;
         if theirs.first_packet & DISCARDS_PATH_TEST != 0 {
             self.path_test_bytes = coordinates.mtu.min(self.pair.coordinates().mtu).bytes();
@@ -162,7 +162,7 @@ impl Pending {
         let packet = [self.slots.segment(0, self.path_test_bytes)?];
         let from = Source::Regions(if self.path_test_bytes == 0 { &[] } else { &packet });
         let send = Operation::Send { from, immediate: Some(0) };
-        self.pair.post(&[Request::signalled(send)]).map(drop)
+        self.pair.post(&[WorkRequest::signalled(send)]).map(drop)
     }
 
     /// True once the path test has succeeded. Otherwise the descriptor becomes readable at the next completion.
@@ -170,23 +170,23 @@ impl Pending {
     /// # Errors
     /// The path test failed.
     pub fn is_through(&mut self) -> Result<bool, Error> {
-        let mut news = Completions::new();
+        let mut events = CompletionBuffer::new();
         self.completions.acknowledge()?;
         self.completions.arm()?;
-        self.completions.poll(&mut news)?;
+        self.completions.poll(&mut events)?;
         let mut outcome = Ok(());
-        for completion in news.drain() {
+        for completion in events.drain() {
             outcome = outcome.and(completion.outcome());
             match completion.work() {
-                Work::Send { sequence } => {
+                WorkId::Send { sequence } => {
                     self.pair.completed(sequence);
-                    self.through = true;
+                    self.path_tested = true;
                 }
                 // The other end may send as soon as it has received the test.
-                Work::Receive { .. } => self.receiver.backlog.push(completion),
+                WorkId::Receive { .. } => self.receive_share.backlog.push(completion),
             }
         }
-        outcome.map(|()| self.through).map_err(|failure| self.unreachable(failure))
+        outcome.map(|()| self.path_tested).map_err(|failure| self.unreachable(failure))
     }
 
     /// The error of a failed path test.
@@ -199,15 +199,15 @@ impl Pending {
     }
 }
 
-impl AsFd for Pending {
+impl AsFd for PendingConnection {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.completions.as_fd()
     }
 }
 
 /// Validates the peer's parameters, and returns them with its rail number.
-fn checked(theirs: &setup::QueuePair) -> Option<(Coordinates, u8)> {
-    let coordinates = Coordinates {
+fn checked(theirs: &setup::QueuePairParams) -> Option<(QueuePairAddress, u8)> {
+    let coordinates = QueuePairAddress {
         number: Some(theirs.number).filter(|number| *number < 1 << 24)?,
         first_packet: theirs.first_packet,
         gid: theirs.gid.as_slice().try_into().ok()?,
@@ -216,17 +216,17 @@ fn checked(theirs: &setup::QueuePair) -> Option<(Coordinates, u8)> {
         reads_served: u8::try_from(theirs.reads).ok()?,
     };
     let rail = u8::try_from(theirs.rail).ok()?;
-    (1..=PROMISED_MAX).contains(&theirs.receives).then_some((coordinates, rail))
+    (1..=WINDOW_MAX).contains(&theirs.receives).then_some((coordinates, rail))
 }
 
 // The send queue must have room for every kind of request.
-const _: () = assert!(DEPTH as usize >= 64 + 16 + WORKS_MAX + WORDS_MAX as usize);
+const _: () = assert!(DEPTH as usize >= 64 + 16 + OPERATIONS_MAX + CONTROL_MESSAGES_MAX as usize);
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::RdmaSettings;
-    use crate::verbs::receiver::DRAIN_TIMEOUT;
+    use crate::verbs::receive_share::DRAIN_TIMEOUT;
     use crate::verbs::{Device, discover};
     use proptest::prelude::*;
     use std::time::Instant;
@@ -247,7 +247,8 @@ mod tests {
     fn one_device_serves_a_thousand_peers() {
         let Some(adapter) = adapter() else { return };
         let lanes = [Lane::Urgent, Lane::Bulk].into_iter().cycle().take(4 * 1_000);
-        let links: Vec<Pending> = lanes.map(|lane| Pending::new(&adapter, 0, lane).unwrap()).collect();
+        let links: Vec<PendingConnection> =
+            lanes.map(|lane| PendingConnection::new(&adapter, 0, lane).unwrap()).collect();
         assert_eq!([1, 3_999].map(|at| links[at].terms().receives), [64, 8]);
         assert!((100..=115).contains(&adapter.pools.count()), "{} pools", adapter.pools.count());
         drop(links);
@@ -258,7 +259,8 @@ mod tests {
     #[ignore = "long"]
     fn an_abandoned_connection_returns_its_device_buffers() {
         let Some(adapter) = adapter() else { return };
-        let [mut near, mut far] = [(); 2].map(|()| Pending::new(&adapter, 0, Lane::Urgent).unwrap());
+        let [mut near, mut far] =
+            [(); 2].map(|()| PendingConnection::new(&adapter, 0, Lane::Urgent).unwrap());
         near.connect(&far.terms()).unwrap();
         far.connect(&near.terms()).unwrap();
         near.try_path().unwrap();
@@ -271,7 +273,7 @@ mod tests {
             wait();
         }
         drop(far);
-        while near.receiver.queue().idle_slots() != 1 {
+        while near.receive_share.queue().idle_slots() != 1 {
             wait();
             adapter.news().unwrap();
         }
@@ -282,11 +284,11 @@ mod tests {
         fn what_another_end_says_is_taken_only_if_it_can_be_true(
             number: u32, mtu in 0u32..8, gid in 14usize..18, receives in 0u32..5000, rail in 0u32..300,
         ) {
-            let theirs = setup::QueuePair {
+            let theirs = setup::QueuePairParams {
                 number, mtu, receives, rail, gid: vec![0; gid], first_packet: 0, lid: 0, reads: 16,
             };
             let possible = number < 1 << 24 && (1..=5).contains(&mtu) && gid == 16
-                && (1..=PROMISED_MAX).contains(&receives) && rail < 256;
+                && (1..=WINDOW_MAX).contains(&receives) && rail < 256;
             prop_assert_eq!(checked(&theirs).is_some(), possible);
         }
     }

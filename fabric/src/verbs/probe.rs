@@ -2,12 +2,12 @@
 //!
 //! Invariant: a feature that gives a wrong or late result is reported as missing; only failing to run the test is an error.
 
-use super::completion::{CompletionQueue, Completions, Work};
-use super::memory::{Access, MemoryRegion, ProtectionDomain};
+use super::completion::{CompletionBuffer, CompletionQueue, WorkId};
+use super::memory::{MemoryRegion, ProtectionDomain, RemoteAccess};
 use super::port::PortAddress;
 use super::queue_pair::{QueuePair, QueuePairConfig};
-use super::request::{Operation, Request, Source};
-use super::srq::{Received, SharedReceiveQueue};
+use super::request::{Operation, Source, WorkRequest};
+use super::srq::{ReceivedMessage, SharedReceiveQueue};
 use super::{Atomics, Device, Error};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use std::io::IoSlice;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 /// The timeout of one test operation.
-const PATIENCE: Timespec = Timespec { tv_sec: 2, tv_nsec: 0 };
+const TIMEOUT: Timespec = Timespec { tv_sec: 2, tv_nsec: 0 };
 /// Inline sizes that are tried, the best first.
 const INLINE_SIZES: [u32; 4] = [256, 128, 64, 0];
 /// The size of a test's receive buffers.
@@ -41,21 +41,21 @@ pub fn probe(device: &Arc<Device>, own: PortAddress) -> Result<Capabilities, Err
     let mut inline = 0;
     for size in INLINE_SIZES.into_iter().filter(|size| *size > 0) {
         // A device refuses to create the queue pair if the inline size is too large.
-        let Ok(mut trial) = Trial::prepare(device, own, size) else { continue };
+        let Ok(mut trial) = LoopbackConnection::prepare(device, own, size) else { continue };
         if trial.inline_is_right(size)? {
             inline = size;
             break;
         }
     }
-    let write_immediate = Trial::prepare(device, own, 0)?.write_immediate_is_right()?;
+    let write_immediate = LoopbackConnection::prepare(device, own, 0)?.write_immediate_is_right()?;
     // Use a separate connection, because a faulty atomic may break it.
     let claims = device.limits().atomics != Atomics::None;
-    let atomics = claims && Trial::prepare(device, own, 0)?.atomics_are_right()?;
+    let atomics = claims && LoopbackConnection::prepare(device, own, 0)?.atomics_are_right()?;
     Ok(Capabilities { inline, atomics, write_immediate })
 }
 
 /// Two queue pairs that are connected to each other.
-struct Trial {
+struct LoopbackConnection {
     near: QueuePair,
     far: QueuePair,
     region: MemoryRegion,
@@ -67,10 +67,10 @@ struct Trial {
 #[derive(Default)]
 struct Outcome {
     sent: bool,
-    received: Option<Received>,
+    received: Option<ReceivedMessage>,
 }
 
-impl Trial {
+impl LoopbackConnection {
     fn prepare(device: &Arc<Device>, own: PortAddress, inline: u32) -> Result<Self, Error> {
         let domain = ProtectionDomain::create(device)?;
         let completions = CompletionQueue::create(device, 64, 0)?;
@@ -82,7 +82,8 @@ impl Trial {
         near.connect(&far.coordinates())?;
         far.connect(&near.coordinates())?;
         let atomic = device.limits().atomics != Atomics::None;
-        let region = MemoryRegion::allocate(&domain, 4096, Access { atomic, ..Access::READ_WRITE })?;
+        let region =
+            MemoryRegion::allocate(&domain, 4096, RemoteAccess { atomic, ..RemoteAccess::READ_WRITE })?;
         Ok(Self { near, far, region, receives, completions })
     }
 
@@ -144,28 +145,28 @@ impl Trial {
         operation: Operation<'_>,
         receives: bool,
     ) -> Result<Outcome, Error> {
-        pair.post(&[Request::signalled(operation)])?;
-        let (mut outcome, mut news) = (Outcome::default(), Completions::new());
+        pair.post(&[WorkRequest::signalled(operation)])?;
+        let (mut outcome, mut events) = (Outcome::default(), CompletionBuffer::new());
         loop {
             completions.arm()?;
-            completions.poll(&mut news)?;
-            for completion in news.drain() {
+            completions.poll(&mut events)?;
+            for completion in events.drain() {
                 if completion.outcome().is_err() {
                     return Ok(Outcome::default());
                 }
                 match completion.work() {
-                    Work::Send { sequence } => {
+                    WorkId::Send { sequence } => {
                         pair.completed(sequence);
                         outcome.sent = true;
                     }
-                    Work::Receive { .. } => outcome.received = queue.take(completion).ok(),
+                    WorkId::Receive { .. } => outcome.received = queue.take(completion).ok(),
                 }
             }
             if outcome.sent && (outcome.received.is_some() || !receives) {
                 return Ok(outcome);
             }
             let mut waiting = [PollFd::from_borrowed_fd(completions.as_fd(), PollFlags::IN)];
-            if !matches!(rustix::event::poll(&mut waiting, Some(&PATIENCE)), Ok(1..)) {
+            if !matches!(rustix::event::poll(&mut waiting, Some(&TIMEOUT)), Ok(1..)) {
                 return Ok(Outcome::default());
             }
             completions.acknowledge()?;
@@ -173,7 +174,7 @@ impl Trial {
     }
 }
 
-impl Drop for Trial {
+impl Drop for LoopbackConnection {
     fn drop(&mut self) {
         // Fail both ends together, so that neither retransmits to one that is gone. Errors do not matter here.
         let _ = (self.near.fail(), self.far.fail());

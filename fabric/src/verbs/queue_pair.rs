@@ -5,11 +5,11 @@
 #![allow(unsafe_code)]
 
 use super::completion::CompletionQueue;
-use super::connection::Coordinates;
+use super::connection::QueuePairAddress;
 use super::ffi::{self, Qp, QpCap, QpInitAttr, SendWr, Sge};
 use super::memory::ProtectionDomain;
 use super::port::PortAddress;
-use super::request::Request;
+use super::request::WorkRequest;
 use super::srq::SharedReceiveQueue;
 use super::{Device, Error};
 use std::io;
@@ -77,14 +77,14 @@ pub struct QueuePair {
     pub(super) raw: Arc<RawQueuePair>,
     pub(super) config: QueuePairConfig,
     pub(super) own: PortAddress,
-    pub(super) coordinates: Coordinates,
+    pub(super) coordinates: QueuePairAddress,
     inline_max: usize,
     /// Requests ever posted.
     posted: u64,
     /// Requests known to be done.
     done: u64,
     /// Unsignalled requests since the last signalled one.
-    quiet: u32,
+    unsignalled: u32,
 }
 
 /// The device's queue pair, which is destroyed with its last owner.
@@ -140,11 +140,11 @@ impl QueuePair {
             }),
             config,
             own,
-            coordinates: Coordinates::of(number, &own, &port, &config, device),
+            coordinates: QueuePairAddress::of(number, &own, &port, &config, device),
             inline_max: attr.cap.max_inline_data.min(config.inline) as usize,
             posted: 0,
             done: 0,
-            quiet: 0,
+            unsignalled: 0,
         };
         pair.initialise()?;
         Ok(pair)
@@ -156,7 +156,7 @@ impl QueuePair {
     }
 
     /// What the peer must know to connect to it.
-    pub fn coordinates(&self) -> Coordinates {
+    pub fn coordinates(&self) -> QueuePairAddress {
         self.coordinates
     }
 
@@ -187,7 +187,7 @@ impl QueuePair {
     ///
     /// # Errors
     /// `Full` or `TooMuch`: none was posted. `Post`: the device took only some, and the queue pair is unusable.
-    pub fn post(&mut self, requests: &[Request<'_>]) -> Result<u64, Error> {
+    pub fn post(&mut self, requests: &[WorkRequest<'_>]) -> Result<u64, Error> {
         if requests.len() > self.room() as usize {
             return Err(Error::Full { capacity: self.config.depth });
         }
@@ -208,12 +208,12 @@ impl QueuePair {
         Ok(first)
     }
 
-    fn post_chain(&mut self, chain: &[Request<'_>]) -> io::Result<()> {
+    fn post_chain(&mut self, chain: &[WorkRequest<'_>]) -> io::Result<()> {
         let Some(post) = self.device().ops().post_send else { return Err(io::ErrorKind::Unsupported.into()) };
         let mut segments = [Sge { addr: 0, length: 0, lkey: 0 }; CHAIN_SEGMENTS_MAX];
         let mut requests = [const { MaybeUninit::<SendWr>::uninit() }; CHAIN_MAX];
         let (first, first_segment) = (requests.as_mut_ptr().cast::<SendWr>(), segments.as_mut_ptr());
-        let (mut used, quiet_before) = (0, self.quiet);
+        let (mut used, quiet_before) = (0, self.unsignalled);
         for (place, request) in chain.iter().enumerate() {
             // SAFETY: `chain_length` has counted: requests and segments have room. The arrays are reached through these
             // pointers only from here on.
@@ -238,16 +238,16 @@ impl QueuePair {
         }
         let taken = (0..chain.len()).find(|place| refused == first.wrapping_add(*place)).unwrap_or(0);
         self.posted += taken as u64;
-        self.quiet = quiet_before;
+        self.unsignalled = quiet_before;
         Err(io::Error::from_raw_os_error(status.abs()))
     }
 
     /// Whether to signal this request: because it asks for that, or because `signal_every` is reached.
-    fn signals(&mut self, request: &Request<'_>) -> bool {
-        self.quiet += 1;
-        let signal = request.signalled || self.quiet >= self.config.signal_every;
+    fn signals(&mut self, request: &WorkRequest<'_>) -> bool {
+        self.unsignalled += 1;
+        let signal = request.signalled || self.unsignalled >= self.config.signal_every;
         if signal {
-            self.quiet = 0;
+            self.unsignalled = 0;
         }
         signal
     }
@@ -268,7 +268,7 @@ impl Drop for RawQueuePair {
 }
 
 /// How many of the requests fit into one chain; at least one does.
-fn chain_length(requests: &[Request<'_>]) -> usize {
+fn chain_length(requests: &[WorkRequest<'_>]) -> usize {
     let mut segments = 0;
     let fits = requests.iter().take(CHAIN_MAX).take_while(|request| {
         segments += request.segments();

@@ -4,9 +4,9 @@
 //! none of it can be freed before `post` returns. What the device reads later is protected by its registration.
 
 use super::Error;
-use super::completion::Work;
+use super::completion::WorkId;
 use super::ffi::{self, SendWr, Sge, Target};
-use super::memory::{RemotePlace, Segment};
+use super::memory::{RemoteAddress, Segment};
 use std::io::IoSlice;
 
 /// Where the bytes of a request come from.
@@ -33,7 +33,7 @@ pub enum Operation<'a> {
         /// The bytes.
         from: Source<'a>,
         /// The remote destination.
-        to: RemotePlace,
+        to: RemoteAddress,
         /// Immediate data to send with the write.
         immediate: Option<u32>,
     },
@@ -42,14 +42,14 @@ pub enum Operation<'a> {
         /// The local destination.
         into: &'a [Segment<'a>],
         /// The remote source.
-        from: RemotePlace,
+        from: RemoteAddress,
     },
     /// Replaces an aligned word in a peer's region if it is `expected`, and stores its previous value in `old` (8 bytes).
     CompareSwap {
         /// Receives the previous value.
         old: Segment<'a>,
         /// The word.
-        at: RemotePlace,
+        at: RemoteAddress,
         /// The value to compare with.
         expected: u64,
         /// The value to store.
@@ -60,7 +60,7 @@ pub enum Operation<'a> {
         /// Receives the previous value.
         old: Segment<'a>,
         /// The word.
-        at: RemotePlace,
+        at: RemoteAddress,
         /// The wrapping addend.
         add: u64,
     },
@@ -68,7 +68,7 @@ pub enum Operation<'a> {
 
 /// A work request for a send queue.
 #[derive(Clone, Copy)]
-pub struct Request<'a> {
+pub struct WorkRequest<'a> {
     /// The operation to perform.
     pub operation: Operation<'a>,
     /// Always generate a completion. Other requests get one periodically, which covers all before them.
@@ -77,7 +77,7 @@ pub struct Request<'a> {
     pub fenced: bool,
 }
 
-impl<'a> Request<'a> {
+impl<'a> WorkRequest<'a> {
     /// A request that always generates a completion.
     pub fn signalled(operation: Operation<'a>) -> Self {
         Self { operation, signalled: true, fenced: false }
@@ -159,7 +159,7 @@ impl<'a> Request<'a> {
         let (opcode, immediate, target) = self.code();
         let flag = |wanted: bool, flag: u32| if wanted { flag } else { 0 };
         SendWr {
-            wr_id: Work::Send { sequence }.identity(),
+            wr_id: WorkId::Send { sequence }.wr_id(),
             next: std::ptr::null_mut(),
             sg_list: list,
             num_sge: self.segments() as i32,
@@ -175,7 +175,7 @@ impl<'a> Request<'a> {
     }
 
     fn code(&self) -> (u32, u32, Target) {
-        let rdma = |place: RemotePlace| Target::rdma(place.address, place.key);
+        let rdma = |place: RemoteAddress| Target::rdma(place.address, place.key);
         match self.operation {
             Operation::Send { immediate: None, .. } => (ffi::WR_SEND, 0, Target::NONE),
             Operation::Send { immediate: Some(number), .. } => (ffi::WR_SEND_WITH_IMM, number, Target::NONE),

@@ -5,9 +5,9 @@
 //! its slot is reposted only after it is dropped.
 #![allow(unsafe_code)]
 
-use super::completion::{Completion, Failure, Work, immediate_of};
+use super::completion::{Completion, CompletionError, WorkId, immediate_of};
 use super::ffi::{self, RecvWr, Sge, Srq, SrqInitAttr};
-use super::memory::{Access, MemoryRegion, ProtectionDomain};
+use super::memory::{MemoryRegion, ProtectionDomain, RemoteAccess};
 use super::{Device, Error};
 use parking_lot::Mutex;
 use std::fmt;
@@ -53,7 +53,7 @@ impl SharedReceiveQueue {
             return Err(Error::TooMuch { what, value: slots as usize, limit });
         }
         let length = slots as usize * slot_length as usize;
-        let region = MemoryRegion::allocate(domain, length, Access::LOCAL)?;
+        let region = MemoryRegion::allocate(domain, length, RemoteAccess::LOCAL)?;
         let mut attr =
             SrqInitAttr { srq_context: std::ptr::null_mut(), max_wr: slots, max_sge: 1, srq_limit: 0 };
         // SAFETY: a live domain and a structure of the header's size.
@@ -100,15 +100,15 @@ impl SharedReceiveQueue {
     ///
     /// # Errors
     /// The receive failed; or `Foreign` if the completion is not of this queue, in which case no slot is returned.
-    pub fn take(self: &Arc<Self>, completion: Completion) -> Result<Received, Failure> {
-        let Work::Receive { queue, slot } = completion.work() else { return Err(Failure::Foreign) };
+    pub fn take(self: &Arc<Self>, completion: Completion) -> Result<ReceivedMessage, CompletionError> {
+        let WorkId::Receive { queue, slot } = completion.work() else { return Err(CompletionError::Foreign) };
         let state = self.posted.get(slot as usize).filter(|_| queue == self.identity);
         // A second completion for a slot means a faulty device; the slot must not get two owners.
         if !state.is_some_and(|posted| posted.swap(false, Ordering::AcqRel)) {
-            return Err(Failure::Foreign);
+            return Err(CompletionError::Foreign);
         }
         let written = completion.raw.opcode == ffi::WC_RECV_RDMA_WITH_IMM;
-        let mut received = Received {
+        let mut received = ReceivedMessage {
             queue: Arc::clone(self),
             slot,
             length: 0,
@@ -168,7 +168,7 @@ impl SharedReceiveQueue {
             unsafe {
                 *first_segment.add(place) = segment.raw;
                 let request = &mut *first.add(place);
-                request.wr_id = Work::Receive { queue: self.identity, slot: *slot }.identity();
+                request.wr_id = WorkId::Receive { queue: self.identity, slot: *slot }.wr_id();
                 request.sg_list = first_segment.add(place);
                 if place > 0 {
                     (*first.add(place - 1)).next = first.add(place);
@@ -204,7 +204,7 @@ impl Drop for SharedReceiveQueue {
 }
 
 /// A received message, or the notification of a write with immediate data. Its bytes stay in the receive buffer.
-pub struct Received {
+pub struct ReceivedMessage {
     queue: Arc<SharedReceiveQueue>,
     slot: u32,
     length: u32,
@@ -213,7 +213,7 @@ pub struct Received {
     queue_pair: u32,
 }
 
-impl Received {
+impl ReceivedMessage {
     /// The number of the local queue pair that received it.
     pub fn queue_pair(&self) -> u32 {
         self.queue_pair
@@ -230,7 +230,7 @@ impl Received {
     }
 }
 
-impl Deref for Received {
+impl Deref for ReceivedMessage {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -241,20 +241,20 @@ impl Deref for Received {
     }
 }
 
-impl fmt::Debug for Received {
+impl fmt::Debug for ReceivedMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (length, written) = (self.length, self.written);
         write!(f, "Received({length} bytes, written {written:?}, immediate {:?})", self.immediate)
     }
 }
 
-impl AsRef<[u8]> for Received {
+impl AsRef<[u8]> for ReceivedMessage {
     fn as_ref(&self) -> &[u8] {
         self
     }
 }
 
-impl Drop for Received {
+impl Drop for ReceivedMessage {
     fn drop(&mut self) {
         self.queue.give_back(self.slot);
     }

@@ -1,6 +1,6 @@
 //! Broadcasts reach every peer, also when inner nodes fail.
 
-use crate::world::{ECHO, SOON, World, message, peer, service};
+use crate::world::{ECHO, Fixture, TIMEOUT, message, peer, service};
 use fabric::{Endpoint, Error, Peer, Priority};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 async fn crowd(count: u32, asked: &Arc<AtomicUsize>) -> Vec<Endpoint> {
     let mut crowd = Vec::new();
     for node in 1..=count {
-        let endpoint = World::default().endpoint(node).await;
+        let endpoint = Fixture::default().endpoint(node).await;
         let asked = asked.clone();
         endpoint.serve(
             ECHO,
@@ -34,7 +34,7 @@ async fn everybody_is_asked_once_and_answers() {
     let asked = Arc::new(AtomicUsize::new(0));
     let crowd = crowd(30, &asked).await;
     let peers: Vec<Peer> = crowd.iter().map(Endpoint::local).collect();
-    let outcomes = crowd[0].broadcast(&peers, ECHO, Priority::Control, message(b"x"), SOON).await;
+    let outcomes = crowd[0].broadcast(&peers, ECHO, Priority::Control, message(b"x"), TIMEOUT).await;
     assert_eq!(outcomes.iter().map(|(peer, _)| *peer).collect::<Vec<_>>(), peers);
     for (peer, outcome) in outcomes {
         assert_eq!(outcome.unwrap(), message(&[b'x', peer.node.0 as u8]));
@@ -53,7 +53,7 @@ async fn the_part_of_a_peer_that_is_gone_is_asked_all_the_same() {
     for gone in [4, 8] {
         crowd[gone].close().await;
     }
-    let outcomes = crowd[0].broadcast(&peers, ECHO, Priority::Control, message(b"x"), SOON).await;
+    let outcomes = crowd[0].broadcast(&peers, ECHO, Priority::Control, message(b"x"), TIMEOUT).await;
     assert_eq!(outcomes.len(), 30);
     for (at, (peer, outcome)) in outcomes.into_iter().enumerate() {
         match outcome {

@@ -1,7 +1,7 @@
 //! RPC behaviour that every provider must have. These tests use only endpoints, no sockets.
 
 use crate::world::{
-    ECHO, PRIORITIES, SOON, World, ask, eventually, message, on_every_provider, pattern, peer, service,
+    ECHO, Fixture, PRIORITIES, TIMEOUT, ask, eventually, message, on_every_provider, pattern, peer, service,
 };
 use bytes::Bytes;
 use fabric::{Error, Message, Priority, Refusal, ServiceId, Stage};
@@ -23,11 +23,11 @@ on_every_provider!(
     a_joining_node_calls_an_address,
 );
 
-async fn a_call_is_answered_at_every_priority(world: World) {
+async fn a_call_is_answered_at_every_priority(world: Fixture) {
     let (caller, server) = world.pair().await;
     let before = caller.status().peers[0].calls;
     for priority in PRIORITIES {
-        let reply = caller.call(peer(2), ECHO, priority, message(b"hello"), SOON).await.unwrap();
+        let reply = caller.call(peer(2), ECHO, priority, message(b"hello"), TIMEOUT).await.unwrap();
         assert_eq!(reply, message(b"hello"));
     }
     let status = caller.status();
@@ -39,13 +39,14 @@ async fn a_call_is_answered_at_every_priority(world: World) {
     server.close().await;
 }
 
-async fn it_works_on_several_threads_with_many_callers(world: World) {
+async fn it_works_on_several_threads_with_many_callers(world: Fixture) {
     let (caller, server) = world.pair().await;
     let calls = (0..500usize).map(|n| {
         let caller = caller.clone();
         tokio::spawn(async move {
             let request = Message { head: pattern(n % 90, n), bulk: pattern((n % 7) * 9_000, n) };
-            let reply = caller.call(peer(2), ECHO, PRIORITIES[n % 4], request.clone(), SOON).await.unwrap();
+            let reply =
+                caller.call(peer(2), ECHO, PRIORITIES[n % 4], request.clone(), TIMEOUT).await.unwrap();
             assert!(reply == request, "caller {n} got the reply of another");
         })
     });
@@ -56,35 +57,35 @@ async fn it_works_on_several_threads_with_many_callers(world: World) {
     caller.close().await;
 }
 
-async fn a_service_learns_who_asks(world: World) {
+async fn a_service_learns_who_asks(world: Fixture) {
     let (caller, server) = world.pair().await;
     server.serve(ECHO, service(|from, _| async move { message(&from.node.0.to_le_bytes()) }));
     assert_eq!(ask(&caller, b"").await.unwrap(), message(&[1, 0, 0, 0]));
 }
 
-async fn bulk_of_every_size_arrives_whole_both_ways(world: World) {
+async fn bulk_of_every_size_arrives_whole_both_ways(world: Fixture) {
     let (caller, _server) = world.pair().await;
     for bytes in [1, 8_191, 8_193, 65_500, 65_519, 65_520, 1 << 20, 4 << 20] {
         let request = Message { head: pattern(bytes.min(70_000), 1), bulk: pattern(bytes, 2) };
-        let reply = caller.call(peer(2), ECHO, Priority::Data, request.clone(), SOON).await.unwrap();
+        let reply = caller.call(peer(2), ECHO, Priority::Data, request.clone(), TIMEOUT).await.unwrap();
         assert!(reply == request, "{bytes} bytes of bulk changed on the way");
     }
 }
 
-async fn a_message_longer_than_any_may_be_is_not_sent(world: World) {
+async fn a_message_longer_than_any_may_be_is_not_sent(world: Fixture) {
     let (caller, server) = world.pair().await;
     let request = Message { head: Bytes::new(), bulk: vec![0; (4 << 20) + 1].into() };
-    let error = caller.call(peer(2), ECHO, Priority::Data, request.clone(), SOON).await.unwrap_err();
+    let error = caller.call(peer(2), ECHO, Priority::Data, request.clone(), TIMEOUT).await.unwrap_err();
     assert!(matches!(error, Error::TooLong { part: "bulk", .. }), "{error}");
     // An oversized reply is the service's fault, and the connection survives it.
     server.serve(ServiceId(101), service(move |_, _| std::future::ready(request.clone())));
     let error =
-        caller.call(peer(2), ServiceId(101), Priority::Control, message(b""), SOON).await.unwrap_err();
+        caller.call(peer(2), ServiceId(101), Priority::Control, message(b""), TIMEOUT).await.unwrap_err();
     assert!(matches!(error, Error::Refused { why: Refusal::Crashed, .. }), "{error}");
     ask(&caller, b"still there").await.unwrap();
 }
 
-async fn a_deadline_ends_a_call_and_nothing_else(world: World) {
+async fn a_deadline_ends_a_call_and_nothing_else(world: Fixture) {
     let (caller, server) = world.pair().await;
     server.serve(ServiceId(101), service(|_, _| std::future::pending()));
     // Otherwise the deadline may pass while it is still connecting.
@@ -94,12 +95,12 @@ async fn a_deadline_ends_a_call_and_nothing_else(world: World) {
     let error =
         caller.call(peer(2), ServiceId(101), Priority::Control, message(b""), short).await.unwrap_err();
     assert!(matches!(error, Error::Deadline { stage: Stage::Reply, .. }), "{error}");
-    assert!(started.elapsed() >= short && started.elapsed() < SOON);
+    assert!(started.elapsed() >= short && started.elapsed() < TIMEOUT);
     ask(&caller, b"still there").await.unwrap();
     assert_eq!(caller.status().peers[0].in_flight, 0);
 }
 
-async fn a_caller_that_goes_away_costs_nothing(world: World) {
+async fn a_caller_that_goes_away_costs_nothing(world: Fixture) {
     let (caller, server) = world.pair().await;
     let gate = Arc::new(Semaphore::new(0));
     let (started, opened) = (Arc::new(AtomicUsize::new(0)), gate.clone());
@@ -115,18 +116,18 @@ async fn a_caller_that_goes_away_costs_nothing(world: World) {
             }
         }),
     );
-    let abandoned = caller.call(peer(2), ServiceId(101), Priority::Control, message(b"a"), SOON);
+    let abandoned = caller.call(peer(2), ServiceId(101), Priority::Control, message(b"a"), TIMEOUT);
     tokio::select! {
         _ = abandoned => panic!("nobody opened the gate"),
         () = eventually("the request is started", || started.load(SeqCst) == 1) => {}
     }
     assert_eq!(caller.status().peers[0].in_flight, 0);
     gate.add_permits(2);
-    let reply = caller.call(peer(2), ServiceId(101), Priority::Control, message(b"b"), SOON).await;
+    let reply = caller.call(peer(2), ServiceId(101), Priority::Control, message(b"b"), TIMEOUT).await;
     assert_eq!(reply.unwrap(), message(b"b"));
 }
 
-async fn a_panic_of_a_service_stays_its_own(world: World) {
+async fn a_panic_of_a_service_stays_its_own(world: Fixture) {
     let (caller, server) = world.pair().await;
     server.serve(
         ServiceId(101),
@@ -140,19 +141,20 @@ async fn a_panic_of_a_service_stays_its_own(world: World) {
         }),
     );
     for crashing in [101, 102] {
-        let outcome = caller.call(peer(2), ServiceId(crashing), Priority::Control, message(b""), SOON).await;
+        let outcome =
+            caller.call(peer(2), ServiceId(crashing), Priority::Control, message(b""), TIMEOUT).await;
         assert!(matches!(outcome, Err(Error::Refused { why: Refusal::Crashed, .. })), "{outcome:?}");
     }
     ask(&caller, b"still there").await.unwrap();
-    let outcome = caller.call(peer(2), ServiceId(999), Priority::Control, message(b""), SOON).await;
+    let outcome = caller.call(peer(2), ServiceId(999), Priority::Control, message(b""), TIMEOUT).await;
     assert!(matches!(outcome, Err(Error::Refused { why: Refusal::NoService, .. })), "{outcome:?}");
 }
 
-async fn a_call_to_itself_needs_no_connection(world: World) {
+async fn a_call_to_itself_needs_no_connection(world: Fixture) {
     let endpoint = world.endpoint(1).await;
     endpoint.serve(ECHO, service(|_, request| async move { request }));
     endpoint.serve(ServiceId(101), service(|_, _| std::future::pending()));
-    let reply = endpoint.call(peer(1), ECHO, Priority::Lock, message(b"me"), SOON).await.unwrap();
+    let reply = endpoint.call(peer(1), ECHO, Priority::Lock, message(b"me"), TIMEOUT).await.unwrap();
     assert_eq!(reply, message(b"me"));
     let short = Duration::from_millis(20);
     let late = endpoint.call(peer(1), ServiceId(101), Priority::Lock, message(b""), short).await;
@@ -160,16 +162,16 @@ async fn a_call_to_itself_needs_no_connection(world: World) {
     assert_eq!(endpoint.status().accepted, 0);
     endpoint.close().await;
     assert!(matches!(
-        endpoint.call(peer(1), ECHO, Priority::Lock, message(b""), SOON).await,
+        endpoint.call(peer(1), ECHO, Priority::Lock, message(b""), TIMEOUT).await,
         Err(Error::Closed)
     ));
 }
 
-async fn a_joining_node_calls_an_address(world: World) {
+async fn a_joining_node_calls_an_address(world: Fixture) {
     let (joiner, server) = (world.endpoint(0).await, world.endpoint(2).await);
     server.serve(ECHO, service(|from, _| async move { message(&from.node.0.to_le_bytes()) }));
     let reply =
-        joiner.call_address(server.address(), ECHO, Priority::Control, message(b""), SOON).await.unwrap();
+        joiner.call_address(server.address(), ECHO, Priority::Control, message(b""), TIMEOUT).await.unwrap();
     assert_eq!(reply, message(&[0; 4]));
     eventually("its connection is gone", || server.status().accepted == 0).await;
 }

@@ -1,7 +1,7 @@
 //! The errors that callers get, on every provider, when a peer is down, gone, moved or closed.
 
 use crate::world::{
-    ECHO, SOON, World, ask, eventually, message, next_event, on_every_provider, peer, service, silent,
+    ECHO, Fixture, TIMEOUT, ask, eventually, message, next_event, on_every_provider, peer, service, silent,
 };
 use fabric::{Error, LinkEvent, Priority, Refusal, ServiceId};
 use std::sync::atomic::Ordering::SeqCst;
@@ -17,11 +17,11 @@ on_every_provider!(
     a_dropped_endpoint_is_a_closed_one,
 );
 
-async fn a_node_that_is_declared_down_fails_its_calls_at_once(world: World) {
+async fn a_node_that_is_declared_down_fails_its_calls_at_once(world: Fixture) {
     let (caller, server) = world.pair().await;
     let (never, asked) = silent();
     server.serve(ServiceId(101), never);
-    let call = caller.call(peer(2), ServiceId(101), Priority::Meta, message(b""), SOON);
+    let call = caller.call(peer(2), ServiceId(101), Priority::Meta, message(b""), TIMEOUT);
     let declare = async {
         eventually("the call is under way", || asked.load(SeqCst) == 1).await;
         caller.set_down(peer(2), true);
@@ -35,7 +35,7 @@ async fn a_node_that_is_declared_down_fails_its_calls_at_once(world: World) {
     ask(&caller, b"back").await.unwrap();
 }
 
-async fn a_peer_that_was_restarted_is_found_again(world: World) {
+async fn a_peer_that_was_restarted_is_found_again(world: Fixture) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     let mut events = caller.links();
     caller.keep_connected(peer(2));
@@ -53,11 +53,11 @@ async fn a_peer_that_was_restarted_is_found_again(world: World) {
     ask(&caller, b"again").await.unwrap();
 }
 
-async fn calls_under_way_fail_when_the_connection_breaks(world: World) {
+async fn calls_under_way_fail_when_the_connection_breaks(world: Fixture) {
     let (caller, server) = world.pair().await;
     let (never, asked) = silent();
     server.serve(ServiceId(101), never);
-    let call = caller.call(peer(2), ServiceId(101), Priority::Control, message(b""), SOON);
+    let call = caller.call(peer(2), ServiceId(101), Priority::Control, message(b""), TIMEOUT);
     let cut = async {
         eventually("the call is under way", || asked.load(SeqCst) == 1).await;
         server.close().await;
@@ -66,7 +66,7 @@ async fn calls_under_way_fail_when_the_connection_breaks(world: World) {
     assert!(matches!(outcome, Err(Error::Unreachable { .. })), "{outcome:?}");
 }
 
-async fn a_kept_link_comes_up_when_the_address_becomes_known(world: World) {
+async fn a_kept_link_comes_up_when_the_address_becomes_known(world: Fixture) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     let mut events = caller.links();
     caller.keep_connected(peer(2));
@@ -83,7 +83,7 @@ async fn a_kept_link_comes_up_when_the_address_becomes_known(world: World) {
     eventually("the other end notices", || server.status().accepted == 0).await;
 }
 
-async fn somebody_else_at_the_peers_address_is_not_the_peer(world: World) {
+async fn somebody_else_at_the_peers_address_is_not_the_peer(world: Fixture) {
     let (caller, other) = (world.endpoint(1).await, world.endpoint(3).await);
     caller.set_address(peer(2), other.address());
     let outcome = ask(&caller, b"").await;
@@ -95,11 +95,11 @@ async fn somebody_else_at_the_peers_address_is_not_the_peer(world: World) {
     ask(&caller, b"").await.unwrap();
 }
 
-async fn closing_ends_calls_and_leaves_no_socket(world: World) {
+async fn closing_ends_calls_and_leaves_no_socket(world: Fixture) {
     let (caller, server) = world.pair().await;
     let (never, asked) = silent();
     server.serve(ServiceId(101), never);
-    let call = caller.call(peer(2), ServiceId(101), Priority::Control, message(b""), SOON);
+    let call = caller.call(peer(2), ServiceId(101), Priority::Control, message(b""), TIMEOUT);
     let close = async {
         eventually("the call is under way", || asked.load(SeqCst) == 1).await;
         caller.close().await;
@@ -112,8 +112,8 @@ async fn closing_ends_calls_and_leaves_no_socket(world: World) {
     assert!(std::net::TcpStream::connect(address).is_err(), "nobody listens any more");
 }
 
-async fn a_dropped_endpoint_is_a_closed_one(world: World) {
-    if world.ground.is_driven() {
+async fn a_dropped_endpoint_is_a_closed_one(world: Fixture) {
+    if world.variant.is_driven() {
         // Does not apply: the driving thread holds the endpoint.
         return;
     }

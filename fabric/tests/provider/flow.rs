@@ -1,6 +1,8 @@
 //! Order, credits and limits, as every provider must keep them.
 
-use crate::world::{ECHO, SOON, World, ask, eventually, message, on_every_provider, pattern, peer, service};
+use crate::world::{
+    ECHO, Fixture, TIMEOUT, ask, eventually, message, on_every_provider, pattern, peer, service,
+};
 use bytes::Bytes;
 use fabric::{Error, Limits, Message, Priority, ServiceId};
 use parking_lot::Mutex;
@@ -17,7 +19,7 @@ on_every_provider!(
     one_way_messages_that_nobody_takes_are_refused_at_last,
 );
 
-async fn requests_of_a_priority_are_started_in_the_order_in_which_they_were_sent(world: World) {
+async fn requests_of_a_priority_are_started_in_the_order_in_which_they_were_sent(world: Fixture) {
     let (caller, server) = world.pair().await;
     let seen: Arc<Mutex<Vec<u32>>> = Arc::default();
     let seen_there = seen.clone();
@@ -41,7 +43,7 @@ async fn requests_of_a_priority_are_started_in_the_order_in_which_they_were_sent
             head: number.to_le_bytes().to_vec().into(),
             bulk: pattern((number as usize % 5) * 20_000, 0),
         };
-        caller.call(peer(2), ECHO, Priority::Data, request, SOON)
+        caller.call(peer(2), ECHO, Priority::Data, request, TIMEOUT)
     });
     for outcome in futures_util::future::join_all(calls).await {
         outcome.unwrap();
@@ -49,8 +51,8 @@ async fn requests_of_a_priority_are_started_in_the_order_in_which_they_were_sent
     assert_eq!(*seen.lock(), (0..300).collect::<Vec<u32>>());
 }
 
-async fn calls_in_flight_are_bounded_and_the_rest_waits_its_turn(world: World) {
-    let world = World { limits: Limits { slots: [4; 4], ..crate::world::patient() }, ..world };
+async fn calls_in_flight_are_bounded_and_the_rest_waits_its_turn(world: Fixture) {
+    let world = Fixture { limits: Limits { slots: [4; 4], ..crate::world::relaxed_limits() }, ..world };
     let (caller, server) = world.pair().await;
     let (gate, running, most) =
         (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
@@ -80,8 +82,8 @@ async fn calls_in_flight_are_bounded_and_the_rest_waits_its_turn(world: World) {
     assert_eq!(most.load(SeqCst), 4);
 }
 
-async fn a_slow_receiver_stops_its_senders_and_nothing_else(world: World) {
-    let world = World { limits: Limits { slots: [2; 4], ..crate::world::patient() }, ..world };
+async fn a_slow_receiver_stops_its_senders_and_nothing_else(world: Fixture) {
+    let world = Fixture { limits: Limits { slots: [2; 4], ..crate::world::relaxed_limits() }, ..world };
     let (caller, server) = world.pair().await;
     let (gate, started) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
     let there = (gate.clone(), started.clone());
@@ -97,7 +99,7 @@ async fn a_slow_receiver_stops_its_senders_and_nothing_else(world: World) {
         }),
     );
     let bulk = Message { head: Bytes::new(), bulk: pattern(1 << 20, 0) };
-    let calls = (0..48).map(|_| caller.call(peer(2), ServiceId(101), Priority::Data, bulk.clone(), SOON));
+    let calls = (0..48).map(|_| caller.call(peer(2), ServiceId(101), Priority::Data, bulk.clone(), TIMEOUT));
     let observe = async {
         eventually("two requests run", || started.load(SeqCst) == 2).await;
         // The bulk lane is full, which must not affect control calls.
@@ -111,22 +113,25 @@ async fn a_slow_receiver_stops_its_senders_and_nothing_else(world: World) {
     assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
 }
 
-async fn replies_that_nobody_reads_in_time_do_not_stop_the_server(world: World) {
-    let world = World { limits: Limits { window_kib: [9 << 10; 4], ..crate::world::patient() }, ..world };
+async fn replies_that_nobody_reads_in_time_do_not_stop_the_server(world: Fixture) {
+    let world =
+        Fixture { limits: Limits { window_kib: [9 << 10; 4], ..crate::world::relaxed_limits() }, ..world };
     let (caller, server) = world.pair().await;
     let long = Message { head: Bytes::new(), bulk: pattern(4 << 20, 3) };
     let answer = long.clone();
     server.serve(ServiceId(101), service(move |_, _| std::future::ready(answer.clone())));
     let calls =
-        (0..12).map(|_| caller.call(peer(2), ServiceId(101), Priority::Data, Message::default(), SOON));
+        (0..12).map(|_| caller.call(peer(2), ServiceId(101), Priority::Data, Message::default(), TIMEOUT));
     for outcome in futures_util::future::join_all(calls).await {
         assert!(outcome.unwrap() == long);
     }
 }
 
-async fn one_way_messages_that_nobody_takes_are_refused_at_last(world: World) {
-    let world =
-        World { limits: Limits { slots: [2; 4], calls_waiting: 50, ..crate::world::patient() }, ..world };
+async fn one_way_messages_that_nobody_takes_are_refused_at_last(world: Fixture) {
+    let world = Fixture {
+        limits: Limits { slots: [2; 4], calls_waiting: 50, ..crate::world::relaxed_limits() },
+        ..world
+    };
     let (caller, server) = world.pair().await;
     let (gate, started) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
     let there = (gate.clone(), started.clone());
@@ -142,10 +147,10 @@ async fn one_way_messages_that_nobody_takes_are_refused_at_last(world: World) {
         }),
     );
     // Unanswered calls occupy the channel's slots.
-    let calls = (0..4).map(|_| caller.call(peer(2), ServiceId(101), Priority::Data, message(b""), SOON));
+    let calls = (0..4).map(|_| caller.call(peer(2), ServiceId(101), Priority::Data, message(b""), TIMEOUT));
     let send = async {
         eventually("two are being served", || started.load(SeqCst) == 2).await;
-        let send = || caller.send(peer(2), ServiceId(101), Priority::Data, message(b""), SOON);
+        let send = || caller.send(peer(2), ServiceId(101), Priority::Data, message(b""), TIMEOUT);
         let sent = (0..1_000).map_while(|_| send().ok()).count();
         assert!(sent <= 60, "{sent} were taken and wait");
         assert!(matches!(send(), Err(Error::Busy(_))));

@@ -1,6 +1,6 @@
 //! Clients from outside the cluster are refused and counted, and do not affect its members.
 
-use crate::world::{ECHO, SOON, World, ask, eventually, message, peer, service};
+use crate::world::{ECHO, Fixture, TIMEOUT, ask, eventually, message, peer, service};
 use fabric::{Endpoint, Error, Limits, Priority, Refusal, Refusals};
 use proptest::prelude::*;
 use std::io::{Read, Write};
@@ -8,23 +8,23 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// Calls node 2 from an endpoint with different settings.
-async fn intrude(world: World, server: &Endpoint) -> Error {
+async fn intrude(world: Fixture, server: &Endpoint) -> Error {
     let intruder = world.endpoint(5).await;
     intruder.set_address(peer(2), server.address());
-    intruder.call(peer(2), ECHO, Priority::Control, message(b"let me in"), SOON).await.unwrap_err()
+    intruder.call(peer(2), ECHO, Priority::Control, message(b"let me in"), TIMEOUT).await.unwrap_err()
 }
 
-fn hasty() -> World {
-    World {
-        limits: Limits { handshake: Duration::from_secs(2), ..crate::world::patient() },
-        ..World::default()
+fn hasty() -> Fixture {
+    Fixture {
+        limits: Limits { handshake: Duration::from_secs(2), ..crate::world::relaxed_limits() },
+        ..Fixture::default()
     }
 }
 
 /// Sends bytes and waits until the other end hangs up.
 fn throw(address: SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(SOON)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     // The other end may hang up at any byte.
     let _ = stream.write_all(bytes);
     let _ = stream.shutdown(std::net::Shutdown::Write);
@@ -33,8 +33,8 @@ fn throw(address: SocketAddr, bytes: &[u8]) {
 
 #[tokio::test]
 async fn another_key_is_refused_and_both_ends_know_why() {
-    let (caller, server) = World::default().pair().await;
-    let error = intrude(World { key: 8, ..World::default() }, &server).await;
+    let (caller, server) = Fixture::default().pair().await;
+    let error = intrude(Fixture { key: 8, ..Fixture::default() }, &server).await;
     assert!(matches!(error, Error::Refused { why: Refusal::WrongKey, .. }), "{error}");
     assert_eq!(server.status().refused, Refusals { wrong_key: 1, ..Refusals::default() });
     ask(&caller, b"the others are served").await.unwrap();
@@ -42,8 +42,8 @@ async fn another_key_is_refused_and_both_ends_know_why() {
 
 #[tokio::test]
 async fn another_cluster_is_refused_even_with_the_same_key() {
-    let (caller, server) = World::default().pair().await;
-    let error = intrude(World { cluster: "red", ..World::default() }, &server).await;
+    let (caller, server) = Fixture::default().pair().await;
+    let error = intrude(Fixture { cluster: "red", ..Fixture::default() }, &server).await;
     assert!(matches!(error, Error::Refused { why: Refusal::WrongCluster, .. }), "{error}");
     assert_eq!(server.status().refused, Refusals { wrong_cluster: 1, ..Refusals::default() });
     ask(&caller, b"the others are served").await.unwrap();
@@ -51,7 +51,7 @@ async fn another_cluster_is_refused_even_with_the_same_key() {
 
 #[tokio::test]
 async fn garbage_and_strangers_are_counted_apart() {
-    let (caller, server) = World::default().pair().await;
+    let (caller, server) = Fixture::default().pair().await;
     let address = server.address();
     tokio::task::spawn_blocking(move || {
         throw(address, b"GET / HTTP/1.1\r\nHost: example.org\r\n\r\n");
@@ -78,7 +78,8 @@ async fn who_says_nothing_is_sent_away_in_time() {
 
 #[tokio::test]
 async fn a_crowd_that_says_nothing_keeps_nobody_out() {
-    let world = World { limits: Limits { half_open: 8, ..crate::world::patient() }, ..World::default() };
+    let world =
+        Fixture { limits: Limits { half_open: 8, ..crate::world::relaxed_limits() }, ..Fixture::default() };
     let (caller, server) = world.pair().await;
     let crowd: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect(server.address()).unwrap()).collect();
     eventually("the crowd is there", || server.status().refused.crowded >= 92).await;

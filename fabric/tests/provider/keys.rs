@@ -1,6 +1,6 @@
 //! Key rotation in a running cluster, and ends with different security settings.
 
-use crate::world::{ECHO, SOON, World, ask, eventually, message, on_every_provider, peer, service};
+use crate::world::{ECHO, Fixture, TIMEOUT, ask, eventually, message, on_every_provider, peer, service};
 use fabric::{ClusterKey, Endpoint, Error, Keys, Priority, Refusal, Security};
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ fn key(seed: u8) -> ClusterKey {
     ClusterKey::from_bytes([seed; 32])
 }
 
-async fn fresh(world: &World, current: u8, also: &[u8], server: &Endpoint) -> Result<(), Error> {
+async fn fresh(world: &Fixture, current: u8, also: &[u8], server: &Endpoint) -> Result<(), Error> {
     let caller = world.endpoint(9).await;
     caller.set_keys(Keys {
         current: key(current),
@@ -23,12 +23,12 @@ async fn fresh(world: &World, current: u8, also: &[u8], server: &Endpoint) -> Re
         joining: Vec::new(),
     });
     caller.set_address(peer(2), server.address());
-    let outcome = caller.call(peer(2), ECHO, Priority::Meta, message(b"new here"), SOON).await;
+    let outcome = caller.call(peer(2), ECHO, Priority::Meta, message(b"new here"), TIMEOUT).await;
     caller.close().await;
     outcome.map(|_| ())
 }
 
-async fn a_key_is_changed_without_a_pause(world: World) {
+async fn a_key_is_changed_without_a_pause(world: Fixture) {
     let (caller, server) = world.pair().await;
     // First all accept the new key, then all dial with it, then the old one is removed.
     for endpoint in [&caller, &server] {
@@ -53,21 +53,21 @@ async fn a_key_is_changed_without_a_pause(world: World) {
 }
 
 /// True if a call's payload is visible on the wire.
-async fn overheard(world: &World, caller: Security, server: Security) -> bool {
+async fn overheard(world: &Fixture, caller: Security, server: Security) -> bool {
     let secret = b"a secret that is long enough to be found";
     let (mut ours, mut theirs) = (world.config(1), world.config(2));
     (ours.security, theirs.security) = (caller, server);
     let (caller, server) = (world.bind(ours).await, world.bind(theirs).await);
     server.serve(ECHO, service(|_, request| async move { request }));
-    let relay = crate::relay::Relay::to(server.address(), 3).await;
-    let heard: Arc<_> = relay.listen();
+    let relay = crate::proxy::FaultProxy::to(server.address(), 3).await;
+    let heard: Arc<_> = relay.capture();
     caller.set_address(peer(2), relay.address);
     assert_eq!(ask(&caller, secret).await.unwrap(), message(secret));
     let heard = heard.lock();
     heard.windows(secret.len()).any(|bytes| bytes == secret)
 }
 
-async fn the_stricter_end_decides(world: World) {
+async fn the_stricter_end_decides(world: Fixture) {
     let (open, sealed) = (Security::Authenticated, Security::Encrypted);
     assert!(overheard(&world, open, open).await);
     for (caller, server) in [(open, sealed), (sealed, open), (sealed, sealed)] {

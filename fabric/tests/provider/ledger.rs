@@ -14,17 +14,17 @@ use std::time::Duration;
 
 /// How a request ended, as far as its caller knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum ExpectedExecution {
     /// It was answered, or one-way: executed once.
     Once,
     /// It failed or was cancelled: executed at most once.
-    Perhaps,
+    AtMostOnce,
 }
 
 #[derive(Default)]
 struct Channel {
     /// Indexed by request number.
-    sent: Vec<Ending>,
+    sent: Vec<ExpectedExecution>,
     /// Request numbers in the order in which the service started them.
     started: Vec<u64>,
 }
@@ -37,20 +37,20 @@ pub struct Ledger {
 
 /// A request's priority and sizes.
 #[derive(Clone, Copy, Debug)]
-pub struct Kind {
+pub struct RequestShape {
     pub priority: Priority,
     pub bulk: usize,
     pub reply: usize,
 }
 
-impl Kind {
+impl RequestShape {
     /// A random request; bulk and reply are mostly short, and otherwise up to `bytes_max`.
-    pub fn any(prng: &mut Prng, bytes_max: u64) -> Kind {
+    pub fn any(prng: &mut Prng, bytes_max: u64) -> RequestShape {
         let mut bytes = || {
             if prng.one_in(4) { prng.below(bytes_max + 1) as usize } else { prng.below(200) as usize }
         };
         let (bulk, reply) = (bytes(), bytes());
-        Kind { priority: PRIORITIES[prng.below(4) as usize], bulk, reply }
+        RequestShape { priority: PRIORITIES[prng.below(4) as usize], bulk, reply }
     }
 
     fn request(&self, number: u64) -> Message {
@@ -66,8 +66,8 @@ impl Kind {
 }
 
 /// A service that dispatches to a separate ledger for each caller.
-pub fn by_caller(books: Vec<(Peer, Arc<dyn Service>)>) -> Arc<dyn Service> {
-    Arc::new(ByCaller(books))
+pub fn by_caller(ledgers: Vec<(Peer, Arc<dyn Service>)>) -> Arc<dyn Service> {
+    Arc::new(ByCaller(ledgers))
 }
 
 struct ByCaller(Vec<(Peer, Arc<dyn Service>)>);
@@ -95,7 +95,7 @@ impl Ledger {
                 for _ in 0..number % 3 {
                     tokio::task::yield_now().await;
                 }
-                Kind { priority: PRIORITIES[channel], bulk: 0, reply }.answer(number)
+                RequestShape { priority: PRIORITIES[channel], bulk: 0, reply }.answer(number)
             }
         })
     }
@@ -105,7 +105,7 @@ impl Ledger {
         &self,
         caller: &Endpoint,
         server: Peer,
-        kind: Kind,
+        kind: RequestShape,
         deadline: Duration,
     ) -> Result<(), Error> {
         let channel = &self.channels[kind.priority as usize];
@@ -114,7 +114,7 @@ impl Ledger {
         let first = poll_fn(|context| {
             let mut channel = channel.lock();
             number = channel.sent.len() as u64;
-            channel.sent.push(Ending::Perhaps);
+            channel.sent.push(ExpectedExecution::AtMostOnce);
             let asked = caller.call(server, ECHO, kind.priority, kind.request(number), deadline);
             Poll::Ready(call.insert(Box::pin(asked)).as_mut().poll(context))
         })
@@ -126,16 +126,22 @@ impl Ledger {
         };
         let reply = outcome?;
         assert!(reply == kind.answer(number), "request {number} got the reply of another");
-        channel.lock().sent[number as usize] = Ending::Once;
+        channel.lock().sent[number as usize] = ExpectedExecution::Once;
         Ok(())
     }
 
     /// Sends a one-way request to the server's ledger service.
-    pub fn send(&self, caller: &Endpoint, server: Peer, kind: Kind, deadline: Duration) -> Result<(), Error> {
+    pub fn send(
+        &self,
+        caller: &Endpoint,
+        server: Peer,
+        kind: RequestShape,
+        deadline: Duration,
+    ) -> Result<(), Error> {
         let mut channel = self.channels[kind.priority as usize].lock();
         let number = channel.sent.len() as u64;
         let sent = caller.send(server, ECHO, kind.priority, kind.request(number), deadline);
-        channel.sent.push(if sent.is_ok() { Ending::Once } else { Ending::Perhaps });
+        channel.sent.push(if sent.is_ok() { ExpectedExecution::Once } else { ExpectedExecution::AtMostOnce });
         sent
     }
 
@@ -144,8 +150,9 @@ impl Ledger {
         self.channels.iter().all(|channel| {
             let channel = channel.lock();
             let started: HashSet<u64> = channel.started.iter().copied().collect();
-            let missing =
-                |(number, ending): (u64, &Ending)| *ending == Ending::Once && !started.contains(&number);
+            let missing = |(number, ending): (u64, &ExpectedExecution)| {
+                *ending == ExpectedExecution::Once && !started.contains(&number)
+            };
             !(0..).zip(&channel.sent).any(missing)
         })
     }
@@ -158,7 +165,10 @@ impl Ledger {
             assert!(ordered, "{name:?}: started twice or in another order: {:?}", channel.started);
             for (number, ending) in channel.sent.iter().enumerate() {
                 let started = channel.started.binary_search(&(number as u64)).is_ok();
-                assert!(started || *ending == Ending::Perhaps, "{name:?}: {number} was answered by nobody");
+                assert!(
+                    started || *ending == ExpectedExecution::AtMostOnce,
+                    "{name:?}: {number} was answered by nobody"
+                );
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::regions::patterned;
 use crate::world::{
-    ECHO, PRIORITIES, SOON, World, ask, eventually, message, on_every_provider, pattern, peer,
+    ECHO, Fixture, PRIORITIES, TIMEOUT, ask, eventually, message, on_every_provider, pattern, peer,
     resident_bytes, silent,
 };
 use fabric::{Error, Limits, Message, Priority, Rights, ServiceId};
@@ -19,7 +19,7 @@ on_every_provider!(
     a_message_longer_than_the_window_goes_alone,
 );
 
-async fn thousands_of_calls_are_in_flight(world: World) {
+async fn thousands_of_calls_are_in_flight(world: Fixture) {
     let (caller, _server) = world.pair().await;
     let calls = (0..40usize).map(|task| {
         let caller = caller.clone();
@@ -27,7 +27,7 @@ async fn thousands_of_calls_are_in_flight(world: World) {
             let calls = (0..100usize).map(|at| {
                 let request =
                     Message { head: pattern(8 + at % 20, task * 100 + at), bulk: pattern(at % 300, at) };
-                let call = caller.call(peer(2), ECHO, PRIORITIES[at % 4], request.clone(), SOON);
+                let call = caller.call(peer(2), ECHO, PRIORITIES[at % 4], request.clone(), TIMEOUT);
                 async move { assert!(call.await.unwrap() == request, "the reply of another") }
             });
             futures_util::future::join_all(calls).await;
@@ -39,7 +39,7 @@ async fn thousands_of_calls_are_in_flight(world: World) {
     assert_eq!(caller.status().peers[0].in_flight, 0);
 }
 
-async fn memory_stays_flat_under_many_calls(world: World) {
+async fn memory_stays_flat_under_many_calls(world: Fixture) {
     let (caller, _server) = world.pair().await;
     let calls = if std::env::var_os("SSI_TEST_LONG").is_some() { 100_000 } else { 10_000 };
     let round = async |count: usize| {
@@ -49,7 +49,7 @@ async fn memory_stays_flat_under_many_calls(world: World) {
                     head: pattern(64, at),
                     bulk: pattern(if at % 64 == 0 { 20_000 } else { 0 }, 1),
                 };
-                caller.call(peer(2), ECHO, PRIORITIES[at % 4], request, SOON).await.unwrap();
+                caller.call(peer(2), ECHO, PRIORITIES[at % 4], request, TIMEOUT).await.unwrap();
             }
         });
         futures_util::future::join_all(tasks).await;
@@ -61,7 +61,7 @@ async fn memory_stays_flat_under_many_calls(world: World) {
     assert!(grown < 8 << 20, "{grown} bytes more after {calls} calls");
 }
 
-async fn urgent_calls_pass_bulk_that_saturates(world: World) {
+async fn urgent_calls_pass_bulk_that_saturates(world: Fixture) {
     let (caller, server) = world.pair().await;
     let there = server.register(4 << 20).unwrap();
     let key = there.grant(peer(1), Rights::ALL).unwrap();
@@ -71,7 +71,7 @@ async fn urgent_calls_pass_bulk_that_saturates(world: World) {
         tokio::spawn(async move {
             let here = patterned(&caller, 4 << 20, 1);
             while !over.load(SeqCst) {
-                caller.write(&key, 0, &[here.span()], SOON).await.unwrap();
+                caller.write(&key, 0, &[here.span()], TIMEOUT).await.unwrap();
             }
         })
     });
@@ -92,7 +92,7 @@ async fn urgent_calls_pass_bulk_that_saturates(world: World) {
     assert!(took[25] < crate::world::time_limit(Duration::from_millis(50)), "{took:?}");
 }
 
-async fn all_calls_of_a_node_fail_at_once_when_it_is_declared_down(world: World) {
+async fn all_calls_of_a_node_fail_at_once_when_it_is_declared_down(world: Fixture) {
     let (caller, server) = world.pair().await;
     let (never, asked) = silent();
     server.serve(ServiceId(101), never);
@@ -110,19 +110,19 @@ async fn all_calls_of_a_node_fail_at_once_when_it_is_declared_down(world: World)
     assert!(outcomes.iter().all(|outcome| matches!(outcome, Err(Error::NodeDown(down)) if *down == peer(2))));
     let key = there.grant(peer(1), Rights::ALL).unwrap();
     let here = patterned(&caller, 10, 1);
-    let outcome = caller.write(&key, 0, &[here.span()], SOON).await;
+    let outcome = caller.write(&key, 0, &[here.span()], TIMEOUT).await;
     assert!(matches!(outcome, Err(Error::NodeDown(_))), "{outcome:?}");
-    let sent = caller.send(peer(2), ECHO, Priority::Lock, message(b""), SOON);
+    let sent = caller.send(peer(2), ECHO, Priority::Lock, message(b""), TIMEOUT);
     assert!(matches!(sent, Err(Error::NodeDown(_))), "{sent:?}");
 }
 
-async fn calls_that_are_given_up_leave_their_slots(world: World) {
-    let world = World { limits: Limits { slots: [1; 4], ..crate::world::patient() }, ..world };
+async fn calls_that_are_given_up_leave_their_slots(world: Fixture) {
+    let world = Fixture { limits: Limits { slots: [1; 4], ..crate::world::relaxed_limits() }, ..world };
     let (caller, server) = world.pair().await;
     let (never, asked) = silent();
     server.serve(ServiceId(101), never);
     for round in 1..=5 {
-        let call = caller.call(peer(2), ServiceId(101), Priority::Lock, message(b""), SOON);
+        let call = caller.call(peer(2), ServiceId(101), Priority::Lock, message(b""), TIMEOUT);
         tokio::select! {
             outcome = call => panic!("nobody answers: {outcome:?}"),
             () = eventually("it is started", || asked.load(SeqCst) == round) => {}
@@ -130,8 +130,8 @@ async fn calls_that_are_given_up_leave_their_slots(world: World) {
     }
 }
 
-async fn a_message_longer_than_the_window_goes_alone(world: World) {
-    let world = World { limits: Limits { window_kib: [64; 4], ..crate::world::patient() }, ..world };
+async fn a_message_longer_than_the_window_goes_alone(world: Fixture) {
+    let world = Fixture { limits: Limits { window_kib: [64; 4], ..crate::world::relaxed_limits() }, ..world };
     let (caller, server) = world.pair().await;
     let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let there = (running.clone(), most.clone());
@@ -146,7 +146,8 @@ async fn a_message_longer_than_the_window_goes_alone(world: World) {
     });
     server.serve(ServiceId(101), answer);
     let request = Message { head: pattern(9, 1), bulk: pattern(1 << 20, 2) };
-    let calls = (0..6).map(|_| caller.call(peer(2), ServiceId(101), Priority::Meta, request.clone(), SOON));
+    let calls =
+        (0..6).map(|_| caller.call(peer(2), ServiceId(101), Priority::Meta, request.clone(), TIMEOUT));
     for outcome in futures_util::future::join_all(calls).await {
         assert!(outcome.unwrap() == request);
     }

@@ -3,11 +3,11 @@
 //! `version2.hex` holds two conversations, one where the old peer calls and one where it is called: `> bytes` it sends, `< bytes`
 //! it must receive, as records on the wire after the handshake; `xx*n` is a byte n times. Version 2 has no `Taken`.
 
-use crate::ground::Ground;
-use crate::world::{ECHO, World, eventually, message, peer, service};
+use crate::variant::Variant;
+use crate::world::{ECHO, Fixture, eventually, message, peer, service};
 use base::NodeId;
 use fabric::frame::{HEADER_BYTES, Header, Kind};
-use fabric::setup::{Accepting, Dialling, Identity, Open, Step, Versions, Welcome};
+use fabric::setup::{AcceptHandshake, DialHandshake, HandshakeStep, Identity, Open, Versions, Welcome};
 use fabric::{ClusterKey, Keys, Limits, Message, Peer, Priority, Refusal, Role};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,8 +21,8 @@ const OLD: Versions = Versions { min: 2, max: 2 };
 const PREFIX_BYTES: usize = 4;
 
 enum Line {
-    Says(Vec<u8>),
-    IsTold(Vec<u8>),
+    Sends(Vec<u8>),
+    Receives(Vec<u8>),
 }
 
 /// The conversation of this name.
@@ -33,7 +33,7 @@ fn conversation(name: &str) -> Vec<Line> {
         .filter(|line| line.starts_with(['<', '>']))
         .map(|line| {
             let bytes = line[1..].split_whitespace().flat_map(bytes).collect();
-            if line.starts_with('>') { Line::Says(bytes) } else { Line::IsTold(bytes) }
+            if line.starts_with('>') { Line::Sends(bytes) } else { Line::Receives(bytes) }
         })
         .collect()
 }
@@ -61,21 +61,21 @@ async fn more(stream: &mut TcpStream, input: &mut Vec<u8>) {
 async fn play(stream: &mut TcpStream, mut input: Vec<u8>, lines: Vec<Line>) {
     for (at, line) in lines.into_iter().enumerate() {
         match line {
-            Line::Says(bytes) => stream.write_all(&bytes).await.unwrap(),
-            Line::IsTold(bytes) => {
+            Line::Sends(bytes) => stream.write_all(&bytes).await.unwrap(),
+            Line::Receives(bytes) => {
                 while input.len() < bytes.len() {
                     more(stream, &mut input).await;
                 }
                 let told: Vec<u8> = input.drain(..bytes.len()).collect();
-                assert!(told == bytes, "line {at}: the old peer was told\n{}", drawn(&told));
+                assert!(told == bytes, "line {at}: the old peer was told\n{}", describe(&told));
             }
         }
     }
-    assert!(input.is_empty(), "the old peer was told more:\n{}", drawn(&input));
+    assert!(input.is_empty(), "the old peer was told more:\n{}", describe(&input));
 }
 
 /// Formats bytes and their first frame header, for a failure message.
-fn drawn(told: &[u8]) -> String {
+fn describe(told: &[u8]) -> String {
     let digits: String = told.iter().take(200).map(|byte| format!("{byte:02x}")).collect();
     let header = told.get(PREFIX_BYTES..PREFIX_BYTES + HEADER_BYTES);
     let header = header.and_then(|header| Header::decode(header.try_into().ok()?).ok());
@@ -83,9 +83,9 @@ fn drawn(told: &[u8]) -> String {
 }
 
 /// Test settings with the grants of the recording.
-fn world() -> World {
-    let limits = Limits { window_kib: [16 << 10; 4], ..crate::world::patient() };
-    World { limits, ..World::on(Ground::TcpAuthenticated) }
+fn world() -> Fixture {
+    let limits = Limits { window_kib: [16 << 10; 4], ..crate::world::relaxed_limits() };
+    Fixture { limits, ..Fixture::on(Variant::TcpAuthenticated) }
 }
 
 #[tokio::test]
@@ -93,15 +93,15 @@ async fn an_old_peer_calls_a_new_one() {
     let server = world().endpoint(2).await;
     server.serve(ECHO, service(|_, request| async move { request }));
     let mut stream = TcpStream::connect(server.address()).await.unwrap();
-    let (mut dialling, first) = Dialling::speaking(&identity(1), OLD);
+    let (mut dialling, first) = DialHandshake::speaking(&identity(1), OLD);
     stream.write_all(&first).await.unwrap();
     let mut input = Vec::new();
     let open = |_| Open { session: 5, lane: 0, provider: 3, ..Open::default() };
     let dialled = loop {
         match dialling.advance(&mut input, &open).unwrap() {
-            Step::More => more(&mut stream, &mut input).await,
-            Step::Send(bytes) => stream.write_all(&bytes).await.unwrap(),
-            Step::Done(dialled) => break dialled,
+            HandshakeStep::More => more(&mut stream, &mut input).await,
+            HandshakeStep::Send(bytes) => stream.write_all(&bytes).await.unwrap(),
+            HandshakeStep::Done(dialled) => break dialled,
         }
     };
     assert_eq!((dialled.version, dialled.welcome.encrypted), (2, false));
@@ -114,12 +114,12 @@ async fn an_old_peer_calls_a_new_one() {
 /// Accepts one connection as an old peer.
 async fn accept(listener: &TcpListener) -> (TcpStream, Vec<u8>, u16) {
     let (mut stream, _) = listener.accept().await.unwrap();
-    let (mut accepting, mut input) = (Accepting::speaking(OLD), Vec::new());
+    let (mut accepting, mut input) = (AcceptHandshake::speaking(OLD), Vec::new());
     let opened = loop {
         match accepting.advance(&mut input, &identity(2)).unwrap() {
-            Step::More => more(&mut stream, &mut input).await,
-            Step::Send(bytes) => stream.write_all(&bytes).await.unwrap(),
-            Step::Done(opened) => break opened,
+            HandshakeStep::More => more(&mut stream, &mut input).await,
+            HandshakeStep::Send(bytes) => stream.write_all(&bytes).await.unwrap(),
+            HandshakeStep::Done(opened) => break opened,
         }
     };
     let welcome = Welcome { slots: vec![4; 4], window_kib: vec![1 << 10; 4], ..Welcome::default() };
@@ -155,7 +155,7 @@ async fn a_new_peer_calls_an_old_one_and_never_says_taken() {
 async fn a_peer_of_the_version_before_that_is_refused() {
     let server = world().endpoint(2).await;
     let mut stream = TcpStream::connect(server.address()).await.unwrap();
-    let (mut dialling, first) = Dialling::speaking(&identity(1), Versions { min: 1, max: 1 });
+    let (mut dialling, first) = DialHandshake::speaking(&identity(1), Versions { min: 1, max: 1 });
     stream.write_all(&first).await.unwrap();
     let mut input = Vec::new();
     stream.read_to_end(&mut input).await.unwrap();
@@ -169,7 +169,7 @@ fn no_recorded_frame_is_a_taken() {
         let lines = conversation(name);
         assert!(lines.len() >= 4, "{name} is recorded");
         for line in lines {
-            let (Line::Says(bytes) | Line::IsTold(bytes)) = line;
+            let (Line::Sends(bytes) | Line::Receives(bytes)) = line;
             let header = bytes[PREFIX_BYTES..PREFIX_BYTES + HEADER_BYTES].try_into().unwrap();
             assert_ne!(Header::decode(header).unwrap().kind, Kind::Taken);
         }

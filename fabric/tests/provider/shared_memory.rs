@@ -1,10 +1,10 @@
 //! Upgrading to shared memory: the first link is TCP and advertises the Unix socket; calls then switch over, and back if it
 //! fails.
 
-use crate::ground::Ground;
-use crate::ledger::{Kind, Ledger};
+use crate::ledger::{Ledger, RequestShape};
+use crate::variant::Variant;
 use crate::world::{
-    ECHO, SOON, World, ask, carrying, eventually, message, on_grounds, over_shm, peer, run, service,
+    ECHO, Fixture, TIMEOUT, ask, carrying, eventually, message, on_grounds, over_shm, peer, run, service,
 };
 use fabric::{Priority, Provider, RailState};
 use std::io::{Read, Write};
@@ -20,7 +20,7 @@ on_grounds!([shm, driven_shm] [
     nothing_is_left_in_the_directory,
 ]);
 
-async fn the_first_link_is_tcp_and_tells_the_way(world: World) {
+async fn the_first_link_is_tcp_and_tells_the_way(world: Fixture) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     server.serve(ECHO, service(|_, request| async move { request }));
     caller.set_address(peer(2), server.address());
@@ -28,7 +28,7 @@ async fn the_first_link_is_tcp_and_tells_the_way(world: World) {
     over_shm(&caller).await;
     let before = caller.status();
     for priority in crate::world::PRIORITIES {
-        caller.call(peer(2), ECHO, priority, message(b"by shared memory"), SOON).await.unwrap();
+        caller.call(peer(2), ECHO, priority, message(b"by shared memory"), TIMEOUT).await.unwrap();
     }
     let after = caller.status();
     for (link, before) in after.peers[0].links.iter().zip(&before.peers[0].links) {
@@ -42,7 +42,7 @@ async fn the_first_link_is_tcp_and_tells_the_way(world: World) {
 
 /// Replies that free slots arrive over TCP after the primary link has moved to shared memory. The queued calls must then be sent
 /// on the new primary link.
-async fn what_waits_for_a_slot_goes_when_a_better_way_has_come_up_meanwhile(world: World) {
+async fn what_waits_for_a_slot_goes_when_a_better_way_has_come_up_meanwhile(world: Fixture) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     let (open, gate) = tokio::sync::watch::channel(false);
     server.serve(
@@ -59,7 +59,7 @@ async fn what_waits_for_a_slot_goes_when_a_better_way_has_come_up_meanwhile(worl
     // More than the channel has slots (256), begun before any link is up.
     let calls = (0..600).map(|_| {
         let caller = caller.clone();
-        tokio::spawn(async move { caller.call(peer(2), ECHO, Priority::Data, message(b"x"), SOON).await })
+        tokio::spawn(async move { caller.call(peer(2), ECHO, Priority::Data, message(b"x"), TIMEOUT).await })
     });
     let calls: Vec<_> = calls.collect();
     eventually("shared memory carries", || carrying(&caller, Provider::Shm) > 0).await;
@@ -69,7 +69,7 @@ async fn what_waits_for_a_slot_goes_when_a_better_way_has_come_up_meanwhile(worl
     }
 }
 
-async fn calls_go_on_over_tcp_where_the_way_is_blocked(world: World) {
+async fn calls_go_on_over_tcp_where_the_way_is_blocked(world: Fixture) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     server.serve(ECHO, service(|_, request| async move { request }));
     for entry in std::fs::read_dir(world.path()).unwrap() {
@@ -77,12 +77,12 @@ async fn calls_go_on_over_tcp_where_the_way_is_blocked(world: World) {
     }
     caller.set_address(peer(2), server.address());
     for priority in crate::world::PRIORITIES {
-        caller.call(peer(2), ECHO, priority, message(b"by TCP"), SOON).await.unwrap();
+        caller.call(peer(2), ECHO, priority, message(b"by TCP"), TIMEOUT).await.unwrap();
     }
     assert_eq!(carrying(&caller, Provider::Tcp), 2);
 }
 
-async fn garbage_at_the_local_socket_is_refused(world: World) {
+async fn garbage_at_the_local_socket_is_refused(world: Fixture) {
     let (caller, server) = world.pair().await;
     let sockets: Vec<_> =
         std::fs::read_dir(world.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -101,17 +101,22 @@ async fn garbage_at_the_local_socket_is_refused(world: World) {
     ask(&caller, b"the others are served").await.unwrap();
 }
 
-async fn links_that_end_under_calls_lose_nothing(world: World) {
+async fn links_that_end_under_calls_lose_nothing(world: Fixture) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     let ledger: Arc<Ledger> = Arc::default();
     server.serve(ECHO, ledger.service());
     // A second address of the same server: switching between the two closes all links.
-    let relay = crate::relay::Relay::to(server.address(), 5).await;
+    let relay = crate::proxy::FaultProxy::to(server.address(), 5).await;
     for round in 0..10 {
         caller.set_address(peer(2), if round % 2 == 0 { server.address() } else { relay.address });
         let calls = (0..40).map(|at| {
             let priority = crate::world::PRIORITIES[at % 4];
-            ledger.call(&caller, peer(2), Kind { priority, bulk: at * 900, reply: at * 2_000 }, SOON)
+            ledger.call(
+                &caller,
+                peer(2),
+                RequestShape { priority, bulk: at * 900, reply: at * 2_000 },
+                TIMEOUT,
+            )
         });
         let swap = async {
             eventually("shared memory carries", || carrying(&caller, Provider::Shm) > 0).await;
@@ -123,7 +128,7 @@ async fn links_that_end_under_calls_lose_nothing(world: World) {
     ledger.check();
 }
 
-async fn nothing_is_left_in_the_directory(world: World) {
+async fn nothing_is_left_in_the_directory(world: Fixture) {
     let (caller, server) = world.pair().await;
     caller.close().await;
     server.close().await;
@@ -133,7 +138,7 @@ async fn nothing_is_left_in_the_directory(world: World) {
 #[test]
 fn a_world_of_shared_memory_leaves_no_directory() {
     let mut path = std::path::PathBuf::new();
-    run(Ground::Shm.name(), |world| {
+    run(Variant::Shm.name(), |world| {
         path = world.path().to_owned();
         async move { drop(world.pair().await) }
     });

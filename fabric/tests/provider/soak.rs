@@ -3,10 +3,10 @@
 //! Two callers use two servers, over two proxied TCP rails and over shared memory links that are closed repeatedly. No call may
 //! be lost, duplicated or answered to the wrong caller, and memory must stay flat.
 
-use crate::ledger::{Kind, Ledger};
+use crate::ledger::{Ledger, RequestShape};
+use crate::proxy::FaultProxy;
 use crate::regions::{bytes_of, patterned};
-use crate::relay::Relay;
-use crate::world::{ECHO, SOON, World, eventually, on_grounds, pattern, peer, resident_bytes};
+use crate::world::{ECHO, Fixture, TIMEOUT, eventually, on_grounds, pattern, peer, resident_bytes};
 use base::Prng;
 use fabric::{Endpoint, Rights};
 use std::sync::Arc;
@@ -41,17 +41,17 @@ async fn ask(run: Arc<Run>, caller: Endpoint, ledgers: Arc<Vec<Arc<Ledger>>>, se
     while run.goes_on() {
         let which = prng.below(ledgers.len() as u64) as usize;
         let (ledger, server) = (&ledgers[which], peer(2 + which as u32));
-        let kind = Kind::any(&mut prng, 60_000);
+        let kind = RequestShape::any(&mut prng, 60_000);
         if prng.one_in(6) {
-            ledger.send(&caller, server, kind, SOON).unwrap();
+            ledger.send(&caller, server, kind, TIMEOUT).unwrap();
         } else if prng.one_in(10) {
-            let patience = Duration::from_micros(prng.below(3_000));
-            let call = ledger.call(&caller, server, kind, SOON);
-            if let Ok(outcome) = tokio::time::timeout(patience, call).await {
+            let timeout = Duration::from_micros(prng.below(3_000));
+            let call = ledger.call(&caller, server, kind, TIMEOUT);
+            if let Ok(outcome) = tokio::time::timeout(timeout, call).await {
                 outcome.unwrap();
             }
         } else {
-            ledger.call(&caller, server, kind, SOON).await.unwrap();
+            ledger.call(&caller, server, kind, TIMEOUT).await.unwrap();
         }
         run.done.fetch_add(1, SeqCst);
         if prng.one_in(16) {
@@ -71,11 +71,11 @@ async fn transfer(run: Arc<Run>, caller: Endpoint, server: Endpoint, seed: u64) 
         let (length, seed) = (1 + prng.below(150_000) as usize, prng.next_u64() as usize % 1_000);
         let offset = prng.below(50_000);
         let here = patterned(&caller, length, seed);
-        caller.write_notify(&key, offset, &[here.span()], SOON).await.unwrap();
+        caller.write_notify(&key, offset, &[here.span()], TIMEOUT).await.unwrap();
         notified += 1;
         assert_eq!(there.arrivals(), notified);
         here.span().fill(&vec![0; length]);
-        caller.read(&key, offset, &[here.span()], SOON).await.unwrap();
+        caller.read(&key, offset, &[here.span()], TIMEOUT).await.unwrap();
         let (read, right) = (bytes_of(&here.span()), pattern(length, seed));
         if read != right {
             let written = bytes_of(&there.part(offset as usize, length).expect("it was written")) == right;
@@ -93,7 +93,7 @@ async fn transfer(run: Arc<Run>, caller: Endpoint, server: Endpoint, seed: u64) 
 }
 
 /// Injects a fault after each batch of work: cuts, stalls and outages of rails, and address changes.
-async fn weather(run: Arc<Run>, caller: Endpoint, rails: Vec<[Relay; 2]>, seed: u64) {
+async fn inject_faults(run: Arc<Run>, caller: Endpoint, rails: Vec<[FaultProxy; 2]>, seed: u64) {
     let mut prng = Prng::new(seed);
     while run.goes_on() {
         let (before, pause) = (run.done.load(SeqCst), 20 + prng.below(60));
@@ -113,7 +113,7 @@ async fn weather(run: Arc<Run>, caller: Endpoint, rails: Vec<[Relay; 2]>, seed: 
                 tokio::time::sleep(Duration::from_millis(prng.below(40))).await;
                 relay.close(false);
             }
-            3 => relay.spoil(if prng.one_in(2) { 0 } else { 400_000 + prng.below(2_000_000) }),
+            3 => relay.inject_faults(if prng.one_in(2) { 0 } else { 400_000 + prng.below(2_000_000) }),
             // All links end, those over shared memory too.
             _ => {
                 let addresses = [relays[0].address, relays[1].address];
@@ -125,28 +125,30 @@ async fn weather(run: Arc<Run>, caller: Endpoint, rails: Vec<[Relay; 2]>, seed: 
         }
     }
     for relay in rails.iter().flatten() {
-        relay.spoil(0);
+        relay.inject_faults(0);
     }
     // The proxies must outlive the remaining traffic.
     eventually("the work ends", || run.over.load(SeqCst)).await;
 }
 
-async fn nothing_is_lost_doubled_or_led_astray(world: World) {
+async fn nothing_is_lost_doubled_or_led_astray(world: Fixture) {
     let run = Arc::new(Run {
         end: Instant::now() + length(),
         over: AtomicBool::new(false),
         done: AtomicU64::new(0),
     });
     let servers = [world.endpoint(2).await, world.endpoint(3).await];
-    let (mut tasks, mut skies, mut books, mut kept) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut tasks, mut injectors, mut books, mut kept) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (at, node) in [(0u64, 11), (1, 12)] {
         let caller = world.endpoint(node).await;
         let ledgers: Arc<Vec<Arc<Ledger>>> = Arc::new(vec![Arc::default(), Arc::default()]);
         let mut rails = Vec::new();
         for (which, server) in servers.iter().enumerate() {
             let seed = at * 10 + which as u64;
-            let relays =
-                [Relay::to(server.address(), seed).await, Relay::to(server.address(), seed + 5).await];
+            let relays = [
+                FaultProxy::to(server.address(), seed).await,
+                FaultProxy::to(server.address(), seed + 5).await,
+            ];
             caller.set_addresses(server.local(), &[relays[0].address, relays[1].address]);
             rails.push(relays);
         }
@@ -165,7 +167,7 @@ async fn nothing_is_lost_doubled_or_led_astray(world: World) {
         for (seed, server) in (50..).zip(&servers) {
             tasks.push(tokio::spawn(transfer(run.clone(), caller.clone(), server.clone(), seed + at * 100)));
         }
-        skies.push(tokio::spawn(weather(run.clone(), caller.clone(), rails, at)));
+        injectors.push(tokio::spawn(inject_faults(run.clone(), caller.clone(), rails, at)));
         kept.push(ledgers);
     }
     // Warm up until all buffers have reached their size.
@@ -181,8 +183,8 @@ async fn nothing_is_lost_doubled_or_led_astray(world: World) {
         }
     }
     run.over.store(true, SeqCst);
-    for sky in skies {
-        sky.await.unwrap();
+    for injector in injectors {
+        injector.await.unwrap();
     }
     let grown = resident_bytes().saturating_sub(before);
     println!("{} pieces of work, {grown} bytes more", run.done.load(SeqCst));

@@ -1,6 +1,6 @@
 //! Links under stress: a killed process, and a server that restarts under many callers with short timeouts.
 
-use crate::world::{ECHO, SOON, World, ask, eventually, message, next_event, peer, service};
+use crate::world::{ECHO, Fixture, TIMEOUT, ask, eventually, message, next_event, peer, service};
 use base::Prng;
 use fabric::{Endpoint, Error, LinkEvent, Message, Priority};
 use std::io::{BufRead, BufReader};
@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 const CHILD: &str = "FABRIC_TEST_IS_THE_OTHER_PROCESS";
 
 /// A child process that is killed when the test ends.
-struct Other(Child);
+struct ChildProcess(Child);
 
-impl Drop for Other {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         // It may be dead already.
         let _ = self.0.kill();
@@ -21,13 +21,13 @@ impl Drop for Other {
     }
 }
 
-impl Other {
+impl ChildProcess {
     /// Runs this test binary again as node 2, and returns its address.
-    fn start() -> (Other, SocketAddr) {
+    fn start() -> (ChildProcess, SocketAddr) {
         let program = std::env::current_exe().unwrap();
         let mut command = Command::new(program);
         command.args(["--exact", "storm::the_other_process", "--nocapture"]).env(CHILD, "1");
-        let mut other = Other(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+        let mut other = ChildProcess(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
         let lines = BufReader::new(other.0.stdout.take().unwrap()).lines();
         let address =
             lines.map_while(Result::ok).find_map(|line| line.split("address=").nth(1)?.parse().ok());
@@ -41,7 +41,7 @@ async fn the_other_process() {
     if std::env::var_os(CHILD).is_none() {
         return;
     }
-    let server = World::default().endpoint(2).await;
+    let server = Fixture::default().endpoint(2).await;
     server.serve(ECHO, service(|_, request| async move { request }));
     println!("address={}", server.address());
     tokio::task::spawn_blocking(|| std::io::stdin().lines().count()).await.unwrap();
@@ -49,10 +49,10 @@ async fn the_other_process() {
 
 #[tokio::test]
 async fn the_death_of_a_process_is_known_within_100_ms() {
-    let caller = World::default().endpoint(1).await;
+    let caller = Fixture::default().endpoint(1).await;
     let mut events = caller.links();
     caller.keep_connected(peer(2));
-    let (mut other, address) = tokio::task::spawn_blocking(Other::start).await.unwrap();
+    let (mut other, address) = tokio::task::spawn_blocking(ChildProcess::start).await.unwrap();
     caller.set_address(peer(2), address);
     assert_eq!(next_event(&mut events).await, LinkEvent::Connected(peer(2)));
     ask(&caller, b"alive").await.unwrap();
@@ -77,8 +77,8 @@ async fn call_on(caller: Endpoint, seed: u64) {
             [Priority::Control, Priority::Lock, Priority::Meta, Priority::Data][prng.below(4) as usize];
         let deadline = Duration::from_millis(if prng.one_in(8) { prng.below(3) } else { 5_000 });
         let call = caller.call(peer(2), ECHO, priority, request.clone(), deadline);
-        let patience = if prng.one_in(8) { Duration::from_micros(prng.below(900)) } else { SOON };
-        match tokio::time::timeout(patience, call).await {
+        let timeout = if prng.one_in(8) { Duration::from_micros(prng.below(900)) } else { TIMEOUT };
+        match tokio::time::timeout(timeout, call).await {
             Ok(Ok(reply)) => assert!(reply == request, "a caller got the reply of another"),
             Ok(Err(
                 Error::Unreachable { .. } | Error::Deadline { .. } | Error::Busy(_) | Error::NodeDown(_),
@@ -91,7 +91,7 @@ async fn call_on(caller: Endpoint, seed: u64) {
     }
 }
 
-async fn echo(world: &World) -> Endpoint {
+async fn echo(world: &Fixture) -> Endpoint {
     let server = world.endpoint(2).await;
     let answer = service(|_, request| async move {
         // Half of the requests are answered by a task of their own.
@@ -106,7 +106,7 @@ async fn echo(world: &World) -> Endpoint {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_call_ends_and_no_reply_goes_astray_while_the_server_comes_and_goes() {
-    let world = World::default();
+    let world = Fixture::default();
     let caller = world.endpoint(1).await;
     caller.keep_connected(peer(2));
     let callers: Vec<_> = (0..24).map(|seed| tokio::spawn(call_on(caller.clone(), seed))).collect();

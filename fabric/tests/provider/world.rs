@@ -2,7 +2,7 @@
 //!
 //! Invariant: a finished test leaves no thread or file behind.
 
-use crate::ground::Ground;
+use crate::variant::Variant;
 use base::NodeId;
 use fabric::{
     ClusterKey, Config, Endpoint, Error, Io, Limits, LinkEvent, Message, Peer, Priority, Provider, RailState,
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{broadcast, oneshot};
 
 /// The timeout of every wait that should be short.
-pub const SOON: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 /// The service that the tests offer.
 pub const ECHO: ServiceId = ServiceId(100);
 /// All priorities.
@@ -55,8 +55,8 @@ impl Drop for Drivers {
 
 /// The settings and resources of a test's endpoints.
 #[derive(Clone)]
-pub struct World {
-    pub ground: Ground,
+pub struct Fixture {
+    pub variant: Variant,
     pub key: u8,
     pub cluster: &'static str,
     pub limits: Limits,
@@ -64,15 +64,15 @@ pub struct World {
     pub directory: Arc<Directory>,
 }
 
-impl Default for World {
-    fn default() -> World {
-        World::on(Ground::Tcp)
+impl Default for Fixture {
+    fn default() -> Fixture {
+        Fixture::on(Variant::Tcp)
     }
 }
 
 /// The default limits, with time for a starved endpoint to connect.
-pub fn patient() -> Limits {
-    Limits { handshake: SOON, connect: SOON, ..Limits::default() }
+pub fn relaxed_limits() -> Limits {
+    Limits { handshake: TIMEOUT, connect: TIMEOUT, ..Limits::default() }
 }
 
 /// The control daemon of a node.
@@ -81,40 +81,40 @@ pub fn peer(node: u32) -> Peer {
 }
 
 /// Runs a test on a variant: on one thread for plain TCP, otherwise on two.
-pub fn run<T: Future<Output = ()>>(ground: &str, test: impl FnOnce(World) -> T) {
-    let ground = Ground::named(ground);
-    if let Some(why) = ground.missing() {
+pub fn run<T: Future<Output = ()>>(variant: &str, test: impl FnOnce(Fixture) -> T) {
+    let variant = Variant::named(variant);
+    if let Some(why) = variant.missing() {
         return println!("skipped: {why}");
     }
-    let mut builder = match ground {
-        Ground::Tcp | Ground::TcpIpv6 => tokio::runtime::Builder::new_current_thread(),
+    let mut builder = match variant {
+        Variant::Tcp | Variant::TcpIpv6 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = builder.worker_threads(2).enable_all().build().expect("a runtime needs threads only");
-    let world = World::on(ground);
+    let world = Fixture::on(variant);
     runtime.block_on(test(world.clone()));
     drop(world);
 }
 
-impl World {
-    pub fn on(ground: Ground) -> World {
+impl Fixture {
+    pub fn on(variant: Variant) -> Fixture {
         let name = format!("ssi-fabric-{}-{}", std::process::id(), world_number());
         let path = std::env::temp_dir().join(name);
-        if ground.is_shm() {
+        if variant.is_shm() {
             std::fs::create_dir(&path).expect("the directory for temporary files takes one more");
         }
-        World::there(ground, &path, true)
+        Fixture::there(variant, &path, true)
     }
 
     /// A fixture whose Unix sockets are in this directory.
-    pub fn there(ground: Ground, directory: &Path, ours: bool) -> World {
-        World {
-            ground,
+    pub fn there(variant: Variant, directory: &Path, ours: bool) -> Fixture {
+        Fixture {
+            variant,
             key: 7,
             cluster: "blue",
-            limits: patient(),
+            limits: relaxed_limits(),
             drivers: Arc::default(),
-            directory: Arc::new(Directory { path: directory.to_owned(), ours: ours && ground.is_shm() }),
+            directory: Arc::new(Directory { path: directory.to_owned(), ours: ours && variant.is_shm() }),
         }
     }
 
@@ -124,20 +124,20 @@ impl World {
 
     pub fn config(&self, node: u32) -> Config {
         let key = ClusterKey::from_bytes([self.key; 32]);
-        let mut config = Config::new(peer(node), self.ground.listen(node), key, self.cluster);
+        let mut config = Config::new(peer(node), self.variant.listen(node), key, self.cluster);
         config.limits = self.limits.clone();
         config.providers = vec![Provider::Tcp];
-        if self.ground.is_shm() {
+        if self.variant.is_shm() {
             config.providers = vec![Provider::Shm, Provider::Tcp];
             config.shm = Some(self.directory.path.clone());
         }
-        if self.ground.is_verbs() {
+        if self.variant.is_verbs() {
             config.providers = vec![Provider::Verbs, Provider::Tcp];
         }
-        if self.ground == Ground::TcpAuthenticated || self.ground.is_verbs() {
+        if self.variant == Variant::TcpAuthenticated || self.variant.is_verbs() {
             config.security = Security::Authenticated;
         }
-        if self.ground == Ground::TcpUring {
+        if self.variant == Variant::TcpUring {
             config.io = Io::Uring;
         }
         config
@@ -149,7 +149,7 @@ impl World {
 
     /// An endpoint with this configuration, driven as the variant requires.
     pub async fn bind(&self, config: Config) -> Endpoint {
-        if !self.ground.is_driven() {
+        if !self.variant.is_driven() {
             return Endpoint::bind(config).await.expect("loopback has a free port");
         }
         let endpoint = Endpoint::driven(config).expect("loopback has a free port");
@@ -168,10 +168,10 @@ impl World {
         let (caller, server) = (self.endpoint(1).await, self.endpoint(2).await);
         server.serve(ECHO, service(|_, request| async move { request }));
         caller.set_address(peer(2), server.address());
-        if self.ground.is_shm() {
+        if self.variant.is_shm() {
             over(Provider::Shm, &caller).await;
         }
-        if self.ground.is_verbs() {
+        if self.variant.is_verbs() {
             over(Provider::Verbs, &caller).await;
         }
         (caller, server)
@@ -186,9 +186,12 @@ pub async fn over_shm(caller: &Endpoint) {
 /// Waits until this provider carries the calls of both lanes to node 2.
 pub async fn over(provider: Provider, caller: &Endpoint) {
     for priority in [Priority::Control, Priority::Data] {
-        caller.call(peer(2), ECHO, priority, Message::default(), SOON).await.expect("the first link is TCP");
+        caller
+            .call(peer(2), ECHO, priority, Message::default(), TIMEOUT)
+            .await
+            .expect("the first link is TCP");
     }
-    let end = Instant::now() + SOON;
+    let end = Instant::now() + TIMEOUT;
     while carrying(caller, provider) < 2 {
         assert!(Instant::now() < end, "{provider} does not carry the calls: {:#?}", caller.status());
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -251,12 +254,12 @@ pub fn pattern(bytes: usize, seed: usize) -> bytes::Bytes {
 
 /// Calls node 2 with a head only.
 pub async fn ask(caller: &Endpoint, head: &[u8]) -> Result<Message, Error> {
-    caller.call(peer(2), ECHO, Priority::Control, message(head), SOON).await
+    caller.call(peer(2), ECHO, Priority::Control, message(head), TIMEOUT).await
 }
 
 /// Polls until a condition holds for which there is no event.
 pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    let end = Instant::now() + SOON;
+    let end = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < end, "{what} does not happen");
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -265,7 +268,10 @@ pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// The next event of a link.
 pub async fn next_event(events: &mut broadcast::Receiver<LinkEvent>) -> LinkEvent {
-    tokio::time::timeout(SOON, events.recv()).await.expect("an event comes soon").expect("nobody lags behind")
+    tokio::time::timeout(TIMEOUT, events.recv())
+        .await
+        .expect("an event comes soon")
+        .expect("nobody lags behind")
 }
 
 /// Bytes of memory that this process holds.

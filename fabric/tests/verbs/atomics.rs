@@ -1,7 +1,7 @@
 //! Remote atomics, on devices where they work.
 
 use crate::world::{connected, rails};
-use fabric::verbs::{Atomics, Operation, Request, probe};
+use fabric::verbs::{Atomics, Operation, WorkRequest, probe};
 use std::sync::atomic::Ordering::SeqCst;
 
 /// True if probing shows that the near device's atomics work; otherwise prints why the test is skipped.
@@ -32,8 +32,8 @@ fn adding_gives_each_adder_another_old_word() {
     far.region.word(64).unwrap().store(1000, SeqCst);
     let at = far.region.place().further(64);
     let olds: Vec<_> = (0..20).map(|place| near.region.segment(place * 8, 8).unwrap()).collect();
-    let add = |old: &_| Request::signalled(Operation::FetchAdd { old: *old, at, add: 3 });
-    let requests: Vec<Request> = olds.iter().map(add).collect();
+    let add = |old: &_| WorkRequest::signalled(Operation::FetchAdd { old: *old, at, add: 3 });
+    let requests: Vec<WorkRequest> = olds.iter().map(add).collect();
     let first = near.pair.post(&requests).unwrap();
     near.wait_sent(first + 19);
     let old: Vec<_> = (0..20).map(|place| near.region.word(place * 8).unwrap().load(SeqCst)).collect();
@@ -54,7 +54,7 @@ fn a_swap_changes_the_word_only_if_it_is_the_expected_one() {
     {
         let old = near.region.segment(0, 8).unwrap();
         let swap = Operation::CompareSwap { old, at, expected, desired };
-        let sequence = near.pair.post(&[Request::signalled(swap)]).unwrap();
+        let sequence = near.pair.post(&[WorkRequest::signalled(swap)]).unwrap();
         near.wait_sent(sequence);
         let words = (near.region.word(0).unwrap(), far.region.word(8).unwrap());
         assert_eq!((words.0.load(SeqCst), words.1.load(SeqCst)), (before, after));

@@ -1,6 +1,6 @@
 //! Ports that appear after the endpoint has started.
 
-use crate::ends::{Ends, ask, carriers, endpoint, over_devices, peer, run};
+use crate::endpoints::{EndpointPair, ask, carriers, endpoint, peer, run, wait_for_rdma};
 use fabric::{Message, Priority, Provider};
 use std::net::IpAddr;
 
@@ -28,7 +28,7 @@ fn a_port_that_appears_late_at_either_end_is_used() {
     if std::env::var_os("SSI_VERBS_VM").is_none() {
         return println!("skipped: no address may be added here");
     }
-    run(1, async |Ends { rails, .. }: Ends| {
+    run(1, async |EndpointPair { rails, .. }: EndpointPair| {
         for column in [0, 1] {
             let IpAddr::V4(own) = rails[0][column] else { unreachable!("rails are IPv4") };
             let interfaces = if_addrs::get_if_addrs().unwrap();
@@ -48,7 +48,7 @@ fn a_port_that_appears_late_at_either_end_is_used() {
                 "ip address add {0}/32 dev {1}; ip address del {0}/32 dev lo",
                 late.ip, late.interface
             )));
-            over_devices(&near).await;
+            wait_for_rdma(&near).await;
             assert_eq!((status().ports.len(), status().problems.len()), (1, 0));
             near.close().await;
             far.close().await;

@@ -2,7 +2,7 @@
 //! skipped, unless SSI_VERBS_VM=1 requires one.
 
 mod atomics;
-mod ends;
+mod endpoints;
 mod failures;
 mod hotplug;
 mod machine;

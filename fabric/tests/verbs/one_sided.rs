@@ -1,7 +1,7 @@
 //! One-sided operations: writes, writes with immediate data, and reads; scattered, gathered and long.
 
-use crate::world::{End, News, REGION, connected, pattern};
-use fabric::verbs::{MemoryRegion, Operation, Request, Segment, Source};
+use crate::world::{ConnectionEnd, Event, REGION, connected, pattern};
+use fabric::verbs::{MemoryRegion, Operation, Segment, Source, WorkRequest};
 use std::io::IoSlice;
 
 fn segment(region: &MemoryRegion, offset: usize, length: usize) -> Segment<'_> {
@@ -16,7 +16,7 @@ fn a_write_puts_bytes_where_they_belong_and_nowhere_else() {
     far.fill(0, &vec![0xee; REGION]);
     let (parts, to) = ([segment(&near.region, 17, bytes.len())], far.region.place().further(4099));
     let write = Operation::Write { from: Source::Regions(&parts), to, immediate: None };
-    let sequence = near.pair.post(&[Request::signalled(write)]).unwrap();
+    let sequence = near.pair.post(&[WorkRequest::signalled(write)]).unwrap();
     near.wait_sent(sequence);
     assert_eq!(far.bytes(4099, bytes.len()), bytes);
     assert!(far.bytes(0, 4099).iter().all(|byte| *byte == 0xee));
@@ -31,12 +31,12 @@ fn a_whole_region_goes_in_one_write_and_comes_back_in_one_read() {
     near.fill(0, &bytes);
     let parts = [segment(&near.region, 0, REGION)];
     let write = Operation::Write { from: Source::Regions(&parts), to: far.region.place(), immediate: None };
-    near.pair.post(&[Request::quiet(write)]).unwrap();
+    near.pair.post(&[WorkRequest::quiet(write)]).unwrap();
     // Behind the write on the same connection: it reads what was written.
     let back = near.region_beside();
     let into = [back.segment(0, REGION).unwrap()];
     let read = Operation::Read { into: &into, from: far.region.place() };
-    let sequence = near.pair.post(&[Request::signalled(read)]).unwrap();
+    let sequence = near.pair.post(&[WorkRequest::signalled(read)]).unwrap();
     near.wait_sent(sequence);
     assert!(far.bytes(0, REGION) == bytes);
     let mut read = vec![0; REGION];
@@ -52,7 +52,7 @@ fn a_write_with_a_number_tells_the_other_end_when_its_bytes_are_there() {
     let parts = [segment(&near.region, 0, bytes.len())];
     let write =
         Operation::Write { from: Source::Regions(&parts), to: far.region.place(), immediate: Some(42) };
-    let sequence = near.pair.post(&[Request::signalled(write)]).unwrap();
+    let sequence = near.pair.post(&[WorkRequest::signalled(write)]).unwrap();
     let received = far.wait_received(1).remove(0);
     assert_eq!((received.immediate(), received.written()), (Some(42), Some(10_000)));
     assert!(received.is_empty(), "the bytes are in the region, not in the buffer");
@@ -77,7 +77,7 @@ fn a_write_is_gathered_and_a_read_is_scattered() {
         segment(&near.region, 300_000, 999),
     ];
     let read = Operation::Read { into: &into, from: to };
-    let first = near.pair.post(&[Request::quiet(write), Request::signalled(read)]).unwrap();
+    let first = near.pair.post(&[WorkRequest::quiet(write), WorkRequest::signalled(read)]).unwrap();
     near.wait_sent(first + 1);
     assert_eq!(far.bytes(1, 6000), bytes);
     let back = [near.bytes(100_000, 1), near.bytes(200_001, 5000), near.bytes(300_000, 999)].concat();
@@ -92,7 +92,7 @@ fn an_inline_write_leaves_its_memory_free_at_once() {
     let parts = [IoSlice::new(&copy[..10]), IoSlice::new(&copy[10..])];
     let to = far.region.place().further(3);
     let write = Operation::Write { from: Source::Inline(&parts), to, immediate: None };
-    let sequence = near.pair.post(&[Request::signalled(write)]).unwrap();
+    let sequence = near.pair.post(&[WorkRequest::signalled(write)]).unwrap();
     copy.fill(0);
     near.wait_sent(sequence);
     assert_eq!(far.bytes(3, bytes.len()), bytes);
@@ -105,21 +105,21 @@ fn one_completion_in_many_tells_of_all_before_it() {
         near.fill(at * 8, &(at as u64 + 1).to_le_bytes());
     }
     let parts: Vec<[Segment; 1]> = (0..100).map(|at| [segment(&near.region, at * 8, 8)]).collect();
-    let requests: Vec<Request> = parts
+    let requests: Vec<WorkRequest> = parts
         .iter()
         .zip(0..)
         .map(|(part, at)| {
             let to = far.region.place().further(at * 8);
-            Request::quiet(Operation::Write { from: Source::Regions(part), to, immediate: None })
+            WorkRequest::quiet(Operation::Write { from: Source::Regions(part), to, immediate: None })
         })
         .collect();
     near.pair.post(&requests).unwrap();
     // Every 16th request is signalled: 15, 31, ... 95.
     let mut told = Vec::new();
     while told.last() != Some(&95) {
-        for news in near.wait() {
-            match news {
-                News::Sent(sequence) => told.push(sequence),
+        for events in near.wait() {
+            match events {
+                Event::Sent(sequence) => told.push(sequence),
                 _ => panic!("only sends are told here"),
             }
         }
@@ -135,7 +135,7 @@ fn one_completion_in_many_tells_of_all_before_it() {
 fn connections_of_one_device_share_its_buffers_and_its_completions() {
     let Some((near_rail, far_rail)) = crate::world::rails() else { return };
     let config = fabric::verbs::QueuePairConfig::default();
-    let mut far = End::new(&far_rail, config);
+    let mut far = ConnectionEnd::new(&far_rail, config);
     let second = fabric::verbs::QueuePair::create(
         &far.domain,
         &far.completions,
@@ -144,18 +144,18 @@ fn connections_of_one_device_share_its_buffers_and_its_completions() {
         config,
     )
     .unwrap();
-    let mut senders = [End::new(&near_rail, config), End::new(&near_rail, config)];
+    let mut senders = [ConnectionEnd::new(&near_rail, config), ConnectionEnd::new(&near_rail, config)];
     for (sender, pair) in senders.iter().zip([&far.pair, &second]) {
         sender.pair.connect(&pair.coordinates()).unwrap();
         pair.connect(&sender.pair.coordinates()).unwrap();
     }
     for (sender, number) in senders.iter_mut().zip(1..) {
         let send = Operation::Send { from: Source::Regions(&[]), immediate: Some(number) };
-        let sequence = sender.post(&[Request::signalled(send)]);
+        let sequence = sender.post(&[WorkRequest::signalled(send)]);
         sender.wait_sent(sequence);
     }
-    far.completions.poll(&mut far.news).unwrap();
-    let all: Vec<_> = far.news.drain().map(|completion| far.receives.take(completion).unwrap()).collect();
+    far.completions.poll(&mut far.polled).unwrap();
+    let all: Vec<_> = far.polled.drain().map(|completion| far.receives.take(completion).unwrap()).collect();
     let told: Vec<_> = all.iter().map(|received| (received.queue_pair(), received.immediate())).collect();
     assert_eq!(told, [(far.pair.number(), Some(1)), (second.number(), Some(2))]);
 }

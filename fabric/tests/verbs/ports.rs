@@ -13,8 +13,8 @@ fn a_device_is_found_by_its_ip_address() {
     let IpAddr::V4(v4) = ip else { panic!("the rails are IPv4") };
     let mapped = IpAddr::from(v4.to_ipv6_mapped());
     assert_eq!(near.device.address_of(mapped).unwrap(), near.address, "the same address, written otherwise");
-    let nobody = IpAddr::from([192, 0, 2, 1]);
-    assert!(matches!(near.device.address_of(nobody), Err(Error::NoAddress { .. })));
+    let peer_gone = IpAddr::from([192, 0, 2, 1]);
+    assert!(matches!(near.device.address_of(peer_gone), Err(Error::NoAddress { .. })));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Endpoints with RDMA links.
 
-use crate::ends::{
-    Ends, PRIORITIES, SILENT, SOON, Silent, ask, carriers, endpoint, eventually, frames, links, message,
-    over_devices, peer, run,
+use crate::endpoints::{
+    EndpointPair, PRIORITIES, SILENT, Silent, TIMEOUT, ask, carriers, endpoint, eventually, frames, links,
+    message, peer, run, wait_for_rdma,
 };
 use crate::world::pattern;
 use fabric::session::Lane;
@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn calls_of_every_priority_go_over_devices() {
-    run(1, async |Ends { near, .. }: Ends| {
-        over_devices(&near).await;
+    run(1, async |EndpointPair { near, .. }: EndpointPair| {
+        wait_for_rdma(&near).await;
         let before = frames(&near, Provider::Tcp);
         for round in 0..20_u8 {
             for priority in PRIORITIES {
@@ -33,8 +33,8 @@ fn calls_of_every_priority_go_over_devices() {
 
 #[test]
 fn messages_of_every_size_come_whole() {
-    run(1, async |Ends { near, .. }: Ends| {
-        over_devices(&near).await;
+    run(1, async |EndpointPair { near, .. }: EndpointPair| {
+        wait_for_rdma(&near).await;
         for length in [0, 1, 63, 200, 2047, 8111, 8160, 8161, 16_300, 100_003, 262_144, 262_145, 4 << 20] {
             for priority in [fabric::Priority::Lock, fabric::Priority::Data] {
                 let asked = message(&pattern(length as u64, length.min(5000)), pattern(7, length));
@@ -49,12 +49,12 @@ fn messages_of_every_size_come_whole() {
 #[test]
 #[ignore = "long"]
 fn a_hundred_peers_share_one_device() {
-    run(1, async |Ends { far, rails, .. }: Ends| {
+    run(1, async |EndpointPair { far, rails, .. }: EndpointPair| {
         let mut peers = Vec::new();
         for node in 3..103 {
             let near = endpoint(node, &rails, 0).await;
             near.set_address(peer(2), far.address());
-            over_devices(&near).await;
+            wait_for_rdma(&near).await;
             peers.push(near);
         }
         for near in [&peers[0], &peers[99]] {
@@ -85,8 +85,8 @@ fn bytes(span: &Span) -> Vec<u8> {
 
 #[test]
 fn writes_and_reads_of_regions_are_the_devices_own() {
-    run(1, async |Ends { near, far, .. }: Ends| {
-        over_devices(&near).await;
+    run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
+        wait_for_rdma(&near).await;
         let whole = (3 << 20) + 5;
         let (there, key) = region(&far, whole, Rights::ALL);
         assert!(key.devices[0].is_some(), "a device knows the region");
@@ -99,13 +99,13 @@ fn writes_and_reads_of_regions_are_the_devices_own() {
             let parts =
                 [here.part(0, length / 3).unwrap(), here.part(length / 3, length - length / 3).unwrap()];
             let begun = Instant::now();
-            near.write(&key, 0, &parts, SOON).await.unwrap();
+            near.write(&key, 0, &parts, TIMEOUT).await.unwrap();
             let written = begun.elapsed();
             assert!(bytes(&there.part(0, length).unwrap()) == pattern(1, length));
             let back = here.part(whole, length).unwrap();
             back.fill(&vec![0; length]);
             let begun = Instant::now();
-            near.read(&key, 0, std::slice::from_ref(&back), SOON).await.unwrap();
+            near.read(&key, 0, std::slice::from_ref(&back), TIMEOUT).await.unwrap();
             println!("{length} bytes: written in {written:?}, read in {:?}", begun.elapsed());
             assert!(bytes(&back) == pattern(1, length));
             let status = near.rdma_status();
@@ -124,13 +124,13 @@ fn writes_and_reads_of_regions_are_the_devices_own() {
 
 #[test]
 fn a_notifying_write_is_counted_when_its_bytes_are_there() {
-    run(1, async |Ends { near, far, .. }: Ends| {
-        over_devices(&near).await;
+    run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
+        wait_for_rdma(&near).await;
         let (there, key) = region(&far, 100_000, Rights::ALL);
         let here = near.register(100_000).unwrap();
         for count in 1..=10 {
             here.span().fill(&pattern(count, 100_000));
-            near.write_notify(&key, 0, &[here.span()], SOON).await.unwrap();
+            near.write_notify(&key, 0, &[here.span()], TIMEOUT).await.unwrap();
             there.arrived(count).await;
             assert_eq!(there.arrivals(), count);
             assert!(bytes(&there.span()) == pattern(count, 100_000));
@@ -140,33 +140,33 @@ fn a_notifying_write_is_counted_when_its_bytes_are_there() {
 
 #[test]
 fn a_key_allows_only_what_was_granted_and_nothing_once_it_is_revoked() {
-    run(1, async |Ends { near, far, .. }: Ends| {
-        over_devices(&near).await;
+    run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
+        wait_for_rdma(&near).await;
         let (there, key) = region(&far, 10_000, Rights::ALL);
         let here = near.register(10_000).unwrap();
         here.span().fill(&[7; 10_000]);
-        near.write(&key, 0, &[here.span()], SOON).await.unwrap();
+        near.write(&key, 0, &[here.span()], TIMEOUT).await.unwrap();
         there.revoke();
         here.span().fill(&[9; 10_000]);
         for write in [true, false] {
             let late = match write {
-                true => near.write(&key, 0, &[here.span()], SOON).await,
-                false => near.read(&key, 0, &[here.span()], SOON).await,
+                true => near.write(&key, 0, &[here.span()], TIMEOUT).await,
+                false => near.read(&key, 0, &[here.span()], TIMEOUT).await,
             };
             assert!(matches!(late, Err(Error::Revoked { .. })), "{late:?}");
             assert_eq!(bytes(&there.span()), [7; 10_000]);
         }
         // The refused operation broke its link; a new link is made, and works with a new key.
-        over_devices(&near).await;
+        wait_for_rdma(&near).await;
         let key = there.grant(peer(1), Rights { read: true, write: false }).unwrap();
-        near.read(&key, 0, &[here.span()], SOON).await.unwrap();
+        near.read(&key, 0, &[here.span()], TIMEOUT).await.unwrap();
         assert_eq!(bytes(&here.span()), [7; 10_000]);
-        let denied = near.write(&key, 0, &[here.span()], SOON).await;
+        let denied = near.write(&key, 0, &[here.span()], TIMEOUT).await;
         assert!(matches!(denied, Err(Error::Denied { .. })), "{denied:?}");
         // With a forged key, the device still enforces the granted rights.
         let forged = RemoteKey { rights: Rights::ALL, ..key };
         here.span().fill(&[1; 10_000]);
-        let denied = near.write(&forged, 0, &[here.span()], SOON).await;
+        let denied = near.write(&forged, 0, &[here.span()], TIMEOUT).await;
         assert!(matches!(denied, Err(Error::Denied { .. })), "{denied:?}");
         assert_eq!(bytes(&there.span()), [7; 10_000]);
     });
@@ -174,19 +174,19 @@ fn a_key_allows_only_what_was_granted_and_nothing_once_it_is_revoked() {
 
 #[test]
 fn a_region_that_is_dropped_and_made_again_does_not_know_its_old_keys() {
-    run(1, async |Ends { near, far, .. }: Ends| {
-        over_devices(&near).await;
+    run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
+        wait_for_rdma(&near).await;
         let here = near.register(5000).unwrap();
         for _ in 0..3 {
             let (there, key) = region(&far, 5000, Rights::ALL);
-            near.write(&key, 0, &[here.span()], SOON).await.unwrap();
+            near.write(&key, 0, &[here.span()], TIMEOUT).await.unwrap();
             drop(there);
             let (again, _) = region(&far, 5000, Rights::ALL);
             again.span().fill(&[3; 5000]);
-            let late = near.write(&key, 0, &[here.span()], SOON).await;
+            let late = near.write(&key, 0, &[here.span()], TIMEOUT).await;
             assert!(matches!(late, Err(Error::Revoked { .. })), "{late:?}");
             assert_eq!(bytes(&again.span()), [3; 5000]);
-            over_devices(&near).await;
+            wait_for_rdma(&near).await;
         }
     });
 }
@@ -214,8 +214,8 @@ impl Drop for Cable {
 
 #[test]
 fn a_rail_that_fails_loses_no_call_and_comes_back() {
-    run(1, async |Ends { near, far, .. }: Ends| {
-        over_devices(&near).await;
+    run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
+        wait_for_rdma(&near).await;
         let (there, key) = region(&far, 1 << 20, Rights::ALL);
         let here = near.register(1 << 20).unwrap();
         here.span().fill(&pattern(5, 1 << 20));
@@ -230,7 +230,7 @@ fn a_rail_that_fails_loses_no_call_and_comes_back() {
                 let priority = PRIORITIES[usize::from(at % 4)];
                 assert_eq!(ask(&near, priority, asked.clone()).await.unwrap(), asked);
             }
-            near.write(&key, 0, &[here.span()], SOON).await.unwrap();
+            near.write(&key, 0, &[here.span()], TIMEOUT).await.unwrap();
             assert!(bytes(&there.span()) == pattern(5, 1 << 20));
             println!("without the rail: {:?}", begun.elapsed());
             eventually("TCP carries the calls", async || carriers(&near) == [Provider::Tcp; 2]).await;
@@ -240,7 +240,7 @@ fn a_rail_that_fails_loses_no_call_and_comes_back() {
                 .await;
             println!("it is back after {:?}", begun.elapsed());
             here.span().fill(&vec![round; 1 << 20]);
-            near.write(&key, 0, &[here.span()], SOON).await.unwrap();
+            near.write(&key, 0, &[here.span()], TIMEOUT).await.unwrap();
             assert!(bytes(&there.span()) == vec![round; 1 << 20]);
             here.span().fill(&pattern(5, 1 << 20));
         }
@@ -249,8 +249,8 @@ fn a_rail_that_fails_loses_no_call_and_comes_back() {
 
 #[test]
 fn two_rails_share_bulk_and_stand_in_for_each_other() {
-    run(2, async |Ends { near, far, .. }: Ends| {
-        over_devices(&near).await;
+    run(2, async |EndpointPair { near, far, .. }: EndpointPair| {
+        wait_for_rdma(&near).await;
         let ups = async || {
             let up = |link: &&LinkStatus| matches!(link.state, RailState::Bulk | RailState::Calls);
             links(&near).iter().filter(up).filter(|link| link.provider == Provider::Verbs).count()
@@ -260,7 +260,7 @@ fn two_rails_share_bulk_and_stand_in_for_each_other() {
         assert!(key.devices.iter().all(Option::is_some), "both devices know the region");
         let here = near.register(8 << 20).unwrap();
         here.span().fill(&pattern(6, 8 << 20));
-        near.write(&key, 0, &[here.span()], SOON).await.unwrap();
+        near.write(&key, 0, &[here.span()], TIMEOUT).await.unwrap();
         assert!(bytes(&there.span()) == pattern(6, 8 << 20));
         let bulk = |link: &LinkStatus| link.lane == Lane::Bulk && link.provider == Provider::Verbs;
         let sent: Vec<u64> =
@@ -278,7 +278,7 @@ fn two_rails_share_bulk_and_stand_in_for_each_other() {
         eventually("one rail is left", async || ups().await == 2).await;
         assert_eq!(carriers(&near), [Provider::Verbs; 2], "the other rail's devices stand in");
         there.span().fill(&vec![0; 8 << 20]);
-        near.write(&key, 0, &[here.span()], SOON).await.unwrap();
+        near.write(&key, 0, &[here.span()], TIMEOUT).await.unwrap();
         assert!(bytes(&there.span()) == pattern(6, 8 << 20));
         cable("a", "up");
         eventually("both rails are up", async || ups().await == 4).await;
@@ -287,10 +287,10 @@ fn two_rails_share_bulk_and_stand_in_for_each_other() {
 
 #[test]
 fn a_peer_that_is_declared_down_fails_calls_at_once() {
-    run(1, async |Ends { near, far, .. }: Ends| {
-        over_devices(&near).await;
+    run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
+        wait_for_rdma(&near).await;
         far.serve(SILENT, Arc::new(Silent));
-        let call = near.call(peer(2), SILENT, Priority::Meta, message(b"?", Vec::new()), SOON);
+        let call = near.call(peer(2), SILENT, Priority::Meta, message(b"?", Vec::new()), TIMEOUT);
         let down = async {
             tokio::time::sleep(Duration::from_millis(50)).await;
             near.set_down(peer(2), true);
@@ -300,25 +300,25 @@ fn a_peer_that_is_declared_down_fails_calls_at_once() {
         assert!(matches!(outcome, Err(Error::NodeDown(_))), "{outcome:?}");
         assert!(since.elapsed() < Duration::from_secs(5));
         near.set_down(peer(2), false);
-        over_devices(&near).await;
+        wait_for_rdma(&near).await;
     });
 }
 
 #[test]
 fn a_peer_that_begins_anew_is_found_again() {
-    run(1, async |Ends { near, far, rails }: Ends| {
-        over_devices(&near).await;
+    run(1, async |EndpointPair { near, far, rails }: EndpointPair| {
+        wait_for_rdma(&near).await;
         let mut events = near.links();
         far.close().await;
-        let lost = tokio::time::timeout(SOON, events.recv()).await.expect("its end is noticed").unwrap();
+        let lost = tokio::time::timeout(TIMEOUT, events.recv()).await.expect("its end is noticed").unwrap();
         assert_eq!(lost, LinkEvent::Lost(peer(2)));
         let again = endpoint(2, &rails, 1).await;
         near.set_address(peer(2), again.address());
-        over_devices(&near).await;
+        wait_for_rdma(&near).await;
         let (there, key) = region(&again, 5000, Rights::ALL);
         let here = near.register(5000).unwrap();
         here.span().fill(&[4; 5000]);
-        near.write(&key, 0, &[here.span()], SOON).await.unwrap();
+        near.write(&key, 0, &[here.span()], TIMEOUT).await.unwrap();
         assert_eq!(bytes(&there.span()), [4; 5000]);
         again.close().await;
     });
@@ -326,21 +326,21 @@ fn a_peer_that_begins_anew_is_found_again() {
 
 #[test]
 fn a_key_is_no_good_in_the_hands_of_another_peer() {
-    run(1, async |Ends { near, far, rails }: Ends| {
-        over_devices(&near).await;
+    run(1, async |EndpointPair { near, far, rails }: EndpointPair| {
+        wait_for_rdma(&near).await;
         let (there, key) = region(&far, 10_000, Rights::ALL);
         there.span().fill(&pattern(9, 10_000));
         for round in 0..10 {
             let thief = endpoint(3, &rails, 0).await;
             thief.set_address(peer(2), far.address());
             if round % 2 == 0 {
-                over_devices(&thief).await;
+                wait_for_rdma(&thief).await;
             }
             let loot = thief.register(100).unwrap();
             for write in [false, true] {
                 let outcome = match write {
-                    true => thief.write(&key, 0, &[loot.span()], SOON).await,
-                    false => thief.read(&key, 0, &[loot.span()], SOON).await,
+                    true => thief.write(&key, 0, &[loot.span()], TIMEOUT).await,
+                    false => thief.read(&key, 0, &[loot.span()], TIMEOUT).await,
                 };
                 let denied = matches!(outcome, Err(Error::Denied { .. }));
                 assert!(denied, "round {round}, write {write}: {outcome:?}, {:#?}", thief.status());

@@ -1,6 +1,8 @@
 //! RDMA settings, and the fallback to TCP.
 
-use crate::ends::{ECHO, Echo, Ends, ask, carriers, eventually, frames, over_devices, peer, run};
+use crate::endpoints::{
+    ECHO, Echo, EndpointPair, ask, carriers, eventually, frames, peer, run, wait_for_rdma,
+};
 use fabric::{ClusterKey, Config, Endpoint, Message, Priority, Provider, RdmaSettings, Security};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -31,7 +33,7 @@ async fn assert_tcp(from: &Endpoint, to: &Endpoint, reason: &str) {
 
 #[test]
 fn encryption_at_either_end_means_tcp() {
-    run(1, async |Ends { near, far, rails }: Ends| {
+    run(1, async |EndpointPair { near, far, rails }: EndpointPair| {
         let encrypted =
             async |node| bind(node, rails[0][0], Security::Encrypted, &RdmaSettings::default()).await;
         assert_tcp(&encrypted(3).await, &far, "--security authenticated").await;
@@ -41,7 +43,7 @@ fn encryption_at_either_end_means_tcp() {
 
 #[test]
 fn a_configured_port_serves_an_address_of_another_network() {
-    run(1, async |Ends { near, far, .. }: Ends| {
+    run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
         let on_loopback = async |node, like: &Endpoint| {
             let mut rdma = RdmaSettings::default();
             rdma.devices = vec![like.rdma_status().ports[0].1.clone()];
@@ -50,14 +52,14 @@ fn a_configured_port_serves_an_address_of_another_network() {
         };
         let (client, server) = (on_loopback(1, &near).await, on_loopback(2, &far).await);
         client.set_address(peer(2), server.address());
-        over_devices(&client).await;
+        wait_for_rdma(&client).await;
         assert_eq!(client.rdma_status().fallbacks, []);
     });
 }
 
 #[test]
 fn wrong_settings_fall_back_to_tcp_with_the_reason() {
-    run(1, async |Ends { near, far, rails }: Ends| {
+    run(1, async |EndpointPair { near, far, rails }: EndpointPair| {
         let with =
             async |node, rdma: &RdmaSettings| bind(node, rails[0][0], Security::Authenticated, rdma).await;
         let mut rdma = RdmaSettings::default();
@@ -88,7 +90,7 @@ impl Drop for SwitchMtu {
 #[test]
 #[ignore = "long"]
 fn a_switch_with_a_smaller_mtu_means_tcp() {
-    run(1, async |Ends { near, far, .. }: Ends| {
+    run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
         if std::env::var_os("SSI_VERBS_VM").is_none() {
             return println!("skipped: needs the switch of the virtual machine");
         }
@@ -101,7 +103,7 @@ fn a_switch_with_a_smaller_mtu_means_tcp() {
 #[test]
 fn a_small_memlock_limit_is_named() {
     use rustix::process::{Resource, getrlimit};
-    run(1, async |Ends { near, far, .. }: Ends| {
+    run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
         if getrlimit(Resource::Memlock).current == Some(1 << 20) {
             return assert_tcp(&near, &far, "the memlock limit is 1024 KiB").await;
         }

@@ -1,8 +1,9 @@
 //! The fixture of the verbs tests: two connected queue pairs, on two devices if the machine has them.
 
 use fabric::verbs::{
-    Access, Atomics, Completion, CompletionQueue, Completions, Device, Failure, MemoryRegion, PortAddress,
-    ProtectionDomain, QueuePair, QueuePairConfig, Received, Request, SharedReceiveQueue, Work,
+    Atomics, Completion, CompletionBuffer, CompletionError, CompletionQueue, Device, MemoryRegion,
+    PortAddress, ProtectionDomain, QueuePair, QueuePairConfig, ReceivedMessage, RemoteAccess,
+    SharedReceiveQueue, WorkId, WorkRequest,
 };
 use rustix::event::{PollFd, PollFlags, Timespec};
 use std::net::IpAddr;
@@ -10,7 +11,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 
 /// The timeout of any wait, long enough for an emulated CPU.
-const PATIENCE: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
+const TIMEOUT: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
 /// How long to wait for a completion that the device may never deliver.
 const SILENCE: Timespec = Timespec { tv_sec: 4, tv_nsec: 0 };
 /// Receive buffers of an end.
@@ -60,24 +61,24 @@ fn network(address: &PortAddress) -> Option<[u8; 3]> {
 }
 
 /// One end of a connection.
-pub struct End {
+pub struct ConnectionEnd {
     pub pair: QueuePair,
     pub region: MemoryRegion,
     pub receives: Arc<SharedReceiveQueue>,
     pub completions: Arc<CompletionQueue>,
     pub domain: Arc<ProtectionDomain>,
-    pub news: Completions,
+    pub polled: CompletionBuffer,
 }
 
 /// A decoded completion.
 #[derive(Debug)]
-pub enum News {
+pub enum Event {
     Sent(u64),
-    Received(Received),
-    Failed(Work, Failure),
+    Received(ReceivedMessage),
+    Failed(WorkId, CompletionError),
 }
 
-impl End {
+impl ConnectionEnd {
     pub fn new(rail: &Rail, config: QueuePairConfig) -> Self {
         Self::with_slots(rail, config, SLOTS)
     }
@@ -88,22 +89,22 @@ impl End {
         let receives = SharedReceiveQueue::create(&domain, slots, SLOT).unwrap();
         let pair = QueuePair::create(&domain, &completions, &receives, rail.address, config).unwrap();
         let atomic = rail.device.limits().atomics != Atomics::None;
-        let access = Access { atomic, ..Access::READ_WRITE };
+        let access = RemoteAccess { atomic, ..RemoteAccess::READ_WRITE };
         let region = MemoryRegion::allocate(&domain, REGION, access).unwrap();
-        Self { pair, region, receives, completions, domain, news: Completions::new() }
+        Self { pair, region, receives, completions, domain, polled: CompletionBuffer::new() }
     }
 
     /// Posts requests, and returns the last one's sequence number.
-    pub fn post(&mut self, requests: &[Request<'_>]) -> u64 {
+    pub fn post(&mut self, requests: &[WorkRequest<'_>]) -> u64 {
         self.pair.post(requests).unwrap() + requests.len() as u64 - 1
     }
 
     /// As `wait`, for a request whose target was revoked in flight. Soft-RoCE on a busy machine may then never complete it, so
     /// this fails the queue pair after a timeout, as any user must.
-    pub fn wait_for_answer_or_end(&mut self) -> Vec<News> {
+    pub fn wait_for_answer_or_end(&mut self) -> Vec<Event> {
         self.completions.arm().unwrap();
-        if self.completions.poll(&mut self.news).unwrap() == 0 && !sleep_for(&self.completions, SILENCE) {
-            assert_eq!(self.completions.poll(&mut self.news).unwrap(), 0, "a completion without a wake-up");
+        if self.completions.poll(&mut self.polled).unwrap() == 0 && !sleep_for(&self.completions, SILENCE) {
+            assert_eq!(self.completions.poll(&mut self.polled).unwrap(), 0, "a completion without a wake-up");
             println!("no answer within {} s in state {:?}", SILENCE.tv_sec, self.pair.state());
             self.pair.fail().unwrap();
         }
@@ -111,44 +112,44 @@ impl End {
     }
 
     /// Sleeps until there is a completion, and returns all that are there.
-    pub fn wait(&mut self) -> Vec<News> {
+    pub fn wait(&mut self) -> Vec<Event> {
         loop {
             self.completions.arm().unwrap();
-            self.completions.poll(&mut self.news).unwrap();
-            let all: Vec<Completion> = self.news.drain().collect();
+            self.completions.poll(&mut self.polled).unwrap();
+            let all: Vec<Completion> = self.polled.drain().collect();
             if !all.is_empty() {
-                return all.into_iter().map(|completion| self.news_of(completion)).collect();
+                return all.into_iter().map(|completion| self.decode(completion)).collect();
             }
-            assert!(sleep(&self.completions), "no completion within {} s", PATIENCE.tv_sec);
+            assert!(sleep(&self.completions), "no completion within {} s", TIMEOUT.tv_sec);
             self.completions.acknowledge().unwrap();
         }
     }
 
-    fn news_of(&mut self, completion: Completion) -> News {
+    fn decode(&mut self, completion: Completion) -> Event {
         assert_eq!(completion.queue_pair(), self.pair.number());
         let (work, outcome) = (completion.work(), completion.outcome());
         match (work, outcome) {
-            (Work::Send { sequence }, outcome) => {
+            (WorkId::Send { sequence }, outcome) => {
                 self.pair.completed(sequence);
-                outcome.map_or_else(|failure| News::Failed(work, failure), |()| News::Sent(sequence))
+                outcome.map_or_else(|failure| Event::Failed(work, failure), |()| Event::Sent(sequence))
             }
-            (Work::Receive { .. }, _) => match self.receives.take(completion) {
-                Ok(received) => News::Received(received),
-                Err(failure) => News::Failed(work, failure),
+            (WorkId::Receive { .. }, _) => match self.receives.take(completion) {
+                Ok(received) => Event::Received(received),
+                Err(failure) => Event::Failed(work, failure),
             },
         }
     }
 
     /// Waits until the request with this number has completed, and returns the messages received meanwhile.
-    pub fn wait_sent(&mut self, sequence: u64) -> Vec<Received> {
+    pub fn wait_sent(&mut self, sequence: u64) -> Vec<ReceivedMessage> {
         let mut arrived = Vec::new();
         loop {
             let mut done = false;
-            for news in self.wait() {
-                match news {
-                    News::Sent(number) => done |= number >= sequence,
-                    News::Received(received) => arrived.push(received),
-                    News::Failed(work, failure) => panic!("{work:?}: {failure}"),
+            for events in self.wait() {
+                match events {
+                    Event::Sent(number) => done |= number >= sequence,
+                    Event::Received(received) => arrived.push(received),
+                    Event::Failed(work, failure) => panic!("{work:?}: {failure}"),
                 }
             }
             if done {
@@ -158,14 +159,14 @@ impl End {
     }
 
     /// Waits for `count` messages or writes with immediate data.
-    pub fn wait_received(&mut self, count: usize) -> Vec<Received> {
+    pub fn wait_received(&mut self, count: usize) -> Vec<ReceivedMessage> {
         let mut arrived = Vec::new();
         while arrived.len() < count {
-            for news in self.wait() {
-                match news {
-                    News::Sent(_) => {}
-                    News::Received(received) => arrived.push(received),
-                    News::Failed(work, failure) => panic!("{work:?}: {failure}"),
+            for events in self.wait() {
+                match events {
+                    Event::Sent(_) => {}
+                    Event::Received(received) => arrived.push(received),
+                    Event::Failed(work, failure) => panic!("{work:?}: {failure}"),
                 }
             }
         }
@@ -173,11 +174,11 @@ impl End {
     }
 
     /// Waits until `count` send requests have failed, and returns their numbers and errors.
-    pub fn wait_failed(&mut self, count: usize) -> Vec<(u64, Failure)> {
+    pub fn wait_failed(&mut self, count: usize) -> Vec<(u64, CompletionError)> {
         let mut failed = Vec::new();
         while failed.len() < count {
-            for news in self.wait() {
-                if let News::Failed(Work::Send { sequence }, failure) = news {
+            for events in self.wait() {
+                if let Event::Failed(WorkId::Send { sequence }, failure) = events {
                     failed.push((sequence, failure));
                 }
             }
@@ -187,7 +188,7 @@ impl End {
 
     /// Another region like the end's own.
     pub fn region_beside(&self) -> MemoryRegion {
-        MemoryRegion::allocate(&self.domain, REGION, Access::READ_WRITE).unwrap()
+        MemoryRegion::allocate(&self.domain, REGION, RemoteAccess::READ_WRITE).unwrap()
     }
 
     /// Puts bytes into the region.
@@ -205,7 +206,7 @@ impl End {
 
 /// Sleeps until a descriptor is readable; false on timeout.
 pub fn sleep(on: &impl AsFd) -> bool {
-    sleep_for(on, PATIENCE)
+    sleep_for(on, TIMEOUT)
 }
 
 fn sleep_for(on: &impl AsFd, time: Timespec) -> bool {
@@ -219,14 +220,14 @@ pub fn is_ready(on: &impl AsFd) -> bool {
 }
 
 /// Two ends, connected.
-pub fn connected() -> Option<(End, End)> {
+pub fn connected() -> Option<(ConnectionEnd, ConnectionEnd)> {
     connected_with(QueuePairConfig::default(), SLOTS)
 }
 
-pub fn connected_with(config: QueuePairConfig, slots: u32) -> Option<(End, End)> {
+pub fn connected_with(config: QueuePairConfig, slots: u32) -> Option<(ConnectionEnd, ConnectionEnd)> {
     let (near, far) = rails()?;
-    let near = End::new(&near, QueuePairConfig { first_packet: 0xff_fff0, ..config });
-    let far = End::with_slots(&far, QueuePairConfig { first_packet: 77, ..config }, slots);
+    let near = ConnectionEnd::new(&near, QueuePairConfig { first_packet: 0xff_fff0, ..config });
+    let far = ConnectionEnd::with_slots(&far, QueuePairConfig { first_packet: 77, ..config }, slots);
     near.pair.connect(&far.pair.coordinates()).unwrap();
     far.pair.connect(&near.pair.coordinates()).unwrap();
     Some((near, far))

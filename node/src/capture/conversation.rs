@@ -5,7 +5,7 @@
 
 use super::packet::Segment;
 use super::stream::{Piece, Stream};
-use fabric::bystander::{Bystander, Seen, Speaker};
+use fabric::decoder::{ConnectionSide, Decoded, StreamDecoder};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -16,7 +16,7 @@ const CONNECTIONS_MAX: usize = 4_096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
     /// A decoded part of the fabric protocol.
-    Seen(Seen),
+    Seen(Decoded),
     /// This many bytes are missing from the capture; the rest of this direction cannot be decoded.
     Missing(u64),
     /// A FIN or RST.
@@ -40,7 +40,7 @@ pub struct Happened {
 struct Direction {
     stream: Stream,
     /// `None` once the stream can no longer be decoded.
-    bystander: Option<Bystander>,
+    bystander: Option<StreamDecoder>,
     /// The stream started with the fabric's protocol.
     known: bool,
 }
@@ -62,10 +62,11 @@ pub struct Conversations {
 
 impl Connection {
     fn direction(&mut self, from: SocketAddr) -> &mut Direction {
-        let speaker = if from == self.dialling { Speaker::Dialling } else { Speaker::Accepting };
+        let speaker =
+            if from == self.dialling { ConnectionSide::Dialling } else { ConnectionSide::Accepting };
         self.directions.entry(from).or_insert_with(|| Direction {
             stream: Stream::default(),
-            bystander: Some(Bystander::new(speaker)),
+            bystander: Some(StreamDecoder::new(speaker)),
             known: false,
         })
     }
@@ -84,8 +85,8 @@ impl Direction {
                 }
                 Piece::Bytes(bytes) => {
                     for seen in bystander.hear(&bytes) {
-                        strange |= !self.known && matches!(seen, Seen::Broken(_));
-                        self.known |= !matches!(seen, Seen::Broken(_));
+                        strange |= !self.known && matches!(seen, Decoded::Broken(_));
+                        self.known |= !matches!(seen, Decoded::Broken(_));
                         what.extend((!strange).then_some(What::Seen(seen)));
                     }
                 }

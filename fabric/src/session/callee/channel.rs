@@ -4,13 +4,13 @@
 //! in `ready` if and only if its state is `Ready`; a reply that is not in `ready` was sent on a live link.
 
 use super::slot::{Slot, State};
-use super::{Start, Turn};
+use super::{ReadyRequest, RequestHandle};
 use crate::frame::{Flags, Header, Kind, Verdict, WireError};
 use crate::provider::{Body, Frame};
 use crate::session::LinkId;
-use crate::session::assembly::{Assemblies, whole};
-use crate::session::credit::Till;
-use crate::session::cutting::{self, Sendings, length};
+use crate::session::assembly::{Assemblies, split_message};
+use crate::session::chunking::{self, PartialSends, length};
+use crate::session::credit::ReceiverCredit;
 use crate::{Message, Priority, ServiceId};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -24,7 +24,7 @@ struct Request {
     deadline_ms: u32,
     one_way: bool,
     /// The request was cancelled before it could start, and is skipped.
-    void: bool,
+    cancelled: bool,
 }
 
 impl Request {
@@ -37,7 +37,7 @@ impl Request {
             message,
             deadline_ms: header.deadline_ms,
             one_way: header.flags.has(Flags::ONE_WAY),
-            void: header.kind == Kind::Cancel,
+            cancelled: header.kind == Kind::Cancel,
         }
     }
 }
@@ -45,12 +45,12 @@ impl Request {
 pub(super) struct Channel {
     name: Priority,
     slots_max: u16,
-    till: Till,
-    turn: u64,
+    credit: ReceiverCredit,
+    next_sequence: u64,
     slots: Vec<Slot>,
     early: VecDeque<Request>,
     ready: VecDeque<u16>,
-    sendings: Sendings,
+    partial_sends: PartialSends,
     assemblies: Assemblies,
 }
 
@@ -59,12 +59,12 @@ impl Channel {
         Channel {
             name,
             slots_max,
-            till: Till::new(window_kib),
-            turn: 1,
+            credit: ReceiverCredit::new(window_kib),
+            next_sequence: 1,
             slots: Vec::new(),
             early: VecDeque::new(),
             ready: VecDeque::new(),
-            sendings: Sendings::default(),
+            partial_sends: PartialSends::default(),
             assemblies: Assemblies::default(),
         }
     }
@@ -77,7 +77,7 @@ impl Channel {
 
     #[inline]
     pub(super) fn has_next(&self) -> bool {
-        !self.ready.is_empty() || !self.sendings.is_empty() || self.till.is_due()
+        !self.ready.is_empty() || !self.partial_sends.is_empty() || self.credit.is_due()
     }
 
     #[inline]
@@ -86,16 +86,16 @@ impl Channel {
         link: LinkId,
         header: &Header,
         body: Bytes,
-        out: &mut Vec<Start>,
+        out: &mut Vec<ReadyRequest>,
     ) -> Result<(), WireError> {
         match header.kind {
             Kind::Request => self.request(link, header, body, out),
             Kind::Chunk => match self.assemblies.chunk(link, header, &body)? {
-                Some((first, message)) => self.whole(Request::new(&first, message), out),
+                Some((first, message)) => self.on_complete(Request::new(&first, message), out),
                 None => Ok(()),
             },
             Kind::Cancel => self.cancel(header, out),
-            Kind::Taken => self.taken(header),
+            Kind::Taken => self.on_taken(header),
             _ => Err(WireError("unexpected frame from a caller")),
         }
     }
@@ -106,7 +106,7 @@ impl Channel {
         link: LinkId,
         header: &Header,
         body: Bytes,
-        out: &mut Vec<Start>,
+        out: &mut Vec<ReadyRequest>,
     ) -> Result<(), WireError> {
         if header.slot >= self.slots_max || header.sequence == 0 {
             return Err(WireError("a request in a slot that was not granted"));
@@ -117,42 +117,44 @@ impl Channel {
         }
         if header.sequence > self.slots[at].sequence {
             self.admit(link, header)?;
-        } else if !self.repeat(link, header)? {
+        } else if !self.on_duplicate(link, header)? {
             return Ok(());
         }
         if header.flags.has(Flags::MORE) {
             return self.assemblies.begin(link, header, &body);
         }
-        let message = whole(header, body)?;
-        self.whole(Request::new(header, message), out)
+        let message = split_message(header, body)?;
+        self.on_complete(Request::new(header, message), out)
     }
 
     /// Checks a new request against the grants, and assigns its slot.
     #[inline]
     fn admit(&mut self, link: LinkId, header: &Header) -> Result<(), WireError> {
         let slot = &mut self.slots[usize::from(header.slot)];
-        if !slot.is_over() {
+        if !slot.is_reusable() {
             return Err(WireError("a slot that is used before it was answered"));
         }
-        if header.sequence < self.turn || header.sequence - self.turn >= u64::from(self.slots_max) {
+        if header.sequence < self.next_sequence
+            || header.sequence - self.next_sequence >= u64::from(self.slots_max)
+        {
             return Err(WireError("sequence number out of order"));
         }
-        let price = self.till.price(header);
-        self.till.charge(price)?;
+        let price = self.credit.price(header);
+        self.credit.charge(price)?;
         if !matches!(slot.state, State::Vacant | State::Sent(_) | State::Taken) {
-            withdraw(&mut self.ready, &mut self.sendings, header.slot);
+            withdraw(&mut self.ready, &mut self.partial_sends, header.slot);
         }
         slot.begin(header.sequence, price, link);
         Ok(())
     }
 
     /// Handles a duplicate request. True if its payload may still be needed.
-    fn repeat(&mut self, link: LinkId, header: &Header) -> Result<bool, WireError> {
+    fn on_duplicate(&mut self, link: LinkId, header: &Header) -> Result<bool, WireError> {
         let slot = &mut self.slots[usize::from(header.slot)];
         if header.sequence < slot.sequence {
             return Ok(false);
         }
-        if self.till.price(header) != slot.price {
+        if self.credit.price(header) != slot.price {
             return Err(WireError("a retransmitted request changed length"));
         }
         if header.flags.has(Flags::AGAIN) {
@@ -162,7 +164,7 @@ impl Channel {
             State::Arriving => return Ok(true),
             // The caller lost that link, or did not have it when it sent this copy.
             State::Sending(on) | State::Sent(on) if on != link && header.flags.has(Flags::AGAIN) => {
-                self.sendings.give_up(header.slot);
+                self.partial_sends.abandon(header.slot);
                 slot.state = State::Ready;
                 self.ready.push_back(header.slot);
             }
@@ -173,13 +175,13 @@ impl Channel {
 
     /// Starts a complete request and any that waited for it, or buffers it if it is out of order.
     #[inline]
-    fn whole(&mut self, request: Request, out: &mut Vec<Start>) -> Result<(), WireError> {
+    fn on_complete(&mut self, request: Request, out: &mut Vec<ReadyRequest>) -> Result<(), WireError> {
         self.assemblies.forget(request.slot, request.sequence);
-        if request.sequence != self.turn {
-            return self.keep(request);
+        if request.sequence != self.next_sequence {
+            return self.buffer_early(request);
         }
         self.start(request, out);
-        while self.early.front().is_some_and(|early| early.sequence == self.turn) {
+        while self.early.front().is_some_and(|early| early.sequence == self.next_sequence) {
             let next = self.early.pop_front();
             next.into_iter().for_each(|request| self.start(request, out));
         }
@@ -187,10 +189,10 @@ impl Channel {
     }
 
     /// Buffers a request that arrived out of order.
-    fn keep(&mut self, request: Request) -> Result<(), WireError> {
+    fn buffer_early(&mut self, request: Request) -> Result<(), WireError> {
         let at = self.early.partition_point(|early| early.sequence < request.sequence);
         let twice = self.early.get(at).is_some_and(|early| early.sequence == request.sequence);
-        if twice || request.sequence < self.turn {
+        if twice || request.sequence < self.next_sequence {
             return Err(WireError("a sequence in two slots"));
         }
         self.slots[usize::from(request.slot)].state = State::Early;
@@ -200,40 +202,40 @@ impl Channel {
 
     /// Starts the request that is next in sequence.
     #[inline]
-    fn start(&mut self, request: Request, out: &mut Vec<Start>) {
-        let Request { slot: at, sequence, service, message, deadline_ms, one_way, void } = request;
-        self.turn = sequence + 1;
+    fn start(&mut self, request: Request, out: &mut Vec<ReadyRequest>) {
+        let Request { slot: at, sequence, service, message, deadline_ms, one_way, cancelled } = request;
+        self.next_sequence = sequence + 1;
         let slot = &mut self.slots[usize::from(at)];
         slot.state = State::Serving;
         let price = slot.price;
-        if void || one_way {
+        if cancelled || one_way {
             slot.answer(Verdict::Unheard, Message::default());
             self.ready.push_back(at);
         }
-        if void {
-            self.till.refund(price);
+        if cancelled {
+            self.credit.refund(price);
             return;
         }
-        let turn = Turn { channel: self.name, slot: at, price, sequence };
-        out.push(Start { turn, service, message, deadline_ms, one_way });
+        let turn = RequestHandle { channel: self.name, slot: at, price, sequence };
+        out.push(ReadyRequest { turn, service, message, deadline_ms, one_way });
     }
 
     /// Handles a `Cancel` frame.
-    fn cancel(&mut self, header: &Header, out: &mut Vec<Start>) -> Result<(), WireError> {
-        let Some(slot) = self.seen(header)? else {
+    fn cancel(&mut self, header: &Header, out: &mut Vec<ReadyRequest>) -> Result<(), WireError> {
+        let Some(slot) = self.current_slot(header)? else {
             return Ok(());
         };
         match slot.state {
-            State::Arriving => return self.whole(Request::new(header, Message::default()), out),
+            State::Arriving => return self.on_complete(Request::new(header, Message::default()), out),
             State::Early => {
                 let at = self.early.iter_mut().find(|early| early.sequence == header.sequence);
                 if let Some(request) = at {
-                    (request.void, request.message) = (true, Message::default());
+                    (request.cancelled, request.message) = (true, Message::default());
                 }
             }
             State::Serving | State::Sending(_) => {
                 slot.answer(Verdict::Unheard, Message::default());
-                self.sendings.give_up(header.slot);
+                self.partial_sends.abandon(header.slot);
                 self.ready.push_back(header.slot);
             }
             State::Ready | State::Sent(_) => slot.drop_reply(Verdict::Unheard),
@@ -243,8 +245,8 @@ impl Channel {
     }
 
     /// Handles a `Taken` frame: drops the cached reply.
-    fn taken(&mut self, header: &Header) -> Result<(), WireError> {
-        let Some(slot) = self.seen(header)? else {
+    fn on_taken(&mut self, header: &Header) -> Result<(), WireError> {
+        let Some(slot) = self.current_slot(header)? else {
             return Ok(());
         };
         if !slot.replied {
@@ -254,13 +256,13 @@ impl Channel {
         let waits = !matches!(slot.state, State::Sent(_));
         slot.state = State::Taken;
         if waits {
-            withdraw(&mut self.ready, &mut self.sendings, header.slot);
+            withdraw(&mut self.ready, &mut self.partial_sends, header.slot);
         }
         Ok(())
     }
 
     /// The slot of the request that this frame refers to; `None` if the slot has been reused.
-    fn seen(&mut self, header: &Header) -> Result<Option<&mut Slot>, WireError> {
+    fn current_slot(&mut self, header: &Header) -> Result<Option<&mut Slot>, WireError> {
         match self.slots.get_mut(usize::from(header.slot)) {
             Some(slot) if header.sequence == slot.sequence => Ok(Some(slot)),
             Some(slot) if header.sequence < slot.sequence => Ok(None),
@@ -269,8 +271,8 @@ impl Channel {
     }
 
     #[inline]
-    pub(super) fn answered(&mut self, turn: Turn, verdict: Verdict, message: Message) {
-        self.till.refund(turn.price);
+    pub(super) fn answered(&mut self, turn: RequestHandle, verdict: Verdict, message: Message) {
+        self.credit.refund(turn.price);
         let slot = &mut self.slots[usize::from(turn.slot)];
         if slot.sequence == turn.sequence && slot.state == State::Serving {
             slot.answer(verdict, message);
@@ -280,8 +282,8 @@ impl Channel {
 
     #[inline]
     pub(super) fn next(&mut self, link: LinkId) -> Option<Frame> {
-        if !self.sendings.is_empty()
-            && let Some(at) = self.sendings.on(link)
+        if !self.partial_sends.is_empty()
+            && let Some(at) = self.partial_sends.on(link)
         {
             return self.chunk(at, link);
         }
@@ -289,10 +291,10 @@ impl Channel {
             return Some(self.first(at, link));
         }
         // A reply that waits for another link will carry the credit.
-        if !self.till.is_due() || !self.ready.is_empty() {
+        if !self.credit.is_due() || !self.ready.is_empty() {
             return None;
         }
-        let header = Header { credit: self.till.tell(), ..Header::new(Kind::Credit, self.name) };
+        let header = Header { credit: self.credit.advertise(), ..Header::new(Kind::Credit, self.name) };
         Some(Frame { header, body: Body::Empty })
     }
 
@@ -308,10 +310,10 @@ impl Channel {
     fn first(&mut self, at: u16, link: LinkId) -> Frame {
         let slot = &mut self.slots[usize::from(at)];
         slot.replied = true;
-        let header = slot.header(self.name, at, self.till.tell());
-        let (frame, sent) = cutting::first(header, slot.reply());
+        let header = slot.header(self.name, at, self.credit.advertise());
+        let (frame, sent) = chunking::first(header, slot.reply());
         slot.state = if let Some(sent) = sent {
-            self.sendings.begin(link, at, sent);
+            self.partial_sends.begin(link, at, sent);
             State::Sending(link)
         } else {
             State::Sent(link)
@@ -321,9 +323,9 @@ impl Channel {
 
     fn chunk(&mut self, at: u16, link: LinkId) -> Option<Frame> {
         let slot = &mut self.slots[usize::from(at)];
-        let credit = self.till.tell();
+        let credit = self.credit.advertise();
         let header = Header { verdict: Verdict::Answered, ..slot.header(self.name, at, credit) };
-        let (frame, last) = self.sendings.chunk(link, header, slot.reply())?;
+        let (frame, last) = self.partial_sends.chunk(link, header, slot.reply())?;
         if last {
             slot.state = State::Sent(link);
         }
@@ -332,8 +334,8 @@ impl Channel {
 
     pub(super) fn link_lost(&mut self, link: LinkId) {
         self.assemblies.link_lost(link);
-        self.sendings.link_lost(link);
-        self.till.tell_again();
+        self.partial_sends.link_lost(link);
+        self.credit.readvertise();
         for (at, slot) in (0..).zip(&mut self.slots) {
             slot.link = slot.link.filter(|only| *only != link);
             if slot.state == State::Sent(link) || slot.state == State::Sending(link) {
@@ -345,7 +347,7 @@ impl Channel {
 }
 
 /// Stops sending this slot's reply.
-fn withdraw(ready: &mut VecDeque<u16>, sendings: &mut Sendings, at: u16) {
+fn withdraw(ready: &mut VecDeque<u16>, partial_sends: &mut PartialSends, at: u16) {
     ready.retain(|other| *other != at);
-    sendings.give_up(at);
+    partial_sends.abandon(at);
 }

@@ -11,7 +11,7 @@ use crate::Message;
 use crate::Priority;
 use crate::frame::{Header, Kind, Verdict};
 use crate::session::LinkId;
-use crate::session::cutting::length;
+use crate::session::chunking::length;
 
 /// The progress of a slot's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Slot {
 
     /// True if the caller may reuse the slot.
     #[inline]
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_reusable(&self) -> bool {
         self.replied || self.state == State::Vacant
     }
 

@@ -7,7 +7,7 @@
 //!    +------ reply ------+---------- reply -------+
 //! ```
 
-use super::Outgoing;
+use super::OutgoingRequest;
 use crate::Message;
 use crate::frame::{Flags, Header, Kind};
 use crate::session::{LinkId, Ticket};
@@ -20,7 +20,7 @@ pub(super) enum State {
     /// Sent, at least in part, on this link.
     Sent(LinkId),
     /// Waiting to be retransmitted.
-    Again,
+    Resend,
 }
 
 /// The last call that used a slot.
@@ -29,7 +29,7 @@ pub(super) struct Call {
     pub(super) state: State,
     pub(super) cancelled: bool,
     /// Its message is dropped on completion.
-    pub(super) request: Outgoing,
+    pub(super) request: OutgoingRequest,
 }
 
 impl Call {

@@ -4,12 +4,12 @@
 //! is sent, so that cancelling an unsent request leaves no gap.
 
 use super::call::{Call, State};
-use super::{Completed, Outgoing};
+use super::{Completed, OutgoingRequest};
 use crate::frame::{Flags, Header, Kind, WireError};
 use crate::provider::{Body, Frame};
-use crate::session::assembly::{Assemblies, whole};
-use crate::session::credit::Purse;
-use crate::session::cutting::{self, Sendings};
+use crate::session::assembly::{Assemblies, split_message};
+use crate::session::chunking::{self, PartialSends};
+use crate::session::credit::SenderCredit;
 use crate::session::{LinkId, Ticket};
 use crate::{Message, Priority};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ pub(in crate::session) const KEPT_BYTES_MAX: usize = 1024;
 const WAITING_KEPT: usize = 64;
 
 /// A control frame about a call: `Cancel` or `Taken`.
-struct Notice {
+struct ControlFrame {
     kind: Kind,
     slot: u16,
     sequence: u64,
@@ -32,15 +32,15 @@ struct Notice {
 pub(super) struct Channel {
     name: Priority,
     slots: u16,
-    purse: Purse,
+    credit: SenderCredit,
     sequence: u64,
     calls: Vec<Call>,
     free: Vec<u16>,
-    waiting: VecDeque<Outgoing>,
+    waiting: VecDeque<OutgoingRequest>,
     /// Slots to retransmit, in sequence order.
-    again: VecDeque<u16>,
-    notices: VecDeque<Notice>,
-    sendings: Sendings,
+    resend: VecDeque<u16>,
+    control_frames: VecDeque<ControlFrame>,
+    partial_sends: PartialSends,
     assemblies: Assemblies,
     /// The callee's protocol version supports `Taken`.
     confirms: bool,
@@ -51,14 +51,14 @@ impl Channel {
         Channel {
             name,
             slots: 0,
-            purse: Purse::new(0),
+            credit: SenderCredit::new(0),
             sequence: 0,
             calls: Vec::new(),
             free: Vec::new(),
             waiting: VecDeque::new(),
-            again: VecDeque::new(),
-            notices: VecDeque::new(),
-            sendings: Sendings::default(),
+            resend: VecDeque::new(),
+            control_frames: VecDeque::new(),
+            partial_sends: PartialSends::default(),
             assemblies: Assemblies::default(),
             confirms: true,
         }
@@ -70,11 +70,11 @@ impl Channel {
 
     pub(super) fn grant(&mut self, slots: u16, window_kib: u32) {
         self.slots = slots;
-        self.purse = Purse::new(window_kib);
+        self.credit = SenderCredit::new(window_kib);
     }
 
     #[inline]
-    pub(super) fn submit(&mut self, request: Outgoing) {
+    pub(super) fn submit(&mut self, request: OutgoingRequest) {
         self.waiting.push_back(request);
     }
 
@@ -91,14 +91,14 @@ impl Channel {
     }
 
     pub(super) fn credit_left(&self) -> u32 {
-        if self.slots == 0 { 0 } else { self.purse.left() }
+        if self.slots == 0 { 0 } else { self.credit.left() }
     }
 
     #[inline]
     pub(super) fn has_next(&self) -> bool {
-        !self.notices.is_empty()
-            || !self.sendings.is_empty()
-            || !self.again.is_empty()
+        !self.control_frames.is_empty()
+            || !self.partial_sends.is_empty()
+            || !self.resend.is_empty()
             || self.price_of_next().is_some()
     }
 
@@ -106,19 +106,19 @@ impl Channel {
     #[inline]
     fn price_of_next(&self) -> Option<u32> {
         let request = self.waiting.front()?;
-        let price = self.purse.price(&request.message);
+        let price = self.credit.price(&request.message);
         let slot = !self.free.is_empty() || self.calls.len() < usize::from(self.slots);
-        (slot && price <= self.purse.left()).then_some(price)
+        (slot && price <= self.credit.left()).then_some(price)
     }
 
     /// The next control frame that may go on this link.
     #[inline]
-    pub(super) fn next_notice(&mut self, link: LinkId) -> Option<Frame> {
-        if self.notices.is_empty() {
+    pub(super) fn next_control_frame(&mut self, link: LinkId) -> Option<Frame> {
+        if self.control_frames.is_empty() {
             return None;
         }
-        let at = self.notices.iter().position(|notice| notice.link.is_none_or(|only| only == link))?;
-        let notice = self.notices.remove(at)?;
+        let at = self.control_frames.iter().position(|notice| notice.link.is_none_or(|only| only == link))?;
+        let notice = self.control_frames.remove(at)?;
         let call = &mut self.calls[usize::from(notice.slot)];
         if notice.kind == Kind::Taken && call.sequence == notice.sequence {
             call.state = State::Free(Some(link));
@@ -130,30 +130,30 @@ impl Channel {
 
     /// The next chunk of the request that is partly sent on this link.
     #[inline]
-    pub(super) fn next_rest(&mut self, link: LinkId) -> Option<Frame> {
-        let slot = self.sendings.on(link)?;
+    pub(super) fn next_chunk(&mut self, link: LinkId) -> Option<Frame> {
+        let slot = self.partial_sends.on(link)?;
         let call = &self.calls[usize::from(slot)];
         let header = Header { slot, sequence: call.sequence, ..Header::new(Kind::Chunk, self.name) };
-        self.sendings.chunk(link, header, &call.request.message).map(|(frame, _)| frame)
+        self.partial_sends.chunk(link, header, &call.request.message).map(|(frame, _)| frame)
     }
 
     /// The next request frame: a continuation on this link, else a retransmission, else a new request.
     #[inline]
     pub(super) fn next_request(&mut self, link: LinkId) -> Option<Frame> {
-        if let Some(rest) = self.next_rest(link) {
+        if let Some(rest) = self.next_chunk(link) {
             return Some(rest);
         }
-        if let Some(slot) = self.again.pop_front() {
+        if let Some(slot) = self.resend.pop_front() {
             return Some(self.first(slot, link, true));
         }
         let price = self.price_of_next()?;
         let request = self.take_waiting()?;
-        self.purse.pay(price);
+        self.credit.pay(price);
         let slot = self.occupy(request);
         Some(self.first(slot, link, false))
     }
 
-    fn take_waiting(&mut self) -> Option<Outgoing> {
+    fn take_waiting(&mut self) -> Option<OutgoingRequest> {
         let request = self.waiting.pop_front();
         if self.waiting.is_empty() && self.waiting.capacity() > WAITING_KEPT {
             self.waiting.shrink_to(WAITING_KEPT);
@@ -162,9 +162,9 @@ impl Channel {
     }
 
     /// Assigns a sequence number and the most recently freed slot, which keeps the working set small.
-    fn occupy(&mut self, request: Outgoing) -> u16 {
+    fn occupy(&mut self, request: OutgoingRequest) -> u16 {
         self.sequence += 1;
-        let call = Call { sequence: self.sequence, state: State::Again, cancelled: false, request };
+        let call = Call { sequence: self.sequence, state: State::Resend, cancelled: false, request };
         if let Some(slot) = self.free.pop() {
             self.calls[usize::from(slot)] = call;
             return slot;
@@ -177,13 +177,18 @@ impl Channel {
     fn first(&mut self, slot: u16, link: LinkId, again: bool) -> Frame {
         let call = &mut self.calls[usize::from(slot)];
         call.state = State::Sent(link);
-        let (frame, sent) = cutting::first(call.header(slot, again), &call.request.message);
+        let (frame, sent) = chunking::first(call.header(slot, again), &call.request.message);
         if call.cancelled {
             // The callee must see every sequence number. The first frame of a chunked request is enough for that.
             let sequence = call.sequence;
-            self.notices.push_back(Notice { kind: Kind::Cancel, slot, sequence, link: Some(link) });
+            self.control_frames.push_back(ControlFrame {
+                kind: Kind::Cancel,
+                slot,
+                sequence,
+                link: Some(link),
+            });
         } else if let Some(sent) = sent {
-            self.sendings.begin(link, slot, sent);
+            self.partial_sends.begin(link, slot, sent);
         }
         frame
     }
@@ -206,7 +211,7 @@ impl Channel {
             Kind::Credit => {}
             _ => return Err(WireError("unexpected frame from a callee")),
         }
-        self.purse.told(header.credit)
+        self.credit.update(header.credit)
     }
 
     #[inline]
@@ -224,7 +229,7 @@ impl Channel {
         }
         let awaited = header.sequence == call.sequence && !call.is_free();
         if !header.flags.has(Flags::MORE) {
-            let message = whole(header, body)?;
+            let message = split_message(header, body)?;
             if awaited {
                 self.complete(header, message, out);
             }
@@ -241,39 +246,39 @@ impl Channel {
     fn complete(&mut self, header: &Header, message: Message, out: &mut Vec<Completed>) {
         let (slot, sequence) = (header.slot, header.sequence);
         let call = &mut self.calls[usize::from(slot)];
-        if call.state == State::Again {
-            self.again.retain(|other| *other != slot);
+        if call.state == State::Resend {
+            self.resend.retain(|other| *other != slot);
         }
         if call.cancelled {
-            self.notices.retain(|notice| (notice.slot, notice.sequence) != (slot, sequence));
+            self.control_frames.retain(|notice| (notice.slot, notice.sequence) != (slot, sequence));
         } else {
             out.push(Completed { ticket: call.request.ticket, verdict: header.verdict, message });
         }
         call.end();
         self.free.push(slot);
-        self.sendings.give_up(slot);
+        self.partial_sends.abandon(slot);
         self.assemblies.forget(slot, sequence);
         if self.confirms && header.head as usize + header.bulk as usize > KEPT_BYTES_MAX {
-            self.notices.push_back(Notice { kind: Kind::Taken, slot, sequence, link: None });
+            self.control_frames.push_back(ControlFrame { kind: Kind::Taken, slot, sequence, link: None });
         }
     }
 
     pub(super) fn link_lost(&mut self, link: LinkId) {
-        self.sendings.link_lost(link);
+        self.partial_sends.link_lost(link);
         self.assemblies.link_lost(link);
-        self.notices.retain(|notice| notice.link != Some(link));
+        self.control_frames.retain(|notice| notice.link != Some(link));
         for (slot, call) in (0..).zip(&mut self.calls) {
             if call.state == State::Sent(link) {
-                call.state = State::Again;
-                self.again.push_back(slot);
+                call.state = State::Resend;
+                self.resend.push_back(slot);
             } else if call.state == State::Free(Some(link)) {
                 call.state = State::Free(None);
                 let sequence = call.sequence;
-                self.notices.push_back(Notice { kind: Kind::Taken, slot, sequence, link: None });
+                self.control_frames.push_back(ControlFrame { kind: Kind::Taken, slot, sequence, link: None });
             }
         }
         let calls = &self.calls;
-        self.again.make_contiguous().sort_unstable_by_key(|slot| calls[usize::from(*slot)].sequence);
+        self.resend.make_contiguous().sort_unstable_by_key(|slot| calls[usize::from(*slot)].sequence);
     }
 
     /// Cancels a call. True if this channel had it.
@@ -289,8 +294,13 @@ impl Channel {
         call.cancelled = true;
         if let State::Sent(link) = call.state {
             let sequence = call.sequence;
-            self.notices.push_back(Notice { kind: Kind::Cancel, slot, sequence, link: Some(link) });
-            self.sendings.give_up(slot);
+            self.control_frames.push_back(ControlFrame {
+                kind: Kind::Cancel,
+                slot,
+                sequence,
+                link: Some(link),
+            });
+            self.partial_sends.abandon(slot);
         }
         true
     }
@@ -300,7 +310,7 @@ impl Channel {
     }
 
     /// Removes and returns the unsent requests.
-    pub(super) fn take_unsent(&mut self) -> std::collections::VecDeque<Outgoing> {
+    pub(super) fn take_unsent(&mut self) -> std::collections::VecDeque<OutgoingRequest> {
         std::mem::take(&mut self.waiting)
     }
 

@@ -12,13 +12,13 @@ pub const CALLER: usize = 0;
 pub const CALLEE: usize = 1;
 
 /// The links' parameters in one simulation.
-pub struct Weather {
+pub struct LinkParams {
     /// Frames that one direction holds.
     pub room: usize,
     pub delay_max: u64,
     /// The longest time until an end detects a cut.
-    pub ignorance_max: u64,
-    pub comes_back_max: u64,
+    pub detection_delay_max: u64,
+    pub redial_delay_max: u64,
 }
 
 /// Frames in flight to one end.
@@ -31,7 +31,7 @@ struct Pipe {
 
 /// One end's view of a link.
 #[derive(Clone, Copy)]
-struct End {
+struct LinkEnd {
     up_at: u64,
     /// When this end detects the cut.
     down_at: Option<u64>,
@@ -42,7 +42,7 @@ pub struct Link {
     pub lane: Lane,
     pub rail: u64,
     ids: [LinkId; 2],
-    ends: [End; 2],
+    ends: [LinkEnd; 2],
     /// Indexed by the receiving end.
     pipes: [Pipe; 2],
 }
@@ -50,7 +50,7 @@ pub struct Link {
 impl Link {
     /// A link that is up at the callee `wait` steps before it is up at the caller.
     pub fn new(lane: Lane, rail: u64, number: u32, now: u64, wait: u64) -> Link {
-        let end = |up_at| End { up_at, down_at: None, lost: false };
+        let end = |up_at| LinkEnd { up_at, down_at: None, lost: false };
         // Each end has its own link ids.
         let ids = [LinkId(number), LinkId(u32::MAX - 3 * number)];
         Link { lane, rail, ids, ends: [end(now + wait), end(now)], pipes: Default::default() }
@@ -78,12 +78,12 @@ impl Link {
     }
 
     /// True if this end may push a frame.
-    pub fn has_room(&self, from: usize, now: u64, weather: &Weather) -> bool {
+    pub fn has_room(&self, from: usize, now: u64, weather: &LinkParams) -> bool {
         let pipe = &self.pipes[1 - from];
         self.is_up(from, now) && pipe.frames.len() + pipe.swallowed < weather.room
     }
 
-    pub fn push(&mut self, from: usize, frame: Frame, now: u64, weather: &Weather, prng: &mut Prng) {
+    pub fn push(&mut self, from: usize, frame: Frame, now: u64, weather: &LinkParams, prng: &mut Prng) {
         let pipe = &mut self.pipes[1 - from];
         if self.ends[CALLER].down_at.is_some() {
             pipe.swallowed += 1;
@@ -110,16 +110,16 @@ impl Link {
     }
 
     /// Cuts the link: a random tail of each direction is lost, and each end detects that after a random delay.
-    pub fn cut(&mut self, now: u64, weather: &Weather, prng: &mut Prng) {
+    pub fn cut(&mut self, now: u64, weather: &LinkParams, prng: &mut Prng) {
         for (end, pipe) in self.ends.iter_mut().zip(&mut self.pipes) {
             let kept = prng.below(pipe.frames.len() as u64 + 1) as usize;
             pipe.frames.truncate(kept);
-            end.down_at = Some(now.max(end.up_at) + prng.below(weather.ignorance_max + 1));
+            end.down_at = Some(now.max(end.up_at) + prng.below(weather.detection_delay_max + 1));
         }
     }
 
     /// True once, when this end detects the cut.
-    pub fn learns(&mut self, end: usize, now: u64) -> bool {
+    pub fn detects_cut(&mut self, end: usize, now: u64) -> bool {
         let learns = !self.ends[end].lost && self.ends[end].down_at.is_some_and(|at| at <= now);
         if learns {
             self.ends[end].lost = true;

@@ -1,9 +1,9 @@
 //! A peer that violates the protocol can end the link, but do no other harm.
 
-use super::super::bell::Bell;
-use super::super::passing;
-use super::super::sys::Shared;
-use super::super::track::Track;
+use super::super::doorbell::Doorbell;
+use super::super::fd_passing;
+use super::super::ring_layout::RingLayout;
+use super::super::sys::SharedMapping;
 use super::*;
 use proptest::prelude::*;
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, ftruncate, memfd_create};
@@ -27,33 +27,33 @@ fn offer(length: usize) -> [u8; 16] {
 }
 
 /// Sends this offer to an accepting end.
-fn accept(message: &[u8], descriptors: &[BorrowedFd<'_>]) -> (OwnedFd, std::io::Result<Side>) {
+fn accept(message: &[u8], descriptors: &[BorrowedFd<'_>]) -> (OwnedFd, std::io::Result<TestEnd>) {
     let (ours, theirs) = sockets();
-    passing::send(&ours, message, descriptors).unwrap();
+    fd_passing::send(&ours, message, descriptors).unwrap();
     let mut reactor = Reactor::new().unwrap();
-    let setup = Setup::start(theirs, End::Accepted, Token(1), &mut reactor).unwrap();
+    let setup = ShmSetup::start(theirs, SetupRole::Accepted, Token(1), &mut reactor).unwrap();
     let step = setup.advance(&mut reactor).map(|step| match step {
-        Step::Linked(link) => link,
-        Step::Waiting(_) => panic!("all is there"),
+        SetupStep::Linked(link) => link,
+        SetupStep::Waiting(_) => panic!("all is there"),
     });
-    let seen = Seen { frames: VecDeque::new(), memory: Memory::new(CHUNK_BYTES).ok(), skip: false };
-    (ours, step.map(|link| Side { reactor, link, seen }))
+    let sink = RecordingSink { frames: VecDeque::new(), memory: Memory::new(CHUNK_BYTES).ok(), skip: false };
+    (ours, step.map(|link| TestEnd { reactor, link, sink }))
 }
 
 /// A link whose other end is a raw mapping that the test writes to.
-fn prey() -> (OwnedFd, Shared, Side) {
-    let length = Track::memory_bytes(RING_BYTES);
+fn link_with_raw_peer() -> (OwnedFd, SharedMapping, TestEnd) {
+    let length = RingLayout::memory_bytes(RING_BYTES);
     let file = memory_file(length, SealFlags::SHRINK | SealFlags::GROW);
-    let bells = (Bell::new().unwrap(), Bell::new().unwrap());
+    let bells = (Doorbell::new().unwrap(), Doorbell::new().unwrap());
     let (socket, side) = accept(&offer(RING_BYTES), &[file.as_fd(), bells.0.as_fd(), bells.1.as_fd()]);
-    (socket, Shared::map(&file, length).unwrap(), side.unwrap())
+    (socket, SharedMapping::map(&file, length).unwrap(), side.unwrap())
 }
 
 #[test]
 fn an_offer_that_cannot_be_used_is_refused() {
-    let length = Track::memory_bytes(RING_BYTES);
+    let length = RingLayout::memory_bytes(RING_BYTES);
     let sealed = SealFlags::SHRINK | SealFlags::GROW;
-    let (good, bell) = (memory_file(length, sealed), Bell::new().unwrap());
+    let (good, bell) = (memory_file(length, sealed), Doorbell::new().unwrap());
     let (short, loose) = (memory_file(length - 1, sealed), memory_file(length, SealFlags::GROW));
     let blocking = rustix::event::eventfd(0, rustix::event::EventfdFlags::CLOEXEC).unwrap();
     let socket = sockets().0;
@@ -76,10 +76,10 @@ fn an_offer_that_cannot_be_used_is_refused() {
 
 /// Lends a file as number 0, and sends a record that refers to a part of it.
 fn lend(length: u64, seals: SealFlags, offset: u64) -> Result<(Header, Bytes), LinkError> {
-    let (socket, shared, mut side) = prey();
+    let (socket, shared, mut side) = link_with_raw_peer();
     let file = memory_file(8192, seals);
     let message = [&0u64.to_le_bytes()[..], &length.to_le_bytes()].concat();
-    passing::send(&socket, &message, &[file.as_fd()]).unwrap();
+    fd_passing::send(&socket, &message, &[file.as_fd()]).unwrap();
     let Frame { header, body: Body::Piece(access, _) } =
         piece(Kind::Write, 1, Span::of(&Memory::new(8192).unwrap(), 0, 4096).unwrap())
     else {
@@ -133,7 +133,7 @@ proptest! {
     fn scribbles_in_the_memory_end_the_link_at_most(
         scribbles in proptest::collection::vec((0usize..40, word(), header_bytes(), 0u8..8), 1..60),
     ) {
-        let (_socket, shared, mut side) = prey();
+        let (_socket, shared, mut side) = link_with_raw_peer();
         let mut over = false;
         for (sequence, (line, word, header, what)) in scribbles.into_iter().enumerate() {
             match what {
@@ -150,7 +150,7 @@ proptest! {
             }
             let flushed = side.link.flush(&mut side.reactor);
             // Whatever the memory holds, the calls must return.
-            let received = (0..4).try_for_each(|_| side.link.receive(&mut side.reactor, &mut side.seen, usize::MAX).map(drop));
+            let received = (0..4).try_for_each(|_| side.link.receive(&mut side.reactor, &mut side.sink, usize::MAX).map(drop));
             let armed = side.link.arm(&mut side.reactor);
             over |= flushed.is_err() || received.is_err() || armed.is_err();
             if over {
@@ -161,7 +161,7 @@ proptest! {
 
     #[test]
     fn an_other_process_that_scribbles_all_the_time_does_no_harm(seed in any::<u64>()) {
-        let (_socket, shared, mut side) = prey();
+        let (_socket, shared, mut side) = link_with_raw_peer();
         let stop = std::sync::atomic::AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
@@ -175,7 +175,7 @@ proptest! {
                 }
             });
             let mut rounds = 0;
-            while rounds < 50 && side.link.receive(&mut side.reactor, &mut side.seen, usize::MAX).is_ok() {
+            while rounds < 50 && side.link.receive(&mut side.reactor, &mut side.sink, usize::MAX).is_ok() {
                 rounds += 1;
             }
             stop.store(true, SeqCst);

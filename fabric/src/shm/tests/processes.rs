@@ -22,9 +22,9 @@ fn is_alone() -> bool {
 }
 
 /// Kills the child when the test ends.
-struct Guard(Child);
+struct ChildGuard(Child);
 
-impl Drop for Guard {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -36,8 +36,8 @@ fn echo() {
     let socket = std::io::Write::flush(&mut std::io::stdout())
         .and_then(|()| std::os::fd::AsFd::as_fd(&std::io::stdin()).try_clone_to_owned())
         .unwrap();
-    let mut side = Side::set_up(socket, End::Accepted);
-    side.seen.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
+    let mut side = TestEnd::set_up(socket, SetupRole::Accepted);
+    side.sink.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
     let own = memory(CHUNK_BYTES, 9);
     while let Ok((header, bytes)) = side.next() {
         let length = header.bulk as usize;
@@ -58,9 +58,9 @@ fn another_process_answers_and_its_death_is_seen_at_once() {
         return echo();
     }
     let (ours, theirs) = sockets();
-    let mut child = Guard(start("another_process_answers_and_its_death_is_seen_at_once", theirs.into()));
-    let mut side = Side::set_up(ours, End::Dialled { ring_bytes: RING_BYTES });
-    side.seen.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
+    let mut child = ChildGuard(start("another_process_answers_and_its_death_is_seen_at_once", theirs.into()));
+    let mut side = TestEnd::set_up(ours, SetupRole::Dialled { ring_bytes: RING_BYTES });
+    side.sink.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
     let source = memory(CHUNK_BYTES, 4);
     for (sequence, length) in [64, 4000, 200_000, 5000].into_iter().cycle().take(400).enumerate() {
         let sequence = sequence as u64;
@@ -104,7 +104,7 @@ fn no_descriptor_and_no_mapping_is_left_when_links_and_memories_are_gone() {
     let before = (descriptors(), mappings());
     for _ in 0..3 {
         let (mut dialled, mut accepted) = pair(RING_BYTES);
-        accepted.seen.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
+        accepted.sink.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
         let linked = (descriptors(), mappings());
         for sequence in 0..200 {
             // A new memory each time.

@@ -31,8 +31,8 @@ fn what_is_pushed_before_a_flush_is_one_record_and_one_call() {
 #[test]
 fn a_full_socket_stops_its_sender_and_loses_nothing() {
     for sealed in [false, true] {
-        let (mut ours, mut theirs) = End::pair(sealed);
-        theirs.ear = Ear::with_region(7, 200_000);
+        let (mut ours, mut theirs) = TestEnd::pair(sealed);
+        theirs.sink = RecordingSink::with_region(7, 200_000);
         let frames: Vec<Frame> = (0..40u8)
             .map(|at| match at % 3 {
                 0 => piece(7, 0, 200_000, at),
@@ -41,7 +41,7 @@ fn a_full_socket_stops_its_sender_and_loses_nothing() {
             })
             .collect();
         let (mut next, mut blocked) = (0, 0);
-        while theirs.ear.heard.len() < frames.len() {
+        while theirs.sink.delivered.len() < frames.len() {
             while next < frames.len() && ours.link.room() > 0 {
                 ours.link.push(frames[next].clone());
                 next += 1;
@@ -50,7 +50,7 @@ fn a_full_socket_stops_its_sender_and_loses_nothing() {
             blocked += usize::from(ours.link.room() == 0);
             theirs.receive().unwrap();
         }
-        assert_eq!(theirs.ear.heard, frames.iter().map(heard_of).collect::<Vec<_>>());
+        assert_eq!(theirs.sink.delivered, frames.iter().map(expected_delivery).collect::<Vec<_>>());
         assert!(blocked > 3, "the socket was full {blocked} times");
         assert_eq!(ours.link.room(), ROOM_BYTES);
     }
@@ -58,7 +58,7 @@ fn a_full_socket_stops_its_sender_and_loses_nothing() {
 
 #[test]
 fn a_link_is_told_when_its_socket_takes_more() {
-    let (mut ours, mut theirs) = End::pair(false);
+    let (mut ours, mut theirs) = TestEnd::pair(false);
     let mut ready = Vec::new();
     ours.reactor.wait(None, &mut ready).unwrap();
     assert!(ready[0].writable, "a new link is reported");
@@ -82,7 +82,7 @@ fn a_link_is_told_when_its_socket_takes_more() {
 
 #[test]
 fn room_shrinks_by_what_is_pushed() {
-    let (mut ours, _theirs) = End::pair(false);
+    let (mut ours, _theirs) = TestEnd::pair(false);
     assert_eq!(ours.link.room(), ROOM_BYTES);
     ours.link.push(request(0, &[1; 64], b""));
     assert_eq!(ours.link.room(), ROOM_BYTES - 4 - 96);
@@ -95,13 +95,13 @@ fn room_shrinks_by_what_is_pushed() {
 #[test]
 fn a_link_that_rests_holds_no_buffer() {
     for sealed in [false, true] {
-        let (mut ours, mut theirs) = End::pair(sealed);
+        let (mut ours, mut theirs) = TestEnd::pair(sealed);
         for frame in [request(0, &[1; 64], b""), piece(9, 0, 50_000, 1), request(0, b"", &[1; 40_000])] {
             ours.link.push(frame);
         }
         ours.flush();
         theirs.receive().unwrap();
-        assert_eq!((theirs.ear.heard.len(), theirs.ear.skipped), (2, 1));
+        assert_eq!((theirs.sink.delivered.len(), theirs.sink.skipped), (2, 1));
         assert_eq!((ours.link.outbox.held_bytes(), theirs.link.inbox.held_bytes()), (0, 0));
     }
 }
@@ -109,14 +109,14 @@ fn a_link_that_rests_holds_no_buffer() {
 #[test]
 fn small_bodies_are_slices_of_one_buffer() {
     #[derive(Default)]
-    struct Keeper(Vec<Bytes>);
-    impl Sink for Keeper {
+    struct BodySink(Vec<Bytes>);
+    impl Sink for BodySink {
         fn frame(&mut self, _header: Header, body: Bytes) -> Result<(), WireError> {
             self.0.push(body);
             Ok(())
         }
-        fn place(&mut self, _header: &Header, _access: &Access) -> Result<Place, WireError> {
-            Ok(Place::Skip)
+        fn place(&mut self, _header: &Header, _access: &Access) -> Result<Placement, WireError> {
+            Ok(Placement::Skip)
         }
         fn placed(&mut self, _header: &Header, _access: &Access) -> Result<(), WireError> {
             Ok(())
@@ -124,8 +124,8 @@ fn small_bodies_are_slices_of_one_buffer() {
         fn posted(&mut self, _work: u64, _outcome: Result<(), LinkError>) {}
         fn notified(&mut self, _region: u64) {}
     }
-    let (mut ours, mut theirs) = End::pair(true);
-    let mut keeper = Keeper::default();
+    let (mut ours, mut theirs) = TestEnd::pair(true);
+    let mut keeper = BodySink::default();
     let mut places = std::collections::BTreeSet::new();
     for _ in 0..1000 {
         ours.link.push(request(0, &[1; 64], b""));

@@ -5,24 +5,28 @@ use rustix::event::{PollFd, PollFlags, poll};
 use std::time::Duration;
 
 /// Links of one reactor, and the raw sockets at their other ends. A link's token is its index.
-struct Many {
+struct SharedReactor {
     reactor: Reactor,
     links: Vec<TcpLink>,
-    ears: Vec<Ear>,
+    sinks: Vec<RecordingSink>,
     wires: Vec<UnixStream>,
 }
 
-impl Many {
-    fn new(count: u64) -> Many {
-        let mut many =
-            Many { reactor: Reactor::new().unwrap(), links: Vec::new(), ears: Vec::new(), wires: Vec::new() };
+impl SharedReactor {
+    fn new(count: u64) -> SharedReactor {
+        let mut many = SharedReactor {
+            reactor: Reactor::new().unwrap(),
+            links: Vec::new(),
+            sinks: Vec::new(),
+            wires: Vec::new(),
+        };
         for token in 0..count {
             let (ours, theirs) = UnixStream::pair().unwrap();
             theirs.set_nonblocking(true).unwrap();
             let link =
                 TcpLink::new(ours.into(), Token(token), &mut many.reactor, Protection::Plain, Vec::new());
             many.links.push(link.unwrap());
-            many.ears.push(Ear::default());
+            many.sinks.push(RecordingSink::default());
             many.wires.push(theirs);
         }
         many
@@ -34,27 +38,27 @@ impl Many {
         self.reactor.wait(longest, &mut ready).unwrap();
         for ready in ready {
             let at = ready.token.0 as usize;
-            while self.links[at].receive(&mut self.reactor, &mut self.ears[at], usize::MAX).unwrap() {}
+            while self.links[at].receive(&mut self.reactor, &mut self.sinks[at], usize::MAX).unwrap() {}
         }
     }
 }
 
 #[test]
 fn news_of_one_link_that_come_while_another_is_asked_are_not_lost() {
-    let mut many = Many::new(2);
+    let mut many = SharedReactor::new(2);
     many.turn(None);
     give(&mut many.wires[1], &wire(&[request(1, b"for the second", b"")], false));
-    assert!(!many.links[0].receive(&mut many.reactor, &mut many.ears[0], usize::MAX).unwrap());
+    assert!(!many.links[0].receive(&mut many.reactor, &mut many.sinks[0], usize::MAX).unwrap());
     // A thread that polls the reactor's own descriptor is woken.
     let mut watched = [PollFd::new(&many.reactor, PollFlags::IN)];
     assert_eq!(poll(&mut watched, None).unwrap(), 1);
     many.turn(None);
-    assert_eq!(many.ears[1].heard.len(), 1);
+    assert_eq!(many.sinks[1].delivered.len(), 1);
 }
 
 #[test]
 fn a_link_that_nobody_looks_at_does_not_starve_another() {
-    let mut many = Many::new(2);
+    let mut many = SharedReactor::new(2);
     many.turn(None);
     let long = wire(&[request(0, &[1; 200_000], b"")], false);
     let mut given = 0;
@@ -71,7 +75,7 @@ fn a_link_that_nobody_looks_at_does_not_starve_another() {
     }
     give(&mut many.wires[1], &wire(&[request(1, b"for the second", b"")], false));
     assert!(given > 150_000, "the first link's socket is full");
-    while many.ears[1].heard.is_empty() {
+    while many.sinks[1].delivered.is_empty() {
         many.turn(None);
     }
 }
@@ -79,7 +83,7 @@ fn a_link_that_nobody_looks_at_does_not_starve_another() {
 #[test]
 fn a_link_outlives_the_thread_that_began_to_receive_for_it() {
     let mut many = std::thread::spawn(move || {
-        let mut many = Many::new(1);
+        let mut many = SharedReactor::new(1);
         many.turn(None);
         many
     })
@@ -87,7 +91,7 @@ fn a_link_outlives_the_thread_that_began_to_receive_for_it() {
     .unwrap();
     for slot in 0..3 {
         give(&mut many.wires[0], &wire(&[request(slot, b"after", b"")], false));
-        while many.ears[0].heard.len() <= slot.into() {
+        while many.sinks[0].delivered.len() <= slot.into() {
             many.turn(None);
         }
         many = std::thread::spawn(move || {
@@ -105,7 +109,7 @@ fn a_link_outlives_the_thread_that_began_to_receive_for_it() {
 
 #[test]
 fn closing_a_link_ends_it_for_the_other_end_whatever_is_under_way() {
-    let mut many = Many::new(2);
+    let mut many = SharedReactor::new(2);
     many.turn(None);
     while many.links[0].room() > 0 {
         many.links[0].push(piece(1, 0, 100_000, 7));
@@ -125,7 +129,7 @@ fn closing_a_link_ends_it_for_the_other_end_whatever_is_under_way() {
     let again = TcpLink::new(ours.into(), Token(0), &mut many.reactor, Protection::Plain, Vec::new());
     many.links.insert(0, again.unwrap());
     give(&mut theirs, &wire(&[request(1, b"hello", b"")], false));
-    while many.ears[0].heard.is_empty() {
+    while many.sinks[0].delivered.is_empty() {
         many.turn(None);
     }
 }

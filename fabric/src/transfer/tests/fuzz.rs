@@ -1,7 +1,7 @@
 //! Fuzzing: arbitrary frames cause an error at worst.
 
 use crate::frame::{Access, Flags, Header, Kind, Verdict};
-use crate::provider::Place;
+use crate::provider::Placement;
 use crate::region::{Memory, Regions, Rights, Span};
 use crate::session::{LinkId, Ticket};
 use crate::transfer::{Initiator, Target, TransferOp};
@@ -45,7 +45,7 @@ proptest! {
         let mut target = Target::with_pieces(PEER, 9);
         for (header, access, link, lost) in frames {
             let link = LinkId(link);
-            if let Ok(Place::Span(span)) = target.place(link, &header, &access, &regions) {
+            if let Ok(Placement::Span(span)) = target.place(link, &header, &access, &regions) {
                 prop_assert_eq!(span.length(), header.bulk as usize);
                 span.fill(&vec![1; span.length()]);
                 if lost {
@@ -82,7 +82,7 @@ proptest! {
                 (header.slot, header.sequence, header.bulk) = (header.slot % 4, 1, header.bulk % 21);
                 access = Access { region: region.0, token: 7, epoch: 1, notify: false, offset: 3, length: 20, at: access.at % 21 };
             }
-            if let Ok(Place::Span(span)) = initiator.place(link, &header, &access) {
+            if let Ok(Placement::Span(span)) = initiator.place(link, &header, &access) {
                 prop_assert_eq!(span.length(), header.bulk as usize);
                 initiator.placed(link, &header, &access);
             }

@@ -5,18 +5,18 @@ use crate::frame::{ACCESS_BYTES, Access, HEADER_BYTES, Header};
 use crate::provider::{Body, Frame};
 use crate::region::Span;
 use crate::session::LinkId;
-use crate::transfer::NativePiece;
+use crate::transfer::RdmaOperation;
 use std::collections::VecDeque;
 
 /// An encoded frame in flight.
-pub struct Wire {
+pub struct EncodedFrame {
     header: [u8; HEADER_BYTES],
     access: Option<[u8; ACCESS_BYTES]>,
     pub bytes: Vec<u8>,
 }
 
-impl Wire {
-    pub fn of(frame: &Frame) -> Wire {
+impl EncodedFrame {
+    pub fn of(frame: &Frame) -> EncodedFrame {
         let (access, bytes) = match &frame.body {
             Body::Piece(access, span) => {
                 let mut bytes = vec![0; span.length()];
@@ -28,7 +28,7 @@ impl Wire {
         };
         let carried = access.map_or(0, |access| access.len()) + bytes.len();
         assert_eq!(frame.header.carried(), carried, "a header says what follows it");
-        Wire { header: frame.header.encode(), access, bytes }
+        EncodedFrame { header: frame.header.encode(), access, bytes }
     }
 
     pub fn header(&self) -> Header {
@@ -62,34 +62,40 @@ impl Piece {
 
 /// One end of a link.
 #[derive(Default)]
-pub struct End {
+pub struct LinkEnd {
     pub is_lost: bool,
     /// The frames in flight to this end.
-    pub coming: VecDeque<Wire>,
+    pub coming: VecDeque<EncodedFrame>,
     pub placing: Option<Piece>,
 }
 
-impl End {
+impl LinkEnd {
     pub fn lose(&mut self) {
-        *self = End { is_lost: true, ..End::default() };
+        *self = LinkEnd { is_lost: true, ..LinkEnd::default() };
     }
 }
 
 pub struct SimLink {
     pub id: LinkId,
     pub has_device: bool,
-    pub asker: End,
-    pub owner: End,
-    pub works: VecDeque<NativePiece>,
+    pub initiator: LinkEnd,
+    pub owner: LinkEnd,
+    pub works: VecDeque<RdmaOperation>,
 }
 
 impl SimLink {
     pub fn new(id: LinkId, has_device: bool) -> SimLink {
-        SimLink { id, has_device, asker: End::default(), owner: End::default(), works: VecDeque::new() }
+        SimLink {
+            id,
+            has_device,
+            initiator: LinkEnd::default(),
+            owner: LinkEnd::default(),
+            works: VecDeque::new(),
+        }
     }
 
     pub fn is_quiet(&self) -> bool {
-        let quiet = |end: &End| end.coming.is_empty() && end.placing.is_none();
-        quiet(&self.asker) && quiet(&self.owner) && self.works.is_empty()
+        let quiet = |end: &LinkEnd| end.coming.is_empty() && end.placing.is_none();
+        quiet(&self.initiator) && quiet(&self.owner) && self.works.is_empty()
     }
 }

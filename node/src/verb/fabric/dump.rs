@@ -6,7 +6,7 @@ use crate::capture::file::Capture;
 use crate::capture::packet::Segment;
 use crate::verb::Outcome;
 use clap::Args;
-use fabric::bystander::Seen;
+use fabric::decoder::Decoded;
 use fabric::frame::{Access, Flags, Header, Kind, Verdict};
 use fabric::{Priority, ServiceId, service};
 use serde_json::{Value, json};
@@ -84,23 +84,23 @@ fn line(happened: &Happened) -> String {
     format!("{} {} > {} {what}", time(happened.time_ns), happened.from, happened.to)
 }
 
-fn text(seen: &Seen) -> String {
+fn text(seen: &Decoded) -> String {
     match seen {
-        Seen::Preamble(preamble) => {
+        Decoded::Preamble(preamble) => {
             let ((min, max), (key, cluster)) = (preamble.versions(), preamble.tags());
             format!("preamble versions {min}-{max} key {key:08x} cluster {cluster:016x}")
         }
-        Seen::Answer(answer) => {
+        Decoded::Answer(answer) => {
             let (min, max) = answer.versions();
             let why = answer.check().err().map(|why| format!(" refused: {why}")).unwrap_or_default();
             format!("answer versions {min}-{max}{why}")
         }
-        Seen::Hello(bytes) => format!("hello, sealed {bytes} bytes"),
-        Seen::Terms(bytes) => format!("terms, sealed {bytes} bytes"),
-        Seen::Sealed(bytes) => format!("record, sealed {bytes} bytes"),
-        Seen::Piece(bytes) => format!("piece {bytes} bytes"),
-        Seen::Broken(error) => error.to_string(),
-        Seen::Frame(header, access) => frame(header, access.as_ref()),
+        Decoded::Hello(bytes) => format!("hello, sealed {bytes} bytes"),
+        Decoded::Terms(bytes) => format!("terms, sealed {bytes} bytes"),
+        Decoded::Sealed(bytes) => format!("record, sealed {bytes} bytes"),
+        Decoded::Piece(bytes) => format!("piece {bytes} bytes"),
+        Decoded::Broken(error) => error.to_string(),
+        Decoded::Frame(header, access) => frame(header, access.as_ref()),
     }
 }
 
@@ -153,22 +153,22 @@ fn object(happened: &Happened) -> Value {
     object
 }
 
-fn seen_object(seen: &Seen) -> Value {
+fn seen_object(seen: &Decoded) -> Value {
     match seen {
-        Seen::Preamble(preamble) => {
+        Decoded::Preamble(preamble) => {
             let ((min, max), (key, cluster)) = (preamble.versions(), preamble.tags());
             json!({"what": "preamble", "version_min": min, "version_max": max, "key": format!("{key:08x}"), "cluster": format!("{cluster:016x}")})
         }
-        Seen::Answer(answer) => {
+        Decoded::Answer(answer) => {
             let (min, max) = answer.versions();
             json!({"what": "answer", "version_min": min, "version_max": max, "refused": answer.check().err().map(|why| why.to_string())})
         }
-        Seen::Hello(bytes) => json!({"what": "hello", "sealed": bytes}),
-        Seen::Terms(bytes) => json!({"what": "terms", "sealed": bytes}),
-        Seen::Sealed(bytes) => json!({"what": "record", "sealed": bytes}),
-        Seen::Piece(bytes) => json!({"what": "piece", "bytes": bytes}),
-        Seen::Broken(error) => json!({"what": "broken", "why": error.to_string()}),
-        Seen::Frame(header, access) => json!({
+        Decoded::Hello(bytes) => json!({"what": "hello", "sealed": bytes}),
+        Decoded::Terms(bytes) => json!({"what": "terms", "sealed": bytes}),
+        Decoded::Sealed(bytes) => json!({"what": "record", "sealed": bytes}),
+        Decoded::Piece(bytes) => json!({"what": "piece", "bytes": bytes}),
+        Decoded::Broken(error) => json!({"what": "broken", "why": error.to_string()}),
+        Decoded::Frame(header, access) => json!({
             "what": "frame", "kind": kind(header.kind), "channel": channel(header.channel), "slot": header.slot,
             "sequence": header.sequence, "service": header.service.0, "verdict": verdict(header.verdict), "head": header.head,
             "bulk": header.bulk, "deadline_ms": header.deadline_ms, "credit_kib": header.credit, "flags": flags(header),

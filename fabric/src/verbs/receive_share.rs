@@ -1,0 +1,130 @@
+//! A connection's share of a receive pool, and its return when the connection ends.
+//!
+//! A failed queue pair may still complete receives until the device reports `IBV_EVENT_QP_LAST_WQE_REACHED`. Destroying
+//! it earlier discards those completions, and the pool would lose their slots unnoticed. So it drains first.
+
+use super::adapter::Adapter;
+use super::completion::{Completion, CompletionBuffer, CompletionQueue};
+use super::pool::Reservation;
+use super::queue_pair::{QueuePair, RawQueuePair};
+use super::srq::SharedReceiveQueue;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+/// How long to wait for a device that does not report the end, as Soft-RoCE on Linux 6.1.
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the device has reported about a queue pair.
+#[derive(Default)]
+pub(super) struct QueuePairStatus {
+    pub failed: AtomicBool,
+    /// It takes no more receive buffers.
+    pub drained: AtomicBool,
+}
+
+/// The receiving side of a connection. Dropping it ends the connection.
+pub(super) struct ReceiveShare {
+    adapter: Arc<Adapter>,
+    queue: Arc<SharedReceiveQueue>,
+    status: Arc<QueuePairStatus>,
+    /// `None` once closed.
+    open: Option<Resources>,
+    /// Whether the queue pair was connected, so that messages may have come.
+    pub connected: bool,
+    /// Receive completions that were polled but not handled yet.
+    pub backlog: Vec<Completion>,
+}
+
+struct Resources {
+    pair: Arc<RawQueuePair>,
+    completions: Arc<CompletionQueue>,
+    reservation: Reservation,
+}
+
+/// A closed connection that waits for its last completions.
+pub(super) struct DrainingConnection {
+    resources: Resources,
+    status: Arc<QueuePairStatus>,
+    since: Instant,
+}
+
+impl ReceiveShare {
+    pub fn new(
+        adapter: &Arc<Adapter>,
+        pair: &QueuePair,
+        completions: &Arc<CompletionQueue>,
+        reservation: Reservation,
+    ) -> ReceiveShare {
+        ReceiveShare {
+            adapter: adapter.clone(),
+            queue: reservation.queue().clone(),
+            status: adapter.register_connection(pair.number()),
+            open: Some(Resources { pair: pair.raw.clone(), completions: completions.clone(), reservation }),
+            connected: false,
+            backlog: Vec::new(),
+        }
+    }
+
+    pub fn queue(&self) -> &Arc<SharedReceiveQueue> {
+        &self.queue
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.status.failed.load(Relaxed)
+    }
+
+    /// Ends the connection without draining, so that the queue pair is destroyed with its owner. Any reserved slot may
+    /// be lost then.
+    pub fn abort(&mut self) {
+        if let Some(mut resources) = self.close() {
+            resources.recycle();
+            resources.reservation.forfeit(u32::MAX);
+        }
+    }
+
+    fn close(&mut self) -> Option<Resources> {
+        self.status.failed.store(true, Relaxed);
+        self.backlog.drain(..).for_each(|completion| drop(self.queue.take(completion)));
+        // It fails only if the device is gone.
+        self.open.take().inspect(|resources| drop(resources.pair.fail()))
+    }
+}
+
+impl Drop for ReceiveShare {
+    fn drop(&mut self) {
+        if self.connected
+            && let Some(resources) = self.close()
+        {
+            self.adapter.drain(DrainingConnection {
+                resources,
+                status: self.status.clone(),
+                since: Instant::now(),
+            });
+        }
+    }
+}
+
+impl Resources {
+    /// Returns the slots of all completed receives to the pool.
+    fn recycle(&self) {
+        let mut polled = CompletionBuffer::new();
+        while self.completions.poll(&mut polled).is_ok_and(|count| count > 0) {
+            polled.drain().for_each(|completion| drop(self.reservation.queue().take(completion)));
+        }
+    }
+}
+
+impl DrainingConnection {
+    /// Returns true, having recycled its slots, if it can be dropped.
+    pub fn finish(&mut self) -> bool {
+        let drained = self.status.drained.load(Relaxed);
+        if !drained && self.since.elapsed() < DRAIN_TIMEOUT {
+            return false;
+        }
+        self.resources.recycle();
+        // Such a device does not flush a partly received message either.
+        self.resources.reservation.forfeit(u32::from(!drained));
+        true
+    }
+}

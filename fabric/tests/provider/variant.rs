@@ -1,0 +1,108 @@
+//! The test variants: each is a transport and a way of driving the endpoints.
+//!
+//! Invariant: the tests of a variant that this machine cannot run are skipped with the reason.
+
+use fabric::verbs::Device;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+/// A transport and a way of driving the endpoints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Variant {
+    Tcp,
+    TcpAuthenticated,
+    TcpIpv6,
+    /// Encrypted TCP on two threads, configured with `Io::Uring`, which selects epoll.
+    TcpUring,
+    Shm,
+    /// RDMA devices.
+    Verbs,
+    /// RDMA devices; a thread of its own drives each endpoint.
+    DrivenVerbs,
+    /// TCP; a thread of its own drives each endpoint.
+    Driven,
+    /// Shared memory; a thread of its own drives each endpoint.
+    DrivenShm,
+}
+
+impl Variant {
+    pub fn named(name: &str) -> Variant {
+        match name {
+            "tcp" => Variant::Tcp,
+            "tcp_authenticated" => Variant::TcpAuthenticated,
+            "tcp_ipv6" => Variant::TcpIpv6,
+            "tcp_uring" => Variant::TcpUring,
+            "shm" => Variant::Shm,
+            "verbs" => Variant::Verbs,
+            "driven_verbs" => Variant::DrivenVerbs,
+            "driven" => Variant::Driven,
+            "driven_shm" => Variant::DrivenShm,
+            other => panic!("there is no ground {other}"),
+        }
+    }
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Variant::Tcp => "tcp",
+            Variant::TcpAuthenticated => "tcp_authenticated",
+            Variant::TcpIpv6 => "tcp_ipv6",
+            Variant::TcpUring => "tcp_uring",
+            Variant::Shm => "shm",
+            Variant::Verbs => "verbs",
+            Variant::DrivenVerbs => "driven_verbs",
+            Variant::Driven => "driven",
+            Variant::DrivenShm => "driven_shm",
+        }
+    }
+
+    pub fn is_shm(self) -> bool {
+        matches!(self, Variant::Shm | Variant::DrivenShm)
+    }
+
+    pub fn is_driven(self) -> bool {
+        matches!(self, Variant::Driven | Variant::DrivenShm | Variant::DrivenVerbs)
+    }
+
+    pub fn is_verbs(self) -> bool {
+        matches!(self, Variant::Verbs | Variant::DrivenVerbs)
+    }
+
+    /// Where the endpoint of a node listens.
+    pub fn listen(self, node: u32) -> SocketAddr {
+        match self {
+            Variant::Verbs | Variant::DrivenVerbs => {
+                let all = rdma_addresses();
+                let ip = all[(node as usize).saturating_sub(1) % all.len()];
+                SocketAddr::new(ip, 0)
+            }
+            Variant::TcpIpv6 => SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 0)),
+            _ => SocketAddr::from(([127, 0, 0, 1], 0)),
+        }
+    }
+
+    /// Why this machine cannot run the variant, if so.
+    pub fn missing(self) -> Option<&'static str> {
+        if self.is_verbs() && rdma_addresses().is_empty() {
+            assert!(std::env::var_os("SSI_VERBS_VM").is_none(), "the virtual machine has RDMA devices");
+            return Some("this machine has no RDMA device");
+        }
+        let bound = std::net::TcpListener::bind(self.listen(1));
+        bound.is_err().then_some("this machine has no such loopback address")
+    }
+}
+
+/// The addresses of this machine's RDMA devices in one network.
+fn rdma_addresses() -> Vec<IpAddr> {
+    let names = Device::names().unwrap_or_default();
+    let devices: Vec<_> = names.iter().filter_map(|name| Device::open(name).ok()).collect();
+    let all = devices.iter().filter_map(|device| device.addresses().ok()).flatten();
+    let mut ips: Vec<Ipv4Addr> = all
+        .filter_map(|address| match address.ip() {
+            Some(IpAddr::V4(ip)) => Some(ip),
+            _ => None,
+        })
+        .collect();
+    ips.sort_unstable();
+    ips.dedup();
+    let network = ips.first().map(|ip| ip.to_bits() >> 8);
+    ips.into_iter().filter(|ip| Some(ip.to_bits() >> 8) == network).map(IpAddr::V4).collect()
+}
