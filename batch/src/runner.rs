@@ -8,7 +8,7 @@ use crate::wire::Assignment;
 use base::NodeId;
 use launcher::allocation::{Allocation, KILL_DELAY_VARIABLE, System};
 use launcher::{App, Launch, Mpi, Stdin};
-use pm::wire::Allowance;
+use pm::wire::CgroupLimits;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -81,7 +81,7 @@ pub fn main() -> u8 {
     let mut launch = shell_launch(job, WRAPPER, arguments, env);
     launch.timeout = job.walltime.filter(|_| !job.external).map(Duration::from_secs);
     launch.allowance = (assignment.memory_limit > 0)
-        .then(|| Allowance { memory: assignment.memory_limit, ..Allowance::default() });
+        .then(|| CgroupLimits { memory: assignment.memory_limit, ..CgroupLimits::default() });
     launch.allocation =
         Some(Allocation { system: System::Ssi, job: job.full_id().to_string(), hosts: Vec::new() });
     let start = Instant::now();

@@ -49,7 +49,7 @@ pub struct Config {
     /// The node view's own procfs.
     pub procfs: Arc<OwnedFd>,
     /// The node's control groups.
-    pub cgroups: pm::cgroup::Tree,
+    pub cgroups: pm::cgroup::CgroupTree,
 }
 
 #[derive(Debug, thiserror::Error)]

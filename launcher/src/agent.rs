@@ -84,7 +84,7 @@ pub fn main(arguments: &[OsString]) -> u8 {
     match Agent::new(node).and_then(Agent::run) {
         Ok(status) => match (status & 0x7f) as u8 {
             0 => pm::sys::clone::exit_at_once(status >> 8),
-            signal => pm::client::Ending::Killed { signal, core: false }.imitate(),
+            signal => pm::client::TaskOutcome::Killed { signal, core: false }.imitate(),
         },
         Err(Error::Abandoned) => 255,
         Err(error) => {

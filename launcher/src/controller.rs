@@ -22,8 +22,8 @@ use fences::Fences;
 use input::Forwarder;
 use libc::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
 use output::{FileError, Merger};
-use pm::client::{Credit, Ending, News, Signals, TaskEvent, Watch};
-use pm::wire::{CHANNEL, Change, STDERR, STDOUT, TaskSpec};
+use pm::client::{Credit, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome};
+use pm::wire::{CHANNEL, STDERR, STDOUT, StatusChange, TaskSpec};
 use requests::WaitingSpawn;
 use rustix::event::PollFlags;
 use std::collections::{BTreeMap, BTreeSet};
@@ -206,8 +206,8 @@ impl<'a> Controller<'a> {
         ];
         let timeout =
             deadlines.into_iter().flatten().map(|at| at - Instant::now()).chain(self.input.timeout()).min();
-        let mut watches = vec![Watch::new(self.signals.as_fd(), PollFlags::IN)];
-        watches.extend(self.registration.fd().map(|fd| Watch::new(fd, PollFlags::IN)));
+        let mut watches = vec![PollEntry::new(self.signals.as_fd(), PollFlags::IN)];
+        watches.extend(self.registration.fd().map(|fd| PollEntry::new(fd, PollFlags::IN)));
         watches.extend(self.input.watch(&self.agents.tasks));
         self.output.outputs.watch(&mut watches);
         let events = self.agents.tasks.wait(&mut watches, timeout)?;
@@ -360,23 +360,23 @@ impl<'a> Controller<'a> {
     fn on_task(&mut self, TaskEvent { index: node, news }: TaskEvent) {
         let name = &self.agents.links[node as usize].name;
         match news {
-            News::Started(started) => self.input.started(node, &started),
-            News::Output { stream: STDERR, data } => {
+            TaskEventKind::Started(started) => self.input.started(node, &started),
+            TaskEventKind::Output { stream: STDERR, data } => {
                 let credit = Credit { index: node, stream: STDERR, bytes: data.len() };
                 self.output.outputs.push(STDERR, data, Some(credit));
             }
-            News::Output { stream, data } => {
+            TaskEventKind::Output { stream, data } => {
                 let message = format!("the job agent on {name} sent a malformed message");
                 if self.on_frames(node, stream, &data).is_err() {
-                    self.lose_agent(node, &Ending::Lost { message });
+                    self.lose_agent(node, &TaskOutcome::Lost { message });
                 }
             }
-            News::OutputEnd { .. } | News::InputRoom { .. } => {}
-            News::Changed(change) => {
+            TaskEventKind::OutputEnd { .. } | TaskEventKind::InputRoom { .. } => {}
+            TaskEventKind::Changed(change) => {
                 if let Some(taken) = change.taken {
                     self.input.ended(node, taken);
                 }
-                match Ending::of(&change) {
+                match TaskOutcome::of(&change) {
                     None => {}
                     Some(_)
                         if self.code.is_some()
@@ -386,18 +386,18 @@ impl<'a> Controller<'a> {
                     }
                     Some(ending) => {
                         let message = format!("the job agent on {name} ended with status {}", ending.code());
-                        self.lose_agent(node, &Ending::Lost { message });
+                        self.lose_agent(node, &TaskOutcome::Lost { message });
                     }
                 }
             }
-            News::Failed(failed)
+            TaskEventKind::Failed(failed)
                 if failed.errno == libc::ENOENT as u32 && failed.what.starts_with("exec ") =>
             {
                 let message = format!("{name} has no job agent; upgrade that node and restart it");
-                self.lose_agent(node, &Ending::NotStarted { code: 255, message });
+                self.lose_agent(node, &TaskOutcome::NotStarted { code: 255, message });
             }
-            News::Failed(failed) => self.lose_agent(node, &Ending::not_started(&failed, name)),
-            News::Lost(failed) => self.lose_agent(node, &Ending::lost(&failed, name)),
+            TaskEventKind::Failed(failed) => self.lose_agent(node, &TaskOutcome::not_started(&failed, name)),
+            TaskEventKind::Lost(failed) => self.lose_agent(node, &TaskOutcome::lost(&failed, name)),
         }
     }
 
@@ -421,7 +421,7 @@ impl<'a> Controller<'a> {
         Ok(())
     }
 
-    fn lose_agent(&mut self, node: u32, ending: &Ending) {
+    fn lose_agent(&mut self, node: u32, ending: &TaskOutcome) {
         self.drop_agent(node);
         for rank in self.agents.links[node as usize].ranks.clone() {
             self.handle(Event::Ended(rank, ending.clone(), Phase::Fresh));
@@ -464,15 +464,17 @@ impl<'a> Controller<'a> {
         let name = &self.agents.links[node as usize].name;
         match report {
             Report::Exited(event) => {
-                if let Some(ending) =
-                    Ending::of(&Change { wait_status: event.code, ended: true, ..Change::default() })
-                {
+                if let Some(ending) = TaskOutcome::of(&StatusChange {
+                    wait_status: event.code,
+                    ended: true,
+                    ..StatusChange::default()
+                }) {
                     self.handle(Event::Ended(event.rank, ending, event.phase()));
                     self.release_slot(world);
                 }
             }
             Report::NotStarted(RankEvent { rank, code, text, .. }) => {
-                let ending = Ending::NotStarted { code: code as u8, message: format!("{name}: {text}") };
+                let ending = TaskOutcome::NotStarted { code: code as u8, message: format!("{name}: {text}") };
                 self.handle(Event::Ended(rank, ending, Phase::Fresh));
             }
             Report::Joined(rank) => self.handle(Event::Joined(first_rank + rank)),

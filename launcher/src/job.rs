@@ -27,7 +27,7 @@
 
 use crate::pmi::Phase;
 use base::{NodeId, Time};
-use pm::client::{Ending, signal_text};
+use pm::client::{TaskOutcome, signal_text};
 use std::time::Duration;
 
 /// What a job is from the start.
@@ -45,7 +45,7 @@ pub enum Event {
     /// The rank runs, under this pid.
     Started(u32, u32),
     /// The rank has ended, and how far it had come with PMI.
-    Ended(u32, Ending, Phase),
+    Ended(u32, TaskOutcome, Phase),
     /// The rank has said `init` to PMI: this is an MPI job.
     Joined(u32),
     /// The rank called MPI_Abort with this code and message.
@@ -192,15 +192,15 @@ impl Job {
         }
     }
 
-    fn ended(&mut self, now: Time, rank: u32, ending: &Ending, phase: Phase) -> Vec<Effect> {
+    fn ended(&mut self, now: Time, rank: u32, ending: &TaskOutcome, phase: Phase) -> Vec<Effect> {
         if !self.is_alive(rank) {
             return Vec::new();
         }
         self.ranks[rank as usize].over = true;
         self.ranks[rank as usize].ended_fresh = phase == Phase::Fresh;
         match ending {
-            Ending::Exited(code) => self.exited(now, rank, *code, phase),
-            Ending::Killed { signal, core } => {
+            TaskOutcome::Exited(code) => self.exited(now, rank, *code, phase),
+            TaskOutcome::Killed { signal, core } => {
                 let dumped = if *core { ", core dumped" } else { "" };
                 let text = format!(
                     "{} was killed by signal {signal} ({}{dumped})",
@@ -212,10 +212,10 @@ impl Job {
                 }
                 self.end(now, Severity::Kill, ending.code(), Some(text))
             }
-            Ending::NotStarted { code, message } => {
+            TaskOutcome::NotStarted { code, message } => {
                 self.end(now, Severity::Kill, *code, Some(format!("rank {rank}: {message}")))
             }
-            Ending::Lost { message } => self.lost(now, rank, message),
+            TaskOutcome::Lost { message } => self.lost(now, rank, message),
         }
     }
 

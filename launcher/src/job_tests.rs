@@ -19,11 +19,11 @@ fn job() -> Job {
 }
 
 fn exit(job: &mut Job, rank: u32, code: u8, phase: Phase) -> Vec<Effect> {
-    job.handle(Time(0), Event::Ended(rank, Ending::Exited(code), phase))
+    job.handle(Time(0), Event::Ended(rank, TaskOutcome::Exited(code), phase))
 }
 
 fn killed(job: &mut Job, rank: u32, signal: u8) -> Vec<Effect> {
-    job.handle(Time(0), Event::Ended(rank, Ending::Killed { signal, core: false }, Phase::Joined))
+    job.handle(Time(0), Event::Ended(rank, TaskOutcome::Killed { signal, core: false }, Phase::Joined))
 }
 
 fn signals(effects: &[Effect], number: u8) -> Vec<u32> {
@@ -139,7 +139,7 @@ fn a_rank_that_aborts_because_a_node_is_down_does_not_hide_that() {
     exit(&mut job, 2, 15, Phase::Joined);
     job.handle(Time(0), Event::Joined(0));
     job.handle(Time(0), Event::Abort(3, 15, String::new()));
-    let lost = Event::Ended(4, Ending::Lost { message: "node3 is DOWN".to_owned() }, Phase::Joined);
+    let lost = Event::Ended(4, TaskOutcome::Lost { message: "node3 is DOWN".to_owned() }, Phase::Joined);
     assert_eq!(said(&job.handle(Time(SECOND), lost)), ["ssirun: node3 is DOWN: ranks 4-5 lost"]);
     assert_eq!(finish(&mut job, KILL), 255);
 }
@@ -160,10 +160,11 @@ fn a_rank_that_cannot_start_ends_the_job_with_the_code_of_a_shell() {
     let message = "node3: exec foo: No such file or directory".to_owned();
     let effects = job.handle(
         Time(0),
-        Event::Ended(4, Ending::NotStarted { code: 127, message: message.clone() }, Phase::Fresh),
+        Event::Ended(4, TaskOutcome::NotStarted { code: 127, message: message.clone() }, Phase::Fresh),
     );
     assert_eq!(said(&effects), [format!("ssirun: rank 4: {message}")]);
-    let again = job.handle(Time(0), Event::Ended(5, Ending::NotStarted { code: 127, message }, Phase::Fresh));
+    let again =
+        job.handle(Time(0), Event::Ended(5, TaskOutcome::NotStarted { code: 127, message }, Phase::Fresh));
     assert_eq!(again, []);
     assert_eq!(finish(&mut job, KILL), 127);
 }
@@ -171,7 +172,8 @@ fn a_rank_that_cannot_start_ends_the_job_with_the_code_of_a_shell() {
 #[test]
 fn a_dead_node_is_told_once_with_all_its_ranks() {
     let mut job = job();
-    let lost = |rank| Event::Ended(rank, Ending::Lost { message: "node2 is DOWN".to_owned() }, Phase::Joined);
+    let lost =
+        |rank| Event::Ended(rank, TaskOutcome::Lost { message: "node2 is DOWN".to_owned() }, Phase::Joined);
     let effects = job.handle(Time(0), lost(3));
     assert_eq!(said(&effects), ["ssirun: node2 is DOWN: ranks 2-3 lost"]);
     assert_eq!(signals(&effects, KILL), [0, 1, 4, 5]);
@@ -212,10 +214,10 @@ fn ranks_are_told_in_short() {
 
 fn event() -> impl Strategy<Value = Event> {
     let ending = prop_oneof![
-        (0u8..4).prop_map(Ending::Exited),
-        (1u8..32).prop_map(|signal| Ending::Killed { signal, core: signal == 11 }),
-        Just(Ending::Lost { message: "node1 is DOWN".to_owned() }),
-        Just(Ending::NotStarted { code: 127, message: "no".to_owned() }),
+        (0u8..4).prop_map(TaskOutcome::Exited),
+        (1u8..32).prop_map(|signal| TaskOutcome::Killed { signal, core: signal == 11 }),
+        Just(TaskOutcome::Lost { message: "node1 is DOWN".to_owned() }),
+        Just(TaskOutcome::NotStarted { code: 127, message: "no".to_owned() }),
     ];
     let phase = prop::sample::select(vec![Phase::Fresh, Phase::Joined, Phase::Finalized]);
     let rank = 0u32..8;

@@ -6,7 +6,7 @@ use crate::protocol::{Plan, PlanApp, PlanNode};
 use crate::{Binding, Error, Mpi, RANKS_MAX, Universe, registry};
 use base::{JobId, NodeId};
 use bytes::Bytes;
-use pm::wire::{Allowance, Stdio, TaskSpec};
+use pm::wire::{CgroupLimits, Stdio, TaskSpec};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -74,7 +74,7 @@ pub struct Launch {
     /// Print message counts at the end.
     pub verbose: bool,
     /// What the job may use on each node.
-    pub allowance: Option<Allowance>,
+    pub allowance: Option<CgroupLimits>,
     /// The batch job that this one is a part of.
     pub allocation: Option<Allocation>,
     /// The batch job's name, if this is its script. What a script leaves running is killed.

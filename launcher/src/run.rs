@@ -2,7 +2,7 @@
 
 use crate::{App, Launch};
 use base::NodeId;
-use pm::wire::Allowance;
+use pm::wire::CgroupLimits;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ pub struct Options {
     /// Put `[rank] ` in front of each line of output.
     pub prepend_rank: bool,
     /// What the job may use on each node.
-    pub allowance: Option<Allowance>,
+    pub allowance: Option<CgroupLimits>,
     /// The program and its arguments.
     pub command: Vec<OsString>,
 }

@@ -116,7 +116,7 @@ pub fn init_config(
     incarnation: u64,
 ) -> pm::init::InitConfig {
     let tools = crate::verb::tracer::TOOLS.iter().map(|tool| tool.name);
-    let ours = [crate::shadow::NAME, crate::shadow::BEGUN, pm::vessel::NAME, crate::verb::dlm_tool::NAME];
+    let ours = [crate::shadow::NAME, crate::shadow::BEGUN, pm::restorer::NAME, crate::verb::dlm_tool::NAME];
     let ours = ours.into_iter().chain([launcher::agent::NAME, crate::verb::rsh::NAME]);
     let commands = crate::cli::COMMANDS.into_iter().chain(tools).chain(ours).map(str::to_owned).collect();
     pm::init::InitConfig {

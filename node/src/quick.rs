@@ -9,7 +9,7 @@
 use crate::note;
 use crate::shadow;
 use crate::verb::onnode::{Fast, Onnode};
-use pm::vessel;
+use pm::restorer;
 use pm::view::QUICK;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -36,7 +36,7 @@ pub fn main(arguments: &[OsString]) -> Option<u8> {
         pm::init::NAME => pm::init::main(),
         shadow::NAME => Some(shadow::main(arguments.to_vec())),
         shadow::BEGUN => Some(shadow::go_on(arguments.to_vec())),
-        vessel::NAME => Some(vessel::main(arguments.to_vec())),
+        restorer::NAME => Some(restorer::main(arguments.to_vec())),
         "onnode" => Some(ended(name, Onnode::plain(&arguments[1..])?.run(None))),
         "fast" => Some(ended(name, Fast::plain(&arguments[1..])?.run(None))),
         QUICK if arguments.get(1).is_some_and(|word| word == RELEASE) => {

@@ -13,9 +13,11 @@
 use crate::Error;
 use admin::Place;
 use base::NodeId;
-use pm::client::{Ending, Foreground, Parcel, Still, Tasks, environment, foreground, stdio_here};
-use pm::sys::vessel::place_descriptor;
-use pm::vessel;
+use pm::client::{
+    ForegroundOptions, ImageSender, PausedProcess, TaskOutcome, Tasks, environment, foreground, stdio_here,
+};
+use pm::restorer;
+use pm::sys::restorer::inherited_descriptor;
 use pm::wire::TaskSpec;
 use std::ffi::OsString;
 use std::fs::File;
@@ -57,7 +59,7 @@ pub fn go_on(arguments: Vec<OsString>) -> u8 {
     end(&name, follow(numbers), true)
 }
 
-fn end(name: &str, ran: Result<Ending, Error>, says_why: bool) -> u8 {
+fn end(name: &str, ran: Result<TaskOutcome, Error>, says_why: bool) -> u8 {
     match ran {
         Ok(ending) => {
             if let Some(message) = ending.message().filter(|_| says_why) {
@@ -76,7 +78,7 @@ fn usage() -> Error {
     Error::Said("this is for libssi: see rexec(3) and rfork(3)".into())
 }
 
-fn run_program(node: &str, words: Vec<OsString>) -> Result<Ending, Error> {
+fn run_program(node: &str, words: Vec<OsString>) -> Result<TaskOutcome, Error> {
     let node = node.parse().map_err(|_| usage())?;
     let mut words = words.into_iter().map(OsString::into_vec);
     let program = words.next().ok_or_else(usage)?;
@@ -84,16 +86,16 @@ fn run_program(node: &str, words: Vec<OsString>) -> Result<Ending, Error> {
     run(node, tasks()?, spec.map_err(Error::said)?.begun_in_rust(), None)
 }
 
-fn follow(numbers: Vec<u64>) -> Result<Ending, Error> {
+fn follow(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     let [node, connection, session] = numbers[..] else { return Err(usage()) };
-    let connection = i32::try_from(connection).ok().and_then(place_descriptor).ok_or_else(usage)?;
+    let connection = i32::try_from(connection).ok().and_then(inherited_descriptor).ok_or_else(usage)?;
     let node = u32::try_from(node).map_err(|_| usage())?;
     let tasks = Tasks::taken_over(&Place::find(None)?.admin_socket(), connection, session, NodeId(node));
     // The node already has the rest of the task's specification.
     run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
 }
 
-fn follow_migrated(numbers: Vec<u64>) -> Result<Ending, Error> {
+fn follow_migrated(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     let [node, session] = numbers[..] else { return Err(usage()) };
     let node = u32::try_from(node).map_err(|_| usage())?;
     let tasks =
@@ -101,19 +103,20 @@ fn follow_migrated(numbers: Vec<u64>) -> Result<Ending, Error> {
     run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
 }
 
-fn run_image(numbers: Vec<u64>) -> Result<Ending, Error> {
+fn run_image(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     let [node, pid, argument, entry, thread, ready, outcome] = numbers[..] else { return Err(usage()) };
     let [node, pid] = [node, pid].map(|number| u32::try_from(number).unwrap_or(0));
-    let file =
-        |number: u64| place_descriptor(i32::try_from(number).ok()?).map(File::from).ok_or_else(usage).ok();
+    let file = |number: u64| {
+        inherited_descriptor(i32::try_from(number).ok()?).map(File::from).ok_or_else(usage).ok()
+    };
     let (Some(ready), Some(outcome)) = (file(ready), file(outcome)) else { return Err(usage()) };
-    let still = Still { pid, entry, argument, thread, ready, outcome };
+    let still = PausedProcess { pid, entry, argument, thread, ready, outcome };
     // A failure is reported only to the caller of rfork(3).
-    let Ok(parcel) = Parcel::pack(still) else { std::process::exit(255) };
-    let mut spec = TaskSpec::from_here(vec![vessel::NAME.into()]).map_err(Error::said)?;
-    spec.program = vessel::PATH.into();
+    let Ok(parcel) = ImageSender::pack(still) else { std::process::exit(255) };
+    let mut spec = TaskSpec::from_here(vec![restorer::NAME.into()]).map_err(Error::said)?;
+    spec.program = restorer::PATH.into();
     spec.env = vec![VESSEL_ENVIRONMENT.into()];
-    spec.channel_env = vessel::CHANNEL_VARIABLE.into();
+    spec.channel_env = restorer::CHANNEL_VARIABLE.into();
     run(node, tasks()?, spec, Some(parcel))
 }
 
@@ -121,8 +124,8 @@ fn tasks() -> Result<Tasks, Error> {
     Tasks::open(&Place::find(None)?.admin_socket()).map_err(Error::said)
 }
 
-fn run(node: u32, tasks: Tasks, spec: TaskSpec, parcel: Option<Parcel>) -> Result<Ending, Error> {
+fn run(node: u32, tasks: Tasks, spec: TaskSpec, parcel: Option<ImageSender>) -> Result<TaskOutcome, Error> {
     let (node, node_name) = (NodeId(node), format!("node {node}"));
-    let options = Foreground { tasks, node, node_name: &node_name, spec, shadow: true, parcel };
+    let options = ForegroundOptions { tasks, node, node_name: &node_name, spec, shadow: true, parcel };
     foreground(options).map_err(Error::said)
 }

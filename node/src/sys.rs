@@ -43,7 +43,7 @@ extern "C" fn on_sigpipe(signal: i32, info: *mut libc::siginfo_t, _: *mut libc::
 /// Executes `command`, restoring SIGPIPE to ignored if this process was started that way. Returns only on failure.
 pub fn become_command(command: &mut Command) -> io::Error {
     let take_back = || {
-        pm::sys::signal::bequeath();
+        pm::sys::signal::restore_sigpipe();
         Ok(())
     };
     // SAFETY: the closure only sets a signal disposition, after std has reset it to the default.

@@ -17,8 +17,11 @@ mod origin;
 
 pub use origin::{claim_origin, record_origin};
 
-use crate::wire::Allowance;
-use origin::Origin;
+#[doc(hidden)]
+pub use crate::compat::cgroup::*;
+
+use crate::wire::CgroupLimits;
+use origin::StartCgroups;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
@@ -33,23 +36,27 @@ pub const OTHERS: &str = "others";
 
 /// The groups of one node.
 #[derive(Clone, Debug)]
-pub struct Tree {
+pub struct CgroupTree {
     root: PathBuf,
-    origin: Origin,
+    origin: StartCgroups,
     /// `ssi/<node>`.
     node: PathBuf,
 }
 
-impl Tree {
+impl CgroupTree {
     /// The tree named after `state_dir`, which identifies a node on its machine across restarts.
-    pub fn of(state_dir: &Path) -> Tree {
-        Tree::below(ROOT.as_ref(), state_dir)
+    pub fn of(state_dir: &Path) -> CgroupTree {
+        CgroupTree::below(ROOT.as_ref(), state_dir)
     }
 
     /// As `of`, with the cgroup filesystem at `root`.
-    pub fn below(root: &Path, state_dir: &Path) -> Tree {
+    pub fn below(root: &Path, state_dir: &Path) -> CgroupTree {
         let node = state_dir.to_string_lossy().trim_start_matches('/').replace('/', "_");
-        Tree { root: root.into(), origin: Origin::load(state_dir), node: Path::new("ssi").join(node) }
+        CgroupTree {
+            root: root.into(),
+            origin: StartCgroups::load(state_dir),
+            node: Path::new("ssi").join(node),
+        }
     }
 
     /// The top directory for a controller; `None` if it is unavailable.
@@ -86,7 +93,7 @@ impl Tree {
         Some(self.origin.exclusive(&top).unwrap_or_else(|| self.origin.group(&top, "")).join(&self.node))
     }
 
-    /// The version 2 group of the processes with limits, if it is not below [`Tree::freezable`].
+    /// The version 2 group of the processes with limits, if it is not below [`CgroupTree::freezable`].
     pub(crate) fn detached(&self) -> Option<PathBuf> {
         let group = self.root.join(&self.node);
         let is_detached = self.root.join("cgroup.controllers").exists()
@@ -137,7 +144,7 @@ impl Tree {
 
 /// The limits of a process's command, from the text of its `/proc/PID/cgroup` and the cgroup files in `root`; `None` if it has
 /// none.
-pub fn allowance_in(root: &Path, text: &str) -> Option<Allowance> {
+pub fn limits_in(root: &Path, text: &str) -> Option<CgroupLimits> {
     let mut found = None;
     for line in text.lines() {
         let Some((controllers, path)) = line.split_once(':').and_then(|(_, rest)| rest.split_once(':'))
@@ -146,7 +153,7 @@ pub fn allowance_in(root: &Path, text: &str) -> Option<Allowance> {
         };
         let path = path.trim_start_matches('/');
         let Some(command) = command_in(path) else { continue };
-        let allowance = found.get_or_insert(Allowance { command, ..Allowance::default() });
+        let cgroup_limits = found.get_or_insert(CgroupLimits { command, ..CgroupLimits::default() });
         let tops = match controllers {
             "" => vec![root.to_path_buf(), root.join("unified")],
             names => names.split(',').map(|name| root.join(name)).collect(),
@@ -157,20 +164,20 @@ pub fn allowance_in(root: &Path, text: &str) -> Option<Allowance> {
                 text.split_ascii_whitespace().map_while(|word| word.parse().ok()).collect()
             };
             if let [bytes] = numbers("memory.max")[..] {
-                allowance.memory = bytes;
+                cgroup_limits.memory = bytes;
             } else if let [bytes] = numbers("memory.limit_in_bytes")[..] {
-                allowance.memory = bytes;
+                cgroup_limits.memory = bytes;
             }
             let of_version_1 = [numbers("cpu.cfs_quota_us"), numbers("cpu.cfs_period_us")].concat();
             for both in [numbers("cpu.max"), of_version_1] {
                 if let [quota, period] = both[..]
                     && period > 0
                 {
-                    allowance.cpu_permille = u32::try_from(quota * 1_000 / period).unwrap_or(u32::MAX);
+                    cgroup_limits.cpu_permille = u32::try_from(quota * 1_000 / period).unwrap_or(u32::MAX);
                 }
             }
             if let [processes] = numbers("pids.max")[..] {
-                allowance.processes = u32::try_from(processes).unwrap_or(u32::MAX);
+                cgroup_limits.processes = u32::try_from(processes).unwrap_or(u32::MAX);
             }
         }
     }
@@ -186,7 +193,7 @@ fn command_in(path: &str) -> Option<u64> {
 
 /// Removes what is left of a node that has ended: all its processes are gone.
 pub fn sweep(state_dir: &Path) {
-    for top in Tree::of(state_dir).tops() {
+    for top in CgroupTree::of(state_dir).tops() {
         for user in directories(&top) {
             let commands = directories(&user);
             remove_empty(&commands.iter().map(PathBuf::as_path).collect::<Vec<_>>());
@@ -227,17 +234,17 @@ mod bounds_tests {
             fs::write(path, text).unwrap();
         };
         let group = "ssi/tmp_node1/7/00000000000000ab";
-        let bounds = |text: &str| allowance_in(root.path(), text);
+        let bounds = |text: &str| limits_in(root.path(), text);
         assert_eq!(bounds("0::/\n"), None);
         assert_eq!(bounds("8:pids:/ssi/tmp_node1/7/others\n0::/ssi/tmp_node1\n"), None);
         write(&format!("memory/{group}/memory.limit_in_bytes"), "4096\n");
         write(&format!("cpu/{group}/cpu.cfs_quota_us"), "150000\n");
         write(&format!("cpu/{group}/cpu.cfs_period_us"), "100000\n");
-        let wanted = Allowance { memory: 4_096, cpu_permille: 1_500, processes: 0, command: 0xab };
+        let wanted = CgroupLimits { memory: 4_096, cpu_permille: 1_500, processes: 0, command: 0xab };
         assert_eq!(bounds(&format!("9:cpu,cpuacct:/{group}\n3:memory:/{group}\n0::/\n")), Some(wanted));
         write(&format!("{group}/cpu.max"), "max 100000\n");
         write(&format!("{group}/pids.max"), "9\n");
-        let wanted = Allowance { processes: 9, command: 0xab, ..Allowance::default() };
+        let wanted = CgroupLimits { processes: 9, command: 0xab, ..CgroupLimits::default() };
         assert_eq!(bounds(&format!("0::/{group}\n")), Some(wanted));
     }
 }
@@ -252,7 +259,7 @@ mod tests {
         let control = root.path().join("cgroup.subtree_control");
         fs::write(root.path().join("cgroup.controllers"), "memory pids").unwrap();
         fs::write(&control, "pids").unwrap();
-        let tree = Tree::below(root.path(), Path::new("/a/b"));
+        let tree = CgroupTree::below(root.path(), Path::new("/a/b"));
         let group = tree.user("memory", 7).unwrap();
         assert_eq!(group, root.path().join("ssi/a_b/7"));
         tree.make("pids", &group).unwrap();
@@ -270,7 +277,10 @@ mod tests {
         fs::create_dir_all(root.join("pids/job")).unwrap();
         fs::write(root.join("pids/tasks"), "").unwrap();
         fs::write(root.join("cgroup.controllers"), "memory").unwrap();
-        let tree = |text: &str| Tree { origin: Origin(text.into()), ..Tree::below(root, Path::new("/a")) };
+        let tree = |text: &str| CgroupTree {
+            origin: StartCgroups(text.into()),
+            ..CgroupTree::below(root, Path::new("/a"))
+        };
 
         let alone = tree("1:pids:/job\n0::/unit/ssi-node\n");
         assert_eq!(alone.users("pids").unwrap(), root.join("pids/job/ssi/a"));
@@ -288,7 +298,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("pids")).unwrap();
         fs::write(root.path().join("pids/tasks"), "").unwrap();
-        let tree = Tree::below(root.path(), Path::new("/a/b"));
+        let tree = CgroupTree::below(root.path(), Path::new("/a/b"));
         let user = tree.user("pids", 7).unwrap();
         tree.make("pids", &user.join("one")).unwrap();
         tree.make("pids", &user.join("two")).unwrap();

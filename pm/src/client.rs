@@ -14,48 +14,51 @@
 //! Invariant: no byte of a stream is lost or duplicated, whatever happens to the connection within the grace period. Each
 //! stream's window bounds its unacknowledged data.
 
-mod begun;
 mod connection;
-mod ending;
 mod error;
-mod everywhere;
+mod event;
 mod files;
 mod foreground;
-mod front;
-mod here;
 mod image;
+mod inherit;
 mod input;
 mod inputs;
+mod io_setup;
 mod keys;
 mod line_feed;
 mod lines;
-mod news;
-mod outlet;
+mod outcome;
+mod output_queue;
 mod outputs;
 mod returning;
+mod rexec;
+mod run_all;
 mod session;
 mod signals;
-mod stand_in;
+mod suspension;
 mod tasks;
 mod terminal;
 mod watch;
 
-pub use begun::Begun;
-pub use ending::{Ending, signal_text};
 pub use error::Error;
-pub use everywhere::{Everywhere, everywhere};
+pub use event::{TaskEvent, TaskEventKind};
 pub(crate) use files::open_files;
-pub use foreground::{Foreground, foreground};
-pub use here::{environment, stdio_here};
+pub use foreground::{ForegroundOptions, foreground};
 pub(crate) use image::processor;
-pub use image::{Parcel, Still};
-pub use input::Input;
+pub use image::{ImageSender, PausedProcess};
+pub use inherit::{environment, stdio_here};
+pub use input::InputSource;
 pub use lines::{LINE_BYTES_MAX, LineMux};
-pub use news::{News, TaskEvent};
-pub use outlet::{Credit, Outlet};
+pub use outcome::{TaskOutcome, signal_text};
+pub use output_queue::{Credit, OutputQueue};
 pub use outputs::Outputs;
+pub use rexec::RexecTask;
+pub use run_all::{RunAllOptions, run_on_all};
 pub use session::Session;
 pub use signals::Signals;
 pub use tasks::Tasks;
 pub use terminal::{RawMode, in_foreground};
-pub use watch::Watch;
+pub use watch::PollEntry;
+
+#[doc(hidden)]
+pub use crate::compat::client::*;

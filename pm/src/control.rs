@@ -14,55 +14,58 @@
 
 pub mod caller;
 pub mod event;
-pub mod lane;
 pub mod limits;
+pub mod location_directory;
 pub mod nodes;
-pub mod origin;
+pub mod ordered_channel;
 pub mod routes;
 pub mod streams;
 
-mod accounts;
+mod accounting;
 mod attach;
-mod calls;
-mod errand;
+mod disconnect;
+mod exit_watch;
+mod forward;
 mod frames;
 mod groups;
 mod home;
-mod leaving;
+mod init_link;
+mod location_reports;
 pub(crate) mod migration;
-mod news;
-mod orders;
+mod node_requests;
 mod outbox;
 #[cfg(test)]
 mod ownership_tests;
 mod reserve;
-mod rolls;
+mod rpc;
 mod runner;
+mod runner_events;
+mod runtime;
 mod session;
 mod shadow;
-mod shell;
 #[cfg(test)]
 mod simulation;
-mod supervisor;
 mod usage;
-mod watch;
 
-pub(crate) use errand::UNKNOWN;
 pub use event::{ClientId, CoreConfig, Effect, Event};
+pub(crate) use forward::UNKNOWN;
 pub use outbox::Outbox;
-pub(crate) use shell::Shared;
-pub use shell::{Config, Error, Handle, Pm};
+pub(crate) use runtime::Shared;
+pub use runtime::{Config, Error, Handle, Pm};
+
+#[doc(hidden)]
+pub use crate::compat::control::*;
 
 use crate::wire::init::ToInit;
-use crate::wire::kin::Parting;
-use crate::wire::peer::{Answer, Body, Command, Notice, Request};
+use crate::wire::peer::{PeerReply, Request, RequestBody, TaskCommand, TaskNotice};
+use crate::wire::placeholder::OrphanReason;
 use crate::wire::{Signal, TaskId, init};
 use base::{NodeId, Time};
-use lane::{Admission, Inlet, Lane, Track};
+use location_reports::LocationReports;
 use membership::View;
-use rolls::Rolls;
+use ordered_channel::{Admission, ChannelReceiver, OrderedChannel, TrafficClass};
 use routes::Routes;
-use runner::Hosted;
+use runner::HostedTask;
 use rustix::io::Errno;
 use session::{Session, SessionId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -70,24 +73,24 @@ use std::sync::Arc;
 
 /// The kinds of timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Due {
-    Lane(NodeId, Track),
+enum TimerKind {
+    Channel(NodeId, TrafficClass),
     Session(SessionId),
     Spawn(TaskId),
     Unclaimed(TaskId),
     Homes,
-    Rolls,
+    LocationReports,
 }
 
 /// A task that a runner reported and no client has claimed since this daemon started.
 #[derive(Clone, Copy, Debug)]
-struct Unclaimed {
+struct UnclaimedTask {
     node: NodeId,
     until: Time,
 }
 
 /// Identifies an ordered channel to another node.
-type LaneKey = (NodeId, Track);
+type ChannelKey = (NodeId, TrafficClass);
 /// The `request_id` of the barrier request, whose reply means that `ssi-init` has reported all its tasks.
 const FENCE: u64 = u64::MAX;
 
@@ -99,21 +102,21 @@ pub struct Core {
     routes: Routes,
     routes_version: u64,
     settled: bool,
-    rolls: Rolls,
+    location_reports: LocationReports,
     sessions: BTreeMap<SessionId, Session>,
     clients: BTreeMap<ClientId, SessionId>,
-    unclaimed: BTreeMap<TaskId, Unclaimed>,
+    unclaimed: BTreeMap<TaskId, UnclaimedTask>,
     /// Tasks whose shadows were gone before this daemon knew of the task.
-    widowed: BTreeMap<TaskId, Parting>,
+    lost_shadows: BTreeMap<TaskId, OrphanReason>,
     /// Shadows, by pid, whose tasks no client has claimed since this daemon's start.
     found_shadows: BTreeMap<TaskId, u32>,
-    hosted: BTreeMap<TaskId, Hosted>,
-    lanes: BTreeMap<LaneKey, Lane>,
-    lanes_used: u64,
-    inlets: BTreeMap<LaneKey, Inlet>,
-    dirty: BTreeSet<LaneKey>,
-    local: VecDeque<Body>,
-    due: BTreeSet<(Time, Due)>,
+    hosted: BTreeMap<TaskId, HostedTask>,
+    channels: BTreeMap<ChannelKey, OrderedChannel>,
+    channels_used: u64,
+    receivers: BTreeMap<ChannelKey, ChannelReceiver>,
+    dirty: BTreeSet<ChannelKey>,
+    local: VecDeque<RequestBody>,
+    due: BTreeSet<(Time, TimerKind)>,
     effects: Vec<Effect>,
 }
 
@@ -126,23 +129,23 @@ impl Core {
             routes: Routes::new(config.node, config.regions),
             routes_version: 0,
             settled: false,
-            rolls: Rolls::default(),
+            location_reports: LocationReports::default(),
             sessions: BTreeMap::new(),
             clients: BTreeMap::new(),
             unclaimed: BTreeMap::new(),
-            widowed: BTreeMap::new(),
+            lost_shadows: BTreeMap::new(),
             found_shadows: BTreeMap::new(),
             hosted: BTreeMap::new(),
-            lanes: BTreeMap::new(),
-            lanes_used: 0,
-            inlets: BTreeMap::new(),
+            channels: BTreeMap::new(),
+            channels_used: 0,
+            receivers: BTreeMap::new(),
             dirty: BTreeSet::new(),
             local: VecDeque::new(),
             due: BTreeSet::new(),
             effects: Vec::new(),
         };
-        let question = Signal { target: 1, privileged: true, ..Signal::default() };
-        let fence = ToInit { task: None, request_id: FENCE, request: Some(init::Request::Signal(question)) };
+        let request = Signal { target: 1, privileged: true, ..Signal::default() };
+        let fence = ToInit { task: None, request_id: FENCE, request: Some(init::Request::Signal(request)) };
         (core, vec![Effect::Init(fence)])
     }
 
@@ -150,9 +153,9 @@ impl Core {
     pub fn handle(&mut self, now: Time, event: Event) -> Vec<Effect> {
         self.now = self.now.max(now);
         self.dispatch(event);
-        self.settle_local();
+        self.drain_local();
         self.fire_due();
-        self.pump_lanes();
+        self.pump_channels();
         std::mem::take(&mut self.effects)
     }
 
@@ -173,7 +176,7 @@ impl Core {
 
     /// True once the local processes and this node's remote pids are known, or the wait for other nodes' reports has timed out.
     pub fn knows_processes(&self) -> bool {
-        self.rolls.knows()
+        self.location_reports.knows()
     }
 
     /// Tasks of sessions of this node, and tasks that run here: for status displays and tests.
@@ -196,30 +199,34 @@ impl Core {
             Event::Peer { from, request } => self.take_request(from, request),
             Event::Tick => {}
             Event::Kin { pid, here } => {
-                let changed = if here { self.routes.kin.insert(pid) } else { self.routes.kin.remove(&pid) };
+                let changed = if here {
+                    self.routes.placeholders.insert(pid)
+                } else {
+                    self.routes.placeholders.remove(&pid)
+                };
                 self.routes_version += u64::from(changed);
             }
             Event::Groups(groups) => self.take_groups(groups),
             Event::FindRunner(task) => self.find_runner(task),
             Event::Reserved => self.reserved(),
-            Event::Answered { from, track, ticket, errno } => {
-                if let Some(lane) = self.lanes.get_mut(&(from, track)) {
-                    if lane.answered(self.now, ticket, errno) {
+            Event::Answered { from, track: class, ticket, errno } => {
+                if let Some(channel) = self.channels.get_mut(&(from, class)) {
+                    if channel.answered(self.now, ticket, errno) {
                         tracing::warn!(
                             "{from} runs an earlier version: unsupported messages are not sent to it"
                         );
                     }
-                    self.dirty.insert((from, track));
+                    self.dirty.insert((from, class));
                 }
             }
-            Event::CallFailed { from, track, ticket } => {
-                if let Some(lane) = self.lanes.get_mut(&(from, track)) {
-                    lane.failed(self.now, ticket);
-                    self.dirty.insert((from, track));
+            Event::CallFailed { from, track: class, ticket } => {
+                if let Some(channel) = self.channels.get_mut(&(from, class)) {
+                    channel.failed(self.now, ticket);
+                    self.dirty.insert((from, class));
                 }
             }
             // A client's Resume must find every task that ssi-init still has.
-            event if !self.rolls.is_open() => self.rolls.hold_event(event),
+            event if !self.location_reports.is_open() => self.location_reports.hold_event(event),
             Event::ClientOpened { client, hello, credentials, pid, confined } => {
                 self.open_client(client, &hello, credentials, pid, confined);
             }
@@ -233,104 +240,108 @@ impl Core {
     fn settled(&mut self) {
         self.settled = true;
         // Wait for the grace period: the first membership view may predate the restart.
-        self.due.insert((self.now + home::GRACE, Due::Homes));
-        self.await_rolls();
+        self.due.insert((self.now + home::GRACE, TimerKind::Homes));
+        self.await_reports();
     }
 
     fn take_request(&mut self, from: NodeId, request: Request) {
-        let track = request.body.as_ref().map_or(Track::Control, Track::of);
+        let class = request.body.as_ref().map_or(TrafficClass::Control, TrafficClass::of);
         // A node that is not alive in our membership view may retry later.
         let ready = self.settled && self.routes.nodes.is_alive(from);
         let errno = match (ready, request.body) {
             (false, _) => Errno::AGAIN.raw_os_error() as u32,
             (true, None) => Errno::INVAL.raw_os_error() as u32,
             (true, Some(body)) => {
-                let inlet = self.inlets.entry((from, track)).or_default();
+                let inlet = self.receivers.entry((from, class)).or_default();
                 match inlet.admit(request.lane, request.sequence) {
                     Admission::Answer(errno) => errno,
                     Admission::Next => {
-                        self.carry_out(from, body);
+                        self.execute(from, body);
                         0
                     }
                 }
             }
         };
-        self.effects.push(Effect::Answer(Answer { errno, ..Answer::default() }));
+        self.effects.push(Effect::Answer(PeerReply { errno, ..PeerReply::default() }));
     }
 
-    fn carry_out(&mut self, from: NodeId, body: Body) {
+    fn execute(&mut self, from: NodeId, body: RequestBody) {
         match body {
-            Body::Spawn(_) | Body::Command(_) if !self.rolls.is_open() => self.rolls.hold_order(from, body),
-            Body::Spawn(many) => self.host(from, many),
-            Body::Command(Command { task: Some(task), order: Some(order) }) if task.home == from.0 => {
-                self.obey(task, order);
+            RequestBody::Spawn(_) | RequestBody::Command(_) if !self.location_reports.is_open() => {
+                self.location_reports.hold_order(from, body)
             }
-            Body::Notice(Notice { task: Some(task), news: Some(news) })
+            RequestBody::Spawn(many) => self.host(from, many),
+            RequestBody::Command(TaskCommand { task: Some(task), order: Some(order) })
+                if task.home == from.0 =>
+            {
+                self.execute_task_op(task, order);
+            }
+            RequestBody::Notice(TaskNotice { task: Some(task), news: Some(event) })
                 if task.home == self.config.node.0 =>
             {
-                self.hear(from, task, news);
+                self.handle_runner_event(from, task, event);
             }
-            Body::Greet(()) => {
-                self.routes.books.forget_struck(from);
-                self.tell_again_as_home(from);
+            RequestBody::Greet(()) => {
+                self.routes.directory.forget_struck(from);
+                self.resend_to_runner(from);
                 self.announce_all(from);
-                self.tell_rolls_again(from);
+                self.resend_reports(from);
             }
-            Body::Roll(roll) => self.take_roll(from, &roll),
-            Body::Moved(moved) => self.take_moved(from, &moved),
+            RequestBody::Roll(report) => self.take_location_report(from, &report),
+            RequestBody::Moved(moved) => self.take_location_update(from, &moved),
             // Other requests are unordered ones, which the runtime handles, or invalid ones, which are ignored.
             _ => {}
         }
     }
 
     /// Sends `body` to `node`, which may be this one.
-    fn post(&mut self, node: NodeId, body: Body) {
-        let track = Track::of(&body);
+    fn post(&mut self, node: NodeId, body: RequestBody) {
+        let class = TrafficClass::of(&body);
         if node == self.config.node {
             self.local.push_back(body);
         } else if self.routes.nodes.is_alive(node) {
-            self.lane(node, track).push(body);
-            self.dirty.insert((node, track));
+            self.channel(node, class).push(body);
+            self.dirty.insert((node, class));
         }
     }
 
     /// As `post` for non-urgent messages, which are batched or sent with the next urgent one.
-    fn post_by_and_by(&mut self, node: NodeId, body: Body) {
-        let track = Track::of(&body);
+    fn post_lazily(&mut self, node: NodeId, body: RequestBody) {
+        let class = TrafficClass::of(&body);
         if node == self.config.node || !self.routes.nodes.is_alive(node) {
             return self.post(node, body);
         }
-        self.lane(node, track).push(body);
-        let round = limits::BY_AND_BY.as_nanos() as u64;
-        self.due.insert((Time((self.now.0 / round + 1) * round), Due::Lane(node, track)));
+        self.channel(node, class).push(body);
+        let round = limits::LAZY_SEND_INTERVAL.as_nanos() as u64;
+        self.due.insert((Time((self.now.0 / round + 1) * round), TimerKind::Channel(node, class)));
     }
 
-    fn lane(&mut self, node: NodeId, track: Track) -> &mut Lane {
-        let (life, used) = (self.config.life, &mut self.lanes_used);
-        self.lanes.entry((node, track)).or_insert_with(|| {
+    fn channel(&mut self, node: NodeId, class: TrafficClass) -> &mut OrderedChannel {
+        let (incarnation, used) = (self.config.life, &mut self.channels_used);
+        self.channels.entry((node, class)).or_insert_with(|| {
             // A channel that restarts its numbering takes the next id, so initial ids are spaced apart.
             *used += 1;
-            Lane::new(life + (*used << 16))
+            OrderedChannel::new(incarnation + (*used << 16))
         })
     }
 
-    fn settle_local(&mut self) {
+    fn drain_local(&mut self) {
         while let Some(body) = self.local.pop_front() {
-            self.carry_out(self.config.node, body);
+            self.execute(self.config.node, body);
         }
     }
 
-    fn pump_lanes(&mut self) {
+    fn pump_channels(&mut self) {
         for key in std::mem::take(&mut self.dirty) {
-            let Some(lane) = self.lanes.get_mut(&key) else { continue };
-            while let Some((ticket, body)) = lane.poll(self.now) {
+            let Some(channel) = self.channels.get_mut(&key) else { continue };
+            while let Some((ticket, body)) = channel.poll(self.now) {
                 let request = Request { body: Some(body), lane: ticket.lane, sequence: ticket.sequence };
                 self.effects.push(Effect::Call { to: key.0, track: key.1, ticket, request });
             }
-            if let Some(at) = lane.retry_at() {
-                self.due.insert((at, Due::Lane(key.0, key.1)));
+            if let Some(at) = channel.retry_at() {
+                self.due.insert((at, TimerKind::Channel(key.0, key.1)));
             }
-            if key.1 == Track::Data && lane.bytes() < limits::LANE_QUEUE_BYTES_MAX / 2 {
+            if key.1 == TrafficClass::Data && channel.bytes() < limits::CHANNEL_QUEUE_BYTES_MAX / 2 {
                 self.catch_up(key.0);
             }
         }
@@ -343,46 +354,46 @@ impl Core {
             }
             self.due.pop_first();
             match due {
-                Due::Lane(node, track) => {
-                    self.dirty.insert((node, track));
+                TimerKind::Channel(node, class) => {
+                    self.dirty.insert((node, class));
                 }
-                Due::Session(number) => self.session_due(number),
-                Due::Spawn(task) => self.spawn_due(task),
-                Due::Unclaimed(task) => self.unclaimed_due(task),
-                Due::Homes => {
+                TimerKind::Session(number) => self.session_due(number),
+                TimerKind::Spawn(task) => self.spawn_due(task),
+                TimerKind::Unclaimed(task) => self.unclaimed_due(task),
+                TimerKind::Homes => {
                     self.drop_dead_homes();
                     self.lose_found(|core, runner| !core.routes.nodes.is_alive(runner));
                 }
-                Due::Rolls => self.open_with_what_is_known(),
+                TimerKind::LocationReports => self.open_with_what_is_known(),
             }
-            self.settle_local();
+            self.drain_local();
         }
     }
 
     fn take_view(&mut self, view: &Arc<View>) {
         let (here, changes) = (self.config.node, self.routes.nodes.update(view));
         for node in changes.ended.into_iter().filter(|node| *node != here) {
-            for track in [Track::Control, Track::Data] {
-                self.lanes.remove(&(node, track));
-                self.inlets.remove(&(node, track));
+            for class in [TrafficClass::Control, TrafficClass::Data] {
+                self.channels.remove(&(node, class));
+                self.receivers.remove(&(node, class));
             }
-            self.routes.books.lose_node(node);
-            self.rolls.lose_node(node);
+            self.routes.directory.lose_node(node);
+            self.location_reports.lose_node(node);
             self.lose_node(node);
             self.drop_home(node);
         }
         self.routes.close_others();
         for node in changes.arrived.into_iter().filter(|node| *node != here) {
-            self.post(node, Body::Greet(()));
+            self.post(node, RequestBody::Greet(()));
         }
         if self.settled {
-            self.tell_rolls();
+            self.send_reports();
             self.open();
         }
         self.routes_version += 1;
     }
 
-    fn order_init(&mut self, task: TaskId, request: init::Request) {
+    fn send_to_init(&mut self, task: TaskId, request: init::Request) {
         self.effects.push(Effect::Init(ToInit { task: Some(task), request_id: 0, request: Some(request) }));
     }
 }

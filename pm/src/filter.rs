@@ -18,6 +18,9 @@ use crate::wire::call::{IOPRIO_WHO_USER, PRIO_USER};
 use base::regions::PID_LIMIT;
 use base::{NodeId, PidRegions};
 
+#[doc(hidden)]
+pub use crate::compat::filter::*;
+
 /// One classic BPF instruction (`struct sock_filter`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Instruction {
@@ -57,7 +60,7 @@ const X32_BIT: u32 = 0x4000_0000;
 
 /// What decides whether a call is trapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum TrapCondition {
     /// As for kill(2): the target is a remote pid, a group or all processes. The last two may have members on any node.
     Kill,
     /// This argument is a pid in another node's range. Negative values never are.
@@ -80,53 +83,56 @@ pub enum Question {
     AnybodyOrUser(i32),
 }
 
-impl Question {
+impl TrapCondition {
     /// The condition to which this one's block may jump.
-    fn rest(self) -> Option<Question> {
+    fn rest(self) -> Option<TrapCondition> {
         match self {
-            Question::EitherForeign => Some(Question::Foreign(1)),
-            Question::Processors => Some(Question::Anybody(0)),
-            Question::Attach | Question::AnybodyOrUser(_) => Some(Question::Anybody(1)),
-            Question::Kill | Question::Foreign(_) | Question::Descriptor | Question::Anybody(_) => None,
+            TrapCondition::EitherForeign => Some(TrapCondition::Foreign(1)),
+            TrapCondition::Processors => Some(TrapCondition::Anybody(0)),
+            TrapCondition::Attach | TrapCondition::AnybodyOrUser(_) => Some(TrapCondition::Anybody(1)),
+            TrapCondition::Kill
+            | TrapCondition::Foreign(_)
+            | TrapCondition::Descriptor
+            | TrapCondition::Anybody(_) => None,
         }
     }
 }
 
 /// A system call number and its trap condition.
-pub type Watched = (libc::c_long, Question);
+pub type TrapRule = (libc::c_long, TrapCondition);
 
 /// Every system call that the filter examines.
-pub const CALLS: [Watched; 30] = [
-    (libc::SYS_kill, Question::Kill),
-    (libc::SYS_tkill, Question::Foreign(0)),
-    (libc::SYS_tgkill, Question::EitherForeign),
-    (libc::SYS_rt_sigqueueinfo, Question::Foreign(0)),
-    (libc::SYS_rt_tgsigqueueinfo, Question::EitherForeign),
-    (libc::SYS_getpgid, Question::Anybody(0)),
-    (libc::SYS_getsid, Question::Anybody(0)),
-    (libc::SYS_pidfd_open, Question::Foreign(0)),
-    (libc::SYS_pidfd_send_signal, Question::Descriptor),
-    (libc::SYS_process_vm_readv, Question::Foreign(0)),
-    (libc::SYS_process_vm_writev, Question::Foreign(0)),
-    (libc::SYS_migrate_pages, Question::Foreign(0)),
-    (libc::SYS_move_pages, Question::Foreign(0)),
-    (libc::SYS_perf_event_open, Question::Foreign(1)),
-    (libc::SYS_kcmp, Question::EitherForeign),
-    (libc::SYS_ptrace, Question::Attach),
-    (libc::SYS_sched_getaffinity, Question::Processors),
-    (libc::SYS_sched_setaffinity, Question::Anybody(0)),
-    (libc::SYS_sched_getscheduler, Question::Anybody(0)),
-    (libc::SYS_sched_setscheduler, Question::Anybody(0)),
-    (libc::SYS_sched_getparam, Question::Anybody(0)),
-    (libc::SYS_sched_setparam, Question::Anybody(0)),
-    (libc::SYS_sched_getattr, Question::Anybody(0)),
-    (libc::SYS_sched_setattr, Question::Anybody(0)),
-    (libc::SYS_sched_rr_get_interval, Question::Anybody(0)),
-    (libc::SYS_prlimit64, Question::Anybody(0)),
-    (libc::SYS_getpriority, Question::AnybodyOrUser(PRIO_USER)),
-    (libc::SYS_setpriority, Question::AnybodyOrUser(PRIO_USER)),
-    (libc::SYS_ioprio_get, Question::AnybodyOrUser(IOPRIO_WHO_USER)),
-    (libc::SYS_ioprio_set, Question::AnybodyOrUser(IOPRIO_WHO_USER)),
+pub const CALLS: [TrapRule; 30] = [
+    (libc::SYS_kill, TrapCondition::Kill),
+    (libc::SYS_tkill, TrapCondition::Foreign(0)),
+    (libc::SYS_tgkill, TrapCondition::EitherForeign),
+    (libc::SYS_rt_sigqueueinfo, TrapCondition::Foreign(0)),
+    (libc::SYS_rt_tgsigqueueinfo, TrapCondition::EitherForeign),
+    (libc::SYS_getpgid, TrapCondition::Anybody(0)),
+    (libc::SYS_getsid, TrapCondition::Anybody(0)),
+    (libc::SYS_pidfd_open, TrapCondition::Foreign(0)),
+    (libc::SYS_pidfd_send_signal, TrapCondition::Descriptor),
+    (libc::SYS_process_vm_readv, TrapCondition::Foreign(0)),
+    (libc::SYS_process_vm_writev, TrapCondition::Foreign(0)),
+    (libc::SYS_migrate_pages, TrapCondition::Foreign(0)),
+    (libc::SYS_move_pages, TrapCondition::Foreign(0)),
+    (libc::SYS_perf_event_open, TrapCondition::Foreign(1)),
+    (libc::SYS_kcmp, TrapCondition::EitherForeign),
+    (libc::SYS_ptrace, TrapCondition::Attach),
+    (libc::SYS_sched_getaffinity, TrapCondition::Processors),
+    (libc::SYS_sched_setaffinity, TrapCondition::Anybody(0)),
+    (libc::SYS_sched_getscheduler, TrapCondition::Anybody(0)),
+    (libc::SYS_sched_setscheduler, TrapCondition::Anybody(0)),
+    (libc::SYS_sched_getparam, TrapCondition::Anybody(0)),
+    (libc::SYS_sched_setparam, TrapCondition::Anybody(0)),
+    (libc::SYS_sched_getattr, TrapCondition::Anybody(0)),
+    (libc::SYS_sched_setattr, TrapCondition::Anybody(0)),
+    (libc::SYS_sched_rr_get_interval, TrapCondition::Anybody(0)),
+    (libc::SYS_prlimit64, TrapCondition::Anybody(0)),
+    (libc::SYS_getpriority, TrapCondition::AnybodyOrUser(PRIO_USER)),
+    (libc::SYS_setpriority, TrapCondition::AnybodyOrUser(PRIO_USER)),
+    (libc::SYS_ioprio_get, TrapCondition::AnybodyOrUser(IOPRIO_WHO_USER)),
+    (libc::SYS_ioprio_set, TrapCondition::AnybodyOrUser(IOPRIO_WHO_USER)),
 ];
 
 /// The size of a `cpu_set_t`: 1,024 processors.
@@ -138,116 +144,145 @@ const TRACING: [u32; 2] = [libc::PTRACE_ATTACH, libc::PTRACE_SEIZE];
 /// argument at most for flags that must be 0. Any other process that sets it sees only the local node, with its own permissions.
 pub const NATIVE: u32 = 0x5353_494e;
 /// The index of the argument that holds `NATIVE`.
-pub const NATIVE_PLACE: u32 = 5;
+pub const NATIVE_ARGUMENT: u32 = 5;
 
 /// Where a jump goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum To {
+enum JumpTarget {
     Next,
     Allow,
     Notify,
     /// The block that tests this condition.
-    Ask(Question),
+    Test(TrapCondition),
 }
 
 /// A program whose jumps are not resolved yet; they all go forward.
 #[derive(Debug, Default)]
-struct Draft {
-    steps: Vec<(Instruction, To, To)>,
-    blocks: Vec<(Question, usize)>,
+struct ProgramBuilder {
+    steps: Vec<(Instruction, JumpTarget, JumpTarget)>,
+    blocks: Vec<(TrapCondition, usize)>,
 }
 
-impl Draft {
+impl ProgramBuilder {
     fn plain(&mut self, code: u16, operand: u32) {
-        self.steps.push((Instruction { code, when_true: 0, when_false: 0, operand }, To::Next, To::Next));
+        self.steps.push((
+            Instruction { code, when_true: 0, when_false: 0, operand },
+            JumpTarget::Next,
+            JumpTarget::Next,
+        ));
     }
 
-    fn jump(&mut self, code: u16, operand: u32, when_true: To, when_false: To) {
+    fn jump(&mut self, code: u16, operand: u32, when_true: JumpTarget, when_false: JumpTarget) {
         self.steps.push((Instruction { code, when_true: 0, when_false: 0, operand }, when_true, when_false));
     }
 
     /// Emits the block that tests a condition.
-    fn ask(&mut self, question: Question, regions: PidRegions, node: NodeId) {
-        self.blocks.push((question, self.steps.len()));
-        match question {
-            Question::Kill => {
+    fn emit_condition(&mut self, request: TrapCondition, regions: PidRegions, node: NodeId) {
+        self.blocks.push((request, self.steps.len()));
+        match request {
+            TrapCondition::Kill => {
                 self.plain(LOAD, argument(0));
-                self.jump(JUMP_EQUAL, 0, To::Notify, To::Next);
+                self.jump(JUMP_EQUAL, 0, JumpTarget::Notify, JumpTarget::Next);
                 // A negative number is a group, or all processes.
-                self.jump(JUMP_GREATER_EQUAL, PID_LIMIT.wrapping_neg() + 1, To::Notify, To::Next);
-                self.foreign(regions, node, To::Allow);
+                self.jump(
+                    JUMP_GREATER_EQUAL,
+                    PID_LIMIT.wrapping_neg() + 1,
+                    JumpTarget::Notify,
+                    JumpTarget::Next,
+                );
+                self.foreign(regions, node, JumpTarget::Allow);
             }
-            Question::Foreign(n) => {
+            TrapCondition::Foreign(n) => {
                 self.plain(LOAD, argument(n));
-                self.foreign(regions, node, To::Allow);
+                self.foreign(regions, node, JumpTarget::Allow);
             }
-            Question::EitherForeign => {
+            TrapCondition::EitherForeign => {
                 self.plain(LOAD, argument(0));
-                self.foreign(regions, node, To::Ask(Question::Foreign(1)));
+                self.foreign(regions, node, JumpTarget::Test(TrapCondition::Foreign(1)));
             }
-            Question::Attach => {
+            TrapCondition::Attach => {
                 self.plain(LOAD, argument(0));
-                self.jump(JUMP_EQUAL, TRACING[0], To::Ask(Question::Anybody(1)), To::Next);
-                self.jump(JUMP_EQUAL, TRACING[1], To::Ask(Question::Anybody(1)), To::Allow);
+                self.jump(
+                    JUMP_EQUAL,
+                    TRACING[0],
+                    JumpTarget::Test(TrapCondition::Anybody(1)),
+                    JumpTarget::Next,
+                );
+                self.jump(
+                    JUMP_EQUAL,
+                    TRACING[1],
+                    JumpTarget::Test(TrapCondition::Anybody(1)),
+                    JumpTarget::Allow,
+                );
             }
-            Question::Descriptor => {
+            TrapCondition::Descriptor => {
                 self.plain(LOAD, argument(0));
-                self.jump(JUMP_GREATER_EQUAL, 1 << 31, To::Allow, To::Notify);
+                self.jump(JUMP_GREATER_EQUAL, 1 << 31, JumpTarget::Allow, JumpTarget::Notify);
             }
-            Question::Anybody(n) => {
+            TrapCondition::Anybody(n) => {
                 self.plain(LOAD, argument(n));
-                self.jump(JUMP_EQUAL, 0, To::Allow, To::Next);
-                self.jump(JUMP_GREATER_EQUAL, PID_LIMIT, To::Allow, To::Notify);
+                self.jump(JUMP_EQUAL, 0, JumpTarget::Allow, JumpTarget::Next);
+                self.jump(JUMP_GREATER_EQUAL, PID_LIMIT, JumpTarget::Allow, JumpTarget::Notify);
             }
-            Question::Processors => {
+            TrapCondition::Processors => {
                 self.plain(LOAD, argument(1));
-                let others = To::Ask(Question::Foreign(0));
-                self.jump(JUMP_GREATER_EQUAL, CPU_SET_BYTES, To::Ask(Question::Anybody(0)), others);
+                let others = JumpTarget::Test(TrapCondition::Foreign(0));
+                self.jump(
+                    JUMP_GREATER_EQUAL,
+                    CPU_SET_BYTES,
+                    JumpTarget::Test(TrapCondition::Anybody(0)),
+                    others,
+                );
             }
-            Question::AnybodyOrUser(user) => {
+            TrapCondition::AnybodyOrUser(user) => {
                 self.plain(LOAD, argument(0));
                 let user = user.cast_unsigned();
-                self.jump(JUMP_EQUAL, user, To::Notify, To::Next);
-                self.jump(JUMP_EQUAL, user - 1, To::Next, To::Ask(Question::Anybody(1)));
+                self.jump(JUMP_EQUAL, user, JumpTarget::Notify, JumpTarget::Next);
+                self.jump(
+                    JUMP_EQUAL,
+                    user - 1,
+                    JumpTarget::Next,
+                    JumpTarget::Test(TrapCondition::Anybody(1)),
+                );
                 self.plain(LOAD, argument(1));
-                self.jump(JUMP_GREATER_EQUAL, PID_LIMIT, To::Allow, To::Notify);
+                self.jump(JUMP_GREATER_EQUAL, PID_LIMIT, JumpTarget::Allow, JumpTarget::Notify);
             }
         }
     }
 
     /// To `Notify` if the id that was loaded is another node's, else to `otherwise`.
-    fn foreign(&mut self, regions: PidRegions, node: NodeId, otherwise: To) {
+    fn foreign(&mut self, regions: PidRegions, node: NodeId, otherwise: JumpTarget) {
         let home = regions.home(node);
-        self.jump(JUMP_GREATER_EQUAL, PID_LIMIT, otherwise, To::Next);
-        self.jump(JUMP_GREATER_EQUAL, home.end, To::Notify, To::Next);
-        self.jump(JUMP_GREATER_EQUAL, home.start, otherwise, To::Next);
-        self.jump(JUMP_GREATER_EQUAL, regions.node_local().end, To::Notify, otherwise);
+        self.jump(JUMP_GREATER_EQUAL, PID_LIMIT, otherwise, JumpTarget::Next);
+        self.jump(JUMP_GREATER_EQUAL, home.end, JumpTarget::Notify, JumpTarget::Next);
+        self.jump(JUMP_GREATER_EQUAL, home.start, otherwise, JumpTarget::Next);
+        self.jump(JUMP_GREATER_EQUAL, regions.node_local().end, JumpTarget::Notify, otherwise);
     }
 
     /// Appends the two verdicts and resolves the jumps.
     fn finish(mut self) -> Vec<Instruction> {
         let notify = self.steps.len();
-        self.plain(LOAD, argument(NATIVE_PLACE));
-        self.jump(JUMP_EQUAL, NATIVE, To::Allow, To::Next);
+        self.plain(LOAD, argument(NATIVE_ARGUMENT));
+        self.jump(JUMP_EQUAL, NATIVE, JumpTarget::Allow, JumpTarget::Next);
         self.plain(RETURN, NOTIFY);
         let allow = self.steps.len();
         self.plain(RETURN, ALLOW);
-        let distance = |from: usize, to: To| -> u8 {
+        let distance = |from: usize, to: JumpTarget| -> u8 {
             let place = match to {
-                To::Next => return 0,
-                To::Allow => allow,
-                To::Notify => notify,
-                To::Ask(question) => {
+                JumpTarget::Next => return 0,
+                JumpTarget::Allow => allow,
+                JumpTarget::Notify => notify,
+                JumpTarget::Test(request) => {
                     self.blocks
                         .iter()
-                        .find(|(asked, _)| *asked == question)
+                        .find(|(asked, _)| *asked == request)
                         .expect("every question is asked")
                         .1
                 }
             };
             u8::try_from(place - from - 1).expect("the program is short")
         };
-        let resolve = |(at, step): (usize, &(Instruction, To, To))| Instruction {
+        let resolve = |(at, step): (usize, &(Instruction, JumpTarget, JumpTarget))| Instruction {
             when_true: step.0.when_true + distance(at, step.1),
             when_false: step.0.when_false + distance(at, step.2),
             ..step.0
@@ -258,23 +293,23 @@ impl Draft {
 
 /// The program for a node whose home region is that of `node`.
 pub fn program(regions: PidRegions, node: NodeId) -> Vec<Instruction> {
-    let mut draft = Draft::default();
+    let mut draft = ProgramBuilder::default();
     draft.plain(LOAD, ARCH);
-    draft.jump(JUMP_EQUAL, NATIVE_ARCH, To::Next, To::Allow);
+    draft.jump(JUMP_EQUAL, NATIVE_ARCH, JumpTarget::Next, JumpTarget::Allow);
     draft.plain(LOAD, NR);
-    draft.jump(JUMP_GREATER_EQUAL, X32_BIT, To::Allow, To::Next);
+    draft.jump(JUMP_GREATER_EQUAL, X32_BIT, JumpTarget::Allow, JumpTarget::Next);
     let (last, others) = CALLS.split_last().expect("calls are looked at");
-    for (nr, question) in others {
-        draft.jump(JUMP_EQUAL, *nr as u32, To::Ask(*question), To::Next);
+    for (nr, request) in others {
+        draft.jump(JUMP_EQUAL, *nr as u32, JumpTarget::Test(*request), JumpTarget::Next);
     }
-    draft.jump(JUMP_EQUAL, last.0 as u32, To::Ask(last.1), To::Allow);
+    draft.jump(JUMP_EQUAL, last.0 as u32, JumpTarget::Test(last.1), JumpTarget::Allow);
     // BPF jumps only forward, so compound conditions come before the simple ones.
-    let mut questions = CALLS.map(|(_, question)| question).to_vec();
-    questions.extend(CALLS.iter().filter_map(|(_, question)| question.rest()));
-    questions.sort_by_key(|question| question.rest().is_none());
-    for question in questions {
-        if draft.blocks.iter().all(|(asked, _)| *asked != question) {
-            draft.ask(question, regions, node);
+    let mut questions = CALLS.map(|(_, request)| request).to_vec();
+    questions.extend(CALLS.iter().filter_map(|(_, request)| request.rest()));
+    questions.sort_by_key(|request| request.rest().is_none());
+    for request in questions {
+        if draft.blocks.iter().all(|(asked, _)| *asked != request) {
+            draft.emit_condition(request, regions, node);
         }
     }
     draft.finish()
@@ -341,8 +376,8 @@ mod tests {
 
     #[test]
     fn the_other_calls_trap_foreign_processes_only() {
-        for (nr, question) in CALLS {
-            let Question::Foreign(n) = question else { continue };
+        for (nr, request) in CALLS {
+            let TrapCondition::Foreign(n) = request else { continue };
             let trapped = |target| is_trapped_at(nr as u32, n, target);
             assert!(trapped(16_384) && trapped(60_000), "{nr}");
             assert!(!trapped(33_000) && !trapped(-16_384) && !trapped(5), "{nr}");

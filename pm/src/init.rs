@@ -10,34 +10,35 @@
 //!  keeper --spawn--> [new namespaces] main: bind the socket, enter the view, install the filter, serve
 //! ```
 
-mod answered;
+mod ancestry;
 mod arrival;
 mod cgroup;
 mod children;
 pub mod config;
 mod connection;
-mod cursor;
+mod credential_helper;
 mod departure;
-mod deputy;
 mod endpoint;
 pub mod error;
 mod flow;
-mod frame;
 mod freezer;
 mod heartbeat;
 mod job;
 mod keys;
 mod kill;
-mod kin;
 mod launch;
 mod lease;
 mod moves;
-mod numbers;
 mod orphan;
+mod pid_cursor;
+mod pidfd_proxies;
+mod placeholder;
+mod placeholders;
 mod poller;
 mod process;
-mod relatives;
+mod reply_cache;
 mod requests;
+mod reserved_pids;
 mod server;
 pub mod shadow;
 mod signals;
@@ -45,22 +46,21 @@ mod stream;
 mod task;
 mod terminal;
 mod tracer;
-mod watch;
 mod wide;
 
 pub use children::TASKS_MAX;
 pub use config::InitConfig;
 pub use error::Error;
-pub(crate) use kill::judge;
+pub(crate) use kill::check_permission;
 pub(crate) use process::{Procfs, Stat};
 
-use crate::sys::ledger::Ledger;
-use crate::view::{self, View, ViewConfig};
+use crate::sys::pending_calls::PendingCalls;
+use crate::view::{self, NodeView, ViewConfig};
 use crate::wire::Limit;
 use rustix::fs::Mode;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::process::Resource;
-use server::{Heirlooms, Server};
+use server::{RetainedFds, Server};
 use std::ffi::CString;
 use std::fs;
 use std::io;
@@ -131,17 +131,17 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     let _ = rustix::thread::set_name(c"ssi-init");
     // Tasks join this session, each with a group of its own: so SIGTSTP finds no orphaned group.
     let _ = rustix::process::setsid();
-    crate::sys::signal::supervise();
+    crate::sys::signal::reset_for_init();
     // Do this while /proc is still the host's. A failure only slows each task's start a little.
-    let _ = crate::sys::memory::hand_down_program();
+    let _ = crate::sys::memory::share_page_tables();
     crate::sys::memory::keep_for_streams();
     // Before Linux 6.4 rustix reads /proc/self/auxv the first time that it needs a clock. In the view it would wait for a daemon that waits for us.
     let _ = rustix::param::page_size();
     let signals = crate::sys::signal::listen().map_err(starting("listen for signals"))?;
     let socket = bind(&config).map_err(starting(&format!("bind {}", config.init_socket.display())))?;
     // The view may hide the state directory.
-    let tree = crate::cgroup::Tree::of(&config.state_dir);
-    let View { procfs, proc_fuse, fs_fuse } = view::enter(&ViewConfig {
+    let tree = crate::cgroup::CgroupTree::of(&config.state_dir);
+    let NodeView { procfs, proc_fuse, fs_fuse } = view::enter(&ViewConfig {
         scaffold: config.state_dir.join("view"),
         hostname: config.hostname.clone(),
         node: config.node,
@@ -154,18 +154,19 @@ fn start(config: InitConfig) -> Result<Server, Error> {
         setuid_stub: config.setuid_stub,
     })?;
     let limits = raise_own_limits();
-    crate::sys::signal::run_first();
+    crate::sys::signal::set_realtime_priority();
     if config.cluster_proc {
         let [from, to] = crate::procfs::BOUND;
         crate::sys::mount::bind_once_served(from, to).map_err(starting("bind /proc/sys"))?;
     }
-    let ledger = Ledger::create().map_err(starting("make the in-flight ledger"))?;
+    let pending_calls = PendingCalls::create().map_err(starting("make the in-flight ledger"))?;
     let program = crate::filter::program(config.regions, config.node);
     let listener = crate::sys::seccomp::install(&program).map_err(Error::Filter)?;
     let journal = || fuse::new_journal().map_err(starting("make the journal of a mount"));
     let (fuse_states, fuse_journals) = (Default::default(), [journal()?, journal()?]);
-    let heirlooms = Heirlooms { listener, ledger, proc_fuse, fs_fuse, fuse_states, fuse_journals };
-    let server = Server::new(config, Rc::new(Procfs::new(procfs)), heirlooms, socket, signals, limits, tree)?;
+    let retained =
+        RetainedFds { listener, ledger: pending_calls, proc_fuse, fs_fuse, fuse_states, fuse_journals };
+    let server = Server::new(config, Rc::new(Procfs::new(procfs)), retained, socket, signals, limits, tree)?;
     server.listen(DAEMONS_WAITING_MAX)?;
     Ok(server)
 }

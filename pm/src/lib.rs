@@ -15,11 +15,11 @@
 //! `ssid`), [`procfs::ProcFs`] (served at /proc), [`link::Link`] (a daemon's connection to `ssi-init`). For commands:
 //! [`client::foreground()`], `client::run_on_all`, [`client::Tasks`].
 
-mod begun;
-mod census;
 pub mod cgroup;
 pub mod client;
+mod compat;
 pub mod control;
+mod eager;
 pub mod filter;
 pub mod init;
 mod kernel_file;
@@ -28,16 +28,20 @@ pub mod link;
 pub mod migrate;
 mod notify;
 mod null;
+mod pid_blocks;
 mod pipe;
+mod process_list;
 pub mod procfs;
-mod quota;
+pub mod restorer;
 pub mod rights;
-mod supply;
 pub mod sys;
 pub mod table;
-pub mod vessel;
+mod user_limits;
 pub mod view;
 pub mod wire;
 
-pub use census::Asker;
 pub use control::{Config, Handle, Pm};
+pub use process_list::Requester;
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Descriptors in one welcome, at most.
 const DESCRIPTORS_MAX: usize = 16;
 /// The handshake timeout.
-const WELCOME_LONGEST: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why there is no link to `ssi-init`.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +70,7 @@ impl Link {
     /// # Errors
     /// See [`Error`].
     pub fn greet(mut stream: UnixStream, data: bool) -> Result<(Link, Welcome, Vec<OwnedFd>), Error> {
-        stream.set_read_timeout(Some(WELCOME_LONGEST))?;
+        stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
         let hello = Request::Hello(Hello { version: VERSION, data });
         stream.write_all(&encode_frame(&ToInit { task: None, request_id: 0, request: Some(hello) }))?;
         let (mut reader, mut descriptors) = (FrameReader::default(), Vec::new());
@@ -184,14 +184,14 @@ mod tests {
 
     #[test]
     fn a_wrong_welcome_is_refused_with_its_reason() {
-        for (answer, why) in [
+        for (reply, why) in [
             (welcome(VERSION_OLDEST - 1, 0), "uses protocol version"),
             (welcome(VERSION, 3), "descriptors are missing"),
             (vec![0xff; 64], "malformed frame"),
             (vec![], "closed"),
         ] {
             let (ours, mut theirs) = UnixStream::pair().unwrap();
-            theirs.write_all(&answer).unwrap();
+            theirs.write_all(&reply).unwrap();
             theirs.shutdown(std::net::Shutdown::Write).unwrap();
             let error = Link::greet(ours, true).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");

@@ -37,9 +37,7 @@ mod target;
 mod tracee;
 mod tracking;
 
-pub use crate::control::migration::api::{
-    Client, ClientError, Move, MoveRequest, Phase, SERVICE, State as MoveState,
-};
+pub use crate::control::migration::api::{Client, ClientError, Move, MoveRequest, MoveState, Phase, SERVICE};
 pub use crate::control::migration::{Migration, MigrationConfig};
 
 /// A program that only waits. It is set-user-id root unless `node.toml` says otherwise, because restoring thread ids and clocks needs capabilities that a shadow lacks.

@@ -13,9 +13,9 @@
 mod advice;
 mod call;
 mod descriptor;
-mod desk;
-mod held;
+mod handler;
 mod memory;
+mod open_dirs;
 
-pub(crate) use desk::serve;
-pub(crate) use held::Held;
+pub(crate) use handler::serve;
+pub(crate) use open_dirs::OpenProcDirs;

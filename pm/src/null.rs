@@ -18,7 +18,7 @@ pub(crate) fn is_directory(fd: impl AsFd) -> bool {
 }
 
 /// True if /dev/null can replace the standard stream `fd`: it is /dev/null open in the right direction, or an unreadable input.
-pub(crate) fn stands_for(fd: BorrowedFd<'_>) -> bool {
+pub(crate) fn can_replace(fd: BorrowedFd<'_>) -> bool {
     let is_input = fd.as_raw_fd() == STDIN as i32;
     let useless = if is_input { OFlags::WRONLY } else { OFlags::RDONLY };
     // nohup(1) has its input open for writing.

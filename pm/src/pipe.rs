@@ -12,21 +12,21 @@ use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_siz
 pub(crate) const USUAL_BYTES: usize = 64 << 10;
 
 /// The capacity of a pipe shrunk by `narrow` (PIPE_BUF).
-pub(crate) const SIP_BYTES: usize = 4 << 10;
+pub(crate) const PEEK_BYTES: usize = 4 << 10;
 
 /// Shrinks the pipe to one chunk, so that it becomes writable only when fully read. False on failure.
 pub(crate) fn narrow(end: impl AsFd) -> bool {
     // The kernel rounds to one page, which holds one chunk of any length.
-    fcntl_setpipe_size(end, SIP_BYTES).is_ok()
+    fcntl_setpipe_size(end, PEEK_BYTES).is_ok()
 }
 
 /// Peeks at up to `most` bytes of the pipe, at most `PEEK_BYTES`. Empty at end of file.
 ///
 /// # Errors
 /// `AGAIN`: the pipe is empty.
-pub(crate) fn look(end: BorrowedFd<'_>, most: usize) -> Result<Vec<u8>, Errno> {
+pub(crate) fn peek(end: BorrowedFd<'_>, most: usize) -> Result<Vec<u8>, Errno> {
     let (read, write) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
-    let length = rustix::pipe::tee(end, &write, most.min(SIP_BYTES), SpliceFlags::NONBLOCK)?;
+    let length = rustix::pipe::tee(end, &write, most.min(PEEK_BYTES), SpliceFlags::NONBLOCK)?;
     let mut seen = vec![0; length];
     // All of it is there.
     let length = rustix::io::read(&read, &mut seen[..])?;
@@ -35,7 +35,7 @@ pub(crate) fn look(end: BorrowedFd<'_>, most: usize) -> Result<Vec<u8>, Errno> {
 }
 
 /// True if the pipe has no writer and holds exactly `length` bytes.
-pub(crate) fn ends_behind(end: BorrowedFd<'_>, length: usize) -> bool {
+pub(crate) fn ends_after(end: BorrowedFd<'_>, length: usize) -> bool {
     let mut fds = [PollFd::new(&end, PollFlags::IN)];
     let is_left =
         poll(&mut fds, Some(&Timespec::default())).is_ok() && fds[0].revents().contains(PollFlags::HUP);
@@ -112,19 +112,19 @@ mod tests {
     #[test]
     fn what_is_looked_at_is_still_there_until_it_is_skipped() {
         let (read, write) = rustix::pipe::pipe().unwrap();
-        assert_eq!(look(read.as_fd(), 9), Err(Errno::AGAIN));
-        for piece in [&b"one"[..], b"two"] {
-            rustix::io::write(&write, piece).unwrap();
+        assert_eq!(peek(read.as_fd(), 9), Err(Errno::AGAIN));
+        for chunk in [&b"one"[..], b"two"] {
+            rustix::io::write(&write, chunk).unwrap();
         }
-        assert_eq!(look(read.as_fd(), 4).unwrap(), b"onet");
+        assert_eq!(peek(read.as_fd(), 4).unwrap(), b"onet");
         skip(read.as_fd(), 4);
-        assert!(!ends_behind(read.as_fd(), 2));
+        assert!(!ends_after(read.as_fd(), 2));
         drop(write);
-        assert!(ends_behind(read.as_fd(), 2) && !ends_behind(read.as_fd(), 1));
-        assert_eq!(look(read.as_fd(), 9).unwrap(), b"wo");
+        assert!(ends_after(read.as_fd(), 2) && !ends_after(read.as_fd(), 1));
+        assert_eq!(peek(read.as_fd(), 9).unwrap(), b"wo");
         // Skipping more than the pipe holds does not block.
         skip(read.as_fd(), 9);
-        assert_eq!(look(read.as_fd(), 9).unwrap(), b"");
+        assert_eq!(peek(read.as_fd(), 9).unwrap(), b"");
     }
 
     #[test]

@@ -22,29 +22,28 @@
 //!
 //! The daemon implements `ProcessTable`, and serves its peers with `read_part` and `read_file`.
 
-pub(crate) mod abroad;
-mod brief;
 mod files;
 mod foreign;
+mod handles;
 mod holders;
+mod inode;
 mod listing;
 mod local;
 mod mounts;
-mod node;
-mod opened;
 pub(crate) mod parent;
+pub(crate) mod remote_files;
 mod resources;
 mod rows;
 mod scan;
 mod serve;
 mod snapshot;
 pub(crate) mod stat;
+mod summary;
 mod table;
 mod tree;
 
-pub use brief::{brief, pids};
 pub(crate) use holders::held_pidfds;
-pub use mounts::Hiding;
+pub use mounts::HidePid;
 pub(crate) use mounts::shared_filesystem;
 pub use resources::read_machine;
 pub(crate) use rows::shown_to;
@@ -52,7 +51,11 @@ pub use rows::{PART_BYTES_MAX, ids_in_use, read_part, read_row, read_rows};
 pub use serve::ProcFs;
 pub use snapshot::read_file;
 pub(crate) use snapshot::{Reader, entry_names, groups_in, parse_pid};
+pub use summary::{pids, read_summary};
 pub use table::{NodeRows, ProcessTable};
+
+#[doc(hidden)]
+pub use crate::compat::procfs::*;
 
 use std::time::Duration;
 

@@ -5,17 +5,19 @@
 
 pub(crate) mod clock_hook;
 pub mod clone;
-pub mod deputy;
-pub mod doorstep;
+pub mod credential_helper;
 pub(crate) mod inject;
-pub mod kin;
-pub mod ledger;
 pub mod memory;
 pub mod mount;
 pub mod native;
 pub mod notify;
+pub mod pending_calls;
 pub mod pidfd;
+pub mod pidfd_proxy;
+pub mod placeholder;
 pub mod ptrace;
+pub mod receive_slot;
+pub mod restorer;
 pub mod schedule;
 pub mod seccomp;
 pub mod session;
@@ -24,6 +26,7 @@ pub mod socket;
 pub(crate) mod stat_hook;
 pub mod stream;
 pub mod task;
-pub mod vessel;
 pub mod wait;
-pub mod watch;
+
+#[doc(hidden)]
+pub use crate::compat::sys::*;

@@ -21,7 +21,7 @@
 //! daemon serves yet.
 
 use crate::init::Error;
-use crate::procfs::Hiding;
+use crate::procfs::HidePid;
 use base::NodeId;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
@@ -32,6 +32,9 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
+
+#[doc(hidden)]
+pub use crate::compat::view::*;
 
 /// The configuration of a node view. All paths are the host's.
 #[derive(Clone, Debug)]
@@ -60,7 +63,7 @@ pub struct ViewConfig {
 
 /// The descriptors of a view that was entered.
 #[derive(Debug)]
-pub struct View {
+pub struct NodeView {
     /// The root of the view's own procfs (O_PATH).
     pub procfs: OwnedFd,
     /// /dev/fuse of /proc, if it is the cluster's.
@@ -71,7 +74,7 @@ pub struct View {
 
 /// The fast-starting executable, and the commands that it provides.
 pub const QUICK: &str = "ssi-quick";
-const QUICK_COMMANDS: [&str; 5] = ["onnode", "fast", "ssi-shadow", "ssi-begun", crate::vessel::NAME];
+const QUICK_COMMANDS: [&str; 5] = ["onnode", "fast", "ssi-shadow", "ssi-begun", crate::restorer::NAME];
 
 /// Files of /etc that are covered by the file of the same name beside the admin socket, if there is one.
 pub const ETC_FILES: [&str; 2] = ["hosts", "profile"];
@@ -89,7 +92,7 @@ const MOUNT_POINT: &str = "; choose another mount point for the shared filesyste
 ///
 /// # Errors
 /// `Error::View`: the required step that failed, with the kernel's error and a remedy.
-pub fn enter(config: &ViewConfig) -> Result<View, Error> {
+pub fn enter(config: &ViewConfig) -> Result<NodeView, Error> {
     let root = &config.scaffold;
     // Later mounts of the host, automounts among them, propagate into the view; none propagates out.
     let slave = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
@@ -282,7 +285,7 @@ fn show_own_interfaces(root: &Path) -> io::Result<()> {
     fs::remove_dir(&own).and(covered)
 }
 
-fn mount_processes_and_files(config: &ViewConfig) -> Result<View, Error> {
+fn mount_processes_and_files(config: &ViewConfig) -> Result<NodeView, Error> {
     let local = config.scaffold.join("run/ssi/localproc");
     let proc = config.scaffold.join("proc");
     make_directory(&proc, 0o555)?;
@@ -304,21 +307,21 @@ fn mount_processes_and_files(config: &ViewConfig) -> Result<View, Error> {
     };
     if !config.cluster_proc {
         done("bind /proc", "", rustix::mount::mount_bind(&local, &proc))?;
-        return Ok(View { procfs, proc_fuse: None, fs_fuse });
+        return Ok(NodeView { procfs, proc_fuse: None, fs_fuse });
     }
     let proc_fuse = fuse::mount(&proc, "ssi-proc", options).map_err(fuse_failed)?;
-    Ok(View { procfs, proc_fuse: Some(proc_fuse), fs_fuse })
+    Ok(NodeView { procfs, proc_fuse: Some(proc_fuse), fs_fuse })
 }
 
 /// Mounts procfs with the host's `hidepid` options.
 fn mount_procfs(point: &Path, flags: MountFlags) -> Result<(), Errno> {
-    let hiding = Hiding::at(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default(), "/proc");
-    let mount = |hiding: Hiding| {
+    let hiding = HidePid::at(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default(), "/proc");
+    let mount = |hiding: HidePid| {
         let options = std::ffi::CString::new(hiding.options()).unwrap_or_default();
         rustix::mount::mount("proc", point, "proc", flags, Some(options.as_c_str()))
     };
     // The exempt group may be unmapped in a user namespace.
-    mount(hiding).or_else(|_| mount(Hiding { group: None, ..hiding }))
+    mount(hiding).or_else(|_| mount(HidePid { group: None, ..hiding }))
 }
 
 fn mount_shared(config: &ViewConfig, point: &Path) -> Result<OwnedFd, Error> {

@@ -15,10 +15,10 @@ pub mod client;
 pub mod group;
 pub mod image;
 pub mod init;
-pub mod kin;
+pub mod location;
 pub mod modes;
-pub mod origin;
 pub mod peer;
+pub mod placeholder;
 pub mod record;
 mod spec;
 pub(crate) mod stream;
@@ -27,12 +27,16 @@ mod window;
 
 use rustix::io::Errno;
 pub use spec::{
-    Allowance, Clocks, Credentials, JobAgent, Limit, SPEC_BYTES_MAX, Schedule, Standing, Stdio, TaskSpec,
+    CgroupLimits, Clocks, Credentials, InheritedAttributes, JobAgent, Limit, SPEC_BYTES_MAX, Schedule, Stdio,
+    TaskSpec,
 };
 pub use stream::{
-    CHANNEL, Mark, OUTPUTS, Piece, REFUSED, SIGNALS, STDERR, STDIN, STDOUT, TERMINAL, TO_THE_END,
+    CHANNEL, Chunk, OUTPUTS, REFUSED, SIGNALS, STDERR, STDIN, STDOUT, StreamOffset, TERMINAL, TO_THE_END,
 };
 pub use window::{WIDE_FROM, Window};
+
+#[doc(hidden)]
+pub use crate::compat::wire::*;
 
 /// Cluster-wide task id: the client that requested the task, and its index among that client's tasks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
@@ -54,7 +58,7 @@ pub struct TaskId {
 
 /// A task's change of state, as wait4(2) reports it.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Change {
+pub struct StatusChange {
     /// The status word: exit code, death by signal with the core-dump bit, stop with its signal, 0xffff for continue.
     #[prost(uint32, tag = "1")]
     pub wait_status: u32,
@@ -75,7 +79,7 @@ pub struct Change {
     pub elapsed_ms: u64,
     /// The stdout and stderr offsets at exit. Later bytes come from other writers. `TO_THE_END`: the stream has no other writer.
     #[prost(message, repeated, tag = "7")]
-    pub written: Vec<Mark>,
+    pub written: Vec<StreamOffset>,
     /// Bytes read from stdin; set on exit, if stdin was a pipe and the count is known.
     #[prost(uint64, optional, tag = "8")]
     pub taken: Option<u64>,
@@ -94,7 +98,7 @@ pub struct Change {
     pub returned: Option<bytes::Bytes>,
 }
 
-impl Change {
+impl StatusChange {
     /// The signal that has stopped the task; `None` if it was not stopped.
     pub fn stopped_by(&self) -> Option<i32> {
         (self.wait_status & 0xff == 0x7f).then_some((self.wait_status >> 8 & 0xff) as i32)
@@ -102,7 +106,7 @@ impl Change {
 
     /// True if the task was stopped for reading the terminal, or setting its modes, from the background.
     pub fn wants_terminal(&self) -> bool {
-        !self.asked && self.stopped_by().is_some_and(kin::wants_terminal)
+        !self.asked && self.stopped_by().is_some_and(placeholder::wants_terminal)
     }
 }
 
@@ -173,7 +177,7 @@ pub struct Signal {
 
 /// Identity and negotiated features of a started task.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Started {
+pub struct StartedTask {
     /// Its pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
@@ -214,7 +218,7 @@ pub struct Started {
 
 /// A process that could not be started, or was lost.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Failed {
+pub struct TaskFailure {
     /// errno of the failed step. ENOENT and EACCES from exec correspond to a shell's exit codes 127 and 126.
     #[prost(uint32, tag = "1")]
     pub errno: u32,
@@ -226,7 +230,7 @@ pub struct Failed {
     pub node: u32,
 }
 
-impl Failed {
+impl TaskFailure {
     /// The errno; EIO if the number is out of range.
     pub fn reason(&self) -> Errno {
         let errno = i32::try_from(self.errno).ok().filter(|errno| (1..4096).contains(errno));

@@ -5,8 +5,8 @@ use fabric::{ClusterKey, Endpoint, Peer, Role};
 use membership::{Node, NodeState, View};
 use pm::link::Link;
 use pm::wire::client::{Event, Hello, Request, Resume, Spawn, ToClient, ToDaemon};
-use pm::wire::init::{FromInit, Report, Request as Order, TaskState, ToInit, VERSION, Welcome};
-use pm::wire::{Change, Mark, Piece, STDIN, STDOUT, Signal, Started, TaskId, TaskSpec};
+use pm::wire::init::{FromInit, Report, Request as InitRequest, TaskState, ToInit, VERSION, Welcome};
+use pm::wire::{Chunk, STDIN, STDOUT, Signal, StartedTask, StatusChange, StreamOffset, TaskId, TaskSpec};
 use pm::{Config, Handle, Pm};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -22,7 +22,7 @@ const EPERM: u32 = libc::EPERM as u32;
 
 /// A task of the scripted `ssi-init`: it echoes its input, and exits at end of file.
 #[derive(Clone, Default)]
-struct Cat {
+struct CatTask {
     pid: u32,
     text: Vec<u8>,
     ended: bool,
@@ -30,14 +30,14 @@ struct Cat {
 
 /// A node's `ssi-init`: outlives the connections of daemons.
 #[derive(Default)]
-struct Init {
+struct FakeInit {
     node: u32,
-    cats: Mutex<BTreeMap<TaskId, Cat>>,
+    cats: Mutex<BTreeMap<TaskId, CatTask>>,
     signals: Mutex<Vec<Signal>>,
     changed: Condvar,
 }
 
-impl Init {
+impl FakeInit {
     fn connect(self: &Arc<Self>) -> Link {
         let (ours, theirs) = UnixStream::pair().unwrap();
         let init = self.clone();
@@ -62,8 +62,8 @@ impl Init {
         }
     }
 
-    fn started(&self, cat: &Cat) -> Started {
-        Started { pid: cat.pid, start_time: 1, node: self.node, ..Started::default() }
+    fn started(&self, cat: &CatTask) -> StartedTask {
+        StartedTask { pid: cat.pid, start_time: 1, node: self.node, ..StartedTask::default() }
     }
 
     fn answer(&self, message: ToInit) -> Vec<FromInit> {
@@ -72,7 +72,7 @@ impl Init {
         let mut cats = self.cats.lock().unwrap();
         let Some(id) = message.task else {
             return match message.request {
-                Some(Order::Hello(_)) => {
+                Some(InitRequest::Hello(_)) => {
                     let welcome = Welcome { version: VERSION, ..Welcome::default() };
                     let known = cats.iter().map(|(id, cat)| {
                         let state = TaskState { started: Some(self.started(cat)), ..TaskState::default() };
@@ -80,25 +80,25 @@ impl Init {
                     });
                     std::iter::once(about(None, Report::Welcome(welcome))).chain(known).collect()
                 }
-                Some(Order::Signal(signal)) => vec![about(None, Report::Errno(self.signal(signal)))],
+                Some(InitRequest::Signal(signal)) => vec![about(None, Report::Errno(self.signal(signal)))],
                 _ => vec![],
             };
         };
         let next = self.node * 1024 + cats.len() as u32;
         let reports = match message.request {
-            Some(Order::Spawn(_)) => {
-                let cat = cats.entry(id).or_insert(Cat { pid: next, ..Cat::default() });
+            Some(InitRequest::Spawn(_)) => {
+                let cat = cats.entry(id).or_insert(CatTask { pid: next, ..CatTask::default() });
                 vec![Report::Started(self.started(cat))]
             }
-            Some(Order::Input(piece)) => match cats.get_mut(&id) {
-                Some(cat) => cat.read(piece),
+            Some(InitRequest::Input(chunk)) => match cats.get_mut(&id) {
+                Some(cat) => cat.read(chunk),
                 None => vec![],
             },
-            Some(Order::Rewind(mark)) if mark.stream == STDOUT => match cats.get(&id) {
+            Some(InitRequest::Rewind(mark)) if mark.stream == STDOUT => match cats.get(&id) {
                 Some(cat) => vec![cat.print(mark.offset as usize)],
                 None => vec![],
             },
-            Some(Order::Forget(())) => {
+            Some(InitRequest::Forget(())) => {
                 cats.remove(&id);
                 self.changed.notify_all();
                 vec![]
@@ -130,36 +130,40 @@ impl Init {
     }
 }
 
-impl Cat {
+impl CatTask {
     fn print(&self, from: usize) -> Report {
         let data = self.text.get(from..).unwrap_or_default().to_vec();
-        Report::Output(Piece { stream: STDOUT, offset: from as u64, data: data.into(), end: self.ended })
+        Report::Output(Chunk { stream: STDOUT, offset: from as u64, data: data.into(), end: self.ended })
     }
 
-    fn read(&mut self, piece: Piece) -> Vec<Report> {
+    fn read(&mut self, chunk: Chunk) -> Vec<Report> {
         let from = self.text.len();
-        let known = (from - piece.offset as usize).min(piece.data.len());
-        self.text.extend(&piece.data[known..]);
-        let ends = piece.end && !std::mem::replace(&mut self.ended, piece.end);
+        let known = (from - chunk.offset as usize).min(chunk.data.len());
+        self.text.extend(&chunk.data[known..]);
+        let ends = chunk.end && !std::mem::replace(&mut self.ended, chunk.end);
         let offset = self.text.len() as u64 + u64::from(self.ended);
-        let mut reports = vec![Report::Accepted(Mark { stream: STDIN, offset }), self.print(from)];
+        let mut reports = vec![Report::Accepted(StreamOffset { stream: STDIN, offset }), self.print(from)];
         if ends {
-            reports.push(Report::Changed(Change { wait_status: 0x300, ended: true, ..Change::default() }));
+            reports.push(Report::Changed(StatusChange {
+                wait_status: 0x300,
+                ended: true,
+                ..StatusChange::default()
+            }));
         }
         reports
     }
 }
 
 /// One node: its endpoint, its `ssi-init`, its process control.
-struct House {
+struct TestNode {
     node: u32,
-    init: Arc<Init>,
+    init: Arc<FakeInit>,
     endpoint: Endpoint,
     pm: Handle,
 }
 
-impl House {
-    async fn start(node: u32, init: Arc<Init>, view: &watch::Sender<Arc<View>>) -> House {
+impl TestNode {
+    async fn start(node: u32, init: Arc<FakeInit>, view: &watch::Sender<Arc<View>>) -> TestNode {
         let local = Peer { node: NodeId(node), role: Role::Control };
         let key = ClusterKey::from_bytes([7; 32]);
         let config = fabric::Config::new(local, "127.0.0.1:0".parse().unwrap(), key, "test");
@@ -178,11 +182,11 @@ impl House {
             accounts: None,
         };
         let pm = Pm::start(config, endpoint.clone(), link.await.unwrap(), view.subscribe()).unwrap();
-        House { node, init, endpoint, pm }
+        TestNode { node, init, endpoint, pm }
     }
 
-    fn meet(&self, other: &House) {
-        let name = |house: &House| Peer { node: NodeId(house.node), role: Role::Control };
+    fn meet(&self, other: &TestNode) {
+        let name = |house: &TestNode| Peer { node: NodeId(house.node), role: Role::Control };
         self.endpoint.set_address(name(other), other.endpoint.address());
         other.endpoint.set_address(name(self), self.endpoint.address());
     }
@@ -201,11 +205,11 @@ fn view(epoch: u64, states: &[NodeState]) -> Arc<View> {
     Arc::new(View { epoch, nodes: states.iter().enumerate().map(node).collect(), ..View::default() })
 }
 
-async fn two_houses() -> (House, House, watch::Sender<Arc<View>>) {
+async fn two_houses() -> (TestNode, TestNode, watch::Sender<Arc<View>>) {
     let views = watch::Sender::new(view(1, &[NodeState::Up, NodeState::Up, NodeState::Down]));
-    let init = |node| Arc::new(Init { node, ..Init::default() });
-    let first = House::start(1, init(1), &views).await;
-    let second = House::start(2, init(2), &views).await;
+    let init = |node| Arc::new(FakeInit { node, ..FakeInit::default() });
+    let first = TestNode::start(1, init(1), &views).await;
+    let second = TestNode::start(2, init(2), &views).await;
     first.meet(&second);
     (first, second, views)
 }
@@ -251,10 +255,10 @@ impl Client {
         let (mut end, mut status) = (false, None);
         while !end || status.is_none() {
             match self.hear().await {
-                Event::Output(piece) => {
-                    assert_eq!(piece.offset, text.len() as u64);
-                    text.extend(&piece.data);
-                    end |= piece.end;
+                Event::Output(chunk) => {
+                    assert_eq!(chunk.offset, text.len() as u64);
+                    text.extend(&chunk.data);
+                    end |= chunk.end;
                 }
                 Event::Changed(change) => status = Some(change.wait_status),
                 Event::Started(_) | Event::Accepted(_) => {}
@@ -271,7 +275,7 @@ fn spawn(node: u32) -> Request {
 }
 
 fn input(offset: u64, data: &[u8], end: bool) -> Request {
-    Request::Input(Piece { stream: STDIN, offset, data: data.to_vec().into(), end })
+    Request::Input(Chunk { stream: STDIN, offset, data: data.to_vec().into(), end })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -336,8 +340,9 @@ async fn a_kill_gets_the_errno_of_the_node_where_the_process_runs() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_signal_for_a_group_waits_for_the_first_view() {
     let views = watch::Sender::new(Arc::new(View::default()));
-    let init = |node| Arc::new(Init { node, ..Init::default() });
-    let (first, second) = (House::start(1, init(1), &views).await, House::start(2, init(2), &views).await);
+    let init = |node| Arc::new(FakeInit { node, ..FakeInit::default() });
+    let (first, second) =
+        (TestNode::start(1, init(1), &views).await, TestNode::start(2, init(2), &views).await);
     first.meet(&second);
     let signal = Signal { target: -(2048 + 7), number: 15, ..Signal::default() };
     let mut sent = Box::pin(first.pm.kill(signal));
@@ -356,29 +361,29 @@ async fn both_daemons_are_restarted_under_a_running_task() {
     client.say(0, vec![spawn(2), input(0, b"one ", false)]).await;
     let mut text = Vec::new();
     while text.len() < 4 {
-        if let Event::Output(piece) = client.hear().await {
-            text.extend(&piece.data);
+        if let Event::Output(chunk) = client.hear().await {
+            text.extend(&chunk.data);
         }
     }
-    client.say(0, vec![Request::Acknowledge(Mark { stream: STDOUT, offset: 4 })]).await;
+    client.say(0, vec![Request::Acknowledge(StreamOffset { stream: STDOUT, offset: 4 })]).await;
 
     let init = second.init.clone();
     second.end().await;
-    let second = House::start(2, init, &views).await;
+    let second = TestNode::start(2, init, &views).await;
     first.meet(&second);
     client.say(0, vec![input(4, b"two ", false)]).await;
     while text.len() < 8 {
-        if let Event::Output(piece) = client.hear().await {
-            text.extend(&piece.data[text.len() - piece.offset as usize..]);
+        if let Event::Output(chunk) = client.hear().await {
+            text.extend(&chunk.data[text.len() - chunk.offset as usize..]);
         }
     }
 
     let init = first.init.clone();
     first.end().await;
-    let first = House::start(1, init, &views).await;
+    let first = TestNode::start(1, init, &views).await;
     first.meet(&second);
     let mut client = Client::connect(&first.pm, true).await;
-    let received = vec![Mark { stream: STDOUT, offset: 8 }];
+    let received = vec![StreamOffset { stream: STDOUT, offset: 8 }];
     let resume = Resume { node: 2, received, ..Resume::default() };
     client.say(0, vec![Request::Resume(resume), input(8, b"three", true)]).await;
     assert_eq!(client.hear_out(&mut text).await, 0x300);

@@ -1,22 +1,23 @@
 //! The real `ssi-init` in namespaces of its own, with the test in the role of `ssid`.
 
-#[path = "init/deputies.rs"]
-mod deputies;
+#[path = "init/credential_helpers.rs"]
+mod credential_helpers;
 #[path = "init/node.rs"]
 mod node;
+#[path = "init/pidfd_proxies.rs"]
+mod pidfd_proxies;
 #[path = "init/shadows.rs"]
 mod shadows;
 #[path = "init/signals.rs"]
 mod signals;
 #[path = "init/streams.rs"]
 mod streams;
-#[path = "init/watches.rs"]
-mod watches;
 
-use node::{Daemon, Node, Wish, is_root, pause, shell, spec, task};
-use pm::wire::init::{Heartbeat, Report, Request};
+use node::{Daemon, Node, NodeOptions, is_root, pause, shell, spec, task};
+use pm::wire::init::{HeartbeatConfig, Report, Request};
 use pm::wire::{
-    CHANNEL, Credentials, Limit, Mark, Piece, STDIN, STDOUT, Signal, Stdio, TO_THE_END, TaskSpec, WindowSize,
+    CHANNEL, Chunk, Credentials, Limit, STDIN, STDOUT, Signal, Stdio, StreamOffset, TO_THE_END, TaskSpec,
+    WindowSize,
 };
 use std::net::UdpSocket;
 use std::time::Instant;
@@ -33,7 +34,7 @@ pub(crate) use node_or_skip;
 
 #[test]
 fn how_a_task_ends_comes_back_exactly() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     assert_eq!(daemon.run(1, spec(&["true"])).0, 0);
     assert_eq!(daemon.run(2, spec(&["false"])).0, 1 << 8);
@@ -49,20 +50,23 @@ fn how_a_task_ends_comes_back_exactly() {
 /// The client waits for that much output, and not for other processes that hold the pipe.
 #[test]
 fn the_end_of_a_task_says_how_much_it_has_written() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     for (index, script, far) in
         [(1, "sleep 100 & printf abc", [3, 0]), (2, "printf abc", [TO_THE_END, TO_THE_END])]
     {
         daemon.spawn(index, shell(script)).unwrap();
         let written = daemon.change(index).written;
-        assert_eq!(written, [(1, far[0]), (2, far[1])].map(|(stream, offset)| Mark { stream, offset }));
+        assert_eq!(
+            written,
+            [(1, far[0]), (2, far[1])].map(|(stream, offset)| StreamOffset { stream, offset })
+        );
     }
 }
 
 #[test]
 fn the_first_pid_is_the_first_of_the_home_region() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let started = node.daemon().spawn(1, spec(&["true"])).unwrap();
     assert_eq!((started.pid, started.node), (16_384, 1));
     assert!(started.start_time > 0);
@@ -70,7 +74,7 @@ fn the_first_pid_is_the_first_of_the_home_region() {
 
 #[test]
 fn what_cannot_be_started_says_why() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let failed = daemon.spawn(1, spec(&["no-such-program"])).unwrap_err();
     assert_eq!((failed.errno, failed.what.as_str()), (2, "exec no-such-program"));
@@ -84,7 +88,7 @@ fn what_cannot_be_started_says_why() {
 
 #[test]
 fn a_task_inherits_what_its_caller_has() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let limits = vec![
         Limit { resource: 7, soft: 100, hard: 200 },
@@ -104,7 +108,7 @@ fn another_user_is_another_user() {
     if !is_root() {
         return eprintln!("skipped: only root may become somebody else");
     }
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let credentials = Some(Credentials { uid: 4242, gid: 4343, groups: vec![4444] });
     let (_, output) =
@@ -114,16 +118,16 @@ fn another_user_is_another_user() {
 
 #[test]
 fn bytes_go_through_a_task_whole_across_daemons() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut first = node.daemon();
     first.spawn(1, spec(&["cat"])).unwrap();
     let data: Vec<u8> = (0..200_000u32).map(|n| (n % 251) as u8).collect();
     for (n, chunk) in data[..100_000].chunks(32_000).enumerate() {
         let piece =
-            Piece { stream: STDIN, offset: n as u64 * 32_000, data: chunk.to_vec().into(), end: false };
-        first.ask(Some(task(1)), Request::Input(piece));
+            Chunk { stream: STDIN, offset: n as u64 * 32_000, data: chunk.to_vec().into(), end: false };
+        first.send_request(Some(task(1)), Request::Input(piece));
     }
-    assert!(!first.piece(1, STDOUT).data.is_empty(), "read, but not acknowledged");
+    assert!(!first.chunk(1, STDOUT).data.is_empty(), "read, but not acknowledged");
     drop(first);
     let mut second = node.daemon();
     let accepted = second.wait_for(|message| match &message.report {
@@ -134,13 +138,13 @@ fn bytes_go_through_a_task_whole_across_daemons() {
     let from = accepted[0].offset as usize;
     for (n, chunk) in data[from..].chunks(32_000).enumerate() {
         let offset = (from + n * 32_000) as u64;
-        let piece = Piece {
+        let piece = Chunk {
             stream: STDIN,
             offset,
             data: chunk.to_vec().into(),
             end: offset as usize + chunk.len() == data.len(),
         };
-        second.ask(Some(task(1)), Request::Input(piece));
+        second.send_request(Some(task(1)), Request::Input(piece));
     }
     assert!(second.output(1, STDOUT, 0) == data);
     assert!(second.change(1).ended);
@@ -151,7 +155,7 @@ fn bytes_go_through_a_task_whole_across_daemons() {
         _ => None,
     });
     assert_eq!((change.ended, change.wait_status), (true, 0), "an end is told until it is forgotten");
-    third.ask(Some(task(1)), Request::Forget(()));
+    third.send_request(Some(task(1)), Request::Forget(()));
     drop(third);
     let mut fourth = node.daemon();
     assert_eq!(fourth.run(2, spec(&["true"])).0, 0);
@@ -159,7 +163,7 @@ fn bytes_go_through_a_task_whole_across_daemons() {
 
 #[test]
 fn a_terminal_is_a_terminal() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let wanted = TaskSpec {
         stdio: Stdio::Pty as i32,
@@ -173,10 +177,13 @@ fn a_terminal_is_a_terminal() {
         shown += &daemon.line(1, STDOUT);
     }
     assert!(shown.contains("/dev/pts/"), "{shown:?}");
-    daemon.ask(Some(task(1)), Request::Resize(WindowSize { rows: 44, columns: 111, foreground: false }));
-    daemon.ask(
+    daemon.send_request(
         Some(task(1)),
-        Request::Input(Piece { stream: STDIN, offset: 0, data: b"go\n\x04".to_vec().into(), end: false }),
+        Request::Resize(WindowSize { rows: 44, columns: 111, foreground: false }),
+    );
+    daemon.send_request(
+        Some(task(1)),
+        Request::Input(Chunk { stream: STDIN, offset: 0, data: b"go\n\x04".to_vec().into(), end: false }),
     );
     let rest = String::from_utf8(daemon.output(1, STDOUT, shown.len() as u64)).unwrap();
     assert!(rest.contains("44 111"), "{rest:?}");
@@ -185,29 +192,29 @@ fn a_terminal_is_a_terminal() {
 
 #[test]
 fn a_terminal_that_is_gone_hangs_up() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let script = "trap 'echo hung up; exit 7' HUP; echo ready; read x; read y; echo never";
     daemon.spawn(1, TaskSpec { stdio: Stdio::Pty as i32, ..shell(script) }).unwrap();
     assert_eq!(daemon.line(1, STDOUT), "ready\r\n");
-    let typed = Piece { stream: STDIN, offset: 0, data: b"the last line\n".to_vec().into(), end: true };
-    daemon.ask(Some(task(1)), Request::Input(typed));
+    let typed = Chunk { stream: STDIN, offset: 0, data: b"the last line\n".to_vec().into(), end: true };
+    daemon.send_request(Some(task(1)), Request::Input(typed));
     assert_eq!(daemon.change(1).wait_status >> 8, 7);
 }
 
 #[test]
 fn a_task_on_a_terminal_is_suspended_by_the_key_for_it() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let wanted = TaskSpec { stdio: Stdio::Pty as i32, ..shell("echo ready; exec sleep 1000") };
     daemon.spawn(1, wanted).unwrap();
     daemon.line(1, STDOUT);
-    let key = Piece { stream: STDIN, offset: 0, data: vec![0x1a].into(), end: false };
-    daemon.ask(Some(task(1)), Request::Input(key.clone()));
+    let key = Chunk { stream: STDIN, offset: 0, data: vec![0x1a].into(), end: false };
+    daemon.send_request(Some(task(1)), Request::Input(key.clone()));
     assert_eq!(daemon.change(1).wait_status, 0x137f);
-    daemon.ask(Some(task(1)), Request::Input(key));
+    daemon.send_request(Some(task(1)), Request::Input(key));
     let wake = Signal { number: libc::SIGCONT as u32, privileged: true, ..Signal::default() };
-    daemon.ask(Some(task(1)), Request::Signal(wake));
+    daemon.send_request(Some(task(1)), Request::Signal(wake));
     assert_eq!(
         daemon.change(1).wait_status,
         0xffff,
@@ -217,20 +224,20 @@ fn a_task_on_a_terminal_is_suspended_by_the_key_for_it() {
 
 #[test]
 fn merged_streams_keep_their_order_and_a_channel_speaks_both_ways() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let script = "echo one; echo two >&2; echo three; read x <&$PMI_FD; echo got $x >&$PMI_FD";
     let wanted = TaskSpec { stdio: Stdio::Merged as i32, channel_env: "PMI_FD".into(), ..shell(script) };
     daemon.spawn(1, wanted).unwrap();
-    let ping = Piece { stream: CHANNEL, offset: 0, data: b"ping\n".to_vec().into(), end: false };
-    daemon.ask(Some(task(1)), Request::Input(ping));
+    let ping = Chunk { stream: CHANNEL, offset: 0, data: b"ping\n".to_vec().into(), end: false };
+    daemon.send_request(Some(task(1)), Request::Input(ping));
     assert_eq!(daemon.output(1, CHANNEL, 0), b"got ping\n");
     assert_eq!(daemon.output(1, STDOUT, 0), b"one\ntwo\nthree\n");
 }
 
 #[test]
 fn a_pid_can_be_kept_and_is_never_given_twice() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let kept = TaskSpec { keep_pid: 50_123, ..spec(&["sleep", "1000"]) };
     assert_eq!(daemon.spawn(1, kept.clone()).unwrap().pid, 50_123);
@@ -241,7 +248,7 @@ fn a_pid_can_be_kept_and_is_never_given_twice() {
 
 #[test]
 fn a_full_region_overflows_into_the_node_local_one_and_comes_back() {
-    let node = node_or_skip!(Wish { region: 512, ..Wish::default() });
+    let node = node_or_skip!(NodeOptions { region: 512, ..NodeOptions::default() });
     let mut daemon = node.daemon();
     let script = "n=0; while [ $n -lt 600 ]; do sleep 1000 >/dev/null & echo $!; n=$((n+1)); done";
     let (status, output) = daemon.run(1, shell(script));
@@ -256,12 +263,15 @@ fn a_full_region_overflows_into_the_node_local_one_and_comes_back() {
 
 #[test]
 fn hearts_beat_without_a_daemon() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(node::DEADLINE)).unwrap();
     let mut daemon = node.daemon();
     let watchers = vec![socket.local_addr().unwrap().to_string()];
-    daemon.ask(None, Request::Heartbeat(Heartbeat { watchers, interval_ms: 10, node: 1, by_turns: false }));
+    daemon.send_request(
+        None,
+        Request::Heartbeat(HeartbeatConfig { watchers, interval_ms: 10, node: 1, by_turns: false }),
+    );
     let mut last = 0;
     for n in 0..10 {
         let mut datagram = [0; 512];
@@ -278,13 +288,13 @@ fn hearts_beat_without_a_daemon() {
 
 #[test]
 fn forgetting_a_running_task_ends_all_of_it() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     daemon.spawn(1, shell("sleep 1000 & echo $!; wait")).unwrap();
     let grandchild: i32 = daemon.line(1, STDOUT).trim().parse().unwrap();
     let check = Signal { target: grandchild, privileged: true, ..Signal::default() };
     assert_eq!(daemon.signal(check.clone()), 0);
-    daemon.ask(Some(task(1)), Request::Forget(()));
+    daemon.send_request(Some(task(1)), Request::Forget(()));
     let start = Instant::now();
     while daemon.signal(check.clone()) != libc::ESRCH as u32 {
         assert!(start.elapsed() < node::DEADLINE);
@@ -294,10 +304,10 @@ fn forgetting_a_running_task_ends_all_of_it() {
 
 #[test]
 fn a_request_of_a_later_version_is_refused_and_nothing_else_happens() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     for about in [None, Some(task(1))] {
-        daemon.say(about, None);
+        daemon.send(about, None);
         let errno = daemon.wait_for(|message| match message.report {
             Some(Report::Errno(errno)) if message.task == about => Some(errno),
             _ => None,
@@ -309,15 +319,15 @@ fn a_request_of_a_later_version_is_refused_and_nothing_else_happens() {
 
 #[test]
 fn shutdown_ends_the_view() {
-    let mut node = node_or_skip!(Wish::default());
+    let mut node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     daemon.spawn(1, spec(&["sleep", "1000"])).unwrap();
-    daemon.ask(None, Request::Shutdown(()));
+    daemon.send_request(None, Request::Shutdown(()));
     assert_eq!(node.ended(), Some(0));
 }
 
-fn look_around(wish: Wish) {
-    let node = node_or_skip!(wish);
+fn look_around(request: NodeOptions) {
+    let node = node_or_skip!(request);
     let mut daemon = node.daemon();
     let script = "readlink /run/ssi/admin.sock /run/ssi/bin/onnode; test -x /run/ssi/bin/ssi && echo exec; \
                   ls -A /dev/shm | wc -l; stat -f -c %T /run; cat /run/ssi/localproc/sys/kernel/pid_max; \
@@ -329,26 +339,26 @@ fn look_around(wish: Wish) {
 
 #[test]
 fn the_view_is_put_together() {
-    look_around(Wish::default());
+    look_around(NodeOptions::default());
 }
 
 #[test]
 fn the_view_is_put_together_in_a_user_namespace() {
-    look_around(Wish { user_namespace: true, ..Wish::default() });
+    look_around(NodeOptions { user_namespace: true, ..NodeOptions::default() });
 }
 
 #[test]
 fn fuse_stands_at_proc_and_ssi_and_localview_sees_behind() {
-    look_at_mounts(Wish { fuse: true, ..Wish::default() });
+    look_at_mounts(NodeOptions { fuse: true, ..NodeOptions::default() });
 }
 
 #[test]
 fn fuse_stands_in_a_user_namespace_as_well() {
-    look_at_mounts(Wish { fuse: true, user_namespace: true, ..Wish::default() });
+    look_at_mounts(NodeOptions { fuse: true, user_namespace: true, ..NodeOptions::default() });
 }
 
-fn look_at_mounts(wish: Wish) {
-    let node = node_or_skip!(wish);
+fn look_at_mounts(request: NodeOptions) {
+    let node = node_or_skip!(request);
     let mut daemon = node.daemon();
     let data = Daemon::connect(&node.config.init_socket, true);
     assert_eq!((daemon.descriptors.len(), data.descriptors.len()), (5, 2));
@@ -363,7 +373,7 @@ fn look_at_mounts(wish: Wish) {
     );
     // A task blocked on the unserved FUSE mount ends with the view.
     daemon.spawn(3, spec(&["ls", "/ssi"])).unwrap();
-    daemon.ask(None, Request::Shutdown(()));
+    daemon.send_request(None, Request::Shutdown(()));
     let mut node = node;
     assert_eq!(node.ended(), Some(0));
 }

@@ -11,7 +11,7 @@ use fuse::{Agreed, Errno, MountOptions, Session};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, pending, ready};
 use pm::procfs::{NodeRows, ProcFs, ProcessTable, read_row, session_config};
-use pm::wire::peer::{ProcessRow, TableFrom};
+use pm::wire::peer::{ProcessRow, TableRequest};
 use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
@@ -76,7 +76,7 @@ impl ProcessTable for OtherNode {
         ready(vec![NodeRows { node: NodeId(2), rows: self.rows.clone() }]).boxed()
     }
 
-    fn part(&self, node: NodeId, part: TableFrom) -> BoxFuture<'static, Result<Vec<ProcessRow>, Errno>> {
+    fn part(&self, node: NodeId, part: TableRequest) -> BoxFuture<'static, Result<Vec<ProcessRow>, Errno>> {
         assert_eq!(node, NodeId(2));
         let files = self.rows.iter().filter(|row| row.pid >= part.from).map(|row| {
             let content = self.file(row.pid, part.file.clone(), part.uid, part.gid).now_or_never();
@@ -149,9 +149,9 @@ fn serve() {
 }
 
 /// A process that ends with the test.
-struct Ending(Child);
+struct ChildGuard(Child);
 
-impl Drop for Ending {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -166,16 +166,16 @@ fn again(program: &[&str], test: &str, role: &str) -> Command {
 }
 
 /// What is made inside the namespaces.
-struct Inside {
+struct Sandbox {
     test: &'static str,
     device: OwnedFd,
     procfs: OwnedFd,
-    local: Ending,
-    shadow: Ending,
+    local: ChildGuard,
+    shadow: ChildGuard,
 }
 
-impl Inside {
-    fn new(test: &'static str) -> Inside {
+impl Sandbox {
+    fn new(test: &'static str) -> Sandbox {
         rustix::mount::mount("tmpfs", "/run", c"tmpfs", rustix::mount::MountFlags::empty(), None).unwrap();
         fs::create_dir_all(pm::procfs::LOCAL_PROC).unwrap();
         fs::create_dir_all(MOUNT).unwrap();
@@ -184,14 +184,14 @@ impl Inside {
         let device = fuse::mount(Path::new(MOUNT), "ssi-proc", options).unwrap();
         let procfs = fs::File::open("/proc").unwrap().into();
         let sleep =
-            |seconds| Ending(Command::new("sleep").arg(seconds).stdin(Stdio::null()).spawn().unwrap());
-        Inside { test, device, procfs, local: sleep("1000"), shadow: sleep("2000") }
+            |seconds| ChildGuard(Command::new("sleep").arg(seconds).stdin(Stdio::null()).spawn().unwrap());
+        Sandbox { test, device, procfs, local: sleep("1000"), shadow: sleep("2000") }
     }
 
-    fn server(&self) -> Ending {
+    fn server(&self) -> ChildGuard {
         let mut command = again(&["env"], self.test, "server");
         command.stdin(self.device.try_clone().unwrap()).stdout(self.procfs.try_clone().unwrap());
-        Ending(command.env(SHADOW, self.shadow.0.id().to_string()).spawn().unwrap())
+        ChildGuard(command.env(SHADOW, self.shadow.0.id().to_string()).spawn().unwrap())
     }
 
     /// Runs a shell script where the mount is /proc; its output and whether it succeeded.
@@ -223,9 +223,9 @@ impl Inside {
 }
 
 /// Runs `body` of the test called `test` in namespaces of its own.
-fn in_namespaces(test: &'static str, body: impl FnOnce(&Inside)) {
+fn in_namespaces(test: &'static str, body: impl FnOnce(&Sandbox)) {
     match std::env::var(ROLE).as_deref() {
-        Ok("inside") => body(&Inside::new(test)),
+        Ok("inside") => body(&Sandbox::new(test)),
         Ok(_) => serve(),
         Err(_) => {
             let namespaces =
@@ -346,7 +346,7 @@ fn silent_nodes_and_a_restarted_daemon_hang_nobody() {
         assert!(start.elapsed() < Duration::from_secs(6), "{:?}", start.elapsed());
         fs::remove_file(SILENT).unwrap();
         drop(server);
-        let late = Ending(
+        let late = ChildGuard(
             Command::new("unshare")
                 .args(["--mount", "sh", "-c"])
                 .arg(format!("mount --bind {MOUNT} /proc && exec ps -ef"))

@@ -17,7 +17,7 @@ use admin::Place;
 use base::NodeId;
 use bytes::Bytes;
 use libc::{EINVAL, c_char, c_int};
-use pm::client::{Begun, Tasks};
+use pm::client::{RexecTask, Tasks};
 use pm::wire::TaskSpec;
 use rustix::io::Errno;
 use std::ffi::{CStr, CString};
@@ -111,14 +111,20 @@ fn can_be_shadow() -> bool {
 }
 
 /// Starts the program on `node`, if it exists there.
-fn start_task(place: &Place, node: u32, path: &CStr, argv: &[&CStr], envp: &[&CStr]) -> Result<Begun, Errno> {
+fn start_task(
+    place: &Place,
+    node: u32,
+    path: &CStr,
+    argv: &[&CStr],
+    envp: &[&CStr],
+) -> Result<RexecTask, Errno> {
     let copy =
         |strings: &[&CStr]| strings.iter().map(|string| Bytes::copy_from_slice(string.to_bytes())).collect();
     // Connect first, so that the daemon identifies this process while the task is being prepared.
     let tasks = Tasks::open(&place.admin_socket()).map_err(|error| error.errno())?;
     let spec =
         TaskSpec::to_execute(path.to_bytes(), copy(argv), copy(envp)).map_err(|error| error.errno())?;
-    Begun::begin(tasks, NodeId(node), spec)
+    RexecTask::begin(tasks, NodeId(node), spec)
 }
 
 /// The strings of a C array.

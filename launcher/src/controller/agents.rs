@@ -6,7 +6,7 @@ use crate::{Error, Launch, agent};
 use base::{NodeId, Rope};
 use bytes::Bytes;
 use pm::client::Tasks;
-use pm::wire::{Allowance, CHANNEL, JobAgent, STDOUT, Stdio, TaskSpec};
+use pm::wire::{CHANNEL, CgroupLimits, JobAgent, STDOUT, Stdio, TaskSpec};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -65,7 +65,7 @@ impl Agents {
         let here = self.here.clone();
         let is_shared =
             |pair: &&Bytes| SHARED_VARIABLES.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
-        let with_agent = |given: Allowance| Allowance {
+        let with_agent = |given: CgroupLimits| CgroupLimits {
             processes: given.processes.saturating_add(given.processes.min(1)),
             ..given
         };

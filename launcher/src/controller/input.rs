@@ -2,12 +2,12 @@
 
 use crate::protocol::Plan;
 use bytes::Bytes;
-use pm::client::{Input, Tasks, Watch};
-use pm::wire::{STDIN, Started};
+use pm::client::{InputSource, PollEntry, Tasks};
+use pm::wire::{STDIN, StartedTask};
 use std::time::Duration;
 
 pub struct Forwarder {
-    input: Input,
+    input: InputSource,
     /// The agent that `input` feeds.
     first: Option<u32>,
     /// Agents that get a copy, and what they have not taken yet.
@@ -20,7 +20,7 @@ impl Forwarder {
             (1..plan.nodes.len() as u32).filter(|_| plan.stdin_to_all).map(|node| (node, Bytes::new()));
         let first =
             plan.stdin_rank.map(|rank| plan.placement[rank as usize]).or(plan.stdin_to_all.then_some(0));
-        Forwarder { input: Input::here(false), first, others: others.collect() }
+        Forwarder { input: InputSource::here(false), first, others: others.collect() }
     }
 
     /// See [`pm::wire::TaskSpec::sips`].
@@ -28,7 +28,7 @@ impl Forwarder {
         self.first == Some(node) && self.others.is_empty() && self.input.sips()
     }
 
-    pub fn started(&mut self, node: u32, started: &Started) {
+    pub fn started(&mut self, node: u32, started: &StartedTask) {
         if self.first == Some(node) {
             self.input.begin(started);
         }
@@ -41,7 +41,7 @@ impl Forwarder {
         }
     }
 
-    pub fn watch(&self, tasks: &Tasks) -> Option<Watch<'static>> {
+    pub fn watch(&self, tasks: &Tasks) -> Option<PollEntry<'static>> {
         self.input.watch(tasks, self.first?).filter(|_| self.others.iter().all(|(_, rest)| rest.is_empty()))
     }
 

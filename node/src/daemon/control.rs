@@ -71,7 +71,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
             cluster: config.cluster.clone(),
             timings: Timings { startup: Duration::from_secs(config.startup_s), ..Timings::default() },
             fencing: crate::config::fence_plan(&config.fence),
-            on_thread_start: pm::sys::signal::run_first,
+            on_thread_start: pm::sys::signal::set_realtime_priority,
         },
         endpoint.clone(),
         heartbeats,
@@ -121,7 +121,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         views: membership.watch(),
         registry: jobs.clone(),
         procfs: for_queue.into(),
-        cgroups: pm::cgroup::Tree::of(&state.0),
+        cgroups: pm::cgroup::CgroupTree::of(&state.0),
     });
     tokio::spawn(crate::view_env::maintain(state.run_dir(), membership.watch()));
     let desk = ControlDesk {

@@ -55,7 +55,7 @@ impl Desk for ControlDesk {
                     None => Answer::default(),
                 },
                 Ask::Processes(wanted) => {
-                    let asker = pm::Asker { uid: peer.uid(), gid: peer.gid(), pid };
+                    let asker = pm::Requester { uid: peer.uid(), gid: peer.gid(), pid };
                     Answer { processes: Some(self.pm.census(wanted, asker).await), ..Answer::default() }
                 }
                 Ask::Placement(wanted) => self.placement(&wanted),
@@ -69,7 +69,7 @@ impl Desk for ControlDesk {
                 Ask::Transitions(wanted) => history::answer(&self.membership.history(), wanted).await,
                 Ask::Usage(wanted) => {
                     let uid = if is_owner(peer) { wanted.uid } else { Some(peer.uid()) };
-                    report::usage(self.pm.usage(pm::wire::usage::UsageWanted { uid, max: wanted.max }).await)
+                    report::usage(self.pm.usage(pm::wire::usage::UsageRequest { uid, max: wanted.max }).await)
                 }
                 Ask::Tokens(()) if is_owner(peer) => {
                     Answer { tokens: changes::tokens(&self.membership.view().tickets), ..Answer::default() }

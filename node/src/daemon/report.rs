@@ -3,12 +3,12 @@
 use admin::wire::{Answer, Fabric, FabricChannel, FabricPeer, FabricRail, FinishedCommand, Rdma, Refused};
 use fabric::session::Lane;
 use fabric::{ChannelStatus, Endpoint, LinkStatus, PeerStatus, Priority, RailState, Refusals, Role};
-use pm::wire::usage::Finished;
+use pm::wire::usage::UsageRecord;
 use std::time::Instant;
 
 /// The reply with the resource usage of finished commands.
-pub fn usage(records: Vec<Finished>) -> Answer {
-    let told = |record: Finished| FinishedCommand {
+pub fn usage(records: Vec<UsageRecord>) -> Answer {
+    let told = |record: UsageRecord| FinishedCommand {
         ended_ms: record.ended_ms,
         home: record.home,
         uid: record.uid,

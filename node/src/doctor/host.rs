@@ -69,7 +69,7 @@ fn fuse() -> Finding {
 }
 
 fn cgroups() -> Finding {
-    let tree = pm::cgroup::Tree::of(Path::new("doctor"));
+    let tree = pm::cgroup::CgroupTree::of(Path::new("doctor"));
     let is_writable = |group: &Path| {
         let top = group.ancestors().find(|above| above.exists());
         top.is_some_and(|top| rustix::fs::access(top, rustix::fs::Access::WRITE_OK).is_ok())

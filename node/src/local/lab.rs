@@ -10,7 +10,7 @@ use crate::sys::{self, Fork, Signals};
 use admin::Client;
 use admin::wire::Ask;
 use admin::wire::NodeState;
-use pm::procfs::Hiding;
+use pm::procfs::HidePid;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
@@ -267,7 +267,7 @@ impl Lab {
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         // Keep the host's hidepid options.
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        let options = std::ffi::CString::new(Hiding::at(&mounts, "/proc").options()).expect("no zero byte");
+        let options = std::ffi::CString::new(HidePid::at(&mounts, "/proc").options()).expect("no zero byte");
         mount("proc", "/proc", "proc", flags, options.as_c_str()).map_err(Error::step(OWN_PROC))?;
         network::make_bridge()?;
         for k in members(&self.plan) {

@@ -18,14 +18,14 @@ pub struct Allowance {
 
 impl Allowance {
     /// The limits for a task's specification; `None` if nothing is limited.
-    pub fn given(&self) -> Option<pm::wire::Allowance> {
-        let given = pm::wire::Allowance {
+    pub fn given(&self) -> Option<pm::wire::CgroupLimits> {
+        let given = pm::wire::CgroupLimits {
             memory: self.memory.unwrap_or(0),
             cpu_permille: self.cpus.unwrap_or(0),
             processes: self.processes.unwrap_or(0),
             command: 0,
         };
-        (given != pm::wire::Allowance::default()).then_some(given)
+        (given != pm::wire::CgroupLimits::default()).then_some(given)
     }
 }
 

@@ -5,7 +5,7 @@ use crate::{Error, say};
 use admin::wire::{DescribeWanted, DrainWanted, NodeState, Property, RenameWanted, View, Wish};
 use admin::{Cluster, Place, State};
 use clap::Args;
-use pm::client::Ending;
+use pm::client::TaskOutcome;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -149,7 +149,7 @@ pub fn stop(place: &Place, table: &View, node: u32) -> Result<(), Error> {
     let command = ["clusternode_setinfo", &node.to_string(), "GOINGDOWN"].map(Into::into).to_vec();
     let ran = onnode::try_on(place, table, node, command);
     // Stopping the node kills the remote command too, so only a nonzero exit code means failure.
-    if let Ok(Ending::Exited(code)) = ran
+    if let Ok(TaskOutcome::Exited(code)) = ran
         && code != 0
     {
         return Err(Error::Said(format!("cannot stop node {node}")));

@@ -6,7 +6,7 @@ use crate::{Error, note};
 use admin::Place;
 use admin::wire::{Node, NodeState, View};
 use clap::Args;
-use pm::client::{Everywhere, everywhere};
+use pm::client::{RunAllOptions, run_on_all};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::Path;
@@ -103,7 +103,8 @@ impl What {
         }
         let spec = spec(place, self.command)?;
         let socket = place.admin_socket();
-        let options = Everywhere { socket: &socket, program: name, nodes: &nodes, spec, prefix: self.label };
-        everywhere(&options).map_err(Error::said)
+        let options =
+            RunAllOptions { socket: &socket, program: name, nodes: &nodes, spec, prefix: self.label };
+        run_on_all(&options).map_err(Error::said)
     }
 }

@@ -6,7 +6,7 @@ use admin::Place;
 use admin::wire::{Ask, View};
 use clap::Args;
 use launcher::arch::{self, Builds};
-use pm::client::{Ending, Foreground, Tasks, foreground};
+use pm::client::{ForegroundOptions, TaskOutcome, Tasks, foreground};
 use pm::wire::TaskSpec;
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -227,8 +227,14 @@ pub fn run_shadowed(name: &str, place: &Place, table: &View, node: u32, command:
 /// task shares our pid.
 pub fn run_spec(name: &str, tasks: Tasks, there: (u32, &str), spec: TaskSpec, shadow: bool) -> Outcome {
     let (node, node_name) = there;
-    let ending =
-        foreground(Foreground { tasks, node: base::NodeId(node), node_name, spec, shadow, parcel: None });
+    let ending = foreground(ForegroundOptions {
+        tasks,
+        node: base::NodeId(node),
+        node_name,
+        spec,
+        shadow,
+        parcel: None,
+    });
     let ending = ending.map_err(Error::said)?;
     if let Some(message) = ending.message() {
         note!("{name}: {message}");
@@ -240,9 +246,9 @@ pub fn run_spec(name: &str, tasks: Tasks, there: (u32, &str), spec: TaskSpec, sh
 ///
 /// # Errors
 /// It cannot be run there.
-pub fn try_on(place: &Place, table: &View, node: u32, command: Vec<OsString>) -> Result<Ending, Error> {
+pub fn try_on(place: &Place, table: &View, node: u32, command: Vec<OsString>) -> Result<TaskOutcome, Error> {
     let (tasks, spec, node_name) = (tasks(place)?, spec(place, command)?, table.name_of(node));
-    let options = Foreground {
+    let options = ForegroundOptions {
         tasks,
         node: base::NodeId(node),
         node_name: &node_name,

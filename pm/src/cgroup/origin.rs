@@ -14,7 +14,7 @@ const LEAF: &str = "ssi-node";
 
 /// The text of a `/proc/PID/cgroup`. Empty text stands for the root of every hierarchy.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Origin(pub(super) String);
+pub(super) struct StartCgroups(pub(super) String);
 
 fn own_text() -> String {
     fs::read_to_string("/proc/self/cgroup").unwrap_or_default()
@@ -24,7 +24,7 @@ fn own_text() -> String {
 /// before starting any other process.
 pub fn claim_origin() {
     // Without permission, the node behaves as in a shared group.
-    let _ = Origin(own_text()).enter_leaf(ROOT.as_ref(), std::process::id());
+    let _ = StartCgroups(own_text()).enter_leaf(ROOT.as_ref(), std::process::id());
 }
 
 /// Records the caller's cgroups as those of the node in `state_dir`.
@@ -35,9 +35,9 @@ pub fn record_origin(state_dir: &Path) -> io::Result<()> {
     fs::write(state_dir.join(FILE), own_text())
 }
 
-impl Origin {
-    pub(super) fn load(state_dir: &Path) -> Origin {
-        Origin(fs::read_to_string(state_dir.join(FILE)).unwrap_or_default())
+impl StartCgroups {
+    pub(super) fn load(state_dir: &Path) -> StartCgroups {
+        StartCgroups(fs::read_to_string(state_dir.join(FILE)).unwrap_or_default())
     }
 
     /// The group in the hierarchy that is mounted at `top`. Version 2 has the controller "".
@@ -75,7 +75,7 @@ mod tests {
         let top = top.path();
         fs::create_dir_all(top.join("slurm/job:7")).unwrap();
         let origin =
-            Origin("4:memory:/gone\n3:cpu,cpuacct:/slurm/job:7\n2:pids:/..\nnoise\n0::/slurm\n".into());
+            StartCgroups("4:memory:/gone\n3:cpu,cpuacct:/slurm/job:7\n2:pids:/..\nnoise\n0::/slurm\n".into());
         assert_eq!(origin.group(top, "cpu"), top.join("slurm/job:7"));
         assert_eq!(origin.group(top, ""), top.join("slurm"));
         for controller in ["memory", "pids", "cpuset"] {
@@ -88,13 +88,13 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let (top, unit) = (top.path(), top.path().join("unit"));
         fs::create_dir(&unit).unwrap();
-        let origin = Origin("0::/unit\n".into());
+        let origin = StartCgroups("0::/unit\n".into());
         fs::write(unit.join("cgroup.procs"), "7\n8\n").unwrap();
         origin.enter_leaf(top, 7).unwrap();
         assert!(!unit.join(LEAF).exists() && origin.exclusive(top).is_none());
         fs::write(unit.join("cgroup.procs"), "7\n").unwrap();
         origin.enter_leaf(top, 7).unwrap();
         assert_eq!(fs::read_to_string(unit.join("ssi-node/cgroup.procs")).unwrap(), "7");
-        assert_eq!(Origin("0::/unit/ssi-node\n".into()).exclusive(top), Some(unit));
+        assert_eq!(StartCgroups("0::/unit/ssi-node\n".into()).exclusive(top), Some(unit));
     }
 }

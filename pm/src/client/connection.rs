@@ -1,7 +1,7 @@
 //! One connection to the `ssid` of this node: frames in and out, never blocking.
 
 use super::Error;
-use crate::sys::socket::make_room;
+use crate::sys::socket::enlarge_send_buffer;
 use crate::wire::client::{ToClient, ToDaemon};
 use base::{FrameReader, Rope, ServiceHello, push_frame};
 use rustix::buffer::spare_capacity;
@@ -30,7 +30,7 @@ pub(crate) struct Connection {
 }
 
 /// The result of a read.
-pub(crate) enum Received {
+pub(crate) enum ReadResult {
     /// These messages, perhaps none.
     Messages(Vec<ToClient>),
     /// These messages, and then the other end was gone, for this reason.
@@ -38,7 +38,7 @@ pub(crate) enum Received {
 }
 
 /// Why a connection attempt failed.
-pub(crate) enum Refused {
+pub(crate) enum ConnectError {
     /// No daemon is listening now; worth a retry.
     Absent(std::io::Error),
     /// Trying again would not help.
@@ -47,17 +47,17 @@ pub(crate) enum Refused {
 
 impl Connection {
     /// Connects and queues the service hello.
-    pub(crate) fn open(path: &Path) -> Result<Connection, Refused> {
+    pub(crate) fn open(path: &Path) -> Result<Connection, ConnectError> {
         let stream = UnixStream::connect(path).map_err(|source| match source.kind() {
             ErrorKind::NotFound | ErrorKind::ConnectionRefused | ErrorKind::WouldBlock => {
-                Refused::Absent(source)
+                ConnectError::Absent(source)
             }
-            _ => Refused::Final(Error::Connect { path: path.to_owned(), source }),
+            _ => ConnectError::Final(Error::Connect { path: path.to_owned(), source }),
         })?;
         stream
             .set_nonblocking(true)
-            .map_err(|source| Refused::Final(Error::Connect { path: path.to_owned(), source }))?;
-        make_room(&stream);
+            .map_err(|source| ConnectError::Final(Error::Connect { path: path.to_owned(), source }))?;
+        enlarge_send_buffer(&stream);
         let hello = ServiceHello { service: SERVICE.to_owned(), version: VERSION };
         let mut outgoing = Rope::default();
         push_frame(&mut outgoing, &hello);
@@ -132,17 +132,17 @@ impl Connection {
     }
 
     /// Reads what is there.
-    pub(crate) fn receive(&mut self) -> Received {
+    pub(crate) fn receive(&mut self) -> ReadResult {
         let mut messages = Vec::new();
         // Bound the reads, so that the caller's other descriptors are not starved.
         for _ in 0..16 {
             let read = self.frames.fill(|buffer| rustix::io::read(&self.stream, spare_capacity(buffer)));
             let is_all = !self.frames.is_full();
             match read {
-                Ok(0) => return Received::Closed(messages, "it closed the connection".to_owned()),
+                Ok(0) => return ReadResult::Closed(messages, "it closed the connection".to_owned()),
                 Ok(_) => {
                     if let Err(why) = self.decode(&mut messages) {
-                        return Received::Closed(messages, why);
+                        return ReadResult::Closed(messages, why);
                     }
                     if is_all {
                         break;
@@ -150,10 +150,10 @@ impl Connection {
                 }
                 Err(Errno::AGAIN) => break,
                 Err(Errno::INTR) => {}
-                Err(error) => return Received::Closed(messages, error.to_string()),
+                Err(error) => return ReadResult::Closed(messages, error.to_string()),
             }
         }
-        Received::Messages(messages)
+        ReadResult::Messages(messages)
     }
 
     fn decode(&mut self, messages: &mut Vec<ToClient>) -> Result<(), String> {

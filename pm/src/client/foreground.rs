@@ -1,18 +1,22 @@
 //! One task with our own terminal, streams, signals and exit status: what `onnode NODE COMMAND` does.
 
-use super::front::Front;
 use super::inputs::Inputs;
+use super::io_setup::IoSetup;
 use super::returning;
 use super::signals::FORWARDED;
-use super::stand_in::suspend;
+use super::suspension::suspend;
 use super::terminal::of_session;
-use super::{Credit, Ending, Error, News, Outputs, Parcel, Signals, TaskEvent, Tasks, Watch};
+use super::{
+    Credit, Error, ImageSender, Outputs, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome, Tasks,
+};
 use crate::null;
 use crate::sys::clone::fork_whole;
 use crate::sys::memory::keep_for_streams;
 use crate::sys::signal::{block_all, block_only};
 use crate::wire::stream::has;
-use crate::wire::{CHANNEL, Change, STDERR, STDIN, STDOUT, Stdio, TERMINAL, TaskSpec, Window, WindowSize};
+use crate::wire::{
+    CHANNEL, STDERR, STDIN, STDOUT, StatusChange, Stdio, TERMINAL, TaskSpec, Window, WindowSize,
+};
 use base::NodeId;
 use bytes::Bytes;
 use rustix::event::PollFlags;
@@ -29,7 +33,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(2_000);
 
 /// What to run in the foreground, and where.
 #[derive(Debug)]
-pub struct Foreground<'a> {
+pub struct ForegroundOptions<'a> {
     /// The connection to the local `ssid`, opened early so that it identifies us meanwhile. If it already has a task
     /// (`RexecTask`), that one is used.
     pub tasks: Tasks,
@@ -43,7 +47,7 @@ pub struct Foreground<'a> {
     /// by a signal. Only for a process in the node view. Otherwise we forward signals ourselves.
     pub shadow: bool,
     /// A process image to send on the task's channel.
-    pub parcel: Option<Parcel>,
+    pub parcel: Option<ImageSender>,
 }
 
 /// Runs one task until it ends, forwarding stdin, stdout, stderr, terminal and signals. Input is read ahead by at most one
@@ -52,37 +56,37 @@ pub struct Foreground<'a> {
 ///
 /// # Errors
 /// [`Error`]: the local `ssid` is unreachable, or a local system call failed. The task is killed after the grace period.
-pub fn foreground(options: Foreground<'_>) -> Result<Ending, Error> {
+pub fn foreground(options: ForegroundOptions<'_>) -> Result<TaskOutcome, Error> {
     keep_for_streams();
-    let mut run = Run::start(options)?;
+    let mut run = ForegroundRun::start(options)?;
     while !run.step()? {}
     if let Some(unread) = run.returned.take() {
-        run.inputs.take_back();
+        run.inputs.restore_terminal();
         returning::put_back(&unread)?;
         block_all();
-        run.let_go();
+        run.release_task();
         return Err(returning::become_stub());
     }
     if run.shadow && run.leaves_writers() {
         // Restore the terminal before the next program configures it.
-        run.inputs.take_back();
+        run.inputs.restore_terminal();
         match fork_whole() {
-            Ok(None) => run.inherit(),
+            Ok(None) => run.relay_in_background(),
             Ok(Some(_)) => return Ok(run.ended()),
             // Without the fork, later output is lost.
             Err(_) => {}
         }
     }
-    run.let_go();
+    run.release_task();
     Ok(run.ended())
 }
 
-struct Run<'a> {
+struct ForegroundRun<'a> {
     tasks: Tasks,
     index: u32,
     node_name: &'a str,
     shadow: bool,
-    parcel: Option<Parcel>,
+    image: Option<ImageSender>,
     pty: bool,
     inputs: Inputs,
     signals: Signals,
@@ -95,21 +99,22 @@ struct Run<'a> {
     /// Input or stdout data was lost, so the command fails whatever the task's status.
     has_lost: bool,
     /// This is the background fork that relays the descendants' output after the task and its shadow have exited.
-    is_heir: bool,
+    is_background_relay: bool,
     /// See `StatusChange::key`.
     key: i32,
     /// In that fork: our terminal, polled for a hang-up.
     window: Option<BorrowedFd<'static>>,
-    ending: Option<Ending>,
+    ending: Option<TaskOutcome>,
     /// The task returns to replace this process: the input that we have read and it has not.
     returned: Option<Vec<u8>>,
 }
 
-impl<'a> Run<'a> {
-    fn start(options: Foreground<'a>) -> Result<Run<'a>, Error> {
-        let Foreground { mut tasks, node, node_name, mut spec, shadow, parcel } = options;
+impl<'a> ForegroundRun<'a> {
+    fn start(options: ForegroundOptions<'a>) -> Result<ForegroundRun<'a>, Error> {
+        let ForegroundOptions { mut tasks, node, node_name, mut spec, shadow, parcel: image_sender } =
+            options;
         let open = if spec.stdio() == Stdio::Pipes { vec![STDOUT, STDERR] } else { vec![STDOUT] };
-        let Front { pty, terminal, inputs } = Front::here(&mut spec, shadow);
+        let IoSetup { pty, terminal, inputs } = IoSetup::here(&mut spec, shadow);
         let shared = inputs.has_neighbours();
         let outputs =
             terminal.map_or_else(Outputs::here, |terminal| Outputs::with_terminal(terminal, shared));
@@ -120,17 +125,17 @@ impl<'a> Run<'a> {
             // Block signals until the task runs: they are meant for it, and some could not reach it yet.
             block_all();
         }
-        spec.clocks = parcel.as_ref().map(|_| crate::migrate::clock::read(std::process::id()));
+        spec.clocks = image_sender.as_ref().map(|_| crate::migrate::clock::read(std::process::id()));
         let index = match tasks.begun() {
             Some(index) => index,
             None => tasks.spawn(node, spec)?,
         };
-        Ok(Run {
+        Ok(ForegroundRun {
             tasks,
             index,
             node_name,
             shadow,
-            parcel,
+            image: image_sender,
             pty,
             inputs,
             signals,
@@ -139,7 +144,7 @@ impl<'a> Run<'a> {
             started: false,
             stopped: false,
             has_lost: false,
-            is_heir: false,
+            is_background_relay: false,
             key: 0,
             window: None,
             ending: None,
@@ -150,12 +155,12 @@ impl<'a> Run<'a> {
     /// Waits for one round of events and deals with them. True when all is over.
     fn step(&mut self) -> Result<bool, Error> {
         let timeout = self.timeout();
-        let mut watches = vec![Watch::new(self.signals.as_fd(), PollFlags::IN)];
+        let mut watches = vec![PollEntry::new(self.signals.as_fd(), PollFlags::IN)];
         if self.started && self.ending.is_none() {
             self.inputs.watch(&self.tasks, self.index, &mut watches);
         }
         let window = self.window.map(|window| {
-            watches.push(Watch::new(window, PollFlags::empty()));
+            watches.push(PollEntry::new(window, PollFlags::empty()));
             watches.len() - 1
         });
         self.outputs.watch(&mut watches);
@@ -170,7 +175,7 @@ impl<'a> Run<'a> {
             self.take_signals();
         }
         for event in events {
-            self.hear(event);
+            self.handle_event(event);
         }
         if hung_up {
             self.window = None;
@@ -181,7 +186,7 @@ impl<'a> Run<'a> {
             self.outputs.say(&format!("cannot read the input of {}: {why}", self.node_name));
             self.has_lost = true;
         }
-        self.send_parcel();
+        self.send_image();
         self.adapt_terminal();
         self.write(&ready);
         self.pass_on_ends();
@@ -190,12 +195,13 @@ impl<'a> Run<'a> {
 
     /// True if the task has ended and others still have its output.
     fn leaves_writers(&self) -> bool {
-        matches!(self.ending, Some(Ending::Exited(_) | Ending::Killed { .. })) && !self.open.is_empty()
+        matches!(self.ending, Some(TaskOutcome::Exited(_) | TaskOutcome::Killed { .. }))
+            && !self.open.is_empty()
     }
 
     /// Relays output until no writer is left, as a local pipe stays open after the command's exit.
-    fn inherit(&mut self) -> ! {
-        self.is_heir = true;
+    fn relay_in_background(&mut self) -> ! {
+        self.is_background_relay = true;
         self.window = of_session();
         if self.pty {
             self.outputs.share(STDOUT);
@@ -203,14 +209,14 @@ impl<'a> Run<'a> {
         let _ = null::open(STDIN).map(dup2_stdin);
         self.pass_on_ends();
         while matches!(self.step(), Ok(false)) {}
-        self.let_go();
+        self.release_task();
         std::process::exit(0)
     }
 
     /// Closes our outputs whose streams have ended. While the task runs only a shadow does so, and keeps stderr for its own
     /// errors.
     fn pass_on_ends(&mut self) {
-        let ours: &[u32] = match self.is_heir {
+        let ours: &[u32] = match self.is_background_relay {
             true => &[STDOUT, STDERR],
             false if self.shadow && self.ending.is_none() => &[STDOUT],
             false => &[],
@@ -222,13 +228,13 @@ impl<'a> Run<'a> {
     }
 
     /// Forgets the task and flushes the connection.
-    fn let_go(&mut self) {
+    fn release_task(&mut self) {
         self.tasks.forget(self.index);
         self.tasks.flush(FLUSH_TIMEOUT);
     }
 
     fn timeout(&self) -> Option<Duration> {
-        if self.is_heir {
+        if self.is_background_relay {
             None
         } else if self.ending.is_some() {
             (!self.shadow).then_some(SILENCE)
@@ -241,17 +247,17 @@ impl<'a> Run<'a> {
         match &self.ending {
             None => false,
             Some(_) if self.outputs.is_waiting() => false,
-            Some(Ending::NotStarted { .. } | Ending::Lost { .. }) => true,
+            Some(TaskOutcome::NotStarted { .. } | TaskOutcome::Lost { .. }) => true,
             // The terminal is gone.
             Some(_) if self.pty && self.outputs.broken().next().is_some() => true,
-            Some(_) if self.shadow => self.open.is_empty() || !self.is_heir,
+            Some(_) if self.shadow => self.open.is_empty() || !self.is_background_relay,
             Some(_) => self.open.is_empty() || (silent && self.tasks.is_connected()),
         }
     }
 
-    fn hear(&mut self, event: TaskEvent) {
+    fn handle_event(&mut self, event: TaskEvent) {
         match event.news {
-            News::Started(started) => {
+            TaskEventKind::Started(started) => {
                 self.started = true;
                 self.inputs.begin(&started);
                 self.open.retain(|stream| !self.inputs.has(*stream) && !has(started.on_null, *stream));
@@ -264,40 +270,40 @@ impl<'a> Run<'a> {
                 }
             }
             // The next step watches stdin again.
-            News::InputRoom { .. } => {}
-            News::Output { stream: CHANNEL, data } => {
-                if let Some(parcel) = &mut self.parcel {
-                    parcel.hear(&data);
+            TaskEventKind::InputRoom { .. } => {}
+            TaskEventKind::Output { stream: CHANNEL, data } => {
+                if let Some(image_sender) = &mut self.image {
+                    image_sender.hear(&data);
                 }
                 self.tasks.written(self.index, CHANNEL, data.len());
             }
-            News::Output { stream, data } => {
+            TaskEventKind::Output { stream, data } => {
                 let credit = Credit { index: self.index, stream, bytes: data.len() };
                 self.outputs.push(stream, data, Some(credit));
             }
-            News::OutputEnd { stream } => {
+            TaskEventKind::OutputEnd { stream } => {
                 self.open.remove(&stream);
             }
-            News::Changed(change) => self.changed(&change),
-            News::Failed(failed) => {
-                self.give_up_parcel(failed.errno);
-                self.ending = Some(Ending::not_started(&failed, self.node_name));
+            TaskEventKind::Changed(change) => self.changed(&change),
+            TaskEventKind::Failed(failed) => {
+                self.fail_image(failed.errno);
+                self.ending = Some(TaskOutcome::not_started(&failed, self.node_name));
             }
-            News::Lost(failed) => {
-                self.give_up_parcel(failed.errno);
-                self.ending = Some(Ending::lost(&failed, self.node_name));
+            TaskEventKind::Lost(failed) => {
+                self.fail_image(failed.errno);
+                self.ending = Some(TaskOutcome::lost(&failed, self.node_name));
             }
         }
     }
 
-    fn changed(&mut self, change: &Change) {
+    fn changed(&mut self, change: &StatusChange) {
         if change.ended {
             let lost = change.taken.map_or(0, |taken| self.inputs.give_back(taken));
             self.returned = change.returned.as_ref().map(|unread| {
                 let sent = self.tasks.input_from(self.index, STDIN, change.taken() + unread.len() as u64);
                 unread.iter().copied().chain(sent).take(lost).collect()
             });
-            self.ending = Ending::of(change);
+            self.ending = TaskOutcome::of(change);
             self.key = change.key.cast_signed();
         } else if change.stopped_by().is_some() {
             self.inputs.stopped(change);
@@ -313,18 +319,18 @@ impl<'a> Run<'a> {
     }
 
     /// Reports to the rfork caller why there is no copy.
-    fn give_up_parcel(&mut self, errno: u32) {
-        if let Some(parcel) = &mut self.parcel {
-            parcel.tell(if errno == 0 { libc::EHOSTDOWN } else { errno.cast_signed() });
+    fn fail_image(&mut self, errno: u32) {
+        if let Some(image_sender) = &mut self.image {
+            image_sender.tell(if errno == 0 { libc::EHOSTDOWN } else { errno.cast_signed() });
         }
     }
 
     /// Sends as much of the image as the window allows.
-    fn send_parcel(&mut self) {
-        let Some(parcel) = self.parcel.as_mut().filter(|_| self.started) else { return };
-        while !parcel.is_told() {
+    fn send_image(&mut self) {
+        let Some(image_sender) = self.image.as_mut().filter(|_| self.started) else { return };
+        while !image_sender.is_told() {
             let room = self.tasks.input_room(self.index, CHANNEL).min(Window::WIDE.piece);
-            let bytes = if room > 0 { Bytes::from(parcel.next(room)) } else { Bytes::new() };
+            let bytes = if room > 0 { Bytes::from(image_sender.next(room)) } else { Bytes::new() };
             if bytes.is_empty() {
                 return;
             }
@@ -337,12 +343,12 @@ impl<'a> Run<'a> {
         for number in self.signals.take() {
             if number == libc::SIGCONT {
                 // The shell may have stopped us before we gave it its terminal back, and has set its own modes since.
-                self.inputs.take_back();
+                self.inputs.restore_terminal();
                 self.stopped = false;
                 self.inputs.keys().release();
             }
             if number == libc::SIGWINCH {
-                self.tell_size(false);
+                self.send_window_size(false);
             } else if !self.shadow {
                 // A task leads its session: its group is an orphaned one, where the kernel discards SIGTSTP.
                 let number = if number == libc::SIGTSTP { libc::SIGSTOP } else { number };
@@ -369,32 +375,32 @@ impl<'a> Run<'a> {
 
     /// Raw mode while the task has our terminal and we are in the foreground.
     fn adapt_terminal(&mut self) {
-        if self.started && !self.stopped && self.ending.is_none() && self.inputs.hand_over() {
-            self.tell_size(true);
+        if self.started && !self.stopped && self.ending.is_none() && self.inputs.enter_raw_mode() {
+            self.send_window_size(true);
         }
     }
 
     /// Sends the terminal's size, which may have changed while we were in the background.
-    fn tell_size(&mut self, foreground: bool) {
+    fn send_window_size(&mut self, foreground: bool) {
         if let Some(size) = self.inputs.window_size() {
             self.tasks.resize(self.index, WindowSize { foreground, ..size });
         }
     }
 
-    fn ended(mut self) -> Ending {
-        self.inputs.take_back();
+    fn ended(mut self) -> TaskOutcome {
+        self.inputs.restore_terminal();
         // The task ended before it restored the image.
-        self.give_up_parcel(libc::ECHILD.cast_unsigned());
+        self.fail_image(libc::ECHILD.cast_unsigned());
         let killed_by = match self.ending {
-            Some(Ending::Killed { signal, .. }) => i32::from(signal),
+            Some(TaskOutcome::Killed { signal, .. }) => i32::from(signal),
             _ => 0,
         };
         self.inputs.keys().share(self.key, killed_by);
         match self.ending.take().expect("a run is over when it has an ending") {
-            Ending::Exited(0) if self.has_lost => Ending::Exited(1),
+            TaskOutcome::Exited(0) if self.has_lost => TaskOutcome::Exited(1),
             // The SIGPIPE resulted from our own write error.
-            Ending::Killed { signal, .. } if self.has_lost && i32::from(signal) == libc::SIGPIPE => {
-                Ending::Exited(1)
+            TaskOutcome::Killed { signal, .. } if self.has_lost && i32::from(signal) == libc::SIGPIPE => {
+                TaskOutcome::Exited(1)
             }
             ending => ending,
         }

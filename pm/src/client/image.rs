@@ -6,7 +6,7 @@
 use super::open_files;
 use crate::procfs::LOCAL_PROC;
 use crate::sys::signal::ignore_children;
-use crate::wire::image::{Image, Mapping, Run};
+use crate::wire::image::{Image, Mapping, PageRun};
 use prost::Message;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
@@ -23,7 +23,7 @@ const PRESENT: u64 = 0b11 << 62;
 
 /// A paused process, and where its copy resumes.
 #[derive(Debug)]
-pub struct Still {
+pub struct PausedProcess {
     /// Its pid: a child of ours.
     pub pid: u32,
     /// See [`Image::entry`].
@@ -40,32 +40,40 @@ pub struct Still {
 
 /// Produces the byte stream of a process image.
 #[derive(Debug)]
-pub struct Parcel {
-    still: Still,
+pub struct ImageSender {
+    still: PausedProcess,
     memory: File,
     /// The unsent part of the description.
     head: Vec<u8>,
-    runs: std::vec::IntoIter<Run>,
-    run: Run,
-    said: Vec<u8>,
-    told: bool,
+    runs: std::vec::IntoIter<PageRun>,
+    run: PageRun,
+    reply: Vec<u8>,
+    reported: bool,
 }
 
-impl Parcel {
+impl ImageSender {
     /// Builds the description of the process.
     ///
     /// # Errors
     /// EOPNOTSUPP if it has shared or device memory, or an error from /proc. The outcome has then been reported.
-    pub fn pack(mut still: Still) -> Result<Parcel, Errno> {
-        match describe(&mut still) {
+    pub fn pack(mut paused: PausedProcess) -> Result<ImageSender, Errno> {
+        match describe(&mut paused) {
             Ok((image, memory)) => {
                 let runs = image.runs.clone().into_iter();
                 let body = image.encode_to_vec();
                 let head = [&(body.len() as u32).to_le_bytes()[..], &body].concat();
-                Ok(Parcel { still, memory, head, runs, run: Run::default(), said: Vec::new(), told: false })
+                Ok(ImageSender {
+                    still: paused,
+                    memory,
+                    head,
+                    runs,
+                    run: PageRun::default(),
+                    reply: Vec::new(),
+                    reported: false,
+                })
             }
             Err(errno) => {
-                conclude(&mut still, errno.raw_os_error());
+                conclude(&mut paused, errno.raw_os_error());
                 Err(errno)
             }
         }
@@ -83,33 +91,33 @@ impl Parcel {
         let length = self.run.length.min(room as u64);
         let mut bytes = vec![0; length as usize];
         read_pages(&self.memory, self.run.start, &mut bytes);
-        self.run = Run { start: self.run.start + length, length: self.run.length - length };
+        self.run = PageRun { start: self.run.start + length, length: self.run.length - length };
         bytes
     }
 
     /// Handles the restorer's reply bytes.
     pub fn hear(&mut self, data: &[u8]) {
-        self.said.extend_from_slice(data);
-        if let Some(errno) = self.said.first_chunk() {
+        self.reply.extend_from_slice(data);
+        if let Some(errno) = self.reply.first_chunk() {
             self.tell(i32::from_le_bytes(*errno));
         }
     }
 
     /// Reports the outcome; only the first call counts.
     pub fn tell(&mut self, errno: i32) {
-        if !std::mem::replace(&mut self.told, true) {
+        if !std::mem::replace(&mut self.reported, true) {
             conclude(&mut self.still, errno);
         }
     }
 
     /// True once the outcome is known.
     pub fn is_told(&self) -> bool {
-        self.told
+        self.reported
     }
 }
 
-fn conclude(still: &mut Still, errno: i32) {
-    if let Some(pid) = i32::try_from(still.pid).ok().and_then(Pid::from_raw) {
+fn conclude(paused: &mut PausedProcess, errno: i32) {
+    if let Some(pid) = i32::try_from(paused.pid).ok().and_then(Pid::from_raw) {
         // Suppress SIGCHLD: a shadow's signals go to the task.
         ignore_children();
         // It is our unreaped child, so the pid cannot have been reused.
@@ -117,7 +125,7 @@ fn conclude(still: &mut Still, errno: i32) {
         let _ = rustix::io::retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()));
     }
     // The waiting parent may be gone.
-    let _ = still.outcome.write_all(&errno.to_ne_bytes());
+    let _ = paused.outcome.write_all(&errno.to_ne_bytes());
 }
 
 /// Unreadable pages lie beyond the end of their file; the copy gets zeros there instead of SIGBUS.
@@ -140,29 +148,29 @@ fn of(error: std::io::Error) -> Errno {
     Errno::from_io_error(&error).unwrap_or(Errno::IO)
 }
 
-fn describe(still: &mut Still) -> Result<(Image, File), Errno> {
+fn describe(paused: &mut PausedProcess) -> Result<(Image, File), Errno> {
     // It does not come if the process has been killed.
-    still.ready.read_exact(&mut [0]).map_err(|_| Errno::CHILD)?;
-    let process = PathBuf::from(LOCAL_PROC).join(still.pid.to_string());
+    paused.ready.read_exact(&mut [0]).map_err(|_| Errno::CHILD)?;
+    let process = PathBuf::from(LOCAL_PROC).join(paused.pid.to_string());
     let memory = File::open(process.join("mem")).map_err(of)?;
     let pages = File::open(process.join("pagemap")).map_err(of)?;
     let maps = std::fs::read_to_string(process.join("maps")).map_err(of)?;
     let mut image = Image {
-        entry: still.entry,
-        argument: still.argument,
-        thread: still.thread,
+        entry: paused.entry,
+        argument: paused.argument,
+        thread: paused.thread,
         processor: processor(),
-        files: open_files(&still.pid.to_string(), true),
+        files: open_files(&paused.pid.to_string(), true),
         program: std::fs::read_link(process.join("exe")).map_err(of)?.into_os_string().into_vec(),
         ..Image::default()
     };
     for line in maps.lines() {
-        let part = Part::parse(line)?;
+        let part = MapsEntry::parse(line)?;
         match part.name {
             // The kernel has it at the same place in every process.
             "[vsyscall]" => continue,
             // This process's own, because that of a process that has migrated is patched.
-            "[vdso]" => image.vdso = crate::vessel::own_vdso()?,
+            "[vdso]" => image.vdso = crate::restorer::own_vdso()?,
             _ if !part.mapping.kernel.is_empty() => {}
             _ => part.content(&pages, &mut image.runs)?,
         }
@@ -174,15 +182,15 @@ fn describe(still: &mut Still) -> Result<(Image, File), Errno> {
 }
 
 /// A line of `maps`.
-struct Part<'a> {
+struct MapsEntry<'a> {
     mapping: Mapping,
     file: bool,
     name: &'a str,
 }
 
-impl Part<'_> {
+impl MapsEntry<'_> {
     /// `start-end perms offset device inode path`.
-    fn parse(line: &str) -> Result<Part<'_>, Errno> {
+    fn parse(line: &str) -> Result<MapsEntry<'_>, Errno> {
         let mut words = line.splitn(6, ' ');
         let mut word = || words.next().ok_or(Errno::PROTO);
         let (range, permissions, _, _, inode) = (word()?, word()?, word()?, word()?, word()?);
@@ -200,15 +208,15 @@ impl Part<'_> {
         }
         let kernel = if name.starts_with("[v") { name.to_owned() } else { String::new() };
         let mapping = Mapping { start, length: end - start, protection, grows: name == "[stack]", kernel };
-        Ok(Part { mapping, file: inode != "0", name })
+        Ok(MapsEntry { mapping, file: inode != "0", name })
     }
 
     /// Adds the ranges to send: all of a file mapping, and the touched pages of other memory.
-    fn content(&self, pages: &File, runs: &mut Vec<Run>) -> Result<(), Errno> {
+    fn content(&self, pages: &File, runs: &mut Vec<PageRun>) -> Result<(), Errno> {
         let Mapping { start, length, protection, .. } = self.mapping;
         if self.file {
             if protection != 0 {
-                runs.push(Run { start, length });
+                runs.push(PageRun { start, length });
             }
             return Ok(());
         }
@@ -231,12 +239,12 @@ impl Part<'_> {
 }
 
 /// Adds a page to the last run, if that is near and belongs to the mapping that begins at `mapping`.
-fn add_page(runs: &mut Vec<Run>, address: u64, page: u64, mapping: u64) {
+fn add_page(runs: &mut Vec<PageRun>, address: u64, page: u64, mapping: u64) {
     match runs.last_mut() {
         Some(run) if run.start >= mapping && address - (run.start + run.length) <= HOLE_PAGES_MAX * page => {
             run.length = address + page - run.start;
         }
-        _ => runs.push(Run { start: address, length: page }),
+        _ => runs.push(PageRun { start: address, length: page }),
     }
 }
 
@@ -268,14 +276,16 @@ mod tests {
 
     #[test]
     fn memory_that_others_write_is_refused() {
-        let kind = |line| Part::parse(line).map(|part| (part.mapping.protection, part.file, part.name));
+        let kind = |line| MapsEntry::parse(line).map(|part| (part.mapping.protection, part.file, part.name));
         assert_eq!(kind("1000-3000 r-xp 00000000 08:01 7     /bin/a b"), Ok((5, true, "/bin/a b")));
         assert_eq!(kind("1000-3000 rw-p 00000000 00:00 0"), Ok((3, false, "")));
         assert_eq!(kind("1000-3000 r--s 00000000 08:01 7 /usr/cache"), Ok((1, true, "/usr/cache")));
         assert_eq!(kind("1000-3000 rw-s 00000000 00:01 7 /dev/shm/x"), Err(Errno::OPNOTSUPP));
         assert_eq!(kind("1000-3000 rw-p 00000000 00:01 7 /dev/mem"), Err(Errno::OPNOTSUPP));
         assert_eq!(kind("nonsense"), Err(Errno::PROTO));
-        assert!(Part::parse("1000-3000 r--p 00000000 00:00 0 [vvar]").unwrap().mapping.kernel == "[vvar]");
+        assert!(
+            MapsEntry::parse("1000-3000 r--p 00000000 00:00 0 [vvar]").unwrap().mapping.kernel == "[vvar]"
+        );
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Where a task's input comes from: our stdin, and what is typed on our terminal.
 
 use super::terminal::{has_foreground, of_session};
-use super::{Tasks, Watch};
+use super::{PollEntry, Tasks};
 use crate::pipe;
 use crate::wire::stream::has;
-use crate::wire::{STDIN, Started, TERMINAL, Window};
+use crate::wire::{STDIN, StartedTask, TERMINAL, Window};
 use base::rope::take_read;
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
@@ -26,13 +26,13 @@ const HANG_UP_FIRST: Duration = Duration::from_millis(200);
 pub(super) const FOREGROUND_CHECK: Duration = Duration::from_millis(500);
 
 /// How long bulk input accumulates after a read shorter than a chunk; each read wakes four processes.
-const GATHER: Duration = Duration::from_micros(700);
+const COALESCE_DELAY: Duration = Duration::from_micros(700);
 /// A writer of less than this may be waiting for a response.
 const BULK_BYTES_MIN: usize = 16 << 10;
 
 /// The state of an input source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum InputState {
     /// Not read yet: the task has not started or asked for it, and other local processes may read it.
     Unwanted,
     Open,
@@ -43,16 +43,16 @@ enum State {
 
 /// One descriptor that we read for a task.
 #[derive(Debug)]
-pub struct Input {
+pub struct InputSource {
     fd: BorrowedFd<'static>,
     stream: u32,
     is_terminal: bool,
     /// We were in the terminal's foreground at the last successful check. A terminal that its shell has left does not become
     /// ours.
-    has: Cell<bool>,
+    is_foreground: Cell<bool>,
     /// It is the task's terminal, in raw mode: only a hang-up ends that.
     pty: bool,
-    state: State,
+    state: InputState,
     /// How much was read.
     read: u64,
     /// A pipe that is only peeked at until the task has read from it.
@@ -68,23 +68,23 @@ pub struct Input {
     failure: Option<String>,
 }
 
-impl Input {
+impl InputSource {
     /// Our stdin, as this process was given it; `pty`: the task's terminal stands for it.
-    pub fn here(pty: bool) -> Input {
+    pub fn here(pty: bool) -> InputSource {
         let is_pipe = |stat: Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo;
         let sips = fstat(stdin()).is_ok_and(is_pipe);
-        Input { sips, ..Input::new(stdin(), STDIN, pty) }
+        InputSource { sips, ..InputSource::new(stdin(), STDIN, pty) }
     }
 
-    fn new(fd: BorrowedFd<'static>, stream: u32, pty: bool) -> Input {
-        let state = State::Unwanted;
+    fn new(fd: BorrowedFd<'static>, stream: u32, pty: bool) -> InputSource {
+        let state = InputState::Unwanted;
         let (is_terminal, buffer) = (isatty(fd), Vec::new());
-        let has = Cell::new(has_foreground(fd).unwrap_or(true));
-        Input {
+        let is_foreground = Cell::new(has_foreground(fd).unwrap_or(true));
+        InputSource {
             fd,
             stream,
             is_terminal,
-            has,
+            is_foreground,
             pty,
             state,
             read: 0,
@@ -103,7 +103,7 @@ impl Input {
     }
 
     /// Adopts the input mode that the started task's runner supports.
-    pub fn begin(&mut self, started: &Started) {
+    pub fn begin(&mut self, started: &StartedTask) {
         self.sips &= started.sips;
         self.is_shared = started.shares_input;
         if self.stream == STDIN && !has(started.on_null, STDIN) {
@@ -112,13 +112,13 @@ impl Input {
     }
 
     /// The terminal of our session, if that has one, for a task that does not have it for all of its streams: less(1) may be reading it here.
-    pub(super) fn of_session() -> Option<Input> {
-        of_session().map(|terminal| Input::new(terminal, TERMINAL, true))
+    pub(super) fn of_session() -> Option<InputSource> {
+        of_session().map(|terminal| InputSource::new(terminal, TERMINAL, true))
     }
 
     /// True once nothing more will be read.
     pub fn has_ended(&self) -> bool {
-        self.state == State::Ended
+        self.state == InputState::Ended
     }
 
     pub(super) fn fd(&self) -> BorrowedFd<'static> {
@@ -132,23 +132,23 @@ impl Input {
 
     /// True if the task waits for it.
     pub(super) fn is_wanted(&self) -> bool {
-        self.state == State::Open
+        self.state == InputState::Open
     }
 
     /// Starts reading, because the task needs this input.
     pub(super) fn want(&mut self) {
-        if self.state == State::Unwanted {
-            self.state = State::Open;
+        if self.state == InputState::Unwanted {
+            self.state = InputState::Open;
         }
     }
 
     /// The descriptor to poll, while the task has room and reading would not stop us.
-    pub fn watch(&self, tasks: &Tasks, index: u32) -> Option<Watch<'static>> {
-        let is_open = self.state == State::Open
+    pub fn watch(&self, tasks: &Tasks, index: u32) -> Option<PollEntry<'static>> {
+        let is_open = self.state == InputState::Open
             && self.ahead.is_empty()
             && self.gathers.is_none()
             && !self.is_in_background();
-        (is_open && tasks.input_room(index, self.stream) > 0).then(|| Watch::new(self.fd, PollFlags::IN))
+        (is_open && tasks.input_room(index, self.stream) > 0).then(|| PollEntry::new(self.fd, PollFlags::IN))
     }
 
     /// The longest poll timeout for this source.
@@ -159,11 +159,11 @@ impl Input {
 
     /// True if this is a terminal with another group in the foreground.
     fn is_in_background(&self) -> bool {
-        if self.state != State::Open || !self.is_terminal {
+        if self.state != InputState::Open || !self.is_terminal {
             return false;
         }
-        self.has.set(has_foreground(self.fd).unwrap_or(self.has.get()));
-        !self.has.get()
+        self.is_foreground.set(has_foreground(self.fd).unwrap_or(self.is_foreground.get()));
+        !self.is_foreground.get()
     }
 
     /// Sends task `index` the available input if the descriptor is in `ready`, and end of file when due. Returns the bytes sent.
@@ -174,12 +174,12 @@ impl Input {
             self.consume(self.ahead.len());
         }
         self.gathers.take_if(|until| *until <= Instant::now());
-        let is_ready = self.state == State::Open && ready.contains(&self.fd.as_raw_fd());
+        let is_ready = self.state == InputState::Open && ready.contains(&self.fd.as_raw_fd());
         let bytes = if is_ready { self.read(room) } else { Bytes::new() };
         let taken = tasks.input(index, self.stream, &bytes);
         debug_assert_eq!(taken, bytes.len(), "no more is read than there is room for");
         if self.ends_in() == Some(Duration::ZERO) {
-            self.state = State::Ended;
+            self.state = InputState::Ended;
             tasks.end_input(index, self.stream);
         }
         bytes
@@ -187,8 +187,8 @@ impl Input {
 
     /// What is there, at most `room` bytes.
     fn read(&mut self, room: usize) -> Bytes {
-        if self.sips && (self.is_shared || self.read < pipe::SIP_BYTES as u64) {
-            return self.look(room).into();
+        if self.sips && (self.is_shared || self.read < pipe::PEEK_BYTES as u64) {
+            return self.peek(room).into();
         }
         let window = if room > Window::NARROW.bytes { Window::WIDE } else { Window::NARROW };
         let room = room.min(window.batch);
@@ -203,14 +203,14 @@ impl Input {
                 // EIO of a terminal: it is gone.
                 self.failure = ended.err().filter(|_| !self.is_terminal).map(|errno| errno.to_string());
                 let due = Instant::now() + if self.pty { HANG_UP_FIRST } else { Duration::ZERO };
-                self.state = State::Gone(due);
+                self.state = InputState::Gone(due);
                 0
             }
         };
         let is_bulk = window == Window::WIDE && length >= BULK_BYTES_MIN;
         let is_large = (is_bulk || length >= pipe::USUAL_BYTES) && pipe::enlarge(self.fd, window);
         if is_bulk && is_large && length < window.piece {
-            self.gathers = Some(Instant::now() + GATHER);
+            self.gathers = Some(Instant::now() + COALESCE_DELAY);
         }
         self.read += length as u64;
         take_read(&mut self.buffer)
@@ -222,8 +222,8 @@ impl Input {
     }
 
     /// Peeks at the pipe; the bytes stay in it until the task has read them.
-    fn look(&mut self, room: usize) -> Vec<u8> {
-        let seen = match pipe::look(self.fd, room) {
+    fn peek(&mut self, room: usize) -> Vec<u8> {
+        let seen = match pipe::peek(self.fd, room) {
             Ok(seen) => seen,
             // Another reader was faster.
             Err(Errno::AGAIN) => return Vec::new(),
@@ -233,8 +233,8 @@ impl Input {
             }
         };
         self.ahead.clone_from(&seen);
-        if pipe::ends_behind(self.fd, seen.len()) {
-            self.state = State::Gone(Instant::now());
+        if pipe::ends_after(self.fd, seen.len()) {
+            self.state = InputState::Gone(Instant::now());
         }
         seen
     }
@@ -242,10 +242,10 @@ impl Input {
     /// Takes from the pipe the first `length` bytes of what was looked at, which the task has read.
     fn consume(&mut self, length: usize) {
         let seen = std::mem::take(&mut self.ahead);
-        if self.is_shared && length > 0 && pipe::look(self.fd, length).as_deref() != Ok(&seen[..length]) {
+        if self.is_shared && length > 0 && pipe::peek(self.fd, length).as_deref() != Ok(&seen[..length]) {
             self.failure = Some("another process has read the same bytes of its pipe".into());
-            if self.state == State::Open {
-                self.state = State::Gone(Instant::now());
+            if self.state == InputState::Open {
+                self.state = InputState::Gone(Instant::now());
             }
             return;
         }
@@ -257,7 +257,7 @@ impl Input {
     ///
     /// Returns how many bytes could not be put back.
     pub fn give_back(&mut self, taken: u64) -> usize {
-        self.state = State::Ended;
+        self.state = InputState::Ended;
         self.consume((self.ahead.len() as u64).min(taken.saturating_sub(self.read)) as usize);
         let ahead = i64::try_from(self.read.saturating_sub(taken)).unwrap_or(0);
         // Nothing but a file can be read again.
@@ -268,8 +268,8 @@ impl Input {
     /// The time until end of file is sent.
     fn ends_in(&self) -> Option<Duration> {
         match self.state {
-            State::Gone(due) => Some(due.saturating_duration_since(Instant::now())),
-            State::Unwanted | State::Open | State::Ended => None,
+            InputState::Gone(due) => Some(due.saturating_duration_since(Instant::now())),
+            InputState::Unwanted | InputState::Open | InputState::Ended => None,
         }
     }
 }

@@ -1,13 +1,13 @@
 //! A foreground task's input sources, and our terminal's raw mode while the task has it.
 
-use super::here::streams_that_are;
-use super::input::{FOREGROUND_CHECK, Input};
-use super::keys::Keys;
+use super::inherit::streams_that_are;
+use super::input::{FOREGROUND_CHECK, InputSource};
+use super::keys::SignalKeys;
 use super::terminal::{is_of_session, window_size};
-use super::{RawMode, Tasks, Watch};
+use super::{PollEntry, RawMode, Tasks};
 use crate::wire::modes::TerminalModes;
 use crate::wire::stream::has;
-use crate::wire::{Change, STDIN, STDOUT, Started, WindowSize};
+use crate::wire::{STDIN, STDOUT, StartedTask, StatusChange, WindowSize};
 use rustix::termios::{LocalModes, Termios, tcgetattr};
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use std::time::Duration;
 /// Stdin, then our terminal if the task uses it for only some streams.
 #[derive(Debug)]
 pub(super) struct Inputs {
-    list: Vec<Input>,
+    list: Vec<InputSource>,
     /// In that case: the standard streams that are the terminal, bit n for stream n.
     on_terminal: Option<u32>,
     /// The terminal's signal keys.
-    keys: Keys,
+    keys: SignalKeys,
     /// The terminal's modes before the task started.
     modes: Option<Termios>,
     raw: Option<RawMode<'static>>,
@@ -27,15 +27,15 @@ pub(super) struct Inputs {
 
 impl Inputs {
     /// Our stdin (`pty`: the task's terminal stands for it), and the terminal.
-    pub fn new(pty: bool, terminal: Option<Input>) -> Inputs {
+    pub fn new(pty: bool, terminal: Option<InputSource>) -> Inputs {
         let on_terminal = terminal.is_some().then(|| streams_that_are(is_of_session));
-        let list: Vec<Input> = [Input::here(pty)].into_iter().chain(terminal).collect();
+        let list: Vec<InputSource> = [InputSource::here(pty)].into_iter().chain(terminal).collect();
         let modes = list.iter().find(|input| input.is_pty()).and_then(|input| tcgetattr(input.fd()).ok());
-        let keys = modes.as_ref().map(Keys::of).unwrap_or_default();
+        let keys = modes.as_ref().map(SignalKeys::of).unwrap_or_default();
         Inputs { list, on_terminal, keys, modes, raw: None }
     }
 
-    fn terminal(&self) -> Option<&Input> {
+    fn terminal(&self) -> Option<&InputSource> {
         self.list.iter().find(|input| input.is_pty())
     }
 
@@ -48,7 +48,7 @@ impl Inputs {
 
     /// The descriptors that are read.
     pub fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'static>> {
-        self.list.iter().map(Input::fd)
+        self.list.iter().map(InputSource::fd)
     }
 
     /// The value for `TaskSpec::on_terminal`.
@@ -58,11 +58,11 @@ impl Inputs {
 
     /// See [`TaskSpec::sips`](crate::wire::TaskSpec::sips).
     pub fn sips(&self) -> bool {
-        self.list.iter().any(Input::sips)
+        self.list.iter().any(InputSource::sips)
     }
 
     /// Adapts to the started task. If it did not get the terminal, our stdin reaches it through a pipe.
-    pub fn begin(&mut self, started: &Started) {
+    pub fn begin(&mut self, started: &StartedTask) {
         self.list.iter_mut().for_each(|input| input.begin(started));
         if !started.on_terminal {
             self.on_terminal = None;
@@ -78,7 +78,7 @@ impl Inputs {
     }
 
     /// Adds the descriptors that the task `index` takes something from now.
-    pub fn watch<'a>(&self, tasks: &Tasks, index: u32, watches: &mut Vec<Watch<'a>>) {
+    pub fn watch<'a>(&self, tasks: &Tasks, index: u32, watches: &mut Vec<PollEntry<'a>>) {
         watches.extend(self.list.iter().filter_map(|input| input.watch(tasks, index)));
     }
 
@@ -86,7 +86,7 @@ impl Inputs {
     pub fn timeout(&self) -> Option<Duration> {
         // A neighbour in the pipeline may change the modes of the terminal.
         let shares = self.raw.is_some() && self.on_terminal.is_some();
-        self.list.iter().filter_map(Input::timeout).chain(shares.then_some(FOREGROUND_CHECK)).min()
+        self.list.iter().filter_map(InputSource::timeout).chain(shares.then_some(FOREGROUND_CHECK)).min()
     }
 
     /// Gives the task `index` what has come on the descriptors in `ready`, and the ends that are due.
@@ -101,18 +101,18 @@ impl Inputs {
 
     /// Why one of them could not be read to its end, once.
     pub fn take_failure(&mut self) -> Option<String> {
-        self.list.iter_mut().find_map(Input::take_failure)
+        self.list.iter_mut().find_map(InputSource::take_failure)
     }
 
     /// Enters raw mode if the task has the terminal and we are in the foreground. True if newly entered.
-    pub fn hand_over(&mut self) -> bool {
+    pub fn enter_raw_mode(&mut self) -> bool {
         if let Some(raw) = &mut self.raw {
             if self.on_terminal.is_some() {
                 raw.renew();
             }
             return false;
         }
-        let wanted = self.terminal().filter(|input| input.is_wanted()).map(Input::fd);
+        let wanted = self.terminal().filter(|input| input.is_wanted()).map(InputSource::fd);
         let shared = self.has_neighbours();
         self.raw = wanted.zip(self.modes.clone()).and_then(|(fd, modes)| RawMode::enter(fd, modes, shared));
         self.raw.is_some()
@@ -124,7 +124,7 @@ impl Inputs {
     }
 
     /// Restores the terminal's modes.
-    pub fn take_back(&mut self) {
+    pub fn restore_terminal(&mut self) {
         self.raw = None;
     }
 
@@ -134,8 +134,8 @@ impl Inputs {
     }
 
     /// Handles the task's stop: restores the terminal for the shell, and starts reading it if the task stopped to get it.
-    pub fn stopped(&mut self, change: &Change) {
-        self.take_back();
+    pub fn stopped(&mut self, change: &StatusChange) {
+        self.restore_terminal();
         if change.wants_terminal() {
             self.want();
         }
@@ -143,7 +143,7 @@ impl Inputs {
 
     /// The task has the terminal, or will have it when it goes on.
     pub fn want(&mut self) {
-        self.list.iter_mut().for_each(Input::want);
+        self.list.iter_mut().for_each(InputSource::want);
     }
 
     /// Puts back the read-ahead after the task's exit; returns the bytes that could not be.
@@ -151,7 +151,7 @@ impl Inputs {
         self.list.iter_mut().filter(|input| !input.is_pty()).map(|input| input.give_back(taken)).sum()
     }
 
-    pub fn keys(&mut self) -> &mut Keys {
+    pub fn keys(&mut self) -> &mut SignalKeys {
         &mut self.keys
     }
 }

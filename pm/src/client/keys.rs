@@ -9,21 +9,21 @@
 //!   restored, and the rest of the group too if `KEY_PRESSED` is blocked.
 
 use crate::sys::signal::{block, signal_others};
-use crate::wire::kin::KEY_PRESSED;
+use crate::wire::placeholder::KEY_PRESSED;
 use rustix::termios::{LocalModes, SpecialCodeIndex, Termios};
 
 /// Our terminal's signal keys, and the signal of the last key typed.
 #[derive(Debug, Default)]
-pub(super) struct Keys {
+pub(super) struct SignalKeys {
     codes: Vec<(u8, i32)>,
     pressed: Option<i32>,
 }
 
-impl Keys {
+impl SignalKeys {
     /// Of a terminal with these modes.
-    pub fn of(modes: &Termios) -> Keys {
+    pub fn of(modes: &Termios) -> SignalKeys {
         if !modes.local_modes.contains(LocalModes::ISIG) {
-            return Keys::default();
+            return SignalKeys::default();
         }
         let code = |index| modes.special_codes[index];
         let codes = vec![
@@ -31,7 +31,7 @@ impl Keys {
             (code(SpecialCodeIndex::VQUIT), libc::SIGQUIT),
             (code(SpecialCodeIndex::VSUSP), libc::SIGTSTP),
         ];
-        Keys { codes, pressed: None }
+        SignalKeys { codes, pressed: None }
     }
 
     /// Notes the last of the typed bytes.

@@ -176,12 +176,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_is_lost_and_no_line_has_two_owners(pieces in prop::collection::vec((0u32..4, prop::collection::vec(prop::sample::select(vec![0u8, 1, 10]), 0..12)), 0..40)) {
+        fn nothing_is_lost_and_no_line_has_two_owners(chunks in prop::collection::vec((0u32..4, prop::collection::vec(prop::sample::select(vec![0u8, 1, 10]), 0..12)), 0..40)) {
             let mut mux = LineMux::default();
             let mut sent = vec![Vec::new(); 4];
             let mut output = Vec::new();
             // Each source writes its own letter, so that the owner of every byte can be seen.
-            for (source, shape) in &pieces {
+            for (source, shape) in &chunks {
                 let data: Vec<u8> = shape.iter().map(|&b| if b == 10 { b'\n' } else { b'a' + *source as u8 }).collect();
                 sent[*source as usize].extend(&data);
                 output.extend(mux.push(*source, &data));

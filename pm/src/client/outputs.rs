@@ -1,7 +1,7 @@
 //! This process's stdout and stderr, and its terminal, as the places where tasks' output goes.
 
 use super::line_feed::LineFeed;
-use super::{Credit, Outlet, Tasks, Watch};
+use super::{Credit, OutputQueue, PollEntry, Tasks};
 use crate::null;
 use crate::wire::{STDERR, STDOUT, TERMINAL};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ const STREAMS: [u32; 3] = [STDOUT, STDERR, TERMINAL];
 #[derive(Debug)]
 pub struct Outputs {
     /// Of stdout, of stderr and, for a task that has only a part of it, of the terminal.
-    outlets: Vec<Outlet<BorrowedFd<'static>>>,
+    queues: Vec<OutputQueue<BorrowedFd<'static>>>,
     closed: [bool; 2],
     /// The stream that goes to a terminal which keeps its output modes.
     feed: Option<(u32, LineFeed)>,
@@ -26,7 +26,7 @@ impl Outputs {
     /// Our own stdout and stderr.
     pub fn here() -> Outputs {
         Outputs {
-            outlets: vec![Outlet::new(stdout()), Outlet::new(stderr())],
+            queues: vec![OutputQueue::new(stdout()), OutputQueue::new(stderr())],
             closed: [false; 2],
             feed: None,
         }
@@ -35,7 +35,7 @@ impl Outputs {
     /// The same, and the terminal of our session. `shared`: it keeps its output modes, for others.
     pub(super) fn with_terminal(terminal: BorrowedFd<'static>, shared: bool) -> Outputs {
         let mut outputs = Outputs::here();
-        outputs.outlets.push(Outlet::new(terminal));
+        outputs.queues.push(OutputQueue::new(terminal));
         if shared {
             outputs.share(TERMINAL);
         }
@@ -52,9 +52,9 @@ impl Outputs {
         let place = STREAMS.iter().position(|known| *known == stream).unwrap_or(0);
         match &mut self.feed {
             Some((shared, feed)) if *shared == stream => {
-                self.outlets[place].push(feed.translate(&data).into(), credit)
+                self.queues[place].push(feed.translate(&data).into(), credit)
             }
-            _ => self.outlets[place].push(data, credit),
+            _ => self.queues[place].push(data, credit),
         }
     }
 
@@ -83,19 +83,19 @@ impl Outputs {
 
     /// True while something waits to be written.
     pub fn is_waiting(&self) -> bool {
-        self.outlets.iter().any(Outlet::is_waiting)
+        self.queues.iter().any(OutputQueue::is_waiting)
     }
 
     /// The streams that have nowhere to go any more.
     pub fn broken(&self) -> impl Iterator<Item = u32> {
-        let streams = STREAMS.into_iter().zip(&self.outlets);
-        streams.filter(|(_, outlet)| outlet.is_broken()).map(|(stream, _)| stream)
+        let streams = STREAMS.into_iter().zip(&self.queues);
+        streams.filter(|(_, queue)| queue.is_broken()).map(|(stream, _)| stream)
     }
 
     /// Adds the descriptors that something waits for.
-    pub fn watch<'a>(&'a self, watches: &mut Vec<Watch<'a>>) {
-        let waiting = self.outlets.iter().filter(|outlet| outlet.is_waiting());
-        watches.extend(waiting.map(|outlet| Watch::new(outlet.fd(), PollFlags::OUT)));
+    pub fn watch<'a>(&'a self, watches: &mut Vec<PollEntry<'a>>) {
+        let waiting = self.queues.iter().filter(|queue| queue.is_waiting());
+        watches.extend(waiting.map(|queue| PollEntry::new(queue.fd(), PollFlags::OUT)));
     }
 
     /// Writes to the descriptors in `ready`, and acknowledges what is written.
@@ -104,11 +104,11 @@ impl Outputs {
     /// One of them is broken (EPIPE, ENOSPC, ...). Reported once, with its stream; later output for it is dropped.
     pub fn write(&mut self, ready: &[i32], tasks: &mut Tasks) -> Result<(), (u32, std::io::Error)> {
         let mut outcome = Ok(());
-        for (stream, outlet) in STREAMS.into_iter().zip(&mut self.outlets) {
-            if ready.contains(&outlet.fd().as_raw_fd()) {
-                outcome = outcome.and(outlet.write().map_err(|error| (stream, error)));
+        for (stream, queue) in STREAMS.into_iter().zip(&mut self.queues) {
+            if ready.contains(&queue.fd().as_raw_fd()) {
+                outcome = outcome.and(queue.write().map_err(|error| (stream, error)));
             }
-            for credit in outlet.take_credits() {
+            for credit in queue.take_credits() {
                 tasks.written(credit.index, credit.stream, credit.bytes);
             }
         }

@@ -10,9 +10,9 @@
 //! Invariants: `received` grows by exactly the bytes passed to the caller, and `kept` starts at `accepted`. A task's exit is
 //! reported after all its output, although the two travel on different channels and one may stall.
 
-use super::{Error, News, TaskEvent};
+use super::{Error, TaskEvent, TaskEventKind};
 use crate::wire::client::{Event, Hello, Request, Resume, Spawn, ToClient, ToDaemon};
-use crate::wire::{Change, Mark, Piece, REFUSED, Started, TaskSpec, Window, WindowSize};
+use crate::wire::{Chunk, REFUSED, StartedTask, StatusChange, StreamOffset, TaskSpec, Window, WindowSize};
 use base::limits::TASKS_PER_CLIENT_MAX;
 use base::{NodeId, Rope};
 use bytes::Bytes;
@@ -41,9 +41,9 @@ struct Task {
     pid: u32,
     ended: bool,
     /// The last stop or continue reported.
-    change: Option<Change>,
+    change: Option<StatusChange>,
     /// The exit status, held until all output has arrived.
-    ending: Option<Change>,
+    ending: Option<StatusChange>,
     outputs: BTreeMap<u32, Output>,
     inputs: BTreeMap<u32, Input>,
 }
@@ -61,8 +61,8 @@ struct Output {
 
 impl Output {
     /// What is received, as a mark: the end counts as one more.
-    fn received(&self, stream: u32) -> Mark {
-        Mark { stream, offset: self.received + u64::from(self.ended) }
+    fn received(&self, stream: u32) -> StreamOffset {
+        StreamOffset { stream, offset: self.received + u64::from(self.ended) }
     }
 }
 
@@ -142,7 +142,7 @@ impl Session {
         let input = task.inputs.entry(stream).or_default();
         let from = input.accepted + input.kept.len() as u64;
         input.kept.push(data.slice(..taken));
-        (taken, input.pieces(index, stream, task.wide, from))
+        (taken, input.chunks(index, stream, task.wide, from))
     }
 
     /// The input from `offset` on that is still kept.
@@ -161,7 +161,7 @@ impl Session {
         if std::mem::replace(&mut input.ended, true) {
             return Vec::new();
         }
-        input.pieces(index, stream, task.wide, input.accepted + input.kept.len() as u64)
+        input.chunks(index, stream, task.wide, input.accepted + input.kept.len() as u64)
     }
 
     /// Records that the caller has written `bytes` more of this stream. Returns an acknowledgement when one is due; the remainder
@@ -174,7 +174,7 @@ impl Session {
         let is_due = output.written - output.acknowledged >= credit as u64;
         is_due.then(|| {
             output.acknowledged = output.written;
-            ask(index, Request::Acknowledge(Mark { stream, offset: output.written }))
+            to_daemon(index, Request::Acknowledge(StreamOffset { stream, offset: output.written }))
         })
     }
 
@@ -183,9 +183,9 @@ impl Session {
     pub fn refuse(&mut self, index: u32, stream: u32) -> Option<ToDaemon> {
         let task = self.tasks.get_mut(&index)?;
         let has_ended = std::mem::replace(&mut task.outputs.entry(stream).or_default().ended, true);
-        self.due.extend(task.take_ending().map(|news| TaskEvent { index, news }));
-        let all = Mark { stream, offset: REFUSED };
-        (!has_ended).then(|| ask(index, Request::Acknowledge(all)))
+        self.due.extend(task.take_ending().map(|event| TaskEvent { index, news: event }));
+        let all = StreamOffset { stream, offset: REFUSED };
+        (!has_ended).then(|| to_daemon(index, Request::Acknowledge(all)))
     }
 
     /// Events that arose without a message from `ssid`.
@@ -195,17 +195,17 @@ impl Session {
 
     /// A signal for the task; `None` if it is forgotten.
     pub fn signal(&self, index: u32, number: u32) -> Option<ToDaemon> {
-        self.tasks.contains_key(&index).then(|| ask(index, Request::Signal(number)))
+        self.tasks.contains_key(&index).then(|| to_daemon(index, Request::Signal(number)))
     }
 
     /// The terminal's new size; `None` if the task is forgotten.
     pub fn resize(&self, index: u32, size: WindowSize) -> Option<ToDaemon> {
-        self.tasks.contains_key(&index).then(|| ask(index, Request::Resize(size)))
+        self.tasks.contains_key(&index).then(|| to_daemon(index, Request::Resize(size)))
     }
 
     /// The caller needs nothing more of this task. If it still runs it is killed.
     pub fn forget(&mut self, index: u32) -> Option<ToDaemon> {
-        self.tasks.remove(&index).map(|_| ask(index, Request::Forget(())))
+        self.tasks.remove(&index).map(|_| to_daemon(index, Request::Forget(())))
     }
 
     /// The messages that restore the session on a new connection, after `hello`.
@@ -214,7 +214,7 @@ impl Session {
         for (&index, task) in &self.tasks {
             messages.push(if task.spec.is_some() { task.spawn(index) } else { task.resume(index) });
             for (&stream, input) in &task.inputs {
-                messages.extend(input.pieces(index, stream, task.wide, input.accepted));
+                messages.extend(input.chunks(index, stream, task.wide, input.accepted));
             }
         }
         messages
@@ -228,27 +228,27 @@ impl Session {
         let index = message.index;
         // Of a forgotten task there may still be something on its way.
         let Some(task) = self.tasks.get_mut(&index) else { return Ok(Vec::new()) };
-        let mut news = match message.event {
-            Some(Event::Output(piece)) => task.output(index, piece)?,
+        let mut event = match message.event {
+            Some(Event::Output(chunk)) => task.output(index, chunk)?,
             Some(Event::Accepted(mark)) => task.accepted(index, &mark)?,
             Some(Event::Started(started)) => task.started(started),
             Some(Event::Changed(change)) => task.changed(change),
             Some(Event::Failed(failed)) => {
                 self.tasks.remove(&index);
-                vec![News::Failed(failed)]
+                vec![TaskEventKind::Failed(failed)]
             }
             Some(Event::Lost(failed)) => {
                 self.tasks.remove(&index);
-                vec![News::Lost(failed)]
+                vec![TaskEventKind::Lost(failed)]
             }
             None => return Err(format!("an event of an unknown kind for task {index}")),
         };
-        news.extend(self.tasks.get_mut(&index).and_then(Task::take_ending));
-        Ok(news.into_iter().map(|news| TaskEvent { index, news }).collect())
+        event.extend(self.tasks.get_mut(&index).and_then(Task::take_ending));
+        Ok(event.into_iter().map(|event| TaskEvent { index, news: event }).collect())
     }
 }
 
-fn ask(index: u32, request: Request) -> ToDaemon {
+fn to_daemon(index: u32, request: Request) -> ToDaemon {
     ToDaemon { index, request: Some(request) }
 }
 
@@ -270,31 +270,31 @@ impl Task {
     }
 
     fn spawn(&self, index: u32) -> ToDaemon {
-        ask(index, Request::Spawn(Box::new(Spawn { node: self.node.0, spec: self.spec.clone() })))
+        to_daemon(index, Request::Spawn(Box::new(Spawn { node: self.node.0, spec: self.spec.clone() })))
     }
 
     fn resume(&self, index: u32) -> ToDaemon {
         let received = self.outputs.iter().map(|(&stream, output)| output.received(stream)).collect();
         let resume = Resume { node: self.node.0, pid: self.pid, received, shadow: self.shadow };
-        ask(index, Request::Resume(resume))
+        to_daemon(index, Request::Resume(resume))
     }
 
-    fn started(&mut self, started: Started) -> Vec<News> {
+    fn started(&mut self, started: StartedTask) -> Vec<TaskEventKind> {
         self.spec = None;
         let widens = started.wide && !self.wide;
         self.wide |= widens;
-        let mut news = Vec::new();
+        let mut event = Vec::new();
         if !std::mem::replace(&mut self.runs, true) {
             self.pid = started.pid;
-            news.push(News::Started(started));
+            event.push(TaskEventKind::Started(started));
         }
         if widens {
-            news.extend(self.inputs.keys().map(|&stream| News::InputRoom { stream }));
+            event.extend(self.inputs.keys().map(|&stream| TaskEventKind::InputRoom { stream }));
         }
-        news
+        event
     }
 
-    fn changed(&mut self, change: Change) -> Vec<News> {
+    fn changed(&mut self, change: StatusChange) -> Vec<TaskEventKind> {
         if self.ended {
             return Vec::new();
         }
@@ -304,46 +304,46 @@ impl Task {
         }
         // A new connection repeats the last change, which a caller continued meanwhile must not take for another stop.
         let is_news = self.change.replace(change.clone()) != Some(change.clone());
-        if is_news { vec![News::Changed(change)] } else { Vec::new() }
+        if is_news { vec![TaskEventKind::Changed(change)] } else { Vec::new() }
     }
 
     /// The exit event, once all of the task's output has arrived.
-    fn take_ending(&mut self) -> Option<News> {
-        let is_here = |mark: &Mark| match self.outputs.get(&mark.stream) {
+    fn take_ending(&mut self) -> Option<TaskEventKind> {
+        let is_here = |mark: &StreamOffset| match self.outputs.get(&mark.stream) {
             Some(output) => output.ended || output.received >= mark.offset,
             None => mark.offset == 0,
         };
         let is_whole = self.ending.as_ref()?.written.iter().all(is_here);
-        self.ending.take_if(|_| is_whole).map(News::Changed)
+        self.ending.take_if(|_| is_whole).map(TaskEventKind::Changed)
     }
 
-    fn output(&mut self, index: u32, piece: Piece) -> Result<Vec<News>, String> {
-        let stream = piece.stream;
+    fn output(&mut self, index: u32, chunk: Chunk) -> Result<Vec<TaskEventKind>, String> {
+        let stream = chunk.stream;
         let output = self.outputs.entry(stream).or_default();
         if output.ended {
             return Ok(Vec::new());
         }
-        if piece.offset > output.received {
-            let (have, got) = (output.received, piece.offset);
+        if chunk.offset > output.received {
+            let (have, got) = (output.received, chunk.offset);
             return Err(format!("bytes {have}..{got} of stream {stream} of task {index} are missing"));
         }
-        let known = (output.received - piece.offset).min(piece.data.len() as u64) as usize;
-        let data = piece.data.slice(known..);
+        let known = (output.received - chunk.offset).min(chunk.data.len() as u64) as usize;
+        let data = chunk.data.slice(known..);
         // An end below what was received belongs to a chunk that was cut short when it was sent again.
-        let ends = piece.end && piece.offset + piece.data.len() as u64 == output.received + data.len() as u64;
+        let ends = chunk.end && chunk.offset + chunk.data.len() as u64 == output.received + data.len() as u64;
         output.received += data.len() as u64;
-        let mut news = Vec::new();
+        let mut event = Vec::new();
         if !data.is_empty() {
-            news.push(News::Output { stream, data });
+            event.push(TaskEventKind::Output { stream, data });
         }
         if ends {
             output.ended = true;
-            news.push(News::OutputEnd { stream });
+            event.push(TaskEventKind::OutputEnd { stream });
         }
-        Ok(news)
+        Ok(event)
     }
 
-    fn accepted(&mut self, index: u32, mark: &Mark) -> Result<Vec<News>, String> {
+    fn accepted(&mut self, index: u32, mark: &StreamOffset) -> Result<Vec<TaskEventKind>, String> {
         let Some(input) = self.inputs.get_mut(&mark.stream) else { return Ok(Vec::new()) };
         let sent = input.accepted + input.kept.len() as u64;
         if mark.offset > sent + u64::from(input.ended) {
@@ -362,32 +362,32 @@ impl Task {
         // The caller may be waiting for room in the window, or for the task to read the first chunk.
         let is_awaited = was_full || input.kept.is_empty();
         let room = is_awaited && !input.ended && input.kept.len() < before;
-        Ok(if room { vec![News::InputRoom { stream: mark.stream }] } else { Vec::new() })
+        Ok(if room { vec![TaskEventKind::InputRoom { stream: mark.stream }] } else { Vec::new() })
     }
 }
 
 impl Input {
     /// The chunks that carry what is kept from offset `from` on, and the end.
-    fn pieces(&self, index: u32, stream: u32, wide: bool, from: u64) -> Vec<ToDaemon> {
+    fn chunks(&self, index: u32, stream: u32, wide: bool, from: u64) -> Vec<ToDaemon> {
         let window = Window::of(wide, stream, self.accepted);
-        let mut pieces: Vec<Piece> = Vec::new();
+        let mut chunks: Vec<Chunk> = Vec::new();
         let mut offset = from;
         loop {
             let data = self.kept.piece((offset - self.accepted) as usize, window.piece);
             if data.is_empty() {
                 break;
             }
-            let piece = Piece { stream, offset, data, end: false };
-            offset += piece.data.len() as u64;
-            pieces.push(piece);
+            let chunk = Chunk { stream, offset, data, end: false };
+            offset += chunk.data.len() as u64;
+            chunks.push(chunk);
         }
         if self.ended {
-            match pieces.last_mut() {
+            match chunks.last_mut() {
                 Some(last) => last.end = true,
-                None => pieces.push(Piece { stream, offset, data: Bytes::new(), end: true }),
+                None => chunks.push(Chunk { stream, offset, data: Bytes::new(), end: true }),
             }
         }
-        pieces.into_iter().map(|piece| ask(index, Request::Input(piece))).collect()
+        chunks.into_iter().map(|chunk| to_daemon(index, Request::Input(chunk))).collect()
     }
 }
 

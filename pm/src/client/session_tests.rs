@@ -7,23 +7,23 @@ use proptest::prelude::*;
 fn running() -> Session {
     let mut session = Session::new(7);
     session.spawn(NodeId(2), TaskSpec::default()).unwrap();
-    let started = Started { pid: 32_768, start_time: 1, node: 2, ..Started::default() };
-    let news = session.receive(ToClient { index: 0, event: Some(Event::Started(started)) }).unwrap();
-    assert_eq!(news.len(), 1);
+    let started = StartedTask { pid: 32_768, start_time: 1, node: 2, ..StartedTask::default() };
+    let event = session.receive(ToClient { index: 0, event: Some(Event::Started(started)) }).unwrap();
+    assert_eq!(event.len(), 1);
     session
 }
 
 fn output(offset: u64, data: &[u8], end: bool) -> ToClient {
     ToClient {
         index: 0,
-        event: Some(Event::Output(Piece { stream: 1, offset, data: data.to_vec().into(), end })),
+        event: Some(Event::Output(Chunk { stream: 1, offset, data: data.to_vec().into(), end })),
     }
 }
 
 fn bytes(events: &[TaskEvent]) -> Vec<u8> {
     let mut all = Vec::new();
     for event in events {
-        if let News::Output { data, .. } = &event.news {
+        if let TaskEventKind::Output { data, .. } = &event.news {
             all.extend(data);
         }
     }
@@ -37,7 +37,7 @@ fn output_that_comes_again_is_told_once() {
     assert_eq!(bytes(&session.receive(output(0, b"hello wor", false)).unwrap()), b"wor");
     let events = session.receive(output(6, b"world", true)).unwrap();
     assert_eq!(bytes(&events), b"ld");
-    assert_eq!(events.last().unwrap().news, News::OutputEnd { stream: 1 });
+    assert_eq!(events.last().unwrap().news, TaskEventKind::OutputEnd { stream: 1 });
     assert!(session.receive(output(6, b"world", true)).unwrap().is_empty());
 }
 
@@ -47,7 +47,10 @@ fn what_is_written_is_acknowledged_when_it_is_worth_a_message() {
     session.receive(output(0, &vec![1; Window::NARROW.bytes], true)).unwrap();
     assert_eq!(session.written(0, 1, Window::NARROW.credit - 1), None);
     let offset = Window::NARROW.credit as u64;
-    assert_eq!(session.written(0, 1, 1), Some(ask(0, Request::Acknowledge(Mark { stream: 1, offset }))));
+    assert_eq!(
+        session.written(0, 1, 1),
+        Some(to_daemon(0, Request::Acknowledge(StreamOffset { stream: 1, offset })))
+    );
     assert_eq!(session.written(0, 1, 1), None);
 }
 
@@ -59,7 +62,7 @@ fn a_gap_breaks_the_connection_and_resume_says_where() {
     let [message] = &session.resume()[..] else { panic!("one task, one message") };
     let Some(Request::Resume(resume)) = &message.request else { panic!("{message:?}") };
     assert_eq!((resume.node, resume.pid), (2, 32_768));
-    assert_eq!(resume.received, [Mark { stream: 1, offset: 3 }]);
+    assert_eq!(resume.received, [StreamOffset { stream: 1, offset: 3 }]);
 }
 
 #[test]
@@ -75,32 +78,32 @@ fn whoever_waits_for_room_hears_that_the_task_has_become_wide() {
     let (mut session, window) = (running(), Bytes::from(vec![0; Window::NARROW.bytes]));
     let told = |event| ToClient { index: 0, event: Some(event) };
     for offset in (0..=WIDE_FROM).step_by(window.len()) {
-        session.receive(told(Event::Accepted(Mark { stream: 0, offset }))).unwrap();
+        session.receive(told(Event::Accepted(StreamOffset { stream: 0, offset }))).unwrap();
         session.input(0, 0, &window);
         assert_eq!(session.input_room(0, 0), 0);
     }
-    let events = session.receive(told(Event::Started(Started { wide: true, ..Started::default() })));
-    assert_eq!(events.unwrap(), [TaskEvent { index: 0, news: News::InputRoom { stream: 0 } }]);
+    let events = session.receive(told(Event::Started(StartedTask { wide: true, ..StartedTask::default() })));
+    assert_eq!(events.unwrap(), [TaskEvent { index: 0, news: TaskEventKind::InputRoom { stream: 0 } }]);
     assert_eq!(session.input_room(0, 0), Window::WIDE.bytes - window.len());
 }
 
 #[test]
 fn input_is_kept_until_accepted_and_never_beyond_the_window() {
     let mut session = running();
-    let (taken, pieces) = session.input(0, 0, &vec![1; Window::NARROW.bytes + 5].into());
+    let (taken, chunks) = session.input(0, 0, &vec![1; Window::NARROW.bytes + 5].into());
     assert_eq!(taken, Window::NARROW.bytes);
-    assert_eq!(pieces.len(), Window::NARROW.bytes / Window::NARROW.piece);
+    assert_eq!(chunks.len(), Window::NARROW.bytes / Window::NARROW.piece);
     assert_eq!(session.input_room(0, 0), 0);
-    let accepted = Event::Accepted(Mark { stream: 0, offset: 100 });
+    let accepted = Event::Accepted(StreamOffset { stream: 0, offset: 100 });
     let accepted = ToClient { index: 0, event: Some(accepted) };
-    let room = TaskEvent { index: 0, news: News::InputRoom { stream: 0 } };
+    let room = TaskEvent { index: 0, news: TaskEventKind::InputRoom { stream: 0 } };
     assert_eq!(session.receive(accepted.clone()).unwrap(), [room], "whoever waits for room hears of it");
     assert!(session.receive(accepted).unwrap().is_empty());
     assert_eq!(session.input_room(0, 0), 100);
     session.end_input(0, 0);
     let again = session.resume();
-    let Some(Request::Input(piece)) = &again[1].request else { panic!("{:?}", again[1]) };
-    assert_eq!(piece.offset, 100);
+    let Some(Request::Input(chunk)) = &again[1].request else { panic!("{:?}", again[1]) };
+    assert_eq!(chunk.offset, 100);
     let Some(Request::Input(last)) = &again.last().unwrap().request else { panic!() };
     assert!(last.end);
 }
@@ -108,7 +111,10 @@ fn input_is_kept_until_accepted_and_never_beyond_the_window() {
 #[test]
 fn an_end_is_told_once_and_a_forgotten_task_is_silent() {
     let mut session = running();
-    let end = ToClient { index: 0, event: Some(Event::Changed(Change { ended: true, ..Change::default() })) };
+    let end = ToClient {
+        index: 0,
+        event: Some(Event::Changed(StatusChange { ended: true, ..StatusChange::default() })),
+    };
     assert_eq!(session.receive(end.clone()).unwrap().len(), 1);
     assert_eq!(session.receive(end.clone()).unwrap().len(), 0);
     assert!(session.forget(0).is_some());
@@ -122,20 +128,20 @@ fn an_end_is_told_once_and_a_forgotten_task_is_silent() {
 fn a_stop_is_told_once() {
     let mut session = running();
     let [stop, go_on] = [0x137f, 0xffff].map(|wait_status| {
-        let change = Change { wait_status, ..Change::default() };
+        let change = StatusChange { wait_status, ..StatusChange::default() };
         ToClient { index: 0, event: Some(Event::Changed(change)) }
     });
-    for (change, news) in [(&stop, 1), (&stop, 0), (&go_on, 1), (&stop, 1)] {
-        assert_eq!(session.receive(change.clone()).unwrap().len(), news, "{change:?}");
+    for (change, event) in [(&stop, 1), (&stop, 0), (&go_on, 1), (&stop, 1)] {
+        assert_eq!(session.receive(change.clone()).unwrap().len(), event, "{change:?}");
     }
 }
 
 /// The exit and the output travel on different channels.
 #[test]
 fn an_end_that_overtakes_the_output_waits_for_it() {
-    let written = vec![Mark { stream: 1, offset: 5 }, Mark { stream: 2, offset: TO_THE_END }];
-    let change = Change { ended: true, written, ..Change::default() };
-    let ended = TaskEvent { index: 0, news: News::Changed(change.clone()) };
+    let written = vec![StreamOffset { stream: 1, offset: 5 }, StreamOffset { stream: 2, offset: TO_THE_END }];
+    let change = StatusChange { ended: true, written, ..StatusChange::default() };
+    let ended = TaskEvent { index: 0, news: TaskEventKind::Changed(change.clone()) };
     let without_errors = || {
         let mut session = running();
         let end = ToClient { index: 0, event: Some(Event::Changed(change.clone())) };
@@ -145,7 +151,7 @@ fn an_end_that_overtakes_the_output_waits_for_it() {
         assert!(session.take_due().is_empty());
         session
     };
-    let errors = Piece { stream: 2, offset: 0, data: Bytes::new(), end: true };
+    let errors = Chunk { stream: 2, offset: 0, data: Bytes::new(), end: true };
     let errors = ToClient { index: 0, event: Some(Event::Output(errors)) };
     assert_eq!(without_errors().receive(errors).unwrap().last(), Some(&ended));
     let mut session = without_errors();
@@ -182,8 +188,8 @@ proptest! {
         let mut session = running();
         session.input(0, 0, &Bytes::from_static(b"abc"));
         let offset = offset % (u64::MAX - 100);
-        let _ = session.receive(ToClient { index: 0, event: Some(Event::Output(Piece { stream, offset, data: data.into(), end })) });
-        let _ = session.receive(ToClient { index: 0, event: Some(Event::Accepted(Mark { stream: 0, offset: mark })) });
+        let _ = session.receive(ToClient { index: 0, event: Some(Event::Output(Chunk { stream, offset, data: data.into(), end })) });
+        let _ = session.receive(ToClient { index: 0, event: Some(Event::Accepted(StreamOffset { stream: 0, offset: mark })) });
         let _ = session.receive(ToClient { index: 9, event: None });
     }
 }

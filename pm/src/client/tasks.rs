@@ -1,7 +1,7 @@
 //! Drives a `Session`: its connection, poll(2), and reconnection.
 
-use super::connection::{Connection, Received, Refused};
-use super::{Error, Session, TaskEvent, Watch};
+use super::connection::{ConnectError, Connection, ReadResult};
+use super::{Error, PollEntry, Session, TaskEvent};
 use crate::wire::client::{Event, GRACE_MS, ToClient, ToDaemon};
 use crate::wire::{TaskSpec, WindowSize};
 use base::NodeId;
@@ -22,13 +22,13 @@ const STABLE: Duration = Duration::from_millis(1_000);
 pub struct Tasks {
     path: PathBuf,
     session: Session,
-    link: Link,
+    link: LinkState,
     /// Signals and sizes that were to be sent while there was no connection.
     held: Vec<ToDaemon>,
 }
 
 #[derive(Debug)]
-enum Link {
+enum LinkState {
     Up { connection: Connection, since: Instant, grace_end: Instant },
     Down { grace_end: Instant, next_attempt: Instant, why: String },
 }
@@ -59,9 +59,9 @@ impl Tasks {
 
     fn connected(socket: &Path, session: Session, again: bool) -> Result<Tasks, Error> {
         let now = Instant::now();
-        let link = Link::Down { grace_end: now + grace(), next_attempt: now, why: String::new() };
+        let link = LinkState::Down { grace_end: now + grace(), next_attempt: now, why: String::new() };
         let mut tasks = Tasks { path: socket.to_owned(), session, link, held: Vec::new() };
-        while let Link::Down { next_attempt, .. } = &tasks.link {
+        while let LinkState::Down { next_attempt, .. } = &tasks.link {
             pause_until(*next_attempt)?;
             tasks.connect(again)?;
         }
@@ -71,7 +71,7 @@ impl Tasks {
     /// Adopts the connection and session inherited over exec, with one task started on `node`.
     pub fn taken_over(socket: &Path, connection: OwnedFd, session: u64, node: NodeId) -> Tasks {
         let (connection, since) = (Connection::taken_over(connection), Instant::now());
-        let link = Link::Up { connection, since, grace_end: since + grace() };
+        let link = LinkState::Up { connection, since, grace_end: since + grace() };
         let session = Session::taken_over(session, node);
         Tasks { path: socket.to_owned(), session, link, held: Vec::new() }
     }
@@ -84,8 +84,8 @@ impl Tasks {
     /// What [`Tasks::taken_over`] needs.
     pub(super) fn connection(&self) -> Option<(BorrowedFd<'_>, u64)> {
         match &self.link {
-            Link::Up { connection, .. } => Some((connection.as_fd(), self.session.id())),
-            Link::Down { .. } => None,
+            LinkState::Up { connection, .. } => Some((connection.as_fd(), self.session.id())),
+            LinkState::Down { .. } => None,
         }
     }
 
@@ -94,11 +94,11 @@ impl Tasks {
     ///
     /// # Errors
     /// As `wait`.
-    pub(super) fn first_word(&mut self) -> Result<Event, Error> {
+    pub(super) fn peek_first_event(&mut self) -> Result<Event, Error> {
         loop {
             self.send_queued();
             if self.poll_once(&mut [], None)?
-                && let Link::Up { connection, .. } = &mut self.link
+                && let LinkState::Up { connection, .. } = &mut self.link
             {
                 match connection.peek() {
                     Ok(Some(ToClient { event: Some(event), .. })) => {
@@ -187,7 +187,7 @@ impl Tasks {
     /// [`Error::NoAnswer`] after the grace time, [`Error::Connect`], or poll(2) failed.
     pub fn wait(
         &mut self,
-        others: &mut [Watch<'_>],
+        others: &mut [PollEntry<'_>],
         timeout: Option<Duration>,
     ) -> Result<Vec<TaskEvent>, Error> {
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
@@ -201,7 +201,7 @@ impl Tasks {
             let events = if own { self.receive() } else { Vec::new() };
             self.connect_if_due()?;
             let over = deadline.is_some_and(|deadline| deadline <= Instant::now());
-            if !events.is_empty() || over || others.iter().any(Watch::is_ready) {
+            if !events.is_empty() || over || others.iter().any(PollEntry::is_ready) {
                 return Ok(events);
             }
         }
@@ -209,12 +209,12 @@ impl Tasks {
 
     /// Keeps the session connected without reading, on behalf of the suspended parent. Returns only when that fails.
     pub(super) fn stay_connected(&mut self) -> Error {
-        if let Link::Up { connection, .. } = &mut self.link {
+        if let LinkState::Up { connection, .. } = &mut self.link {
             connection.leave_outgoing();
         }
         loop {
             let kept = match &mut self.link {
-                Link::Up { connection, .. } => {
+                LinkState::Up { connection, .. } => {
                     let mut wanted = PollFlags::RDHUP;
                     wanted.set(PollFlags::OUT, connection.flush().is_ok() && connection.has_outgoing());
                     let mut fds = [PollFd::from_borrowed_fd(connection.as_fd(), wanted)];
@@ -223,7 +223,7 @@ impl Tasks {
                     }
                     Ok(())
                 }
-                Link::Down { next_attempt, .. } => {
+                LinkState::Down { next_attempt, .. } => {
                     let moment = *next_attempt;
                     pause_until(moment).and_then(|()| self.connect(true))
                 }
@@ -236,13 +236,13 @@ impl Tasks {
 
     /// False while `ssid` is away and the grace time runs.
     pub fn is_connected(&self) -> bool {
-        matches!(self.link, Link::Up { .. })
+        matches!(self.link, LinkState::Up { .. })
     }
 
     /// Sends what is queued, waiting for room at most `timeout`. A command's last act.
     pub fn flush(&mut self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
-        while let Link::Up { connection, .. } = &mut self.link {
+        while let LinkState::Up { connection, .. } = &mut self.link {
             if connection.flush().is_err() || !connection.has_outgoing() || Instant::now() >= deadline {
                 return;
             }
@@ -254,37 +254,39 @@ impl Tasks {
 
     fn send(&mut self, message: &ToDaemon) {
         // Nothing is queued while the link is down: the session resends it all.
-        if let Link::Up { connection, .. } = &mut self.link {
+        if let LinkState::Up { connection, .. } = &mut self.link {
             connection.send(message);
         }
     }
 
     /// Sends a message that is never retransmitted, first checking for a hang-up hidden behind unread data.
     fn send_or_hold(&mut self, message: Option<ToDaemon>) {
-        if let Link::Up { connection, .. } = &self.link
+        if let LinkState::Up { connection, .. } = &self.link
             && connection.is_hung_up()
         {
             self.lost("it closed the connection".to_owned());
         }
         match (message, &mut self.link) {
-            (Some(message), Link::Up { connection, .. }) => connection.send(&message),
-            (Some(message), Link::Down { .. }) if self.held.len() < HELD_MAX => self.held.push(message),
+            (Some(message), LinkState::Up { connection, .. }) => connection.send(&message),
+            (Some(message), LinkState::Down { .. }) if self.held.len() < HELD_MAX => self.held.push(message),
             _ => {}
         }
     }
 
     /// One poll(2). True if our own connection has something to read.
-    fn poll_once(&mut self, others: &mut [Watch<'_>], deadline: Option<Instant>) -> Result<bool, Error> {
+    fn poll_once(&mut self, others: &mut [PollEntry<'_>], deadline: Option<Instant>) -> Result<bool, Error> {
         let mut fds: Vec<PollFd<'_>> =
             others.iter().map(|other| PollFd::from_borrowed_fd(other.fd, other.wanted)).collect();
         let wake = match &self.link {
-            Link::Up { connection, .. } => {
+            LinkState::Up { connection, .. } => {
                 let mut wanted = PollFlags::IN;
                 wanted.set(PollFlags::OUT, connection.has_outgoing());
                 fds.push(PollFd::from_borrowed_fd(connection.as_fd(), wanted));
                 deadline
             }
-            Link::Down { next_attempt, .. } => Some(deadline.map_or(*next_attempt, |d| d.min(*next_attempt))),
+            LinkState::Down { next_attempt, .. } => {
+                Some(deadline.map_or(*next_attempt, |d| d.min(*next_attempt)))
+            }
         };
         let left = wake.map(until);
         match poll(&mut fds, left.as_ref()) {
@@ -302,12 +304,12 @@ impl Tasks {
     }
 
     fn receive(&mut self) -> Vec<TaskEvent> {
-        let Link::Up { connection, .. } = &mut self.link else { return Vec::new() };
+        let LinkState::Up { connection, .. } = &mut self.link else { return Vec::new() };
         let (messages, closed) = match connection.receive() {
-            Received::Messages(messages) => (messages, None),
-            Received::Closed(messages, why) => (messages, Some(why)),
+            ReadResult::Messages(messages) => (messages, None),
+            ReadResult::Closed(messages, why) => (messages, Some(why)),
         };
-        match self.hear(messages) {
+        match self.handle_messages(messages) {
             (events, None) => {
                 if let Some(why) = closed {
                     self.lost(why);
@@ -321,7 +323,7 @@ impl Tasks {
         }
     }
 
-    fn hear(&mut self, messages: Vec<ToClient>) -> (Vec<TaskEvent>, Option<String>) {
+    fn handle_messages(&mut self, messages: Vec<ToClient>) -> (Vec<TaskEvent>, Option<String>) {
         let mut all = Vec::new();
         for message in messages {
             match self.session.receive(message) {
@@ -333,7 +335,7 @@ impl Tasks {
     }
 
     fn send_queued(&mut self) {
-        if let Link::Up { connection, .. } = &mut self.link
+        if let LinkState::Up { connection, .. } = &mut self.link
             && let Err(error) = connection.flush()
         {
             self.lost(error.to_string());
@@ -342,7 +344,7 @@ impl Tasks {
 
     fn connect_if_due(&mut self) -> Result<(), Error> {
         match &self.link {
-            Link::Down { next_attempt, .. } if *next_attempt <= Instant::now() => self.connect(true),
+            LinkState::Down { next_attempt, .. } if *next_attempt <= Instant::now() => self.connect(true),
             _ => Ok(()),
         }
     }
@@ -351,18 +353,18 @@ impl Tasks {
         let now = Instant::now();
         // One that breaks at once counts as no connection at all: it neither extends the grace nor spins.
         let (grace_end, next_attempt) = match &self.link {
-            Link::Up { since, grace_end, .. } if now.duration_since(*since) < STABLE => {
+            LinkState::Up { since, grace_end, .. } if now.duration_since(*since) < STABLE => {
                 (*grace_end, now + RETRY)
             }
-            Link::Up { .. } => (now + grace(), now),
-            Link::Down { grace_end, next_attempt, .. } => (*grace_end, *next_attempt),
+            LinkState::Up { .. } => (now + grace(), now),
+            LinkState::Down { grace_end, next_attempt, .. } => (*grace_end, *next_attempt),
         };
-        self.link = Link::Down { grace_end, next_attempt, why };
+        self.link = LinkState::Down { grace_end, next_attempt, why };
     }
 
     /// One attempt to connect.
     fn connect(&mut self, again: bool) -> Result<(), Error> {
-        let Link::Down { grace_end, next_attempt, why } = &mut self.link else { return Ok(()) };
+        let LinkState::Down { grace_end, next_attempt, why } = &mut self.link else { return Ok(()) };
         let now = Instant::now();
         if now >= *grace_end {
             let why = std::mem::take(why);
@@ -376,15 +378,15 @@ impl Tasks {
                 self.held.clear();
                 // The next wait detects a broken connection.
                 let _ = connection.flush();
-                self.link = Link::Up { connection, since: now, grace_end: *grace_end };
+                self.link = LinkState::Up { connection, since: now, grace_end: *grace_end };
                 Ok(())
             }
-            Err(Refused::Absent(error)) => {
+            Err(ConnectError::Absent(error)) => {
                 *why = error.to_string();
                 *next_attempt = now + RETRY;
                 Ok(())
             }
-            Err(Refused::Final(error)) => Err(error),
+            Err(ConnectError::Final(error)) => Err(error),
         }
     }
 }

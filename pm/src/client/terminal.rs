@@ -3,7 +3,7 @@
 use crate::sys::session;
 use crate::sys::signal::block;
 use crate::wire::WindowSize;
-use crate::wire::kin::STOP;
+use crate::wire::placeholder::STOP;
 use rustix::io::Errno;
 use rustix::termios::{
     LocalModes, OptionalActions, Termios, isatty, tcgetattr, tcgetpgrp, tcgetwinsize, tcsetattr,

@@ -5,7 +5,7 @@ use std::os::fd::BorrowedFd;
 
 /// A descriptor that [`Tasks::wait`](super::Tasks::wait) shall watch beside its own.
 #[derive(Debug)]
-pub struct Watch<'a> {
+pub struct PollEntry<'a> {
     /// The descriptor.
     pub fd: BorrowedFd<'a>,
     /// What to wait for.
@@ -14,10 +14,10 @@ pub struct Watch<'a> {
     pub ready: PollFlags,
 }
 
-impl<'a> Watch<'a> {
+impl<'a> PollEntry<'a> {
     /// Waits for `wanted` (or an error) on `fd`.
-    pub fn new(fd: BorrowedFd<'a>, wanted: PollFlags) -> Watch<'a> {
-        Watch { fd, wanted, ready: PollFlags::empty() }
+    pub fn new(fd: BorrowedFd<'a>, wanted: PollFlags) -> PollEntry<'a> {
+        PollEntry { fd, wanted, ready: PollFlags::empty() }
     }
 
     /// True if it is worth reading or writing the descriptor now: ready, at its end, or broken.

@@ -10,12 +10,15 @@ use crate::wire::{Credentials, call};
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
+#[doc(hidden)]
+pub use crate::compat::control_caller::*;
+
 /// CAP_KILL, capability(7).
 const CAP_KILL: u32 = 5;
 
 /// A process as its status file describes it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Caller {
+pub struct CallerStatus {
     /// True if its pids are not cluster pids: it is in a nested pid namespace, or lacks the right to see the cluster.
     pub nested: bool,
     /// Its process group in the view; 0 if that was made outside.
@@ -28,10 +31,10 @@ pub struct Caller {
     pub bounding: u64,
 }
 
-impl Caller {
+impl CallerStatus {
     /// Reads the status of thread or process `id`, numbered as this daemon's own pid namespace does. `None`: it is gone.
-    pub fn read(id: u32) -> Option<Caller> {
-        let mut caller = Caller::parse(&read_text(format!("/proc/{id}/status")).ok()?)?;
+    pub fn read(id: u32) -> Option<CallerStatus> {
+        let mut caller = CallerStatus::parse(&read_text(format!("/proc/{id}/status")).ok()?)?;
         caller.nested |= Rights::of(id).is_some_and(|rights| !rights.include(Right::Cluster));
         // A capability counts only where the user namespace is the daemon's own.
         let namespace = |of: &str| std::fs::read_link(format!("/proc/{of}/ns/user")).ok();
@@ -44,7 +47,7 @@ impl Caller {
     }
 
     /// Parses a status file in one pass, since every trapped call waits for this.
-    pub fn parse(status: &str) -> Option<Caller> {
+    pub fn parse(status: &str) -> Option<CallerStatus> {
         let [mut uids, mut gids, mut ids, mut groups, mut sessions] = [None; 5];
         let (mut capabilities, mut bounding, mut no_new_privs) = (None, u64::MAX, false);
         let mask = |text: &str| u64::from_str_radix(text.trim(), 16).ok();
@@ -71,7 +74,7 @@ impl Caller {
         let nested = numbers(ids?).count() > 2;
         let who =
             call::Caller { pid, uid, euid, suid, gid, egid, sgid, capabilities: capabilities?, session };
-        Some(Caller { nested, group, who, no_new_privs, bounding })
+        Some(CallerStatus { nested, group, who, no_new_privs, bounding })
     }
 
     /// Its process id in the view; `None` if it lives outside.
@@ -117,29 +120,29 @@ mod tests {
             capabilities: 0x20,
             session: 16390,
         };
-        let caller = Caller::parse(STATUS).unwrap();
+        let caller = CallerStatus::parse(STATUS).unwrap();
         assert_eq!(
             caller,
-            Caller { nested: false, group: 16395, who, no_new_privs: false, bounding: u64::MAX }
+            CallerStatus { nested: false, group: 16395, who, no_new_privs: false, bounding: u64::MAX }
         );
         assert!(caller.may_kill());
-        let outside = Caller::parse(&STATUS.replace("4711\t16400", "4711")).unwrap();
+        let outside = CallerStatus::parse(&STATUS.replace("4711\t16400", "4711")).unwrap();
         assert_eq!((outside.pid(), outside.nested), (None, false));
-        let container = Caller::parse(&STATUS.replace("4711\t16400", "4711\t16400\t7")).unwrap();
+        let container = CallerStatus::parse(&STATUS.replace("4711\t16400", "4711\t16400\t7")).unwrap();
         assert_eq!((container.pid(), container.nested), (Some(16400), true));
     }
 
     #[test]
     fn this_process_can_be_read() {
-        let own = Caller::read(std::process::id()).unwrap();
+        let own = CallerStatus::read(std::process::id()).unwrap();
         assert_eq!(own.who.uid, rustix::process::getuid().as_raw());
-        assert_eq!(Caller::read(u32::MAX), None);
+        assert_eq!(CallerStatus::read(u32::MAX), None);
     }
 
     proptest! {
         #[test]
         fn nothing_in_a_status_makes_it_panic(text in "(Uid:|Gid:|NStgid:|NSpgid:|NSsid:|CapEff:|[0-9a-z\t\n ]){0,20}") {
-            let _ = Caller::parse(&text);
+            let _ = CallerStatus::parse(&text);
         }
     }
 }

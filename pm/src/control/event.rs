@@ -1,11 +1,11 @@
 //! The inputs and outputs of the process-control state machine.
 
-use super::lane::{Ticket, Track};
+use super::ordered_channel::{SendAttempt, TrafficClass};
 use crate::wire::Credentials;
 use crate::wire::client::{Hello, ToClient, ToDaemon};
 use crate::wire::init::{FromInit, ToInit};
-use crate::wire::peer::{Answer, Request};
-use crate::wire::usage::Finished;
+use crate::wire::peer::{PeerReply, Request};
+use crate::wire::usage::UsageRecord;
 use base::{NodeId, PidRegions};
 use membership::View;
 use std::collections::BTreeSet;
@@ -87,9 +87,9 @@ pub enum Event {
         /// The peer.
         from: NodeId,
         /// The channel.
-        track: Track,
+        track: TrafficClass,
         /// The attempt.
-        ticket: Ticket,
+        ticket: SendAttempt,
         /// 0 or an errno.
         errno: u32,
     },
@@ -98,9 +98,9 @@ pub enum Event {
         /// The peer.
         from: NodeId,
         /// The channel.
-        track: Track,
+        track: TrafficClass,
         /// The attempt.
-        ticket: Ticket,
+        ticket: SendAttempt,
     },
     /// The time that [`Core::deadline`] named has come.
     Tick,
@@ -130,16 +130,16 @@ pub enum Effect {
         /// The peer.
         to: NodeId,
         /// The channel.
-        track: Track,
+        track: TrafficClass,
         /// To be returned with the outcome.
-        ticket: Ticket,
+        ticket: SendAttempt,
         /// The message.
         request: Request,
     },
     /// A command of this node's clients has ended, with all its tasks.
-    Finished(Finished),
+    Finished(UsageRecord),
     /// Reply to the request being handled.
-    Answer(Answer),
+    Answer(PeerReply),
     /// Keep the local kernel from allocating these pids, which run elsewhere; then raise `Event::Reserved`.
     Reserve(Vec<u32>),
     /// Reserve these ids, which remote process groups or sessions use, replacing the previous set.

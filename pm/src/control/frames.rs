@@ -1,19 +1,19 @@
 //! Batches frames for clients and `ssi-init`, so that one event costs each of them one write and one wake-up.
 
 use super::ClientId;
-use super::shell::Shared;
+use super::runtime::Shared;
 use base::{Rope, push_frame};
 use prost::Message;
 use std::collections::BTreeMap;
 
 /// Whole frames, in their order.
 #[derive(Default)]
-pub(super) struct Frames {
+pub(super) struct PendingFrames {
     clients: BTreeMap<ClientId, Rope>,
     init: Rope,
 }
 
-impl Frames {
+impl PendingFrames {
     pub(super) fn for_client(&mut self, client: ClientId, message: &impl Message) {
         push_frame(self.clients.entry(client).or_default(), message);
     }
@@ -28,7 +28,7 @@ impl Shared {
     pub(super) fn send_frames(&self) {
         // Hold the lock while sending, so that later frames cannot overtake these.
         let mut frames = self.frames.lock();
-        let Frames { clients, init } = std::mem::take(&mut *frames);
+        let PendingFrames { clients, init } = std::mem::take(&mut *frames);
         for (client, frames) in clients {
             if let Some(outbox) = self.clients.lock().get(&client) {
                 outbox.send(frames);

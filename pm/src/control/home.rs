@@ -1,15 +1,17 @@
 //! The home's client side: sessions, and clients' requests about their tasks.
 
-use super::limits::{CLIENT_QUEUE_BYTES_MAX, SPAWN_BYTES_MAX, SPAWN_LONGEST};
+use super::limits::{CLIENT_QUEUE_BYTES_MAX, SPAWN_BYTES_MAX, SPAWN_TIMEOUT};
 use super::session::{Session, SessionId, Task};
 use super::streams::InputError;
-use super::{ClientId, Core, Due, Effect};
-use crate::wire::client::{Event as Told, GRACE_MS, Hello, Request, Resume, Spawn, ToClient, ToDaemon};
-use crate::wire::kin::Parting;
-use crate::wire::peer::{Body, Command, Order, SpawnMany, SpawnOne};
+use super::{ClientId, Core, Effect, TimerKind};
+use crate::wire::client::{
+    Event as ClientEvent, GRACE_MS, Hello, Request, Resume, Spawn, ToClient, ToDaemon,
+};
+use crate::wire::peer::{RequestBody, SpawnMany, SpawnOne, TaskCommand, TaskOp};
+use crate::wire::placeholder::OrphanReason;
 use crate::wire::{
-    CHANNEL, Credentials, Failed, Mark, Piece, SIGNALS, SPEC_BYTES_MAX, STDIN, Signal, TERMINAL, TaskId,
-    TaskSpec,
+    CHANNEL, Chunk, Credentials, SIGNALS, SPEC_BYTES_MAX, STDIN, Signal, StreamOffset, TERMINAL, TaskFailure,
+    TaskId, TaskSpec,
 };
 use base::NodeId;
 use base::limits::TASKS_PER_CLIENT_MAX;
@@ -22,10 +24,10 @@ use std::time::Duration;
 pub(super) const GRACE: Duration = Duration::from_millis(GRACE_MS);
 
 /// Spawns that arrived together, by the node they belong on.
-type Spawns = BTreeMap<NodeId, Vec<SpawnOne>>;
+type SpawnsByNode = BTreeMap<NodeId, Vec<SpawnOne>>;
 
-pub(super) fn failed(errno: Errno, what: impl Into<String>, node: NodeId) -> Failed {
-    Failed { errno: errno.raw_os_error() as u32, what: what.into(), node: node.0 }
+pub(super) fn failed(errno: Errno, what: impl Into<String>, node: NodeId) -> TaskFailure {
+    TaskFailure { errno: errno.raw_os_error() as u32, what: what.into(), node: node.0 }
 }
 
 impl Core {
@@ -50,7 +52,7 @@ impl Core {
             return self.close(client, "invalid session id 0");
         }
         if !self.sessions.contains_key(&id) && !self.has_room_for(&who) {
-            return self.turn_away(client);
+            return self.reject_client(client);
         }
         let session = self.sessions.entry(id).or_insert_with(|| Session::new(who.clone()));
         session.credentials = who;
@@ -66,25 +68,25 @@ impl Core {
 
     /// Handles a batch. Consecutive spawns are sent as one message per node.
     pub(super) fn take_batch(&mut self, client: ClientId, batch: Vec<ToDaemon>) {
-        let mut spawns = Spawns::new();
+        let mut spawns = SpawnsByNode::new();
         for ToDaemon { index, request } in batch {
             let Some(session) = self.clients.get(&client).copied() else { return };
             if let Some(Request::Spawn(spawn)) = request {
                 self.prepare(session, index, *spawn, &mut spawns);
             } else if let Some(request) = request {
                 self.send_spawns(std::mem::take(&mut spawns));
-                self.take_wish(client, self.task_id(session, index), request);
+                self.take_client_request(client, self.task_id(session, index), request);
             }
         }
         self.send_spawns(spawns);
     }
 
-    fn take_wish(&mut self, client: ClientId, id: TaskId, request: Request) {
+    fn take_client_request(&mut self, client: ClientId, id: TaskId, request: Request) {
         match request {
-            Request::Input(piece) => self.take_input(client, id, piece),
+            Request::Input(chunk) => self.take_input(client, id, chunk),
             Request::Acknowledge(mark) => self.take_acknowledgement(id, mark),
             Request::Signal(number) => self.take_signal(id, number),
-            Request::Resize(size) => self.order(id, Order::Resize(size)),
+            Request::Resize(size) => self.send_to_runner(id, TaskOp::Resize(size)),
             Request::Resume(resume) => self.resume(id, resume),
             Request::Forget(()) => self.forget(id),
             Request::Hello(_) => self.close(client, "duplicate hello"),
@@ -92,7 +94,7 @@ impl Core {
         }
     }
 
-    fn prepare(&mut self, session: SessionId, index: u32, spawn: Spawn, spawns: &mut Spawns) {
+    fn prepare(&mut self, session: SessionId, index: u32, spawn: Spawn, spawns: &mut SpawnsByNode) {
         let id = self.task_id(session, index);
         let node = NodeId(spawn.node);
         if self.task(id).is_some() {
@@ -102,26 +104,26 @@ impl Core {
         match self.check_spawn(session, node, spawn.spec) {
             Err(failed) => {
                 self.release_found(id);
-                self.tell(id, Told::Failed(failed));
+                self.send_to_client(id, ClientEvent::Failed(failed));
             }
             Ok(mut spec) => {
                 self.unclaimed.remove(&id);
-                let until = self.now + SPAWN_LONGEST;
+                let until = self.now + SPAWN_TIMEOUT;
                 let bearer = spec.keep_pid;
                 if node == self.config.node {
                     // The shadow holds the pid on this node, so the task gets a new one.
                     (spec.keep_pid, spec.family) = (0, None);
                 }
                 self.add_task(id, Task::spawning(node, spec.clone(), until));
-                self.due.insert((until, Due::Spawn(id)));
+                self.due.insert((until, TimerKind::Spawn(id)));
                 if bearer != 0 {
-                    self.seize_and_tell(id, bearer, node);
+                    self.seize_with_barrier(id, bearer, node);
                 }
                 let one = SpawnOne { task: Some(id), spec: Some(spec) };
                 if self.sessions.get(&session).is_some_and(|session| session.again) {
                     // The task may already run, and its earlier output may have been lost.
-                    self.post(node, Body::Spawn(SpawnMany { tasks: vec![one] }));
-                    self.order(id, Order::Resume(Resume { node: node.0, ..Resume::default() }));
+                    self.post(node, RequestBody::Spawn(SpawnMany { tasks: vec![one] }));
+                    self.send_to_runner(id, TaskOp::Resume(Resume { node: node.0, ..Resume::default() }));
                 } else {
                     spawns.entry(node).or_default().push(one);
                 }
@@ -143,7 +145,7 @@ impl Core {
         session: SessionId,
         node: NodeId,
         spec: Option<TaskSpec>,
-    ) -> Result<TaskSpec, Failed> {
+    ) -> Result<TaskSpec, TaskFailure> {
         let here = self.config.node;
         let session = self.sessions.get(&session).ok_or_else(|| failed(Errno::SRCH, "no session", here))?;
         if session.tasks.len() >= TASKS_PER_CLIENT_MAX {
@@ -175,47 +177,47 @@ impl Core {
         Ok(spec)
     }
 
-    pub(super) fn send_spawns(&mut self, spawns: Spawns) {
+    pub(super) fn send_spawns(&mut self, spawns: SpawnsByNode) {
         for (node, tasks) in spawns {
             let (mut many, mut bytes) = (SpawnMany::default(), 0);
             for task in tasks {
                 let size = task.encoded_len();
                 if bytes + size > SPAWN_BYTES_MAX && !many.tasks.is_empty() {
-                    self.post(node, Body::Spawn(std::mem::take(&mut many)));
+                    self.post(node, RequestBody::Spawn(std::mem::take(&mut many)));
                     bytes = 0;
                 }
                 bytes += size;
                 many.tasks.push(task);
             }
-            self.post(node, Body::Spawn(many));
+            self.post(node, RequestBody::Spawn(many));
         }
     }
 
-    fn take_input(&mut self, client: ClientId, id: TaskId, piece: Piece) {
-        if ![STDIN, CHANNEL, TERMINAL].contains(&piece.stream) {
+    fn take_input(&mut self, client: ClientId, id: TaskId, chunk: Chunk) {
+        if ![STDIN, CHANNEL, TERMINAL].contains(&chunk.stream) {
             return self.close(client, "input for an unknown stream");
         }
-        if let Err(error) = self.offer_input(id, piece) {
+        if let Err(error) = self.offer_input(id, chunk) {
             self.close(client, &error.to_string());
         }
     }
 
     /// Input for a task, from its client or its shadow.
-    pub(super) fn offer_input(&mut self, id: TaskId, piece: Piece) -> Result<(), InputError> {
+    pub(super) fn offer_input(&mut self, id: TaskId, chunk: Chunk) -> Result<(), InputError> {
         let Some(task) = self.task(id) else { return Ok(()) };
-        let new = task.input.entry(piece.stream).or_default().offer(piece)?;
+        let new = task.input.entry(chunk.stream).or_default().offer(chunk)?;
         // The task may not exist on its runner yet; the input is sent once it has started.
         if let Some(new) = new.filter(|_| task.started.is_some()) {
-            self.order(id, Order::Input(new));
+            self.send_to_runner(id, TaskOp::Input(new));
         }
         Ok(())
     }
 
-    fn take_acknowledgement(&mut self, id: TaskId, mark: Mark) {
+    fn take_acknowledgement(&mut self, id: TaskId, mark: StreamOffset) {
         let Some(task) = self.task(id) else { return };
         if let Some(output) = task.output.get_mut(&mark.stream) {
             output.acknowledged(mark.offset);
-            self.order(id, Order::Acknowledge(mark));
+            self.send_to_runner(id, TaskOp::Acknowledge(mark));
         }
     }
 
@@ -230,7 +232,7 @@ impl Core {
             privileged: uid == 0,
             ..Signal::default()
         };
-        self.order(id, Order::Signal(signal));
+        self.send_to_runner(id, TaskOp::Signal(signal));
     }
 
     /// Resumes a task at the offsets that its reconnected client reports.
@@ -255,17 +257,17 @@ impl Core {
         let Some(task) = self.task(id) else { return };
         task.lagging = false;
         let received = task.take_marks(&resume.received);
-        self.tell_state(id);
+        self.send_task_state(id);
         // Acknowledge again: the earlier acknowledgement may have been lost with a daemon.
         for mark in received.iter().filter(|mark| mark.offset > 0) {
-            self.order(id, Order::Acknowledge(mark.clone()));
+            self.send_to_runner(id, TaskOp::Acknowledge(mark.clone()));
         }
-        self.order(id, Order::Resume(Resume { received, ..resume }));
+        self.send_to_runner(id, TaskOp::Resume(Resume { received, ..resume }));
     }
 
     /// Handles the client's `Forget`.
     fn forget(&mut self, id: TaskId) {
-        self.remove_task(id, Parting::default());
+        self.remove_task(id, OrphanReason::default());
         let session = self.sessions.get(&id.into());
         if session.is_some_and(|session| session.client.is_none() && session.tasks.is_empty()) {
             self.end_session(id.into());
@@ -273,7 +275,7 @@ impl Core {
     }
 
     /// Drops the task; if it still runs it is killed.
-    pub(super) fn remove_task(&mut self, id: TaskId, parting: Parting) {
+    pub(super) fn remove_task(&mut self, id: TaskId, reason: OrphanReason) {
         self.release_shadow(id);
         let Some(session) = self.sessions.get_mut(&id.into()) else { return };
         let Some(task) = session.tasks.remove(&id.index) else { return };
@@ -281,23 +283,24 @@ impl Core {
             session.usage.lost(task.node, task.ranks());
         }
         if task.over.is_none() {
-            let order = Body::Command(Command { task: Some(id), order: Some(Order::Forget(parting)) });
+            let order =
+                RequestBody::Command(TaskCommand { task: Some(id), order: Some(TaskOp::Forget(reason)) });
             match task.has_ended() {
-                true => self.post_by_and_by(task.node, order),
+                true => self.post_lazily(task.node, order),
                 false => self.post(task.node, order),
             }
         }
     }
 
     /// Sends a command to the task's runner, unless the task has failed or is lost.
-    pub(super) fn order(&mut self, id: TaskId, order: Order) {
+    pub(super) fn send_to_runner(&mut self, id: TaskId, order: TaskOp) {
         let Some(task) = self.task(id).filter(|task| task.over.is_none()) else { return };
         let node = task.node;
-        self.post(node, Body::Command(Command { task: Some(id), order: Some(order) }));
+        self.post(node, RequestBody::Command(TaskCommand { task: Some(id), order: Some(order) }));
     }
 
     /// Sends an event to the client, if it is connected.
-    pub(super) fn tell(&mut self, id: TaskId, event: Told) {
+    pub(super) fn send_to_client(&mut self, id: TaskId, event: ClientEvent) {
         let Some(session) = self.sessions.get_mut(&id.into()) else { return };
         let Some(client) = session.client else { return };
         let message = ToClient { index: id.index, event: Some(event) };
@@ -306,16 +309,17 @@ impl Core {
     }
 
     /// Sends the client the task's whole state, except output.
-    fn tell_state(&mut self, id: TaskId) {
+    fn send_task_state(&mut self, id: TaskId) {
         let Some(task) = self.task(id) else { return };
         let marks = task.input.iter().filter(|(stream, input)| **stream != SIGNALS && input.mark() > 0);
-        let accepted =
-            marks.map(|(stream, input)| Told::Accepted(Mark { stream: *stream, offset: input.mark() }));
-        let started = task.started.clone().map(Told::Started);
-        let changed = task.change.clone().map(Told::Changed);
-        let told: Vec<Told> = started.into_iter().chain(accepted).chain(changed).collect();
+        let accepted = marks.map(|(stream, input)| {
+            ClientEvent::Accepted(StreamOffset { stream: *stream, offset: input.mark() })
+        });
+        let started = task.started.clone().map(ClientEvent::Started);
+        let changed = task.change.clone().map(ClientEvent::Changed);
+        let told: Vec<ClientEvent> = started.into_iter().chain(accepted).chain(changed).collect();
         for event in told {
-            self.tell(id, event);
+            self.send_to_client(id, event);
         }
         self.conclude(id);
     }
@@ -329,7 +333,7 @@ impl Core {
         };
         if let Some(over) = session.tasks.get_mut(&id.index).and_then(|task| task.over.take()) {
             session.tasks.remove(&id.index);
-            self.tell(id, over);
+            self.send_to_client(id, over);
         }
     }
 
@@ -354,7 +358,7 @@ impl Core {
             let Some(task) = self.task(id) else { continue };
             task.lagging = false;
             let resume = Resume { node: task.node.0, received: task.sent_marks(), ..Resume::default() };
-            self.order(id, Order::Resume(resume));
+            self.send_to_runner(id, TaskOp::Resume(resume));
         }
     }
 
@@ -365,8 +369,8 @@ impl Core {
             return;
         }
         let node = task.node;
-        self.order(id, Order::Forget(Parting::default()));
-        let what = format!("node {node} did not start it within {} s", SPAWN_LONGEST.as_secs());
+        self.send_to_runner(id, TaskOp::Forget(OrphanReason::default()));
+        let what = format!("node {node} did not start it within {} s", SPAWN_TIMEOUT.as_secs());
         self.lose(id, failed(Errno::TIMEDOUT, what, node));
     }
 }

@@ -6,14 +6,14 @@ pub(super) mod movers;
 mod pages;
 
 use super::{Event, Handle, Shared};
-use crate::migrate::protocol::{Hop, Order, Reply, Step};
-use api::{Call, Kind, Move, MoveRequest, Outcome, State};
+use crate::migrate::protocol::{Hop, Step, StepReply, StepRequest};
+use api::{MigrationCall, MigrationCallKind, MigrationReply, Move, MoveRequest, MoveState};
 use base::{FrameReader, NodeId, encode_frame};
 use bytes::Bytes;
-use driver::Driver;
+use driver::MoveDriver;
 use fabric::{Peer, Priority, Role, ServiceId};
 use futures_util::future::join_all;
-use pages::Memory;
+use pages::ProcessMemory;
 use parking_lot::Mutex;
 use prost::Message;
 use rustix::io::Errno;
@@ -30,7 +30,7 @@ const FABRIC_SERVICE: ServiceId = ServiceId(28);
 const HISTORY_MAX: usize = 256;
 /// How long `Follow` waits for progress, and the timeout for another node's reply to a command.
 const FOLLOW_WITHIN: Duration = Duration::from_millis(250);
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
 const CAUSE_CHARS_MAX: usize = 200;
 const REASONS_MAX: usize = 100;
@@ -50,22 +50,22 @@ struct Progress {
     requester: Option<u32>,
 }
 
-struct Arriving {
-    memory: Arc<Memory>,
+struct IncomingMove {
+    memory: Arc<ProcessMemory>,
     kept_alive: Instant,
 }
 
-struct Service {
+struct MigrationService {
     shared: Arc<Shared>,
     config: Box<dyn MigrationConfig>,
     /// Moves from this node, oldest first, with whether each is only a check.
     moves: Mutex<VecDeque<(Arc<Progress>, bool)>>,
-    arriving: Mutex<HashMap<u64, Arriving>>,
+    arriving: Mutex<HashMap<u64, IncomingMove>>,
 }
 
 /// A shared handle to the running service.
 #[derive(Clone)]
-pub struct Migration(Arc<Service>);
+pub struct Migration(Arc<MigrationService>);
 
 impl std::fmt::Debug for Migration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -77,7 +77,7 @@ impl Migration {
     /// Starts the service, and finishes the moves that the previous daemon left.
     pub fn start(pm: &Handle, config: impl MigrationConfig) -> Migration {
         let shared = pm.shared.clone();
-        let service = Arc::new(Service {
+        let service = Arc::new(MigrationService {
             shared,
             config: Box::new(config),
             moves: Mutex::default(),
@@ -98,8 +98,8 @@ impl Migration {
     ) -> Option<()> {
         let mut buffer = [0; 1_024];
         loop {
-            while let Some(call) = frames.next::<Call>().ok()? {
-                let outcome = self.0.for_command(Call { requester, ..call }).await;
+            while let Some(call) = frames.next::<MigrationCall>().ok()? {
+                let outcome = self.0.for_command(MigrationCall { requester, ..call }).await;
                 stream.write_all(&encode_frame(&outcome)).await.ok()?;
             }
             let length = stream.read(&mut buffer).await.ok().filter(|length| *length > 0)?;
@@ -119,9 +119,13 @@ impl Migration {
     pub async fn run(&self, request: MoveRequest) -> Result<Move, Errno> {
         let outcome = self
             .0
-            .start_and_wait(Call { requester: request.requester, request: Some(request), ..Call::default() })
+            .start_and_wait(MigrationCall {
+                requester: request.requester,
+                request: Some(request),
+                ..MigrationCall::default()
+            })
             .await;
-        outcome.moves.first().cloned().ok_or_else(|| super::calls::told(outcome.errno))
+        outcome.moves.first().cloned().ok_or_else(|| super::rpc::peer_errno(outcome.errno))
     }
 }
 
@@ -134,7 +138,11 @@ impl Shared {
         let requester = (uid != 0).then_some(uid);
         let request =
             MoveRequest { pid, target: target.0, requester, cause: "goto".into(), ..MoveRequest::default() };
-        if self.view().and_then(|procfs| procfs.owner(writer)).is_some_and(|owner| owner.process == pid) {
+        if self
+            .view_procfs()
+            .and_then(|procfs| procfs.owner(writer))
+            .is_some_and(|owner| owner.process == pid)
+        {
             // It cannot be stopped inside this write, nor move before it has closed the file.
             self.spawn(async move {
                 let is_still_open = |done: Move| done.reasons.iter().any(|reason| reason.ends_with("/goto"));
@@ -161,37 +169,43 @@ impl Move {
             reason == NOT_OWNER || reason.contains("(ssi cap)") || reason.contains("is pinned")
         };
         match self.state() {
-            State::Moved | State::Movable => None,
-            State::Refused if self.reasons.iter().any(is_forbidden) => Some(Errno::PERM),
-            State::Refused => Some(Errno::OPNOTSUPP),
-            State::Lost => Some(Errno::HOSTDOWN),
-            State::Moving => Some(Errno::INPROGRESS),
+            MoveState::Moved | MoveState::Movable => None,
+            MoveState::Refused if self.reasons.iter().any(is_forbidden) => Some(Errno::PERM),
+            MoveState::Refused => Some(Errno::OPNOTSUPP),
+            MoveState::Lost => Some(Errno::HOSTDOWN),
+            MoveState::Moving => Some(Errno::INPROGRESS),
         }
     }
 }
 
-impl fabric::Service for Service {
+impl fabric::Service for MigrationService {
     fn handle(self: Arc<Self>, from: Peer, request: fabric::Message) -> fabric::Reply {
         fabric::Reply::later(async move {
-            let outcome = match Call::decode(request.head) {
+            let outcome = match MigrationCall::decode(request.head) {
                 Ok(call) if from.role == Role::Control && from.node != NodeId(0) => {
-                    self.answer(call, request.bulk).await
+                    self.handle_call(call, request.bulk).await
                 }
-                _ => Outcome::failed(Errno::INVAL, "malformed request"),
+                _ => MigrationReply::failed(Errno::INVAL, "malformed request"),
             };
             fabric::Message { head: outcome.encode_to_vec().into(), ..fabric::Message::default() }
         })
     }
 }
 
-impl Service {
+impl MigrationService {
     fn is_alive(&self, node: NodeId) -> bool {
         self.shared.routes().nodes().is_alive(node)
     }
 
-    async fn ask(self: &Arc<Self>, node: NodeId, call: &Call, bulk: Bytes, limit: Duration) -> Outcome {
+    async fn request(
+        self: &Arc<Self>,
+        node: NodeId,
+        call: &MigrationCall,
+        bulk: Bytes,
+        limit: Duration,
+    ) -> MigrationReply {
         if node == self.shared.node {
-            return self.answer(call.clone(), bulk).await;
+            return self.handle_call(call.clone(), bulk).await;
         }
         let priority = if bulk.is_empty() { Priority::Meta } else { Priority::Data };
         let message = fabric::Message { head: call.encode_to_vec().into(), bulk };
@@ -201,79 +215,86 @@ impl Service {
             .call(Peer { node, role: Role::Control }, FABRIC_SERVICE, priority, message, limit)
             .await
         {
-            Ok(reply) => Outcome::decode(reply.head).unwrap_or_else(|_| {
-                Outcome::failed(Errno::PROTO, format!("node {node} sent a malformed reply"))
+            Ok(reply) => MigrationReply::decode(reply.head).unwrap_or_else(|_| {
+                MigrationReply::failed(Errno::PROTO, format!("node {node} sent a malformed reply"))
             }),
-            Err(error) => Outcome::failed(Errno::HOSTUNREACH, format!("node {node} did not answer: {error}")),
+            Err(error) => {
+                MigrationReply::failed(Errno::HOSTUNREACH, format!("node {node} did not answer: {error}"))
+            }
         }
     }
 
     async fn call(
         self: &Arc<Self>,
         node: NodeId,
-        call: &Call,
+        call: &MigrationCall,
         bulk: Bytes,
         limit: Duration,
-    ) -> Result<Outcome, String> {
-        let outcome = self.ask(node, call, bulk, limit).await;
+    ) -> Result<MigrationReply, String> {
+        let outcome = self.request(node, call, bulk, limit).await;
         if outcome.error.is_empty() { Ok(outcome) } else { Err(outcome.error) }
     }
 
     /// Passes a command's request to the node that it concerns.
-    async fn for_command(self: &Arc<Self>, call: Call) -> Outcome {
+    async fn for_command(self: &Arc<Self>, call: MigrationCall) -> MigrationReply {
         match call.kind() {
-            Kind::Start if call.request.as_ref().is_some_and(|request| request.caller.is_some()) => {
+            MigrationCallKind::Start
+                if call.request.as_ref().is_some_and(|request| request.caller.is_some()) =>
+            {
                 self.start_and_wait(call).await
             }
-            Kind::Start => self.start_anywhere(&call).await,
-            Kind::Follow | Kind::Proceed => {
-                self.ask(NodeId(call.node), &call, Bytes::new(), ANSWER_WITHIN).await
+            MigrationCallKind::Start => self.start_anywhere(&call).await,
+            MigrationCallKind::Follow | MigrationCallKind::Proceed => {
+                self.request(NodeId(call.node), &call, Bytes::new(), REPLY_TIMEOUT).await
             }
-            Kind::History => {
+            MigrationCallKind::History => {
                 let nodes: Vec<NodeId> = self.shared.routes().nodes().alive().collect();
                 let outcomes = join_all(
-                    nodes.into_iter().map(|node| self.ask(node, &call, Bytes::new(), FOLLOW_WITHIN * 4)),
+                    nodes.into_iter().map(|node| self.request(node, &call, Bytes::new(), FOLLOW_WITHIN * 4)),
                 )
                 .await;
                 let mut moves: Vec<Move> = outcomes.into_iter().flat_map(|outcome| outcome.moves).collect();
                 moves.sort_by_key(|found| found.began_ms);
-                Outcome {
+                MigrationReply {
                     moves: moves.split_off(moves.len().saturating_sub(HISTORY_MAX)),
-                    ..Outcome::default()
+                    ..MigrationReply::default()
                 }
             }
-            Kind::Step | Kind::Pages | Kind::FindRunner => {
-                Outcome::failed(Errno::PERM, "only daemons may ask this")
+            MigrationCallKind::Step | MigrationCallKind::Pages | MigrationCallKind::FindRunner => {
+                MigrationReply::failed(Errno::PERM, "only daemons may ask this")
             }
         }
     }
 
-    async fn start_anywhere(self: &Arc<Self>, call: &Call) -> Outcome {
+    async fn start_anywhere(self: &Arc<Self>, call: &MigrationCall) -> MigrationReply {
         let pid = call.request.as_ref().map_or(0, |request| request.pid);
         match self.shared.where_pid(pid).await {
-            Ok(node) => self.ask(node, call, Bytes::new(), ANSWER_WITHIN).await,
-            Err(Errno::SRCH) => Outcome::failed(Errno::SRCH, "no such process"),
-            Err(_) => Outcome::failed(Errno::HOSTUNREACH, "its node does not answer"),
+            Ok(node) => self.request(node, call, Bytes::new(), REPLY_TIMEOUT).await,
+            Err(Errno::SRCH) => MigrationReply::failed(Errno::SRCH, "no such process"),
+            Err(_) => MigrationReply::failed(Errno::HOSTUNREACH, "its node does not answer"),
         }
     }
 
-    async fn start_and_wait(self: &Arc<Self>, call: Call) -> Outcome {
+    async fn start_and_wait(self: &Arc<Self>, call: MigrationCall) -> MigrationReply {
         let mut outcome = self.start_anywhere(&call).await;
-        while let Some(known) = outcome.moves.first().filter(|known| known.state() == State::Moving) {
-            let follow = Call { requester: call.requester, ..Call::of(Kind::Follow, known.id) };
-            outcome = self.ask(NodeId(known.source), &follow, Bytes::new(), ANSWER_WITHIN).await;
+        while let Some(known) = outcome.moves.first().filter(|known| known.state() == MoveState::Moving) {
+            let follow = MigrationCall {
+                requester: call.requester,
+                ..MigrationCall::of(MigrationCallKind::Follow, known.id)
+            };
+            outcome = self.request(NodeId(known.source), &follow, Bytes::new(), REPLY_TIMEOUT).await;
         }
         outcome
     }
 
-    async fn answer(self: &Arc<Self>, call: Call, bulk: Bytes) -> Outcome {
+    async fn handle_call(self: &Arc<Self>, call: MigrationCall, bulk: Bytes) -> MigrationReply {
         self.shared.until_known().await;
         let may_see = |progress: &Progress| call.requester.is_none_or(|uid| progress.requester == Some(uid));
         match call.kind() {
-            Kind::Start => {
+            MigrationCallKind::Start => {
                 self.start(MoveRequest { requester: call.requester, ..call.request.unwrap_or_default() })
             }
-            Kind::Follow | Kind::Proceed => {
+            MigrationCallKind::Follow | MigrationCallKind::Proceed => {
                 let found = self
                     .moves
                     .lock()
@@ -281,68 +302,76 @@ impl Service {
                     .find(|(known, _)| known.state.borrow().id == call.id && may_see(known))
                     .cloned();
                 let Some((progress, _)) = found else {
-                    return Outcome::failed(Errno::STALE, "ssid was restarted during the move");
+                    return MigrationReply::failed(Errno::STALE, "ssid was restarted during the move");
                 };
-                if call.kind() == Kind::Proceed {
+                if call.kind() == MigrationCallKind::Proceed {
                     progress.state.send_modify(|state| state.waiting = false);
                 }
                 let mut states = progress.state.subscribe();
                 let _ = tokio::time::timeout(
                     FOLLOW_WITHIN,
-                    states.wait_for(|state| state.waiting || state.state() != State::Moving),
+                    states.wait_for(|state| state.waiting || state.state() != MoveState::Moving),
                 )
                 .await;
-                Outcome { moves: vec![brief(&progress.state.borrow(), REASONS_MAX)], ..Outcome::default() }
+                MigrationReply {
+                    moves: vec![brief(&progress.state.borrow(), REASONS_MAX)],
+                    ..MigrationReply::default()
+                }
             }
-            Kind::History => {
+            MigrationCallKind::History => {
                 let moves = self.moves.lock();
                 let moves = moves
                     .iter()
                     .filter(|(_, is_check)| !is_check)
                     .map(|(known, _)| brief(&known.state.borrow(), 1));
-                Outcome {
+                MigrationReply {
                     moves: moves.filter(|found| call.requester.is_none_or(|uid| found.uid == uid)).collect(),
-                    ..Outcome::default()
+                    ..MigrationReply::default()
                 }
             }
-            Kind::Step => match Order::decode(&call.order[..]) {
-                Ok(order) => {
-                    Outcome { reply: self.arrival_step(order).await.encode_to_vec(), ..Outcome::default() }
+            MigrationCallKind::Step => match StepRequest::decode(&call.order[..]) {
+                Ok(order) => MigrationReply {
+                    reply: self.arrival_step(order).await.encode_to_vec(),
+                    ..MigrationReply::default()
+                },
+                Err(_) => MigrationReply::failed(Errno::INVAL, "malformed order"),
+            },
+            MigrationCallKind::Pages => self.take_pages(call, bulk).await,
+            MigrationCallKind::FindRunner => {
+                match self.shared.drive(Event::FindRunner(call.task.unwrap_or_default())) {
+                    Some(reply) if reply.errno == 0 => {
+                        MigrationReply { node: reply.node, ..MigrationReply::default() }
+                    }
+                    _ => MigrationReply::failed(Errno::AGAIN, "the task's shadow has not reconnected"),
                 }
-                Err(_) => Outcome::failed(Errno::INVAL, "malformed order"),
-            },
-            Kind::Pages => self.take_pages(call, bulk).await,
-            Kind::FindRunner => match self.shared.drive(Event::FindRunner(call.task.unwrap_or_default())) {
-                Some(answer) if answer.errno == 0 => Outcome { node: answer.node, ..Outcome::default() },
-                _ => Outcome::failed(Errno::AGAIN, "the task's shadow has not reconnected"),
-            },
+            }
         }
     }
 
-    fn start(self: &Arc<Self>, request: MoveRequest) -> Outcome {
+    fn start(self: &Arc<Self>, request: MoveRequest) -> MigrationReply {
         let (routes, target) = (self.shared.routes(), NodeId(request.target));
         if let Some(refusal) =
             routes.nodes().refusal(target).filter(|_| request.target != 0 || !request.check)
         {
-            return Outcome::failed(refusal.reason(), refusal.what);
+            return MigrationReply::failed(refusal.reason(), refusal.what);
         }
         if routes.origin(request.pid).is_none() {
-            return Outcome::failed(Errno::OPNOTSUPP, "its pid is node-local");
+            return MigrationReply::failed(Errno::OPNOTSUPP, "its pid is node-local");
         }
         let mut id = [0; 8];
         if let Err(errno) = rustix::rand::getrandom(&mut id, rustix::rand::GetRandomFlags::empty()) {
-            return Outcome::failed(errno, "no random numbers");
+            return MigrationReply::failed(errno, "no random numbers");
         }
         let progress = self.register(u64::from_ne_bytes(id).max(1), &request);
         if target == self.shared.node {
             progress.state.send_modify(|state| {
-                state.set_state(if request.check { State::Movable } else { State::Moved })
+                state.set_state(if request.check { MoveState::Movable } else { MoveState::Moved })
             });
             self.moves.lock().retain(|(known, _)| !Arc::ptr_eq(known, &progress));
         } else {
-            self.shared.spawn(Driver::new(self.clone(), progress.clone(), request).run());
+            self.shared.spawn(MoveDriver::new(self.clone(), progress.clone(), request).run());
         }
-        Outcome { moves: vec![progress.state.borrow().clone()], ..Outcome::default() }
+        MigrationReply { moves: vec![progress.state.borrow().clone()], ..MigrationReply::default() }
     }
 
     fn register(&self, id: u64, request: &MoveRequest) -> Arc<Progress> {
@@ -364,7 +393,7 @@ impl Service {
         let mut moves = self.moves.lock();
         if moves.len() >= HISTORY_MAX
             && let Some(oldest) =
-                moves.iter().position(|(known, _)| known.state.borrow().state() != State::Moving)
+                moves.iter().position(|(known, _)| known.state.borrow().state() != MoveState::Moving)
         {
             moves.remove(oldest);
         }
@@ -377,12 +406,12 @@ impl Service {
         let reasons = done.reasons.iter().take(3).cloned().collect::<Vec<_>>().join("; ");
         match done.state() {
             _ if is_check => {}
-            State::Moved => tracing::info!(
+            MoveState::Moved => tracing::info!(
                 "moved process {pid} ({name}) to node {target} ({cause}): {} KiB sent, frozen for {} ms",
                 done.sent_bytes >> 10,
                 done.frozen_us / 1_000
             ),
-            State::Lost => tracing::error!(
+            MoveState::Lost => tracing::error!(
                 "process {pid} ({name}) was lost on its way to node {target} ({cause}): {reasons}"
             ),
             _ => tracing::info!("process {pid} ({name}) did not move to node {target} ({cause}): {reasons}"),
@@ -391,7 +420,7 @@ impl Service {
 
     async fn recover(self: Arc<Self>) {
         loop {
-            let Reply { id, plan, committed, .. } = self.shared.movers.next_interrupted().await;
+            let StepReply { id, plan, committed, .. } = self.shared.movers.next_interrupted().await;
             // Until then a live target could pass for DOWN.
             self.shared.until_known().await;
             let plan = plan.unwrap_or_default();
@@ -402,41 +431,41 @@ impl Service {
                 ..MoveRequest::default()
             };
             let progress = self.register(id, &request);
-            self.shared.spawn(Driver::new(self.clone(), progress, request).recover(plan, committed));
+            self.shared.spawn(MoveDriver::new(self.clone(), progress, request).recover(plan, committed));
         }
     }
 
-    async fn arrival_step(&self, order: Order) -> Reply {
+    async fn arrival_step(&self, order: StepRequest) -> StepReply {
         let (id, step) = (order.id, order.step());
         if let Some(reason) = order.offer.as_ref().and_then(|offer| self.config.refusal(offer.memory_bytes)) {
-            return Reply::refusal(reason);
+            return StepReply::refusal(reason);
         }
         if matches!(step, Step::Restore | Step::Abort) {
             self.arriving.lock().remove(&id);
         }
         if step == Step::Activate {
             // A dying mover takes the copy along; found out now, that still lets the original resume.
-            self.shared.step(&Order::new(id, Step::KeepAlive)).await;
+            self.shared.step(&StepRequest::new(id, Step::KeepAlive)).await;
         }
         let mut reply = self.shared.step(&order).await;
         if step == Step::Stage && reply.reasons.is_empty() {
-            let memory = match Memory::open(&self.shared, reply.stub).await {
+            let memory = match ProcessMemory::open(&self.shared, reply.stub).await {
                 Ok(memory) => Arc::new(memory),
-                Err(error) => return Reply::refusal(format!("cannot open the stub's memory: {error}")),
+                Err(error) => return StepReply::refusal(format!("cannot open the stub's memory: {error}")),
             };
             let mut arriving = self.arriving.lock();
             arriving.retain(|_, other| other.memory.is_alive());
-            arriving.insert(id, Arriving { memory, kept_alive: Instant::now() });
+            arriving.insert(id, IncomingMove { memory, kept_alive: Instant::now() });
         }
         // Only now does this daemon route the copy's signals to itself correctly.
         if step == Step::Activate && reply.activated && order.plan.is_some_and(|plan| plan.hop() != Hop::Home)
         {
-            reply.reasons = self.shared.step(&Order::new(id, Step::Resume)).await.reasons;
+            reply.reasons = self.shared.step(&StepRequest::new(id, Step::Resume)).await.reasons;
         }
         reply
     }
 
-    async fn take_pages(&self, call: Call, content: Bytes) -> Outcome {
+    async fn take_pages(&self, call: MigrationCall, content: Bytes) -> MigrationReply {
         let found = self.arriving.lock().get_mut(&call.id).map(|arriving| {
             let is_due = arriving.kept_alive.elapsed() >= KEEP_ALIVE_EVERY;
             if is_due {
@@ -446,18 +475,19 @@ impl Service {
         });
         let node = self.shared.node;
         let Some((memory, is_due)) = found else {
-            return Outcome::failed(Errno::STALE, format!("on node {node}: the move was abandoned"));
+            return MigrationReply::failed(Errno::STALE, format!("on node {node}: the move was abandoned"));
         };
         if is_due {
-            self.shared.step(&Order::new(call.id, Step::KeepAlive)).await;
+            self.shared.step(&StepRequest::new(call.id, Step::KeepAlive)).await;
         }
         crate::sys::memory::keep_for_streams();
         let written = tokio::task::spawn_blocking(move || memory.write(&call.pages, &content)).await;
         match written.unwrap_or_else(|error| Err(error.into())) {
-            Ok(()) => Outcome::default(),
-            Err(error) => {
-                Outcome::failed(Errno::NOMEM, format!("on node {node}: cannot write its memory: {error}"))
-            }
+            Ok(()) => MigrationReply::default(),
+            Err(error) => MigrationReply::failed(
+                Errno::NOMEM,
+                format!("on node {node}: cannot write its memory: {error}"),
+            ),
         }
     }
 }

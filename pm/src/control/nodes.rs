@@ -6,10 +6,13 @@ use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::wire::Failed;
+use crate::wire::TaskFailure;
+
+#[doc(hidden)]
+pub use crate::compat::control_nodes::*;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Known {
+struct NodeInfo {
     name: String,
     incarnation: u64,
     alive: bool,
@@ -17,7 +20,7 @@ struct Known {
 
 /// The owner of an origin's location directory: the origin itself or, while it is DOWN, the next live node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Keeper {
+pub struct DirectoryOwner {
     /// The node.
     pub node: NodeId,
     /// Changes whenever ownership does: the sum of the incarnations of all nodes from the origin to the owner.
@@ -28,14 +31,14 @@ pub struct Keeper {
 #[derive(Clone, Debug, Default)]
 pub struct Nodes {
     epoch: u64,
-    known: BTreeMap<NodeId, Known>,
+    known: BTreeMap<NodeId, NodeInfo>,
     /// Spare blocks of pids beyond the home regions.
     spare: Ranges,
 }
 
 /// What a new view changed for process control.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct MembershipChanges {
     /// Nodes whose processes have ended: DOWN, removed, or in a new incarnation.
     pub ended: Vec<NodeId>,
     /// Nodes that have become alive, or are in a new incarnation.
@@ -44,20 +47,23 @@ pub struct Changes {
 
 impl Nodes {
     /// Applies a membership view, unless it is not newer.
-    pub fn update(&mut self, view: &Arc<View>) -> Changes {
+    pub fn update(&mut self, view: &Arc<View>) -> MembershipChanges {
         if view.epoch <= self.epoch && self.epoch != 0 {
-            return Changes::default();
+            return MembershipChanges::default();
         }
-        let new: BTreeMap<NodeId, Known> = view
+        let new: BTreeMap<NodeId, NodeInfo> = view
             .nodes
             .iter()
             .map(|node| {
-                let known =
-                    Known { name: node.name.clone(), incarnation: node.incarnation, alive: node.is_alive() };
+                let known = NodeInfo {
+                    name: node.name.clone(),
+                    incarnation: node.incarnation,
+                    alive: node.is_alive(),
+                };
                 (node.node_id(), known)
             })
             .collect();
-        let lived = |nodes: &BTreeMap<NodeId, Known>, id: &NodeId| {
+        let lived = |nodes: &BTreeMap<NodeId, NodeInfo>, id: &NodeId| {
             nodes.get(id).filter(|known| known.alive).map(|known| known.incarnation)
         };
         let ended = self.known.keys().filter(|id| {
@@ -68,7 +74,8 @@ impl Nodes {
             let after = lived(&new, id);
             after.is_some() && after != lived(&self.known, id)
         });
-        let changes = Changes { ended: ended.copied().collect(), arrived: arrived.copied().collect() };
+        let changes =
+            MembershipChanges { ended: ended.copied().collect(), arrived: arrived.copied().collect() };
         (self.epoch, self.known, self.spare) = (view.epoch, new, view.ranges.clone());
         changes
     }
@@ -79,14 +86,14 @@ impl Nodes {
     }
 
     /// The owner of the location directory of `origin`; `None` if that is not a member, or no node is alive.
-    pub fn keeper(&self, origin: NodeId) -> Option<Keeper> {
+    pub fn keeper(&self, origin: NodeId) -> Option<DirectoryOwner> {
         self.known.get(&origin)?;
         let ring = self.known.range(origin..).chain(self.known.range(..origin));
         let mut term = 0u64;
         for (node, known) in ring {
             term = term.wrapping_add(known.incarnation);
             if known.alive {
-                return Some(Keeper { node: *node, term });
+                return Some(DirectoryOwner { node: *node, term });
             }
         }
         None
@@ -113,17 +120,20 @@ impl Nodes {
     }
 
     /// Why nothing can run on `node`; `None` if it lives.
-    pub fn refusal(&self, node: NodeId) -> Option<Failed> {
+    pub fn refusal(&self, node: NodeId) -> Option<TaskFailure> {
         let (errno, what) = match self.known.get(&node) {
             Some(known) if known.alive => return None,
             Some(known) => (Errno::HOSTDOWN, format!("node {node} ({}) is DOWN", known.name)),
-            None => (Errno::INVAL, format!("node {node}: no such node; the cluster has {}", self.spell())),
+            None => (
+                Errno::INVAL,
+                format!("node {node}: no such node; the cluster has {}", self.describe_members()),
+            ),
         };
-        Some(Failed { errno: errno.raw_os_error() as u32, what, node: node.0 })
+        Some(TaskFailure { errno: errno.raw_os_error() as u32, what, node: node.0 })
     }
 
     /// "node 1", "nodes 1-3", "nodes 1-3, 5".
-    fn spell(&self) -> String {
+    fn describe_members(&self) -> String {
         let mut ranges: Vec<(u32, u32)> = Vec::new();
         for id in self.known.keys() {
             match ranges.last_mut() {
@@ -163,12 +173,16 @@ mod tests {
     fn a_new_life_ends_the_processes_of_the_old_one_even_if_down_was_never_seen() {
         let mut nodes = Nodes::default();
         let first = nodes.update(&view(1, &[(1, NodeState::Up, 10), (2, NodeState::Up, 20)]));
-        assert_eq!(first, Changes { ended: vec![], arrived: vec![NodeId(1), NodeId(2)] });
+        assert_eq!(first, MembershipChanges { ended: vec![], arrived: vec![NodeId(1), NodeId(2)] });
         let second = nodes.update(&view(3, &[(1, NodeState::Stalled, 10), (2, NodeState::Up, 21)]));
-        assert_eq!(second, Changes { ended: vec![NodeId(2)], arrived: vec![NodeId(2)] });
+        assert_eq!(second, MembershipChanges { ended: vec![NodeId(2)], arrived: vec![NodeId(2)] });
         let third = nodes.update(&view(4, &[(2, NodeState::Down, 21)]));
-        assert_eq!(third, Changes { ended: vec![NodeId(1), NodeId(2)], arrived: vec![] });
-        assert_eq!(nodes.update(&view(2, &[(1, NodeState::Up, 10)])), Changes::default(), "an old view");
+        assert_eq!(third, MembershipChanges { ended: vec![NodeId(1), NodeId(2)], arrived: vec![] });
+        assert_eq!(
+            nodes.update(&view(2, &[(1, NodeState::Up, 10)])),
+            MembershipChanges::default(),
+            "an old view"
+        );
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! Invariant: frames leave whole and in order. Senders bound the queue: the core counts a client's unread bytes, and stream
 //! windows limit what goes to `ssi-init`.
 
-use crate::sys::stream::Stream;
+use crate::sys::stream::LocalStream;
 use base::Rope;
 use parking_lot::Mutex;
 use std::io;
@@ -11,25 +11,25 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 
 /// Directly written bytes are reported in batches of this size.
-const TOLD_EVERY: usize = 256 << 10;
+const REPORT_EVERY_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
 struct Queue {
     waiting: Rope,
-    untold: usize,
+    unreported: usize,
     closing: bool,
     broken: bool,
 }
 
 impl Queue {
     /// True if something was written, false if nothing waits.
-    fn write(&mut self, stream: &Stream) -> io::Result<bool> {
+    fn write(&mut self, stream: &LocalStream) -> io::Result<bool> {
         if self.waiting.is_empty() {
             return Ok(false);
         }
         let n = stream.try_write(&self.waiting.slices())?;
         self.waiting.advance(n);
-        self.untold += n;
+        self.unreported += n;
         Ok(true)
     }
 }
@@ -37,7 +37,7 @@ impl Queue {
 /// The sending half of a socket.
 #[derive(Debug)]
 pub struct Outbox {
-    stream: Arc<Stream>,
+    stream: Arc<LocalStream>,
     queue: Mutex<Queue>,
     work: Notify,
     closed: Notify,
@@ -45,7 +45,7 @@ pub struct Outbox {
 
 impl Outbox {
     /// The queue for `stream`; the caller must drive `run`.
-    pub fn new(stream: Arc<Stream>) -> Outbox {
+    pub fn new(stream: Arc<LocalStream>) -> Outbox {
         Outbox { stream, queue: Mutex::default(), work: Notify::new(), closed: Notify::new() }
     }
 
@@ -59,7 +59,7 @@ impl Outbox {
         queue.waiting.append(frames);
         // Most often the socket has room: no other task need be woken.
         while is_first && matches!(queue.write(&self.stream), Ok(true)) {}
-        if !queue.waiting.is_empty() || queue.untold >= TOLD_EVERY {
+        if !queue.waiting.is_empty() || queue.unreported >= REPORT_EVERY_BYTES {
             self.work.notify_one();
         }
     }
@@ -97,9 +97,9 @@ impl Outbox {
                         return Err(error);
                     }
                 }
-                told(self.take_untold());
+                told(self.take_unreported());
             }
-            told(self.take_untold());
+            told(self.take_unreported());
             if self.queue.lock().closing {
                 self.queue.lock().broken = true;
                 return Ok(());
@@ -107,7 +107,7 @@ impl Outbox {
         }
     }
 
-    fn take_untold(&self) -> usize {
-        std::mem::take(&mut self.queue.lock().untold)
+    fn take_unreported(&self) -> usize {
+        std::mem::take(&mut self.queue.lock().unreported)
     }
 }

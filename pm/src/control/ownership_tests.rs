@@ -3,14 +3,14 @@
 use super::*;
 use crate::wire::client::{self, Hello, Resume, ToDaemon};
 use crate::wire::init::{FromInit, Report, TaskState};
-use crate::wire::origin::Roll;
-use crate::wire::peer::News;
-use crate::wire::{Credentials, Started, TaskSpec};
+use crate::wire::location::LocationReport;
+use crate::wire::peer::RunnerEvent;
+use crate::wire::{Credentials, StartedTask, TaskSpec};
 use base::PidRegions;
 use membership::{Node, NodeState};
 
 const OWNER: u32 = 1000;
-const STRANGER: u32 = 1001;
+const OTHER_USER: u32 = 1001;
 const NUMBER: u64 = 77;
 
 fn view() -> Event {
@@ -23,15 +23,15 @@ fn restarted() -> Core {
     let config = CoreConfig { node: NodeId(1), regions: PidRegions::new(16_384).unwrap(), life: 1 };
     let (mut core, _) = Core::start(config, Time(0));
     core.handle(Time(0), view());
-    let started = Started { pid: 16_500, start_time: 9, node: 1, ..Started::default() };
+    let started = StartedTask { pid: 16_500, start_time: 9, node: 1, ..StartedTask::default() };
     let state = TaskState { started: Some(started), ..TaskState::default() };
     let found = FromInit { task: Some(task(OWNER)), request_id: 0, report: Some(Report::Task(state)) };
     core.handle(Time(0), Event::Init(found));
     let settled = FromInit { task: None, request_id: FENCE, report: Some(Report::Errno(0)) };
     core.handle(Time(0), Event::Init(settled));
     // Clients are admitted once the other node has sent its location report.
-    let roll = Body::Roll(Roll { origin: 1, ..Roll::default() });
-    let request = Request { body: Some(roll), lane: 1, sequence: 1 };
+    let report = RequestBody::Roll(LocationReport { origin: 1, ..LocationReport::default() });
+    let request = Request { body: Some(report), lane: 1, sequence: 1 };
     core.handle(Time(0), Event::Peer { from: NodeId(2), request });
     core
 }
@@ -49,7 +49,7 @@ fn open(core: &mut Core, client: u64, uid: u32) -> Vec<Effect> {
     )
 }
 
-fn say(core: &mut Core, client: u64, request: client::Request) -> Vec<Effect> {
+fn send_request(core: &mut Core, client: u64, request: client::Request) -> Vec<Effect> {
     let batch = vec![ToDaemon { index: 0, request: Some(request) }];
     core.handle(Time(0), Event::ClientSaid { client: ClientId(client), batch })
 }
@@ -58,7 +58,7 @@ fn resume(node: u32) -> client::Request {
     client::Request::Resume(Resume { node, ..Resume::default() })
 }
 
-fn told(effects: &[Effect]) -> Vec<&client::Event> {
+fn client_events(effects: &[Effect]) -> Vec<&client::Event> {
     effects
         .iter()
         .filter_map(|effect| match effect {
@@ -75,47 +75,47 @@ fn names_the_owners_task(effects: &[Effect]) -> bool {
 #[test]
 fn a_learnt_session_number_gives_nobody_anothers_task_after_a_restart() {
     let mut core = restarted();
-    assert!(open(&mut core, 1, STRANGER).is_empty());
-    let effects = say(&mut core, 1, resume(1));
+    assert!(open(&mut core, 1, OTHER_USER).is_empty());
+    let effects = send_request(&mut core, 1, resume(1));
     assert!(!names_the_owners_task(&effects), "{effects:?}");
     assert!(
-        matches!(told(&effects)[..], [client::Event::Failed(_) | client::Event::Lost(_)]),
+        matches!(client_events(&effects)[..], [client::Event::Failed(_) | client::Event::Lost(_)]),
         "the stranger is told that there is no such task: {effects:?}"
     );
     for request in [client::Request::Signal(9), client::Request::Forget(())] {
-        let effects = say(&mut core, 1, request);
+        let effects = send_request(&mut core, 1, request);
         assert!(!names_the_owners_task(&effects), "{effects:?}");
     }
     open(&mut core, 2, OWNER);
-    let effects = say(&mut core, 2, resume(1));
+    let effects = send_request(&mut core, 2, resume(1));
     assert!(names_the_owners_task(&effects), "the owner has it back: {effects:?}");
-    assert!(matches!(told(&effects)[..], [client::Event::Started(_), ..]), "{effects:?}");
+    assert!(matches!(client_events(&effects)[..], [client::Event::Started(_), ..]), "{effects:?}");
 }
 
 #[test]
 fn two_users_with_one_session_number_do_not_meet() {
     let mut core = restarted();
-    open(&mut core, 1, STRANGER);
+    open(&mut core, 1, OTHER_USER);
     open(&mut core, 2, OWNER);
     let spec = TaskSpec { argv: vec!["id".into()], ..TaskSpec::default() };
     let spawn = |spec| client::Request::Spawn(Box::new(client::Spawn { node: 1, spec: Some(spec) }));
-    let effects = say(&mut core, 1, spawn(spec));
+    let effects = send_request(&mut core, 1, spawn(spec));
     let user = effects.iter().find_map(|effect| match effect {
         Effect::Init(ToInit { task, request: Some(init::Request::Spawn(spec)), .. }) => {
             Some((task.map(|task| task.uid), spec.credentials.as_ref().map(|who| who.uid)))
         }
         _ => None,
     });
-    assert_eq!(user, Some((Some(STRANGER), Some(STRANGER))), "{effects:?}");
+    assert_eq!(user, Some((Some(OTHER_USER), Some(OTHER_USER))), "{effects:?}");
 }
 
 #[test]
 fn news_of_anothers_task_reach_nobody_else() {
     let mut core = restarted();
-    open(&mut core, 1, STRANGER);
-    say(&mut core, 1, resume(1));
-    let started = Started { pid: 16_501, start_time: 9, node: 1, ..Started::default() };
-    core.hear(NodeId(1), task(OWNER), News::Started(started));
+    open(&mut core, 1, OTHER_USER);
+    send_request(&mut core, 1, resume(1));
+    let started = StartedTask { pid: 16_501, start_time: 9, node: 1, ..StartedTask::default() };
+    core.handle_runner_event(NodeId(1), task(OWNER), RunnerEvent::Started(started));
     let effects = core.handle(Time(0), Event::Tick);
-    assert!(told(&effects).is_empty(), "{effects:?}");
+    assert!(client_events(&effects).is_empty(), "{effects:?}");
 }

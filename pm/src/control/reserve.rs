@@ -7,11 +7,11 @@
 //! `ssi-init` reserves them (`init::reserved_pids`).
 
 use super::Event;
-use super::errand::Patience;
-use super::shell::Shared;
-use super::watch::REVIEW;
+use super::exit_watch::REVIEW_INTERVAL;
+use super::forward::Backoff;
+use super::runtime::Shared;
 use crate::wire::init::Request;
-use crate::wire::kin::{Errand, KinOrder, Numbers};
+use crate::wire::placeholder::{PlaceholderOp, PlaceholderRequest, ReservedIds};
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ const SHARE: u32 = 20;
 /// Reports to the core which remote groups have local members, after tasks start or exit and periodically.
 pub(super) async fn find_groups(shared: Arc<Shared>) {
     loop {
-        let _ = tokio::time::timeout(REVIEW, shared.regrouped.notified()).await;
+        let _ = tokio::time::timeout(REVIEW_INTERVAL, shared.regrouped.notified()).await;
         let begun = Instant::now();
         let looking = shared.clone();
         if let Ok(groups) = tokio::task::spawn_blocking(move || looking.foreign_groups()).await {
@@ -39,7 +39,7 @@ pub(super) async fn find_groups(shared: Arc<Shared>) {
 impl Shared {
     /// The remote ids that local process groups and sessions use.
     pub(super) fn foreign_groups(&self) -> BTreeSet<u32> {
-        let (routes, Some(procfs)) = (self.routes(), self.view()) else { return BTreeSet::new() };
+        let (routes, Some(procfs)) = (self.routes(), self.view_procfs()) else { return BTreeSet::new() };
         let others = procfs.pids().into_iter().filter(|pid| !routes.is_kin(*pid));
         let numbers = others.filter_map(|pid| procfs.stat(pid)).flat_map(|stat| [stat.group, stat.session]);
         // The ids of migrated threads are reserved in the same way.
@@ -49,44 +49,46 @@ impl Shared {
 
     /// Has `ssi-init` reserve these ids.
     pub(super) fn keep(&self, numbers: Vec<u32>) {
-        self.tell_init(Request::Kin(KinOrder { errand: Some(Errand::Keep(Numbers { numbers })) }));
+        self.notify_init(Request::Kin(PlaceholderRequest {
+            errand: Some(PlaceholderOp::Keep(ReservedIds { numbers })),
+        }));
     }
 
     /// Reserves these pids, which run elsewhere, and then notifies the core.
     pub(super) async fn reserve(self: Arc<Self>, pids: Vec<u32>) {
-        self.bear(pids).await;
+        self.create_proxies(pids).await;
         self.drive(Event::Reserved);
     }
 
     /// Reserves remote processes' pids whose shadows have disappeared unnoticed.
     pub(super) async fn reserve_rest(self: &Arc<Self>) {
         let routes = self.routes();
-        let away = routes.books.places().map(|(pid, _)| pid).filter(|pid| routes.is_home(*pid as i32));
+        let away = routes.directory.places().map(|(pid, _)| pid).filter(|pid| routes.is_home(*pid as i32));
         if self.knows_processes() {
-            self.bear(away.collect()).await;
+            self.create_proxies(away.collect()).await;
         }
     }
 
     /// Creates pidfd proxies for those pids that no live local process holds.
-    async fn bear(self: &Arc<Self>, pids: Vec<u32>) {
+    async fn create_proxies(self: &Arc<Self>, pids: Vec<u32>) {
         // A shadow may have just been killed. Its task is then killed too, and reported again only if it survives.
         let routes = self.routes();
-        let needs_watch = |pid: u32| routes.books.place(pid).is_some() && !routes.is_seized(pid);
+        let needs_watch = |pid: u32| routes.directory.place(pid).is_some() && !routes.is_seized(pid);
         let free = pids.into_iter().filter(|pid| needs_watch(*pid) && !self.lives(*pid));
         // Query in parallel, so that an unresponsive node costs one timeout.
-        let asked = join_all(free.map(async |pid| (pid, self.ask_watch(pid, 0).await))).await;
-        for (pid, answer) in asked {
-            let mut patience = Patience::begin();
+        let asked = join_all(free.map(async |pid| (pid, self.request_watch(pid, 0).await))).await;
+        for (pid, reply) in asked {
+            let mut backoff = Backoff::begin();
             let made = loop {
-                let turn = self.watches.turn.lock().await;
-                let made = match answer.clone() {
-                    Ok(kin) => self.make_watch(kin).await.map(drop),
+                let turn = self.watches.proxy_lock.lock().await;
+                let made = match reply.clone() {
+                    Ok(remote) => self.make_watch(remote).await.map(drop),
                     Err(errno) => Err(errno),
                 };
                 drop(turn);
                 // An exited shadow holds the pid until its parent reaps it.
                 let is_left = made == Err(Errno::EXIST) && !self.lives(pid);
-                if !is_left || !patience.pause().await {
+                if !is_left || !backoff.pause().await {
                     break made;
                 }
             };
@@ -100,6 +102,6 @@ impl Shared {
 
     /// True if a live local process has this pid.
     fn lives(&self, pid: u32) -> bool {
-        self.view().and_then(|procfs| procfs.stat(pid)).is_some_and(|stat| !stat.ended)
+        self.view_procfs().and_then(|procfs| procfs.stat(pid)).is_some_and(|stat| !stat.ended)
     }
 }

@@ -9,9 +9,9 @@
 //!                       \-- another node owns the directory -------> that node
 //! ```
 
+use super::location_directory::LocationDirectory;
 use super::nodes::Nodes;
-use super::origin::Books;
-use crate::wire::origin::Roll;
+use crate::wire::location::LocationReport;
 use base::{NodeId, PidRegions};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ pub struct Routes {
     node: NodeId,
     regions: PidRegions,
     pub(super) nodes: Nodes,
-    pub(super) books: Books,
+    pub(super) directory: LocationDirectory,
     pub(super) hosted: BTreeSet<u32>,
     /// Threads that have migrated here with their process.
     pub(super) threads: BTreeSet<u32>,
@@ -44,7 +44,7 @@ pub struct Routes {
     pub(super) alone: BTreeSet<u32>,
     /// Every local shadow, and its task's node.
     pub(super) seized: BTreeMap<u32, NodeId>,
-    pub(super) kin: BTreeSet<u32>,
+    pub(super) placeholders: BTreeSet<u32>,
     /// The launcher of each job agent here.
     pub(super) launchers: BTreeMap<u32, u32>,
 }
@@ -52,17 +52,17 @@ pub struct Routes {
 impl Routes {
     /// Nothing is away and nothing is hosted.
     pub fn new(node: NodeId, regions: PidRegions) -> Routes {
-        let (books, hosted, threads, alone, seized, kin, launchers) = Default::default();
+        let (directory, hosted, threads, alone, seized, remote, launchers) = Default::default();
         Routes {
             node,
             regions,
             nodes: Nodes::default(),
-            books,
+            directory,
             hosted,
             threads,
             alone,
             seized,
-            kin,
+            placeholders: remote,
             launchers,
         }
     }
@@ -72,7 +72,7 @@ impl Routes {
         let id = target.unsigned_abs();
         let is_here = self.hosted.contains(&id) || self.threads.contains(&id);
         let Some(origin) = self.origin(id).filter(|_| !is_here) else { return Route::Here };
-        if !self.keeps(origin) {
+        if !self.owns_directory(origin) {
             return match self.nodes.keeper(origin) {
                 Some(keeper) => Route::Node(keeper.node),
                 // Before the first view.
@@ -80,19 +80,19 @@ impl Routes {
                 None => Route::Errno(Errno::SRCH),
             };
         }
-        match self.books.place(id) {
+        match self.directory.place(id) {
             // The shadow of a group's leader is in the group, with members of this node.
             Some(place) if target > 0 || origin != self.node => Route::Node(place.node),
             // Its task has not started yet, or has just exited.
             _ if target > 0 && self.seized.contains_key(&id) => Route::Unknown,
             _ if origin == self.node => Route::Here,
-            _ if self.books.is_complete(origin, self.node, &self.nodes) => Route::Errno(Errno::SRCH),
+            _ if self.directory.is_complete(origin, self.node, &self.nodes) => Route::Errno(Errno::SRCH),
             _ => Route::Unknown,
         }
     }
 
     /// True if this node owns the location directory of `origin`.
-    fn keeps(&self, origin: NodeId) -> bool {
+    fn owns_directory(&self, origin: NodeId) -> bool {
         origin == self.node || self.nodes.keeper(origin).is_some_and(|keeper| keeper.node == self.node)
     }
 
@@ -111,7 +111,7 @@ impl Routes {
         let id = target.unsigned_abs();
         match self.origin(id) {
             _ if self.hosted.contains(&id) => Route::Here,
-            Some(origin) if self.keeps(origin) => self.from_here(target),
+            Some(origin) if self.owns_directory(origin) => self.from_here(target),
             // The peer's membership view differs, or the process has just exited here.
             _ => Route::Unknown,
         }
@@ -119,7 +119,7 @@ impl Routes {
 
     /// True if this node knows all its pids that run elsewhere.
     pub fn is_complete(&self) -> bool {
-        self.books.is_complete(self.node, self.node, &self.nodes)
+        self.directory.is_complete(self.node, self.node, &self.nodes)
     }
 
     /// True if the local kernel's ESRCH for `target` holds for the whole cluster.
@@ -127,20 +127,20 @@ impl Routes {
         !self.is_home(target) || self.is_complete()
     }
 
-    pub(super) fn take_roll(&mut self, from: NodeId, roll: &Roll) {
-        self.books.take_roll(from, roll, &self.nodes, self.regions);
+    pub(super) fn take_report(&mut self, from: NodeId, report: &LocationReport) {
+        self.directory.take_roll(from, report, &self.nodes, self.regions);
     }
 
     /// Drops the directories that other nodes own in the latest membership view.
     pub(super) fn close_others(&mut self) {
-        self.books.close_others(self.node, &self.nodes, self.regions);
+        self.directory.close_others(self.node, &self.nodes, self.regions);
     }
 
     /// The process's node, if it is known to run away from its origin.
     pub fn place(&self, pid: u32) -> Option<NodeId> {
         match self.hosted.contains(&pid) {
             true => Some(self.node),
-            false => self.books.place(pid).map(|place| place.node),
+            false => self.directory.place(pid).map(|place| place.node),
         }
     }
 
@@ -152,12 +152,12 @@ impl Routes {
 
     /// Ids whose process here, if there is one, is only the shadow of one that runs elsewhere.
     pub fn shadows(&self) -> BTreeSet<u32> {
-        self.books.places().map(|(pid, _)| pid).chain(self.kin.iter().copied()).collect()
+        self.directory.places().map(|(pid, _)| pid).chain(self.placeholders.iter().copied()).collect()
     }
 
     /// True if the process of this number here is only the shadow of one that runs elsewhere.
     pub fn is_shadow(&self, pid: u32) -> bool {
-        self.books.place(pid).is_some() || self.kin.contains(&pid)
+        self.directory.place(pid).is_some() || self.placeholders.contains(&pid)
     }
 
     /// The parent that /proc shows for `pid`, if that is a job agent here.
@@ -172,7 +172,7 @@ impl Routes {
 
     /// True if a placeholder or pidfd proxy holds this pid here.
     pub fn is_kin(&self, pid: u32) -> bool {
-        self.kin.contains(&pid)
+        self.placeholders.contains(&pid)
     }
 
     /// The nodes that live.
@@ -189,14 +189,14 @@ impl Routes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::Started;
-    use crate::wire::origin::Moved;
+    use crate::wire::StartedTask;
+    use crate::wire::location::LocationUpdate;
     use membership::ranges::{RangeGrant, Ranges};
     use membership::{Node, NodeState, View};
     use std::sync::Arc;
 
-    fn started(pid: u32) -> Started {
-        Started { pid, start_time: 7, node: 2, ..Started::default() }
+    fn started(pid: u32) -> StartedTask {
+        StartedTask { pid, start_time: 7, node: 2, ..StartedTask::default() }
     }
 
     /// Node 1 of three, with regions of 1,024. Node 3 is DOWN, so node 1 owns its directory. 1030 and 3080 run on node 2; node
@@ -209,7 +209,9 @@ mod tests {
         let ranges = Ranges { pids: vec![grant(4_094, 1), grant(4_095, 2)], objects: Vec::new() };
         routes.nodes.update(&Arc::new(View { epoch: 1, nodes, ranges, ..View::default() }));
         for pid in [1030, 3080] {
-            routes.books.take_moved(NodeId(2), &Moved { process: Some(started(pid)), ended: false });
+            routes
+                .directory
+                .take_moved(NodeId(2), &LocationUpdate { process: Some(started(pid)), ended: false });
         }
         routes.hosted.insert(2060);
         routes
@@ -248,11 +250,11 @@ mod tests {
         for origin in [1, 3] {
             let term = routes.nodes.keeper(NodeId(origin)).unwrap().term;
             let processes = vec![started(3080)];
-            let early = Roll { origin, term: term + 1, processes, ..Roll::default() };
-            routes.take_roll(NodeId(2), &early);
-            assert!(!routes.books.is_complete(NodeId(origin), here, &routes.nodes), "of another term");
-            let roll = Roll { term, ..early };
-            routes.take_roll(NodeId(2), &roll);
+            let early = LocationReport { origin, term: term + 1, processes, ..LocationReport::default() };
+            routes.take_report(NodeId(2), &early);
+            assert!(!routes.directory.is_complete(NodeId(origin), here, &routes.nodes), "of another term");
+            let report = LocationReport { term, ..early };
+            routes.take_report(NodeId(2), &report);
         }
         assert_eq!(routes.from_here(3081), Route::Errno(Errno::SRCH));
         assert_eq!(routes.from_peer(3081), Route::Errno(Errno::SRCH));
@@ -264,12 +266,15 @@ mod tests {
     #[test]
     fn a_roll_does_not_bring_back_a_process_that_is_being_killed() {
         let mut routes = routes();
-        let roll = Roll { origin: 1, processes: vec![started(1030)], ..Roll::default() };
-        assert!(routes.books.strike(1030, NodeId(2)));
-        routes.take_roll(NodeId(2), &roll);
+        let report =
+            LocationReport { origin: 1, processes: vec![started(1030)], ..LocationReport::default() };
+        assert!(routes.directory.strike(1030, NodeId(2)));
+        routes.take_report(NodeId(2), &report);
         assert_eq!(routes.place(1030), None);
-        routes.books.take_moved(NodeId(2), &Moved { process: Some(started(1030)), ended: false });
-        routes.take_roll(NodeId(2), &roll);
+        routes
+            .directory
+            .take_moved(NodeId(2), &LocationUpdate { process: Some(started(1030)), ended: false });
+        routes.take_report(NodeId(2), &report);
         assert_eq!(routes.place(1030), Some(NodeId(2)), "it survived");
     }
 

@@ -2,32 +2,32 @@
 //! enough to resend it to a home, and to know which remote pids are here.
 
 use super::home::failed;
-use super::lane::Track;
-use super::limits::{HOSTED_MAX, LANE_QUEUE_BYTES_MAX};
-use super::streams::Relay;
+use super::limits::{CHANNEL_QUEUE_BYTES_MAX, HOSTED_MAX};
+use super::ordered_channel::TrafficClass;
+use super::streams::OutputRelay;
 use super::{Core, FENCE};
 use crate::wire::client::Resume;
 use crate::wire::init::{FromInit, Report, Request, TaskState};
-use crate::wire::kin::Parting;
-use crate::wire::peer::{Body, News, Notice, Order, SpawnMany};
-use crate::wire::{Change, Mark, OUTPUTS, Piece, Signal, Started, TaskId};
+use crate::wire::peer::{RequestBody, RunnerEvent, SpawnMany, TaskNotice, TaskOp};
+use crate::wire::placeholder::OrphanReason;
+use crate::wire::{Chunk, OUTPUTS, Signal, StartedTask, StatusChange, StreamOffset, TaskId};
 use base::NodeId;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A task that runs here, or has ended and was not forgotten.
 #[derive(Debug, Default)]
-pub(super) struct Hosted {
-    started: Option<Started>,
-    change: Option<Change>,
+pub(super) struct HostedTask {
+    started: Option<StartedTask>,
+    change: Option<StatusChange>,
     accepted: BTreeMap<u32, u64>,
     /// By stream.
-    outputs: BTreeMap<u32, Relay>,
+    outputs: BTreeMap<u32, OutputRelay>,
     /// Its home is gone for good: it is not reported, and is forgotten when it exits.
     orphan: bool,
 }
 
-impl Hosted {
+impl HostedTask {
     fn has_ended(&self) -> bool {
         self.change.as_ref().is_some_and(|change| change.ended)
     }
@@ -38,7 +38,7 @@ impl Core {
     pub(super) fn host(&mut self, home: NodeId, many: SpawnMany) {
         for one in many.tasks {
             let (Some(task), Some(mut spec)) = (one.task, one.spec) else { continue };
-            let is_borne = self.routes.books.place(spec.keep_pid).is_some()
+            let is_borne = self.routes.directory.place(spec.keep_pid).is_some()
                 || self.routes.seized.contains_key(&spec.keep_pid);
             if self.routes.is_home(spec.keep_pid as i32) && is_borne {
                 // The process returns to its origin, where its shadow still holds the pid.
@@ -49,61 +49,61 @@ impl Core {
             }
             if self.hosted.len() >= HOSTED_MAX && !self.hosted.contains_key(&task) {
                 let what = format!("node {} runs {HOSTED_MAX} tasks already", self.config.node);
-                self.report(task, News::Failed(failed(Errno::AGAIN, what, self.config.node)));
+                self.report(task, RunnerEvent::Failed(failed(Errno::AGAIN, what, self.config.node)));
                 continue;
             }
             self.hosted.entry(task).or_default();
             // Forward it even if known: `ssi-init` replies to a repeated spawn with the task's state.
-            self.order_init(task, Request::Spawn(Box::new(spec)));
+            self.send_to_init(task, Request::Spawn(Box::new(spec)));
         }
     }
 
     /// Executes a command from the task's home.
-    pub(super) fn obey(&mut self, task: TaskId, order: Order) {
+    pub(super) fn execute_task_op(&mut self, task: TaskId, order: TaskOp) {
         match order {
-            Order::Input(piece) => self.order_init(task, Request::Input(piece)),
-            Order::Acknowledge(mark) => self.acknowledge_hosted(task, mark),
-            Order::Resize(size) => self.order_init(task, Request::Resize(size)),
-            Order::Signal(signal) => self.signal_hosted(task, signal),
-            Order::Resume(resume) => self.resume_hosted(task, &resume),
-            Order::Forget(Parting { killed: true }) => self.kill_hosted(task),
-            Order::Forget(_) => self.drop_hosted(task),
+            TaskOp::Input(chunk) => self.send_to_init(task, Request::Input(chunk)),
+            TaskOp::Acknowledge(mark) => self.acknowledge_hosted(task, mark),
+            TaskOp::Resize(size) => self.send_to_init(task, Request::Resize(size)),
+            TaskOp::Signal(signal) => self.signal_hosted(task, signal),
+            TaskOp::Resume(resume) => self.resume_hosted(task, &resume),
+            TaskOp::Forget(OrphanReason { killed: true }) => self.kill_hosted(task),
+            TaskOp::Forget(_) => self.drop_hosted(task),
         }
     }
 
-    fn acknowledge_hosted(&mut self, task: TaskId, mark: Mark) {
+    fn acknowledge_hosted(&mut self, task: TaskId, mark: StreamOffset) {
         if let Some(hosted) = self.hosted.get_mut(&task).filter(|_| OUTPUTS.contains(&mark.stream)) {
             hosted.outputs.entry(mark.stream).or_default().acknowledged(mark.offset);
         }
-        self.order_init(task, Request::Acknowledge(mark));
+        self.send_to_init(task, Request::Acknowledge(mark));
     }
 
     fn signal_hosted(&mut self, task: TaskId, signal: Signal) {
         let Some(hosted) = self.hosted.get(&task) else { return };
         let process = hosted.started.clone().unwrap_or_default();
         let signal = Signal { target: process.pid as i32, start_time: process.start_time, ..signal };
-        self.order_init(task, Request::Signal(signal));
+        self.send_to_init(task, Request::Signal(signal));
     }
 
     fn resume_hosted(&mut self, task: TaskId, resume: &Resume) {
         let Some(hosted) = self.hosted.get_mut(&task) else {
             let what = format!("node {} does not know the task any more", self.config.node);
-            return self.report(task, News::Failed(failed(Errno::SRCH, what, self.config.node)));
+            return self.report(task, RunnerEvent::Failed(failed(Errno::SRCH, what, self.config.node)));
         };
-        hosted.outputs.values_mut().for_each(Relay::resume);
+        hosted.outputs.values_mut().for_each(OutputRelay::resume);
         for stream in OUTPUTS {
             let received = resume.received.iter().find(|mark| mark.stream == stream);
             let offset = received.map_or(0, |mark| mark.offset);
-            self.order_init(task, Request::Rewind(Mark { stream, offset }));
+            self.send_to_init(task, Request::Rewind(StreamOffset { stream, offset }));
         }
         self.announce(task);
     }
 
     fn drop_hosted(&mut self, task: TaskId) {
-        if let Some(Hosted { started: Some(started), .. }) = self.hosted.remove(&task) {
+        if let Some(HostedTask { started: Some(started), .. }) = self.hosted.remove(&task) {
             self.leave_route(&started);
         }
-        self.order_init(task, Request::Forget(()));
+        self.send_to_init(task, Request::Forget(()));
     }
 
     /// Kills a task whose shadow was killed. If it survives, it is an orphan.
@@ -111,7 +111,7 @@ impl Core {
         match self.hosted.get_mut(&task) {
             Some(hosted) if !hosted.has_ended() => {
                 hosted.orphan = true;
-                self.order_init(task, Request::Orphan(Parting { killed: true }));
+                self.send_to_init(task, Request::Orphan(OrphanReason { killed: true }));
             }
             _ => self.drop_hosted(task),
         }
@@ -120,14 +120,14 @@ impl Core {
     /// Orphans the tasks of a lost home. Detached ones survive, and stay reachable by pid while their origin is a cluster member.
     pub(super) fn drop_home(&mut self, node: NodeId) {
         let member = self.routes.nodes.all().any(|known| known == node);
-        let of_home = |(task, hosted): (&TaskId, &Hosted)| {
+        let of_home = |(task, hosted): (&TaskId, &HostedTask)| {
             (task.home == node.0 && !(member && hosted.orphan)).then_some(*task)
         };
         for task in self.hosted.iter().filter_map(of_home).collect::<Vec<_>>() {
             let Some(hosted) = self.hosted.get_mut(&task) else { continue };
             if member && !hosted.has_ended() {
                 hosted.orphan = true;
-                self.order_init(task, Request::Orphan(Parting::default()));
+                self.send_to_init(task, Request::Orphan(OrphanReason::default()));
             } else {
                 self.drop_hosted(task);
             }
@@ -135,7 +135,7 @@ impl Core {
     }
 
     /// The processes that run here, of tasks of any home.
-    pub(super) fn processes(&self) -> impl Iterator<Item = &Started> {
+    pub(super) fn processes(&self) -> impl Iterator<Item = &StartedTask> {
         self.hosted.values().filter_map(|hosted| hosted.started.as_ref())
     }
 
@@ -160,16 +160,16 @@ impl Core {
         match report {
             Report::Task(state) => self.found(task, state),
             Report::Left(()) => {
-                if let Some(Hosted { started: Some(started), .. }) = self.hosted.remove(&task) {
+                if let Some(HostedTask { started: Some(started), .. }) = self.hosted.remove(&task) {
                     self.leave_route(&started);
                 }
             }
-            Report::ShadowSignals(piece) => self.shadow_signals(task, piece),
+            Report::ShadowSignals(chunk) => self.shadow_signals(task, chunk),
             Report::ShadowGone(status) => {
-                self.shadow_gone(task, Parting { killed: status & 0x7f == libc::SIGKILL as u32 });
+                self.shadow_gone(task, OrphanReason { killed: status & 0x7f == libc::SIGKILL as u32 });
             }
             Report::Shadow(shadow) => self.found_shadow(task, &shadow),
-            Report::Errno(_) => self.answered_by_init(task, from_init.request_id),
+            Report::Errno(_) => self.take_barrier_reply(task, from_init.request_id),
             report => self.hosted_report(task, report),
         }
     }
@@ -203,20 +203,20 @@ impl Core {
             return;
         }
         let hosted = self.hosted.entry(task).or_default();
-        let news = match report {
+        let event = match report {
             Report::Started(started) => {
                 hosted.started = Some(started.clone());
                 self.enter_route(&started);
-                News::Started(started)
+                RunnerEvent::Started(started)
             }
             Report::Failed(failed) => {
                 self.hosted.remove(&task);
-                News::Failed(failed)
+                RunnerEvent::Failed(failed)
             }
-            Report::Output(piece) => return self.relay_output(task, piece),
+            Report::Output(chunk) => return self.relay_output(task, chunk),
             Report::Accepted(mark) => {
                 hosted.accepted.insert(mark.stream, mark.offset);
-                News::Accepted(mark)
+                RunnerEvent::Accepted(mark)
             }
             Report::Changed(change) => {
                 hosted.change = Some(change.clone());
@@ -227,7 +227,7 @@ impl Core {
                 if change.ended && orphan {
                     return self.drop_hosted(task);
                 }
-                News::Changed(change)
+                RunnerEvent::Changed(change)
             }
             Report::Welcome(_)
             | Report::Task(_)
@@ -239,15 +239,15 @@ impl Core {
             | Report::Pids(_) => return,
             Report::ShadowSignals(_) | Report::ShadowGone(_) | Report::Shadow(_) => return,
         };
-        self.report(task, news);
+        self.report(task, event);
     }
 
-    fn relay_output(&mut self, task: TaskId, piece: Piece) {
-        let lane = self.lanes.get(&(NodeId(task.home), Track::Data));
-        let full = lane.is_some_and(|lane| lane.bytes() > LANE_QUEUE_BYTES_MAX);
+    fn relay_output(&mut self, task: TaskId, chunk: Chunk) {
+        let channel = self.channels.get(&(NodeId(task.home), TrafficClass::Data));
+        let full = channel.is_some_and(|channel| channel.bytes() > CHANNEL_QUEUE_BYTES_MAX);
         let Some(hosted) = self.hosted.get_mut(&task) else { return };
-        if hosted.outputs.entry(piece.stream).or_default().passes(piece.offset, full) {
-            self.report(task, News::Output(piece));
+        if hosted.outputs.entry(chunk.stream).or_default().passes(chunk.offset, full) {
+            self.report(task, RunnerEvent::Output(chunk));
         }
     }
 
@@ -256,11 +256,11 @@ impl Core {
         let mut rewinds = Vec::new();
         for (task, hosted) in self.hosted.iter_mut().filter(|(task, _)| task.home == home.0) {
             for (&stream, relay) in &mut hosted.outputs {
-                rewinds.extend(relay.take_rewind().map(|offset| (*task, Mark { stream, offset })));
+                rewinds.extend(relay.take_rewind().map(|offset| (*task, StreamOffset { stream, offset })));
             }
         }
         for (task, mark) in rewinds {
-            self.order_init(task, Request::Rewind(mark));
+            self.send_to_init(task, Request::Rewind(mark));
         }
     }
 
@@ -274,25 +274,28 @@ impl Core {
     /// Sends a task's whole state, except output, to its home.
     fn announce(&mut self, task: TaskId) {
         let Some(hosted) = self.hosted.get(&task) else { return };
-        let started = hosted.started.clone().map(News::Started);
-        let accepted: Vec<News> = hosted
+        let started = hosted.started.clone().map(RunnerEvent::Started);
+        let accepted: Vec<RunnerEvent> = hosted
             .accepted
             .iter()
-            .map(|(stream, offset)| News::Accepted(Mark { stream: *stream, offset: *offset }))
+            .map(|(stream, offset)| RunnerEvent::Accepted(StreamOffset { stream: *stream, offset: *offset }))
             .collect();
-        let changed = hosted.change.clone().map(News::Changed);
-        for news in started.into_iter().chain(accepted).chain(changed) {
-            self.report(task, news);
+        let changed = hosted.change.clone().map(RunnerEvent::Changed);
+        for event in started.into_iter().chain(accepted).chain(changed) {
+            self.report(task, event);
         }
     }
 
-    fn report(&mut self, task: TaskId, news: News) {
+    fn report(&mut self, task: TaskId, event: RunnerEvent) {
         if !self.hosted.get(&task).is_some_and(|hosted| hosted.orphan) {
-            self.post(NodeId(task.home), Body::Notice(Notice { task: Some(task), news: Some(news) }));
+            self.post(
+                NodeId(task.home),
+                RequestBody::Notice(TaskNotice { task: Some(task), news: Some(event) }),
+            );
         }
     }
 
-    fn enter_route(&mut self, started: &Started) {
+    fn enter_route(&mut self, started: &StartedTask) {
         if !started.threads.is_empty() {
             self.routes.threads.extend(&started.threads);
             self.routes_version += 1;
@@ -307,11 +310,11 @@ impl Core {
                 self.routes.alone.insert(started.pid);
             }
             self.routes_version += 1;
-            self.tell_moved(started, false);
+            self.send_location_update(started, false);
         }
     }
 
-    fn leave_route(&mut self, started: &Started) {
+    fn leave_route(&mut self, started: &StartedTask) {
         if self.routes.launchers.remove(&started.pid).is_some() {
             self.routes_version += 1;
         }
@@ -321,7 +324,7 @@ impl Core {
         }
         if self.routes.hosted.remove(&started.pid) {
             self.routes_version += 1;
-            self.tell_moved(started, true);
+            self.send_location_update(started, true);
         }
     }
 }

@@ -15,8 +15,10 @@ use super::ClientId;
 use super::streams::{Input, Output};
 use super::usage::Usage;
 use crate::wire::client::Event;
-use crate::wire::peer::News;
-use crate::wire::{Change, Credentials, Failed, Mark, OUTPUTS, Piece, Started, TaskId, TaskSpec};
+use crate::wire::peer::RunnerEvent;
+use crate::wire::{
+    Chunk, Credentials, OUTPUTS, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskId, TaskSpec,
+};
 use base::{NodeId, Time};
 use std::collections::BTreeMap;
 
@@ -84,23 +86,23 @@ pub(super) struct Task {
     /// The spawn's deadline.
     pub spawn_until: Time,
     /// Its process, once known.
-    pub started: Option<Started>,
+    pub started: Option<StartedTask>,
     /// Its last change.
-    pub change: Option<Change>,
+    pub change: Option<StatusChange>,
     /// The pending `Failed` or `Lost` event.
     pub over: Option<Event>,
     /// Input by stream.
     pub input: BTreeMap<u32, Input>,
     /// Output by stream.
     pub output: BTreeMap<u32, Output>,
-    /// Output that overtook the `Started` event; bounded by the stream windows.
-    pub early: Vec<Piece>,
+    /// Output that overtook the `StartedTask` event; bounded by the stream windows.
+    pub early: Vec<Chunk>,
     /// Output was left out because the client reads too slowly.
     pub lagging: bool,
     /// The pid of its shadow on this node.
     pub shadow: Option<u32>,
     /// The runner's events, held until the shadow is seized.
-    pub withheld: Option<Vec<News>>,
+    pub withheld: Option<Vec<RunnerEvent>>,
 }
 
 impl Task {
@@ -138,7 +140,7 @@ impl Task {
     }
 
     /// Rewinds to a reconnected client's offsets, and returns where each output stream resumes.
-    pub fn take_marks(&mut self, received: &[Mark]) -> Vec<Mark> {
+    pub fn take_marks(&mut self, received: &[StreamOffset]) -> Vec<StreamOffset> {
         for stream in OUTPUTS {
             let told = received.iter().find(|mark| mark.stream == stream).map_or(0, |mark| mark.offset);
             let output = self.output.entry(stream).or_default();
@@ -148,12 +150,15 @@ impl Task {
     }
 
     /// How far the client was sent each output stream.
-    pub fn sent_marks(&self) -> Vec<Mark> {
-        self.output.iter().map(|(stream, output)| Mark { stream: *stream, offset: output.sent() }).collect()
+    pub fn sent_marks(&self) -> Vec<StreamOffset> {
+        self.output
+            .iter()
+            .map(|(stream, output)| StreamOffset { stream: *stream, offset: output.sent() })
+            .collect()
     }
 
     /// Marks the task as never started, or lost with its node.
-    pub fn end_without_status(&mut self, failed: Failed) {
+    pub fn end_without_status(&mut self, failed: TaskFailure) {
         let known = self.spec.take().is_none();
         self.over = Some(if known { Event::Lost(failed) } else { Event::Failed(failed) });
     }

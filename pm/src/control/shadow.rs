@@ -15,12 +15,12 @@
 //! and only that client can abandon the task.
 
 use super::home::failed;
-use super::limits::WIDOWED_MAX;
+use super::limits::LOST_SHADOWS_MAX;
 use super::{Core, Effect};
-use crate::wire::client::Event as Told;
+use crate::wire::client::Event as ClientEvent;
 use crate::wire::init::ToInit;
-use crate::wire::kin::Parting;
-use crate::wire::{Change, Piece, Signal, TaskId, init};
+use crate::wire::placeholder::OrphanReason;
+use crate::wire::{Chunk, Signal, StatusChange, TaskId, init};
 use base::NodeId;
 use rustix::io::Errno;
 
@@ -32,35 +32,35 @@ impl Core {
     pub(super) fn seize(&mut self, id: TaskId, pid: u32, node: NodeId) {
         let Some(task) = self.task(id) else { return };
         task.shadow = Some(pid);
-        let shadow = init::Shadow { pid, node: node.0, ..init::Shadow::default() };
-        self.order_init(id, init::Request::Shadow(shadow));
+        let shadow = init::ShadowUpdate { pid, node: node.0, ..init::ShadowUpdate::default() };
+        self.send_to_init(id, init::Request::Shadow(shadow));
         self.found_shadows.remove(&id);
         self.routes.seized.insert(pid, node);
         self.routes_version += 1;
     }
 
     /// As `seize`, withholding the task's events from the client until that is done.
-    pub(super) fn seize_and_tell(&mut self, id: TaskId, pid: u32, node: NodeId) {
+    pub(super) fn seize_with_barrier(&mut self, id: TaskId, pid: u32, node: NodeId) {
         self.seize(id, pid, node);
         if let Some(task) = self.task(id) {
             task.withheld = Some(Vec::new());
         }
         // Every version of `ssi-init` replies to this in order. No process has this pid, so it is cheap.
-        let question = init::Request::Signal(Signal { target: i32::MAX, ..Signal::default() });
-        let question = ToInit { task: Some(id), request_id: SEIZED, request: Some(question) };
-        self.effects.push(Effect::Init(question));
+        let request = init::Request::Signal(Signal { target: i32::MAX, ..Signal::default() });
+        let request = ToInit { task: Some(id), request_id: SEIZED, request: Some(request) };
+        self.effects.push(Effect::Init(request));
     }
 
     /// Releases the withheld events when the barrier's reply arrives.
-    pub(super) fn answered_by_init(&mut self, id: TaskId, request_id: u64) {
+    pub(super) fn take_barrier_reply(&mut self, id: TaskId, request_id: u64) {
         let Some(task) = self.task(id).filter(|_| request_id == SEIZED) else { return };
-        for news in task.withheld.take().unwrap_or_default() {
-            self.hear_of_known(id, news);
+        for event in task.withheld.take().unwrap_or_default() {
+            self.handle_known_task(id, event);
         }
     }
 
     /// Records a shadow that predates this daemon.
-    pub(super) fn found_shadow(&mut self, id: TaskId, shadow: &init::Shadow) {
+    pub(super) fn found_shadow(&mut self, id: TaskId, shadow: &init::ShadowUpdate) {
         self.found_shadows.insert(id, shadow.pid);
         self.routes.seized.insert(shadow.pid, NodeId(shadow.node));
         self.routes_version += 1;
@@ -70,7 +70,7 @@ impl Core {
     pub(super) fn lose_found(&mut self, have_ended: impl Fn(&Core, NodeId) -> bool) {
         for (id, pid) in self.found_shadows.clone() {
             if self.routes.seized.get(&pid).is_some_and(|node| have_ended(self, *node)) {
-                self.mirror(id, Change { ended: true, ..Change::default() });
+                self.mirror(id, StatusChange { ended: true, ..StatusChange::default() });
             }
         }
     }
@@ -106,24 +106,28 @@ impl Core {
         if has_heard {
             self.seize(id, pid, node);
         } else {
-            self.seize_and_tell(id, pid, node);
+            self.seize_with_barrier(id, pid, node);
         }
-        if let Some(parting) = self.widowed.remove(&id) {
-            self.shadow_gone(id, parting);
+        if let Some(reason) = self.lost_shadows.remove(&id) {
+            self.shadow_gone(id, reason);
         }
     }
 
     /// Mirrors a status change in the shadow, even an unclaimed one: a stopped client cannot claim its task.
-    pub(super) fn mirror(&mut self, id: TaskId, change: Change) {
+    pub(super) fn mirror(&mut self, id: TaskId, change: StatusChange) {
         if change.returned.is_some() {
             // The process lives on: the shadow keeps collecting its signals until the client lets go.
             return;
         }
         let found = self.found_shadows.get(&id).copied();
         let Some(pid) = self.task(id).map_or(found, |task| task.shadow) else { return };
-        self.order_init(
+        self.send_to_init(
             id,
-            init::Request::Shadow(init::Shadow { pid, change: Some(change), ..init::Shadow::default() }),
+            init::Request::Shadow(init::ShadowUpdate {
+                pid,
+                change: Some(change),
+                ..init::ShadowUpdate::default()
+            }),
         );
     }
 
@@ -136,8 +140,8 @@ impl Core {
 
     /// Identifies the shadow by its task only, since the pid may have been reused.
     fn order_release(&mut self, id: TaskId) {
-        let release = init::Shadow { release: true, ..init::Shadow::default() };
-        self.order_init(id, init::Request::Shadow(release));
+        let release = init::ShadowUpdate { release: true, ..init::ShadowUpdate::default() };
+        self.send_to_init(id, init::Request::Shadow(release));
     }
 
     fn drop_shadow(&mut self, id: TaskId) -> bool {
@@ -145,21 +149,21 @@ impl Core {
             return false;
         };
         // The parent has seen the task end, so it must not reappear while its runner kills it.
-        self.routes.books.strike(pid, node);
+        self.routes.directory.strike(pid, node);
         self.leave_seized(pid);
         true
     }
 
     /// Forwards a shadow's signals to its task. For an unknown task `ssi-init` retains them until the client claims it.
-    pub(super) fn shadow_signals(&mut self, id: TaskId, piece: Piece) {
-        if let Err(error) = self.offer_input(id, piece) {
+    pub(super) fn shadow_signals(&mut self, id: TaskId, chunk: Chunk) {
+        if let Err(error) = self.offer_input(id, chunk) {
             tracing::error!("signals for the task of a shadow are lost: {error}");
         }
     }
 
     /// Handles a shadow's exit, after which no process waits for the task. If the task has exited, a fork of the client may still
     /// relay its descendants' output.
-    pub(super) fn shadow_gone(&mut self, id: TaskId, parting: Parting) {
+    pub(super) fn shadow_gone(&mut self, id: TaskId, reason: OrphanReason) {
         self.drop_found(id);
         let is_heard = self.sessions.get(&id.into()).is_some_and(|session| session.client.is_some());
         if let Some(task) = self.task(id) {
@@ -169,17 +173,17 @@ impl Core {
             if is_awaited {
                 // If the client is alive, the seize was refused because the process belongs to another user.
                 let why = failed(Errno::PERM, "take the task's pid", self.config.node);
-                self.tell(id, Told::Failed(why));
+                self.send_to_client(id, ClientEvent::Failed(why));
             }
             if !has_heir {
-                self.remove_task(id, parting);
+                self.remove_task(id, reason);
             }
             return;
         }
         if self.unclaimed.contains_key(&id) {
-            self.drop_unclaimed(id, parting);
-        } else if id.home == self.config.node.0 && self.widowed.len() < WIDOWED_MAX {
-            self.widowed.insert(id, parting);
+            self.drop_unclaimed(id, reason);
+        } else if id.home == self.config.node.0 && self.lost_shadows.len() < LOST_SHADOWS_MAX {
+            self.lost_shadows.insert(id, reason);
         }
     }
 }
@@ -188,12 +192,12 @@ impl Core {
 mod tests {
     use super::*;
     use crate::control::home::GRACE;
-    use crate::control::limits::BY_AND_BY;
+    use crate::control::limits::LAZY_SEND_INTERVAL;
     use crate::control::{ClientId, CoreConfig, Event, FENCE};
     use crate::wire::client::{Hello, Request, Resume, Spawn, ToDaemon};
     use crate::wire::init::{FromInit, Report, TaskState};
-    use crate::wire::peer::{self, Body, News, Notice};
-    use crate::wire::{Credentials, Started, TaskSpec};
+    use crate::wire::peer::{self, RequestBody, RunnerEvent, TaskNotice};
+    use crate::wire::{Credentials, StartedTask, TaskSpec};
     use base::{PidRegions, Time};
     use membership::{Node, NodeState, View};
     use std::sync::Arc;
@@ -225,7 +229,7 @@ mod tests {
     }
 
     /// How many messages to clients follow a report of `ssi-init`.
-    fn told_to_client(core: &mut Core, request_id: u64, report: Report) -> usize {
+    fn client_message_count(core: &mut Core, request_id: u64, report: Report) -> usize {
         let report = FromInit { task: Some(TASK), request_id, report: Some(report) };
         let effects = core.handle(Time(0), Event::Init(report)).into_iter();
         effects.filter(|effect| matches!(effect, Effect::Client { .. })).count()
@@ -241,7 +245,7 @@ mod tests {
     }
 
     /// Process `PID` spawns a task on `node` as its shadow; returns the requests to `ssi-init`.
-    fn asks_for_task(core: &mut Core, node: u32, again: bool) -> Vec<init::Request> {
+    fn spawn_as_shadow(core: &mut Core, node: u32, again: bool) -> Vec<init::Request> {
         let (client, hello) = (ClientId(1), Hello { session: TASK.session, again });
         let credentials = Credentials::default();
         core.handle(Time(0), Event::ClientOpened { client, hello, credentials, pid: PID, confined: false });
@@ -255,9 +259,10 @@ mod tests {
     fn posted(core: &mut Core, now: Time, event: Event) -> usize {
         let (mut count, mut effects) = (0, core.handle(now, event));
         while let Some(effect) = effects.pop() {
-            if let Effect::Call { to, track, ticket, .. } = effect {
+            if let Effect::Call { to, track: class, ticket, .. } = effect {
                 count += 1;
-                effects.extend(core.handle(now, Event::Answered { from: to, track, ticket, errno: 0 }));
+                effects
+                    .extend(core.handle(now, Event::Answered { from: to, track: class, ticket, errno: 0 }));
             }
         }
         count
@@ -278,27 +283,29 @@ mod tests {
         let spec = TaskSpec { argv: vec!["true".into()], ..TaskSpec::default() };
         let spawn = Request::Spawn(Box::new(Spawn { node: 2, spec: Some(spec) }));
         assert_eq!(posted(&mut core, now, ask(spawn)), 1);
-        let ended = Change { ended: true, ..Change::default() };
-        for (sequence, news) in (1..).zip([News::Started(Started::default()), News::Changed(ended)]) {
-            let notice = Body::Notice(Notice { task: Some(TASK), news: Some(news) });
+        let ended = StatusChange { ended: true, ..StatusChange::default() };
+        for (sequence, event) in
+            (1..).zip([RunnerEvent::Started(StartedTask::default()), RunnerEvent::Changed(ended)])
+        {
+            let notice = RequestBody::Notice(TaskNotice { task: Some(TASK), news: Some(event) });
             let request = peer::Request { body: Some(notice), lane: 1, sequence };
             core.handle(now, Event::Peer { from: NodeId(2), request });
         }
         assert_eq!(posted(&mut core, now, ask(Request::Forget(()))), 0);
         let due = core.deadline().unwrap();
-        assert!(due <= now + BY_AND_BY);
+        assert!(due <= now + LAZY_SEND_INTERVAL);
         assert_eq!(posted(&mut core, due, Event::Tick), 1);
     }
 
     #[test]
     fn a_client_hears_of_its_task_when_the_shadow_is_seized() {
         let mut core = core(Vec::new());
-        let asked = asks_for_task(&mut core, 1, false);
+        let asked = spawn_as_shadow(&mut core, 1, false);
         let [init::Request::Shadow(_), init::Request::Signal(_), init::Request::Spawn(_)] = asked[..] else {
             panic!("{asked:?}")
         };
-        let mut told = |request_id, report| told_to_client(&mut core, request_id, report);
-        assert_eq!(told(0, Report::Started(Started::default())), 0);
+        let mut told = |request_id, report| client_message_count(&mut core, request_id, report);
+        assert_eq!(told(0, Report::Started(StartedTask::default())), 0);
         assert_eq!(told(SEIZED, Report::Errno(0)), 1);
         assert_eq!(told(SEIZED, Report::Errno(0)), 0);
     }
@@ -312,25 +319,29 @@ mod tests {
         let claim = Request::Resume(Resume { node: 1, shadow: true, ..Resume::default() });
         let batch = vec![ToDaemon { index: 0, request: Some(claim) }];
         core.handle(Time(0), Event::ClientSaid { client, batch });
-        assert_eq!(told_to_client(&mut core, 0, Report::Started(Started::default())), 0);
-        assert_eq!(told_to_client(&mut core, SEIZED, Report::Errno(0)), 1);
+        assert_eq!(client_message_count(&mut core, 0, Report::Started(StartedTask::default())), 0);
+        assert_eq!(client_message_count(&mut core, SEIZED, Report::Errno(0)), 1);
     }
 
     /// It may be a program that called rexec(3), and goes on.
     #[test]
     fn who_is_refused_after_a_restart_is_no_shadow_any_more() {
-        let mut core =
-            core(vec![Report::Shadow(init::Shadow { pid: PID, node: 9, ..init::Shadow::default() })]);
-        let asked = asks_for_task(&mut core, 9, true);
+        let mut core = core(vec![Report::Shadow(init::ShadowUpdate {
+            pid: PID,
+            node: 9,
+            ..init::ShadowUpdate::default()
+        })]);
+        let asked = spawn_as_shadow(&mut core, 9, true);
         assert!(matches!(&asked[..], [init::Request::Shadow(shadow)] if shadow.release), "{asked:?}");
         assert!(core.routes().seized.is_empty());
     }
 
     #[test]
     fn a_task_is_nobodys_only_when_its_shadow_is_gone() {
-        let started = Some(Started { pid: PID + 1, start_time: 9, node: 1, ..Started::default() });
+        let started = Some(StartedTask { pid: PID + 1, start_time: 9, node: 1, ..StartedTask::default() });
         let task = Report::Task(TaskState { started, ..TaskState::default() });
-        let shadow = Report::Shadow(init::Shadow { pid: PID, node: 1, ..init::Shadow::default() });
+        let shadow =
+            Report::Shadow(init::ShadowUpdate { pid: PID, node: 1, ..init::ShadowUpdate::default() });
         for (status, killed) in [(0, false), (libc::SIGKILL as u32, true)] {
             let mut core = core(vec![task.clone(), shadow.clone()]);
             assert_eq!(core.routes().seized.get(&PID), Some(&NodeId(1)));
@@ -339,7 +350,7 @@ mod tests {
             let end = tell(&mut core, 0, Report::ShadowGone(status));
             match &end[..] {
                 [init::Request::Forget(())] => assert!(!killed),
-                [init::Request::Orphan(parting)] => assert!(killed && parting.killed),
+                [init::Request::Orphan(reason)] => assert!(killed && reason.killed),
                 other => panic!("{other:?}"),
             }
             assert!(core.routes().seized.is_empty());

@@ -4,25 +4,28 @@
 //! Invariant: `Output::forward` passes exactly the stream, without duplicates or gaps. `Input` holds exactly what the client sent
 //! and `ssi-init` has not accepted.
 
-use crate::wire::{Piece, Window};
+use crate::wire::{Chunk, Window};
 use base::rope;
 use bytes::Buf;
 use std::collections::VecDeque;
 
+#[doc(hidden)]
+pub use crate::compat::control_streams::*;
+
 /// The offset just past the chunk.
-pub fn behind(piece: &Piece) -> u64 {
-    piece.offset.saturating_add(piece.data.len() as u64).saturating_add(u64::from(piece.end))
+pub fn end_offset(chunk: &Chunk) -> u64 {
+    chunk.offset.saturating_add(chunk.data.len() as u64).saturating_add(u64::from(chunk.end))
 }
 
 /// The part of the chunk from `offset` on; `None` if there is nothing of it, or a gap before it.
-fn rest_from(mut piece: Piece, offset: u64) -> Option<Piece> {
-    if piece.offset > offset || behind(&piece) <= offset {
+fn rest_from(mut chunk: Chunk, offset: u64) -> Option<Chunk> {
+    if chunk.offset > offset || end_offset(&chunk) <= offset {
         return None;
     }
-    let known = usize::try_from(offset - piece.offset).ok()?;
-    piece.data.advance(known);
-    piece.offset = offset;
-    Some(piece)
+    let known = usize::try_from(offset - chunk.offset).ok()?;
+    chunk.data.advance(known);
+    chunk.offset = offset;
+    Some(chunk)
 }
 
 /// Why a client's input cannot be taken.
@@ -39,7 +42,7 @@ pub enum InputError {
 /// Input on its way to a task.
 #[derive(Debug, Default)]
 pub struct Input {
-    pieces: VecDeque<Piece>,
+    pieces: VecDeque<Chunk>,
     bytes: usize,
     next: Option<u64>,
     accepted: u64,
@@ -50,20 +53,20 @@ impl Input {
     ///
     /// # Errors
     /// The client has violated the protocol.
-    pub fn offer(&mut self, piece: Piece) -> Result<Option<Piece>, InputError> {
+    pub fn offer(&mut self, chunk: Chunk) -> Result<Option<Chunk>, InputError> {
         // Bytes accepted under a previous daemon leave no gap, whether or not they are resent.
-        let next = (*self.next.get_or_insert(piece.offset)).max(self.accepted);
-        if piece.offset > next {
-            return Err(InputError::Gap(piece.offset));
+        let next = (*self.next.get_or_insert(chunk.offset)).max(self.accepted);
+        if chunk.offset > next {
+            return Err(InputError::Gap(chunk.offset));
         }
-        let Some(new) = rest_from(piece, next) else { return Ok(None) };
+        let Some(new) = rest_from(chunk, next) else { return Ok(None) };
         // Allow the wide window: a new daemon does not yet know whether the task is wide, or what was accepted.
         if self.bytes + new.data.len() > Window::of(true, new.stream, next).bytes {
             return Err(InputError::Window);
         }
         // Retained data may live long, and must not pin a much larger message buffer.
-        let new = Piece { data: rope::compact(new.data), ..new };
-        self.next = Some(behind(&new));
+        let new = Chunk { data: rope::compact(new.data), ..new };
+        self.next = Some(end_offset(&new));
         self.bytes += new.data.len();
         self.pieces.push_back(new.clone());
         Ok(Some(new))
@@ -71,18 +74,18 @@ impl Input {
 
     /// `ssi-init` has everything before `offset`. False if that was known.
     pub fn accepted(&mut self, offset: u64) -> bool {
-        let news = offset > self.accepted;
+        let event = offset > self.accepted;
         self.accepted = self.accepted.max(offset);
         // Byte by byte, as the client counts its window, too.
-        while self.pieces.front().is_some_and(|piece| piece.offset < self.accepted) {
-            let Some(piece) = self.pieces.pop_front() else { break };
-            self.bytes -= piece.data.len();
-            if let Some(rest) = rest_from(piece, self.accepted) {
+        while self.pieces.front().is_some_and(|chunk| chunk.offset < self.accepted) {
+            let Some(chunk) = self.pieces.pop_front() else { break };
+            self.bytes -= chunk.data.len();
+            if let Some(rest) = rest_from(chunk, self.accepted) {
                 self.bytes += rest.data.len();
                 self.pieces.push_front(rest);
             }
         }
-        news
+        event
     }
 
     /// How much `ssi-init` has.
@@ -91,7 +94,7 @@ impl Input {
     }
 
     /// What `ssi-init` has not accepted, in order.
-    pub fn unaccepted(&self) -> impl Iterator<Item = &Piece> {
+    pub fn unaccepted(&self) -> impl Iterator<Item = &Chunk> {
         self.pieces.iter()
     }
 }
@@ -107,14 +110,14 @@ pub struct Output {
 
 impl Output {
     /// True, once for each gap, if there is one before the chunk.
-    pub fn misses(&mut self, piece: &Piece) -> bool {
-        piece.offset > self.sent && std::mem::replace(&mut self.gap, self.sent + 1) != self.sent + 1
+    pub fn misses(&mut self, chunk: &Chunk) -> bool {
+        chunk.offset > self.sent && std::mem::replace(&mut self.gap, self.sent + 1) != self.sent + 1
     }
 
     /// The part of the chunk that the client was not sent yet; the caller sends it.
-    pub fn forward(&mut self, piece: Piece) -> Option<Piece> {
-        let new = rest_from(piece, self.sent)?;
-        self.sent = behind(&new);
+    pub fn forward(&mut self, chunk: Chunk) -> Option<Chunk> {
+        let new = rest_from(chunk, self.sent)?;
+        self.sent = end_offset(&new);
         Some(new)
     }
 
@@ -146,7 +149,7 @@ impl Output {
 ///
 /// Invariant: nothing passes after a hole. Later chunks are already in flight when `ssi-init` is asked to rewind.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Relay {
+pub struct OutputRelay {
     /// The offset of the first skipped chunk.
     hole: Option<u64>,
     /// `ssi-init` has been asked to rewind to it.
@@ -154,7 +157,7 @@ pub struct Relay {
     acknowledged: u64,
 }
 
-impl Relay {
+impl OutputRelay {
     /// True if the chunk at `offset` is to be sent.
     pub fn passes(&mut self, offset: u64, lane_is_full: bool) -> bool {
         if self.hole.is_some_and(|hole| offset > hole.max(self.acknowledged)) {
@@ -186,13 +189,13 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
 
-    fn piece(offset: u64, data: &[u8], end: bool) -> Piece {
-        Piece { stream: 1, offset, data: Bytes::copy_from_slice(data), end }
+    fn piece(offset: u64, data: &[u8], end: bool) -> Chunk {
+        Chunk { stream: 1, offset, data: Bytes::copy_from_slice(data), end }
     }
 
     #[test]
     fn pieces_that_cross_a_rewind_neither_pass_nor_move_the_hole() {
-        let mut relay = Relay::default();
+        let mut relay = OutputRelay::default();
         assert!(relay.passes(0, false) && !relay.passes(10, true));
         assert_eq!((relay.take_rewind(), relay.take_rewind()), (Some(10), None));
         assert!(!relay.passes(20, false) && !relay.passes(30, true));
@@ -204,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_hole_in_what_the_client_has_already_is_not_waited_for() {
-        let mut relay = Relay::default();
+        let mut relay = OutputRelay::default();
         relay.acknowledged(25);
         assert!(!relay.passes(10, true) && !relay.passes(30, false));
         assert!(relay.passes(25, false));
@@ -257,7 +260,7 @@ mod tests {
         assert!(input.offer(piece(0, &vec![0; Window::NARROW.bytes], false)).is_ok());
         assert!(input.accepted(half as u64));
         assert!(input.offer(piece(Window::NARROW.bytes as u64, &vec![1; half], true)).is_ok());
-        assert_eq!(input.unaccepted().map(|piece| piece.data.len()).sum::<usize>(), Window::NARROW.bytes);
+        assert_eq!(input.unaccepted().map(|chunk| chunk.data.len()).sum::<usize>(), Window::NARROW.bytes);
         assert!(input.accepted(u64::MAX - 1));
         assert_eq!((input.unaccepted().count(), input.bytes), (0, 0));
     }

@@ -2,15 +2,15 @@
 //!
 //! Invariant: a task that ran is counted once: when its end is known, or when it is given up.
 
-use crate::wire::Change;
-use crate::wire::usage::{COMMAND_BYTES_MAX, Finished};
+use crate::wire::StatusChange;
+use crate::wire::usage::{COMMAND_BYTES_MAX, UsageRecord};
 use base::NodeId;
 use bytes::Bytes;
 
 /// The sum so far.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Usage {
-    sum: Finished,
+    sum: UsageRecord,
 }
 
 impl Usage {
@@ -23,7 +23,7 @@ impl Usage {
     }
 
     /// A task has ended.
-    pub fn ended(&mut self, node: NodeId, ranks: u32, change: &Change) {
+    pub fn ended(&mut self, node: NodeId, ranks: u32, change: &StatusChange) {
         self.ran(node, ranks);
         let sum = &mut self.sum;
         sum.elapsed_ms = sum.elapsed_ms.max(change.elapsed_ms);
@@ -49,8 +49,8 @@ impl Usage {
     }
 
     /// The session is over: the record, without the time of day. `None` if nothing ran.
-    pub fn finish(self, home: NodeId, uid: u32) -> Option<Finished> {
-        (self.sum.tasks > 0).then_some(Finished { home: home.0, uid, ..self.sum })
+    pub fn finish(self, home: NodeId, uid: u32) -> Option<UsageRecord> {
+        (self.sum.tasks > 0).then_some(UsageRecord { home: home.0, uid, ..self.sum })
     }
 }
 
@@ -58,14 +58,14 @@ impl Usage {
 mod tests {
     use super::*;
 
-    fn end(wait_status: u32, elapsed_ms: u64, user_us: u64) -> Change {
-        Change {
+    fn end(wait_status: u32, elapsed_ms: u64, user_us: u64) -> StatusChange {
+        StatusChange {
             wait_status,
             elapsed_ms,
             user_us,
             rss_peak_kib: elapsed_ms,
             ended: true,
-            ..Change::default()
+            ..StatusChange::default()
         }
     }
 

@@ -6,9 +6,9 @@
 //! Invariant: a cgroup is removed once its command has no local task and it is empty. `cgroup::sweep` removes those that a killed
 //! `ssi-init` left.
 
-use super::launch::Refused;
-use crate::cgroup::{CONTROLLERS, OTHERS, Tree};
-use crate::wire::{Allowance, TaskId};
+use super::launch::LaunchError;
+use crate::cgroup::{CONTROLLERS, CgroupTree, OTHERS};
+use crate::wire::{CgroupLimits, TaskId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -20,8 +20,8 @@ const PERIOD_US: u64 = 100_000;
 
 /// The groups of this node's commands.
 #[derive(Debug)]
-pub struct Groups {
-    tree: Tree,
+pub struct TaskCgroups {
+    tree: CgroupTree,
     /// The parent of the users' cgroups, cached because every spawn checks for its user's.
     users: Option<PathBuf>,
     /// The existing cgroups, as uid and last path component.
@@ -30,14 +30,14 @@ pub struct Groups {
     of: BTreeMap<TaskId, (u32, String)>,
 }
 
-fn named(task: TaskId, allowance: &Allowance) -> (u32, String) {
-    let command = if allowance.command == 0 { task.session } else { allowance.command };
+fn cgroup_name(task: TaskId, cgroup_limits: &CgroupLimits) -> (u32, String) {
+    let command = if cgroup_limits.command == 0 { task.session } else { cgroup_limits.command };
     (task.uid, format!("{command:016x}"))
 }
 
-impl Groups {
-    pub fn new(tree: Tree) -> Groups {
-        Groups { tree, users: None, made: BTreeSet::new(), of: BTreeMap::new() }
+impl TaskCgroups {
+    pub fn new(tree: CgroupTree) -> TaskCgroups {
+        TaskCgroups { tree, users: None, made: BTreeSet::new(), of: BTreeMap::new() }
     }
 
     /// Creates or finds the cgroups of a task's command, and sets its limits. Returns the `cgroup.procs` files to which the task
@@ -45,46 +45,50 @@ impl Groups {
     ///
     /// # Errors
     /// A controller is unavailable (the error names it), or the user has reached the process limit.
-    pub fn prepare(&mut self, task: TaskId, allowance: Option<&Allowance>) -> Result<Vec<OwnedFd>, Refused> {
-        let allowance = allowance.copied().unwrap_or_default();
-        let mut doors: Vec<(PathBuf, OwnedFd)> = Vec::new();
+    pub fn prepare(
+        &mut self,
+        task: TaskId,
+        cgroup_limits: Option<&CgroupLimits>,
+    ) -> Result<Vec<OwnedFd>, LaunchError> {
+        let cgroup_limits = cgroup_limits.copied().unwrap_or_default();
+        let mut cgroup_files: Vec<(PathBuf, OwnedFd)> = Vec::new();
         for (controller, wanted) in CONTROLLERS.iter().zip([
-            allowance.memory != 0,
-            allowance.cpu_permille != 0,
-            allowance.processes != 0,
+            cgroup_limits.memory != 0,
+            cgroup_limits.cpu_permille != 0,
+            cgroup_limits.processes != 0,
         ]) {
             if !wanted {
                 continue;
             }
-            let failed = |error: io::Error| Refused {
+            let failed = |error: io::Error| LaunchError {
                 errno: error.raw_os_error().unwrap_or(libc::EIO),
                 what: format!("limit {controller} by a control group"),
             };
-            let (uid, name) = named(task, &allowance);
+            let (uid, name) = cgroup_name(task, &cgroup_limits);
             let group = self.tree.user(controller, uid).map_err(failed)?.join(&name);
             self.made.insert((uid, name.clone()));
             self.of.insert(task, (uid, name));
             self.tree.make(controller, &group).map_err(failed)?;
-            set(&group, &allowance, controller).map_err(failed)?;
-            if doors.iter().all(|(known, _)| *known != group) {
-                let door = door(&group).map_err(failed)?;
-                doors.push((group, door));
+            set(&group, &cgroup_limits, controller).map_err(failed)?;
+            if cgroup_files.iter().all(|(known, _)| *known != group) {
+                let cgroup_file = open_procs_file(&group).map_err(failed)?;
+                cgroup_files.push((group, cgroup_file));
             }
         }
         self.users = self.users.take().or_else(|| self.tree.users("pids").ok());
         if let Some(user) = self.users.as_ref().map(|users| users.join(task.uid.to_string()))
-            && let Ok(others) = door(&user.join(OTHERS))
+            && let Ok(others) = open_procs_file(&user.join(OTHERS))
         {
             has_room(&user, task.uid)?;
-            if doors.iter().all(|(known, _)| !known.starts_with(&user)) {
-                doors.push((user, others));
+            if cgroup_files.iter().all(|(known, _)| !known.starts_with(&user)) {
+                cgroup_files.push((user, others));
             }
         }
-        Ok(doors.into_iter().map(|(_, door)| door).collect())
+        Ok(cgroup_files.into_iter().map(|(_, cgroup_file)| cgroup_file).collect())
     }
 
     /// Removes the groups of commands that have no task here any more, as far as they are empty.
-    pub fn tidy(&mut self, tasks: impl Iterator<Item = TaskId>) {
+    pub fn remove_unused(&mut self, tasks: impl Iterator<Item = TaskId>) {
         if self.made.is_empty() {
             return;
         }
@@ -96,16 +100,16 @@ impl Groups {
     }
 }
 
-fn door(group: &Path) -> io::Result<OwnedFd> {
+fn open_procs_file(group: &Path) -> io::Result<OwnedFd> {
     OpenOptions::new().write(true).open(group.join("cgroup.procs")).map(File::into)
 }
 
 /// The kernel does not apply `pids.max` to a process that joins a cgroup, so check first. A user's first process on a node is
 /// always admitted.
-fn has_room(user: &Path, uid: u32) -> Result<(), Refused> {
+fn has_room(user: &Path, uid: u32) -> Result<(), LaunchError> {
     let read = |name: &str| fs::read_to_string(user.join(name)).ok()?.trim().parse::<u64>().ok();
     match (read("pids.current"), read("pids.max")) {
-        (Some(current), Some(most)) if current > 0 && current >= most => Err(Refused {
+        (Some(current), Some(most)) if current > 0 && current >= most => Err(LaunchError {
             errno: libc::EAGAIN,
             what: format!("start another process: user {uid} has reached the limit (see `ssi limit`)"),
         }),
@@ -114,17 +118,17 @@ fn has_room(user: &Path, uid: u32) -> Result<(), Refused> {
 }
 
 /// Writes one controller's limit in the format of the mounted cgroup version.
-fn set(group: &Path, allowance: &Allowance, controller: &str) -> io::Result<()> {
+fn set(group: &Path, cgroup_limits: &CgroupLimits, controller: &str) -> io::Result<()> {
     let unified = group.join("cgroup.controllers").exists();
-    let quota = (u64::from(allowance.cpu_permille) * PERIOD_US / 1_000).max(1_000);
+    let quota = (u64::from(cgroup_limits.cpu_permille) * PERIOD_US / 1_000).max(1_000);
     let settings = match (controller, unified) {
-        ("memory", true) => vec![("memory.max", allowance.memory.to_string())],
-        ("memory", false) => vec![("memory.limit_in_bytes", allowance.memory.to_string())],
+        ("memory", true) => vec![("memory.max", cgroup_limits.memory.to_string())],
+        ("memory", false) => vec![("memory.limit_in_bytes", cgroup_limits.memory.to_string())],
         ("cpu", true) => vec![("cpu.max", format!("{quota} {PERIOD_US}"))],
         ("cpu", false) => {
             vec![("cpu.cfs_period_us", PERIOD_US.to_string()), ("cpu.cfs_quota_us", quota.to_string())]
         }
-        _ => vec![("pids.max", allowance.processes.to_string())],
+        _ => vec![("pids.max", cgroup_limits.processes.to_string())],
     };
     settings.into_iter().try_for_each(|(file, value)| fs::write(group.join(file), value))
 }
@@ -134,14 +138,14 @@ mod tests {
     use super::*;
 
     /// Ordinary directories in place of the kernel's: files appear as they are written.
-    fn groups(layout: &[&str]) -> (tempfile::TempDir, Groups) {
+    fn groups(layout: &[&str]) -> (tempfile::TempDir, TaskCgroups) {
         let root = tempfile::tempdir().unwrap();
         for file in layout {
             let path = root.path().join(file);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "cpu memory pids").unwrap();
         }
-        let groups = Groups::new(Tree::below(root.path(), Path::new("/a/b")));
+        let groups = TaskCgroups::new(CgroupTree::below(root.path(), Path::new("/a/b")));
         (root, groups)
     }
 
@@ -153,11 +157,11 @@ mod tests {
         let group = |controller: &str| root.path().join(controller).join("ssi/a_b/7/00000000000000ab");
         fs::create_dir_all(group("memory")).unwrap();
         fs::write(group("memory").join("cgroup.procs"), "").unwrap();
-        let allowance = Allowance { memory: 1 << 30, ..Allowance::default() };
-        assert_eq!(groups.prepare(TASK, Some(&allowance)).unwrap().len(), 1);
+        let cgroup_limits = CgroupLimits { memory: 1 << 30, ..CgroupLimits::default() };
+        assert_eq!(groups.prepare(TASK, Some(&cgroup_limits)).unwrap().len(), 1);
         assert_eq!(fs::read_to_string(group("memory").join("memory.limit_in_bytes")).unwrap(), "1073741824");
         // This machine has no cpu controller.
-        let wanted = Allowance { cpu_permille: 500, ..Allowance::default() };
+        let wanted = CgroupLimits { cpu_permille: 500, ..CgroupLimits::default() };
         assert_eq!(groups.prepare(TASK, Some(&wanted)).unwrap_err().errno, libc::EOPNOTSUPP);
     }
 
@@ -169,8 +173,8 @@ mod tests {
         for file in ["cgroup.procs", "cgroup.controllers"] {
             fs::write(group.join(file), "").unwrap();
         }
-        let allowance = Allowance { memory: 4_096, cpu_permille: 1_500, processes: 9, command: 0 };
-        assert_eq!(groups.prepare(TASK, Some(&allowance)).unwrap().len(), 1);
+        let cgroup_limits = CgroupLimits { memory: 4_096, cpu_permille: 1_500, processes: 9, command: 0 };
+        assert_eq!(groups.prepare(TASK, Some(&cgroup_limits)).unwrap().len(), 1);
         let read = |file: &str| fs::read_to_string(group.join(file)).unwrap();
         assert_eq!(
             (read("memory.max"), read("cpu.max"), read("pids.max")),
@@ -192,8 +196,8 @@ mod tests {
         fs::write(user.join("pids.max"), "3\n").unwrap();
         state("2\n");
         assert_eq!(groups.prepare(TASK, None).unwrap().len(), 1);
-        let allowance = Allowance { memory: 4_096, ..Allowance::default() };
-        assert_eq!(groups.prepare(TASK, Some(&allowance)).unwrap().len(), 2, "its memory's, and his");
+        let cgroup_limits = CgroupLimits { memory: 4_096, ..CgroupLimits::default() };
+        assert_eq!(groups.prepare(TASK, Some(&cgroup_limits)).unwrap().len(), 2, "its memory's, and his");
         state("3\n");
         assert_eq!(groups.prepare(TASK, None).unwrap_err().errno, libc::EAGAIN);
     }
@@ -203,11 +207,11 @@ mod tests {
         let (root, mut groups) = groups(&["pids/tasks"]);
         let group = root.path().join("pids/ssi/a_b/7/00000000000000ab");
         fs::create_dir_all(&group).unwrap();
-        groups.made.insert(named(TASK, &Allowance::default()));
-        groups.of.insert(TASK, named(TASK, &Allowance::default()));
-        groups.tidy([TASK].into_iter());
+        groups.made.insert(cgroup_name(TASK, &CgroupLimits::default()));
+        groups.of.insert(TASK, cgroup_name(TASK, &CgroupLimits::default()));
+        groups.remove_unused([TASK].into_iter());
         assert!(group.exists());
-        groups.tidy(std::iter::empty());
+        groups.remove_unused(std::iter::empty());
         assert!(!group.exists() && groups.made.is_empty());
     }
 }

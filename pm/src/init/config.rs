@@ -44,7 +44,7 @@ pub struct InitConfig {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Wire {
+struct EncodedConfig {
     #[prost(uint32, tag = "1")]
     node: u32,
     #[prost(string, tag = "2")]
@@ -89,7 +89,7 @@ fn path_of(bytes: Vec<u8>) -> PathBuf {
 impl InitConfig {
     /// Encodes the configuration as one message.
     pub fn encode(&self) -> Vec<u8> {
-        Wire {
+        EncodedConfig {
             node: self.node.0,
             hostname: self.hostname.clone(),
             state_dir: bytes_of(&self.state_dir),
@@ -114,7 +114,7 @@ impl InitConfig {
     /// # Errors
     /// [`Error::Config`]: the bytes are no configuration.
     pub fn decode(bytes: &[u8]) -> Result<InitConfig, Error> {
-        let wire = Wire::decode(bytes).map_err(|error| Error::Config(error.to_string()))?;
+        let wire = EncodedConfig::decode(bytes).map_err(|error| Error::Config(error.to_string()))?;
         let regions = PidRegions::new(wire.region_size)
             .ok_or_else(|| Error::Config(format!("invalid pid region size {}", wire.region_size)))?;
         if wire.node == 0 || wire.node > regions.node_max().0 {

@@ -1,6 +1,6 @@
 //! A non-blocking, framed connection to a daemon or mover. The first frame sent may carry descriptors.
 
-use crate::sys::socket::make_room;
+use crate::sys::socket::enlarge_send_buffer;
 use crate::wire::init::FromInit;
 use base::{FrameError, FrameReader, Rope, push_frame};
 use prost::Message;
@@ -18,7 +18,7 @@ const QUEUE_BYTES_FULL: usize = 1 << 20;
 
 /// Why a connection is over.
 #[derive(Debug, thiserror::Error)]
-pub enum Broken {
+pub enum ConnectionError {
     /// The daemon closed it, or died.
     #[error("the daemon closed its connection")]
     Closed,
@@ -54,7 +54,7 @@ impl Connection {
     /// It cannot be made nonblocking.
     pub fn new(stream: UnixStream) -> io::Result<Connection> {
         stream.set_nonblocking(true)?;
-        make_room(&stream);
+        enlarge_send_buffer(&stream);
         Ok(Connection {
             stream,
             reader: FrameReader::default(),
@@ -67,9 +67,9 @@ impl Connection {
     ///
     /// # Errors
     /// `ConnectionError`, even if messages preceded the close: the daemon is gone and needs no reply.
-    pub fn receive<M: Message + Default>(&mut self) -> Result<Vec<M>, Broken> {
+    pub fn receive<M: Message + Default>(&mut self) -> Result<Vec<M>, ConnectionError> {
         match self.reader.fill(|buffer| rustix::io::read(&self.stream, spare_capacity(buffer))) {
-            Ok(0) => return Err(Broken::Closed),
+            Ok(0) => return Err(ConnectionError::Closed),
             Ok(_) | Err(Errno::AGAIN | Errno::INTR) => {}
             Err(error) => return Err(io::Error::from(error).into()),
         }
@@ -105,7 +105,7 @@ impl Connection {
     ///
     /// # Errors
     /// The connection failed, or too much is queued.
-    pub fn flush(&mut self) -> Result<(), Broken> {
+    pub fn flush(&mut self) -> Result<(), ConnectionError> {
         while !self.waiting.is_empty() {
             match self.write_some() {
                 Ok(n) => {
@@ -117,7 +117,7 @@ impl Connection {
                 Err(error) => return Err(error.into()),
             }
         }
-        if self.waiting.len() > QUEUE_BYTES_MAX { Err(Broken::Hung) } else { Ok(()) }
+        if self.waiting.len() > QUEUE_BYTES_MAX { Err(ConnectionError::Hung) } else { Ok(()) }
     }
 
     fn write_some(&self) -> io::Result<usize> {

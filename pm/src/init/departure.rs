@@ -1,19 +1,19 @@
 //! `ssi-init`'s share of a migration from this node: the commit record, and a task's streams.
 
-use super::endpoint::Endpoint;
-use super::moves::Next;
+use super::endpoint::StreamEndpoint;
+use super::moves::NextAction;
 use super::server::Server;
-use crate::migrate::protocol::{Hop, Order, Plan, Reply, Step, TaskState};
-use crate::wire::init::{Report, Shadow};
+use crate::migrate::protocol::{Hop, MovePlan, Step, StepReply, StepRequest, TaskState};
+use crate::wire::init::{Report, ShadowUpdate};
 use crate::wire::modes::TerminalModes;
-use crate::wire::{Change, Mark, Piece, TaskId, WindowSize};
+use crate::wire::{Chunk, StatusChange, StreamOffset, TaskId, WindowSize};
 use std::collections::VecDeque;
 
 /// Pieces of buffered output in one reply.
-const PIECES_MAX: usize = 8;
+const CHUNKS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum DepartureState {
     Undecided,
     Aborting,
     Committed,
@@ -22,21 +22,21 @@ enum State {
 
 #[derive(Debug)]
 pub(super) struct Departure {
-    pub plan: Plan,
-    state: State,
+    pub plan: MovePlan,
+    state: DepartureState,
     /// Output that the target has not been sent.
-    output: VecDeque<Piece>,
+    output: VecDeque<Chunk>,
     /// Input that the frozen task has not read.
     unread: Vec<u8>,
 }
 
 impl Departure {
     pub fn is_committed(&self) -> bool {
-        matches!(self.state, State::Committed | State::Finishing)
+        matches!(self.state, DepartureState::Committed | DepartureState::Finishing)
     }
 
     pub fn is_ending(&self) -> bool {
-        self.state == State::Finishing && self.plan.hop() != Hop::First
+        self.state == DepartureState::Finishing && self.plan.hop() != Hop::First
     }
 
     /// The task that the process is on this node.
@@ -46,61 +46,65 @@ impl Departure {
 }
 
 impl Server {
-    pub(super) fn begin_departure(&mut self, mut order: Order) -> Next {
+    pub(super) fn begin_departure(&mut self, mut order: StepRequest) -> NextAction {
         let mut plan = order.plan.unwrap_or_default();
         let pid = plan.pid;
-        let Some(uid) = self.procfs.user(pid).filter(|_| !self.relatives.bears(pid)) else {
-            return Next::refuse("no such process");
+        let Some(uid) = self.procfs.user(pid).filter(|_| !self.placeholders.contains(pid)) else {
+            return NextAction::refuse("no such process");
         };
         if pid == 1 || self.procfs.owner(pid).is_some_and(|owner| owner.process != pid) {
-            return Next::refuse("it is a thread, or the node's init");
+            return NextAction::refuse("it is a thread, or the node's init");
         }
         let is_moving = self.moves.departures.values().any(|other| other.plan.pid == pid)
             || self.moves.arrivals.values().any(|other| other.plan.pid == pid);
         if is_moving {
-            return Next::refuse("it is moving already");
+            return NextAction::refuse("it is moving already");
         }
         let task = self.pids.get(&pid).and_then(|id| Some((*id, self.tasks.get(id)?)));
         match task.and_then(|(id, task)| Some((id, task, task.spec.as_ref()?))) {
-            Some((_, task, _)) if task.launching.is_some() => return Next::refuse("it is still starting"),
+            Some((_, task, _)) if task.launching.is_some() => {
+                return NextAction::refuse("it is still starting");
+            }
             Some((id, task, spec)) => {
                 let is_return = id.home == plan.target && !task.orphan;
                 if is_return && !spec.may_return {
-                    return Next::refuse("its shadow is of an older release and cannot take it back");
+                    return NextAction::refuse("its shadow is of an older release and cannot take it back");
                 }
                 plan.set_hop(if is_return { Hop::Home } else { Hop::Onward });
                 (plan.task, plan.orphan) = (Some(id), task.orphan);
-                order.pipes = task.endpoints.iter().filter_map(Endpoint::pipe).collect();
+                order.pipes = task.endpoints.iter().filter_map(StreamEndpoint::pipe).collect();
                 order.spec = Some((**spec).clone());
             }
             None => plan.task = Some(TaskId { home: self.config.node.0, session: order.id, index: 0, uid }),
         }
         order.plan = Some(plan);
         let departure =
-            Departure { plan, state: State::Undecided, output: VecDeque::new(), unread: Vec::new() };
+            Departure { plan, state: DepartureState::Undecided, output: VecDeque::new(), unread: Vec::new() };
         self.moves.departures.insert(order.id, departure);
-        Next::Start(Box::new(order))
+        NextAction::Start(Box::new(order))
     }
 
-    pub(super) fn departure_step(&mut self, order: Order) -> Next {
+    pub(super) fn departure_step(&mut self, order: StepRequest) -> NextAction {
         let Some(departure) = self.moves.departures.get_mut(&order.id) else {
-            return Next::refuse("no such move");
+            return NextAction::refuse("no such move");
         };
         match (order.step(), departure.state) {
-            (Step::Abort | Step::Finish, State::Finishing) => return Next::answer(Reply::default()),
-            (Step::Abort, _) => departure.state = State::Aborting,
-            (Step::Freeze, State::Undecided) => {
+            (Step::Abort | Step::Finish, DepartureState::Finishing) => {
+                return NextAction::answer(StepReply::default());
+            }
+            (Step::Abort, _) => departure.state = DepartureState::Aborting,
+            (Step::Freeze, DepartureState::Undecided) => {
                 let task = departure.task().and_then(|id| self.tasks.get_mut(&id));
                 task.into_iter().for_each(|task| task.pause(true, &self.poller));
             }
-            (Step::Commit, State::Undecided) => {
-                departure.state = State::Committed;
+            (Step::Commit, DepartureState::Undecided) => {
+                departure.state = DepartureState::Committed;
                 departure.plan.incarnation = order.plan.map_or(0, |plan| plan.incarnation);
                 let plan = departure.plan;
                 self.announce_shadow(&plan);
             }
-            (Step::Finish, State::Committed) => {
-                departure.state = State::Finishing;
+            (Step::Finish, DepartureState::Committed) => {
+                departure.state = DepartureState::Finishing;
                 let (hop, unread) = (departure.plan.hop(), std::mem::take(&mut departure.unread));
                 match departure.task() {
                     // It dies like any task, and its exit is reported to its home.
@@ -109,13 +113,13 @@ impl Server {
                     None => {}
                 }
             }
-            (Step::Digest | Step::Track | Step::Scan | Step::More, State::Undecided) => {}
-            _ => return Next::refuse("the move was abandoned"),
+            (Step::Digest | Step::Track | Step::Scan | Step::More, DepartureState::Undecided) => {}
+            _ => return NextAction::refuse("the move was abandoned"),
         }
-        Next::Forward(Box::new(order))
+        NextAction::Forward(Box::new(order))
     }
 
-    pub(super) fn departure_reply(&mut self, id: u64, step: Step, reply: &mut Reply) {
+    pub(super) fn departure_reply(&mut self, id: u64, step: Step, reply: &mut StepReply) {
         let Some(departure) = self.moves.departures.get_mut(&id) else { return };
         match step {
             Step::Abort => return self.undo_departure(id),
@@ -129,7 +133,7 @@ impl Server {
                 departure.unread = input.map(|input| input.content.clone()).unwrap_or_default();
                 if let Some(task) = departure.task().and_then(|id| self.tasks.get_mut(&id)) {
                     let (state, output) = save(task);
-                    self.talkative.extend(departure.task());
+                    self.pending_output.extend(departure.task());
                     if departure.plan.hop() == Hop::Onward {
                         (reply.task, departure.output) = (Some(state), output);
                     }
@@ -137,7 +141,7 @@ impl Server {
             }
             _ => {}
         }
-        reply.output = departure.output.drain(..departure.output.len().min(PIECES_MAX)).collect();
+        reply.output = departure.output.drain(..departure.output.len().min(CHUNKS_MAX)).collect();
         reply.more |= !departure.output.is_empty();
     }
 
@@ -146,7 +150,7 @@ impl Server {
         match (departure.task(), departure.plan.task) {
             (Some(task), _) => self.resume_task(task),
             // Only a committed plan has the incarnation, and was announced.
-            (None, Some(task)) if departure.plan.incarnation != 0 => self.tell(task, Report::ShadowGone(0)),
+            (None, Some(task)) if departure.plan.incarnation != 0 => self.report(task, Report::ShadowGone(0)),
             _ => {}
         }
     }
@@ -166,15 +170,15 @@ impl Server {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let outputs =
             task.endpoints.iter().filter(|end| !end.is_channel()).filter_map(|end| end.output.as_ref());
-        let change = Change {
+        let change = StatusChange {
             ended: true,
             sequence: task.change.as_ref().map_or(task.earlier_changes, |last| last.sequence) + 1,
             written: outputs
-                .map(|output| Mark { stream: output.number(), offset: output.length() })
+                .map(|output| StreamOffset { stream: output.number(), offset: output.length() })
                 .collect(),
-            taken: task.endpoints.iter().find_map(Endpoint::taken),
+            taken: task.endpoints.iter().find_map(StreamEndpoint::taken),
             returned: unread.map(Into::into),
-            ..Change::default()
+            ..StatusChange::default()
         };
         // The streams get no end: the process goes on writing them.
         task.close(&self.poller);
@@ -183,36 +187,39 @@ impl Server {
         self.share_terminal(id, None);
         self.take_terminal(id);
         if change.returned.is_some() {
-            self.tell(id, Report::Changed(change));
+            self.report(id, Report::Changed(change));
         } else {
             self.drop_task(id);
-            self.tell(id, Report::Left(()));
+            self.report(id, Report::Left(()));
         }
     }
 
     /// From the commit point on, the daemon treats a process that leaves its home as a shadow whose client is yet to connect.
-    pub(super) fn announce_shadow(&mut self, plan: &Plan) {
+    pub(super) fn announce_shadow(&mut self, plan: &MovePlan) {
         if let Some(task) = plan.task.filter(|_| plan.hop() == Hop::First) {
-            self.tell(task, Report::Shadow(Shadow { pid: plan.pid, node: plan.target, ..Shadow::default() }));
+            self.report(
+                task,
+                Report::Shadow(ShadowUpdate { pid: plan.pid, node: plan.target, ..ShadowUpdate::default() }),
+            );
         }
     }
 
-    fn seize_new_shadow(&mut self, plan: &Plan) {
+    fn seize_new_shadow(&mut self, plan: &MovePlan) {
         let Some(task) = plan.task.filter(|_| plan.hop() == Hop::First && !self.tracer.has_shadow(plan.pid))
         else {
             return;
         };
-        let shadow = Shadow { pid: plan.pid, node: plan.target, ..Shadow::default() };
+        let shadow = ShadowUpdate { pid: plan.pid, node: plan.target, ..ShadowUpdate::default() };
         let reports = match self.procfs.stat(plan.pid).filter(|stat| !stat.ended) {
             Some(stat) => self.tracer.seize_unclaimed(task, &shadow, stat.parent),
             None => vec![Report::ShadowGone(libc::SIGKILL as u32)],
         };
-        reports.into_iter().for_each(|report| self.tell(task, report));
+        reports.into_iter().for_each(|report| self.report(task, report));
     }
 }
 
-fn save(task: &mut super::task::Task) -> (TaskState, VecDeque<Piece>) {
-    let terminal = task.endpoints.iter().find_map(Endpoint::terminal);
+fn save(task: &mut super::task::Task) -> (TaskState, VecDeque<Chunk>) {
+    let terminal = task.endpoints.iter().find_map(StreamEndpoint::terminal);
     let size = terminal.and_then(|terminal| rustix::termios::tcgetwinsize(terminal).ok());
     let mut state = TaskState {
         signals: task.signals.mark().offset,
@@ -231,9 +238,9 @@ fn save(task: &mut super::task::Task) -> (TaskState, VecDeque<Piece>) {
     };
     let mut output = VecDeque::new();
     for endpoint in task.endpoints.iter_mut().filter(|endpoint| !endpoint.is_channel()) {
-        let (stream, pieces) = endpoint.save();
+        let (stream, chunks) = endpoint.save();
         state.streams.push(stream);
-        output.extend(pieces);
+        output.extend(chunks);
     }
     (state, output)
 }

@@ -5,7 +5,7 @@ use super::process::Procfs;
 use super::stream::{Input, Output};
 use crate::migrate::protocol::{StreamPipe, StreamState};
 use crate::pipe;
-use crate::wire::{Mark, Piece, TO_THE_END, Window};
+use crate::wire::{Chunk, StreamOffset, TO_THE_END, Window};
 use base::rope::take_read;
 use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -15,7 +15,7 @@ use std::os::fd::{AsFd, OwnedFd};
 
 /// The type of descriptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum EndpointKind {
     /// One end of a pipe.
     Pipe,
     /// The master of a pty that is the task's own.
@@ -31,8 +31,8 @@ const END_OF_TRANSMISSION: u8 = 4;
 
 /// A descriptor and the streams that run through it.
 #[derive(Debug)]
-pub struct Endpoint {
-    kind: Kind,
+pub struct StreamEndpoint {
+    kind: EndpointKind,
     fd: Option<OwnedFd>,
     registration: Registration,
     closing: bool,
@@ -41,19 +41,19 @@ pub struct Endpoint {
     /// The task has ended, and writes no more.
     last: bool,
     /// The task's output is discarded.
-    deaf: bool,
+    discards_output: bool,
     /// The client's terminal is gone, and the task has not been sent SIGHUP yet.
     hung_up: bool,
     /// Once all input is written: the pipe's read end, to count the unread bytes.
     rest: Option<OwnedFd>,
     /// The first chunks are acknowledged when the task has read them, not when they are written.
-    sips: bool,
+    ack_on_read: bool,
     /// The same for all chunks: see [`TaskSpec::shares_input`](crate::wire::TaskSpec::shares_input).
     is_shared_input: bool,
     /// The offset up to which the task is known to have read.
     drained: u64,
     /// Output bytes since the last input. A short response is latency-sensitive; bulk is not.
-    unasked: usize,
+    output_since_input: usize,
     /// Reading is paused briefly, to coalesce short writes.
     gathers: bool,
     /// Its task is migrating: it is neither read nor written.
@@ -66,20 +66,20 @@ pub struct Endpoint {
     pub output: Option<Output>,
 }
 
-impl Endpoint {
+impl StreamEndpoint {
     /// Takes over `fd`, makes it nonblocking and begins to watch it.
     ///
     /// # Errors
     /// fcntl(2) or epoll_ctl(2) failed.
     pub fn new(
         poller: &mut Poller,
-        kind: Kind,
+        kind: EndpointKind,
         fd: OwnedFd,
         input: Option<Input>,
         output: Option<Output>,
-    ) -> io::Result<Endpoint> {
+    ) -> io::Result<StreamEndpoint> {
         rustix::io::ioctl_fionbio(&fd, true)?;
-        let mut endpoint = Endpoint {
+        let mut endpoint = StreamEndpoint {
             kind,
             paused: false,
             inode: rustix::fs::fstat(&fd)?.st_ino,
@@ -88,13 +88,13 @@ impl Endpoint {
             closing: false,
             silent: false,
             last: false,
-            deaf: false,
+            discards_output: false,
             hung_up: false,
             rest: None,
-            sips: false,
+            ack_on_read: false,
             is_shared_input: false,
             drained: 0,
-            unasked: 0,
+            output_since_input: 0,
             gathers: false,
             input,
             output,
@@ -105,17 +105,17 @@ impl Endpoint {
 
     /// For an input pipe, acknowledges the first chunks when they are read instead of when written; all chunks if `is_shared`.
     /// True if enabled.
-    pub fn sip(&mut self, is_shared: bool) -> bool {
-        let takes_input = self.kind == Kind::Pipe && self.input.is_some();
-        self.sips = self.fd.as_ref().is_some_and(|fd| takes_input && pipe::narrow(fd));
-        self.is_shared_input = self.sips && is_shared;
-        self.sips
+    pub fn enable_ack_on_read(&mut self, is_shared: bool) -> bool {
+        let takes_input = self.kind == EndpointKind::Pipe && self.input.is_some();
+        self.ack_on_read = self.fd.as_ref().is_some_and(|fd| takes_input && pipe::narrow(fd));
+        self.is_shared_input = self.ack_on_read && is_shared;
+        self.ack_on_read
     }
 
     /// Handles writability: the previous chunk was read, or its reader is gone.
-    pub fn has_room(&mut self) {
+    pub fn on_writable(&mut self) {
         let (Some(fd), Some(input)) = (&self.fd, &mut self.input) else { return };
-        if !self.sips || input.written() == self.drained {
+        if !self.ack_on_read || input.written() == self.drained {
             return;
         }
         let is_read = rustix::io::ioctl_fionread(fd) == Ok(0);
@@ -129,23 +129,23 @@ impl Endpoint {
         }
         self.drained = input.written();
         if is_read {
-            input.tell_soon();
+            input.request_ack();
         }
-        if !is_read || self.drained >= pipe::SIP_BYTES as u64 && !self.is_shared_input {
-            self.sips = false;
+        if !is_read || self.drained >= pipe::PEEK_BYTES as u64 && !self.is_shared_input {
+            self.ack_on_read = false;
             pipe::widen(fd);
         }
     }
 
     /// The input offset to acknowledge: the bytes accepted, or with `ack_on_read` the bytes read.
-    pub fn accepted(&self) -> Option<Mark> {
+    pub fn accepted(&self) -> Option<StreamOffset> {
         let mark = self.input.as_ref()?.mark();
-        Some(if self.sips { Mark { offset: self.drained, ..mark } } else { mark })
+        Some(if self.ack_on_read { StreamOffset { offset: self.drained, ..mark } } else { mark })
     }
 
     /// The input offset to acknowledge, if an acknowledgement is due.
-    pub fn take_news(&mut self) -> Option<Mark> {
-        let mark = self.input.as_mut()?.take_news()?;
+    pub fn take_ack(&mut self) -> Option<StreamOffset> {
+        let mark = self.input.as_mut()?.take_ack()?;
         if self.is_shared_input { self.accepted() } else { Some(mark) }
     }
 
@@ -155,7 +155,7 @@ impl Endpoint {
 
     /// The terminal's master, to set its size.
     pub fn terminal(&self) -> Option<&OwnedFd> {
-        self.fd.as_ref().filter(|_| matches!(self.kind, Kind::Terminal | Kind::Shared))
+        self.fd.as_ref().filter(|_| matches!(self.kind, EndpointKind::Terminal | EndpointKind::Shared))
     }
 
     /// Updates the poller's interest. Call it after every change to the streams.
@@ -172,7 +172,7 @@ impl Endpoint {
         }
         let read =
             !self.silent && !self.gathers && self.output.as_ref().is_some_and(|output| output.room() > 0);
-        let sips = |input: &Input| self.sips && input.written() > self.drained && !input.is_broken();
+        let sips = |input: &Input| self.ack_on_read && input.written() > self.drained && !input.is_broken();
         let write = self.input.as_ref().is_some_and(|input| !input.next_bytes().is_empty() || sips(input));
         poller.watch(
             &mut self.registration,
@@ -192,9 +192,10 @@ impl Endpoint {
         match rustix::io::read(fd, spare_capacity(&mut buffer)) {
             Ok(0) => output.finish(),
             Ok(length) => {
-                self.unasked = self.unasked.saturating_add(length);
-                let is_bulk = output.window() == Window::WIDE && self.unasked >= Window::WIDE.batch;
-                if self.kind == Kind::Pipe && (is_bulk || length >= pipe::USUAL_BYTES) {
+                self.output_since_input = self.output_since_input.saturating_add(length);
+                let is_bulk =
+                    output.window() == Window::WIDE && self.output_since_input >= Window::WIDE.batch;
+                if self.kind == EndpointKind::Pipe && (is_bulk || length >= pipe::USUAL_BYTES) {
                     let is_large = pipe::enlarge(fd, output.window());
                     self.gathers = is_large && length < room.min(pipe::USUAL_BYTES);
                 }
@@ -206,10 +207,10 @@ impl Endpoint {
             // EIO: the pty's slave side is closed. Any other error ends the stream too.
             Err(_) => output.finish(),
         }
-        if self.deaf {
+        if self.discards_output {
             output.acknowledge(u64::MAX);
         }
-        !self.deaf
+        !self.discards_output
     }
 
     /// True while reading is paused to coalesce short writes of bulk output, until `stop_gathering`.
@@ -225,8 +226,8 @@ impl Endpoint {
     }
 
     /// Notes that the task got input, so its next output is latency-sensitive.
-    pub fn expect_answer(&mut self) {
-        self.unasked = 0;
+    pub fn note_input(&mut self) {
+        self.output_since_input = 0;
     }
 
     /// Writes pending input, and closes the input after its last byte.
@@ -238,7 +239,7 @@ impl Endpoint {
             match write_quietly(self.kind, fd, input.next_bytes()) {
                 Ok(n) => input.wrote(n),
                 Err(Errno::AGAIN) => {
-                    if self.kind == Kind::Pipe && input.next_bytes().len() >= pipe::USUAL_BYTES {
+                    if self.kind == EndpointKind::Pipe && input.next_bytes().len() >= pipe::USUAL_BYTES {
                         pipe::enlarge(fd, input.window());
                     }
                     break;
@@ -255,16 +256,16 @@ impl Endpoint {
     fn close_input(&mut self, procfs: &Procfs) {
         let (Some(fd), Some(input)) = (&self.fd, &self.input) else { return };
         match self.kind {
-            Kind::Pipe => {
+            EndpointKind::Pipe => {
                 if input.written() > 0 {
                     self.rest = procfs.read_end(fd.as_fd());
                 }
                 self.closing = true;
             }
-            Kind::Channel => {
+            EndpointKind::Channel => {
                 let _ = rustix::net::shutdown(fd, rustix::net::Shutdown::Write);
             }
-            Kind::Terminal | Kind::Shared => self.hung_up = true,
+            EndpointKind::Terminal | EndpointKind::Shared => self.hung_up = true,
         }
     }
 
@@ -282,8 +283,8 @@ impl Endpoint {
     }
 
     /// Sets whether this endpoint leaves the shared terminal's output to another.
-    pub fn be_silent(&mut self, silent: bool, poller: &Poller) {
-        if self.kind == Kind::Shared && !self.last {
+    pub fn set_silent(&mut self, silent: bool, poller: &Poller) {
+        if self.kind == EndpointKind::Shared && !self.last {
             self.silent = silent;
             let _ = self.watch(poller);
         }
@@ -291,13 +292,13 @@ impl Endpoint {
 
     /// True if this endpoint relays a shared terminal's output.
     pub fn shows_shared(&self) -> bool {
-        self.kind == Kind::Shared && !self.silent && !self.last
+        self.kind == EndpointKind::Shared && !self.silent && !self.last
     }
 
     /// After the task's exit, ends its terminal output behind the pending bytes, even if other processes hold the terminal. Call
     /// it again when the window has room.
     pub fn end_output(&mut self) {
-        if !matches!(self.kind, Kind::Terminal | Kind::Shared) {
+        if !matches!(self.kind, EndpointKind::Terminal | EndpointKind::Shared) {
             return;
         }
         self.last = true;
@@ -308,16 +309,16 @@ impl Endpoint {
     }
 
     /// The output offset at the task's exit. Other processes may still hold a pipe; a terminal hangs up with its session.
-    pub fn written(&mut self) -> Option<Mark> {
+    pub fn written(&mut self) -> Option<StreamOffset> {
         if self.shows_shared() {
             while self.read() {}
             return self
                 .output
                 .as_ref()
-                .map(|output| Mark { stream: output.number(), offset: output.length() });
+                .map(|output| StreamOffset { stream: output.number(), offset: output.length() });
         }
-        let output = self.output.as_ref().filter(|_| self.kind != Kind::Channel)?;
-        let mut held = self.fd.iter().filter(|_| self.kind == Kind::Pipe);
+        let output = self.output.as_ref().filter(|_| self.kind != EndpointKind::Channel)?;
+        let mut held = self.fd.iter().filter(|_| self.kind == EndpointKind::Pipe);
         let by_others = held.find_map(|fd| {
             let mut fds = [PollFd::new(fd, PollFlags::IN)];
             let ends = poll(&mut fds, Some(&Timespec::default())).is_err()
@@ -325,12 +326,12 @@ impl Endpoint {
             (!ends).then(|| rustix::io::ioctl_fionread(fd).unwrap_or(0))
         });
         let offset = by_others.map_or(TO_THE_END, |unread| output.length() + unread);
-        Some(Mark { stream: output.number(), offset })
+        Some(StreamOffset { stream: output.number(), offset })
     }
 
     /// The input bytes that the task read from its pipe; `None` if it is not a pipe or the count is unknown.
     pub fn taken(&self) -> Option<u64> {
-        let input = self.input.as_ref().filter(|_| self.kind == Kind::Pipe)?;
+        let input = self.input.as_ref().filter(|_| self.kind == EndpointKind::Pipe)?;
         if input.written() == 0 {
             return Some(0);
         }
@@ -340,7 +341,7 @@ impl Endpoint {
 
     /// Closes an output pipe whose remote reader is gone. A terminal's reader hangs up instead.
     pub fn refuse_output(&mut self) {
-        if self.kind == Kind::Pipe
+        if self.kind == EndpointKind::Pipe
             && let Some(output) = &mut self.output
         {
             output.finish();
@@ -378,7 +379,7 @@ impl Endpoint {
             .as_ref()
             .map(Output::number)
             .or(self.input.as_ref().map(|input| input.mark().stream))?;
-        (self.kind == Kind::Pipe).then_some(StreamPipe { stream, inode: self.inode })
+        (self.kind == EndpointKind::Pipe).then_some(StreamPipe { stream, inode: self.inode })
     }
 
     /// Stops or restarts reading and writing.
@@ -388,8 +389,10 @@ impl Endpoint {
     }
 
     /// Takes all that its frozen task has written, even beyond the window, and describes the streams for another node.
-    pub fn save(&mut self) -> (StreamState, Vec<Piece>) {
-        if let (Some(fd), Some(output), false) = (&self.fd, &mut self.output, self.silent || self.deaf) {
+    pub fn save(&mut self) -> (StreamState, Vec<Chunk>) {
+        if let (Some(fd), Some(output), false) =
+            (&self.fd, &mut self.output, self.silent || self.discards_output)
+        {
             // Bounded, because others may go on writing to a terminal.
             for _ in 0..64 {
                 let mut buffer = Vec::with_capacity(Window::WIDE.batch);
@@ -397,41 +400,42 @@ impl Endpoint {
                 output.push(take_read(&mut buffer));
             }
         }
-        let mut state = StreamState { drained: self.sips.then_some(self.drained), ..StreamState::default() };
+        let mut state =
+            StreamState { drained: self.ack_on_read.then_some(self.drained), ..StreamState::default() };
         self.input.iter().for_each(|input| input.save(&mut state));
-        let pieces = self.output.as_ref().map(|output| output.save(&mut state));
-        (state, pieces.unwrap_or_default())
+        let chunks = self.output.as_ref().map(|output| output.save(&mut state));
+        (state, chunks.unwrap_or_default())
     }
 
-    /// Continues what [`Endpoint::save`] described on another node.
-    pub fn restore(&mut self, state: &StreamState, pieces: &[Piece], procfs: &Procfs) {
+    /// Continues what [`StreamEndpoint::save`] described on another node.
+    pub fn restore(&mut self, state: &StreamState, chunks: &[Chunk], procfs: &Procfs) {
         self.input = state.input.map(|_| Input::resumed(state));
         self.output = state.output.map(|_| Output::resumed(state));
-        (self.sips, self.drained) = (state.drained.is_some(), state.drained());
+        (self.ack_on_read, self.drained) = (state.drained.is_some(), state.drained());
         if let Some(output) = &mut self.output {
-            pieces
+            chunks
                 .iter()
-                .filter(|piece| piece.stream == state.output())
-                .for_each(|piece| output.push(piece.data.clone()));
+                .filter(|chunk| chunk.stream == state.output())
+                .for_each(|chunk| output.push(chunk.data.clone()));
         }
         if state.ended {
             self.refuse_output();
         }
-        if state.closed && self.kind == Kind::Pipe {
+        if state.closed && self.kind == EndpointKind::Pipe {
             self.close_input(procfs);
         }
     }
 
     /// True for the wire-up channel of a job's rank.
     pub fn is_channel(&self) -> bool {
-        self.kind == Kind::Channel
+        self.kind == EndpointKind::Channel
     }
 
     /// Detaches from a lost client: input ends, a terminal hangs up, and output is discarded.
-    pub fn let_go(&mut self) {
+    pub fn detach(&mut self) {
         self.abandon_input();
-        self.closing |= self.kind == Kind::Terminal;
-        self.deaf = true;
+        self.closing |= self.kind == EndpointKind::Terminal;
+        self.discards_output = true;
         if let Some(output) = &mut self.output {
             output.acknowledge(u64::MAX);
         }
@@ -448,9 +452,9 @@ impl Endpoint {
 }
 
 /// Writes without SIGPIPE: we ignore it, and a socket also gets MSG_NOSIGNAL.
-fn write_quietly(kind: Kind, fd: &OwnedFd, bytes: &[u8]) -> Result<usize, Errno> {
+fn write_quietly(kind: EndpointKind, fd: &OwnedFd, bytes: &[u8]) -> Result<usize, Errno> {
     match kind {
-        Kind::Channel => rustix::net::send(fd.as_fd(), bytes, rustix::net::SendFlags::NOSIGNAL),
-        Kind::Pipe | Kind::Terminal | Kind::Shared => rustix::io::write(fd, bytes),
+        EndpointKind::Channel => rustix::net::send(fd.as_fd(), bytes, rustix::net::SendFlags::NOSIGNAL),
+        EndpointKind::Pipe | EndpointKind::Terminal | EndpointKind::Shared => rustix::io::write(fd, bytes),
     }
 }

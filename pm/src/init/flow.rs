@@ -1,8 +1,8 @@
 //! Schedules the tasks' streams in the event loop: when they are read, and when output goes to the daemon.
 
-use super::endpoint::Endpoint;
-use super::poller::{Key, Ready};
-use super::server::{Server, Speaker};
+use super::endpoint::StreamEndpoint;
+use super::poller::{PollKey, Ready};
+use super::server::{DaemonRole, Server};
 use super::stream::Output;
 use crate::wire::TaskId;
 use crate::wire::init::{FromInit, Report};
@@ -11,22 +11,22 @@ use std::time::{Duration, Instant};
 
 /// How long end of file waits for the task's exit, which usually follows at once, so that one message carries both. It also
 /// bounds the delay for a task that closes its output and runs on.
-const END_TOGETHER: Duration = Duration::from_millis(2);
+const EOF_DELAY: Duration = Duration::from_millis(2);
 /// How long short writes of bulk output accumulate in the pipe. We preempt the writer, so each would otherwise cost a context
 /// switch and a message.
-const GATHER: Duration = Duration::from_millis(1);
+const COALESCE_DELAY: Duration = Duration::from_millis(1);
 
 /// Tasks for which something is put off, and until when.
 #[derive(Debug, Default)]
-pub(super) struct Deferred {
+pub(super) struct DeferredTasks {
     tasks: BTreeSet<TaskId>,
     due: Option<Instant>,
 }
 
-impl Deferred {
-    fn add(&mut self, task: TaskId, longest: Duration) {
+impl DeferredTasks {
+    fn add(&mut self, task: TaskId, timeout: Duration) {
         self.tasks.insert(task);
-        self.due.get_or_insert_with(|| Instant::now() + longest);
+        self.due.get_or_insert_with(|| Instant::now() + timeout);
     }
 
     /// When they are due, if that is before `latest`.
@@ -41,7 +41,7 @@ impl Deferred {
 
 impl Server {
     /// A descriptor of a task can be read or written.
-    pub(super) fn endpoint_ready(&mut self, id: TaskId, key: Key, ready: Ready) {
+    pub(super) fn endpoint_ready(&mut self, id: TaskId, key: PollKey, ready: Ready) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let has_ended = task.has_ended();
         let found = task.endpoints.iter_mut().find(|end| end.registration().key() == key);
@@ -49,26 +49,26 @@ impl Server {
         if ready.read && endpoint.read() {
             let only_ends = endpoint.output.as_ref().is_some_and(Output::only_ends);
             if only_ends && !has_ended {
-                self.closing.add(id, END_TOGETHER);
+                self.closing.add(id, EOF_DELAY);
             } else {
-                self.talkative.insert(id);
+                self.pending_output.insert(id);
             }
         }
         if endpoint.gathers() {
-            self.gathering.add(id, GATHER);
+            self.gathering.add(id, COALESCE_DELAY);
         }
         if ready.write {
-            endpoint.has_room();
+            endpoint.on_writable();
             endpoint.write(&self.procfs);
         }
         let hung_up = endpoint.take_hang_up();
-        let news = endpoint.take_news();
+        let event = endpoint.take_ack();
         let _ = endpoint.watch(&self.poller);
         if hung_up {
             self.hang_up_on(id);
         }
-        if let Some(mark) = news {
-            self.tell(id, Report::Accepted(mark));
+        if let Some(mark) = event {
+            self.report(id, Report::Accepted(mark));
         }
         self.count_carried(id);
     }
@@ -78,17 +78,17 @@ impl Server {
         let Some(task) = self.tasks.get_mut(&id).filter(|task| task.may_widen && !task.has_ended()) else {
             return;
         };
-        if self.wide.carried(id, task.endpoints.iter().map(Endpoint::carried).sum(), Instant::now()) {
+        if self.wide.carried(id, task.endpoints.iter().map(StreamEndpoint::carried).sum(), Instant::now()) {
             task.endpoints.iter_mut().for_each(|endpoint| endpoint.widen(&self.poller));
             task.started.wide = true;
             let started = task.started.clone();
-            self.tell(id, Report::Started(started));
+            self.report(id, Report::Started(started));
         }
     }
 
     /// Does what was put off until `now`.
     pub(super) fn resume_streams(&mut self, now: Instant) {
-        self.talkative.append(&mut self.closing.take_due(now));
+        self.pending_output.append(&mut self.closing.take_due(now));
         for id in self.gathering.take_due(now) {
             let endpoints = self.tasks.get_mut(&id).into_iter().flat_map(|task| &mut task.endpoints);
             endpoints.for_each(|endpoint| endpoint.stop_gathering(&self.poller));
@@ -96,26 +96,26 @@ impl Server {
     }
 
     /// True if output was held back and the daemon's queue has room again; no event signals that.
-    pub(super) fn can_tell_output(&self) -> bool {
+    pub(super) fn can_send_output(&self) -> bool {
         let mut daemons = self.daemons.values();
-        !self.talkative.is_empty()
-            && daemons.any(|d| d.speaker == Speaker::Control && d.connection.has_room())
+        !self.pending_output.is_empty()
+            && daemons.any(|d| d.role == DaemonRole::Control && d.connection.has_room())
     }
 
     /// Sends each task's pending output in turn, while the daemon keeps up.
-    pub(super) fn tell_output(&mut self) {
-        let Some(daemon) = self.daemons.values_mut().find(|d| d.speaker == Speaker::Control) else { return };
-        while let Some(id) = self.talkative.pop_first() {
+    pub(super) fn send_output(&mut self) {
+        let Some(daemon) = self.daemons.values_mut().find(|d| d.role == DaemonRole::Control) else { return };
+        while let Some(id) = self.pending_output.pop_first() {
             if !daemon.connection.has_room() {
-                self.talkative.insert(id);
+                self.pending_output.insert(id);
                 return;
             }
             let Some(task) = self.tasks.get_mut(&id).filter(|task| task.launching.is_none()) else {
                 continue;
             };
             for output in task.endpoints.iter_mut().filter_map(|end| end.output.as_mut()) {
-                while let Some(piece) = output.next_piece() {
-                    let report = Some(Report::Output(piece));
+                while let Some(chunk) = output.next_chunk() {
+                    let report = Some(Report::Output(chunk));
                     daemon.connection.send(&FromInit { task: Some(id), request_id: 0, report });
                 }
             }

@@ -13,19 +13,19 @@
 //! Invariant: a process that something else stopped is not continued.
 
 use super::process::Procfs;
-use crate::cgroup::Tree;
+use crate::cgroup::CgroupTree;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Most scans for processes outside the group, which may fork while others are moved in.
-const LOOKS_MAX: usize = 100;
+const SCANS_MAX: usize = 100;
 
 #[derive(Debug)]
 pub(super) struct Freezer {
     /// The group of this node; `None` if there is no hierarchy of version 2.
     group: Option<PathBuf>,
-    /// See [`Tree::detached`].
+    /// See [`CgroupTree::detached`].
     detached: Option<PathBuf>,
     on: bool,
     /// The processes stopped by SIGSTOP.
@@ -33,7 +33,7 @@ pub(super) struct Freezer {
 }
 
 impl Freezer {
-    pub(super) fn new(tree: &Tree) -> Freezer {
+    pub(super) fn new(tree: &CgroupTree) -> Freezer {
         Freezer { group: tree.freezable(), detached: tree.detached(), on: false, stopped: BTreeSet::new() }
     }
 
@@ -46,18 +46,18 @@ impl Freezer {
     pub(super) fn freeze(&mut self, procfs: &Procfs, spared: &BTreeSet<u32>) -> Vec<u32> {
         self.on = true;
         let meant = |pid: &u32| *pid > 1 && !spared.contains(pid);
-        let Some(view) = self.group.as_deref().and_then(still) else {
+        let Some(view) = self.group.as_deref().and_then(freeze_cgroup) else {
             let runs = |pid: &u32| !self.stopped.contains(pid) && !procfs.is_stopped(*pid);
             let running: Vec<u32> = procfs.pids().into_iter().filter(meant).filter(runs).collect();
             self.stopped.extend(&running);
             return running;
         };
         // Without permission for it, no process is in it.
-        let _ = self.detached.as_deref().and_then(still);
+        let _ = self.detached.as_deref().and_then(freeze_cgroup);
         let own = self.group.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
         let is_in = |pid: &u32| procfs.group(*pid).is_none_or(|group| group.contains(&*own));
         let mut tried = BTreeSet::new();
-        for _ in 0..LOOKS_MAX {
+        for _ in 0..SCANS_MAX {
             let outside =
                 procfs.pids().into_iter().filter(|pid| meant(pid) && !tried.contains(pid) && !is_in(pid));
             let outside: Vec<u32> = outside.collect();
@@ -84,7 +84,7 @@ impl Freezer {
 }
 
 /// Freezes a cgroup and returns the `cgroup.procs` path for moving processes in; `None` if not permitted.
-fn still(group: &Path) -> Option<PathBuf> {
+fn freeze_cgroup(group: &Path) -> Option<PathBuf> {
     let view = group.join("view");
     fs::create_dir_all(&view).ok()?;
     fs::write(group.join("cgroup.freeze"), "1").ok()?;

@@ -18,7 +18,7 @@ const ECHOES_MAX: usize = 16;
 
 /// Sends heartbeats and receives their echoes.
 #[derive(Debug)]
-pub struct Heart {
+pub struct HeartbeatSender {
     node: NodeId,
     incarnation: Incarnation,
     key: [u8; 32],
@@ -29,16 +29,16 @@ pub struct Heart {
     sequence: u64,
     /// When the last heartbeats were sent, by the clock of leases.
     sent: VecDeque<(u64, Time)>,
-    upheld: Time,
+    lease_expiry: Time,
     beats: HeartbeatSchedule,
     /// The epoch of the heartbeat schedule.
     began: Instant,
 }
 
-impl Heart {
+impl HeartbeatSender {
     /// A sender that is idle until it has targets.
-    pub fn new(config: &super::InitConfig) -> Heart {
-        Heart {
+    pub fn new(config: &super::InitConfig) -> HeartbeatSender {
+        HeartbeatSender {
             node: config.node,
             incarnation: config.incarnation,
             key: config.key,
@@ -46,15 +46,15 @@ impl Heart {
             watchers: Vec::new(),
             sequence: 0,
             sent: VecDeque::new(),
-            upheld: Time(0),
+            lease_expiry: Time(0),
             beats: HeartbeatSchedule::new(Time(0)),
             began: Instant::now(),
         }
     }
 
     /// The time until which the master's echoes guarantee that this incarnation is not declared DOWN.
-    pub fn upheld(&self) -> Time {
-        self.upheld
+    pub fn lease_expiry(&self) -> Time {
+        self.lease_expiry
     }
 
     /// Receives pending echoes.
@@ -71,14 +71,14 @@ impl Heart {
                 let sent = self.sent.iter().find(|(sequence, _)| *sequence == heard.sequence);
                 let ours = (heard.node, heard.incarnation) == (self.node, self.incarnation);
                 if let Some((_, sent)) = sent.filter(|_| ours) {
-                    self.upheld = self.upheld.max(*sent + echo.granted);
+                    self.lease_expiry = self.lease_expiry.max(*sent + echo.granted);
                 }
             }
         }
     }
 
     /// Sets the observers and interval. Invalid addresses are skipped.
-    pub fn beat_for(&mut self, order: &init::Heartbeat) {
+    pub fn configure(&mut self, order: &init::HeartbeatConfig) {
         let wanted = order.watchers.iter().filter_map(|text| text.parse().ok());
         let mut before = std::mem::take(&mut self.watchers);
         for address in wanted.take(base::limits::NODES_MAX) {
@@ -116,7 +116,7 @@ impl Heart {
         self.sequence += 1;
         self.sent.truncate(SENT_MAX - 1);
         self.sent.push_front((self.sequence, membership::now()));
-        let Heart { node, incarnation, sequence, .. } = *self;
+        let HeartbeatSender { node, incarnation, sequence, .. } = *self;
         let heartbeat = membership::Heartbeat { node, incarnation, sequence };
         let datagram = heartbeat.encode(&self.key, &self.cluster);
         for (watcher, socket) in &self.watchers[turn] {
@@ -139,8 +139,8 @@ fn open_socket(watcher: &SocketAddr) -> Option<UdpSocket> {
 mod tests {
     use super::*;
 
-    fn heart() -> Heart {
-        Heart {
+    fn heart() -> HeartbeatSender {
+        HeartbeatSender {
             node: NodeId(1),
             incarnation: Incarnation(2),
             key: [1; 32],
@@ -148,14 +148,14 @@ mod tests {
             watchers: Vec::new(),
             sequence: 0,
             sent: VecDeque::new(),
-            upheld: Time(0),
+            lease_expiry: Time(0),
             beats: HeartbeatSchedule::new(Time(0)),
             began: Instant::now(),
         }
     }
 
-    fn order(of: &[UdpSocket]) -> init::Heartbeat {
-        init::Heartbeat {
+    fn order(of: &[UdpSocket]) -> init::HeartbeatConfig {
+        init::HeartbeatConfig {
             watchers: of.iter().map(|ear| ear.local_addr().unwrap().to_string()).collect(),
             interval_ms: 50,
             node: 1,
@@ -164,7 +164,7 @@ mod tests {
     }
 
     /// Receives a heartbeat and its source address.
-    fn heard(ear: &UdpSocket) -> (membership::Heartbeat, SocketAddr) {
+    fn receive_heartbeat(ear: &UdpSocket) -> (membership::Heartbeat, SocketAddr) {
         ear.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         let mut datagram = [0; 100];
         let (length, from) = ear.recv_from(&mut datagram).unwrap();
@@ -176,10 +176,10 @@ mod tests {
         let mut heart = heart();
         let ears: Vec<UdpSocket> = (0..3).map(|_| UdpSocket::bind("127.0.0.1:0").unwrap()).collect();
         for (round, of) in [&ears[..2], &ears[1..]].into_iter().enumerate() {
-            heart.beat_for(&order(of));
+            heart.configure(&order(of));
             heart.beat(heart.due().unwrap());
             for ear in of {
-                assert_eq!(heard(ear).0.sequence, round as u64 + 1);
+                assert_eq!(receive_heartbeat(ear).0.sequence, round as u64 + 1);
             }
         }
     }
@@ -187,11 +187,11 @@ mod tests {
     #[test]
     fn an_echo_upholds_this_life_from_when_its_heartbeat_was_sent() {
         let (mut heart, ear) = (heart(), UdpSocket::bind("127.0.0.1:0").unwrap());
-        heart.beat_for(&order(std::slice::from_ref(&ear)));
+        heart.configure(&order(std::slice::from_ref(&ear)));
         let before = membership::now();
         heart.beat(heart.due().unwrap());
         let after = membership::now();
-        let (heartbeat, from) = heard(&ear);
+        let (heartbeat, from) = receive_heartbeat(&ear);
         let granted = Duration::from_secs(9);
         let stranger = membership::Heartbeat { incarnation: Incarnation(1), ..heartbeat };
         let unsent = membership::Heartbeat { sequence: 7, ..heartbeat };
@@ -199,9 +199,9 @@ mod tests {
             ear.send_to(&LeaseReply { heartbeat: wrong, granted }.encode(&key, "blue"), from).unwrap();
         }
         heart.listen();
-        assert_eq!(heart.upheld(), Time(0));
+        assert_eq!(heart.lease_expiry(), Time(0));
         ear.send_to(&LeaseReply { heartbeat, granted }.encode(&[1; 32], "blue"), from).unwrap();
         heart.listen();
-        assert!((before + granted..=after + granted).contains(&heart.upheld()));
+        assert!((before + granted..=after + granted).contains(&heart.lease_expiry()));
     }
 }

@@ -4,14 +4,14 @@
 //! - The home kernel decides which group is in the foreground. Each SIGCONT carries that, and a task that stopped because it
 //!   seemed to be in the background is continued if it is not.
 
-use super::endpoint::Endpoint;
-use super::kill::{self, Crowd};
-use super::relatives::INIT;
+use super::endpoint::StreamEndpoint;
+use super::kill::{self, SignalTargets};
+use super::placeholders::INIT;
 use super::server::Server;
 use super::task::Task;
 use crate::sys::native;
-use crate::wire::kin::{KEY_PRESSED, wants_terminal};
-use crate::wire::{Change, Signal, TaskId};
+use crate::wire::placeholder::{KEY_PRESSED, wants_terminal};
+use crate::wire::{Signal, StatusChange, TaskId};
 
 /// The status of a process that this signal has stopped.
 const fn stopped_by(signal: i32) -> u32 {
@@ -20,7 +20,7 @@ const fn stopped_by(signal: i32) -> u32 {
 
 impl Server {
     /// Reports a background task's SIGSTOP as SIGTTOU if it catches that: top(1) handles SIGTTOU by stopping itself.
-    pub(super) fn meant_by_waiting(&self, pid: u32, status: u32) -> u32 {
+    pub(super) fn background_stop_status(&self, pid: u32, status: u32) -> u32 {
         let waits = |pid| self.procfs.stat(pid).is_some_and(|stat| stat.terminal && !stat.foreground);
         if status == stopped_by(libc::SIGSTOP) && waits(pid) && self.procfs.catches(pid, libc::SIGTTOU) {
             return stopped_by(libc::SIGTTOU);
@@ -29,7 +29,7 @@ impl Server {
     }
 
     /// True if the task stopped for terminal access although its shadow `pid` is in the foreground.
-    pub(super) fn must_go_on(&self, pid: u32, change: &Change) -> bool {
+    pub(super) fn must_continue(&self, pid: u32, change: &StatusChange) -> bool {
         change.wants_terminal() && self.procfs.stat(pid).is_some_and(|stat| stat.foreground)
     }
 
@@ -47,7 +47,7 @@ impl Server {
         // Never SIGTTIN or SIGTTOU: the group's other tasks would seem to want the terminal.
         let number = libc::SIGTSTP as u32;
         let signal = Signal { target: -(group as i32), number, privileged: true, ..Signal::default() };
-        let others = Crowd { without: [pid].into(), ..Crowd::group(group) };
+        let others = SignalTargets { without: [pid].into(), ..SignalTargets::group(group) };
         let _ = kill::deliver(&self.procfs, &signal, &others);
     }
 
@@ -59,14 +59,14 @@ impl Server {
             let number = number as u32;
             let signal = Signal { target, start_time, number, privileged: true, ..Signal::default() };
             // The task may have exited meanwhile.
-            let _ = kill::deliver(&self.procfs, &signal, &Crowd::default());
+            let _ = kill::deliver(&self.procfs, &signal, &SignalTargets::default());
         }
-        self.tasks.get(&id).iter().flat_map(|task| &task.endpoints).for_each(Endpoint::end_reading);
+        self.tasks.get(&id).iter().flat_map(|task| &task.endpoints).for_each(StreamEndpoint::end_reading);
     }
 
     /// The task's parent exited at home: release its placeholder, and the kernel does the rest.
-    pub(super) fn has_lost_parent(&mut self, id: TaskId) {
-        let parent = self.tasks.get(&id).and_then(|task| task.place.as_ref()).map(|place| place.parent());
+    pub(super) fn on_parent_exit(&mut self, id: TaskId) {
+        let parent = self.tasks.get(&id).and_then(|task| task.ancestry.as_ref()).map(|place| place.parent());
         if let Some(parent) = parent {
             self.orphan_children_of(parent);
         }
@@ -74,12 +74,12 @@ impl Server {
 
     /// Delivers a signal. A SIGTTIN or SIGTTOU sent by a process is noted, so that the stop is not taken for a request for the
     /// terminal.
-    pub(super) fn deliver(&mut self, signal: &Signal, crowd: &Crowd) -> Result<(), i32> {
-        kill::deliver(&self.procfs, signal, crowd)?;
+    pub(super) fn deliver(&mut self, signal: &Signal, targets: &SignalTargets) -> Result<(), i32> {
+        kill::deliver(&self.procfs, signal, targets)?;
         let (pid, number) = (signal.target.cast_unsigned(), signal.number.cast_signed());
         let task = self.pids.get(&pid).and_then(|id| self.tasks.get_mut(id));
         if let Some(task) = task.filter(|_| wants_terminal(number)) {
-            task.asked_to_stop = self.procfs.obeys(pid, number);
+            task.asked_to_stop = self.procfs.has_default_action(pid, number);
         }
         Ok(())
     }
@@ -93,7 +93,7 @@ impl Server {
             self.give_terminal(id);
         }
         let task = self.tasks.get(&id);
-        let group = task.and_then(|task| task.place.as_ref()).map(|place| place.group());
+        let group = task.and_then(|task| task.ancestry.as_ref()).map(|place| place.group());
         let now = task.and_then(|task| self.procfs.stat(task.started.pid)).map(|stat| stat.group);
         let is_alone = task.is_some_and(|task| task.started.alone);
         if let Some(group) =
@@ -105,18 +105,19 @@ impl Server {
         }
         // A terminal's signal reaches the task only if it is still in the group.
         let has_left = signal.sender == 0 && signal.kindred && group.is_some() && group != now;
-        let delivered = if has_left { Ok(()) } else { self.deliver(signal, &Crowd::default()) };
+        let delivered = if has_left { Ok(()) } else { self.deliver(signal, &SignalTargets::default()) };
         if let Some(group) = group.or(now).filter(|_| signal.kindred) {
-            self.signal_kindred(id, group, signal);
+            self.signal_group_members(id, group, signal);
         }
         delivered
     }
 
     /// Signals the group's members that are not tasks. Other tasks get the signal through their own shadows, and only the lowest
     /// one does this.
-    fn signal_kindred(&self, id: TaskId, group: u32, signal: &Signal) {
+    fn signal_group_members(&self, id: TaskId, group: u32, signal: &Signal) {
         let of_group = |task: &&Task| {
-            !task.has_ended() && task.place.as_ref().map_or(task.started.pid, |place| place.group()) == group
+            !task.has_ended()
+                && task.ancestry.as_ref().map_or(task.started.pid, |place| place.group()) == group
         };
         let first = self.tasks.values().filter(of_group).map(|task| task.started.pid).min();
         if first != self.tasks.get(&id).map(|task| task.started.pid) {
@@ -124,12 +125,12 @@ impl Server {
         }
         for pid in self.procfs.pids() {
             let Some(stat) = self.procfs.stat(pid).filter(|stat| stat.group == group) else { continue };
-            if self.pids.contains_key(&pid) || self.relatives.bears(pid) {
+            if self.pids.contains_key(&pid) || self.placeholders.contains(pid) {
                 continue;
             }
             let order = Signal { target: pid as i32, start_time: stat.start_time, ..signal.clone() };
             // As with kill(2) of a group, a member that has exited or changed user is skipped.
-            let _ = kill::deliver(&self.procfs, &order, &Crowd::default());
+            let _ = kill::deliver(&self.procfs, &order, &SignalTargets::default());
         }
     }
 }

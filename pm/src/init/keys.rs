@@ -6,27 +6,27 @@
 //!   discards SIGTSTP, and `onnode 2 sleep 100` could not be suspended. SIGSTOP is sent instead. Groups that a shell creates
 //!   inside the session are left to the kernel.
 
-use super::kill::{self, Crowd};
+use super::kill::{self, SignalTargets};
 use super::server::Server;
-use crate::wire::{Piece, Signal, TaskId};
+use crate::wire::{Chunk, Signal, TaskId};
 use rustix::termios::{LocalModes, SpecialCodeIndex, tcgetattr, tcgetpgrp};
 use std::os::fd::AsFd;
 
 impl Server {
     /// The signal of the last such key among the chunk's new bytes.
-    pub(super) fn key_in(&self, id: TaskId, piece: &Piece) -> Option<i32> {
+    pub(super) fn key_in(&self, id: TaskId, chunk: &Chunk) -> Option<i32> {
         let task = self.tasks.get(&id).filter(|task| !task.is_stopped())?;
         let endpoint = task.endpoints.iter().find(|end| end.terminal().is_some())?;
-        let input = endpoint.input.as_ref().filter(|input| input.mark().stream == piece.stream)?;
-        let known = input.mark().offset.checked_sub(piece.offset)?;
-        signal_of(endpoint.terminal()?, piece.data.get(usize::try_from(known).ok()?..)?)
+        let input = endpoint.input.as_ref().filter(|input| input.mark().stream == chunk.stream)?;
+        let known = input.mark().offset.checked_sub(chunk.offset)?;
+        signal_of(endpoint.terminal()?, chunk.data.get(usize::try_from(known).ok()?..)?)
     }
 
     /// Handles a key that generates `signal` on the task's terminal.
     pub(super) fn pressed(&mut self, id: TaskId, signal: i32) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let leader = task.started.pid;
-        let group = task.place.as_ref().map_or(leader, |place| place.group());
+        let group = task.ancestry.as_ref().map_or(leader, |place| place.group());
         let has_terminal =
             |master| tcgetpgrp(master).is_ok_and(|front| front.as_raw_nonzero().get() as u32 == group);
         if !task.endpoints.iter().filter_map(|end| end.terminal()).any(has_terminal) {
@@ -37,14 +37,14 @@ impl Server {
             return;
         }
         // With placeholders the group is not orphaned, and the kernel stops it.
-        if task.place.is_none() && self.procfs.obeys(leader, libc::SIGTSTP) {
+        if task.ancestry.is_none() && self.procfs.has_default_action(leader, libc::SIGTSTP) {
             let stop = Signal {
                 target: -(leader as i32),
                 number: libc::SIGSTOP as u32,
                 privileged: true,
                 ..Signal::default()
             };
-            let _ = kill::deliver(&self.procfs, &stop, &Crowd::group(leader));
+            let _ = kill::deliver(&self.procfs, &stop, &SignalTargets::group(leader));
         }
     }
 }

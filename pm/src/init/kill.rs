@@ -12,40 +12,40 @@ const SIGNAL_MAX: u32 = 64;
 
 /// The local targets of a signal to a group or to all processes.
 #[derive(Clone, Debug, Default)]
-pub struct Crowd {
+pub struct SignalTargets {
     /// The groups that count as the one that is named.
     pub groups: BTreeSet<u32>,
     /// Excluded pids: shadows and placeholders, whose real processes are signalled on their own nodes.
     pub without: BTreeSet<u32>,
 }
 
-impl Crowd {
+impl SignalTargets {
     /// A kernel process group, including its shadows.
-    pub fn group(group: u32) -> Crowd {
-        Crowd { groups: [group].into(), without: BTreeSet::new() }
+    pub fn group(group: u32) -> SignalTargets {
+        SignalTargets { groups: [group].into(), without: BTreeSet::new() }
     }
 }
 
 impl Server {
     /// The local targets of `target`, if it is not a single process.
-    pub(super) fn crowd(&self, target: i32) -> Crowd {
+    pub(super) fn signal_targets(&self, target: i32) -> SignalTargets {
         if target > 0 {
-            return Crowd::default();
+            return SignalTargets::default();
         }
         let seized: Vec<_> = self.tracer.shadows().collect();
-        let relatives = self.relatives.borne.iter().copied();
+        let placeholders = self.placeholders.pids.iter().copied();
         let without =
-            seized.iter().map(|(pid, _)| *pid).chain(self.watches.pids()).chain(relatives).collect();
-        let mut crowd = Crowd { without, ..Crowd::group(target.unsigned_abs()) };
+            seized.iter().map(|(pid, _)| *pid).chain(self.proxies.pids()).chain(placeholders).collect();
+        let mut targets = SignalTargets { without, ..SignalTargets::group(target.unsigned_abs()) };
         let group_of = |pid: u32| self.procfs.stat(pid).map(|stat| stat.group);
         // A task of this node whose shadow is here as well has a group of its own.
         for (shadow, task) in &seized {
             let Some(task) = self.tasks.get(task).filter(|task| !task.has_ended()) else { continue };
-            if group_of(*shadow).is_some_and(|group| crowd.groups.contains(&group)) {
-                crowd.groups.extend(group_of(task.started.pid));
+            if group_of(*shadow).is_some_and(|group| targets.groups.contains(&group)) {
+                targets.groups.extend(group_of(task.started.pid));
             }
         }
-        crowd
+        targets
     }
 }
 
@@ -53,15 +53,15 @@ impl Server {
 ///
 /// # Errors
 /// The errno that kill(2) would return: EINVAL, ESRCH, EPERM; EAGAIN for a real-time signal whose queue is full.
-pub fn deliver(procfs: &Procfs, order: &Signal, crowd: &Crowd) -> Result<(), i32> {
+pub fn deliver(procfs: &Procfs, order: &Signal, targets: &SignalTargets) -> Result<(), i32> {
     if order.number > SIGNAL_MAX {
         return Err(libc::EINVAL);
     }
     match order.target {
         pid @ 1.. => to_process(procfs, order, pid as u32, order.start_time),
         // As in the kernel, pid 1 and the sender are excluded.
-        -1 => to_many(procfs, order, crowd, |pid, _| pid > 1 && pid != order.sender),
-        ..=-2 => to_many(procfs, order, crowd, |_, group| crowd.groups.contains(&group)),
+        -1 => to_many(procfs, order, targets, |pid, _| pid > 1 && pid != order.sender),
+        ..=-2 => to_many(procfs, order, targets, |_, group| targets.groups.contains(&group)),
         0 => Err(libc::ESRCH),
     }
 }
@@ -70,11 +70,11 @@ pub fn deliver(procfs: &Procfs, order: &Signal, crowd: &Crowd) -> Result<(), i32
 fn to_many(
     procfs: &Procfs,
     order: &Signal,
-    crowd: &Crowd,
+    targets: &SignalTargets,
     is_meant: impl Fn(u32, u32) -> bool,
 ) -> Result<(), i32> {
     let (mut outcome, mut delivered) = (libc::ESRCH, false);
-    for pid in procfs.pids().into_iter().filter(|pid| !crowd.without.contains(pid)) {
+    for pid in procfs.pids().into_iter().filter(|pid| !targets.without.contains(pid)) {
         let Some(stat) = procfs.stat(pid).filter(|stat| is_meant(pid, stat.group)) else { continue };
         match to_process(procfs, order, pid, stat.start_time) {
             Ok(()) => delivered = true,
@@ -89,8 +89,8 @@ fn to_process(procfs: &Procfs, order: &Signal, pid: u32, start_time: u64) -> Res
     // The pidfd pins the process. What /proc shows for the pid is this process, unless it has exited, in which case sending
     // fails with ESRCH.
     let pidfd = open_process(procfs, pid)?;
-    let owner = judge(procfs, order, pid, start_time)?;
-    let told = signal::Told::of(order);
+    let owner = check_permission(procfs, order, pid, start_time)?;
+    let told = signal::SignalInfo::of(order);
     let sent = match order.thread {
         0 => signal::send(pidfd.as_fd(), told),
         thread => signal::send_to_thread(owner.process, thread, told),
@@ -102,7 +102,7 @@ fn to_process(procfs: &Procfs, order: &Signal, pid: u32, start_time: u64) -> Res
 ///
 /// # Errors
 /// ESRCH, EPERM.
-pub fn judge(procfs: &Procfs, order: &Signal, pid: u32, start_time: u64) -> Result<Owner, i32> {
+pub fn check_permission(procfs: &Procfs, order: &Signal, pid: u32, start_time: u64) -> Result<Owner, i32> {
     if start_time != 0 && procfs.stat(pid).is_none_or(|stat| stat.start_time != start_time) {
         return Err(libc::ESRCH);
     }

@@ -1,11 +1,11 @@
 //! Prepares a task's launch from its specification: its descriptors and the child's plan.
 
-use super::endpoint::{Endpoint, Kind};
+use super::endpoint::{EndpointKind, StreamEndpoint};
 use super::poller::Poller;
 use super::stream::{Input, Output};
 use super::terminal::set_modes;
 use crate::null;
-use crate::sys::task::{HoldsZero, Plan, Recipe, Seat, Step, join};
+use crate::sys::task::{ExecParams, InteriorNul, LaunchPlan, LaunchStep, SessionRole, join};
 use crate::wire::stream::has;
 use crate::wire::{CHANNEL, Limit, STDERR, STDIN, STDOUT, Stdio, TERMINAL, TaskSpec};
 use bytes::Bytes;
@@ -22,29 +22,29 @@ const GROUPS_MAX: usize = 65_536;
 
 /// A failure before the process existed.
 #[derive(Debug)]
-pub struct Refused {
+pub struct LaunchError {
     pub errno: i32,
     /// What failed, for the user.
     pub what: String,
 }
 
-impl Refused {
-    fn new(errno: i32, what: impl Into<String>) -> Refused {
-        Refused { errno, what: what.into() }
+impl LaunchError {
+    fn new(errno: i32, what: impl Into<String>) -> LaunchError {
+        LaunchError { errno, what: what.into() }
     }
 }
 
-fn making<T>(what: &str, result: Result<T, Errno>) -> Result<T, Refused> {
-    result.map_err(|errno| Refused::new(errno.raw_os_error(), what))
+fn making<T>(what: &str, result: Result<T, Errno>) -> Result<T, LaunchError> {
+    result.map_err(|errno| LaunchError::new(errno.raw_os_error(), what))
 }
 
 /// A task about to be started.
 #[derive(Debug)]
 pub struct Launch {
     /// For the child.
-    pub plan: Plan,
+    pub plan: LaunchPlan,
     /// Our ends, not watched yet.
-    ends: Vec<End>,
+    ends: Vec<StreamEnd>,
     /// The read end of the pipe on which the child reports a failure.
     pub error_pipe: OwnedFd,
     /// Its write end.
@@ -52,8 +52,8 @@ pub struct Launch {
 }
 
 #[derive(Debug)]
-struct End {
-    kind: Kind,
+struct StreamEnd {
+    kind: EndpointKind,
     fd: OwnedFd,
     input: Option<u32>,
     output: Option<u32>,
@@ -68,20 +68,30 @@ impl Launch {
     pub fn prepare(
         spec: &TaskSpec,
         limits: &[Limit],
-        doors: Vec<OwnedFd>,
-        seat: Seat,
+        cgroup_files: Vec<OwnedFd>,
+        role: SessionRole,
         terminal: Option<&OwnedFd>,
-    ) -> Result<Launch, Refused> {
+    ) -> Result<Launch, LaunchError> {
         let (mut streams, mut ends) = standard_streams(spec, terminal)?;
         if !spec.channel_env.is_empty() {
             let (ours, theirs) = channel()?;
             streams.push(theirs);
-            ends.push(End { kind: Kind::Channel, fd: ours, input: Some(CHANNEL), output: Some(CHANNEL) });
+            ends.push(StreamEnd {
+                kind: EndpointKind::Channel,
+                fd: ours,
+                input: Some(CHANNEL),
+                output: Some(CHANNEL),
+            });
         }
         give_to_user(&streams, spec)?;
         let (error_pipe, child_error_pipe) = pipe()?;
         making("make a pipe", rustix::io::ioctl_fionbio(&error_pipe, true))?;
-        let plan = Plan { recipe: recipe(spec, limits, streams.len())?, streams, seat, doors };
+        let plan = LaunchPlan {
+            recipe: exec_params(spec, limits, streams.len())?,
+            streams,
+            seat: role,
+            doors: cgroup_files,
+        };
         Ok(Launch { plan, ends, error_pipe, child_error_pipe })
     }
 
@@ -99,10 +109,10 @@ impl Launch {
     ///
     /// # Errors
     /// A descriptor cannot be registered.
-    pub fn attach(self, poller: &mut Poller) -> std::io::Result<(Vec<Endpoint>, OwnedFd)> {
-        let attach = |end: End| {
+    pub fn attach(self, poller: &mut Poller) -> std::io::Result<(Vec<StreamEndpoint>, OwnedFd)> {
+        let attach = |end: StreamEnd| {
             let (input, output) = (end.input.map(Input::new), end.output.map(Output::new));
-            Endpoint::new(poller, end.kind, end.fd, input, output)
+            StreamEndpoint::new(poller, end.kind, end.fd, input, output)
         };
         let endpoints = self.ends.into_iter().map(attach).collect::<Result<_, _>>()?;
         Ok((endpoints, self.error_pipe))
@@ -127,17 +137,17 @@ fn environment(spec: &TaskSpec, descriptors: usize) -> Vec<Bytes> {
 }
 
 /// What the child needs besides its descriptors.
-fn recipe(spec: &TaskSpec, limits: &[Limit], descriptors: usize) -> Result<Recipe, Refused> {
+fn exec_params(spec: &TaskSpec, limits: &[Limit], descriptors: usize) -> Result<ExecParams, LaunchError> {
     let Some(program) = program(spec) else {
-        return Err(Refused::new(libc::ENOENT, "exec: no program is named"));
+        return Err(LaunchError::new(libc::ENOENT, "exec: no program is named"));
     };
     let Some(credentials) = spec.credentials.clone().filter(|who| who.groups.len() <= GROUPS_MAX) else {
-        return Err(Refused::new(libc::EINVAL, "start a process without credentials"));
+        return Err(LaunchError::new(libc::EINVAL, "start a process without credentials"));
     };
     let env = environment(spec, descriptors);
     let others =
         limits.iter().filter(|other| spec.limits.iter().all(|limit| limit.resource != other.resource));
-    Ok(Recipe {
+    Ok(ExecParams {
         candidates: candidates(program, &env)?,
         argv: strings(&spec.argv, "an argument")?,
         env: strings(&env, "the environment")?,
@@ -159,16 +169,16 @@ fn recipe(spec: &TaskSpec, limits: &[Limit], descriptors: usize) -> Result<Recip
     })
 }
 
-fn strings(list: &[impl AsRef<[u8]>], what: &str) -> Result<Bytes, Refused> {
+fn strings(list: &[impl AsRef<[u8]>], what: &str) -> Result<Bytes, LaunchError> {
     join(list.iter().map(|bytes| [bytes.as_ref()])).map_err(holds_zero(what))
 }
 
-fn holds_zero(what: &str) -> impl Fn(HoldsZero) -> Refused {
-    move |HoldsZero| Refused::new(libc::EINVAL, format!("exec: {what} contains a NUL byte"))
+fn holds_zero(what: &str) -> impl Fn(InteriorNul) -> LaunchError {
+    move |InteriorNul| LaunchError::new(libc::EINVAL, format!("exec: {what} contains a NUL byte"))
 }
 
 /// The paths that execvp(3) would try.
-fn candidates(program: &[u8], env: &[Bytes]) -> Result<Bytes, Refused> {
+fn candidates(program: &[u8], env: &[Bytes]) -> Result<Bytes, LaunchError> {
     let path: &[u8] = if program.contains(&b'/') {
         b""
     } else {
@@ -181,18 +191,21 @@ fn candidates(program: &[u8], env: &[Bytes]) -> Result<Bytes, Refused> {
     join(paths).map_err(holds_zero("the program"))
 }
 
-fn pipe() -> Result<(OwnedFd, OwnedFd), Refused> {
+fn pipe() -> Result<(OwnedFd, OwnedFd), LaunchError> {
     making("make a pipe", rustix::pipe::pipe_with(PipeFlags::CLOEXEC))
 }
 
-fn channel() -> Result<(OwnedFd, OwnedFd), Refused> {
+fn channel() -> Result<(OwnedFd, OwnedFd), LaunchError> {
     let flags = SocketFlags::CLOEXEC;
     let pair = rustix::net::socketpair(AddressFamily::UNIX, SocketType::STREAM, flags, None);
     making("make a channel", pair)
 }
 
 /// The child's descriptors 0, 1, 2 and our ends of them.
-fn standard_streams(spec: &TaskSpec, session: Option<&OwnedFd>) -> Result<(Vec<OwnedFd>, Vec<End>), Refused> {
+fn standard_streams(
+    spec: &TaskSpec,
+    session: Option<&OwnedFd>,
+) -> Result<(Vec<OwnedFd>, Vec<StreamEnd>), LaunchError> {
     if spec.stdio() == Stdio::Pty {
         return terminal(spec, session);
     }
@@ -200,13 +213,13 @@ fn standard_streams(spec: &TaskSpec, session: Option<&OwnedFd>) -> Result<(Vec<O
     let session = session.filter(|_| spec.on_terminal.is_some());
     if let Some(master) = session {
         let stream = Some(TERMINAL);
-        ends.push(End { kind: Kind::Shared, fd: copy(master)?, input: stream, output: stream });
+        ends.push(StreamEnd { kind: EndpointKind::Shared, fd: copy(master)?, input: stream, output: stream });
     }
     let mut streams = Vec::<OwnedFd>::new();
     for stream in [STDIN, STDOUT, STDERR] {
         let terminal = session.filter(|_| has(spec.on_terminal(), stream));
         streams.push(match terminal {
-            Some(master) => other_side(master)?,
+            Some(master) => open_slave(master)?,
             None if spec.has_null(stream) && stream == STDIN && spec.from_directory => {
                 making("open /", rustix::fs::open("/", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()))?
             }
@@ -217,7 +230,7 @@ fn standard_streams(spec: &TaskSpec, session: Option<&OwnedFd>) -> Result<(Vec<O
                 let reads = stream == STDIN;
                 let (theirs, fd) = if reads { (read, write) } else { (write, read) };
                 let (input, output) = (reads.then_some(stream), (!reads).then_some(stream));
-                ends.push(End { kind: Kind::Pipe, fd, input, output });
+                ends.push(StreamEnd { kind: EndpointKind::Pipe, fd, input, output });
                 theirs
             }
         });
@@ -225,7 +238,7 @@ fn standard_streams(spec: &TaskSpec, session: Option<&OwnedFd>) -> Result<(Vec<O
     Ok((streams, ends))
 }
 
-fn copy(fd: &OwnedFd) -> Result<OwnedFd, Refused> {
+fn copy(fd: &OwnedFd) -> Result<OwnedFd, LaunchError> {
     making("copy a descriptor", rustix::io::fcntl_dupfd_cloexec(fd, 0))
 }
 
@@ -236,13 +249,13 @@ const TERMINAL_FLAGS: OpenptFlags = OpenptFlags::RDWR.union(OpenptFlags::NOCTTY)
 ///
 /// # Errors
 /// No pty is available.
-pub fn new_terminal(rows: u32, columns: u32) -> Result<OwnedFd, Refused> {
+pub fn new_terminal(rows: u32, columns: u32) -> Result<OwnedFd, LaunchError> {
     let master = making(MAKING, rustix::pty::openpt(TERMINAL_FLAGS))?;
     making(MAKING, rustix::pty::unlockpt(&master))?;
     making(MAKING, rustix::termios::tcsetwinsize(&master, window_size(rows, columns)))?;
     let mode = Mode::from_raw_mode(0o620);
     // In a user namespace the terminal belongs to the one user there is already.
-    let _ = rustix::fs::fchmod(other_side(&master)?, mode);
+    let _ = rustix::fs::fchmod(open_slave(&master)?, mode);
     Ok(master)
 }
 
@@ -250,22 +263,25 @@ pub fn new_terminal(rows: u32, columns: u32) -> Result<OwnedFd, Refused> {
 ///
 /// # Errors
 /// No descriptors are left.
-pub fn other_side(master: &OwnedFd) -> Result<OwnedFd, Refused> {
+pub fn open_slave(master: &OwnedFd) -> Result<OwnedFd, LaunchError> {
     making(MAKING, rustix::pty::ioctl_tiocgptpeer(master, TERMINAL_FLAGS))
 }
 
-fn terminal(spec: &TaskSpec, session: Option<&OwnedFd>) -> Result<(Vec<OwnedFd>, Vec<End>), Refused> {
+fn terminal(
+    spec: &TaskSpec,
+    session: Option<&OwnedFd>,
+) -> Result<(Vec<OwnedFd>, Vec<StreamEnd>), LaunchError> {
     let (kind, master) = match session {
-        Some(master) => (Kind::Shared, copy(master)?),
+        Some(master) => (EndpointKind::Shared, copy(master)?),
         None => {
             let master = new_terminal(spec.rows, spec.columns)?;
             set_modes(&master, making(MAKING, rustix::termios::tcgetattr(&master))?, spec);
-            (Kind::Terminal, master)
+            (EndpointKind::Terminal, master)
         }
     };
-    let slave = other_side(&master)?;
+    let slave = open_slave(&master)?;
     let streams = vec![copy(&slave)?, copy(&slave)?, slave];
-    Ok((streams, vec![End { kind, fd: master, input: Some(STDIN), output: Some(STDOUT) }]))
+    Ok((streams, vec![StreamEnd { kind, fd: master, input: Some(STDIN), output: Some(STDOUT) }]))
 }
 
 /// A terminal's size as the kernel takes it.
@@ -276,13 +292,13 @@ pub fn window_size(rows: u32, columns: u32) -> Winsize {
 
 /// Gives the streams to the task's user, so that it can open them by name (/dev/stdout). /dev/null and directories keep their
 /// owner.
-fn give_to_user(streams: &[OwnedFd], spec: &TaskSpec) -> Result<(), Refused> {
+fn give_to_user(streams: &[OwnedFd], spec: &TaskSpec) -> Result<(), LaunchError> {
     let credentials = spec.credentials.clone().unwrap_or_default();
     if credentials.uid == rustix::process::geteuid().as_raw() {
         return Ok(());
     }
     if credentials.uid == u32::MAX || credentials.gid == u32::MAX {
-        return Err(Refused::new(libc::EINVAL, "become a user that does not exist"));
+        return Err(LaunchError::new(libc::EINVAL, "become a user that does not exist"));
     }
     let owner = Some(Uid::from_raw(credentials.uid));
     for fd in streams.iter().filter(|fd| !null::is_null(fd) && !null::is_directory(fd)) {
@@ -292,21 +308,21 @@ fn give_to_user(streams: &[OwnedFd], spec: &TaskSpec) -> Result<(), Refused> {
 }
 
 /// Describes a failed step for the user.
-pub fn describe(step: Step, spec: &TaskSpec) -> String {
+pub fn describe(step: LaunchStep, spec: &TaskSpec) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match step {
-        Step::Exec if !spec.needs.is_empty() => format!("exec {}", text(&spec.needs)),
-        Step::Exec => format!("exec {}", text(program(spec).map_or(b"", |program| program))),
-        Step::Chdir => format!("chdir {}", text(&spec.cwd)),
-        Step::User => {
+        LaunchStep::Exec if !spec.needs.is_empty() => format!("exec {}", text(&spec.needs)),
+        LaunchStep::Exec => format!("exec {}", text(program(spec).map_or(b"", |program| program))),
+        LaunchStep::Chdir => format!("chdir {}", text(&spec.cwd)),
+        LaunchStep::User => {
             format!("become user {}", spec.credentials.as_ref().map_or(0, |credentials| credentials.uid))
         }
-        Step::Groups => "set the user's groups".into(),
-        Step::LocalView => "mount the node's own /proc".into(),
-        Step::Group => "enter the command's control group".into(),
-        Step::Resources => "show the resources of the cluster".into(),
-        Step::Terminal => "set up the terminal".into(),
-        Step::Streams => "set up the standard streams".into(),
+        LaunchStep::Groups => "set the user's groups".into(),
+        LaunchStep::LocalView => "mount the node's own /proc".into(),
+        LaunchStep::Group => "enter the command's control group".into(),
+        LaunchStep::Resources => "show the resources of the cluster".into(),
+        LaunchStep::Terminal => "set up the terminal".into(),
+        LaunchStep::Streams => "set up the standard streams".into(),
     }
 }
 
@@ -330,8 +346,8 @@ mod tests {
     fn nonsense_is_refused_with_a_reason() {
         let spec = TaskSpec { credentials: Some(crate::wire::Credentials::default()), ..TaskSpec::default() };
         let refused = |spec: &TaskSpec| {
-            let seat = Seat::Leader { terminal: false };
-            Launch::prepare(spec, &[], Vec::new(), seat, None).unwrap_err().errno
+            let role = SessionRole::Leader { terminal: false };
+            Launch::prepare(spec, &[], Vec::new(), role, None).unwrap_err().errno
         };
         assert_eq!(refused(&spec), libc::ENOENT);
         let spec = TaskSpec { argv: vec!["a\0b".into()], ..spec };

@@ -10,7 +10,7 @@
 //!
 //! Invariant: only the clock ends a lease, so an `ssi-init` that was paused also finds it expired.
 
-use super::kill::{self, Crowd};
+use super::kill::{self, SignalTargets};
 use super::server::Server;
 use crate::wire::Signal;
 use base::Time;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 impl Server {
     fn leased_until(&self) -> Time {
-        self.told_lease.max(self.heart.upheld())
+        self.daemon_lease.max(self.heartbeats.lease_expiry())
     }
 
     /// The time until `enforce_lease` must next run, barring messages; `None`: never.
@@ -29,9 +29,9 @@ impl Server {
     }
 
     /// Freezes or thaws the view's processes. Before its first lease the node holds nothing, and is not frozen.
-    pub(super) fn mind_lease(&mut self) {
+    pub(super) fn enforce_lease(&mut self) {
         if self.leased_until() <= membership::now() {
-            self.heart.listen();
+            self.heartbeats.listen();
         }
         let until = self.leased_until();
         if membership::now() < until {
@@ -44,7 +44,7 @@ impl Server {
     }
 
     fn freeze(&mut self) {
-        let spared = self.crowd(-1).without;
+        let spared = self.signal_targets(-1).without;
         for pid in self.freezer.freeze(&self.procfs, &spared) {
             self.send(pid, libc::SIGSTOP);
         }
@@ -60,7 +60,7 @@ impl Server {
             ..Signal::default()
         };
         // It may have ended.
-        let _ = kill::deliver(&self.procfs, &order, &Crowd::default());
+        let _ = kill::deliver(&self.procfs, &order, &SignalTargets::default());
     }
 
     fn thaw(&mut self) {

@@ -6,13 +6,13 @@ use super::arrival::Arrival;
 use super::connection::Connection;
 use super::departure::Departure;
 use super::poller::{Ready, Registration};
-use super::server::{Server, Source};
+use super::server::{EventSource, Server};
 use crate::migrate::mover;
-use crate::migrate::protocol::{Order, Plan, Reply, Step};
-use crate::sys::kin;
+use crate::migrate::protocol::{MovePlan, Step, StepReply, StepRequest};
+use crate::sys::placeholder;
 use crate::wire::TaskId;
 use crate::wire::init::{FromInit, Report};
-use crate::wire::kin::News;
+use crate::wire::placeholder::PlaceholderEvent;
 use bytes::Bytes;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
@@ -38,7 +38,7 @@ pub(super) struct Moves {
     /// The latest moves whose copies were activated here.
     pub activated: VecDeque<u64>,
     /// Departures that were undone when a daemon went; the next one tells their targets.
-    abandoned: Vec<(u64, Plan)>,
+    abandoned: Vec<(u64, MovePlan)>,
 }
 
 impl Moves {
@@ -72,47 +72,49 @@ impl Moves {
 }
 
 /// What `ssi-init` does with an order after its own share.
-pub(super) enum Next {
+pub(super) enum NextAction {
     /// Start a mover for it.
-    Start(Box<Order>),
-    Forward(Box<Order>),
-    Answer(Box<Reply>),
+    Start(Box<StepRequest>),
+    Forward(Box<StepRequest>),
+    Reply(Box<StepReply>),
     /// The reply will be that of an earlier order.
     Wait,
 }
 
-impl Next {
-    pub fn refuse(reason: impl Into<String>) -> Next {
-        Next::answer(Reply::refusal(reason))
+impl NextAction {
+    pub fn refuse(reason: impl Into<String>) -> NextAction {
+        NextAction::answer(StepReply::refusal(reason))
     }
 
-    pub fn answer(reply: Reply) -> Next {
-        Next::Answer(Box::new(reply))
+    pub fn answer(reply: StepReply) -> NextAction {
+        NextAction::Reply(Box::new(reply))
     }
 }
 
 impl Server {
     pub(super) fn migration_step(&mut self, request: u64, order: Bytes) {
-        match Order::decode(order) {
+        match StepRequest::decode(order) {
             Ok(order) => self.take_step(request, order),
-            Err(error) => self.answer_step(request, Reply::refusal(format!("malformed order: {error}"))),
+            Err(error) => {
+                self.reply_to_step(request, StepReply::refusal(format!("malformed order: {error}")))
+            }
         }
     }
 
-    pub(super) fn take_step(&mut self, request: u64, order: Order) {
+    pub(super) fn take_step(&mut self, request: u64, order: StepRequest) {
         let (id, step) = (order.id, order.step());
         let next = match step {
             Step::Begin => self.begin_departure(order),
             _ if self.moves.departures.contains_key(&id) => self.departure_step(order),
             // The previous daemon has already finished it.
-            Step::Finish => Next::answer(Reply::default()),
+            Step::Finish => NextAction::answer(StepReply::default()),
             _ => self.arrival_step(request, order),
         };
         let sent = match next {
-            Next::Answer(reply) => return self.answer_step(request, *reply),
-            Next::Wait => return,
-            Next::Start(order) => self.start_mover(*order),
-            Next::Forward(order) => {
+            NextAction::Reply(reply) => return self.reply_to_step(request, *reply),
+            NextAction::Wait => return,
+            NextAction::Start(order) => self.start_mover(*order),
+            NextAction::Forward(order) => {
                 let mover = self.moves.movers.get_mut(&id);
                 mover
                     .map(|mover| mover.connection.send(&*order))
@@ -122,13 +124,13 @@ impl Server {
         match (sent, self.moves.movers.get_mut(&id)) {
             (Ok(()), Some(mover)) => mover.waiting.push_back((step, request)),
             (sent, _) => {
-                self.take_reply(id, step, request, Reply::refusal(sent.err().unwrap_or_default()));
+                self.take_reply(id, step, request, StepReply::refusal(sent.err().unwrap_or_default()));
                 self.mover_gone(id);
             }
         }
     }
 
-    fn start_mover(&mut self, first: Order) -> Result<(), String> {
+    fn start_mover(&mut self, first: StepRequest) -> Result<(), String> {
         if self.moves.movers.len() >= MOVERS_MAX {
             return Err(format!("{MOVERS_MAX} moves are under way already"));
         }
@@ -136,26 +138,26 @@ impl Server {
         let start = || {
             let (ours, theirs) = UnixStream::pair()?;
             let (connection, mut registration) = (Connection::new(ours)?, self.poller.register());
-            let pid = kin::start(None, &[theirs.as_fd()], || mover::serve(&theirs, first, mount))?;
+            let pid = placeholder::start(None, &[theirs.as_fd()], || mover::serve(&theirs, first, mount))?;
             self.poller.watch(&mut registration, &connection, Ready::READ)?;
             Ok::<_, std::io::Error>((pid, Mover { connection, registration, waiting: VecDeque::new() }))
         };
         let (pid, mover) = start().map_err(|error| format!("cannot start a mover: {error}"))?;
         self.hide(pid);
-        self.sources.insert(mover.registration.key(), Source::Mover(id));
+        self.sources.insert(mover.registration.key(), EventSource::Mover(id));
         self.moves.movers.insert(id, mover);
         Ok(())
     }
 
     /// Hides a process from /proc and from signals to groups, like a placeholder, until it ends.
     pub(super) fn hide(&mut self, pid: u32) {
-        self.relatives.borne.insert(pid);
-        self.tell_kin(News::Borne(pid));
+        self.placeholders.pids.insert(pid);
+        self.report_placeholder_event(PlaceholderEvent::Borne(pid));
     }
 
-    pub(super) fn hear_mover(&mut self, id: u64) {
+    pub(super) fn read_mover(&mut self, id: u64) {
         let Some(mover) = self.moves.movers.get_mut(&id) else { return };
-        let Ok(replies) = mover.connection.receive::<Reply>() else { return self.mover_gone(id) };
+        let Ok(replies) = mover.connection.receive::<StepReply>() else { return self.mover_gone(id) };
         let answered: Vec<_> =
             replies.into_iter().filter_map(|reply| Some((mover.waiting.pop_front()?, reply))).collect();
         for ((step, request), reply) in answered {
@@ -163,10 +165,10 @@ impl Server {
         }
     }
 
-    fn take_reply(&mut self, id: u64, step: Step, request: u64, mut reply: Reply) {
+    fn take_reply(&mut self, id: u64, step: Step, request: u64, mut reply: StepReply) {
         self.departure_reply(id, step, &mut reply);
         self.arrival_reply(id, step, &reply);
-        self.answer_step(request, reply);
+        self.reply_to_step(request, reply);
     }
 
     fn mover_gone(&mut self, id: u64) {
@@ -174,7 +176,7 @@ impl Server {
             self.sources.remove(&mover.registration.key());
             let _ = self.poller.watch(&mut mover.registration, &mover.connection, Ready::default());
             for (step, request) in mover.waiting {
-                self.take_reply(id, step, request, Reply::refusal("its mover has died"));
+                self.take_reply(id, step, request, StepReply::refusal("its mover has died"));
             }
         }
         if self.moves.departures.get(&id).is_some_and(|departure| !departure.is_committed()) {
@@ -183,15 +185,15 @@ impl Server {
         self.drop_arrival(id);
     }
 
-    fn answer_step(&mut self, request_id: u64, reply: Reply) {
+    fn reply_to_step(&mut self, request_id: u64, reply: StepReply) {
         if request_id != 0 {
-            self.tell_step(request_id, Reply { incarnation: self.config.incarnation.0, ..reply });
+            self.send_step_reply(request_id, StepReply { incarnation: self.config.incarnation.0, ..reply });
         }
     }
 
-    fn tell_step(&mut self, request_id: u64, reply: Reply) {
+    fn send_step_reply(&mut self, request_id: u64, reply: StepReply) {
         let report = Some(Report::Migration(reply.encode_to_vec().into()));
-        self.tell_control(FromInit { task: None, request_id, report });
+        self.send_to_control(FromInit { task: None, request_id, report });
     }
 
     pub(super) fn flush_movers(&mut self) {
@@ -207,22 +209,26 @@ impl Server {
     pub(super) fn abandon_moves(&mut self) {
         self.moves.movers.values_mut().flat_map(|mover| &mut mover.waiting).for_each(|waiting| waiting.1 = 0);
         let undecided = self.moves.departures.iter().filter(|(_, departure)| !departure.is_committed());
-        let undecided: Vec<(u64, Plan)> = undecided.map(|(id, departure)| (*id, departure.plan)).collect();
+        let undecided: Vec<(u64, MovePlan)> =
+            undecided.map(|(id, departure)| (*id, departure.plan)).collect();
         let ids: Vec<u64> =
             undecided.iter().map(|found| found.0).chain(self.moves.arrivals.keys().copied()).collect();
         self.moves.abandoned.extend(undecided);
-        ids.into_iter().for_each(|id| self.take_step(0, Order::new(id, Step::Abort)));
+        ids.into_iter().for_each(|id| self.take_step(0, StepRequest::new(id, Step::Abort)));
     }
 
     /// What a new daemon has to finish.
-    pub(super) fn tell_moves(&mut self) {
+    pub(super) fn report_moves(&mut self) {
         for (id, plan) in std::mem::take(&mut self.moves.abandoned) {
-            self.tell_step(0, Reply { id, plan: Some(plan), ..Reply::default() });
+            self.send_step_reply(0, StepReply { id, plan: Some(plan), ..StepReply::default() });
         }
         let committed = self.moves.departures.iter().filter(|(_, departure)| departure.is_committed());
         for (id, plan) in committed.map(|(id, departure)| (*id, departure.plan)).collect::<Vec<_>>() {
             self.announce_shadow(&plan);
-            self.tell_step(0, Reply { id, plan: Some(plan), committed: true, ..Reply::default() });
+            self.send_step_reply(
+                0,
+                StepReply { id, plan: Some(plan), committed: true, ..StepReply::default() },
+            );
         }
     }
 }

@@ -7,64 +7,64 @@
 //! If a task's shadow was killed, only the task is killed, and only if the shadow's owner may do so. One that has changed user
 //! (sudo) survives.
 
-use super::kill::{self, Crowd};
+use super::kill::{self, SignalTargets};
 use super::process::Stat;
 use super::server::Server;
 use super::task::Task;
 use crate::wire::init::Report;
-use crate::wire::kin::Parting;
-use crate::wire::{Failed, Signal, Started, TaskId};
+use crate::wire::placeholder::OrphanReason;
+use crate::wire::{Signal, StartedTask, TaskFailure, TaskId};
 
 impl Server {
     /// Handles a task that has lost its client; the daemon still expects its exit status.
-    pub(super) fn orphan(&mut self, id: TaskId, parting: Parting) {
+    pub(super) fn orphan(&mut self, id: TaskId, reason: OrphanReason) {
         let Some(task) = self.tasks.get_mut(&id) else {
             let what = "the task is not known any more".into();
-            return self.tell(
+            return self.report(
                 id,
-                Report::Failed(Failed { errno: libc::ESRCH as u32, what, node: self.config.node.0 }),
+                Report::Failed(TaskFailure { errno: libc::ESRCH as u32, what, node: self.config.node.0 }),
             );
         };
         task.orphan = true;
         let started = task.started.clone();
         // A task that has not executed its program yet was never reported as started.
-        let is_known = parting.killed && task.launching.is_none();
+        let is_known = reason.killed && task.launching.is_none();
         let is_rank = task.endpoints.iter().any(|endpoint| endpoint.is_channel());
         // A task that leads a session without a terminal has called setsid itself.
         let has_left = |stat: Stat| stat.session == started.pid && !stat.terminal;
         let is_detached = task.detached
             || self.procfs.ignores(started.pid, libc::SIGHUP)
             || self.procfs.stat(started.pid).is_some_and(has_left);
-        let lives_on = !is_rank && !parting.killed && is_detached;
+        let lives_on = !is_rank && !reason.killed && is_detached;
         if !lives_on && !is_known {
             tracing::info!("process {} lost its home node: killing it", started.pid);
             return self.kill_with_group(&started);
         }
         for endpoint in &mut task.endpoints {
-            endpoint.let_go();
+            endpoint.detach();
             let _ = endpoint.watch(&self.poller);
         }
         if lives_on {
             tracing::info!("process {} lost its home node: it keeps running", started.pid);
             // Its parent was on the lost node too.
             if let Some(stat) = self.procfs.stat(started.pid) {
-                self.let_go_of(stat.parent);
+                self.release_placeholder(stat.parent);
             }
         } else {
             self.kill_for_owner(id, &started);
         }
     }
 
-    fn kill_for_owner(&mut self, id: TaskId, started: &Started) {
+    fn kill_for_owner(&mut self, id: TaskId, started: &StartedTask) {
         let (target, start_time, uid) = (started.pid as i32, started.start_time, id.uid);
         let number = libc::SIGKILL as u32;
         let (sender_uid, sender_euid, privileged) = (uid, uid, uid == 0);
         let signal =
             Signal { target, start_time, number, sender_uid, sender_euid, privileged, ..Signal::default() };
-        if kill::deliver(&self.procfs, &signal, &Crowd::default()) == Err(libc::EPERM)
+        if kill::deliver(&self.procfs, &signal, &SignalTargets::default()) == Err(libc::EPERM)
             && let Some(state) = self.tasks.get(&id).map(Task::state)
         {
-            self.tell(id, state);
+            self.report(id, state);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Identifies a registered descriptor. Never reused, so a late event matches nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key(u64);
+pub struct PollKey(u64);
 
 /// What a descriptor is watched for, or is ready for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,13 +34,13 @@ impl Ready {
 /// A descriptor's current epoll interest. It is deregistered when there is none, because epoll always reports hang-ups.
 #[derive(Debug)]
 pub struct Registration {
-    key: Key,
+    key: PollKey,
     interest: Option<Ready>,
 }
 
 impl Registration {
     /// The key that its events carry.
-    pub fn key(&self) -> Key {
+    pub fn key(&self) -> PollKey {
         self.key
     }
 }
@@ -63,7 +63,7 @@ impl Poller {
     /// A registration that is not watched for anything yet.
     pub fn register(&mut self) -> Registration {
         self.last_key += 1;
-        Registration { key: Key(self.last_key), interest: None }
+        Registration { key: PollKey(self.last_key), interest: None }
     }
 
     /// Watches `fd` for `wanted` from now on. Nothing wanted: it is not watched at all, not even for hang-ups.
@@ -88,7 +88,7 @@ impl Poller {
     ///
     /// # Errors
     /// epoll_wait(2) failed for another reason than a signal.
-    pub fn wait(&self, limit: Duration) -> io::Result<Vec<(Key, Ready)>> {
+    pub fn wait(&self, limit: Duration) -> io::Result<Vec<(PollKey, Ready)>> {
         let limit = Timespec { tv_sec: limit.as_secs() as i64, tv_nsec: limit.subsec_nanos().into() };
         let mut events = Vec::with_capacity(64);
         match epoll::wait(&self.epoll, rustix::buffer::spare_capacity(&mut events), Some(&limit)) {
@@ -100,6 +100,6 @@ impl Poller {
             read: flags.intersects(EventFlags::IN | broken),
             write: flags.intersects(EventFlags::OUT | broken),
         };
-        Ok(events.iter().map(|e| (Key(e.data.u64()), ready(e.flags))).collect())
+        Ok(events.iter().map(|e| (PollKey(e.data.u64()), ready(e.flags))).collect())
     }
 }

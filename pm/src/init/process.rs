@@ -2,7 +2,7 @@
 //! process's memory, so no read can block.
 
 use crate::kernel_file::{mask_in, read_all};
-use crate::procfs::stat::{FOREGROUND, Fields, GROUP, PARENT, SESSION, START_TIME, STATE, TERMINAL};
+use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, STATE, StatFields, TERMINAL};
 use rustix::fs::{Mode, OFlags};
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
@@ -78,7 +78,7 @@ impl Procfs {
     }
 
     /// True if the process neither catches, ignores nor blocks the signal.
-    pub fn obeys(&self, pid: u32, signal: i32) -> bool {
+    pub fn has_default_action(&self, pid: u32, signal: i32) -> bool {
         self.read(pid, "status").is_ok_and(|text| takes_default(&text, signal))
     }
 
@@ -153,7 +153,7 @@ impl Procfs {
 
 /// The name, in parentheses, may contain anything; the fields follow the last `)`.
 fn parse_stat(text: &[u8]) -> Option<Stat> {
-    let fields = Fields::parse(text)?;
+    let fields = StatFields::parse(text)?;
     let id = |field| u32::try_from(fields.number(field)?).ok();
     // Its foreground group is -1 where there is no terminal.
     let terminal = fields.number(TERMINAL)? != 0;

@@ -1,16 +1,16 @@
 //! Handlers for the daemons' requests.
 
-use super::connection::Broken;
-use super::endpoint::Endpoint;
-use super::kill::{self, Crowd};
+use super::connection::ConnectionError;
+use super::endpoint::StreamEndpoint;
+use super::kill::{self, SignalTargets};
 use super::launch::window_size;
-use super::poller::Key;
-use super::server::{Server, Speaker};
-use crate::wire::call::Called;
+use super::poller::PollKey;
+use super::server::{DaemonRole, Server};
+use crate::wire::call::CallResult;
 use crate::wire::init::{
-    FromInit, Hello, JOURNAL_VERSION, Report, Request, Shadow, ToInit, VERSION, Welcome,
+    FromInit, Hello, JOURNAL_VERSION, Report, Request, ShadowUpdate, ToInit, VERSION, Welcome,
 };
-use crate::wire::{Mark, Piece, REFUSED, SIGNALS, Signal, Started, TaskId, WindowSize};
+use crate::wire::{Chunk, REFUSED, SIGNALS, Signal, StartedTask, StreamOffset, TaskId, WindowSize};
 use rustix::mount::UnmountFlags;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -20,28 +20,30 @@ const FUSE_STATE_BYTES_MAX: usize = 64 << 10;
 
 impl Server {
     /// Handles one message from the daemon with this key.
-    pub(super) fn request(&mut self, key: Key, message: ToInit) {
-        let Some(speaker) = self.daemons.get(&key).map(|daemon| daemon.speaker) else { return };
-        match (message.request, speaker) {
-            (Some(Request::Hello(hello)), Speaker::Stranger) => self.welcome(key, &hello),
-            (Some(Request::FuseState(state)), Speaker::Control | Speaker::Data) => {
+    pub(super) fn request(&mut self, key: PollKey, message: ToInit) {
+        let Some(role) = self.daemons.get(&key).map(|daemon| daemon.role) else { return };
+        match (message.request, role) {
+            (Some(Request::Hello(hello)), DaemonRole::Stranger) => self.welcome(key, &hello),
+            (Some(Request::FuseState(state)), DaemonRole::Control | DaemonRole::Data) => {
                 if state.len() <= FUSE_STATE_BYTES_MAX {
-                    self.heirlooms.fuse_states[usize::from(speaker == Speaker::Data)] = state;
+                    self.retained.fuse_states[usize::from(role == DaemonRole::Data)] = state;
                 }
             }
-            (Some(request), Speaker::Control) => self.control(key, message.task, message.request_id, request),
-            (None, Speaker::Control | Speaker::Data) => {
+            (Some(request), DaemonRole::Control) => {
+                self.control(key, message.task, message.request_id, request)
+            }
+            (None, DaemonRole::Control | DaemonRole::Data) => {
                 self.refuse_unknown(key, message.task, message.request_id)
             }
             _ => {
                 let error = io::Error::new(io::ErrorKind::InvalidData, "unexpected message");
-                self.hang_up(key, &Broken::Io(error));
+                self.hang_up(key, &ConnectionError::Io(error));
             }
         }
     }
 
     /// Rejects a request of a newer protocol version.
-    fn refuse_unknown(&mut self, key: Key, task: Option<TaskId>, request_id: u64) {
+    fn refuse_unknown(&mut self, key: PollKey, task: Option<TaskId>, request_id: u64) {
         tracing::warn!("unsupported request from a newer daemon");
         let report = Some(Report::Errno(libc::ENOSYS as u32));
         if let Some(daemon) = self.daemons.get_mut(&key).filter(|_| request_id != 0) {
@@ -49,26 +51,26 @@ impl Server {
         }
     }
 
-    fn control(&mut self, key: Key, task: Option<TaskId>, request_id: u64, request: Request) {
+    fn control(&mut self, key: PollKey, task: Option<TaskId>, request_id: u64, request: Request) {
         match (request, task) {
             (Request::Call(call), _) => self.call(key, request_id, call),
-            (Request::Kin(order), _) => self.kin(key, request_id, order),
+            (Request::Kin(order), _) => self.placeholder_request(key, request_id, order),
             (Request::Migration(order), _) => self.migration_step(request_id, order),
             (Request::Spawn(spec), Some(id)) => self.spawn(id, *spec),
             (Request::Signal(signal), task) => self.signal(key, task, request_id, signal),
-            (Request::Input(piece), Some(id)) => self.input(id, &piece),
+            (Request::Input(chunk), Some(id)) => self.input(id, &chunk),
             (Request::Acknowledge(mark), Some(id)) => self.acknowledge(id, &mark),
             (Request::Rewind(mark), Some(id)) => self.rewind(id, &mark),
             (Request::Resize(size), Some(id)) => self.resize(id, &size),
             (Request::Forget(()), Some(id)) => self.forget(id),
-            (Request::Orphan(parting), Some(id)) => self.orphan(id, parting),
+            (Request::Orphan(reason), Some(id)) => self.orphan(id, reason),
             (Request::Shadow(shadow), Some(id)) => self.shadow(id, &shadow),
-            (Request::Heartbeat(order), _) => self.heart.beat_for(&order),
-            (Request::Lease(until), _) => self.told_lease = base::Time(until),
-            (Request::Key(key), _) => self.heart.sign_with(&key),
+            (Request::Heartbeat(order), _) => self.heartbeats.configure(&order),
+            (Request::Lease(until), _) => self.daemon_lease = base::Time(until),
+            (Request::Key(key), _) => self.heartbeats.sign_with(&key),
             (Request::Pids(pids), _) => {
                 self.cursor.use_range(pids.first..pids.end);
-                self.tell_pids();
+                self.report_pid_range();
             }
             (Request::Shutdown(()), _) => self.ending = true,
             (other, _) => tracing::warn!("a request that names no task, or comes twice: {other:?}"),
@@ -76,21 +78,21 @@ impl Server {
     }
 
     /// Handles `Hello`: sends the descriptors, and to a control daemon the whole state.
-    fn welcome(&mut self, key: Key, hello: &Hello) {
-        let speaker = if hello.data { Speaker::Data } else { Speaker::Control };
-        let older = self.daemons.iter().find(|(_, daemon)| daemon.speaker == speaker).map(|(key, _)| *key);
+    fn welcome(&mut self, key: PollKey, hello: &Hello) {
+        let role = if hello.data { DaemonRole::Data } else { DaemonRole::Control };
+        let older = self.daemons.iter().find(|(_, daemon)| daemon.role == role).map(|(key, _)| *key);
         if let Some(older) = older {
-            self.hang_up(older, &Broken::Closed);
+            self.hang_up(older, &ConnectionError::Closed);
         }
         let descriptors = match self.descriptors(hello) {
             Ok(descriptors) => descriptors,
-            Err(error) => return self.hang_up(key, &Broken::Io(error)),
+            Err(error) => return self.hang_up(key, &ConnectionError::Io(error)),
         };
         let welcome = Welcome {
             version: VERSION,
             descriptors: descriptors.len() as u32,
             incarnation: self.config.incarnation.0,
-            fuse_state: self.heirlooms.fuse_states[usize::from(hello.data)].clone(),
+            fuse_state: self.retained.fuse_states[usize::from(hello.data)].clone(),
         };
         if hello.version != VERSION {
             tracing::info!(
@@ -99,17 +101,17 @@ impl Server {
             );
         }
         let Some(daemon) = self.daemons.get_mut(&key) else { return };
-        daemon.speaker = speaker;
+        daemon.role = role;
         let report = Some(Report::Welcome(welcome));
         daemon.connection.welcome(&FromInit { task: None, request_id: 0, report }, descriptors);
-        if speaker == Speaker::Control {
+        if role == DaemonRole::Control {
             self.tracer.forget_daemon();
-            self.tell_everything();
+            self.report_all_state();
         }
     }
 
     fn descriptors(&self, hello: &Hello) -> io::Result<Vec<OwnedFd>> {
-        let kept = &self.heirlooms;
+        let kept = &self.retained;
         // Fills the FUSE slot when /proc is node-local, so that the other descriptors keep their positions.
         let null = std::fs::File::open("/dev/null")?.into();
         let mut given = match (hello.data, &kept.fs_fuse) {
@@ -128,8 +130,8 @@ impl Server {
         given.into_iter().map(OwnedFd::try_clone).collect()
     }
 
-    fn tell_everything(&mut self) {
-        self.tell_relatives();
+    fn report_all_state(&mut self) {
+        self.report_placeholders();
         let running = self.tasks.iter_mut().filter(|(_, task)| task.launching.is_none());
         // Shadows first, so that they can mirror the changes of their local tasks.
         let mut states = self.tracer.states();
@@ -138,25 +140,25 @@ impl Server {
                 .iter_mut()
                 .filter_map(|end| end.output.as_mut())
                 .for_each(|output| output.rewind(0));
-            self.talkative.insert(*id);
+            self.pending_output.insert(*id);
             states.push((*id, task.state()));
         }
         for (id, state) in states {
-            self.tell(id, state);
+            self.report(id, state);
         }
-        self.tell_moves();
-        self.tell_pids();
-        self.tell_watches();
+        self.report_moves();
+        self.report_pid_range();
+        self.report_proxies();
     }
 
-    fn signal(&mut self, key: Key, task: Option<TaskId>, request_id: u64, mut signal: Signal) {
+    fn signal(&mut self, key: PollKey, task: Option<TaskId>, request_id: u64, mut signal: Signal) {
         let own = task.and_then(|id| self.tasks.get(&id));
         if signal.target == 0
             && let Some(own) = own
         {
             (signal.target, signal.start_time) = (own.started.pid as i32, own.started.start_time);
         }
-        let known = signal.call.and_then(|call| self.answered.known(&call)).map(|called| called.errno);
+        let known = signal.call.and_then(|call| self.reply_cache.known(&call)).map(|called| called.errno);
         let errno = match known {
             Some(errno) => errno,
             // The sender retries, and finds the process on its new node.
@@ -164,37 +166,37 @@ impl Server {
             None => {
                 let delivered = match task {
                     Some(id) => self.signal_task(id, &signal),
-                    None => self.deliver(&signal, &self.crowd(signal.target)),
+                    None => self.deliver(&signal, &self.signal_targets(signal.target)),
                 };
                 let errno = delivered.err().unwrap_or(0).unsigned_abs();
                 // EAGAIN is not cached: nothing was delivered, so it may be retried.
                 let done = signal.call.iter().filter(|_| errno != libc::EAGAIN.unsigned_abs());
-                done.for_each(|call| self.answered.remember(call, &Called::failed(errno)));
+                done.for_each(|call| self.reply_cache.remember(call, &CallResult::failed(errno)));
                 errno
             }
         };
-        let answer = FromInit { task, request_id, report: Some(Report::Errno(errno)) };
+        let reply = FromInit { task, request_id, report: Some(Report::Errno(errno)) };
         if let Some(daemon) = self.daemons.get_mut(&key) {
-            daemon.connection.send(&answer);
+            daemon.connection.send(&reply);
         }
     }
 
-    fn input(&mut self, id: TaskId, piece: &Piece) {
-        if piece.stream == SIGNALS {
-            return self.take_signals(id, piece);
+    fn input(&mut self, id: TaskId, chunk: &Chunk) {
+        if chunk.stream == SIGNALS {
+            return self.take_signals(id, chunk);
         }
-        let key = self.key_in(id, piece);
+        let key = self.key_in(id, chunk);
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        task.endpoints.iter_mut().for_each(Endpoint::expect_answer);
-        let Some(endpoint) = task.input_of(piece.stream) else { return };
+        task.endpoints.iter_mut().for_each(StreamEndpoint::note_input);
+        let Some(endpoint) = task.input_of(chunk.stream) else { return };
         let Some(input) = &mut endpoint.input else { return };
-        input.push(piece);
+        input.push(chunk);
         endpoint.write(&self.procfs);
         let hung_up = endpoint.take_hang_up();
         let _ = endpoint.watch(&self.poller);
-        let news = endpoint.take_news();
-        if let Some(mark) = news {
-            self.tell(id, Report::Accepted(mark));
+        let event = endpoint.take_ack();
+        if let Some(mark) = event {
+            self.report(id, Report::Accepted(mark));
         }
         if hung_up {
             self.hang_up_on(id);
@@ -205,10 +207,10 @@ impl Server {
         self.count_carried(id);
     }
 
-    fn acknowledge(&mut self, id: TaskId, mark: &Mark) {
+    fn acknowledge(&mut self, id: TaskId, mark: &StreamOffset) {
         if mark.stream == SIGNALS {
             let reports = self.tracer.acknowledge(id, mark.offset);
-            return reports.into_iter().for_each(|report| self.tell(id, report));
+            return reports.into_iter().for_each(|report| self.report(id, report));
         }
         let Some(endpoint) = self.tasks.get_mut(&id).and_then(|task| task.output_of(mark)) else { return };
         if let Some(output) = &mut endpoint.output {
@@ -216,20 +218,20 @@ impl Server {
         }
         if mark.offset == REFUSED {
             endpoint.refuse_output();
-            self.talkative.insert(id);
+            self.pending_output.insert(id);
         }
         if endpoint.is_last() {
             endpoint.end_output();
-            self.talkative.insert(id);
+            self.pending_output.insert(id);
         }
         let _ = endpoint.watch(&self.poller);
     }
 
-    fn rewind(&mut self, id: TaskId, mark: &Mark) {
+    fn rewind(&mut self, id: TaskId, mark: &StreamOffset) {
         let Some(endpoint) = self.tasks.get_mut(&id).and_then(|task| task.output_of(mark)) else { return };
         if let Some(output) = &mut endpoint.output {
             output.rewind(mark.offset);
-            self.talkative.insert(id);
+            self.pending_output.insert(id);
         }
     }
 
@@ -252,7 +254,7 @@ impl Server {
     /// Drops a task, killing it and its process group if it still runs.
     fn forget(&mut self, id: TaskId) {
         for report in self.tracer.release(id) {
-            self.tell(id, report);
+            self.report(id, report);
         }
         let Some(task) = self.drop_task(id) else { return };
         if task.has_ended() {
@@ -265,32 +267,36 @@ impl Server {
     pub(super) fn kill_session(&self, session: u32) {
         for pid in self.procfs.pids() {
             if let Some(stat) = self.procfs.stat(pid).filter(|stat| stat.session == session) {
-                self.kill_with_group(&Started { pid, start_time: stat.start_time, ..Started::default() });
+                self.kill_with_group(&StartedTask {
+                    pid,
+                    start_time: stat.start_time,
+                    ..StartedTask::default()
+                });
             }
         }
     }
 
-    pub(super) fn kill_with_group(&self, started: &Started) {
+    pub(super) fn kill_with_group(&self, started: &StartedTask) {
         let pid = started.pid as i32;
         let number = libc::SIGKILL as u32;
         let order = Signal { number, privileged: true, sender: 1, ..Signal::default() };
         if started.agent.is_some() {
             for number in [libc::SIGHUP as u32, libc::SIGCONT as u32] {
                 let signal = Signal { target: pid, start_time: started.start_time, number, ..order.clone() };
-                let _ = kill::deliver(&self.procfs, &signal, &Crowd::default());
+                let _ = kill::deliver(&self.procfs, &signal, &SignalTargets::default());
             }
             return;
         }
         // Kill the group first, while the leader still holds its id.
-        let group = Crowd::group(started.pid);
+        let group = SignalTargets::group(started.pid);
         let _ = kill::deliver(&self.procfs, &Signal { target: -pid, ..order.clone() }, &group);
         let start_time = started.start_time;
         let _ = kill::deliver(&self.procfs, &Signal { target: pid, start_time, ..order }, &group);
     }
 
-    fn shadow(&mut self, id: TaskId, shadow: &Shadow) {
+    fn shadow(&mut self, id: TaskId, shadow: &ShadowUpdate) {
         let reports = match &shadow.change {
-            Some(change) if self.must_go_on(shadow.pid, change) => self.tracer.let_go_on(id),
+            Some(change) if self.must_continue(shadow.pid, change) => self.tracer.continue_in_foreground(id),
             Some(change) => self.tracer.mirror(id, change),
             None if shadow.release || shadow.pid == 0 => self.tracer.release(id),
             // The pid may have been reused by another user, or the process may have changed user.
@@ -302,7 +308,7 @@ impl Server {
                 self.tracer.seize(id, shadow, parent)
             }
         };
-        reports.into_iter().for_each(|report| self.tell(id, report));
+        reports.into_iter().for_each(|report| self.report(id, report));
     }
 
     /// Force-unmounts the FUSE filesystems to wake blocked processes. The kernel kills them all when pid 1 exits.

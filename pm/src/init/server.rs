@@ -1,27 +1,27 @@
 //! The event loop of `ssi-init`: handle ready descriptors, flush messages to the daemons, and wait again.
 
-use super::answered::Answered;
-use super::cgroup::Groups;
-use super::connection::{Broken, Connection};
-use super::cursor::Cursor;
-use super::deputy::Deputies;
-use super::flow::Deferred;
+use super::cgroup::TaskCgroups;
+use super::connection::{Connection, ConnectionError};
+use super::credential_helper::CredentialHelpers;
+use super::flow::DeferredTasks;
 use super::freezer::Freezer;
-use super::heartbeat::Heart;
+use super::heartbeat::HeartbeatSender;
 use super::moves::Moves;
-use super::numbers::Numbers;
-use super::poller::{Key, Poller, Ready, Registration};
+use super::pid_cursor::PidCursor;
+use super::pidfd_proxies::PidfdProxies;
+use super::placeholders::Placeholders;
+use super::poller::{PollKey, Poller, Ready, Registration};
 use super::process::Procfs;
-use super::relatives::Relatives;
+use super::reply_cache::ReplyCache;
+use super::reserved_pids::ReservedPids;
 use super::task::Task;
 use super::terminal::Terminal;
 use super::tracer::Tracer;
-use super::watch::Watches;
 use super::wide::WideTasks;
 use super::{Error, InitConfig};
-use crate::cgroup::Tree;
+use crate::cgroup::CgroupTree;
 use crate::sys::signal;
-use crate::wire::init::{FromInit, Pids, Report};
+use crate::wire::init::{FromInit, PidInterval, Report};
 use crate::wire::{Limit, TaskId};
 use base::Time;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,17 +31,17 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 /// The interval of periodic maintenance, such as rewinding the pid cursor.
-const TIDY_INTERVAL: Duration = Duration::from_millis(50);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(50);
 /// Our timers stand still during a suspend, while the lease runs on.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// How often to check whether an exited task's descendants still use its terminal; leaving a session raises no event.
-const HEAR_OUT_INTERVAL: Duration = Duration::from_secs(1);
+const LINGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Most connections that have not sent `Hello`.
-const STRANGERS_MAX: usize = 16;
+const UNIDENTIFIED_MAX: usize = 16;
 
 /// Which daemon a connection belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Speaker {
+pub(super) enum DaemonRole {
     /// No `Hello` yet.
     Stranger,
     /// `ssid`.
@@ -52,27 +52,27 @@ pub(super) enum Speaker {
 
 /// What an event is about.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Source {
+pub(super) enum EventSource {
     Listener,
     Signals,
     Daemon,
-    Deputy,
+    Helper,
     Endpoint(TaskId),
-    Relative,
+    Placeholder,
     Mover(u64),
     ErrorPipe(TaskId),
 }
 
 #[derive(Debug)]
 pub(super) struct Daemon {
-    pub(super) speaker: Speaker,
+    pub(super) role: DaemonRole,
     pub(super) connection: Connection,
     pub(super) registration: Registration,
 }
 
 /// The descriptors and state that outlive daemons and are passed to each new one.
 #[derive(Debug)]
-pub(super) struct Heirlooms {
+pub(super) struct RetainedFds {
     pub(super) listener: OwnedFd,
     pub(super) ledger: OwnedFd,
     pub(super) proc_fuse: Option<OwnedFd>,
@@ -88,37 +88,37 @@ pub(super) struct Heirlooms {
 pub(super) struct Server {
     pub(super) config: InitConfig,
     pub(super) poller: Poller,
-    pub(super) sources: BTreeMap<Key, Source>,
+    pub(super) sources: BTreeMap<PollKey, EventSource>,
     pub(super) procfs: Rc<Procfs>,
-    pub(super) cursor: Cursor,
-    pub(super) heart: Heart,
+    pub(super) cursor: PidCursor,
+    pub(super) heartbeats: HeartbeatSender,
     /// The lease expiry that `ssid` last sent.
-    pub(super) told_lease: Time,
+    pub(super) daemon_lease: Time,
     pub(super) freezer: Freezer,
     pub(super) tracer: Tracer,
-    pub(super) heirlooms: Heirlooms,
-    pub(super) daemons: BTreeMap<Key, Daemon>,
-    pub(super) deputies: Deputies,
-    pub(super) answered: Answered,
-    pub(super) watches: Watches,
-    pub(super) relatives: Relatives,
-    pub(super) numbers: Numbers,
+    pub(super) retained: RetainedFds,
+    pub(super) daemons: BTreeMap<PollKey, Daemon>,
+    pub(super) helpers: CredentialHelpers,
+    pub(super) reply_cache: ReplyCache,
+    pub(super) proxies: PidfdProxies,
+    pub(super) placeholders: Placeholders,
+    pub(super) reserved_pids: ReservedPids,
     pub(super) moves: Moves,
     /// By session.
     pub(super) terminals: BTreeMap<u32, Terminal>,
     pub(super) tasks: BTreeMap<TaskId, Task>,
-    pub(super) groups: Groups,
+    pub(super) groups: TaskCgroups,
     pub(super) pids: BTreeMap<u32, TaskId>,
     /// Tasks that may have output not yet sent to the control daemon.
-    pub(super) talkative: BTreeSet<TaskId>,
+    pub(super) pending_output: BTreeSet<TaskId>,
     /// Tasks that have ended, and on whose terminal others still write.
     pub(super) lingering: BTreeSet<TaskId>,
     /// The next check of those tasks.
-    pub(super) hear_out_due: Instant,
+    pub(super) linger_check_due: Instant,
     /// Tasks whose only pending output is end of file.
-    pub(super) closing: Deferred,
+    pub(super) closing: DeferredTasks,
     /// Tasks whose output is left to gather in its pipe.
-    pub(super) gathering: Deferred,
+    pub(super) gathering: DeferredTasks,
     pub(super) wide: WideTasks,
     /// Tasks that could not take all signals of their shadows.
     pub(super) undelivered: BTreeSet<TaskId>,
@@ -131,7 +131,7 @@ pub(super) struct Server {
     signals: OwnedFd,
     /// Held: while they are registered, their events come.
     _registrations: [Registration; 2],
-    tidy_due: Instant,
+    maintenance_due: Instant,
 }
 
 impl Server {
@@ -139,48 +139,48 @@ impl Server {
     pub(super) fn new(
         config: InitConfig,
         procfs: Rc<Procfs>,
-        heirlooms: Heirlooms,
+        retained: RetainedFds,
         socket: UnixListener,
         signals: OwnedFd,
         limits: Vec<Limit>,
-        tree: Tree,
+        tree: CgroupTree,
     ) -> Result<Server, Error> {
         let failed = |source| Error::Start { what: "watch the sockets".into(), source };
-        let cursor = Cursor::new(&procfs, config.regions.home(config.node))?;
+        let cursor = PidCursor::new(&procfs, config.regions.home(config.node))?;
         let mut poller = Poller::new().map_err(failed)?;
         let mut sources = BTreeMap::new();
         let (mut listening, mut signalled) = (poller.register(), poller.register());
         poller.watch(&mut listening, &socket, Ready::READ).map_err(failed)?;
         poller.watch(&mut signalled, &signals, Ready::READ).map_err(failed)?;
-        sources.insert(listening.key(), Source::Listener);
-        sources.insert(signalled.key(), Source::Signals);
+        sources.insert(listening.key(), EventSource::Listener);
+        sources.insert(signalled.key(), EventSource::Signals);
         Ok(Server {
-            heart: Heart::new(&config),
-            told_lease: Time(0),
+            heartbeats: HeartbeatSender::new(&config),
+            daemon_lease: Time(0),
             freezer: Freezer::new(&tree),
-            groups: Groups::new(tree),
+            groups: TaskCgroups::new(tree),
             config,
             poller,
             sources,
             tracer: Tracer::new(procfs.clone()),
             procfs,
             cursor,
-            heirlooms,
+            retained,
             daemons: BTreeMap::new(),
-            deputies: Deputies::new(),
-            answered: Answered::default(),
-            watches: Watches::default(),
-            relatives: Relatives::default(),
-            numbers: Numbers::default(),
+            helpers: CredentialHelpers::new(),
+            reply_cache: ReplyCache::default(),
+            proxies: PidfdProxies::default(),
+            placeholders: Placeholders::default(),
+            reserved_pids: ReservedPids::default(),
             moves: Moves::default(),
             terminals: BTreeMap::new(),
             tasks: BTreeMap::new(),
             pids: BTreeMap::new(),
-            talkative: BTreeSet::new(),
+            pending_output: BTreeSet::new(),
             lingering: BTreeSet::new(),
-            hear_out_due: Instant::now(),
-            closing: Deferred::default(),
-            gathering: Deferred::default(),
+            linger_check_due: Instant::now(),
+            closing: DeferredTasks::default(),
+            gathering: DeferredTasks::default(),
             wide: WideTasks::default(),
             undelivered: BTreeSet::new(),
             limits,
@@ -189,7 +189,7 @@ impl Server {
             socket,
             signals,
             _registrations: [listening, signalled],
-            tidy_due: Instant::now(),
+            maintenance_due: Instant::now(),
         })
     }
 
@@ -202,15 +202,15 @@ impl Server {
     /// Serves until it is told to end.
     pub(super) fn serve(&mut self) -> Result<(), Error> {
         while !self.ending {
-            self.tell_output();
+            self.send_output();
             self.flush_movers();
             self.flush_daemons();
             let now = Instant::now();
-            let due = self.tidy_due + self.tidy_slack();
-            let due = self.heart.due().map_or(due, |beat| beat.min(due));
+            let due = self.maintenance_due + self.maintenance_slack();
+            let due = self.heartbeats.due().map_or(due, |beat| beat.min(due));
             let due = self.leased_for().map_or(due, |left| due.min(now + left.min(LEASE_CHECK_INTERVAL)));
             let due = self.closing.due_by(self.gathering.due_by(due));
-            let due = if self.unreaped || self.can_tell_output() { now } else { due };
+            let due = if self.unreaped || self.can_send_output() { now } else { due };
             let events = self
                 .poller
                 .wait(due.saturating_duration_since(now))
@@ -218,53 +218,57 @@ impl Server {
             for (key, ready) in events {
                 self.dispatch(key, ready);
                 // Heartbeats must not wait for a long batch of events.
-                self.heart.beat(Instant::now());
+                self.heartbeats.beat(Instant::now());
             }
             if self.unreaped {
                 self.reap();
             }
             let now = Instant::now();
-            self.heart.beat(now);
-            self.mind_lease();
+            self.heartbeats.beat(now);
+            self.enforce_lease();
             self.resume_streams(now);
-            if now >= self.tidy_due {
-                self.tidy_pids();
-                self.end_overdue_deputies(now);
+            if now >= self.maintenance_due {
+                self.maintain_pid_cursor();
+                self.kill_overdue_helpers(now);
                 self.retry_signals();
-                self.tidy_arrivals(now);
-                self.groups.tidy(self.tasks.keys().copied().chain(self.moves.arriving_tasks()));
+                self.check_arrivals(now);
+                self.groups.remove_unused(self.tasks.keys().copied().chain(self.moves.arriving_tasks()));
                 self.dismiss_idle(now);
-                self.keep_free_numbers();
-                if now >= self.hear_out_due {
-                    self.hear_out();
-                    self.hear_out_due = now + HEAR_OUT_INTERVAL;
+                self.reserve_free_pids();
+                if now >= self.linger_check_due {
+                    self.check_lingering();
+                    self.linger_check_due = now + LINGER_CHECK_INTERVAL;
                 }
-                self.tidy_due = now + TIDY_INTERVAL;
+                self.maintenance_due = now + MAINTENANCE_INTERVAL;
             }
         }
         Ok(())
     }
 
     /// How long maintenance may be postponed if nothing else wakes the loop.
-    fn tidy_slack(&self) -> Duration {
+    fn maintenance_slack(&self) -> Duration {
         let is_waiting = !self.undelivered.is_empty()
-            || !self.deputies.is_empty()
+            || !self.helpers.is_empty()
             || !self.moves.arrivals.is_empty()
-            || self.numbers.are_wanted();
-        if is_waiting { Duration::ZERO } else { TIDY_INTERVAL * self.cursor.margins_left().saturating_sub(1) }
+            || self.reserved_pids.are_wanted();
+        if is_waiting {
+            Duration::ZERO
+        } else {
+            MAINTENANCE_INTERVAL * self.cursor.margins_left().saturating_sub(1)
+        }
     }
 
-    fn dispatch(&mut self, key: Key, ready: Ready) {
+    fn dispatch(&mut self, key: PollKey, ready: Ready) {
         match self.sources.get(&key).copied() {
-            Some(Source::Listener) => self.accept(),
-            Some(Source::Signals) => self.signalled(),
-            Some(Source::Daemon) if ready.read => self.hear(key),
-            Some(Source::Daemon) => {}
-            Some(Source::Deputy) => self.hear_deputy(key),
-            Some(Source::Endpoint(task)) => self.endpoint_ready(task, key, ready),
-            Some(Source::Relative) => self.hear_relative(key),
-            Some(Source::Mover(id)) => self.hear_mover(id),
-            Some(Source::ErrorPipe(task)) => self.judge(task),
+            Some(EventSource::Listener) => self.accept(),
+            Some(EventSource::Signals) => self.signalled(),
+            Some(EventSource::Daemon) if ready.read => self.read_daemon(key),
+            Some(EventSource::Daemon) => {}
+            Some(EventSource::Helper) => self.read_helper_report(key),
+            Some(EventSource::Endpoint(task)) => self.endpoint_ready(task, key, ready),
+            Some(EventSource::Placeholder) => self.read_placeholder(key),
+            Some(EventSource::Mover(id)) => self.read_mover(id),
+            Some(EventSource::ErrorPipe(task)) => self.check_launch(task),
             None => {}
         }
     }
@@ -279,8 +283,8 @@ impl Server {
 
     fn accept(&mut self) {
         while let Ok((stream, _)) = self.socket.accept() {
-            let strangers = self.daemons.values().filter(|d| d.speaker == Speaker::Stranger).count();
-            if strangers >= STRANGERS_MAX {
+            let strangers = self.daemons.values().filter(|d| d.role == DaemonRole::Stranger).count();
+            if strangers >= UNIDENTIFIED_MAX {
                 continue;
             }
             let Ok(connection) = Connection::new(stream) else { continue };
@@ -289,12 +293,12 @@ impl Server {
                 continue;
             }
             let key = registration.key();
-            self.sources.insert(key, Source::Daemon);
-            self.daemons.insert(key, Daemon { speaker: Speaker::Stranger, connection, registration });
+            self.sources.insert(key, EventSource::Daemon);
+            self.daemons.insert(key, Daemon { role: DaemonRole::Stranger, connection, registration });
         }
     }
 
-    fn hear(&mut self, key: Key) {
+    fn read_daemon(&mut self, key: PollKey) {
         let Some(daemon) = self.daemons.get_mut(&key) else { return };
         match daemon.connection.receive() {
             Ok(messages) => {
@@ -307,42 +311,42 @@ impl Server {
     }
 
     /// Drops a daemon's connection, keeping all state for its successor.
-    pub(super) fn hang_up(&mut self, key: Key, why: &Broken) {
+    pub(super) fn hang_up(&mut self, key: PollKey, why: &ConnectionError) {
         self.sources.remove(&key);
-        self.watches.forget(key);
+        self.proxies.forget(key);
         if let Some(mut daemon) = self.daemons.remove(&key) {
             let _ = self.poller.watch(&mut daemon.registration, &daemon.connection, Ready::default());
-            tracing::info!("{:?} connection ends: {why}", daemon.speaker);
-            if daemon.speaker == Speaker::Control {
+            tracing::info!("{:?} connection ends: {why}", daemon.role);
+            if daemon.role == DaemonRole::Control {
                 self.abandon_moves();
             }
         }
     }
 
     /// Sends the control daemon a report about a task. Without a daemon it is dropped; a new one receives the whole state.
-    pub(super) fn tell(&mut self, task: TaskId, report: Report) {
-        self.tell_control(FromInit { task: Some(task), request_id: 0, report: Some(report) });
+    pub(super) fn report(&mut self, task: TaskId, report: Report) {
+        self.send_to_control(FromInit { task: Some(task), request_id: 0, report: Some(report) });
     }
 
     /// Sends a message to the control daemon, if one is connected.
-    pub(super) fn tell_control(&mut self, message: FromInit) {
-        if let Some(daemon) = self.daemons.values_mut().find(|d| d.speaker == Speaker::Control) {
+    pub(super) fn send_to_control(&mut self, message: FromInit) {
+        if let Some(daemon) = self.daemons.values_mut().find(|d| d.role == DaemonRole::Control) {
             daemon.connection.send(&message);
         }
     }
 
     /// Rewinds the pid cursor if needed, and reports the wrap-around.
-    pub(super) fn tidy_pids(&mut self) {
-        if self.cursor.tidy() {
-            self.tell_pids();
+    pub(super) fn maintain_pid_cursor(&mut self) {
+        if self.cursor.rewind_if_needed() {
+            self.report_pid_range();
         }
     }
 
     /// Reports the current pid range to the control daemon.
-    pub(super) fn tell_pids(&mut self) {
+    pub(super) fn report_pid_range(&mut self) {
         let range = self.cursor.range();
-        let report = Some(Report::Pids(Pids { first: range.start, end: range.end }));
-        if let Some(daemon) = self.daemons.values_mut().find(|d| d.speaker == Speaker::Control) {
+        let report = Some(Report::Pids(PidInterval { first: range.start, end: range.end }));
+        if let Some(daemon) = self.daemons.values_mut().find(|d| d.role == DaemonRole::Control) {
             daemon.connection.send(&FromInit { task: None, request_id: 0, report });
         }
     }

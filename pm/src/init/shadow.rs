@@ -18,8 +18,8 @@
 //! `Leaving` (from any other state, if there is no task after all): the process is interrupted and detached, since it may run on
 //! for long.
 
-use crate::sys::ptrace::Origin;
-use crate::wire::kin::{STOP, stops, wants_terminal};
+use crate::sys::ptrace::SignalSender;
+use crate::wire::placeholder::{STOP, stops, wants_terminal};
 
 /// Marks signals that we send a shadow ourselves (`si_value`): "SSI" and a version.
 pub const MARK: u64 = 0x5353_4900_0000_0001;
@@ -32,7 +32,7 @@ pub enum Event {
         /// Signal number.
         signal: i32,
         /// Who sent it.
-        origin: Origin,
+        origin: SignalSender,
     },
     /// A group-stop with this signal.
     GroupStop(i32),
@@ -62,7 +62,7 @@ pub enum Effect {
         /// Signal number.
         signal: i32,
         /// Who sent it.
-        origin: Origin,
+        origin: SignalSender,
     },
     /// Interrupt it with PTRACE_INTERRUPT.
     Interrupt,
@@ -73,7 +73,7 @@ pub enum Effect {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum ShadowState {
     Follows,
     Stopping(i32),
     Stopped,
@@ -85,7 +85,7 @@ enum State {
 #[derive(Debug)]
 pub struct Shadow {
     pid: u32,
-    state: State,
+    state: ShadowState,
     /// The task is stopped and has not been sent SIGCONT.
     halted: bool,
     /// A SIGCONT may be pending. The shadow must not stop before its delivery, or that SIGCONT, and any later one that the kernel
@@ -93,7 +93,7 @@ pub struct Shadow {
     continuing: bool,
     /// The last stop signal, if it was SIGTTIN or SIGTTOU. The task gets SIGTSTP instead (`tracer`), but the shadow's parent must
     /// see the real reason.
-    wanting: Option<i32>,
+    terminal_stop_signal: Option<i32>,
     /// No event has been handled yet.
     is_new: bool,
     /// The next trap is one of ours.
@@ -105,10 +105,10 @@ impl Shadow {
     pub fn new(pid: u32, is_interrupted: bool) -> Shadow {
         Shadow {
             pid,
-            state: State::Follows,
+            state: ShadowState::Follows,
             halted: false,
             continuing: false,
-            wanting: None,
+            terminal_stop_signal: None,
             is_new: true,
             is_interrupted,
         }
@@ -116,7 +116,7 @@ impl Shadow {
 
     /// True once it is a plain process again.
     pub fn is_released(&self) -> bool {
-        matches!(self.state, State::Released | State::Leaving)
+        matches!(self.state, ShadowState::Released | ShadowState::Leaving)
     }
 
     /// One event; the effects are carried out in order.
@@ -128,41 +128,45 @@ impl Shadow {
             _ => {}
         }
         match event {
-            Event::Delivery { signal, .. } if self.state == State::Leaving => vec![Effect::LetGo(signal)],
-            Event::GroupStop(_) | Event::Trap if self.state == State::Leaving => vec![Effect::LetGo(0)],
+            Event::Delivery { signal, .. } if self.state == ShadowState::Leaving => {
+                vec![Effect::LetGo(signal)]
+            }
+            Event::GroupStop(_) | Event::Trap if self.state == ShadowState::Leaving => vec![Effect::LetGo(0)],
             Event::NoTask if self.is_released() => Vec::new(),
             Event::NoTask => {
                 let mut effects = self.wake();
                 effects.push(Effect::Interrupt);
-                self.state = State::Leaving;
+                self.state = ShadowState::Leaving;
                 effects
             }
             Event::Delivery { signal, origin } => self.deliver(signal, origin),
-            Event::GroupStop(_) if self.state == State::Released => vec![Effect::Listen],
+            Event::GroupStop(_) if self.state == ShadowState::Released => vec![Effect::Listen],
             Event::GroupStop(signal) => {
-                self.state = State::Stopped;
+                self.state = ShadowState::Stopped;
                 // It was stopped before it was seized: the task does not know.
-                let report = Effect::Report { signal, origin: Origin::default() };
+                let report = Effect::Report { signal, origin: SignalSender::default() };
                 is_first.then_some(report).into_iter().chain([Effect::Listen]).collect()
             }
             Event::Trap => {
                 // This trap announces a SIGCONT, which is delivered later.
                 self.continuing |= !std::mem::take(&mut self.is_interrupted);
-                if self.state == State::Stopped {
-                    self.state = State::Follows;
+                if self.state == ShadowState::Stopped {
+                    self.state = ShadowState::Follows;
                 }
                 vec![Effect::Proceed(0)]
             }
-            Event::TaskStopped(signal) if self.state == State::Follows => {
-                let wanting = self.wanting.filter(|_| signal == libc::SIGTSTP);
-                self.state = State::Stopping(wanting.unwrap_or(signal));
+            Event::TaskStopped(signal) if self.state == ShadowState::Follows => {
+                let wanting = self.terminal_stop_signal.filter(|_| signal == libc::SIGTSTP);
+                self.state = ShadowState::Stopping(wanting.unwrap_or(signal));
                 vec![Effect::Send(STOP)]
             }
-            Event::TaskContinued if matches!(self.state, State::Stopped | State::Stopping(_)) => self.wake(),
+            Event::TaskContinued if matches!(self.state, ShadowState::Stopped | ShadowState::Stopping(_)) => {
+                self.wake()
+            }
             Event::TaskEnded(core) if !self.is_released() => {
                 let mut effects = vec![Effect::AllowCore(core)];
                 effects.extend(self.wake());
-                self.state = State::Released;
+                self.state = ShadowState::Released;
                 effects
             }
             Event::TaskStopped(_) | Event::TaskContinued | Event::TaskEnded(_) => Vec::new(),
@@ -172,34 +176,34 @@ impl Shadow {
     /// Continues a stopped or stopping shadow. A STOP that is still pending then has no effect.
     fn wake(&mut self) -> Vec<Effect> {
         match self.state {
-            State::Follows | State::Released | State::Leaving => Vec::new(),
-            State::Stopped | State::Stopping(_) => {
-                self.state = State::Follows;
+            ShadowState::Follows | ShadowState::Released | ShadowState::Leaving => Vec::new(),
+            ShadowState::Stopped | ShadowState::Stopping(_) => {
+                self.state = ShadowState::Follows;
                 self.continuing = true;
                 vec![Effect::Send(libc::SIGCONT)]
             }
         }
     }
 
-    fn deliver(&mut self, signal: i32, origin: Origin) -> Vec<Effect> {
+    fn deliver(&mut self, signal: i32, origin: SignalSender) -> Vec<Effect> {
         let stops = stops(signal);
         // A stop signal discards a pending SIGCONT.
         let continued = (stops || signal == libc::SIGCONT) && std::mem::take(&mut self.continuing);
-        let put_off = continued && matches!(self.state, State::Stopping(_));
+        let put_off = continued && matches!(self.state, ShadowState::Stopping(_));
         let mut effects = if put_off { vec![Effect::Send(STOP)] } else { Vec::new() };
         effects.extend(self.receive(signal, origin, stops));
         effects
     }
 
-    fn receive(&mut self, signal: i32, origin: Origin, stops: bool) -> Vec<Effect> {
+    fn receive(&mut self, signal: i32, origin: SignalSender, stops: bool) -> Vec<Effect> {
         // The sender does not matter: the kernel merges two pending instances.
-        if let (STOP, State::Stopping(stop)) = (signal, self.state) {
+        if let (STOP, ShadowState::Stopping(stop)) = (signal, self.state) {
             return vec![Effect::Proceed(if self.continuing { 0 } else { stop })];
         }
         if origin.value == MARK && origin.pid == 1 {
             return vec![Effect::Proceed(signal)];
         }
-        if self.state == State::Released || self.is_its_own(signal, origin) {
+        if self.state == ShadowState::Released || self.is_its_own(signal, origin) {
             return vec![Effect::Proceed(signal)];
         }
         if stops && self.halted {
@@ -208,7 +212,7 @@ impl Shadow {
         }
         self.halted &= signal != libc::SIGCONT;
         if stops || signal == libc::SIGCONT {
-            self.wanting = (wants_terminal(signal) && origin.code > 0).then_some(signal);
+            self.terminal_stop_signal = (wants_terminal(signal) && origin.code > 0).then_some(signal);
         }
         let report = Effect::Report { signal, origin };
         // A SIGCONT has already done its work when it is delivered; a handler of the shadow may see it too.
@@ -218,7 +222,7 @@ impl Shadow {
 
     /// True for signals meant for the shadow itself: the kernel's for its faults, children and window, and those that it sends
     /// itself.
-    pub fn is_its_own(&self, signal: i32, origin: Origin) -> bool {
+    pub fn is_its_own(&self, signal: i32, origin: SignalSender) -> bool {
         const TOLD: [i32; 8] = [
             libc::SIGSEGV,
             libc::SIGBUS,
@@ -237,10 +241,10 @@ impl Shadow {
 mod tests {
     use super::*;
 
-    const FROM_SHELL: Origin = Origin { code: 0, pid: 77, uid: 1000, value: 0 };
-    const OURS: Origin = Origin { code: -1, pid: 1, uid: 0, value: MARK };
+    const FROM_SHELL: SignalSender = SignalSender { code: 0, pid: 77, uid: 1000, value: 0 };
+    const OURS: SignalSender = SignalSender { code: -1, pid: 1, uid: 0, value: MARK };
 
-    fn delivery(signal: i32, origin: Origin) -> Event {
+    fn delivery(signal: i32, origin: SignalSender) -> Event {
         Event::Delivery { signal, origin }
     }
 
@@ -266,8 +270,8 @@ mod tests {
     #[test]
     fn what_the_shadow_needs_itself_stays_with_it() {
         let mut shadow = Shadow::new(500, false);
-        let fault = Origin { code: 1, pid: 0, uid: 0, value: 0 };
-        let itself = Origin { code: -6, pid: 500, uid: 0, value: 0 };
+        let fault = SignalSender { code: 1, pid: 0, uid: 0, value: 0 };
+        let itself = SignalSender { code: -6, pid: 500, uid: 0, value: 0 };
         for (signal, origin) in [
             (libc::SIGCHLD, fault),
             (libc::SIGWINCH, fault),
@@ -324,7 +328,7 @@ mod tests {
     #[test]
     fn a_shadow_that_wants_the_terminal_stops_for_that() {
         let mut shadow = Shadow::new(500, false);
-        let kernel = Origin { code: 128, ..Origin::default() };
+        let kernel = SignalSender { code: 128, ..SignalSender::default() };
         let report = Effect::Report { signal: libc::SIGTTOU, origin: kernel };
         assert_eq!(shadow.handle(delivery(libc::SIGTTOU, kernel)), [report, Effect::Proceed(0)]);
         assert_eq!(shadow.handle(Event::TaskStopped(libc::SIGTSTP)), [Effect::Send(STOP)]);
@@ -360,7 +364,7 @@ mod tests {
     #[test]
     fn a_stop_from_before_it_was_seized_is_for_the_task() {
         let mut shadow = Shadow::new(500, false);
-        let report = Effect::Report { signal: libc::SIGSTOP, origin: Origin::default() };
+        let report = Effect::Report { signal: libc::SIGSTOP, origin: SignalSender::default() };
         assert_eq!(shadow.handle(Event::GroupStop(libc::SIGSTOP)), [report, Effect::Listen]);
         shadow.handle(Event::Trap);
         assert_eq!(shadow.handle(Event::GroupStop(libc::SIGSTOP)), [Effect::Listen], "one of ours, late");

@@ -15,34 +15,34 @@ use super::server::Server;
 use super::stream::{Input, Output};
 use crate::migrate::protocol::StreamState;
 use crate::wire::init::Report;
-use crate::wire::record::{self, Record};
-use crate::wire::{Mark, Piece, SIGNALS, Signal, TaskId};
+use crate::wire::record::{self, SignalRecord};
+use crate::wire::{Chunk, SIGNALS, Signal, StreamOffset, TaskId};
 
 /// The first real-time signal; these fail when the queue is full.
 const REAL_TIME: u32 = 32;
 
 /// The sending end of a shadow's signal stream.
 #[derive(Debug)]
-pub struct Outlet {
+pub struct SignalOutput {
     output: Output,
     /// The current daemon has claimed the shadow, and so can route its signals.
     wanted: bool,
 }
 
-impl Default for Outlet {
-    fn default() -> Outlet {
-        Outlet { output: Output::new(SIGNALS), wanted: true }
+impl Default for SignalOutput {
+    fn default() -> SignalOutput {
+        SignalOutput { output: Output::new(SIGNALS), wanted: true }
     }
 }
 
-impl Outlet {
+impl SignalOutput {
     /// True if the window is full, so that the shadow must wait.
     pub fn is_full(&self) -> bool {
         self.output.room() < record::BYTES
     }
 
     /// Queues a signal that the shadow received.
-    pub fn push(&mut self, record: &Record) {
+    pub fn push(&mut self, record: &SignalRecord) {
         self.output.push(record.encode().to_vec().into());
     }
 
@@ -66,32 +66,32 @@ impl Outlet {
     /// Returns the unaccepted signals, for delivery to the process itself when there is no task.
     pub fn take_back(&mut self) -> Vec<Signal> {
         self.output.rewind(0);
-        let pieces = std::iter::from_fn(|| self.output.next_piece());
-        let bytes: Vec<u8> = pieces.flat_map(|piece| piece.data).collect();
-        let records = bytes.as_chunks().0.iter().map(Record::decode).filter(|record| !record.orphaned);
+        let chunks = std::iter::from_fn(|| self.output.next_chunk());
+        let bytes: Vec<u8> = chunks.flat_map(|chunk| chunk.data).collect();
+        let records = bytes.as_chunks().0.iter().map(SignalRecord::decode).filter(|record| !record.orphaned);
         records.map(|record| record.signal).collect()
     }
 
     /// The next chunk not yet sent to the daemon.
-    pub fn next_piece(&mut self) -> Option<Piece> {
-        if self.wanted { self.output.next_piece() } else { None }
+    pub fn next_chunk(&mut self) -> Option<Chunk> {
+        if self.wanted { self.output.next_chunk() } else { None }
     }
 }
 
 /// The receiving end of a task's signal stream.
 #[derive(Debug)]
-pub struct Inlet(Input);
+pub struct SignalInput(Input);
 
-impl Default for Inlet {
-    fn default() -> Inlet {
-        Inlet(Input::new(SIGNALS))
+impl Default for SignalInput {
+    fn default() -> SignalInput {
+        SignalInput(Input::new(SIGNALS))
     }
 }
 
-impl Inlet {
+impl SignalInput {
     /// For a task that has received `offset` bytes of signals on other nodes.
-    pub fn resumed(offset: u64) -> Inlet {
-        Inlet(Input::resumed(&StreamState {
+    pub fn resumed(offset: u64) -> SignalInput {
+        SignalInput(Input::resumed(&StreamState {
             input: Some(SIGNALS),
             accepted: offset,
             ..StreamState::default()
@@ -99,16 +99,16 @@ impl Inlet {
     }
 
     /// How far the signals were delivered.
-    pub fn mark(&self) -> Mark {
+    pub fn mark(&self) -> StreamOffset {
         self.0.mark()
     }
 }
 
 impl Server {
     /// Signals for a task, from its shadow.
-    pub(super) fn take_signals(&mut self, id: TaskId, piece: &Piece) {
+    pub(super) fn take_signals(&mut self, id: TaskId, chunk: &Chunk) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        task.signals.0.push(piece);
+        task.signals.0.push(chunk);
         self.deliver_signals(id);
     }
 
@@ -119,13 +119,13 @@ impl Server {
         let mut rest = task.signals.0.rest();
         let (mut delivered, mut blocked) = (0, false);
         for bytes in rest.as_chunks_mut().0 {
-            let Record { signal, orphaned } = Record::decode(bytes);
+            let SignalRecord { signal, orphaned } = SignalRecord::decode(bytes);
             let queued = signal.number >= REAL_TIME;
             if blocked && queued {
                 continue;
             }
             if orphaned {
-                self.has_lost_parent(id);
+                self.on_parent_exit(id);
             } else {
                 let signal = Signal { target: pid as i32, start_time, ..signal };
                 blocked |= self.signal_task(id, &signal) == Err(libc::EAGAIN);
@@ -134,7 +134,7 @@ impl Server {
                 delivered += record::BYTES;
             } else if !queued {
                 // Standard signals never fail, so they overtake blocked real-time ones: one may be what lets the task proceed.
-                *bytes = Record::default().encode();
+                *bytes = SignalRecord::default().encode();
             }
         }
         let Some(task) = self.tasks.get_mut(&id) else { return };
@@ -147,7 +147,7 @@ impl Server {
         } else {
             self.undelivered.remove(&id);
         }
-        self.tell(id, Report::Accepted(mark));
+        self.report(id, Report::Accepted(mark));
     }
 
     /// Retries delivery to tasks whose signal queue was full.

@@ -8,7 +8,7 @@
 //! ```
 
 use crate::migrate::protocol::StreamState;
-use crate::wire::{Mark, Piece, Window};
+use crate::wire::{Chunk, StreamOffset, Window};
 use base::Rope;
 use bytes::Bytes;
 
@@ -45,13 +45,13 @@ impl Output {
     }
 
     /// Describes it for another node; returns the bytes that are kept.
-    pub fn save(&self, state: &mut StreamState) -> Vec<Piece> {
+    pub fn save(&self, state: &mut StreamState) -> Vec<Chunk> {
         (state.output, state.acknowledged, state.ended) = (Some(self.stream), self.acknowledged, self.ended);
         let mut from = 0;
         let next = || {
             let data = self.kept.piece(from, Window::NARROW.piece);
             from += data.len();
-            (!data.is_empty()).then_some(Piece { stream: self.stream, data, ..Piece::default() })
+            (!data.is_empty()).then_some(Chunk { stream: self.stream, data, ..Chunk::default() })
         };
         std::iter::from_fn(next).collect()
     }
@@ -97,7 +97,7 @@ impl Output {
     }
 
     /// The next chunk not yet sent to this daemon.
-    pub fn next_piece(&mut self) -> Option<Piece> {
+    pub fn next_chunk(&mut self) -> Option<Chunk> {
         let data = self.kept.piece((self.sent - self.acknowledged) as usize, self.window().piece);
         let offset = self.sent;
         let behind = offset + data.len() as u64;
@@ -107,7 +107,7 @@ impl Output {
         }
         self.sent = behind;
         self.end_sent |= is_end;
-        Some(Piece { stream: self.stream, offset, data, end: is_end })
+        Some(Chunk { stream: self.stream, offset, data, end: is_end })
     }
 
     /// The client has everything up to `offset`.
@@ -137,7 +137,7 @@ pub struct Input {
     /// The accepted bytes that were written to the task.
     written: u64,
     /// The offset last acknowledged to the client.
-    told: u64,
+    acknowledged: u64,
     /// An acknowledgement is due at once.
     is_urgent: bool,
     ends: bool,
@@ -154,7 +154,7 @@ impl Input {
             kept: Rope::default(),
             accepted: 0,
             written: 0,
-            told: 0,
+            acknowledged: 0,
             is_urgent: false,
             ends: false,
             closed: false,
@@ -190,13 +190,13 @@ impl Input {
 
     /// Appends the chunk's new bytes. Duplicates, bytes after a gap and bytes beyond the window are dropped; the client then gets
     /// the accepted offset and resends from there.
-    pub fn push(&mut self, piece: &Piece) {
-        if piece.offset != self.received() {
-            self.told = 0;
+    pub fn push(&mut self, chunk: &Chunk) {
+        if chunk.offset != self.received() {
+            self.acknowledged = 0;
         }
-        let Some(known) = self.received().checked_sub(piece.offset) else { return };
-        let known = usize::try_from(known).unwrap_or(usize::MAX).min(piece.data.len());
-        let fresh = piece.data.slice(known..);
+        let Some(known) = self.received().checked_sub(chunk.offset) else { return };
+        let known = usize::try_from(known).unwrap_or(usize::MAX).min(chunk.data.len());
+        let fresh = chunk.data.slice(known..);
         if self.closed {
             return;
         }
@@ -206,7 +206,7 @@ impl Input {
             let room = self.window().bytes.saturating_sub(self.kept.len());
             self.kept.push(fresh.slice(..fresh.len().min(room)));
         }
-        self.ends |= piece.end && self.received() == piece.offset + piece.data.len() as u64;
+        self.ends |= chunk.end && self.received() == chunk.offset + chunk.data.len() as u64;
     }
 
     /// What to write into the task next.
@@ -257,23 +257,23 @@ impl Input {
     }
 
     /// Makes the next acknowledgement due at once.
-    pub fn tell_soon(&mut self) {
+    pub fn request_ack(&mut self) {
         self.is_urgent = true;
     }
 
     /// The accepted offset, if an acknowledgement is due.
-    pub fn take_news(&mut self) -> Option<Mark> {
-        let credit = Window::of(self.wide, self.stream, self.told).credit;
-        let is_due = self.is_urgent || self.accepted - self.told >= credit as u64;
+    pub fn take_ack(&mut self) -> Option<StreamOffset> {
+        let credit = Window::of(self.wide, self.stream, self.acknowledged).credit;
+        let is_due = self.is_urgent || self.accepted - self.acknowledged >= credit as u64;
         is_due.then(|| {
-            (self.told, self.is_urgent) = (self.accepted, false);
+            (self.acknowledged, self.is_urgent) = (self.accepted, false);
             self.mark()
         })
     }
 
     /// How far the stream was accepted; its end counts as one more.
-    pub fn mark(&self) -> Mark {
-        Mark { stream: self.stream, offset: self.accepted + u64::from(self.closed) }
+    pub fn mark(&self) -> StreamOffset {
+        StreamOffset { stream: self.stream, offset: self.accepted + u64::from(self.closed) }
     }
 }
 
@@ -287,19 +287,19 @@ mod tests {
     fn a_new_daemon_hears_everything_that_was_not_acknowledged_once_more() {
         let mut output = Output::new(1);
         output.push("hello world".into());
-        assert_eq!(output.next_piece().unwrap().data, b"hello world"[..]);
-        assert_eq!(output.next_piece(), None);
+        assert_eq!(output.next_chunk().unwrap().data, b"hello world"[..]);
+        assert_eq!(output.next_chunk(), None);
         output.acknowledge(6);
         output.finish();
         output.rewind(0);
-        let piece = output.next_piece().unwrap();
-        assert_eq!((piece.offset, &piece.data[..], piece.end), (6, &b"world"[..], true));
-        assert_eq!(output.next_piece(), None);
+        let chunk = output.next_chunk().unwrap();
+        assert_eq!((chunk.offset, &chunk.data[..], chunk.end), (6, &b"world"[..], true));
+        assert_eq!(output.next_chunk(), None);
         output.acknowledge(12);
         output.rewind(0);
         assert_eq!(
-            output.next_piece().unwrap(),
-            Piece { stream: 1, offset: 11, data: Bytes::new(), end: true }
+            output.next_chunk().unwrap(),
+            Chunk { stream: 1, offset: 11, data: Bytes::new(), end: true }
         );
     }
 
@@ -315,10 +315,10 @@ mod tests {
     #[test]
     fn input_with_a_gap_or_beyond_the_window_is_not_taken() {
         let mut input = Input::new(0);
-        input.push(&Piece { stream: 0, offset: 5, data: Bytes::from_static(b"x"), end: true });
+        input.push(&Chunk { stream: 0, offset: 5, data: Bytes::from_static(b"x"), end: true });
         assert_eq!(input.next_bytes(), b"");
         let much = vec![1; Window::NARROW.bytes + 9];
-        input.push(&Piece { stream: 0, offset: 0, data: much.into(), end: true });
+        input.push(&Chunk { stream: 0, offset: 0, data: much.into(), end: true });
         input.wrote(Window::NARROW.bytes);
         assert!(!input.take_end(), "nine bytes and the end have to come again");
         assert_eq!(input.mark().offset, Window::NARROW.bytes as u64);
@@ -327,16 +327,16 @@ mod tests {
     #[test]
     fn what_is_accepted_is_told_when_it_is_worth_a_message_and_to_whoever_sends_it_again() {
         let (mut input, credit) = (Input::new(0), Window::NARROW.credit);
-        let piece = |offset: usize| Piece {
+        let chunk = |offset: usize| Chunk {
             stream: 0,
             offset: offset as u64,
             data: vec![1; credit / 2].into(),
             end: false,
         };
         let mut send = |offset| {
-            input.push(&piece(offset));
+            input.push(&chunk(offset));
             input.wrote(input.next_bytes().len());
-            input.take_news().map(|mark| mark.offset as usize)
+            input.take_ack().map(|mark| mark.offset as usize)
         };
         assert_eq!((send(0), send(credit / 2), send(credit)), (None, Some(credit), None));
         assert_eq!(send(credit), Some(credit / 2 * 3), "its sender has not heard of it");
@@ -345,9 +345,9 @@ mod tests {
     #[test]
     fn a_stream_that_nobody_reads_swallows_everything() {
         let mut input = Input::new(0);
-        input.push(&Piece { stream: 0, offset: 0, data: Bytes::from_static(b"abc"), end: false });
+        input.push(&Chunk { stream: 0, offset: 0, data: Bytes::from_static(b"abc"), end: false });
         input.discard();
-        input.push(&Piece { stream: 0, offset: 3, data: Bytes::from_static(b"de"), end: true });
+        input.push(&Chunk { stream: 0, offset: 3, data: Bytes::from_static(b"de"), end: true });
         assert!(input.take_end());
         assert_eq!(input.mark().offset, 6);
     }
@@ -377,11 +377,11 @@ mod tests {
             let zeros = Bytes::from(vec![0; 300_000]);
             for (offered, taken) in steps.into_iter().cycle().take(600) {
                 sender.push(zeros.slice(..offered.min(sender.room())));
-                std::iter::from_fn(|| sender.next_piece()).for_each(|piece| receiver.push(&piece));
+                std::iter::from_fn(|| sender.next_chunk()).for_each(|chunk| receiver.push(&chunk));
                 prop_assert_eq!(receiver.received(), sender.length());
                 prop_assert!(!receiver.kept.is_empty());
                 receiver.wrote(taken.min(receiver.kept.len()));
-                receiver.take_news().into_iter().for_each(|mark| sender.acknowledge(mark.offset));
+                receiver.take_ack().into_iter().for_each(|mark| sender.acknowledge(mark.offset));
             }
             prop_assert_eq!(sender.window(), Window::WIDE);
         }
@@ -392,14 +392,14 @@ mod tests {
             cuts in prop::collection::vec((0usize..200, 0usize..60), 0..40),
         ) {
             let (mut input, mut written) = (Input::new(0), Vec::new());
-            let whole = Piece { stream: 0, offset: 0, data: data.clone().into(), end: true };
-            let pieces = cuts.into_iter().map(|(at, len)| {
+            let whole = Chunk { stream: 0, offset: 0, data: data.clone().into(), end: true };
+            let chunks = cuts.into_iter().map(|(at, len)| {
                 let at = at.min(data.len());
                 let end = data.len().min(at + len);
-                Piece { stream: 0, offset: at as u64, data: Bytes::copy_from_slice(&data[at..end]), end: end == data.len() }
+                Chunk { stream: 0, offset: at as u64, data: Bytes::copy_from_slice(&data[at..end]), end: end == data.len() }
             });
-            for piece in pieces.chain([whole]) {
-                input.push(&piece);
+            for chunk in chunks.chain([whole]) {
+                input.push(&chunk);
                 let n = input.next_bytes().len().div_ceil(2);
                 written.extend_from_slice(&input.next_bytes()[..n]);
                 input.wrote(n);

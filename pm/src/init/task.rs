@@ -5,33 +5,33 @@
 //!      +------a failure is read----> (gone, Failed was reported)
 //! ```
 
-use super::endpoint::Endpoint;
-use super::frame::Place;
+use super::ancestry::LocalAncestry;
+use super::endpoint::StreamEndpoint;
 use super::launch;
-use super::poller::{Key, Poller, Ready, Registration};
-use super::signals::Inlet;
-use crate::sys::task::{Step, TOLD_BYTES};
-use crate::sys::wait::Waited;
+use super::poller::{PollKey, Poller, Ready, Registration};
+use super::signals::SignalInput;
+use crate::sys::task::{LaunchStep, REPORT_BYTES};
+use crate::sys::wait::WaitResult;
 use crate::wire::init::{Report, TaskState};
-use crate::wire::{Change, Failed, Mark, Started, TaskSpec};
+use crate::wire::{StartedTask, StatusChange, StreamOffset, TaskFailure, TaskSpec};
 use rustix::io::Errno;
 use std::os::fd::OwnedFd;
 use std::time::Instant;
 
 /// The outcome of a launch, read from the error pipe.
 #[derive(Debug)]
-pub enum Verdict {
+pub enum LaunchOutcome {
     /// Nothing yet.
     Unknown,
     /// The pipe closed or reported success: the program runs.
     Runs,
     /// The program could not be started.
-    Failed(Failed),
+    Failed(TaskFailure),
 }
 
 /// The state of a child that has not executed its program yet.
 #[derive(Debug)]
-pub struct Launching {
+pub struct PendingLaunch {
     /// The pipe on which the child reports a failure.
     pub error_pipe: OwnedFd,
     pub registration: Registration,
@@ -42,17 +42,17 @@ pub struct Launching {
 #[derive(Debug)]
 pub struct Task {
     /// Its process.
-    pub started: Started,
+    pub started: StartedTask,
     /// Present until the program runs.
-    pub launching: Option<Launching>,
+    pub launching: Option<PendingLaunch>,
     /// The last change.
-    pub change: Option<Change>,
+    pub change: Option<StatusChange>,
     /// Our ends of its descriptors.
-    pub endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<StreamEndpoint>,
     /// Its local ancestry, if it has placeholders.
-    pub place: Option<Place>,
+    pub ancestry: Option<LocalAncestry>,
     /// The signals forwarded from its shadow.
-    pub signals: Inlet,
+    pub signals: SignalInput,
     born: Instant,
     /// It has its terminal, or has asked for it: see [`TaskSpec::has_keys`].
     pub has_keys: bool,
@@ -80,9 +80,9 @@ impl Task {
     /// # Errors
     /// epoll_ctl(2) failed.
     pub fn new(
-        started: Started,
-        mut launching: Launching,
-        endpoints: Vec<Endpoint>,
+        started: StartedTask,
+        mut launching: PendingLaunch,
+        endpoints: Vec<StreamEndpoint>,
         poller: &Poller,
     ) -> std::io::Result<Task> {
         poller.watch(&mut launching.registration, &launching.error_pipe, Ready::READ)?;
@@ -96,8 +96,8 @@ impl Task {
             launching: Some(launching),
             change: None,
             endpoints,
-            place: None,
-            signals: Inlet::default(),
+            ancestry: None,
+            signals: SignalInput::default(),
             born: Instant::now(),
             has_keys,
             detached,
@@ -110,11 +110,11 @@ impl Task {
     /// Stops watching everything of the task's.
     pub fn close(&mut self, poller: &Poller) {
         self.endpoints.iter_mut().for_each(|endpoint| endpoint.close(poller));
-        self.settle(poller);
+        self.finish_launch(poller);
     }
 
     /// Ends the launch phase, and returns the error pipe's poller key.
-    pub fn settle(&mut self, poller: &Poller) -> Option<Key> {
+    pub fn finish_launch(&mut self, poller: &Poller) -> Option<PollKey> {
         let mut launching = self.launching.take()?;
         let _ = poller.watch(&mut launching.registration, &launching.error_pipe, Ready::default());
         Some(launching.registration.key())
@@ -142,29 +142,30 @@ impl Task {
     }
 
     /// Reads the error pipe.
-    pub fn verdict(&self) -> Verdict {
-        let Some(launching) = &self.launching else { return Verdict::Runs };
-        let mut told = [0; TOLD_BYTES];
+    pub fn launch_outcome(&self) -> LaunchOutcome {
+        let Some(launching) = &self.launching else { return LaunchOutcome::Runs };
+        let mut told = [0; REPORT_BYTES];
         match rustix::io::read(&launching.error_pipe, &mut told) {
-            Ok(0) => Verdict::Runs,
-            Ok(n) => match Step::decode(&told[..n]).unwrap_or((Step::Exec, libc::EIO)) {
-                (Step::Exec, 0) => Verdict::Runs,
+            Ok(0) => LaunchOutcome::Runs,
+            Ok(n) => match LaunchStep::decode(&told[..n]).unwrap_or((LaunchStep::Exec, libc::EIO)) {
+                (LaunchStep::Exec, 0) => LaunchOutcome::Runs,
                 (step, errno) => {
                     let what = launch::describe(step, &launching.spec);
-                    Verdict::Failed(Failed { errno: errno as u32, what, node: self.started.node })
+                    LaunchOutcome::Failed(TaskFailure { errno: errno as u32, what, node: self.started.node })
                 }
             },
-            Err(Errno::AGAIN | Errno::INTR) => Verdict::Unknown,
-            Err(_) => Verdict::Runs,
+            Err(Errno::AGAIN | Errno::INTR) => LaunchOutcome::Unknown,
+            Err(_) => LaunchOutcome::Runs,
         }
     }
 
     /// Records a status change. `lingers`: other processes will still write to the task's terminal.
-    pub fn changed(&mut self, waited: &Waited, lingers: bool, poller: &Poller) {
+    pub fn changed(&mut self, waited: &WaitResult, lingers: bool, poller: &Poller) {
         let ended = waited.has_ended();
         let asked = std::mem::take(&mut self.asked_to_stop);
         let sequence = self.change.as_ref().map_or(self.earlier_changes, |last| last.sequence) + 1;
-        let mut change = Change { wait_status: waited.status, ended, asked, sequence, ..Change::default() };
+        let mut change =
+            StatusChange { wait_status: waited.status, ended, asked, sequence, ..StatusChange::default() };
         if ended {
             change.key = self.key;
             change.user_us = waited.user_us;
@@ -186,9 +187,9 @@ impl Task {
     }
 
     /// How much input was accepted, of every stream.
-    pub fn accepted(&self) -> Vec<Mark> {
+    pub fn accepted(&self) -> Vec<StreamOffset> {
         let signals = Some(self.signals.mark()).filter(|mark| mark.offset > 0);
-        self.endpoints.iter().filter_map(Endpoint::accepted).chain(signals).collect()
+        self.endpoints.iter().filter_map(StreamEndpoint::accepted).chain(signals).collect()
     }
 
     /// The task's state, as reported to a new daemon.
@@ -202,12 +203,12 @@ impl Task {
     }
 
     /// The endpoint whose output is this stream.
-    pub fn output_of(&mut self, mark: &Mark) -> Option<&mut Endpoint> {
+    pub fn output_of(&mut self, mark: &StreamOffset) -> Option<&mut StreamEndpoint> {
         self.endpoints.iter_mut().find(|end| end.output.as_ref().is_some_and(|o| o.number() == mark.stream))
     }
 
     /// The endpoint whose input is this stream.
-    pub fn input_of(&mut self, stream: u32) -> Option<&mut Endpoint> {
+    pub fn input_of(&mut self, stream: u32) -> Option<&mut StreamEndpoint> {
         self.endpoints.iter_mut().find(|end| end.input.as_ref().is_some_and(|i| i.mark().stream == stream))
     }
 }
@@ -217,7 +218,7 @@ fn streams_and_family(spec: &TaskSpec) -> TaskSpec {
     let &TaskSpec {
         stdio,
         keep_pid,
-        family,
+        family: ancestry,
         detached,
         on_terminal,
         on_null,
@@ -231,7 +232,7 @@ fn streams_and_family(spec: &TaskSpec) -> TaskSpec {
     TaskSpec {
         stdio,
         keep_pid,
-        family,
+        family: ancestry,
         detached,
         on_terminal,
         on_null,

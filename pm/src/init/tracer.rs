@@ -2,14 +2,14 @@
 
 use super::process::Procfs;
 use super::shadow::{Effect, Event, MARK, Shadow};
-use super::signals::Outlet;
-use crate::sys::ptrace::Origin;
-use crate::sys::wait::{CONTINUED, Waited};
+use super::signals::SignalOutput;
+use crate::sys::ptrace::SignalSender;
+use crate::sys::wait::{CONTINUED, WaitResult};
 use crate::sys::{native, ptrace, signal};
 use crate::wire::init::{self, Report};
-use crate::wire::kin::{PARENT_DEATH, stops, wants_terminal};
-use crate::wire::record::Record;
-use crate::wire::{Change, Signal, TaskId};
+use crate::wire::placeholder::{PARENT_DEATH, stops, wants_terminal};
+use crate::wire::record::SignalRecord;
+use crate::wire::{Signal, StatusChange, TaskId};
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::rc::Rc;
@@ -27,18 +27,18 @@ const SI_TKILL: i32 = -6;
 
 /// How long a shadow gets to write its task's last output and exit likewise. Signals meanwhile were meant for the task and are
 /// dropped: timeout(1) sends every signal twice.
-const FAREWELL: Duration = Duration::from_millis(200);
+const EXIT_GRACE: Duration = Duration::from_millis(200);
 
 /// One traced shadow.
 #[derive(Debug)]
-struct Seized {
+struct TracedShadow {
     task: TaskId,
     /// The task's runner.
     node: u32,
     shadow: Shadow,
     /// The parent that it had when it was seized.
     parent: u32,
-    signals: Outlet,
+    signals: SignalOutput,
     /// `StatusChange::asked` of the task's last stop.
     asked: bool,
     /// The `StatusChange::sequence` last mirrored.
@@ -46,14 +46,14 @@ struct Seized {
     /// When the task exited.
     ended: Option<Instant>,
     /// A signal-delivery-stop that is held because the signal stream is full.
-    held: Option<Waited>,
+    held: Option<WaitResult>,
 }
 
 /// All shadows of this node.
 #[derive(Debug)]
 pub struct Tracer {
     procfs: Rc<Procfs>,
-    shadows: BTreeMap<u32, Seized>,
+    shadows: BTreeMap<u32, TracedShadow>,
 }
 
 impl Tracer {
@@ -68,14 +68,15 @@ impl Tracer {
 
     /// Every shadow and its task.
     pub fn shadows(&self) -> impl Iterator<Item = (u32, TaskId)> + '_ {
-        let bears = |seized: &Seized| !seized.shadow.is_released();
+        let bears = |seized: &TracedShadow| !seized.shadow.is_released();
         self.shadows.iter().filter(move |(_, seized)| bears(seized)).map(|(pid, seized)| (*pid, seized.task))
     }
 
     /// The reports about all shadows for a new control daemon.
     pub fn states(&self) -> Vec<(TaskId, Report)> {
         let living = self.shadows.iter().filter(|(_, seized)| !seized.shadow.is_released());
-        let state = |pid, node| Report::Shadow(init::Shadow { pid, node, ..init::Shadow::default() });
+        let state =
+            |pid, node| Report::Shadow(init::ShadowUpdate { pid, node, ..init::ShadowUpdate::default() });
         living.map(|(pid, seized)| (seized.task, state(*pid, seized.node))).collect()
     }
 
@@ -83,12 +84,12 @@ impl Tracer {
     /// or its unaccepted signals.
     ///
     /// A process that has another tracer (strace, gdb) is left alone; its task runs unmirrored.
-    pub fn seize(&mut self, task: TaskId, wanted: &init::Shadow, parent: u32) -> Vec<Report> {
-        let init::Shadow { pid, node, .. } = *wanted;
+    pub fn seize(&mut self, task: TaskId, wanted: &init::ShadowUpdate, parent: u32) -> Vec<Report> {
+        let init::ShadowUpdate { pid, node, .. } = *wanted;
         if let Some(seized) = self.shadows.get_mut(&pid).filter(|seized| seized.task == task) {
             seized.node = node;
             seized.signals.resume();
-            return seized.tell();
+            return seized.take_reports();
         }
         // A process that is being detached is still our tracee.
         let is_ours = |error: &std::io::Error| {
@@ -99,10 +100,10 @@ impl Tracer {
             .or_else(|error| if is_ours(&error) { Ok(true) } else { Err(error) })
         {
             Ok(is_interrupted) => {
-                let (shadow, signals) = (Shadow::new(pid, is_interrupted), Outlet::default());
+                let (shadow, signals) = (Shadow::new(pid, is_interrupted), SignalOutput::default());
                 self.shadows.insert(
                     pid,
-                    Seized {
+                    TracedShadow {
                         task,
                         node,
                         shadow,
@@ -125,7 +126,7 @@ impl Tracer {
     }
 
     /// Seizes a process that has just become the shadow of `task`. Its signals are kept until the daemon asks for it.
-    pub fn seize_unclaimed(&mut self, task: TaskId, wanted: &init::Shadow, parent: u32) -> Vec<Report> {
+    pub fn seize_unclaimed(&mut self, task: TaskId, wanted: &init::ShadowUpdate, parent: u32) -> Vec<Report> {
         let reports = self.seize(task, wanted, parent);
         self.find(task).into_iter().for_each(|(_, seized)| seized.signals.forget_daemon());
         reports
@@ -140,11 +141,11 @@ impl Tracer {
     pub fn acknowledge(&mut self, task: TaskId, offset: u64) -> Vec<Report> {
         let Some((pid, seized)) = self.find(task) else { return Vec::new() };
         seized.signals.acknowledge(offset);
-        self.go_on(pid)
+        self.resume_held(pid)
     }
 
     /// Lets the shadow of `task` mirror what the task did, unless it has already.
-    pub fn mirror(&mut self, task: TaskId, change: &Change) -> Vec<Report> {
+    pub fn mirror(&mut self, task: TaskId, change: &StatusChange) -> Vec<Report> {
         let status = change.wait_status;
         if let Some((_, seized)) = self.find(task) {
             if change.sequence != 0
@@ -162,7 +163,7 @@ impl Tracer {
         } else {
             Event::TaskStopped((status >> 8 & 0xff) as i32)
         };
-        self.tell(task, event)
+        self.handle_event(task, event)
     }
 
     /// True if the task of shadow `pid` was stopped by a process, not by its terminal.
@@ -171,50 +172,50 @@ impl Tracer {
     }
 
     /// Continues in the foreground a task that stopped for terminal access while its shadow has the terminal.
-    pub fn let_go_on(&mut self, task: TaskId) -> Vec<Report> {
+    pub fn continue_in_foreground(&mut self, task: TaskId) -> Vec<Report> {
         let number = libc::SIGCONT as u32;
         let (kindred, foreground, privileged) = (true, true, true);
         let signal = Signal { number, kindred, foreground, privileged, ..Signal::default() };
         let Some((_, seized)) = self.find(task).filter(|(_, seized)| !seized.signals.is_full()) else {
             return Vec::new();
         };
-        seized.signals.push(&Record { signal, orphaned: false });
-        seized.tell()
+        seized.signals.push(&SignalRecord { signal, orphaned: false });
+        seized.take_reports()
     }
 
     /// There is no such task: the process is no shadow any more, and gets what it was sent for the task.
     pub fn release(&mut self, task: TaskId) -> Vec<Report> {
         let found = self.find(task).filter(|(_, seized)| !seized.shadow.is_released());
         let sent = found.map(|(pid, seized)| (pid, seized.signals.take_back()));
-        let reports = self.tell(task, Event::NoTask);
+        let reports = self.handle_event(task, Event::NoTask);
         if let Some((pid, signals)) = sent {
-            signals.iter().for_each(|signal| send(pid, signal::Told::of(signal)));
+            signals.iter().for_each(|signal| send(pid, signal::SignalInfo::of(signal)));
         }
         reports
     }
 
-    fn find(&mut self, task: TaskId) -> Option<(u32, &mut Seized)> {
+    fn find(&mut self, task: TaskId) -> Option<(u32, &mut TracedShadow)> {
         self.shadows.iter_mut().find(|(_, seized)| seized.task == task).map(|(pid, seized)| (*pid, seized))
     }
 
-    fn tell(&mut self, task: TaskId, event: Event) -> Vec<Report> {
+    fn handle_event(&mut self, task: TaskId, event: Event) -> Vec<Report> {
         let Some((pid, seized)) = self.find(task) else { return Vec::new() };
         let effects = seized.shadow.handle(event);
-        self.carry_out(pid, effects);
-        self.go_on(pid)
+        self.execute(pid, effects);
+        self.resume_held(pid)
     }
 
     /// Resumes a held signal delivery if there is room, and returns the new reports.
-    fn go_on(&mut self, pid: u32) -> Vec<Report> {
+    fn resume_held(&mut self, pid: u32) -> Vec<Report> {
         let Some(seized) = self.shadows.get_mut(&pid) else { return Vec::new() };
         match seized.held.take_if(|_| !seized.signals.is_full() || seized.shadow.is_released()) {
             Some(waited) => self.changed(&waited).map(|(_, reports)| reports).unwrap_or_default(),
-            None => seized.tell(),
+            None => seized.take_reports(),
         }
     }
 
     /// Handles a status change. For a shadow, returns its task and the reports to send.
-    pub fn changed(&mut self, waited: &Waited) -> Option<(TaskId, Vec<Report>)> {
+    pub fn changed(&mut self, waited: &WaitResult) -> Option<(TaskId, Vec<Report>)> {
         let pid = waited.pid;
         let seized = self.shadows.get_mut(&pid)?;
         let task = seized.task;
@@ -239,7 +240,7 @@ impl Tracer {
             (0, _) => {
                 let origin = ptrace::origin(pid).unwrap_or_default();
                 let meant_task = origin.pid != 1 && !seized.shadow.is_its_own(signal, origin);
-                if meant_task && seized.ended.is_some_and(|at| at.elapsed() < FAREWELL) {
+                if meant_task && seized.ended.is_some_and(|at| at.elapsed() < EXIT_GRACE) {
                     let _ = ptrace::proceed(pid, 0);
                     return Some((task, Vec::new()));
                 }
@@ -248,12 +249,12 @@ impl Tracer {
             _ => Event::Trap,
         };
         let effects = seized.shadow.handle(event);
-        self.carry_out(pid, effects);
-        Some((task, self.shadows.get_mut(&pid).map(Seized::tell).unwrap_or_default()))
+        self.execute(pid, effects);
+        Some((task, self.shadows.get_mut(&pid).map(TracedShadow::take_reports).unwrap_or_default()))
     }
 
     /// Executes effects. The only possible error is ESRCH after a SIGKILL, which the next wait reports.
-    fn carry_out(&mut self, pid: u32, effects: Vec<Effect>) {
+    fn execute(&mut self, pid: u32, effects: Vec<Effect>) {
         let Some(seized) = self.shadows.get_mut(&pid) else { return };
         for effect in effects {
             match effect {
@@ -264,7 +265,7 @@ impl Tracer {
                     let _ = ptrace::listen(pid);
                 }
                 Effect::Send(number) => send_marked(pid, number),
-                Effect::Report { signal, origin } => seized.hear(&self.procfs, pid, signal, origin),
+                Effect::Report { signal, origin } => seized.queue_signal(&self.procfs, pid, signal, origin),
                 Effect::AllowCore(allowed) => limit_core(pid, allowed),
                 Effect::Interrupt => {
                     let _ = ptrace::interrupt(pid);
@@ -279,29 +280,32 @@ impl Tracer {
     }
 }
 
-impl Seized {
+impl TracedShadow {
     /// The signal chunks to send to the daemon.
-    fn tell(&mut self) -> Vec<Report> {
-        std::iter::from_fn(|| self.signals.next_piece()).map(Report::ShadowSignals).collect()
+    fn take_reports(&mut self) -> Vec<Report> {
+        std::iter::from_fn(|| self.signals.next_chunk()).map(Report::ShadowSignals).collect()
     }
 
     /// Queues a signal that the shadow received. Its parent-death signal becomes an `orphaned` record.
-    fn hear(&mut self, procfs: &Procfs, pid: u32, number: i32, origin: Origin) {
+    fn queue_signal(&mut self, procfs: &Procfs, pid: u32, number: i32, origin: SignalSender) {
         let stat = procfs.stat(pid);
         let orphaned = number == PARENT_DEATH
             && origin.pid == self.parent
             && stat.is_none_or(|stat| stat.parent != self.parent);
         let in_front = stat.is_some_and(|stat| stat.foreground);
-        let signal =
-            if orphaned { Signal::default() } else { meant(number, origin, self.task.uid, in_front) };
-        self.signals.push(&Record { signal, orphaned });
+        let signal = if orphaned {
+            Signal::default()
+        } else {
+            translate_signal(number, origin, self.task.uid, in_front)
+        };
+        self.signals.push(&SignalRecord { signal, orphaned });
     }
 }
 
 /// Translates a shadow's signal into the one for its task, which belongs to `owner`. SIGCONT carries whether the shadow is in the
 /// foreground. The kernel's SIGTTIN and SIGTTOU become SIGTSTP, since another member of the group, not the task, wanted the
 /// terminal.
-fn meant(number: i32, origin: Origin, owner: u32, in_front: bool) -> Signal {
+fn translate_signal(number: i32, origin: SignalSender, owner: u32, in_front: bool) -> Signal {
     let is_kernel = origin.code > 0;
     let number = if wants_terminal(number) && is_kernel { libc::SIGTSTP } else { number }.unsigned_abs();
     let continues = number == libc::SIGCONT as u32;
@@ -328,10 +332,10 @@ fn meant(number: i32, origin: Origin, owner: u32, in_front: bool) -> Signal {
 }
 
 fn send_marked(pid: u32, number: i32) {
-    send(pid, signal::Told { number, code: 0, pid: 1, uid: 0, value: MARK });
+    send(pid, signal::SignalInfo { number, code: 0, pid: 1, uid: 0, value: MARK });
 }
 
-fn send(pid: u32, told: signal::Told) {
+fn send(pid: u32, told: signal::SignalInfo) {
     if let Ok(pidfd) = native::pidfd_open(pid) {
         let _ = signal::send(pidfd.as_fd(), told);
     }

@@ -7,7 +7,7 @@
 
 use super::arch::SYSCALL;
 use super::image::CallSite;
-use super::memory::Area;
+use super::memory::MemoryArea;
 use super::process::Process;
 use super::{Context, Error};
 use crate::sys::{clock_hook, inject, stat_hook};
@@ -39,9 +39,9 @@ const SITES_MAX: usize = 64;
 const CHUNK_BYTES: u64 = 128 << 10;
 
 /// The sites in the vDSO and the C library, patched or not.
-pub fn find(process: Process, areas: &[Area]) -> Result<Vec<CallSite>, Error> {
+pub fn find(process: Process, areas: &[MemoryArea]) -> Result<Vec<CallSite>, Error> {
     let memory = File::open(process.path("mem")).context("open the process's memory")?;
-    let has_libc = areas.iter().any(Area::is_libc);
+    let has_libc = areas.iter().any(MemoryArea::is_libc);
     let searched =
         areas.iter().filter(|area| area.is_code() && (!has_libc || area.is_libc() || area.is_special()));
     let (mut sites, mut budget) = (Vec::new(), SEARCHED_BYTES_MAX);

@@ -1,7 +1,7 @@
 //! Reads the state of a stopped process that the kernel reveals only to the process itself.
 
-use super::cpu_clocks::Query;
-use super::hooks::{self, Native};
+use super::cpu_clocks::ClockQuery;
+use super::hooks::{self, KernelValues};
 use super::image::{CallSite, CpuTime, Image, Thread, Timer};
 use super::process::{Process, Status};
 use super::tracee::Tracee;
@@ -38,10 +38,10 @@ pub fn capture(
         let mut times = Vec::new();
         image.threads.iter_mut().try_for_each(|thread| query_thread(tracee, thread, &mut times))?;
         query_process(tracee, image, &mut times)?;
-        image.hooks = Some(hooks::capture(tracee, sites, Native { times, device })?);
+        image.hooks = Some(hooks::capture(tracee, sites, KernelValues { times, device })?);
         read_signals_and_timers(tracee, image)
     });
-    tracee.put_back()?;
+    tracee.restore_threads()?;
     tracee.kill_on_exit(false)?;
     captured
 }
@@ -89,9 +89,9 @@ fn query_thread(tracee: &mut Tracee, thread: &mut Thread, times: &mut Vec<CpuTim
     let io_priority = calls.may(libc::SYS_ioprio_get, &[1, 0]);
     let slack = calls.must("read the timer slack", libc::SYS_prctl, &[libc::PR_GET_TIMERSLACK as u64]);
     let personality = calls.must("read the personality", libc::SYS_personality, &[0xffff_ffff]);
-    let clocks = Query::of_thread(&mut calls, thread.id);
+    let clocks = ClockQuery::of_thread(&mut calls, thread.id);
     let results = tracee.run(thread.id, &calls)?;
-    times.extend(clocks.answer(tracee, &results)?);
+    times.extend(clocks.read_times(tracee, &results)?);
     if results[policy] as i32 & !libc::SCHED_RESET_ON_FORK == libc::SCHED_DEADLINE {
         return Err(Error::refused("it uses deadline scheduling"));
     }
@@ -130,9 +130,9 @@ fn query_process(tracee: &mut Tracee, image: &mut Image, times: &mut Vec<CpuTime
         .iter()
         .map(|open| calls.must("read descriptor flags", libc::SYS_fcntl, &flags(open.number)))
         .collect();
-    let clocks = Query::of_process(&mut calls);
+    let clocks = ClockQuery::of_process(&mut calls);
     let results = tracee.run(tracee.leader(), &calls)?;
-    times.extend(clocks.answer(tracee, &results)?);
+    times.extend(clocks.read_times(tracee, &results)?);
     image
         .descriptors
         .iter_mut()

@@ -7,7 +7,7 @@ use super::Error;
 use super::call_sites::{CLOCK_GETTIME, GETRUSAGE, TIMES};
 use super::image::{CallSite, CpuTime};
 use super::survey::THREADS_MAX;
-use super::tracee::{Calls, Tracee};
+use super::tracee::{CallList, Tracee};
 use crate::sys::clock_hook::{CHILD_TICKS, CHILDREN, PROCESS, TICKS};
 
 const ROW_BYTES: usize = 32;
@@ -18,7 +18,7 @@ const RUSAGE_BYTES: usize = 144;
 
 /// Injected calls that read the kernel's own clocks, without offsets.
 #[derive(Debug)]
-pub struct Query {
+pub struct ClockQuery {
     key: i64,
     clock: u64,
     usage: u64,
@@ -26,28 +26,28 @@ pub struct Query {
     of_process: Option<(u64, u64, usize)>,
 }
 
-impl Query {
+impl ClockQuery {
     /// For the thread `tid`, which must run `calls`.
-    pub fn of_thread(calls: &mut Calls, tid: u32) -> Query {
-        Query::new(calls, tid.into(), libc::CLOCK_THREAD_CPUTIME_ID, libc::RUSAGE_THREAD)
+    pub fn of_thread(calls: &mut CallList, tid: u32) -> ClockQuery {
+        ClockQuery::new(calls, tid.into(), libc::CLOCK_THREAD_CPUTIME_ID, libc::RUSAGE_THREAD)
     }
 
-    pub fn of_process(calls: &mut Calls) -> Query {
-        let query = Query::new(calls, PROCESS, libc::CLOCK_PROCESS_CPUTIME_ID, libc::RUSAGE_SELF);
+    pub fn of_process(calls: &mut CallList) -> ClockQuery {
+        let query = ClockQuery::new(calls, PROCESS, libc::CLOCK_PROCESS_CPUTIME_ID, libc::RUSAGE_SELF);
         let (children, ticks) = (calls.buffer(RUSAGE_BYTES), calls.buffer(32));
         calls.must("read CPU time", GETRUSAGE.into(), &[CHILDREN.cast_unsigned(), children]);
-        Query { of_process: Some((children, ticks, calls.may(TIMES.into(), &[ticks]))), ..query }
+        ClockQuery { of_process: Some((children, ticks, calls.may(TIMES.into(), &[ticks]))), ..query }
     }
 
-    fn new(calls: &mut Calls, key: i64, clock_id: i32, who: i32) -> Query {
+    fn new(calls: &mut CallList, key: i64, clock_id: i32, who: i32) -> ClockQuery {
         let (clock, usage) = (calls.buffer(16), calls.buffer(RUSAGE_BYTES));
         calls.must("read a CPU clock", CLOCK_GETTIME.into(), &[clock_id as u64, clock]);
         calls.must("read CPU time", GETRUSAGE.into(), &[who as u64, usage]);
-        Query { key, clock, usage, of_process: None }
+        ClockQuery { key, clock, usage, of_process: None }
     }
 
     /// The times that the injected calls read, given their `results`.
-    pub fn answer(&self, tracee: &Tracee, results: &[u64]) -> Result<Vec<CpuTime>, Error> {
+    pub fn read_times(&self, tracee: &Tracee, results: &[u64]) -> Result<Vec<CpuTime>, Error> {
         let count = |seconds: u64, units: u64, fraction| seconds.wrapping_mul(units).wrapping_add(fraction);
         let usage = |key, total, address| {
             let [user_s, user_us, system_s, system_us] = read_row(tracee, address)?;

@@ -1,7 +1,7 @@
 //! Sorts the descriptors of a process into what can be reopened, what the shadow relays, and what prevents a move.
 
-use super::files::{self, Files, NoPath};
-use super::image::{Description, Descriptor, FileId, Image, Kind, Pipe};
+use super::files::{self, FileResolver, NoPath};
+use super::image::{DescriptionKind, Descriptor, FileDescription, FileId, Image, Pipe};
 use super::process::{Process, Status, shown};
 use super::protocol::StreamPipe;
 use super::{Context, Error};
@@ -31,7 +31,7 @@ pub enum Streams {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenDescriptor {
     number: u32,
     path: Vec<u8>,
     metadata: Metadata,
@@ -40,11 +40,11 @@ struct Open {
     is_locked: bool,
 }
 
-impl Open {
-    fn read(process: Process, number: u32) -> Result<Open, Error> {
+impl OpenDescriptor {
+    fn read(process: Process, number: u32) -> Result<OpenDescriptor, Error> {
         let name = format!("fd/{number}");
         let info = Status(process.text(&format!("fdinfo/{number}"))?);
-        Ok(Open {
+        Ok(OpenDescriptor {
             number,
             path: process.link(&name)?,
             metadata: std::fs::metadata(process.path(&name))
@@ -83,14 +83,14 @@ impl Classifier {
     /// Fills in the descriptors of `image`; pipes get their content only if `is_frozen`.
     pub fn classify(
         &mut self,
-        files: &mut Files,
+        files: &mut FileResolver,
         is_frozen: bool,
         image: &mut Image,
         reasons: &mut Vec<String>,
     ) -> Result<(), Error> {
         let mut all = Vec::new();
         for number in self.process.list("fd")? {
-            match Open::read(self.process, number) {
+            match OpenDescriptor::read(self.process, number) {
                 Ok(open) => all.push(open),
                 Err(error) if is_frozen => return Err(error),
                 Err(_) => {}
@@ -98,17 +98,21 @@ impl Classifier {
         }
         self.find_sharers(&all);
         let [terminal] = self.process.stat([TERMINAL])?;
-        let mut first_of: Vec<&Open> = Vec::new();
-        let mut pipes: Vec<&Open> = Vec::new();
+        let mut first_of: Vec<&OpenDescriptor> = Vec::new();
+        let mut pipes: Vec<&OpenDescriptor> = Vec::new();
         for open in &all {
             let pid = self.process.0;
-            let is_same = |other: &&Open| {
+            let is_same = |other: &&OpenDescriptor| {
                 other.path == open.path
                     && inject::same_description((pid, other.number), (pid, open.number)).unwrap_or(false)
             };
             // Each standard stream is relayed by itself, even if it is a duplicate.
             let is_stream = |index: &usize| {
-                open.number <= 2 && matches!(image.descriptions[*index].kind(), Kind::Stream | Kind::Terminal)
+                open.number <= 2
+                    && matches!(
+                        image.descriptions[*index].kind(),
+                        DescriptionKind::Stream | DescriptionKind::Terminal
+                    )
             };
             let known = first_of.iter().position(is_same).filter(|index| !is_stream(index));
             let description = known.unwrap_or(first_of.len());
@@ -116,7 +120,7 @@ impl Classifier {
                 let found =
                     self.describe(open, &all, terminal as u64, files, &mut pipes).unwrap_or_else(|what| {
                         reasons.push(format!("descriptor {} is {what}: {}", open.number, shown(&open.path)));
-                        Description::default()
+                        FileDescription::default()
                     });
                 image.descriptions.push(found);
                 first_of.push(open);
@@ -129,8 +133,10 @@ impl Classifier {
         }
         if is_frozen {
             image.pipes = pipes.iter().map(|open| self.content(open)).collect::<Result<_, _>>()?;
-            let is_input = |(found, open): &(&Description, &&Open)| {
-                found.kind() == Kind::Stream && found.index == 0 && open.metadata.file_type().is_fifo()
+            let is_input = |(found, open): &(&FileDescription, &&OpenDescriptor)| {
+                found.kind() == DescriptionKind::Stream
+                    && found.index == 0
+                    && open.metadata.file_type().is_fifo()
             };
             let input = image.descriptions.iter().zip(&first_of).find(is_input);
             let input = input.filter(|_| matches!(self.streams, Streams::OfTask { .. }));
@@ -142,18 +148,22 @@ impl Classifier {
     /// The description of `open`, or what it is that cannot move.
     fn describe<'a>(
         &self,
-        open: &'a Open,
-        all: &[Open],
+        open: &'a OpenDescriptor,
+        all: &[OpenDescriptor],
         terminal: u64,
-        files: &mut Files,
-        pipes: &mut Vec<&'a Open>,
-    ) -> Result<Description, String> {
+        files: &mut FileResolver,
+        pipes: &mut Vec<&'a OpenDescriptor>,
+    ) -> Result<FileDescription, String> {
         let flags = open.flags.difference(OFlags::CLOEXEC).bits();
-        let of_kind =
-            |kind: Kind, index| Description { kind: kind.into(), index, flags, ..Description::default() };
+        let of_kind = |kind: DescriptionKind, index| FileDescription {
+            kind: kind.into(),
+            index,
+            flags,
+            ..FileDescription::default()
+        };
         let device = |path: &str| {
             let file = Some(FileId { path: path.into(), ..FileId::default() });
-            Description { file, ..of_kind(Kind::Device, 0) }
+            FileDescription { file, ..of_kind(DescriptionKind::Device, 0) }
         };
         if self.caller == Some(open.number) {
             return Ok(device("/dev/null"));
@@ -185,7 +195,7 @@ impl Classifier {
                 }
                 Streams::OfTask { on_terminal, .. } => on_terminal.trailing_zeros().min(NO_STREAM),
             };
-            return Ok(of_kind(Kind::Terminal, index));
+            return Ok(of_kind(DescriptionKind::Terminal, index));
         }
         if let Streams::OfTask { pipes, .. } = &self.streams
             && let Some(pipe) = pipes
@@ -194,7 +204,7 @@ impl Classifier {
         {
             return match sharer {
                 Some(pid) => Err(format!("a stream shared with process {pid}")),
-                None => Ok(of_kind(Kind::Stream, pipe.stream)),
+                None => Ok(of_kind(DescriptionKind::Stream, pipe.stream)),
             };
         }
         let is_shared_file =
@@ -207,10 +217,10 @@ impl Classifier {
         let kind = open.metadata.file_type();
         // A relayed stream becomes a pipe, so one that can seek is treated like any other descriptor.
         if is_own_stream && !(kind.is_file() || kind.is_dir() || kind.is_block_device()) {
-            return Ok(of_kind(Kind::Stream, open.number));
+            return Ok(of_kind(DescriptionKind::Stream, open.number));
         }
         if open.path.starts_with(b"pipe:") {
-            let ends = || all.iter().filter(|other| other.path == open.path).map(Open::access);
+            let ends = || all.iter().filter(|other| other.path == open.path).map(OpenDescriptor::access);
             let has_both = ends().any(|end| end != OFlags::WRONLY) && ends().any(|end| end != OFlags::RDONLY);
             let is_relayed = matches!(self.streams, Streams::Own)
                 && all.iter().any(|other| other.number <= 2 && other.path == open.path);
@@ -221,7 +231,7 @@ impl Classifier {
                 pipes.push(open);
                 pipes.len() - 1
             });
-            return Ok(of_kind(Kind::Pipe, index as u32));
+            return Ok(of_kind(DescriptionKind::Pipe, index as u32));
         }
         Err(match shares_offset {
             _ if kind.is_socket() => "a socket".into(),
@@ -233,10 +243,10 @@ impl Classifier {
             Some(pid) => format!("a file whose offset is shared with process {pid}"),
             None => match files.locate(&open.path, &open.metadata) {
                 Ok(file) => {
-                    return Ok(Description {
+                    return Ok(FileDescription {
                         file: Some(file),
                         offset: open.offset,
-                        ..of_kind(Kind::File, 0)
+                        ..of_kind(DescriptionKind::File, 0)
                     });
                 }
                 Err(NoPath::Deleted) => "a deleted file".into(),
@@ -246,13 +256,13 @@ impl Classifier {
     }
 
     /// Searches the node's other processes, once for each pipe and file.
-    fn find_sharers(&mut self, all: &[Open]) {
-        let is_relayed = |open: &Open| open.number <= 2 && matches!(self.streams, Streams::Own);
-        let matters = |open: &&Open| {
+    fn find_sharers(&mut self, all: &[OpenDescriptor]) {
+        let is_relayed = |open: &OpenDescriptor| open.number <= 2 && matches!(self.streams, Streams::Own);
+        let matters = |open: &&OpenDescriptor| {
             open.metadata.is_file() || open.metadata.file_type().is_fifo() && !is_relayed(open)
         };
-        let key = |open: &Open| (open.number, open.path.clone());
-        let new: Vec<&Open> =
+        let key = |open: &OpenDescriptor| (open.number, open.path.clone());
+        let new: Vec<&OpenDescriptor> =
             all.iter().filter(matters).filter(|open| !self.sharers.contains_key(&key(open))).collect();
         if new.is_empty() {
             return;
@@ -274,7 +284,7 @@ impl Classifier {
     }
 
     /// Copies a pipe's contents without consuming them.
-    fn content(&self, open: &Open) -> Result<Pipe, Error> {
+    fn content(&self, open: &OpenDescriptor) -> Result<Pipe, Error> {
         let peek = || -> std::io::Result<Pipe> {
             let pipe = open_again(self.process, open)?;
             let (capacity, length) =
@@ -293,7 +303,7 @@ impl Classifier {
     }
 }
 
-fn open_again(process: Process, open: &Open) -> std::io::Result<File> {
+fn open_again(process: Process, open: &OpenDescriptor) -> std::io::Result<File> {
     File::options()
         .read(true)
         .custom_flags(libc::O_NONBLOCK)
@@ -301,7 +311,7 @@ fn open_again(process: Process, open: &Open) -> std::io::Result<File> {
 }
 
 /// The kernel does not know who holds a lock on the cluster filesystem, so any lock on the file counts.
-fn is_locked_in_cluster(process: Process, open: &Open) -> bool {
+fn is_locked_in_cluster(process: Process, open: &OpenDescriptor) -> bool {
     let Ok(file) = open_again(process, open) else { return false };
     if open.metadata.is_file() && inject::has_record_lock(file.as_fd()).unwrap_or(true) {
         return true;

@@ -5,8 +5,8 @@
 //! The two numbers are exchanged, because another filesystem of this node may have the first one.
 
 use super::Error;
-use super::image::{CallSite, Image, Kind};
-use super::memory::Area;
+use super::image::{CallSite, DescriptionKind, Image};
+use super::memory::MemoryArea;
 use super::process::shown;
 use super::tracee::Tracee;
 use rustix::fs::{Dev, major, minor};
@@ -25,12 +25,12 @@ pub fn table(generation: u64, seen: Option<Dev>, own: Option<Dev>) -> Vec<u8> {
 }
 
 /// Refuses a process that may be walking the cluster filesystem with stat calls that no hook would see.
-pub fn obstacle(image: &Image, areas: &[Area], sites: &[CallSite]) -> Option<String> {
+pub fn obstacle(image: &Image, areas: &[MemoryArea], sites: &[CallSite]) -> Option<String> {
     // A static program may have other such calls beside those that were found.
-    if areas.iter().any(Area::is_libc) && sites.iter().any(CallSite::is_stat) {
+    if areas.iter().any(MemoryArea::is_libc) && sites.iter().any(CallSite::is_stat) {
         return None;
     }
-    let files = image.descriptions.iter().filter(|open| open.kind() == Kind::File);
+    let files = image.descriptions.iter().filter(|open| open.kind() == DescriptionKind::File);
     let directory =
         files.filter_map(|open| open.file.as_ref()).find(|file| file.shared && file.is_directory)?;
     Some(format!(

@@ -48,7 +48,7 @@ pub enum NoPath {
 }
 
 #[derive(Debug, Default)]
-pub struct Files {
+pub struct FileResolver {
     mount: Option<PathBuf>,
     /// The other node is another machine, so node-local files need digests.
     pub compares_content: bool,
@@ -60,10 +60,10 @@ pub struct Files {
     search_time: Duration,
 }
 
-impl Files {
+impl FileResolver {
     /// `mount` is where the cluster filesystem is.
-    pub fn new(mount: Option<PathBuf>) -> Files {
-        Files { mount, ..Files::default() }
+    pub fn new(mount: Option<PathBuf>) -> FileResolver {
+        FileResolver { mount, ..FileResolver::default() }
     }
 
     pub fn is_shared(&self, path: &[u8]) -> bool {

@@ -19,14 +19,14 @@ const HEAP_END: usize = 5;
 
 /// The uncorrected values that this node's kernel reports to the process.
 #[derive(Debug)]
-pub struct Native {
+pub struct KernelValues {
     pub times: Vec<CpuTime>,
     /// The cluster filesystem's device number.
     pub device: Option<Dev>,
 }
 
 /// What the stopped process sees, through the hooks that it has. `sites` were found while it ran.
-pub fn capture(tracee: &Tracee, sites: &[CallSite], native: Native) -> Result<Hooks, Error> {
+pub fn capture(tracee: &Tracee, sites: &[CallSite], native: KernelValues) -> Result<Hooks, Error> {
     let is_unchanged = |site: &&CallSite| {
         let code = site.current_code();
         tracee.read(site.address, code.len()).is_ok_and(|found| found == code)
@@ -46,7 +46,7 @@ pub fn place(image: &mut Image) -> Result<(), Error> {
     let heap_end = image.layout.get(HEAP_END).map_or(0, |end| end.next_multiple_of(PAGE));
     for site in image.hooks.iter_mut().flat_map(|hooks| &mut hooks.sites) {
         if site.hook == 0 {
-            site.hook = free_place(&image.mappings, heap_end, site.address).ok_or_else(|| {
+            site.hook = free_hook_address(&image.mappings, heap_end, site.address).ok_or_else(|| {
                 Error::refused(
                     "it has no free address near its C library, for the code that continues its CPU clocks",
                 )
@@ -72,7 +72,7 @@ pub fn place(image: &mut Image) -> Result<(), Error> {
 }
 
 /// The free address closest to `near` that adjoins a mapping, but not the growing end of a stack or of the heap.
-fn free_place(mappings: &[Mapping], heap_end: u64, near: u64) -> Option<u64> {
+fn free_hook_address(mappings: &[Mapping], heap_end: u64, near: u64) -> Option<u64> {
     let starts = std::iter::once(ADDRESSES_START).chain(mappings.iter().map(|mapping| mapping.end));
     let ends =
         mappings.iter().map(|mapping| (mapping.start, mapping.flags as i32 & libc::MAP_GROWSDOWN != 0));
@@ -87,7 +87,7 @@ fn free_place(mappings: &[Mapping], heap_end: u64, near: u64) -> Option<u64> {
 }
 
 /// Writes the hooks and patches their sites.
-pub fn restore(tracee: &Tracee, hooks: &Hooks, native: &Native) -> Result<(), Error> {
+pub fn restore(tracee: &Tracee, hooks: &Hooks, native: &KernelValues) -> Result<(), Error> {
     let clocks = cpu_clocks::table(hooks.generation, tracee.leader(), &hooks.times, &native.times);
     let devices = device::table(hooks.generation, hooks.device, native.device);
     for site in &hooks.sites {
@@ -109,8 +109,8 @@ mod tests {
         let (program, heap_end, stack) = (1 << 40, (1 << 40) + (1 << 20), 1 << 44);
         let mappings =
             [mapping(program, heap_end, 0), mapping(stack, stack + (1 << 20), libc::MAP_GROWSDOWN)];
-        assert_eq!(free_place(&mappings, heap_end, heap_end - 8), Some(program - HOOK_BYTES));
-        assert_eq!(free_place(&mappings, heap_end, stack), Some(stack + (1 << 20)));
-        assert_eq!(free_place(&mappings, heap_end, 1 << 42), None);
+        assert_eq!(free_hook_address(&mappings, heap_end, heap_end - 8), Some(program - HOOK_BYTES));
+        assert_eq!(free_hook_address(&mappings, heap_end, stack), Some(stack + (1 << 20)));
+        assert_eq!(free_hook_address(&mappings, heap_end, 1 << 42), None);
     }
 }

@@ -66,7 +66,7 @@ impl Mapping {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum Kind {
+pub enum DescriptionKind {
     /// A regular file or a directory.
     File = 0,
     /// `/dev/null` or a similar stateless device.
@@ -81,8 +81,8 @@ pub enum Kind {
 
 /// An open file description.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Description {
-    #[prost(enumeration = "Kind", tag = "1")]
+pub struct FileDescription {
+    #[prost(enumeration = "DescriptionKind", tag = "1")]
     pub kind: i32,
     #[prost(uint32, tag = "2")]
     pub index: u32,
@@ -189,7 +189,7 @@ pub struct Image {
     #[prost(message, repeated, tag = "1")]
     pub mappings: Vec<Mapping>,
     #[prost(message, repeated, tag = "2")]
-    pub descriptions: Vec<Description>,
+    pub descriptions: Vec<FileDescription>,
     /// In ascending order.
     #[prost(message, repeated, tag = "3")]
     pub descriptors: Vec<Descriptor>,

@@ -1,7 +1,7 @@
 //! The address space of a process: its mappings, and which pages must travel.
 
 use super::arch::{ADDRESSES_END, PAGE};
-use super::files::Files;
+use super::files::FileResolver;
 use super::image::Mapping;
 use super::process::{Process, shown};
 use super::ranges::{self, Range};
@@ -38,7 +38,7 @@ const UNMARKED_GUARDED_BYTES_MAX: u64 = 16 << 20;
 
 /// An entry of `/proc/PID/smaps`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Area {
+pub struct MemoryArea {
     pub range: Range,
     permissions: String,
     offset: u64,
@@ -50,7 +50,7 @@ pub struct Area {
     has_key: bool,
 }
 
-impl Area {
+impl MemoryArea {
     fn has(&self, flag: &str) -> bool {
         self.flags.split(' ').any(|own| own == flag)
     }
@@ -122,8 +122,8 @@ impl Area {
 }
 
 /// Parses `maps` or `smaps`.
-fn parse(text: &[u8]) -> Vec<Area> {
-    let mut areas: Vec<Area> = Vec::new();
+fn parse(text: &[u8]) -> Vec<MemoryArea> {
+    let mut areas: Vec<MemoryArea> = Vec::new();
     for line in text.split(|byte| *byte == b'\n') {
         match (line.first(), areas.last_mut()) {
             (Some(b'0'..=b'9' | b'a'..=b'f'), _) => areas.extend(parse_header(line)),
@@ -145,29 +145,33 @@ fn parse(text: &[u8]) -> Vec<Area> {
     areas
 }
 
-fn parse_header(line: &[u8]) -> Option<Area> {
+fn parse_header(line: &[u8]) -> Option<MemoryArea> {
     let mut words = line.splitn(6, |byte| *byte == b' ');
     let mut word = || str::from_utf8(words.next()?).ok();
     let ((start, end), permissions, offset, _device, inode) =
         (word()?.split_once('-')?, word()?, word()?, word()?, word()?);
     let hex = |text| u64::from_str_radix(text, 16).ok();
-    Some(Area {
+    Some(MemoryArea {
         range: Range { start: hex(start)?, end: hex(end)? },
         permissions: permissions.to_owned(),
         offset: hex(offset)?,
         inode: inode.parse().ok()?,
         path: words.next().unwrap_or_default().trim_ascii_start().to_vec(),
-        ..Area::default()
+        ..MemoryArea::default()
     })
 }
 
-pub fn areas(process: Process) -> Result<Vec<Area>, Error> {
+pub fn areas(process: Process) -> Result<Vec<MemoryArea>, Error> {
     Ok(parse(&process.read("smaps")?))
 }
 
 /// The mappings that the kernel provides.
 pub fn special(process: Process) -> Result<Vec<Mapping>, Error> {
-    Ok(parse(&process.read("maps")?).iter().filter(|area| area.is_special()).map(Area::mapping).collect())
+    Ok(parse(&process.read("maps")?)
+        .iter()
+        .filter(|area| area.is_special())
+        .map(MemoryArea::mapping)
+        .collect())
 }
 
 pub fn vdso(mappings: &[Mapping]) -> Result<Range, Error> {
@@ -177,12 +181,12 @@ pub fn vdso(mappings: &[Mapping]) -> Result<Range, Error> {
 
 /// One mapping for each area. A private one whose file is deleted, or is among `missing`, has no file and travels as a copy.
 pub fn mappings(
-    areas: &[Area],
-    files: &mut Files,
+    areas: &[MemoryArea],
+    files: &mut FileResolver,
     missing: &[Vec<u8>],
     reasons: &mut Vec<String>,
 ) -> Vec<Mapping> {
-    let mut describe = |area: &Area| {
+    let mut describe = |area: &MemoryArea| {
         let mut mapping = area.mapping();
         let mut obstacle = area.obstacle();
         if obstacle.is_none() && area.inode != 0 {
@@ -201,7 +205,7 @@ pub fn mappings(
 }
 
 /// An address for scratch memory, far from where the kernel puts programs, heaps and libraries.
-pub fn free_address(areas: &[Area]) -> Result<u64, Error> {
+pub fn free_address(areas: &[MemoryArea]) -> Result<u64, Error> {
     let is_free = |start: &u64| {
         areas.iter().all(|area| area.range.end <= *start || area.range.start >= start + 2 * SCRATCH_BYTES)
     };
@@ -220,7 +224,7 @@ pub struct Pages {
 }
 
 /// Finds the pages of a stopped process. `mappings` correspond to `areas`.
-pub fn pages(process: Process, areas: &[Area], mappings: &[Mapping]) -> Result<Pages, Error> {
+pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Result<Pages, Error> {
     const PRESENT_OR_SWAPPED: u64 = 0b11 << 62;
     const OF_FILE: u64 = 1 << 61;
     const GUARD: u64 = 1 << 58;
@@ -283,7 +287,7 @@ mod tests {
         for _ in 0..2_000 {
             let mut text = SMAPS.to_vec();
             text[prng.below(SMAPS.len() as u64) as usize] = prng.below(256) as u8;
-            assert!(parse(&text).iter().map(Area::mapping).count() <= 3);
+            assert!(parse(&text).iter().map(MemoryArea::mapping).count() <= 3);
         }
     }
 }

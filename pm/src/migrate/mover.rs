@@ -1,10 +1,10 @@
 //! The main loop of a mover: it executes the steps that `ssi-init` sends until its side of the move is over.
 
 use super::Error;
-use super::files::Files;
-use super::protocol::{Order, Reply, Step};
-use super::source::Source;
-use super::target::Target;
+use super::files::FileResolver;
+use super::protocol::{Step, StepReply, StepRequest};
+use super::source::SourceMover;
+use super::target::TargetMover;
 use base::{FrameReader, encode_frame};
 use prost::Message;
 use std::io::{Read, Write};
@@ -15,34 +15,34 @@ use std::path::PathBuf;
 const REPLY_BYTES_MAX: usize = 2_816 << 10;
 
 /// `first` is `Begin` or `Offer`; `mount` is where the cluster filesystem is.
-pub fn serve(socket: &UnixStream, first: Order, mount: Option<PathBuf>) {
+pub fn serve(socket: &UnixStream, first: StepRequest, mount: Option<PathBuf>) {
     let _ = rustix::thread::set_name(c"ssi-mover");
     // Raise the priority, because a frozen process waits for this one. Only root may do so.
     let _ = rustix::process::setpriority_process(None, -10);
-    let files = Files::new(mount);
+    let files = FileResolver::new(mount);
     if first.step() == Step::Begin {
-        let mut source = Source::new(&first, files);
-        answer(socket, first, |order| source.step(order));
+        let mut source = SourceMover::new(&first, files);
+        serve_steps(socket, first, |order| source.step(order));
     } else {
-        let mut target = Target::new(&first, files);
-        answer(socket, first, |order| target.step(order));
+        let mut target = TargetMover::new(&first, files);
+        serve_steps(socket, first, |order| target.step(order));
     }
 }
 
-fn answer(
+fn serve_steps(
     mut socket: &UnixStream,
-    mut order: Order,
-    mut step: impl FnMut(Order) -> Result<Reply, Error>,
+    mut order: StepRequest,
+    mut step: impl FnMut(StepRequest) -> Result<StepReply, Error>,
 ) -> Option<()> {
     let (mut frames, mut buffer) = (FrameReader::default(), vec![0; 64 << 10]);
     loop {
         let is_last = matches!(order.step(), Step::Abort | Step::Finish | Step::Resume);
-        let reply =
-            step(order).unwrap_or_else(|error| Reply { reasons: error.reasons(), ..Reply::default() });
+        let reply = step(order)
+            .unwrap_or_else(|error| StepReply { reasons: error.reasons(), ..StepReply::default() });
         let reply = if reply.encoded_len() <= REPLY_BYTES_MAX {
             reply
         } else {
-            Reply::refusal("it has too many files or mappings")
+            StepReply::refusal("it has too many files or mappings")
         };
         socket.write_all(&encode_frame(&reply)).ok().filter(|()| !is_last)?;
         order = loop {

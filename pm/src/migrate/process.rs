@@ -3,7 +3,7 @@
 use super::image::Credentials;
 use super::{Context, Error};
 use crate::procfs::LOCAL_PROC;
-use crate::procfs::stat::Fields;
+use crate::procfs::stat::StatFields;
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
@@ -56,7 +56,7 @@ impl Process {
     /// Fields of `stat`, numbered as in proc_pid_stat(5).
     pub fn stat<const N: usize>(self, fields: [usize; N]) -> Result<[i64; N], Error> {
         let text = self.read("stat")?;
-        let parsed = Fields::parse(&text).ok_or(Error::Ended)?;
+        let parsed = StatFields::parse(&text).ok_or(Error::Ended)?;
         Ok(fields.map(|field| parsed.number(field).unwrap_or(0)))
     }
 

@@ -4,7 +4,7 @@ use super::directory::LocalDirectory;
 use super::image::{FileId, Image, Machine, Mapping};
 use super::ranges::Range;
 use crate::wire::modes::TerminalModes;
-use crate::wire::{Clocks, Piece, Signal, TaskId, TaskSpec, WindowSize};
+use crate::wire::{Chunk, Clocks, Signal, TaskId, TaskSpec, WindowSize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
@@ -59,7 +59,7 @@ pub enum Hop {
 
 /// The process, nodes and kind of a move.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Plan {
+pub struct MovePlan {
     #[prost(uint32, tag = "1")]
     pub pid: u32,
     #[prost(uint32, tag = "2")]
@@ -162,13 +162,13 @@ pub struct StreamPipe {
 
 /// A step and its arguments; each step uses a few of the fields.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Order {
+pub struct StepRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(enumeration = "Step", tag = "2")]
     pub step: i32,
     #[prost(message, optional, tag = "3")]
-    pub plan: Option<Plan>,
+    pub plan: Option<MovePlan>,
     /// The requesting user; absent for root.
     #[prost(uint32, optional, tag = "4")]
     pub requester: Option<u32>,
@@ -197,7 +197,7 @@ pub struct Order {
     #[prost(message, optional, tag = "14")]
     pub task: Option<TaskState>,
     #[prost(message, repeated, tag = "15")]
-    pub output: Vec<Piece>,
+    pub output: Vec<Chunk>,
     #[prost(message, optional, tag = "16")]
     pub clocks: Option<Clocks>,
     #[prost(uint32, tag = "17")]
@@ -205,14 +205,14 @@ pub struct Order {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Reply {
+pub struct StepReply {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// Why the step failed; empty if it succeeded.
     #[prost(string, repeated, tag = "2")]
     pub reasons: Vec<String>,
     #[prost(message, optional, tag = "3")]
-    pub plan: Option<Plan>,
+    pub plan: Option<MovePlan>,
     #[prost(message, optional, tag = "4")]
     pub offer: Option<Offer>,
     #[prost(message, optional, tag = "5")]
@@ -233,7 +233,7 @@ pub struct Reply {
     #[prost(message, optional, tag = "12")]
     pub task: Option<TaskState>,
     #[prost(message, repeated, tag = "13")]
-    pub output: Vec<Piece>,
+    pub output: Vec<Chunk>,
     /// `pages` or `output` continues in the reply to `More`.
     #[prost(bool, tag = "14")]
     pub more: bool,
@@ -259,14 +259,14 @@ pub struct Reply {
     pub can_share_input: bool,
 }
 
-impl Order {
-    pub fn new(id: u64, step: Step) -> Order {
-        Order { id, step: step.into(), ..Order::default() }
+impl StepRequest {
+    pub fn new(id: u64, step: Step) -> StepRequest {
+        StepRequest { id, step: step.into(), ..StepRequest::default() }
     }
 }
 
-impl Reply {
-    pub fn refusal(reason: impl Into<String>) -> Reply {
-        Reply { reasons: vec![reason.into()], ..Reply::default() }
+impl StepReply {
+    pub fn refusal(reason: impl Into<String>) -> StepReply {
+        StepReply { reasons: vec![reason.into()], ..StepReply::default() }
     }
 }

@@ -4,7 +4,7 @@ use super::arch::{ADDRESSES_END, PAGE};
 use super::image::Mapping;
 use super::process::Process;
 use super::ranges::{self, Range};
-use super::tracee::{Calls, SCRATCH_BYTES, Tracee};
+use super::tracee::{CallList, SCRATCH_BYTES, Tracee};
 use super::{Error, memory};
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -159,13 +159,13 @@ impl Stub {
     }
 }
 
-fn unmap(calls: &mut Calls, set: &[Range]) {
+fn unmap(calls: &mut CallList, set: &[Range]) {
     for range in set {
         calls.must("unmap memory", libc::SYS_munmap, &[range.start, range.len()]);
     }
 }
 
-fn map(calls: &mut Calls, mapping: &Mapping, range: Range, file: Option<u64>) {
+fn map(calls: &mut CallList, mapping: &Mapping, range: Range, file: Option<u64>) {
     let flags = u64::from(mapping.flags) | libc::MAP_FIXED as u64;
     let (flags, number, offset) = match file {
         Some(number) => (flags, number, mapping.offset),
@@ -178,7 +178,7 @@ fn map(calls: &mut Calls, mapping: &Mapping, range: Range, file: Option<u64>) {
     );
 }
 
-fn advise(calls: &mut Calls, mapping: &Mapping) {
+fn advise(calls: &mut CallList, mapping: &Mapping) {
     for advice in &mapping.advice {
         calls.may(libc::SYS_madvise, &[mapping.start, mapping.range().len(), (*advice).into()]);
     }

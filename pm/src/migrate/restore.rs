@@ -4,13 +4,13 @@
 
 use super::arch::{self, Registers};
 use super::capture::{ACTION_BYTES, TIMER_BYTES};
-use super::cpu_clocks::Query;
-use super::hooks::{self, Native};
-use super::image::{Credentials, Image, Kind, Thread};
+use super::cpu_clocks::ClockQuery;
+use super::hooks::{self, KernelValues};
+use super::image::{Credentials, DescriptionKind, Image, Thread};
 use super::process::Process;
 use super::rebuild::MOVER;
 use super::source::word;
-use super::tracee::{Calls, Saved, Tracee};
+use super::tracee::{CallList, SavedThread, Tracee};
 use super::{Context, Error, clock};
 use crate::sys::inject;
 use crate::wire::Clocks;
@@ -28,7 +28,7 @@ pub const SPARE_DESCRIPTORS: u32 = 8;
 
 /// Files that the mover has opened for the stub.
 #[derive(Debug)]
-pub struct Opened {
+pub struct OpenedFiles {
     /// One for each description; none for streams and terminals.
     pub descriptions: Vec<Option<OwnedFd>>,
     pub directory: OwnedFd,
@@ -38,7 +38,12 @@ pub struct Opened {
 }
 
 /// Leaves the process stopped, ready to be released.
-pub fn restore(tracee: &mut Tracee, image: &Image, opened: &Opened, clocks: &Clocks) -> Result<(), Error> {
+pub fn restore(
+    tracee: &mut Tracee,
+    image: &Image,
+    opened: &OpenedFiles,
+    clocks: &Clocks,
+) -> Result<(), Error> {
     let credentials = image.credentials.clone().unwrap_or_default();
     if credentials.uids.len() != 4 || credentials.gids.len() != 4 || credentials.capabilities.len() != 5 {
         return Err(Error::refused("the image has no credentials"));
@@ -67,9 +72,9 @@ pub fn restore(tracee: &mut Tracee, image: &Image, opened: &Opened, clocks: &Clo
         set_schedule(&mut calls, thread);
         set_credentials(&mut calls, &credentials, &current, image.keeps_capabilities);
         set_thread(&mut calls, leader, thread);
-        let query = Query::of_thread(&mut calls, thread.id);
+        let query = ClockQuery::of_thread(&mut calls, thread.id);
         let results = tracee.run(thread.id, &calls)?;
-        times.extend(query.answer(tracee, &results)?);
+        times.extend(query.read_times(tracee, &results)?);
         if let Some(what) = difference(&credentials, &Process(thread.id).status()?.credentials()) {
             return Err(Error::refused(format!("its {what} cannot be restored")));
         }
@@ -85,13 +90,13 @@ pub fn restore(tracee: &mut Tracee, image: &Image, opened: &Opened, clocks: &Clo
         calls.must("queue a signal", libc::SYS_rt_sigqueueinfo, &arguments);
     }
     set_timers(&mut calls, image);
-    let query = Query::of_process(&mut calls);
+    let query = ClockQuery::of_process(&mut calls);
     let results = tracee.run(leader, &calls)?;
-    times.extend(query.answer(tracee, &results)?);
-    let native = Native { times, device: opened.device };
+    times.extend(query.read_times(tracee, &results)?);
+    let native = KernelValues { times, device: opened.device };
     image.hooks.iter().try_for_each(|hooks| hooks::restore(tracee, hooks, &native))?;
     image.threads.iter().try_for_each(|thread| set_registers(tracee, thread))?;
-    tracee.put_back()
+    tracee.restore_threads()
 }
 
 fn continue_clocks(tracee: &mut Tracee, clocks: &Clocks) -> Result<(), Error> {
@@ -108,19 +113,19 @@ fn continue_clocks(tracee: &mut Tracee, clocks: &Clocks) -> Result<(), Error> {
 }
 
 /// Gives the stub one of the mover's files for the duration of `work`.
-fn with_file(calls: &mut Calls, file: &impl AsRawFd, work: impl FnOnce(&mut Calls, u64)) {
+fn with_file(calls: &mut CallList, file: &impl AsRawFd, work: impl FnOnce(&mut CallList, u64)) {
     calls.must("take a file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
     work(calls, MOVER + 1);
     calls.may(libc::SYS_close, &[MOVER + 1]);
 }
 
-fn set_attributes(calls: &mut Calls, image: &Image, opened: &Opened) {
+fn set_attributes(calls: &mut CallList, image: &Image, opened: &OpenedFiles) {
     with_file(calls, &opened.directory, |calls, number| {
         calls.must("enter the working directory", libc::SYS_fchdir, &[number]);
     });
     calls.may(libc::SYS_umask, &[image.umask.into()]);
     // struct prctl_mm_map ends with the auxiliary vector, its size and the program's descriptor.
-    let set_layout = |calls: &mut Calls, what, program: u64| {
+    let set_layout = |calls: &mut CallList, what, program: u64| {
         let auxv = calls.bytes(&image.auxv);
         let map =
             calls.words(&[&image.layout[..], &[auxv, program << 32 | image.auxv.len() as u64]].concat());
@@ -155,10 +160,10 @@ fn set_attributes(calls: &mut Calls, image: &Image, opened: &Opened) {
 }
 
 fn place_descriptors(
-    calls: &mut Calls,
+    calls: &mut CallList,
     tracee: &Tracee,
     image: &Image,
-    opened: &Opened,
+    opened: &OpenedFiles,
 ) -> Result<(), Error> {
     let is_terminal =
         |number: u32| number <= 2 && tracee.descriptor(number).is_ok_and(rustix::termios::isatty);
@@ -183,7 +188,7 @@ fn place_descriptors(
                 );
                 lowest_free
             }
-            (None, Kind::Terminal) if !is_terminal(description.index) => {
+            (None, DescriptionKind::Terminal) if !is_terminal(description.index) => {
                 calls.must("open the terminal", libc::SYS_openat, &[0, terminal, flags]);
                 lowest_free
             }
@@ -214,7 +219,7 @@ fn place_descriptors(
 }
 
 /// A limit above what this node's root may set is cut to that, as for a remote command.
-fn set_limits(calls: &mut Calls, tracee: &Tracee, image: &Image) -> Result<(), Error> {
+fn set_limits(calls: &mut CallList, tracee: &Tracee, image: &Image) -> Result<(), Error> {
     for (wanted, own) in image.limits.iter().zip(crate::limits::in_text(&tracee.process.text("limits")?)) {
         let cut = calls.words(&[wanted.soft.min(own.hard), wanted.hard.min(own.hard)]);
         calls.must("restore a limit", libc::SYS_prlimit64, &[0, wanted.resource.into(), cut, 0]);
@@ -227,7 +232,7 @@ fn set_limits(calls: &mut Calls, tracee: &Tracee, image: &Image) -> Result<(), E
 }
 
 /// What this node's root may not set stays as it is, as for a remote command.
-fn set_schedule(calls: &mut Calls, thread: &Thread) {
+fn set_schedule(calls: &mut CallList, thread: &Thread) {
     let schedule = thread.schedule.unwrap_or_default();
     let priority = calls.words(&[schedule.priority.into()]);
     calls.may(libc::SYS_sched_setscheduler, &[0, schedule.policy.into(), priority]);
@@ -235,8 +240,13 @@ fn set_schedule(calls: &mut Calls, thread: &Thread) {
     calls.may(libc::SYS_ioprio_set, &[1, 0, schedule.io_priority.into()]);
 }
 
-fn set_credentials(calls: &mut Calls, wanted: &Credentials, current: &Credentials, keeps_capabilities: bool) {
-    let prctl = |calls: &mut Calls, option: i32, arguments: [u64; 2]| {
+fn set_credentials(
+    calls: &mut CallList,
+    wanted: &Credentials,
+    current: &Credentials,
+    keeps_capabilities: bool,
+) {
+    let prctl = |calls: &mut CallList, option: i32, arguments: [u64; 2]| {
         calls.must("restore capabilities", libc::SYS_prctl, &[option as u64, arguments[0], arguments[1]]);
     };
     let members = |set: u64| (0..64).filter(move |capability| set >> capability & 1 == 1);
@@ -287,7 +297,7 @@ fn difference(wanted: &Credentials, found: &Credentials) -> Option<&'static str>
     checks.into_iter().find(|check| check.0).map(|check| check.1)
 }
 
-fn set_thread(calls: &mut Calls, leader: u32, thread: &Thread) {
+fn set_thread(calls: &mut CallList, leader: u32, thread: &Thread) {
     let mut stack = thread.alternate_stack.clone();
     if let Some(flags) = stack.get_mut(8) {
         // The kernel derives this flag from the stack pointer.
@@ -312,7 +322,7 @@ fn set_thread(calls: &mut Calls, leader: u32, thread: &Thread) {
     }
 }
 
-fn set_timers(calls: &mut Calls, image: &Image) {
+fn set_timers(calls: &mut CallList, image: &Image) {
     for (which, setting) in (0..).zip(image.interval_timers.chunks(TIMER_BYTES)) {
         let mut setting = setting.to_vec();
         if setting.len() == TIMER_BYTES && setting[16..].iter().all(|byte| *byte == 0) {
@@ -358,7 +368,7 @@ fn set_registers(tracee: &mut Tracee, thread: &Thread) -> Result<(), Error> {
     }
     inject::set_registers(thread.id, arch::EXTENDED_SET, &thread.extended)
         .context("restore vector registers")?;
-    tracee.threads.insert(thread.id, Saved { registers, blocked: thread.blocked });
+    tracee.threads.insert(thread.id, SavedThread { registers, blocked: thread.blocked });
     Ok(())
 }
 

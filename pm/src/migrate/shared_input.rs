@@ -12,7 +12,7 @@ use std::os::fd::{AsFd, OwnedFd};
 const MIGRATE: &str = "migrate";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sharing {
+pub enum InputSharing {
     /// Reading ahead takes nothing from another process.
     None,
     /// Others may read on when the process has ended: its ancestors, or any process that opens a named pipe.
@@ -21,18 +21,18 @@ pub enum Sharing {
     Refused(String),
 }
 
-pub fn find(process: Process) -> Sharing {
+pub fn find(process: Process) -> InputSharing {
     let Some((input, path)) = standard_input(process).zip(process.link("fd/0").ok()) else {
-        return Sharing::None;
+        return InputSharing::None;
     };
     let is_pipe = match fstat(&input).map(|stat| FileType::from_raw_mode(stat.st_mode)) {
         Ok(FileType::Fifo) => true,
         Ok(FileType::Socket) => false,
-        _ => return Sharing::None,
+        _ => return InputSharing::None,
     };
     let is_named = path.starts_with(b"/");
-    if is_pipe && !is_named && pipe::ends_behind(input.as_fd(), 0) {
-        return Sharing::None;
+    if is_pipe && !is_named && pipe::ends_after(input.as_fd(), 0) {
+        return InputSharing::None;
     }
     let parent = |child: &Process| Some(Process(child.stat([PARENT]).ok()?[0] as u32));
     let ancestors: Vec<Process> = std::iter::successors(parent(&process), parent).collect();
@@ -44,12 +44,12 @@ pub fn find(process: Process) -> Sharing {
             && other.text("comm").is_ok_and(|name| name.trim_end() != MIGRATE)
     };
     match readers.iter().find(is_rival) {
-        Some(Process(pid)) => Sharing::Refused(format!(
+        Some(Process(pid)) => InputSharing::Refused(format!(
             "its standard input is a {} that process {pid} can read too; give one of them another input, such as /dev/null",
             if is_pipe { "pipe" } else { "socket" }
         )),
-        None if is_pipe && (is_named || !readers.is_empty()) => Sharing::InTurn,
-        None => Sharing::None,
+        None if is_pipe && (is_named || !readers.is_empty()) => InputSharing::InTurn,
+        None => InputSharing::None,
     }
 }
 

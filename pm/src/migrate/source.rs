@@ -2,21 +2,21 @@
 
 use super::descriptors::{Classifier, Streams};
 use super::directory::LocalDirectory;
-use super::files::Files;
-use super::image::{CallSite, Image, Kind};
-use super::memory::{self, Area};
+use super::files::FileResolver;
+use super::image::{CallSite, DescriptionKind, Image};
+use super::memory::{self, MemoryArea};
 use super::process::Process;
-use super::protocol::{Hop, Offer, Order, Plan, Reply, Step};
+use super::protocol::{Hop, MovePlan, Offer, Step, StepReply, StepRequest};
 use super::ranges::{self, Range};
-use super::shared_input::{self, Sharing};
+use super::shared_input::{self, InputSharing};
 use super::survey::{self, Survey};
 use super::tracee::Tracee;
 use super::tracking::Tracker;
 use super::{Context, Error, SHADOW_FLAG, call_sites, capture, clock, device, hooks, refuse_if_any};
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{inject, native};
-use crate::wire::kin::Family;
 use crate::wire::modes::TerminalModes;
+use crate::wire::placeholder::Ancestry;
 use crate::wire::{Credentials, Signal, Stdio, TaskSpec};
 use prost::Message;
 use rustix::fs::{FileType, OFlags, fstat};
@@ -31,11 +31,11 @@ const RANGES_MAX: usize = 16_384;
 const IMAGE_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug)]
-pub struct Source {
-    plan: Plan,
+pub struct SourceMover {
+    plan: MovePlan,
     process: Process,
     start_time: i64,
-    files: Files,
+    files: FileResolver,
     classifier: Classifier,
     /// The task's specification, if it is one.
     spec: Option<TaskSpec>,
@@ -45,8 +45,8 @@ pub struct Source {
     user: Credentials,
     directory: Option<LocalDirectory>,
     /// How its standard input is shared, on a first hop.
-    input: Sharing,
-    areas: Vec<Area>,
+    input: InputSharing,
+    areas: Vec<MemoryArea>,
     sites: Vec<CallSite>,
     tracker: Option<Tracker>,
     /// Pages that no reply has named yet.
@@ -54,15 +54,15 @@ pub struct Source {
     frozen: Option<(Tracee, Image)>,
 }
 
-impl Source {
-    pub fn new(begin: &Order, files: Files) -> Source {
+impl SourceMover {
+    pub fn new(begin: &StepRequest, files: FileResolver) -> SourceMover {
         let plan = begin.plan.unwrap_or_default();
         let process = Process(plan.pid);
         let streams = begin.spec.as_ref().map_or(Streams::Own, |spec| Streams::OfTask {
             pipes: begin.pipes.clone(),
             on_terminal: if spec.stdio() == Stdio::Pty { 0b111 } else { spec.on_terminal() },
         });
-        Source {
+        SourceMover {
             plan,
             process,
             start_time: process.stat([START_TIME]).map_or(0, |fields| fields[0]),
@@ -72,7 +72,7 @@ impl Source {
             offered: None,
             user: Credentials::default(),
             directory: None,
-            input: Sharing::None,
+            input: InputSharing::None,
             areas: Vec::new(),
             sites: Vec::new(),
             tracker: None,
@@ -81,7 +81,7 @@ impl Source {
         }
     }
 
-    pub fn step(&mut self, order: Order) -> Result<Reply, Error> {
+    pub fn step(&mut self, order: StepRequest) -> Result<StepReply, Error> {
         if let Some(tracker) = &mut self.tracker {
             tracker.unsent(&order.ranges);
         }
@@ -95,7 +95,7 @@ impl Source {
                 self.check_identity()?;
                 self.tracker = Tracker::start(self.process, &self.areas)?;
                 let mappings = self.tracker.as_ref().map(|tracker| tracker.mappings.clone());
-                Ok(Reply { mappings: mappings.unwrap_or_default(), ..Reply::default() })
+                Ok(StepReply { mappings: mappings.unwrap_or_default(), ..StepReply::default() })
             }
             Step::Scan => {
                 self.unlisted = self.tracker.as_mut().map_or(Ok(Vec::new()), Tracker::scan)?;
@@ -104,12 +104,12 @@ impl Source {
             Step::More => Ok(self.next_pages()),
             Step::Freeze => self.freeze(&order.missing),
             Step::Commit => {
-                self.frozen.as_ref().ok_or(Error::Ended)?.0.kill_on_exit(true).map(|()| Reply::default())
+                self.frozen.as_ref().ok_or(Error::Ended)?.0.kill_on_exit(true).map(|()| StepReply::default())
             }
             Step::Finish => self.finish(),
             Step::Abort => {
                 self.frozen.take().into_iter().for_each(|(tracee, _)| tracee.release());
-                Ok(Reply::default())
+                Ok(StepReply::default())
             }
             step => Err(Error::refused(format!("{step:?} is no step of the source"))),
         }
@@ -137,7 +137,7 @@ impl Source {
         Ok(survey)
     }
 
-    fn offer(&mut self, requester: Option<u32>) -> Result<Reply, Error> {
+    fn offer(&mut self, requester: Option<u32>) -> Result<StepReply, Error> {
         let credentials = self.process.status()?.credentials();
         if requester.is_some_and(|uid| credentials.uids.iter().any(|own| *own != uid)) {
             return Err(Error::refused(crate::control::migration::NOT_OWNER));
@@ -150,7 +150,7 @@ impl Source {
         if self.spec.is_none() {
             self.input = shared_input::find(self.process);
         }
-        if let Sharing::Refused(reason) = &self.input {
+        if let InputSharing::Refused(reason) = &self.input {
             survey.reasons.push(reason.clone());
         }
         let id = |ids: &[u32]| ids.get(1).copied().unwrap_or(u32::MAX);
@@ -185,7 +185,14 @@ impl Source {
         spec.credentials = Some(self.user.clone());
         (self.areas, self.offered) = (survey.areas, Some(streams_of(&spec)));
         let (plan, reasons) = (Some(self.plan), survey.reasons);
-        Ok(Reply { reasons, warnings, plan, offer: Some(offer), spec: Some(spec), ..Reply::default() })
+        Ok(StepReply {
+            reasons,
+            warnings,
+            plan,
+            offer: Some(offer),
+            spec: Some(spec),
+            ..StepReply::default()
+        })
     }
 
     fn local_directory(&self, image: &Image) -> Option<LocalDirectory> {
@@ -201,11 +208,11 @@ impl Source {
             .then(|| "its CPU clocks cannot continue with this kernel's vDSO".into())
     }
 
-    fn family(&self) -> Result<Family, Error> {
+    fn ancestry(&self) -> Result<Ancestry, Error> {
         let [parent, group, session, terminal, front] =
             self.process.stat([PARENT, GROUP, SESSION, TERMINAL, FOREGROUND])?;
         let (terminal, foreground) = (terminal != 0, terminal != 0 && front == group);
-        Ok(Family {
+        Ok(Ancestry {
             parent: parent as u32,
             group: group as u32,
             session: session as u32,
@@ -216,7 +223,7 @@ impl Source {
 
     /// The task that the process becomes. Its shadow derives the same streams (`client::IoSetup`).
     fn first(&self, image: &Image) -> Result<TaskSpec, Error> {
-        let family = self.family()?;
+        let ancestry = self.ancestry()?;
         let pidfd = native::pidfd_open(self.process.0).context("open the process")?;
         let copy = |number: u32| {
             rustix::process::pidfd_getfd(&pidfd, number as i32, rustix::process::PidfdGetfdFlags::empty())
@@ -231,8 +238,10 @@ impl Source {
             false if identity(1) == identity(2) => Stdio::Merged,
             false => Stdio::Pipes,
         };
-        let of_terminal =
-            image.descriptors.iter().filter(|open| kind_of(image, open.number) == Some(Kind::Terminal));
+        let of_terminal = image
+            .descriptors
+            .iter()
+            .filter(|open| kind_of(image, open.number) == Some(DescriptionKind::Terminal));
         let on_terminal =
             of_terminal.clone().filter(|open| open.number <= 2).map(|open| 1 << open.number).sum();
         let terminal: Option<OwnedFd> = match stdio {
@@ -246,11 +255,11 @@ impl Source {
             columns: size.map_or(0, |size| size.ws_col.into()),
             modes: terminal.and_then(|terminal| tcgetattr(terminal).ok()).as_ref().map(TerminalModes::of),
             keep_pid: self.process.0,
-            family: Some(family),
-            detached: family.session > 1 && !family.terminal,
-            on_terminal: (family.terminal && stdio != Stdio::Pty).then_some(on_terminal),
+            family: Some(ancestry),
+            detached: ancestry.session > 1 && !ancestry.terminal,
+            on_terminal: (ancestry.terminal && stdio != Stdio::Pty).then_some(on_terminal),
             sips: stats[0].is_some_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo),
-            shares_input: self.input == Sharing::InTurn,
+            shares_input: self.input == InputSharing::InTurn,
             on_null: !relayed & 0b111,
             may_widen: stdio != Stdio::Pty,
             may_return: true,
@@ -260,27 +269,27 @@ impl Source {
 
     /// The task's specification, with its ancestry brought up to date.
     fn onward(&self, mut spec: TaskSpec) -> Result<TaskSpec, Error> {
-        let (now, pid) = (self.family()?, self.process.0);
-        if let Some(family) = &mut spec.family {
-            family.foreground = now.foreground;
+        let (now, pid) = (self.ancestry()?, self.process.0);
+        if let Some(ancestry) = &mut spec.family {
+            ancestry.foreground = now.foreground;
             if now.parent == 1 {
-                family.parent = 1;
+                ancestry.parent = 1;
             }
             if now.session == pid {
-                (family.session, family.group, family.terminal) = (pid, pid, now.terminal);
+                (ancestry.session, ancestry.group, ancestry.terminal) = (pid, pid, now.terminal);
             } else if now.group == pid && (spec.on_terminal.is_none() || now.foreground) {
-                family.group = pid;
+                ancestry.group = pid;
             }
         }
         Ok(spec)
     }
 
-    fn next_pages(&mut self) -> Reply {
+    fn next_pages(&mut self) -> StepReply {
         let pages = self.unlisted.drain(..self.unlisted.len().min(RANGES_MAX)).collect();
-        Reply { pages, more: !self.unlisted.is_empty(), ..Reply::default() }
+        StepReply { pages, more: !self.unlisted.is_empty(), ..StepReply::default() }
     }
 
-    fn freeze(&mut self, missing: &[Vec<u8>]) -> Result<Reply, Error> {
+    fn freeze(&mut self, missing: &[Vec<u8>]) -> Result<StepReply, Error> {
         self.check_identity()?;
         let wait_channel = |tid| (tid, Process(tid).text("wchan").unwrap_or_default());
         let wait_channels: BTreeMap<u32, String> =
@@ -290,7 +299,7 @@ impl Source {
             Ok((image, discard)) => {
                 let clocks = Some(clock::read(self.process.0));
                 self.frozen = Some((tracee, image.clone()));
-                Ok(Reply { image: Some(image), discard, clocks, ..self.next_pages() })
+                Ok(StepReply { image: Some(image), discard, clocks, ..self.next_pages() })
             }
             Err(error) => {
                 tracee.release();
@@ -346,12 +355,12 @@ impl Source {
         Ok((image, discard))
     }
 
-    fn finish(&mut self) -> Result<Reply, Error> {
+    fn finish(&mut self) -> Result<StepReply, Error> {
         let (mut tracee, image) = self.frozen.take().ok_or(Error::Ended)?;
         let mut late = self.late_signals(&tracee, &image);
         if self.plan.hop() != Hop::First {
             tracee.kill();
-            return Ok(Reply { late, ..Reply::default() });
+            return Ok(StepReply { late, ..StepReply::default() });
         }
         // Those for the process or its leader stay pending, and the shadow passes them on.
         late.retain(|signal| signal.thread != 0 && signal.thread != self.process.0);
@@ -362,7 +371,7 @@ impl Source {
                 return Err(error);
             }
         }
-        Ok(Reply { late, ..Reply::default() })
+        Ok(StepReply { late, ..StepReply::default() })
     }
 
     fn late_signals(&self, tracee: &Tracee, image: &Image) -> Vec<Signal> {
@@ -450,21 +459,23 @@ impl Source {
     }
 }
 
-fn kind_of(image: &Image, number: u32) -> Option<Kind> {
+fn kind_of(image: &Image, number: u32) -> Option<DescriptionKind> {
     let descriptor = image.descriptors.iter().find(|descriptor| descriptor.number == number)?;
     Some(image.descriptions.get(descriptor.description as usize)?.kind())
 }
 
 /// The standard streams that the shadow relays, as a bit set.
 fn relayed_streams(image: &Image) -> u32 {
-    let is_relayed = |number: &u32| matches!(kind_of(image, *number), Some(Kind::Stream | Kind::Terminal));
+    let is_relayed = |number: &u32| {
+        matches!(kind_of(image, *number), Some(DescriptionKind::Stream | DescriptionKind::Terminal))
+    };
     (0..3).filter(is_relayed).map(|number| 1 << number).sum()
 }
 
 /// The part of a specification that the target has already acted on.
 fn streams_of(spec: &TaskSpec) -> TaskSpec {
-    let family = spec.family.map(|family| Family { foreground: false, ..family });
-    TaskSpec { family, modes: None, rows: 0, columns: 0, credentials: None, ..spec.clone() }
+    let ancestry = spec.family.map(|ancestry| Ancestry { foreground: false, ..ancestry });
+    TaskSpec { family: ancestry, modes: None, rows: 0, columns: 0, credentials: None, ..spec.clone() }
 }
 
 /// A 32-bit word of a `siginfo_t`.

@@ -1,9 +1,9 @@
 //! Inspects a process through procfs alone: what it consists of, and everything that prevents a move.
 
 use super::descriptors::Classifier;
-use super::files::{Files, NoPath};
-use super::image::{FileId, Image, Kind, Machine};
-use super::memory::{self, Area};
+use super::files::{FileResolver, NoPath};
+use super::image::{DescriptionKind, FileId, Image, Machine};
+use super::memory::{self, MemoryArea};
 use super::process::{Process, Status, shown};
 use super::{Context, Error, arch, clock};
 use crate::rights::{Placement, Right, Rights};
@@ -17,7 +17,7 @@ const NAMESPACES: [&str; 8] = ["mnt", "pid", "pid_for_children", "net", "user", 
 #[derive(Debug)]
 pub struct Survey {
     pub image: Image,
-    pub areas: Vec<Area>,
+    pub areas: Vec<MemoryArea>,
     pub status: Status,
     pub threads: Vec<u32>,
     pub reasons: Vec<String>,
@@ -26,7 +26,7 @@ pub struct Survey {
 /// `missing` are mapped files that the target lacks.
 pub fn survey(
     process: Process,
-    files: &mut Files,
+    files: &mut FileResolver,
     classifier: &mut Classifier,
     missing: &[Vec<u8>],
     is_frozen: bool,
@@ -134,7 +134,7 @@ fn check_threads(
 impl Survey {
     /// Files that the target must have, and privately mapped ones that it may lack.
     pub fn files(&self) -> (Vec<FileId>, Vec<FileId>) {
-        let open = self.image.descriptions.iter().filter(|open| open.kind() == Kind::File);
+        let open = self.image.descriptions.iter().filter(|open| open.kind() == DescriptionKind::File);
         let mut required: Vec<FileId> = open.filter_map(|open| open.file.clone()).collect();
         let mut mapped = Vec::new();
         for mapping in &self.image.mappings {

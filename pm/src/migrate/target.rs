@@ -4,12 +4,12 @@
 //! the memory, and the shadow takes it over afterwards. Everything that could fail then is opened or checked before.
 
 use super::capture::TIMER_ID_MAX;
-use super::files::{self, Files};
-use super::image::{Description, FileId, Image, Kind, Pipe};
+use super::files::{self, FileResolver};
+use super::image::{DescriptionKind, FileDescription, FileId, Image, Pipe};
 use super::process::{Process, shown};
-use super::protocol::{Hop, Offer, Order, Plan, Reply, Step};
+use super::protocol::{Hop, MovePlan, Offer, Step, StepReply, StepRequest};
 use super::rebuild::Stub;
-use super::restore::{self, Opened, SPARE_DESCRIPTORS};
+use super::restore::{self, OpenedFiles, SPARE_DESCRIPTORS};
 use super::{Context, Error, STUB, clock, refuse_if_any, survey};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, native, signal};
@@ -27,9 +27,9 @@ const STUB_WITHIN: Duration = Duration::from_secs(10);
 const NEEDED_CAPABILITIES: u64 = 0b111 << 6 | 1 << 19 | 1 << 21;
 
 #[derive(Debug)]
-pub struct Target {
-    plan: Plan,
-    files: Files,
+pub struct TargetMover {
+    plan: MovePlan,
+    files: FileResolver,
     user: Credentials,
     offer: Offer,
     /// The shadow, for a return home.
@@ -37,14 +37,14 @@ pub struct Target {
     stub: Option<Stub>,
     image: Image,
     mapped: BTreeMap<Vec<u8>, OwnedFd>,
-    opened: Option<Opened>,
+    opened: Option<OpenedFiles>,
     clocks: Option<(Clocks, Instant)>,
 }
 
-impl Target {
-    pub fn new(offer: &Order, files: Files) -> Target {
+impl TargetMover {
+    pub fn new(offer: &StepRequest, files: FileResolver) -> TargetMover {
         let plan = offer.plan.unwrap_or_default();
-        Target {
+        TargetMover {
             plan,
             files,
             user: offer.spec.as_ref().and_then(|spec| spec.credentials.clone()).unwrap_or_default(),
@@ -58,7 +58,7 @@ impl Target {
         }
     }
 
-    pub fn step(&mut self, order: Order) -> Result<Reply, Error> {
+    pub fn step(&mut self, order: StepRequest) -> Result<StepReply, Error> {
         match order.step() {
             Step::Offer => return self.check(order.offer.unwrap_or_default()),
             Step::Stage => {
@@ -67,7 +67,7 @@ impl Target {
                 await_stub(process, &pidfd, Some(Instant::now() + STUB_WITHIN))?;
                 let stub = self.stub.insert(Stub::clear(process, self.offer.scratch, &self.offer.special)?);
                 stub.stage(&order.mappings)?;
-                return Ok(Reply { stub: process.0, ..Reply::default() });
+                return Ok(StepReply { stub: process.0, ..StepReply::default() });
             }
             Step::Layout => {
                 self.image = order.image.unwrap_or_default();
@@ -85,17 +85,17 @@ impl Target {
             Step::Abort => self.stub.take().into_iter().for_each(|stub| stub.tracee.kill()),
             step => return Err(Error::refused(format!("{step:?} is no step of the target"))),
         }
-        Ok(Reply::default())
+        Ok(StepReply::default())
     }
 
-    fn check(&mut self, offer: Offer) -> Result<Reply, Error> {
+    fn check(&mut self, offer: Offer) -> Result<StepReply, Error> {
         let (source, own) = (offer.machine.clone().unwrap_or_default(), survey::machine()?);
         let mut reasons = survey::incompatibilities(&source, &own);
         self.files.compares_content = source.boot_id != own.boot_id;
         let has_digests = offer.required.iter().chain(&offer.mapped).any(|file| !file.digest.is_empty());
         let has_local_files = offer.required.iter().chain(&offer.mapped).any(|file| !file.shared);
         if self.files.compares_content && has_local_files && !has_digests && reasons.is_empty() {
-            return Ok(Reply { wants_digests: true, ..Reply::default() });
+            return Ok(StepReply { wants_digests: true, ..StepReply::default() });
         }
         let meminfo = std::fs::read_to_string(format!("{LOCAL_PROC}/meminfo")).unwrap_or_default();
         let available = super::process::Status(meminfo).number("MemAvailable", 10) << 10;
@@ -127,7 +127,7 @@ impl Target {
             })
             .collect();
         self.offer = offer;
-        Ok(Reply { reasons, warnings, missing, can_share_input: true, ..Reply::default() })
+        Ok(StepReply { reasons, warnings, missing, can_share_input: true, ..StepReply::default() })
     }
 
     /// What the stub, or the shadow in its place, could not restore. `timers` is above the highest timer id.
@@ -173,20 +173,20 @@ impl Target {
         }
         let pipes = self.image.pipes.iter().map(|pipe| self.make_pipe(pipe));
         let pipes = pipes.collect::<std::io::Result<Vec<_>>>().context("restore a pipe")?;
-        let open = |description: &Description| -> Result<Option<OwnedFd>, Error> {
+        let open = |description: &FileDescription| -> Result<Option<OwnedFd>, Error> {
             let flags = OFlags::from_bits_retain(description.flags);
             let file = description.file.clone().unwrap_or_default();
             Ok(Some(match description.kind() {
-                Kind::Stream | Kind::Terminal => return Ok(None),
-                Kind::Device => {
+                DescriptionKind::Stream | DescriptionKind::Terminal => return Ok(None),
+                DescriptionKind::Device => {
                     rustix::fs::open(files::as_path(&file.path), flags | OFlags::CLOEXEC, Mode::empty())
                         .context("open a device")?
                 }
-                Kind::Pipe => {
+                DescriptionKind::Pipe => {
                     let (end, _) = pipes.get(description.index as usize).ok_or(Error::Ended)?;
                     files::reopen(end, flags).context("restore a pipe")?
                 }
-                Kind::File => {
+                DescriptionKind::File => {
                     let opened = self.files.open(&file, flags, &self.user)?;
                     if description.offset != 0 {
                         rustix::fs::seek(&opened, SeekFrom::Start(description.offset))
@@ -207,7 +207,7 @@ impl Target {
             .program
             .as_ref()
             .and_then(|file| self.files.open(file, OFlags::RDONLY, &self.user).ok());
-        self.opened = Some(Opened { descriptions, directory, program, device: self.files.device() });
+        self.opened = Some(OpenedFiles { descriptions, directory, program, device: self.files.device() });
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! A process stopped by ptrace(2), and system calls injected into it.
 //!
 //! Invariant: between two methods every thread is stopped. A caller that injects system calls puts the registers and signal masks back with
-//! [`Tracee::put_back`]; until then the process is killed if the mover dies, so that it never continues in a corrupted state.
+//! [`Tracee::restore_threads`]; until then the process is killed if the mover dies, so that it never continues in a corrupted state.
 
 use super::arch::{self, PAGE, Registers};
 use super::process::Process;
@@ -85,13 +85,13 @@ fn traced<T>(what: &str, result: std::io::Result<T>) -> Result<T, Error> {
 
 /// System calls to run in a tracee, with the data that they point to.
 #[derive(Debug)]
-pub struct Calls {
+pub struct CallList {
     base: u64,
     entries: Vec<([u64; 8], &'static str)>,
     data: Vec<u8>,
 }
 
-impl Calls {
+impl CallList {
     /// Adds a call that must succeed; `what` names it in the error. Returns its index in the results.
     pub fn must(&mut self, what: &'static str, number: libc::c_long, arguments: &[u64]) -> usize {
         // A call with fewer than six arguments is marked, so that the node view's filter passes it.
@@ -126,7 +126,7 @@ impl Calls {
 
 /// A thread's state when it was stopped.
 #[derive(Clone, Copy, Debug)]
-pub struct Saved {
+pub struct SavedThread {
     pub registers: Registers,
     pub blocked: u64,
 }
@@ -135,7 +135,7 @@ pub struct Saved {
 pub struct Tracee {
     pub process: Process,
     pub pidfd: OwnedFd,
-    pub threads: BTreeMap<u32, Saved>,
+    pub threads: BTreeMap<u32, SavedThread>,
     /// Job control has stopped it.
     pub is_stopped: bool,
     /// Signals that cannot be blocked and arrived during injected calls. They are sent again on release.
@@ -166,7 +166,7 @@ impl Tracee {
                 let stopped = outcome.and_then(|()| await_interrupt(tid)).and_then(|stop| {
                     is_stopped |= stop == Stop::Group;
                     let blocked = traced("read a signal mask", inject::get_mask(tid))?;
-                    Ok(Saved { registers: registers(tid)?, blocked })
+                    Ok(SavedThread { registers: registers(tid)?, blocked })
                 });
                 match stopped {
                     Ok(saved) => drop(threads.insert(tid, saved)),
@@ -207,7 +207,7 @@ impl Tracee {
         }
         let [start, length, abort] = [8, 16, 24].map(|field| self.read_word(section.wrapping_add(field)));
         let (start, length, abort) = (start?, length?, abort?);
-        let is_inside = |saved: &&mut Saved| saved.registers.instruction().wrapping_sub(start) < length;
+        let is_inside = |saved: &&mut SavedThread| saved.registers.instruction().wrapping_sub(start) < length;
         self.threads
             .get_mut(&tid)
             .filter(is_inside)
@@ -325,12 +325,12 @@ impl Tracee {
         }
     }
 
-    pub fn calls(&self) -> Calls {
-        Calls { base: self.scratch + DATA_OFFSET, entries: Vec::new(), data: Vec::new() }
+    pub fn calls(&self) -> CallList {
+        CallList { base: self.scratch + DATA_OFFSET, entries: Vec::new(), data: Vec::new() }
     }
 
     /// Runs `calls` in thread `tid` and returns their results.
-    pub fn run(&mut self, tid: u32, calls: &Calls) -> Result<Vec<u64>, Error> {
+    pub fn run(&mut self, tid: u32, calls: &CallList) -> Result<Vec<u64>, Error> {
         if calls.data.len() as u64 > SCRATCH_BYTES - DATA_OFFSET {
             return Err(Error::refused("it has too many pending signals, timers or groups"));
         }
@@ -383,12 +383,12 @@ impl Tracee {
     /// Takes over a thread that an injected call has created.
     pub fn adopt(&mut self, tid: u32) -> Result<(), Error> {
         next_stop(tid, CALLS_WITHIN)?;
-        self.threads.insert(tid, Saved { registers: registers(tid)?, blocked: ALL_BUT_TRAP });
+        self.threads.insert(tid, SavedThread { registers: registers(tid)?, blocked: ALL_BUT_TRAP });
         Ok(())
     }
 
     /// Gives every thread the registers and signal mask in [`Tracee::threads`].
-    pub fn put_back(&mut self) -> Result<(), Error> {
+    pub fn restore_threads(&mut self) -> Result<(), Error> {
         self.unmap_scratch()?;
         // After a system call stop the kernel would not restart an interrupted call.
         self.interrupt(self.leader())?;
@@ -402,8 +402,10 @@ impl Tracee {
     /// Lets the process run.
     pub fn release(self) {
         for number in self.deferred {
-            let _ =
-                signal::send(self.pidfd.as_fd(), signal::Told { number, code: 0, pid: 1, uid: 0, value: 0 });
+            let _ = signal::send(
+                self.pidfd.as_fd(),
+                signal::SignalInfo { number, code: 0, pid: 1, uid: 0, value: 0 },
+            );
         }
         for tid in self.threads.keys() {
             // It fails only for a thread that was killed.

@@ -6,7 +6,7 @@
 //! that began before it was protected has ended. A later one faults when it pins the page, which marks the page as written.
 
 use super::image::Mapping;
-use super::memory::{self, Area};
+use super::memory::{self, MemoryArea};
 use super::process::Process;
 use super::ranges::{self, Range};
 use super::tracee::{Tracee, await_call_end};
@@ -32,8 +32,8 @@ pub struct Tracker {
 
 impl Tracker {
     /// Stops the leader for two system calls. `None` if the kernel cannot track writes.
-    pub fn start(process: Process, areas: &[Area]) -> Result<Option<Tracker>, Error> {
-        let vdso = memory::vdso(&areas.iter().map(Area::mapping).collect::<Vec<_>>())?;
+    pub fn start(process: Process, areas: &[MemoryArea]) -> Result<Option<Tracker>, Error> {
+        let vdso = memory::vdso(&areas.iter().map(MemoryArea::mapping).collect::<Vec<_>>())?;
         let wait_channel = process.text("wchan")?;
         let mut tracee = Tracee::stop(process, false)?;
         let is_usable = !tracee.is_stopped
@@ -52,14 +52,15 @@ impl Tracker {
                 tracee.call("close a descriptor", libc::SYS_close, [number, 0, 0, 0, 0, 0])?;
                 copy
             });
-        tracee.put_back()?;
+        tracee.restore_threads()?;
         tracee.release();
         let Some(userfaultfd) = made.ok().filter(|made| inject::enable_tracking(made.as_fd()).is_ok()) else {
             return Ok(None);
         };
-        let registered =
-            |area: &&Area| area.is_trackable() && inject::track(userfaultfd.as_fd(), area.range).is_ok();
-        let mappings = areas.iter().filter(registered).map(Area::mapping).collect();
+        let registered = |area: &&MemoryArea| {
+            area.is_trackable() && inject::track(userfaultfd.as_fd(), area.range).is_ok()
+        };
+        let mappings = areas.iter().filter(registered).map(MemoryArea::mapping).collect();
         let pagemap = File::open(process.path("pagemap")).context("open the page map")?;
         Ok(Some(Tracker {
             process,

@@ -12,11 +12,11 @@ const SIGNAL_MAX: i32 = 64;
 
 /// A decoded system call.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Asked {
+pub(super) enum DecodedCall {
     /// A signal is sent.
-    Signal(Sending),
+    Signal(SignalArgs),
     /// Another call that the target's node can execute. Pointers are still the caller's; no memory has been read.
-    Act(Call),
+    Forward(Call),
     /// A pidfd is opened.
     Pidfd {
         /// The process.
@@ -25,19 +25,19 @@ pub(super) enum Asked {
         flags: u32,
     },
     /// A signal is sent through a descriptor.
-    Held {
+    SignalByFd {
         /// The descriptor.
         descriptor: u32,
         /// The signal; its target is not known yet.
-        sending: Sending,
+        sending: SignalArgs,
     },
     /// A call that needs these processes on the caller's node, such as ptrace or kcmp.
-    Together(Vec<i32>),
+    SameNode(Vec<i32>),
 }
 
 /// The arguments of a signalling call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sending {
+pub(super) struct SignalArgs {
     /// As kill(2) takes it.
     pub(super) target: i32,
     /// Signal number, as it was given.
@@ -52,20 +52,22 @@ pub(super) struct Sending {
     pub(super) start_time: u64,
 }
 
-impl Sending {
+impl SignalArgs {
     /// True if there is a signal of that number, 0 included.
     pub(super) fn names_a_signal(&self) -> bool {
         (0..=SIGNAL_MAX).contains(&self.signal)
     }
 }
 
-impl Asked {
+impl DecodedCall {
     /// The target if it is not a single process: a group (negative), the caller's group (0), or all processes (-1).
     pub(super) fn names_many(&self) -> Option<i32> {
         let target = match self {
-            Asked::Signal(sending) => sending.target,
-            Asked::Act(call) => call.target(),
-            Asked::Pidfd { .. } | Asked::Held { .. } | Asked::Together(_) => return None,
+            DecodedCall::Signal(sending) => sending.target,
+            DecodedCall::Forward(call) => call.target(),
+            DecodedCall::Pidfd { .. } | DecodedCall::SignalByFd { .. } | DecodedCall::SameNode(_) => {
+                return None;
+            }
         };
         (target <= 0).then_some(target)
     }
@@ -73,43 +75,45 @@ impl Asked {
     /// The call's targets, in kill(2)'s notation.
     pub(super) fn targets(&self) -> Vec<i32> {
         match self {
-            Asked::Signal(sending) => vec![sending.target],
-            Asked::Act(call) => vec![call.target()],
-            Asked::Pidfd { target, .. } => vec![*target],
-            Asked::Held { sending, .. } => vec![sending.target],
-            Asked::Together(targets) => targets.clone(),
+            DecodedCall::Signal(sending) => vec![sending.target],
+            DecodedCall::Forward(call) => vec![call.target()],
+            DecodedCall::Pidfd { target, .. } => vec![*target],
+            DecodedCall::SignalByFd { sending, .. } => vec![sending.target],
+            DecodedCall::SameNode(targets) => targets.clone(),
         }
     }
 }
 
 /// Decodes a trapped call; `None` if the kernel can handle it.
-pub(super) fn understand(nr: u32, args: &[u64; 6]) -> Option<Asked> {
+pub(super) fn decode_call(nr: u32, args: &[u64; 6]) -> Option<DecodedCall> {
     let nr = libc::c_long::from(nr);
     if let Some(kind) = CallKind::of_number(nr) {
         let arguments = args[..kind.shape().len()].to_vec();
-        return Some(Asked::Act(Call { kind: kind as i32, arguments, ..Call::default() }));
+        return Some(DecodedCall::Forward(Call { kind: kind as i32, arguments, ..Call::default() }));
     }
     // The kernel takes the lower half of each argument, as an int.
     let int = |n: usize| args[n] as u32 as i32;
     let send =
-        |target, signal, info| Sending { target, signal, info, thread: 0, leads: false, start_time: 0 };
+        |target, signal, info| SignalArgs { target, signal, info, thread: 0, leads: false, start_time: 0 };
     let to_thread = |target: i32, thread: i32, leads, signal, info| {
-        let sending = Sending { thread: thread.unsigned_abs(), leads, ..send(target, signal, info) };
-        (target > 0 && thread > 0).then_some(Asked::Signal(sending))
+        let sending = SignalArgs { thread: thread.unsigned_abs(), leads, ..send(target, signal, info) };
+        (target > 0 && thread > 0).then_some(DecodedCall::Signal(sending))
     };
-    let together = |ids: &[i32]| Some(Asked::Together(ids.to_vec()));
+    let together = |ids: &[i32]| Some(DecodedCall::SameNode(ids.to_vec()));
     match nr {
-        libc::SYS_kill => Some(Asked::Signal(send(int(0), int(1), None))),
-        libc::SYS_rt_sigqueueinfo if int(0) > 0 => Some(Asked::Signal(send(int(0), int(1), Some(args[2])))),
+        libc::SYS_kill => Some(DecodedCall::Signal(send(int(0), int(1), None))),
+        libc::SYS_rt_sigqueueinfo if int(0) > 0 => {
+            Some(DecodedCall::Signal(send(int(0), int(1), Some(args[2]))))
+        }
         libc::SYS_tkill => to_thread(int(0), int(0), false, int(1), None),
         libc::SYS_tgkill => to_thread(int(0), int(1), true, int(2), None),
         libc::SYS_rt_tgsigqueueinfo => to_thread(int(0), int(1), true, int(2), Some(args[3])),
         libc::SYS_pidfd_open if args[1] as u32 & !PIDFD_FLAGS == 0 => {
-            Some(Asked::Pidfd { target: int(0), flags: args[1] as u32 })
+            Some(DecodedCall::Pidfd { target: int(0), flags: args[1] as u32 })
         }
         libc::SYS_pidfd_send_signal if int(0) >= 0 && args[3] as u32 == 0 => {
             let info = (args[2] != 0).then_some(args[2]);
-            Some(Asked::Held { descriptor: args[0] as u32, sending: send(0, int(1), info) })
+            Some(DecodedCall::SignalByFd { descriptor: args[0] as u32, sending: send(0, int(1), info) })
         }
         libc::SYS_process_vm_readv | libc::SYS_process_vm_writev => together(&[int(0)]),
         libc::SYS_migrate_pages | libc::SYS_move_pages => together(&[int(0)]),
@@ -128,7 +132,7 @@ mod tests {
     fn every_trapped_signal_is_understood_as_the_kernel_does() {
         let nr = |number: i64| u32::try_from(number).unwrap();
         let to = |target, thread, leads, signal, info| {
-            Some(Asked::Signal(Sending { target, signal, info, thread, leads, start_time: 0 }))
+            Some(DecodedCall::Signal(SignalArgs { target, signal, info, thread, leads, start_time: 0 }))
         };
         let call = |target, signal, info| to(target, 0, false, signal, info);
         let minus = |n: i64| n as u64;
@@ -144,7 +148,7 @@ mod tests {
             (libc::SYS_getpid, [0, 0, 0, 0], None),
         ] {
             let [a, b, c, d] = args;
-            assert_eq!(understand(nr(number), &[a, b, c, d, 0, 0]), expected, "{number} {args:?}");
+            assert_eq!(decode_call(nr(number), &[a, b, c, d, 0, 0]), expected, "{number} {args:?}");
         }
     }
 
@@ -159,7 +163,7 @@ mod tests {
                 libc::SYS_getpriority | libc::SYS_setpriority => [0, 2060, 0, 0, 0, 0],
                 _ => [2060; 6],
             };
-            let asked = understand(number as u32, &args);
+            let asked = decode_call(number as u32, &args);
             assert!(asked.as_ref().is_some_and(|asked| asked.targets()[0] == 2060), "{number}: {asked:?}");
         }
     }

@@ -3,7 +3,7 @@
 //! Invariant: each buffer is read once, because the caller may change it at any time. After opening the memory, check that the
 //! call is still blocked: only that proves that the file is the caller's. It remains so even if the pid is reused.
 
-use crate::wire::call::{Argument, Call, MEMORY_MAX, Span};
+use crate::wire::call::{Argument, BufferSize, Call, MEMORY_MAX};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -13,18 +13,18 @@ const SI_TKILL: i32 = -6;
 
 /// The memory of a caller.
 #[derive(Debug)]
-pub(super) struct Memory {
+pub(super) struct CallerMemory {
     file: File,
 }
 
-impl Memory {
+impl CallerMemory {
     /// Opens the memory of thread `id`, in this daemon's pid namespace.
     ///
     /// # Errors
     /// The thread is gone, or access is denied.
-    pub(super) fn open(id: u32) -> io::Result<Memory> {
+    pub(super) fn open(id: u32) -> io::Result<CallerMemory> {
         let file = File::options().read(true).write(true).open(format!("/proc/{id}/mem"))?;
-        Ok(Memory { file })
+        Ok(CallerMemory { file })
     }
 
     /// Reads up to `length` bytes at `address`, as far as memory is mapped.
@@ -36,7 +36,7 @@ impl Memory {
     }
 
     /// Reads the call's input buffer and replaces its pointers with markers. Returns the address of the output buffer, or 0.
-    pub(super) fn take_pointers(memory: Option<&Memory>, call: &mut Call) -> u64 {
+    pub(super) fn take_pointers(memory: Option<&CallerMemory>, call: &mut Call) -> u64 {
         let shape = call.kind().shape();
         let length = shape.iter().position(|argument| *argument == Argument::Length);
         let length = length.map_or(0, |place| usize::try_from(call.arguments[place]).unwrap_or(usize::MAX));
@@ -45,9 +45,11 @@ impl Memory {
             match argument {
                 Argument::In(span) => {
                     let read = memory.filter(|_| *word != 0).and_then(|memory| match span {
-                        Span::Bytes(bytes) => memory.read(*word, *bytes).filter(|read| read.len() == *bytes),
-                        Span::Length => memory.read(*word, length.min(MEMORY_MAX)),
-                        Span::Sized => {
+                        BufferSize::Bytes(bytes) => {
+                            memory.read(*word, *bytes).filter(|read| read.len() == *bytes)
+                        }
+                        BufferSize::Length => memory.read(*word, length.min(MEMORY_MAX)),
+                        BufferSize::Sized => {
                             memory.read(*word, MEMORY_MAX).filter(|read| read.len() >= size_of::<u32>())
                         }
                     });
@@ -77,18 +79,18 @@ pub(super) fn has_pointers(call: &Call) -> bool {
 
 /// The relevant fields of a caller's siginfo_t.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Queued {
+pub(super) struct QueuedInfo {
     pub(super) code: i32,
     pub(super) value: u64,
 }
 
-impl Queued {
+impl QueuedInfo {
     /// Reads the siginfo at `address`; `None` if it is unreadable.
-    pub(super) fn read(memory: &Memory, address: u64) -> Option<Queued> {
+    pub(super) fn read(memory: &CallerMemory, address: u64) -> Option<QueuedInfo> {
         // si_signo, si_errno, si_code, padding, si_pid, si_uid: an int each; then si_value.
         let head = memory.read(address, 32)?;
         let code = i32::from_ne_bytes(*head.get(8..)?.first_chunk()?);
-        Some(Queued { code, value: u64::from_ne_bytes(*head.get(24..)?.first_chunk()?) })
+        Some(QueuedInfo { code, value: u64::from_ne_bytes(*head.get(24..)?.first_chunk()?) })
     }
 
     /// True unless it claims that the kernel, or tgkill(2), sent the signal.
@@ -104,24 +106,24 @@ mod tests {
 
     #[test]
     fn a_siginfo_cannot_claim_to_come_from_the_kernel() {
-        let memory = Memory::open(std::process::id()).unwrap();
+        let memory = CallerMemory::open(std::process::id()).unwrap();
         for (code, allowed) in [(-1, true), (0, false), (0x80, false), (SI_TKILL, false)] {
             let info: [i32; 8] = [34, 0, code, 0, 1, 0, 77, 0];
-            let queued = Queued::read(&memory, info.as_ptr() as u64).unwrap();
+            let queued = QueuedInfo::read(&memory, info.as_ptr() as u64).unwrap();
             assert_eq!(queued.may_be_claimed(), allowed, "{code}");
             assert_eq!(queued.value.to_ne_bytes()[..4], 77i32.to_ne_bytes());
         }
-        assert!(Queued::read(&memory, 8).is_none(), "nothing is mapped there");
+        assert!(QueuedInfo::read(&memory, 8).is_none(), "nothing is mapped there");
     }
 
     #[test]
     fn what_a_call_points_to_is_taken_out_of_it_once() {
-        let memory = Memory::open(std::process::id()).unwrap();
+        let memory = CallerMemory::open(std::process::id()).unwrap();
         let (limits, old) = ([7u64, 8], [0u64; 2]);
         let call = |kind: CallKind, arguments: &[u64]| {
             let mut call = Call { kind: kind as i32, arguments: arguments.to_vec(), ..Call::default() };
             let pointers = has_pointers(&call);
-            let filled = Memory::take_pointers(Some(&memory), &mut call);
+            let filled = CallerMemory::take_pointers(Some(&memory), &mut call);
             (call.arguments, call.input, filled, pointers)
         };
         let [new, out] = [limits.as_ptr() as u64, old.as_ptr() as u64];

@@ -2,7 +2,7 @@
 
 /// A file of the directory of a foreign process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct File {
+pub(crate) struct ProcFile {
     /// Its name below /proc/PID (and below /proc/PID/task/TID).
     pub(crate) name: &'static str,
     /// Its permission bits.
@@ -12,21 +12,21 @@ pub(crate) struct File {
     /// A symbolic link.
     pub(crate) link: bool,
     /// The directories that contain it.
-    pub(crate) of: Of,
+    pub(crate) scope: FileScope,
 }
 
 /// Whether a file appears in a process's directory, a thread's, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Of {
+pub(crate) enum FileScope {
     Process,
     Both,
     Thread,
 }
 
-impl File {
+impl ProcFile {
     /// True if the directory of a thread (or else of a process) has it.
     pub(crate) fn is_in(&self, task: bool) -> bool {
-        self.of != if task { Of::Process } else { Of::Thread }
+        self.scope != if task { FileScope::Process } else { FileScope::Thread }
     }
 
     /// True if it is world-readable.
@@ -35,58 +35,58 @@ impl File {
     }
 }
 
-const fn open(name: &'static str, of: Of) -> File {
-    File { name, mode: 0o444, guarded: false, link: false, of }
+const fn open(name: &'static str, scope: FileScope) -> ProcFile {
+    ProcFile { name, mode: 0o444, guarded: false, link: false, scope }
 }
 
-const fn guarded(name: &'static str, mode: u32, of: Of) -> File {
-    File { name, mode, guarded: true, link: false, of }
+const fn guarded(name: &'static str, mode: u32, scope: FileScope) -> ProcFile {
+    ProcFile { name, mode, guarded: true, link: false, scope }
 }
 
-const fn link(name: &'static str) -> File {
-    File { name, mode: 0o777, guarded: true, link: true, of: Of::Process }
+const fn link(name: &'static str) -> ProcFile {
+    ProcFile { name, mode: 0o777, guarded: true, link: true, scope: FileScope::Process }
 }
 
 /// The files that every process table includes, because every process-listing tool reads them.
 pub(crate) const BASIC: [&str; 4] = ["stat", "statm", "status", "cmdline"];
 
 /// Every file that a foreign process shows. Indexes are part of inode numbers, so append only.
-pub(crate) const FILES: &[File] = &[
-    open("stat", Of::Both),
-    open("statm", Of::Both),
-    open("status", Of::Both),
-    open("cmdline", Of::Both),
-    open("comm", Of::Both),
-    guarded("environ", 0o400, Of::Both),
-    open("cgroup", Of::Both),
-    open("limits", Of::Both),
-    open("wchan", Of::Both),
-    open("oom_score", Of::Both),
-    open("oom_score_adj", Of::Both),
-    open("loginuid", Of::Both),
-    open("sessionid", Of::Both),
-    open("schedstat", Of::Both),
-    guarded("io", 0o400, Of::Both),
-    guarded("maps", 0o444, Of::Both),
-    guarded("smaps", 0o444, Of::Both),
-    guarded("smaps_rollup", 0o444, Of::Process),
-    guarded("auxv", 0o400, Of::Process),
+pub(crate) const FILES: &[ProcFile] = &[
+    open("stat", FileScope::Both),
+    open("statm", FileScope::Both),
+    open("status", FileScope::Both),
+    open("cmdline", FileScope::Both),
+    open("comm", FileScope::Both),
+    guarded("environ", 0o400, FileScope::Both),
+    open("cgroup", FileScope::Both),
+    open("limits", FileScope::Both),
+    open("wchan", FileScope::Both),
+    open("oom_score", FileScope::Both),
+    open("oom_score_adj", FileScope::Both),
+    open("loginuid", FileScope::Both),
+    open("sessionid", FileScope::Both),
+    open("schedstat", FileScope::Both),
+    guarded("io", 0o400, FileScope::Both),
+    guarded("maps", 0o444, FileScope::Both),
+    guarded("smaps", 0o444, FileScope::Both),
+    guarded("smaps_rollup", 0o444, FileScope::Process),
+    guarded("auxv", 0o400, FileScope::Process),
     link("exe"),
     link("cwd"),
     link("root"),
-    open("sched", Of::Both),
-    open("cpuset", Of::Both),
-    guarded("personality", 0o400, Of::Both),
-    guarded("timerslack_ns", 0o444, Of::Process),
-    open("children", Of::Thread),
-    guarded("numa_maps", 0o444, Of::Both),
-    guarded("syscall", 0o400, Of::Both),
-    guarded("stack", 0o400, Of::Both),
-    open("autogroup", Of::Process),
-    guarded("mounts", 0o444, Of::Both),
-    guarded("mountinfo", 0o444, Of::Both),
-    open("uid_map", Of::Both),
-    open("gid_map", Of::Both),
+    open("sched", FileScope::Both),
+    open("cpuset", FileScope::Both),
+    guarded("personality", 0o400, FileScope::Both),
+    guarded("timerslack_ns", 0o444, FileScope::Process),
+    open("children", FileScope::Thread),
+    guarded("numa_maps", 0o444, FileScope::Both),
+    guarded("syscall", 0o400, FileScope::Both),
+    guarded("stack", 0o400, FileScope::Both),
+    open("autogroup", FileScope::Process),
+    guarded("mounts", 0o444, FileScope::Both),
+    guarded("mountinfo", 0o444, FileScope::Both),
+    open("uid_map", FileScope::Both),
+    open("gid_map", FileScope::Both),
 ];
 
 /// The index of the file called `name`.

@@ -2,8 +2,8 @@
 
 use super::REQUEST_DEADLINE;
 use super::files::FILES;
-use super::node::{FD_LIMIT, Fd, Node};
-use super::scan::{Scan, Whose};
+use super::inode::{FD_LIMIT, Fd, ProcInode};
+use super::scan::{ProcessOrThread, Scan};
 use super::snapshot::{Reader, parse_fd, parse_pid};
 use super::table::{NodeRows, ProcessTable};
 use base::NodeId;
@@ -19,32 +19,32 @@ use tokio::time::timeout;
 /// How long a reader's scan is kept after its last step.
 const SCAN_KEPT: Duration = Duration::from_secs(2);
 /// How long a lookup's row serves the following read, which is the rest of the same open(2).
-const GLIMPSE_KEPT: Duration = Duration::from_millis(20);
+const LOOKUP_KEPT: Duration = Duration::from_millis(20);
 /// Most cached scans; a further reader fetches each file singly.
 const SCANS_MAX: usize = 256;
 
-struct Kept {
+struct CachedScan {
     scan: Arc<Scan>,
     until: Instant,
 }
 
 /// The other nodes' processes.
-pub(crate) struct Foreign {
+pub(crate) struct RemoteCache {
     table: Arc<dyn ProcessTable>,
     /// By the thread that reads.
-    scans: Mutex<HashMap<u32, Kept>>,
+    scans: Mutex<HashMap<u32, CachedScan>>,
 }
 
-impl Foreign {
-    pub(crate) fn new(table: Arc<dyn ProcessTable>) -> Foreign {
-        Foreign { table, scans: Mutex::default() }
+impl RemoteCache {
+    pub(crate) fn new(table: Arc<dyn ProcessTable>) -> RemoteCache {
+        RemoteCache { table, scans: Mutex::default() }
     }
 
     /// Waits until it is known which processes are foreign.
     pub(crate) async fn until_known(&self) {
         if let Some(pending) = self.table.pending() {
             // After the deadline, continue with what is known.
-            let _ = self.in_time(pending).await;
+            let _ = self.with_deadline(pending).await;
         }
     }
 
@@ -69,19 +69,19 @@ impl Foreign {
     }
 
     /// A process directory is opened; see [`ProcessTable::opened`].
-    pub(crate) async fn opened(&self, node: Node, header: &Header) {
+    pub(crate) async fn opened(&self, node: ProcInode, header: &Header) {
         match node {
-            Node::Local { pid } => self.table.opened(header.pid, pid, 0),
-            Node::Process { pid } => {
+            ProcInode::Local { pid } => self.table.opened(header.pid, pid, 0),
+            ProcInode::Process { pid } => {
                 // It was looked up just before.
                 let known = match self.scan_of(header) {
-                    Some(scan) => self.in_time(scan.start_time(&*self.table, pid)).await.ok().flatten(),
+                    Some(scan) => self.with_deadline(scan.start_time(&*self.table, pid)).await.ok().flatten(),
                     None => None,
                 };
                 let start_time = match known {
                     Some(known) => Some(known),
                     None => {
-                        let row = self.in_time(self.table.row(pid, header.uid, header.gid)).await;
+                        let row = self.with_deadline(self.table.row(pid, header.uid, header.gid)).await;
                         row.ok().and_then(Result::ok).map(|row| row.start_time)
                     }
                 };
@@ -92,27 +92,27 @@ impl Foreign {
     }
 
     /// Awaits a request, or fails with EIO at `REQUEST_DEADLINE`.
-    async fn in_time<T>(&self, asked: impl Future<Output = T>) -> Result<T, Errno> {
+    async fn with_deadline<T>(&self, asked: impl Future<Output = T>) -> Result<T, Errno> {
         timeout(REQUEST_DEADLINE, asked).await.map_err(|_| Errno::IO)
     }
 
     /// Lists all foreign processes, and caches their files for this reader.
     pub(crate) async fn scan(self: &Arc<Self>, header: &Header) -> Arc<Scan> {
-        let told = self.in_time(self.table.scan(header.uid, header.gid)).await;
+        let told = self.with_deadline(self.table.scan(header.uid, header.gid)).await;
         let scan = Arc::new(Scan::new(reader(header), told.unwrap_or_default(), true));
         self.keep(header.pid, scan.clone(), SCAN_KEPT);
         scan
     }
 
-    fn keep(self: &Arc<Self>, thread: u32, scan: Arc<Scan>, longest: Duration) {
+    fn keep(self: &Arc<Self>, thread: u32, scan: Arc<Scan>, timeout: Duration) {
         let mut scans = self.scans.lock();
         if thread == 0 || scans.len() >= SCANS_MAX && !scans.contains_key(&thread) {
             return;
         }
-        let kept = Kept { scan: scan.clone(), until: Instant::now() + longest };
+        let kept = CachedScan { scan: scan.clone(), until: Instant::now() + timeout };
         scans.insert(thread, kept);
         drop(scans);
-        tokio::spawn(drop_in_time(self.clone(), thread, Arc::downgrade(&scan)));
+        tokio::spawn(expire_scan(self.clone(), thread, Arc::downgrade(&scan)));
     }
 
     /// This reader's current scan, whose lifetime is extended.
@@ -151,18 +151,18 @@ impl Foreign {
         if let Some(known) = scan.as_ref().and_then(|scan| scan.find(pid)) {
             return Ok((known.uid, known.gid));
         }
-        let row = self.in_time(self.table.row(pid, header.uid, header.gid)).await??;
+        let row = self.with_deadline(self.table.row(pid, header.uid, header.gid)).await??;
         let owner = (row.uid, row.gid);
         if scan.is_none_or(|scan| !scan.is_wide()) {
             // The node id is unused: only a full scan fetches more rows.
             let told = vec![NodeRows { node: NodeId(0), rows: Arc::new(vec![row]) }];
-            self.keep(header.pid, Arc::new(Scan::new(reader(header), told, false)), GLIMPSE_KEPT);
+            self.keep(header.pid, Arc::new(Scan::new(reader(header), told, false)), LOOKUP_KEPT);
         }
         Ok(owner)
     }
 
     async fn file(&self, pid: u32, name: String, header: &Header) -> Result<Bytes, Errno> {
-        self.in_time(self.table.file(pid, name, header.uid, header.gid)).await?
+        self.with_deadline(self.table.file(pid, name, header.uid, header.gid)).await?
     }
 
     /// The threads of a foreign process; only the leader if its node does not reply.
@@ -187,16 +187,20 @@ impl Foreign {
     }
 
     /// What a file of a foreign process holds, or where its link leads.
-    pub(crate) async fn content(&self, node: Node, header: &Header) -> Result<Bytes, Errno> {
-        let (whose, file): (Whose, u8) = match node {
-            Node::ProcessFile { pid, file } | Node::ProcessLink { pid, file, .. } => ((pid, None), file),
-            Node::TaskFile { pid, tid, file } => ((pid, Some(tid)), file),
-            Node::Fd { pid, fd, .. } => return self.file(pid, format!("fd/{}", fd.number), header).await,
-            Node::FdInfo { pid, fd } => return self.file(pid, format!("fdinfo/{fd}"), header).await,
+    pub(crate) async fn content(&self, node: ProcInode, header: &Header) -> Result<Bytes, Errno> {
+        let (whose, file): (ProcessOrThread, u8) = match node {
+            ProcInode::ProcessFile { pid, file } | ProcInode::ProcessLink { pid, file, .. } => {
+                ((pid, None), file)
+            }
+            ProcInode::TaskFile { pid, tid, file } => ((pid, Some(tid)), file),
+            ProcInode::Fd { pid, fd, .. } => {
+                return self.file(pid, format!("fd/{}", fd.number), header).await;
+            }
+            ProcInode::FdInfo { pid, fd } => return self.file(pid, format!("fdinfo/{fd}"), header).await,
             _ => return Err(Errno::ISDIR),
         };
         if let Some(scan) = self.scan_of(header)
-            && let Some(content) = self.in_time(scan.content(&*self.table, whose, file)).await?
+            && let Some(content) = self.with_deadline(scan.content(&*self.table, whose, file)).await?
         {
             return content;
         }
@@ -206,8 +210,8 @@ impl Foreign {
     }
 
     /// The file of /proc on every responsive node.
-    pub(crate) async fn everywhere(&self, name: &'static str) -> Result<Vec<Bytes>, Errno> {
-        self.in_time(self.table.everywhere(name)).await
+    pub(crate) async fn read_on_all_nodes(&self, name: &'static str) -> Result<Vec<Bytes>, Errno> {
+        self.with_deadline(self.table.everywhere(name)).await
     }
 }
 
@@ -216,7 +220,7 @@ fn reader(header: &Header) -> Reader {
 }
 
 /// Drops the scan when it expires, unless another has replaced it.
-async fn drop_in_time(foreign: Arc<Foreign>, thread: u32, scan: std::sync::Weak<Scan>) {
+async fn expire_scan(foreign: Arc<RemoteCache>, thread: u32, scan: std::sync::Weak<Scan>) {
     loop {
         let until = match foreign.scans.lock().get(&thread) {
             Some(kept) if Arc::as_ptr(&kept.scan) == scan.as_ptr() => kept.until,
@@ -234,7 +238,7 @@ async fn drop_in_time(foreign: Arc<Foreign>, thread: u32, scan: std::sync::Weak<
 mod tests {
     use super::*;
     use crate::procfs::files::file_index;
-    use crate::wire::peer::{ProcessRow, TableFrom};
+    use crate::wire::peer::{ProcessRow, TableRequest};
     use futures_util::future::BoxFuture;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -243,13 +247,13 @@ mod tests {
 
     /// Three nodes with processes, and a count of the requests to them.
     #[derive(Default)]
-    struct Counting {
-        questions: Arc<AtomicUsize>,
+    struct CountingTable {
+        requests: Arc<AtomicUsize>,
         /// There are so many that they are listed with their ids alone.
         crowded: bool,
     }
 
-    impl Counting {
+    impl CountingTable {
         fn rows(node: u32, from: u32) -> Vec<ProcessRow> {
             let file = Bytes::from_static(b"1");
             let row = |pid| ProcessRow {
@@ -263,26 +267,30 @@ mod tests {
         }
 
         fn asked(&self, nodes: u32) {
-            self.questions.fetch_add(nodes as usize, Ordering::Relaxed);
+            self.requests.fetch_add(nodes as usize, Ordering::Relaxed);
         }
     }
 
-    impl ProcessTable for Counting {
+    impl ProcessTable for CountingTable {
         fn scan(&self, _: u32, _: u32) -> BoxFuture<'static, Vec<NodeRows>> {
             self.asked(NODES);
             let listed = |row: ProcessRow| ProcessRow { pid: row.pid, ..Default::default() };
             let crowded = self.crowded;
             let rows = move |node| {
-                let rows = Counting::rows(node, 0).into_iter();
+                let rows = CountingTable::rows(node, 0).into_iter();
                 let rows = if crowded { rows.map(listed).collect() } else { rows.collect() };
                 NodeRows { node: NodeId(node), rows: Arc::new(rows) }
             };
             Box::pin(async move { (1..=NODES).map(rows).collect() })
         }
 
-        fn part(&self, node: NodeId, part: TableFrom) -> BoxFuture<'static, Result<Vec<ProcessRow>, Errno>> {
+        fn part(
+            &self,
+            node: NodeId,
+            part: TableRequest,
+        ) -> BoxFuture<'static, Result<Vec<ProcessRow>, Errno>> {
             self.asked(1);
-            Box::pin(async move { Ok(Counting::rows(node.0, part.from)) })
+            Box::pin(async move { Ok(CountingTable::rows(node.0, part.from)) })
         }
 
         fn row(&self, _: u32, _: u32, _: u32) -> BoxFuture<'static, Result<ProcessRow, Errno>> {
@@ -313,9 +321,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_scan_costs_one_question_a_node_and_so_does_a_further_file_of_everybody() {
-        let table = Counting::default();
-        let questions = table.questions.clone();
-        let foreign = Arc::new(Foreign::new(Arc::new(table)));
+        let table = CountingTable::default();
+        let questions = table.requests.clone();
+        let foreign = Arc::new(RemoteCache::new(Arc::new(table)));
         let header = Header { unique: 1, nodeid: 1, uid: 0, gid: 0, pid: 77 };
         let scan = foreign.scan(&header).await;
         assert_eq!(scan.known().len() as u32, NODES * EACH);
@@ -323,7 +331,7 @@ mod tests {
             for known in scan.known() {
                 foreign.owner(known.pid, &header).await.unwrap();
                 for name in files {
-                    let node = Node::ProcessFile { pid: known.pid, file: file_index(name).unwrap() };
+                    let node = ProcInode::ProcessFile { pid: known.pid, file: file_index(name).unwrap() };
                     foreign.content(node, &header).await.unwrap();
                 }
             }
@@ -333,12 +341,12 @@ mod tests {
     /// killall(1) opens the directory of each.
     #[tokio::test]
     async fn to_open_everybody_costs_one_question_a_node_more() {
-        let table = Counting { crowded: true, ..Counting::default() };
-        let questions = table.questions.clone();
-        let foreign = Arc::new(Foreign::new(Arc::new(table)));
+        let table = CountingTable { crowded: true, ..CountingTable::default() };
+        let questions = table.requests.clone();
+        let foreign = Arc::new(RemoteCache::new(Arc::new(table)));
         let header = Header { unique: 1, nodeid: 1, uid: 0, gid: 0, pid: 77 };
         for known in foreign.scan(&header).await.known() {
-            foreign.opened(Node::Process { pid: known.pid }, &header).await;
+            foreign.opened(ProcInode::Process { pid: known.pid }, &header).await;
         }
         assert_eq!(questions.load(Ordering::Relaxed) as u32, 2 * NODES);
     }

@@ -6,13 +6,13 @@ use rustix::io::Errno;
 use std::collections::BTreeSet;
 
 /// `ssi-init`, which holds a pidfd of every proxy.
-const SUPERVISOR: u32 = 1;
+const INIT_PID: u32 = 1;
 
 /// The pids of all pidfds that the processes of `procfs` hold; `None` if one cannot be inspected. Descriptors in transit on a
 /// socket are missed. Blocks for some microseconds per descriptor.
 pub fn held_pidfds(procfs: BorrowedFd<'_>) -> Option<BTreeSet<u32>> {
     let names = entry_names(procfs, ".").ok()?;
-    let others = names.iter().filter_map(|name| parse_pid(name)).filter(|other| *other != SUPERVISOR);
+    let others = names.iter().filter_map(|name| parse_pid(name)).filter(|other| *other != INIT_PID);
     let mut held = BTreeSet::new();
     for other in others {
         match held_by(procfs, other) {

@@ -4,9 +4,9 @@
 //! resumes correctly although processes, or the daemon, came and went.
 
 use super::files::{FILES, file_index};
-use super::node::{Fd, Node};
+use super::inode::{Fd, ProcInode};
 use super::resources::NAMES;
-use super::scan::Known;
+use super::scan::ScannedProcess;
 use super::snapshot::parse_pid;
 use fuse::{Attr, DirBuffer, EntryOut, FileType, Timestamp};
 use rustix::time::{ClockId, clock_gettime};
@@ -28,7 +28,7 @@ pub(crate) const NAME_VALID: Duration = Duration::from_secs(86_400);
 pub(crate) struct Entry {
     cookie: u64,
     name: Vec<u8>,
-    node: Node,
+    node: ProcInode,
     uid: u32,
     gid: u32,
 }
@@ -42,8 +42,8 @@ impl Listing {
     /// and gid, or `None` to omit it.
     pub(crate) fn root<'a>(
         local_names: &[Vec<u8>],
-        entry: impl Fn(u32) -> Option<(Node, (u32, u32))>,
-        foreign: impl Iterator<Item = &'a Known>,
+        entry: impl Fn(u32) -> Option<(ProcInode, (u32, u32))>,
+        foreign: impl Iterator<Item = &'a ScannedProcess>,
     ) -> Listing {
         let mut entries = Vec::with_capacity(local_names.len());
         let mut pids = BTreeMap::new();
@@ -55,16 +55,16 @@ impl Listing {
                     }
                 }
                 None => {
-                    let (cookie, node) = (entries.len() as u64 + 1, Node::of_entry(name));
+                    let (cookie, node) = (entries.len() as u64 + 1, ProcInode::of_entry(name));
                     entries.push(Entry { cookie, name: name.clone(), node, uid: 0, gid: 0 });
                 }
             }
         }
-        for Known { pid, uid, gid, .. } in foreign {
+        for ScannedProcess { pid, uid, gid, .. } in foreign {
             // A local process overrides another node's stale row.
-            pids.entry(*pid).or_insert((Node::Process { pid: *pid }, *uid, *gid));
+            pids.entry(*pid).or_insert((ProcInode::Process { pid: *pid }, *uid, *gid));
         }
-        let named = |(pid, (node, uid, gid)): (u32, (Node, u32, u32))| Entry {
+        let named = |(pid, (node, uid, gid)): (u32, (ProcInode, u32, u32))| Entry {
             cookie: PID_COOKIES + u64::from(pid),
             name: pid.to_string().into_bytes(),
             node,
@@ -77,30 +77,30 @@ impl Listing {
 
     /// The directory of a local process, which has these names in the real procfs.
     pub(crate) fn local(pid: u32, names: &[Vec<u8>], uid: u32, gid: u32) -> Listing {
-        Listing::named(names.iter().map(|name| (&name[..], Node::of_local(pid, name, 0))), uid, gid)
+        Listing::named(names.iter().map(|name| (&name[..], ProcInode::of_local(pid, name, 0))), uid, gid)
     }
 
     /// The directory of a foreign process owned by `uid` and `gid`.
     pub(crate) fn process(pid: u32, uid: u32, gid: u32) -> Listing {
-        let mut listing = Listing::files(uid, gid, false, |file| Node::of_process(pid, file, 0));
-        listing.add("task", Node::Tasks { pid }, uid, gid);
-        listing.add("fd", Node::Fds { pid }, uid, gid);
-        listing.add("fdinfo", Node::FdInfos { pid }, uid, gid);
+        let mut listing = Listing::files(uid, gid, false, |file| ProcInode::of_process(pid, file, 0));
+        listing.add("task", ProcInode::Tasks { pid }, uid, gid);
+        listing.add("fd", ProcInode::Fds { pid }, uid, gid);
+        listing.add("fdinfo", ProcInode::FdInfos { pid }, uid, gid);
         listing
     }
 
     /// The directory of one of its threads.
     pub(crate) fn task(pid: u32, tid: u32, uid: u32, gid: u32) -> Listing {
-        let mut listing = Listing::files(uid, gid, true, |file| Node::TaskFile { pid, tid, file });
+        let mut listing = Listing::files(uid, gid, true, |file| ProcInode::TaskFile { pid, tid, file });
         // A thread's descriptors are found by its own number as well.
-        listing.add("fd", Node::Fds { pid: tid }, uid, gid);
-        listing.add("fdinfo", Node::FdInfos { pid: tid }, uid, gid);
+        listing.add("fd", ProcInode::Fds { pid: tid }, uid, gid);
+        listing.add("fdinfo", ProcInode::FdInfos { pid: tid }, uid, gid);
         listing
     }
 
     /// A directory of entries with numbers for names.
-    pub(crate) fn numbers(entries: impl Iterator<Item = (u32, Node)>, uid: u32, gid: u32) -> Listing {
-        let entry = |(number, node): (u32, Node)| Entry {
+    pub(crate) fn numbers(entries: impl Iterator<Item = (u32, ProcInode)>, uid: u32, gid: u32) -> Listing {
+        let entry = |(number, node): (u32, ProcInode)| Entry {
             cookie: PID_COOKIES + u64::from(number),
             name: number.to_string().into_bytes(),
             node,
@@ -111,30 +111,35 @@ impl Listing {
     }
 
     /// A directory of threads, local or foreign.
-    pub(crate) fn tasks(tids: &BTreeSet<u32>, node: impl Fn(u32) -> Node, uid: u32, gid: u32) -> Listing {
+    pub(crate) fn tasks(
+        tids: &BTreeSet<u32>,
+        node: impl Fn(u32) -> ProcInode,
+        uid: u32,
+        gid: u32,
+    ) -> Listing {
         Listing::numbers(tids.iter().map(|tid| (*tid, node(*tid))), uid, gid)
     }
 
     /// The directory of a local thread, which has these names in the real procfs.
     pub(crate) fn local_task(pid: u32, tid: u32, names: &[Vec<u8>], uid: u32, gid: u32) -> Listing {
-        let entry = |(name, place)| (name, Node::LocalTaskFile { pid, tid, place });
+        let entry = |(name, place)| (name, ProcInode::LocalTaskFile { pid, tid, place });
         Listing::named(names.iter().map(Vec::as_slice).zip(0..).map(entry), uid, gid)
     }
 
     /// Entries of the real procfs, whose names are shown without their first `prefix` bytes.
     pub(crate) fn links(names: &[Vec<u8>], prefix: usize) -> Listing {
-        Listing::named(names.iter().map(|name| (&name[prefix..], Node::of_entry(name))), 0, 0)
+        Listing::named(names.iter().map(|name| (&name[prefix..], ProcInode::of_entry(name))), 0, 0)
     }
 
     /// The listing of `/proc/.cluster`.
     pub(crate) fn cluster() -> Listing {
-        let entry = |(name, file): (&&'static str, u8)| (name.as_bytes(), Node::ClusterFile { file });
+        let entry = |(name, file): (&&'static str, u8)| (name.as_bytes(), ProcInode::ClusterFile { file });
         Listing::named(NAMES.iter().zip(0..).map(entry), 0, 0)
     }
 
     /// Entries that are always the same, in the same order.
-    fn named<'a>(entries: impl Iterator<Item = (&'a [u8], Node)>, uid: u32, gid: u32) -> Listing {
-        let entry = |((name, node), cookie): ((&[u8], Node), u64)| Entry {
+    fn named<'a>(entries: impl Iterator<Item = (&'a [u8], ProcInode)>, uid: u32, gid: u32) -> Listing {
+        let entry = |((name, node), cookie): ((&[u8], ProcInode), u64)| Entry {
             cookie,
             name: name.to_vec(),
             node,
@@ -144,12 +149,12 @@ impl Listing {
         Listing(entries.zip(1..).map(entry).collect())
     }
 
-    fn add(&mut self, name: &str, node: Node, uid: u32, gid: u32) {
+    fn add(&mut self, name: &str, node: ProcInode, uid: u32, gid: u32) {
         let cookie = self.0.last().map_or(0, |entry| entry.cookie) + 1;
         self.0.push(Entry { cookie, name: name.into(), node, uid, gid });
     }
 
-    fn files(uid: u32, gid: u32, task: bool, node: impl Fn(u8) -> Node) -> Listing {
+    fn files(uid: u32, gid: u32, task: bool, node: impl Fn(u8) -> ProcInode) -> Listing {
         let offered = FILES.iter().filter(|file| file.is_in(task));
         let entry = |name: &str| {
             let index = file_index(name)?;
@@ -181,38 +186,40 @@ impl Listing {
 }
 
 /// The type and permission bits of an inode.
-pub(crate) fn mode(node: Node) -> u32 {
+pub(crate) fn mode(node: ProcInode) -> u32 {
     match node {
-        Node::Root
-        | Node::Local { .. }
-        | Node::LocalTasks { .. }
-        | Node::LocalTask { .. }
-        | Node::Process { .. }
-        | Node::Tasks { .. }
-        | Node::Task { .. }
-        | Node::Cluster
-        | Node::Bound => 0o040_555,
-        Node::Fds { .. } | Node::FdInfos { .. } => 0o040_500,
-        Node::LocalEntry { .. }
-        | Node::LocalFile { .. }
-        | Node::LocalLink { .. }
-        | Node::LocalTaskFile { .. } => 0o120_777,
-        Node::ProcessFile { file, .. } | Node::ProcessLink { file, .. } | Node::TaskFile { file, .. } => {
+        ProcInode::Root
+        | ProcInode::Local { .. }
+        | ProcInode::LocalTasks { .. }
+        | ProcInode::LocalTask { .. }
+        | ProcInode::Process { .. }
+        | ProcInode::Tasks { .. }
+        | ProcInode::Task { .. }
+        | ProcInode::Cluster
+        | ProcInode::Sys => 0o040_555,
+        ProcInode::Fds { .. } | ProcInode::FdInfos { .. } => 0o040_500,
+        ProcInode::LocalEntry { .. }
+        | ProcInode::LocalFile { .. }
+        | ProcInode::LocalLink { .. }
+        | ProcInode::LocalTaskFile { .. } => 0o120_777,
+        ProcInode::ProcessFile { file, .. }
+        | ProcInode::ProcessLink { file, .. }
+        | ProcInode::TaskFile { file, .. } => {
             let file = FILES[usize::from(file)];
             file.mode | if file.link { 0o120_000 } else { 0o100_000 }
         }
         // lsof(8) reads from a link's bits what the descriptor is open for.
-        Node::Fd { fd: Fd { access, .. }, .. } => {
+        ProcInode::Fd { fd: Fd { access, .. }, .. } => {
             0o120_100 | u32::from(access & 1) << 8 | u32::from(access & 2) << 6
         }
-        Node::FdInfo { .. } => 0o100_400,
-        Node::Goto { .. } => 0o100_200,
-        Node::ClusterFile { .. } => 0o100_444,
+        ProcInode::FdInfo { .. } => 0o100_400,
+        ProcInode::Goto { .. } => 0o100_200,
+        ProcInode::ClusterFile { .. } => 0o100_444,
     }
 }
 
 /// The attributes of an inode. As in the real procfs, its times are the current time.
-pub(crate) fn attr(node: Node, uid: u32, gid: u32) -> Attr {
+pub(crate) fn attr(node: ProcInode, uid: u32, gid: u32) -> Attr {
     let now = clock_gettime(ClockId::RealtimeCoarse);
     let now = Timestamp { seconds: now.tv_sec, nanos: now.tv_nsec as u32 };
     let mode = mode(node);
@@ -235,17 +242,17 @@ pub(crate) fn attr(node: Node, uid: u32, gid: u32) -> Attr {
 const OPEN_VALID: Duration = Duration::from_secs(10);
 
 /// The kernel's cache time for an inode's attributes.
-pub(crate) fn attr_valid(node: Node) -> Duration {
+pub(crate) fn attr_valid(node: ProcInode) -> Duration {
     match node {
-        Node::Root
-        | Node::Cluster
-        | Node::Bound
-        | Node::ClusterFile { .. }
-        | Node::LocalEntry { .. }
-        | Node::LocalFile { .. }
-        | Node::LocalLink { .. }
-        | Node::LocalTaskFile { .. } => NAME_VALID,
-        Node::ProcessFile { file, .. } | Node::TaskFile { file, .. }
+        ProcInode::Root
+        | ProcInode::Cluster
+        | ProcInode::Sys
+        | ProcInode::ClusterFile { .. }
+        | ProcInode::LocalEntry { .. }
+        | ProcInode::LocalFile { .. }
+        | ProcInode::LocalLink { .. }
+        | ProcInode::LocalTaskFile { .. } => NAME_VALID,
+        ProcInode::ProcessFile { file, .. } | ProcInode::TaskFile { file, .. }
             if FILES[usize::from(file)].is_open() =>
         {
             OPEN_VALID
@@ -255,12 +262,16 @@ pub(crate) fn attr_valid(node: Node) -> Duration {
 }
 
 /// The reply to a successful LOOKUP.
-pub(crate) fn entry(node: Node, uid: u32, gid: u32) -> EntryOut {
+pub(crate) fn entry(node: ProcInode, uid: u32, gid: u32) -> EntryOut {
     let entry_valid = match node {
-        Node::Local { .. } | Node::LocalTask { .. } | Node::Process { .. } | Node::Task { .. } => PID_VALID,
-        Node::ProcessLink { .. } | Node::LocalLink { .. } | Node::Fd { .. } | Node::FdInfo { .. } => {
-            Duration::ZERO
-        }
+        ProcInode::Local { .. }
+        | ProcInode::LocalTask { .. }
+        | ProcInode::Process { .. }
+        | ProcInode::Task { .. } => PID_VALID,
+        ProcInode::ProcessLink { .. }
+        | ProcInode::LocalLink { .. }
+        | ProcInode::Fd { .. }
+        | ProcInode::FdInfo { .. } => Duration::ZERO,
         _ => NAME_VALID,
     };
     let attr = attr(node, uid, gid);
@@ -269,7 +280,7 @@ pub(crate) fn entry(node: Node, uid: u32, gid: u32) -> EntryOut {
 
 #[cfg(test)]
 mod tests {
-    use super::super::node::hash;
+    use super::super::inode::hash;
     use super::super::scan::Scan;
     use super::super::snapshot::Reader;
     use super::super::table::NodeRows;
@@ -285,7 +296,7 @@ mod tests {
         let names = ["meminfo", "self", "7", "40", "300"].map(|name| name.as_bytes().to_vec());
         Listing::root(
             &names,
-            |pid| (pid != 300).then_some((Node::Local { pid }, (0, 0))),
+            |pid| (pid != 300).then_some((ProcInode::Local { pid }, (0, 0))),
             scan.known().iter(),
         )
     }
@@ -297,9 +308,9 @@ mod tests {
             .iter()
             .map(|entry| (String::from_utf8_lossy(&entry.name).into_owned(), entry.node))
             .collect();
-        let name = |text: &str| (text.to_owned(), Node::LocalEntry { hash: hash(text.as_bytes()) });
-        let local = |pid: u32| (pid.to_string(), Node::Local { pid });
-        let foreign = |pid: u32| (pid.to_string(), Node::Process { pid });
+        let name = |text: &str| (text.to_owned(), ProcInode::LocalEntry { hash: hash(text.as_bytes()) });
+        let local = |pid: u32| (pid.to_string(), ProcInode::Local { pid });
+        let foreign = |pid: u32| (pid.to_string(), ProcInode::Process { pid });
         assert_eq!(shown, [name("meminfo"), name("self"), local(7), local(40), foreign(50), foreign(300)]);
     }
 
@@ -307,20 +318,20 @@ mod tests {
     fn reading_in_small_pieces_gives_every_entry_once() {
         for plus in [None, Some(Duration::MAX)] {
             let whole = root().fill(0, 1 << 16, plus);
-            let mut pieces = Vec::new();
+            let mut chunks = Vec::new();
             let mut offset = 0;
             for entry in &root().0 {
-                let piece = root().fill(offset, if plus.is_some() { 168 } else { 40 }, plus);
-                assert!(!piece.is_empty());
-                pieces.extend_from_slice(piece.as_bytes());
+                let chunk = root().fill(offset, if plus.is_some() { 168 } else { 40 }, plus);
+                assert!(!chunk.is_empty());
+                chunks.extend_from_slice(chunk.as_bytes());
                 offset = entry.cookie;
             }
             let mut whole = whole.as_bytes().to_vec();
             if plus.is_some() {
                 // Zero the times in each `fuse_direntplus`, which differ between the two listings.
-                pieces.chunks_mut(160).chain(whole.chunks_mut(160)).for_each(|entry| entry[64..100].fill(0));
+                chunks.chunks_mut(160).chain(whole.chunks_mut(160)).for_each(|entry| entry[64..100].fill(0));
             }
-            assert_eq!(pieces, whole);
+            assert_eq!(chunks, whole);
             assert!(root().fill(offset, 1 << 16, plus).is_empty());
         }
     }
@@ -335,9 +346,9 @@ mod tests {
             assert!(process.iter().any(|known| known == name), "{name}");
         }
         assert!(!names(Listing::task(5, 6, 1, 2)).contains(&"auxv".to_owned()));
-        let tasks = Listing::tasks(&BTreeSet::from([6, 5]), |tid| Node::Task { pid: 5, tid }, 1, 2);
+        let tasks = Listing::tasks(&BTreeSet::from([6, 5]), |tid| ProcInode::Task { pid: 5, tid }, 1, 2);
         assert_eq!(names(tasks), ["5", "6"]);
-        let fd = |access| Node::Fd { pid: 5, salt: 0, fd: Fd { number: 3, access } };
+        let fd = |access| ProcInode::Fd { pid: 5, salt: 0, fd: Fd { number: 3, access } };
         assert_eq!([1, 2, 3].map(|access| mode(fd(access)) & 0o777), [0o500, 0o300, 0o700]);
     }
 }

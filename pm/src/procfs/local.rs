@@ -2,8 +2,8 @@
 
 use super::LOCAL_PROC;
 use super::files::FILES;
+use super::inode::{ProcInode, hash};
 use super::listing;
-use super::node::{Node, hash};
 use super::snapshot::{self, parse_pid};
 use crate::kernel_file::mask_in;
 use fuse::{EntryOut, Errno, Header};
@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The view's real procfs, and a map from name hashes back to names. It is filled on demand, also for inodes from a previous
 /// daemon, and bounded by the names in the real procfs.
-pub(crate) struct Local {
+pub(crate) struct LocalProc {
     procfs: OwnedFd,
     /// The names in the root, without pids.
     names: Mutex<HashMap<u64, Vec<u8>>>,
@@ -33,11 +33,11 @@ pub(crate) struct Local {
 /// What the names in `sys` begin with, as entries of /proc.
 pub(crate) const SYS: &[u8] = b"sys/";
 
-impl Local {
+impl LocalProc {
     /// Over the real procfs whose root is `procfs`.
-    pub(crate) fn new(procfs: OwnedFd) -> Local {
+    pub(crate) fn new(procfs: OwnedFd) -> LocalProc {
         let (names, file_names, task_names, process_names) = Default::default();
-        Local { procfs, names, file_names, task_names, process_names, salts: AtomicU32::new(1) }
+        LocalProc { procfs, names, file_names, task_names, process_names, salts: AtomicU32::new(1) }
     }
 
     /// Owner (uid, gid) of a process directory.
@@ -53,8 +53,8 @@ impl Local {
     /// The entry of /proc that is no pid, or one of its directory `sys`.
     pub(crate) fn entry(&self, name: &[u8]) -> Result<EntryOut, Errno> {
         self.exists(name)?;
-        let node = Node::of_entry(name);
-        if let Node::LocalEntry { hash } = node {
+        let node = ProcInode::of_entry(name);
+        if let ProcInode::LocalEntry { hash } = node {
             self.names.lock().entry(hash).or_insert_with(|| name.to_vec());
         }
         Ok(listing::entry(node, 0, 0))
@@ -63,8 +63,8 @@ impl Local {
     /// The entry of the directory of a local process.
     pub(crate) fn entry_of(&self, pid: u32, name: &[u8]) -> Result<EntryOut, Errno> {
         self.exists(&[pid.to_string().as_bytes(), b"/", name].concat())?;
-        let node = Node::of_local(pid, name, self.salt());
-        if let Node::LocalFile { hash, .. } = node {
+        let node = ProcInode::of_local(pid, name, self.salt());
+        if let ProcInode::LocalFile { hash, .. } = node {
             self.file_names.lock().entry(hash).or_insert_with(|| name.to_vec());
         }
         Ok(listing::entry(node, 0, 0))
@@ -137,7 +137,7 @@ impl Local {
     pub(crate) fn entry_of_task(&self, pid: u32, tid: u32, name: &[u8]) -> Result<EntryOut, Errno> {
         let place = self.task_names()?.iter().position(|known| known == name).ok_or(Errno::NOENT)?;
         let place = u8::try_from(place).map_err(|_| Errno::NOENT)?;
-        Ok(listing::entry(Node::LocalTaskFile { pid, tid, place }, 0, 0))
+        Ok(listing::entry(ProcInode::LocalTaskFile { pid, tid, place }, 0, 0))
     }
 
     /// A counter that wraps at 2^24.
@@ -150,13 +150,13 @@ impl Local {
     }
 
     /// Where a symlink into the real procfs leads.
-    pub(crate) fn target(&self, node: Node, header: &Header) -> Result<Vec<u8>, Errno> {
+    pub(crate) fn target(&self, node: ProcInode, header: &Header) -> Result<Vec<u8>, Errno> {
         let path = match node {
-            Node::LocalEntry { hash } => self.entry_name(hash)?,
-            Node::LocalFile { pid, hash } => {
+            ProcInode::LocalEntry { hash } => self.entry_name(hash)?,
+            ProcInode::LocalFile { pid, hash } => {
                 [pid.to_string().as_bytes(), b"/", &self.file_name(pid, hash)?].concat()
             }
-            Node::LocalLink { pid, file, .. } => {
+            ProcInode::LocalLink { pid, file, .. } => {
                 let name = FILES[usize::from(file)].name;
                 let text = snapshot::local_link(self.procfs.as_fd(), pid, name, header.uid, header.gid);
                 match text.map_err(absent)? {
@@ -164,7 +164,7 @@ impl Local {
                     None => format!("{pid}/{name}").into_bytes(),
                 }
             }
-            Node::LocalTaskFile { pid, tid, place } => {
+            ProcInode::LocalTaskFile { pid, tid, place } => {
                 let name = self.task_names()?.get(usize::from(place)).ok_or(Errno::STALE)?;
                 [format!("{pid}/task/{tid}/").as_bytes(), name].concat()
             }

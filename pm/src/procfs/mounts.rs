@@ -40,19 +40,19 @@ fn shared_in(mounts: &str) -> Option<String> {
 
 /// The procfs mount options `hidepid` and `gid`, which hide other users' processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Hiding {
+pub struct HidePid {
     /// 0: nothing is hidden; 1: their directories cannot be entered; 2 and more: they are not listed.
     pub level: u8,
     /// Members of this group see everything.
     pub group: Option<u32>,
 }
 
-impl Hiding {
+impl HidePid {
     /// The options of the procfs mounted at `point`, from `mountinfo` text.
-    pub fn at(mounts: &str, point: &str) -> Hiding {
+    pub fn at(mounts: &str, point: &str) -> HidePid {
         let mut mounts = mounts.lines().filter_map(Mount::of_line);
         let last = mounts.rfind(|mount| mount.kind == "proc" && mount.point == point);
-        let mut hiding = Hiding::default();
+        let mut hiding = HidePid::default();
         for option in last.map_or("", |mount| mount.options).split(',') {
             match option.split_once('=') {
                 Some(("hidepid", "noaccess" | "1")) => hiding.level = 1,
@@ -67,9 +67,9 @@ impl Hiding {
     }
 
     /// The options of the node view's own procfs.
-    pub(crate) fn of_view(procfs: BorrowedFd<'_>) -> Hiding {
+    pub(crate) fn of_view(procfs: BorrowedFd<'_>) -> HidePid {
         let mounts = read_at(procfs, "1/mountinfo").unwrap_or_default();
-        Hiding::at(&String::from_utf8_lossy(&mounts), LOCAL_PROC)
+        HidePid::at(&String::from_utf8_lossy(&mounts), LOCAL_PROC)
     }
 
     /// True if `hidepid` is at least `level` and hides this owner's processes from a reader with these supplementary groups.
@@ -112,16 +112,16 @@ mod tests {
 
     #[test]
     fn hiding_is_as_procfs_was_mounted() {
-        let hiding = Hiding::at(MOUNTS, "/run/ssi/localproc");
-        assert_eq!(hiding, Hiding { level: 2, group: Some(77) });
+        let hiding = HidePid::at(MOUNTS, "/run/ssi/localproc");
+        assert_eq!(hiding, HidePid { level: 2, group: Some(77) });
         assert_eq!(hiding.options(), "hidepid=2,gid=77");
-        assert_eq!(Hiding::at(MOUNTS, "/proc"), Hiding::default());
-        assert_eq!(Hiding::default().options(), "");
+        assert_eq!(HidePid::at(MOUNTS, "/proc"), HidePid::default());
+        assert_eq!(HidePid::default().options(), "");
     }
 
     #[test]
     fn others_are_hidden_from_who_is_not_in_the_group() {
-        let hiding = Hiding { level: 2, group: Some(77) };
+        let hiding = HidePid { level: 2, group: Some(77) };
         let hides =
             |uid, gid, groups: &[u32]| hiding.hides(1, (5, 5), Reader { uid, gid }, || groups.to_vec());
         assert!(hides(6, 6, &[5]) && hides(5, 6, &[]));

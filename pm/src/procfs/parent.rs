@@ -1,6 +1,6 @@
 //! Shows a job agent as the child of its launcher. To the kernel its parent is `ssi-init`.
 
-use super::stat::{Fields, PARENT};
+use super::stat::{PARENT, StatFields};
 use crate::wire::peer::ProcessRow;
 
 /// The files of a process that name its parent.
@@ -9,7 +9,7 @@ pub(crate) const FILES: [&str; 2] = ["stat", "status"];
 /// The content of the file `name` with `parent`, if given, in place of the real one.
 pub(crate) fn file(name: &str, content: Vec<u8>, parent: Option<u32>) -> Vec<u8> {
     let Some(parent) = parent.map(|pid| pid.to_string()) else { return content };
-    match (name, Fields::parse(&content)) {
+    match (name, StatFields::parse(&content)) {
         ("stat", Some(mut fields)) => {
             fields.set(PARENT, parent.as_bytes());
             fields.join()

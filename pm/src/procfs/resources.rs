@@ -28,7 +28,7 @@ pub(crate) fn source(name: &'static str) -> &'static str {
 }
 
 /// The file `name` of the cluster, from its sources on the nodes.
-pub(crate) fn together(name: &str, sources: &[impl AsRef<[u8]>]) -> Vec<u8> {
+pub(crate) fn merge_file(name: &str, sources: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let texts: Vec<_> = sources.iter().map(|text| String::from_utf8_lossy(text.as_ref())).collect();
     let texts: Vec<&str> = texts.iter().map(|text| &**text).collect();
     let text = match name {
@@ -167,7 +167,7 @@ mod tests {
 
     fn of(name: &str, texts: &[&str]) -> String {
         let sources: Vec<Vec<u8>> = texts.iter().map(|text| text.as_bytes().to_vec()).collect();
-        String::from_utf8(together(name, &sources)).unwrap()
+        String::from_utf8(merge_file(name, &sources)).unwrap()
     }
 
     #[test]
@@ -210,9 +210,12 @@ mod tests {
         let procfs = std::fs::File::open("/proc").unwrap();
         let read = |name| read_machine(rustix::fd::AsFd::as_fd(&procfs), name).unwrap();
         let cpuinfo = read("cpuinfo");
-        assert_eq!(together("cpuinfo", std::slice::from_ref(&cpuinfo)), cpuinfo);
+        assert_eq!(merge_file("cpuinfo", std::slice::from_ref(&cpuinfo)), cpuinfo);
         let stat = read("stat");
-        assert_eq!(String::from_utf8(together("stat", std::slice::from_ref(&stat))), String::from_utf8(stat));
+        assert_eq!(
+            String::from_utf8(merge_file("stat", std::slice::from_ref(&stat))),
+            String::from_utf8(stat)
+        );
         assert_eq!(read_machine(rustix::fd::AsFd::as_fd(&procfs), "kcore"), Err(Errno::NOENT));
     }
 }

@@ -1,9 +1,9 @@
 //! Tables of the processes of this node, for its peers.
 
-use super::files::{BASIC, Of};
-use super::snapshot::{Reader, entry_names, gone, numbers, open_dir, parse_pid, read_at, read_of, veil};
-use super::stat::{Fields, GROUP, SESSION, START_TIME};
-use crate::wire::peer::{ProcessRow, TableFrom};
+use super::files::{BASIC, FileScope};
+use super::snapshot::{Reader, entry_names, gone, mask_stat, numbers, open_dir, parse_pid, read_at, read_of};
+use super::stat::{GROUP, SESSION, START_TIME, StatFields};
+use crate::wire::peer::{ProcessRow, TableRequest};
 use prost::Message;
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::fs::{AtFlags, Stat};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// The most encoded bytes of contents in one reply.
 pub const PART_BYTES_MAX: usize = 1 << 20;
 /// The time limit for collecting one reply's contents.
-const PART_LONGEST: Duration = Duration::from_millis(200);
+const PART_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// The requested part of the process table, in ascending id order, without processes that `shown` rejects or that exit meanwhile.
 /// Blocks for about 20 µs per process, up to about 200 ms; a process in an exec or page fault may delay it further, so call it on
@@ -24,14 +24,15 @@ const PART_LONGEST: Duration = Duration::from_millis(200);
 /// ESRCH if the process whose threads are requested does not exist.
 pub fn read_part(
     procfs: BorrowedFd<'_>,
-    part: &TableFrom,
+    part: &TableRequest,
     shown: impl Fn(u32) -> bool,
 ) -> Result<Vec<ProcessRow>, Errno> {
     let threads = match part.process {
         0 => None,
         process => Some(open_dir(procfs, &format!("{process}/task")).map_err(gone)?),
     };
-    let (dir, of) = threads.as_ref().map_or((procfs, Of::Process), |dir| (dir.as_fd(), Of::Thread));
+    let (dir, of) =
+        threads.as_ref().map_or((procfs, FileScope::Process), |dir| (dir.as_fd(), FileScope::Thread));
     let asked = |id: &u32| *id >= part.from && (part.until == 0 || *id < part.until);
     // A single id needs no directory scan.
     let ids = if part.is_one() { vec![part.from] } else { numbers(dir, ".")? };
@@ -44,7 +45,7 @@ pub fn read_part(
             let Some(row) = read_with_content(dir, id, of, part) else { continue };
             // A tag and a length stand before each row.
             bytes += row.encoded_len() + 8;
-            full = !rows.is_empty() && (bytes > bytes_max || begun.elapsed() > PART_LONGEST);
+            full = !rows.is_empty() && (bytes > bytes_max || begun.elapsed() > PART_TIME_MAX);
             if !full {
                 rows.push(row);
                 continue;
@@ -69,7 +70,7 @@ pub fn read_row(procfs: BorrowedFd<'_>, pid: u32) -> Option<ProcessRow> {
     basic(procfs, pid, Reader { uid: 0, gid: 0 })
 }
 
-fn read_with_content(dir: BorrowedFd<'_>, id: u32, of: Of, part: &TableFrom) -> Option<ProcessRow> {
+fn read_with_content(dir: BorrowedFd<'_>, id: u32, of: FileScope, part: &TableRequest) -> Option<ProcessRow> {
     let reader = Reader { uid: part.uid, gid: part.gid };
     if part.file.is_empty() {
         return basic(dir, id, reader);
@@ -91,7 +92,7 @@ fn basic(dir: BorrowedFd<'_>, id: u32, reader: Reader) -> Option<ProcessRow> {
     let stat = stat.ok()?;
     Some(ProcessRow {
         start_time: start_time(&stat)?,
-        stat: if reader.must_see(own.as_fd()).is_ok() { stat } else { veil(&stat) }.into(),
+        stat: if reader.check_ptrace_access(own.as_fd()).is_ok() { stat } else { mask_stat(&stat) }.into(),
         statm: statm.ok()?.into(),
         status: status.ok()?.into(),
         // A process that is just ending has none any more; it is shown as a zombie.
@@ -103,7 +104,7 @@ fn basic(dir: BorrowedFd<'_>, id: u32, reader: Reader) -> Option<ProcessRow> {
 /// Masks the row for `uid`. Only root sees all, because a row does not record whether its process is dumpable.
 pub(crate) fn shown_to(row: ProcessRow, uid: u32) -> ProcessRow {
     let hidden = !row.stat.is_empty() && uid != 0;
-    if hidden { ProcessRow { stat: veil(&row.stat).into(), ..row } } else { row }
+    if hidden { ProcessRow { stat: mask_stat(&row.stat).into(), ..row } } else { row }
 }
 
 fn bare(pid: u32, owner: &Stat) -> ProcessRow {
@@ -130,13 +131,13 @@ pub fn ids_in_use(procfs: BorrowedFd<'_>) -> BTreeSet<u32> {
 }
 
 fn group_and_session(stat: &[u8]) -> impl Iterator<Item = u32> {
-    let stat = Fields::parse(stat);
+    let stat = StatFields::parse(stat);
     let id = move |field| stat.as_ref()?.text(field).and_then(parse_pid);
     [GROUP, SESSION].into_iter().filter_map(id)
 }
 
 fn start_time(stat: &[u8]) -> Option<u64> {
-    u64::try_from(Fields::parse(stat)?.number(START_TIME)?).ok()
+    u64::try_from(StatFields::parse(stat)?.number(START_TIME)?).ok()
 }
 
 #[cfg(test)]
@@ -165,21 +166,21 @@ mod tests {
         let (procfs, me) = (procfs(), std::process::id());
         // Besides pid 1: in a namespace of its own a test may be alone.
         let mut other = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
-        let read = |part: TableFrom| read_part(procfs.as_fd(), &part, |pid| pid != me).unwrap();
-        let all = read(TableFrom { bytes: 1, rest: true, ..TableFrom::default() });
+        let read = |part: TableRequest| read_part(procfs.as_fd(), &part, |pid| pid != me).unwrap();
+        let all = read(TableRequest { bytes: 1, rest: true, ..TableRequest::default() });
         assert!(all.len() > 1 && !all[0].stat.is_empty() && all[1..].iter().all(|row| row.stat.is_empty()));
         assert!(all.iter().all(|row| row.pid != me));
-        let first = read(TableFrom { bytes: 1, ..TableFrom::default() });
-        let next = read(TableFrom { from: first[0].pid + 1, bytes: 1, ..TableFrom::default() });
+        let first = read(TableRequest { bytes: 1, ..TableRequest::default() });
+        let next = read(TableRequest { from: first[0].pid + 1, bytes: 1, ..TableRequest::default() });
         other.kill().unwrap();
         other.wait().unwrap();
         assert!(first.len() == 1 && next.len() == 1 && next[0].pid > first[0].pid);
-        let one = read(TableFrom {
+        let one = read(TableRequest {
             from: 1,
             until: 2,
             bytes: 1 << 20,
             file: "comm".into(),
-            ..TableFrom::default()
+            ..TableRequest::default()
         });
         assert_eq!(one.iter().map(|row| row.pid).collect::<Vec<_>>(), [1]);
         assert!(one[0].content.ends_with(b"\n"));
@@ -190,12 +191,12 @@ mod tests {
         let (procfs, me) = (procfs(), std::process::id());
         let (ended, end) = std::sync::mpsc::channel::<()>();
         let thread = std::thread::spawn(move || end.recv());
-        let part = TableFrom { process: me, bytes: 1 << 20, ..TableFrom::default() };
+        let part = TableRequest { process: me, bytes: 1 << 20, ..TableRequest::default() };
         let threads = read_part(procfs.as_fd(), &part, |_| true).unwrap();
         assert!(threads.len() >= 2 && threads.iter().all(|row| !row.stat.is_empty()), "{threads:?}");
         drop(ended);
         let _ = thread.join().unwrap();
-        let nobody = TableFrom { process: base::regions::PID_LIMIT - 1, ..part };
+        let nobody = TableRequest { process: base::regions::PID_LIMIT - 1, ..part };
         assert_eq!(read_part(procfs.as_fd(), &nobody, |_| true), Err(Errno::SRCH));
     }
 
@@ -227,7 +228,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_stat_text_is_survived(stat in prop::collection::vec(any::<u8>(), 0..80)) {
-            let _ = (start_time(&stat), parse_pid(&stat), veil(&stat));
+            let _ = (start_time(&stat), parse_pid(&stat), mask_stat(&stat));
         }
     }
 }

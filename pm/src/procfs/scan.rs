@@ -7,7 +7,7 @@ use super::files::{BASIC, FILES};
 use super::rows::PART_BYTES_MAX;
 use super::snapshot::Reader;
 use super::table::{NodeRows, ProcessTable};
-use crate::wire::peer::{ProcessRow, TableFrom};
+use crate::wire::peer::{ProcessRow, TableRequest};
 use base::NodeId;
 use bytes::Bytes;
 use fuse::Errno;
@@ -21,7 +21,7 @@ const FRESH: Duration = Duration::from_secs(2);
 
 /// A remote process in the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Known {
+pub(crate) struct ScannedProcess {
     pub(crate) pid: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
@@ -31,10 +31,10 @@ pub(crate) struct Known {
 }
 
 /// A pid, and the thread id for a thread's file.
-pub(crate) type Whose = (u32, Option<u32>);
+pub(crate) type ProcessOrThread = (u32, Option<u32>);
 
 /// One fetched range of rows, with one file or the basic ones.
-struct Part {
+struct ScanPart {
     /// The process whose threads these are; 0: processes.
     process: u32,
     from: u32,
@@ -43,7 +43,7 @@ struct Part {
 }
 
 /// The result of looking up an id in a `ScanPart`.
-enum Found {
+enum RowLookup {
     Row(ProcessRow),
     /// A row older than `FRESH`.
     Old(ProcessRow),
@@ -51,30 +51,30 @@ enum Found {
     NotHere,
 }
 
-impl Part {
-    fn find(&self, process: u32, id: u32) -> Found {
+impl ScanPart {
+    fn find(&self, process: u32, id: u32) -> RowLookup {
         if self.process != process || id < self.from {
-            return Found::NotHere;
+            return RowLookup::NotHere;
         }
         let fresh = self.at.elapsed() <= FRESH;
         match self.rows.binary_search_by_key(&id, |row| row.pid) {
-            Ok(at) if fresh => Found::Row(self.rows[at].clone()),
-            Ok(at) => Found::Old(self.rows[at].clone()),
-            Err(at) if fresh && at < self.rows.len() => Found::Gone,
-            Err(_) => Found::NotHere,
+            Ok(at) if fresh => RowLookup::Row(self.rows[at].clone()),
+            Ok(at) => RowLookup::Old(self.rows[at].clone()),
+            Err(at) if fresh && at < self.rows.len() => RowLookup::Gone,
+            Err(_) => RowLookup::NotHere,
         }
     }
 }
 
 /// A part's key: its node, whether it holds threads, and the file (`""`: the basic ones).
-type Place = (NodeId, bool, &'static str);
+type PartKey = (NodeId, bool, &'static str);
 
 /// A reader's snapshot, with read-ahead.
 pub(crate) struct Scan {
     reader: Reader,
-    known: Vec<Known>,
-    parts: Mutex<BTreeMap<Place, Part>>,
-    given: Mutex<BTreeSet<(Whose, u8)>>,
+    known: Vec<ScannedProcess>,
+    parts: Mutex<BTreeMap<PartKey, ScanPart>>,
+    given: Mutex<BTreeSet<(ProcessOrThread, u8)>>,
     /// False for a single process that was looked up: its neighbours are not wanted.
     wide: bool,
     may_trace: OnceLock<bool>,
@@ -85,7 +85,7 @@ impl Scan {
     pub(crate) fn new(reader: Reader, told: Vec<NodeRows>, wide: bool) -> Scan {
         let known = |rows: &NodeRows| {
             let node = rows.node;
-            let known = move |row: &ProcessRow| Known {
+            let known = move |row: &ProcessRow| ScannedProcess {
                 pid: row.pid,
                 uid: row.uid,
                 gid: row.gid,
@@ -94,11 +94,11 @@ impl Scan {
             };
             rows.rows.iter().map(known).collect::<Vec<_>>()
         };
-        let mut all: Vec<Known> = told.iter().flat_map(known).collect();
+        let mut all: Vec<ScannedProcess> = told.iter().flat_map(known).collect();
         all.sort_by_key(|known| known.pid);
         all.dedup_by_key(|known| known.pid);
         let part = |NodeRows { node, rows }| {
-            ((node, false, ""), Part { process: 0, from: 0, rows, at: Instant::now() })
+            ((node, false, ""), ScanPart { process: 0, from: 0, rows, at: Instant::now() })
         };
         let parts = Mutex::new(told.into_iter().map(part).collect());
         Scan { reader, known: all, parts, given: Mutex::default(), wide, may_trace: OnceLock::new() }
@@ -120,12 +120,12 @@ impl Scan {
     }
 
     /// All processes, ascending.
-    pub(crate) fn known(&self) -> &[Known] {
+    pub(crate) fn known(&self) -> &[ScannedProcess] {
         &self.known
     }
 
     /// The process `pid`, if it was there.
-    pub(crate) fn find(&self, pid: u32) -> Option<Known> {
+    pub(crate) fn find(&self, pid: u32) -> Option<ScannedProcess> {
         self.known.binary_search_by_key(&pid, |known| known.pid).ok().map(|at| self.known[at])
     }
 
@@ -133,7 +133,7 @@ impl Scan {
     pub(crate) async fn content(
         &self,
         table: &dyn ProcessTable,
-        whose: Whose,
+        whose: ProcessOrThread,
         file: u8,
     ) -> Option<Result<Bytes, Errno>> {
         let (pid, thread) = whose;
@@ -164,18 +164,18 @@ impl Scan {
     async fn row(
         &self,
         table: &dyn ProcessTable,
-        place: Place,
+        place: PartKey,
         process: u32,
         id: u32,
     ) -> Option<Result<ProcessRow, Errno>> {
-        let here = self.parts.lock().get(&place).map_or(Found::NotHere, |part| part.find(process, id));
+        let here = self.parts.lock().get(&place).map_or(RowLookup::NotHere, |part| part.find(process, id));
         // A row may lack the basic files, if it was listed after the reply was full.
         let known = |row: &ProcessRow| !(place.2.is_empty() && row.stat.is_empty());
         let old = match here {
-            Found::Row(row) if known(&row) => return Some(Ok(row)),
-            Found::Gone => return Some(Err(Errno::SRCH)),
+            RowLookup::Row(row) if known(&row) => return Some(Ok(row)),
+            RowLookup::Gone => return Some(Err(Errno::SRCH)),
             _ if !self.wide => return None,
-            Found::Old(row) if known(&row) => Some(row),
+            RowLookup::Old(row) if known(&row) => Some(row),
             _ => None,
         };
         Some(match (self.fetch(table, place, process, id).await, old) {
@@ -189,18 +189,25 @@ impl Scan {
     async fn fetch(
         &self,
         table: &dyn ProcessTable,
-        place: Place,
+        place: PartKey,
         process: u32,
         id: u32,
     ) -> Result<Option<ProcessRow>, Errno> {
         let (node, _, file) = place;
         let Reader { uid, gid } = self.reader;
         let bytes = PART_BYTES_MAX as u32;
-        let part =
-            TableFrom { from: id, process, file: file.to_owned(), uid, gid, bytes, ..TableFrom::default() };
+        let part = TableRequest {
+            from: id,
+            process,
+            file: file.to_owned(),
+            uid,
+            gid,
+            bytes,
+            ..TableRequest::default()
+        };
         let rows = Arc::new(table.part(node, part).await?);
         let row = rows.first().filter(|row| row.pid == id).cloned();
-        self.parts.lock().insert(place, Part { process, from: id, rows, at: Instant::now() });
+        self.parts.lock().insert(place, ScanPart { process, from: id, rows, at: Instant::now() });
         Ok(row)
     }
 }

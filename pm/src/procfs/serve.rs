@@ -3,21 +3,21 @@
 //! Each request is one future, first polled on the FUSE thread. Local and cached results are returned at once; a request that
 //! needs another node continues as a runtime task.
 
-use super::foreign::Foreign;
-use super::local::Local;
-use super::mounts::Hiding;
-use super::node::Node;
-use super::opened::Handles;
+use super::foreign::RemoteCache;
+use super::handles::Handles;
+use super::inode::ProcInode;
+use super::local::LocalProc;
+use super::mounts::HidePid;
 use super::table::ProcessTable;
-use super::tree::Tree;
-use crate::begun::begin;
+use super::tree::ProcTree;
+use crate::eager::spawn_eagerly;
 use fuse::{Errno, Filesystem, Operation, Request};
 use rustix::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
 /// The FUSE filesystem at the node view's /proc.
 pub struct ProcFs {
-    tree: Arc<Tree>,
+    tree: Arc<ProcTree>,
     runtime: tokio::runtime::Handle,
 }
 
@@ -29,22 +29,24 @@ impl ProcFs {
         table: Arc<dyn ProcessTable>,
         runtime: tokio::runtime::Handle,
     ) -> Arc<ProcFs> {
-        let hiding = Hiding::of_view(procfs.as_fd());
-        let foreign = Arc::new(Foreign::new(table));
-        let tree = Tree { local: Local::new(procfs), foreign, handles: Handles::new(), hiding };
+        let hiding = HidePid::of_view(procfs.as_fd());
+        let foreign = Arc::new(RemoteCache::new(table));
+        let tree = ProcTree { local: LocalProc::new(procfs), foreign, handles: Handles::new(), hiding };
         Arc::new(ProcFs { tree: Arc::new(tree), runtime })
     }
 }
 
 impl Filesystem for ProcFs {
     fn handle(&self, request: Request) {
-        let Some(node) = Node::of_id(request.header.nodeid) else {
+        let Some(node) = ProcInode::of_id(request.header.nodeid) else {
             return refuse(request, Errno::STALE);
         };
         let tree = self.tree.clone();
         let runtime = self.runtime.clone();
         let _timers = self.runtime.enter();
-        begin(async move { tree.answer(node, request).await }, move |rest| drop(runtime.spawn(rest)));
+        spawn_eagerly(async move { tree.handle_request(node, request).await }, move |rest| {
+            drop(runtime.spawn(rest))
+        });
     }
 }
 

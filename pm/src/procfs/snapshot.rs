@@ -1,8 +1,8 @@
 //! Reading files of the real procfs, through a descriptor of its root, for this node and for its peers.
 
 use super::FILE_BYTES_MAX;
-use super::files::{BASIC, FILES, Of, file_index};
-use super::stat::Fields;
+use super::files::{BASIC, FILES, FileScope, file_index};
+use super::stat::StatFields;
 use rustix::fd::{AsFd, BorrowedFd, OwnedFd};
 use rustix::fs::{AtFlags, Dir, Mode, OFlags};
 use rustix::io::Errno;
@@ -20,16 +20,16 @@ pub fn read_file(procfs: BorrowedFd<'_>, pid: u32, name: &str, uid: u32, gid: u3
     match name.split_once('/') {
         None if name == "task" => numbers(dir.as_fd(), "task").map(|tids| lines(tids.iter())),
         None if name == "fd" => descriptors(dir.as_fd(), reader),
-        None => read_of(dir.as_fd(), name, Of::Process, reader),
+        None => read_of(dir.as_fd(), name, FileScope::Process, reader),
         Some(("task", rest)) => {
             let (tid, name) = rest.split_once('/').ok_or(Errno::NOENT)?;
             let tid = parse_pid(tid.as_bytes()).ok_or(Errno::NOENT)?;
             let dir = open_dir(dir.as_fd(), &format!("task/{tid}")).map_err(gone)?;
-            read_of(dir.as_fd(), name, Of::Thread, reader)
+            read_of(dir.as_fd(), name, FileScope::Thread, reader)
         }
         Some((kind @ ("fd" | "fdinfo"), fd)) => {
             let fd = parse_fd(fd.as_bytes()).ok_or(Errno::NOENT)?;
-            reader.must_see(dir.as_fd())?;
+            reader.check_ptrace_access(dir.as_fd())?;
             match kind {
                 "fd" => {
                     rustix::fs::readlinkat(&dir, format!("fd/{fd}"), Vec::new()).map(|text| text.into_bytes())
@@ -56,7 +56,7 @@ impl Reader {
 
     /// The ptrace access check for the process or thread with this directory. It uses the owner of `fd`: the directory itself
     /// always has the effective ids, but its entries belong to root if the process is not dumpable.
-    pub(super) fn must_see(self, dir: BorrowedFd<'_>) -> Result<(), Errno> {
+    pub(super) fn check_ptrace_access(self, dir: BorrowedFd<'_>) -> Result<(), Errno> {
         if self.uid == 0 {
             return Ok(());
         }
@@ -73,13 +73,18 @@ pub(crate) fn groups_in(status: &[u8]) -> Vec<u32> {
 }
 
 /// One of [`FILES`] in the directory of a process or thread.
-pub(crate) fn read_of(dir: BorrowedFd<'_>, name: &str, of: Of, reader: Reader) -> Result<Vec<u8>, Errno> {
+pub(crate) fn read_of(
+    dir: BorrowedFd<'_>,
+    name: &str,
+    of: FileScope,
+    reader: Reader,
+) -> Result<Vec<u8>, Errno> {
     let file = FILES[usize::from(file_index(name).ok_or(Errno::NOENT)?)];
-    if !file.is_in(of == Of::Thread) {
+    if !file.is_in(of == FileScope::Thread) {
         return Err(Errno::NOENT);
     }
     if file.guarded {
-        reader.must_see(dir)?;
+        reader.check_ptrace_access(dir)?;
     }
     // Kernel addresses are hidden even from the owner.
     if file.name == "stack" && reader.uid != 0 {
@@ -91,17 +96,17 @@ pub(crate) fn read_of(dir: BorrowedFd<'_>, name: &str, of: Of, reader: Reader) -
     }
     let content = read_at(dir, file.name).map_err(gone)?;
     match file.name {
-        "stat" if reader.must_see(dir).is_err() => Ok(veil(&content)),
-        "wchan" if reader.must_see(dir).is_err() => Ok(b"0".to_vec()),
+        "stat" if reader.check_ptrace_access(dir).is_err() => Ok(mask_stat(&content)),
+        "wchan" if reader.check_ptrace_access(dir).is_err() => Ok(b"0".to_vec()),
         _ => Ok(content),
     }
 }
 
 /// Masks the addresses and exit code in `stat`, as the kernel does for a reader that fails the ptrace access check.
-pub(crate) fn veil(stat: &[u8]) -> Vec<u8> {
+pub(crate) fn mask_stat(stat: &[u8]) -> Vec<u8> {
     const CODE: [usize; 2] = [26, 27];
     const HIDDEN: [usize; 12] = [28, 29, 30, 35, 45, 46, 47, 48, 49, 50, 51, 52];
-    let Some(mut fields) = Fields::parse(stat.trim_ascii_end()) else { return stat.to_vec() };
+    let Some(mut fields) = StatFields::parse(stat.trim_ascii_end()) else { return stat.to_vec() };
     for field in CODE {
         if fields.text(field).is_some_and(|value| value != b"0") {
             fields.set(field, b"1");
@@ -113,7 +118,7 @@ pub(crate) fn veil(stat: &[u8]) -> Vec<u8> {
 
 /// The descriptors of the process with this directory.
 fn descriptors(dir: BorrowedFd<'_>, reader: Reader) -> Result<Vec<u8>, Errno> {
-    reader.must_see(dir)?;
+    reader.check_ptrace_access(dir)?;
     let access = |fd: &u32| {
         let link = rustix::fs::statat(dir, format!("fd/{fd}"), AtFlags::SYMLINK_NOFOLLOW).ok()?;
         Some(format!("{fd} {}", (link.st_mode >> 8 & 1) | (link.st_mode >> 6 & 2)))
@@ -206,15 +211,15 @@ pub(super) fn gone(errno: Errno) -> Errno {
 /// end.
 pub(super) fn read_at(dir: BorrowedFd<'_>, name: &str) -> Result<Vec<u8>, Errno> {
     let file = rustix::fs::openat(dir, name, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
-    let mut piece = [0; 4_096];
+    let mut chunk = [0; 4_096];
     let mut content = Vec::new();
     loop {
-        let count = rustix::io::retry_on_intr(|| rustix::io::read(&file, &mut piece))?;
-        content.extend_from_slice(&piece[..count]);
+        let count = rustix::io::retry_on_intr(|| rustix::io::read(&file, &mut chunk))?;
+        content.extend_from_slice(&chunk[..count]);
         if content.len() > FILE_BYTES_MAX {
             return Err(Errno::FBIG);
         }
-        if count == 0 || count < piece.len() && (BASIC.contains(&name) || name == "environ") {
+        if count == 0 || count < chunk.len() && (BASIC.contains(&name) || name == "environ") {
             return Ok(content);
         }
     }
@@ -270,7 +275,7 @@ mod tests {
     fn another_users_stat_is_as_the_kernel_would_show_it() {
         let stat = b"7 (a b) S 1 7 7 0 -1 4194304 85 0 0 0 0 1 0 0 20 0 1 0 901 2400 220 18446744073709551615 94 95 140 0 0 0 0 0 2 1 0 0 17 1 0 0 0 0 0 96 97 98 141 142 143 144 3\n";
         let shown = b"7 (a b) S 1 7 7 0 -1 4194304 85 0 0 0 0 1 0 0 20 0 1 0 901 2400 220 18446744073709551615 1 1 0 0 0 0 0 0 2 0 0 0 17 1 0 0 0 0 0 0 0 0 0 0 0 0 0\n";
-        assert_eq!(String::from_utf8(veil(stat)).unwrap(), str::from_utf8(shown).unwrap());
+        assert_eq!(String::from_utf8(mask_stat(stat)).unwrap(), str::from_utf8(shown).unwrap());
         if !rustix::process::geteuid().is_root() {
             return;
         }

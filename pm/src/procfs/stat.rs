@@ -17,18 +17,18 @@ pub(crate) const START_TIME: usize = 22;
 
 /// A parsed `stat` line: the text up to the end of the name, which may hold spaces and parentheses, and the fields after it.
 #[derive(Clone, Debug)]
-pub(crate) struct Fields<'a> {
+pub(crate) struct StatFields<'a> {
     head: &'a [u8],
     /// From the second on, which is what is left of the name.
     fields: Vec<&'a [u8]>,
 }
 
-impl<'a> Fields<'a> {
+impl<'a> StatFields<'a> {
     /// `None` if the text is malformed.
-    pub(crate) fn parse(text: &'a [u8]) -> Option<Fields<'a>> {
+    pub(crate) fn parse(text: &'a [u8]) -> Option<StatFields<'a>> {
         let name_end = text.iter().rposition(|&byte| byte == b')')?;
         let (head, rest) = text.split_at(name_end);
-        Some(Fields { head, fields: rest.split(|&byte| byte == b' ').collect() })
+        Some(StatFields { head, fields: rest.split(|&byte| byte == b' ').collect() })
     }
 
     /// The text of a field after the name.

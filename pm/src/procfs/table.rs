@@ -1,6 +1,6 @@
 //! The interface through which /proc learns about other nodes.
 
-use crate::wire::peer::{ProcessRow, TableFrom};
+use crate::wire::peer::{ProcessRow, TableRequest};
 use base::NodeId;
 use bytes::Bytes;
 use fuse::Errno;
@@ -29,7 +29,7 @@ pub trait ProcessTable: Send + Sync {
     fn scan(&self, uid: u32, gid: u32) -> BoxFuture<'static, Vec<NodeRows>>;
 
     /// A part of what [`ProcessTable::scan`] left out.
-    fn part(&self, node: NodeId, part: TableFrom) -> BoxFuture<'static, Result<Vec<ProcessRow>, Errno>>;
+    fn part(&self, node: NodeId, part: TableRequest) -> BoxFuture<'static, Result<Vec<ProcessRow>, Errno>>;
 
     /// One foreign process, wherever it runs; ESRCH if there is none with that pid, EIO if its node does not reply.
     fn row(&self, pid: u32, uid: u32, gid: u32) -> BoxFuture<'static, Result<ProcessRow, Errno>>;

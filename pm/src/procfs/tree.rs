@@ -1,14 +1,14 @@
 //! The FUSE operations of the view's /proc: lookup, ownership, contents and listings.
 
 use super::files::{FILES, file_index};
-use super::foreign::Foreign;
+use super::foreign::RemoteCache;
+use super::handles::{HandleState, Handles};
+use super::inode::{Fd, ProcInode};
 use super::listing::{self, Listing, attr_valid};
-use super::local::{Local, SYS, absent};
-use super::mounts::Hiding;
-use super::node::{Fd, Node};
-use super::opened::{Handles, Opened};
+use super::local::{LocalProc, SYS, absent};
+use super::mounts::HidePid;
 use super::parent;
-use super::resources::{NAMES, source, together};
+use super::resources::{NAMES, merge_file, source};
 use super::snapshot::{Reader, parse_fd, parse_pid};
 use bytes::Bytes;
 use fuse::{EntryOut, Errno, Header, Operation, Reply, Request, StatFs, open_flags};
@@ -18,18 +18,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The filesystem's state.
-pub(crate) struct Tree {
-    pub(super) local: Local,
-    pub(super) foreign: Arc<Foreign>,
+pub(crate) struct ProcTree {
+    pub(super) local: LocalProc,
+    pub(super) foreign: Arc<RemoteCache>,
     pub(super) handles: Handles,
-    pub(super) hiding: Hiding,
+    pub(super) hiding: HidePid,
 }
 
 /// Names in /proc that are not listed.
 const CLUSTER: &str = ".cluster";
 
-impl Tree {
-    pub(super) async fn answer(&self, node: Node, Request { header, operation, reply }: Request) {
+impl ProcTree {
+    pub(super) async fn handle_request(
+        &self,
+        node: ProcInode,
+        Request { header, operation, reply }: Request,
+    ) {
         if concerns_processes(node, &operation) {
             self.foreign.until_known().await;
         }
@@ -37,34 +41,35 @@ impl Tree {
             Operation::Lookup { name } => match self.look_up(node, &name, &header).await.map_err(absent) {
                 // The kernel need not ask again for what no process has.
                 Err(Errno::NOENT) if self.is_never_in(node, &name) => {
-                    reply.entry(&nothing());
+                    reply.entry(&negative_entry());
                 }
-                found => answer(reply, found, |reply, entry| reply.entry(&entry)),
+                found => send_reply(reply, found, |reply, entry| reply.entry(&entry)),
             },
             Operation::Write { data, .. } => {
                 let moved = self.goto(node, &data, &header).await;
-                answer(reply, moved, |reply, ()| reply.written(data.len() as u32));
+                send_reply(reply, moved, |reply, ()| reply.written(data.len() as u32));
             }
             // Opening `goto` truncates it.
             Operation::GetAttr { .. } | Operation::SetAttr(_)
-                if matches!(operation, Operation::GetAttr { .. }) || matches!(node, Node::Goto { .. }) =>
+                if matches!(operation, Operation::GetAttr { .. })
+                    || matches!(node, ProcInode::Goto { .. }) =>
             {
                 let owner = self.owner(node, &header).await.map_err(absent);
-                answer(reply, owner, |reply, (uid, gid)| {
+                send_reply(reply, owner, |reply, (uid, gid)| {
                     reply.attr(&listing::attr(node, uid, gid), attr_valid(node))
                 });
             }
             Operation::ReadLink => {
                 let target = self.target(node, &header).await.map_err(absent);
-                answer(reply, target, |reply, target| reply.data(&target));
+                send_reply(reply, target, |reply, target| reply.data(&target));
             }
             Operation::Open { flags } => {
                 let fh = self.open(node, flags, &header).await;
-                answer(reply, fh, |reply, fh| reply.opened(fh, open_flags::DIRECT_IO));
+                send_reply(reply, fh, |reply, fh| reply.opened(fh, open_flags::DIRECT_IO));
             }
             Operation::Read { fh, offset, size, .. } => {
                 let content = self.read(node, fh, offset, &header).await;
-                answer(reply, content, |reply, content| {
+                send_reply(reply, content, |reply, content| {
                     let start =
                         usize::try_from(offset).map_or(content.len(), |offset| offset.min(content.len()));
                     let end = content.len().min(start.saturating_add(size as usize));
@@ -73,14 +78,14 @@ impl Tree {
             }
             Operation::ReadDir { fh, offset, size } => {
                 let listing = self.list(node, fh, offset, &header).await;
-                answer(reply, listing, |reply, listing| {
+                send_reply(reply, listing, |reply, listing| {
                     reply.directory(&listing.fill(offset, size, None));
                 });
             }
             Operation::ReadDirPlus { fh, offset, size } => {
                 let listing = self.list(node, fh, offset, &header).await;
                 let valid = if self.hiding.level > 0 { Duration::ZERO } else { Duration::MAX };
-                answer(reply, listing, |reply, listing| {
+                send_reply(reply, listing, |reply, listing| {
                     reply.directory(&listing.fill(offset, size, Some(valid)));
                 });
             }
@@ -88,15 +93,15 @@ impl Tree {
                 if matches!(operation, Operation::OpenDir { .. }) {
                     self.foreign.opened(node, &header).await;
                 }
-                self.answer_anywhere(node, &operation, reply);
+                self.handle_generic(node, &operation, reply);
             }
         }
     }
 
     /// Handles operations that are the same for every inode, or concern only open handles.
-    fn answer_anywhere(&self, node: Node, operation: &Operation, reply: Reply) {
+    fn handle_generic(&self, node: ProcInode, operation: &Operation, reply: Reply) {
         match *operation {
-            Operation::OpenDir { .. } => match self.handles.open(node, Opened::Unread) {
+            Operation::OpenDir { .. } => match self.handles.open(node, HandleState::Unread) {
                 Ok(fh) => reply.opened(fh, 0),
                 Err(errno) => reply.error(errno),
             },
@@ -123,8 +128,8 @@ impl Tree {
     }
 
     /// Moves a process to the node that `text` names.
-    async fn goto(&self, node: Node, text: &[u8], header: &Header) -> Result<(), Errno> {
-        let Node::Goto { pid } = node else { return Err(Errno::BADF) };
+    async fn goto(&self, node: ProcInode, text: &[u8], header: &Header) -> Result<(), Errno> {
+        let ProcInode::Goto { pid } = node else { return Err(Errno::BADF) };
         match str::from_utf8(text).map_err(|_| Errno::INVAL)?.trim_start_matches('\u{feff}').trim() {
             // The end of the line may come in a write of its own.
             "" => Ok(()),
@@ -132,66 +137,80 @@ impl Tree {
         }
     }
 
-    async fn look_up(&self, parent: Node, name: &OsStr, header: &Header) -> Result<EntryOut, Errno> {
+    async fn look_up(&self, parent: ProcInode, name: &OsStr, header: &Header) -> Result<EntryOut, Errno> {
         let bytes = name.as_bytes();
         let text = name.to_str().unwrap_or_default();
         let number = || parse_pid(bytes).ok_or(Errno::NOENT);
         let found = match parent {
-            Node::Root if text == CLUSTER => Node::Cluster,
-            Node::Root => match parse_pid(bytes) {
+            ProcInode::Root if text == CLUSTER => ProcInode::Cluster,
+            ProcInode::Root => match parse_pid(bytes) {
                 None => return self.local.entry(bytes),
-                Some(pid) if self.owner_here(pid).is_some() => Node::Local { pid },
-                Some(pid) => Node::Process { pid },
+                Some(pid) if self.owner_here(pid).is_some() => ProcInode::Local { pid },
+                Some(pid) => ProcInode::Process { pid },
             },
-            Node::Bound => return self.local.entry(&[SYS, bytes].concat()),
-            Node::Local { pid } | Node::Process { pid } if text == "goto" => Node::Goto { pid },
-            Node::Local { pid }
+            ProcInode::Sys => return self.local.entry(&[SYS, bytes].concat()),
+            ProcInode::Local { pid } | ProcInode::Process { pid } if text == "goto" => {
+                ProcInode::Goto { pid }
+            }
+            ProcInode::Local { pid }
                 if parent::FILES.contains(&text) && self.foreign.launcher_of(pid).is_some() =>
             {
-                Node::ProcessFile { pid, file: file_index(text).ok_or(Errno::NOENT)? }
+                ProcInode::ProcessFile { pid, file: file_index(text).ok_or(Errno::NOENT)? }
             }
-            Node::Local { pid } => return self.local.entry_of(pid, bytes),
-            Node::LocalTasks { pid } => {
+            ProcInode::Local { pid } => return self.local.entry_of(pid, bytes),
+            ProcInode::LocalTasks { pid } => {
                 let tid = number()?;
-                self.local.has_thread(pid, tid).then_some(Node::LocalTask { pid, tid }).ok_or(Errno::NOENT)?
+                self.local
+                    .has_thread(pid, tid)
+                    .then_some(ProcInode::LocalTask { pid, tid })
+                    .ok_or(Errno::NOENT)?
             }
-            Node::LocalTask { pid, tid } => return self.local.entry_of_task(pid, tid, bytes),
-            Node::Cluster => {
+            ProcInode::LocalTask { pid, tid } => return self.local.entry_of_task(pid, tid, bytes),
+            ProcInode::Cluster => {
                 let file = NAMES.iter().position(|name| *name == text).ok_or(Errno::NOENT)?;
-                Node::ClusterFile { file: file as u8 }
+                ProcInode::ClusterFile { file: file as u8 }
             }
             _ => self.look_up_foreign(parent, text, header).await?,
         };
         let (uid, gid) = self.owner(found, header).await?;
-        if parent == Node::Root && self.hides(2, (uid, gid), header) {
+        if parent == ProcInode::Root && self.hides(2, (uid, gid), header) {
             return Err(Errno::NOENT);
         }
         let entry = listing::entry(found, uid, gid);
         // Do not cache a lookup, so that a reaped process disappears at once. A full scan is the exception: it looks up each pid
         // about ten times, and needs no such freshness.
-        let is_agent_file = matches!(parent, Node::Local { .. });
+        let is_agent_file = matches!(parent, ProcInode::Local { .. });
         let is_fresh = is_agent_file
             || self.hiding.level > 0
-            || parent == Node::Root && !self.foreign.is_scanning(header);
+            || parent == ProcInode::Root && !self.foreign.is_scanning(header);
         Ok(if is_fresh { EntryOut { entry_valid: Duration::ZERO, ..entry } } else { entry })
     }
 
-    async fn look_up_foreign(&self, parent: Node, name: &str, header: &Header) -> Result<Node, Errno> {
+    async fn look_up_foreign(
+        &self,
+        parent: ProcInode,
+        name: &str,
+        header: &Header,
+    ) -> Result<ProcInode, Errno> {
         let salt = self.local.salt();
         let found = match (parent, name) {
-            (Node::Process { pid }, "task") => Node::Tasks { pid },
-            (Node::Process { pid } | Node::Task { tid: pid, .. }, "fd") => Node::Fds { pid },
-            (Node::Process { pid } | Node::Task { tid: pid, .. }, "fdinfo") => Node::FdInfos { pid },
-            (Node::Process { pid }, _) => Node::of_process(pid, file_index(name).ok_or(Errno::NOENT)?, salt),
-            (Node::Task { pid, tid }, _) => {
-                Node::TaskFile { pid, tid, file: file_index(name).ok_or(Errno::NOENT)? }
+            (ProcInode::Process { pid }, "task") => ProcInode::Tasks { pid },
+            (ProcInode::Process { pid } | ProcInode::Task { tid: pid, .. }, "fd") => ProcInode::Fds { pid },
+            (ProcInode::Process { pid } | ProcInode::Task { tid: pid, .. }, "fdinfo") => {
+                ProcInode::FdInfos { pid }
             }
-            (Node::Tasks { pid }, _) => {
+            (ProcInode::Process { pid }, _) => {
+                ProcInode::of_process(pid, file_index(name).ok_or(Errno::NOENT)?, salt)
+            }
+            (ProcInode::Task { pid, tid }, _) => {
+                ProcInode::TaskFile { pid, tid, file: file_index(name).ok_or(Errno::NOENT)? }
+            }
+            (ProcInode::Tasks { pid }, _) => {
                 let tid = parse_pid(name.as_bytes()).ok_or(Errno::NOENT)?;
                 let tids = self.foreign.tids(pid, header).await;
-                tids.contains(&tid).then_some(Node::Task { pid, tid }).ok_or(Errno::NOENT)?
+                tids.contains(&tid).then_some(ProcInode::Task { pid, tid }).ok_or(Errno::NOENT)?
             }
-            (Node::Fds { pid } | Node::FdInfos { pid }, _) => {
+            (ProcInode::Fds { pid } | ProcInode::FdInfos { pid }, _) => {
                 let number = parse_fd(name.as_bytes()).ok_or(Errno::NOENT)?;
                 let fds = self.foreign.fds(pid, header).await?;
                 let fd = *fds.iter().find(|fd| fd.number == number).ok_or(Errno::NOENT)?;
@@ -200,13 +219,13 @@ impl Tree {
             _ => return Err(Errno::NOTDIR),
         };
         // Not every file is in every directory.
-        Node::of_id(found.id()).ok_or(Errno::NOENT)
+        ProcInode::of_id(found.id()).ok_or(Errno::NOENT)
     }
 
-    fn is_never_in(&self, directory: Node, name: &OsStr) -> bool {
+    fn is_never_in(&self, directory: ProcInode, name: &OsStr) -> bool {
         match directory {
-            Node::Process { .. } => !is_foreign_file(name),
-            Node::Local { .. } => self.local.never_has(name.as_bytes()),
+            ProcInode::Process { .. } => !is_foreign_file(name),
+            ProcInode::Local { .. } => self.local.never_has(name.as_bytes()),
             _ => false,
         }
     }
@@ -217,34 +236,36 @@ impl Tree {
     }
 
     /// The uid and gid of an inode.
-    async fn owner(&self, node: Node, header: &Header) -> Result<(u32, u32), Errno> {
+    async fn owner(&self, node: ProcInode, header: &Header) -> Result<(u32, u32), Errno> {
         match node {
-            Node::Local { pid } | Node::LocalTasks { pid } | Node::LocalTask { pid, .. } => {
+            ProcInode::Local { pid } | ProcInode::LocalTasks { pid } | ProcInode::LocalTask { pid, .. } => {
                 self.local.owner(pid).ok_or(Errno::SRCH)
             }
-            Node::ProcessFile { pid, .. } if self.foreign.launcher_of(pid).is_some() => {
+            ProcInode::ProcessFile { pid, .. } if self.foreign.launcher_of(pid).is_some() => {
                 self.local.owner(pid).ok_or(Errno::SRCH)
             }
-            Node::Root
-            | Node::LocalEntry { .. }
-            | Node::LocalFile { .. }
-            | Node::LocalLink { .. }
-            | Node::LocalTaskFile { .. }
-            | Node::Cluster
-            | Node::Bound
-            | Node::ClusterFile { .. } => Ok((0, 0)),
-            Node::Goto { pid } if self.owner_here(pid).is_some() => self.local.owner(pid).ok_or(Errno::SRCH),
-            Node::Goto { pid }
-            | Node::Process { pid }
-            | Node::ProcessFile { pid, .. }
-            | Node::ProcessLink { pid, .. }
-            | Node::Tasks { pid }
-            | Node::Task { pid, .. }
-            | Node::TaskFile { pid, .. }
-            | Node::Fds { pid }
-            | Node::FdInfos { pid }
-            | Node::Fd { pid, .. }
-            | Node::FdInfo { pid, .. } => {
+            ProcInode::Root
+            | ProcInode::LocalEntry { .. }
+            | ProcInode::LocalFile { .. }
+            | ProcInode::LocalLink { .. }
+            | ProcInode::LocalTaskFile { .. }
+            | ProcInode::Cluster
+            | ProcInode::Sys
+            | ProcInode::ClusterFile { .. } => Ok((0, 0)),
+            ProcInode::Goto { pid } if self.owner_here(pid).is_some() => {
+                self.local.owner(pid).ok_or(Errno::SRCH)
+            }
+            ProcInode::Goto { pid }
+            | ProcInode::Process { pid }
+            | ProcInode::ProcessFile { pid, .. }
+            | ProcInode::ProcessLink { pid, .. }
+            | ProcInode::Tasks { pid }
+            | ProcInode::Task { pid, .. }
+            | ProcInode::TaskFile { pid, .. }
+            | ProcInode::Fds { pid }
+            | ProcInode::FdInfos { pid }
+            | ProcInode::Fd { pid, .. }
+            | ProcInode::FdInfo { pid, .. } => {
                 let owner = self.foreign.owner(pid, header).await;
                 owner.or_else(|errno| self.shadow(pid, errno, || self.local.owner(pid)))
             }
@@ -258,23 +279,23 @@ impl Tree {
     }
 
     /// What a file of another node, or of all, holds.
-    async fn content(&self, node: Node, header: &Header) -> Result<Bytes, Errno> {
-        if let Node::ClusterFile { file } = node {
+    async fn content(&self, node: ProcInode, header: &Header) -> Result<Bytes, Errno> {
+        if let ProcInode::ClusterFile { file } = node {
             let name = NAMES[usize::from(file)];
-            return Ok(together(name, &self.foreign.everywhere(source(name)).await?).into());
+            return Ok(merge_file(name, &self.foreign.read_on_all_nodes(source(name)).await?).into());
         }
         if self.hiding.level > 0 && self.hides(1, self.owner(node, header).await?, header) {
             return Err(Errno::PERM);
         }
         self.must_trace(node, header)?;
-        if let Node::ProcessFile { pid, file } = node
+        if let ProcInode::ProcessFile { pid, file } = node
             && let launcher @ Some(_) = self.foreign.launcher_of(pid)
         {
             let content = self.local.file(pid, file, header).ok_or(Errno::SRCH)?;
             return Ok(parent::file(FILES[usize::from(file)].name, content, launcher).into());
         }
         let content = self.foreign.content(node, header).await;
-        let Node::ProcessFile { pid, file } = node else { return content };
+        let ProcInode::ProcessFile { pid, file } = node else { return content };
         let same = || self.local.file(pid, file, header).map(Bytes::from);
         content.or_else(|errno| self.shadow(pid, errno, same))
     }
@@ -286,62 +307,68 @@ impl Tree {
     }
 
     /// Denies guarded files to a root reader without CAP_SYS_PTRACE. Other nodes see only its ids, and would allow them.
-    fn must_trace(&self, node: Node, header: &Header) -> Result<(), Errno> {
+    fn must_trace(&self, node: ProcInode, header: &Header) -> Result<(), Errno> {
         let may_trace = || self.foreign.may_trace(header, || self.local.may_trace(header.pid));
         let guarded = header.uid == 0 && node.is_guarded();
         if guarded && !may_trace() { Err(Errno::ACCESS) } else { Ok(()) }
     }
 
-    async fn target(&self, node: Node, header: &Header) -> Result<Bytes, Errno> {
+    async fn target(&self, node: ProcInode, header: &Header) -> Result<Bytes, Errno> {
         match node {
-            Node::LocalEntry { .. }
-            | Node::LocalFile { .. }
-            | Node::LocalLink { .. }
-            | Node::LocalTaskFile { .. } => self.local.target(node, header).map(Bytes::from),
+            ProcInode::LocalEntry { .. }
+            | ProcInode::LocalFile { .. }
+            | ProcInode::LocalLink { .. }
+            | ProcInode::LocalTaskFile { .. } => self.local.target(node, header).map(Bytes::from),
             _ => self.content(node, header).await,
         }
     }
 
-    async fn open(&self, node: Node, flags: u32, header: &Header) -> Result<u64, Errno> {
+    async fn open(&self, node: ProcInode, flags: u32, header: &Header) -> Result<u64, Errno> {
         const ACCESS_MODE: u32 = 3;
-        if matches!(node, Node::Goto { .. }) && flags & ACCESS_MODE == libc::O_WRONLY as u32 {
-            return self.handles.open(node, Opened::Unread);
+        if matches!(node, ProcInode::Goto { .. }) && flags & ACCESS_MODE == libc::O_WRONLY as u32 {
+            return self.handles.open(node, HandleState::Unread);
         }
-        if flags & ACCESS_MODE != 0 || matches!(node, Node::Goto { .. }) {
+        if flags & ACCESS_MODE != 0 || matches!(node, ProcInode::Goto { .. }) {
             return Err(Errno::ACCESS);
         }
         let content = self.content(node, header).await.map_err(absent)?;
         // Copy it, so that an open file does not pin the whole table's buffer.
         let content = Bytes::copy_from_slice(&content);
-        self.handles.open(node, Opened::Content(content, false))
+        self.handles.open(node, HandleState::Content(content, false))
     }
 
     /// What was there when the file was opened, or last read from its start. A file that was opened under the daemon before
     /// is read anew.
-    async fn read(&self, node: Node, fh: u64, offset: u64, header: &Header) -> Result<Bytes, Errno> {
+    async fn read(&self, node: ProcInode, fh: u64, offset: u64, header: &Header) -> Result<Bytes, Errno> {
         let content = match self.handles.find(node, fh) {
-            Some(Opened::Content(content, begun)) if !(begun && offset == 0) => content,
+            Some(HandleState::Content(content, begun)) if !(begun && offset == 0) => content,
             _ => Bytes::copy_from_slice(&self.content(node, header).await?),
         };
         if offset == 0 {
-            self.handles.keep(node, fh, Opened::Content(content.clone(), true))?;
+            self.handles.keep(node, fh, HandleState::Content(content.clone(), true))?;
         }
         Ok(content)
     }
 
     /// The directory as it is at offset 0; further on, as it was then.
-    async fn list(&self, node: Node, fh: u64, offset: u64, header: &Header) -> Result<Arc<Listing>, Errno> {
-        if let (true, Some(Opened::Listing(listing))) = (offset > 0, self.handles.find(node, fh)) {
+    async fn list(
+        &self,
+        node: ProcInode,
+        fh: u64,
+        offset: u64,
+        header: &Header,
+    ) -> Result<Arc<Listing>, Errno> {
+        if let (true, Some(HandleState::Listing(listing))) = (offset > 0, self.handles.find(node, fh)) {
             return Ok(listing);
         }
-        let listing = if node == Node::Root {
+        let listing = if node == ProcInode::Root {
             let scan = self.foreign.scan(header).await;
             let shown = |owner: &(u32, u32)| !self.hides(2, *owner, header);
             // An unresponsive node's processes are listed through their shadows, since they may not have exited.
             let stands = |pid| if self.foreign.is_away(pid) { self.local.owner(pid) } else { None };
             let here = |pid| match self.owner_here(pid) {
-                Some(owner) => Some((Node::Local { pid }, owner)),
-                None => Some((Node::Process { pid }, stands(pid)?)),
+                Some(owner) => Some((ProcInode::Local { pid }, owner)),
+                None => Some((ProcInode::Process { pid }, stands(pid)?)),
             };
             let entry = |pid| here(pid).filter(|(_, owner)| shown(owner));
             let foreign = scan.known().iter().filter(|known| shown(&(known.uid, known.gid)));
@@ -350,31 +377,33 @@ impl Tree {
             self.list_below(node, header).await.map_err(absent)?
         };
         let listing = Arc::new(listing);
-        self.handles.keep(node, fh, Opened::Listing(listing.clone()))?;
+        self.handles.keep(node, fh, HandleState::Listing(listing.clone()))?;
         Ok(listing)
     }
 
-    async fn list_below(&self, node: Node, header: &Header) -> Result<Listing, Errno> {
+    async fn list_below(&self, node: ProcInode, header: &Header) -> Result<Listing, Errno> {
         let (uid, gid) = self.owner(node, header).await?;
-        if !matches!(node, Node::Cluster | Node::Bound) && self.hides(1, (uid, gid), header) {
+        if !matches!(node, ProcInode::Cluster | ProcInode::Sys) && self.hides(1, (uid, gid), header) {
             return Err(Errno::PERM);
         }
         self.must_trace(node, header)?;
         Ok(match node {
-            Node::Cluster => Listing::cluster(),
-            Node::Bound => Listing::links(&self.local.names_in_sys()?, SYS.len()),
-            Node::Local { pid } => Listing::local(pid, &self.local.names(&pid.to_string())?, uid, gid),
-            Node::LocalTasks { pid } => {
-                Listing::tasks(&self.local.tids(pid)?, |tid| Node::LocalTask { pid, tid }, uid, gid)
+            ProcInode::Cluster => Listing::cluster(),
+            ProcInode::Sys => Listing::links(&self.local.names_in_sys()?, SYS.len()),
+            ProcInode::Local { pid } => Listing::local(pid, &self.local.names(&pid.to_string())?, uid, gid),
+            ProcInode::LocalTasks { pid } => {
+                Listing::tasks(&self.local.tids(pid)?, |tid| ProcInode::LocalTask { pid, tid }, uid, gid)
             }
-            Node::LocalTask { pid, tid } => Listing::local_task(pid, tid, self.local.task_names()?, uid, gid),
-            Node::Process { pid } => Listing::process(pid, uid, gid),
-            Node::Tasks { pid } => {
+            ProcInode::LocalTask { pid, tid } => {
+                Listing::local_task(pid, tid, self.local.task_names()?, uid, gid)
+            }
+            ProcInode::Process { pid } => Listing::process(pid, uid, gid),
+            ProcInode::Tasks { pid } => {
                 let tids = self.foreign.tids(pid, header).await;
-                Listing::tasks(&tids, |tid| Node::Task { pid, tid }, uid, gid)
+                Listing::tasks(&tids, |tid| ProcInode::Task { pid, tid }, uid, gid)
             }
-            Node::Task { pid, tid } => Listing::task(pid, tid, uid, gid),
-            Node::Fds { pid } | Node::FdInfos { pid } => {
+            ProcInode::Task { pid, tid } => Listing::task(pid, tid, uid, gid),
+            ProcInode::Fds { pid } | ProcInode::FdInfos { pid } => {
                 let fds = self.foreign.fds(pid, header).await?;
                 let salt = self.local.salt();
                 let entry = |fd: Fd| (fd.number, of_descriptor(node, pid, fd, salt));
@@ -386,19 +415,19 @@ impl Tree {
 }
 
 /// False for the lookup of /proc/sys, which is bound before the view has its first task.
-fn concerns_processes(node: Node, operation: &Operation) -> bool {
+fn concerns_processes(node: ProcInode, operation: &Operation) -> bool {
     match (node, operation) {
-        (Node::Root, Operation::Lookup { name }) => parse_pid(name.as_bytes()).is_some(),
-        (Node::Root, Operation::GetAttr { .. }) | (Node::Bound, _) => false,
+        (ProcInode::Root, Operation::Lookup { name }) => parse_pid(name.as_bytes()).is_some(),
+        (ProcInode::Root, Operation::GetAttr { .. }) | (ProcInode::Sys, _) => false,
         _ => true,
     }
 }
 
 /// The inode of a descriptor's entry in `fd` or `fdinfo`.
-fn of_descriptor(parent: Node, pid: u32, fd: Fd, salt: u32) -> Node {
+fn of_descriptor(parent: ProcInode, pid: u32, fd: Fd, salt: u32) -> ProcInode {
     match parent {
-        Node::FdInfos { .. } => Node::FdInfo { pid, fd: fd.number },
-        _ => Node::of_fd(pid, fd, salt),
+        ProcInode::FdInfos { .. } => ProcInode::FdInfo { pid, fd: fd.number },
+        _ => ProcInode::of_fd(pid, fd, salt),
     }
 }
 
@@ -407,11 +436,11 @@ fn is_foreign_file(name: &OsStr) -> bool {
 }
 
 /// A negative entry, which the kernel caches.
-fn nothing() -> EntryOut {
+fn negative_entry() -> EntryOut {
     EntryOut { entry_valid: listing::NAME_VALID, ..EntryOut::default() }
 }
 
-fn answer<T>(reply: Reply, result: Result<T, Errno>, say: impl FnOnce(Reply, T)) {
+fn send_reply<T>(reply: Reply, result: Result<T, Errno>, say: impl FnOnce(Reply, T)) {
     match result {
         Ok(value) => say(reply, value),
         Err(errno) => reply.error(errno),

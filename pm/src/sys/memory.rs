@@ -6,6 +6,9 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+#[doc(hidden)]
+pub use crate::compat::sys_memory::*;
+
 /// Limits malloc to two arenas instead of one per thread, so that threads reuse each other's freed memory. Call it before
 /// starting threads.
 pub fn share_heaps() {
@@ -34,7 +37,7 @@ pub fn keep_for_streams() {
 
 /// Returns freed heap memory to the kernel, which the allocator retains while later allocations are live. Takes a few
 /// milliseconds; call it after freeing a lot.
-pub fn give_back() {
+pub fn trim_heap() {
     #[cfg(target_env = "gnu")]
     // SAFETY: malloc_trim(3) may be called at any time, from any thread.
     unsafe {
@@ -47,8 +50,8 @@ pub fn give_back() {
 ///
 /// # Errors
 /// The kernel forbids the write. Nothing has changed then.
-pub fn hand_down_program() -> io::Result<()> {
-    let code: fn() -> io::Result<()> = hand_down_program;
+pub fn share_page_tables() -> io::Result<()> {
+    let code: fn() -> io::Result<()> = share_page_tables;
     let constant: &'static str = "read only";
     let memory = File::options().read(true).write(true).open("/proc/self/mem")?;
     for place in [code as usize as u64, constant.as_ptr() as u64] {
@@ -63,7 +66,7 @@ pub fn hand_down_program() -> io::Result<()> {
 mod tests {
     #[test]
     fn the_program_is_the_same_afterwards() {
-        super::hand_down_program().unwrap();
-        super::hand_down_program().unwrap();
+        super::share_page_tables().unwrap();
+        super::share_page_tables().unwrap();
     }
 }

@@ -2,13 +2,13 @@
 //! and makes every filtered call through this module.
 #![allow(unsafe_code)]
 
-use crate::filter::{NATIVE, NATIVE_PLACE};
+use crate::filter::{NATIVE, NATIVE_ARGUMENT};
 use crate::wire::Limit;
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
 
 /// The number of arguments that the marker leaves for the call.
-pub const ARGUMENTS: usize = NATIVE_PLACE as usize;
+pub const ARGUMENTS: usize = NATIVE_ARGUMENT as usize;
 
 /// Makes a marked system call; returns its result or a positive errno. Async-signal-safe.
 ///

@@ -29,10 +29,10 @@ pub struct Notification {
 }
 
 /// A `struct seccomp_notif`.
-pub(super) type Received = [u8; size_of::<libc::seccomp_notif>()];
+pub(super) type RawNotification = [u8; size_of::<libc::seccomp_notif>()];
 
 impl Notification {
-    pub(super) fn decode(received: &Received) -> Notification {
+    pub(super) fn decode(received: &RawNotification) -> Notification {
         // SAFETY: as many bytes as the struct has, which is plain numbers.
         let raw: libc::seccomp_notif = unsafe { std::mem::transmute(*received) };
         let libc::seccomp_notif { id, pid, data, .. } = raw;
@@ -78,14 +78,15 @@ impl Listener {
     /// # Errors
     /// The ioctl failed for another reason: no process with this filter is left, or the descriptor is wrong.
     pub fn receive(&self) -> io::Result<Option<Notification>> {
-        self.receive_into(&mut [0; size_of::<Received>()])
+        self.receive_into(&mut [0; size_of::<RawNotification>()])
     }
 
-    pub(super) fn receive_into(&self, place: &mut Received) -> io::Result<Option<Notification>> {
+    pub(super) fn receive_into(&self, place: &mut RawNotification) -> io::Result<Option<Notification>> {
         // The kernel refuses a buffer that is not all zero.
         place.fill(0);
         // SAFETY: `place` is live, and of the size that the request number carries.
-        let taken = of_caller(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), RECV as _, place.as_mut_ptr()) })?;
+        let taken =
+            call_ioctl(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), RECV as _, place.as_mut_ptr()) })?;
         Ok(taken.then(|| Notification::decode(place)))
     }
 
@@ -102,7 +103,7 @@ impl Listener {
         };
         let raw = libc::seccomp_notif_resp { id, val, error, flags };
         // SAFETY: `raw` is a live struct seccomp_notif_resp, the size that the request number carries.
-        of_caller(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), SEND as _, &raw const raw) })
+        call_ioctl(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), SEND as _, &raw const raw) })
     }
 
     /// Gives the caller of `id` a copy of `fd`, whose number its call returns.
@@ -126,7 +127,7 @@ impl Listener {
     /// The ioctl failed for another reason.
     pub fn is_valid(&self, id: u64) -> io::Result<bool> {
         // SAFETY: the request reads one u64, which `id` is.
-        of_caller(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), ID_VALID as _, &raw const id) })
+        call_ioctl(|| unsafe { libc::ioctl(self.fd.as_raw_fd(), ID_VALID as _, &raw const id) })
     }
 
     /// Enables direct CPU handoff between caller and listener (Linux 6.6). False if the kernel lacks it, which only costs speed.
@@ -149,7 +150,7 @@ fn uninterrupted(mut ioctl: impl FnMut() -> libc::c_int) -> io::Result<libc::c_i
 }
 
 /// Runs an ioctl about one call; false if its caller is gone.
-fn of_caller(ioctl: impl FnMut() -> libc::c_int) -> io::Result<bool> {
+fn call_ioctl(ioctl: impl FnMut() -> libc::c_int) -> io::Result<bool> {
     match uninterrupted(ioctl) {
         Err(error) if error.raw_os_error() == Some(libc::ENOENT) => Ok(false),
         other => other.map(|_| true),

@@ -5,9 +5,12 @@ use super::native;
 use std::io;
 use std::ptr::null_mut;
 
+#[doc(hidden)]
+pub use crate::compat::sys_ptrace::*;
+
 /// Who sent a signal that a tracee is about to receive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Origin {
+pub struct SignalSender {
     /// `si_code`.
     pub code: i32,
     /// `si_pid`; meaningful for signals sent by processes.
@@ -62,7 +65,7 @@ pub fn listen(pid: u32) -> io::Result<()> {
 ///
 /// # Errors
 /// ESRCH: it is gone; EINVAL: it is in a group-stop, where there is none.
-pub fn origin(pid: u32) -> io::Result<Origin> {
+pub fn origin(pid: u32) -> io::Result<SignalSender> {
     let mut info = [0u64; size_of::<libc::siginfo_t>() / 8];
     // SAFETY: `info` is a live, aligned buffer of the size of siginfo_t, which is what the kernel fills.
     let result = unsafe {
@@ -73,5 +76,5 @@ pub fn origin(pid: u32) -> io::Result<Origin> {
     }
     // Words: (signo, errno), (code, padding), (pid, uid), value; the earlier of a pair in the low half.
     let (pid, uid) = (info[2] as u32, (info[2] >> 32) as u32);
-    Ok(Origin { code: info[1] as i32, pid, uid, value: info[3] })
+    Ok(SignalSender { code: info[1] as i32, pid, uid, value: info[3] })
 }

@@ -17,7 +17,7 @@ impl Schedule {
             (libc::sched_getscheduler(id), libc::syscall(libc::SYS_ioprio_get, IOPRIO_WHO_PROCESS, id))
         };
         // A process that is gone yields the defaults.
-        let number = |answer: i64| u32::try_from(answer).unwrap_or(0);
+        let number = |reply: i64| u32::try_from(reply).unwrap_or(0);
         Schedule {
             policy: number(policy.into()),
             priority: number(param.sched_priority.into()),

@@ -7,6 +7,9 @@ use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+#[doc(hidden)]
+pub use crate::compat::sys_signal::*;
+
 /// The default `si_code` of forwarded signals. The kernel allows a foreign sender pid only with a negative code other than
 /// SI_TKILL.
 const SI_QUEUE: i32 = -1;
@@ -113,7 +116,7 @@ static IGNORES_BROKEN_PIPES: AtomicBool = AtomicBool::new(false);
 #[used]
 // SAFETY: `.init_array` holds pointers to functions of this kind; this one only asks for a disposition, and stores it.
 #[unsafe(link_section = ".init_array")]
-static BEGINS: extern "C" fn() = {
+static SAVE_SIGPIPE: extern "C" fn() = {
     extern "C" fn look() {
         IGNORES_BROKEN_PIPES.store(is_ignored(libc::SIGPIPE), Ordering::Relaxed);
     }
@@ -127,15 +130,15 @@ pub fn inherited(ignored: u64) -> u64 {
 }
 
 /// Restores the inherited disposition of SIGPIPE before an exec. Async-signal-safe.
-pub fn bequeath() {
+pub fn restore_sigpipe() {
     let ignored = inherited(bit(libc::SIGPIPE));
-    dispose(bit(libc::SIGPIPE), ignored);
+    set_dispositions(bit(libc::SIGPIPE), ignored);
 }
 
 /// `ssi-init` ignores SIGPIPE, so that a closed reader yields EPIPE.
-const IGNORED_BY_SUPERVISOR: u64 = bit(libc::SIGPIPE);
+const IGNORED_BY_INIT: u64 = bit(libc::SIGPIPE);
 
-fn dispose(signals: u64, ignored: u64) {
+fn set_dispositions(signals: u64, ignored: u64) {
     for signal in (1..=64).filter(|signal| signals & bit(*signal) != 0) {
         let disposition = if ignored & bit(signal) == 0 { libc::SIG_DFL } else { libc::SIG_IGN };
         // SAFETY: sets no handler, only a predefined disposition; for SIGKILL, SIGSTOP and glibc's own two signals it is
@@ -145,13 +148,13 @@ fn dispose(signals: u64, ignored: u64) {
 }
 
 /// Resets all signal dispositions at the start of `ssi-init`, whose parent may have ignored any.
-pub fn supervise() {
-    dispose(u64::MAX, IGNORED_BY_SUPERVISOR);
+pub fn reset_for_init() {
+    set_dispositions(u64::MAX, IGNORED_BY_INIT);
 }
 
 /// In a child of `ssi-init`: ignores exactly these signals, bit n-1 for signal n. Async-signal-safe.
 pub fn ignore_only(signals: u64) {
-    dispose(signals | IGNORED_BY_SUPERVISOR, signals);
+    set_dispositions(signals | IGNORED_BY_INIT, signals);
 }
 
 /// Raises `signal` with its default action. Returns if that action is not to terminate.
@@ -185,7 +188,7 @@ pub fn next(fd: BorrowedFd<'_>) -> Option<(i32, u32)> {
 
 /// A signal and its siginfo fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct SignalInfo {
     /// Signal number; 0 only checks that the receiver is there.
     pub number: i32,
     /// `si_code`, see [`Signal::code`](crate::wire::Signal::code).
@@ -198,15 +201,15 @@ pub struct Told {
     pub value: u64,
 }
 
-impl Told {
+impl SignalInfo {
     /// The siginfo for a forwarded signal.
-    pub fn of(signal: &Signal) -> Told {
+    pub fn of(signal: &Signal) -> SignalInfo {
         let Signal { code, sender: pid, sender_uid: uid, value, .. } = *signal;
-        Told { number: signal.number.cast_signed(), code, pid, uid, value }
+        SignalInfo { number: signal.number.cast_signed(), code, pid, uid, value }
     }
 
     fn info(self) -> QueuedSignal {
-        let Told { number, code, pid, uid, value } = self;
+        let SignalInfo { number, code, pid, uid, value } = self;
         QueuedSignal {
             number,
             errno: 0,
@@ -224,7 +227,7 @@ impl Told {
 ///
 /// # Errors
 /// pidfd_send_signal(2): ESRCH, EPERM, EINVAL, or EAGAIN when a real-time signal finds its queue full.
-pub fn send(pidfd: BorrowedFd<'_>, told: Told) -> io::Result<()> {
+pub fn send(pidfd: BorrowedFd<'_>, told: SignalInfo) -> io::Result<()> {
     let info = told.info();
     let arguments = [pidfd.as_raw_fd() as u64, told.number as u64, &raw const info as u64, 0, 0];
     // SAFETY: `info` is a live siginfo_t of the kernel's size (asserted below), all of it initialised; it is only read.
@@ -236,7 +239,7 @@ pub fn send(pidfd: BorrowedFd<'_>, told: Told) -> io::Result<()> {
 ///
 /// # Errors
 /// As `send`; ESRCH also if the thread does not belong to the process.
-pub fn send_to_thread(process: u32, thread: u32, told: Told) -> io::Result<()> {
+pub fn send_to_thread(process: u32, thread: u32, told: SignalInfo) -> io::Result<()> {
     let info = told.info();
     let arguments = [u64::from(process), u64::from(thread), told.number as u64, &raw const info as u64, 0];
     // SAFETY: as above; the kernel only reads it.
@@ -247,7 +250,7 @@ pub fn send_to_thread(process: u32, thread: u32, told: Told) -> io::Result<()> {
 const _: () = assert!(size_of::<QueuedSignal>() == size_of::<libc::siginfo_t>());
 
 /// Gives this process real-time priority, which its children do not inherit. Does nothing where that is not permitted.
-pub fn run_first() {
+pub fn set_realtime_priority() {
     let policy = libc::SCHED_RR | libc::SCHED_RESET_ON_FORK;
     let param = libc::sched_param { sched_priority: 1 };
     // SAFETY: `param` is live; the call only changes how this process is scheduled.
@@ -257,7 +260,7 @@ pub fn run_first() {
 }
 
 /// Returns to normal scheduling.
-pub fn run_as_others() {
+pub fn set_normal_priority() {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: as above.
     unsafe {
@@ -268,5 +271,5 @@ pub fn run_as_others() {
 /// Kills the process of `pidfd`; one that is gone is left alone.
 pub fn kill(pidfd: BorrowedFd<'_>) {
     // Only ESRCH is possible: permission for any other signal covers SIGKILL.
-    let _ = send(pidfd, Told { number: libc::SIGKILL, code: 0, pid: 1, uid: 0, value: 0 });
+    let _ = send(pidfd, SignalInfo { number: libc::SIGKILL, code: 0, pid: 1, uid: 0, value: 0 });
 }

@@ -4,6 +4,9 @@
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 
+#[doc(hidden)]
+pub use crate::compat::sys_socket::*;
+
 /// The supplementary groups that the peer of `socket` had when it connected (SO_PEERGROUPS).
 ///
 /// # Errors
@@ -36,7 +39,7 @@ pub fn peer_groups(socket: impl AsFd) -> io::Result<Vec<u32>> {
 }
 
 /// Enlarges the send buffer to one stream batch, up to `net.core.wmem_max`.
-pub fn make_room(socket: impl AsFd) {
+pub fn enlarge_send_buffer(socket: impl AsFd) {
     let _ = rustix::net::sockopt::set_socket_send_buffer_size(socket, crate::wire::Window::WIDE.batch);
 }
 

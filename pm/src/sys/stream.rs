@@ -14,27 +14,30 @@ use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+#[doc(hidden)]
+pub use crate::compat::sys_stream::*;
+
 /// The retry delay when writability cannot be polled.
-const AGAIN_AFTER: Duration = Duration::from_millis(2);
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 /// A Unix stream that registers for writability lazily.
 #[derive(Debug)]
-pub struct Stream {
+pub struct LocalStream {
     stream: AsyncFd<UnixStream>,
     /// A duplicate of the socket, registered for writability.
     room: OnceLock<AsyncFd<OwnedFd>>,
 }
 
-impl Stream {
+impl LocalStream {
     /// Takes a stream over.
     ///
     /// # Errors
     /// It cannot be watched.
-    pub fn new(stream: UnixStream) -> io::Result<Stream> {
+    pub fn new(stream: UnixStream) -> io::Result<LocalStream> {
         stream.set_nonblocking(true)?;
-        super::socket::make_room(&stream);
+        super::socket::enlarge_send_buffer(&stream);
         let stream = watch(stream, Interest::READABLE)?;
-        Ok(Stream { stream, room: OnceLock::new() })
+        Ok(LocalStream { stream, room: OnceLock::new() })
     }
 
     /// Waits for data and feeds it to `reader`. Returns the number of bytes; 0: the peer has closed.
@@ -75,7 +78,7 @@ impl Stream {
                 // Another task may have been quicker.
                 Ok(room) => drop(self.room.set(room)),
                 // Out of descriptors: the writer retries after a delay.
-                Err(_) => tokio::time::sleep(AGAIN_AFTER).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
         let Some(room) = self.room.get() else { return Ok(()) };
@@ -90,7 +93,7 @@ fn watch<Fd: AsRawFd>(fd: Fd, interest: Interest) -> io::Result<AsyncFd<Fd>> {
     Ok(unsafe { AsyncFd::register_with_interest(fd, interest) }?)
 }
 
-impl AsFd for Stream {
+impl AsFd for LocalStream {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.stream.get_ref().as_fd()
     }
@@ -103,7 +106,7 @@ mod tests {
     #[tokio::test]
     async fn who_finds_no_room_is_told_when_there_is_some() {
         let (ours, theirs) = UnixStream::pair().unwrap();
-        let (ours, theirs) = (Stream::new(ours).unwrap(), Stream::new(theirs).unwrap());
+        let (ours, theirs) = (LocalStream::new(ours).unwrap(), LocalStream::new(theirs).unwrap());
         let mut reader = FrameReader::default();
         for _ in 0..3 {
             let mut sent = 0;
@@ -125,7 +128,7 @@ mod tests {
     }
 
     /// Writes one byte, when there is room for it.
-    async fn one_byte(stream: &Stream) -> usize {
+    async fn one_byte(stream: &LocalStream) -> usize {
         loop {
             match stream.try_write(&[IoSlice::new(&[7])]) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => stream.writable().await.unwrap(),

@@ -1,10 +1,13 @@
 //! The setup of a task in the child, between clone3 and exec.
 #![allow(unsafe_code)]
 
+mod attributes;
 mod plan;
-mod standing;
 
-pub use plan::{Controlling, HoldsZero, Plan, Recipe, Seat, join};
+pub use plan::{ExecParams, InteriorNul, LaunchPlan, SessionRole, TerminalAction, join};
+
+#[doc(hidden)]
+pub use crate::compat::sys_task::*;
 
 use super::clone::exit_at_once;
 use super::mount::bind;
@@ -20,7 +23,7 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 /// errno 0 announces that the exec is next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Step {
+pub enum LaunchStep {
     /// Putting its descriptors in place.
     Streams = 1,
     /// Taking the pty as its controlling terminal.
@@ -42,21 +45,21 @@ pub enum Step {
 }
 
 /// The size of an encoded step and its errno.
-pub const TOLD_BYTES: usize = 5;
+pub const REPORT_BYTES: usize = 5;
 
-impl Step {
+impl LaunchStep {
     /// Reads what [`start`]'s child wrote: the step and its errno.
-    pub fn decode(report: &[u8]) -> Option<(Step, i32)> {
-        const STEPS: [Step; 9] = [
-            Step::Streams,
-            Step::Terminal,
-            Step::LocalView,
-            Step::Groups,
-            Step::User,
-            Step::Chdir,
-            Step::Exec,
-            Step::Group,
-            Step::Resources,
+    pub fn decode(report: &[u8]) -> Option<(LaunchStep, i32)> {
+        const STEPS: [LaunchStep; 9] = [
+            LaunchStep::Streams,
+            LaunchStep::Terminal,
+            LaunchStep::LocalView,
+            LaunchStep::Groups,
+            LaunchStep::User,
+            LaunchStep::Chdir,
+            LaunchStep::Exec,
+            LaunchStep::Group,
+            LaunchStep::Resources,
         ];
         let (step, errno) = report.split_first()?;
         let step = STEPS.into_iter().find(|s| *s as u8 == *step)?;
@@ -72,21 +75,21 @@ const SHELL: &CStr = c"/bin/sh";
 const FD_PARKED_MIN: RawFd = 64;
 
 /// The null-terminated arrays for execve, pointing into the `ExecParams`.
-struct Vectors {
+struct ExecVectors {
     argv: Vec<*const c_char>,
     env: Vec<*const c_char>,
     /// `sh PATH args...`; index 1 is set to the candidate path.
     script: Vec<*const c_char>,
 }
 
-impl Vectors {
-    fn new(recipe: &Recipe) -> Vectors {
+impl ExecVectors {
+    fn new(params: &ExecParams) -> ExecVectors {
         let end = std::iter::once(std::ptr::null());
         let script = [SHELL.as_ptr(), std::ptr::null()];
-        let arguments = strings(&recipe.argv).map(CStr::as_ptr);
-        Vectors {
+        let arguments = strings(&params.argv).map(CStr::as_ptr);
+        ExecVectors {
             argv: arguments.clone().chain(end.clone()).collect(),
-            env: strings(&recipe.env).map(CStr::as_ptr).chain(end.clone()).collect(),
+            env: strings(&params.env).map(CStr::as_ptr).chain(end.clone()).collect(),
             script: script.into_iter().chain(arguments.skip(1)).chain(end).collect(),
         }
     }
@@ -101,7 +104,7 @@ impl Vectors {
 ///
 /// # Errors
 /// clone3(2): EEXIST if the pid is taken, EINVAL if it lies beyond pid_max, EAGAIN if there are too many processes.
-pub fn start<P: Borrow<Plan>>(
+pub fn start<P: Borrow<LaunchPlan>>(
     keep_pid: Option<u32>,
     error_pipe: &OwnedFd,
     plan: impl FnOnce() -> io::Result<P>,
@@ -115,72 +118,72 @@ pub fn start<P: Borrow<Plan>>(
 /// Turns this process into the task that `plan` describes. On failure it reports to the error pipe and exits.
 ///
 /// Must be called from a single-threaded process, all of whose descriptors may be closed.
-pub fn become_task<P: Borrow<Plan>>(error_pipe: &OwnedFd, plan: impl FnOnce() -> io::Result<P>) -> ! {
+pub fn become_task<P: Borrow<LaunchPlan>>(error_pipe: &OwnedFd, plan: impl FnOnce() -> io::Result<P>) -> ! {
     let error_pipe = park(error_pipe).unwrap_or(error_pipe.as_raw_fd());
     let (step, errno) = match plan() {
         // Never dropped: the descriptors that it owns are closed by number.
         Ok(plan) => prepare_and_exec((*ManuallyDrop::new(plan)).borrow(), error_pipe),
-        Err(error) => (Step::Exec, error.raw_os_error().unwrap_or(libc::EINVAL)),
+        Err(error) => (LaunchStep::Exec, error.raw_os_error().unwrap_or(libc::EINVAL)),
     };
-    tell(error_pipe, step, errno);
+    report_failure(error_pipe, step, errno);
     exit_at_once(127)
 }
 
-fn tell(error_pipe: RawFd, step: Step, errno: i32) {
-    let mut told = [step as u8; TOLD_BYTES];
+fn report_failure(error_pipe: RawFd, step: LaunchStep, errno: i32) {
+    let mut told = [step as u8; REPORT_BYTES];
     told[1..].copy_from_slice(&errno.to_le_bytes());
     // SAFETY: `told` is live.
     unsafe { libc::write(error_pipe, told.as_ptr().cast(), told.len()) };
 }
 
-type Failure = (Step, i32);
+type Failure = (LaunchStep, i32);
 
-fn checked(step: Step, result: libc::c_long) -> Result<RawFd, Failure> {
+fn checked(step: LaunchStep, result: libc::c_long) -> Result<RawFd, Failure> {
     let errno = || io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO);
     if result < 0 { Err((step, errno())) } else { Ok(result as RawFd) }
 }
 
-fn prepare_and_exec(plan: &Plan, error_pipe: RawFd) -> Failure {
-    let recipe = &plan.recipe;
+fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> Failure {
+    let params = &plan.recipe;
     // Allocate first: the task's resource limits may prevent it later.
-    let mut vectors = Vectors::new(recipe);
+    let mut vectors = ExecVectors::new(params);
     let prepared = enter_groups(plan)
-        .and_then(|()| take_seat(plan))
+        .and_then(|()| set_session(plan))
         .and_then(|()| place_streams(plan, error_pipe))
-        .and_then(|()| if recipe.cluster_resources { mount_cluster_resources() } else { Ok(()) })
-        .and_then(|()| if recipe.local_view { mount_local_view() } else { Ok(()) })
+        .and_then(|()| if params.cluster_resources { mount_cluster_resources() } else { Ok(()) })
+        .and_then(|()| if params.local_view { mount_local_view() } else { Ok(()) })
         .and_then(|()| {
-            if let Some(clocks) = &recipe.clocks {
+            if let Some(clocks) = &params.clocks {
                 // A kernel without time namespaces leaves it the node's clocks.
                 let _ = crate::migrate::clock::continue_here(clocks);
             }
-            set_limits(recipe);
-            standing::take(recipe)?;
-            leave_directory(recipe)?;
-            take_user(recipe)
+            set_limits(params);
+            attributes::apply(params)?;
+            leave_directory(params)?;
+            set_user(params)
         })
-        .and_then(|()| enter_directory(recipe))
-        .and_then(|()| standing::take_last(recipe))
-        .and_then(|()| find_needed(recipe, error_pipe));
+        .and_then(|()| enter_directory(params))
+        .and_then(|()| attributes::apply_after_setuid(params))
+        .and_then(|()| find_needed(params, error_pipe));
     if let Err(failure) = prepared {
         return failure;
     }
-    super::signal::ignore_only(recipe.ignored_signals);
-    super::signal::block_only(recipe.blocked_signals);
-    let errno = exec(recipe, &mut vectors);
-    match needed(recipe) {
-        Some(program) => end_alone(program, errno),
-        None => (Step::Exec, errno),
+    super::signal::ignore_only(params.ignored_signals);
+    super::signal::block_only(params.blocked_signals);
+    let errno = exec(params, &mut vectors);
+    match needed(params) {
+        Some(program) => exit_after_failed_exec(program, errno),
+        None => (LaunchStep::Exec, errno),
     }
 }
 
 fn park(fd: &OwnedFd) -> Result<RawFd, Failure> {
     // SAFETY: fcntl on a number; the copy is never closed before the child execs or exits.
     let parked = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, FD_PARKED_MIN) };
-    checked(Step::Streams, parked.into())
+    checked(LaunchStep::Streams, parked.into())
 }
 
-fn place_streams(plan: &Plan, error_pipe: RawFd) -> Result<(), Failure> {
+fn place_streams(plan: &LaunchPlan, error_pipe: RawFd) -> Result<(), Failure> {
     let mut parked = Vec::with_capacity(plan.streams.len());
     for fd in &plan.streams {
         parked.push(park(fd)?);
@@ -188,13 +191,13 @@ fn place_streams(plan: &Plan, error_pipe: RawFd) -> Result<(), Failure> {
     for (place, fd) in (0..).zip(&parked) {
         // SAFETY: dup2 takes numbers. What it closes is a copy of a descriptor of the parent's that this child
         // never touches again: it runs no destructor.
-        checked(Step::Streams, unsafe { libc::dup2(*fd, place) }.into())?;
+        checked(LaunchStep::Streams, unsafe { libc::dup2(*fd, place) }.into())?;
     }
     // Close them before exec: the remaining steps may block on a filesystem, and must not hold other tasks' pipes open
     // meanwhile.
     let close = |first: libc::c_uint, last: libc::c_uint| {
         // SAFETY: close_range takes numbers; the child uses none of these descriptors and runs no destructor of theirs.
-        checked(Step::Streams, unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) })
+        checked(LaunchStep::Streams, unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) })
     };
     close(parked.len() as libc::c_uint, error_pipe as libc::c_uint - 1)?;
     close(error_pipe as libc::c_uint + 1, libc::c_uint::MAX)?;
@@ -203,27 +206,27 @@ fn place_streams(plan: &Plan, error_pipe: RawFd) -> Result<(), Failure> {
 
 /// Sets the session and process group. A task without a terminal or a parent shell gets its own group in init's session, so that
 /// the group is not orphaned and SIGTSTP stops it as under a shell.
-fn take_seat(plan: &Plan) -> Result<(), Failure> {
+fn set_session(plan: &LaunchPlan) -> Result<(), Failure> {
     // SAFETY: all take plain numbers.
     unsafe {
         match &plan.seat {
-            Seat::Member { group, terminal } => {
-                checked(Step::Streams, libc::setpgid(0, *group as libc::pid_t).into())?;
+            SessionRole::Member { group, terminal } => {
+                checked(LaunchStep::Streams, libc::setpgid(0, *group as libc::pid_t).into())?;
                 // Errors are ignored: the terminal may be gone by now.
                 match terminal {
-                    Some(Controlling::Take(terminal)) => {
+                    Some(TerminalAction::Take(terminal)) => {
                         libc::tcsetpgrp(terminal.as_raw_fd(), libc::getpgrp());
                     }
-                    Some(Controlling::Leave(terminal)) => {
+                    Some(TerminalAction::Leave(terminal)) => {
                         libc::ioctl(terminal.as_raw_fd(), libc::TIOCNOTTY, 0);
                     }
                     None => {}
                 }
             }
-            Seat::Leader { terminal } => {
-                checked(Step::Terminal, libc::setsid().into())?;
+            SessionRole::Leader { terminal } => {
+                checked(LaunchStep::Terminal, libc::setsid().into())?;
                 if let Some(stdin) = plan.streams.first().filter(|_| *terminal) {
-                    checked(Step::Terminal, libc::ioctl(stdin.as_raw_fd(), libc::TIOCSCTTY, 0).into())?;
+                    checked(LaunchStep::Terminal, libc::ioctl(stdin.as_raw_fd(), libc::TIOCSCTTY, 0).into())?;
                 }
             }
         }
@@ -231,11 +234,11 @@ fn take_seat(plan: &Plan) -> Result<(), Failure> {
     Ok(())
 }
 
-fn enter_groups(plan: &Plan) -> Result<(), Failure> {
-    for door in &plan.doors {
+fn enter_groups(plan: &LaunchPlan) -> Result<(), Failure> {
+    for cgroup_file in &plan.doors {
         // SAFETY: one byte is read from a live string.
-        let entered = unsafe { libc::write(door.as_raw_fd(), c"0".as_ptr().cast(), 1) };
-        checked(Step::Group, entered as libc::c_long)?;
+        let entered = unsafe { libc::write(cgroup_file.as_raw_fd(), c"0".as_ptr().cast(), 1) };
+        checked(LaunchStep::Group, entered as libc::c_long)?;
     }
     Ok(())
 }
@@ -253,9 +256,9 @@ const PROCESSORS: [&CStr; 2] = [c"/sys/devices/system/cpu/online", c"/sys/device
 
 fn mount_cluster_resources() -> Result<(), Failure> {
     // SAFETY: takes flags.
-    checked(Step::Resources, unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())?;
+    checked(LaunchStep::Resources, unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())?;
     for (from, to) in RESOURCES {
-        checked(Step::Resources, bind(from, to).into())?;
+        checked(LaunchStep::Resources, bind(from, to).into())?;
     }
     for processors in PROCESSORS {
         bind(c"/proc/.cluster/online", processors);
@@ -265,13 +268,13 @@ fn mount_cluster_resources() -> Result<(), Failure> {
 
 fn mount_local_view() -> Result<(), Failure> {
     // SAFETY: takes flags.
-    checked(Step::LocalView, unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())?;
-    checked(Step::LocalView, bind(LOCAL_PROC, c"/proc").into()).map(drop)
+    checked(LaunchStep::LocalView, unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())?;
+    checked(LaunchStep::LocalView, bind(LOCAL_PROC, c"/proc").into()).map(drop)
 }
 
 /// Applies the client's resource limits, clamped to what this node allows.
-fn set_limits(recipe: &Recipe) {
-    for Limit { resource, soft, hard } in &recipe.limits {
+fn set_limits(params: &ExecParams) {
+    for Limit { resource, soft, hard } in &params.limits {
         let wanted = libc::rlimit { rlim_cur: *soft, rlim_max: *hard };
         let mut here = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
         // SAFETY: both structs are live; a resource the kernel does not know is refused with EINVAL.
@@ -289,12 +292,12 @@ fn set_limits(recipe: &Recipe) {
 }
 
 /// Group ids, then the user id. Plain system calls: glibc's wrappers would look for other threads.
-fn take_user(recipe: &Recipe) -> Result<(), Failure> {
-    let &Recipe { uid, gid, ref groups, .. } = recipe;
+fn set_user(params: &ExecParams) -> Result<(), Failure> {
+    let &ExecParams { uid, gid, ref groups, .. } = params;
     // SAFETY: setgroups reads `len` ids from a live slice; the others take plain numbers.
     unsafe {
         let set = libc::syscall(libc::SYS_setgroups, groups.len(), groups.as_ptr());
-        let denied = checked(Step::Groups, set);
+        let denied = checked(LaunchStep::Groups, set);
         // A single-id user namespace forbids setgroups (EPERM) or maps none of the groups (EINVAL). It has only one user, so
         // there is nothing to drop.
         if let Err(failure) = denied
@@ -302,73 +305,73 @@ fn take_user(recipe: &Recipe) -> Result<(), Failure> {
         {
             return Err(failure);
         }
-        let standing = recipe.standing.unwrap_or_default();
-        take_ids(libc::SYS_setresgid, standing.real_gid.unwrap_or(gid), gid)?;
-        take_ids(libc::SYS_setresuid, standing.real_uid.unwrap_or(uid), uid)?;
+        let attributes = params.standing.unwrap_or_default();
+        set_ids(libc::SYS_setresgid, attributes.real_gid.unwrap_or(gid), gid)?;
+        set_ids(libc::SYS_setresuid, attributes.real_uid.unwrap_or(uid), uid)?;
     }
     Ok(())
 }
 
 /// Sets the real and effective id. If the user namespace does not map the real one, both become the effective id.
-fn take_ids(call: libc::c_long, real: u32, id: u32) -> Result<(), Failure> {
+fn set_ids(call: libc::c_long, real: u32, id: u32) -> Result<(), Failure> {
     // SAFETY: plain numbers.
     unsafe {
         if real != id && libc::syscall(call, real, id, id) == 0 {
             return Ok(());
         }
-        checked(Step::User, libc::syscall(call, id, id, id)).map(drop)
+        checked(LaunchStep::User, libc::syscall(call, id, id, id)).map(drop)
     }
 }
 
 /// A client in an inaccessible directory gets an inaccessible one here too. Anywhere else, relative paths could affect the wrong
 /// files.
-fn leave_directory(recipe: &Recipe) -> Result<(), Failure> {
-    if strings(&recipe.cwd).next().is_some_and(|directory| !directory.is_empty()) {
+fn leave_directory(params: &ExecParams) -> Result<(), Failure> {
+    if strings(&params.cwd).next().is_some_and(|directory| !directory.is_empty()) {
         return Ok(());
     }
     // SAFETY: takes a live string.
-    checked(Step::Chdir, unsafe { libc::chdir(CLOSED.as_ptr()) }.into()).map(drop)
+    checked(LaunchStep::Chdir, unsafe { libc::chdir(CLOSED.as_ptr()) }.into()).map(drop)
 }
 
-fn enter_directory(recipe: &Recipe) -> Result<(), Failure> {
+fn enter_directory(params: &ExecParams) -> Result<(), Failure> {
     // SAFETY: umask takes a number, chdir a live string.
     unsafe {
-        libc::umask(recipe.umask as libc::mode_t);
-        if let Some(directory) = strings(&recipe.cwd).next().filter(|directory| !directory.is_empty()) {
-            checked(Step::Chdir, libc::chdir(directory.as_ptr()).into())?;
+        libc::umask(params.umask as libc::mode_t);
+        if let Some(directory) = strings(&params.cwd).next().filter(|directory| !directory.is_empty()) {
+            checked(LaunchStep::Chdir, libc::chdir(directory.as_ptr()).into())?;
         }
     }
     Ok(())
 }
 
-fn needed(recipe: &Recipe) -> Option<&CStr> {
-    strings(&recipe.needs).next().filter(|needed| !needed.is_empty())
+fn needed(params: &ExecParams) -> Option<&CStr> {
+    strings(&params.needs).next().filter(|needed| !needed.is_empty())
 }
 
 /// Checks the required file, so that the start can be reported before execve(2).
-fn find_needed(recipe: &Recipe, error_pipe: RawFd) -> Result<(), Failure> {
-    let Some(needed) = needed(recipe) else { return Ok(()) };
+fn find_needed(params: &ExecParams, error_pipe: RawFd) -> Result<(), Failure> {
+    let Some(needed) = needed(params) else { return Ok(()) };
     // SAFETY: a live string, and a live struct that is filled in.
     let is_directory = unsafe {
-        checked(Step::Exec, libc::access(needed.as_ptr(), libc::X_OK).into())?;
+        checked(LaunchStep::Exec, libc::access(needed.as_ptr(), libc::X_OK).into())?;
         let mut stat = std::mem::zeroed::<libc::stat>();
         libc::stat(needed.as_ptr(), &raw mut stat) == 0 && stat.st_mode & libc::S_IFMT == libc::S_IFDIR
     };
     if is_directory {
-        return Err((Step::Exec, libc::EACCES));
+        return Err((LaunchStep::Exec, libc::EACCES));
     }
-    tell(error_pipe, Step::Exec, 0);
+    report_failure(error_pipe, LaunchStep::Exec, 0);
     Ok(())
 }
 
 /// Reports a failed exec on stderr and exits, because the start has already been reported.
-fn end_alone(program: &CStr, errno: i32) -> ! {
+fn exit_after_failed_exec(program: &CStr, errno: i32) -> ! {
     eprintln!("{}: {}", program.to_string_lossy(), io::Error::from_raw_os_error(errno));
     exit_at_once(if errno == libc::ENOENT { 127 } else { 126 })
 }
 
 /// Tries the candidate paths as execvp(3) does; returns only on failure, with the errno.
-fn exec(recipe: &Recipe, vectors: &mut Vectors) -> i32 {
+fn exec(params: &ExecParams, vectors: &mut ExecVectors) -> i32 {
     let mut told = libc::ENOENT;
     // To fail, execve takes several times as long as access.
     let is_there = |candidate: &&CStr| {
@@ -376,7 +379,7 @@ fn exec(recipe: &Recipe, vectors: &mut Vectors) -> i32 {
         let found = unsafe { libc::access(candidate.as_ptr(), libc::F_OK) } == 0;
         found || !matches!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR))
     };
-    for candidate in strings(&recipe.candidates).filter(is_there) {
+    for candidate in strings(&params.candidates).filter(is_there) {
         // SAFETY: both vectors end with a null pointer and point to strings in the live `ExecParams`.
         unsafe { libc::execve(candidate.as_ptr(), vectors.argv.as_ptr(), vectors.env.as_ptr()) };
         let mut errno = io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO);

@@ -1,12 +1,15 @@
 //! wait4(2) for children and tracees.
 #![allow(unsafe_code)]
 
+#[doc(hidden)]
+pub use crate::compat::sys_wait::*;
+
 /// The wait status of a continued process.
 pub const CONTINUED: u32 = 0xffff;
 
 /// One change of one child or tracee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Waited {
+pub struct WaitResult {
     /// The process that changed.
     pub pid: u32,
     /// The status word.
@@ -19,7 +22,7 @@ pub struct Waited {
     pub rss_peak_kib: u64,
 }
 
-impl Waited {
+impl WaitResult {
     /// True if it has ended: by exit or by a signal.
     pub fn has_ended(&self) -> bool {
         self.status & 0xff != 0x7f && self.status != CONTINUED
@@ -30,26 +33,26 @@ impl Waited {
 ///
 /// A tracee's continuing must not be asked for here: the kernel has one such state, and a tracer that takes it takes it
 /// from the real parent. See [`continued`].
-pub fn next() -> Option<Waited> {
+pub fn next() -> Option<WaitResult> {
     wait(-1, libc::WNOHANG | libc::WUNTRACED)
 }
 
 /// The next state change of any child, including continues, without blocking. Not for use by a tracer.
-pub fn child() -> Option<Waited> {
+pub fn child() -> Option<WaitResult> {
     wait(-1, libc::WNOHANG | libc::WUNTRACED | libc::WCONTINUED)
 }
 
 /// Waits for the end of our child or tracee `pid`, which was killed.
-pub fn end(pid: u32) -> Option<Waited> {
+pub fn end(pid: u32) -> Option<WaitResult> {
     wait(libc::pid_t::try_from(pid).ok()?, 0)
 }
 
 /// Polls whether the stopped child `pid` has continued or exited.
-pub fn continued(pid: u32) -> Option<Waited> {
+pub fn continued(pid: u32) -> Option<WaitResult> {
     wait(libc::pid_t::try_from(pid).ok()?, libc::WNOHANG | libc::WCONTINUED)
 }
 
-fn wait(which: libc::pid_t, states: libc::c_int) -> Option<Waited> {
+fn wait(which: libc::pid_t, states: libc::c_int) -> Option<WaitResult> {
     let options = libc::__WALL | states;
     let mut status = 0;
     // SAFETY: rusage is plain numbers, for which zero is a value; wait4 fills both live variables.
@@ -58,7 +61,7 @@ fn wait(which: libc::pid_t, states: libc::c_int) -> Option<Waited> {
         (libc::wait4(which, &raw mut status, options, &raw mut usage), usage)
     };
     let micros = |t: libc::timeval| t.tv_sec as u64 * 1_000_000 + t.tv_usec as u64;
-    (pid > 0).then(|| Waited {
+    (pid > 0).then(|| WaitResult {
         pid: pid as u32,
         status: status as u32,
         user_us: micros(usage.ru_utime),

@@ -6,6 +6,9 @@
 //!
 //! Invariant: a buffer is read once and sent in the message; a pointer is never sent.
 
+#[doc(hidden)]
+pub use crate::compat::wire_call::*;
+
 /// Largest input or output buffer. It exceeds what the kernel accepts for any of these calls: a mask of 8,192 processors is 1,024
 /// bytes, and the largest `sched_attr` is a page.
 pub const MEMORY_MAX: usize = 4_096;
@@ -83,14 +86,14 @@ pub enum Argument {
     /// The length of the call's buffer in bytes.
     Length,
     /// Points to memory that the kernel reads.
-    In(Span),
+    In(BufferSize),
     /// Points to memory that the kernel fills.
-    Out(Span),
+    Out(BufferSize),
 }
 
 /// How the size of a buffer argument is determined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Span {
+pub enum BufferSize {
     /// A fixed number of bytes.
     Bytes(usize),
     /// Given by the `Length` argument; for output, by the call's return value.
@@ -151,22 +154,22 @@ impl CallKind {
     /// The roles of the call's arguments.
     pub const fn shape(self) -> &'static [Argument] {
         use Argument::{In, Length, Number, Out, Target};
-        const SCHED_PARAM: Span = Span::Bytes(4);
-        const RLIMIT: Span = Span::Bytes(16);
+        const SCHED_PARAM: BufferSize = BufferSize::Bytes(4);
+        const RLIMIT: BufferSize = BufferSize::Bytes(16);
         match self {
             CallKind::None => &[],
             CallKind::Getpgid | CallKind::Getsid | CallKind::SchedGetscheduler => &[Target],
             CallKind::Getpriority | CallKind::IoprioGet => &[Number, Target],
             CallKind::Setpriority | CallKind::IoprioSet => &[Number, Target, Number],
-            CallKind::SchedGetaffinity => &[Target, Length, Out(Span::Length)],
-            CallKind::SchedSetaffinity => &[Target, Length, In(Span::Length)],
+            CallKind::SchedGetaffinity => &[Target, Length, Out(BufferSize::Length)],
+            CallKind::SchedSetaffinity => &[Target, Length, In(BufferSize::Length)],
             CallKind::SchedSetscheduler => &[Target, Number, In(SCHED_PARAM)],
             CallKind::SchedGetparam => &[Target, Out(SCHED_PARAM)],
             CallKind::SchedSetparam => &[Target, In(SCHED_PARAM)],
-            CallKind::SchedGetattr => &[Target, Out(Span::Sized), Length, Number],
-            CallKind::SchedSetattr => &[Target, In(Span::Sized), Number],
+            CallKind::SchedGetattr => &[Target, Out(BufferSize::Sized), Length, Number],
+            CallKind::SchedSetattr => &[Target, In(BufferSize::Sized), Number],
             // A timespec of 64 bits.
-            CallKind::SchedRrGetInterval => &[Target, Out(Span::Bytes(16))],
+            CallKind::SchedRrGetInterval => &[Target, Out(BufferSize::Bytes(16))],
             CallKind::Prlimit => &[Target, Number, In(RLIMIT), Out(RLIMIT)],
         }
     }
@@ -260,7 +263,7 @@ impl Call {
 
 /// The result of a forwarded call.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Called {
+pub struct CallResult {
     /// 0, or the errno that it failed with.
     #[prost(uint32, tag = "1")]
     pub errno: u32,
@@ -272,10 +275,10 @@ pub struct Called {
     pub output: Vec<u8>,
 }
 
-impl Called {
+impl CallResult {
     /// A failure with this errno.
-    pub fn failed(errno: u32) -> Called {
-        Called { errno, ..Called::default() }
+    pub fn failed(errno: u32) -> CallResult {
+        CallResult { errno, ..CallResult::default() }
     }
 }
 
@@ -297,7 +300,7 @@ mod tests {
             let spans = kind
                 .shape()
                 .iter()
-                .any(|a| matches!(a, Argument::In(Span::Length) | Argument::Out(Span::Length)));
+                .any(|a| matches!(a, Argument::In(BufferSize::Length) | Argument::Out(BufferSize::Length)));
             assert!(!spans || kind.shape().contains(&Argument::Length), "{kind:?}");
         }
         assert_eq!(CallKind::of_number(libc::SYS_getpid), None);
@@ -324,7 +327,7 @@ mod tests {
             if let Ok(call) = Call::decode(&bytes[..]) {
                 let _ = (call.target(), call.kind().shape());
             }
-            let _ = Called::decode(&bytes[..]);
+            let _ = CallResult::decode(&bytes[..]);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! same id and acknowledges what it has received; `ssid` resends the rest. A session that stays disconnected beyond the grace
 //! period has its tasks killed, so no orphan remains.
 
-use super::{Change, Failed, Mark, Piece, Started, TaskSpec, WindowSize};
+use super::{Chunk, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskSpec, WindowSize};
 
 /// How long a session outlives its connection, milliseconds.
 pub const GRACE_MS: u64 = 5_000;
@@ -42,7 +42,7 @@ pub struct Resume {
     pub pid: u32,
     /// What the client has of each output stream.
     #[prost(message, repeated, tag = "3")]
-    pub received: Vec<Mark>,
+    pub received: Vec<StreamOffset>,
     /// True if this client process is the task's shadow.
     #[prost(bool, tag = "4")]
     pub shadow: bool,
@@ -70,10 +70,10 @@ pub enum Request {
     Spawn(Box<Spawn>),
     /// Data for an input stream.
     #[prost(message, tag = "4")]
-    Input(Piece),
+    Input(Chunk),
     /// Output received and written.
     #[prost(message, tag = "5")]
-    Acknowledge(Mark),
+    Acknowledge(StreamOffset),
     /// Send the task this signal.
     #[prost(uint32, tag = "6")]
     Signal(u32),
@@ -104,20 +104,20 @@ pub struct ToClient {
 pub enum Event {
     /// The task is running.
     #[prost(message, tag = "2")]
-    Started(Started),
+    Started(StartedTask),
     /// The task could not be started.
     #[prost(message, tag = "3")]
-    Failed(Failed),
+    Failed(TaskFailure),
     /// Data from an output stream.
     #[prost(message, tag = "4")]
-    Output(Piece),
+    Output(Chunk),
     /// Input accepted up to here.
     #[prost(message, tag = "5")]
-    Accepted(Mark),
+    Accepted(StreamOffset),
     /// The task stopped, continued or exited.
     #[prost(message, tag = "6")]
-    Changed(Change),
+    Changed(StatusChange),
     /// The task's node is DOWN. The task counts as ended, with unknown status.
     #[prost(message, tag = "7")]
-    Lost(Failed),
+    Lost(TaskFailure),
 }

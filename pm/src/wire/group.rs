@@ -1,8 +1,11 @@
 //! Queries for the members of a process group that spans nodes. Each node reports its part.
 
+#[doc(hidden)]
+pub use crate::compat::wire_group::*;
+
 /// Requests the receiver's members of a process group.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Group {
+pub struct GroupQuery {
     /// The group id; 0: a group that is local to another node.
     #[prost(uint32, tag = "1")]
     pub number: u32,
@@ -13,18 +16,18 @@ pub struct Group {
 
 /// The reply to a `GroupQuery`.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Members {
+pub struct GroupMembers {
     /// The receiver's process groups that match.
     #[prost(uint32, repeated, tag = "1")]
     pub groups: Vec<u32>,
     /// Remote tasks whose shadows are in these groups.
     #[prost(message, repeated, tag = "2")]
-    pub elsewhere: Vec<Member>,
+    pub elsewhere: Vec<GroupMember>,
 }
 
 /// A process of a group.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Member {
+pub struct GroupMember {
     /// Where it runs.
     #[prost(uint32, tag = "1")]
     pub node: u32,

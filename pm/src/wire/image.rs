@@ -3,6 +3,9 @@
 //!
 //! Invariant: addresses are those of the sending process; the receiver trusts none before it has examined all.
 
+#[doc(hidden)]
+pub use crate::compat::wire_image::*;
+
 /// Largest encoded description; a process has at most 65,530 mappings.
 pub const DESCRIPTION_BYTES_MAX: usize = 32 << 20;
 
@@ -28,7 +31,7 @@ pub struct Mapping {
 
 /// An address range whose contents are sent.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Run {
+pub struct PageRun {
     /// The first address.
     #[prost(uint64, tag = "1")]
     pub start: u64,
@@ -62,7 +65,7 @@ pub struct Image {
     pub mappings: Vec<Mapping>,
     /// The ranges whose contents follow on the channel.
     #[prost(message, repeated, tag = "2")]
-    pub runs: Vec<Run>,
+    pub runs: Vec<PageRun>,
     /// The address at which the copy resumes.
     #[prost(uint64, tag = "3")]
     pub entry: u64,

@@ -10,9 +10,14 @@
 //! It then sends a control daemon the `TaskState` of every task and all unacknowledged output. A new control connection replaces
 //! the old one. `ssi-init` trusts its daemons; the socket is mode 0600.
 
-use super::call::{Call, Called};
-use super::kin::{KinNews, KinOrder, Parting};
-use super::{Change, Failed, Mark, Piece, Signal, Started, TaskId, TaskSpec, WindowSize};
+use super::call::{Call, CallResult};
+use super::placeholder::{OrphanReason, PlaceholderReport, PlaceholderRequest};
+use super::{
+    Chunk, Signal, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskId, TaskSpec, WindowSize,
+};
+
+#[doc(hidden)]
+pub use crate::compat::wire_init::*;
 
 /// The protocol version. Both ends send theirs, because a filter and its listener may outlive an upgrade. Since version 3,
 /// `ssi-init` ignores unknown requests and supports `Request::Lease`.
@@ -58,13 +63,13 @@ pub struct Welcome {
 pub struct TaskState {
     /// Its process.
     #[prost(message, optional, tag = "1")]
-    pub started: Option<Started>,
+    pub started: Option<StartedTask>,
     /// The last status change, if any: a stop, or an exit that is not yet acknowledged.
     #[prost(message, optional, tag = "2")]
-    pub change: Option<Change>,
+    pub change: Option<StatusChange>,
     /// Input accepted so far, per stream.
     #[prost(message, repeated, tag = "3")]
-    pub accepted: Vec<Mark>,
+    pub accepted: Vec<StreamOffset>,
     /// The task has lost its home node for good and has no client.
     #[prost(bool, tag = "4")]
     pub orphan: bool,
@@ -72,13 +77,13 @@ pub struct TaskState {
 
 /// A shadow on this node: the process with a task's pid on the home node, while the task runs elsewhere.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Shadow {
+pub struct ShadowUpdate {
     /// The pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
     /// The task's stop, continue or exit, for the shadow to mirror.
     #[prost(message, optional, tag = "2")]
-    pub change: Option<Change>,
+    pub change: Option<StatusChange>,
     /// The task could not be started, or its node is DOWN: let the shadow continue as an ordinary process.
     #[prost(bool, tag = "3")]
     pub release: bool,
@@ -89,7 +94,7 @@ pub struct Shadow {
 
 /// The heartbeat configuration of `ssi-init`.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Heartbeat {
+pub struct HeartbeatConfig {
     /// `ip:port` of every node that watches this one.
     #[prost(string, repeated, tag = "1")]
     pub watchers: Vec<String>,
@@ -135,10 +140,10 @@ pub enum Request {
     Signal(Signal),
     /// Input for the task; bytes below the accepted offset are dropped. Acknowledged periodically by `Report::Accepted`.
     #[prost(message, tag = "6")]
-    Input(Piece),
+    Input(Chunk),
     /// The client has this much output; it need not be kept.
     #[prost(message, tag = "7")]
-    Acknowledge(Mark),
+    Acknowledge(StreamOffset),
     /// The pty's new size.
     #[prost(message, tag = "8")]
     Resize(WindowSize),
@@ -147,13 +152,13 @@ pub enum Request {
     Forget(()),
     /// Resend the task's unacknowledged output from this offset.
     #[prost(message, tag = "10")]
-    Rewind(Mark),
+    Rewind(StreamOffset),
     /// Seize the process `pid` as the shadow of `task` (no `change`), or let it mirror `change`.
     #[prost(message, tag = "11")]
-    Shadow(Shadow),
+    Shadow(ShadowUpdate),
     /// Sets the heartbeat targets and interval.
     #[prost(message, tag = "12")]
-    Heartbeat(Heartbeat),
+    Heartbeat(HeartbeatConfig),
     /// Saves the negotiated FUSE state for the next daemon.
     #[prost(bytes = "vec", tag = "13")]
     FuseState(Vec<u8>),
@@ -168,15 +173,15 @@ pub enum Request {
     Call(Call),
     /// An operation on placeholders or pidfds; some get `Report::Kin` or `Report::Errno` as a reply.
     #[prost(message, tag = "17")]
-    Kin(KinOrder),
+    Kin(PlaceholderRequest),
     /// Allocate new pids from this range; the reply is `Report::Pids`.
     #[prost(message, tag = "23")]
-    Pids(Pids),
+    Pids(PidInterval),
     /// The task has lost its home for good. A detached task continues without streams; any other is killed, and its exit
     /// reported. Also sent when the shadow was killed: a task that survives that continues likewise, and is reported again
     /// (`Report::Task`).
     #[prost(message, tag = "24")]
-    Orphan(Parting),
+    Orphan(OrphanReason),
     /// The node's lease expiry: CLOCK_BOOTTIME in nanoseconds. The latest message wins.
     #[prost(uint64, tag = "25")]
     Lease(u64),
@@ -187,7 +192,7 @@ pub enum Request {
 
 /// Consecutive pids: the node's home region, or a spare block.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Pids {
+pub struct PidInterval {
     /// The first pid.
     #[prost(uint32, tag = "1")]
     pub first: u32,
@@ -221,43 +226,43 @@ pub enum Report {
     Task(TaskState),
     /// The task runs.
     #[prost(message, tag = "5")]
-    Started(Started),
+    Started(StartedTask),
     /// The task could not be started; it has no record.
     #[prost(message, tag = "6")]
-    Failed(Failed),
+    Failed(TaskFailure),
     /// Output of the task.
     #[prost(message, tag = "7")]
-    Output(Piece),
+    Output(Chunk),
     /// Input accepted up to here.
     #[prost(message, tag = "8")]
-    Accepted(Mark),
+    Accepted(StreamOffset),
     /// The task stopped, continued or exited. An exit is resent to each new daemon until `Forget`. Output still in the pipes
     /// follows it; `Output.end` closes each stream.
     #[prost(message, tag = "9")]
-    Changed(Change),
+    Changed(StatusChange),
     /// The reply to `Signal`, or to another request that failed: 0 or an errno.
     #[prost(uint32, tag = "10")]
     Errno(u32),
     /// Signals that the shadow of `task` received, as a chunk of the `SIGNALS` stream, to be forwarded to the task. Acknowledged
     /// once the runner accepts them. Resent to a new daemon after it has requested the shadow.
     #[prost(message, tag = "11")]
-    ShadowSignals(Piece),
+    ShadowSignals(Chunk),
     /// The shadow of `task` is gone (killed by SIGKILL, or it ended): `wait_status` of the shadow.
     #[prost(uint32, tag = "12")]
     ShadowGone(u32),
     /// The reply to `Call`.
     #[prost(message, tag = "13")]
-    Called(Called),
+    Called(CallResult),
     /// An event about placeholders or pidfds.
     #[prost(message, tag = "14")]
-    Kin(KinNews),
+    Kin(PlaceholderReport),
     /// The range from which pids are allocated. Sent to a new control daemon, after `Request::Pids`, and whenever the range wraps
     /// around; the daemon then checks whether pids are running low.
     #[prost(message, tag = "17")]
-    Pids(Pids),
+    Pids(PidInterval),
     /// To a new control daemon: the local shadow of `task`, and the task's node.
     #[prost(message, tag = "18")]
-    Shadow(Shadow),
+    Shadow(ShadowUpdate),
     /// The encoded reply to a step of a migration; to a new daemon, a migration that its predecessor left unfinished.
     #[prost(bytes = "bytes", tag = "120")]
     Migration(bytes::Bytes),

@@ -1,14 +1,19 @@
 //! The protocol between two `ssid`s: heads of fabric requests to `fabric::service::PROCESSES`. Every request gets a reply.
 
-use super::call::{Call, Called};
-use super::group::{Group, Members};
-use super::kin::{Kin, Parting, Watch};
-use super::origin::{Moved, Roll};
-use super::usage::{Finished, UsageWanted};
-use super::{Change, Failed, Mark, Piece, Signal, Started, TaskId, TaskSpec, Window, WindowSize};
+use super::call::{Call, CallResult};
+use super::group::{GroupMembers, GroupQuery};
+use super::location::{LocationReport, LocationUpdate};
+use super::placeholder::{ExitWatch, OrphanReason, RemoteProcess};
+use super::usage::{UsageRecord, UsageRequest};
+use super::{
+    Chunk, Signal, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskId, TaskSpec, Window, WindowSize,
+};
 use admin::wire::{Processes, ProcessesWanted};
 use bytes::Bytes;
 use prost::Message as _;
+
+#[doc(hidden)]
+pub use crate::compat::wire_peer::*;
 
 /// One task of a batch.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -31,24 +36,24 @@ pub struct SpawnMany {
 
 /// A message about one task, from its home to its runner.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Command {
+pub struct TaskCommand {
     /// The task's id.
     #[prost(message, optional, tag = "1")]
     pub task: Option<TaskId>,
     /// The operation.
-    #[prost(oneof = "Order", tags = "2, 3, 4, 5, 6, 7")]
-    pub order: Option<Order>,
+    #[prost(oneof = "TaskOp", tags = "2, 3, 4, 5, 6, 7")]
+    pub order: Option<TaskOp>,
 }
 
 /// What a home node requests of a task's runner.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Order {
+pub enum TaskOp {
     /// Data for an input stream.
     #[prost(message, tag = "2")]
-    Input(Piece),
+    Input(Chunk),
     /// The client has received output up to this offset.
     #[prost(message, tag = "3")]
-    Acknowledge(Mark),
+    Acknowledge(StreamOffset),
     /// The terminal's size.
     #[prost(message, tag = "4")]
     Resize(WindowSize),
@@ -60,38 +65,38 @@ pub enum Order {
     Resume(super::client::Resume),
     /// Drop it, and kill it if it still runs.
     #[prost(message, tag = "7")]
-    Forget(Parting),
+    Forget(OrphanReason),
 }
 
 /// A message about one task, from its runner to its home.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Notice {
+pub struct TaskNotice {
     /// The task's id.
     #[prost(message, optional, tag = "1")]
     pub task: Option<TaskId>,
     /// The event.
-    #[prost(oneof = "News", tags = "2, 3, 4, 5, 6")]
-    pub news: Option<News>,
+    #[prost(oneof = "RunnerEvent", tags = "2, 3, 4, 5, 6")]
+    pub news: Option<RunnerEvent>,
 }
 
 /// What a task's runner reports to its home.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum News {
+pub enum RunnerEvent {
     /// The task is running.
     #[prost(message, tag = "2")]
-    Started(Started),
+    Started(StartedTask),
     /// The task could not be started.
     #[prost(message, tag = "3")]
-    Failed(Failed),
+    Failed(TaskFailure),
     /// Data from an output stream.
     #[prost(message, tag = "4")]
-    Output(Piece),
+    Output(Chunk),
     /// Input accepted.
     #[prost(message, tag = "5")]
-    Accepted(Mark),
+    Accepted(StreamOffset),
     /// The task stopped, continued or exited.
     #[prost(message, tag = "6")]
-    Changed(Change),
+    Changed(StatusChange),
 }
 
 /// One process as /proc shows it, in a node's table.
@@ -132,7 +137,7 @@ pub struct ProcessRow {
 /// Requests part of a node's process table, or of a process's threads, in ascending id order, with file contents until the reply
 /// is full.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct TableFrom {
+pub struct TableRequest {
     /// The first id.
     #[prost(uint32, tag = "1")]
     pub from: u32,
@@ -162,7 +167,7 @@ pub struct TableFrom {
     pub booted_ms: u64,
 }
 
-impl TableFrom {
+impl TableRequest {
     /// True if the request covers only the id `from`.
     pub(crate) fn is_one(&self) -> bool {
         self.until == self.from.saturating_add(1)
@@ -173,8 +178,8 @@ impl TableFrom {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
     /// The operation.
-    #[prost(oneof = "Body", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 19, 20")]
-    pub body: Option<Body>,
+    #[prost(oneof = "RequestBody", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 19, 20")]
+    pub body: Option<RequestBody>,
     /// The id of the ordered channel (`control::ordered_channel`); larger than any that this sender used before.
     #[prost(uint64, tag = "8")]
     pub lane: u64,
@@ -188,8 +193,8 @@ impl Request {
     /// Converts to a fabric message. A long chunk's data travels as bulk to avoid a copy; only peers that agreed to a wide window
     /// get one. A final chunk never does: after a downgrade, an older peer must not see the end of the stream without its data.
     pub fn into_message(mut self) -> fabric::Message {
-        let long = self.piece().filter(|piece| piece.data.len() > Window::NARROW.piece && !piece.end);
-        let bulk = long.map(|piece| std::mem::take(&mut piece.data)).unwrap_or_default();
+        let long = self.piece().filter(|chunk| chunk.data.len() > Window::NARROW.piece && !chunk.end);
+        let bulk = long.map(|chunk| std::mem::take(&mut chunk.data)).unwrap_or_default();
         fabric::Message { head: self.encode_to_vec().into(), bulk }
     }
 
@@ -199,16 +204,16 @@ impl Request {
     /// The head is no request.
     pub fn from_message(message: fabric::Message) -> Result<Request, prost::DecodeError> {
         let mut request = Request::decode(message.head)?;
-        if let Some(piece) = request.piece().filter(|piece| piece.data.is_empty()) {
-            piece.data = message.bulk;
+        if let Some(chunk) = request.piece().filter(|chunk| chunk.data.is_empty()) {
+            chunk.data = message.bulk;
         }
         Ok(request)
     }
 
-    fn piece(&mut self) -> Option<&mut Piece> {
+    fn piece(&mut self) -> Option<&mut Chunk> {
         match self.body.as_mut()? {
-            Body::Command(Command { order: Some(Order::Input(piece)), .. })
-            | Body::Notice(Notice { news: Some(News::Output(piece)), .. }) => Some(piece),
+            RequestBody::Command(TaskCommand { order: Some(TaskOp::Input(chunk)), .. })
+            | RequestBody::Notice(TaskNotice { news: Some(RunnerEvent::Output(chunk)), .. }) => Some(chunk),
             _ => None,
         }
     }
@@ -216,16 +221,16 @@ impl Request {
 
 /// The requests.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Body {
+pub enum RequestBody {
     /// Start these.
     #[prost(message, tag = "1")]
     Spawn(SpawnMany),
     /// From a task's home to its runner.
     #[prost(message, tag = "2")]
-    Command(Command),
+    Command(TaskCommand),
     /// From a task's runner to its home.
     #[prost(message, tag = "3")]
-    Notice(Notice),
+    Notice(TaskNotice),
     /// kill(2) of a process whose origin the receiver is, or that runs there; or of the receiver's part of a group.
     #[prost(message, tag = "4")]
     Kill(Signal),
@@ -234,7 +239,7 @@ pub enum Body {
     Table(()),
     /// A file of one process: `environ`, `task/N/stat`, ...
     #[prost(message, tag = "6")]
-    File(FileOf),
+    File(FileRequest),
     /// Where does this process (whose origin the receiver is) run?
     #[prost(uint32, tag = "7")]
     Where(u32),
@@ -246,22 +251,22 @@ pub enum Body {
     Call(Call),
     /// All processes on the sender with one origin's pids; sent to the owner of that origin's directory.
     #[prost(message, tag = "13")]
-    Roll(Roll),
+    Roll(LocationReport),
     /// One such process has arrived or exited.
     #[prost(message, tag = "14")]
-    Moved(Moved),
+    Moved(LocationUpdate),
     /// Processes of the receiver's view that have cluster pids, or threads of one.
     #[prost(message, tag = "15")]
-    TableFrom(TableFrom),
+    TableFrom(TableRequest),
     /// Lists a process group's members on the receiver, and those that it knows to run elsewhere.
     #[prost(message, tag = "12")]
-    Group(Group),
+    Group(GroupQuery),
     /// What finished commands of the receiver's clients have used.
     #[prost(message, tag = "16")]
-    Usage(UsageWanted),
+    Usage(UsageRequest),
     /// The sender has a pidfd of one of the receiver's processes, or a watched process has exited.
     #[prost(message, tag = "19")]
-    Watch(Watch),
+    Watch(ExitWatch),
     /// A summary of the receiver's processes, including shadows.
     #[prost(message, tag = "20")]
     Census(ProcessesWanted),
@@ -269,7 +274,7 @@ pub enum Body {
 
 /// A file below /proc/PID of a process of the receiver's view, or of /proc itself.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct FileOf {
+pub struct FileRequest {
     /// The process; 0: a machine-wide file of /proc, such as `meminfo`.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
@@ -289,7 +294,7 @@ pub struct FileOf {
 
 /// The reply to a peer's request.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Answer {
+pub struct PeerReply {
     /// 0 or an errno.
     #[prost(uint32, tag = "1")]
     pub errno: u32,
@@ -304,16 +309,16 @@ pub struct Answer {
     pub node: u32,
     /// `Call`: the result.
     #[prost(message, optional, tag = "5")]
-    pub called: Option<Called>,
+    pub called: Option<CallResult>,
     /// `Watch`: the process.
     #[prost(message, optional, tag = "6")]
-    pub kin: Option<Kin>,
+    pub kin: Option<RemoteProcess>,
     /// `Group`: the receiver's members.
     #[prost(message, optional, tag = "7")]
-    pub members: Option<Members>,
+    pub members: Option<GroupMembers>,
     /// `Usage`: the records, oldest first.
     #[prost(message, repeated, tag = "16")]
-    pub finished: Vec<Finished>,
+    pub finished: Vec<UsageRecord>,
     /// `Census`: a page of processes.
     #[prost(message, optional, tag = "20")]
     pub census: Option<Processes>,

@@ -9,6 +9,9 @@
 
 use super::Signal;
 
+#[doc(hidden)]
+pub use crate::compat::wire_record::*;
+
 /// The size of one record. Stream chunks are cut at multiples of it.
 pub const BYTES: usize = 32;
 
@@ -19,14 +22,14 @@ const ORPHANED: u16 = 8;
 
 /// A signal that the shadow received, or the death of its parent.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Record {
+pub struct SignalRecord {
     /// The signal, without a target: that is the task.
     pub signal: Signal,
     /// The shadow's parent has exited; there is no signal.
     pub orphaned: bool,
 }
 
-impl Record {
+impl SignalRecord {
     /// Encodes the record.
     pub fn encode(&self) -> [u8; BYTES] {
         let Signal { number, code, sender, sender_uid, sender_euid, value, .. } = self.signal;
@@ -48,7 +51,7 @@ impl Record {
     }
 
     /// Decodes a record.
-    pub fn decode(bytes: &[u8; BYTES]) -> Record {
+    pub fn decode(bytes: &[u8; BYTES]) -> SignalRecord {
         let [n0, n1, f0, f1, ..] = *bytes;
         let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
         let flags = u16::from_le_bytes([f0, f1]);
@@ -64,7 +67,7 @@ impl Record {
             value: u64::from(word(24)) | u64::from(word(28)) << 32,
             ..Signal::default()
         };
-        Record { signal, orphaned: flags & ORPHANED != 0 }
+        SignalRecord { signal, orphaned: flags & ORPHANED != 0 }
     }
 }
 
@@ -82,8 +85,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_record_comes_back(bytes in any::<[u8; BYTES]>()) {
-            let record = Record::decode(&bytes);
-            prop_assert_eq!(Record::decode(&record.encode()), record);
+            let record = SignalRecord::decode(&bytes);
+            prop_assert_eq!(SignalRecord::decode(&record.encode()), record);
         }
     }
 }

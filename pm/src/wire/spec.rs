@@ -1,7 +1,7 @@
 //! The specification of a task, written by its client and completed by `ssid`.
 
-use super::kin::Family;
 use super::modes::TerminalModes;
+use super::placeholder::Ancestry;
 use super::{STDIN, STDOUT, stream};
 use bytes::Bytes;
 
@@ -47,7 +47,7 @@ pub struct Credentials {
 
 /// The cgroup limits that a client's tasks share on each node; 0: unlimited.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Allowance {
+pub struct CgroupLimits {
     /// Memory, bytes.
     #[prost(uint64, tag = "1")]
     pub memory: u64,
@@ -63,13 +63,13 @@ pub struct Allowance {
     pub command: u64,
 }
 
-impl Allowance {
+impl CgroupLimits {
     /// The lower of each pair of limits, for a command that already runs under `bounds`.
-    pub fn within(self, bounds: Allowance) -> Allowance {
+    pub fn within(self, bounds: CgroupLimits) -> CgroupLimits {
         let tighter = |one: u64, other: u64| if one == 0 || other != 0 && other < one { other } else { one };
         let narrow =
             |one: u32, other: u32| u32::try_from(tighter(one.into(), other.into())).unwrap_or(u32::MAX);
-        Allowance {
+        CgroupLimits {
             memory: tighter(self.memory, bounds.memory),
             cpu_permille: narrow(self.cpu_permille, bounds.cpu_permille),
             processes: narrow(self.processes, bounds.processes),
@@ -126,10 +126,10 @@ pub struct TaskSpec {
     pub ignored_signals: u64,
     /// The parent, group and session of a task with `keep_pid`. `ssid` overwrites the client's value.
     #[prost(message, optional, tag = "14")]
-    pub family: Option<Family>,
+    pub family: Option<Ancestry>,
     /// The command's cgroup limits.
     #[prost(message, optional, tag = "15")]
-    pub allowance: Option<Allowance>,
+    pub allowance: Option<CgroupLimits>,
     /// The file to execute, as execve(2) takes it; empty: the one that the first argument names.
     #[prost(bytes = "vec", tag = "17")]
     pub program: Vec<u8>,
@@ -144,7 +144,7 @@ pub struct TaskSpec {
     pub detached: bool,
     /// The client's restrictions and scheduling attributes, which `ssid` reads from the kernel.
     #[prost(message, optional, tag = "20")]
-    pub standing: Option<Standing>,
+    pub standing: Option<InheritedAttributes>,
     /// The parent-death signal (PR_SET_PDEATHSIG); 0: none.
     #[prost(uint32, tag = "21")]
     pub death_signal: u32,
@@ -241,7 +241,7 @@ impl TaskSpec {
 
 /// Attributes that survive execve(2), and that a process must not escape by starting its program on another node.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Standing {
+pub struct InheritedAttributes {
     /// Its nice value.
     #[prost(sint32, tag = "1")]
     pub nice: i32,

@@ -29,7 +29,7 @@ pub(crate) fn has(streams: u32, stream: u32) -> bool {
 
 /// A chunk of a stream.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Piece {
+pub struct Chunk {
     /// The stream number, such as `STDIN`.
     #[prost(uint32, tag = "1")]
     pub stream: u32,
@@ -46,7 +46,7 @@ pub struct Piece {
 
 /// A position in a stream; acknowledges everything before it.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Mark {
+pub struct StreamOffset {
     /// Which stream.
     #[prost(uint32, tag = "1")]
     pub stream: u32,

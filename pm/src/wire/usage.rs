@@ -1,5 +1,8 @@
 //! Accounting records of finished commands, which the client's node keeps, and the request for them.
 
+#[doc(hidden)]
+pub use crate::compat::wire_usage::*;
+
 /// Bytes of a command line that are kept.
 pub const COMMAND_BYTES_MAX: usize = 256;
 /// Most records in one node's reply; the newest are sent.
@@ -7,7 +10,7 @@ pub const RECORDS_MAX: usize = 10_000;
 
 /// A command that has ended: all tasks of one client (`onnode`, `ssirun`, ...) together.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Finished {
+pub struct UsageRecord {
     /// The end time, in milliseconds since 1970.
     #[prost(fixed64, tag = "1")]
     pub ended_ms: u64,
@@ -48,7 +51,7 @@ pub struct Finished {
 
 /// Selects accounting records.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct UsageWanted {
+pub struct UsageRequest {
     /// Of this user only.
     #[prost(uint32, optional, tag = "1")]
     pub uid: Option<u32>,

@@ -3,7 +3,7 @@
 use base::{FrameReader, Incarnation, NodeId, PidRegions, encode_frame};
 use pm::init::InitConfig;
 use pm::wire::init::{FromInit, Hello, Report, Request, ToInit, VERSION, Welcome};
-use pm::wire::{Change, Credentials, Failed, Mark, Signal, Started, TaskId, TaskSpec};
+use pm::wire::{Credentials, Signal, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskId, TaskSpec};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use std::collections::VecDeque;
 use std::io::{IoSliceMut, Read, Write};
@@ -24,15 +24,15 @@ pub struct Node {
 }
 
 /// The options of a test node; the default is a small one without FUSE.
-pub struct Wish {
+pub struct NodeOptions {
     pub region: u32,
     pub fuse: bool,
     pub user_namespace: bool,
 }
 
-impl Default for Wish {
-    fn default() -> Wish {
-        Wish { region: 16_384, fuse: false, user_namespace: false }
+impl Default for NodeOptions {
+    fn default() -> NodeOptions {
+        NodeOptions { region: 16_384, fuse: false, user_namespace: false }
     }
 }
 
@@ -42,8 +42,8 @@ pub fn is_root() -> bool {
 
 impl Node {
     /// `None`, with a message on stderr, if this machine lacks a prerequisite.
-    pub fn start(wish: Wish) -> Option<Node> {
-        if let Some(missing) = missing_prerequisite(&wish) {
+    pub fn start(request: NodeOptions) -> Option<Node> {
+        if let Some(missing) = missing_prerequisite(&request) {
             eprintln!("skipped: {missing}");
             return None;
         }
@@ -59,16 +59,16 @@ impl Node {
             binary: PathBuf::from(env!("CARGO_BIN_EXE_pm-test-init")),
             quick: Some(PathBuf::from(env!("CARGO_BIN_EXE_pm-test-init"))),
             commands: vec!["onnode".into()],
-            regions: PidRegions::new(wish.region).unwrap(),
-            fs_mount: wish.fuse.then(|| "/ssi".into()),
-            cluster_proc: wish.fuse,
+            regions: PidRegions::new(request.region).unwrap(),
+            fs_mount: request.fuse.then(|| "/ssi".into()),
+            cluster_proc: request.fuse,
             setuid_stub: true,
             cluster: "test".into(),
             key: KEY,
             incarnation: Incarnation(5),
         };
         std::fs::write(dir.join("config"), config.encode()).unwrap();
-        let mut command = if is_root() && !wish.user_namespace {
+        let mut command = if is_root() && !request.user_namespace {
             Command::new(&config.binary)
         } else {
             let mut unshare = Command::new("unshare");
@@ -117,7 +117,7 @@ pub fn pause() {
 pub struct Daemon {
     stream: UnixStream,
     reader: FrameReader,
-    heard: VecDeque<FromInit>,
+    backlog: VecDeque<FromInit>,
     pub welcome: Welcome,
     pub descriptors: Vec<OwnedFd>,
 }
@@ -129,11 +129,11 @@ impl Daemon {
         let mut daemon = Daemon {
             stream,
             reader: FrameReader::default(),
-            heard: VecDeque::new(),
+            backlog: VecDeque::new(),
             welcome: Welcome::default(),
             descriptors: Vec::new(),
         };
-        daemon.ask(None, Request::Hello(Hello { version: VERSION, data }));
+        daemon.send_request(None, Request::Hello(Hello { version: VERSION, data }));
         daemon.receive_descriptors();
         let Some(Report::Welcome(welcome)) = daemon.next().report else { panic!("no welcome") };
         daemon.welcome = welcome;
@@ -156,17 +156,17 @@ impl Daemon {
         self.reader.push(&bytes[..got.bytes]);
     }
 
-    pub fn ask(&mut self, task: Option<TaskId>, request: Request) {
-        self.say(task, Some(request));
+    pub fn send_request(&mut self, task: Option<TaskId>, request: Request) {
+        self.send(task, Some(request));
     }
 
     /// Sends a message. One without a request stands for a request of a newer version.
-    pub fn say(&mut self, task: Option<TaskId>, request: Option<Request>) {
+    pub fn send(&mut self, task: Option<TaskId>, request: Option<Request>) {
         self.stream.write_all(&encode_frame(&ToInit { task, request_id: 7, request })).unwrap();
     }
 
     fn next(&mut self) -> FromInit {
-        if let Some(message) = self.heard.pop_front() {
+        if let Some(message) = self.backlog.pop_front() {
             return message;
         }
         self.receive()
@@ -186,9 +186,9 @@ impl Daemon {
 
     /// The next report that `wanted` takes; what comes before stays for later.
     pub fn wait_for<T>(&mut self, mut wanted: impl FnMut(&FromInit) -> Option<T>) -> T {
-        for n in 0..self.heard.len() {
-            if let Some(found) = wanted(&self.heard[n]) {
-                self.heard.remove(n);
+        for n in 0..self.backlog.len() {
+            if let Some(found) = wanted(&self.backlog[n]) {
+                self.backlog.remove(n);
                 return found;
             }
         }
@@ -197,14 +197,14 @@ impl Daemon {
             if let Some(found) = wanted(&message) {
                 return found;
             }
-            self.heard.push_back(message);
+            self.backlog.push_back(message);
         }
     }
 
     /// Spawns a task, and waits for its start or failure.
-    pub fn spawn(&mut self, index: u32, spec: TaskSpec) -> Result<Started, Failed> {
+    pub fn spawn(&mut self, index: u32, spec: TaskSpec) -> Result<StartedTask, TaskFailure> {
         let id = task(index);
-        self.ask(Some(id), Request::Spawn(Box::new(spec)));
+        self.send_request(Some(id), Request::Spawn(Box::new(spec)));
         self.wait_for(|message| match (&message.report, message.task) {
             (Some(Report::Started(started)), Some(of)) if of == id => Some(Ok(started.clone())),
             (Some(Report::Failed(failed)), Some(of)) if of == id => Some(Err(failed.clone())),
@@ -212,7 +212,7 @@ impl Daemon {
         })
     }
 
-    pub fn change(&mut self, index: u32) -> Change {
+    pub fn change(&mut self, index: u32) -> StatusChange {
         let id = task(index);
         self.wait_for(|message| match (&message.report, message.task) {
             (Some(Report::Changed(change)), Some(of)) if of == id => Some(change.clone()),
@@ -224,23 +224,23 @@ impl Daemon {
     pub fn output(&mut self, index: u32, stream: u32, from: u64) -> Vec<u8> {
         let (id, mut all, mut ended) = (task(index), Vec::new(), false);
         while !ended {
-            let piece = self.piece(index, stream);
+            let chunk = self.chunk(index, stream);
             let expected = from + all.len() as u64;
-            assert!(piece.offset <= expected, "a gap before {}", piece.offset);
-            let known = (expected - piece.offset) as usize;
-            all.extend_from_slice(piece.data.get(known..).unwrap_or_default());
-            ended = piece.end;
+            assert!(chunk.offset <= expected, "a gap before {}", chunk.offset);
+            let known = (expected - chunk.offset) as usize;
+            all.extend_from_slice(chunk.data.get(known..).unwrap_or_default());
+            ended = chunk.end;
             let offset = from + all.len() as u64 + u64::from(ended);
-            self.ask(Some(id), Request::Acknowledge(Mark { stream, offset }));
+            self.send_request(Some(id), Request::Acknowledge(StreamOffset { stream, offset }));
         }
         all
     }
 
-    pub fn piece(&mut self, index: u32, stream: u32) -> pm::wire::Piece {
+    pub fn chunk(&mut self, index: u32, stream: u32) -> pm::wire::Chunk {
         let id = task(index);
         self.wait_for(|message| match (&message.report, message.task) {
-            (Some(Report::Output(piece)), Some(of)) if of == id && piece.stream == stream => {
-                Some(piece.clone())
+            (Some(Report::Output(chunk)), Some(of)) if of == id && chunk.stream == stream => {
+                Some(chunk.clone())
             }
             _ => None,
         })
@@ -250,7 +250,7 @@ impl Daemon {
     pub fn line(&mut self, index: u32, stream: u32) -> String {
         let mut line = Vec::new();
         while line.last() != Some(&b'\n') {
-            line.extend(self.piece(index, stream).data);
+            line.extend(self.chunk(index, stream).data);
         }
         String::from_utf8(line).unwrap()
     }
@@ -262,7 +262,7 @@ impl Daemon {
     }
 
     pub fn signal(&mut self, signal: Signal) -> u32 {
-        self.ask(None, Request::Signal(signal));
+        self.send_request(None, Request::Signal(signal));
         self.wait_for(|message| match message.report {
             Some(Report::Errno(errno)) if message.request_id == 7 => Some(errno),
             _ => None,
@@ -292,7 +292,7 @@ pub fn shell(script: &str) -> TaskSpec {
 }
 
 /// What an ordinary user may lack to run ssi-init.
-fn missing_prerequisite(wish: &Wish) -> Option<&'static str> {
+fn missing_prerequisite(request: &NodeOptions) -> Option<&'static str> {
     if is_root() {
         return None;
     }
@@ -301,5 +301,5 @@ fn missing_prerequisite(wish: &Wish) -> Option<&'static str> {
         return Some("needs unprivileged user namespaces");
     }
     let fuse = std::fs::File::options().read(true).write(true).open("/dev/fuse");
-    (wish.fuse && fuse.is_err()).then_some("needs access to /dev/fuse")
+    (request.fuse && fuse.is_err()).then_some("needs access to /dev/fuse")
 }

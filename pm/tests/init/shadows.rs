@@ -1,10 +1,10 @@
 //! Shadows: what reaches one goes to its task, what its task does happens to it, its parent sees nothing else.
 
-use crate::node::{Daemon, Node, Wish, spec, task};
+use crate::node::{Daemon, Node, NodeOptions, spec, task};
 use crate::node_or_skip;
-use pm::wire::init::{Report, Request, Shadow};
-use pm::wire::record::Record;
-use pm::wire::{Change, Piece, STDIN, STDOUT, Signal, TaskId};
+use pm::wire::init::{Report, Request, ShadowUpdate};
+use pm::wire::record::SignalRecord;
+use pm::wire::{Chunk, STDIN, STDOUT, Signal, StatusChange, TaskId};
 
 /// The task whose shadow the child of task 1 is.
 const REMOTE: u32 = 9;
@@ -13,13 +13,19 @@ const REMOTE: u32 = 9;
 fn with_shadow(daemon: &mut Daemon, child: &[&str]) -> i32 {
     daemon.spawn(1, spec(&[&[env!("CARGO_BIN_EXE_pm-test-init"), "--parent"], child].concat())).unwrap();
     let pid: i32 = daemon.line(1, STDOUT).trim().parse().unwrap();
-    daemon.ask(Some(task(REMOTE)), Request::Shadow(Shadow { pid: pid as u32, ..Shadow::default() }));
+    daemon.send_request(
+        Some(task(REMOTE)),
+        Request::Shadow(ShadowUpdate { pid: pid as u32, ..ShadowUpdate::default() }),
+    );
     pid
 }
 
 fn mirror(daemon: &mut Daemon, wait_status: u32, ended: bool) {
-    let change = Some(Change { wait_status, ended, ..Change::default() });
-    daemon.ask(Some(task(REMOTE)), Request::Shadow(Shadow { change, ..Shadow::default() }));
+    let change = Some(StatusChange { wait_status, ended, ..StatusChange::default() });
+    daemon.send_request(
+        Some(task(REMOTE)),
+        Request::Shadow(ShadowUpdate { change, ..ShadowUpdate::default() }),
+    );
 }
 
 fn seen_by_parent(daemon: &mut Daemon) -> u32 {
@@ -40,7 +46,7 @@ fn send(daemon: &mut Daemon, target: i32, number: i32) {
 
 fn reported(daemon: &mut Daemon) -> (u32, u32) {
     let record = daemon.wait_for(|message| match &message.report {
-        Some(Report::ShadowSignals(piece)) => Some(Record::decode(piece.data[..].try_into().unwrap())),
+        Some(Report::ShadowSignals(chunk)) => Some(SignalRecord::decode(chunk.data[..].try_into().unwrap())),
         _ => None,
     });
     (record.signal.number, record.signal.sender)
@@ -55,7 +61,7 @@ fn gone(daemon: &mut Daemon) -> u32 {
 
 #[test]
 fn signals_to_a_shadow_are_told_and_do_not_touch_it() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let pid = with_shadow(&mut daemon, &["sleep", "1000"]);
     for number in [libc::SIGTERM, libc::SIGSTOP, libc::SIGINT, libc::SIGUSR1] {
@@ -69,7 +75,7 @@ fn signals_to_a_shadow_are_told_and_do_not_touch_it() {
 
 #[test]
 fn a_shadow_stops_goes_on_and_ends_with_its_task() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let pid = with_shadow(&mut daemon, &["sleep", "1000"]);
     mirror(&mut daemon, 0x137f, false);
@@ -93,7 +99,7 @@ fn a_shadow_stops_goes_on_and_ends_with_its_task() {
 }
 
 fn ends_itself_as_its_task(wait_status: u32, signal: &str) {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     // What a command does when it learns how its task ended.
     let script = format!("cd /run/ssi/cores && read x && kill -{signal} $$");
@@ -101,8 +107,8 @@ fn ends_itself_as_its_task(wait_status: u32, signal: &str) {
     send(&mut daemon, pid, libc::SIGTERM);
     assert_eq!(reported(&mut daemon).0, 15);
     mirror(&mut daemon, wait_status, true);
-    let go = Piece { stream: STDIN, offset: 0, data: b"go\n".to_vec().into(), end: true };
-    daemon.ask(Some(task(1)), Request::Input(go));
+    let go = Chunk { stream: STDIN, offset: 0, data: b"go\n".to_vec().into(), end: true };
+    daemon.send_request(Some(task(1)), Request::Input(go));
     assert_eq!(seen_by_parent(&mut daemon), wait_status);
     assert_eq!(gone(&mut daemon), wait_status);
     let left = daemon.run(2, spec(&["ls", "-A", "/run/ssi/cores"]));
@@ -125,13 +131,13 @@ fn a_shadow_dies_by_sigkill_as_its_task_did() {
 
 #[test]
 fn what_a_shadow_was_sent_for_a_task_that_there_is_not_is_its_own() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let pid = with_shadow(&mut daemon, &["sleep", "1000"]);
     send(&mut daemon, pid, libc::SIGSTOP);
     assert_eq!(reported(&mut daemon), (libc::SIGSTOP as u32, 777));
-    let release = Shadow { release: true, ..Shadow::default() };
-    daemon.ask(Some(task(REMOTE)), Request::Shadow(release));
+    let release = ShadowUpdate { release: true, ..ShadowUpdate::default() };
+    daemon.send_request(Some(task(REMOTE)), Request::Shadow(release));
     assert_eq!(seen_by_parent(&mut daemon), 0x137f);
     // Its signals are no longer intercepted.
     send(&mut daemon, pid, libc::SIGCONT);
@@ -142,20 +148,23 @@ fn what_a_shadow_was_sent_for_a_task_that_there_is_not_is_its_own() {
 
 #[test]
 fn a_process_that_is_not_there_cannot_be_a_shadow() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
-    daemon.ask(Some(task(REMOTE)), Request::Shadow(Shadow { pid: 31_000, ..Shadow::default() }));
+    daemon.send_request(
+        Some(task(REMOTE)),
+        Request::Shadow(ShadowUpdate { pid: 31_000, ..ShadowUpdate::default() }),
+    );
     assert_eq!(gone(&mut daemon), 0);
 }
 
 #[test]
 fn another_users_process_cannot_be_a_shadow() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     daemon.spawn(1, spec(&["sh", "-c", "echo $$; exec sleep 1000"])).unwrap();
     let pid: u32 = daemon.line(1, STDOUT).trim().parse().unwrap();
     let strangers = TaskId { uid: 54_321, ..task(REMOTE) };
-    daemon.ask(Some(strangers), Request::Shadow(Shadow { pid, ..Shadow::default() }));
+    daemon.send_request(Some(strangers), Request::Shadow(ShadowUpdate { pid, ..ShadowUpdate::default() }));
     assert_eq!(gone(&mut daemon), 0, "refused");
     send(&mut daemon, pid as i32, libc::SIGTERM);
     assert_eq!(daemon.change(1).wait_status, 15, "its signals are its own");

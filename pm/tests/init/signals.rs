@@ -1,15 +1,15 @@
 //! Signals for processes that are not here, and the trapped calls that send them.
 
-use crate::node::{Node, Wish, shell, spec};
+use crate::node::{Node, NodeOptions, shell, spec};
 use crate::node_or_skip;
-use pm::sys::doorstep::Doorstep;
 use pm::sys::notify::{Listener, Response};
+use pm::sys::receive_slot::ReceiveSlot;
 use pm::wire::call::CallId;
 use pm::wire::{STDOUT, Signal};
 
 #[test]
 fn a_signal_is_judged_like_a_local_one() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let started = daemon.spawn(1, spec(&["sleep", "1000"])).unwrap();
     let target = started.pid as i32;
@@ -45,7 +45,7 @@ fn a_signal_is_judged_like_a_local_one() {
 
 #[test]
 fn a_foreign_kill_is_trapped_and_gets_the_answer() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let listener = Listener::from(daemon.descriptors[0].try_clone().unwrap());
     listener.wake_up_synchronously();
@@ -60,18 +60,21 @@ fn a_foreign_kill_is_trapped_and_gets_the_answer() {
 
 #[test]
 fn a_trapped_call_outlives_the_daemon_that_took_it() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut first = node.daemon();
     first.spawn(1, shell("kill -TERM 50000; echo $?")).unwrap();
     let taken = Listener::from(first.descriptors.remove(0)).receive().unwrap().unwrap();
     let pm::sys::notify::Notification { id, nr, pid, args, .. } = taken;
-    let mut entry = pm::sys::ledger::Entry { id, nr, pid, args, ..Default::default() };
-    pm::sys::ledger::Ledger::open(first.descriptors.remove(2)).unwrap().record(&mut entry).unwrap();
+    let mut entry = pm::sys::pending_calls::PendingCall { id, nr, pid, args, ..Default::default() };
+    pm::sys::pending_calls::PendingCalls::open(first.descriptors.remove(2))
+        .unwrap()
+        .record(&mut entry)
+        .unwrap();
     drop(first);
     let mut second = node.daemon();
-    let ledger = pm::sys::ledger::Ledger::open(second.descriptors.remove(3)).unwrap();
+    let pending_calls = pm::sys::pending_calls::PendingCalls::open(second.descriptors.remove(3)).unwrap();
     let listener = Listener::from(second.descriptors.remove(0));
-    for entry in ledger.pending().unwrap() {
+    for entry in pending_calls.pending().unwrap() {
         listener.respond(entry.id, Response::Value(0)).unwrap();
     }
     assert_eq!(second.output(1, STDOUT, 0), b"0\n");
@@ -79,15 +82,15 @@ fn a_trapped_call_outlives_the_daemon_that_took_it() {
 
 #[test]
 fn a_trapped_call_outlives_a_daemon_that_could_not_write_it_down() {
-    let node = node_or_skip!(Wish::default());
+    let node = node_or_skip!(NodeOptions::default());
     let mut first = node.daemon();
     first.spawn(1, shell("kill -TERM 50000; echo $?")).unwrap();
-    let mut doorstep = Doorstep::open(&first.descriptors[3]).unwrap();
-    assert_eq!(doorstep.last(), None);
-    let taken = doorstep.receive(&Listener::from(first.descriptors.remove(0))).unwrap().unwrap();
-    drop((first, doorstep));
+    let mut receive_slot = ReceiveSlot::open(&first.descriptors[3]).unwrap();
+    assert_eq!(receive_slot.last(), None);
+    let taken = receive_slot.receive(&Listener::from(first.descriptors.remove(0))).unwrap().unwrap();
+    drop((first, receive_slot));
     let mut second = node.daemon();
-    assert_eq!(Doorstep::open(&second.descriptors[3]).unwrap().last(), Some(taken));
+    assert_eq!(ReceiveSlot::open(&second.descriptors[3]).unwrap().last(), Some(taken));
     Listener::from(second.descriptors.remove(0)).respond(taken.id, Response::Value(0)).unwrap();
     assert_eq!(second.output(1, STDOUT, 0), b"0\n");
 }

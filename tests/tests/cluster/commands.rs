@@ -186,7 +186,7 @@ for child in children:
     let killed = cluster.sh(1, &there);
     assert!(killed.code == 137 && killed.out.is_empty(), "{killed:?}");
     // The cgroups are removed when the commands have ended.
-    let tree = pm::cgroup::Tree::of(&cluster.node_dir(2));
+    let tree = pm::cgroup::CgroupTree::of(&cluster.node_dir(2));
     wait_until("the groups are gone", PATIENCE, || {
         ["memory", "pids"].iter().all(|controller| {
             let own = tree.users(controller).unwrap();

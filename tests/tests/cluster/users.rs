@@ -103,7 +103,7 @@ fn a_user_has_no_more_processes_than_the_cluster_lets_him() {
     });
     cluster.ok(2, &format!("ssi limit {USER} --processes {LIMIT}"));
     wait_until("there is a group again", PATIENCE, || limit()["held"]["1"].is_u64());
-    let tree = pm::cgroup::Tree::of(&cluster.node_dir(1));
+    let tree = pm::cgroup::CgroupTree::of(&cluster.node_dir(1));
     assert!(tree.users("pids").unwrap().exists());
     drop(cluster);
     let limited = pm::cgroup::CONTROLLERS.iter().filter_map(|controller| tree.users(controller).ok());

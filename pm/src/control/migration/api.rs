@@ -74,7 +74,7 @@ pub enum Phase {
 /// The outcome of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum State {
+pub enum MoveState {
     /// It is under way.
     Moving = 0,
     /// The process runs on the target.
@@ -109,7 +109,7 @@ pub struct Move {
     #[prost(string, tag = "6")]
     pub cause: String,
     /// A `MoveState` value.
-    #[prost(enumeration = "State", tag = "7")]
+    #[prost(enumeration = "MoveState", tag = "7")]
     pub state: i32,
     /// A `Phase` value.
     #[prost(enumeration = "Phase", tag = "8")]
@@ -145,7 +145,7 @@ pub struct Move {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum Kind {
+pub enum MigrationCallKind {
     Start = 0,
     /// Waits briefly for a move to end or pause.
     Follow = 1,
@@ -160,8 +160,8 @@ pub enum Kind {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Call {
-    #[prost(enumeration = "Kind", tag = "1")]
+pub struct MigrationCall {
+    #[prost(enumeration = "MigrationCallKind", tag = "1")]
     pub kind: i32,
     /// The source of the move.
     #[prost(uint32, tag = "2")]
@@ -182,7 +182,7 @@ pub struct Call {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Outcome {
+pub struct MigrationReply {
     /// Text and errno of a failure.
     #[prost(string, tag = "1")]
     pub error: String,
@@ -197,15 +197,19 @@ pub struct Outcome {
     pub node: u32,
 }
 
-impl Call {
-    pub fn of(kind: Kind, id: u64) -> Call {
-        Call { kind: kind.into(), id, ..Call::default() }
+impl MigrationCall {
+    pub fn of(kind: MigrationCallKind, id: u64) -> MigrationCall {
+        MigrationCall { kind: kind.into(), id, ..MigrationCall::default() }
     }
 }
 
-impl Outcome {
-    pub fn failed(errno: rustix::io::Errno, error: impl Into<String>) -> Outcome {
-        Outcome { error: error.into(), errno: errno.raw_os_error().cast_unsigned(), ..Outcome::default() }
+impl MigrationReply {
+    pub fn failed(errno: rustix::io::Errno, error: impl Into<String>) -> MigrationReply {
+        MigrationReply {
+            error: error.into(),
+            errno: errno.raw_os_error().cast_unsigned(),
+            ..MigrationReply::default()
+        }
     }
 }
 
@@ -246,9 +250,9 @@ impl Client {
     /// Begins a move, on whichever node the process runs.
     ///
     /// # Errors
-    /// No such process or node, or no reply. An obstacle is no error: it ends the move as [`State::Refused`].
+    /// No such process or node, or no reply. An obstacle is no error: it ends the move as [`MoveState::Refused`].
     pub fn start(&mut self, request: MoveRequest) -> Result<Move, ClientError> {
-        self.one(&Call { request: Some(request), ..Call::of(Kind::Start, 0) })
+        self.one(&MigrationCall { request: Some(request), ..MigrationCall::of(MigrationCallKind::Start, 0) })
     }
 
     /// Moves the calling process and waits. On the target the connection is gone, so success shows as [`ClientError::Connection`].
@@ -265,7 +269,10 @@ impl Client {
     /// # Errors
     /// As [`Client::start`].
     pub fn follow(&mut self, known: &Move) -> Result<Move, ClientError> {
-        self.one(&Call { node: known.source, ..Call::of(Kind::Follow, known.id) })
+        self.one(&MigrationCall {
+            node: known.source,
+            ..MigrationCall::of(MigrationCallKind::Follow, known.id)
+        })
     }
 
     /// Lets a stepwise move enter its next phase.
@@ -273,7 +280,10 @@ impl Client {
     /// # Errors
     /// As [`Client::start`].
     pub fn proceed(&mut self, known: &Move) -> Result<Move, ClientError> {
-        self.one(&Call { node: known.source, ..Call::of(Kind::Proceed, known.id) })
+        self.one(&MigrationCall {
+            node: known.source,
+            ..MigrationCall::of(MigrationCallKind::Proceed, known.id)
+        })
     }
 
     /// The latest moves of all nodes, oldest first. Users other than root get their own.
@@ -281,20 +291,20 @@ impl Client {
     /// # Errors
     /// [`ClientError::Connection`].
     pub fn history(&mut self) -> Result<Vec<Move>, ClientError> {
-        self.call(&Call::of(Kind::History, 0))
+        self.call(&MigrationCall::of(MigrationCallKind::History, 0))
     }
 
-    fn one(&mut self, call: &Call) -> Result<Move, ClientError> {
+    fn one(&mut self, call: &MigrationCall) -> Result<Move, ClientError> {
         Ok(self.call(call)?.pop().ok_or(std::io::Error::from(std::io::ErrorKind::InvalidData))?)
     }
 
-    fn call(&mut self, call: &Call) -> Result<Vec<Move>, ClientError> {
+    fn call(&mut self, call: &MigrationCall) -> Result<Vec<Move>, ClientError> {
         self.send(call)?;
         let mut buffer = vec![0; 16 << 10];
         loop {
-            match self.frames.next::<Outcome>().map_err(std::io::Error::other)? {
+            match self.frames.next::<MigrationReply>().map_err(std::io::Error::other)? {
                 Some(outcome) if outcome.error.is_empty() => return Ok(outcome.moves),
-                Some(Outcome { error, errno, .. }) => {
+                Some(MigrationReply { error, errno, .. }) => {
                     return Err(ClientError::Declined { errno: errno.cast_signed(), text: error });
                 }
                 None => {}

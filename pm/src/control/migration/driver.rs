@@ -3,14 +3,14 @@
 //! Before the commit point nothing is sent twice: any failure aborts the move, so no stale page can overtake a newer one. After it the
 //! driver repeats `Activate` until the target reports whether the copy runs, and the next daemon continues if this one dies.
 
-use super::api::{Call, Kind, Move, MoveRequest, Phase, State};
-use super::pages::Memory;
-use super::{Progress, Service};
-use crate::cgroup::{self, allowance_in};
+use super::api::{MigrationCall, MigrationCallKind, Move, MoveRequest, MoveState, Phase};
+use super::pages::ProcessMemory;
+use super::{MigrationService, Progress};
+use crate::cgroup::{self, limits_in};
 use crate::control::UNKNOWN;
 use crate::kernel_file::read_text;
 use crate::migrate::clock;
-use crate::migrate::protocol::{Hop, Order, Plan, Reply, Step};
+use crate::migrate::protocol::{Hop, MovePlan, Step, StepReply, StepRequest};
 use crate::migrate::ranges::{self, Range};
 use crate::rights::Placement;
 use base::NodeId;
@@ -39,21 +39,21 @@ const RETRY: Duration = Duration::from_millis(50);
 /// Why the process stays.
 type Reasons = Vec<String>;
 
-pub struct Driver {
-    service: Arc<Service>,
+pub struct MoveDriver {
+    service: Arc<MigrationService>,
     progress: Arc<Progress>,
     request: MoveRequest,
     id: u64,
-    plan: Plan,
+    plan: MovePlan,
     is_offered: bool,
     frozen_at: Option<Instant>,
 }
 
-impl Driver {
-    pub fn new(service: Arc<Service>, progress: Arc<Progress>, request: MoveRequest) -> Driver {
+impl MoveDriver {
+    pub fn new(service: Arc<MigrationService>, progress: Arc<Progress>, request: MoveRequest) -> MoveDriver {
         let Move { id, pid, source, target, .. } = *progress.state.borrow();
-        let plan = Plan { pid, source, target, ..Plan::default() };
-        Driver { service, progress, request, id, plan, is_offered: false, frozen_at: None }
+        let plan = MovePlan { pid, source, target, ..MovePlan::default() };
+        MoveDriver { service, progress, request, id, plan, is_offered: false, frozen_at: None }
     }
 
     pub async fn run(mut self) {
@@ -61,30 +61,31 @@ impl Driver {
         let outcome = match self.prepare().await {
             Ok(()) if self.request.check => {
                 self.abort().await;
-                (State::Movable, Vec::new())
+                (MoveState::Movable, Vec::new())
             }
             Ok(()) => self.complete().await,
             Err(reasons) => {
                 self.abort().await;
-                (State::Refused, reasons)
+                (MoveState::Refused, reasons)
             }
         };
         self.conclude(outcome, began);
     }
 
     /// Finishes what the previous daemon began.
-    pub async fn recover(mut self, plan: Plan, is_committed: bool) {
+    pub async fn recover(mut self, plan: MovePlan, is_committed: bool) {
         (self.plan, self.is_offered) = (plan, true);
         let began = Instant::now();
         if !is_committed {
             self.abort().await;
-            return self.conclude((State::Refused, vec!["ssid was restarted during the move".into()]), began);
+            return self
+                .conclude((MoveState::Refused, vec!["ssid was restarted during the move".into()]), began);
         }
         let outcome = self.complete().await;
         self.conclude(outcome, began);
     }
 
-    fn conclude(&self, (state, reasons): (State, Reasons), began: Instant) {
+    fn conclude(&self, (state, reasons): (MoveState, Reasons), began: Instant) {
         self.progress.state.send_modify(|done| {
             done.set_state(state);
             (done.reasons, done.elapsed_us) = (reasons, began.elapsed().as_micros() as u64);
@@ -92,8 +93,8 @@ impl Driver {
         self.service.record(&self.progress.state.borrow(), self.request.check);
     }
 
-    fn order(&self, step: Step) -> Order {
-        Order::new(self.id, step)
+    fn order(&self, step: Step) -> StepRequest {
+        StepRequest::new(self.id, step)
     }
 
     fn target(&self) -> NodeId {
@@ -111,27 +112,30 @@ impl Driver {
         }
     }
 
-    async fn at_source(&self, order: Order) -> Result<Reply, Reasons> {
+    async fn at_source(&self, order: StepRequest) -> Result<StepReply, Reasons> {
         let reply = self.service.shared.step(&order).await;
         if reply.reasons.is_empty() { Ok(reply) } else { Err(reply.reasons) }
     }
 
     /// An error means that the outcome is unknown.
-    async fn ask_target(&self, order: &Order, limit: Duration) -> Result<Reply, String> {
-        let call = Call { order: order.encode_to_vec(), ..Call::of(Kind::Step, self.id) };
+    async fn request_target(&self, order: &StepRequest, limit: Duration) -> Result<StepReply, String> {
+        let call = MigrationCall {
+            order: order.encode_to_vec(),
+            ..MigrationCall::of(MigrationCallKind::Step, self.id)
+        };
         let outcome = self.service.call(self.target(), &call, Bytes::new(), limit).await?;
-        Reply::decode(&outcome.reply[..])
+        StepReply::decode(&outcome.reply[..])
             .map_err(|_| format!("node {} sent a malformed reply", self.target()))
     }
 
-    async fn at_target(&self, order: Order) -> Result<Reply, Reasons> {
+    async fn at_target(&self, order: StepRequest) -> Result<StepReply, Reasons> {
         let compares = order
             .offer
             .iter()
             .flat_map(|offer| offer.required.iter().chain(&offer.mapped))
             .any(|file| !file.digest.is_empty());
         let limit = if compares { COMPARE_WITHIN } else { STEP_WITHIN };
-        let reply = self.ask_target(&order, limit).await.map_err(|reason| vec![reason])?;
+        let reply = self.request_target(&order, limit).await.map_err(|reason| vec![reason])?;
         if reply.reasons.is_empty() { Ok(reply) } else { Err(self.of_target(reply.reasons)) }
     }
 
@@ -142,7 +146,7 @@ impl Driver {
     /// Everything up to and including the commit point.
     async fn prepare(&mut self) -> Result<(), Reasons> {
         let MoveRequest { requester, caller, .. } = self.request;
-        let begin = Order { plan: Some(self.plan), requester, caller, ..self.order(Step::Begin) };
+        let begin = StepRequest { plan: Some(self.plan), requester, caller, ..self.order(Step::Begin) };
         let mut found = self.service.shared.step(&begin).await;
         let (Some(plan), Some(offer)) = (found.plan, &found.offer) else { return Err(found.reasons) };
         self.plan = plan;
@@ -156,7 +160,7 @@ impl Driver {
         if plan.target == 0 || !reasons.is_empty() && !self.request.check {
             return if reasons.is_empty() { Ok(()) } else { Err(reasons) };
         }
-        let memory = Memory::open(&self.service.shared, plan.pid).await;
+        let memory = ProcessMemory::open(&self.service.shared, plan.pid).await;
         let memory = Arc::new(memory.map_err(|error| vec![format!("cannot open its memory: {error}")])?);
         let shares_input = found.spec.as_ref().is_some_and(|spec| spec.shares_input);
         let offered = self.offer(found, &memory).await;
@@ -182,14 +186,14 @@ impl Driver {
             false => Vec::new(),
         };
         let is_tracked = !mappings.is_empty();
-        self.at_target(Order { mappings, ..self.order(Step::Stage) }).await?;
+        self.at_target(StepRequest { mappings, ..self.order(Step::Stage) }).await?;
         let unsent = if is_tracked { self.precopy(&memory).await? } else { Vec::new() };
         self.stop_and_copy(&memory, accepted.missing, unsent).await?;
         self.plan.incarnation = accepted.incarnation;
-        self.at_source(Order { plan: Some(self.plan), ..self.order(Step::Commit) }).await.map(drop)
+        self.at_source(StepRequest { plan: Some(self.plan), ..self.order(Step::Commit) }).await.map(drop)
     }
 
-    async fn offer(&mut self, found: Reply, memory: &Memory) -> Result<Reply, Reasons> {
+    async fn offer(&mut self, found: StepReply, memory: &ProcessMemory) -> Result<StepReply, Reasons> {
         self.enter(Phase::Offer).await;
         if self.plan.hop() != Hop::First && !self.plan.orphan {
             // The home must have settled the previous move, or it could apply the two in the wrong order.
@@ -208,12 +212,12 @@ impl Driver {
             return Err(self.of_target(vec!["it is outside the batch job's allocation".into()]));
         }
         let cgroups = read_text(format!("/proc/{}/cgroup", memory.pid)).unwrap_or_default();
-        let allowance = allowance_in(cgroup::ROOT.as_ref(), &cgroups);
-        let order = |found: Reply| Order {
+        let cgroup_limits = limits_in(cgroup::ROOT.as_ref(), &cgroups);
+        let order = |found: StepReply| StepRequest {
             plan: Some(self.plan),
             offer: found.offer,
-            spec: found.spec.map(|spec| crate::wire::TaskSpec { allowance, ..spec }),
-            ..Order::new(self.id, Step::Offer)
+            spec: found.spec.map(|spec| crate::wire::TaskSpec { allowance: cgroup_limits, ..spec }),
+            ..StepRequest::new(self.id, Step::Offer)
         };
         self.is_offered = true;
         let accepted = self.at_target(order(found)).await?;
@@ -229,17 +233,20 @@ impl Driver {
 
     /// Where the task runs according to its home, 0 if nowhere; `None` if the home cannot say now.
     async fn runner(&self) -> Option<u32> {
-        let call = Call { task: self.plan.task, ..Call::of(Kind::FindRunner, self.id) };
+        let call = MigrationCall {
+            task: self.plan.task,
+            ..MigrationCall::of(MigrationCallKind::FindRunner, self.id)
+        };
         let home = NodeId(self.plan.task?.home);
         self.service.call(home, &call, Bytes::new(), STEP_WITHIN).await.ok().map(|outcome| outcome.node)
     }
 
     /// Returns the pages of the last round that could not be read.
-    async fn precopy(&self, memory: &Arc<Memory>) -> Result<Vec<Range>, Reasons> {
+    async fn precopy(&self, memory: &Arc<ProcessMemory>) -> Result<Vec<Range>, Reasons> {
         self.enter(Phase::Precopy).await;
         let (mut unsent, mut previous) = (Vec::new(), u64::MAX);
         for _ in 0..ROUNDS_MAX {
-            let scanned = self.at_source(Order { ranges: unsent, ..self.order(Step::Scan) }).await?;
+            let scanned = self.at_source(StepRequest { ranges: unsent, ..self.order(Step::Scan) }).await?;
             let bytes;
             (bytes, unsent) = self.send_all(memory, scanned).await?;
             if bytes <= LAST_ROUND_BYTES || bytes > previous / 4 * 3 {
@@ -252,20 +259,20 @@ impl Driver {
 
     async fn stop_and_copy(
         &mut self,
-        memory: &Arc<Memory>,
+        memory: &Arc<ProcessMemory>,
         missing: Vec<Vec<u8>>,
         unsent: Vec<Range>,
     ) -> Result<(), Reasons> {
         self.enter(Phase::Freeze).await;
         self.frozen_at = Some(Instant::now());
         let mut frozen =
-            self.at_source(Order { missing, ranges: unsent, ..self.order(Step::Freeze) }).await?;
+            self.at_source(StepRequest { missing, ranges: unsent, ..self.order(Step::Freeze) }).await?;
         let (mut clocks, read_at) = (frozen.clocks.take(), Instant::now());
         let limits = frozen.image.iter_mut().flat_map(|image| &mut image.limits);
         limits.filter(|_| self.request.levelled).for_each(Placement::opt_in);
         self.enter(Phase::Layout).await;
         let (ranges, output) = (std::mem::take(&mut frozen.discard), std::mem::take(&mut frozen.output));
-        self.at_target(Order {
+        self.at_target(StepRequest {
             image: frozen.image.take(),
             task: frozen.task.take(),
             ranges,
@@ -279,11 +286,15 @@ impl Driver {
         }
         self.enter(Phase::Restore).await;
         clocks.iter_mut().for_each(|clocks| clock::advance(clocks, read_at.elapsed()));
-        self.at_target(Order { clocks, ..self.order(Step::Restore) }).await.map(drop)
+        self.at_target(StepRequest { clocks, ..self.order(Step::Restore) }).await.map(drop)
     }
 
     /// Sends the pages and output of `reply` and its continuations. Returns the bytes of pages, and ranges that cover those it could not read.
-    async fn send_all(&self, memory: &Arc<Memory>, mut reply: Reply) -> Result<(u64, Vec<Range>), Reasons> {
+    async fn send_all(
+        &self,
+        memory: &Arc<ProcessMemory>,
+        mut reply: StepReply,
+    ) -> Result<(u64, Vec<Range>), Reasons> {
         let (mut bytes, mut unsent) = (0, Vec::new());
         loop {
             bytes += ranges::bytes(&reply.pages);
@@ -294,7 +305,7 @@ impl Driver {
                 unsent.extend(outcome?);
             }
             if !reply.output.is_empty() {
-                self.at_target(Order { output: reply.output, ..self.order(Step::Output) }).await?;
+                self.at_target(StepRequest { output: reply.output, ..self.order(Step::Output) }).await?;
             }
             if !reply.more {
                 return Ok((bytes, unsent));
@@ -303,13 +314,20 @@ impl Driver {
         }
     }
 
-    async fn send_batch(&self, memory: Arc<Memory>, pages: Vec<Range>) -> Result<Option<Range>, Reasons> {
+    async fn send_batch(
+        &self,
+        memory: Arc<ProcessMemory>,
+        pages: Vec<Range>,
+    ) -> Result<Option<Range>, Reasons> {
         let span = Range { start: pages[0].start, end: pages[pages.len() - 1].end };
         let read =
             tokio::task::spawn_blocking(move || memory.read(&pages).map(|content| (pages, content))).await;
         // A running process may have unmapped them.
         let Ok(Ok((pages, content))) = read else { return Ok(Some(span)) };
-        let (length, call) = (content.len() as u64, Call { pages, ..Call::of(Kind::Pages, self.id) });
+        let (length, call) = (
+            content.len() as u64,
+            MigrationCall { pages, ..MigrationCall::of(MigrationCallKind::Pages, self.id) },
+        );
         self.service
             .call(self.target(), &call, content.into(), STEP_WITHIN)
             .await
@@ -331,15 +349,15 @@ impl Driver {
         self.note_thaw();
         if self.is_offered {
             // A target that misses this discards its copy after a timeout.
-            let _ = self.ask_target(&self.order(Step::Abort), STEP_WITHIN / 5).await;
+            let _ = self.request_target(&self.order(Step::Abort), STEP_WITHIN / 5).await;
         }
     }
 
     /// Repeats `Activate` until the target replies. `None` if its processes have ended since the commit point.
-    async fn activate(&self) -> Option<Reply> {
-        let order = Order { plan: Some(self.plan), ..self.order(Step::Activate) };
+    async fn activate(&self) -> Option<StepReply> {
+        let order = StepRequest { plan: Some(self.plan), ..self.order(Step::Activate) };
         loop {
-            match self.ask_target(&order, STEP_WITHIN).await {
+            match self.request_target(&order, STEP_WITHIN).await {
                 Ok(reply) => return (reply.incarnation == self.plan.incarnation).then_some(reply),
                 Err(_) if !self.service.is_alive(self.target()) => return None,
                 Err(_) => tokio::time::sleep(RETRY).await,
@@ -348,7 +366,7 @@ impl Driver {
     }
 
     /// Everything after the commit point.
-    async fn complete(&self) -> (State, Reasons) {
+    async fn complete(&self) -> (MoveState, Reasons) {
         self.enter(Phase::Activate).await;
         let hop = self.plan.hop();
         let went_down = vec![format!("node {} went down", self.target())];
@@ -358,21 +376,21 @@ impl Driver {
             None if hop != Hop::Home => (true, Vec::new()),
             answer => {
                 self.abort().await;
-                return (State::Refused, answer.map_or(went_down, |reply| self.of_target(reply.reasons)));
+                return (MoveState::Refused, answer.map_or(went_down, |reply| self.of_target(reply.reasons)));
             }
         };
         self.note_thaw();
         self.enter(Phase::Finish).await;
         let lost = lost || hop == Hop::Onward && !self.plan.orphan && !self.await_home().await;
-        let finished = self.service.shared.step(&Order { lost, ..self.order(Step::Finish) }).await;
+        let finished = self.service.shared.step(&StepRequest { lost, ..self.order(Step::Finish) }).await;
         if lost {
-            return (State::Lost, went_down);
+            return (MoveState::Lost, went_down);
         }
         reasons.extend(finished.reasons);
         if hop == Hop::Home {
             // It may take longer: the shadow first writes all output.
             reasons.extend(
-                self.ask_target(&self.order(Step::Resume), STEP_WITHIN)
+                self.request_target(&self.order(Step::Resume), STEP_WITHIN)
                     .await
                     .into_iter()
                     .flat_map(|reply| reply.reasons),
@@ -386,7 +404,7 @@ impl Driver {
                 }
             }
         }
-        (if reasons.is_empty() { State::Moved } else { State::Lost }, reasons)
+        (if reasons.is_empty() { MoveState::Moved } else { MoveState::Lost }, reasons)
     }
 
     /// Waits until the home follows the task to the target, or is down. False if the target goes down first.

@@ -1,7 +1,7 @@
 //! The daemon's requests to its node's movers, through `ssi-init`.
 
 use crate::control::Shared;
-use crate::migrate::protocol::{Order, Reply};
+use crate::migrate::protocol::{StepReply, StepRequest};
 use crate::wire::init::{FromInit, Report, Request, ToInit};
 use parking_lot::Mutex;
 use prost::Message;
@@ -12,12 +12,12 @@ use tokio::sync::{Notify, oneshot};
 
 #[derive(Default)]
 pub struct Movers {
-    waiting: Mutex<HashMap<u64, oneshot::Sender<Reply>>>,
+    waiting: Mutex<HashMap<u64, oneshot::Sender<StepReply>>>,
     /// Moves that the previous daemon left unfinished.
-    interrupted: Mutex<Vec<Reply>>,
+    interrupted: Mutex<Vec<StepReply>>,
     has_interrupted: Notify,
     /// The service, once it has started.
-    pub(super) service: OnceLock<Weak<super::Service>>,
+    pub(super) service: OnceLock<Weak<super::MigrationService>>,
 }
 
 impl Movers {
@@ -26,9 +26,9 @@ impl Movers {
         let waiting =
             (message.request_id != 0).then(|| self.waiting.lock().remove(&message.request_id)).flatten();
         let reply = match (&message.report, &waiting) {
-            (Some(Report::Migration(reply)), _) => Reply::decode(reply.clone())
-                .unwrap_or_else(|_| Reply::refusal("ssi-init sent a malformed reply")),
-            (_, Some(_)) => Reply::refusal("ssi-init predates migration; restart the node"),
+            (Some(Report::Migration(reply)), _) => StepReply::decode(reply.clone())
+                .unwrap_or_else(|_| StepReply::refusal("ssi-init sent a malformed reply")),
+            (_, Some(_)) => StepReply::refusal("ssi-init predates migration; restart the node"),
             (_, None) => return Some(message),
         };
         match waiting {
@@ -42,7 +42,7 @@ impl Movers {
         None
     }
 
-    pub(super) async fn next_interrupted(&self) -> Reply {
+    pub(super) async fn next_interrupted(&self) -> StepReply {
         loop {
             if let Some(reply) = self.interrupted.lock().pop() {
                 return reply;
@@ -54,12 +54,12 @@ impl Movers {
 
 impl Shared {
     /// Executes a step on this node. `ssi-init` always replies, or this daemon exits.
-    pub(super) async fn step(&self, order: &Order) -> Reply {
-        let request_id = self.questions.fetch_add(1, Ordering::Relaxed);
+    pub(super) async fn step(&self, order: &StepRequest) -> StepReply {
+        let request_id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.movers.waiting.lock().insert(request_id, sender);
         let request = Some(Request::Migration(order.encode_to_vec().into()));
-        self.order_init(&ToInit { task: None, request_id, request });
+        self.send_to_init(&ToInit { task: None, request_id, request });
         receiver.await.expect("the sender is kept until it has sent")
     }
 }

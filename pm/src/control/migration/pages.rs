@@ -4,7 +4,7 @@ use crate::control::Shared;
 use crate::kernel_file::read_text;
 use crate::migrate::ranges::{self, Range};
 use crate::sys::inject;
-use crate::wire::kin::Errand;
+use crate::wire::placeholder::PlaceholderOp;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::fs::File;
 use std::io;
@@ -12,7 +12,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
 #[derive(Debug)]
-pub struct Memory {
+pub struct ProcessMemory {
     /// In the daemon's pid namespace.
     pub pid: u32,
     pidfd: OwnedFd,
@@ -20,15 +20,15 @@ pub struct Memory {
     file: File,
 }
 
-impl Memory {
+impl ProcessMemory {
     /// The memory of the process `pid` of the node view.
-    pub async fn open(shared: &Shared, pid: u32) -> io::Result<Memory> {
-        let pidfd = shared.order_pidfd(Errand::Hold(pid)).await?;
+    pub async fn open(shared: &Shared, pid: u32) -> io::Result<ProcessMemory> {
+        let pidfd = shared.request_pidfd(PlaceholderOp::Hold(pid)).await?;
         let info = read_text(format!("/proc/self/fdinfo/{}", pidfd.as_raw_fd()))?;
         let pid = info.lines().find_map(|line| line.strip_prefix("Pid:")?.trim().parse().ok());
         let pid: u32 = pid.ok_or(rustix::io::Errno::SRCH)?;
         let file = File::options().read(true).write(true).open(format!("/proc/{pid}/mem"))?;
-        Ok(Memory { pid, pidfd, file })
+        Ok(ProcessMemory { pid, pidfd, file })
     }
 
     /// While this holds, the pid is no other process's.
@@ -42,7 +42,7 @@ impl Memory {
         inject::read_memory(self.pid, pages, &mut bytes);
         if bytes.len() < total || !self.is_alive() {
             bytes.resize(total, 0);
-            for (address, place) in places(pages) {
+            for (address, place) in buffer_ranges(pages) {
                 self.file.read_exact_at(&mut bytes[place], address)?;
             }
         }
@@ -57,12 +57,12 @@ impl Memory {
         if self.is_alive() && inject::write_memory(self.pid, pages, bytes) == bytes.len() {
             return Ok(());
         }
-        places(pages).try_for_each(|(address, place)| self.file.write_all_at(&bytes[place], address))
+        buffer_ranges(pages).try_for_each(|(address, place)| self.file.write_all_at(&bytes[place], address))
     }
 }
 
 /// Each range's address, and its place in a buffer that holds them all.
-fn places(pages: &[Range]) -> impl Iterator<Item = (u64, std::ops::Range<usize>)> {
+fn buffer_ranges(pages: &[Range]) -> impl Iterator<Item = (u64, std::ops::Range<usize>)> {
     pages.iter().scan(0, |offset, range| {
         let start = std::mem::replace(offset, *offset + range.len() as usize);
         Some((range.start, start..*offset))

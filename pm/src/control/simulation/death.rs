@@ -1,11 +1,11 @@
 //! A node's death and return, and the fate of its pids that run elsewhere.
 
 use super::model::Process;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use super::{NODES, REGION};
 use crate::control::Event;
 use crate::wire::init::Report;
-use crate::wire::{Change, TaskId};
+use crate::wire::{StatusChange, TaskId};
 use std::collections::BTreeMap;
 
 impl World {
@@ -24,7 +24,7 @@ impl World {
         self.agree(found_out);
         if !self.prng.one_in(4) {
             let at = found_out + 100 + self.prng.below(3_000);
-            self.after(at, Happening::ReturnNode(node));
+            self.after(at, SimEvent::ReturnNode(node));
         }
     }
 
@@ -33,7 +33,7 @@ impl World {
         let view = self.view();
         for node in 1..=NODES {
             let at = milliseconds + self.prng.below(20);
-            self.after(at, Happening::View { node, view: view.clone() });
+            self.after(at, SimEvent::View { node, view: view.clone() });
         }
     }
 
@@ -64,15 +64,15 @@ impl World {
         pid
     }
 
-    pub(super) fn reserve(&mut self, node: u32, life: u64, pids: &[u32]) {
-        if self.cores.get(&node).is_none_or(|(current, _)| *current != life) {
+    pub(super) fn reserve(&mut self, node: u32, incarnation: u64, pids: &[u32]) {
+        if self.cores.get(&node).is_none_or(|(current, _)| *current != incarnation) {
             return;
         }
         let living =
             self.processes.values().flat_map(BTreeMap::values).filter(|process| process.change.is_none());
         let living: Vec<u32> = living.map(|process| process.pid).filter(|pid| pids.contains(pid)).collect();
         self.reserved.entry(node).or_default().extend(living);
-        self.tell_core(node, Event::Reserved);
+        self.drive_core(node, Event::Reserved);
     }
 
     /// Orphans a task. Most of those that kept their client's pid count as detached, and survive for a while.
@@ -85,7 +85,7 @@ impl World {
         process.orphan = true;
         if kept == Some(process.pid) && !self.prng.one_in(4) {
             let at = self.prng.below(4_000);
-            self.after(at, Happening::End { node, task: id });
+            self.after(at, SimEvent::End { node, task: id });
         } else {
             self.end(node, id);
         }
@@ -93,7 +93,7 @@ impl World {
 
     pub(super) fn end(&mut self, node: u32, id: TaskId) {
         let Some(process) = self.processes.get_mut(&node).unwrap().get_mut(&id) else { return };
-        let change = Change { wait_status: 9, ended: true, ..Change::default() };
+        let change = StatusChange { wait_status: 9, ended: true, ..StatusChange::default() };
         process.change = Some(change.clone());
         let pid = process.pid;
         for pids in self.reserved.values_mut() {

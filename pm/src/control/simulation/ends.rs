@@ -1,26 +1,31 @@
 //! Models of the two ends that own a task's state: `ssi-init` and the client.
 
 use super::model::Process;
-use super::world::{Happening, World};
+use super::world::{SimEvent, World};
 use crate::control::{ClientId, Event, FENCE};
-use crate::wire::client::{Event as Told, Hello, Request as Wish, Resume, Spawn, ToClient, ToDaemon};
-use crate::wire::init::{FromInit, Report, Request as Order, ToInit};
-use crate::wire::{Credentials, Mark, STDIN, STDOUT, Started, TaskSpec};
+use crate::wire::client::{
+    Event as ClientEvent, Hello, Request as ClientRequest, Resume, Spawn, ToClient, ToDaemon,
+};
+use crate::wire::init::{FromInit, Report, Request as InitRequest, ToInit};
+use crate::wire::{Credentials, STDIN, STDOUT, StartedTask, StreamOffset, TaskSpec};
 
 impl World {
     /// The model of `ssi-init`.
     pub(super) fn init(&mut self, node: u32, message: ToInit) {
         if message.request_id == FENCE {
-            let Some((life, _)) = self.cores.get(&node) else { return };
+            let Some((incarnation, _)) = self.cores.get(&node) else { return };
             let report = FromInit { task: None, request_id: FENCE, report: Some(Report::Errno(0)) };
-            let (life, event) = (*life, Event::Init(report));
-            return self.send(format!("init {node} {life}"), Happening::ToCore { node, life, event });
+            let (incarnation, event) = (*incarnation, Event::Init(report));
+            return self.send(
+                format!("init {node} {incarnation}"),
+                SimEvent::ToCore { node, life: incarnation, event },
+            );
         }
         let (request_id, task) = (message.request_id, message.task);
         let (Some(id), Some(request)) = (task, message.request) else { return };
         let processes = self.processes.get_mut(&node).unwrap();
         match request {
-            Order::Spawn(spec) => {
+            InitRequest::Spawn(spec) => {
                 if !processes.contains_key(&id) {
                     let pid = if spec.keep_pid == 0 { self.take_pid(node) } else { spec.keep_pid };
                     let process =
@@ -28,40 +33,43 @@ impl World {
                     self.processes.get_mut(&node).unwrap().insert(id, process);
                 }
                 let process = &self.processes[&node][&id];
-                let started = Started { pid: process.pid, start_time: 1, node, ..Started::default() };
+                let started = StartedTask { pid: process.pid, start_time: 1, node, ..StartedTask::default() };
                 let change = process.change.clone();
                 self.report(node, id, Report::Started(started));
                 if let Some(change) = change {
                     self.report(node, id, Report::Changed(change));
                 }
             }
-            Order::Input(piece) => {
+            InitRequest::Input(chunk) => {
                 let Some(process) = processes.get_mut(&id) else { return };
                 let have = process.read.len();
-                if piece.offset <= have as u64 && !process.read_end {
-                    process.read.extend(&piece.data[(have - piece.offset as usize).min(piece.data.len())..]);
-                    process.read_end = piece.end;
+                if chunk.offset <= have as u64 && !process.read_end {
+                    process.read.extend(&chunk.data[(have - chunk.offset as usize).min(chunk.data.len())..]);
+                    process.read_end = chunk.end;
                 }
                 let offset = process.read.len() as u64 + u64::from(process.read_end);
                 self.read.insert(id, process.read.clone());
-                self.report(node, id, Report::Accepted(Mark { stream: STDIN, offset }));
+                self.report(node, id, Report::Accepted(StreamOffset { stream: STDIN, offset }));
             }
-            Order::Acknowledge(mark) => {
+            InitRequest::Acknowledge(mark) => {
                 let Some(process) = processes.get_mut(&id) else { return };
                 process.acknowledged = process.acknowledged.max(mark.offset);
             }
-            Order::Rewind(mark) if mark.stream == STDOUT => {
+            InitRequest::Rewind(mark) if mark.stream == STDOUT => {
                 let Some(process) = processes.get_mut(&id) else { return };
                 process.sent = mark.offset.max(process.acknowledged) as usize;
             }
-            Order::Signal(_) if request_id != 0 => {
-                let Some((life, _)) = self.cores.get(&node) else { return };
+            InitRequest::Signal(_) if request_id != 0 => {
+                let Some((incarnation, _)) = self.cores.get(&node) else { return };
                 let report = FromInit { task, request_id, report: Some(Report::Errno(0)) };
-                let (life, event) = (*life, Event::Init(report));
-                self.send(format!("init {node} {life}"), Happening::ToCore { node, life, event });
+                let (incarnation, event) = (*incarnation, Event::Init(report));
+                self.send(
+                    format!("init {node} {incarnation}"),
+                    SimEvent::ToCore { node, life: incarnation, event },
+                );
             }
-            Order::Orphan(_) => self.orphan(node, id),
-            Order::Forget(()) => {
+            InitRequest::Orphan(_) => self.orphan(node, id),
+            InitRequest::Forget(()) => {
                 processes.remove(&id);
             }
             _ => {}
@@ -73,8 +81,8 @@ impl World {
         let mut reports = Vec::new();
         for (id, process) in self.processes.get_mut(&node).unwrap() {
             let ended = process.live(self.scripts[id].1);
-            while let Some(piece) = process.unsent(1 + self.prng.below(30) as usize) {
-                reports.push((*id, Report::Output(piece)));
+            while let Some(chunk) = process.unsent(1 + self.prng.below(30) as usize) {
+                reports.push((*id, Report::Output(chunk)));
             }
             if ended {
                 reports.push((*id, Report::Changed(process.change.clone().unwrap())));
@@ -91,7 +99,7 @@ impl World {
             return;
         }
         if !self.cores.contains_key(&node) {
-            return self.after(50, Happening::Connect(number));
+            return self.after(50, SimEvent::Connect(number));
         }
         self.connections += 1;
         let connection = ClientId(self.connections);
@@ -102,20 +110,20 @@ impl World {
         let pid = client.pid;
         for (index, seen) in client.tasks.iter().enumerate().filter(|(_, seen)| !seen.forgotten) {
             let shadow = index == 0 && pid != 0 && seen.node != node;
-            let received = vec![Mark { stream: STDOUT, offset: seen.received() }];
-            let wish = if seen.started {
-                Wish::Resume(Resume { node: seen.node, received, pid, shadow })
+            let received = vec![StreamOffset { stream: STDOUT, offset: seen.received() }];
+            let request = if seen.started {
+                ClientRequest::Resume(Resume { node: seen.node, received, pid, shadow })
             } else {
                 let spec = TaskSpec {
                     argv: vec!["task".into()],
                     keep_pid: if shadow { pid } else { 0 },
                     ..TaskSpec::default()
                 };
-                Wish::Spawn(Box::new(Spawn { node: seen.node, spec: Some(spec) }))
+                ClientRequest::Spawn(Box::new(Spawn { node: seen.node, spec: Some(spec) }))
             };
-            let input = seen.input().map(Wish::Input);
-            let wishes = std::iter::once(wish).chain(input);
-            batch.extend(wishes.map(|wish| ToDaemon { index: index as u32, request: Some(wish) }));
+            let input = seen.input().map(ClientRequest::Input);
+            let requests = std::iter::once(request).chain(input);
+            batch.extend(requests.map(|request| ToDaemon { index: index as u32, request: Some(request) }));
         }
         let opened = Event::ClientOpened {
             client: connection,
@@ -124,8 +132,8 @@ impl World {
             pid,
             confined: false,
         };
-        self.tell_core(node, opened);
-        self.tell_core(node, Event::ClientSaid { client: connection, batch });
+        self.drive_core(node, opened);
+        self.drive_core(node, Event::ClientSaid { client: connection, batch });
     }
 
     pub(super) fn disconnect(&mut self, number: usize) {
@@ -133,10 +141,10 @@ impl World {
         let (node, dead) = (client.node, client.dead);
         client.gone |= dead;
         if let Some(connection) = client.connection.take() {
-            self.tell_core(node, Event::ClientClosed(connection));
+            self.drive_core(node, Event::ClientClosed(connection));
         }
         if !dead {
-            self.after(self.prng.clone().below(1_000), Happening::Connect(number));
+            self.after(self.prng.clone().below(1_000), SimEvent::Connect(number));
         }
     }
 
@@ -148,29 +156,34 @@ impl World {
         };
         let client = &mut self.clients[number];
         let (node, seen) = (client.node, &mut client.tasks[message.index as usize]);
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         match message.event.expect("an event") {
             _ if seen.forgotten => return,
-            Told::Started(_) => seen.started = true,
-            Told::Failed(failed) | Told::Lost(failed) => {
+            ClientEvent::Started(_) => seen.started = true,
+            ClientEvent::Failed(failed) | ClientEvent::Lost(failed) => {
                 assert_eq!(self.dead, Some(seen.node), "{failed:?}");
                 (seen.lost, seen.forgotten) = (true, true);
             }
-            Told::Output(piece) => {
-                assert_eq!(piece.offset, seen.received(), "a byte is lost or doubled");
-                seen.printed.extend(&piece.data);
-                seen.end |= piece.end;
-                answers.push(Wish::Acknowledge(Mark { stream: STDOUT, offset: seen.received() }));
+            ClientEvent::Output(chunk) => {
+                assert_eq!(chunk.offset, seen.received(), "a byte is lost or doubled");
+                seen.printed.extend(&chunk.data);
+                seen.end |= chunk.end;
+                replies.push(ClientRequest::Acknowledge(StreamOffset {
+                    stream: STDOUT,
+                    offset: seen.received(),
+                }));
             }
-            Told::Accepted(mark) => seen.accepted = seen.accepted.max(mark.offset),
-            Told::Changed(change) => seen.status = Some(change.wait_status),
+            ClientEvent::Accepted(mark) => seen.accepted = seen.accepted.max(mark.offset),
+            ClientEvent::Changed(change) => seen.status = Some(change.wait_status),
         }
         if seen.status.is_some() && seen.end && !seen.forgotten {
             seen.forgotten = true;
-            answers.push(Wish::Forget(()));
+            replies.push(ClientRequest::Forget(()));
         }
-        let batch =
-            answers.into_iter().map(|wish| ToDaemon { index: message.index, request: Some(wish) }).collect();
-        self.tell_core(node, Event::ClientSaid { client: connection, batch });
+        let batch = replies
+            .into_iter()
+            .map(|request| ToDaemon { index: message.index, request: Some(request) })
+            .collect();
+        self.drive_core(node, Event::ClientSaid { client: connection, batch });
     }
 }

@@ -2,13 +2,13 @@
 
 use super::MILLISECOND;
 use super::world::World;
-use crate::control::limits::KILL_LONGEST;
+use crate::control::limits::KILL_TIMEOUT;
 use crate::control::routes::Route;
 use std::collections::BTreeSet;
 
 /// The result of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum LookupResult {
     /// It is there.
     Yes,
     /// Retry: a daemon on the path is restarting, or lacks a report.
@@ -19,7 +19,7 @@ enum Found {
 
 /// The state that lookups depend on: live processes, the cores' route versions, exited clients, and reserved pids.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Known {
+pub(super) struct CheckedState {
     living: Vec<u32>,
     routes: Vec<(u32, u64, u64)>,
     gone: usize,
@@ -30,8 +30,9 @@ impl World {
     /// Asserts that no lookup of a live process fails, or stays undecided for too long.
     pub(super) fn check_exists(&mut self) {
         let living = self.living();
-        let routes = self.cores.iter().map(|(node, (life, core))| (*node, *life, core.routes_version()));
-        let known = Known {
+        let routes =
+            self.cores.iter().map(|(node, (incarnation, core))| (*node, *incarnation, core.routes_version()));
+        let known = CheckedState {
             routes: routes.collect(),
             gone: self.clients.iter().filter(|client| client.gone).count(),
             reserved: self.reserved.values().map(BTreeSet::len).sum(),
@@ -42,24 +43,24 @@ impl World {
         }
         self.checked = Some(known);
         let mut unknown = std::mem::take(&mut self.unknown);
-        unknown.retain(|(asker, pid), _| self.cores.contains_key(asker) && living.contains(pid));
+        unknown.retain(|(requester, pid), _| self.cores.contains_key(requester) && living.contains(pid));
         for pid in living {
-            for asker in self.cores.keys() {
-                let found = self.find(*asker, pid);
+            for requester in self.cores.keys() {
+                let found = self.find(*requester, pid);
                 let now = self.now / MILLISECOND;
                 assert!(
-                    found != Found::No,
-                    "{now} ms: node {asker} does not find process {pid}, which lives"
+                    found != LookupResult::No,
+                    "{now} ms: node {requester} does not find process {pid}, which lives"
                 );
-                if found == Found::Yes {
-                    unknown.remove(&(*asker, pid));
+                if found == LookupResult::Yes {
+                    unknown.remove(&(*requester, pid));
                     continue;
                 }
-                let since = *unknown.entry((*asker, pid)).or_insert(now);
-                let longest = KILL_LONGEST.as_millis() as u64;
+                let since = *unknown.entry((*requester, pid)).or_insert(now);
+                let timeout = KILL_TIMEOUT.as_millis() as u64;
                 assert!(
-                    now - since < longest,
-                    "{now} ms: node {asker} has not found process {pid} for {longest} ms"
+                    now - since < timeout,
+                    "{now} ms: node {requester} has not found process {pid} for {timeout} ms"
                 );
             }
         }
@@ -78,26 +79,28 @@ impl World {
     }
 
     /// kill(pid, 0) by a process of the given node, as if messages took no time.
-    fn find(&self, asker: u32, pid: u32) -> Found {
-        let mut at = asker;
+    fn find(&self, requester: u32, pid: u32) -> LookupResult {
+        let mut at = requester;
         let mut route = match self.has(at, pid) {
             true => Route::Here,
             false => self.cores[&at].1.routes().from_here(pid as i32),
         };
         for _ in 0..3 {
             match route {
-                Route::Here if self.has(at, pid) => return Found::Yes,
-                Route::Here if !self.cores[&at].1.routes().is_final(pid as i32) => return Found::Later,
-                Route::Here | Route::Errno(_) => return Found::No,
-                Route::Unknown => return Found::Later,
+                Route::Here if self.has(at, pid) => return LookupResult::Yes,
+                Route::Here if !self.cores[&at].1.routes().is_final(pid as i32) => {
+                    return LookupResult::Later;
+                }
+                Route::Here | Route::Errno(_) => return LookupResult::No,
+                Route::Unknown => return LookupResult::Later,
                 Route::Node(node) => {
-                    let Some((_, core)) = self.cores.get(&node.0) else { return Found::Later };
+                    let Some((_, core)) = self.cores.get(&node.0) else { return LookupResult::Later };
                     at = node.0;
                     route = core.routes().from_peer(pid as i32);
                 }
             }
         }
-        panic!("a question about {pid} goes in circles from node {asker}");
+        panic!("a question about {pid} goes in circles from node {requester}");
     }
 
     /// True if the kernel of `node` has the pid: for a task, a client or shadow, or a reserving proxy.

@@ -1,7 +1,7 @@
 //! The models of a task, as `ssi-init` has it and as its client sees it.
 
 use super::WINDOW;
-use crate::wire::{Change, Piece, STDIN, STDOUT};
+use crate::wire::{Chunk, STDIN, STDOUT, StatusChange};
 
 /// A task as the model of `ssi-init` has it.
 #[derive(Clone, Debug, Default)]
@@ -13,7 +13,7 @@ pub(super) struct Process {
     pub(super) read_end: bool,
     pub(super) sent: usize,
     pub(super) acknowledged: u64,
-    pub(super) change: Option<Change>,
+    pub(super) change: Option<StatusChange>,
     /// Its home is gone for good.
     pub(super) orphan: bool,
 }
@@ -26,12 +26,12 @@ impl Process {
         self.printed.extend(self.to_print.drain(..take));
         let over = !self.orphan && self.to_print.is_empty() && self.read_end && self.change.is_none();
         if over {
-            self.change = Some(Change { wait_status: status, ended: true, ..Change::default() });
+            self.change = Some(StatusChange { wait_status: status, ended: true, ..StatusChange::default() });
         }
         over
     }
 
-    pub(super) fn unsent(&mut self, size: usize) -> Option<Piece> {
+    pub(super) fn unsent(&mut self, size: usize) -> Option<Chunk> {
         let end = self.to_print.is_empty();
         let whole = self.printed.len() + usize::from(end);
         if self.orphan || self.sent >= whole {
@@ -39,20 +39,20 @@ impl Process {
         }
         let stop = (self.sent + size).min(self.printed.len());
         let data = self.printed[self.sent.min(stop)..stop].to_vec();
-        let piece = Piece {
+        let chunk = Chunk {
             stream: STDOUT,
             offset: self.sent as u64,
             end: end && stop == self.printed.len(),
             data: data.into(),
         };
-        self.sent = stop + usize::from(piece.end);
-        Some(piece)
+        self.sent = stop + usize::from(chunk.end);
+        Some(chunk)
     }
 }
 
 /// A task as its client sees it.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct ClientTask {
     pub(super) node: u32,
     pub(super) typed: Vec<u8>,
     pub(super) accepted: u64,
@@ -64,15 +64,15 @@ pub(super) struct Seen {
     pub(super) forgotten: bool,
 }
 
-impl Seen {
+impl ClientTask {
     pub(super) fn received(&self) -> u64 {
         self.printed.len() as u64 + u64::from(self.end)
     }
 
-    pub(super) fn input(&self) -> Option<Piece> {
+    pub(super) fn input(&self) -> Option<Chunk> {
         let whole = self.typed.len() as u64 + 1;
         let data = self.typed.get(self.accepted as usize..).unwrap_or_default().to_vec();
-        (self.accepted < whole).then_some(Piece {
+        (self.accepted < whole).then_some(Chunk {
             stream: STDIN,
             offset: self.accepted,
             data: data.into(),

@@ -1,14 +1,14 @@
 //! The network, the daemons and the faults, in virtual time.
 
-use super::exists::Known;
-use super::model::{Process, Seen};
+use super::exists::CheckedState;
+use super::model::{ClientTask, Process};
 use super::{MILLISECOND, NODES, REGION};
-use crate::control::lane::{Ticket, Track};
+use crate::control::ordered_channel::{SendAttempt, TrafficClass};
 use crate::control::{ClientId, Core, CoreConfig, Effect, Event};
 use crate::wire::client::ToClient;
 use crate::wire::init::{FromInit, Report, TaskState, ToInit};
 use crate::wire::peer::Request;
-use crate::wire::{Mark, STDIN, Started, TaskId};
+use crate::wire::{STDIN, StartedTask, StreamOffset, TaskId};
 use base::{NodeId, PidRegions, Prng, Time};
 use membership::{Node, NodeState, View};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,11 +26,11 @@ pub(super) struct Client {
     pub(super) gone: bool,
     /// Its pid in the view, 0 outside of it: that of its first task too, if that one runs elsewhere.
     pub(super) pid: u32,
-    pub(super) tasks: Vec<Seen>,
+    pub(super) tasks: Vec<ClientTask>,
 }
 
 #[derive(Debug)]
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     ToCore {
         node: u32,
         life: u64,
@@ -40,8 +40,8 @@ pub(super) enum Happening {
         from: u32,
         life: u64,
         to: u32,
-        track: Track,
-        ticket: Ticket,
+        track: TrafficClass,
+        ticket: SendAttempt,
         request: Request,
     },
     ToInit {
@@ -81,11 +81,11 @@ pub(super) struct World {
     pub(super) prng: Prng,
     pub(super) now: u64,
     pub(super) count: u64,
-    pub(super) queue: BTreeMap<(u64, u64), Happening>,
+    pub(super) queue: BTreeMap<(u64, u64), SimEvent>,
     /// The time of the last message in each direction of each stream, which keeps its order.
     pub(super) streams: BTreeMap<String, u64>,
     pub(super) cores: BTreeMap<u32, (u64, Core)>,
-    pub(super) lives: u64,
+    pub(super) incarnations: u64,
     pub(super) processes: BTreeMap<u32, BTreeMap<TaskId, Process>>,
     pub(super) scripts: BTreeMap<TaskId, (Vec<u8>, u32)>,
     pub(super) read: BTreeMap<TaskId, Vec<u8>>,
@@ -97,7 +97,7 @@ pub(super) struct World {
     /// Since when a lookup has been undecided, by requesting node and pid.
     pub(super) unknown: BTreeMap<(u32, u32), u64>,
     /// What the last check of all living processes was made with.
-    pub(super) checked: Option<Known>,
+    pub(super) checked: Option<CheckedState>,
     /// The one node that has died.
     pub(super) dead: Option<u32>,
     /// That node has returned in a new incarnation.
@@ -114,7 +114,7 @@ impl World {
             queue: BTreeMap::new(),
             streams: BTreeMap::new(),
             cores: BTreeMap::new(),
-            lives: 0,
+            incarnations: 0,
             processes: (1..=NODES).map(|node| (node, BTreeMap::new())).collect(),
             scripts: BTreeMap::new(),
             read: BTreeMap::new(),
@@ -151,49 +151,53 @@ impl World {
             let status = self.prng.below(256) as u32 * 256;
             self.scripts.insert(TaskId { home: node, session, index, uid: 0 }, (script, status));
             let other = self.prng.below(u64::from(NODES)) as u32 + 1;
-            tasks.push(Seen { node: if outside { node } else { other }, typed, ..Seen::default() });
+            tasks.push(ClientTask {
+                node: if outside { node } else { other },
+                typed,
+                ..ClientTask::default()
+            });
         }
         let pid = if outside { 0 } else { self.take_pid(node) };
         let (connection, before, dead, gone) = (None, false, false, false);
         self.clients.push(Client { node, session, connection, before, dead, gone, pid, tasks });
-        self.after(self.prng.clone().below(50), Happening::Connect(number));
+        self.after(self.prng.clone().below(50), SimEvent::Connect(number));
     }
 
     pub(super) fn plan_faults(&mut self) {
         for _ in 0..self.prng.below(6) {
             let node = self.prng.below(u64::from(NODES)) as u32 + 1;
             let at = self.prng.below(2_000);
-            self.after(at, Happening::KillDaemon(node));
+            self.after(at, SimEvent::KillDaemon(node));
         }
         for _ in 0..self.prng.below(6) {
             let (client, at) = (self.prng.below(4) as usize, self.prng.below(2_000));
-            self.after(at, Happening::Disconnect(client));
+            self.after(at, SimEvent::Disconnect(client));
         }
         if self.prng.one_in(2) {
             let (node, at) = (self.prng.below(u64::from(NODES)) as u32 + 1, self.prng.below(1_000));
-            self.after(at, Happening::KillNode(node));
+            self.after(at, SimEvent::KillNode(node));
         }
         if self.prng.one_in(3) {
             let client = self.prng.below(4) as usize;
             self.clients[client].dead = true;
             let at = self.prng.below(1_500);
-            self.after(at, Happening::Disconnect(client));
+            self.after(at, SimEvent::Disconnect(client));
         }
     }
 
-    pub(super) fn after(&mut self, milliseconds: u64, happening: Happening) {
+    pub(super) fn after(&mut self, milliseconds: u64, event: SimEvent) {
         self.count += 1;
-        self.queue.insert((self.now + milliseconds * MILLISECOND, self.count), happening);
+        self.queue.insert((self.now + milliseconds * MILLISECOND, self.count), event);
     }
 
     /// Delivers in the order of `stream`, some time from now.
-    pub(super) fn send(&mut self, stream: String, happening: Happening) {
+    pub(super) fn send(&mut self, stream: String, event: SimEvent) {
         let delay = self.prng.below(3 * MILLISECOND);
         let last = self.streams.entry(stream).or_default();
         let at = (self.now + delay).max(*last + 1);
         *last = at;
         self.count += 1;
-        self.queue.insert((at, self.count), happening);
+        self.queue.insert((at, self.count), event);
     }
 
     pub(super) fn view(&self) -> Arc<View> {
@@ -210,17 +214,18 @@ impl World {
     }
 
     pub(super) fn start_daemon(&mut self, node: u32) {
-        self.lives += 1;
+        self.incarnations += 1;
         let regions = PidRegions::new(REGION).unwrap();
-        let config = CoreConfig { node: NodeId(node), regions, life: self.lives << 32 };
+        let config = CoreConfig { node: NodeId(node), regions, life: self.incarnations << 32 };
         let (core, effects) = Core::start(config, Time(self.now));
-        self.cores.insert(node, (self.lives, core));
+        self.cores.insert(node, (self.incarnations, core));
         let known: Vec<(TaskId, TaskState)> = self.processes[&node]
             .iter()
             .map(|(id, process)| {
-                let started = Some(Started { pid: process.pid, start_time: 1, node, ..Started::default() });
+                let started =
+                    Some(StartedTask { pid: process.pid, start_time: 1, node, ..StartedTask::default() });
                 let offset = process.read.len() as u64 + u64::from(process.read_end);
-                let accepted = vec![Mark { stream: STDIN, offset }];
+                let accepted = vec![StreamOffset { stream: STDIN, offset }];
                 (*id, TaskState { started, change: process.change.clone(), accepted, orphan: process.orphan })
             })
             .collect();
@@ -230,47 +235,57 @@ impl World {
         for process in self.processes.get_mut(&node).unwrap().values_mut() {
             process.sent = process.acknowledged as usize;
         }
-        self.carry_out(node, effects);
+        self.execute(node, effects);
         let view = self.view();
-        self.tell_core(node, Event::View(view));
+        self.drive_core(node, Event::View(view));
         self.run_processes(node);
     }
 
     pub(super) fn report(&mut self, node: u32, task: TaskId, report: Report) {
-        let Some((life, _)) = self.cores.get(&node) else { return };
-        let (life, event) =
-            (*life, Event::Init(FromInit { task: Some(task), request_id: 0, report: Some(report) }));
-        self.send(format!("init {node} {life}"), Happening::ToCore { node, life, event });
+        let Some((incarnation, _)) = self.cores.get(&node) else { return };
+        let (incarnation, event) =
+            (*incarnation, Event::Init(FromInit { task: Some(task), request_id: 0, report: Some(report) }));
+        self.send(format!("init {node} {incarnation}"), SimEvent::ToCore { node, life: incarnation, event });
     }
 
-    pub(super) fn tell_core(&mut self, node: u32, event: Event) {
+    pub(super) fn drive_core(&mut self, node: u32, event: Event) {
         let Some((_, core)) = self.cores.get_mut(&node) else { return };
         let effects = core.handle(Time(self.now), event);
-        self.carry_out(node, effects);
+        self.execute(node, effects);
     }
 
-    pub(super) fn carry_out(&mut self, node: u32, effects: Vec<Effect>) {
-        let life = self.cores[&node].0;
+    pub(super) fn execute(&mut self, node: u32, effects: Vec<Effect>) {
+        let incarnation = self.cores[&node].0;
         for effect in effects {
             match effect {
                 Effect::Init(message) => {
-                    self.send(format!("to init {node}"), Happening::ToInit { node, message });
+                    self.send(format!("to init {node}"), SimEvent::ToInit { node, message });
                 }
                 Effect::Client { client, message } => {
-                    self.send(format!("client {client:?}"), Happening::ToClient { client, message });
+                    self.send(format!("client {client:?}"), SimEvent::ToClient { client, message });
                 }
                 Effect::CloseClient { client, why } => assert_eq!(why, "", "{client:?} is turned away"),
-                Effect::Call { to, track, ticket, request } => {
-                    let call = Happening::Request { from: node, life, to: to.0, track, ticket, request };
+                Effect::Call { to, track: class, ticket, request } => {
+                    let call = SimEvent::Request {
+                        from: node,
+                        life: incarnation,
+                        to: to.0,
+                        track: class,
+                        ticket,
+                        request,
+                    };
                     match self.now < self.faulty_until && self.prng.one_in(30) {
                         true => self.after(self.prng.clone().below(20), call),
-                        false => self.send(format!("{node} {} {track:?}", to.0), call),
+                        false => self.send(format!("{node} {} {class:?}", to.0), call),
                     }
                 }
                 Effect::Finished(_) | Effect::Keep(_) => {}
                 Effect::Answer(_) => unreachable!("answers are taken where the request is delivered"),
                 Effect::Reserve(pids) => {
-                    self.after(self.prng.clone().below(5), Happening::Reserved { node, life, pids });
+                    self.after(
+                        self.prng.clone().below(5),
+                        SimEvent::Reserved { node, life: incarnation, pids },
+                    );
                 }
             }
         }
@@ -279,29 +294,29 @@ impl World {
     pub(super) fn deliver(
         &mut self,
         from: u32,
-        life: u64,
+        incarnation: u64,
         to: u32,
-        track: Track,
-        ticket: Ticket,
+        class: TrafficClass,
+        ticket: SendAttempt,
         request: Request,
     ) {
         let faulty = self.now < self.faulty_until;
         let peer = NodeId(to);
-        let mut outcome = Event::CallFailed { from: peer, track, ticket };
+        let mut outcome = Event::CallFailed { from: peer, track: class, ticket };
         let lost = faulty && self.prng.one_in(20);
         if let Some((_, core)) = self.cores.get_mut(&to).filter(|_| !lost) {
             let mut effects = core.handle(Time(self.now), Event::Peer { from: NodeId(from), request });
             let at =
                 effects.iter().position(|effect| matches!(effect, Effect::Answer(_))).expect("an answer");
-            let Effect::Answer(answer) = effects.remove(at) else { unreachable!() };
-            self.carry_out(to, effects);
+            let Effect::Answer(reply) = effects.remove(at) else { unreachable!() };
+            self.execute(to, effects);
             if !(faulty && self.prng.one_in(20)) {
-                outcome = Event::Answered { from: peer, track, ticket, errno: answer.errno };
+                outcome = Event::Answered { from: peer, track: class, ticket, errno: reply.errno };
             }
         }
         self.send(
-            format!("answer {to} {from} {track:?}"),
-            Happening::ToCore { node: from, life, event: outcome },
+            format!("answer {to} {from} {class:?}"),
+            SimEvent::ToCore { node: from, life: incarnation, event: outcome },
         );
     }
 
@@ -309,7 +324,7 @@ impl World {
         if self.cores.remove(&node).is_none() {
             return;
         }
-        self.after(10 + self.prng.clone().below(300), Happening::StartDaemon(node));
+        self.after(10 + self.prng.clone().below(300), SimEvent::StartDaemon(node));
         for number in 0..self.clients.len() {
             if self.clients[number].node == node && self.clients[number].connection.is_some() {
                 self.disconnect(number);
@@ -324,7 +339,7 @@ impl World {
             (None, None) => return false,
             (Some((at, node)), next) if next.is_none_or(|next| at < next) => {
                 self.now = self.now.max(at);
-                self.tell_core(node, Event::Tick);
+                self.drive_core(node, Event::Tick);
                 return true;
             }
             _ => {}
@@ -332,33 +347,33 @@ impl World {
         let ((at, _), happening) = self.queue.pop_first().expect("seen above");
         self.now = at.max(self.now);
         match happening {
-            Happening::ToCore { node, life, event } => {
-                if self.cores.get(&node).is_some_and(|(current, _)| *current == life) {
-                    self.tell_core(node, event);
+            SimEvent::ToCore { node, life: incarnation, event } => {
+                if self.cores.get(&node).is_some_and(|(current, _)| *current == incarnation) {
+                    self.drive_core(node, event);
                 }
             }
-            Happening::Request { from, life, to, track, ticket, request } => {
-                self.deliver(from, life, to, track, ticket, request);
+            SimEvent::Request { from, life: incarnation, to, track: class, ticket, request } => {
+                self.deliver(from, incarnation, to, class, ticket, request);
             }
-            Happening::ToInit { node, message } => {
+            SimEvent::ToInit { node, message } => {
                 if !self.is_down(node) {
                     self.init(node, message);
                 }
             }
-            Happening::ToClient { client, message } => self.client(client, message),
-            Happening::Connect(number) => self.connect(number),
-            Happening::Disconnect(number) => self.disconnect(number),
-            Happening::KillDaemon(node) => self.kill_daemon(node),
-            Happening::StartDaemon(node) => {
+            SimEvent::ToClient { client, message } => self.client(client, message),
+            SimEvent::Connect(number) => self.connect(number),
+            SimEvent::Disconnect(number) => self.disconnect(number),
+            SimEvent::KillDaemon(node) => self.kill_daemon(node),
+            SimEvent::StartDaemon(node) => {
                 if !self.is_down(node) && !self.cores.contains_key(&node) {
                     self.start_daemon(node);
                 }
             }
-            Happening::KillNode(node) => self.kill_node(node),
-            Happening::View { node, view } => self.tell_core(node, Event::View(view)),
-            Happening::ReturnNode(node) => self.return_node(node),
-            Happening::Reserved { node, life, pids } => self.reserve(node, life, &pids),
-            Happening::End { node, task } => self.end(node, task),
+            SimEvent::KillNode(node) => self.kill_node(node),
+            SimEvent::View { node, view } => self.drive_core(node, Event::View(view)),
+            SimEvent::ReturnNode(node) => self.return_node(node),
+            SimEvent::Reserved { node, life: incarnation, pids } => self.reserve(node, incarnation, &pids),
+            SimEvent::End { node, task } => self.end(node, task),
         }
         true
     }
@@ -380,7 +395,7 @@ impl World {
             assert!(processes.is_empty(), "orphans on node {node}: {processes:?}");
             let core = &self.cores[node].1;
             assert_eq!(core.counts(), (0, 0), "node {node} still knows tasks");
-            assert!(core.unclaimed.is_empty() && core.widowed.is_empty());
+            assert!(core.unclaimed.is_empty() && core.lost_shadows.is_empty());
         }
     }
 }

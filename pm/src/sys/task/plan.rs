@@ -1,19 +1,19 @@
 //! The launch parameters of a task, prepared before its fork.
 
-use crate::wire::{Limit, Standing};
+use crate::wire::{InheritedAttributes, Limit};
 use bytes::Bytes;
 use std::ffi::CStr;
 use std::os::fd::OwnedFd;
 
 /// Everything that the child needs.
 #[derive(Debug)]
-pub struct Plan {
+pub struct LaunchPlan {
     /// The serialisable part.
-    pub recipe: Recipe,
+    pub recipe: ExecParams,
     /// Descriptors 0, 1, 2, ... of the task.
     pub streams: Vec<OwnedFd>,
     /// Session and process group.
-    pub seat: Seat,
+    pub seat: SessionRole,
     /// The cgroup files to which the child writes `0` to join them.
     pub doors: Vec<OwnedFd>,
 }
@@ -21,7 +21,7 @@ pub struct Plan {
 /// The part of a plan that a placeholder receives as a file. Strings are concatenated, each NUL-terminated (`join`), and used in
 /// place, because a forked process pays for every page that it writes.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Recipe {
+pub struct ExecParams {
     /// Paths to try, in this order, as execvp(3) does.
     #[prost(bytes = "bytes", tag = "1")]
     pub candidates: Bytes,
@@ -63,7 +63,7 @@ pub struct Recipe {
     pub blocked_signals: u64,
     /// Attributes inherited from the client.
     #[prost(message, optional, tag = "14")]
-    pub standing: Option<Standing>,
+    pub standing: Option<InheritedAttributes>,
     /// The parent-death signal; 0: none.
     #[prost(uint32, tag = "15")]
     pub death_signal: u32,
@@ -80,7 +80,7 @@ pub struct Recipe {
 
 /// Which session and process group a task is in.
 #[derive(Debug)]
-pub enum Seat {
+pub enum SessionRole {
     /// It leads a session of its own.
     Leader {
         /// Descriptor 0 becomes its controlling terminal.
@@ -91,13 +91,13 @@ pub enum Seat {
         /// A group of that session; 0: one of its own.
         group: u32,
         /// What to do with the session's terminal; `None` leaves it alone.
-        terminal: Option<Controlling>,
+        terminal: Option<TerminalAction>,
     },
 }
 
 /// What a task does with its inherited controlling terminal.
 #[derive(Debug)]
-pub enum Controlling {
+pub enum TerminalAction {
     /// Its group goes to the foreground. SIGTTOU is blocked.
     Take(OwnedFd),
     /// It gives up the terminal, so that opening /dev/tty fails.
@@ -106,7 +106,7 @@ pub enum Controlling {
 
 /// A string contains a NUL byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HoldsZero;
+pub struct InteriorNul;
 
 /// Joins each string's parts, and concatenates the NUL-terminated results as in `ExecParams`.
 ///
@@ -114,12 +114,12 @@ pub struct HoldsZero;
 /// A string contains a NUL byte.
 pub fn join<'a, const PARTS: usize>(
     strings: impl Iterator<Item = [&'a [u8]; PARTS]>,
-) -> Result<Bytes, HoldsZero> {
+) -> Result<Bytes, InteriorNul> {
     let mut joined = Vec::new();
     for parts in strings {
         for part in parts {
             if part.contains(&0) {
-                return Err(HoldsZero);
+                return Err(InteriorNul);
             }
             joined.extend_from_slice(part);
         }
@@ -145,7 +145,7 @@ mod tests {
     fn strings_lie_one_behind_another_and_each_ends() {
         let joined = join([[&b"/bin"[..], b"/", b"ls"], [b"", b"", b""], [b"x", b"", b""]].into_iter());
         assert_eq!(strings(&joined.unwrap()).collect::<Vec<_>>(), [c"/bin/ls", c"", c"x"]);
-        assert_eq!(join([[&b"a\0b"[..]]].into_iter()), Err(HoldsZero));
+        assert_eq!(join([[&b"a\0b"[..]]].into_iter()), Err(InteriorNul));
         assert_eq!(strings(b"torn").next(), None);
     }
 }

@@ -1,0 +1,73 @@
+//! Determines what a foreground task inherits from its client: streams, terminal and pid.
+
+use super::inherit::streams_that_are;
+use super::input::InputSource;
+use super::inputs::Inputs;
+use super::terminal::of_session;
+use crate::null;
+use crate::sys::restorer::inherited_descriptor;
+use crate::sys::signal::bit;
+use crate::wire::placeholder::PARENT_DEATH;
+use crate::wire::{STDIN, Stdio, TaskSpec};
+use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::stdio::{stdin, stdout};
+use rustix::termios::isatty;
+use std::os::fd::{AsRawFd, BorrowedFd};
+
+/// A foreground task's I/O setup. The rexec caller and the shadow that it executes both derive the same one.
+#[derive(Debug)]
+pub(super) struct IoSetup {
+    /// The task has a terminal for all three streams.
+    pub pty: bool,
+    /// Our terminal, for a task that uses it for only some streams.
+    pub terminal: Option<BorrowedFd<'static>>,
+    /// What the task reads.
+    pub inputs: Inputs,
+}
+
+impl IoSetup {
+    /// Derives the setup from this process, and records it in `spec`.
+    pub fn here(spec: &mut TaskSpec, shadow: bool) -> IoSetup {
+        let pty = spec.stdio() == Stdio::Pty;
+        // What a shadow's task writes to the terminal is a stream of its own.
+        spec.may_widen = !pty && (shadow || !isatty(stdout()));
+        spec.keep_pid = if shadow { std::process::id() } else { 0 };
+        spec.may_return = shadow;
+        if shadow {
+            // `ssi-init` intercepts this signal; without it, the signal is ignored.
+            let _ = set_parent_process_death_signal(Signal::from_named_raw(PARENT_DEATH));
+        }
+        // A process outside the node view never counts as detached.
+        spec.detached &= shadow;
+        let terminal = if shadow && !pty { of_session() } else { None };
+        // Open the terminal again: readiness is tracked per descriptor, so reading and writing need one each.
+        let mut inputs = Inputs::new(pty, terminal.and_then(|_| InputSource::of_session()));
+        (spec.on_terminal, spec.sips, spec.on_null) =
+            (inputs.on_terminal(), inputs.sips(), streams_that_are(null::can_replace));
+        spec.modes = inputs.modes();
+        if !pty && null::is_directory(stdin()) {
+            (spec.on_null, spec.from_directory) = (spec.on_null | 1 << STDIN, true);
+        }
+        if spec.has_keys() {
+            inputs.want();
+        } else if spec.on_terminal.is_some() {
+            // A shell ignores these, as do its `$(..)` and `>(..)` commands. But the task needs them to signal that it wants the
+            // terminal.
+            let waits = !(bit(libc::SIGTTIN) | bit(libc::SIGTTOU));
+            (spec.ignored_signals, spec.blocked_signals) =
+                (spec.ignored_signals & waits, spec.blocked_signals & waits);
+        }
+        if let Some(size) = inputs.window_size() {
+            (spec.rows, spec.columns) = (size.rows, size.columns);
+        }
+        IoSetup { pty, terminal, inputs }
+    }
+
+    /// Closes the descriptors opened for a task that another program will relay, or that failed.
+    pub fn close(self) {
+        let opened = self.terminal.into_iter().chain(self.inputs.descriptors());
+        for fd in opened.map(|fd| fd.as_raw_fd()).filter(|fd| *fd > 2) {
+            drop(inherited_descriptor(fd));
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! One command on many nodes at once: what `onall COMMAND` does.
+
+use super::{
+    Credit, Error, LineMux, Outputs, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome, Tasks,
+};
+use crate::wire::{STDERR, STDIN, STDOUT, Stdio, TaskSpec};
+use base::NodeId;
+use rustix::event::PollFlags;
+use std::collections::BTreeSet;
+use std::os::fd::{AsFd, AsRawFd};
+use std::path::Path;
+use std::time::Duration;
+
+/// How long to wait for more output from processes that exited tasks left behind.
+const SILENCE: Duration = Duration::from_millis(500);
+/// The timeout for sending the final messages.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(2_000);
+
+/// What to run, and where.
+#[derive(Debug)]
+pub struct RunAllOptions<'a> {
+    /// The admin socket of our node's `ssid`.
+    pub socket: &'a Path,
+    /// The command's name, in front of messages.
+    pub program: &'a str,
+    /// The nodes and their names.
+    pub nodes: &'a [(NodeId, String)],
+    /// The task, the same on every node; see [`TaskSpec::from_here`]. Its standard input is empty.
+    pub spec: TaskSpec,
+    /// Put the node's name in front of each line.
+    pub prefix: bool,
+}
+
+/// Runs the task on all nodes at once and waits for all. Lines of different nodes never mix. Returns the highest exit code: 128
+/// plus the signal for a killed task, 255 for one that could not start or was lost. ^C goes to all tasks, and a second one kills
+/// them. If they die of it, so does this process, which also ends an enclosing shell loop.
+///
+/// # Errors
+/// [`Error`]: too many nodes, or the local `ssid` is unreachable.
+pub fn run_on_all(options: &RunAllOptions<'_>) -> Result<u8, Error> {
+    let mut all = RunAllState::start(options)?;
+    while !all.step()? {}
+    all.tasks.flush(FLUSH_TIMEOUT);
+    if let Some(signal) = all.caught.filter(|signal| all.highest == 128 + signal) {
+        TaskOutcome::Killed { signal, core: false }.imitate();
+    }
+    Ok(match all.highest {
+        // We sent that SIGPIPE.
+        0 | BROKEN_PIPE if all.has_lost => 1,
+        highest => highest,
+    })
+}
+
+/// The exit code of a process killed by SIGPIPE.
+const BROKEN_PIPE: u8 = 128 + libc::SIGPIPE as u8;
+const CAUGHT: [i32; 4] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT];
+
+struct RunAllState<'a> {
+    options: &'a RunAllOptions<'a>,
+    tasks: Tasks,
+    signals: Signals,
+    outputs: Outputs,
+    muxes: [LineMux; 2],
+    running: BTreeSet<u32>,
+    /// Streams that have not ended, as (task, stream).
+    open: BTreeSet<(u32, u32)>,
+    /// The last signal that we were sent.
+    caught: Option<u8>,
+    highest: u8,
+    /// Output was lost, and that was reported to the user.
+    has_lost: bool,
+}
+
+impl<'a> RunAllState<'a> {
+    fn start(options: &'a RunAllOptions<'a>) -> Result<RunAllState<'a>, Error> {
+        let mut spec = options.spec.clone();
+        if spec.stdio() == Stdio::Pty {
+            // One terminal cannot belong to many.
+            spec.set_stdio(Stdio::Merged);
+        }
+        let signals = Signals::catch(&CAUGHT)?;
+        let mut all = RunAllState {
+            options,
+            tasks: Tasks::open(options.socket)?,
+            signals,
+            outputs: Outputs::here(),
+            muxes: Default::default(),
+            running: BTreeSet::new(),
+            open: BTreeSet::new(),
+            caught: None,
+            highest: 0,
+            has_lost: false,
+        };
+        for (node, name) in options.nodes {
+            all.add(*node, name, spec.clone())?;
+        }
+        Ok(all)
+    }
+
+    fn add(&mut self, node: NodeId, name: &str, spec: TaskSpec) -> Result<(), Error> {
+        let streams = if spec.stdio() == Stdio::Pipes { &[STDOUT, STDERR][..] } else { &[STDOUT] };
+        let index = self.tasks.spawn(node, spec)?;
+        self.tasks.end_input(index, STDIN);
+        self.running.insert(index);
+        self.open.extend(streams.iter().map(|&stream| (index, stream)));
+        if self.options.prefix {
+            let prefix = format!("{name}: ");
+            self.muxes.iter_mut().for_each(|mux| mux.prefix(index, prefix.as_bytes()));
+        }
+        Ok(())
+    }
+
+    fn step(&mut self) -> Result<bool, Error> {
+        let mut watches = vec![PollEntry::new(self.signals.as_fd(), PollFlags::IN)];
+        self.outputs.watch(&mut watches);
+        let timeout = self.running.is_empty().then_some(SILENCE);
+        let events = self.tasks.wait(&mut watches, timeout)?;
+        let caught = watches[0].is_ready();
+        let ready: Vec<i32> =
+            watches.iter().filter(|watch| watch.is_ready()).map(|watch| watch.fd.as_raw_fd()).collect();
+        let silent = events.is_empty() && ready.is_empty() && self.tasks.is_connected();
+        for event in events {
+            self.handle_event(event);
+        }
+        if caught {
+            self.take_signals();
+        }
+        if let Err((_, error)) = self.outputs.write(&ready, &mut self.tasks) {
+            let what = format!("{}: cannot write the output", self.options.program);
+            self.has_lost |= self.outputs.tell_lost(&error, &what);
+            self.signal_all(libc::SIGPIPE);
+        }
+        if self.running.is_empty() && silent {
+            self.close_all();
+        }
+        Ok(self.running.is_empty() && self.open.is_empty() && !self.outputs.is_waiting())
+    }
+
+    fn handle_event(&mut self, event: TaskEvent) {
+        let index = event.index;
+        match event.news {
+            TaskEventKind::Started(_) | TaskEventKind::InputRoom { .. } => {}
+            TaskEventKind::Output { stream, data } => {
+                let lines = self.muxes[usize::from(stream == STDERR)].push(index, &data);
+                self.outputs.push(stream, lines.into(), Some(Credit { index, stream, bytes: data.len() }));
+            }
+            TaskEventKind::OutputEnd { stream } => self.close(index, stream),
+            TaskEventKind::Changed(change) => {
+                if let Some(ending) = TaskOutcome::of(&change) {
+                    self.end(index, &ending);
+                }
+            }
+            TaskEventKind::Failed(failed) => {
+                self.end(index, &TaskOutcome::not_started(&failed, self.name(index)))
+            }
+            TaskEventKind::Lost(failed) => self.end(index, &TaskOutcome::lost(&failed, self.name(index))),
+        }
+    }
+
+    fn name(&self, index: u32) -> &'a str {
+        &self.options.nodes[index as usize].1
+    }
+
+    fn close(&mut self, index: u32, stream: u32) {
+        let rest = self.muxes[usize::from(stream == STDERR)].finish(index);
+        self.outputs.push(stream, rest.into(), None);
+        self.open.remove(&(index, stream));
+        self.forget_if_done(index);
+    }
+
+    fn end(&mut self, index: u32, ending: &TaskOutcome) {
+        self.running.remove(&index);
+        self.highest = self.highest.max(ending.code());
+        if let Some(message) = ending.message() {
+            self.outputs.say(&format!("{}: {message}", self.options.program));
+            self.close(index, STDOUT);
+            self.close(index, STDERR);
+        }
+        self.forget_if_done(index);
+    }
+
+    fn forget_if_done(&mut self, index: u32) {
+        let open = self.open.range((index, 0)..=(index, u32::MAX)).next().is_some();
+        if !open && !self.running.contains(&index) {
+            self.tasks.forget(index);
+        }
+    }
+
+    fn close_all(&mut self) {
+        for (index, stream) in std::mem::take(&mut self.open) {
+            self.close(index, stream);
+        }
+    }
+
+    fn signal_all(&mut self, number: i32) {
+        for &index in &self.running {
+            self.tasks.signal(index, number as u32);
+        }
+    }
+
+    fn take_signals(&mut self) {
+        for number in self.signals.take() {
+            if self.caught.replace(number as u8).is_some() {
+                // On the second signal, forget the remaining tasks, which kills them.
+                for index in std::mem::take(&mut self.running) {
+                    self.tasks.forget(index);
+                }
+                self.close_all();
+                self.highest = 128 + number as u8;
+                return;
+            }
+            self.signal_all(number);
+        }
+    }
+}

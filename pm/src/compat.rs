@@ -1,0 +1,235 @@
+//! Aliases for the names that release 0.1 exported. Nothing in this tree uses them.
+
+pub mod root {
+    pub use crate::Requester as Asker;
+    pub use crate::restorer as vessel;
+}
+
+pub mod cgroup {
+    pub use crate::cgroup::CgroupTree as Tree;
+    pub use crate::cgroup::limits_in as allowance_in;
+}
+
+pub mod client {
+    pub use crate::client::ForegroundOptions as Foreground;
+    pub use crate::client::ImageSender as Parcel;
+    pub use crate::client::InputSource as Input;
+    pub use crate::client::OutputQueue as Outlet;
+    pub use crate::client::PausedProcess as Still;
+    pub use crate::client::PollEntry as Watch;
+    pub use crate::client::RexecTask as Begun;
+    pub use crate::client::RunAllOptions as Everywhere;
+    pub use crate::client::TaskEventKind as News;
+    pub use crate::client::TaskOutcome as Ending;
+    pub use crate::client::run_on_all as everywhere;
+}
+
+pub mod control {
+    pub use crate::control::location_directory as origin;
+    pub use crate::control::ordered_channel as lane;
+}
+
+pub mod control_caller {
+    pub use crate::control::caller::CallerStatus as Caller;
+}
+
+pub mod control_limits {
+    pub use crate::control::limits::ATTEMPT_TIMEOUT as ATTEMPT;
+    pub use crate::control::limits::CHANNEL_QUEUE_BYTES_MAX as LANE_QUEUE_BYTES_MAX;
+    pub use crate::control::limits::CHANNEL_WINDOW as LANE_WINDOW;
+    pub use crate::control::limits::DAEMON_RESTART_MAX as REPLACED_WITHIN;
+    pub use crate::control::limits::INIT_TIMEOUT as INIT_LONGEST;
+    pub use crate::control::limits::KILL_TIMEOUT as KILL_LONGEST;
+    pub use crate::control::limits::LAZY_SEND_INTERVAL as BY_AND_BY;
+    pub use crate::control::limits::LOST_SHADOWS_MAX as WIDOWED_MAX;
+    pub use crate::control::limits::REPORTS_TIMEOUT as ROLLS_LONGEST;
+    pub use crate::control::limits::RETRY_MAX as RETRY_LONGEST;
+    pub use crate::control::limits::RETRY_MIN as RETRY_SHORTEST;
+    pub use crate::control::limits::ROOT_SESSIONS as SESSIONS_OF_ROOT;
+    pub use crate::control::limits::SHORT_TIMEOUT as HURRIED_LONGEST;
+    pub use crate::control::limits::SHORT_TIMEOUT_PERIOD as HURRIED_FOR;
+    pub use crate::control::limits::SPAWN_TIMEOUT as SPAWN_LONGEST;
+    pub use crate::control::limits::TABLE_TIMEOUT as TABLE_LONGEST;
+}
+
+pub mod control_location_directory {
+    pub use crate::control::location_directory::LocationDirectory as Books;
+    pub use crate::control::location_directory::ProcessLocation as Place;
+}
+
+pub mod control_nodes {
+    pub use crate::control::nodes::DirectoryOwner as Keeper;
+    pub use crate::control::nodes::MembershipChanges as Changes;
+}
+
+pub mod control_ordered_channel {
+    pub use crate::control::ordered_channel::ChannelReceiver as Inlet;
+    pub use crate::control::ordered_channel::OrderedChannel as Lane;
+    pub use crate::control::ordered_channel::SendAttempt as Ticket;
+    pub use crate::control::ordered_channel::TrafficClass as Track;
+}
+
+pub mod control_streams {
+    pub use crate::control::streams::OutputRelay as Relay;
+    pub use crate::control::streams::end_offset as behind;
+}
+
+pub mod filter {
+    pub use crate::filter::NATIVE_ARGUMENT as NATIVE_PLACE;
+    pub use crate::filter::TrapCondition as Question;
+    pub use crate::filter::TrapRule as Watched;
+}
+
+pub mod procfs {
+    pub use crate::procfs::HidePid as Hiding;
+    pub use crate::procfs::read_summary as brief;
+}
+
+pub mod restorer {
+    pub use crate::restorer::reopen_argv as reopening;
+}
+
+pub mod sys {
+    pub use crate::sys::credential_helper as deputy;
+    pub use crate::sys::pending_calls as ledger;
+    pub use crate::sys::pidfd_proxy as watch;
+    pub use crate::sys::placeholder as kin;
+    pub use crate::sys::receive_slot as doorstep;
+    pub use crate::sys::restorer as vessel;
+}
+
+pub mod sys_memory {
+    pub use crate::sys::memory::share_page_tables as hand_down_program;
+    pub use crate::sys::memory::trim_heap as give_back;
+}
+
+pub mod sys_pending_calls {
+    pub use crate::sys::pending_calls::PendingCall as Entry;
+    pub use crate::sys::pending_calls::PendingCalls as Ledger;
+}
+
+pub mod sys_pidfd {
+    pub use crate::sys::pidfd::wait_for_exit as end_of;
+}
+
+pub mod sys_pidfd_proxy {
+    pub use crate::sys::pidfd_proxy::StartingProxy as Newborn;
+}
+
+pub mod sys_ptrace {
+    pub use crate::sys::ptrace::SignalSender as Origin;
+}
+
+pub mod sys_receive_slot {
+    pub use crate::sys::receive_slot::ReceiveSlot as Doorstep;
+}
+
+pub mod sys_restorer {
+    pub use crate::sys::restorer::Trampoline as Scaffold;
+    pub use crate::sys::restorer::inherited_descriptor as place_descriptor;
+}
+
+pub mod sys_signal {
+    pub use crate::sys::signal::SignalInfo as Told;
+    pub use crate::sys::signal::reset_for_init as supervise;
+    pub use crate::sys::signal::restore_sigpipe as bequeath;
+    pub use crate::sys::signal::set_normal_priority as run_as_others;
+    pub use crate::sys::signal::set_realtime_priority as run_first;
+}
+
+pub mod sys_socket {
+    pub use crate::sys::socket::enlarge_send_buffer as make_room;
+}
+
+pub mod sys_stream {
+    pub use crate::sys::stream::LocalStream as Stream;
+}
+
+pub mod sys_task {
+    pub use crate::sys::task::ExecParams as Recipe;
+    pub use crate::sys::task::InteriorNul as HoldsZero;
+    pub use crate::sys::task::LaunchPlan as Plan;
+    pub use crate::sys::task::LaunchStep as Step;
+    pub use crate::sys::task::REPORT_BYTES as TOLD_BYTES;
+    pub use crate::sys::task::SessionRole as Seat;
+    pub use crate::sys::task::TerminalAction as Controlling;
+}
+
+pub mod sys_wait {
+    pub use crate::sys::wait::WaitResult as Waited;
+}
+
+pub mod view {
+    pub use crate::view::NodeView as View;
+}
+
+pub mod wire {
+    pub use crate::wire::CgroupLimits as Allowance;
+    pub use crate::wire::Chunk as Piece;
+    pub use crate::wire::InheritedAttributes as Standing;
+    pub use crate::wire::StartedTask as Started;
+    pub use crate::wire::StatusChange as Change;
+    pub use crate::wire::StreamOffset as Mark;
+    pub use crate::wire::TaskFailure as Failed;
+    pub use crate::wire::location as origin;
+    pub use crate::wire::placeholder as kin;
+}
+
+pub mod wire_call {
+    pub use crate::wire::call::BufferSize as Span;
+    pub use crate::wire::call::CallResult as Called;
+}
+
+pub mod wire_group {
+    pub use crate::wire::group::GroupMember as Member;
+    pub use crate::wire::group::GroupMembers as Members;
+    pub use crate::wire::group::GroupQuery as Group;
+}
+
+pub mod wire_image {
+    pub use crate::wire::image::PageRun as Run;
+}
+
+pub mod wire_init {
+    pub use crate::wire::init::HeartbeatConfig as Heartbeat;
+    pub use crate::wire::init::PidInterval as Pids;
+    pub use crate::wire::init::ShadowUpdate as Shadow;
+}
+
+pub mod wire_location {
+    pub use crate::wire::location::LocationReport as Roll;
+    pub use crate::wire::location::LocationUpdate as Moved;
+}
+
+pub mod wire_peer {
+    pub use crate::wire::peer::FileRequest as FileOf;
+    pub use crate::wire::peer::PeerReply as Answer;
+    pub use crate::wire::peer::RequestBody as Body;
+    pub use crate::wire::peer::RunnerEvent as News;
+    pub use crate::wire::peer::TableRequest as TableFrom;
+    pub use crate::wire::peer::TaskCommand as Command;
+    pub use crate::wire::peer::TaskNotice as Notice;
+    pub use crate::wire::peer::TaskOp as Order;
+}
+
+pub mod wire_placeholder {
+    pub use crate::wire::placeholder::Ancestry as Family;
+    pub use crate::wire::placeholder::ExitWatch as Watch;
+    pub use crate::wire::placeholder::OrphanReason as Parting;
+    pub use crate::wire::placeholder::PlaceholderEvent as News;
+    pub use crate::wire::placeholder::PlaceholderOp as Errand;
+    pub use crate::wire::placeholder::PlaceholderReport as KinNews;
+    pub use crate::wire::placeholder::PlaceholderRequest as KinOrder;
+    pub use crate::wire::placeholder::ProxyExit as Gone;
+    pub use crate::wire::placeholder::RemoteProcess as Kin;
+    pub use crate::wire::placeholder::ReservedIds as Numbers;
+}
+
+pub mod wire_record {
+    pub use crate::wire::record::SignalRecord as Record;
+}
+
+pub mod wire_usage {
+    pub use crate::wire::usage::UsageRecord as Finished;
+    pub use crate::wire::usage::UsageRequest as UsageWanted;
+}
