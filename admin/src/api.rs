@@ -4,26 +4,29 @@
 //! Every call opens its own connection and keeps no state, so it is safe from any thread and after fork(2).
 
 mod change;
-mod following;
+mod subscription;
 
 pub use crate::wire::{Cause, State};
 pub use change::{Change, TransId, changes, state_of};
 
+#[doc(hidden)]
+pub use crate::compat::api::*;
+
 use crate::error::Error;
-use crate::place::Place;
-use crate::wire::{Answer, Ask, ChangeWanted, DrainWanted, Node, View, Wish};
+use crate::paths::SocketPaths;
+use crate::wire::{ChangeRequest, DrainRequest, Node, RequestKind, Response, TableChange, View};
 use base::NodeId;
 use base::limits::NODES_MAX;
 
 /// The cluster that a node belongs to.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    place: Place,
+    paths: SocketPaths,
 }
 
 /// Selects a transition relative to a given one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Which {
+pub enum TransitionSelector {
     /// The given one itself.
     This,
     /// The one after it.
@@ -66,18 +69,18 @@ impl Cluster {
     /// # Errors
     /// [`Error::NoNode`].
     pub fn here() -> Result<Cluster, Error> {
-        Place::from_environment().map(Cluster::at)
+        SocketPaths::from_environment().map(Cluster::at)
     }
 
     /// The cluster of a node.
-    pub fn at(place: Place) -> Cluster {
-        Cluster { place }
+    pub fn at(paths: SocketPaths) -> Cluster {
+        Cluster { paths }
     }
 
-    fn table(&self) -> Result<(View, Answer), Error> {
-        let mut answer = self.place.ask(Ask::Nodes(()))?;
-        let view = answer.view.take();
-        view.map(|view| (view, answer)).ok_or(Error::Closed)
+    fn table(&self) -> Result<(View, Response), Error> {
+        let mut reply = self.paths.ask(RequestKind::Nodes(()))?;
+        let view = reply.view.take();
+        view.map(|view| (view, reply)).ok_or(Error::Closed)
     }
 
     /// The cluster's name.
@@ -120,13 +123,13 @@ impl Cluster {
     /// # Errors
     /// [`Error::Invalid`] if there is no such node; no daemon responds.
     pub fn node(&self, id: u32) -> Result<NodeInfo, Error> {
-        let (view, answer) = self.table()?;
+        let (view, reply) = self.table()?;
         let row = view.node(NodeId(id)).ok_or_else(|| no_node(id))?.clone();
         Ok(NodeInfo {
             state: state_of(&row),
             transition: TransId::whole(view.epoch),
             master: view.master == id,
-            local: answer.local == id,
+            local: reply.local == id,
             row,
         })
     }
@@ -154,12 +157,12 @@ impl Cluster {
     /// # Errors
     /// No daemon answers.
     pub fn where_pid(&self, pid: u32) -> Result<Option<u32>, Error> {
-        Ok(self.place.ask(Ask::WherePid(pid))?.nodes.first().copied())
+        Ok(self.paths.ask(RequestKind::WherePid(pid))?.nodes.first().copied())
     }
 
     /// True if the calling process runs in a node view.
     pub fn is_inside(&self) -> bool {
-        self.place.in_view
+        self.paths.in_view
     }
 
     /// Requests a state change: UP to SHUTDOWN (drain), SHUTDOWN to UP, or either to GOINGDOWN (stop).
@@ -169,11 +172,11 @@ impl Cluster {
     /// error.
     pub fn set_state(&self, id: u32, wanted: State) -> Result<(), Error> {
         let node = self.node(id)?;
-        let wish = match (node.state, wanted) {
-            (State::Up, State::Shutdown) => Wish::Drain(DrainWanted { node: id, drain: true }),
-            (State::Shutdown, State::Up) => Wish::Drain(DrainWanted { node: id, drain: false }),
+        let change = match (node.state, wanted) {
+            (State::Up, State::Shutdown) => TableChange::Drain(DrainRequest { node: id, drain: true }),
+            (State::Shutdown, State::Up) => TableChange::Drain(DrainRequest { node: id, drain: false }),
             (State::Up | State::Shutdown, State::GoingDown) if node.local => {
-                return self.place.ask(Ask::Stop(())).map(drop);
+                return self.paths.ask(RequestKind::Stop(())).map(drop);
             }
             (State::Up | State::Shutdown, State::GoingDown) => {
                 return Err(Error::Unsupported("a node can be stopped only by a process on that node"));
@@ -186,7 +189,7 @@ impl Cluster {
                 return Err(Error::Invalid(why));
             }
         };
-        self.place.ask(Ask::Change(ChangeWanted { wish: Some(wish) })).map(drop)
+        self.paths.ask(RequestKind::Change(ChangeRequest { wish: Some(change) })).map(drop)
     }
 }
 

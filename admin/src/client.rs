@@ -3,7 +3,7 @@
 //! Invariant: a connection is not reused after an error, and nothing here raises SIGPIPE.
 
 use crate::error::Error;
-use crate::wire::{Answer, Ask, Request, SERVICE, VERSION, Why};
+use crate::wire::{ErrorKind, Request, RequestKind, Response, SERVICE, VERSION};
 use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
 use rustix::net::SendFlags;
@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The default timeout for a reply.
-pub const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long to retry a socket that refuses connections: its daemon was killed, and the supervisor is starting another.
-const RESTARTS_WITHIN: Duration = Duration::from_secs(3);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A connection to a daemon's `admin` service.
 pub struct Client {
@@ -43,21 +43,21 @@ impl Client {
     ///
     /// # Errors
     /// The connection broke, the reply timed out, or the daemon returned an error.
-    pub fn ask(&mut self, ask: Ask) -> Result<Answer, Error> {
-        self.ask_within(ask, ANSWER_WITHIN)
+    pub fn ask(&mut self, request_kind: RequestKind) -> Result<Response, Error> {
+        self.ask_within(request_kind, REPLY_TIMEOUT)
     }
 
     /// As [`Client::ask`], with the timeout `limit`.
     ///
     /// # Errors
     /// As [`Client::ask`].
-    pub fn ask_within(&mut self, ask: Ask, limit: Duration) -> Result<Answer, Error> {
-        self.send(ask)?;
+    pub fn ask_within(&mut self, request_kind: RequestKind, limit: Duration) -> Result<Response, Error> {
+        self.send(request_kind)?;
         let until = Instant::now() + limit;
         loop {
             match self.receive(until.saturating_duration_since(Instant::now())) {
                 Err(Error::Interrupted) => {}
-                answered => return answered,
+                result => return result,
             }
         }
     }
@@ -66,22 +66,22 @@ impl Client {
     ///
     /// # Errors
     /// The connection broke.
-    pub fn send(&mut self, ask: Ask) -> Result<(), Error> {
-        send(&self.stream, &encode_frame(&Request { ask: Some(ask) })).map_err(Error::Broken)
+    pub fn send(&mut self, request_kind: RequestKind) -> Result<(), Error> {
+        send(&self.stream, &encode_frame(&Request { ask: Some(request_kind) })).map_err(Error::Broken)
     }
 
     /// Waits for the reply to the request that was sent.
     ///
     /// # Errors
     /// [`Error::Interrupted`] if a signal came first, after which the call can be repeated. Otherwise as [`Client::ask`].
-    pub fn receive(&mut self, limit: Duration) -> Result<Answer, Error> {
+    pub fn receive(&mut self, limit: Duration) -> Result<Response, Error> {
         // A zero timeout would mean no timeout.
         let limit = limit.max(Duration::from_millis(1));
         self.stream.set_read_timeout(Some(limit)).map_err(Error::Broken)?;
         let mut buffer = [0; 16 << 10];
         loop {
-            if let Some(answer) = self.reader.next::<Answer>()? {
-                return accepted(answer);
+            if let Some(reply) = self.reader.next::<Response>()? {
+                return accepted(reply);
             }
             match self.stream.read(&mut buffer) {
                 Ok(0) => return Err(Error::Closed),
@@ -97,7 +97,7 @@ impl Client {
 }
 
 fn dial(socket: &Path) -> Result<UnixStream, Error> {
-    let until = Instant::now() + RESTARTS_WITHIN;
+    let until = Instant::now() + RESTART_TIMEOUT;
     loop {
         match UnixStream::connect(socket) {
             // Retry only a refused connection: a stopped node leaves no socket.
@@ -121,12 +121,13 @@ pub(crate) fn pause() -> Result<(), Error> {
     }
 }
 
-fn accepted(answer: Answer) -> Result<Answer, Error> {
-    match answer.error.is_empty() {
-        true => Ok(answer),
-        false => {
-            Err(Error::Refused { why: Why::try_from(answer.why).unwrap_or(Why::Failed), text: answer.error })
-        }
+fn accepted(reply: Response) -> Result<Response, Error> {
+    match reply.error.is_empty() {
+        true => Ok(reply),
+        false => Err(Error::Refused {
+            why: ErrorKind::try_from(reply.why).unwrap_or(ErrorKind::Failed),
+            text: reply.error,
+        }),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Errors of admin requests.
 
-use crate::wire::Why;
+use crate::wire::ErrorKind;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub enum Error {
     #[error("{text}")]
     Refused {
         /// The kind of refusal.
-        why: Why,
+        why: ErrorKind,
         /// The message for the user.
         text: String,
     },
@@ -66,7 +66,7 @@ pub enum Error {
 
 impl Error {
     /// Which kind of refusal this is, if it is one.
-    pub fn why(&self) -> Option<Why> {
+    pub fn why(&self) -> Option<ErrorKind> {
         match self {
             Error::Refused { why, .. } => Some(*why),
             _ => None,

@@ -18,11 +18,15 @@
 
 pub mod api;
 mod client;
+mod compat;
 mod error;
-mod place;
+mod paths;
 pub mod wire;
 
-pub use api::{Cause, Change, Cluster, Membership, NodeInfo, State, TransId, Which};
+pub use api::{Cause, Change, Cluster, Membership, NodeInfo, State, TransId, TransitionSelector};
 pub use client::Client;
 pub use error::Error;
-pub use place::{LOCK_SOCKET, Place, default_local_dir, default_state_dir};
+pub use paths::{LOCK_SOCKET, SocketPaths, default_local_dir, default_state_dir};
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

@@ -4,23 +4,26 @@
 //! two ends may be of different versions, as during an upgrade.
 
 mod cluster;
+mod error_kind;
 mod fabric;
 mod files;
 mod processes;
 mod tokens;
 mod usage;
-mod why;
 
 pub use cluster::{
     Cause, Change, FenceResult, IdRange, Node, NodeState, Property, State, Transition, UserLimit, UserShare,
     View,
 };
+pub use error_kind::ErrorKind;
 pub use fabric::{Fabric, FabricChannel, FabricPeer, FabricRail, Rdma, Refused, Rekey};
 pub use files::{Layout, SetStripe, Space};
-pub use processes::{COMMAND_BYTES_MAX, PROCESSES_MAX, Process, Processes, ProcessesWanted};
-pub use tokens::{JoinToken, TokenWanted};
-pub use usage::{FinishedCommand, UsageWanted};
-pub use why::Why;
+pub use processes::{COMMAND_BYTES_MAX, PROCESSES_MAX, Process, Processes, ProcessesRequest};
+pub use tokens::{JoinToken, TokenRequest};
+pub use usage::{FinishedCommand, UsageRequest};
+
+#[doc(hidden)]
+pub use crate::compat::wire::*;
 
 /// The service name in a client's hello.
 pub const SERVICE: &str = "admin";
@@ -37,13 +40,13 @@ pub const WAIT_MS_MAX: u32 = 30_000;
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
     /// The operation; `None` if this version does not know it.
-    #[prost(oneof = "Ask", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 30, 40")]
-    pub ask: Option<Ask>,
+    #[prost(oneof = "RequestKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 17, 30, 40")]
+    pub ask: Option<RequestKind>,
 }
 
 /// The operations of the `admin` service.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Ask {
+pub enum RequestKind {
     /// The cluster table, and this node's quorum and lease.
     #[prost(message, tag = "1")]
     Nodes(()),
@@ -79,31 +82,38 @@ pub enum Ask {
     ReadKeys(()),
     /// Transitions, in their order.
     #[prost(message, tag = "12")]
-    Transitions(TransitionsWanted),
+    Transitions(TransitionsRequest),
     /// Change the cluster table. For the owner of the daemon only.
     #[prost(message, tag = "13")]
-    Change(ChangeWanted),
+    Change(ChangeRequest),
     /// The join tokens that have not expired. For the owner of the daemon only.
     #[prost(message, tag = "17")]
     Tokens(()),
     /// The processes of all nodes.
     #[prost(message, tag = "30")]
-    Processes(ProcessesWanted),
+    Processes(ProcessesRequest),
     /// What finished commands have used.
     #[prost(message, tag = "40")]
-    Usage(UsageWanted),
+    Usage(UsageRequest),
 }
 
-impl Ask {
+impl RequestKind {
     /// True if the operation changes state, and so must not be retried automatically.
     pub fn changes(&self) -> bool {
-        matches!(self, Ask::Stop(()) | Ask::SetStripe(_) | Ask::Rekey(_) | Ask::ReadKeys(()) | Ask::Change(_))
+        matches!(
+            self,
+            RequestKind::Stop(())
+                | RequestKind::SetStripe(_)
+                | RequestKind::Rekey(_)
+                | RequestKind::ReadKeys(())
+                | RequestKind::Change(_)
+        )
     }
 }
 
 /// Selects a range of transitions.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct TransitionsWanted {
+pub struct TransitionsRequest {
     /// Start after this transition; 0: at the oldest retained one.
     #[prost(uint64, tag = "1")]
     pub after: u64,
@@ -120,36 +130,36 @@ pub struct TransitionsWanted {
 
 /// A request to change the cluster table.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct ChangeWanted {
+pub struct ChangeRequest {
     /// The change; `None` if this version does not know it.
-    #[prost(oneof = "Wish", tags = "1, 2, 3, 4, 5, 7, 8, 12, 25, 30")]
-    pub wish: Option<Wish>,
+    #[prost(oneof = "TableChange", tags = "1, 2, 3, 4, 5, 7, 8, 12, 25, 30")]
+    pub wish: Option<TableChange>,
 }
 
 /// The changes of the cluster table.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Wish {
+pub enum TableChange {
     /// Remove a node that is DOWN.
     #[prost(uint32, tag = "1")]
     Remove(u32),
     /// Rename a node.
     #[prost(message, tag = "2")]
-    Rename(RenameWanted),
+    Rename(RenameRequest),
     /// Drain or undrain a node.
     #[prost(message, tag = "3")]
-    Drain(DrainWanted),
+    Drain(DrainRequest),
     /// Set the number of voters.
     #[prost(uint32, tag = "4")]
     Voters(u32),
     /// Replace one voter with another node.
     #[prost(message, tag = "5")]
-    ReplaceVoter(ReplaceWanted),
+    ReplaceVoter(ReplaceRequest),
     /// Set a property of a node.
     #[prost(message, tag = "7")]
-    Describe(DescribeWanted),
+    Describe(DescribeRequest),
     /// Create a join token. (Tag 6 is retired; no ssid ever implemented it.)
     #[prost(message, tag = "8")]
-    Token(TokenWanted),
+    Token(TokenRequest),
     /// Revoke the token with this id.
     #[prost(string, tag = "12")]
     Revoke(String),
@@ -158,12 +168,12 @@ pub enum Wish {
     DirectMax(u32),
     /// Set a user's cluster-wide process limit.
     #[prost(message, tag = "30")]
-    LimitUser(LimitWanted),
+    LimitUser(LimitRequest),
 }
 
 /// A request to set a user's process limit.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct LimitWanted {
+pub struct LimitRequest {
     /// The user.
     #[prost(uint32, tag = "1")]
     pub uid: u32,
@@ -174,7 +184,7 @@ pub struct LimitWanted {
 
 /// A node's new name.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct RenameWanted {
+pub struct RenameRequest {
     /// The node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -185,7 +195,7 @@ pub struct RenameWanted {
 
 /// A request to drain or undrain a node.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct DrainWanted {
+pub struct DrainRequest {
     /// The node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -196,7 +206,7 @@ pub struct DrainWanted {
 
 /// A request to set a node's property.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct DescribeWanted {
+pub struct DescribeRequest {
     /// The node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -207,7 +217,7 @@ pub struct DescribeWanted {
 
 /// A request to replace a voter.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct ReplaceWanted {
+pub struct ReplaceRequest {
     /// The current voter.
     #[prost(uint32, tag = "1")]
     pub old: u32,
@@ -232,7 +242,7 @@ pub struct PlacementRequest {
 
 /// A daemon's reply. Each field names the operations that set it.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Answer {
+pub struct Response {
     /// The error message; empty on success.
     #[prost(string, tag = "1")]
     pub error: String,
@@ -264,7 +274,7 @@ pub struct Answer {
     #[prost(message, optional, tag = "12")]
     pub fabric: Option<Fabric>,
     /// The kind of error, if `error` is set.
-    #[prost(enumeration = "Why", tag = "13")]
+    #[prost(enumeration = "ErrorKind", tag = "13")]
     pub why: i32,
     /// `Transitions`: oldest first.
     #[prost(message, repeated, tag = "14")]

@@ -1,6 +1,9 @@
 //! Decoding arbitrary bytes yields a message or an error, never a panic.
 
-use admin::wire::{Answer, Ask, ChangeWanted, Request, State, Transition, TransitionsWanted, Why, Wish};
+use admin::wire::{
+    ChangeRequest, ErrorKind, Request, RequestKind, Response, State, TableChange, Transition,
+    TransitionsRequest,
+};
 use proptest::prelude::*;
 use prost::Message;
 
@@ -9,8 +12,8 @@ proptest! {
     fn any_bytes_are_a_request_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = Request::decode(&bytes[..]);
         let _ = Transition::decode(&bytes[..]);
-        if let Ok(answer) = Answer::decode(&bytes[..]) {
-            use_all(&answer);
+        if let Ok(reply) = Response::decode(&bytes[..]) {
+            use_all(&reply);
         }
     }
 
@@ -20,8 +23,8 @@ proptest! {
         let at = at % bytes.len();
         bytes[at] ^= 1 << bit;
         bytes.truncate(cut.max(1).min(bytes.len()));
-        if let Ok(answer) = Answer::decode(&bytes[..]) {
-            use_all(&answer);
+        if let Ok(reply) = Response::decode(&bytes[..]) {
+            use_all(&reply);
         }
     }
 
@@ -34,17 +37,17 @@ proptest! {
 }
 
 /// Uses a reply in every way that the API does.
-fn use_all(answer: &Answer) {
-    for transition in &answer.transitions {
+fn use_all(reply: &Response) {
+    for transition in &reply.transitions {
         for change in admin::api::changes(transition) {
             let _ = (change.id.to_string(), change.is_simple(), change.from.name(), change.cause.name());
         }
     }
-    let view = answer.view.clone().unwrap_or_default();
+    let view = reply.view.clone().unwrap_or_default();
     let _ = (view.regions(), view.find("1"), view.nodes.iter().map(admin::api::state_of).count());
 }
 
-fn sample() -> Answer {
+fn sample() -> Response {
     use admin::wire::{Cause, Change, Node, View};
     let node = Node { id: 3, name: "node3".into(), incarnation: 7, draining: true, ..Node::default() };
     let change = Change {
@@ -55,7 +58,7 @@ fn sample() -> Answer {
         text: "x".into(),
         name: "node3".into(),
     };
-    Answer {
+    Response {
         view: Some(View {
             epoch: 9,
             cluster: "blue".into(),
@@ -64,22 +67,22 @@ fn sample() -> Answer {
             ..View::default()
         }),
         transitions: vec![Transition { number: 9, at_ms: 1, changes: vec![change] }],
-        why: Why::TooOld as i32,
+        why: ErrorKind::TooOld as i32,
         error: "too old".into(),
-        ..Answer::default()
+        ..Response::default()
     }
 }
 
 #[test]
 fn what_is_written_is_read_back() {
-    let answer = sample();
-    assert_eq!(Answer::decode(&answer.encode_to_vec()[..]).unwrap(), answer);
-    for ask in [
-        Ask::Nodes(()),
-        Ask::Transitions(TransitionsWanted { after: 5, max: 1, wait_ms: 9, before: 0 }),
-        Ask::Change(ChangeWanted { wish: Some(Wish::Voters(5)) }),
+    let reply = sample();
+    assert_eq!(Response::decode(&reply.encode_to_vec()[..]).unwrap(), reply);
+    for request_kind in [
+        RequestKind::Nodes(()),
+        RequestKind::Transitions(TransitionsRequest { after: 5, max: 1, wait_ms: 9, before: 0 }),
+        RequestKind::Change(ChangeRequest { wish: Some(TableChange::Voters(5)) }),
     ] {
-        let request = Request { ask: Some(ask) };
+        let request = Request { ask: Some(request_kind) };
         assert_eq!(Request::decode(&request.encode_to_vec()[..]).unwrap(), request);
     }
 }

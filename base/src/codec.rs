@@ -16,7 +16,7 @@ const LENGTH_BYTES: usize = 4;
 /// The default read size, unless a longer frame is expected.
 const READ_BYTES: usize = 64 << 10;
 /// How much to read past a long frame. The next is probably long too, and its start must be copied to a buffer of its own.
-const BEHIND_BYTES: usize = 1 << 10;
+const LOOKAHEAD_BYTES: usize = 1 << 10;
 
 /// Invalid framing from a peer.
 #[derive(Debug, thiserror::Error)]
@@ -78,7 +78,7 @@ pub struct FrameReader {
 }
 
 /// The length of the first frame including its prefix; `None` if the prefix is incomplete.
-fn announced(bytes: &[u8]) -> Option<usize> {
+fn frame_length(bytes: &[u8]) -> Option<usize> {
     let length = u32::from_le_bytes(*bytes.first_chunk()?);
     Some(LENGTH_BYTES + length as usize)
 }
@@ -93,11 +93,12 @@ impl FrameReader {
     /// Reserves buffer space and lets `read` append to it, up to its capacity.
     pub fn fill<R>(&mut self, read: impl FnOnce(&mut Vec<u8>) -> R) -> R {
         self.put_back();
-        let room = match announced(&self.arriving) {
+        let room = match frame_length(&self.arriving) {
             Some(length) if length > READ_BYTES => {
-                length.min(LENGTH_BYTES + FRAME_BYTES_MAX).saturating_sub(self.arriving.len()) + BEHIND_BYTES
+                length.min(LENGTH_BYTES + FRAME_BYTES_MAX).saturating_sub(self.arriving.len())
+                    + LOOKAHEAD_BYTES
             }
-            None if self.last > READ_BYTES => BEHIND_BYTES,
+            None if self.last > READ_BYTES => LOOKAHEAD_BYTES,
             _ => READ_BYTES,
         };
         self.arriving.reserve_exact(room);
@@ -122,7 +123,7 @@ impl FrameReader {
     #[allow(clippy::should_implement_trait, reason = "each call may ask for another kind of message")]
     pub fn next<M: Message + Default>(&mut self) -> Result<Option<M>, FrameError> {
         let bytes = if self.frames.is_empty() { &self.arriving[..] } else { &self.frames };
-        let Some(length) = announced(bytes) else { return Ok(None) };
+        let Some(length) = frame_length(bytes) else { return Ok(None) };
         if length > LENGTH_BYTES + FRAME_BYTES_MAX {
             return Err(FrameError::TooLong(length - LENGTH_BYTES));
         }
@@ -134,7 +135,7 @@ impl FrameReader {
         }
         self.last = length;
         let frame = self.frames.split_to(length);
-        if announced(&self.frames).is_none_or(|length| length > self.frames.len()) {
+        if frame_length(&self.frames).is_none_or(|length| length > self.frames.len()) {
             self.put_back();
         }
         Ok(Some(M::decode(frame.slice(LENGTH_BYTES..))?))

@@ -17,7 +17,7 @@ const IO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Who may schedule, and for which cluster.
 pub struct Server {
     /// The node to ask.
-    pub place: admin::Place,
+    pub place: admin::SocketPaths,
     /// The key that Maui was built with. With one, every request needs a checksum.
     pub key: Option<u32>,
     /// A local user who may connect, besides root and ourselves.

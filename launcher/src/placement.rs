@@ -5,7 +5,7 @@ use crate::hosts::Host;
 use crate::{RANKS_MAX, arch, rpc};
 use admin::wire::{NodeState, View};
 use base::NodeId;
-use loadlevel::Demand;
+use loadlevel::PlacementDemand;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Why ranks cannot be placed.
@@ -56,7 +56,7 @@ pub struct Policy<'a> {
 }
 
 /// Places ranks by load: [`crate::registry::Client::place`].
-pub type ByLoad<'a> = dyn FnMut(Demand) -> Result<Vec<NodeId>, rpc::Error> + 'a;
+pub type ByLoad<'a> = dyn FnMut(PlacementDemand) -> Result<Vec<NodeId>, rpc::Error> + 'a;
 
 /// Each node once, in order of appearance, with the sum of its slots.
 fn merge(entries: impl IntoIterator<Item = (NodeId, u32)>) -> Vec<(NodeId, u32)> {
@@ -222,7 +222,7 @@ impl Policy<'_> {
         let is_bare = merged.len() == hosts.len() && hosts.iter().all(|host| host.slots.is_none());
         if hosts.is_empty() || is_bare && !self.cyclic && self.allocation.is_none() {
             let spread = (self.cyclic && self.per_node.is_none()).then_some(ranks);
-            let nodes = by_load(Demand {
+            let nodes = by_load(PlacementDemand {
                 ranks,
                 per_node: self.per_node.unwrap_or(0),
                 hosts: hosts.iter().map(|host| self.view.name_of(host.node.0)).collect(),

@@ -3,7 +3,7 @@
 //! A changed sample goes to many nodes at once. An unchanged one only has to stay fresh, so in a cluster of medium size it
 //! is relayed along a de Bruijn graph, which reaches all nodes in four hops with three messages per node.
 
-use crate::shell::PEERS_DIRECT;
+use crate::runtime::PEERS_DIRECT;
 use crate::wire::{SAMPLES_MAX, Sample};
 use base::{NodeId, Prng};
 

@@ -1,7 +1,7 @@
 //! Runs the policy after each sample: finds the processes that have opted in, reserves room on a target, and has them moved.
 
 use crate::policy::{self, Candidate, Cause};
-use crate::{Handle, INTERVAL, Row, Sample, procfs};
+use crate::{Handle, INTERVAL, ProcessStat, Sample, procfs};
 use base::{NodeId, Prng};
 use fabric::{Message, Peer, Priority, Reply, Role, Service, ServiceId};
 use membership::View;
@@ -21,7 +21,7 @@ pub const SWITCH_PROPERTY: &str = "loadlevel";
 pub const PROGRAMS_PROPERTY: &str = "loadlevel.programs";
 
 const SERVICE: ServiceId = ServiceId(29);
-const RESERVE_WITHIN: Duration = Duration::from_secs(1);
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Moves and reservations tried after one sample.
 const ATTEMPTS_MAX: usize = 4;
 /// How long a process that could not move is left alone.
@@ -123,7 +123,7 @@ pub fn start(load: Handle, migration: Migration) {
 }
 
 impl Leveller {
-    async fn round(&mut self, mut own: Sample, processes: Vec<(Row, u64)>) {
+    async fn round(&mut self, mut own: Sample, processes: Vec<(ProcessStat, u64)>) {
         let view = self.load.shared.view();
         let usable =
             self.load.table().into_iter().filter(|load| load.cost != u64::MAX).map(|load| load.sample);
@@ -162,17 +162,17 @@ impl Leveller {
         &mut self,
         own: &Sample,
         others: &[Sample],
-        processes: Vec<(Row, u64)>,
+        processes: Vec<(ProcessStat, u64)>,
     ) -> Vec<Candidate> {
         self.refused.retain(|_, until| Instant::now() < *until);
         let uptime = Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
             .unwrap_or_default();
         let tick = Duration::from_secs(1) / rustix::param::clock_ticks_per_second() as u32;
-        let matters = |(row, demand): &(Row, u64)| {
+        let matters = |(row, demand): &(ProcessStat, u64)| {
             (*demand >= DEMAND_MIN || row.rss_bytes >= own.memory_total / MEMORY_SHARE_MIN)
                 && !self.refused.contains_key(&row.pid)
         };
-        let describe = |(row, demand_millicores): (Row, u64)| Candidate {
+        let describe = |(row, demand_millicores): (ProcessStat, u64)| Candidate {
             pid: row.pid,
             demand_millicores,
             memory_bytes: row.rss_bytes,
@@ -215,7 +215,7 @@ impl Leveller {
             Message { head: wanted.encode_to_vec().into(), ..Message::default() },
         );
         let reply =
-            self.load.shared.endpoint.call(peer, SERVICE, Priority::Meta, message, RESERVE_WITHIN).await;
+            self.load.shared.endpoint.call(peer, SERVICE, Priority::Meta, message, RESERVE_TIMEOUT).await;
         reply.is_ok_and(|reply| reply.head[..] == [1])
     }
 }

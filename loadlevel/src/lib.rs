@@ -12,14 +12,15 @@
 //!                                                 +--> loads, fastnode, placement
 //! ```
 
+mod compat;
 mod error;
 mod gossip;
 mod leveller;
 mod placement;
 mod policy;
 mod procfs;
+mod runtime;
 mod sampler;
-mod shell;
 #[cfg(test)]
 mod simulation;
 mod table;
@@ -27,8 +28,11 @@ mod wire;
 
 pub use error::Error;
 pub use leveller::{PROGRAMS_PROPERTY, SWITCH_PROPERTY};
-pub use placement::{Demand, RANKS_MAX, place, placement};
-pub use sampler::{Row, Sampler};
-pub use shell::{Config, Handle, INTERVAL, LoadLevel};
-pub use table::{NodeLoad, STALE_AFTER, Table, cost};
-pub use wire::{Sample, Spread};
+pub use placement::{PlacementDemand, RANKS_MAX, place, placement};
+pub use runtime::{Config, Handle, INTERVAL, LoadLevel};
+pub use sampler::{ProcessStat, Sampler};
+pub use table::{LoadTable, NodeLoad, STALE_AFTER, cost};
+pub use wire::{Sample, SampleBatch};
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

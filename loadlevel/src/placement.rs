@@ -16,7 +16,7 @@ pub const RANKS_MAX: u32 = 65_536;
 
 /// A job's request to [`place`].
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Demand {
+pub struct PlacementDemand {
     /// Ranks to place.
     #[prost(uint32, tag = "1")]
     pub ranks: u32,
@@ -35,7 +35,7 @@ pub struct Demand {
 }
 
 /// A node that may get ranks.
-struct Candidate {
+struct CandidateNode {
     node: NodeId,
     sample: Sample,
     /// Whole cores that are busy or reserved, at most all.
@@ -44,7 +44,7 @@ struct Candidate {
     cost: u64,
 }
 
-impl Candidate {
+impl CandidateNode {
     /// The cost of adding `cores` cores of work here; lower is better.
     fn score(&self, cores: u64) -> ([bool; 2], u64, u64) {
         let is_full = [self.reserved, self.used].map(|taken| taken + cores > u64::from(self.sample.cpus));
@@ -65,7 +65,7 @@ pub fn placement(
     loads: &[NodeLoad],
 ) -> Result<Vec<NodeId>, Error> {
     place(
-        &Demand { ranks, per_node, hosts: hosts.to_vec(), ..Demand::default() },
+        &PlacementDemand { ranks, per_node, hosts: hosts.to_vec(), ..PlacementDemand::default() },
         view,
         loads,
         &BTreeMap::new(),
@@ -77,12 +77,12 @@ pub fn placement(
 /// # Errors
 /// As [`placement`].
 pub fn place(
-    demand: &Demand,
+    demand: &PlacementDemand,
     view: &View,
     loads: &[NodeLoad],
     reserved: &BTreeMap<NodeId, u64>,
 ) -> Result<Vec<NodeId>, Error> {
-    let Demand { ranks, per_node, ref hosts, .. } = *demand;
+    let PlacementDemand { ranks, per_node, ref hosts, .. } = *demand;
     if ranks == 0 {
         return Err(Error::NoRanks);
     }
@@ -91,7 +91,7 @@ pub fn place(
     }
     let width = u64::from(demand.cores_per_rank.max(1));
     let describe = |row: &Node| candidate(row, loads, reserved.get(&row.node_id()).copied().unwrap_or(0));
-    let mut candidates: Vec<Candidate> = usable(hosts, view)?.into_iter().map(describe).collect();
+    let mut candidates: Vec<CandidateNode> = usable(hosts, view)?.into_iter().map(describe).collect();
     let needed = match (demand.nodes, per_node) {
         (0, 1..) if hosts.is_empty() => ranks.div_ceil(per_node),
         (nodes, _) => nodes,
@@ -138,13 +138,13 @@ pub(crate) fn takes_work(row: &Node) -> bool {
     row.state() == NodeState::Up && !row.drained
 }
 
-fn candidate(row: &Node, loads: &[NodeLoad], reserved: u64) -> Candidate {
+fn candidate(row: &Node, loads: &[NodeLoad], reserved: u64) -> CandidateNode {
     let load = loads.iter().find(|load| load.sample.node == row.id && !load.is_stale());
     let cpus = row.cpus.max(1);
     // Round to whole cores, so that background noise does not unbalance a job.
     let busy = load.map_or(u64::MAX, |load| (load.sample.busy_millicores() + 499) / 1_000);
     let sample = Sample { cpus, speed: row.speed, ..load.map(|load| load.sample).unwrap_or_default() };
-    Candidate {
+    CandidateNode {
         node: row.node_id(),
         sample,
         reserved,
@@ -163,7 +163,7 @@ fn by_limit(ranks: u32, per_node: u32, nodes: usize) -> Result<Vec<u32>, Error> 
 }
 
 /// Every node gets `least` ranks; each further rank goes where it costs least.
-fn by_load(ranks: u32, width: u64, least: u32, nodes: &[Candidate]) -> Vec<u32> {
+fn by_load(ranks: u32, width: u64, least: u32, nodes: &[CandidateNode]) -> Vec<u32> {
     let mut counts = vec![least; nodes.len()];
     let entry = |at: usize, count: u32| Reverse((nodes[at].score(u64::from(count + 1) * width), at));
     let mut best: BinaryHeap<_> = (0..nodes.len()).map(|at| entry(at, least)).collect();
@@ -178,14 +178,14 @@ fn by_load(ranks: u32, width: u64, least: u32, nodes: &[Candidate]) -> Vec<u32> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::Table;
+    use crate::table::LoadTable;
     use base::Time;
     use proptest::prelude::*;
     use std::time::Duration;
 
     fn cluster(cpus: &[u32], busy: &[u32]) -> (View, Vec<NodeLoad>) {
         let mut view = View { epoch: 1, ..View::default() };
-        let mut table = Table::default();
+        let mut table = LoadTable::default();
         for (id, (&cpus, &busy_permille)) in (1..).zip(cpus.iter().zip(busy)) {
             view.nodes.push(Node { id, name: format!("node{id}"), cpus, speed: 100, ..Node::default() });
             let sample =
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn reserved_cores_are_avoided() {
         let (view, loads) = cluster(&[4; 3], &[0; 3]);
-        let demand = Demand { ranks: 3, cores_per_rank: 2, ..Demand::default() };
+        let demand = PlacementDemand { ranks: 3, cores_per_rank: 2, ..PlacementDemand::default() };
         let reserved = [(NodeId(1), 3), (NodeId(2), 2)].into();
         assert_eq!(super::place(&demand, &view, &loads, &reserved).unwrap(), [2, 3, 3].map(NodeId));
     }

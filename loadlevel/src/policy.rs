@@ -8,7 +8,7 @@ use base::{NodeId, Prng};
 use std::time::Duration;
 
 /// Memory is free up to this share of a node's; from there its price grows exponentially, and soon outweighs any processor load.
-const MEMORY_EASY: f64 = 0.8;
+const MEMORY_PRESSURE_START: f64 = 0.8;
 const MEMORY_STEEPNESS: f64 = 25.0;
 /// No move fills a node's memory beyond this.
 const MEMORY_FULL: f64 = 0.9;
@@ -56,7 +56,7 @@ fn memory_share(node: &Sample) -> f64 {
 fn price(node: &Sample) -> [f64; 2] {
     let (demand, cpus) = (node.demand_millicores as f64 / 1_000.0, f64::from(node.cpus.max(1)));
     let slowdown = (demand / cpus).max(1.0) * 100.0 / f64::from(node.speed.max(1));
-    let pressure = (memory_share(node).min(2.0) - MEMORY_EASY).max(0.0);
+    let pressure = (memory_share(node).min(2.0) - MEMORY_PRESSURE_START).max(0.0);
     [demand * slowdown, cpus * 4.0 * (pressure * MEMORY_STEEPNESS).exp_m1()]
 }
 

@@ -1,7 +1,7 @@
 //! Reads all processes' statistics from a procfs given as a descriptor. A path would not do, because this daemon itself serves
 //! the node view's /proc.
 
-use crate::sampler::Row;
+use crate::sampler::ProcessStat;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use std::io;
@@ -18,7 +18,7 @@ const STAT_BYTES_MAX: usize = 1_024;
 ///
 /// # Errors
 /// The root cannot be listed. A process that ends meanwhile is left out.
-pub fn rows(root: impl AsFd, page_bytes: u64) -> io::Result<Vec<Row>> {
+pub fn rows(root: impl AsFd, page_bytes: u64) -> io::Result<Vec<ProcessStat>> {
     let root = root.as_fd();
     let listing = openat(root, ".", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let mut rows = Vec::new();
@@ -35,11 +35,11 @@ pub fn rows(root: impl AsFd, page_bytes: u64) -> io::Result<Vec<Row>> {
     Ok(rows)
 }
 
-fn read_row(root: BorrowedFd<'_>, pid: u32, page_bytes: u64) -> Option<Row> {
+fn read_row(root: BorrowedFd<'_>, pid: u32, page_bytes: u64) -> Option<ProcessStat> {
     let line = read_stat(root, &format!("{pid}/stat"))?;
     let row = parse_stat(pid, &line, page_bytes)?;
     let has_threads = field(&line, 20).is_some_and(|count| count != b"1");
-    Some(Row { runnable_threads: if has_threads { runnable_threads(root, pid) } else { 0 }, ..row })
+    Some(ProcessStat { runnable_threads: if has_threads { runnable_threads(root, pid) } else { 0 }, ..row })
 }
 
 fn runnable_threads(root: BorrowedFd<'_>, pid: u32) -> u32 {
@@ -70,13 +70,13 @@ fn read_stat(root: BorrowedFd<'_>, path: &str) -> Option<Vec<u8>> {
 
 /// Parses /proc/PID/stat (proc(5)): `pid (name) state ppid ...`. The name may contain any character, so fields are counted from
 /// the last `)`.
-fn parse_stat(pid: u32, line: &[u8], page_bytes: u64) -> Option<Row> {
+fn parse_stat(pid: u32, line: &[u8], page_bytes: u64) -> Option<ProcessStat> {
     let name_end = line.iter().rposition(|&byte| byte == b')')?;
     let fields: Vec<&str> =
         std::str::from_utf8(&line[name_end + 1..]).ok()?.split_ascii_whitespace().collect();
     // The state is field 3 in proc(5), and the first after the name.
     let number = |field: usize| fields.get(field - 3).and_then(|text| text.parse::<u64>().ok());
-    Some(Row {
+    Some(ProcessStat {
         pid,
         start: number(22)?,
         runnable: *fields.first()? == "R",
@@ -96,7 +96,7 @@ mod tests {
     fn a_stat_line_is_read_by_its_fields_whatever_the_name() {
         let line = b"7 (a) R (b) S 1 7 7 0 -1 4194304 98 0 0 0 11 22 33 44 20 0 1 0 334024 3133440 383 18446744073709551615 1";
         let row = parse_stat(7, line, 4_096).unwrap();
-        let wanted = Row {
+        let wanted = ProcessStat {
             pid: 7,
             start: 334_024,
             runnable: false,

@@ -16,7 +16,7 @@ pub const STALE_AFTER: Duration = Duration::from_secs(3);
 /// How long a process placed by this node counts as extra load, until samples reflect it.
 pub const PLACED_FOR: Duration = Duration::from_millis(1_500);
 /// Memory use, in thousandths, above which a node's cost rises.
-const MEMORY_EASY_PERMILLE: u64 = 800;
+const MEMORY_PRESSURE_START_PERMILLE: u64 = 800;
 
 /// One node's load, as this node knows it.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -53,18 +53,18 @@ pub(crate) fn cost_of_cores(sample: &Sample, wanted: u64) -> u64 {
     let time = wanted.saturating_mul(100) / power;
     let total = u128::from(sample.memory_total.max(1));
     let full = (u128::from(sample.memory_used) * 1_000 / total).min(1_000) as u64;
-    let pressure = full.saturating_sub(MEMORY_EASY_PERMILLE);
-    time.saturating_add(time.saturating_mul(pressure * 10) / (1_000 - MEMORY_EASY_PERMILLE))
+    let pressure = full.saturating_sub(MEMORY_PRESSURE_START_PERMILLE);
+    time.saturating_add(time.saturating_mul(pressure * 10) / (1_000 - MEMORY_PRESSURE_START_PERMILLE))
 }
 
 /// The newest samples, and what was placed lately by this node.
 #[derive(Clone, Debug, Default)]
-pub struct Table {
+pub struct LoadTable {
     samples: BTreeMap<NodeId, (Sample, Time)>,
     placed: VecDeque<(NodeId, Time)>,
 }
 
-impl Table {
+impl LoadTable {
     /// Inserts a sample that was `age` old on arrival.
     pub fn take(&mut self, now: Time, sample: Sample, age: Duration) {
         let taken = Time(now.0.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX)));
@@ -160,15 +160,15 @@ mod tests {
         Sample { node, cpus: 2, busy_permille, memory_total: 1_000, speed: 100, at_ms, ..Sample::default() }
     }
 
-    fn table(busy: [u32; 3]) -> Table {
-        let mut table = Table::default();
+    fn table(busy: [u32; 3]) -> LoadTable {
+        let mut table = LoadTable::default();
         for (id, busy) in (1..).zip(busy) {
             table.take(Time(SECOND), sample(id, busy, 1), Duration::ZERO);
         }
         table
     }
 
-    fn fastest_at(table: &Table, now: u64) -> Option<NodeId> {
+    fn fastest_at(table: &LoadTable, now: u64) -> Option<NodeId> {
         fastest(&table.rows(Time(now), &view()), &view())
     }
 
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(fastest_at(&table([0, 0, 0]), SECOND), Some(NodeId(1)));
         assert_eq!(fastest_at(&table([437, 0, 0]), SECOND), Some(NodeId(2)));
         assert_eq!(fastest_at(&table([437, 437, 0]), SECOND), Some(NodeId(3)));
-        assert_eq!(fastest_at(&Table::default(), SECOND), Some(NodeId(1)), "nothing known");
+        assert_eq!(fastest_at(&LoadTable::default(), SECOND), Some(NodeId(1)), "nothing known");
     }
 
     #[test]
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn an_older_sample_does_not_replace_a_newer_one_unless_that_is_stale() {
-        let mut table = Table::default();
+        let mut table = LoadTable::default();
         table.take(Time(SECOND), sample(1, 500, 9), Duration::ZERO);
         table.take(Time(2 * SECOND), sample(1, 100, 8), Duration::ZERO);
         assert_eq!(table.rows(Time(2 * SECOND), &view())[0].sample.busy_permille, 500);

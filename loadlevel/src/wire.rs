@@ -48,7 +48,7 @@ impl Sample {
 
 /// A sample and how old it is.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Aged {
+pub struct AgedSample {
     #[prost(message, optional, tag = "1")]
     pub sample: Option<Sample>,
     /// Its age when it was sent, milliseconds.
@@ -58,10 +58,10 @@ pub struct Aged {
 
 /// A gossip message: the sender's sample and, in large clusters, relayed ones.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Spread {
+pub struct SampleBatch {
     /// The samples, at most [`SAMPLES_MAX`].
     #[prost(message, repeated, tag = "1")]
-    pub samples: Vec<Aged>,
+    pub samples: Vec<AgedSample>,
 }
 
 /// Maximum number of samples in one `SampleBatch`.

@@ -53,10 +53,10 @@ fn procfs_of(pids: &[u32]) -> (TempDir, OwnedFd) {
 }
 
 async fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let mut pace = tokio::time::interval(Duration::from_millis(20));
+    let mut ticks = tokio::time::interval(Duration::from_millis(20));
     let waited = tokio::time::timeout(PATIENCE, async {
         while !done() {
-            pace.tick().await;
+            ticks.tick().await;
         }
     });
     waited.await.unwrap_or_else(|_| panic!("never {what}"));

@@ -6,7 +6,7 @@ mod page;
 mod sample;
 
 use crate::Error;
-use admin::Place;
+use admin::SocketPaths;
 use sample::{History, Sample};
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ struct Documents {
 ///
 /// # Errors
 /// The listener, a thread or the runtime cannot be set up.
-pub fn serve(place: Place, listener: TcpListener, interval: Duration) -> Result<(), Error> {
+pub fn serve(place: SocketPaths, listener: TcpListener, interval: Duration) -> Result<(), Error> {
     let mut history = History::default();
     let mut refresh = move || {
         let sample = Sample::take(&place);

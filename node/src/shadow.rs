@@ -11,7 +11,7 @@
 //! before starting the task.
 
 use crate::Error;
-use admin::Place;
+use admin::SocketPaths;
 use base::NodeId;
 use pm::client::{
     ForegroundOptions, ImageSender, PausedProcess, TaskOutcome, Tasks, environment, foreground, stdio_here,
@@ -90,7 +90,8 @@ fn follow(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     let [node, connection, session] = numbers[..] else { return Err(usage()) };
     let connection = i32::try_from(connection).ok().and_then(inherited_descriptor).ok_or_else(usage)?;
     let node = u32::try_from(node).map_err(|_| usage())?;
-    let tasks = Tasks::taken_over(&Place::find(None)?.admin_socket(), connection, session, NodeId(node));
+    let tasks =
+        Tasks::taken_over(&SocketPaths::find(None)?.admin_socket(), connection, session, NodeId(node));
     // The node already has the rest of the task's specification.
     run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
 }
@@ -98,8 +99,8 @@ fn follow(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
 fn follow_migrated(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     let [node, session] = numbers[..] else { return Err(usage()) };
     let node = u32::try_from(node).map_err(|_| usage())?;
-    let tasks =
-        Tasks::of_migrated(&Place::find(None)?.admin_socket(), session, NodeId(node)).map_err(Error::said)?;
+    let tasks = Tasks::of_migrated(&SocketPaths::find(None)?.admin_socket(), session, NodeId(node))
+        .map_err(Error::said)?;
     run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
 }
 
@@ -121,7 +122,7 @@ fn run_image(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
 }
 
 fn tasks() -> Result<Tasks, Error> {
-    Tasks::open(&Place::find(None)?.admin_socket()).map_err(Error::said)
+    Tasks::open(&SocketPaths::find(None)?.admin_socket()).map_err(Error::said)
 }
 
 fn run(node: u32, tasks: Tasks, spec: TaskSpec, parcel: Option<ImageSender>) -> Result<TaskOutcome, Error> {

@@ -42,18 +42,18 @@ pub mod where_pid;
 pub mod wikid;
 
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use admin::wire::View;
-use admin::wire::{Answer, Ask, ChangeWanted, Wish};
+use admin::wire::{ChangeRequest, RequestKind, Response, TableChange};
 use std::ffi::OsString;
 
 /// A command's exit code, or the error that `ssi` prints.
 pub type Outcome = Result<u8, Error>;
 
 /// Fetches the cluster table and the local node's number.
-pub fn view(place: &Place) -> Result<(View, u32), Error> {
-    let answer = place.ask(Ask::Nodes(()))?;
-    let Answer { view, local, .. } = answer;
+pub fn view(place: &SocketPaths) -> Result<(View, u32), Error> {
+    let answer = place.ask(RequestKind::Nodes(()))?;
+    let Response { view, local, .. } = answer;
     Ok((view.ok_or_else(|| Error::Said("ssid has no view yet; ask again".into()))?, local))
 }
 
@@ -81,8 +81,8 @@ pub fn command_or_shell(command: Vec<OsString>) -> Vec<OsString> {
 ///
 /// # Errors
 /// No daemon responds, or the cluster refuses.
-pub fn change(place: &Place, wish: Wish) -> Result<(), Error> {
-    place.ask(Ask::Change(ChangeWanted { wish: Some(wish) }))?;
+pub fn change(place: &SocketPaths, wish: TableChange) -> Result<(), Error> {
+    place.ask(RequestKind::Change(ChangeRequest { wish: Some(wish) }))?;
     Ok(())
 }
 

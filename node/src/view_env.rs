@@ -2,7 +2,7 @@
 //!
 //! The files are written next to the admin socket, and the node view mounts them from there (`pm::view::ETC_FILES`).
 
-use admin::Place;
+use admin::SocketPaths;
 use membership::View;
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -26,7 +26,7 @@ pub const MPIRUN: [(&str, &str); 4] = [
 const RSH: &str = "/run/ssi/bin/ssi-rsh";
 
 /// Our environment as a command in the view should get it.
-pub fn inherited(place: &Place) -> Vec<(OsString, OsString)> {
+pub fn inherited(place: &SocketPaths) -> Vec<(OsString, OsString)> {
     let mut env: Vec<_> = std::env::vars_os().collect();
     if !place.in_view {
         let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());

@@ -9,7 +9,7 @@ use crate::control::Shared;
 use crate::control::limits::TABLE_TIMEOUT;
 use crate::procfs::{HidePid, Reader, groups_in, pids, read_summary};
 use crate::wire::peer::{PeerReply, RequestBody};
-use admin::wire::{PROCESSES_MAX, Process, Processes, ProcessesWanted};
+use admin::wire::{PROCESSES_MAX, Process, Processes, ProcessesRequest};
 use base::NodeId;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -21,12 +21,12 @@ use std::time::{Duration, Instant};
 const READ_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Handles a peer's `Census` request.
-pub(crate) async fn local(shared: &Arc<Shared>, wanted: ProcessesWanted) -> PeerReply {
+pub(crate) async fn local(shared: &Arc<Shared>, wanted: ProcessesRequest) -> PeerReply {
     PeerReply { census: Some(own(shared, wanted).await), ..PeerReply::default() }
 }
 
 /// A page of this node's processes.
-async fn own(shared: &Arc<Shared>, wanted: ProcessesWanted) -> Processes {
+async fn own(shared: &Arc<Shared>, wanted: ProcessesRequest) -> Processes {
     let Some(procfs) = shared.procfs.clone() else { return Processes::default() };
     let routes = shared.routes();
     let (node, first) = (shared.node().0, routes.regions().node_local().end);
@@ -81,7 +81,7 @@ pub struct Requester {
 /// A page of all nodes' processes, without those that this node's /proc hides from the requester.
 pub(crate) async fn cluster_page(
     shared: &Arc<Shared>,
-    mut wanted: ProcessesWanted,
+    mut wanted: ProcessesRequest,
     requester: Requester,
 ) -> Processes {
     let hiding = shared.procfs.as_ref().map(|procfs| HidePid::of_view(procfs.as_fd())).unwrap_or_default();
@@ -99,7 +99,7 @@ pub(crate) async fn cluster_page(
     }
 }
 
-async fn all(shared: &Arc<Shared>, wanted: ProcessesWanted) -> Processes {
+async fn all(shared: &Arc<Shared>, wanted: ProcessesRequest) -> Processes {
     let routes = shared.routes();
     let ask = async |node: NodeId| {
         let page = if node == shared.node() {

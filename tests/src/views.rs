@@ -4,8 +4,8 @@
 //! Invariant: every view that a node sends is kept, in order and with its arrival time.
 
 use crate::{Cluster, is_long, timing};
-use admin::wire::{Answer, VERSION};
 use admin::wire::{NodeState, View};
+use admin::wire::{Response, VERSION};
 use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
 use std::collections::HashMap;
@@ -61,7 +61,7 @@ impl Views {
     pub fn next(&mut self, deadline: Instant) -> Result<&View, Silence> {
         let mut buffer = [0; 16 << 10];
         loop {
-            let answer = self.reader.next::<Answer>().map_err(|error| Silence::Gone(error.to_string()))?;
+            let answer = self.reader.next::<Response>().map_err(|error| Silence::Gone(error.to_string()))?;
             if let Some(answer) = answer {
                 let view = answer.view.ok_or(Silence::Gone(answer.error))?;
                 self.seen.push((Instant::now(), view));

@@ -12,7 +12,7 @@ use crate::wire::{Cause, Node, NodeState, State, Transition};
 use std::fmt;
 use std::str::FromStr;
 
-const PLACE_BITS: u32 = 16;
+const POSITION_BITS: u32 = 16;
 const LAST: u64 = 0xffff;
 
 /// The id of a change; later ones are larger. 0 precedes the oldest retained one.
@@ -25,20 +25,20 @@ impl TransId {
 
     /// The last change of transition `number`.
     pub fn whole(number: u64) -> TransId {
-        TransId(number << PLACE_BITS | LAST)
+        TransId(number << POSITION_BITS | LAST)
     }
 
     /// The id of change `index` (from 0) out of `count` in transition `number`.
-    fn place(number: u64, index: usize, count: usize) -> TransId {
+    fn at_position(number: u64, index: usize, count: usize) -> TransId {
         match u64::try_from(index + 1) {
-            Ok(place) if index + 1 < count && place < LAST => TransId(number << PLACE_BITS | place),
+            Ok(place) if index + 1 < count && place < LAST => TransId(number << POSITION_BITS | place),
             _ => TransId::whole(number),
         }
     }
 
     /// The number of the transition.
     pub fn number(self) -> u64 {
-        self.0 >> PLACE_BITS
+        self.0 >> POSITION_BITS
     }
 
     /// The transition after which to start reading, to get the changes that follow this one.
@@ -68,10 +68,10 @@ impl FromStr for TransId {
         let number: u64 = number.parse().map_err(|_| wrong())?;
         let place: Option<u64> = place.map(str::parse).transpose().map_err(|_| wrong())?;
         match place {
-            _ if number >= 1 << (u64::BITS - PLACE_BITS) => Err(wrong()),
+            _ if number >= 1 << (u64::BITS - POSITION_BITS) => Err(wrong()),
             None if number == 0 => Ok(TransId::BEGINNING),
             None => Ok(TransId::whole(number)),
-            Some(place) if (1..LAST).contains(&place) => Ok(TransId(number << PLACE_BITS | place)),
+            Some(place) if (1..LAST).contains(&place) => Ok(TransId(number << POSITION_BITS | place)),
             Some(_) => Err(wrong()),
         }
     }
@@ -109,7 +109,7 @@ impl Change {
 pub fn changes(transition: &Transition) -> impl Iterator<Item = Change> + '_ {
     let count = transition.changes.len();
     transition.changes.iter().enumerate().map(move |(index, change)| Change {
-        id: TransId::place(transition.number, index, count),
+        id: TransId::at_position(transition.number, index, count),
         at_ms: transition.at_ms,
         node: change.node,
         from: change.from(),
@@ -163,7 +163,7 @@ mod tests {
 
         #[test]
         fn an_id_is_read_back_as_it_is_written(number in 1u64..1 << 47, place in 1u64..=LAST) {
-            let id = TransId(number << PLACE_BITS | place);
+            let id = TransId(number << POSITION_BITS | place);
             prop_assert_eq!(id.to_string().parse::<TransId>(), Ok(id));
         }
 
@@ -175,8 +175,8 @@ mod tests {
 
     #[test]
     fn a_machine_that_was_never_started_is_not_called_down() {
-        for (life, told) in [(0, State::NeverUp), (1, State::NeverUp), (2, State::Down)] {
-            assert_eq!(state(NodeState::Down, life, false), told);
+        for (incarnation, expected) in [(0, State::NeverUp), (1, State::NeverUp), (2, State::Down)] {
+            assert_eq!(state(NodeState::Down, incarnation, false), expected);
         }
     }
 

@@ -7,7 +7,7 @@ pub const COMMAND_BYTES_MAX: usize = 512;
 
 /// A request for one page of the process list.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct ProcessesWanted {
+pub struct ProcessesRequest {
     /// Those with larger pids than this.
     #[prost(uint32, tag = "1")]
     pub after: u32,

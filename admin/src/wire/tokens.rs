@@ -2,7 +2,7 @@
 
 /// A request to create a join token.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct TokenWanted {
+pub struct TokenRequest {
     /// Its lifetime, seconds.
     #[prost(uint32, tag = "1")]
     pub seconds: u32,

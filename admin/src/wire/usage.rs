@@ -2,7 +2,7 @@
 
 /// A request for accounting records.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct UsageWanted {
+pub struct UsageRequest {
     /// Only this user's records. Callers other than root and the daemon's owner always get only their own.
     #[prost(uint32, optional, tag = "1")]
     pub uid: Option<u32>,

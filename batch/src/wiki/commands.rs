@@ -4,7 +4,7 @@ use super::{Server, frame, records};
 use crate::job::{Job, Number, Slot, State};
 use crate::wire::{Operation, Start};
 use crate::{Client, now};
-use admin::wire::{Ask, NodeState, View};
+use admin::wire::{NodeState, RequestKind, View};
 use std::collections::HashMap;
 
 /// A finished job is reported for this many seconds, so that Maui sees how it ended.
@@ -39,7 +39,7 @@ pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
     };
     let (command, argument) = (field("CMD")?, field("ARG")?);
     let mut queue = Client::connect(&server.place.admin_socket())?;
-    let view = server.place.ask(Ask::Nodes(()))?.view.unwrap_or_default();
+    let view = server.place.ask(RequestKind::Nodes(()))?.view.unwrap_or_default();
     let id = || argument.parse::<Number>().map_err(|_| Error::Field("ARG"));
     let (operation, done) = match command {
         "GETNODES" => return Ok(listing(nodes(&Selection::parse(argument)?, &queue.jobs()?, &view))),

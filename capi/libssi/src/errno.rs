@@ -3,7 +3,7 @@
 #![allow(unsafe_code)]
 
 use admin::Error;
-use admin::wire::Why;
+use admin::wire::ErrorKind;
 use libc::c_int;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -30,16 +30,16 @@ pub fn from_error(error: &Error) -> c_int {
     }
 }
 
-fn from_refusal(why: Why) -> c_int {
+fn from_refusal(why: ErrorKind) -> c_int {
     match why {
-        Why::Failed => libc::EIO,
-        Why::Unknown => libc::EOPNOTSUPP,
-        Why::NotPermitted => libc::EPERM,
-        Why::Invalid => libc::EINVAL,
-        Why::Busy => libc::EBUSY,
-        Why::NoQuorum => libc::EAGAIN,
-        Why::TooOld => libc::ESTALE,
-        Why::Full => libc::ENOSPC,
+        ErrorKind::Failed => libc::EIO,
+        ErrorKind::Unknown => libc::EOPNOTSUPP,
+        ErrorKind::NotPermitted => libc::EPERM,
+        ErrorKind::Invalid => libc::EINVAL,
+        ErrorKind::Busy => libc::EBUSY,
+        ErrorKind::NoQuorum => libc::EAGAIN,
+        ErrorKind::TooOld => libc::ESTALE,
+        ErrorKind::Full => libc::ENOSPC,
     }
 }
 

@@ -5,7 +5,7 @@
 use crate::errno::{from_error, guard};
 use crate::layout::NodeNumber;
 use crate::nodes::{local_cluster, number};
-use admin::{Cluster, Place, State};
+use admin::{Cluster, SocketPaths, State};
 use libc::{EINVAL, c_int, pid_t};
 use pm::migrate::{Client, ClientError};
 use std::ffi::{CStr, CString};
@@ -45,7 +45,7 @@ pub fn decimal(number: impl ToString) -> CString {
 pub extern "C" fn migrate(nodenum: NodeNumber) -> c_int {
     guard(-1, || {
         let (node, _) = target(nodenum)?;
-        let place = Place::find(None).map_err(|error| from_error(&error))?;
+        let place = SocketPaths::find(None).map_err(|error| from_error(&error))?;
         match Client::connect(&place.admin_socket()).and_then(|mut client| client.move_self(node)) {
             _ if place.node() == Some(node) => Ok(0),
             Ok(refused) => Err(refused.errno().map_or(libc::EAGAIN, |errno| errno.raw_os_error())),

@@ -13,7 +13,7 @@ use crate::errno::{from_error, guard};
 use crate::layout::NodeNumber;
 use crate::nodes::number;
 use crate::processes::{SHADOW, decimal, last_errno, target};
-use admin::Place;
+use admin::SocketPaths;
 use base::NodeId;
 use bytes::Bytes;
 use libc::{EINVAL, c_char, c_int};
@@ -47,7 +47,7 @@ pub unsafe extern "C" fn ssi_rexec(
         if path.is_null() || argv.is_null() || envp.is_null() {
             return Err(libc::EFAULT);
         }
-        let place = Place::find(None).map_err(|error| from_error(&error))?;
+        let place = SocketPaths::find(None).map_err(|error| from_error(&error))?;
         if !place.in_view {
             // Outside the process view the pid is a host pid, which cannot be kept on another node.
             return Err(libc::ENOSYS);
@@ -112,7 +112,7 @@ fn can_be_shadow() -> bool {
 
 /// Starts the program on `node`, if it exists there.
 fn start_task(
-    place: &Place,
+    place: &SocketPaths,
     node: u32,
     path: &CStr,
     argv: &[&CStr],

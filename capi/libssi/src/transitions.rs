@@ -7,7 +7,7 @@
 use crate::errno::{from_error, guard};
 use crate::layout::{TransInfo, copy_out, size};
 use crate::nodes::local_cluster;
-use admin::{Change, Error, TransId, Which};
+use admin::{Change, Error, TransId, TransitionSelector};
 use libc::{EINVAL, c_int};
 use std::time::Duration;
 
@@ -89,12 +89,18 @@ pub unsafe extern "C" fn cluster_detailedtransition(
 ) -> c_int {
     guard(-1, || {
         let reader = TransitionOutput::new(transid, bytes, transinfo)?;
-        let all = [Which::This, Which::Next, Which::Previous, Which::First, Which::Last];
+        let all = [
+            TransitionSelector::This,
+            TransitionSelector::Next,
+            TransitionSelector::Previous,
+            TransitionSelector::First,
+            TransitionSelector::Last,
+        ];
         let which = usize::try_from(which).ok().and_then(|which| all.get(which)).ok_or(EINVAL)?;
         // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.
         let position = unsafe { reader.position() };
         let found = local_cluster()?.transition(*which, position).map_err(|error| match (error, which) {
-            (Error::NoTransition, Which::Next) => libc::EAGAIN,
+            (Error::NoTransition, TransitionSelector::Next) => libc::EAGAIN,
             (error, _) => from_error(&error),
         })?;
         // SAFETY: the pointers are non-null, so the caller guarantees that they are valid.

@@ -6,7 +6,7 @@ use crate::placement::{self, Part, Policy};
 use crate::protocol::{PlanApp, SpawnApp};
 use crate::universe::{self, Counts};
 use crate::{App, Launch, RANKS_MAX, registry, rpc};
-use admin::wire::{Ask, NodeState, View};
+use admin::wire::{NodeState, RequestKind, View};
 use base::NodeId;
 use base::limits::TASKS_PER_CLIENT_MAX;
 use bytes::Bytes;
@@ -71,7 +71,7 @@ impl<'a> Placer<'a> {
         parent: (&'a PlanApp, NodeId),
         running: Counts,
     ) -> Result<Self, Error> {
-        let view = admin::Client::connect(socket)?.ask(Ask::Nodes(()))?.view.ok_or(Error::NoView)?;
+        let view = admin::Client::connect(socket)?.ask(RequestKind::Nodes(()))?.view.ok_or(Error::NoView)?;
         let mut registry = registry::Client::connect(socket)?;
         let turn =
             launch.allocation.as_ref().map(|allocation| registry.take_turn(socket, allocation, Some(job)));

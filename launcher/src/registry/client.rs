@@ -5,7 +5,7 @@ use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request, T
 use crate::allocation::Allocation;
 use crate::rpc::{Connection, Error};
 use base::NodeId;
-use loadlevel::Demand;
+use loadlevel::PlacementDemand;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
@@ -66,7 +66,7 @@ impl Client {
     }
 
     /// The node of each rank. Their cores stay reserved while this connection lives.
-    pub fn place(&mut self, demand: Demand) -> Result<Vec<NodeId>, Error> {
+    pub fn place(&mut self, demand: PlacementDemand) -> Result<Vec<NodeId>, Error> {
         Ok(self.call(Operation::Place(demand))?.nodes.into_iter().map(NodeId).collect())
     }
 

@@ -6,7 +6,7 @@ use base::limits::NODES_MAX;
 use base::{FrameReader, NodeId, encode_frame};
 use fabric::{Endpoint, Peer, Service, ServiceId};
 use futures_util::future::join_all;
-use loadlevel::Demand;
+use loadlevel::PlacementDemand;
 use membership::{NodeState, View};
 use parking_lot::Mutex;
 use prost::Message;
@@ -38,7 +38,7 @@ fn add(sum: &mut Cores, cores: impl IntoIterator<Item = (u32, u64)>) {
     cores.into_iter().for_each(|(node, count)| *sum.entry(node).or_default() += count);
 }
 
-fn placed<'a>(demand: &Demand, reply: &'a Reply) -> impl Iterator<Item = (u32, u64)> + use<'a> {
+fn placed<'a>(demand: &PlacementDemand, reply: &'a Reply) -> impl Iterator<Item = (u32, u64)> + use<'a> {
     let width = u64::from(demand.cores_per_rank.clamp(1, crate::RANKS_MAX));
     reply.nodes.iter().map(move |node| (*node, width))
 }
@@ -205,7 +205,7 @@ impl Registry {
     }
 
     /// Tells the coordinator what our jobs occupy, and has it place the ranks of a connection, if given.
-    async fn report(&self, wanted: Option<(usize, Demand)>) -> Reply {
+    async fn report(&self, wanted: Option<(usize, PlacementDemand)>) -> Reply {
         let mut last_failure = self.reporting.lock().await;
         let view = self.views.borrow().clone();
         let mut cores = Cores::new();

@@ -1,6 +1,6 @@
 //! Messages of the job registry.
 
-use loadlevel::Demand;
+use loadlevel::PlacementDemand;
 use prost::{Message, Oneof};
 
 /// A running job.
@@ -92,7 +92,7 @@ pub struct Listing {
 pub enum Operation {
     /// Place ranks, and reserve their cores for this connection.
     #[prost(message, tag = "1")]
-    Place(Demand),
+    Place(PlacementDemand),
     /// Has no reply. From now on the daemon sends a [`Reply`] for each [`Control`].
     #[prost(message, tag = "2")]
     Register(JobInfo),
@@ -133,7 +133,7 @@ pub struct Reserve {
     #[prost(btree_map = "uint32, uint64", tag = "1")]
     pub cores: std::collections::BTreeMap<u32, u64>,
     #[prost(message, optional, tag = "2")]
-    pub demand: Option<Demand>,
+    pub demand: Option<PlacementDemand>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -1,6 +1,6 @@
 //! The admin socket's server: accepts a connection, reads the hello and dispatches to the service that it names.
 
-use admin::wire::{Answer, Ask, Request, SERVICE, VERSION_OLDEST, Why};
+use admin::wire::{ErrorKind, Request, RequestKind, Response, SERVICE, VERSION_OLDEST};
 use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
 use std::future::Future;
@@ -33,29 +33,32 @@ pub struct Connection {
 }
 
 /// The future of one reply.
-pub type Answering<'a> = Pin<Box<dyn Future<Output = Answer> + Send + 'a>>;
+pub type Answering<'a> = Pin<Box<dyn Future<Output = Response> + Send + 'a>>;
 
 /// The request handler of an admin socket.
 pub trait Desk: Send + Sync + 'static {
     /// Handles one request of the `admin` service.
-    fn answer(&self, ask: Ask, peer: UCred) -> Answering<'_>;
+    fn answer(&self, ask: RequestKind, peer: UCred) -> Answering<'_>;
     /// Takes over a connection to a service other than `admin`. Returns it if there is no such service.
     fn serve(&self, connection: Connection) -> Option<Connection>;
 }
 
 /// An error reply of the generic kind `Failed`.
-pub fn refuse(why: impl std::fmt::Display) -> Answer {
-    refuse_because(Why::Failed, why)
+pub fn refuse(why: impl std::fmt::Display) -> Response {
+    refuse_because(ErrorKind::Failed, why)
 }
 
 /// An error reply with a kind that programs can match on.
-pub fn refuse_because(kind: Why, why: impl std::fmt::Display) -> Answer {
-    Answer { error: why.to_string(), why: kind as i32, ..Answer::default() }
+pub fn refuse_because(kind: ErrorKind, why: impl std::fmt::Display) -> Response {
+    Response { error: why.to_string(), why: kind as i32, ..Response::default() }
 }
 
 /// The error reply for a caller who lacks permission to do `what`.
-pub fn not_permitted(what: &str) -> Answer {
-    refuse_because(Why::NotPermitted, format!("only root, or the user who started the node, may {what}"))
+pub fn not_permitted(what: &str) -> Response {
+    refuse_because(
+        ErrorKind::NotPermitted,
+        format!("only root, or the user who started the node, may {what}"),
+    )
 }
 
 /// True if the peer may change the node: it is root or the daemon's own user.
@@ -119,18 +122,21 @@ async fn converse(stream: UnixStream, desk: Arc<dyn Desk>) -> io::Result<()> {
         return Ok(());
     }
     if hello.version < VERSION_OLDEST {
-        let answer = refuse_because(Why::Unknown, "the command's protocol version is no longer supported");
+        let answer =
+            refuse_because(ErrorKind::Unknown, "the command's protocol version is no longer supported");
         return stream.write_all(&encode_frame(&answer)).await;
     }
     while let Some(request) = next_frame::<Request>(&mut stream, &mut reader).await? {
         let answer = match request.ask {
             // A long-polling client may disconnect before the reply is ready.
-            Some(ask @ Ask::Transitions(_)) => tokio::select! {
+            Some(ask @ RequestKind::Transitions(_)) => tokio::select! {
                 answer = desk.answer(ask, peer) => answer,
                 () = hung_up(&stream) => return Ok(()),
             },
             Some(ask) => desk.answer(ask, peer).await,
-            None => refuse_because(Why::Unknown, "unsupported request: this ssid is older than the command"),
+            None => {
+                refuse_because(ErrorKind::Unknown, "unsupported request: this ssid is older than the command")
+            }
         };
         stream.write_all(&encode_frame(&answer)).await?;
     }
@@ -175,7 +181,7 @@ pub async fn watch_presence(mut stream: UnixStream, present: impl Fn(bool)) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use admin::wire::{TransitionsWanted, VERSION};
+    use admin::wire::{TransitionsRequest, VERSION};
     use std::path::PathBuf;
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
     use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -195,14 +201,14 @@ mod tests {
     }
 
     impl Desk for Patient {
-        fn answer(&self, ask: Ask, _peer: UCred) -> Answering<'_> {
+        fn answer(&self, ask: RequestKind, _peer: UCred) -> Answering<'_> {
             Box::pin(async move {
-                if let Ask::Transitions(_) = ask {
+                if let RequestKind::Transitions(_) = ask {
                     let _told = Told(self.said.clone());
                     let _ = self.said.send("waits");
                     std::future::pending::<()>().await;
                 }
-                Answer { local: 7, ..Answer::default() }
+                Response { local: 7, ..Response::default() }
             })
         }
 
@@ -232,12 +238,12 @@ mod tests {
         let (_dir, socket, _heard) = start();
         // A request with the unknown tag 200, then a valid one.
         let unknown = [4u8, 0, 0, 0, 0xc2, 0x0c, 1, 0];
-        let known = encode_frame(&Request { ask: Some(Ask::Nodes(())) });
+        let known = encode_frame(&Request { ask: Some(RequestKind::Nodes(())) });
         let (mut stream, mut reader) = say(&socket, VERSION, &[&unknown[..], &known].concat()).await;
-        let refused = next_frame::<Answer>(&mut stream, &mut reader).await.unwrap().unwrap();
-        assert_eq!(refused.why(), Why::Unknown);
+        let refused = next_frame::<Response>(&mut stream, &mut reader).await.unwrap().unwrap();
+        assert_eq!(refused.why(), ErrorKind::Unknown);
         assert!(!refused.error.is_empty());
-        let answer = next_frame::<Answer>(&mut stream, &mut reader).await.unwrap().unwrap();
+        let answer = next_frame::<Response>(&mut stream, &mut reader).await.unwrap().unwrap();
         assert_eq!((answer.error.as_str(), answer.local), ("", 7));
     }
 
@@ -266,16 +272,16 @@ mod tests {
     async fn a_client_that_is_too_old_is_told_so() {
         let (_dir, socket, _heard) = start();
         let (mut stream, mut reader) = say(&socket, 0, &[]).await;
-        let refused = next_frame::<Answer>(&mut stream, &mut reader).await.unwrap().unwrap();
-        assert_eq!(refused.why(), Why::Unknown);
-        assert!(next_frame::<Answer>(&mut stream, &mut reader).await.unwrap().is_none());
+        let refused = next_frame::<Response>(&mut stream, &mut reader).await.unwrap().unwrap();
+        assert_eq!(refused.why(), ErrorKind::Unknown);
+        assert!(next_frame::<Response>(&mut stream, &mut reader).await.unwrap().is_none());
     }
 
     #[tokio::test]
     async fn who_waits_and_goes_is_waited_for_no_longer() {
         let (_dir, socket, mut heard) = start();
-        let wanted = TransitionsWanted { wait_ms: 30_000, ..Default::default() };
-        let ask = encode_frame(&Request { ask: Some(Ask::Transitions(wanted)) });
+        let wanted = TransitionsRequest { wait_ms: 30_000, ..Default::default() };
+        let ask = encode_frame(&Request { ask: Some(RequestKind::Transitions(wanted)) });
         let (stream, _) = say(&socket, VERSION, &ask).await;
         assert_eq!(heard.recv().await, Some("waits"));
         drop(stream);

@@ -3,50 +3,53 @@
 use super::keyholder::wall_seconds;
 use super::rekeying::Rekeying;
 use crate::admin::server::refuse_because;
-use admin::wire::{Answer, ChangeWanted, DescribeWanted, JoinToken, TokenWanted, Why, Wish};
+use admin::wire::{
+    ChangeRequest, DescribeRequest, ErrorKind, JoinToken, Response, TableChange, TokenRequest,
+};
 use base::NodeId;
 use membership::token::{Ticket, Tickets};
 use membership::{Error, Handle};
 use std::time::Duration;
 
 /// Proposes the change and replies with the outcome.
-pub async fn answer(membership: &Handle, rekeying: &Rekeying, wanted: ChangeWanted) -> Answer {
-    let unknown = || refuse_because(Why::Unknown, "unsupported change: this ssid is older than the command");
+pub async fn answer(membership: &Handle, rekeying: &Rekeying, wanted: ChangeRequest) -> Response {
+    let unknown =
+        || refuse_because(ErrorKind::Unknown, "unsupported change: this ssid is older than the command");
     let Some(wish) = wanted.wish else { return unknown() };
-    if let Wish::Token(wanted) = wish {
+    if let TableChange::Token(wanted) = wish {
         return token(rekeying, wanted).await;
     }
-    if let Wish::Revoke(name) = wish {
+    if let TableChange::Revoke(name) = wish {
         return revoke(membership, rekeying, &name).await;
     }
     match decide(membership, wish).await {
-        Ok(true) => Answer::default(),
+        Ok(true) => Response::default(),
         Ok(false) => unknown(),
         Err(error) => refuse_because(kind(&error), error),
     }
 }
 
 /// Creates a join token.
-async fn token(rekeying: &Rekeying, wanted: TokenWanted) -> Answer {
+async fn token(rekeying: &Rekeying, wanted: TokenRequest) -> Response {
     match rekeying.invite(Duration::from_secs(wanted.seconds.into()), wanted.uses).await {
-        Ok(token) => Answer { token: token.text(), ..Answer::default() },
+        Ok(token) => Response { token: token.text(), ..Response::default() },
         Err(error) => refuse_because(kind(&error), error),
     }
 }
 
 /// Revokes a join token.
-async fn revoke(membership: &Handle, rekeying: &Rekeying, name: &str) -> Answer {
+async fn revoke(membership: &Handle, rekeying: &Rekeying, name: &str) -> Response {
     let view = membership.view();
     let ids = view.tickets.tickets.iter().filter_map(Ticket::ticket_id);
     let mut ids = ids.filter(|id| id.to_string() == name);
     let Some(id) = ids.next() else {
         return refuse_because(
-            Why::Invalid,
+            ErrorKind::Invalid,
             format!("there is no join token {name}: it has expired or never existed"),
         );
     };
     match rekeying.revoke(id).await {
-        Ok(()) => Answer::default(),
+        Ok(()) => Response::default(),
         Err(error) => refuse_because(kind(&error), error),
     }
 }
@@ -64,28 +67,30 @@ pub fn tokens(tickets: &Tickets) -> Vec<JoinToken> {
 }
 
 /// Proposes the change to membership. Returns false for the kinds that are handled elsewhere.
-async fn decide(membership: &Handle, wish: Wish) -> Result<bool, Error> {
+async fn decide(membership: &Handle, wish: TableChange) -> Result<bool, Error> {
     match wish {
-        Wish::Remove(node) => membership.remove(NodeId(node)).await?,
-        Wish::Rename(wish) => membership.rename(NodeId(wish.node), &wish.name).await?,
-        Wish::Drain(wish) => membership.drain(NodeId(wish.node), wish.drain).await?,
-        Wish::Voters(count) => membership.set_voters(count).await?,
-        Wish::DirectMax(most) => membership.set_direct_max(most).await?,
-        Wish::ReplaceVoter(wish) => membership.replace_voter(NodeId(wish.old), NodeId(wish.new)).await?,
-        Wish::LimitUser(wish) => membership.limit_user(wish.uid, wish.processes).await?,
-        Wish::Describe(DescribeWanted { node, property }) => {
+        TableChange::Remove(node) => membership.remove(NodeId(node)).await?,
+        TableChange::Rename(wish) => membership.rename(NodeId(wish.node), &wish.name).await?,
+        TableChange::Drain(wish) => membership.drain(NodeId(wish.node), wish.drain).await?,
+        TableChange::Voters(count) => membership.set_voters(count).await?,
+        TableChange::DirectMax(most) => membership.set_direct_max(most).await?,
+        TableChange::ReplaceVoter(wish) => {
+            membership.replace_voter(NodeId(wish.old), NodeId(wish.new)).await?
+        }
+        TableChange::LimitUser(wish) => membership.limit_user(wish.uid, wish.processes).await?,
+        TableChange::Describe(DescribeRequest { node, property }) => {
             let property = property.unwrap_or_default();
             membership.set_info(NodeId(node), &property.key, &property.value).await?;
         }
-        Wish::Token(_) | Wish::Revoke(_) => return Ok(false),
+        TableChange::Token(_) | TableChange::Revoke(_) => return Ok(false),
     }
     Ok(true)
 }
 
-fn kind(error: &Error) -> Why {
+fn kind(error: &Error) -> ErrorKind {
     match error {
-        Error::Refused(_) => Why::Invalid,
-        Error::Undecided(_) => Why::NoQuorum,
-        _ => Why::Failed,
+        Error::Refused(_) => ErrorKind::Invalid,
+        Error::Undecided(_) => ErrorKind::NoQuorum,
+        _ => ErrorKind::Failed,
     }
 }

@@ -6,7 +6,7 @@ use super::rekeying::Rekeying;
 use super::report;
 use super::{changes, history, table};
 use crate::admin::server::{Answering, Connection, Desk, is_owner, not_permitted, refuse, refuse_because};
-use admin::wire::{Answer, Ask, Layout, Load, PlacementRequest, SetStripe, Space, Why};
+use admin::wire::{ErrorKind, Layout, Load, PlacementRequest, RequestKind, Response, SetStripe, Space};
 use base::{NodeId, Pid};
 use fabric::Endpoint;
 use lustre_like_fs::layout::{STRIPE_BYTES_DEFAULT, STRIPE_BYTES_MAX, STRIPE_BYTES_MIN};
@@ -41,47 +41,53 @@ fn has_right(peer: UCred, right: Right) -> bool {
 }
 
 impl Desk for ControlDesk {
-    fn answer(&self, ask: Ask, peer: UCred) -> Answering<'_> {
+    fn answer(&self, ask: RequestKind, peer: UCred) -> Answering<'_> {
         Box::pin(async move {
             let pid = peer.pid().and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
             if !has_right(peer, Right::Cluster) {
-                return refuse_because(Why::NotPermitted, "this process may not see the cluster (ssi cap)");
+                return refuse_because(
+                    ErrorKind::NotPermitted,
+                    "this process may not see the cluster (ssi cap)",
+                );
             }
             match ask {
-                Ask::Nodes(()) => self.nodes().await,
-                Ask::Loads(()) => self.loads(),
-                Ask::WherePid(pid) => match self.pm.where_pid(Pid(pid)).await {
-                    Some(node) => Answer { nodes: vec![node.0], ..Answer::default() },
-                    None => Answer::default(),
+                RequestKind::Nodes(()) => self.nodes().await,
+                RequestKind::Loads(()) => self.loads(),
+                RequestKind::WherePid(pid) => match self.pm.where_pid(Pid(pid)).await {
+                    Some(node) => Response { nodes: vec![node.0], ..Response::default() },
+                    None => Response::default(),
                 },
-                Ask::Processes(wanted) => {
+                RequestKind::Processes(wanted) => {
                     let asker = pm::Requester { uid: peer.uid(), gid: peer.gid(), pid };
-                    Answer { processes: Some(self.pm.census(wanted, asker).await), ..Answer::default() }
+                    Response { processes: Some(self.pm.census(wanted, asker).await), ..Response::default() }
                 }
-                Ask::Placement(wanted) => self.placement(&wanted),
-                Ask::Fabric(()) => {
-                    Answer { fabric: Some(report::fabric(&self.endpoint, self.began)), ..Answer::default() }
-                }
-                Ask::Rekey(wanted) if is_owner(peer) => self.rekeying.answer(&wanted).await,
-                Ask::Rekey(_) => not_permitted("change the cluster's key"),
-                Ask::Stop(()) if is_owner(peer) => self.stop().await,
-                Ask::Stop(()) => not_permitted("stop it"),
-                Ask::Transitions(wanted) => history::answer(&self.membership.history(), wanted).await,
-                Ask::Usage(wanted) => {
+                RequestKind::Placement(wanted) => self.placement(&wanted),
+                RequestKind::Fabric(()) => Response {
+                    fabric: Some(report::fabric(&self.endpoint, self.began)),
+                    ..Response::default()
+                },
+                RequestKind::Rekey(wanted) if is_owner(peer) => self.rekeying.answer(&wanted).await,
+                RequestKind::Rekey(_) => not_permitted("change the cluster's key"),
+                RequestKind::Stop(()) if is_owner(peer) => self.stop().await,
+                RequestKind::Stop(()) => not_permitted("stop it"),
+                RequestKind::Transitions(wanted) => history::answer(&self.membership.history(), wanted).await,
+                RequestKind::Usage(wanted) => {
                     let uid = if is_owner(peer) { wanted.uid } else { Some(peer.uid()) };
                     report::usage(self.pm.usage(pm::wire::usage::UsageRequest { uid, max: wanted.max }).await)
                 }
-                Ask::Tokens(()) if is_owner(peer) => {
-                    Answer { tokens: changes::tokens(&self.membership.view().tickets), ..Answer::default() }
-                }
-                Ask::Tokens(()) => not_permitted("list join tokens"),
-                Ask::Change(wanted) if is_owner(peer) => {
+                RequestKind::Tokens(()) if is_owner(peer) => Response {
+                    tokens: changes::tokens(&self.membership.view().tickets),
+                    ..Response::default()
+                },
+                RequestKind::Tokens(()) => not_permitted("list join tokens"),
+                RequestKind::Change(wanted) if is_owner(peer) => {
                     changes::answer(&self.membership, &self.rekeying, wanted).await
                 }
-                Ask::Change(_) => not_permitted("change the cluster table"),
-                Ask::Stripe(_) | Ask::SetStripe(_) | Ask::Space(()) | Ask::ReadKeys(()) => {
-                    refuse("this request must go to ssid --data")
-                }
+                RequestKind::Change(_) => not_permitted("change the cluster table"),
+                RequestKind::Stripe(_)
+                | RequestKind::SetStripe(_)
+                | RequestKind::Space(())
+                | RequestKind::ReadKeys(()) => refuse("this request must go to ssid --data"),
             }
         })
     }
@@ -131,7 +137,7 @@ impl ControlDesk {
     /// Stops the node. Its processes are killed first, so that none is left when other nodes get their locks. Then it leaves the
     /// cluster, and sends SIGTERM to the supervisor, which ends the rest; if the supervisor is dead, it shuts the node view down
     /// itself.
-    async fn stop(&self) -> Answer {
+    async fn stop(&self) -> Response {
         self.pm.end_processes().await;
         // Once the node has left, the servers refuse what it has buffered.
         let state = self.state.clone();
@@ -147,10 +153,10 @@ impl ControlDesk {
             }
             None => self.pm.shutdown_view(),
         }
-        Answer::default()
+        Response::default()
     }
 
-    async fn nodes(&self) -> Answer {
+    async fn nodes(&self) -> Response {
         let status = self.membership.status().await;
         let mut view = table::view(&self.membership.view());
         if let Some(status) = &status {
@@ -159,10 +165,10 @@ impl ControlDesk {
         let quorum = status.as_ref().is_some_and(|status| status.quorum);
         let lease = status.and_then(|status| status.lease).unwrap_or_default();
         let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
-        Answer { view: Some(view), local: self.node.0, quorum, lease_ms, ..Answer::default() }
+        Response { view: Some(view), local: self.node.0, quorum, lease_ms, ..Response::default() }
     }
 
-    fn loads(&self) -> Answer {
+    fn loads(&self) -> Response {
         let row = |load: &loadlevel::NodeLoad| Load {
             node: load.sample.node,
             busy_permille: load.sample.busy_permille,
@@ -176,18 +182,18 @@ impl ControlDesk {
         };
         let table = self.load.table();
         let fastest = self.load.fastnode().map_or(0, |node| node.0);
-        Answer { loads: table.iter().map(row).collect(), fastest, ..Answer::default() }
+        Response { loads: table.iter().map(row).collect(), fastest, ..Response::default() }
     }
 
-    fn placement(&self, wanted: &PlacementRequest) -> Answer {
+    fn placement(&self, wanted: &PlacementRequest) -> Response {
         let view = self.membership.view();
         match loadlevel::placement(wanted.ranks, wanted.per_node, &wanted.hosts, &view, &self.load.table()) {
             Ok(nodes) => {
                 self.load.placed(&nodes);
-                Answer {
+                Response {
                     nodes: nodes.iter().map(|node| node.0).collect(),
                     view: Some(table::view(&view)),
-                    ..Answer::default()
+                    ..Response::default()
                 }
             }
             Err(error) => refuse(error),
@@ -204,18 +210,18 @@ pub struct DataDesk {
 }
 
 impl Desk for DataDesk {
-    fn answer(&self, ask: Ask, peer: UCred) -> Answering<'_> {
+    fn answer(&self, ask: RequestKind, peer: UCred) -> Answering<'_> {
         Box::pin(async move {
             match ask {
-                Ask::Stripe(path) => self.stripe(&path, peer).await,
-                Ask::SetStripe(wanted) => self.set_stripe(&wanted, peer).await,
-                Ask::Space(()) => self.space().await,
-                Ask::Fabric(()) => {
+                RequestKind::Stripe(path) => self.stripe(&path, peer).await,
+                RequestKind::SetStripe(wanted) => self.set_stripe(&wanted, peer).await,
+                RequestKind::Space(()) => self.space().await,
+                RequestKind::Fabric(()) => {
                     let fabric = report::fabric(self.keyholder.endpoint(), self.began);
-                    Answer { fabric: Some(fabric), ..Answer::default() }
+                    Response { fabric: Some(fabric), ..Response::default() }
                 }
-                Ask::ReadKeys(()) if is_owner(peer) => match self.keyholder.read_again().await {
-                    Ok(()) => Answer::default(),
+                RequestKind::ReadKeys(()) if is_owner(peer) => match self.keyholder.read_again().await {
+                    Ok(()) => Response::default(),
                     Err(error) => refuse(error),
                 },
                 _ => refuse("this request must go to ssid"),
@@ -233,7 +239,7 @@ impl Desk for DataDesk {
 }
 
 impl DataDesk {
-    async fn stripe(&self, path: &[u8], peer: UCred) -> Answer {
+    async fn stripe(&self, path: &[u8], peer: UCred) -> Response {
         let Ok(path) = std::str::from_utf8(path) else { return refuse("the path is not UTF-8") };
         let striping = match self.files.client.getstripe(path, peer.uid(), peer.gid()).await {
             Ok(striping) => striping,
@@ -253,10 +259,10 @@ impl DataDesk {
                 Layout { size, count, nodes: Vec::new(), directory: true }
             }
         };
-        Answer { layout: Some(layout), ..Answer::default() }
+        Response { layout: Some(layout), ..Response::default() }
     }
 
-    async fn set_stripe(&self, wanted: &SetStripe, peer: UCred) -> Answer {
+    async fn set_stripe(&self, wanted: &SetStripe, peer: UCred) -> Response {
         let Ok(path) = std::str::from_utf8(&wanted.path) else { return refuse("the path is not UTF-8") };
         let start = match self.index_of(wanted.first).await {
             Ok(start) => start,
@@ -271,7 +277,7 @@ impl DataDesk {
             ));
         }
         match self.files.client.setstripe(path, pattern, peer.uid(), peer.gid()).await {
-            Ok(()) => Answer::default(),
+            Ok(()) => Response::default(),
             Err(error) => refuse(format!("/ssi/{path}: {error}")),
         }
     }
@@ -288,13 +294,13 @@ impl DataDesk {
         }
     }
 
-    async fn space(&self) -> Answer {
+    async fn space(&self) -> Response {
         let row = |server: ServerSpace| match server.space {
             Ok(space) => {
                 Space { node: server.node.0, total: space.total, free: space.available, error: String::new() }
             }
             Err(error) => Space { node: server.node.0, total: 0, free: 0, error: error.to_string() },
         };
-        Answer { space: self.files.client.df().await.into_iter().map(row).collect(), ..Answer::default() }
+        Response { space: self.files.client.df().await.into_iter().map(row).collect(), ..Response::default() }
     }
 }

@@ -4,13 +4,13 @@
 
 use super::table;
 use crate::admin::server::refuse_because;
-use admin::wire::{Answer, TRANSITIONS_MAX, TransitionsWanted, WAIT_MS_MAX, Why};
+use admin::wire::{ErrorKind, Response, TRANSITIONS_MAX, TransitionsRequest, WAIT_MS_MAX};
 use membership::{History, Transition};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Replies as soon as a matching transition exists, or with none when the request's timeout expires.
-pub async fn answer(history: &History, wanted: TransitionsWanted) -> Answer {
+pub async fn answer(history: &History, wanted: TransitionsRequest) -> Response {
     let max = match wanted.max {
         0 => TRANSITIONS_MAX,
         max => max.min(TRANSITIONS_MAX),
@@ -32,7 +32,7 @@ pub async fn answer(history: &History, wanted: TransitionsWanted) -> Answer {
         match tokio::time::timeout_at(until, views.changed()).await {
             Ok(Ok(())) => {}
             // Timed out, or membership has ended. In that case ssid exits and the client reconnects to its successor.
-            Ok(Err(_)) | Err(_) => return Answer::default(),
+            Ok(Err(_)) | Err(_) => return Response::default(),
         }
     }
 }
@@ -67,13 +67,13 @@ fn after(history: &History, number: u64, max: usize) -> Option<Vec<Transition>> 
     Some(steps)
 }
 
-fn told<'a>(steps: impl Iterator<Item = &'a Transition>) -> Answer {
-    Answer { transitions: steps.map(table::transition).collect(), ..Answer::default() }
+fn told<'a>(steps: impl Iterator<Item = &'a Transition>) -> Response {
+    Response { transitions: steps.map(table::transition).collect(), ..Response::default() }
 }
 
-fn too_old(after: u64) -> Answer {
+fn too_old(after: u64) -> Response {
     let why = format!("the transitions after {after} are no longer kept; query the current membership again");
-    refuse_because(Why::TooOld, why)
+    refuse_because(ErrorKind::TooOld, why)
 }
 
 #[cfg(test)]
@@ -94,12 +94,12 @@ mod tests {
         all
     }
 
-    fn numbers(answer: &Answer) -> Vec<u64> {
+    fn numbers(answer: &Response) -> Vec<u64> {
         answer.transitions.iter().map(|step| step.number).collect()
     }
 
-    fn wanted(after: u64) -> TransitionsWanted {
-        TransitionsWanted { after, ..Default::default() }
+    fn wanted(after: u64) -> TransitionsRequest {
+        TransitionsRequest { after, ..Default::default() }
     }
 
     #[tokio::test]
@@ -107,9 +107,9 @@ mod tests {
         let history = History::new(tables(200).pop().unwrap());
         assert_eq!(numbers(&answer(&history, wanted(0)).await), (2..=201).collect::<Vec<_>>());
         assert_eq!(numbers(&answer(&history, wanted(150)).await), (151..=201).collect::<Vec<_>>());
-        let few = TransitionsWanted { max: 3, ..wanted(5) };
+        let few = TransitionsRequest { max: 3, ..wanted(5) };
         assert_eq!(numbers(&answer(&history, few).await), [6, 7, 8]);
-        let last = TransitionsWanted { before: u64::MAX, max: 2, ..Default::default() };
+        let last = TransitionsRequest { before: u64::MAX, max: 2, ..Default::default() };
         assert_eq!(numbers(&answer(&history, last).await), [200, 201]);
         assert_eq!(numbers(&answer(&history, wanted(201)).await), Vec::<u64>::new());
     }
@@ -118,7 +118,7 @@ mod tests {
     async fn what_is_forgotten_is_told() {
         let old = tables(membership::table::HISTORY_MAX as u64 + 10).pop().unwrap();
         let history = History::new(old);
-        assert_eq!(answer(&history, wanted(5)).await.why(), Why::TooOld);
+        assert_eq!(answer(&history, wanted(5)).await.why(), ErrorKind::TooOld);
         assert_eq!(answer(&history, wanted(0)).await.transitions[0].number, 12);
     }
 
@@ -126,7 +126,7 @@ mod tests {
     async fn a_waiter_is_woken_by_the_next_one() {
         let all = tables(1);
         let history = History::new(all[0].clone());
-        let waiting = TransitionsWanted { wait_ms: 20_000, ..wanted(1) };
+        let waiting = TransitionsRequest { wait_ms: 20_000, ..wanted(1) };
         let (answered, ()) = tokio::join!(answer(&history, waiting), async {
             tokio::task::yield_now().await;
             let feed: TableUpdate = all[1].feed(1);
@@ -138,7 +138,7 @@ mod tests {
     #[tokio::test]
     async fn a_waiter_whose_time_is_over_gets_none() {
         let history = History::new(tables(0).pop().unwrap());
-        let waiting = TransitionsWanted { wait_ms: 1, ..wanted(1) };
-        assert_eq!(answer(&history, waiting).await, Answer::default());
+        let waiting = TransitionsRequest { wait_ms: 1, ..wanted(1) };
+        assert_eq!(answer(&history, waiting).await, Response::default());
     }
 }

@@ -17,7 +17,7 @@ use crate::admin::server::refuse;
 use crate::config::{StateDir, Step};
 use crate::error::Error;
 use admin::Client;
-use admin::wire::{Answer, Ask, Rekey};
+use admin::wire::{Rekey, RequestKind, Response};
 use base::NodeId;
 use bytes::Bytes;
 use fabric::{ClusterKey, Message, Peer, Priority, Reply, Role, Service, service};
@@ -133,11 +133,15 @@ impl Rekeying {
     }
 
     /// Coordinates a rotation, and replies with the nodes that took part.
-    pub async fn answer(&self, wanted: &Rekey) -> Answer {
+    pub async fn answer(&self, wanted: &Rekey) -> Response {
         match self.lead(&wanted.key).await {
             Ok(nodes) => {
                 let nodes = nodes.into_iter().map(|node| node.0).collect();
-                Answer { nodes, view: Some(super::table::view(&self.membership.view())), ..Answer::default() }
+                Response {
+                    nodes,
+                    view: Some(super::table::view(&self.membership.view())),
+                    ..Response::default()
+                }
             }
             Err(error) => refuse(error),
         }
@@ -265,7 +269,8 @@ impl Rekeying {
         let until = Instant::now() + DATA_WITHIN;
         loop {
             let socket = self.state.data_socket();
-            let told = tokio::task::spawn_blocking(move || Client::connect(&socket)?.ask(Ask::ReadKeys(())));
+            let told =
+                tokio::task::spawn_blocking(move || Client::connect(&socket)?.ask(RequestKind::ReadKeys(())));
             match told.await.map_err(Error::said)? {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() > until => return Err(error.into()),

@@ -1,13 +1,13 @@
 //! Converts the fabric's status and the accounting records to admin protocol messages.
 
-use admin::wire::{Answer, Fabric, FabricChannel, FabricPeer, FabricRail, FinishedCommand, Rdma, Refused};
+use admin::wire::{Fabric, FabricChannel, FabricPeer, FabricRail, FinishedCommand, Rdma, Refused, Response};
 use fabric::session::Lane;
 use fabric::{ChannelStatus, Endpoint, LinkStatus, PeerStatus, Priority, RailState, Refusals, Role};
 use pm::wire::usage::UsageRecord;
 use std::time::Instant;
 
 /// The reply with the resource usage of finished commands.
-pub fn usage(records: Vec<UsageRecord>) -> Answer {
+pub fn usage(records: Vec<UsageRecord>) -> Response {
     let told = |record: UsageRecord| FinishedCommand {
         ended_ms: record.ended_ms,
         home: record.home,
@@ -22,7 +22,7 @@ pub fn usage(records: Vec<UsageRecord>) -> Answer {
         rss_peak_kib: record.rss_peak_kib,
         wait_status: record.wait_status,
     };
-    Answer { finished: records.into_iter().map(told).collect(), ..Answer::default() }
+    Response { finished: records.into_iter().map(told).collect(), ..Response::default() }
 }
 
 /// A snapshot of `endpoint`, whose daemon started at `started`.

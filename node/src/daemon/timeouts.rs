@@ -2,8 +2,8 @@
 
 use crate::admin::server::{Connection, is_owner, next_frame, not_permitted, refuse};
 use crate::error::Error;
-use admin::Place;
-use admin::wire::Answer;
+use admin::SocketPaths;
+use admin::wire::Response;
 use base::{FrameReader, encode_frame};
 use membership::Timeouts;
 use pm::rights::{Right, Rights};
@@ -22,7 +22,7 @@ pub async fn serve(connection: Connection, membership: membership::Handle) -> io
     let Some(wanted) = timeout(TIMEOUT, next_frame(&mut stream, &mut reader)).await?? else { return Ok(()) };
     let rights = Rights::of(peer.pid().unwrap_or(0).cast_unsigned());
     let reply = if is_owner(peer) && rights.is_none_or(|rights| rights.include(Right::Cluster)) {
-        membership.set_timeouts(wanted).await.map_or_else(refuse, |()| Answer::default())
+        membership.set_timeouts(wanted).await.map_or_else(refuse, |()| Response::default())
     } else {
         not_permitted("change the cluster's timeouts")
     };
@@ -30,12 +30,12 @@ pub async fn serve(connection: Connection, membership: membership::Handle) -> io
 }
 
 /// The client side: changes the settings through the node's daemon.
-pub fn set(place: &Place, timeouts: Timeouts) -> Result<(), Error> {
+pub fn set(place: &SocketPaths, timeouts: Timeouts) -> Result<(), Error> {
     let request = async {
         let mut stream = super::connect_service(&place.admin_socket(), SERVICE).await?;
         stream.write_all(&encode_frame(&timeouts)).await?;
         let reply =
-            timeout(TIMEOUT, next_frame::<Answer>(&mut stream, &mut FrameReader::default())).await??;
+            timeout(TIMEOUT, next_frame::<Response>(&mut stream, &mut FrameReader::default())).await??;
         reply.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -3,7 +3,7 @@
 //! Invariant: epochs only grow on one connection. A slow client may miss views, but never the newest.
 
 use super::table;
-use admin::wire::Answer;
+use admin::wire::Response;
 use base::encode_frame;
 use membership::View;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ pub async fn tell(mut stream: UnixStream, mut views: watch::Receiver<Arc<View>>,
     let mut nothing = [0];
     loop {
         let view = Some(table::view(&views.borrow_and_update()));
-        let frame = encode_frame(&Answer { view, local, ..Answer::default() });
+        let frame = encode_frame(&Response { view, local, ..Response::default() });
         if stream.write_all(&frame).await.is_err() {
             return;
         }
@@ -48,7 +48,7 @@ mod tests {
             if epoch > 3 {
                 out.send_replace(view(epoch));
             }
-            let answer: Answer = next_frame(&mut client, &mut reader).await.unwrap().unwrap();
+            let answer: Response = next_frame(&mut client, &mut reader).await.unwrap().unwrap();
             assert_eq!((answer.view.unwrap().epoch, answer.local), (epoch, 7));
         }
         drop(client);
@@ -62,9 +62,9 @@ mod tests {
         let (out, views) = watch::channel(view(1));
         let told = tokio::spawn(tell(server, views, 1));
         let mut reader = FrameReader::default();
-        assert!(next_frame::<Answer>(&mut client, &mut reader).await.unwrap().is_some());
+        assert!(next_frame::<Response>(&mut client, &mut reader).await.unwrap().is_some());
         drop(out);
-        assert!(next_frame::<Answer>(&mut client, &mut reader).await.unwrap().is_none());
+        assert!(next_frame::<Response>(&mut client, &mut reader).await.unwrap().is_none());
         told.await.unwrap();
     }
 }

@@ -4,8 +4,8 @@ use super::life::Life;
 use crate::admin::files::{self, Call};
 use crate::config::StateDir;
 use crate::error::Error;
-use admin::Place;
-use admin::wire::Ask;
+use admin::SocketPaths;
+use admin::wire::RequestKind;
 use std::time::{Duration, Instant};
 
 const READY_WITHIN: Duration = Duration::from_secs(60);
@@ -22,15 +22,15 @@ pub fn reload(state: &StateDir) -> Result<(), Error> {
     if super::running(state).is_none() {
         return Err(Error::Said(format!("no node is running in {dir}; start it with `ssi node start`")));
     }
-    let place = Place { run_dir: state.run_dir(), in_view: false };
+    let place = SocketPaths { run_dir: state.run_dir(), in_view: false };
     let stats = files::call(&place.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
     if stats.is_ok_and(|response| response.stats.is_disk_hung) {
         return Err(Error::said(
             "the disk of the object store hangs, so ssid-data could not end and the node would go DOWN; repair the disk, or drain the node and reboot it",
         ));
     }
-    let has_data = || place.ask_data(Ask::Fabric(())).is_ok();
-    let has_control = || place.ask(Ask::Nodes(())).is_ok();
+    let has_data = || place.ask_data(RequestKind::Fabric(())).is_ok();
+    let has_control = || place.ask(RequestKind::Nodes(())).is_ok();
     for (name, is_ready) in [("ssid", &has_control as &dyn Fn() -> bool), ("ssid-data", &has_data)] {
         if Life::load(state).named(name).end() == 0 {
             return Err(Error::Said(format!(

@@ -8,8 +8,8 @@ use crate::error::Error;
 use crate::keeper::connection::Connection;
 use crate::sys::{self, Fork, Signals};
 use admin::Client;
-use admin::wire::Ask;
 use admin::wire::NodeState;
+use admin::wire::RequestKind;
 use pm::procfs::HidePid;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::OwnedFd;
@@ -100,7 +100,7 @@ pub fn stop(dir: &Path) -> Result<(), Error> {
 fn await_saved_table(plan: &Plan) {
     let (state, limit) = (plan.state(1), Duration::from_secs(2));
     let reply = Client::connect(&state.admin_socket())
-        .and_then(|mut client| client.ask_within(Ask::Nodes(()), limit));
+        .and_then(|mut client| client.ask_within(RequestKind::Nodes(()), limit));
     let epoch = reply.ok().and_then(|reply| reply.view).map_or(0, |view| view.epoch);
     let until = Instant::now() + limit;
     while membership::saved_view(&state.0).is_ok_and(|saved| saved.epoch < epoch) && Instant::now() < until {
@@ -344,7 +344,7 @@ impl Lab {
     fn missing(&self) -> Result<Option<String>, Error> {
         let nodes = self.keepers.len() as u32;
         for &(k, _) in &self.keepers {
-            let answer = Client::connect(&self.plan.state(k).admin_socket())?.ask(Ask::Nodes(()))?;
+            let answer = Client::connect(&self.plan.state(k).admin_socket())?.ask(RequestKind::Nodes(()))?;
             // Until then a restarted node shows the table of its last run.
             if !answer.quorum {
                 return Ok(Some(format!("{} had no quorum", node_name(k))));

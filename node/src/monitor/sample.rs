@@ -2,8 +2,8 @@
 
 use crate::admin::files::{self, Call, Stats};
 use crate::verb::job::{self, Row};
-use admin::Place;
-use admin::wire::{Ask, Fabric, Load, Space, View};
+use admin::SocketPaths;
+use admin::wire::{Fabric, Load, RequestKind, Space, View};
 use lustre_like_fs::health::Health;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
@@ -41,23 +41,25 @@ fn record<T>(
 }
 
 impl Sample {
-    pub fn take(place: &Place) -> Sample {
+    pub fn take(place: &SocketPaths) -> Sample {
         let mut sources = Vec::new();
-        let nodes = record(&mut sources, "ssid", place.ask(Ask::Nodes(())));
+        let nodes = record(&mut sources, "ssid", place.ask(RequestKind::Nodes(())));
         let stats = files::call(&place.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
         let stats = record(&mut sources, "ssid-data", stats).map(|response| response.stats);
         let (mut loads, mut jobs, mut space, mut fabrics) = (None, None, None, Vec::new());
         // Each request to an absent daemon would wait for it to restart.
         if nodes.is_some() {
-            loads = record(&mut sources, "loads", place.ask(Ask::Loads(()))).map(|answer| answer.loads);
+            loads =
+                record(&mut sources, "loads", place.ask(RequestKind::Loads(()))).map(|answer| answer.loads);
             jobs = record(&mut sources, "jobs", job::current(place));
-            fabrics.extend(record(&mut sources, "control fabric", place.ask(Ask::Fabric(()))));
+            fabrics.extend(record(&mut sources, "control fabric", place.ask(RequestKind::Fabric(()))));
         }
         let mut health = None;
         if stats.is_some() {
             health = record(&mut sources, "health", crate::verb::fs::health(place, STATS_TIMEOUT));
-            space = record(&mut sources, "space", place.ask_data(Ask::Space(()))).map(|answer| answer.space);
-            fabrics.extend(record(&mut sources, "data fabric", place.ask_data(Ask::Fabric(()))));
+            space = record(&mut sources, "space", place.ask_data(RequestKind::Space(())))
+                .map(|answer| answer.space);
+            fabrics.extend(record(&mut sources, "data fabric", place.ask_data(RequestKind::Fabric(()))));
         }
         let nodes = nodes.unwrap_or_default();
         Sample {

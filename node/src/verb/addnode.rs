@@ -2,8 +2,8 @@
 
 use super::{Outcome, view};
 use crate::{Error, say};
-use admin::Place;
-use admin::wire::{Answer, Ask, ChangeWanted, JoinToken, TokenWanted, Why, Wish};
+use admin::SocketPaths;
+use admin::wire::{ChangeRequest, ErrorKind, JoinToken, RequestKind, Response, TableChange, TokenRequest};
 use clap::Args;
 use membership::token::{LIFETIME_SECONDS_MAX, Token, USES_MAX};
 use std::path::Path;
@@ -54,17 +54,18 @@ fn seconds(text: &str) -> Result<u32, String> {
 impl Addnode {
     /// Creates a token and prints the join command, or lists or revokes tokens.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         if self.list {
-            return list(ask(&place, Ask::Tokens(()))?.tokens, self.json);
+            return list(ask(&place, RequestKind::Tokens(()))?.tokens, self.json);
         }
         if let Some(id) = &self.revoke {
-            ask(&place, Ask::Change(ChangeWanted { wish: Some(Wish::Revoke(id.clone())) }))?;
+            ask(&place, RequestKind::Change(ChangeRequest { wish: Some(TableChange::Revoke(id.clone())) }))?;
             return Ok(0);
         }
         let (table, _) = view(&place)?;
-        let wanted = TokenWanted { seconds: self.ttl, uses: self.uses };
-        let text = ask(&place, Ask::Change(ChangeWanted { wish: Some(Wish::Token(wanted)) }))?.token;
+        let wanted = TokenRequest { seconds: self.ttl, uses: self.uses };
+        let text =
+            ask(&place, RequestKind::Change(ChangeRequest { wish: Some(TableChange::Token(wanted)) }))?.token;
         let token = Token::parse(&text).map_err(Error::said)?;
         let command = format!("ssi node join --token {text} --address ADDRESS");
         if self.json {
@@ -84,9 +85,9 @@ impl Addnode {
     }
 }
 
-fn ask(place: &Place, ask: Ask) -> Result<Answer, Error> {
+fn ask(place: &SocketPaths, ask: RequestKind) -> Result<Response, Error> {
     place.ask(ask).map_err(|error| match error.why() {
-        Some(Why::Unknown) => {
+        Some(ErrorKind::Unknown) => {
             Error::Said("this node's ssid is older than this command and does not support such tokens".into())
         }
         _ => error.into(),

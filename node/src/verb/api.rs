@@ -5,7 +5,7 @@
 use super::transitions::{as_json, line};
 use super::{Outcome, find_node, membership, print_json, view};
 use crate::{Error, say};
-use admin::{Cluster, NodeInfo, Place, State, TransId, Which};
+use admin::{Cluster, NodeInfo, SocketPaths, State, TransId, TransitionSelector};
 use clap::{Args, ValueEnum};
 use serde_json::json;
 use std::path::Path;
@@ -135,7 +135,7 @@ fn refused(name: &str, outcome: Outcome) -> Outcome {
 }
 
 fn cluster(dir: Option<&Path>) -> Result<Cluster, Error> {
-    Ok(Cluster::at(Place::find(dir)?))
+    Ok(Cluster::at(SocketPaths::find(dir)?))
 }
 
 impl ClusterName {
@@ -179,7 +179,7 @@ impl ClusternodeAvail {
     /// Prints 1 if the node is UP, otherwise 0.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let tell = || {
-            let place = Place::find(dir)?;
+            let place = SocketPaths::find(dir)?;
             let (table, _) = view(&place)?;
             let up = Cluster::at(place).is_up(find_node(&table, &self.node)?.id)?;
             say!("{}", u8::from(up))?;
@@ -193,7 +193,7 @@ impl ClusternodeInfo {
     /// Prints the node's information.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let tell = || {
-            let place = Place::find(dir)?;
+            let place = SocketPaths::find(dir)?;
             let (table, local) = view(&place)?;
             let id = match &self.node {
                 Some(name) => find_node(&table, name)?.id,
@@ -245,7 +245,7 @@ impl ClusternodeSetinfo {
     /// Requests the state change.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let ask = || {
-            let place = Place::find(dir)?;
+            let place = SocketPaths::find(dir)?;
             let (table, local) = view(&place)?;
             let node = find_node(&table, &self.node)?.id;
             if self.state == State::GoingDown && node != local {
@@ -275,7 +275,7 @@ impl ClusterDetailedtransition {
 
 impl How {
     fn show(&self, dir: Option<&Path>, id: Option<TransId>, which: WhichName, simple: bool) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, _) = view(&place)?;
         let cluster = Cluster::at(place);
         let found = match (self.wait, which) {
@@ -300,13 +300,13 @@ impl How {
 }
 
 impl WhichName {
-    fn meant(self) -> Which {
+    fn meant(self) -> TransitionSelector {
         match self {
-            WhichName::This => Which::This,
-            WhichName::Next => Which::Next,
-            WhichName::Previous => Which::Previous,
-            WhichName::First => Which::First,
-            WhichName::Last => Which::Last,
+            WhichName::This => TransitionSelector::This,
+            WhichName::Next => TransitionSelector::Next,
+            WhichName::Previous => TransitionSelector::Previous,
+            WhichName::First => TransitionSelector::First,
+            WhichName::Last => TransitionSelector::Last,
         }
     }
 }

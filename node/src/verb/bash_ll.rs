@@ -6,7 +6,7 @@
 
 use super::Outcome;
 use crate::Error;
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use rustix::fs::MemfdFlags;
 use std::ffi::OsString;
@@ -33,7 +33,7 @@ pub struct BashLl {
 impl BashLl {
     /// Executes bash; returns only on failure.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        if !Place::find(dir)?.in_view {
+        if !SocketPaths::find(dir)?.in_view {
             return Err(Error::Said("bash-ll runs only inside the cluster: `ssi shell -- bash-ll`".into()));
         }
         let start =

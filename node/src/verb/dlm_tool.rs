@@ -14,7 +14,7 @@
 use super::tracer::next_program;
 use super::{Outcome, view};
 use crate::{Error, sys};
-use admin::Place;
+use admin::SocketPaths;
 use dlm::client::Connection;
 use dlm::client::wire::{LockRow, Operation};
 use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
@@ -67,7 +67,7 @@ fn dumped(arguments: &[OsString]) -> Option<&str> {
 }
 
 fn show_locks(space: &str) -> Result<(), Error> {
-    let place = Place::find(None)?;
+    let place = SocketPaths::find(None)?;
     let (_, local) = view(&place)?;
     let mut connection = Connection::connect(&place.lock_socket()).map_err(Error::said)?;
     let tag = connection.calls.next_tag();

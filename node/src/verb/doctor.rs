@@ -5,8 +5,8 @@ use crate::config::{NodeConfig, StateDir};
 use crate::doctor::network::{self, Peer, Report};
 use crate::doctor::{self, Finding, Status, host};
 use crate::{Error, say};
-use admin::Place;
-use admin::wire::{Answer, Ask};
+use admin::SocketPaths;
+use admin::wire::{RequestKind, Response};
 use clap::Args;
 use lustre_like_fs::health::{Cause, Verdict};
 use std::net::{IpAddr, SocketAddr};
@@ -50,7 +50,7 @@ impl Doctor {
             warn_of_network(&state, state.load()?.id);
             return Ok(0);
         }
-        let findings = match Place::find(dir) {
+        let findings = match SocketPaths::find(dir) {
             Ok(place) => of_node(&place)?,
             Err(error) if dir.is_some() => return Err(error.into()),
             Err(_) => [host::all(None), vec![Finding::ok("node", "none is set up on this machine")]].concat(),
@@ -74,7 +74,7 @@ fn print(finding: &Finding) -> Result<(), Error> {
     finding.remedy.iter().try_for_each(|remedy| say!("{:<20} remedy: {remedy}", ""))
 }
 
-fn of_node(place: &Place) -> Result<Vec<Finding>, Error> {
+fn of_node(place: &SocketPaths) -> Result<Vec<Finding>, Error> {
     let state = place.run_dir.parent().filter(|_| !place.in_view).map(|dir| StateDir(dir.into()));
     let loaded = state.as_ref().map(StateDir::load).transpose();
     let config = loaded.as_ref().ok().and_then(Option::as_ref);
@@ -82,7 +82,7 @@ fn of_node(place: &Place) -> Result<Vec<Finding>, Error> {
     if let Err(error) = &loaded {
         findings.push(Finding::failed("node", error.to_string(), "correct node.toml"));
     }
-    let answer = place.ask(Ask::Nodes(()));
+    let answer = place.ask(RequestKind::Nodes(()));
     findings.extend(daemons(place, &answer));
     let found = answer.ok().and_then(live_peers).or_else(|| Some(saved_peers(state.as_ref()?, config?)));
     let Some((address, peers)) = found else { return Ok(findings) };
@@ -100,7 +100,7 @@ fn of_node(place: &Place) -> Result<Vec<Finding>, Error> {
 }
 
 /// This node's address, and the other nodes.
-fn live_peers(answer: Answer) -> Option<(IpAddr, Vec<Peer>)> {
+fn live_peers(answer: Response) -> Option<(IpAddr, Vec<Peer>)> {
     let (own, others): (Vec<_>, Vec<_>) =
         answer.view?.nodes.into_iter().partition(|node| node.id == answer.local);
     let peers =
@@ -112,7 +112,7 @@ fn saved_peers(state: &StateDir, config: &NodeConfig) -> (IpAddr, Vec<Peer>) {
     (config.address, Peer::saved(&state.0, config.id))
 }
 
-fn daemons(place: &Place, answer: &Result<Answer, admin::Error>) -> Vec<Finding> {
+fn daemons(place: &SocketPaths, answer: &Result<Response, admin::Error>) -> Vec<Finding> {
     let start = "start it with `ssi node start` or `systemctl start ssi`, and read";
     let answer = match answer {
         Ok(answer) => answer,
@@ -126,9 +126,9 @@ fn daemons(place: &Place, answer: &Result<Answer, admin::Error>) -> Vec<Finding>
             "start most of the voters (`ssi cluster voters`), and fix any network failure below",
         ),
     }];
-    match place.ask_data(Ask::Fabric(())) {
+    match place.ask_data(RequestKind::Fabric(())) {
         Err(error) => findings.push(Finding::failed("node", error.to_string(), "read ssid-data.log")),
-        Ok(Answer { fabric, .. }) => {
+        Ok(Response { fabric, .. }) => {
             let rdma = fabric.and_then(|fabric| fabric.rdma).unwrap_or_default();
             let fallbacks = rdma.fallbacks.iter().map(|(peer, why)| format!("TCP is used for {peer}: {why}"));
             let problems = rdma.problems.iter().cloned().chain(fallbacks);
@@ -140,7 +140,7 @@ fn daemons(place: &Place, answer: &Result<Answer, admin::Error>) -> Vec<Finding>
     findings
 }
 
-fn filesystem(place: &Place) -> Vec<Finding> {
+fn filesystem(place: &SocketPaths) -> Vec<Finding> {
     let finding = |cause: Cause| match cause.kind().verdict() {
         Verdict::Error => Finding::failed("filesystem", cause.what, cause.remedy),
         _ => Finding::warning("filesystem", cause.what, cause.remedy),

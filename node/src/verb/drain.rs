@@ -4,8 +4,8 @@ use super::membership::{Named, drain};
 use super::migrate::{carry_out, warn};
 use super::{Outcome, find_node, print_json, print_table, view};
 use crate::{Error, note};
-use admin::Place;
-use admin::wire::{Ask, DrainWanted, Process, Wish};
+use admin::SocketPaths;
+use admin::wire::{DrainRequest, Process, RequestKind, TableChange};
 use clap::Args;
 use pm::migrate::{MoveRequest, MoveState};
 use std::path::Path;
@@ -40,15 +40,15 @@ impl Drain {
         if !self.migrate {
             return drain(&self.named, true, dir);
         }
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, _) = view(&place)?;
         let node = find_node(&table, &self.named.node)?.id;
-        super::change(&place, Wish::Drain(DrainWanted { node, drain: true }))?;
+        super::change(&place, TableChange::Drain(DrainRequest { node, drain: true }))?;
         let census = super::ps::census::take(&place, false)?;
         if census.silent.contains(&node) {
             return Err(Error::Said(format!("node {node} is drained, but does not answer")));
         }
-        let loads = place.ask(Ask::Loads(()))?.loads.into_iter().filter(|load| {
+        let loads = place.ask(RequestKind::Loads(()))?.loads.into_iter().filter(|load| {
             table.nodes.iter().any(|row| row.id == load.node && row.id != node && !row.draining)
         });
         let mut targets: Vec<Target> = loads
@@ -93,7 +93,7 @@ impl Drain {
 }
 
 /// Moves a process to the cheapest node that takes it.
-fn evacuate(place: &Place, pid: u32, targets: &mut [Target]) -> Result<u32, Vec<String>> {
+fn evacuate(place: &SocketPaths, pid: u32, targets: &mut [Target]) -> Result<u32, Vec<String>> {
     targets.sort_by_key(|target| target.cost);
     let mut reasons = vec!["no other node takes work".to_owned()];
     for target in targets.iter_mut().take(TARGETS_MAX) {

@@ -19,8 +19,8 @@ pub use stopping::{OkToStop, check_stop};
 use super::{Outcome, human, print_json, print_table};
 use crate::admin::files::{self, Call, CallError, SetCopies};
 use crate::{Error, say};
-use admin::Place;
-use admin::wire::{Ask, SetStripe, Space};
+use admin::SocketPaths;
+use admin::wire::{RequestKind, SetStripe, Space};
 use clap::Subcommand;
 use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
@@ -124,7 +124,7 @@ fn size(text: &str) -> Result<u64, String> {
 impl Fs {
     /// Asks `ssid --data` and prints.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         match self {
             Fs::Getstripe { paths, json } => getstripe(&place, paths, json),
             Fs::Setstripe { stripe_size, stripe_count, stripe_index, copies, path } => {
@@ -133,7 +133,7 @@ impl Fs {
                 if copies.is_none() || (stripe_size, count, stripe_index) != (0, 0, 0) {
                     let striping =
                         SetStripe { path: below.clone(), size: stripe_size, count, first: stripe_index };
-                    place.ask_data(Ask::SetStripe(striping))?;
+                    place.ask_data(RequestKind::SetStripe(striping))?;
                 }
                 if let Some(copies) = copies {
                     let set = Call::SetCopies(SetCopies { path: text(below)?, copies });
@@ -181,10 +181,10 @@ fn is_mount_root(path: &Path) -> bool {
     mounts.lines().any(|mount| mount.split(' ').nth(2) == Some(&device) && mount.contains(" - fuse ssi "))
 }
 
-fn getstripe(place: &Place, paths: Vec<PathBuf>, json: bool) -> Outcome {
+fn getstripe(place: &SocketPaths, paths: Vec<PathBuf>, json: bool) -> Outcome {
     let mut all = Vec::new();
     for path in paths {
-        let layout = place.ask_data(Ask::Stripe(below_mount(&path)?))?.layout.unwrap_or_default();
+        let layout = place.ask_data(RequestKind::Stripe(below_mount(&path)?))?.layout.unwrap_or_default();
         let count = if layout.count == u32::MAX { -1 } else { i64::from(layout.count) };
         let files::Response { copies, stripes, .. } =
             call(place, Call::Copies(text(below_mount(&path)?)?), WAITING)?;
@@ -209,7 +209,7 @@ fn getstripe(place: &Place, paths: Vec<PathBuf>, json: bool) -> Outcome {
 }
 
 /// Calls the data daemon. On a terminal it shows what it is `waiting` for and for how long.
-fn call(place: &Place, call: Call, waiting: &str) -> Result<files::Response, Error> {
+fn call(place: &SocketPaths, call: Call, waiting: &str) -> Result<files::Response, Error> {
     try_call(place, call, waiting)?.map_err(explained)
 }
 
@@ -224,7 +224,11 @@ fn explained(error: CallError) -> Error {
 }
 
 /// The same with the daemon's error apart.
-fn try_call(place: &Place, call: Call, waiting: &str) -> Result<Result<files::Response, CallError>, Error> {
+fn try_call(
+    place: &SocketPaths,
+    call: Call,
+    waiting: &str,
+) -> Result<Result<files::Response, CallError>, Error> {
     // This waits for a daemon that is restarting.
     admin::Client::connect(&place.data_socket())?;
     let (socket, (done, result), started) = (place.data_socket(), std::sync::mpsc::channel(), Instant::now());
@@ -240,8 +244,8 @@ fn try_call(place: &Place, call: Call, waiting: &str) -> Result<Result<files::Re
     }
 }
 
-fn df(place: &Place, json: bool) -> Outcome {
-    let space = place.ask_data(Ask::Space(()))?.space;
+fn df(place: &SocketPaths, json: bool) -> Outcome {
+    let space = place.ask_data(RequestKind::Space(()))?.space;
     if json {
         let row = |s: &Space| serde_json::json!({"node": s.node, "total": s.total, "free": s.free, "error": s.error});
         return print_json(&serde_json::Value::Array(space.iter().map(row).collect()));

@@ -6,7 +6,7 @@ mod submit;
 
 use super::{Outcome, print_json, print_table, view};
 use crate::{Error, note};
-use admin::Place;
+use admin::SocketPaths;
 use admin::wire::View;
 use clap::{Args, Subcommand};
 use launcher::registry::{self, Control, JobInfo, Query};
@@ -87,7 +87,7 @@ pub struct Ids {
     pub(crate) jobs: Vec<String>,
 }
 
-pub(crate) fn connect(place: &Place) -> Result<batch::Client, Error> {
+pub(crate) fn connect(place: &SocketPaths) -> Result<batch::Client, Error> {
     batch::Client::connect(&place.admin_socket()).map_err(Error::said)
 }
 
@@ -112,7 +112,7 @@ fn for_each(ids: &[String], mut action: impl FnMut(&str) -> Result<(), Error>) -
 
 impl Ids {
     fn set_held(&self, dir: Option<&Path>, held: bool) -> Outcome {
-        let mut queue = connect(&Place::find(dir)?)?;
+        let mut queue = connect(&SocketPaths::find(dir)?)?;
         Ok(for_each(&self.jobs, |id| {
             let jobs = targets(&mut queue, id).map_err(Error::said)?;
             let results: Vec<_> =
@@ -138,7 +138,7 @@ struct Sources {
 }
 
 impl Sources {
-    fn open(place: &Place) -> Result<Sources, Error> {
+    fn open(place: &SocketPaths) -> Result<Sources, Error> {
         Ok(Sources {
             table: view(place)?.0,
             registry: registry::Client::connect(&place.admin_socket()).map_err(Error::said)?,
@@ -205,7 +205,7 @@ impl Sources {
 }
 
 /// The caller's jobs, and the error if the queue could not be listed.
-fn list(place: &Place, filter: batch::Filter) -> Result<(Vec<Row>, Option<rpc::Error>), Error> {
+fn list(place: &SocketPaths, filter: batch::Filter) -> Result<(Vec<Row>, Option<rpc::Error>), Error> {
     let mut sources = Sources::open(place)?;
     let launches = sources.launches(None, None).map_err(Error::said)?;
     let launches = launches
@@ -219,7 +219,7 @@ fn list(place: &Place, filter: batch::Filter) -> Result<(Vec<Row>, Option<rpc::E
 }
 
 /// The caller's jobs that have not ended.
-pub(crate) fn current(place: &Place) -> Result<Vec<Row>, Error> {
+pub(crate) fn current(place: &SocketPaths) -> Result<Vec<Row>, Error> {
     let (rows, error) = list(place, batch::Filter::default())?;
     error.map_or(Ok(rows), |error| Err(Error::said(error)))
 }
@@ -228,7 +228,7 @@ impl Jobs {
     /// Prints the list.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let (rows, error) =
-            list(&Place::find(dir)?, batch::Filter { ended: self.all, subjobs: self.subjobs })?;
+            list(&SocketPaths::find(dir)?, batch::Filter { ended: self.all, subjobs: self.subjobs })?;
         if self.json {
             print_json(&serde_json::json!(rows))?;
         } else {
@@ -253,7 +253,7 @@ impl Job {
                 (vec![job], json, Some(Control::Signal(signal)))
             }
         };
-        let mut sources = Sources::open(&Place::find(dir)?)?;
+        let mut sources = Sources::open(&SocketPaths::find(dir)?)?;
         Ok(for_each(&jobs, |id| {
             let rows = sources.act(id, control).map_err(Error::said)?;
             if rows.is_empty() {

@@ -3,8 +3,8 @@
 use super::{Outcome, change, print_json, print_table, view};
 use crate::Error;
 use crate::sys::{user_id, user_name};
-use admin::Place;
-use admin::wire::{LimitWanted, UserLimit, View, Wish};
+use admin::SocketPaths;
+use admin::wire::{LimitRequest, TableChange, UserLimit, View};
 use clap::Args;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -44,9 +44,9 @@ impl Limit {
         let known =
             |name: &String| user_id(name).ok_or_else(|| Error::Said(format!("there is no user {name}")));
         let uid = self.user.as_ref().map(known).transpose()?;
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         if let (Some(uid), Some(processes)) = (uid, self.processes) {
-            change(&place, Wish::LimitUser(LimitWanted { uid, processes }))?;
+            change(&place, TableChange::LimitUser(LimitRequest { uid, processes }))?;
         }
         let (table, _) = view(&place)?;
         let limits = table.user_limits.iter().filter(|limit| uid.is_none_or(|uid| limit.uid == uid));

@@ -3,8 +3,8 @@
 use super::migrate::set_placement;
 use super::{Outcome, change, find_node, print_json, print_table, view};
 use crate::{Error, note};
-use admin::Place;
-use admin::wire::{DescribeWanted, Node, Property, Wish};
+use admin::SocketPaths;
+use admin::wire::{DescribeRequest, Node, Property, TableChange};
 use clap::Args;
 use loadlevel::{PROGRAMS_PROPERTY, SWITCH_PROPERTY};
 use pm::rights::Placement;
@@ -44,7 +44,7 @@ pub struct Loadlevel {
 impl Loadlevel {
     /// Shows or changes the settings, or executes the command.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let has_subject = self.all || self.node.is_some() || self.pid.is_some() || self.programs.is_some();
         let switch = match &self.command[..] {
             [] if !has_subject => return show(&place, self.json),
@@ -69,7 +69,7 @@ impl Loadlevel {
         for (key, value) in programs.into_iter().chain(switch) {
             for node in nodes.iter().filter(|node| property(node, key) != value) {
                 let property = Some(Property { key: key.into(), value: value.clone() });
-                change(&place, Wish::Describe(DescribeWanted { node: node.id, property }))?;
+                change(&place, TableChange::Describe(DescribeRequest { node: node.id, property }))?;
             }
         }
         Ok(0)
@@ -90,7 +90,7 @@ fn property<'a>(node: &'a Node, key: &str) -> &'a str {
     node.info.iter().find(|property| property.key == key).map_or("", |property| &property.value)
 }
 
-fn opt_in(place: &Place, pid: u32, on: bool) -> Outcome {
+fn opt_in(place: &SocketPaths, pid: u32, on: bool) -> Outcome {
     let limits = std::fs::read_to_string(format!("/proc/{pid}/limits"));
     if place.in_view && limits.is_ok_and(|text| Placement::in_limits(&text) == Placement::Pinned) {
         return Err(Error::Said(format!(
@@ -100,14 +100,14 @@ fn opt_in(place: &Place, pid: u32, on: bool) -> Outcome {
     set_placement(place, pid, if on { Placement::Levelled } else { Placement::Manual })
 }
 
-fn execute(place: &Place, program: &OsString, arguments: &[OsString]) -> Outcome {
+fn execute(place: &SocketPaths, program: &OsString, arguments: &[OsString]) -> Outcome {
     set_placement(place, 0, Placement::Levelled)?;
     let error = crate::sys::become_command(Command::new(program).args(arguments));
     note!("loadlevel: {}: {error}", program.display());
     Ok(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 })
 }
 
-fn show(place: &Place, json: bool) -> Outcome {
+fn show(place: &SocketPaths, json: bool) -> Outcome {
     let (table, _) = view(place)?;
     let is_on = |node: &Node| property(node, SWITCH_PROPERTY) == "on";
     if json {

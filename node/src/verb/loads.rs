@@ -2,8 +2,8 @@
 
 use super::{Outcome, human, print_json, print_table};
 use crate::say;
-use admin::Place;
-use admin::wire::{Ask, Load, NodeState};
+use admin::SocketPaths;
+use admin::wire::{Load, NodeState, RequestKind};
 use base::NodeId;
 use clap::Args;
 use launcher::allocation::Allocation;
@@ -30,7 +30,7 @@ pub struct Fastnode {
 impl Loads {
     /// Prints the load table.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let answer = Place::find(dir)?.ask(Ask::Loads(()))?;
+        let answer = SocketPaths::find(dir)?.ask(RequestKind::Loads(()))?;
         if self.json {
             return print_json(&serde_json::Value::Array(answer.loads.iter().map(as_json).collect()));
         }
@@ -64,7 +64,7 @@ fn as_json(load: &Load) -> serde_json::Value {
 impl Fastnode {
     /// Prints the least loaded node.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let node = fastest(&Place::find(dir)?)?;
+        let node = fastest(&SocketPaths::find(dir)?)?;
         if self.json {
             return print_json(&serde_json::json!({ "node": node }));
         }
@@ -77,7 +77,7 @@ impl Fastnode {
 ///
 /// # Errors
 /// It names a host that is no node of the cluster.
-pub fn allocation(place: &Place) -> Result<Option<Allocation>, crate::Error> {
+pub fn allocation(place: &SocketPaths) -> Result<Option<Allocation>, crate::Error> {
     if !Allocation::is_present() {
         return Ok(None);
     }
@@ -89,13 +89,13 @@ pub fn allocation(place: &Place) -> Result<Option<Allocation>, crate::Error> {
 ///
 /// # Errors
 /// No daemon, or no node is UP.
-pub fn fastest(place: &Place) -> Result<u32, crate::Error> {
+pub fn fastest(place: &SocketPaths) -> Result<u32, crate::Error> {
     fastest_of(place, None)
 }
 
 /// As [`fastest`], among these nodes if any are given.
-pub(super) fn fastest_of(place: &Place, nodes: Option<&BTreeSet<NodeId>>) -> Result<u32, crate::Error> {
-    let mut answer = place.ask(Ask::Loads(()))?;
+pub(super) fn fastest_of(place: &SocketPaths, nodes: Option<&BTreeSet<NodeId>>) -> Result<u32, crate::Error> {
+    let mut answer = place.ask(RequestKind::Loads(()))?;
     if let Some(nodes) = nodes {
         let table = super::view(place)?.0;
         let takes_work =

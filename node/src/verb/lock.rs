@@ -7,7 +7,7 @@ mod left;
 mod talk;
 
 use super::Outcome;
-use admin::Place;
+use admin::SocketPaths;
 use clap::{Args, ValueEnum};
 use dlm::client::status;
 use dlm::client::wire::{self, Completion, Operation, Unlock};
@@ -126,7 +126,7 @@ impl Lock {
             return Err(Failure::new(USAGE, words));
         }
         let command = self.what_to_run()?;
-        let place = Place::find(dir).map_err(|error| Failure::new(UNAVAILABLE, error))?;
+        let place = SocketPaths::find(dir).map_err(|error| Failure::new(UNAVAILABLE, error))?;
         // Unlocking needs no recoverable connection, and so no space on the node's disk.
         let mut talk = Talk::open(&place, self.space(), &self.name, !self.unlock)?;
         if self.unlock {

@@ -2,7 +2,7 @@
 
 use super::{Outcome, print_json, print_table};
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use dlm::Mode;
 use dlm::client::Connection;
@@ -40,7 +40,7 @@ pub struct Locks {
 impl Locks {
     /// Prints the locks or the deadlocks.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let mut connection = Connection::connect(&place.lock_socket()).map_err(Error::said)?;
         let mut ask = |what| -> Result<Reply, Error> {
             let tag = connection.calls.next_tag();

@@ -2,8 +2,8 @@
 
 use super::{Outcome, change, find_node, onnode, view};
 use crate::{Error, say};
-use admin::wire::{DescribeWanted, DrainWanted, NodeState, Property, RenameWanted, View, Wish};
-use admin::{Cluster, Place, State};
+use admin::wire::{DescribeRequest, DrainRequest, NodeState, Property, RenameRequest, TableChange, View};
+use admin::{Cluster, SocketPaths, State};
 use clap::Args;
 use pm::client::TaskOutcome;
 use std::path::Path;
@@ -63,7 +63,7 @@ fn property(text: &str) -> Result<Property, String> {
 }
 
 impl Rmnode {
-    fn check_data(&self, place: &Place, node: &admin::wire::Node) -> Result<(), Error> {
+    fn check_data(&self, place: &SocketPaths, node: &admin::wire::Node) -> Result<(), Error> {
         if super::fs::has_only_metadata(place, node.id) {
             return Err(Error::Said(format!(
                 "node {0} ({1}) is the only voter for the filesystem's metadata; run `ssi fs drain {0}` first",
@@ -93,7 +93,7 @@ impl Rmnode {
 
     /// Removes the node from the cluster table.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, local) = view(&place)?;
         let node = find_node(&table, &self.node)?;
         let alive = matches!(node.state(), NodeState::Up | NodeState::Stalled);
@@ -118,7 +118,7 @@ impl Rmnode {
             self.check_data(&place, node)
                 .map_err(|error| Error::Said(format!("stopped, but not removed: {error}")))?;
         }
-        change(&place, Wish::Remove(node.id))?;
+        change(&place, TableChange::Remove(node.id))?;
         say!("node {} ({}) is no longer in cluster {}", node.id, node.name, table.cluster)?;
         Ok(0)
     }
@@ -143,7 +143,7 @@ fn check_removable(table: &View, node: &admin::wire::Node) -> Result<(), Error> 
 ///
 /// # Errors
 /// That node refuses, or does not stop within 30 s.
-pub fn stop(place: &Place, table: &View, node: u32) -> Result<(), Error> {
+pub fn stop(place: &SocketPaths, table: &View, node: u32) -> Result<(), Error> {
     let cluster = Cluster::at(place.clone());
     let mut position = cluster.membership()?.transition;
     let command = ["clusternode_setinfo", &node.to_string(), "GOINGDOWN"].map(Into::into).to_vec();
@@ -175,10 +175,10 @@ pub fn stop(place: &Place, table: &View, node: u32) -> Result<(), Error> {
 
 /// Drains or undrains a node.
 pub fn drain(named: &Named, drain: bool, dir: Option<&Path>) -> Outcome {
-    let place = Place::find(dir)?;
+    let place = SocketPaths::find(dir)?;
     let (table, _) = view(&place)?;
     let node = find_node(&table, &named.node)?;
-    change(&place, Wish::Drain(DrainWanted { node: node.id, drain }))?;
+    change(&place, TableChange::Drain(DrainRequest { node: node.id, drain }))?;
     let what = if drain { "gets no new work; what runs there goes on" } else { "gets work again" };
     say!("node {} ({}) {what}", node.id, node.name)?;
     Ok(0)
@@ -187,10 +187,10 @@ pub fn drain(named: &Named, drain: bool, dir: Option<&Path>) -> Outcome {
 impl Rename {
     /// Renames the node.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, _) = view(&place)?;
         let node = find_node(&table, &self.node)?;
-        change(&place, Wish::Rename(RenameWanted { node: node.id, name: self.name.clone() }))?;
+        change(&place, TableChange::Rename(RenameRequest { node: node.id, name: self.name.clone() }))?;
         say!("node {} was {} and is {} now", node.id, node.name, self.name)?;
         Ok(0)
     }
@@ -199,11 +199,11 @@ impl Rename {
 impl Describe {
     /// Sets the properties.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, _) = view(&place)?;
         let node = find_node(&table, &self.node)?.id;
         for property in self.properties {
-            change(&place, Wish::Describe(DescribeWanted { node, property: Some(property) }))?;
+            change(&place, TableChange::Describe(DescribeRequest { node, property: Some(property) }))?;
         }
         Ok(0)
     }

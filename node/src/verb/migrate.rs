@@ -2,7 +2,7 @@
 
 use super::{Outcome, find_node, human, print_json, print_table, view};
 use crate::{Error, note, say};
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use pm::migrate::{Client, ClientError, Move, MoveRequest, MoveState};
 use pm::rights::Placement;
@@ -55,7 +55,7 @@ pub struct Migrate {
 impl Migrate {
     /// Moves, checks or pins the process, or prints the history.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let Some(pid) = self.pid else { return history(&place, self.json) };
         if self.pin || self.unpin {
             return set_placement(&place, pid, if self.pin { Placement::Pinned } else { Placement::Manual });
@@ -100,7 +100,7 @@ pub fn warn(done: &Move) {
 }
 
 /// Sets a process's placement policy; pid 0 means this process.
-pub fn set_placement(place: &Place, pid: u32, placement: Placement) -> Outcome {
+pub fn set_placement(place: &SocketPaths, pid: u32, placement: Placement) -> Outcome {
     if !place.in_view {
         return Err(Error::Said("this works only inside the cluster: run it in `ssi shell`".into()));
     }
@@ -112,7 +112,7 @@ pub fn set_placement(place: &Place, pid: u32, placement: Placement) -> Outcome {
 }
 
 /// Starts a move and follows it to its end, also over a restart of a daemon.
-pub fn carry_out(place: &Place, request: MoveRequest) -> Result<Move, Error> {
+pub fn carry_out(place: &SocketPaths, request: MoveRequest) -> Result<Move, Error> {
     let pid = request.pid;
     let failed = |error: ClientError| Error::Said(format!("process {pid}: {error}"));
     let mut client = Client::connect(&place.admin_socket()).map_err(failed)?;
@@ -152,8 +152,8 @@ pub fn carry_out(place: &Place, request: MoveRequest) -> Result<Move, Error> {
     Ok(known)
 }
 
-fn runs_on(place: &Place, pid: u32) -> Option<u32> {
-    place.ask(admin::wire::Ask::WherePid(pid)).ok()?.nodes.first().copied()
+fn runs_on(place: &SocketPaths, pid: u32) -> Option<u32> {
+    place.ask(admin::wire::RequestKind::WherePid(pid)).ok()?.nodes.first().copied()
 }
 
 /// The progress line on standard error.
@@ -235,7 +235,7 @@ fn as_json(known: &Move) -> serde_json::Value {
     })
 }
 
-fn history(place: &Place, json: bool) -> Outcome {
+fn history(place: &SocketPaths, json: bool) -> Outcome {
     let moves = Client::connect(&place.admin_socket())
         .and_then(|mut client| client.history())
         .map_err(Error::said)?;

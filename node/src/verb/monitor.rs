@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -32,7 +32,7 @@ fn interval(text: &str) -> Result<Duration, &'static str> {
 impl Monitor {
     /// Serves until it is killed.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let listener =
             TcpListener::bind(self.listen).map_err(Error::step(format!("listen on {}", self.listen)))?;
         say!("listening on http://{}/", listener.local_addr().unwrap_or(self.listen))?;

@@ -5,7 +5,7 @@
 use super::Outcome;
 use crate::Error;
 use crate::config::StateDir;
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
 use rustix::io::Errno;
@@ -130,15 +130,15 @@ impl Mount {
 
     fn state(&self, dir: Option<&Path>) -> Result<StateDir, Error> {
         let dir = self.options.dir.as_deref().or(dir);
-        if Place::find(None).is_ok_and(|place| place.in_view) {
+        if SocketPaths::find(None).is_ok_and(|place| place.in_view) {
             return Err(Error::said(MountError::InView));
         }
-        let state = |place: Place| StateDir(place.run_dir.with_file_name(""));
-        let found = state(Place::find(dir)?);
+        let state = |place: SocketPaths| StateDir(place.run_dir.with_file_name(""));
+        let found = state(SocketPaths::find(dir)?);
         match self.node.or(self.options.node) {
-            Some(node) if node != found.load()?.id => {
-                Place::of_node(dir, node).map(state).ok_or_else(|| Error::said(MountError::NoSuchNode(node)))
-            }
+            Some(node) if node != found.load()?.id => SocketPaths::of_node(dir, node)
+                .map(state)
+                .ok_or_else(|| Error::said(MountError::NoSuchNode(node))),
             _ => Ok(found),
         }
     }

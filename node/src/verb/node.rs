@@ -7,8 +7,8 @@ use crate::config::{NodeConfig, StateDir, read_key};
 use crate::doctor::{self, Status, host};
 use crate::keeper::Keeper;
 use crate::{Error, say};
-use admin::Place;
-use admin::wire::Ask;
+use admin::SocketPaths;
+use admin::wire::RequestKind;
 use clap::{Args, Subcommand};
 use membership::token::Token;
 use std::io::Read;
@@ -201,11 +201,11 @@ impl Node {
             }
             Node::Start => start(state)?,
             Node::Reload => crate::keeper::reload(&state)?,
-            Node::OkToStop(question) => return question.run(&Place::find(dir)?),
+            Node::OkToStop(question) => return question.run(&SocketPaths::find(dir)?),
             Node::Stop { force } => {
-                let place = Place { run_dir: state.run_dir(), in_view: false };
+                let place = SocketPaths { run_dir: state.run_dir(), in_view: false };
                 super::fs::check_stop(&place, force)?;
-                match place.ask(Ask::Stop(())) {
+                match place.ask(RequestKind::Stop(())) {
                     // ssid may exit with its node before it replies. The wait below shows whether the node has stopped.
                     Ok(_) | Err(admin::Error::Closed | admin::Error::Broken(_)) => {}
                     // An ssid that fails at every start never replies, so signal the supervisor.

@@ -3,8 +3,8 @@
 use super::transitions::utc;
 use super::{Outcome, human, print_json, print_table};
 use crate::say;
-use admin::Place;
-use admin::wire::{Answer, Ask, FenceResult, IdRange, Node, NodeState, View};
+use admin::SocketPaths;
+use admin::wire::{FenceResult, IdRange, Node, NodeState, RequestKind, Response, View};
 use clap::Args;
 use std::path::Path;
 
@@ -31,7 +31,7 @@ pub struct Nodes {
 impl Nodes {
     /// Prints the cluster table.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let answer = Place::find(dir)?.ask(Ask::Nodes(()))?;
+        let answer = SocketPaths::find(dir)?.ask(RequestKind::Nodes(()))?;
         let view = answer.view.clone().unwrap_or_default();
         if self.json {
             return print_json(&as_json(&view, &answer));
@@ -54,7 +54,7 @@ impl Nodes {
 }
 
 /// Describes the queried node's lease, or its lack of quorum.
-pub fn leave_to_serve(answer: &Answer) -> String {
+pub fn leave_to_serve(answer: &Response) -> String {
     match answer.quorum {
         false => "NO QUORUM: nothing can change until a majority is back".into(),
         true if answer.lease_ms > LEASE_MS_MAX => "lease without end: the only voter".into(),
@@ -113,7 +113,7 @@ fn row(node: &Node, view: &View, local: u32) -> Vec<String> {
     ]
 }
 
-fn as_json(view: &View, answer: &Answer) -> serde_json::Value {
+fn as_json(view: &View, answer: &Response) -> serde_json::Value {
     let pair = |range: &IdRange| serde_json::json!([range.first, range.last]);
     let fencing = |result: &FenceResult| {
         serde_json::json!({

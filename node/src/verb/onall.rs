@@ -3,7 +3,7 @@
 use super::onnode::spec;
 use super::{Outcome, view};
 use crate::{Error, note};
-use admin::Place;
+use admin::SocketPaths;
 use admin::wire::{Node, NodeState, View};
 use clap::Args;
 use pm::client::{RunAllOptions, run_on_all};
@@ -52,7 +52,7 @@ struct What {
 impl Onall {
     /// Runs the command on every node.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, _) = view(&place)?;
         self.what.run("onall", &place, table.nodes.iter().collect())
     }
@@ -61,7 +61,7 @@ impl Onall {
 impl Onclass {
     /// Runs the command on the nodes of the class.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, _) = view(&place)?;
         let nodes: Vec<&Node> =
             table.nodes.iter().filter(|node| classes(node).any(|class| class == self.class)).collect();
@@ -88,7 +88,7 @@ fn no_class(class: &str, table: &View) -> String {
 }
 
 impl What {
-    fn run(self, name: &str, place: &Place, mut nodes: Vec<&Node>) -> Outcome {
+    fn run(self, name: &str, place: &SocketPaths, mut nodes: Vec<&Node>) -> Outcome {
         if let Some(allocation) = super::loads::allocation(place)? {
             nodes.retain(|node| allocation.contains(node.node_id()));
         }

@@ -2,8 +2,8 @@
 
 use super::{Outcome, find_node, loads, view};
 use crate::{Error, note};
-use admin::Place;
-use admin::wire::{Ask, View};
+use admin::SocketPaths;
+use admin::wire::{RequestKind, View};
 use clap::Args;
 use launcher::arch::{self, Builds};
 use pm::client::{ForegroundOptions, TaskOutcome, Tasks, foreground};
@@ -70,7 +70,7 @@ impl Onnode {
 
     /// Runs the command on the chosen node.
     pub fn run(mut self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         if self.no_input {
             let nothing = std::fs::File::open("/dev/null").map_err(Error::step("open /dev/null"))?;
             rustix::stdio::dup2_stdin(nothing).map_err(Error::said)?;
@@ -90,8 +90,8 @@ impl Onnode {
 ///
 /// # Errors
 /// There is no such process.
-fn runs_on(place: &Place, pid: u32) -> Result<u32, Error> {
-    let node = place.ask(Ask::WherePid(pid))?.nodes.first().copied();
+fn runs_on(place: &SocketPaths, pid: u32) -> Result<u32, Error> {
+    let node = place.ask(RequestKind::WherePid(pid))?.nodes.first().copied();
     node.ok_or_else(|| Error::Said(format!("{pid}: no such process")))
 }
 
@@ -109,7 +109,7 @@ impl Fast {
 
     /// Runs the command on the least loaded node.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let pinned = place.in_view && std::env::var_os(PINNED).is_some();
         let there =
             if pinned { There::here(&place)? } else { There::of_number(&place, self.choose(&place)?)? };
@@ -117,7 +117,7 @@ impl Fast {
     }
 
     /// The least loaded node that can run the command.
-    fn choose(&self, place: &Place) -> Result<u32, Error> {
+    fn choose(&self, place: &SocketPaths) -> Result<u32, Error> {
         let builds = Builds::find(&self.command[0], Path::new(""));
         if builds.is_none() && self.arch.is_none() {
             return loads::fastest(place);
@@ -131,7 +131,7 @@ impl Fast {
 impl Localview {
     /// Runs the command with this node's real /proc.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let there = There::here(&place)?;
         let spec = TaskSpec { local_view: true, ..spec(&place, self.command)? };
         run_spec("localview", tasks(&place)?, (there.node, &there.name), spec, false)
@@ -148,7 +148,7 @@ struct There {
 
 impl There {
     /// Resolves a node name or number.
-    fn named(place: &Place, word: &str) -> Result<There, Error> {
+    fn named(place: &SocketPaths, word: &str) -> Result<There, Error> {
         match word.parse() {
             Ok(node) => There::of_number(place, node),
             Err(_) => There::in_table(place, |table, _| Ok(find_node(table, word)?.id)),
@@ -156,7 +156,7 @@ impl There {
     }
 
     /// Inside a node view a number needs no lookup: the daemon reports an unknown node when the task starts.
-    fn of_number(place: &Place, node: u32) -> Result<There, Error> {
+    fn of_number(place: &SocketPaths, node: u32) -> Result<There, Error> {
         match place.node() {
             Some(local) => Ok(There { node, name: format!("node {node}"), is_here: node == local }),
             None => There::in_table(place, |table, _| Ok(find_node(table, &node.to_string())?.id)),
@@ -164,7 +164,7 @@ impl There {
     }
 
     /// The local node.
-    fn here(place: &Place) -> Result<There, Error> {
+    fn here(place: &SocketPaths) -> Result<There, Error> {
         match place.node() {
             Some(local) => There::of_number(place, local),
             None => There::in_table(place, |_, local| Ok(local)),
@@ -172,7 +172,7 @@ impl There {
     }
 
     fn in_table(
-        place: &Place,
+        place: &SocketPaths,
         choose: impl FnOnce(&View, u32) -> Result<u32, Error>,
     ) -> Result<There, Error> {
         let (table, local) = view(place)?;
@@ -181,7 +181,7 @@ impl There {
     }
 
     /// The node's architecture, if it can be determined.
-    fn arch(&self, place: &Place) -> Option<String> {
+    fn arch(&self, place: &SocketPaths) -> Option<String> {
         if self.is_here {
             return Some(std::env::consts::ARCH.into());
         }
@@ -190,7 +190,7 @@ impl There {
 
     /// Runs the command: by exec on this node, otherwise as a remote task, whose shadow this process becomes if it is in a node
     /// view.
-    fn go(&self, own_name: &str, place: &Place, mut command: Vec<OsString>, pin: bool) -> Outcome {
+    fn go(&self, own_name: &str, place: &SocketPaths, mut command: Vec<OsString>, pin: bool) -> Outcome {
         if let Some(builds) = Builds::find(&command[0], Path::new(""))
             && let Some(arch) = self.arch(place)
         {
@@ -219,7 +219,13 @@ fn become_command(name: &str, command: Vec<OsString>, pin: bool) -> Error {
 }
 
 /// Does what `onnode` does, as the command called `name`.
-pub fn run_shadowed(name: &str, place: &Place, table: &View, node: u32, command: Vec<OsString>) -> Outcome {
+pub fn run_shadowed(
+    name: &str,
+    place: &SocketPaths,
+    table: &View,
+    node: u32,
+    command: Vec<OsString>,
+) -> Outcome {
     run_spec(name, tasks(place)?, (node, &table.name_of(node)), spec(place, command)?, place.in_view)
 }
 
@@ -246,7 +252,12 @@ pub fn run_spec(name: &str, tasks: Tasks, there: (u32, &str), spec: TaskSpec, sh
 ///
 /// # Errors
 /// It cannot be run there.
-pub fn try_on(place: &Place, table: &View, node: u32, command: Vec<OsString>) -> Result<TaskOutcome, Error> {
+pub fn try_on(
+    place: &SocketPaths,
+    table: &View,
+    node: u32,
+    command: Vec<OsString>,
+) -> Result<TaskOutcome, Error> {
     let (tasks, spec, node_name) = (tasks(place)?, spec(place, command)?, table.name_of(node));
     let options = ForegroundOptions {
         tasks,
@@ -263,7 +274,7 @@ pub fn try_on(place: &Place, table: &View, node: u32, command: Vec<OsString>) ->
 ///
 /// # Errors
 /// The daemon does not respond.
-pub fn tasks(place: &Place) -> Result<Tasks, Error> {
+pub fn tasks(place: &SocketPaths) -> Result<Tasks, Error> {
     Tasks::open(&place.admin_socket()).map_err(Error::said)
 }
 
@@ -272,7 +283,7 @@ pub fn tasks(place: &Place) -> Result<Tasks, Error> {
 ///
 /// # Errors
 /// The working directory is gone.
-pub fn spec(place: &Place, command: Vec<OsString>) -> Result<TaskSpec, Error> {
+pub fn spec(place: &SocketPaths, command: Vec<OsString>) -> Result<TaskSpec, Error> {
     let mut spec =
         TaskSpec::from_here(command.into_iter().map(OsString::into_vec).collect()).map_err(Error::said)?;
     if !place.in_view {

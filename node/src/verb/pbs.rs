@@ -10,7 +10,7 @@ pub use links::{COMMANDS, run_real_command};
 
 use super::{Outcome, view};
 use crate::say;
-use admin::Place;
+use admin::SocketPaths;
 use clap::Subcommand;
 use std::path::Path;
 
@@ -52,7 +52,7 @@ impl Pbs {
     }
 
     fn print_qmgr_input(dir: Option<&Path>, torque: bool) -> Outcome {
-        for admin::wire::Node { name, cpus, memory_bytes, .. } in view(&Place::find(dir)?)?.0.nodes {
+        for admin::wire::Node { name, cpus, memory_bytes, .. } in view(&SocketPaths::find(dir)?)?.0.nodes {
             say!("create node {name}")?;
             if torque {
                 say!("set node {name} np = {cpus}")?;

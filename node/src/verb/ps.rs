@@ -5,7 +5,7 @@ mod forest;
 
 use super::{Outcome, find_node, human, print_json, view};
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use admin::wire::{Process, View};
 use census::{Census, Users, take};
 use clap::Args;
@@ -40,7 +40,7 @@ pub struct Ps {
 impl Ps {
     /// Prints the selected processes.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, _) = view(&place)?;
         let Census { mut rows, silent } = take(&place, self.job.is_some() || self.json)?;
         let mut users = Users::default();

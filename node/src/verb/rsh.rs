@@ -3,7 +3,7 @@
 use super::onnode::Onnode;
 use super::{Outcome, view};
 use crate::Error;
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use launcher::hosts::Resolver;
 use std::ffi::OsString;
@@ -31,7 +31,7 @@ pub struct Rsh {
 impl Rsh {
     /// Runs the command line with /bin/sh on the node.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let (table, local) = view(&Place::find(dir)?)?;
+        let (table, local) = view(&SocketPaths::find(dir)?)?;
         let node =
             Resolver::new(&table, base::NodeId(local)).list("host", &self.host).map_err(Error::said)?[0].node;
         let line =

@@ -2,7 +2,7 @@
 
 use super::onnode::{run_spec, spec, tasks};
 use super::{Outcome, command_or_shell, node_or, view};
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use pm::wire::TaskSpec;
 use std::ffi::OsString;
@@ -26,12 +26,12 @@ impl Shell {
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         // In a local cluster, contact the target node directly, so that no other node needs to be up.
         let number = self.node.as_ref().and_then(|node| node.parse().ok());
-        let near = number.and_then(|number| Place::of_node(dir, number));
+        let near = number.and_then(|number| SocketPaths::of_node(dir, number));
         let near = near.and_then(|place| view(&place).ok().map(|known| (place, known)));
         let (place, (table, local)) = match near {
             Some(near) => near,
             None => {
-                let place = Place::find(dir)?;
+                let place = SocketPaths::find(dir)?;
                 let known = view(&place)?;
                 (place, known)
             }

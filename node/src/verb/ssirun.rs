@@ -9,7 +9,7 @@ pub use spelling::normalize;
 
 use super::{Outcome, view};
 use crate::Error;
-use admin::Place;
+use admin::SocketPaths;
 use admin::wire::{NodeState, View};
 use base::NodeId;
 use launcher::allocation::Allocation;
@@ -29,7 +29,7 @@ impl Ssirun {
     /// Places the ranks, runs them, and ends with the job's exit code.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let programs = spelling::split_programs(&self).unwrap_or_else(|error| error.exit());
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, local) = view(&place)?;
         let mut resolver = Resolver::new(&table, NodeId(local));
         let mut launch = self.launch();

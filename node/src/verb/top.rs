@@ -12,7 +12,7 @@ mod screen;
 
 use super::{Outcome, view};
 use crate::Error;
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use feed::Feed;
 use keys::keys;
@@ -47,7 +47,7 @@ fn seconds(text: &str) -> Result<f64, String> {
 impl Top {
     /// Runs until the user quits.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         // Report an unreachable daemon before switching to the full screen.
         view(&place)?;
         if !isatty(std::io::stdin()) || !isatty(std::io::stdout()) {
@@ -69,7 +69,7 @@ impl Top {
 const CAUGHT: [i32; 5] = [libc::SIGWINCH, libc::SIGCONT, libc::SIGTERM, libc::SIGHUP, libc::SIGINT];
 
 struct Shown {
-    place: Place,
+    place: SocketPaths,
     signals: Signals,
     feed: Feed,
     screen: Screen,
@@ -141,7 +141,7 @@ fn pause(terminal: &mut DefaultTerminal) -> Result<(), Error> {
 }
 
 /// Sends a signal and returns a status message. On the host the pid means another process, so kill(1) is run inside the cluster.
-fn send(place: &Place, pid: u32, signal: Signal) -> String {
+fn send(place: &SocketPaths, pid: u32, signal: Signal) -> String {
     let number = signal.as_raw();
     let done = format!("signal {number} sent to {pid}");
     if place.in_view {

@@ -8,8 +8,8 @@
 use super::onnode::run_shadowed;
 use super::{Outcome, view};
 use crate::Error;
-use admin::Place;
-use admin::wire::{Ask, View};
+use admin::SocketPaths;
+use admin::wire::{RequestKind, View};
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -93,7 +93,7 @@ impl Tool {
     pub fn run(&self, arguments: Vec<OsString>) -> Outcome {
         let pids = self.processes(&arguments[1..]);
         if !pids.is_empty()
-            && let Ok(place) = Place::find(None)
+            && let Ok(place) = SocketPaths::find(None)
             && place.in_view
             && let Ok((table, local)) = view(&place)
         {
@@ -199,10 +199,10 @@ fn numbers(text: &str) -> impl Iterator<Item = u32> {
 }
 
 /// The remote node on which all of `pids` run; `None` if they are local.
-fn abroad(place: &Place, pids: &[u32], local: u32, table: &View) -> Result<Option<u32>, Error> {
+fn abroad(place: &SocketPaths, pids: &[u32], local: u32, table: &View) -> Result<Option<u32>, Error> {
     let mut found: Option<(u32, u32)> = None;
     for pid in pids {
-        let Some(node) = place.ask(Ask::WherePid(*pid))?.nodes.first().copied() else { continue };
+        let Some(node) = place.ask(RequestKind::WherePid(*pid))?.nodes.first().copied() else { continue };
         match found {
             Some((first, other)) if other != node => {
                 return Err(Error::Said(format!(

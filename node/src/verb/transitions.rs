@@ -3,7 +3,7 @@
 use super::{Outcome, print_json, view};
 use crate::{Error, say};
 use admin::wire::View;
-use admin::{Change, Cluster, Place, TransId};
+use admin::{Change, Cluster, SocketPaths, TransId};
 use clap::Args;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -40,7 +40,7 @@ pub struct Transitions {
 impl Transitions {
     /// Prints the transitions, and with `--follow` waits for more.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, _) = view(&place)?;
         let cluster = Cluster::at(place);
         let mut known = all_after(&cluster, self.since.unwrap_or(TransId::BEGINNING))?;

@@ -4,8 +4,8 @@ use super::transitions::utc;
 use super::{Outcome, human, print_json, print_table};
 use crate::Error;
 use crate::sys::{user_id, user_name};
-use admin::Place;
-use admin::wire::{Ask, FinishedCommand, UsageWanted};
+use admin::SocketPaths;
+use admin::wire::{FinishedCommand, RequestKind, UsageRequest};
 use clap::Args;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ impl Usage {
             |name: &String| user_id(name).ok_or_else(|| Error::Said(format!("there is no user {name}")));
         let uid = self.user.as_ref().map(known).transpose()?;
         let max = if self.summary { ALL } else { self.last };
-        let finished = Place::find(dir)?.ask(Ask::Usage(UsageWanted { uid, max }))?.finished;
+        let finished = SocketPaths::find(dir)?.ask(RequestKind::Usage(UsageRequest { uid, max }))?.finished;
         match (self.summary, self.json) {
             (false, false) => print_table(
                 &[

@@ -2,7 +2,7 @@
 
 use super::onnode::{run_spec, spec, tasks};
 use super::{Outcome, command_or_shell, node_or, view};
-use admin::Place;
+use admin::SocketPaths;
 use admin::wire::NodeState;
 use clap::{Args, ValueEnum};
 use std::ffi::OsString;
@@ -43,7 +43,7 @@ const THREADS: &[u8] = b"OMP_NUM_THREADS=";
 impl View {
     /// Runs the command with our terminal or pipes.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, local) = view(&place)?;
         let node = node_or(local, &table, self.node.as_deref())?;
         let mut spec = spec(&place, command_or_shell(self.command))?;

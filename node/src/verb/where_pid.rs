@@ -2,8 +2,8 @@
 
 use super::{Outcome, print_json, view};
 use crate::say;
-use admin::Place;
-use admin::wire::Ask;
+use admin::SocketPaths;
+use admin::wire::RequestKind;
 use clap::Args;
 use std::path::Path;
 
@@ -24,11 +24,11 @@ pub struct WherePid {
 impl WherePid {
     /// Prints each process's node, as the command called `name`. Exit code 1 if one of them does not exist.
     pub fn run(self, name: &str, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, _) = view(&place)?;
         let mut found = Vec::new();
         for pid in &self.pids {
-            let node = place.ask(Ask::WherePid(*pid))?.nodes.first().copied();
+            let node = place.ask(RequestKind::WherePid(*pid))?.nodes.first().copied();
             found.push((*pid, node));
         }
         if self.json {

@@ -2,7 +2,7 @@
 
 use super::Outcome;
 use crate::{Error, say, sys};
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -33,7 +33,7 @@ pub struct Wikid {
 impl Wikid {
     /// Serves until it is killed.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let set_external = |external| {
             batch::Client::connect(&place.admin_socket())
                 .and_then(|mut queue| queue.set_external_scheduler(external))

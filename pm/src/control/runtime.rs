@@ -27,7 +27,7 @@ use crate::wire::call::CallResult;
 use crate::wire::init::PidInterval;
 use crate::wire::peer::PeerReply;
 use crate::wire::usage::{UsageRecord, UsageRequest};
-use admin::wire::{Processes, ProcessesWanted};
+use admin::wire::{Processes, ProcessesRequest};
 use base::{FrameReader, NodeId, Pid, PidRegions, Time};
 use fabric::{Endpoint, service};
 use membership::View;
@@ -378,7 +378,7 @@ impl Handle {
     }
 
     /// A page of the cluster's processes in pid order, limited to those that the requester sees in /proc.
-    pub async fn census(&self, wanted: ProcessesWanted, requester: Requester) -> Processes {
+    pub async fn census(&self, wanted: ProcessesRequest, requester: Requester) -> Processes {
         crate::process_list::cluster_page(&self.shared, wanted, requester).await
     }
 

@@ -8,7 +8,7 @@ use super::usage::{UsageRecord, UsageRequest};
 use super::{
     Chunk, Signal, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskId, TaskSpec, Window, WindowSize,
 };
-use admin::wire::{Processes, ProcessesWanted};
+use admin::wire::{Processes, ProcessesRequest};
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -269,7 +269,7 @@ pub enum RequestBody {
     Watch(ExitWatch),
     /// A summary of the receiver's processes, including shadows.
     #[prost(message, tag = "20")]
-    Census(ProcessesWanted),
+    Census(ProcessesRequest),
 }
 
 /// A file below /proc/PID of a process of the receiver's view, or of /proc itself.

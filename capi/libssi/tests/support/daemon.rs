@@ -1,8 +1,8 @@
 //! A fake daemon that serves admin requests from a fixed node table and a list of transitions that the test controls.
 
 use admin::wire::{
-    Answer, Ask, Cause, Change, ChangeWanted, Node, NodeState, Request, State, TRANSITIONS_MAX, Transition,
-    TransitionsWanted, View, Why, Wish,
+    Cause, Change, ChangeRequest, ErrorKind, Node, NodeState, Request, RequestKind, Response, State,
+    TRANSITIONS_MAX, TableChange, Transition, TransitionsRequest, View,
 };
 use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
@@ -178,27 +178,27 @@ fn next<M: prost::Message + Default>(stream: &mut impl Read, reader: &mut FrameR
     }
 }
 
-fn reply_to(ask: Ask, known: &(Mutex<DaemonState>, Condvar)) -> Answer {
+fn reply_to(ask: RequestKind, known: &(Mutex<DaemonState>, Condvar)) -> Response {
     match ask {
-        Ask::Nodes(()) => {
+        RequestKind::Nodes(()) => {
             let epoch = known.0.lock().unwrap().steps.last().unwrap().number;
-            Answer { view: Some(view(epoch)), local: 2, quorum: true, ..Answer::default() }
+            Response { view: Some(view(epoch)), local: 2, quorum: true, ..Response::default() }
         }
-        Ask::Transitions(wanted) => transitions(wanted, known),
-        Ask::Change(ChangeWanted { wish: Some(Wish::Drain(wish)) }) if wish.node == 2 => {
-            Answer { error: "not yours".into(), why: Why::NotPermitted as i32, ..Answer::default() }
+        RequestKind::Transitions(wanted) => transitions(wanted, known),
+        RequestKind::Change(ChangeRequest { wish: Some(TableChange::Drain(wish)) }) if wish.node == 2 => {
+            Response { error: "not yours".into(), why: ErrorKind::NotPermitted as i32, ..Response::default() }
         }
-        Ask::Change(_) | Ask::Stop(()) => {
+        RequestKind::Change(_) | RequestKind::Stop(()) => {
             known.0.lock().unwrap().change_requests.push(format!("{ask:?}"));
-            Answer::default()
+            Response::default()
         }
         other => panic!("nobody asks {other:?}"),
     }
 }
 
-fn transitions(wanted: TransitionsWanted, known: &(Mutex<DaemonState>, Condvar)) -> Answer {
+fn transitions(wanted: TransitionsRequest, known: &(Mutex<DaemonState>, Condvar)) -> Response {
     if wanted.after > 0 && wanted.after + 1 < OLDEST {
-        return Answer { error: "gone".into(), why: Why::TooOld as i32, ..Answer::default() };
+        return Response { error: "gone".into(), why: ErrorKind::TooOld as i32, ..Response::default() };
     }
     let until = Instant::now() + Duration::from_millis(wanted.wait_ms.into());
     let mut inner = known.0.lock().unwrap();
@@ -222,5 +222,5 @@ fn transitions(wanted: TransitionsWanted, known: &(Mutex<DaemonState>, Condvar))
     };
     inner.waiters -= usize::from(wanted.wait_ms > 100);
     assert!(steps.len() <= TRANSITIONS_MAX as usize);
-    Answer { transitions: steps, ..Answer::default() }
+    Response { transitions: steps, ..Response::default() }
 }

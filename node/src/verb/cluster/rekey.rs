@@ -3,8 +3,8 @@
 use crate::config::read_key;
 use crate::verb::Outcome;
 use crate::{Error, say};
-use admin::Place;
-use admin::wire::{Ask, Rekey as Wanted};
+use admin::SocketPaths;
+use admin::wire::{Rekey as Wanted, RequestKind};
 use clap::Args;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,7 +25,8 @@ impl Rekey {
     pub fn run(self, dir: Option<&Path>) -> Outcome {
         let key = self.key_file.as_deref().map(read_key).transpose()?;
         let key = key.map(|key| key.as_bytes().to_vec()).unwrap_or_default();
-        let answer = Place::find(dir)?.ask_within(Ask::Rekey(Wanted { key }), CHANGED_WITHIN)?;
+        let answer =
+            SocketPaths::find(dir)?.ask_within(RequestKind::Rekey(Wanted { key }), CHANGED_WITHIN)?;
         let view = answer.view.ok_or_else(|| Error::Said("ssid did not return the node list".into()))?;
         say!(
             "the key of cluster {} is changed on {} nodes; nothing was interrupted",

@@ -3,8 +3,8 @@
 use crate::verb::nodes::leave_to_serve;
 use crate::verb::{Outcome, change, find_node, fs, print_json, view};
 use crate::{Error, note, say};
-use admin::Place;
-use admin::wire::{Ask, NodeState, ReplaceWanted, View, Wish};
+use admin::SocketPaths;
+use admin::wire::{NodeState, ReplaceRequest, RequestKind, TableChange, View};
 use clap::Args;
 use serde_json::json;
 use std::path::Path;
@@ -65,7 +65,7 @@ fn named(view: &View, ids: &[u32]) -> String {
 impl Status {
     /// Prints the cluster's status.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let answer = Place::find(dir)?.ask(Ask::Nodes(()))?;
+        let answer = SocketPaths::find(dir)?.ask(RequestKind::Nodes(()))?;
         let view =
             answer.view.clone().ok_or_else(|| Error::Said("ssid has no view yet; ask again".into()))?;
         let known = view.nodes.iter().filter(|node| !view.unconfirmed.contains(&node.id));
@@ -112,9 +112,9 @@ impl Status {
 impl Watching {
     /// Sets the threshold if one is given, and prints the mode.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         if let Some(most) = self.above {
-            change(&place, Wish::DirectMax(most))?;
+            change(&place, TableChange::DirectMax(most))?;
         }
         let (table, _) = view(&place)?;
         if self.json {
@@ -133,15 +133,15 @@ fn watched_by(view: &View) -> &'static str {
 impl Voters {
     /// Changes the voters if requested, and prints them.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, _) = view(&place)?;
         let mut replaced = None;
         if let Some(names) = &self.replace {
             let (old, new) = (find_node(&table, &names[0])?.id, find_node(&table, &names[1])?.id);
-            change(&place, Wish::ReplaceVoter(ReplaceWanted { old, new }))?;
+            change(&place, TableChange::ReplaceVoter(ReplaceRequest { old, new }))?;
             replaced = Some(old);
         } else if let Some(count) = self.count {
-            change(&place, Wish::Voters(count))?;
+            change(&place, TableChange::Voters(count))?;
         }
         let have_changed = |table: &View| match (replaced, self.count) {
             (Some(old), _) => !voters(table).contains(&old),

@@ -2,7 +2,7 @@
 
 use crate::verb::{Outcome, print_json, view};
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use admin::wire::View;
 use clap::Args;
 use membership::Timeouts;
@@ -65,7 +65,7 @@ pub fn of(view: &View) -> Timeouts {
 impl TimeoutsCommand {
     /// Applies the flags, if any, and prints the settings.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let timeouts = self.flags.over(of(&view(&place)?.0))?;
         if self.flags != TimeoutFlags::default() {
             crate::daemon::timeouts::set(&place, timeouts)?;

@@ -4,8 +4,8 @@
 
 use crate::verb::{Outcome, human, print_json, print_table};
 use crate::{Error, say};
-use admin::Place;
-use admin::wire::{Answer, Ask, Fabric, FabricPeer, FabricRail, Rdma};
+use admin::SocketPaths;
+use admin::wire::{Fabric, FabricPeer, FabricRail, Rdma, RequestKind, Response};
 use clap::Args;
 use rustix::event::{Timespec, poll};
 use serde_json::{Map, Value, json};
@@ -31,7 +31,7 @@ struct Sample {
 impl Status {
     /// Samples the daemons and prints their status.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let former = match self.interval {
             None => Vec::new(),
             Some(seconds) => {
@@ -59,13 +59,13 @@ impl Status {
 }
 
 /// The status of each daemon that responds, and the errors of those that do not.
-fn ask(place: &Place) -> Result<(Vec<Fabric>, Vec<String>), Error> {
+fn ask(place: &SocketPaths) -> Result<(Vec<Fabric>, Vec<String>), Error> {
     let (mut daemons, mut silent) = (Vec::new(), Vec::new());
-    let answers = [place.ask(Ask::Fabric(())), place.ask_data(Ask::Fabric(()))];
+    let answers = [place.ask(RequestKind::Fabric(())), place.ask_data(RequestKind::Fabric(()))];
     let mut first = None;
     for answer in answers {
         match answer {
-            Ok(Answer { fabric, .. }) => daemons.extend(fabric),
+            Ok(Response { fabric, .. }) => daemons.extend(fabric),
             Err(error) => {
                 silent.push(error.to_string());
                 first = first.or(Some(error));

@@ -5,7 +5,7 @@ use super::survey::{as_json, describe, survey};
 use crate::admin::files::Call;
 use crate::say;
 use crate::verb::{Outcome, human, print_json};
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use lustre_like_fs::admin::Depth;
 use std::collections::HashSet;
@@ -22,7 +22,7 @@ pub struct Check {
 }
 
 impl Check {
-    pub fn run(self, place: &Place) -> Outcome {
+    pub fn run(self, place: &SocketPaths) -> Outcome {
         // Buffered changes are checked too. A failed store shows in the findings.
         let _ = call(place, Call::SyncCluster(()), "waiting for the disks");
         let findings = survey(place, if self.repair { Depth::Repair } else { Depth::Check }, 0)?;

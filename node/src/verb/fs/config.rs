@@ -5,7 +5,7 @@ use super::{WAITING, call, health};
 use crate::admin::files;
 use crate::verb::{Outcome, print_json};
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
 use lustre_like_fs::admin::{COPIES_MAX, Call, Settings};
@@ -36,7 +36,7 @@ pub struct Config {
 }
 
 impl Config {
-    pub fn run(self, place: &Place) -> Outcome {
+    pub fn run(self, place: &SocketPaths) -> Outcome {
         let Config { copies, metadata_copies, rebuild_rate, rebuild_delay, scrub_interval, json } = self;
         let changes =
             Settings { copies, metadata_copies, rebuild_mib_s: rebuild_rate, rebuild_delay_s: rebuild_delay };

@@ -3,7 +3,7 @@
 use super::survey::survey;
 use crate::Error;
 use crate::admin::files::{self, Call, CallError};
-use admin::Place;
+use admin::SocketPaths;
 use lustre_like_fs::admin::Depth;
 use lustre_like_fs::health::Health;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const REPLY_TIME: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// This node's data daemon does not answer.
-pub fn health(place: &Place, timeout: Duration) -> Result<Health, Error> {
+pub fn health(place: &SocketPaths, timeout: Duration) -> Result<Health, Error> {
     match files::call(
         &place.data_socket(),
         Call::Health(timeout.as_millis() as u64),

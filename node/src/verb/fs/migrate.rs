@@ -5,7 +5,7 @@ use super::{below_mount, copies, size, try_call};
 use crate::admin::files::{self, CallError};
 use crate::verb::{Outcome, print_json};
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use clap::{ArgGroup, Args};
 use lustre_like_fs::Pattern;
 use lustre_like_fs::admin::{Call, Cursor, Survey};
@@ -39,7 +39,7 @@ pub struct Migrate {
 }
 
 struct Walk<'a> {
-    place: &'a Place,
+    place: &'a SocketPaths,
     change: files::Migrate,
     /// The inodes of the files that were changed.
     done: Vec<u64>,
@@ -48,7 +48,7 @@ struct Walk<'a> {
 }
 
 impl Migrate {
-    pub fn run(self, place: &Place) -> Outcome {
+    pub fn run(self, place: &SocketPaths) -> Outcome {
         let stripe_count = self.stripe_count.map_or(0, |count| count.try_into().unwrap_or(0));
         let pattern = Pattern { stripe_size: self.stripe_size.unwrap_or(0), stripe_count, start: 0 };
         if !pattern.is_valid() {

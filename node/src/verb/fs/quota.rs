@@ -4,7 +4,7 @@ use super::{below_mount, explained, text, try_call};
 use crate::admin::files::{Call, CallError, QuotaOf};
 use crate::verb::{Outcome, human, print_json, print_table};
 use crate::{Error, sys};
-use admin::Place;
+use admin::SocketPaths;
 use clap::{Arg, Args, Subcommand, value_parser};
 use lustre_like_fs::quota::{self, Kind, Limits, Subject};
 use std::path::{Path, PathBuf};
@@ -80,7 +80,7 @@ pub struct Du {
 impl Whose {
     fn ask(
         &self,
-        place: &Place,
+        place: &SocketPaths,
         call: fn(QuotaOf) -> Call,
         change: Option<Limits>,
     ) -> Result<Vec<quota::Quota>, Error> {
@@ -97,7 +97,7 @@ impl Whose {
         }
     }
 
-    fn quotas(&self, place: &Place) -> Result<Vec<quota::Quota>, Error> {
+    fn quotas(&self, place: &SocketPaths) -> Result<Vec<quota::Quota>, Error> {
         let quotas = self.ask(place, Call::Quotas, None)?;
         match self.directory.as_deref().filter(|_| quotas.is_empty()).map(Path::display) {
             Some(path) => Err(Error::Said(format!(
@@ -114,7 +114,7 @@ fn directory_below_mount(path: &Path) -> Result<String, Error> {
 }
 
 impl Quota {
-    pub fn run(self, place: &Place) -> Outcome {
+    pub fn run(self, place: &SocketPaths) -> Outcome {
         match self.change {
             Some(Change::Set { whose: Whose { directory: None, .. }, bytes: None, inodes: None }) => {
                 Err(Error::Said("nothing to set: give --bytes or --inodes".into()))
@@ -131,7 +131,7 @@ impl Quota {
 }
 
 impl Du {
-    pub fn run(self, place: &Place) -> Outcome {
+    pub fn run(self, place: &SocketPaths) -> Outcome {
         let mut found = Vec::new();
         for path in self.paths {
             let name = path.display().to_string();

@@ -5,7 +5,7 @@ use super::survey::{Progress, overview};
 use crate::admin::files::Call;
 use crate::say;
 use crate::verb::{Outcome, human, print_json};
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 
 #[derive(Debug, Args)]
@@ -21,7 +21,7 @@ pub struct Rebalance {
 }
 
 impl Rebalance {
-    pub fn run(self, place: &Place) -> Outcome {
+    pub fn run(self, place: &SocketPaths) -> Outcome {
         let (total, mut progress, mut next) = (overview(place)?.inodes, Progress::start(), Some(0));
         let (mut inodes, mut moved, mut bytes, mut failed) = (0, 0, 0, 0);
         while let Some(from) = next {

@@ -6,7 +6,7 @@ use super::survey::{administer, overview, survey, wait};
 use crate::admin::files::{self, CallError};
 use crate::verb::{Outcome, find_node, print_json, view};
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use admin::wire::View;
 use clap::Args;
 use lustre_like_fs::admin::{Call, Depth, MetadataRole, NodeStatus, Overview, Request, StoreState};
@@ -50,11 +50,11 @@ fn status_of(overview: &Overview, node: u32) -> NodeStatus {
 }
 
 /// Unlike other requests, this does not wait for a metadata server that is gone.
-fn overview_soon(place: &Place) -> Result<Overview, Error> {
+fn overview_soon(place: &SocketPaths) -> Result<Overview, Error> {
     overview_within(place, LEADER_TIMEOUT)
 }
 
-pub(super) fn overview_within(place: &Place, timeout: Duration) -> Result<Overview, Error> {
+pub(super) fn overview_within(place: &SocketPaths, timeout: Duration) -> Result<Overview, Error> {
     admin::Client::connect(&place.data_socket())?;
     let request = files::Call::Admin(Request { call: Some(Call::Overview(())) });
     let response = files::call(&place.data_socket(), request, Some(timeout));
@@ -63,7 +63,7 @@ pub(super) fn overview_within(place: &Place, timeout: Duration) -> Result<Overvi
 
 /// Waits until the voters `have_changed` and the metadata has followed them, so that a former voter may be switched off.
 /// False if that takes long.
-pub fn await_metadata(place: &Place, have_changed: impl Fn(&View) -> bool) -> bool {
+pub fn await_metadata(place: &SocketPaths, have_changed: impl Fn(&View) -> bool) -> bool {
     let started = Instant::now();
     let followed = wait(|| {
         let (table, _) = view(place)?;
@@ -80,7 +80,7 @@ pub fn await_metadata(place: &Place, have_changed: impl Fn(&View) -> bool) -> bo
 }
 
 /// Whether the metadata is known to depend on `node` alone.
-pub fn has_only_metadata(place: &Place, node: u32) -> bool {
+pub fn has_only_metadata(place: &SocketPaths, node: u32) -> bool {
     overview_soon(place).is_ok_and(|overview| {
         let has_follower = overview.nodes.iter().any(|status| status.metadata() == MetadataRole::Follower);
         status_of(&overview, node).metadata() == MetadataRole::Leader && !has_follower
@@ -91,13 +91,13 @@ pub fn has_only_metadata(place: &Place, node: u32) -> bool {
 ///
 /// # Errors
 /// The metadata server cannot be reached.
-pub fn only_on(place: &Place, node: u32) -> Result<u64, Error> {
+pub fn only_on(place: &SocketPaths, node: u32) -> Result<u64, Error> {
     overview_soon(place)?;
     Ok(survey(place, Depth::Count, node)?.only_on_node)
 }
 
 impl Drain {
-    pub fn run(self, place: &Place) -> Outcome {
+    pub fn run(self, place: &SocketPaths) -> Outcome {
         let node = find_node(&view(place)?.0, &self.node)?.id;
         let moved = if self.cancel {
             administer(place, Call::Undrain(node)).map(|_| 0)?
@@ -120,7 +120,7 @@ impl Drain {
 }
 
 /// Returns how many files had a copy there.
-fn drain(place: &Place, node: u32) -> Result<u64, Error> {
+fn drain(place: &SocketPaths, node: u32) -> Result<u64, Error> {
     let is_other =
         |status: &NodeStatus| status.node != node && status.store() == StoreState::Up && !status.draining;
     if !overview(place)?.nodes.iter().any(is_other) {
@@ -162,7 +162,7 @@ fn drain(place: &Place, node: u32) -> Result<u64, Error> {
 }
 
 impl Replace {
-    pub fn run(self, place: &Place) -> Outcome {
+    pub fn run(self, place: &SocketPaths) -> Outcome {
         let node = find_node(&view(place)?.0, &self.node)?.id;
         let has_failed = wait(|| {
             let is_alive = find_node(&view(place)?.0, &self.node)?.state() < admin::wire::NodeState::Down;

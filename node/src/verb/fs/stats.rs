@@ -4,10 +4,10 @@ use super::call;
 use crate::admin::files::{Call, Stats};
 use crate::verb::{Outcome, human, print_json, print_table};
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use std::time::Duration;
 
-pub fn show(place: &Place, interval: Option<Duration>, json: bool) -> Outcome {
+pub fn show(place: &SocketPaths, interval: Option<Duration>, json: bool) -> Outcome {
     let fetch = || call(place, Call::Stats(()), "waiting for the data daemon").map(|response| response.stats);
     let mut stats = fetch()?;
     if let Some(interval) = interval {

@@ -4,7 +4,7 @@ use super::health;
 use super::survey::{as_json, describe, overview, survey, wait};
 use crate::verb::{Outcome, print_json, print_table};
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use lustre_like_fs::admin::{Depth, MetadataRole, NodeStatus, Overview, StoreState};
 use lustre_like_fs::health::{Cause, CauseKind, Health, Verdict};
@@ -34,7 +34,7 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn fetch(place: &Place) -> Result<Report, Error> {
+    pub fn fetch(place: &SocketPaths) -> Result<Report, Error> {
         // This waits for a daemon that is restarting.
         admin::Client::connect(&place.data_socket())?;
         let health = wait(|| {
@@ -123,7 +123,7 @@ fn row(node: &NodeStatus) -> Vec<String> {
 }
 
 impl Status {
-    pub fn run(self, place: &Place) -> Outcome {
+    pub fn run(self, place: &SocketPaths) -> Outcome {
         let report = wait(|| {
             let report = Report::fetch(place)?;
             Ok(if self.wait && !report.is_healthy() { Err(report.summary()) } else { Ok(report) })

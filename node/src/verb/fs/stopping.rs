@@ -5,7 +5,7 @@ use super::servers::overview_within;
 use super::survey::wait;
 use crate::verb::{Outcome, find_node, print_json, view};
 use crate::{Error, note, say};
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use lustre_like_fs::admin::{MetadataRole, StoreState};
 use lustre_like_fs::health::CauseKind;
@@ -31,7 +31,7 @@ pub struct OkToStop {
 
 impl OkToStop {
     /// Asks and prints.
-    pub fn run(self, place: &Place) -> Outcome {
+    pub fn run(self, place: &SocketPaths) -> Outcome {
         let (table, local) = view(place)?;
         let node = self.node.map_or(Ok(local), |name| find_node(&table, &name).map(|node| node.id))?;
         let reasons = reasons(place, node, ANSWER_TIME)?
@@ -51,7 +51,7 @@ impl OkToStop {
 ///
 /// # Errors
 /// They do, and this runs on a terminal without `force`.
-pub fn check_stop(place: &Place, force: bool) -> Result<(), Error> {
+pub fn check_stop(place: &SocketPaths, force: bool) -> Result<(), Error> {
     // A node that does not answer serves nothing either.
     if std::os::unix::net::UnixStream::connect(place.data_socket()).is_err() {
         return Ok(());
@@ -80,7 +80,7 @@ pub fn check_stop(place: &Place, force: bool) -> Result<(), Error> {
 }
 
 /// What depends on `node`; `None` if that is not known in time.
-fn reasons(place: &Place, node: u32, timeout: Duration) -> Result<Option<Vec<String>>, Error> {
+fn reasons(place: &SocketPaths, node: u32, timeout: Duration) -> Result<Option<Vec<String>>, Error> {
     let started = Instant::now();
     let health = wait(|| {
         let health = health(place, timeout)?;

@@ -4,7 +4,7 @@ use super::{PROGRESS_INTERVAL, WAITING, call};
 use crate::Error;
 use crate::admin::files;
 use crate::verb::human;
-use admin::Place;
+use admin::SocketPaths;
 use lustre_like_fs::admin::{Call, Depth, Findings, Overview, Problem, Request, Response, Survey};
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -28,16 +28,16 @@ impl Progress {
     }
 }
 
-pub fn administer(place: &Place, request: Call) -> Result<Response, Error> {
+pub fn administer(place: &SocketPaths, request: Call) -> Result<Response, Error> {
     Ok(call(place, files::Call::Admin(Request { call: Some(request) }), WAITING)?.admin)
 }
 
-pub fn overview(place: &Place) -> Result<Overview, Error> {
+pub fn overview(place: &SocketPaths) -> Result<Overview, Error> {
     Ok(administer(place, Call::Overview(()))?.overview)
 }
 
 /// Goes through all files. `node` is the one whose files are counted.
-pub fn survey(place: &Place, depth: Depth, node: u32) -> Result<Findings, Error> {
+pub fn survey(place: &SocketPaths, depth: Depth, node: u32) -> Result<Findings, Error> {
     let (mut findings, mut progress, total) =
         (Findings::default(), Progress::start(), overview(place)?.inodes);
     let mut next = Some(Default::default());

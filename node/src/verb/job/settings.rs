@@ -3,7 +3,7 @@
 use super::{connect, user};
 use crate::verb::{Outcome, print_json, print_table};
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use batch::{Limits, Setting, Settings};
 use clap::Args;
 use serde_json::json;
@@ -52,7 +52,7 @@ pub struct Config {
 
 /// The settings after a change, if there is one.
 fn apply(dir: Option<&Path>, setting: Setting) -> Result<Settings, Error> {
-    let mut queue = connect(&Place::find(dir)?)?;
+    let mut queue = connect(&SocketPaths::find(dir)?)?;
     if setting != (Setting { uid: setting.uid, ..Setting::default() }) {
         queue.configure(setting).map_err(Error::said)?;
     }

@@ -2,7 +2,7 @@
 
 use crate::verb::{Outcome, print_json, view};
 use crate::{Error, note, say};
-use admin::Place;
+use admin::SocketPaths;
 use batch::script::Script;
 use batch::{Id, Subscript};
 use clap::Args;
@@ -175,7 +175,7 @@ impl Submit {
 
     /// Queues the job and prints its id.
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (table, local) = view(&place)?;
         let script = self.read(Resolver::new(&table, base::NodeId(local)))?;
         for warning in &script.warnings {
@@ -208,7 +208,7 @@ impl Submit {
 }
 
 /// Waits for a job's end, also across a restart of `ssid`, and returns its exit code.
-fn wait(place: &Place, id: Id) -> Outcome {
+fn wait(place: &SocketPaths, id: Id) -> Outcome {
     let mut has_warned = false;
     loop {
         match super::connect(place).and_then(|mut queue| queue.job(id.number).map_err(Error::said)) {

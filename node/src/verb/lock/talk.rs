@@ -3,7 +3,7 @@
 //! Invariant: a waiter that cannot be granted anything, for lack of quorum or during an upgrade, gets one warning.
 
 use super::failure::{Failure, SYSTEM, UNAVAILABLE};
-use admin::Place;
+use admin::SocketPaths;
 use dlm::client::wire::{Completion, NodeStatus, NoticeKind, Open, Operation, Reply};
 use dlm::client::{Connection, status};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -32,7 +32,7 @@ fn mode_of_new_files() -> u32 {
 impl Talk {
     /// Opens a lockspace, creating it if needed. `name` is the lock's name. With `keeps`, the connection survives a restart of
     /// the lock manager.
-    pub fn open(place: &Place, space: &OsStr, name: &OsStr, keeps: bool) -> Result<Talk, Failure> {
+    pub fn open(place: &SocketPaths, space: &OsStr, name: &OsStr, keeps: bool) -> Result<Talk, Failure> {
         let connect = if keeps { Connection::keep } else { Connection::connect };
         let connected = connect(&place.lock_socket());
         let connection = connected.map_err(|error| Failure::new(UNAVAILABLE, error))?;

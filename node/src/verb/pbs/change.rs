@@ -3,7 +3,7 @@
 use crate::verb::Outcome;
 use crate::verb::job::{Ids, connect, targets};
 use crate::{Error, note};
-use admin::Place;
+use admin::SocketPaths;
 use clap::Args;
 use std::path::Path;
 
@@ -46,7 +46,7 @@ fn for_each(
     accepts_ended: bool,
     action: impl Fn(&mut batch::Client, batch::Number) -> Result<(), launcher::rpc::Error>,
 ) -> Outcome {
-    let (mut queue, mut code) = (connect(&Place::find(dir)?)?, 0);
+    let (mut queue, mut code) = (connect(&SocketPaths::find(dir)?)?, 0);
     let mut fail = |failed, message: String| {
         note!("{command}: {message}");
         code = failed;

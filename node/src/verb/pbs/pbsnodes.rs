@@ -4,7 +4,7 @@ use super::attributes::{self, Attributes, joined};
 use crate::verb::job::connect;
 use crate::verb::{Outcome, find_node, view};
 use crate::{Error, say};
-use admin::Place;
+use admin::SocketPaths;
 use admin::wire::{Node, NodeState};
 use batch::{Filter, Job, NodeUsage};
 use clap::Args;
@@ -114,7 +114,7 @@ impl Row<'_> {
 
 impl Pbsnodes {
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (view, mut queue) = (view(&place)?.0, connect(&place)?);
         let usage = queue.usage().map_err(Error::said)?;
         let mut jobs = queue.list(Filter { ended: false, subjobs: true }).map_err(Error::said)?;

@@ -5,7 +5,7 @@ use super::change::{FINISHED_JOB, UNKNOWN_JOB};
 use crate::verb::job::{connect, printable, targets, user};
 use crate::verb::{Outcome, view};
 use crate::{Error, note, say};
-use admin::Place;
+use admin::SocketPaths;
 use admin::wire::View;
 use batch::{Filter, Job};
 use clap::Args;
@@ -77,7 +77,7 @@ pub struct Qstat {
 
 impl Qstat {
     pub fn run(self, dir: Option<&Path>) -> Outcome {
-        let place = Place::find(dir)?;
+        let place = SocketPaths::find(dir)?;
         let (mut jobs, code) = self.fetch(&mut connect(&place)?).map_err(Error::said)?;
         jobs.retain(|job| self.is_wanted(job));
         let view = view(&place)?.0;

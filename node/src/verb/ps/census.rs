@@ -2,8 +2,8 @@
 
 use crate::Error;
 use crate::sys::user_name;
-use admin::Place;
-use admin::wire::{Ask, Process, ProcessesWanted};
+use admin::SocketPaths;
+use admin::wire::{Process, ProcessesRequest, RequestKind};
 use std::collections::{BTreeSet, HashMap};
 
 /// All processes of the cluster, ordered by pid.
@@ -19,10 +19,10 @@ pub struct Census {
 ///
 /// # Errors
 /// No daemon responds, or it is too old for this request.
-pub fn take(place: &Place, jobs: bool) -> Result<Census, Error> {
+pub fn take(place: &SocketPaths, jobs: bool) -> Result<Census, Error> {
     let (mut census, mut after) = (Census::default(), 0);
     loop {
-        let answer = place.ask(Ask::Processes(ProcessesWanted { after, jobs }))?;
+        let answer = place.ask(RequestKind::Processes(ProcessesRequest { after, jobs }))?;
         let page = answer.processes.unwrap_or_default();
         let last = page.rows.last().map_or(after, |row| row.pid);
         census.rows.extend(page.rows);

@@ -3,8 +3,8 @@
 use crate::Error;
 use crate::verb::ps::census::{Census, take};
 use crate::verb::view;
-use admin::Place;
-use admin::wire::{Ask, Load, View};
+use admin::SocketPaths;
+use admin::wire::{Load, RequestKind, View};
 use pm::migrate::{Client, Move};
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -40,7 +40,7 @@ impl Feed {
     ///
     /// # Errors
     /// The thread or its socket pair cannot be created.
-    pub fn start(place: Place, delay: Duration) -> Result<Feed, Error> {
+    pub fn start(place: SocketPaths, delay: Duration) -> Result<Feed, Error> {
         let (news_in, news) = channel();
         let (hurry, hurried) = channel();
         let (bell, mut ring) = UnixStream::pair().map_err(Error::step("make a socket pair"))?;
@@ -81,9 +81,9 @@ impl AsFd for Feed {
     }
 }
 
-fn look(place: &Place) -> Result<Box<Snapshot>, Error> {
+fn look(place: &SocketPaths) -> Result<Box<Snapshot>, Error> {
     let (table, _) = view(place)?;
-    let loads = place.ask(Ask::Loads(()))?.loads;
+    let loads = place.ask(RequestKind::Loads(()))?.loads;
     // An older daemon has no migration history.
     let moves =
         Client::connect(&place.admin_socket()).and_then(|mut client| client.history()).unwrap_or_default();

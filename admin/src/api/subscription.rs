@@ -3,27 +3,29 @@
 //! Invariant: the client tracks its own position and sends it with each request, so a daemon restart loses and repeats nothing.
 
 use super::change::{Change, TransId, changes};
-use super::{Cluster, Which};
-use crate::client::{ANSWER_WITHIN, Client, pause};
+use super::{Cluster, TransitionSelector};
+use crate::client::{Client, REPLY_TIMEOUT, pause};
 use crate::error::Error;
-use crate::wire::{Ask, Transition, TransitionsWanted, WAIT_MS_MAX, Why};
+use crate::wire::{ErrorKind, RequestKind, Transition, TransitionsRequest, WAIT_MS_MAX};
 use std::time::{Duration, Instant};
 
 /// How long a waiting client keeps reconnecting to a restarting daemon.
-const AWAY_MAX: Duration = Duration::from_secs(20);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Cluster {
     /// Looks up one change, relative to `id`.
     ///
     /// # Errors
     /// [`Error::NoTransition`] if there is none, [`Error::TooOld`], or no daemon responds.
-    pub fn transition(&self, which: Which, id: TransId) -> Result<Change, Error> {
+    pub fn transition(&self, which: TransitionSelector, id: TransId) -> Result<Change, Error> {
         let found = match which {
-            Which::First => self.after(TransId::BEGINNING, |_| true)?,
-            Which::Next => self.after(id, |_| true)?,
-            Which::Last => self.before(u64::MAX, |_| true)?,
-            Which::Previous => self.before(id.number().saturating_add(1), |change| change.id < id)?,
-            Which::This => {
+            TransitionSelector::First => self.after(TransId::BEGINNING, |_| true)?,
+            TransitionSelector::Next => self.after(id, |_| true)?,
+            TransitionSelector::Last => self.before(u64::MAX, |_| true)?,
+            TransitionSelector::Previous => {
+                self.before(id.number().saturating_add(1), |change| change.id < id)?
+            }
+            TransitionSelector::This => {
                 let page = self.page(id.number().saturating_sub(1), 0)?;
                 page.iter().flat_map(changes).find(|change| change.id == id)
             }
@@ -55,13 +57,13 @@ impl Cluster {
         let mut position = id.read_after();
         loop {
             let longest = Duration::from_millis(WAIT_MS_MAX.into());
-            let patience = left().map_or(longest, |left| left.min(longest));
-            let page = self.wait_for_page(position, patience)?;
-            let news = page.iter().flat_map(changes).filter(|change| change.id > id);
-            let news: Vec<Change> =
-                news.filter(|change| !simple || change.is_simple()).take(max.max(1)).collect();
-            if !news.is_empty() || (page.is_empty() && left().is_some_and(|left| left.is_zero())) {
-                return Ok(news);
+            let timeout = left().map_or(longest, |left| left.min(longest));
+            let page = self.wait_for_page(position, timeout)?;
+            let found = page.iter().flat_map(changes).filter(|change| change.id > id);
+            let found: Vec<Change> =
+                found.filter(|change| !simple || change.is_simple()).take(max.max(1)).collect();
+            if !found.is_empty() || (page.is_empty() && left().is_some_and(|left| left.is_zero())) {
+                return Ok(found);
             }
             position = page.last().map_or(position, |last| last.number);
         }
@@ -96,15 +98,15 @@ impl Cluster {
     }
 
     fn page(&self, after: u64, before: u64) -> Result<Vec<Transition>, Error> {
-        let wanted = TransitionsWanted { after, before, ..Default::default() };
-        let answer = self.place.ask(Ask::Transitions(wanted));
-        Ok(answer.map_err(|error| too_old(error, after))?.transitions)
+        let wanted = TransitionsRequest { after, before, ..Default::default() };
+        let reply = self.paths.ask(RequestKind::Transitions(wanted));
+        Ok(reply.map_err(|error| too_old(error, after))?.transitions)
     }
 
     /// Long-polls for transitions, reconnecting if the daemon restarts.
-    fn wait_for_page(&self, after: u64, patience: Duration) -> Result<Vec<Transition>, Error> {
-        let until = Instant::now() + patience;
-        let mut away: Option<Instant> = None;
+    fn wait_for_page(&self, after: u64, timeout: Duration) -> Result<Vec<Transition>, Error> {
+        let until = Instant::now() + timeout;
+        let mut down_since: Option<Instant> = None;
         loop {
             let left = until.saturating_duration_since(Instant::now());
             match self.wait_once(after, left) {
@@ -112,8 +114,8 @@ impl Cluster {
                     error
                     @ (Error::NoDaemon { .. } | Error::Closed | Error::Broken(_) | Error::Silent { .. }),
                 ) => {
-                    let since = *away.get_or_insert_with(Instant::now);
-                    if since.elapsed() > AWAY_MAX {
+                    let since = *down_since.get_or_insert_with(Instant::now);
+                    if since.elapsed() > RECONNECT_TIMEOUT {
                         return Err(error);
                     }
                     if left.is_zero() {
@@ -121,21 +123,21 @@ impl Cluster {
                     }
                     pause()?;
                 }
-                answered => return answered,
+                result => return result,
             }
         }
     }
 
-    fn wait_once(&self, after: u64, patience: Duration) -> Result<Vec<Transition>, Error> {
-        let wait_ms = u32::try_from(patience.as_millis()).unwrap_or(WAIT_MS_MAX);
-        let wanted = TransitionsWanted { after, wait_ms, ..Default::default() };
-        let mut client = Client::connect(&self.place.admin_socket())?;
-        client.send(Ask::Transitions(wanted))?;
-        let answer = client.receive(patience + ANSWER_WITHIN);
-        Ok(answer.map_err(|error| too_old(error, after))?.transitions)
+    fn wait_once(&self, after: u64, timeout: Duration) -> Result<Vec<Transition>, Error> {
+        let wait_ms = u32::try_from(timeout.as_millis()).unwrap_or(WAIT_MS_MAX);
+        let wanted = TransitionsRequest { after, wait_ms, ..Default::default() };
+        let mut client = Client::connect(&self.paths.admin_socket())?;
+        client.send(RequestKind::Transitions(wanted))?;
+        let reply = client.receive(timeout + REPLY_TIMEOUT);
+        Ok(reply.map_err(|error| too_old(error, after))?.transitions)
     }
 }
 
 fn too_old(error: Error, after: u64) -> Error {
-    if error.why() == Some(Why::TooOld) { Error::TooOld(after) } else { error }
+    if error.why() == Some(ErrorKind::TooOld) { Error::TooOld(after) } else { error }
 }

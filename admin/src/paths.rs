@@ -1,8 +1,8 @@
 //! Locates the local node's sockets, from inside a node view or from the host.
 
-use crate::client::{ANSWER_WITHIN, Client};
+use crate::client::{Client, REPLY_TIMEOUT};
 use crate::error::Error;
-use crate::wire::{Answer, Ask};
+use crate::wire::{RequestKind, Response};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -25,50 +25,50 @@ pub fn default_local_dir() -> PathBuf {
 
 /// The location of a node's sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SocketPaths {
     /// The run directory of the node.
     pub run_dir: PathBuf,
     /// True inside a node view.
     pub in_view: bool,
 }
 
-impl Place {
+impl SocketPaths {
     /// Finds the node in `dir`, a local cluster or a state directory. Without `dir`: the current node view, the user's local
     /// cluster, or the machine's node.
     ///
     /// # Errors
     /// [`Error::NoNode`].
-    pub fn find(dir: Option<&Path>) -> Result<Place, Error> {
+    pub fn find(dir: Option<&Path>) -> Result<SocketPaths, Error> {
         let view = Path::new(VIEW_DIR);
         let in_view = view.join("localproc").exists();
         if let (true, None) = (in_view, dir) {
-            return Ok(Place { run_dir: view.join("admin"), in_view });
+            return Ok(SocketPaths { run_dir: view.join("admin"), in_view });
         }
         let named = dir.map_or_else(default_local_dir, Path::to_path_buf);
         // An explicit directory gets no fallback.
         let machine = dir.is_none().then(default_state_dir);
         for state in [named.clone(), named.join("node1")].into_iter().chain(machine) {
             if state.join("node.toml").exists() {
-                return Ok(Place { run_dir: state.join("run"), in_view: false });
+                return Ok(SocketPaths { run_dir: state.join("run"), in_view: false });
             }
         }
         Err(Error::NoNode(named))
     }
 
     /// The sockets of node `number`, if `find(dir)` finds a local cluster that has such a node.
-    pub fn of_node(dir: Option<&Path>, number: u32) -> Option<Place> {
-        let found = Place::find(dir).ok().filter(|place| !place.in_view)?;
+    pub fn of_node(dir: Option<&Path>, number: u32) -> Option<SocketPaths> {
+        let found = SocketPaths::find(dir).ok().filter(|place| !place.in_view)?;
         let state = found.run_dir.parent()?.with_file_name(format!("node{number}"));
-        state.join("node.toml").exists().then(|| Place { run_dir: state.join("run"), in_view: false })
+        state.join("node.toml").exists().then(|| SocketPaths { run_dir: state.join("run"), in_view: false })
     }
 
     /// As `find`, with the directory from `SSI_DIR`. An empty value counts as unset.
     ///
     /// # Errors
     /// [`Error::NoNode`].
-    pub fn from_environment() -> Result<Place, Error> {
+    pub fn from_environment() -> Result<SocketPaths, Error> {
         let named = std::env::var_os(DIR_VARIABLE).filter(|name| !name.is_empty());
-        Place::find(named.as_deref().map(Path::new))
+        SocketPaths::find(named.as_deref().map(Path::new))
     }
 
     /// The number of the node whose node view we are in, read without contacting a daemon.
@@ -96,33 +96,35 @@ impl Place {
     ///
     /// # Errors
     /// No daemon responds, or it returns an error.
-    pub fn ask(&self, ask: Ask) -> Result<Answer, Error> {
-        self.ask_within(ask, ANSWER_WITHIN)
+    pub fn ask(&self, request_kind: RequestKind) -> Result<Response, Error> {
+        self.ask_within(request_kind, REPLY_TIMEOUT)
     }
 
     /// Sends a request to `ssid`, with the timeout `limit`.
     ///
     /// # Errors
     /// No daemon responds, or it returns an error.
-    pub fn ask_within(&self, ask: Ask, limit: Duration) -> Result<Answer, Error> {
-        ask_at(&self.admin_socket(), ask, limit)
+    pub fn ask_within(&self, request_kind: RequestKind, limit: Duration) -> Result<Response, Error> {
+        request_at(&self.admin_socket(), request_kind, limit)
     }
 
     /// Sends a request to `ssid --data`.
     ///
     /// # Errors
     /// No daemon responds, or it returns an error.
-    pub fn ask_data(&self, ask: Ask) -> Result<Answer, Error> {
-        ask_at(&self.data_socket(), ask, ANSWER_WITHIN)
+    pub fn ask_data(&self, request_kind: RequestKind) -> Result<Response, Error> {
+        request_at(&self.data_socket(), request_kind, REPLY_TIMEOUT)
     }
 }
 
-fn ask_at(socket: &Path, ask: Ask, limit: Duration) -> Result<Answer, Error> {
-    let again = (!ask.changes()).then(|| ask.clone());
-    match (connect(socket)?.ask_within(ask, limit), again) {
+fn request_at(socket: &Path, request_kind: RequestKind, limit: Duration) -> Result<Response, Error> {
+    let again = (!request_kind.changes()).then(|| request_kind.clone());
+    match (connect(socket)?.ask_within(request_kind, limit), again) {
         // The daemon exited before replying: repeat the read-only request with its successor.
-        (Err(Error::Closed | Error::Broken(_)), Some(ask)) => connect(socket)?.ask_within(ask, limit),
-        (answered, _) => answered,
+        (Err(Error::Closed | Error::Broken(_)), Some(request_kind)) => {
+            connect(socket)?.ask_within(request_kind, limit)
+        }
+        (result, _) => result,
     }
 }
 
@@ -143,15 +145,17 @@ mod tests {
     #[test]
     fn a_named_directory_is_a_node_or_a_cluster_or_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(matches!(Place::find(Some(dir.path())), Err(Error::NoNode(named)) if named == dir.path()));
+        assert!(
+            matches!(SocketPaths::find(Some(dir.path())), Err(Error::NoNode(named)) if named == dir.path())
+        );
         let first = dir.path().join("node1");
         std::fs::create_dir(&first).unwrap();
         std::fs::write(first.join("node.toml"), "").unwrap();
-        let found = Place::find(Some(dir.path())).unwrap();
-        assert_eq!(found, Place { run_dir: first.join("run"), in_view: false });
-        assert_eq!(Place::find(Some(&first)).unwrap(), found);
-        assert_eq!(Place::of_node(Some(dir.path()), 1).as_ref(), Some(&found));
-        assert_eq!(Place::of_node(Some(dir.path()), 2), None);
+        let found = SocketPaths::find(Some(dir.path())).unwrap();
+        assert_eq!(found, SocketPaths { run_dir: first.join("run"), in_view: false });
+        assert_eq!(SocketPaths::find(Some(&first)).unwrap(), found);
+        assert_eq!(SocketPaths::of_node(Some(dir.path()), 1).as_ref(), Some(&found));
+        assert_eq!(SocketPaths::of_node(Some(dir.path()), 2), None);
         assert_eq!(found.admin_socket(), first.join("run/admin.sock"));
     }
 }

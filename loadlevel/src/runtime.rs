@@ -6,8 +6,8 @@
 use crate::gossip;
 use crate::procfs;
 use crate::sampler::Sampler;
-use crate::table::{NodeLoad, Table, fastest};
-use crate::wire::{Aged, SAMPLES_MAX, Spread};
+use crate::table::{LoadTable, NodeLoad, fastest};
+use crate::wire::{AgedSample, SAMPLES_MAX, SampleBatch};
 use base::{NodeId, Prng, Time};
 use bytes::Bytes;
 use fabric::{Endpoint, Message, Peer, Priority, Reply, Role, Service, service};
@@ -25,7 +25,7 @@ pub const INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of nodes to which a sample is sent directly.
 pub const PEERS_DIRECT: usize = 16;
 /// Timeout for delivering a sample; after it the next one is due anyway.
-const SPREAD_DEADLINE: Duration = Duration::from_millis(400);
+const GOSSIP_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The resources that the node offers to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl LoadLevel {
             procfs: procfs.clone(),
             processes,
         });
-        endpoint.serve(service::LOAD, Arc::new(Desk(Arc::downgrade(&shared))));
+        endpoint.serve(service::LOAD, Arc::new(GossipHandler(Arc::downgrade(&shared))));
         let views = shared.views.clone();
         tokio::spawn(run(config, endpoint, procfs, views, Arc::downgrade(&shared)));
         Handle { shared }
@@ -71,13 +71,13 @@ impl LoadLevel {
 
 pub(crate) struct Shared {
     start: Instant,
-    table: Mutex<Table>,
+    table: Mutex<LoadTable>,
     views: watch::Receiver<Arc<View>>,
     pub(crate) local: NodeId,
     pub(crate) endpoint: Endpoint,
     pub(crate) procfs: Arc<OwnedFd>,
     /// The newest sample of this node, with each process's demand.
-    pub(crate) processes: watch::Sender<(crate::Sample, Vec<(crate::Row, u64)>)>,
+    pub(crate) processes: watch::Sender<(crate::Sample, Vec<(crate::ProcessStat, u64)>)>,
 }
 
 impl Shared {
@@ -120,12 +120,12 @@ impl Handle {
     }
 }
 
-struct Desk(Weak<Shared>);
+struct GossipHandler(Weak<Shared>);
 
-impl Service for Desk {
+impl Service for GossipHandler {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
-        match (self.0.upgrade(), Spread::decode(request.head)) {
-            (Some(shared), Ok(spread)) => take(&shared, &spread),
+        match (self.0.upgrade(), SampleBatch::decode(request.head)) {
+            (Some(shared), Ok(batch)) => merge_samples(&shared, &batch),
             (_, Err(error)) => tracing::debug!("a load sample of {from} does not decode: {error}"),
             (None, _) => {}
         }
@@ -133,10 +133,10 @@ impl Service for Desk {
     }
 }
 
-fn take(shared: &Shared, spread: &Spread) {
+fn merge_samples(shared: &Shared, batch: &SampleBatch) {
     let (now, view) = (shared.now(), shared.view());
     let mut table = shared.table.lock();
-    for Aged { sample, age_ms } in spread.samples.iter().take(SAMPLES_MAX) {
+    for AgedSample { sample, age_ms } in batch.samples.iter().take(SAMPLES_MAX) {
         // Ignore relayed samples of this node itself, and of nodes that are not members.
         let known = |sample: &crate::Sample| {
             sample.node_id() != shared.local && view.node(sample.node_id()).is_some()
@@ -158,14 +158,14 @@ async fn run(
     let ticks_per_second = rustix::param::clock_ticks_per_second();
     let mut sampler = Sampler::new(node, cpus, memory_bytes, speed, ticks_per_second);
     let mut prng = Prng::new(u64::from(node.0));
-    let mut pace = tokio::time::interval(INTERVAL);
-    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut complained = false;
     let mut announced: Option<(u64, crate::Sample)> = None;
     loop {
         // A membership change triggers a sample at once, so that a new node need not wait for the next tick.
         tokio::select! {
-            _ = pace.tick() => {}
+            _ = ticks.tick() => {}
             Ok(()) = views.changed() => {}
         }
         let Some(shared) = shared.upgrade() else { return };
@@ -186,11 +186,11 @@ async fn run(
         let mut sample = sampler.sample(shared.now(), &rows);
         sample.at_ms = wall_clock_ms();
         let view = shared.view();
-        let spread = {
+        let batch = {
             let mut table = shared.table.lock();
             table.keep(&view);
             table.take(shared.now(), sample, Duration::ZERO);
-            what_to_tell(&table, shared.now(), sample, &view)
+            samples_to_send(&table, shared.now(), sample, &view)
         };
         shared.processes.send_replace((sample, sampler.demands().to_vec()));
         let has_changed =
@@ -198,7 +198,7 @@ async fn run(
         if has_changed {
             announced = Some((view.epoch, sample));
         }
-        tell(&endpoint, gossip::receivers(&up_nodes(&view), node, has_changed, &mut prng), &spread);
+        send_samples(&endpoint, gossip::receivers(&up_nodes(&view), node, has_changed, &mut prng), &batch);
     }
 }
 
@@ -208,29 +208,29 @@ fn wall_clock_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn what_to_tell(table: &Table, now: Time, own: crate::Sample, view: &View) -> Spread {
-    let aged = |(sample, age): (crate::Sample, Duration)| Aged {
+fn samples_to_send(table: &LoadTable, now: Time, own: crate::Sample, view: &View) -> SampleBatch {
+    let aged = |(sample, age): (crate::Sample, Duration)| AgedSample {
         sample: Some(sample),
         age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
     };
     if view.nodes.len() <= gossip::DIRECT_NODES_MAX {
-        return Spread { samples: vec![aged((own, Duration::ZERO))] };
+        return SampleBatch { samples: vec![aged((own, Duration::ZERO))] };
     }
-    Spread { samples: table.newest(now, SAMPLES_MAX).into_iter().map(aged).collect() }
+    SampleBatch { samples: table.newest(now, SAMPLES_MAX).into_iter().map(aged).collect() }
 }
 
 fn up_nodes(view: &View) -> Vec<NodeId> {
     view.nodes.iter().filter(|row| row.state() == NodeState::Up).map(membership::Node::node_id).collect()
 }
 
-fn tell(endpoint: &Endpoint, peers: Vec<NodeId>, spread: &Spread) {
-    let message = Message { head: Bytes::from(spread.encode_to_vec()), bulk: Bytes::new() };
+fn send_samples(endpoint: &Endpoint, peers: Vec<NodeId>, batch: &SampleBatch) {
+    let message = Message { head: Bytes::from(batch.encode_to_vec()), bulk: Bytes::new() };
     for node in peers {
         let (endpoint, message) = (endpoint.clone(), message.clone());
         tokio::spawn(async move {
             let peer = Peer { node, role: Role::Control };
             // Ignore errors: another sample follows, and the receiver marks old ones as stale.
-            let _ = endpoint.call(peer, service::LOAD, Priority::Meta, message, SPREAD_DEADLINE).await;
+            let _ = endpoint.call(peer, service::LOAD, Priority::Meta, message, GOSSIP_TIMEOUT).await;
         });
     }
 }

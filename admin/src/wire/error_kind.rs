@@ -3,7 +3,7 @@
 /// Why a daemon refused a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
-pub enum Why {
+pub enum ErrorKind {
     /// A generic failure; see the message.
     Failed = 0,
     /// The daemon is too old to know the operation.
