@@ -6,7 +6,10 @@
 //!
 //! Invariant: memory use is bounded for any input, and bytes that the capture lacks are reported as missing, never invented.
 
-pub mod conversation;
+pub mod connections;
 pub mod file;
 pub mod packet;
 pub mod stream;
+
+#[doc(hidden)]
+pub use crate::compat::capture::*;

@@ -6,7 +6,10 @@ mod names;
 
 pub use names::{COMMANDS, called_as, normalize};
 
-use crate::verb::{self, Outcome};
+#[doc(hidden)]
+pub use crate::compat::cli::*;
+
+use crate::commands::{self, CommandResult};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -25,136 +28,136 @@ pub struct Cli {
     pub dir: Option<PathBuf>,
     /// What to do.
     #[command(subcommand)]
-    pub verb: Verb,
+    pub verb: CliCommand,
 }
 
 /// The subcommands of `ssi`.
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum CliCommand {
     /// List the nodes of the cluster: number, name, state, address, resources, pid range.
-    Nodes(verb::nodes::Nodes),
+    Nodes(commands::nodes::Nodes),
     /// Show the load of every node.
-    Loads(verb::loads::Loads),
+    Loads(commands::loads::Loads),
     /// Print the least loaded node.
-    Fastnode(verb::loads::Fastnode),
+    Fastnode(commands::loads::Fastnode),
     /// Run a command on the least loaded node.
-    Fast(verb::onnode::Fast),
+    Fast(commands::onnode::Fast),
     /// Run a command on one node.
-    Onnode(verb::onnode::Onnode),
+    Onnode(commands::onnode::Onnode),
     /// Run a command on every node that is UP.
-    Onall(verb::onall::Onall),
+    Onall(commands::onall::Onall),
     /// Run a command on every node of a class.
-    Onclass(verb::onall::Onclass),
+    Onclass(commands::onall::Onclass),
     /// Start a bash that runs each command on the least loaded node.
     #[command(name = "bash-ll")]
-    BashLl(verb::bash_ll::BashLl),
+    BashLl(commands::bash_ll::BashLl),
     /// List the processes of all nodes as a tree.
-    Ps(verb::ps::Ps),
+    Ps(commands::ps::Ps),
     /// Watch the nodes and their processes, full-screen.
-    Top(verb::top::Top),
+    Top(commands::top::Top),
     /// Print the node on which a process runs.
     #[command(name = "where_pid", alias = "where-pid")]
-    WherePid(verb::where_pid::WherePid),
+    WherePid(commands::where_pid::WherePid),
     /// The same as where_pid, under the name of OpenSSI's library.
     #[command(name = "node_pid", hide = true)]
-    NodePid(verb::where_pid::WherePid),
+    NodePid(commands::where_pid::WherePid),
     /// Move a running process to another node.
-    Migrate(verb::migrate::Migrate),
+    Migrate(commands::migrate::Migrate),
     /// Let the cluster move processes from busy nodes to idle ones.
-    Loadlevel(verb::loadlevel::Loadlevel),
+    Loadlevel(commands::loadlevel::Loadlevel),
     /// Run a command that sees this node's own /proc only.
-    Localview(verb::onnode::Localview),
+    Localview(commands::onnode::Localview),
     /// Run a command that sees the total CPUs, memory and load of the cluster.
-    View(verb::view::View),
+    View(commands::view::View),
     /// Run an MPI program (or any command) as a job of N ranks.
-    Ssirun(Box<verb::ssirun::Ssirun>),
+    Ssirun(Box<commands::ssirun::Ssirun>),
     /// List your jobs on all nodes; root sees everyone's.
-    Jobs(verb::job::Jobs),
+    Jobs(commands::job::Jobs),
     /// Submit, show, end or signal a job.
     #[command(subcommand)]
-    Job(verb::job::Job),
+    Job(commands::job::Job),
     /// Serve Maui's WIKI protocol, so that Maui schedules the batch queue.
-    Wikid(verb::wikid::Wikid),
+    Wikid(commands::wikid::Wikid),
     /// Use the queue through qsub, qstat and the like, or set up a real PBS.
     #[command(subcommand)]
-    Pbs(verb::pbs::Pbs),
+    Pbs(commands::pbs::Pbs),
     /// Run a shell command line on a node, as rsh does; mpirun uses it.
-    Rsh(verb::rsh::Rsh),
+    Rsh(commands::rsh::Rsh),
     /// Open a shell, or run a command, inside the cluster on one node.
-    Shell(verb::shell::Shell),
+    Shell(commands::shell::Shell),
     /// Show, create, start or stop a cluster.
-    Cluster(verb::cluster::Cluster),
+    Cluster(commands::cluster::Cluster),
     /// Show a process's cluster rights, or run a command with fewer.
-    Cap(verb::cap::Cap),
+    Cap(commands::cap::Cap),
     /// Show or set how many processes a user may have in the whole cluster.
-    Limit(verb::limit::Limit),
+    Limit(commands::limit::Limit),
     /// Show the time, CPU and memory used by finished commands.
-    Usage(verb::usage::Usage),
+    Usage(commands::usage::Usage),
     /// List or follow membership changes.
-    Transitions(verb::transitions::Transitions),
+    Transitions(commands::transitions::Transitions),
     /// Create a join token and print the join command.
-    Addnode(verb::addnode::Addnode),
+    Addnode(commands::addnode::Addnode),
     /// Remove a node permanently.
-    Rmnode(verb::membership::Rmnode),
+    Rmnode(commands::membership::Rmnode),
     /// Join a machine to a cluster; start, stop, drain, name its node.
     #[command(subcommand)]
-    Node(verb::node::Node),
+    Node(commands::node::Node),
     /// The parallel filesystem: layouts and space.
     #[command(subcommand)]
-    Fs(verb::fs::Fs),
+    Fs(commands::fs::Fs),
     /// Mount the parallel filesystem on this host, for programs outside the cluster.
-    Mount(verb::mount::Mount),
+    Mount(commands::mount::Mount),
     /// The helper that mount(8) runs for the type ssi.
-    #[command(name = verb::mount::HELPER, hide = true)]
-    MountHelper(verb::mount::Helper),
+    #[command(name = commands::mount::HELPER, hide = true)]
+    MountHelper(commands::mount::Helper),
     /// The fabric: links, rates, refused connections.
     #[command(subcommand)]
-    Fabric(verb::fabric::Fabric),
+    Fabric(commands::fabric::Fabric),
     /// Run a command under a cluster-wide lock, like flock(1).
-    Lock(verb::lock::Lock),
+    Lock(commands::lock::Lock),
     /// List lock holders, waiters and deadlocks.
-    Locks(verb::locks::Locks),
+    Locks(commands::locks::Locks),
     /// Check this machine and its connections to the other nodes, and suggest remedies.
-    Doctor(verb::doctor::Doctor),
+    Doctor(commands::doctor::Doctor),
     /// Serve Prometheus metrics and a status page.
-    Monitor(verb::monitor::Monitor),
+    Monitor(commands::monitor::Monitor),
     /// Check a configuration file.
     #[command(subcommand)]
-    Config(verb::config::Config),
+    Config(commands::config::Config),
     /// Print the cluster's name.
     #[command(name = "cluster_name", hide = true)]
-    ClusterName(verb::api::ClusterName),
+    ClusterName(commands::api::ClusterName),
     /// Print the numbers of the nodes that are UP.
     #[command(name = "cluster_membership", hide = true)]
-    ClusterMembership(verb::api::ClusterMembership),
+    ClusterMembership(commands::api::ClusterMembership),
     /// Print the next transition of a node to or from UP.
     #[command(name = "cluster_transition", hide = true)]
-    ClusterTransition(verb::api::ClusterTransition),
+    ClusterTransition(commands::api::ClusterTransition),
     /// Print any transition, in relation to another.
     #[command(name = "cluster_detailedtransition", hide = true)]
-    ClusterDetailedtransition(verb::api::ClusterDetailedtransition),
+    ClusterDetailedtransition(commands::api::ClusterDetailedtransition),
     /// Print the number of this node.
     #[command(name = "clusternode_num", hide = true)]
-    ClusternodeNum(verb::api::ClusternodeNum),
+    ClusternodeNum(commands::api::ClusternodeNum),
     /// Print whether a node is UP.
     #[command(name = "clusternode_avail", hide = true)]
-    ClusternodeAvail(verb::api::ClusternodeAvail),
+    ClusternodeAvail(commands::api::ClusternodeAvail),
     /// Print information about a node.
     #[command(name = "clusternode_info", hide = true)]
-    ClusternodeInfo(verb::api::ClusternodeInfo),
+    ClusternodeInfo(commands::api::ClusternodeInfo),
     /// Change the state of a node.
     #[command(name = "clusternode_setinfo", hide = true)]
-    ClusternodeSetinfo(verb::api::ClusternodeSetinfo),
+    ClusternodeSetinfo(commands::api::ClusternodeSetinfo),
     /// Write the man pages of every command and of libssi into a directory.
     Man(Man),
     /// Print the completion script for a shell.
     Completion(Completion),
     /// (internal) Run a daemon of a node.
     #[command(hide = true)]
-    Daemon(verb::daemon::Daemon),
+    Daemon(commands::daemon::Daemon),
     /// (internal) Run one node of a local cluster.
     #[command(hide = true)]
-    LocalNode(verb::daemon::LocalNode),
+    LocalNode(commands::daemon::LocalNode),
 }
 
 /// Arguments of `ssi man`.
@@ -189,84 +192,84 @@ impl Cli {
         let matches = definition.clone().try_get_matches_from(&arguments);
         let read = matches.and_then(|matches| Cli::from_arg_matches(&matches));
         read.unwrap_or_else(|error| {
-            let verb = definition.ignore_errors(true).try_get_matches_from(arguments);
-            let is_lock = verb.is_ok_and(|matches| matches.subcommand_name() == Some("lock"));
+            let command = definition.ignore_errors(true).try_get_matches_from(arguments);
+            let is_lock = command.is_ok_and(|matches| matches.subcommand_name() == Some("lock"));
             if error.use_stderr() && is_lock {
                 // Exit as flock(1) does, because 2 could be the wrapped command's exit code.
                 let _ = error.print();
-                std::process::exit(verb::lock::USAGE.into());
+                std::process::exit(commands::lock::USAGE.into());
             }
             error.exit()
         })
     }
 
     /// Runs the subcommand.
-    pub fn run(self) -> Outcome {
+    pub fn run(self) -> CommandResult {
         if self.verb.only_prints() {
             crate::sys::end_on_closed_pipe();
         }
         let dir = self.dir.as_deref();
         match self.verb {
-            Verb::Nodes(verb) => verb.run(dir),
-            Verb::Loads(verb) => verb.run(dir),
-            Verb::Fastnode(verb) => verb.run(dir),
-            Verb::Fast(verb) => verb.run(dir),
-            Verb::Onnode(verb) => verb.run(dir),
-            Verb::Onall(verb) => verb.run(dir),
-            Verb::Onclass(verb) => verb.run(dir),
-            Verb::BashLl(verb) => verb.run(dir),
-            Verb::Ps(verb) => verb.run(dir),
-            Verb::Top(verb) => verb.run(dir),
-            Verb::WherePid(verb) => verb.run("where_pid", dir),
-            Verb::NodePid(verb) => verb.run("node_pid", dir),
-            Verb::Migrate(verb) => verb.run(dir),
-            Verb::Loadlevel(verb) => verb.run(dir),
-            Verb::Localview(verb) => verb.run(dir),
-            Verb::View(verb) => verb.run(dir),
-            Verb::Ssirun(verb) => verb.run(dir),
-            Verb::Jobs(verb) => verb.run(dir),
-            Verb::Job(verb) => verb.run(dir),
-            Verb::Pbs(verb) => verb.run(dir),
-            Verb::Wikid(verb) => verb.run(dir),
-            Verb::Rsh(verb) => verb.run(dir),
-            Verb::Shell(verb) => verb.run(dir),
-            Verb::Cluster(verb) => verb.run(dir),
-            Verb::Transitions(verb) => verb.run(dir),
-            Verb::Cap(verb) => verb.run(),
-            Verb::Limit(verb) => verb.run(dir),
-            Verb::Usage(verb) => verb.run(dir),
-            Verb::Addnode(verb) => verb.run(dir),
-            Verb::Rmnode(verb) => verb.run(dir),
-            Verb::ClusterName(verb) => verb.run(dir),
-            Verb::ClusterMembership(verb) => verb.run(dir),
-            Verb::ClusterTransition(verb) => verb.run(dir),
-            Verb::ClusterDetailedtransition(verb) => verb.run(dir),
-            Verb::ClusternodeNum(verb) => verb.run(dir),
-            Verb::ClusternodeAvail(verb) => verb.run(dir),
-            Verb::ClusternodeInfo(verb) => verb.run(dir),
-            Verb::ClusternodeSetinfo(verb) => verb.run(dir),
-            Verb::Node(verb) => verb.run(dir),
-            Verb::Fs(verb) => verb.run(dir),
-            Verb::Mount(verb) => verb.run(dir),
-            Verb::MountHelper(verb) => verb.run(dir),
-            Verb::Fabric(verb) => verb.run(dir),
-            Verb::Lock(verb) => verb.run(dir),
-            Verb::Locks(verb) => verb.run(dir),
-            Verb::Doctor(verb) => verb.run(dir),
-            Verb::Monitor(verb) => verb.run(dir),
-            Verb::Config(verb) => verb.run(),
-            Verb::Man(man) => man.run(),
-            Verb::Completion(completion) => completion.run(),
-            Verb::Daemon(verb) => verb.run(dir),
-            Verb::LocalNode(verb) => verb.run(),
+            CliCommand::Nodes(command) => command.run(dir),
+            CliCommand::Loads(command) => command.run(dir),
+            CliCommand::Fastnode(command) => command.run(dir),
+            CliCommand::Fast(command) => command.run(dir),
+            CliCommand::Onnode(command) => command.run(dir),
+            CliCommand::Onall(command) => command.run(dir),
+            CliCommand::Onclass(command) => command.run(dir),
+            CliCommand::BashLl(command) => command.run(dir),
+            CliCommand::Ps(command) => command.run(dir),
+            CliCommand::Top(command) => command.run(dir),
+            CliCommand::WherePid(command) => command.run("where_pid", dir),
+            CliCommand::NodePid(command) => command.run("node_pid", dir),
+            CliCommand::Migrate(command) => command.run(dir),
+            CliCommand::Loadlevel(command) => command.run(dir),
+            CliCommand::Localview(command) => command.run(dir),
+            CliCommand::View(command) => command.run(dir),
+            CliCommand::Ssirun(command) => command.run(dir),
+            CliCommand::Jobs(command) => command.run(dir),
+            CliCommand::Job(command) => command.run(dir),
+            CliCommand::Pbs(command) => command.run(dir),
+            CliCommand::Wikid(command) => command.run(dir),
+            CliCommand::Rsh(command) => command.run(dir),
+            CliCommand::Shell(command) => command.run(dir),
+            CliCommand::Cluster(command) => command.run(dir),
+            CliCommand::Transitions(command) => command.run(dir),
+            CliCommand::Cap(command) => command.run(),
+            CliCommand::Limit(command) => command.run(dir),
+            CliCommand::Usage(command) => command.run(dir),
+            CliCommand::Addnode(command) => command.run(dir),
+            CliCommand::Rmnode(command) => command.run(dir),
+            CliCommand::ClusterName(command) => command.run(dir),
+            CliCommand::ClusterMembership(command) => command.run(dir),
+            CliCommand::ClusterTransition(command) => command.run(dir),
+            CliCommand::ClusterDetailedtransition(command) => command.run(dir),
+            CliCommand::ClusternodeNum(command) => command.run(dir),
+            CliCommand::ClusternodeAvail(command) => command.run(dir),
+            CliCommand::ClusternodeInfo(command) => command.run(dir),
+            CliCommand::ClusternodeSetinfo(command) => command.run(dir),
+            CliCommand::Node(command) => command.run(dir),
+            CliCommand::Fs(command) => command.run(dir),
+            CliCommand::Mount(command) => command.run(dir),
+            CliCommand::MountHelper(command) => command.run(dir),
+            CliCommand::Fabric(command) => command.run(dir),
+            CliCommand::Lock(command) => command.run(dir),
+            CliCommand::Locks(command) => command.run(dir),
+            CliCommand::Doctor(command) => command.run(dir),
+            CliCommand::Monitor(command) => command.run(dir),
+            CliCommand::Config(command) => command.run(),
+            CliCommand::Man(man) => man.run(),
+            CliCommand::Completion(completion) => completion.run(),
+            CliCommand::Daemon(command) => command.run(dir),
+            CliCommand::LocalNode(command) => command.run(),
         }
     }
 }
 
-impl Verb {
+impl CliCommand {
     /// True for subcommands that only query and print, and so need no cleanup on SIGPIPE.
     fn only_prints(&self) -> bool {
-        use Verb::{
+        use CliCommand::{
             ClusterDetailedtransition, ClusterMembership, ClusterName, ClusterTransition, ClusternodeAvail,
             ClusternodeInfo, ClusternodeNum, Completion, Config, Fabric, Fastnode, Fs, Limit, Loads, Locks,
             NodePid, Nodes, Ps, Transitions, Usage, WherePid,
@@ -289,8 +292,8 @@ impl Verb {
                 | Fastnode(_)
                 | NodePid(_)
                 | Ps(_)
-                | Verb::Jobs(_)
-                | Verb::Pbs(_)
+                | CliCommand::Jobs(_)
+                | CliCommand::Pbs(_)
                 | WherePid(_)
                 | Fs(_)
                 | Fabric(_)
@@ -301,24 +304,24 @@ impl Verb {
 }
 
 impl Man {
-    fn run(self) -> Outcome {
+    fn run(self) -> CommandResult {
         std::fs::create_dir_all(&self.directory).map_err(crate::Error::step("make the directory"))?;
         let failed = || crate::Error::step("write man pages");
         man::write(definition(None), &self.directory).map_err(failed())?;
-        for command in own_names() {
+        for command in standalone_commands() {
             man::write(command, &self.directory).map_err(failed())?;
         }
-        verb::manual::write(&self.directory).map_err(failed())?;
+        commands::manual::write(&self.directory).map_err(failed())?;
         Ok(0)
     }
 }
 
 impl Completion {
-    fn run(self) -> Outcome {
+    fn run(self) -> CommandResult {
         // Buffered, because clap_complete panics on a write error.
         let mut out = Vec::new();
         clap_complete::generate(self.shell, &mut Cli::command(), "ssi", &mut out);
-        for mut command in own_names() {
+        for mut command in standalone_commands() {
             let name = command.get_name().to_owned();
             clap_complete::generate(self.shell, &mut command, name, &mut out);
         }
@@ -328,7 +331,7 @@ impl Completion {
 }
 
 /// The definitions of the commands that are called by their own names.
-fn own_names() -> Vec<clap::Command> {
+fn standalone_commands() -> Vec<clap::Command> {
     let all = definition(None);
     let own = all.get_subcommands().filter(|command| COMMANDS.contains(&command.get_name()));
     let alone = |command: &clap::Command| {
@@ -354,10 +357,10 @@ mod tests {
     #[test]
     fn what_follows_the_command_belongs_to_it() {
         let cli = Cli::try_parse_from(words("ssi onnode 2 ls -l --all")).unwrap();
-        let Verb::Onnode(onnode) = cli.verb else { panic!("{cli:?}") };
+        let CliCommand::Onnode(onnode) = cli.verb else { panic!("{cli:?}") };
         assert_eq!(onnode.line, words("2 ls -l --all"));
         let cli = Cli::try_parse_from(words("ssi onnode -P 70000 gdb -p 70000")).unwrap();
-        let Verb::Onnode(onnode) = cli.verb else { panic!("{cli:?}") };
+        let CliCommand::Onnode(onnode) = cli.verb else { panic!("{cli:?}") };
         assert_eq!((onnode.pid, onnode.line), (Some(70_000), words("gdb -p 70000")));
     }
 }

@@ -6,9 +6,12 @@ mod links;
 mod rdma;
 
 pub use fences::{Fence, FenceAction, WatchdogConfig, plan as fence_plan, unfencing};
-pub use keys::{KeyRing, Step};
+pub use keys::{KeyRing, RekeyStep};
 pub use links::{Provider, RAILS_MAX, Security, all_providers};
 pub use rdma::RdmaConfig;
+
+#[doc(hidden)]
+pub use crate::compat::config::*;
 
 use crate::error::Error;
 use base::{NodeId, PidRegions};

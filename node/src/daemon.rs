@@ -4,18 +4,18 @@ mod changes;
 pub mod control;
 pub mod data;
 mod data_watch;
-mod desk;
 mod files;
+mod handlers;
 mod history;
 mod host_sync;
-mod keyholder;
+mod key_rotation;
+mod keyed_endpoint;
 mod lease;
 mod locks;
 mod log;
 pub mod membership;
 mod migration;
 mod pids;
-mod rekeying;
 mod report;
 pub(crate) mod reserve;
 mod table;
@@ -37,8 +37,11 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 
+#[doc(hidden)]
+pub use crate::compat::daemon::*;
+
 /// How long a daemon waits for ssi-init to open its socket.
-const INIT_WITHIN: Duration = Duration::from_secs(10);
+const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a daemon until it is killed: sets its name, starts its log, loads its configuration and builds a runtime with `workers`
 /// threads.
@@ -95,7 +98,7 @@ fn log_to<W: std::io::Write>(writer: impl Fn() -> W + Send + Sync + 'static) {
 ///
 /// # Errors
 /// Another instance runs.
-pub fn claim(state: &StateDir, name: &str) -> Result<File, Error> {
+pub fn lock_state_dir(state: &StateDir, name: &str) -> Result<File, Error> {
     let path = state.0.join(format!("{name}.lock"));
     let lock = File::create(&path).map_err(|source| Error::File { path: path.clone(), source })?;
     match rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
@@ -115,9 +118,10 @@ pub fn init_config(
     key: &fabric::ClusterKey,
     incarnation: u64,
 ) -> pm::init::InitConfig {
-    let tools = crate::verb::tracer::TOOLS.iter().map(|tool| tool.name);
-    let ours = [crate::shadow::NAME, crate::shadow::BEGUN, pm::restorer::NAME, crate::verb::dlm_tool::NAME];
-    let ours = ours.into_iter().chain([launcher::agent::NAME, crate::verb::rsh::NAME]);
+    let tools = crate::commands::tracer::TOOLS.iter().map(|tool| tool.name);
+    let ours =
+        [crate::shadow::NAME, crate::shadow::EAGER_NAME, pm::restorer::NAME, crate::commands::dlm_tool::NAME];
+    let ours = ours.into_iter().chain([launcher::agent::NAME, crate::commands::rsh::NAME]);
     let commands = crate::cli::COMMANDS.into_iter().chain(tools).chain(ours).map(str::to_owned).collect();
     pm::init::InitConfig {
         node: config.node_id(),
@@ -139,13 +143,13 @@ pub fn init_config(
 }
 
 /// The descriptors of a FUSE mount, as passed by ssi-init.
-struct Mount {
+struct FuseFds {
     device: OwnedFd,
     /// An older ssi-init has none.
     journal: Option<OwnedFd>,
 }
 
-impl Mount {
+impl FuseFds {
     /// Takes over the mount, new or from the previous daemon. The parameters negotiated with the kernel are passed to `store`,
     /// for the next daemon.
     fn adopt(
@@ -172,7 +176,7 @@ impl Mount {
 /// # Errors
 /// The descriptor cannot be served.
 fn serve_fuse(
-    mount: Mount,
+    mount: FuseFds,
     agreed: &[u8],
     filesystem: Arc<dyn fuse::Filesystem>,
     (config, threads): (fuse::Config, usize),
@@ -196,7 +200,7 @@ fn exit_with_mount(served: Result<(), impl std::fmt::Display>) {
 }
 
 /// The pid of this node's supervisor; `None` if it has died and this daemon was reparented.
-fn keeper_pid() -> Option<rustix::process::Pid> {
+fn supervisor_pid() -> Option<rustix::process::Pid> {
     let parent = rustix::process::getppid()?;
     let name = std::fs::read_to_string(format!("/proc/{}/comm", parent.as_raw_nonzero())).ok()?;
     (name.trim_end() == "ssi-keeper").then_some(parent)
@@ -209,15 +213,15 @@ pub(crate) fn init_pid(state: &StateDir) -> std::io::Result<rustix::process::Pid
 }
 
 /// A connection to ssi-init, its welcome message, and the descriptors that it holds for this daemon.
-type Connected = (pm::link::Link, pm::wire::init::Welcome, Vec<OwnedFd>);
+type InitConnection = (pm::link::Link, pm::wire::init::Welcome, Vec<OwnedFd>);
 
 /// Connects to ssi-init, which may be starting just now.
 ///
 /// # Errors
 /// It does not answer in time.
-async fn connect_init(state: &StateDir, data: bool) -> Result<Connected, Error> {
+async fn connect_init(state: &StateDir, data: bool) -> Result<InitConnection, Error> {
     let path = state.init_socket();
-    let until = Instant::now() + INIT_WITHIN;
+    let until = Instant::now() + INIT_TIMEOUT;
     loop {
         match pm::link::Link::connect(&path, data) {
             Ok(connected) => return Ok(connected),

@@ -6,20 +6,24 @@
 pub mod admin;
 pub mod capture;
 pub mod cli;
+pub mod commands;
+mod compat;
 pub mod config;
 pub mod daemon;
 mod doctor;
 mod durable;
 pub mod error;
-pub mod keeper;
 pub mod local;
 mod monitor;
+pub mod output;
 pub mod quick;
-pub mod say;
 pub mod shadow;
+pub mod supervisor;
 pub mod sys;
-pub mod verb;
 mod view_env;
 pub mod watchdog;
 
 pub use error::Error;
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

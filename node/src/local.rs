@@ -12,15 +12,15 @@
 //! namespace, and the mounts and networks go with them. ssi-local removes the directory, unless the cluster has ever been
 //! stopped: from then on only `ssi cluster down` removes it.
 
-mod ids;
-pub mod lab;
+mod id_maps;
+pub mod local_init;
 pub mod member;
 pub mod network;
 pub(crate) mod permission;
 
+use crate::commands::cluster::TimeoutFlags;
 use crate::config::{Security, StateDir};
 use crate::error::Error;
-use crate::verb::cluster::TimeoutFlags;
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub const NODES_MAX: u32 = 64;
 
 /// The settings of a local cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct LocalConfig {
     /// State directory of the whole cluster; node k's is `node<k>` in it.
     pub dir: PathBuf,
     /// The number of nodes.
@@ -52,23 +52,26 @@ pub struct Plan {
 
 /// A running local cluster, as recorded in its `cluster.json`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Running {
+pub struct RunningCluster {
     /// Process id of ssi-local, as the host sees it.
     pub pid: i32,
     /// Its start time in clock ticks since boot, which guards against pid reuse.
     pub start_time: u64,
     /// The cluster's settings.
-    pub plan: Plan,
+    pub plan: LocalConfig,
 }
 
 pub use admin::default_local_dir as default_dir;
+
+#[doc(hidden)]
+pub use crate::compat::local::*;
 
 /// The name of node `k`.
 pub fn node_name(k: u32) -> String {
     format!("node{k}")
 }
 
-impl Plan {
+impl LocalConfig {
     /// Validates the settings.
     ///
     /// # Errors
@@ -103,14 +106,14 @@ impl Plan {
     }
 }
 
-impl Running {
+impl RunningCluster {
     fn file(dir: &Path) -> PathBuf {
         dir.join("cluster.json")
     }
 
     /// The local cluster in `dir`, if one runs there.
-    pub fn find(dir: &Path) -> Option<Running> {
-        let running = Running::last(dir)?;
+    pub fn find(dir: &Path) -> Option<RunningCluster> {
+        let running = RunningCluster::last(dir)?;
         // A zombie has a start time, but no command line.
         let lives =
             std::fs::read(format!("/proc/{}/cmdline", running.pid)).is_ok_and(|line| !line.is_empty());
@@ -118,8 +121,8 @@ impl Running {
     }
 
     /// The running local cluster that has a node in `state`.
-    pub(crate) fn of_node(state: &StateDir) -> Option<Running> {
-        Running::find(state.0.canonicalize().ok()?.parent()?)
+    pub(crate) fn of_node(state: &StateDir) -> Option<RunningCluster> {
+        RunningCluster::find(state.0.canonicalize().ok()?.parent()?)
     }
 
     /// Our pid for the process that has `pid` in the cluster's own pid namespace.
@@ -136,12 +139,12 @@ impl Running {
     }
 
     /// The local cluster that runs or last ran in `dir`.
-    fn last(dir: &Path) -> Option<Running> {
-        serde_json::from_str(&std::fs::read_to_string(Running::file(dir)).ok()?).ok()
+    fn last(dir: &Path) -> Option<RunningCluster> {
+        serde_json::from_str(&std::fs::read_to_string(RunningCluster::file(dir)).ok()?).ok()
     }
 
     fn store(&self) -> Result<(), Error> {
-        let path = Running::file(&self.plan.dir);
+        let path = RunningCluster::file(&self.plan.dir);
         let text = serde_json::to_string(self).map_err(Error::said)?;
         crate::durable::write(&path, text.as_bytes(), 0o644)
     }
@@ -177,7 +180,7 @@ pub(crate) fn stored_bytes(dir: &Path) -> u64 {
         std::fs::read_dir(dir).into_iter().flatten().flatten()
     }
     // Stores in memory are mounted only in the cluster's own namespace.
-    let dir = match Running::find(dir).filter(|running| running.plan.ost_bytes > 0) {
+    let dir = match RunningCluster::find(dir).filter(|running| running.plan.ost_bytes > 0) {
         Some(running) => format!("/proc/{}/root{}", running.pid, dir.display()).into(),
         None => dir.to_path_buf(),
     };
@@ -203,9 +206,9 @@ fn claim(dir: &Path) -> Result<(), Error> {
     std::fs::create_dir_all(dir).map_err(failed)?;
     check_owner(dir)?;
     let entries = std::fs::read_dir(dir).map_err(failed)?.collect::<Result<Vec<_>, _>>().map_err(failed)?;
-    let stranger = entries.iter().find(|entry| !is_ours(&entry.file_name()));
+    let other = entries.iter().find(|entry| !is_ours(&entry.file_name()));
     let left_by_us = dir.join(LOG).is_file();
-    if let Some(entry) = stranger.or(entries.first().filter(|_| !left_by_us)) {
+    if let Some(entry) = other.or(entries.first().filter(|_| !left_by_us)) {
         return Err(Error::Said(format!(
             "{} is not empty (it contains {:?}): choose an empty or new directory",
             dir.display(),
@@ -302,7 +305,7 @@ mod tests {
 
     #[test]
     fn a_plan_that_cannot_be_is_refused() {
-        let good = Plan {
+        let good = LocalConfig {
             dir: "/tmp/x".into(),
             nodes: 3,
             pid_region: 16_384,
@@ -313,9 +316,9 @@ mod tests {
             security: Security::default(),
         };
         good.check().unwrap();
-        assert!(Plan { nodes: 0, ..good.clone() }.check().is_err());
-        assert!(Plan { nodes: NODES_MAX + 1, ..good.clone() }.check().is_err());
-        assert!(Plan { pid_region: 1000, ..good.clone() }.check().is_err());
-        assert!(Plan { dir: format!("/{}", "x".repeat(100)).into(), ..good }.check().is_err());
+        assert!(LocalConfig { nodes: 0, ..good.clone() }.check().is_err());
+        assert!(LocalConfig { nodes: NODES_MAX + 1, ..good.clone() }.check().is_err());
+        assert!(LocalConfig { pid_region: 1000, ..good.clone() }.check().is_err());
+        assert!(LocalConfig { dir: format!("/{}", "x".repeat(100)).into(), ..good }.check().is_err());
     }
 }

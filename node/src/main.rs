@@ -4,9 +4,9 @@
 #![no_main]
 #![allow(unsafe_code)]
 
+use node::commands::dlm_tool;
+use node::commands::tracer::TracingTool;
 use node::quick;
-use node::verb::dlm_tool;
-use node::verb::tracer::Tool;
 use std::ffi::OsString;
 
 /// The exit code of a Rust program that panics.
@@ -15,7 +15,7 @@ const PANICKED: u8 = 101;
 // SAFETY: the only `main` of this program; the C library calls it once.
 #[unsafe(no_mangle)]
 extern "C" fn main() -> i32 {
-    node::sys::begin();
+    node::sys::init_process();
     std::process::exit(std::panic::catch_unwind(run).unwrap_or(PANICKED).into())
 }
 
@@ -30,15 +30,15 @@ fn run() -> u8 {
     if arguments.first().is_some_and(|name| name == batch::runner::NAME) {
         return batch::runner::main();
     }
-    if let Some(tool) = Tool::called(&arguments) {
-        return quick::ended(tool.name, tool.run(arguments));
+    if let Some(tool) = TracingTool::called(&arguments) {
+        return quick::exit_code(tool.name, tool.run(arguments));
     }
     if dlm_tool::is_called(&arguments) {
-        return quick::ended(dlm_tool::NAME, dlm_tool::run(arguments));
+        return quick::exit_code(dlm_tool::NAME, dlm_tool::run(arguments));
     }
     let name = node::cli::called_as(&arguments);
-    if let Some(outcome) = node::verb::pbs::run_real_command(&name, &arguments) {
-        return quick::ended(&name, outcome);
+    if let Some(outcome) = node::commands::pbs::run_real_command(&name, &arguments) {
+        return quick::exit_code(&name, outcome);
     }
-    quick::ended(&name, node::cli::Cli::read(node::cli::normalize(arguments)).run())
+    quick::exit_code(&name, node::cli::Cli::read(node::cli::normalize(arguments)).run())
 }

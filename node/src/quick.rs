@@ -6,14 +6,17 @@
 //!
 //! `ssi-init` is included because every task is forked from it, and a small binary cuts a command's latency by a tenth.
 
+use crate::commands::onnode::{Fast, Onnode};
 use crate::note;
 use crate::shadow;
-use crate::verb::onnode::{Fast, Onnode};
 use pm::restorer;
 use pm::view::QUICK;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+
+#[doc(hidden)]
+pub use crate::compat::quick::*;
 
 /// The argument that makes `ssi-quick` print its version.
 const RELEASE: &str = "release";
@@ -35,10 +38,10 @@ pub fn main(arguments: &[OsString]) -> Option<u8> {
     match name {
         pm::init::NAME => pm::init::main(),
         shadow::NAME => Some(shadow::main(arguments.to_vec())),
-        shadow::BEGUN => Some(shadow::go_on(arguments.to_vec())),
+        shadow::EAGER_NAME => Some(shadow::eager_main(arguments.to_vec())),
         restorer::NAME => Some(restorer::main(arguments.to_vec())),
-        "onnode" => Some(ended(name, Onnode::plain(&arguments[1..])?.run(None))),
-        "fast" => Some(ended(name, Fast::plain(&arguments[1..])?.run(None))),
+        "onnode" => Some(exit_code(name, Onnode::plain(&arguments[1..])?.run(None))),
+        "fast" => Some(exit_code(name, Fast::plain(&arguments[1..])?.run(None))),
         QUICK if arguments.get(1).is_some_and(|word| word == RELEASE) => {
             print!("{}", release());
             Some(0)
@@ -52,7 +55,7 @@ pub fn main(arguments: &[OsString]) -> Option<u8> {
 const RUNNERS: [&str; 5] = ["onnode", "fast", "localview", "onall", "onclass"];
 
 /// Prints a command's error, if any, and returns its exit code.
-pub fn ended(name: &str, outcome: crate::verb::Outcome) -> u8 {
+pub fn exit_code(name: &str, outcome: crate::commands::CommandResult) -> u8 {
     outcome.unwrap_or_else(|error| {
         note!("{name}: {error}");
         if RUNNERS.contains(&name) { 255 } else { 1 }

@@ -23,14 +23,17 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::ffi::OsStringExt;
 
+#[doc(hidden)]
+pub use crate::compat::shadow::*;
+
 /// The `argv[0]` that selects the shadow.
 pub const NAME: &str = "ssi-shadow";
 /// The `argv[0]` of a shadow whose remote task has already started. An older binary lacks it.
-pub const BEGUN: &str = "ssi-begun";
+pub const EAGER_NAME: &str = "ssi-begun";
 /// The flag for rfork(3).
 const IMAGE: &str = "--image";
 /// Stops the restorer's glibc from registering an rseq area in memory that it will unmap.
-const VESSEL_ENVIRONMENT: &[u8] = b"GLIBC_TUNABLES=glibc.pthread.rseq=0";
+const RESTORER_ENVIRONMENT: &[u8] = b"GLIBC_TUNABLES=glibc.pthread.rseq=0";
 
 /// Runs the remote task and exits the same way. Returns an exit code if the task never ran.
 pub fn main(arguments: Vec<OsString>) -> u8 {
@@ -52,10 +55,10 @@ pub fn main(arguments: Vec<OsString>) -> u8 {
 }
 
 /// Like `main`, for a remote task that has already started.
-pub fn go_on(arguments: Vec<OsString>) -> u8 {
+pub fn eager_main(arguments: Vec<OsString>) -> u8 {
     let mut words = arguments.into_iter().skip(1);
     let numbers = words.by_ref().take(3).filter_map(|word| word.to_str()?.parse().ok()).collect();
-    let name = words.next().map_or(BEGUN.into(), |name| name.to_string_lossy().into_owned());
+    let name = words.next().map_or(EAGER_NAME.into(), |name| name.to_string_lossy().into_owned());
     end(&name, follow(numbers), true)
 }
 
@@ -116,7 +119,7 @@ fn run_image(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     let Ok(parcel) = ImageSender::pack(still) else { std::process::exit(255) };
     let mut spec = TaskSpec::from_here(vec![restorer::NAME.into()]).map_err(Error::said)?;
     spec.program = restorer::PATH.into();
-    spec.env = vec![VESSEL_ENVIRONMENT.into()];
+    spec.env = vec![RESTORER_ENVIRONMENT.into()];
     spec.channel_env = restorer::CHANNEL_VARIABLE.into();
     run(node, tasks()?, spec, Some(parcel))
 }

@@ -6,9 +6,12 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+#[doc(hidden)]
+pub use crate::compat::sys::*;
+
 /// Start-up for a program without Rust's runtime. Ensures that descriptors 0 to 2 are open, so that no file takes their place,
 /// and makes a write to a closed pipe fail instead of killing the process.
-pub fn begin() {
+pub fn init_process() {
     use rustix::fs::{Mode, OFlags, open};
     while let Ok(null) = open("/dev/null", OFlags::RDWR, Mode::empty()) {
         if null.as_raw_fd() > 2 {
@@ -41,7 +44,7 @@ extern "C" fn on_sigpipe(signal: i32, info: *mut libc::siginfo_t, _: *mut libc::
 }
 
 /// Executes `command`, restoring SIGPIPE to ignored if this process was started that way. Returns only on failure.
-pub fn become_command(command: &mut Command) -> io::Error {
+pub fn exec(command: &mut Command) -> io::Error {
     let take_back = || {
         pm::sys::signal::restore_sigpipe();
         Ok(())

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Any byte except the magic character is a keepalive.
-const FOOD: &[u8] = b".";
+const KEEPALIVE: &[u8] = b".";
 /// The magic character, which makes the next close disarm the device.
 const MAGIC: &[u8] = b"V";
 
@@ -122,7 +122,7 @@ impl Watchdog {
         self.feeder.handle(now, event, &mut effects);
         for effect in effects {
             match effect {
-                Effect::Feed => self.write(FOOD),
+                Effect::Feed => self.write(KEEPALIVE),
                 Effect::Disarm => {
                     self.write(MAGIC);
                     self.device = None;

@@ -14,11 +14,14 @@ use tokio::net::unix::UCred;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
+#[doc(hidden)]
+pub use crate::compat::admin_server::*;
+
 /// Connections served at once; more wait in the listener's backlog.
 const CONNECTIONS_MAX: usize = 4_096;
 
 /// Timeout for the hello, so that a silent client does not hold a connection slot.
-const HELLO_WITHIN: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection whose hello has been read.
 pub struct Connection {
@@ -33,12 +36,12 @@ pub struct Connection {
 }
 
 /// The future of one reply.
-pub type Answering<'a> = Pin<Box<dyn Future<Output = Response> + Send + 'a>>;
+pub type ReplyFuture<'a> = Pin<Box<dyn Future<Output = Response> + Send + 'a>>;
 
 /// The request handler of an admin socket.
-pub trait Desk: Send + Sync + 'static {
+pub trait Handler: Send + Sync + 'static {
     /// Handles one request of the `admin` service.
-    fn answer(&self, ask: RequestKind, peer: UCred) -> Answering<'_>;
+    fn answer(&self, ask: RequestKind, peer: UCred) -> ReplyFuture<'_>;
     /// Takes over a connection to a service other than `admin`. Returns it if there is no such service.
     fn serve(&self, connection: Connection) -> Option<Connection>;
 }
@@ -86,7 +89,7 @@ pub fn listen(path: &Path) -> io::Result<UnixListener> {
 }
 
 /// Accepts connections forever, and serves each on its own task.
-pub async fn run(listener: UnixListener, desk: Arc<dyn Desk>) {
+pub async fn run(listener: UnixListener, handler: Arc<dyn Handler>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let place = Arc::clone(&places).acquire_owned().await;
@@ -98,9 +101,9 @@ pub async fn run(listener: UnixListener, desk: Arc<dyn Desk>) {
                 continue;
             }
         };
-        let desk = Arc::clone(&desk);
+        let handler = Arc::clone(&handler);
         tokio::spawn(async move {
-            if let Err(error) = converse(stream, desk).await {
+            if let Err(error) = serve_connection(stream, handler).await {
                 tracing::debug!(%error, "an admin connection ended");
             }
             drop(place);
@@ -108,37 +111,37 @@ pub async fn run(listener: UnixListener, desk: Arc<dyn Desk>) {
     }
 }
 
-async fn converse(stream: UnixStream, desk: Arc<dyn Desk>) -> io::Result<()> {
+async fn serve_connection(stream: UnixStream, handler: Arc<dyn Handler>) -> io::Result<()> {
     let peer = stream.peer_cred()?;
     let mut reader = FrameReader::default();
     let mut stream = stream;
     let hello = next_frame::<ServiceHello>(&mut stream, &mut reader);
-    let Some(hello) = tokio::time::timeout(HELLO_WITHIN, hello).await?? else { return Ok(()) };
+    let Some(hello) = tokio::time::timeout(HELLO_TIMEOUT, hello).await?? else { return Ok(()) };
     if hello.service != SERVICE {
-        if let Some(mut connection) = desk.serve(Connection { stream, reader, peer, hello }) {
-            let answer = refuse(format!("no service {:?} here", connection.hello.service));
-            connection.stream.write_all(&encode_frame(&answer)).await?;
+        if let Some(mut connection) = handler.serve(Connection { stream, reader, peer, hello }) {
+            let reply = refuse(format!("no service {:?} here", connection.hello.service));
+            connection.stream.write_all(&encode_frame(&reply)).await?;
         }
         return Ok(());
     }
     if hello.version < VERSION_OLDEST {
-        let answer =
+        let reply =
             refuse_because(ErrorKind::Unknown, "the command's protocol version is no longer supported");
-        return stream.write_all(&encode_frame(&answer)).await;
+        return stream.write_all(&encode_frame(&reply)).await;
     }
     while let Some(request) = next_frame::<Request>(&mut stream, &mut reader).await? {
-        let answer = match request.ask {
+        let reply = match request.ask {
             // A long-polling client may disconnect before the reply is ready.
             Some(ask @ RequestKind::Transitions(_)) => tokio::select! {
-                answer = desk.answer(ask, peer) => answer,
+                reply = handler.answer(ask, peer) => reply,
                 () = hung_up(&stream) => return Ok(()),
             },
-            Some(ask) => desk.answer(ask, peer).await,
+            Some(ask) => handler.answer(ask, peer).await,
             None => {
                 refuse_because(ErrorKind::Unknown, "unsupported request: this ssid is older than the command")
             }
         };
-        stream.write_all(&encode_frame(&answer)).await?;
+        stream.write_all(&encode_frame(&reply)).await?;
     }
     Ok(())
 }
@@ -188,24 +191,24 @@ mod tests {
 
     /// Replies to every request except `Transitions`, which blocks forever. Reports when that wait starts and when it is
     /// cancelled.
-    struct Patient {
-        said: UnboundedSender<&'static str>,
+    struct BlockingHandler {
+        events: UnboundedSender<&'static str>,
     }
 
-    struct Told(UnboundedSender<&'static str>);
+    struct CancelGuard(UnboundedSender<&'static str>);
 
-    impl Drop for Told {
+    impl Drop for CancelGuard {
         fn drop(&mut self) {
             let _ = self.0.send("let off");
         }
     }
 
-    impl Desk for Patient {
-        fn answer(&self, ask: RequestKind, _peer: UCred) -> Answering<'_> {
+    impl Handler for BlockingHandler {
+        fn answer(&self, ask: RequestKind, _peer: UCred) -> ReplyFuture<'_> {
             Box::pin(async move {
                 if let RequestKind::Transitions(_) = ask {
-                    let _told = Told(self.said.clone());
-                    let _ = self.said.send("waits");
+                    let _told = CancelGuard(self.events.clone());
+                    let _ = self.events.send("waits");
                     std::future::pending::<()>().await;
                 }
                 Response { local: 7, ..Response::default() }
@@ -220,12 +223,12 @@ mod tests {
     fn start() -> (tempfile::TempDir, PathBuf, UnboundedReceiver<&'static str>) {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("admin.sock");
-        let (said, heard) = unbounded_channel();
-        tokio::spawn(run(listen(&socket).unwrap(), Arc::new(Patient { said })));
+        let (events, heard) = unbounded_channel();
+        tokio::spawn(run(listen(&socket).unwrap(), Arc::new(BlockingHandler { events })));
         (dir, socket, heard)
     }
 
-    async fn say(socket: &Path, version: u32, bytes: &[u8]) -> (UnixStream, FrameReader) {
+    async fn connect_and_send(socket: &Path, version: u32, bytes: &[u8]) -> (UnixStream, FrameReader) {
         let mut stream = UnixStream::connect(socket).await.unwrap();
         let hello = ServiceHello { service: SERVICE.into(), version };
         stream.write_all(&encode_frame(&hello)).await.unwrap();
@@ -239,12 +242,13 @@ mod tests {
         // A request with the unknown tag 200, then a valid one.
         let unknown = [4u8, 0, 0, 0, 0xc2, 0x0c, 1, 0];
         let known = encode_frame(&Request { ask: Some(RequestKind::Nodes(())) });
-        let (mut stream, mut reader) = say(&socket, VERSION, &[&unknown[..], &known].concat()).await;
+        let (mut stream, mut reader) =
+            connect_and_send(&socket, VERSION, &[&unknown[..], &known].concat()).await;
         let refused = next_frame::<Response>(&mut stream, &mut reader).await.unwrap().unwrap();
         assert_eq!(refused.why(), ErrorKind::Unknown);
         assert!(!refused.error.is_empty());
-        let answer = next_frame::<Response>(&mut stream, &mut reader).await.unwrap().unwrap();
-        assert_eq!((answer.error.as_str(), answer.local), ("", 7));
+        let reply = next_frame::<Response>(&mut stream, &mut reader).await.unwrap().unwrap();
+        assert_eq!((reply.error.as_str(), reply.local), ("", 7));
     }
 
     /// A client that finds no socket concludes that the node is stopped, whereas a refused client retries.
@@ -271,7 +275,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_is_too_old_is_told_so() {
         let (_dir, socket, _heard) = start();
-        let (mut stream, mut reader) = say(&socket, 0, &[]).await;
+        let (mut stream, mut reader) = connect_and_send(&socket, 0, &[]).await;
         let refused = next_frame::<Response>(&mut stream, &mut reader).await.unwrap().unwrap();
         assert_eq!(refused.why(), ErrorKind::Unknown);
         assert!(next_frame::<Response>(&mut stream, &mut reader).await.unwrap().is_none());
@@ -282,7 +286,7 @@ mod tests {
         let (_dir, socket, mut heard) = start();
         let wanted = TransitionsRequest { wait_ms: 30_000, ..Default::default() };
         let ask = encode_frame(&Request { ask: Some(RequestKind::Transitions(wanted)) });
-        let (stream, _) = say(&socket, VERSION, &ask).await;
+        let (stream, _) = connect_and_send(&socket, VERSION, &ask).await;
         assert_eq!(heard.recv().await, Some("waits"));
         drop(stream);
         assert_eq!(heard.recv().await, Some("let off"));

@@ -10,12 +10,12 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 /// The path of the full `ssi` binary in a node view.
-const WHOLE: &str = "/run/ssi/bin/ssi";
+const FULL_BINARY: &str = "/run/ssi/bin/ssi";
 
 // SAFETY: the only `main` of this program; the C library calls it once, as C promises.
 #[unsafe(no_mangle)]
 extern "C" fn main() -> i32 {
-    node::sys::begin();
+    node::sys::init_process();
     // std gets the arguments from the C library even without Rust's `main`.
     let arguments: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = node::quick::main(&arguments) {
@@ -23,7 +23,7 @@ extern "C" fn main() -> i32 {
     }
     let mut words = arguments.into_iter();
     let name = words.next().unwrap_or_default();
-    let error = node::sys::become_command(Command::new(WHOLE).arg0(name).args(words));
-    eprintln!("exec {WHOLE}: {error}");
+    let error = node::sys::exec(Command::new(FULL_BINARY).arg0(name).args(words));
+    eprintln!("exec {FULL_BINARY}: {error}");
     std::process::exit(126)
 }

@@ -7,24 +7,24 @@ pub const EXAMPLES: &str = "Examples:";
 /// Starts the paragraph that lists exit codes.
 pub const EXIT_CODE: &str = "Exit code:";
 
-const USUAL: &str = "0 on success, 1 on failure, 2 on a usage error.";
-const REMOTE: &str =
+const DEFAULT_EXIT_CODES: &str = "0 on success, 1 on failure, 2 on a usage error.";
+const REMOTE_EXIT_CODES: &str =
     "the command's; 126 not executable; 127 not found; 255 the node failed; 1 or 255 on other errors.";
 
 /// Subcommand, exit codes and examples. Paragraphs in the subcommand's own help text take precedence.
 const PAGES: &[(&str, &str, &[&str])] = &[
-    ("addnode", USUAL, &["ssi addnode --uses 8 --ttl 2h", "ssi addnode --list"]),
+    ("addnode", DEFAULT_EXIT_CODES, &["ssi addnode --uses 8 --ttl 2h", "ssi addnode --list"]),
     (
         "cluster",
-        USUAL,
+        DEFAULT_EXIT_CODES,
         &["ssi cluster up --nodes 3", "ssi cluster init --address 10.0.0.1", "ssi cluster voters 5"],
     ),
-    ("doctor", USUAL, &["ssi doctor", "ssi doctor --json"]),
-    ("fabric", USUAL, &["ssi fabric status --interval 5", "ssi fabric dump capture.pcap"]),
-    ("fast", REMOTE, &["fast make -j4"]),
+    ("doctor", DEFAULT_EXIT_CODES, &["ssi doctor", "ssi doctor --json"]),
+    ("fabric", DEFAULT_EXIT_CODES, &["ssi fabric status --interval 5", "ssi fabric dump capture.pcap"]),
+    ("fast", REMOTE_EXIT_CODES, &["fast make -j4"]),
     (
         "fs",
-        USUAL,
+        DEFAULT_EXIT_CODES,
         &[
             "ssi fs df",
             "ssi fs setstripe -c 2 -S 1M /ssi/output",
@@ -37,7 +37,7 @@ const PAGES: &[(&str, &str, &[&str])] = &[
     ),
     (
         "loadlevel",
-        USUAL,
+        DEFAULT_EXIT_CODES,
         &[
             "loadlevel -a on",
             "loadlevel ./simulate input",
@@ -45,39 +45,39 @@ const PAGES: &[(&str, &str, &[&str])] = &[
             "loadlevel --programs xz,povray",
         ],
     ),
-    ("loads", USUAL, &["loads --json"]),
-    ("localview", REMOTE, &["localview ps -ef"]),
-    ("lock", USUAL, &["ssi lock backup ./nightly", "ssi lock -s -w 2.5 catalogue ./report"]),
-    ("locks", USUAL, &["ssi locks --waiting", "ssi locks --deadlocks"]),
-    ("monitor", USUAL, &["ssi monitor", "ssi monitor --listen 10.0.0.1:7190 --interval 15s"]),
+    ("loads", DEFAULT_EXIT_CODES, &["loads --json"]),
+    ("localview", REMOTE_EXIT_CODES, &["localview ps -ef"]),
+    ("lock", DEFAULT_EXIT_CODES, &["ssi lock backup ./nightly", "ssi lock -s -w 2.5 catalogue ./report"]),
+    ("locks", DEFAULT_EXIT_CODES, &["ssi locks --waiting", "ssi locks --deadlocks"]),
+    ("monitor", DEFAULT_EXIT_CODES, &["ssi monitor", "ssi monitor --listen 10.0.0.1:7190 --interval 15s"]),
     (
         "migrate",
-        USUAL,
+        DEFAULT_EXIT_CODES,
         &["migrate 40000 2", "migrate 40000 fast", "migrate --check 40000", "migrate --history"],
     ),
     (
         "node",
-        USUAL,
+        DEFAULT_EXIT_CODES,
         &["ssi node join --token TOKEN --address 10.0.0.2", "ssi node start", "ssi node drain 3"],
     ),
-    ("nodes", USUAL, &["ssi nodes --json"]),
-    ("onall", REMOTE, &["onall --label uptime"]),
-    ("onclass", REMOTE, &["onclass big free -h"]),
-    ("onnode", REMOTE, &["onnode 2 hostname", "onnode -P 40000 perf top -p 40000"]),
-    ("ps", USUAL, &["ssi ps --node 2 --user alice"]),
-    ("rmnode", USUAL, &["ssi rmnode 3"]),
-    ("shell", REMOTE, &["ssi shell --node 2", "ssi shell --memory 2G -- make"]),
-    ("transitions", USUAL, &["ssi transitions --follow"]),
-    ("usage", USUAL, &["ssi usage --summary"]),
-    ("view", REMOTE, &["ssi view free -h"]),
-    ("where_pid", USUAL, &["where_pid --name 40000"]),
+    ("nodes", DEFAULT_EXIT_CODES, &["ssi nodes --json"]),
+    ("onall", REMOTE_EXIT_CODES, &["onall --label uptime"]),
+    ("onclass", REMOTE_EXIT_CODES, &["onclass big free -h"]),
+    ("onnode", REMOTE_EXIT_CODES, &["onnode 2 hostname", "onnode -P 40000 perf top -p 40000"]),
+    ("ps", DEFAULT_EXIT_CODES, &["ssi ps --node 2 --user alice"]),
+    ("rmnode", DEFAULT_EXIT_CODES, &["ssi rmnode 3"]),
+    ("shell", REMOTE_EXIT_CODES, &["ssi shell --node 2", "ssi shell --memory 2G -- make"]),
+    ("transitions", DEFAULT_EXIT_CODES, &["ssi transitions --follow"]),
+    ("usage", DEFAULT_EXIT_CODES, &["ssi usage --summary"]),
+    ("view", REMOTE_EXIT_CODES, &["ssi view free -h"]),
+    ("where_pid", DEFAULT_EXIT_CODES, &["where_pid --name 40000"]),
 ];
 
 /// Adds the examples and exit codes to `ssi` and its subcommands.
 pub fn add(ssi: Command) -> Command {
     let ssi = extend(
         ssi,
-        USUAL,
+        DEFAULT_EXIT_CODES,
         &["ssi cluster up --nodes 3", "ssi shell -- ssirun -n 6 hostname", "ssi cluster down"],
     );
     ssi.mut_subcommands(|command| match PAGES.iter().find(|(name, ..)| *name == command.get_name()) {

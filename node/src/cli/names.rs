@@ -1,6 +1,6 @@
 //! The names under which the binary can be invoked, and how each maps to a subcommand.
 
-use crate::verb;
+use crate::commands;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -33,9 +33,9 @@ pub const COMMANDS: [&str; 21] = [
 pub fn called_as(arguments: &[OsString]) -> String {
     let called = arguments.first().map(PathBuf::from).unwrap_or_default();
     let name = called.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    if ["ssid", verb::mount::HELPER, verb::rsh::NAME].contains(&name)
+    if ["ssid", commands::mount::HELPER, commands::rsh::NAME].contains(&name)
         || COMMANDS.contains(&name)
-        || verb::pbs::COMMANDS.contains(&name)
+        || commands::pbs::COMMANDS.contains(&name)
     {
         name.to_owned()
     } else {
@@ -49,11 +49,11 @@ pub fn normalize(arguments: Vec<OsString>) -> Vec<OsString> {
     let name = called_as(&arguments);
     let mut line = vec![OsString::from("ssi")];
     match name.as_str() {
-        verb::mount::HELPER => line.push(verb::mount::HELPER.into()),
+        commands::mount::HELPER => line.push(commands::mount::HELPER.into()),
         "ssid" => line.push("daemon".into()),
-        verb::rsh::NAME => line.push("rsh".into()),
+        commands::rsh::NAME => line.push("rsh".into()),
         command if COMMANDS.contains(&command) => line.push(command.into()),
-        command if verb::pbs::COMMANDS.contains(&command) => line.extend(["pbs".into(), command.into()]),
+        command if commands::pbs::COMMANDS.contains(&command) => line.extend(["pbs".into(), command.into()]),
         _ => {}
     }
     line.extend(arguments.into_iter().skip(1));
@@ -64,7 +64,7 @@ pub fn normalize(arguments: Vec<OsString>) -> Vec<OsString> {
     };
     if line.get(subcommand).is_some_and(|word| word == "ssirun") {
         let options = line.split_off(subcommand + 1);
-        line.extend(verb::ssirun::normalize(options));
+        line.extend(commands::ssirun::normalize(options));
     }
     line
 }

@@ -26,7 +26,7 @@ pub struct KeyRing {
 
 /// A step of a key rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum RekeyStep {
     /// The node accepts the new key from peers.
     Take,
     /// The node authenticates with the new key, and still accepts the former one.
@@ -56,7 +56,7 @@ impl KeyRing {
     ///
     /// # Errors
     /// Another rotation is in progress.
-    pub fn after(&self, step: Step, key: &ClusterKey) -> Result<KeyRing, Error> {
+    pub fn after(&self, step: RekeyStep, key: &ClusterKey) -> Result<KeyRing, Error> {
         if self.target().is_some_and(|target| target != key) {
             return Err(Error::Said(
                 "another key change is in progress: `ssi cluster rekey` completes it".into(),
@@ -64,11 +64,11 @@ impl KeyRing {
         }
         let there = self.current == *key;
         Ok(match step {
-            Step::Take if there => self.clone(),
-            Step::Take => KeyRing { next: Some(key.clone()), ..KeyRing::one(self.current.clone()) },
-            Step::Prove if there => self.clone(),
-            Step::Prove => KeyRing { former: Some(self.current.clone()), ..KeyRing::one(key.clone()) },
-            Step::Finish => KeyRing::one(key.clone()),
+            RekeyStep::Take if there => self.clone(),
+            RekeyStep::Take => KeyRing { next: Some(key.clone()), ..KeyRing::one(self.current.clone()) },
+            RekeyStep::Prove if there => self.clone(),
+            RekeyStep::Prove => KeyRing { former: Some(self.current.clone()), ..KeyRing::one(key.clone()) },
+            RekeyStep::Finish => KeyRing::one(key.clone()),
         })
     }
 
@@ -131,16 +131,16 @@ mod tests {
     fn the_steps_of_a_change_lead_from_one_key_to_the_other_and_may_be_repeated() {
         let old = KeyRing::one(key(1));
         let mut ring = old.clone();
-        for step in [Step::Take, Step::Prove] {
+        for step in [RekeyStep::Take, RekeyStep::Prove] {
             ring = ring.after(step, &key(2)).unwrap();
             assert_eq!(ring.target(), Some(&key(2)));
             assert_eq!(ring.after(step, &key(2)).unwrap(), ring);
-            assert!(ring.keys().also.len() == 1 && ring.after(Step::Take, &key(3)).is_err());
+            assert!(ring.keys().also.len() == 1 && ring.after(RekeyStep::Take, &key(3)).is_err());
         }
-        assert_eq!(ring.after(Step::Take, &key(2)).unwrap(), ring, "no step back");
-        ring = ring.after(Step::Finish, &key(2)).unwrap();
+        assert_eq!(ring.after(RekeyStep::Take, &key(2)).unwrap(), ring, "no step back");
+        ring = ring.after(RekeyStep::Finish, &key(2)).unwrap();
         assert_eq!((&ring, ring.target()), (&KeyRing::one(key(2)), None));
-        assert_eq!(ring.after(Step::Finish, &key(2)).unwrap(), ring);
+        assert_eq!(ring.after(RekeyStep::Finish, &key(2)).unwrap(), ring);
     }
 
     #[test]
@@ -149,7 +149,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = StateDir(dir.path().into());
         std::fs::write(state.key_file(), format!("{}\n", key(1).to_hex())).unwrap();
-        let ring = KeyRing::read(&state.key_file()).unwrap().after(Step::Prove, &key(2)).unwrap();
+        let ring = KeyRing::read(&state.key_file()).unwrap().after(RekeyStep::Prove, &key(2)).unwrap();
         ring.store(&state).unwrap();
         assert_eq!(KeyRing::read(&state.key_file()).unwrap(), ring);
         assert_eq!(std::fs::metadata(state.key_file()).unwrap().permissions().mode() & 0o777, 0o600);

@@ -102,7 +102,7 @@ impl NodeConfig {
             Security::Encrypted => fabric::Security::Encrypted,
             Security::Authenticated => fabric::Security::Authenticated,
         };
-        config.providers = self.providers.iter().copied().map(carrier).collect();
+        config.providers = self.providers.iter().copied().map(fabric_provider).collect();
         config
     }
 
@@ -129,13 +129,13 @@ impl NodeConfig {
         let mut config = self.endpoint(local, listens[0], keys);
         config.rails = listens[1..].to_vec();
         if self.providers.contains(&Provider::Shm) {
-            config.shm = offer_memory(&self.shm_place(state, role));
+            config.shm = prepare_shm_dir(&self.shm_socket_dir(state, role));
         }
         config
     }
 
     /// The directory for one daemon's socket. Each daemon has its own, so that it can delete its stale sockets.
-    fn shm_place(&self, state: &StateDir, role: Role) -> PathBuf {
+    fn shm_socket_dir(&self, state: &StateDir, role: Role) -> PathBuf {
         let dir = self.shm_dir.clone().unwrap_or_else(|| state.0.join("shm"));
         let daemon = match role {
             Role::Control => "control",
@@ -145,7 +145,7 @@ impl NodeConfig {
     }
 }
 
-fn carrier(provider: Provider) -> fabric::Provider {
+fn fabric_provider(provider: Provider) -> fabric::Provider {
     match provider {
         Provider::Shm => fabric::Provider::Shm,
         Provider::Verbs => fabric::Provider::Verbs,
@@ -155,7 +155,7 @@ fn carrier(provider: Provider) -> fabric::Provider {
 
 /// Creates the directory for the shared-memory socket and deletes stale sockets in it. Returns `None` on failure, since shared
 /// memory is optional.
-fn offer_memory(dir: &Path) -> Option<PathBuf> {
+fn prepare_shm_dir(dir: &Path) -> Option<PathBuf> {
     let length = dir.as_os_str().len() + 1 + SOCKET_NAME.len();
     if length > SOCKET_PATH_MAX {
         tracing::warn!(
@@ -251,12 +251,12 @@ mod tests {
     fn sockets_that_a_killed_daemon_left_are_cleared_and_nothing_else() {
         let above = tempfile::tempdir().unwrap();
         let dir = above.path().join("shm/data1");
-        assert_eq!(offer_memory(&dir), Some(dir.clone()));
+        assert_eq!(prepare_shm_dir(&dir), Some(dir.clone()));
         std::fs::write(dir.join("fabric-00.sock"), "").unwrap();
         std::fs::write(dir.join("precious"), "").unwrap();
-        assert_eq!(offer_memory(&dir), Some(dir.clone()));
+        assert_eq!(prepare_shm_dir(&dir), Some(dir.clone()));
         assert!(!dir.join("fabric-00.sock").exists() && dir.join("precious").exists());
-        assert_eq!(offer_memory(&above.path().join("x".repeat(100))), None);
-        assert_eq!(offer_memory(&dir.join("precious")), None);
+        assert_eq!(prepare_shm_dir(&above.path().join("x".repeat(100))), None);
+        assert_eq!(prepare_shm_dir(&dir.join("precious")), None);
     }
 }

@@ -1,7 +1,7 @@
 //! Handles admin requests that change the cluster table.
 
-use super::keyholder::wall_seconds;
-use super::rekeying::Rekeying;
+use super::key_rotation::KeyRotation;
+use super::keyed_endpoint::wall_seconds;
 use crate::admin::server::refuse_because;
 use admin::wire::{
     ChangeRequest, DescribeRequest, ErrorKind, JoinToken, Response, TableChange, TokenRequest,
@@ -12,17 +12,17 @@ use membership::{Error, Handle};
 use std::time::Duration;
 
 /// Proposes the change and replies with the outcome.
-pub async fn answer(membership: &Handle, rekeying: &Rekeying, wanted: ChangeRequest) -> Response {
+pub async fn handle(membership: &Handle, rekeying: &KeyRotation, wanted: ChangeRequest) -> Response {
     let unknown =
         || refuse_because(ErrorKind::Unknown, "unsupported change: this ssid is older than the command");
-    let Some(wish) = wanted.wish else { return unknown() };
-    if let TableChange::Token(wanted) = wish {
+    let Some(change) = wanted.wish else { return unknown() };
+    if let TableChange::Token(wanted) = change {
         return token(rekeying, wanted).await;
     }
-    if let TableChange::Revoke(name) = wish {
+    if let TableChange::Revoke(name) = change {
         return revoke(membership, rekeying, &name).await;
     }
-    match decide(membership, wish).await {
+    match propose(membership, change).await {
         Ok(true) => Response::default(),
         Ok(false) => unknown(),
         Err(error) => refuse_because(kind(&error), error),
@@ -30,15 +30,15 @@ pub async fn answer(membership: &Handle, rekeying: &Rekeying, wanted: ChangeRequ
 }
 
 /// Creates a join token.
-async fn token(rekeying: &Rekeying, wanted: TokenRequest) -> Response {
-    match rekeying.invite(Duration::from_secs(wanted.seconds.into()), wanted.uses).await {
+async fn token(rekeying: &KeyRotation, wanted: TokenRequest) -> Response {
+    match rekeying.create_token(Duration::from_secs(wanted.seconds.into()), wanted.uses).await {
         Ok(token) => Response { token: token.text(), ..Response::default() },
         Err(error) => refuse_because(kind(&error), error),
     }
 }
 
 /// Revokes a join token.
-async fn revoke(membership: &Handle, rekeying: &Rekeying, name: &str) -> Response {
+async fn revoke(membership: &Handle, rekeying: &KeyRotation, name: &str) -> Response {
     let view = membership.view();
     let ids = view.tickets.tickets.iter().filter_map(Ticket::ticket_id);
     let mut ids = ids.filter(|id| id.to_string() == name);
@@ -67,17 +67,17 @@ pub fn tokens(tickets: &Tickets) -> Vec<JoinToken> {
 }
 
 /// Proposes the change to membership. Returns false for the kinds that are handled elsewhere.
-async fn decide(membership: &Handle, wish: TableChange) -> Result<bool, Error> {
-    match wish {
+async fn propose(membership: &Handle, change: TableChange) -> Result<bool, Error> {
+    match change {
         TableChange::Remove(node) => membership.remove(NodeId(node)).await?,
-        TableChange::Rename(wish) => membership.rename(NodeId(wish.node), &wish.name).await?,
-        TableChange::Drain(wish) => membership.drain(NodeId(wish.node), wish.drain).await?,
+        TableChange::Rename(change) => membership.rename(NodeId(change.node), &change.name).await?,
+        TableChange::Drain(change) => membership.drain(NodeId(change.node), change.drain).await?,
         TableChange::Voters(count) => membership.set_voters(count).await?,
         TableChange::DirectMax(most) => membership.set_direct_max(most).await?,
-        TableChange::ReplaceVoter(wish) => {
-            membership.replace_voter(NodeId(wish.old), NodeId(wish.new)).await?
+        TableChange::ReplaceVoter(change) => {
+            membership.replace_voter(NodeId(change.old), NodeId(change.new)).await?
         }
-        TableChange::LimitUser(wish) => membership.limit_user(wish.uid, wish.processes).await?,
+        TableChange::LimitUser(change) => membership.limit_user(change.uid, change.processes).await?,
         TableChange::Describe(DescribeRequest { node, property }) => {
             let property = property.unwrap_or_default();
             membership.set_info(NodeId(node), &property.key, &property.value).await?;

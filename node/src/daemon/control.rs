@@ -1,11 +1,11 @@
 //! `ssid`: membership, processes, load and the admin socket of one node.
 
-use super::Mount;
+use super::FuseFds;
 use super::data_watch::DataWatch;
-use super::desk::ControlDesk;
-use super::keyholder::Keyholder;
+use super::handlers::ControlHandler;
+use super::key_rotation::KeyRotation;
+use super::keyed_endpoint::KeyedEndpoint;
 use super::membership::row;
-use super::rekeying::Rekeying;
 use crate::admin::server;
 use crate::config::{NodeConfig, StateDir};
 use crate::error::Error;
@@ -29,9 +29,9 @@ pub const REMOVED: i32 = 87;
 const PROC_THREADS: usize = 1;
 
 /// The descriptors that ssi-init passes to the control daemon, in the order of `pm::wire::init`.
-struct Held {
+struct InitFds {
     listener: OwnedFd,
-    fuse: Mount,
+    fuse: FuseFds,
     procfs: OwnedFd,
     ledger: OwnedFd,
 }
@@ -55,19 +55,19 @@ pub fn run(state: StateDir, harmless_ms: u64) -> Result<(), Error> {
 }
 
 async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<(), Error> {
-    let began = Instant::now();
+    let started = Instant::now();
     super::reserve::adjust(&state);
     let (link, welcome, fds) = super::connect_init(&state, false).await?;
-    let held = hold(fds)?;
-    let keyholder = Keyholder::start(&state, &config, Role::Control).await?;
-    let endpoint = keyholder.endpoint().clone();
+    let held = unpack_fds(fds)?;
+    let keyed_endpoint = KeyedEndpoint::start(&state, &config, Role::Control).await?;
+    let endpoint = keyed_endpoint.endpoint().clone();
     let heartbeats =
         UdpSocket::bind(config.control_address()).map_err(Error::step("listen for heartbeats"))?;
     let membership = Membership::start(
         membership::Config {
             local: membership::Node { harmless_ms, ..row(&config, Incarnation(welcome.incarnation)) },
             state_dir: state.0.clone(),
-            key: *keyholder.ring().current.as_bytes(),
+            key: *keyed_endpoint.ring().current.as_bytes(),
             cluster: config.cluster.clone(),
             timings: Timings { startup: Duration::from_secs(config.startup_s), ..Timings::default() },
             fencing: crate::config::fence_plan(&config.fence),
@@ -77,12 +77,12 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         heartbeats,
     );
     let membership = membership.map_err(Error::said)?;
-    tokio::spawn(leave_when_evicted(membership.clone(), config.node_id()));
+    tokio::spawn(exit_when_evicted(membership.clone(), config.node_id()));
     let (life, lease, guarded) = (welcome.incarnation, membership.lease(), harmless_ms > 0);
-    tokio::spawn(crate::keeper::tell_lease(state.clone(), life, lease, guarded));
+    tokio::spawn(crate::supervisor::tell_lease(state.clone(), life, lease, guarded));
     let copy = |fd: &OwnedFd| fd.try_clone().map_err(Error::step("duplicate a descriptor"));
     let (for_load, for_proc, for_queue) = (copy(&held.procfs)?, copy(&held.procfs)?, copy(&held.procfs)?);
-    let load = LoadLevel::start(given(&config), endpoint.clone(), for_load, membership.watch());
+    let load = LoadLevel::start(load_config(&config), endpoint.clone(), for_load, membership.watch());
     let processes = pm::Config {
         node: config.node_id(),
         regions: config.regions(),
@@ -94,9 +94,9 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     let pm = pm::Pm::start(processes, endpoint.clone(), link, membership.watch()).map_err(Error::said)?;
     serve_proc(held.fuse, for_proc, &welcome.fuse_state, &pm)?;
     let life = Incarnation(welcome.incarnation);
-    tokio::spawn(aim_heartbeats(pm.clone(), membership.clone(), config.node_id(), life));
+    tokio::spawn(update_heartbeat_targets(pm.clone(), membership.clone(), config.node_id(), life));
     if welcome.version >= pm::wire::init::LEASE_VERSION {
-        tokio::spawn(tell_lease(pm.clone(), membership.clone()));
+        tokio::spawn(send_lease_to_init(pm.clone(), membership.clone()));
     }
     let migration = super::migration::start(&pm, &load, &membership, config.node_id());
     load.level(migration.clone());
@@ -105,7 +105,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     super::locks::start(&state, &endpoint, &membership)?;
     super::host_sync::start(&state, config.node_id(), membership.watch());
     let listener = server::listen(&state.admin_socket()).map_err(Error::step("open the admin socket"))?;
-    let rekeying = Rekeying::start(keyholder, &state, membership.clone(), pm.clone());
+    let rekeying = KeyRotation::start(keyed_endpoint, &state, membership.clone(), pm.clone());
     let jobs = launcher::registry::Registry::start(
         config.node_id(),
         endpoint.clone(),
@@ -124,7 +124,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         cgroups: pm::cgroup::CgroupTree::of(&state.0),
     });
     tokio::spawn(crate::view_env::maintain(state.run_dir(), membership.watch()));
-    let desk = ControlDesk {
+    let handler = ControlHandler {
         data_watch: DataWatch::start(membership.clone()),
         membership,
         pm: pm.clone(),
@@ -134,12 +134,12 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         queue,
         endpoint,
         node: config.node_id(),
-        began,
+        started,
         rekeying,
         state: state.clone(),
     };
     // Spawned, so that the worker thread that accepts a connection also serves it.
-    let serving = tokio::spawn(server::run(listener, Arc::new(desk)));
+    let serving = tokio::spawn(server::run(listener, Arc::new(handler)));
     tokio::select! {
         ended = serving => ended.map_err(Error::said),
         // The node view has ended. Exit, so that the node no longer appears alive.
@@ -148,18 +148,18 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
 }
 
 /// Unpacks the descriptors from ssi-init.
-fn hold(mut fds: Vec<OwnedFd>) -> Result<Held, Error> {
+fn unpack_fds(mut fds: Vec<OwnedFd>) -> Result<InitFds, Error> {
     let journal = if fds.len() > 4 { fds.pop() } else { None };
     match <[OwnedFd; 4]>::try_from(fds) {
         Ok([listener, device, procfs, ledger]) => {
-            Ok(Held { listener, fuse: Mount { device, journal }, procfs, ledger })
+            Ok(InitFds { listener, fuse: FuseFds { device, journal }, procfs, ledger })
         }
         Err(fds) => Err(Error::Said(format!("ssi-init handed over {} descriptors, not 4", fds.len()))),
     }
 }
 
 /// Serves the node view's /proc, from a new mount or where the previous daemon left off.
-fn serve_proc(mount: Mount, procfs: OwnedFd, agreed: &[u8], pm: &pm::Handle) -> Result<(), Error> {
+fn serve_proc(mount: FuseFds, procfs: OwnedFd, agreed: &[u8], pm: &pm::Handle) -> Result<(), Error> {
     let filesystem = ProcFs::new(procfs, pm.process_table(), tokio::runtime::Handle::current());
     let keep = pm.clone();
     let store = move |state| keep.keep_fuse_state(state);
@@ -167,7 +167,12 @@ fn serve_proc(mount: Mount, procfs: OwnedFd, agreed: &[u8], pm: &pm::Handle) -> 
 }
 
 /// Keeps init's heartbeat targets in step with the membership view.
-async fn aim_heartbeats(pm: pm::Handle, membership: membership::Handle, node: NodeId, life: Incarnation) {
+async fn update_heartbeat_targets(
+    pm: pm::Handle,
+    membership: membership::Handle,
+    node: NodeId,
+    life: Incarnation,
+) {
     let mut views = membership.watch();
     let mut told = None;
     loop {
@@ -187,13 +192,13 @@ async fn aim_heartbeats(pm: pm::Handle, membership: membership::Handle, node: No
 }
 
 /// Forwards the lease to init until membership ends.
-async fn tell_lease(pm: pm::Handle, membership: membership::Handle) {
+async fn send_lease_to_init(pm: pm::Handle, membership: membership::Handle) {
     let is_sole_voter = || membership.view().voters.len() <= 1;
-    super::lease::pass_to_supervisor(membership.lease(), is_sole_voter, |until| pm.tell_lease(until)).await;
+    super::lease::pass_to_init(membership.lease(), is_sole_voter, |until| pm.tell_lease(until)).await;
 }
 
 /// Exits as soon as the cluster evicts this incarnation. The supervisor starts a new one, unless the node was removed.
-async fn leave_when_evicted(membership: membership::Handle, node: NodeId) {
+async fn exit_when_evicted(membership: membership::Handle, node: NodeId) {
     let code = match membership.ended().await {
         ExitReason::Evicted(view) if view.node(node).is_none() => {
             tracing::warn!(epoch = view.epoch, "this node was removed from cluster {}", view.cluster);
@@ -216,7 +221,7 @@ async fn leave_when_evicted(membership: membership::Handle, node: NodeId) {
 }
 
 /// The resources that this node offers to the cluster.
-fn given(config: &NodeConfig) -> loadlevel::Config {
+fn load_config(config: &NodeConfig) -> loadlevel::Config {
     let NodeConfig { cpus, memory_mib, speed, .. } = *config;
     loadlevel::Config { node: config.node_id(), cpus, memory_bytes: memory_mib << 20, speed }
 }

@@ -1,10 +1,10 @@
 //! `ssid --data`: the filesystem's servers and client of one node.
 
-use super::Mount;
+use super::FuseFds;
 use super::data_watch;
-use super::desk::DataDesk;
 use super::files::Files;
-use super::keyholder::Keyholder;
+use super::handlers::DataHandler;
+use super::keyed_endpoint::KeyedEndpoint;
 use super::pids::ViewProcesses;
 use crate::admin::server;
 use crate::config::{NodeConfig, StateDir};
@@ -32,7 +32,7 @@ pub fn run(state: StateDir) -> Result<(), Error> {
 }
 
 async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
-    let began = Instant::now();
+    let started = Instant::now();
     let (link, welcome, fds) = super::connect_init(&state, true).await?;
     if fuse::Agreed::from_bytes(&welcome.fuse_state)
         .is_ok_and(|agreed| !lustre_like_fs::mount::can_serve(&agreed))
@@ -40,8 +40,8 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
         data_watch::send_one_heartbeat(&state.admin_socket()).await;
         return Err(Error::said(OldMount));
     }
-    let keyholder = Keyholder::start(&state, &config, Role::Data).await?;
-    let endpoint = keyholder.endpoint().clone();
+    let keyed_endpoint = KeyedEndpoint::start(&state, &config, Role::Data).await?;
+    let endpoint = keyed_endpoint.endpoint().clone();
     tokio::spawn(data_watch::send_heartbeats(state.admin_socket()));
     let table = membership::saved_table(&state.0).map_err(Error::said)?;
     let view = table.view().clone();
@@ -66,14 +66,14 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let client = lustre_like_fs::Client::with_options(endpoint, incarnation, views, &options);
     let client = client.under(lease);
     let mut fds = fds.into_iter();
-    let mount = fds.next().map(|device| Mount { device, journal: fds.next() });
+    let mount = fds.next().map(|device| FuseFds { device, journal: fds.next() });
     let mount = mount
         .map(|mount| serve_mount(&state, &config, mount, &welcome.fuse_state, &client, link))
         .transpose()?;
     let listener = server::listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
-    let files = Arc::new(Files { node: config.node_id(), started: began, client, servers, mount });
+    let files = Arc::new(Files { node: config.node_id(), started: started, client, servers, mount });
     tokio::spawn(restart_when_replaced(files.clone()));
-    server::run(listener, Arc::new(DataDesk { files, keyholder, began })).await;
+    server::run(listener, Arc::new(DataHandler { files, keyed_endpoint, started })).await;
     Ok(())
 }
 
@@ -98,7 +98,7 @@ fn server_config(state: &StateDir, config: &NodeConfig, view: &View) -> lustre_l
 fn serve_mount(
     state: &StateDir,
     config: &NodeConfig,
-    mount: Mount,
+    mount: FuseFds,
     agreed: &[u8],
     client: &lustre_like_fs::Client,
     link: pm::link::Link,
@@ -131,7 +131,8 @@ async fn raise_read_ahead(
     point: PathBuf,
 ) {
     mount.in_use().await;
-    if let Some(device) = crate::keeper::connection::device_at(format!("/proc/{init}").as_ref(), &point)
+    if let Some(device) =
+        crate::supervisor::fuse_connection::device_at(format!("/proc/{init}").as_ref(), &point)
         && let Err(error) = std::fs::write(format!("/sys/class/bdi/{device}/read_ahead_kb"), READ_AHEAD_KIB)
     {
         tracing::debug!(%error, "the filesystem keeps the kernel's default read-ahead");

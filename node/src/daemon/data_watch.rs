@@ -42,14 +42,14 @@ enum Action {
 
 /// Counts checks rather than time, so that a pause of the whole machine blames no daemon.
 #[derive(Default)]
-struct Silence {
+struct HangTimer {
     seconds: u32,
     idle_seconds: u32,
     /// When the daemon was due to be killed.
     hung_at: Option<u32>,
 }
 
-impl Silence {
+impl HangTimer {
     /// One more second has passed without a heartbeat.
     fn count(&mut self, is_running: bool, failure_timeout: u32) -> Action {
         self.seconds += 1;
@@ -68,17 +68,17 @@ impl Silence {
 }
 
 #[derive(Default)]
-struct Seen {
+struct WatchState {
     presences: u32,
     heartbeat_connections: u32,
-    silence: Silence,
+    silence: HangTimer,
 }
 
 /// The data daemon's monitor. Clones share their state.
 #[derive(Clone)]
 pub struct DataWatch {
     membership: membership::Handle,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<WatchState>>,
 }
 
 impl DataWatch {
@@ -88,7 +88,7 @@ impl DataWatch {
         watch
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn seen(&self) -> MutexGuard<'_, WatchState> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -162,8 +162,8 @@ impl DataWatch {
 
 /// The data daemon's pid, only if it is a child of this node's supervisor, which can restart it.
 fn data_daemon() -> Option<Pid> {
-    let keeper = super::keeper_pid()?;
-    let children = std::fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).ok()?;
+    let supervisor = super::supervisor_pid()?;
+    let children = std::fs::read_to_string(format!("/proc/{supervisor}/task/{supervisor}/children")).ok()?;
     let is_it =
         |pid: &&str| std::fs::read(format!("/proc/{pid}/comm")).is_ok_and(|name| name == b"ssid-data\n");
     Pid::from_raw(children.split_whitespace().find(is_it)?.parse().ok()?)
@@ -178,7 +178,7 @@ fn has_running_thread(pid: Pid) -> bool {
 }
 
 fn kill_data_daemon() {
-    if let Some(pid) = data_daemon().filter(|pid| !crate::keeper::is_traced(*pid)) {
+    if let Some(pid) = data_daemon().filter(|pid| !crate::supervisor::is_traced(*pid)) {
         let _ = kill_process(pid, Signal::KILL);
         tracing::error!("ssid-data hangs: no heartbeat for too long; restarting it");
     }
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn a_busy_daemon_gets_more_time_and_a_node_is_given_up_only_after_a_restart() {
         let seconds_until = |is_running, failure_timeout| {
-            let mut silence = Silence::default();
+            let mut silence = HangTimer::default();
             let actions: Vec<_> = (0..200).map(|_| silence.count(is_running, failure_timeout)).collect();
             assert_eq!(actions.iter().filter(|action| **action == Action::Kill).count(), 1);
             [Action::Kill, Action::GiveUp, Action::EndIncarnation]

@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Replies as soon as a matching transition exists, or with none when the request's timeout expires.
-pub async fn answer(history: &History, wanted: TransitionsRequest) -> Response {
+pub async fn handle(history: &History, wanted: TransitionsRequest) -> Response {
     let max = match wanted.max {
         0 => TRANSITIONS_MAX,
         max => max.min(TRANSITIONS_MAX),
     };
     let max = usize::try_from(max).unwrap_or(usize::MAX);
     if wanted.before > 0 {
-        return told(before(history, wanted.before, max).iter());
+        return transitions_reply(before(history, wanted.before, max).iter());
     }
     let until = Instant::now() + Duration::from_millis(wanted.wait_ms.min(WAIT_MS_MAX).into());
     // Mark the channel as seen before reading the history, so that no wake-up is lost.
@@ -27,7 +27,7 @@ pub async fn answer(history: &History, wanted: TransitionsRequest) -> Response {
         match after(history, wanted.after, max) {
             None => return too_old(wanted.after),
             Some(steps) if steps.is_empty() => {}
-            Some(steps) => return told(steps.iter()),
+            Some(steps) => return transitions_reply(steps.iter()),
         }
         match tokio::time::timeout_at(until, views.changed()).await {
             Ok(Ok(())) => {}
@@ -67,7 +67,7 @@ fn after(history: &History, number: u64, max: usize) -> Option<Vec<Transition>> 
     Some(steps)
 }
 
-fn told<'a>(steps: impl Iterator<Item = &'a Transition>) -> Response {
+fn transitions_reply<'a>(steps: impl Iterator<Item = &'a Transition>) -> Response {
     Response { transitions: steps.map(table::transition).collect(), ..Response::default() }
 }
 
@@ -94,8 +94,8 @@ mod tests {
         all
     }
 
-    fn numbers(answer: &Response) -> Vec<u64> {
-        answer.transitions.iter().map(|step| step.number).collect()
+    fn numbers(reply: &Response) -> Vec<u64> {
+        reply.transitions.iter().map(|step| step.number).collect()
     }
 
     fn wanted(after: u64) -> TransitionsRequest {
@@ -105,21 +105,21 @@ mod tests {
     #[tokio::test]
     async fn pages_have_no_holes_in_both_directions() {
         let history = History::new(tables(200).pop().unwrap());
-        assert_eq!(numbers(&answer(&history, wanted(0)).await), (2..=201).collect::<Vec<_>>());
-        assert_eq!(numbers(&answer(&history, wanted(150)).await), (151..=201).collect::<Vec<_>>());
+        assert_eq!(numbers(&handle(&history, wanted(0)).await), (2..=201).collect::<Vec<_>>());
+        assert_eq!(numbers(&handle(&history, wanted(150)).await), (151..=201).collect::<Vec<_>>());
         let few = TransitionsRequest { max: 3, ..wanted(5) };
-        assert_eq!(numbers(&answer(&history, few).await), [6, 7, 8]);
+        assert_eq!(numbers(&handle(&history, few).await), [6, 7, 8]);
         let last = TransitionsRequest { before: u64::MAX, max: 2, ..Default::default() };
-        assert_eq!(numbers(&answer(&history, last).await), [200, 201]);
-        assert_eq!(numbers(&answer(&history, wanted(201)).await), Vec::<u64>::new());
+        assert_eq!(numbers(&handle(&history, last).await), [200, 201]);
+        assert_eq!(numbers(&handle(&history, wanted(201)).await), Vec::<u64>::new());
     }
 
     #[tokio::test]
     async fn what_is_forgotten_is_told() {
         let old = tables(membership::table::HISTORY_MAX as u64 + 10).pop().unwrap();
         let history = History::new(old);
-        assert_eq!(answer(&history, wanted(5)).await.why(), ErrorKind::TooOld);
-        assert_eq!(answer(&history, wanted(0)).await.transitions[0].number, 12);
+        assert_eq!(handle(&history, wanted(5)).await.why(), ErrorKind::TooOld);
+        assert_eq!(handle(&history, wanted(0)).await.transitions[0].number, 12);
     }
 
     #[tokio::test]
@@ -127,7 +127,7 @@ mod tests {
         let all = tables(1);
         let history = History::new(all[0].clone());
         let waiting = TransitionsRequest { wait_ms: 20_000, ..wanted(1) };
-        let (answered, ()) = tokio::join!(answer(&history, waiting), async {
+        let (answered, ()) = tokio::join!(handle(&history, waiting), async {
             tokio::task::yield_now().await;
             let feed: TableUpdate = all[1].feed(1);
             assert!(history.take(&feed).is_some());
@@ -139,6 +139,6 @@ mod tests {
     async fn a_waiter_whose_time_is_over_gets_none() {
         let history = History::new(tables(0).pop().unwrap());
         let waiting = TransitionsRequest { wait_ms: 1, ..wanted(1) };
-        assert_eq!(answer(&history, waiting).await, Response::default());
+        assert_eq!(handle(&history, waiting).await, Response::default());
     }
 }

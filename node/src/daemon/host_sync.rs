@@ -36,7 +36,7 @@ const IPC_LIMITS: [&str; 10] = [
 /// Sets the limits and the name at once, and keeps the rest current in the background.
 pub fn start(state: &StateDir, node: NodeId, views: watch::Receiver<Arc<View>>) {
     let Ok(init) = super::init_pid(state) else { return };
-    let mut mirror = Mirror { init, name: None, run: Vec::new() };
+    let mut mirror = HostMirror { init, name: None, run: Vec::new() };
     if let Err(error) = mirror.copy_limits() {
         tracing::warn!("cannot give the view the host's IPC limits: {error}");
     }
@@ -48,7 +48,7 @@ fn name_of(node: NodeId, view: &View) -> Option<String> {
     view.node(node).map(|row| row.name.clone())
 }
 
-async fn maintain(mut mirror: Mirror, node: NodeId, mut views: watch::Receiver<Arc<View>>) {
+async fn maintain(mut mirror: HostMirror, node: NodeId, mut views: watch::Receiver<Arc<View>>) {
     loop {
         let name = name_of(node, &views.borrow_and_update());
         let update = tokio::task::spawn_blocking(move || {
@@ -65,22 +65,22 @@ async fn maintain(mut mirror: Mirror, node: NodeId, mut views: watch::Receiver<A
 }
 
 /// An entry of the host's /run, with its device and inode.
-type Entry = (PathBuf, (u64, u64));
+type RunEntry = (PathBuf, (u64, u64));
 
-fn listing() -> Vec<Entry> {
+fn listing() -> Vec<RunEntry> {
     let paths = fs::read_dir("/run").into_iter().flatten().flatten().map(|entry| entry.path());
     let entry = |path: PathBuf| fs::symlink_metadata(&path).ok().map(|stat| (path, (stat.dev(), stat.ino())));
     paths.filter(|path| !path.ends_with("ssi")).filter_map(entry).collect()
 }
 
 /// The state last copied into the node view.
-struct Mirror {
+struct HostMirror {
     init: Pid,
     name: Option<String>,
-    run: Vec<Entry>,
+    run: Vec<RunEntry>,
 }
 
-impl Mirror {
+impl HostMirror {
     fn copy_limits(&self) -> io::Result<()> {
         let read = |name: &str| fs::read(Path::new("/proc/sys").join(name)).ok();
         let limits = IPC_LIMITS.map(|name| (name, read(name)));
@@ -113,7 +113,7 @@ impl Mirror {
         let run = listing();
         for (path, identity) in run.iter().filter(|entry| !self.run.contains(entry)) {
             // Entries appear and vanish all the time, and an ordinary user cannot access some.
-            if let Err(error) = self.graft(path, *identity) {
+            if let Err(error) = self.bind_entry(path, *identity) {
                 tracing::debug!("cannot show {} in the view: {error}", path.display());
             }
         }
@@ -135,7 +135,7 @@ impl Mirror {
     }
 
     /// Binds the host's `path` at the same path in the node view, replacing an earlier bind mount.
-    fn graft(&self, path: &Path, identity: (u64, u64)) -> io::Result<()> {
+    fn bind_entry(&self, path: &Path, identity: (u64, u64)) -> io::Result<()> {
         let seen = fs::symlink_metadata(format!("/proc/{}/root{}", self.init, path.display())).ok();
         if seen.as_ref().is_some_and(|stat| (stat.dev(), stat.ino()) == identity) {
             return Ok(());

@@ -20,7 +20,7 @@ const RENEWAL_MAX: Duration = Duration::from_millis(750);
 /// Only a sole voter's lease, which never expires, is longer than this.
 const FINITE_MAX: Duration = Duration::from_secs(3_600);
 /// Such a lease is passed on only this far ahead: nodes may join meanwhile.
-const TOLD_AHEAD_MAX: Duration = Duration::from_secs(1);
+const HORIZON_MAX: Duration = Duration::from_secs(1);
 /// Delay between attempts to connect to `ssid`.
 const RETRY: Duration = Duration::from_millis(20);
 
@@ -31,7 +31,7 @@ fn renewal_interval(left: Duration) -> Duration {
 
 /// How much of the lease is passed on.
 fn remaining(lease: &Lease) -> Duration {
-    Some(lease.left()).filter(|left| *left <= FINITE_MAX).unwrap_or(TOLD_AHEAD_MAX)
+    Some(lease.left()).filter(|left| *left <= FINITE_MAX).unwrap_or(HORIZON_MAX)
 }
 
 /// The expiry time to send.
@@ -42,7 +42,7 @@ fn until(lease: &Lease) -> Time {
 }
 
 /// Streams the lease to a client until it disconnects or membership ends.
-pub async fn tell(mut stream: UnixStream, mut lease: Lease) {
+pub async fn serve(mut stream: UnixStream, mut lease: Lease) {
     let mut nothing = [0];
     loop {
         if stream.write_all(&until(&lease).0.to_le_bytes()).await.is_err() {
@@ -59,7 +59,7 @@ pub async fn tell(mut stream: UnixStream, mut lease: Lease) {
 
 /// Passes the lease to `ssi-init` until membership ends. A finite one ends there by the clock. A sole voter's is passed on
 /// unlimited, so that its processes outlast any restart of `ssid`, and so must be withdrawn as soon as others vote.
-pub async fn pass_to_supervisor(mut lease: Lease, is_sole_voter: impl Fn() -> bool, tell: impl Fn(Time)) {
+pub async fn pass_to_init(mut lease: Lease, is_sole_voter: impl Fn() -> bool, tell: impl Fn(Time)) {
     let mut is_unlimited = false;
     loop {
         let (now, left) = (membership::now(), lease.left());
@@ -117,8 +117,7 @@ mod tests {
         {
             let ((lessor, lease), told) = (Lease::new(), Cell::new(Time(0)));
             lessor.set(Some(Time(u64::MAX)));
-            let mut passing =
-                std::pin::pin!(pass_to_supervisor(lease, || is_sole_voter, |until| told.set(until)));
+            let mut passing = std::pin::pin!(pass_to_init(lease, || is_sole_voter, |until| told.set(until)));
             assert!(poll!(&mut passing).is_pending() && told.get() > end + FINITE_MAX);
             lessor.set(next);
             assert!(poll!(&mut passing).is_pending());
@@ -136,16 +135,16 @@ mod tests {
         assert!(!lease.is_held());
         let mut heard = lease.clone();
         let following = tokio::spawn(follow(socket, lessor));
-        assert!(heard.wait().await && lease.left() > TOLD_AHEAD_MAX, "nobody has said a word");
+        assert!(heard.wait().await && lease.left() > HORIZON_MAX, "nobody has said a word");
         let (mut stream, _) = listener.accept().await.unwrap();
         let hello: Option<ServiceHello> = next_frame(&mut stream, &mut FrameReader::default()).await.unwrap();
         assert_eq!(hello.unwrap().service, "lease");
-        let telling = tokio::spawn(tell(stream, told));
+        let telling = tokio::spawn(serve(stream, told));
         // The sender's lease is not held, and the first message reports that.
         assert_eq!(heard.changed().await, Some(false));
         ours.set(Some(Time(u64::MAX)));
         assert_eq!(heard.changed().await, Some(true));
-        assert!(lease.is_held() && lease.left() <= TOLD_AHEAD_MAX, "only so far ahead");
+        assert!(lease.is_held() && lease.left() <= HORIZON_MAX, "only so far ahead");
         // Once the sender is gone, the lease expires.
         telling.abort();
         drop(listener);

@@ -9,6 +9,9 @@ use membership::token::Token;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+#[doc(hidden)]
+pub use crate::compat::daemon_membership::*;
+
 /// The node's row in the cluster table, from its configuration.
 pub fn row(config: &NodeConfig, incarnation: Incarnation) -> Node {
     Node {
@@ -75,7 +78,7 @@ pub async fn join(
 ///
 /// # Errors
 /// The cluster's refusal, or the addresses that did not respond within `limit`.
-pub async fn enter(
+pub async fn join_with_token(
     state: &StateDir,
     config: NodeConfig,
     token: &Token,

@@ -26,7 +26,7 @@ pub fn usage(records: Vec<UsageRecord>) -> Response {
 }
 
 /// A snapshot of `endpoint`, whose daemon started at `started`.
-pub fn fabric(endpoint: &Endpoint, began: Instant) -> Fabric {
+pub fn fabric(endpoint: &Endpoint, started: Instant) -> Fabric {
     let status = endpoint.status();
     let daemon = match status.local.role {
         Role::Control => "ssid",
@@ -36,7 +36,7 @@ pub fn fabric(endpoint: &Endpoint, began: Instant) -> Fabric {
         node: status.local.node.0,
         daemon: daemon.into(),
         address: status.address.to_string(),
-        age_us: u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX),
+        age_us: u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX),
         peers: status.peers.iter().map(peer).collect(),
         accepted: status.accepted as u64,
         half_open: status.half_open as u64,
@@ -120,9 +120,10 @@ fn channel(status: &ChannelStatus) -> FabricChannel {
 }
 
 fn refused(refusals: Refusals) -> Vec<Refused> {
-    let Refusals { stranger, wrong_key, wrong_cluster, version, garbage, too_slow, crowded } = refusals;
+    let Refusals { stranger: other, wrong_key, wrong_cluster, version, garbage, too_slow, crowded } =
+        refusals;
     let causes = [
-        ("stranger", stranger),
+        ("stranger", other),
         ("wrong key", wrong_key),
         ("wrong cluster", wrong_cluster),
         ("version", version),

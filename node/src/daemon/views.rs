@@ -12,7 +12,7 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 
 /// Streams views until the client disconnects or membership ends. `local` is this node's number.
-pub async fn tell(mut stream: UnixStream, mut views: watch::Receiver<Arc<View>>, local: u32) {
+pub async fn serve(mut stream: UnixStream, mut views: watch::Receiver<Arc<View>>, local: u32) {
     let mut nothing = [0];
     loop {
         let view = Some(table::view(&views.borrow_and_update()));
@@ -42,14 +42,14 @@ mod tests {
     async fn the_present_view_and_every_newer_one_are_told_until_the_client_goes() {
         let (mut client, server) = UnixStream::pair().unwrap();
         let (out, views) = watch::channel(view(3));
-        let told = tokio::spawn(tell(server, views, 7));
+        let told = tokio::spawn(serve(server, views, 7));
         let mut reader = FrameReader::default();
         for epoch in [3, 4, 9] {
             if epoch > 3 {
                 out.send_replace(view(epoch));
             }
-            let answer: Response = next_frame(&mut client, &mut reader).await.unwrap().unwrap();
-            assert_eq!((answer.view.unwrap().epoch, answer.local), (epoch, 7));
+            let reply: Response = next_frame(&mut client, &mut reader).await.unwrap().unwrap();
+            assert_eq!((reply.view.unwrap().epoch, reply.local), (epoch, 7));
         }
         drop(client);
         told.await.unwrap();
@@ -60,7 +60,7 @@ mod tests {
     async fn it_ends_with_the_membership() {
         let (mut client, server) = UnixStream::pair().unwrap();
         let (out, views) = watch::channel(view(1));
-        let told = tokio::spawn(tell(server, views, 1));
+        let told = tokio::spawn(serve(server, views, 1));
         let mut reader = FrameReader::default();
         assert!(next_frame::<Response>(&mut client, &mut reader).await.unwrap().is_some());
         drop(out);

@@ -107,7 +107,7 @@ fn rdma(devices: &[String], is_active: &dyn Fn(&str) -> bool, security: Option<S
 
 fn memlock(limit: Option<u64>, has_rdma: bool) -> Finding {
     let Some(bytes) = limit else { return Finding::ok("memlock", "unlimited") };
-    let shown = crate::verb::human(bytes);
+    let shown = crate::commands::format_bytes(bytes);
     if has_rdma && bytes < MEMLOCK_MIN_BYTES {
         let remedy = "start the node with `ulimit -l unlimited`, as the systemd unit does";
         return Finding::warning(

@@ -47,26 +47,26 @@ impl Peer {
 
 /// How a port responded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Port {
+enum PortState {
     Open,
     /// The connection was refused.
     Closed,
     Silent,
 }
 
-impl Port {
-    fn of<T>(result: &io::Result<T>) -> Port {
+impl PortState {
+    fn of<T>(result: &io::Result<T>) -> PortState {
         match result {
-            Ok(_) => Port::Open,
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Port::Closed,
-            Err(_) => Port::Silent,
+            Ok(_) => PortState::Open,
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => PortState::Closed,
+            Err(_) => PortState::Silent,
         }
     }
 }
 
 /// How far a peer's clock is ahead of ours, in seconds.
 #[derive(Clone, Copy, Debug)]
-struct Offset {
+struct ClockOffset {
     estimate: f64,
     /// Half the round trip.
     error: f64,
@@ -74,23 +74,25 @@ struct Offset {
 
 /// The result of probing one node.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct ProbeReport {
     peer: Peer,
-    control: Port,
-    data: Port,
-    heartbeat: Port,
-    offset: Option<Offset>,
+    control: PortState,
+    data: PortState,
+    heartbeat: PortState,
+    offset: Option<ClockOffset>,
 }
 
-async fn connect(address: SocketAddr) -> Port {
-    timeout(TIMEOUT, TcpStream::connect(address)).await.map_or(Port::Silent, |result| Port::of(&result))
+async fn connect(address: SocketAddr) -> PortState {
+    timeout(TIMEOUT, TcpStream::connect(address))
+        .await
+        .map_or(PortState::Silent, |result| PortState::of(&result))
 }
 
 fn seconds(time: SystemTime) -> f64 {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64()
 }
 
-async fn ping(address: SocketAddr) -> io::Result<Offset> {
+async fn ping(address: SocketAddr) -> io::Result<ClockOffset> {
     let any: IpAddr =
         if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;
@@ -104,27 +106,27 @@ async fn ping(address: SocketAddr) -> io::Result<Offset> {
             && let Some(sent) = usize::try_from(token).ok().and_then(|attempt| sent.get(attempt))
         {
             let error = (seconds(SystemTime::now()) - sent) / 2.0;
-            return Ok(Offset { estimate: seconds(theirs) - sent - error, error });
+            return Ok(ClockOffset { estimate: seconds(theirs) - sent - error, error });
         }
     }
     Err(ErrorKind::TimedOut.into())
 }
 
 /// Probes the peers, many at a time.
-pub fn probe(peers: Vec<Peer>) -> io::Result<Vec<Report>> {
+pub fn probe(peers: Vec<Peer>) -> io::Result<Vec<ProbeReport>> {
     let one = async |peer: Peer| {
         let (control, data, ping) =
             tokio::join!(connect(peer.control), connect(peer.data), ping(peer.control));
-        Report { peer, control, data, heartbeat: Port::of(&ping), offset: ping.ok() }
+        ProbeReport { peer, control, data, heartbeat: PortState::of(&ping), offset: ping.ok() }
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     Ok(runtime.block_on(futures_util::stream::iter(peers).map(one).buffered(PARALLEL_MAX).collect()))
 }
 
-impl Report {
+impl ProbeReport {
     /// True if a daemon of the node responded.
     pub fn is_running(&self) -> bool {
-        [self.control, self.data, self.heartbeat].contains(&Port::Open)
+        [self.control, self.data, self.heartbeat].contains(&PortState::Open)
     }
 
     fn problems(&self) -> Vec<Finding> {
@@ -137,7 +139,7 @@ impl Report {
         ];
         if !self.is_running() {
             let all = format!("TCP ports {} and {} and UDP port {0}", control.port(), data.port());
-            return vec![match ports.iter().any(|(port, _)| *port == Port::Closed) {
+            return vec![match ports.iter().any(|(port, _)| *port == PortState::Closed) {
                 true => Finding::warning(
                     "network",
                     format!("{node} is not running"),
@@ -149,9 +151,9 @@ impl Report {
                 }
             }];
         }
-        let blocked = ports.iter().filter(|(port, _)| *port != Port::Open).map(|(port, which)| {
+        let blocked = ports.iter().filter(|(port, _)| *port != PortState::Open).map(|(port, which)| {
             let (what, also) = match port {
-                Port::Closed => ("refuses", ", and check that both daemons run there"),
+                PortState::Closed => ("refuses", ", and check that both daemons run there"),
                 _ => ("does not respond on", ""),
             };
             let remedy = format!("allow {which} between all nodes, in both directions{also}");
@@ -169,8 +171,8 @@ impl Report {
 }
 
 /// The problems in these reports, or that there are none.
-pub fn findings(reports: &[Report]) -> Vec<Finding> {
-    let mut findings: Vec<Finding> = reports.iter().flat_map(Report::problems).collect();
+pub fn findings(reports: &[ProbeReport]) -> Vec<Finding> {
+    let mut findings: Vec<Finding> = reports.iter().flat_map(ProbeReport::problems).collect();
     let is_fine = |findings: &[Finding], check: &str| findings.iter().all(|finding| finding.check != check);
     if is_fine(&findings, "network") {
         findings

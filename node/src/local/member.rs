@@ -1,28 +1,28 @@
 //! One node of a local cluster: configures its network, joins the cluster and becomes its supervisor.
 
-use super::{Plan, network, node_name};
+use super::{LocalConfig, network, node_name};
 use crate::config::{NodeConfig, Provider, all_providers};
 use crate::error::Error;
-use crate::keeper::Keeper;
+use crate::supervisor::Supervisor;
 use rustix::event::{Timespec, poll};
 use std::io::Read;
 use std::time::{Duration, Instant};
 
 /// Timeout for becoming a member, plus an allowance for each earlier node.
-const MEMBER_WITHIN: Duration = Duration::from_secs(30);
-const MEMBER_WITHIN_EACH: Duration = Duration::from_secs(2);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT_PER_NODE: Duration = Duration::from_secs(2);
 
 /// Implements `ssi local-node`: waits for the network interface, joins, and runs the supervisor.
 ///
 /// # Errors
 /// A step failed; ssi-local shows the log.
-pub fn run(plan: &Plan, k: u32) -> Result<(), Error> {
+pub fn run(plan: &LocalConfig, k: u32) -> Result<(), Error> {
     let mut go = [0; 2];
     std::io::stdin().read_exact(&mut go).map_err(Error::step("wait for the network"))?;
     network::set_address(k)?;
     let state = plan.state(k);
     if state.config_file().exists() {
-        return Keeper::new(state)?.run();
+        return Supervisor::new(state)?.run();
     }
     let config = NodeConfig {
         cluster: "local".into(),
@@ -54,18 +54,18 @@ pub fn run(plan: &Plan, k: u32) -> Result<(), Error> {
         setuid_stub: None,
     };
     if k == 1 {
-        crate::verb::cluster::make(&state, &config, plan.timeouts.over(membership::Timeouts::FAST)?)?;
+        crate::commands::cluster::create(&state, &config, plan.timeouts.over(membership::Timeouts::FAST)?)?;
     } else {
         let seed = std::net::SocketAddr::new(network::address(1), crate::config::PORT);
         let key = wait_for_turn(plan, k)?;
-        crate::verb::node::become_member(&state, config, seed, &key, MEMBER_WITHIN)?;
+        crate::commands::node::become_member(&state, config, seed, &key, JOIN_TIMEOUT)?;
     }
-    Keeper::new(state)?.run()
+    Supervisor::new(state)?.run()
 }
 
 /// Waits until node `k - 1` is a member, so that node numbers match names. Returns the cluster key.
-fn wait_for_turn(plan: &Plan, k: u32) -> Result<fabric::ClusterKey, Error> {
-    let until = Instant::now() + MEMBER_WITHIN + MEMBER_WITHIN_EACH * k;
+fn wait_for_turn(plan: &LocalConfig, k: u32) -> Result<fabric::ClusterKey, Error> {
+    let until = Instant::now() + JOIN_TIMEOUT + JOIN_TIMEOUT_PER_NODE * k;
     loop {
         match plan.state(k - 1).load().and_then(|_| plan.state(1).key()) {
             Ok(key) => return Ok(key),

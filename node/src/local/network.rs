@@ -5,6 +5,9 @@ use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Command, Stdio};
 
+#[doc(hidden)]
+pub use crate::compat::local_network::*;
+
 /// The address of node `k` of a local cluster: it exists in the cluster's own namespaces only.
 pub fn address(k: u32) -> IpAddr {
     IpAddr::V4(Ipv4Addr::new(10, 77, 0, k as u8))
@@ -22,7 +25,7 @@ pub fn make_bridge() -> Result<(), Error> {
 ///
 /// # Errors
 /// ip(8) fails.
-pub fn plug_in(k: u32, pid: u32) -> Result<(), Error> {
+pub fn add_veth(k: u32, pid: u32) -> Result<(), Error> {
     ip(&format!(
         "link add v{k} type veth peer name eth0 netns {pid}\nlink set v{k} master br0\nlink set v{k} up\n"
     ))

@@ -1,6 +1,6 @@
 //! Checks that this user may create a local cluster. Errors name the setting to enable.
 
-use super::ids::become_root;
+use super::id_maps::become_root;
 use crate::error::Error;
 use crate::sys;
 use std::io;
@@ -19,17 +19,17 @@ const SWITCHES: [(&str, &str, &str); 3] = [
 /// # Errors
 /// It is missing or not accessible; the error includes the remedy.
 pub fn check_fuse() -> Result<(), Error> {
-    try_fuse().map_err(|(error, cure)| Error::Said(format!("{FUSE} cannot be opened: {error}; {cure}")))
+    try_fuse().map_err(|(error, remedy)| Error::Said(format!("{FUSE} cannot be opened: {error}; {remedy}")))
 }
 
 /// As [`check_fuse`], with the cause and the remedy apart.
 pub fn try_fuse() -> Result<(), (io::Error, String)> {
     let Err(error) = std::fs::OpenOptions::new().read(true).write(true).open(FUSE) else { return Ok(()) };
-    let cure = match error.kind() {
+    let remedy = match error.kind() {
         io::ErrorKind::PermissionDenied => format!("let this user open it; as root: chmod 0666 {FUSE}"),
         _ => format!("as root: modprobe fuse; in a container: start it with --device {FUSE}"),
     };
-    Err((error, cure))
+    Err((error, remedy))
 }
 
 /// Has a child create the namespaces of a node; on failure gives the cause and the remedy.
@@ -66,11 +66,11 @@ fn leave_namespaces() -> io::Result<()> {
 fn advice(root: bool, error: &io::Error, read: &dyn Fn(&str) -> Option<String>) -> String {
     let off =
         SWITCHES.iter().filter(|(path, bad, _)| read(&format!("/proc/sys/{path}")).as_deref() == Some(*bad));
-    let cures: Vec<&str> = off.map(|(_, _, cure)| *cure).collect();
-    if !root && !cures.is_empty() {
+    let remedies: Vec<&str> = off.map(|(_, _, remedy)| *remedy).collect();
+    if !root && !remedies.is_empty() {
         return format!(
             "unprivileged user namespaces are switched off; as root: sysctl -w {}",
-            cures.join(" ")
+            remedies.join(" ")
         );
     }
     if error.raw_os_error() == Some(libc::ENOSPC) {
@@ -95,9 +95,9 @@ mod tests {
 
     #[test]
     fn the_switch_that_is_off_is_the_one_to_turn() {
-        for (path, bad, cure) in SWITCHES {
+        for (path, bad, remedy) in SWITCHES {
             let told = of(false, libc::EPERM, path, bad);
-            assert!(told.contains(&format!("sysctl -w {cure}")), "{told}");
+            assert!(told.contains(&format!("sysctl -w {remedy}")), "{told}");
         }
         assert!(of(false, libc::EPERM, "user/max_user_namespaces", "96365").contains("Run as root"));
         assert!(of(false, libc::ENOSPC, "user/max_user_namespaces", "7").contains("raise the limits"));

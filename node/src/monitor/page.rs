@@ -1,8 +1,8 @@
 //! The status page: HTML with inline SVG, no script and no outside asset.
 
 use super::sample::{History, POINTS_MAX, Sample, busy_cores};
-use crate::verb::human;
-use crate::verb::job::Row;
+use crate::commands::format_bytes;
+use crate::commands::job::JobRow;
 use lustre_like_fs::health::Verdict;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -88,8 +88,8 @@ fn nodes(sample: &Sample, history: &History) -> String {
             text(&node.arch),
             text(format!(
                 "{} of {}",
-                human(load.map_or(0, |load| load.memory_used)),
-                human(node.memory_bytes)
+                format_bytes(load.map_or(0, |load| load.memory_used)),
+                format_bytes(node.memory_bytes)
             )),
             text(format!("{:.2} of {}", load.map_or(0.0, busy_cores), node.cpus)),
             history.loads.get(&node.id).map_or(text(""), |points| graph(points, node.cpus.into())),
@@ -108,7 +108,7 @@ fn jobs(sample: &Sample) -> String {
         all => format!("Jobs ({JOBS_MAX} of {all})"),
     };
     let rows = sample.jobs.iter().take(JOBS_MAX).map(|job| job.cells().iter().map(text).collect());
-    section(&title, &Row::HEAD, rows)
+    section(&title, &JobRow::HEAD, rows)
 }
 
 fn filesystem(sample: &Sample, history: &History) -> String {
@@ -119,11 +119,11 @@ fn filesystem(sample: &Sample, history: &History) -> String {
             text(sample.view.name_of(space.node)),
             status(is_up, if is_up { "ok" } else { &space.error }),
             text(if is_up {
-                format!("{} of {}", human(space.free), human(space.total))
+                format!("{} of {}", format_bytes(space.free), format_bytes(space.total))
             } else {
                 String::new()
             }),
-            text(rate.map_or(String::new(), |rate| format!("{}/s", human(*rate as u64)))),
+            text(rate.map_or(String::new(), |rate| format!("{}/s", format_bytes(*rate as u64)))),
             rate.map_or(text(""), |_| graph(&history.throughput, 0.0)),
         ]
     };
@@ -140,8 +140,8 @@ fn fabric(sample: &Sample) -> String {
             text(&peer.peer),
             status(["up", "idle"].contains(&peer.state.as_str()), &peer.state),
             text(Vec::from_iter(providers).join(", ")),
-            text(human(peer.sent)),
-            text(human(peer.received)),
+            text(format_bytes(peer.sent)),
+            text(format_bytes(peer.received)),
         ]
     });
     section("Fabric links", &["daemon", "peer", "state", "provider", "sent", "received"], rows)

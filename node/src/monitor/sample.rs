@@ -1,7 +1,7 @@
 //! What the monitor reads from the daemons, and what it remembers.
 
 use crate::admin::files::{self, Call, Stats};
-use crate::verb::job::{self, Row};
+use crate::commands::job::{self, JobRow};
 use admin::SocketPaths;
 use admin::wire::{Fabric, Load, RequestKind, Space, View};
 use lustre_like_fs::health::Health;
@@ -20,7 +20,7 @@ pub struct Sample {
     pub local: u32,
     pub quorum: bool,
     pub loads: Vec<Load>,
-    pub jobs: Vec<Row>,
+    pub jobs: Vec<JobRow>,
     pub space: Vec<Space>,
     pub health: Option<Health>,
     /// Counters of this node's object server.
@@ -49,16 +49,15 @@ impl Sample {
         let (mut loads, mut jobs, mut space, mut fabrics) = (None, None, None, Vec::new());
         // Each request to an absent daemon would wait for it to restart.
         if nodes.is_some() {
-            loads =
-                record(&mut sources, "loads", place.ask(RequestKind::Loads(()))).map(|answer| answer.loads);
+            loads = record(&mut sources, "loads", place.ask(RequestKind::Loads(()))).map(|reply| reply.loads);
             jobs = record(&mut sources, "jobs", job::current(place));
             fabrics.extend(record(&mut sources, "control fabric", place.ask(RequestKind::Fabric(()))));
         }
         let mut health = None;
         if stats.is_some() {
-            health = record(&mut sources, "health", crate::verb::fs::health(place, STATS_TIMEOUT));
+            health = record(&mut sources, "health", crate::commands::fs::health(place, STATS_TIMEOUT));
             space = record(&mut sources, "space", place.ask_data(RequestKind::Space(())))
-                .map(|answer| answer.space);
+                .map(|reply| reply.space);
             fabrics.extend(record(&mut sources, "data fabric", place.ask_data(RequestKind::Fabric(()))));
         }
         let nodes = nodes.unwrap_or_default();
@@ -72,7 +71,7 @@ impl Sample {
             space: space.unwrap_or_default(),
             health,
             stats,
-            fabrics: fabrics.into_iter().filter_map(|answer| answer.fabric).collect(),
+            fabrics: fabrics.into_iter().filter_map(|reply| reply.fabric).collect(),
             sources,
         }
     }

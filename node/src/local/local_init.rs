@@ -1,0 +1,486 @@
+//! ssi-local, the init process of a local cluster: creates the namespaces, starts the nodes, and cleans up at the end.
+
+use super::{
+    LOG, LocalConfig, RunningCluster, check_owner, claim, clear, is_kept, keep, network, node_name,
+    permission, start_time,
+};
+use crate::config::StateDir;
+use crate::error::Error;
+use crate::supervisor::fuse_connection::FuseConnection;
+use crate::sys::{self, Fork, Signals};
+use admin::Client;
+use admin::wire::NodeState;
+use admin::wire::RequestKind;
+use pm::procfs::HidePid;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fd::OwnedFd;
+use rustix::io::Errno;
+use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
+use rustix::process::{Pid, PidfdFlags, Signal, WaitOptions, pidfd_open, pidfd_send_signal, wait, waitpid};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+#[doc(hidden)]
+pub use crate::compat::local_local_init::*;
+
+/// Timeout for all nodes to be UP, plus an allowance per node, since they join one after another.
+const UP_TIMEOUT: Duration = Duration::from_secs(30);
+const UP_TIMEOUT_PER_NODE: Duration = Duration::from_secs(2);
+/// Timeout for ssi-local to shut the cluster down.
+const DOWN_TIMEOUT: Duration = Duration::from_secs(20);
+/// After this time the FUSE connections are aborted, since remaining processes may be blocked on a mount.
+const ABORT_AFTER: Duration = Duration::from_secs(3);
+
+const OWN_PROC: &str = "mount the cluster's own /proc (a container runtime that hides parts of /proc forbids it: start \
+                        the container with --privileged, or with an unmasked /proc)";
+
+/// Keeps a foreground local cluster alive: the cluster ends when this pipe closes. Empty for a detached cluster.
+pub struct ClusterGuard {
+    _pipe: Option<OwnedFd>,
+}
+
+/// Creates a local cluster and returns when all its nodes are UP. With `tied` it ends when the returned `ClusterGuard` is dropped
+/// or this process is killed; otherwise it runs until [`down`].
+///
+/// # Errors
+/// Start-up failed; the error includes the end of the relevant log.
+pub fn up(plan: &LocalConfig, tied: bool) -> Result<ClusterGuard, Error> {
+    plan.check()?;
+    if RunningCluster::find(&plan.dir).is_some() {
+        let dir = plan.dir.display();
+        return Err(Error::Said(format!(
+            "a cluster is already running in {dir}: `ssi cluster down --dir {dir}` removes it"
+        )));
+    }
+    permission::check_fuse()?;
+    claim(&plan.dir)?;
+    launch(plan, tied)
+}
+
+/// Starts the stopped (or killed) local cluster in `dir` with its files. Returns the number of nodes, once all are UP.
+///
+/// # Errors
+/// There is none, it runs, or it does not start; its files are kept in every case.
+pub fn start(dir: &Path) -> Result<u32, Error> {
+    if RunningCluster::find(dir).is_some() {
+        return Err(Error::Said(format!("the cluster in {} is already running", dir.display())));
+    }
+    let plan = restartable(dir)?;
+    plan.check()?;
+    check_owner(dir)?;
+    permission::check_fuse()?;
+    keep(dir)?;
+    launch(&plan, false)?;
+    Ok(members(&plan).len() as u32)
+}
+
+/// Ends all processes of the local cluster in `dir` and keeps its files.
+///
+/// # Errors
+/// There is none, its stores are in memory, or it does not end.
+pub fn stop(dir: &Path) -> Result<(), Error> {
+    let plan = restartable(dir)?;
+    keep(dir)?;
+    if let Some(running) = RunningCluster::find(dir) {
+        await_saved_table(&plan);
+        crate::admin::files::sync_nodes(&(1..=plan.nodes).map(|k| plan.state(k)).collect::<Vec<_>>());
+        // On SIGTERM the ssi-local of an earlier release would remove the files.
+        end_by(&running, &[Signal::KILL])?;
+    }
+    for state in (1..=plan.nodes).map(|k| plan.state(k)) {
+        pm::cgroup::sweep(&state.0);
+        // Clients take a leftover socket for a daemon that is restarting, and wait.
+        for socket in [state.admin_socket(), state.data_socket(), state.lock_socket()] {
+            let _ = std::fs::remove_file(socket);
+        }
+    }
+    Ok(())
+}
+
+/// Waits for the table file, which [`members`] reads and the daemon writes shortly after each change.
+fn await_saved_table(plan: &LocalConfig) {
+    let (state, limit) = (plan.state(1), Duration::from_secs(2));
+    let reply = Client::connect(&state.admin_socket())
+        .and_then(|mut client| client.ask_within(RequestKind::Nodes(()), limit));
+    let epoch = reply.ok().and_then(|reply| reply.view).map_or(0, |view| view.epoch);
+    let until = Instant::now() + limit;
+    while membership::saved_view(&state.0).is_ok_and(|saved| saved.epoch < epoch) && Instant::now() < until {
+        let _ = poll(&mut [], Some(&Timespec { tv_sec: 0, tv_nsec: 10_000_000 }));
+    }
+}
+
+/// The plan of the cluster in `dir`, if its files can outlive it.
+fn restartable(dir: &Path) -> Result<LocalConfig, Error> {
+    match RunningCluster::last(dir) {
+        None => Err(Error::Said(format!(
+            "there is no local cluster in {}: `ssi cluster up` creates one",
+            dir.display()
+        ))),
+        Some(last) if last.plan.ost_bytes > 0 => Err(Error::Said(
+            "this cluster's files are in memory (--ost-mib) and cannot be kept; `ssi cluster down` ends it"
+                .into(),
+        )),
+        Some(last) => Ok(LocalConfig { dir: dir.into(), ..last.plan }),
+    }
+}
+
+/// The nodes of the plan, without those that `ssi rmnode` has removed.
+fn members(plan: &LocalConfig) -> Vec<u32> {
+    let views = (1..=plan.nodes).filter_map(|k| membership::saved_view(&plan.state(k).0).ok());
+    let newest = views.max_by_key(|view| view.epoch).unwrap_or_default();
+    (1..=plan.nodes).filter(|k| *k > newest.last_id || newest.node(base::NodeId(*k)).is_some()).collect()
+}
+
+/// Forks ssi-local and waits until its nodes are UP.
+fn launch(plan: &LocalConfig, tied: bool) -> Result<ClusterGuard, Error> {
+    let (ready, told) =
+        rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC).map_err(Error::step("make a pipe"))?;
+    let (alive, hold) =
+        rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC).map_err(Error::step("make a pipe"))?;
+    match sys::fork().map_err(Error::step("fork"))? {
+        Fork::Child => {
+            drop((ready, hold));
+            let code = child(plan, File::from(told), tied.then_some(alive));
+            std::process::exit(code);
+        }
+        Fork::Parent(pid) => {
+            drop((told, alive));
+            let mut running = None;
+            let mut ready = BufReader::new(File::from(ready));
+            let outcome = wait_ready(plan, &mut ready, &mut running);
+            let _ = waitpid(Pid::from_raw(pid), WaitOptions::empty());
+            if outcome.is_err() {
+                // Make sure that nothing is left when we return.
+                let _ = running.map(|running| end(&running));
+                wait_closed(ready.get_ref());
+                if !is_kept(&plan.dir) {
+                    clear(&plan.dir);
+                }
+            }
+            outcome.map(|()| ClusterGuard { _pipe: tied.then_some(hold) })
+        }
+    }
+}
+
+/// Reads ssi-local's status pipe: its pid, then `ready` or an error.
+fn wait_ready(
+    plan: &LocalConfig,
+    ready: impl BufRead,
+    running: &mut Option<RunningCluster>,
+) -> Result<(), Error> {
+    // Prefer ssi-local's error to a failure to write cluster.json: it may already have exited and removed the directory.
+    let mut noted = Ok(());
+    for line in ready.lines().map_while(Result::ok) {
+        if let Some(pid) = line.strip_prefix("pid ").and_then(|pid| pid.parse().ok()) {
+            let found = RunningCluster { pid, start_time: start_time(pid).unwrap_or(0), plan: plan.clone() };
+            noted = found.store();
+            *running = Some(found);
+        } else if line == "ready" {
+            return noted;
+        } else {
+            return Err(Error::Said(line.replace('\t', "\n")));
+        }
+    }
+    Err(Error::Said(format!(
+        "the local cluster ended before it was ready; see {}",
+        plan.dir.join(LOG).display()
+    )))
+}
+
+/// Waits for the pipe to close, which means that ssi-local has exited.
+fn wait_closed(ready: &File) {
+    let limit = Timespec { tv_sec: DOWN_TIMEOUT.as_secs() as i64, tv_nsec: 0 };
+    while poll(&mut [PollFd::new(ready, PollFlags::IN)], Some(&limit)).is_ok_and(|n| n > 0) {
+        if !rustix::io::read(ready, &mut [0; 256]).is_ok_and(|n| n > 0) {
+            return;
+        }
+    }
+}
+
+/// The intermediate process: enters the namespaces, and forks their pid 1.
+fn child(plan: &LocalConfig, mut told: File, guard: Option<OwnedFd>) -> i32 {
+    sys::new_session();
+    // Resolve this first: from another mount namespace, the kernel returns a path that is meaningless in a chroot.
+    let binary = std::env::current_exe().unwrap_or_else(|_| "/proc/self/exe".into());
+    let outcome = permission::enter_namespaces().and_then(|()| sys::fork().map_err(Error::step("fork")));
+    match outcome {
+        Err(error) => {
+            let _ = writeln!(told, "{error}");
+            1
+        }
+        Ok(Fork::Parent(pid)) => i32::from(writeln!(told, "pid {pid}").is_err()),
+        Ok(Fork::Child) => {
+            let code = LocalInit {
+                plan: plan.clone(),
+                binary,
+                status_pipe: Some(told),
+                guard_pipe: guard,
+                supervisors: Vec::new(),
+                lost: None,
+            }
+            .run();
+            std::process::exit(code)
+        }
+    }
+}
+
+/// pid 1 of the local cluster.
+struct LocalInit {
+    plan: LocalConfig,
+    binary: std::path::PathBuf,
+    /// The status pipe to the starting command, until start-up is complete.
+    status_pipe: Option<File>,
+    guard_pipe: Option<OwnedFd>,
+    /// Each started node, with its supervisor's pid.
+    supervisors: Vec<(u32, u32)>,
+    /// A node whose supervisor has exited.
+    lost: Option<u32>,
+}
+
+impl LocalInit {
+    fn run(mut self) -> i32 {
+        sys::set_name(c"ssi-local");
+        let code = match self.start() {
+            Ok(signals) => {
+                // If the starting command is gone (^C), shut down rather than leave an unknown cluster running.
+                if self.report("ready") {
+                    self.status_pipe = None;
+                    self.hold(&signals);
+                }
+                0
+            }
+            Err(error) => {
+                self.report(&error.to_string().replace('\n', "\t"));
+                1
+            }
+        };
+        self.end();
+        code
+    }
+
+    /// Writes a line to the status pipe; false if the reader is gone.
+    fn report(&mut self, line: &str) -> bool {
+        self.status_pipe.as_mut().is_some_and(|told| writeln!(told, "{line}").is_ok())
+    }
+
+    fn start(&mut self) -> Result<Signals, Error> {
+        let signals = Signals::block(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
+            .map_err(Error::step("block signals"))?;
+        self.leave_the_terminal()?;
+        mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)
+            .map_err(Error::step("set mount propagation"))?;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+        // Keep the host's hidepid options.
+        let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        let options = std::ffi::CString::new(HidePid::at(&mounts, "/proc").options()).expect("no zero byte");
+        mount("proc", "/proc", "proc", flags, options.as_c_str()).map_err(Error::step(OWN_PROC))?;
+        network::make_bridge()?;
+        for k in members(&self.plan) {
+            self.start_node(k)?;
+        }
+        self.wait_until_up(&signals)?;
+        Ok(signals)
+    }
+
+    fn leave_the_terminal(&self) -> Result<(), Error> {
+        let log = File::options().create(true).append(true).open(self.plan.dir.join(LOG));
+        let log = log.map_err(Error::step("open local.log"))?;
+        let null = File::open("/dev/null").map_err(Error::step("open /dev/null"))?;
+        rustix::stdio::dup2_stdin(null).map_err(Error::step("redirect stdin"))?;
+        rustix::stdio::dup2_stdout(&log).map_err(Error::step("redirect stdout"))?;
+        rustix::stdio::dup2_stderr(&log).map_err(Error::step("redirect stderr"))
+    }
+
+    /// Spawns node `k`'s future supervisor in a new network namespace, where it waits for its veth interface.
+    fn start_node(&mut self, k: u32) -> Result<(), Error> {
+        let state = self.plan.state(k);
+        std::fs::create_dir_all(&state.0).map_err(Error::step("make the node's directory"))?;
+        self.limit_store(&state)?;
+        let log = File::options().create(true).append(true).open(state.log_file("keeper"));
+        let log = log.map_err(Error::step("open the keeper's log"))?;
+        let plan = serde_json::to_string(&self.plan).map_err(Error::said)?;
+        let mut command = Command::new(&self.binary);
+        command.args(["local-node", "--index", &k.to_string(), "--plan", &plan]);
+        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
+        let mut child = sys::in_new_network(&mut command).spawn().map_err(Error::step("start a node"))?;
+        self.supervisors.push((k, child.id()));
+        network::add_veth(k, child.id())?;
+        let mut go = child.stdin.take().expect("piped");
+        go.write_all(b"go").map_err(Error::step("start a node"))
+    }
+
+    fn limit_store(&self, state: &StateDir) -> Result<(), Error> {
+        if self.plan.ost_bytes == 0 {
+            return Ok(());
+        }
+        let dir = state.0.join("ost");
+        std::fs::create_dir_all(&dir).map_err(Error::step("make the object store"))?;
+        let size = std::ffi::CString::new(format!("size={}", self.plan.ost_bytes)).expect("no zero byte");
+        mount("ost", &dir, "tmpfs", MountFlags::empty(), size.as_c_str())
+            .map_err(Error::step("mount the object store"))
+    }
+
+    fn wait_until_up(&mut self, signals: &Signals) -> Result<(), Error> {
+        let within = UP_TIMEOUT + UP_TIMEOUT_PER_NODE * self.plan.nodes;
+        let until = Instant::now() + within;
+        let mut last = String::from("no ssid answered");
+        while Instant::now() < until {
+            match self.missing() {
+                Ok(None) => return Ok(()),
+                Ok(Some(missing)) => last = missing,
+                Err(error) => last = error.to_string(),
+            }
+            if self.wait(signals, Some(Duration::from_millis(10))) {
+                return Err(Error::Said("interrupted before the nodes were up".into()));
+            }
+            if let Some(k) = self.lost {
+                return Err(Error::Said(format!("{} cannot start\n{}", node_name(k), self.log(k))));
+            }
+        }
+        Err(Error::Said(format!(
+            "the nodes were not all UP within {} s: {last}\n{}",
+            within.as_secs(),
+            (1..=self.plan.nodes).map(|k| self.log(k)).collect::<String>()
+        )))
+    }
+
+    /// Why the cluster is not ready, or `None`. Every node must see all nodes UP, and enough voters to survive the loss of one.
+    /// Returns at the first node that does not, because polling all of them would slow down the start.
+    fn missing(&self) -> Result<Option<String>, Error> {
+        let nodes = self.supervisors.len() as u32;
+        for &(k, _) in &self.supervisors {
+            let reply = Client::connect(&self.plan.state(k).admin_socket())?.ask(RequestKind::Nodes(()))?;
+            // Until then a restarted node shows the table of its last run.
+            if !reply.quorum {
+                return Ok(Some(format!("{} had no quorum", node_name(k))));
+            }
+            let view = reply.view.unwrap_or_default();
+            let up = view.nodes.iter().filter(|node| node.state() == NodeState::Up).count() as u32;
+            if up < nodes {
+                return Ok(Some(format!("{up} of {nodes} nodes were UP")));
+            }
+            let voters = view.nodes.iter().filter(|node| node.voter).count() as u32;
+            let able = view.voters_wanted.min(nodes);
+            // The number of voters is always odd.
+            let wanted = able - u32::from(able > 0 && able.is_multiple_of(2));
+            if voters < wanted {
+                return Ok(Some(format!("all nodes were UP, and {voters} of {wanted} voted")));
+            }
+            Client::connect(&self.plan.state(k).data_socket())?;
+        }
+        Ok(None)
+    }
+
+    /// The last lines of a node's logs, for an error message.
+    fn log(&self, k: u32) -> String {
+        let mut text = String::new();
+        for process in ["keeper", "ssid", "ssid-data"] {
+            let log = std::fs::read_to_string(self.plan.state(k).log_file(process)).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            for line in &lines[lines.len().saturating_sub(3)..] {
+                text.push_str(&format!("{} {process}: {line}\n", node_name(k)));
+            }
+        }
+        text
+    }
+
+    /// Runs until the cluster is to shut down.
+    fn hold(&mut self, signals: &Signals) {
+        while !self.wait(signals, None) {}
+    }
+
+    /// Waits for events and reaps children. True if the cluster must shut down.
+    fn wait(&mut self, signals: &Signals, timeout: Option<Duration>) -> bool {
+        let mut fds = vec![PollFd::new(signals, PollFlags::IN)];
+        fds.extend(self.guard_pipe.as_ref().map(|pipe| PollFd::new(pipe, PollFlags::IN)));
+        // poll(2) always reports POLLERR, which here means that the starting command is gone.
+        fds.extend(self.status_pipe.as_ref().map(|told| PollFd::new(told, PollFlags::empty())));
+        let timeout = timeout.map(|t| Timespec { tv_sec: 0, tv_nsec: t.subsec_nanos().into() });
+        let _ = poll(&mut fds, timeout.as_ref());
+        let cut = fds[1..].iter().any(|fd| !fd.revents().is_empty());
+        let mut end = cut;
+        while let Some(signal) = signals.take() {
+            end |= signal != libc::SIGCHLD;
+        }
+        while let Ok(Some((pid, _))) = wait(WaitOptions::NOHANG) {
+            let supervisor = self
+                .supervisors
+                .iter()
+                .find(|(_, supervisor)| Some(pid) == Pid::from_raw(supervisor.cast_signed()));
+            self.lost = self.lost.or(supervisor.map(|(k, _)| *k));
+        }
+        end
+    }
+
+    /// Ends every process of the cluster and removes its directory.
+    fn end(&self) {
+        sys::kill_namespace();
+        while wait(WaitOptions::empty()).is_ok() {}
+        for k in 1..=self.plan.nodes {
+            pm::cgroup::sweep(&self.plan.state(k).0);
+            let _ =
+                rustix::mount::unmount(self.plan.state(k).0.join("ost"), rustix::mount::UnmountFlags::DETACH);
+        }
+        if !is_kept(&self.plan.dir) {
+            clear(&self.plan.dir);
+        }
+    }
+}
+
+/// Ends the local cluster in `dir`, waits until it is gone, and removes the directory.
+///
+/// # Errors
+/// None runs there, or it does not end.
+pub fn down(dir: &Path) -> Result<(), Error> {
+    match RunningCluster::find(dir) {
+        Some(running) => end(&running)?,
+        // ssi-local was killed: its processes died with it, but its files and cgroups remain.
+        None if RunningCluster::file(dir).exists() => {
+            let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+            entries.for_each(|entry| pm::cgroup::sweep(&entry.path()));
+        }
+        None => return Err(Error::Said(format!("no local cluster runs in {}", dir.display()))),
+    }
+    clear(dir);
+    Ok(())
+}
+
+/// Ends ssi-local and waits until it is gone.
+fn end(running: &RunningCluster) -> Result<(), Error> {
+    end_by(running, &[Signal::TERM, Signal::KILL])
+}
+
+fn end_by(running: &RunningCluster, signals: &[Signal]) -> Result<(), Error> {
+    let pid = Pid::from_raw(running.pid).ok_or_else(|| Error::Said("cluster.json is damaged".into()))?;
+    let fd = pidfd_open(pid, PidfdFlags::empty()).map_err(Error::step("find ssi-local"))?;
+    if start_time(running.pid) != Some(running.start_time) {
+        return Ok(());
+    }
+    let procfs = format!("/proc/{pid}/root/proc");
+    let states = (1..=running.plan.nodes).map(|k| running.plan.state(k));
+    let connections: Vec<_> =
+        states.filter_map(|state| FuseConnection::of_node(&state, procfs.as_ref())).collect();
+    for &signal in signals {
+        match pidfd_send_signal(&fd, signal) {
+            Ok(()) | Err(Errno::SRCH) => {}
+            Err(errno) => {
+                let what = format!(
+                    "stop ssi-local (pid {}), which requires root or the user who started the cluster",
+                    running.pid
+                );
+                return Err(Error::step(what)(errno));
+            }
+        }
+        for wait in [ABORT_AFTER, DOWN_TIMEOUT] {
+            let limit = Timespec { tv_sec: wait.as_secs() as i64, tv_nsec: 0 };
+            if poll(&mut [PollFd::new(&fd, PollFlags::IN)], Some(&limit)).is_ok_and(|n| n > 0) {
+                return Ok(());
+            }
+            connections.iter().for_each(FuseConnection::abort);
+        }
+    }
+    Err(Error::Said(format!("ssi-local (pid {}) did not stop", running.pid)))
+}
