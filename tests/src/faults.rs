@@ -1,6 +1,6 @@
 //! Fault injection: pauses, one-way partitions, full or lost disks; and restarting a killed node.
 
-use crate::{Cluster, DAEMONS, Ran, all_processes, run, ssi_binary, wait_until};
+use crate::{Cluster, CommandOutput, DAEMONS, all_processes, run, ssi_binary, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -9,29 +9,32 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::faults::*;
+
 /// A handle to a node's network namespace, which would otherwise vanish with the node's last process.
-pub struct Network {
+pub struct NetworkNamespace {
     /// The node's number.
     pub node: u32,
     file: File,
 }
 
 /// Busy loops on the host that load every core until this is dropped.
-pub struct Load(Vec<Child>);
+pub struct CpuLoad(Vec<Child>);
 
-impl Load {
+impl CpuLoad {
     /// Starts `per_core` loops for each core.
     ///
     /// # Panics
     /// If there is no shell.
-    pub fn of(per_core: usize) -> Load {
+    pub fn of(per_core: usize) -> CpuLoad {
         let cores = std::thread::available_parallelism().map_or(2, usize::from);
         let spin = || Command::new("sh").args(["-c", "while :; do :; done"]).stdin(Stdio::null()).spawn();
-        Load((0..cores * per_core).map(|_| spin().expect("a shell")).collect())
+        CpuLoad((0..cores * per_core).map(|_| spin().expect("a shell")).collect())
     }
 }
 
-impl Drop for Load {
+impl Drop for CpuLoad {
     fn drop(&mut self) {
         for child in &mut self.0 {
             let _ = child.kill();
@@ -48,22 +51,22 @@ pub fn signal(pids: &[i32], signal: Signal) {
 }
 
 /// A paused supervisor: a daemon that dies is not restarted until this is dropped.
-pub struct Unkept {
-    keeper: Vec<i32>,
+pub struct PausedSupervisor {
+    supervisor: Vec<i32>,
 }
 
-impl Drop for Unkept {
+impl Drop for PausedSupervisor {
     fn drop(&mut self) {
-        signal(&self.keeper, Signal::CONT);
+        signal(&self.supervisor, Signal::CONT);
     }
 }
 
 impl Cluster {
     /// Pauses the supervisor of node `k`.
-    pub fn unkept(&self, k: u32) -> Unkept {
-        let keeper = self.process(k, "ssi-keeper");
-        signal(&keeper, Signal::STOP);
-        Unkept { keeper }
+    pub fn unkept(&self, k: u32) -> PausedSupervisor {
+        let supervisor = self.process(k, "ssi-keeper");
+        signal(&supervisor, Signal::STOP);
+        PausedSupervisor { supervisor }
     }
 
     /// Host pids of all processes of node `k`.
@@ -75,13 +78,13 @@ impl Cluster {
     ///
     /// # Panics
     /// If the node has no processes.
-    pub fn network(&self, k: u32) -> Network {
+    pub fn network(&self, k: u32) -> NetworkNamespace {
         let pid = *self.process(k, "ssi-keeper").first().expect("the node runs");
-        Network { node: k, file: File::open(format!("/proc/{pid}/ns/net")).expect("its network") }
+        NetworkNamespace { node: k, file: File::open(format!("/proc/{pid}/ns/net")).expect("its network") }
     }
 
     /// A command in ssi-local's namespaces (the cluster's "host"), optionally in a node's network namespace.
-    pub fn inside(&self, network: Option<&Network>) -> Command {
+    pub fn inside(&self, network: Option<&NetworkNamespace>) -> Command {
         use std::os::fd::AsRawFd;
         let mut enter = Command::new("nsenter");
         enter.args(["-t", &self.local_pid().to_string(), "-m", "-p", "-i"]);
@@ -106,14 +109,14 @@ impl Cluster {
     ///
     /// # Panics
     /// If it fails.
-    pub fn inside_ok(&self, network: Option<&Network>, script: &str) -> String {
+    pub fn inside_ok(&self, network: Option<&NetworkNamespace>, script: &str) -> String {
         let ran = self.inside_sh(network, script);
         assert_eq!(ran.code, 0, "{script}\n{}{}", ran.out, ran.err);
         ran.out
     }
 
     /// As [`Cluster::inside`], a shell script.
-    pub fn inside_sh(&self, network: Option<&Network>, script: &str) -> Ran {
+    pub fn inside_sh(&self, network: Option<&NetworkNamespace>, script: &str) -> CommandOutput {
         let mut command = self.inside(network);
         command.args(["sh", "-c", script]);
         run(command)
@@ -124,7 +127,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If unshare(1) or ip(8) fails.
-    pub fn plug_in(&self, k: u32) -> Network {
+    pub fn plug_in(&self, k: u32) -> NetworkNamespace {
         let mut command = self.inside(None);
         command.args(["unshare", "-n", "sh", "-c", "echo $$; exec cat"]);
         let mut holder =
@@ -142,7 +145,7 @@ impl Cluster {
                 "ip link add v{k} type veth peer name eth0 netns {pid} && ip link set v{k} master br0 up"
             ),
         );
-        let network = Network { node: k, file };
+        let network = NetworkNamespace { node: k, file };
         self.inside_ok(
             Some(&network),
             &format!("ip link set lo up && ip addr add 10.77.0.{k}/24 dev eth0 && ip link set eth0 up"),
@@ -156,7 +159,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If it cannot be started.
-    pub fn start_node(&self, network: &Network) {
+    pub fn start_node(&self, network: &NetworkNamespace) {
         self.start_node_of(network, &ssi_binary());
     }
 
@@ -164,7 +167,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If it cannot be started.
-    pub fn start_node_of(&self, network: &Network, binary: &Path) {
+    pub fn start_node_of(&self, network: &NetworkNamespace, binary: &Path) {
         let inode = |file: std::io::Result<std::fs::Metadata>| file.map(|file| file.ino()).ok();
         let wanted = inode(network.file.metadata());
         let is_inside = |pid: i32| inode(std::fs::metadata(format!("/proc/{pid}/ns/net"))) == wanted;
@@ -190,7 +193,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If ip(8) fails.
-    pub fn set_deaf(&self, network: &Network, to: &str, deaf: bool) {
+    pub fn set_deaf(&self, network: &NetworkNamespace, to: &str, deaf: bool) {
         let verb = if deaf { "add" } else { "del" };
         self.inside_ok(Some(network), &format!("ip route {verb} blackhole {to}"));
     }
@@ -199,7 +202,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If it has not ended within `limit`, or mount(8) fails.
-    pub fn onto_small_disk(&self, network: &Network, kib: u32, limit: Duration) {
+    pub fn onto_small_disk(&self, network: &NetworkNamespace, kib: u32, limit: Duration) {
         let k = network.node;
         self.kill_node(k);
         wait_until("all of it has ended", limit, || self.pids(k).is_empty());
@@ -238,7 +241,7 @@ impl Cluster {
     ///
     /// # Panics
     /// If the join is refused.
-    pub fn join_without_disk(&self, network: &Network, seed: u32) {
+    pub fn join_without_disk(&self, network: &NetworkNamespace, seed: u32) {
         let (k, dir) = (network.node, self.node_dir(network.node));
         let key = self.node_dir(seed).join("key").display().to_string();
         // The directory may be a mount point.

@@ -3,8 +3,9 @@
 //! The cluster runs in the foreground, tied to a pipe. When the test passes, panics or is killed, the pipe closes and ssi-local
 //! removes everything.
 
+mod compat;
 pub mod faults;
-pub mod program;
+pub mod lock_client;
 pub mod running;
 pub mod slurm;
 pub mod terminal;
@@ -12,7 +13,10 @@ mod timing;
 pub mod views;
 pub mod wiki;
 
-pub use timing::{QUICK_DETECTION, is_long, lease, let_pass, scaled, time_limit, wait_until};
+pub use timing::{QUICK_DETECTION, is_long, lease, scaled, sleep_for, time_limit, wait_until};
+
+#[doc(hidden)]
+pub use crate::compat::root::*;
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
@@ -22,7 +26,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 /// How long a single command of a test may take.
-const COMMAND_WITHIN: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The processes that make up a node.
 const DAEMONS: [&str; 4] = ["ssi-keeper", "ssi-init", "ssid", "ssid-data"];
 
@@ -31,14 +35,14 @@ pub struct Cluster {
     /// Its state directory.
     pub dir: PathBuf,
     foreground: Child,
-    lifeline: Option<ChildStdin>,
+    guard_pipe: Option<ChildStdin>,
     /// The nsenter processes of restarted nodes.
     restarted: Mutex<Vec<Child>>,
 }
 
 /// A command's output and exit code.
 #[derive(Debug)]
-pub struct Ran {
+pub struct CommandOutput {
     /// Exit code as a shell gives it: 128 + n for death by signal n.
     pub code: i32,
     /// Standard output.
@@ -118,11 +122,11 @@ impl Cluster {
         }
         command.arg("--dir").arg(&dir).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut foreground = command.spawn().expect("ssi starts");
-        let lifeline = foreground.stdin.take();
+        let guard_pipe = foreground.stdin.take();
         let mut line = String::new();
         let mut out = BufReader::new(foreground.stdout.take().expect("piped"));
         out.read_line(&mut line).expect("ssi says something");
-        let mut cluster = Cluster { dir, foreground, lifeline, restarted: Mutex::default() };
+        let mut cluster = Cluster { dir, foreground, guard_pipe, restarted: Mutex::default() };
         if !line.contains("UP") {
             let mut why = String::new();
             let _ = cluster.foreground.stderr.take().expect("piped").read_to_string(&mut why);
@@ -132,12 +136,12 @@ impl Cluster {
     }
 
     /// Runs a command in the view of node `k`.
-    pub fn on<S: AsRef<OsStr>>(&self, k: u32, command: &[S]) -> Ran {
+    pub fn on<S: AsRef<OsStr>>(&self, k: u32, command: &[S]) -> CommandOutput {
         run(self.command(k, command))
     }
 
     /// Runs a shell script in the view of node `k`.
-    pub fn sh(&self, k: u32, script: &str) -> Ran {
+    pub fn sh(&self, k: u32, script: &str) -> CommandOutput {
         self.on(k, &["bash", "-c", script])
     }
 
@@ -251,7 +255,7 @@ impl Cluster {
 
     /// Drops all packets to and from node `k` at the bridge, for `length`.
     pub fn lose_packets(&self, k: u32, length: Duration) {
-        self.lose_packets_while(k, || let_pass(length));
+        self.lose_packets_while(k, || sleep_for(length));
     }
 
     /// Drops all packets to and from node `k` until `work` returns.
@@ -282,14 +286,14 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             self.print_logs();
         }
-        drop(self.lifeline.take());
+        drop(self.guard_pipe.take());
         let restarted = self.restarted.get_mut();
         let holders: Vec<i32> =
             restarted.iter().flat_map(|all| all.iter()).map(|child| child.id().cast_signed()).collect();
         while let Ok(None) = self.foreground.try_wait() {
             // nsenter(1) stops itself when its node is paused and is not resumed with it, so it would never reap the node.
             faults::signal(&holders, rustix::process::Signal::CONT);
-            let_pass(Duration::from_millis(5));
+            sleep_for(Duration::from_millis(5));
         }
         for child in self.restarted.get_mut().into_iter().flatten() {
             let _ = child.wait();
@@ -314,13 +318,13 @@ impl Cluster {
 }
 
 /// Runs a command to completion, killing it after a timeout.
-pub fn run(mut command: Command) -> Ran {
+pub fn run(mut command: Command) -> CommandOutput {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn().expect("the command starts");
     let pid = child.id() as i32;
     let (done, ended) = std::sync::mpsc::channel::<()>();
     let watch = std::thread::spawn(move || {
-        if ended.recv_timeout(timing::deadline(COMMAND_WITHIN))
+        if ended.recv_timeout(timing::deadline(COMMAND_TIMEOUT))
             == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
         {
             kill(pid);
@@ -329,16 +333,16 @@ pub fn run(mut command: Command) -> Ran {
     let output = child.wait_with_output().expect("the command ends");
     drop(done);
     let _ = watch.join();
-    Ran::of(&output)
+    CommandOutput::of(&output)
 }
 
-impl Ran {
+impl CommandOutput {
     /// Converts std's `Output`.
-    pub fn of(output: &Output) -> Ran {
+    pub fn of(output: &Output) -> CommandOutput {
         use std::os::unix::process::ExitStatusExt;
         let code = output.status.code().unwrap_or_else(|| 128 + output.status.signal().unwrap_or(0));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ran { code, out: text(&output.stdout), err: text(&output.stderr) }
+        CommandOutput { code, out: text(&output.stdout), err: text(&output.stderr) }
     }
 }
 

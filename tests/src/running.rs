@@ -4,7 +4,7 @@ use crate::{Cluster, wait_until};
 use std::time::Duration;
 
 /// Generous, for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many processes of the cluster have exactly this command line.
 fn count(cluster: &Cluster, line: &str) -> usize {
@@ -13,11 +13,11 @@ fn count(cluster: &Cluster, line: &str) -> usize {
 
 /// Waits until exactly this many processes have this command line.
 pub fn wait_count(cluster: &Cluster, line: &str, wanted: usize) {
-    wait_until(&format!("{wanted} of {line:?}"), PATIENCE, || count(cluster, line) == wanted);
+    wait_until(&format!("{wanted} of {line:?}"), TIMEOUT, || count(cluster, line) == wanted);
 }
 
 /// Waits until the process with this command line is in one of these states of ps.
 pub fn wait_state(cluster: &Cluster, line: &str, states: &str) {
     let script = format!("ps -eo state,args | grep -x '[{states}] {line}'");
-    wait_until(&format!("{line:?} is in {states}"), PATIENCE, || cluster.sh(2, &script).code == 0);
+    wait_until(&format!("{line:?} is in {states}"), TIMEOUT, || cluster.sh(2, &script).code == 0);
 }

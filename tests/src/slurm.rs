@@ -1,6 +1,6 @@
 //! Debian's Slurm on the nodes of a local cluster. Its daemons run in the cluster's namespaces, and end with them.
 
-use crate::faults::Network;
+use crate::faults::NetworkNamespace;
 use crate::{Cluster, ssi_binary, wait_until};
 use std::process::Command;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 /// munged, slurmctld on node 1, and a slurmd with two CPUs on each of three nodes.
 pub struct Slurm<'a> {
     cluster: &'a Cluster,
-    network: Network,
+    network: NetworkNamespace,
     /// Shell commands that set up the environment.
     prelude: String,
 }

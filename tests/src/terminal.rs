@@ -2,7 +2,7 @@
 //!
 //! Invariant: each wait consumes the output up to its match, so the next wait sees only later output.
 
-use crate::{Cluster, let_pass};
+use crate::{Cluster, sleep_for};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// Timeout for expected output, generous for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// The prompt of [`Terminal::shell`]: the parts before and after the last command's status.
 const PROMPT: [&str; 2] = ["@<", ">@ "];
 
@@ -92,7 +92,7 @@ impl Terminal {
                 seen.0.drain(..at + text.len());
                 return before;
             }
-            let left = PATIENCE.checked_sub(start.elapsed()).filter(|_| !seen.1);
+            let left = TIMEOUT.checked_sub(start.elapsed()).filter(|_| !seen.1);
             let Some(left) = left else { panic!("the screen does not show {text:?}, but {:?}", seen.0) };
             seen = changed.wait_timeout(seen, left).expect("nobody panics with it").0;
         }
@@ -121,12 +121,12 @@ impl Terminal {
     /// Exits the shell and then closes the terminal, so that only background jobs are left in its session.
     pub fn exit(mut self) {
         self.line("exit");
-        assert!(self.ends(), "the shell did not end within {PATIENCE:?}");
+        assert!(self.ends(), "the shell did not end within {TIMEOUT:?}");
     }
 
     /// Closes the terminal, and waits for the program to exit on the hang-up.
     pub fn hang_up(mut self) {
-        assert!(self.close(), "the program did not end within {PATIENCE:?} of the hang-up");
+        assert!(self.close(), "the program did not end within {TIMEOUT:?} of the hang-up");
     }
 
     /// True if the program ended by itself.
@@ -151,10 +151,10 @@ impl Terminal {
     fn ends(&mut self) -> bool {
         let start = Instant::now();
         while let Ok(None) = self.child.try_wait() {
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > TIMEOUT {
                 return false;
             }
-            let_pass(Duration::from_millis(5));
+            sleep_for(Duration::from_millis(5));
         }
         true
     }

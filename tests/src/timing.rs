@@ -43,7 +43,7 @@ pub(crate) fn timeout_flags(flags: &[&str]) -> &'static [&'static str] {
 }
 
 /// Sleeps, for a fault or a timer that must last this long. To wait for a result, use [`wait_until`].
-pub fn let_pass(length: Duration) {
+pub fn sleep_for(length: Duration) {
     let end = Instant::now() + length;
     while let Some(left) = end.checked_duration_since(Instant::now()) {
         let _ = rustix::thread::nanosleep(&left.try_into().expect("a short time"));
@@ -55,14 +55,14 @@ pub fn let_pass(length: Duration) {
 /// # Panics
 /// If a check that began after the deadline fails. That is `limit` in the long run, and three times as much otherwise.
 #[track_caller]
-pub fn wait_until(what: &str, limit: Duration, mut is_so: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, limit: Duration, mut condition: impl FnMut() -> bool) {
     let (start, limit) = (Instant::now(), deadline(limit));
     loop {
         let waited = start.elapsed();
-        if is_so() {
+        if condition() {
             return;
         }
         assert!(waited < limit, "not within {limit:?}: {what}");
-        let_pass((start.elapsed() / 4).clamp(PAUSE_MIN, scaled(PAUSE_MAX, PAUSE_MIN)));
+        sleep_for((start.elapsed() / 4).clamp(PAUSE_MIN, scaled(PAUSE_MAX, PAUSE_MIN)));
     }
 }

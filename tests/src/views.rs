@@ -14,8 +14,11 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+#[doc(hidden)]
+pub use crate::compat::views::*;
+
 /// The stream of one node's membership views.
-pub struct Views {
+pub struct ViewStream {
     /// The sending node.
     pub node: u32,
     /// The views received, with their arrival times.
@@ -26,25 +29,25 @@ pub struct Views {
 
 /// Why no further view was received.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Silence {
+pub enum WaitError {
     /// The wait timed out.
     Late,
     /// The daemon closed the connection, or sent something other than a view.
     Gone(String),
 }
 
-impl Views {
+impl ViewStream {
     /// Connects to a node's admin socket and waits for its current view.
     ///
     /// # Errors
     /// The daemon does not respond.
-    pub fn of(node: u32, socket: &Path, limit: Duration) -> Result<Views, Silence> {
-        let gone = |error: std::io::Error| Silence::Gone(format!("{}: {error}", socket.display()));
+    pub fn of(node: u32, socket: &Path, limit: Duration) -> Result<ViewStream, WaitError> {
+        let gone = |error: std::io::Error| WaitError::Gone(format!("{}: {error}", socket.display()));
         let mut stream = UnixStream::connect(socket).map_err(gone)?;
         stream
             .write_all(&encode_frame(&ServiceHello { service: "views".into(), version: VERSION }))
             .map_err(gone)?;
-        let mut views = Views { node, seen: Vec::new(), stream, reader: FrameReader::default() };
+        let mut views = ViewStream { node, seen: Vec::new(), stream, reader: FrameReader::default() };
         views.next(Instant::now() + limit)?;
         Ok(views)
     }
@@ -58,30 +61,31 @@ impl Views {
     ///
     /// # Errors
     /// A timeout, or the connection ended.
-    pub fn next(&mut self, deadline: Instant) -> Result<&View, Silence> {
+    pub fn next(&mut self, deadline: Instant) -> Result<&View, WaitError> {
         let mut buffer = [0; 16 << 10];
         loop {
-            let answer = self.reader.next::<Response>().map_err(|error| Silence::Gone(error.to_string()))?;
+            let answer =
+                self.reader.next::<Response>().map_err(|error| WaitError::Gone(error.to_string()))?;
             if let Some(answer) = answer {
-                let view = answer.view.ok_or(Silence::Gone(answer.error))?;
+                let view = answer.view.ok_or(WaitError::Gone(answer.error))?;
                 self.seen.push((Instant::now(), view));
                 return Ok(self.last());
             }
             // A zero timeout would mean no timeout.
             let left = deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
             if Instant::now() >= deadline {
-                return Err(Silence::Late);
+                return Err(WaitError::Late);
             }
             let _ = self.stream.set_read_timeout(Some(left));
             match self.stream.read(&mut buffer) {
-                Ok(0) => return Err(Silence::Gone("the daemon ended".into())),
+                Ok(0) => return Err(WaitError::Gone("the daemon ended".into())),
                 Ok(n) => self.reader.push(&buffer[..n]),
                 Err(error)
                     if matches!(
                         error.kind(),
                         ErrorKind::WouldBlock | ErrorKind::Interrupted | ErrorKind::TimedOut
                     ) => {}
-                Err(error) => return Err(Silence::Gone(error.to_string())),
+                Err(error) => return Err(WaitError::Gone(error.to_string())),
             }
         }
     }
@@ -90,11 +94,15 @@ impl Views {
     ///
     /// # Errors
     /// A timeout, or the connection ended.
-    pub fn until(&mut self, deadline: Instant, is_so: &dyn Fn(&View) -> bool) -> Result<Instant, Silence> {
-        if is_so(self.last()) {
+    pub fn until(
+        &mut self,
+        deadline: Instant,
+        condition: &dyn Fn(&View) -> bool,
+    ) -> Result<Instant, WaitError> {
+        if condition(self.last()) {
             return Ok(self.seen.last().expect("there is one").0);
         }
-        while !is_so(self.next(deadline)?) {}
+        while !condition(self.next(deadline)?) {}
         Ok(self.seen.last().expect("there is one").0)
     }
 
@@ -107,28 +115,28 @@ impl Views {
 }
 
 /// Follows the membership views of several nodes.
-pub struct Watch {
+pub struct ViewWatcher {
     /// One stream per node.
-    pub nodes: Vec<Views>,
+    pub nodes: Vec<ViewStream>,
 }
 
-impl Watch {
+impl ViewWatcher {
     /// Follows these nodes of a cluster.
     ///
     /// # Panics
     /// If one of them does not answer within `limit`.
-    pub fn on(cluster: &Cluster, nodes: impl IntoIterator<Item = u32>, limit: Duration) -> Watch {
+    pub fn on(cluster: &Cluster, nodes: impl IntoIterator<Item = u32>, limit: Duration) -> ViewWatcher {
         let views = |k| {
             let socket = cluster.node_dir(k).join("run/admin.sock");
             let mut views = None;
             // Its daemon may be starting.
             crate::wait_until(&format!("node {k} tells its view"), limit, || {
-                views = Views::of(k, &socket, limit).ok();
+                views = ViewStream::of(k, &socket, limit).ok();
                 views.is_some()
             });
             views.expect("awaited")
         };
-        Watch { nodes: nodes.into_iter().map(views).collect() }
+        ViewWatcher { nodes: nodes.into_iter().map(views).collect() }
     }
 
     /// Runs `action` and waits until all these nodes have a view that satisfies the condition. Returns the time from just before
@@ -140,25 +148,25 @@ impl Watch {
         &mut self,
         what: &str,
         limit: Duration,
-        deed: impl FnOnce(),
-        is_so: impl Fn(&View) -> bool + Sync,
+        action: impl FnOnce(),
+        condition: impl Fn(&View) -> bool + Sync,
     ) -> Duration {
-        let is_so: &(dyn Fn(&View) -> bool + Sync) = &is_so;
+        let condition: &(dyn Fn(&View) -> bool + Sync) = &condition;
         let limit = timing::deadline(limit);
         let deadline = Instant::now() + limit;
         let (begin, seen) = std::thread::scope(|scope| {
             let mut waiting = Vec::new();
             for views in &mut self.nodes {
-                waiting.push(scope.spawn(move || views.until(deadline, &|view| is_so(view))));
+                waiting.push(scope.spawn(move || views.until(deadline, &|view| condition(view))));
             }
             let begin = Instant::now();
-            deed();
+            action();
             let seen: Vec<_> = waiting.into_iter().map(|waiting| waiting.join().expect("no panic")).collect();
             (begin, seen)
         });
-        let moment = |(outcome, views): (Result<Instant, Silence>, &Views)| {
+        let moment = |(outcome, views): (Result<Instant, WaitError>, &ViewStream)| {
             outcome.unwrap_or_else(|silence| {
-                panic!("not within {limit:?}: {what}: node {} ({silence:?}): {}", views.node, told(views))
+                panic!("not within {limit:?}: {what}: node {} ({silence:?}): {}", views.node, describe(views))
             })
         };
         let last = seen.into_iter().zip(&self.nodes).map(moment).max().expect("somebody is followed");
@@ -169,8 +177,13 @@ impl Watch {
     ///
     /// # Panics
     /// As `time`.
-    pub fn wait(&mut self, what: &str, limit: Duration, is_so: impl Fn(&View) -> bool + Sync) -> Duration {
-        self.time(what, limit, || {}, is_so)
+    pub fn wait(
+        &mut self,
+        what: &str,
+        limit: Duration,
+        condition: impl Fn(&View) -> bool + Sync,
+    ) -> Duration {
+        self.time(what, limit, || {}, condition)
     }
 
     /// Keeps only the latest view of each node.
@@ -248,7 +261,7 @@ pub fn all_up(view: &View) -> bool {
 }
 
 /// A node's recorded views on one line, for a failure message.
-fn told(views: &Views) -> String {
+fn describe(views: &ViewStream) -> String {
     let view = |(_, view): &(Instant, View)| {
         let rows: Vec<String> =
             view.nodes.iter().map(|row| format!("{}:{:?}", row.id, row.state())).collect();

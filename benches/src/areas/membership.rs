@@ -12,7 +12,7 @@ use corosync::CorosyncCluster;
 use ssi_benches::blocks::quantile;
 use ssi_benches::{Blocks, Figure, Spread, Target, Unit, alternate};
 use ssi_cluster::SsiCluster;
-use ssi_tests::faults::Load;
+use ssi_tests::faults::CpuLoad;
 use std::time::Duration;
 
 /// Alternating blocks of each side.
@@ -110,7 +110,7 @@ fn without_peer(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
             "# two spinning processes a core for {} s; every state but UP that any node tells is an alarm",
             BUSY.as_secs()
         );
-        let load = Load::of(2);
+        let load = CpuLoad::of(2);
         let count = cluster.alarms(BUSY);
         drop(load);
         let figure = Figure::alone(&alarms, &[count as f64], Unit::Count);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 fn mentions(dir: &Path) -> Vec<String> {
     let dir = dir.display().to_string();
@@ -31,9 +31,9 @@ fn mentions(dir: &Path) -> Vec<String> {
 }
 
 /// Runs `ssi cluster down` on drop, in case the test fails with a detached cluster running.
-struct Down<'a>(&'a Path);
+struct DownOnDrop<'a>(&'a Path);
 
-impl Drop for Down<'_> {
+impl Drop for DownOnDrop<'_> {
     fn drop(&mut self) {
         let mut ssi = Command::new(ssi_binary());
         ssi.args(["cluster", "down", "--dir"]).arg(self.0);
@@ -53,12 +53,12 @@ fn cluster_down_leaves_nothing() {
         ssi.args(words).arg("--dir").arg(dir.path());
         run(ssi)
     };
-    let _guard = Down(dir.path());
+    let _guard = DownOnDrop(dir.path());
     let up = ssi(&["cluster", "up", "--nodes", "2"]);
     assert_eq!(up.code, 0, "{}", up.err);
     let down = ssi(&["cluster", "down"]);
     assert_eq!(down.code, 0, "{}", down.err);
-    wait_until("nothing is left", PATIENCE, || mentions(dir.path()).is_empty());
+    wait_until("nothing is left", WAIT_LIMIT, || mentions(dir.path()).is_empty());
     assert!(!dir.path().exists());
     assert_eq!(ssi(&["cluster", "down"]).code, 1, "there is none any more");
     // `cluster down` also removes what a killed cluster has left.
@@ -66,7 +66,7 @@ fn cluster_down_leaves_nothing() {
     let running = std::fs::read_to_string(dir.path().join("cluster.json")).unwrap();
     let running: serde_json::Value = serde_json::from_str(&running).unwrap();
     kill(running["pid"].as_i64().unwrap() as i32);
-    wait_until("its processes have ended", PATIENCE, || mentions(dir.path()).is_empty());
+    wait_until("its processes have ended", WAIT_LIMIT, || mentions(dir.path()).is_empty());
     assert_eq!(ssi(&["cluster", "down"]).code, 0);
     assert!(!dir.path().exists());
 }
@@ -87,7 +87,7 @@ fn a_cluster_in_the_foreground_ends_with_whoever_held_it_even_by_sigkill() {
     assert!(line.contains("UP"), "{line}");
     kill(child.id() as i32);
     child.wait().unwrap();
-    wait_until("nothing is left", PATIENCE, || mentions(dir.path()).is_empty() && !dir.path().exists());
+    wait_until("nothing is left", WAIT_LIMIT, || mentions(dir.path()).is_empty() && !dir.path().exists());
 }
 
 #[test]
@@ -113,8 +113,8 @@ fn an_up_that_is_broken_off_leaves_nothing() {
     let mut ssi = Command::new(ssi_binary());
     ssi.args(["cluster", "up", "--nodes", "2", "--dir"]).arg(dir.path());
     let mut child = ssi.stdout(Stdio::null()).spawn().unwrap();
-    wait_until("it has begun", PATIENCE, || dir.path().join("node1/node.toml").exists());
+    wait_until("it has begun", WAIT_LIMIT, || dir.path().join("node1/node.toml").exists());
     kill(child.id() as i32);
     child.wait().unwrap();
-    wait_until("nothing is left", PATIENCE, || mentions(dir.path()).is_empty() && !dir.path().exists());
+    wait_until("nothing is left", WAIT_LIMIT, || mentions(dir.path()).is_empty() && !dir.path().exists());
 }

@@ -1,13 +1,13 @@
 //! The cluster API on real nodes: libssi's results, lossless waiting for transitions, and the commands that change the table.
 
 use serde_json::Value;
-use ssi_tests::{Cluster, Ran, cluster, kill, run, wait_until};
+use ssi_tests::{Cluster, CommandOutput, cluster, kill, run, wait_until};
 use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 /// Compiles `look.c` into a directory with libssi; `None`, with the reason printed, if there is no compiler.
 fn program() -> Option<tempfile::TempDir> {
@@ -47,7 +47,7 @@ fn look(cluster: &Cluster, k: u32, dir: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-fn ssi(cluster: &Cluster, k: u32, line: &str) -> Ran {
+fn ssi(cluster: &Cluster, k: u32, line: &str) -> CommandOutput {
     let mut ssi = cluster.ssi_on(k);
     ssi.args(line.split(' '));
     run(ssi)
@@ -147,7 +147,7 @@ fn a_program_sees_the_table_in_a_view_and_from_the_host() {
         let table = json(&cluster, k, "nodes --json");
         table["nodes"].as_array().unwrap().iter().filter(|node| node["voter"] == true).count() == 3
     };
-    wait_until("three nodes vote", PATIENCE, || settled(1) && settled(2) && settled(3));
+    wait_until("three nodes vote", WAIT_LIMIT, || settled(1) && settled(2) && settled(3));
     let table = json(&cluster, 2, "nodes --json");
     for (k, number) in [(2, 2), (0, 1)] {
         let ran = run(look(&cluster, k, dir, &[]));
@@ -180,17 +180,17 @@ fn a_waiter_sees_every_transition_in_order_while_nodes_die_and_return_and_its_ow
     let cluster = cluster!(3);
     let mut inside = Follower::start(look(&cluster, 2, dir, &["follow"]));
     let mut outside = Follower::start(look(&cluster, 0, dir, &["follow"]));
-    let life = cluster.life(1, 3);
+    let incarnation = cluster.life(1, 3);
     kill(cluster.process(3, "ssi-init")[0]);
-    wait_until("node 3 has a new life", PATIENCE, || {
-        cluster.life(1, 3) > life && cluster.state(1, 3) == "UP"
+    wait_until("node 3 has a new life", WAIT_LIMIT, || {
+        cluster.life(1, 3) > incarnation && cluster.state(1, 3) == "UP"
     });
     // Restart the daemon on the waiter's own node.
-    let unkept = cluster.unkept(2);
+    let paused_supervisor = cluster.unkept(2);
     cluster.process(2, "ssid").into_iter().for_each(kill);
-    cluster.wait_state(1, 2, "STALLED", PATIENCE);
-    drop(unkept);
-    wait_until("node 2 is UP again", PATIENCE, || {
+    cluster.wait_state(1, 2, "STALLED", WAIT_LIMIT);
+    drop(paused_supervisor);
+    wait_until("node 2 is UP again", WAIT_LIMIT, || {
         let told = transitions(&cluster, 1, inside.since).join("\n") + "\n";
         told.contains(" 2 3 9 3\n") && told.contains(" 2 9 3 2\n")
     });
@@ -204,7 +204,7 @@ fn a_waiter_sees_every_transition_in_order_while_nodes_die_and_return_and_its_ow
     assert!(text.contains(" 3 8 3 2\n"), "node 3 came back: {text}");
     // Every node reports the same changes, though a new incarnation's history starts at its first view.
     for k in [2, 3] {
-        wait_until(&format!("node {k} knows the last one"), PATIENCE, || {
+        wait_until(&format!("node {k} knows the last one"), WAIT_LIMIT, || {
             transitions(&cluster, k, 0).last() == Some(last)
         });
         let told = transitions(&cluster, k, 0);
@@ -233,7 +233,7 @@ fn a_waiter_sees_every_transition_in_order_while_nodes_die_and_return_and_its_ow
 fn a_node_is_drained_named_and_described() {
     let cluster = cluster!(3);
     ok(&cluster, 1, "node drain 2");
-    wait_until("node 3 knows it", PATIENCE, || {
+    wait_until("node 3 knows it", WAIT_LIMIT, || {
         cluster.sh(3, "clusternode_info node2 | grep -q SHUTDOWN").code == 0
     });
     // A drained node gets no jobs, but `onnode` still reaches it.
@@ -246,14 +246,14 @@ fn a_node_is_drained_named_and_described() {
     assert_eq!(cluster.ok(3, "clusternode_setinfo 2 up && cluster_membership"), "1 2 3");
 
     ok(&cluster, 2, "node rename node3 drei");
-    wait_until("node 1 knows the name", PATIENCE, || cluster.sh(1, "onnode drei true").code == 0);
+    wait_until("node 1 knows the name", WAIT_LIMIT, || cluster.sh(1, "onnode drei true").code == 0);
     let refused = ssi(&cluster, 1, "node rename node2 drei");
     assert!(refused.code == 1 && refused.err.contains("drei"), "{}", refused.err);
     // The name survives a new incarnation.
-    let life = cluster.life(1, 3);
+    let incarnation = cluster.life(1, 3);
     kill(cluster.process(3, "ssi-init")[0]);
-    wait_until("node 3 has a new life", PATIENCE, || {
-        cluster.life(1, 3) > life && cluster.state(1, 3) == "UP"
+    wait_until("node 3 has a new life", WAIT_LIMIT, || {
+        cluster.life(1, 3) > incarnation && cluster.state(1, 3) == "UP"
     });
     assert_eq!(json(&cluster, 2, "nodes --json")["nodes"][2]["name"], "drei");
 
@@ -280,17 +280,17 @@ fn a_node_is_removed_and_the_voters_are_chosen() {
     let removed = ok(&cluster, 1, "rmnode node3 --force");
     assert!(removed.contains("no longer in cluster"), "{removed}");
     for k in [1, 2] {
-        wait_until("the row is gone", PATIENCE, || {
+        wait_until("the row is gone", WAIT_LIMIT, || {
             json(&cluster, k, "nodes --json")["nodes"].as_array().unwrap().len() == 2
         });
     }
     // It may be removed as soon as it has left; its processes end a moment later.
-    wait_until("its view has ended", PATIENCE, || cluster.process(3, "ssi-init").is_empty());
+    wait_until("its view has ended", WAIT_LIMIT, || cluster.process(3, "ssi-init").is_empty());
     assert_eq!(cluster.sh(1, "clusternode_info 3").code, 2);
 
     assert!(ssi(&cluster, 1, "cluster voters 2").err.contains("1, 3, 5 or 7"));
     ok(&cluster, 1, "cluster voters 1");
-    wait_until("one node votes", PATIENCE, || {
+    wait_until("one node votes", WAIT_LIMIT, || {
         json(&cluster, 2, "cluster status --json")["voters"].as_array().unwrap().len() == 1
     });
     let status = ok(&cluster, 1, "cluster");
@@ -306,7 +306,7 @@ fn a_node_is_removed_and_the_voters_are_chosen() {
     }
     // With a single voter, the other node can be removed after a crash.
     cluster.kill_node(2);
-    cluster.wait_state(1, 2, "DOWN", PATIENCE);
+    cluster.wait_state(1, 2, "DOWN", WAIT_LIMIT);
     ok(&cluster, 1, "rmnode 2");
 }
 

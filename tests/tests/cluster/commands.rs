@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
 /// A process on node `k`, and its pid; ends with the test's cluster.
 fn sleeper(cluster: &Cluster, k: u32, name: &str) -> (Child, u32) {
@@ -45,7 +45,7 @@ fn a_command_goes_where_it_is_sent() {
     let no_class = cluster.sh(1, "onclass big hostname");
     assert!(no_class.code == 255 && no_class.err.contains("ssi node describe"), "{no_class:?}");
     cluster.ok(1, "ssi node describe 1 class=small && ssi node describe 3 class=big,fast && ssi node describe 2 class=big");
-    wait_until("the classes are known", PATIENCE, || {
+    wait_until("the classes are known", WAIT_LIMIT, || {
         let out = cluster.sh(1, "onclass -l big hostname | sort").out;
         out == "node2: node2\nnode3: node3\n"
     });
@@ -104,7 +104,7 @@ fn ps_shows_one_tree_over_all_nodes() {
     let family = || {
         ps(&cluster, "").into_iter().filter(|row| row["command"].as_str().unwrap().starts_with("sleep 100"))
     };
-    wait_until("three children run", PATIENCE, || family().count() == 3);
+    wait_until("three children run", WAIT_LIMIT, || family().count() == 3);
     let rows: Vec<Value> = family().collect();
     let nodes: Vec<u64> = rows.iter().filter_map(|row| row["node"].as_u64()).collect();
     assert_eq!(nodes.iter().sum::<u64>(), 6, "{rows:?}");
@@ -126,7 +126,7 @@ fn ps_shows_one_tree_over_all_nodes() {
     let mut job = cluster.command(1, &["ssirun", "-n", "3", "-ppn", "1", "sleep", "1004"]).spawn().unwrap();
     let job_rows =
         || ps(&cluster, "").into_iter().filter(|row| row["command"] == "sleep 1004").collect::<Vec<_>>();
-    wait_until("the job runs", PATIENCE, || job_rows().len() == 3);
+    wait_until("the job runs", WAIT_LIMIT, || job_rows().len() == 3);
     let id = job_rows()[0]["job"].as_str().unwrap().to_owned();
     let ranks = ps(&cluster, &format!("--job {id}"));
     assert_eq!(ranks.len(), 3, "{ranks:?}");
@@ -187,7 +187,7 @@ for child in children:
     assert!(killed.code == 137 && killed.out.is_empty(), "{killed:?}");
     // The cgroups are removed when the commands have ended.
     let tree = pm::cgroup::CgroupTree::of(&cluster.node_dir(2));
-    wait_until("the groups are gone", PATIENCE, || {
+    wait_until("the groups are gone", WAIT_LIMIT, || {
         ["memory", "pids"].iter().all(|controller| {
             let own = tree.users(controller).unwrap();
             std::fs::read_dir(own).into_iter().flatten().flatten().all(|entry| entry.path().is_file())

@@ -13,15 +13,15 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 /// A name, the caller's node, and the command prefix that starts the target process.
-type Place = (&'static str, u32, &'static [&'static str]);
+type Placement = (&'static str, u32, &'static [&'static str]);
 
-const PLACES: [Place; 4] = [
+const PLACEMENTS: [Placement; 4] = [
     ("local", 1, &[]),
     ("foreign", 1, &["onnode", "2"]),
     ("shadowed", 1, &["onnode", "2"]),
     ("forwarded", 3, &["onnode", "1", PROGRAM, "fork", "onnode", "2"]),
 ];
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 /// Stands for the path of the program.
 const PROGRAM: &str = "PROGRAM";
 
@@ -68,10 +68,10 @@ fn failures(place: &str, out: &str) -> (Vec<String>, usize) {
 /// Runs every case of `family` in every placement.
 fn family(family: &str) {
     // The local placement checks the expectations themselves against the kernel; only the long run includes it.
-    in_places(family, &[], &PLACES[scaled(1, 0)..]);
+    in_placements(family, &[], &PLACEMENTS[scaled(1, 0)..]);
 }
 
-fn in_places(family: &str, link_flags: &[&str], places: &[Place]) {
+fn in_placements(family: &str, link_flags: &[&str], places: &[Placement]) {
     let Some((_dir, program)) = linked(link_flags) else { return };
     let cluster = cluster!(3);
     let program = program.to_str().unwrap();
@@ -123,41 +123,41 @@ fn strangers() {
 fn a_static_program_gets_the_same_results() {
     let all = ["signals", "attributes", "children", "groups", "pidfds", "strangers"];
     for family in scaled(&all[..1], &all[..]) {
-        in_places(family, &["-static"], &PLACES[1..2]);
+        in_placements(family, &["-static"], &PLACEMENTS[1..2]);
     }
 }
 
 /// A child process that is driven line by line, and ends on drop.
-struct Talk {
+struct LineDriver {
     child: Child,
     to: Option<ChildStdin>,
     from: BufReader<ChildStdout>,
 }
 
-impl Talk {
+impl LineDriver {
     /// Starts a command on node 1, and also returns its first line.
-    fn start(cluster: &Cluster, words: &[&str]) -> (Talk, String) {
+    fn start(cluster: &Cluster, words: &[&str]) -> (LineDriver, String) {
         let mut command = cluster.command(1, words);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let (to, from) = (child.stdin.take(), BufReader::new(child.stdout.take().unwrap()));
-        let mut talk = Talk { child, to, from };
-        let first = talk.hear();
-        (talk, first)
+        let mut child_io = LineDriver { child, to, from };
+        let first = child_io.read_line();
+        (child_io, first)
     }
 
-    fn hear(&mut self) -> String {
+    fn read_line(&mut self) -> String {
         let mut line = String::new();
         self.from.read_line(&mut line).unwrap();
         line.trim_end().to_owned()
     }
 
-    fn ask(&mut self, question: &str) -> String {
+    fn request(&mut self, question: &str) -> String {
         writeln!(self.to.as_mut().unwrap(), "{question}").unwrap();
-        self.hear()
+        self.read_line()
     }
 }
 
-impl Drop for Talk {
+impl Drop for LineDriver {
     fn drop(&mut self) {
         drop(self.to.take());
         let _ = self.child.wait();
@@ -165,10 +165,10 @@ impl Drop for Talk {
 }
 
 /// Kills the control daemon of node `k` and waits for its successor.
-fn renew_daemon(cluster: &Cluster, k: u32) {
+fn restart_daemon(cluster: &Cluster, k: u32) {
     let old = cluster.process(k, "ssid");
     kill(old[0]);
-    wait_until("another ssid", PATIENCE, || {
+    wait_until("another ssid", WAIT_LIMIT, || {
         let new = cluster.process(k, "ssid");
         !new.is_empty() && new != old && cluster.state(k, k) == "UP"
     });
@@ -179,29 +179,29 @@ fn a_pidfd_outlives_the_daemons_of_both_nodes() {
     let Some((_dir, program)) = program() else { return };
     let program = program.display().to_string();
     let cluster = cluster!(2);
-    let (mut subject, ids) = Talk::start(&cluster, &["onnode", "2", &program, "fork"]);
+    let (mut subject, ids) = LineDriver::start(&cluster, &["onnode", "2", &program, "fork"]);
     let pid = ids.split(' ').next().unwrap();
-    let (mut holder, held) = Talk::start(&cluster, &[&program, "hold", pid]);
+    let (mut holder, held) = LineDriver::start(&cluster, &[&program, "hold", pid]);
     assert_eq!(held, "held");
     for node in [0, 1, 2] {
         if node > 0 {
-            renew_daemon(&cluster, node);
+            restart_daemon(&cluster, node);
         }
-        assert_eq!(holder.ask("send"), "sent");
-        let got = subject.ask("await");
+        assert_eq!(holder.request("send"), "sent");
+        let got = subject.request("await");
         assert!(got.starts_with("10 "), "after ssid of node {node} was killed: {got}");
     }
     // The pid still reaches the remote process while a watch shadow holds it locally.
     assert_eq!(cluster.ok(1, &format!("kill -USR2 {pid} && cat /proc/{pid}/comm")), "conformance");
-    assert!(subject.ask("await").starts_with("12 "));
+    assert!(subject.request("await").starts_with("12 "));
     drop(subject);
-    assert_eq!(holder.ask("end"), "ended");
+    assert_eq!(holder.request("end"), "ended");
     // When the node dies, the pidfd reports its process as ended.
-    let (_subject, ids) = Talk::start(&cluster, &["onnode", "2", &program, "fork"]);
-    let (mut holder, held) = Talk::start(&cluster, &[&program, "hold", ids.split(' ').next().unwrap()]);
+    let (_subject, ids) = LineDriver::start(&cluster, &["onnode", "2", &program, "fork"]);
+    let (mut holder, held) = LineDriver::start(&cluster, &[&program, "hold", ids.split(' ').next().unwrap()]);
     assert_eq!(held, "held");
     cluster.kill_node(2);
-    assert_eq!(holder.ask("end"), "ended");
+    assert_eq!(holder.request("end"), "ended");
 }
 
 #[test]
@@ -210,17 +210,17 @@ fn a_watch_shadow_goes_when_nobody_holds_its_pidfd() {
     let Some((_dir, program)) = program() else { return };
     let program = program.display().to_string();
     let cluster = cluster!(2);
-    let subjects = [(); 2].map(|()| Talk::start(&cluster, &["onnode", "2", &program, "fork"]));
+    let subjects = [(); 2].map(|()| LineDriver::start(&cluster, &["onnode", "2", &program, "fork"]));
     let [held, dropped] = subjects.each_ref().map(|(_, ids)| ids.split(' ').next().unwrap());
-    let (mut holder, first) = Talk::start(&cluster, &[&program, "hold", held]);
+    let (mut holder, first) = LineDriver::start(&cluster, &[&program, "hold", held]);
     assert_eq!(first, "held");
-    drop(Talk::start(&cluster, &[&program, "hold", dropped]));
+    drop(LineDriver::start(&cluster, &[&program, "hold", dropped]));
     let shadows =
         || cluster.ok(1, "cd /run/ssi/localproc; grep -lsx ssi-watch [0-9]*/comm | tr -dc '0-9\\n'");
     assert_eq!(shadows().lines().count(), 2);
     // Unused shadows are collected every ten seconds, and a new one survives the first pass.
     wait_until("one shadow is left", Duration::from_secs(40), || shadows() == held);
-    assert_eq!(holder.ask("send"), "sent");
+    assert_eq!(holder.request("send"), "sent");
 }
 
 /// A pending call keeps its caller's credentials, even if a set-user-id root program has the caller's pid by the time it is
@@ -236,35 +236,35 @@ fn nobody_inherits_a_call_that_waits_for_a_daemon() {
     std::fs::copy(&program, &heir).unwrap();
     std::fs::set_permissions(&heir, Permissions::from_mode(0o4755)).unwrap();
     let [program, heir] = [program, heir].map(|path| path.display().to_string());
-    let (mut subject, ids) = Talk::start(&cluster, &["onnode", "2", &program, "fork"]);
+    let (mut subject, ids) = LineDriver::start(&cluster, &["onnode", "2", &program, "fork"]);
     let pid = ids.split(' ').next().unwrap();
-    let (mut callers, ready) = Talk::start(&cluster, &[&program, "heirs", pid, &heir]);
+    let (mut callers, ready) = LineDriver::start(&cluster, &[&program, "heirs", pid, &heir]);
     assert_eq!(ready, "ready");
     let first = cluster.process(1, "conformance");
     kill(cluster.process(1, "ssid")[0]);
     signal(&first, Signal::USR1);
-    assert_eq!(callers.ask("how many"), "150 of 150");
-    assert_eq!(subject.ask("pending"), "0");
+    assert_eq!(callers.request("how many"), "150 of 150");
+    assert_eq!(subject.request("pending"), "0");
 }
 
 /// Queues signals while the control daemons of nodes 1 and 2 are killed in turn. Returns `subject`'s report of them.
-fn flood(cluster: &Cluster, (program, way): (&str, &str), subject: &mut Talk, pid: &str) -> String {
+fn flood(cluster: &Cluster, (program, way): (&str, &str), subject: &mut LineDriver, pid: &str) -> String {
     const EACH: usize = 1_000;
     let rounds = scaled(2, 4);
-    let (mut sender, ready) = Talk::start(cluster, &[program, way, pid]);
+    let (mut sender, ready) = LineDriver::start(cluster, &[program, way, pid]);
     assert_eq!(ready, "ready");
     for round in 0..rounds {
         let node = 1 + round as u32 % 2;
         let daemon = cluster.process(node, "ssid");
         writeln!(sender.to.as_mut().unwrap(), "{EACH}").unwrap();
         kill(daemon[0]);
-        assert_eq!(sender.hear(), "sent");
-        wait_until("another ssid", PATIENCE, || {
+        assert_eq!(sender.read_line(), "sent");
+        wait_until("another ssid", WAIT_LIMIT, || {
             let new = cluster.process(node, "ssid");
             !new.is_empty() && new != daemon && cluster.state(node, node) == "UP"
         });
     }
-    subject.ask(&format!("flood {}", rounds * EACH))
+    subject.request(&format!("flood {}", rounds * EACH))
 }
 
 const WHOLE: &str = "missing 0 doubled 0 disordered 0";
@@ -275,7 +275,7 @@ fn arrive_once(subject: &str, way: &str) {
     let Some((_dir, program)) = program() else { return };
     let program = program.display().to_string();
     let cluster = cluster!(2);
-    let (mut subject, ids) = Talk::start(&cluster, &["onnode", "2", &program, subject]);
+    let (mut subject, ids) = LineDriver::start(&cluster, &["onnode", "2", &program, subject]);
     let pid = ids.split(' ').next().unwrap();
     assert_eq!(flood(&cluster, (&program, way), &mut subject, pid), WHOLE);
 }
@@ -306,8 +306,9 @@ fn signals_arrive_once_while_links_are_cut_and_a_node_goes_and_comes() {
     let program = program.display().to_string();
     let cluster = cluster!(3, "--no-shm", "--lease", "2s", "--failure-timeout", "3s");
     let third = cluster.network(3);
-    let (mut subject, ids) = Talk::start(&cluster, &["onnode", "2", &program, "fork"]);
-    let (mut sender, ready) = Talk::start(&cluster, &[&program, "flood", ids.split(' ').next().unwrap()]);
+    let (mut subject, ids) = LineDriver::start(&cluster, &["onnode", "2", &program, "fork"]);
+    let (mut sender, ready) =
+        LineDriver::start(&cluster, &[&program, "flood", ids.split(' ').next().unwrap()]);
     assert_eq!(ready, "ready");
     let cut = || {
         for _ in 0..4 {
@@ -317,17 +318,17 @@ fn signals_arrive_once_while_links_are_cut_and_a_node_goes_and_comes() {
     };
     let leave = || {
         cluster.kill_node(3);
-        cluster.wait_state(1, 3, "DOWN", PATIENCE);
+        cluster.wait_state(1, 3, "DOWN", WAIT_LIMIT);
     };
     let join = || {
         cluster.start_node(&third);
-        cluster.wait_state(2, 3, "UP", PATIENCE);
+        cluster.wait_state(2, 3, "UP", WAIT_LIMIT);
     };
     let troubles: [&dyn Fn(); 3] = [&cut, &leave, &join];
     for trouble in troubles {
         writeln!(sender.to.as_mut().unwrap(), "{EACH}").unwrap();
         trouble();
-        assert_eq!(sender.hear(), "sent");
+        assert_eq!(sender.read_line(), "sent");
     }
-    assert_eq!(subject.ask(&format!("flood {}", troubles.len() * EACH)), WHOLE);
+    assert_eq!(subject.request(&format!("flood {}", troubles.len() * EACH)), WHOLE);
 }

@@ -1,11 +1,11 @@
 //! The fabric from an operator's side: refused connections, the choice of transport, and key rotation.
 
 use serde_json::Value;
-use ssi_tests::{Cluster, Ran, cluster, run, wait_until};
+use ssi_tests::{Cluster, CommandOutput, cluster, run, wait_until};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 #[test]
 fn garbage_at_a_nodes_door_is_refused_and_counted_and_disturbs_nobody() {
@@ -19,7 +19,7 @@ fn garbage_at_a_nodes_door_is_refused_and_counted_and_disturbs_nobody() {
     let throw = "import os, socket\nfor i in range(50):\n s = socket.create_connection(('10.77.0.1', 7100 + i % 2))\n \
                  s.sendall(os.urandom(300)); s.close()";
     cluster.ok(2, &format!("/usr/bin/python3 -c \"{throw}\""));
-    wait_until("the refusals are counted", PATIENCE, || {
+    wait_until("the refusals are counted", WAIT_LIMIT, || {
         let mut ssi = cluster.ssi_on(1);
         ssi.args(["fabric", "status", "--json"]);
         let status: serde_json::Value = serde_json::from_str(&run(ssi).out).unwrap();
@@ -48,21 +48,21 @@ fn a_machine_with_another_key_is_told_so_and_does_not_get_in() {
 }
 
 /// What `ssi` prints as JSON on node `k`.
-fn asked(cluster: &Cluster, k: u32, words: &[&str]) -> Value {
+fn ssi_json(cluster: &Cluster, k: u32, words: &[&str]) -> Value {
     let ran = ssi(cluster, k, words);
     assert_eq!(ran.code, 0, "{words:?}: {}", ran.err);
     serde_json::from_str(&ran.out).unwrap()
 }
 
-fn ssi(cluster: &Cluster, k: u32, words: &[&str]) -> Ran {
+fn ssi(cluster: &Cluster, k: u32, words: &[&str]) -> CommandOutput {
     let mut ssi = cluster.ssi_on(k);
     ssi.args(words);
     run(ssi)
 }
 
 /// The providers of the links that carry calls, of both daemons of node `k`.
-fn carriers(cluster: &Cluster, k: u32) -> Vec<String> {
-    let status = asked(cluster, k, &["fabric", "status", "--json"]);
+fn providers(cluster: &Cluster, k: u32) -> Vec<String> {
+    let status = ssi_json(cluster, k, &["fabric", "status", "--json"]);
     let daemons = status["daemons"].as_array().unwrap();
     let peers = daemons.iter().flat_map(|daemon| daemon["peers"].as_array().unwrap());
     let rails = peers.flat_map(|peer| peer["rails"].as_array().unwrap());
@@ -75,9 +75,9 @@ fn nodes_of_one_host_share_memory_unless_told_not_to() {
     let cluster = cluster!(2);
     let shared = std::env::var_os("SSI_TEST_SHM").is_none_or(|choice| choice != "off");
     let wanted = if shared { "shm" } else { "tcp" };
-    wait_until("calls go over the best provider", PATIENCE, || {
+    wait_until("calls go over the best provider", WAIT_LIMIT, || {
         cluster.ok(1, "onnode 2 true; echo x > /ssi/x");
-        let carriers = carriers(&cluster, 1);
+        let carriers = providers(&cluster, 1);
         !carriers.is_empty() && carriers.iter().all(|carrier| carrier == wanted)
     });
 }
@@ -86,7 +86,7 @@ fn nodes_of_one_host_share_memory_unless_told_not_to() {
 fn status_shows_both_daemons_with_rails_rates_and_credits() {
     let cluster = cluster!(2);
     cluster.ok(1, "head -c 3000000 /dev/zero > /ssi/zeros; onnode 2 cat /ssi/zeros > /dev/null");
-    let status = asked(&cluster, 1, &["fabric", "status", "--json", "--interval", "1"]);
+    let status = ssi_json(&cluster, 1, &["fabric", "status", "--json", "--interval", "1"]);
     let daemons = status["daemons"].as_array().unwrap();
     let names: Vec<&str> = daemons.iter().map(|daemon| daemon["daemon"].as_str().unwrap()).collect();
     assert_eq!(names, ["ssid", "ssid-data"]);
@@ -117,7 +117,7 @@ fn the_key_changes_under_load_and_only_the_new_one_opens() {
     let cluster = cluster!(3);
     let key = |k: u32| std::fs::read_to_string(cluster.node_dir(k).join("key")).unwrap();
     let old = key(1);
-    let lives = [1, 2, 3].map(|k| cluster.life(1, k));
+    let incarnations = [1, 2, 3].map(|k| cluster.life(1, k));
     let over = AtomicBool::new(false);
     let rounds = std::thread::scope(|scope| {
         let commands = scope.spawn(|| until(&over, |_| cluster.ok(1, "onnode 2 true && onnode 3 true")));
@@ -141,7 +141,7 @@ fn the_key_changes_under_load_and_only_the_new_one_opens() {
         rounds
     });
     println!("rounds of commands and of files meanwhile: {rounds:?}");
-    assert_eq!([1, 2, 3].map(|k| cluster.life(1, k)), lives, "no node began anew");
+    assert_eq!([1, 2, 3].map(|k| cluster.life(1, k)), incarnations, "no node began anew");
     for (file, text, opens) in [("old-key", &old, false), ("new-key", &key(1), true)] {
         let path = cluster.dir.join(file);
         std::fs::write(&path, text).unwrap();
@@ -165,10 +165,10 @@ fn a_change_of_the_key_that_was_interrupted_is_completed_by_the_next() {
     let next = "cd".repeat(32);
     std::fs::write(file(1), format!("{old}next {next}\n")).unwrap();
     cluster.process(1, "ssid").into_iter().for_each(ssi_tests::kill);
-    wait_until("ssid is back", PATIENCE, || cluster.state(2, 1) == "UP" && cluster.state(1, 1) == "UP");
+    wait_until("ssid is back", WAIT_LIMIT, || cluster.state(2, 1) == "UP" && cluster.state(1, 1) == "UP");
     let other = cluster.dir.join("another-key");
     std::fs::write(&other, "ef".repeat(32)).unwrap();
-    wait_until("a change to another key is refused", PATIENCE, || {
+    wait_until("a change to another key is refused", WAIT_LIMIT, || {
         let ran = ssi(&cluster, 2, &["cluster", "rekey", "--key-file", other.to_str().unwrap()]);
         assert_eq!(ran.code, 1, "{}", ran.out);
         ran.err.contains("in progress")

@@ -6,8 +6,8 @@
 use admin::wire::{NodeState, View};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
-use ssi_tests::views::{Watch, all_up, is};
-use ssi_tests::{Cluster, QUICK_DETECTION, cluster, kill, let_pass, time_limit, wait_until};
+use ssi_tests::views::{ViewWatcher, all_up, is};
+use ssi_tests::{Cluster, QUICK_DETECTION, cluster, kill, sleep_for, time_limit, wait_until};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Stdio};
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Generous, for a busy machine. Latencies are checked separately.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 /// Starts a long-running command on node `to` through `onnode` on node `from`, and waits until it runs.
 fn long_task(cluster: &Cluster, from: u32, to: u32) -> (Child, BufReader<ChildStdout>) {
@@ -29,13 +29,13 @@ fn long_task(cluster: &Cluster, from: u32, to: u32) -> (Child, BufReader<ChildSt
     (child, out)
 }
 
-fn life(view: &View, k: u32) -> u64 {
+fn incarnation(view: &View, k: u32) -> u64 {
     view.nodes.iter().find(|row| row.id == k).map_or(0, |row| row.incarnation)
 }
 
 /// Waits until commands run from each of `nodes` to all nodes.
 fn works(cluster: &Cluster, nodes: &[u32]) {
-    wait_until("commands run everywhere", PATIENCE, || {
+    wait_until("commands run everywhere", WAIT_LIMIT, || {
         nodes.iter().all(|k| cluster.sh(*k, "onall true").code == 0)
     });
 }
@@ -43,20 +43,20 @@ fn works(cluster: &Cluster, nodes: &[u32]) {
 #[test]
 fn a_killed_data_daemon_is_stalled_and_files_go_on_where_they_were() {
     let cluster = cluster!(3);
-    let mut watch = Watch::on(&cluster, [1, 3], PATIENCE);
+    let mut watch = ViewWatcher::on(&cluster, [1, 3], WAIT_LIMIT);
     let writes = "for i in $(seq 60); do echo $i >> /ssi/log || exit 1; done; wc -l < /ssi/log";
     let written = std::thread::scope(|scope| {
         let writer = scope.spawn(|| cluster.ok(2, writes));
         // Otherwise the daemon would be restarted before any node noticed.
-        let unkept = cluster.unkept(2);
+        let paused_supervisor = cluster.unkept(2);
         let data = cluster.process(2, "ssid-data");
         let end = || signal(&data, Signal::KILL);
         watch.time("node 2 is STALLED", time_limit(SECOND), end, |view| is(view, 2, NodeState::Stalled));
-        drop(unkept);
+        drop(paused_supervisor);
         writer.join().unwrap()
     });
     assert_eq!(written.trim(), "60");
-    watch.wait("node 2 is UP again", PATIENCE, all_up);
+    watch.wait("node 2 is UP again", WAIT_LIMIT, all_up);
     watch.check_agreement();
     watch.check_troubles(|node, state| (node, state) == (2, "STALLED"));
 }
@@ -64,7 +64,7 @@ fn a_killed_data_daemon_is_stalled_and_files_go_on_where_they_were() {
 #[test]
 fn a_killed_keeper_is_seen_by_nobody() {
     let cluster = cluster!(3);
-    let mut watch = Watch::on(&cluster, [1, 2, 3], PATIENCE);
+    let mut watch = ViewWatcher::on(&cluster, [1, 2, 3], WAIT_LIMIT);
     let daemons = ["ssi-init", "ssid", "ssid-data"].map(|name| cluster.process(2, name)[0]);
     cluster.process(2, "ssi-keeper").into_iter().for_each(kill);
     watch.listen(2 * SECOND);
@@ -76,17 +76,17 @@ fn a_killed_keeper_is_seen_by_nobody() {
 #[test]
 fn a_paused_ssid_is_stalled_its_processes_live_and_it_is_up_again() {
     let cluster = cluster!(3);
-    let mut watch = Watch::on(&cluster, [1, 3], PATIENCE);
-    let lives = watch.nodes[0].last().clone();
+    let mut watch = ViewWatcher::on(&cluster, [1, 3], WAIT_LIMIT);
+    let incarnations = watch.nodes[0].last().clone();
     let (mut task, _out) = long_task(&cluster, 3, 2);
     let ssid = cluster.process(2, "ssid");
     let stop = || signal(&ssid, Signal::STOP);
-    watch.time("node 2 is STALLED", PATIENCE, stop, |view| is(view, 2, NodeState::Stalled));
+    watch.time("node 2 is STALLED", WAIT_LIMIT, stop, |view| is(view, 2, NodeState::Stalled));
     signal(&ssid, Signal::CONT);
-    watch.wait("node 2 is UP again", PATIENCE, all_up);
+    watch.wait("node 2 is UP again", WAIT_LIMIT, all_up);
     watch.check_agreement();
     watch.check_troubles(|node, state| (node, state) == (2, "STALLED"));
-    assert_eq!(life(watch.nodes[0].last(), 2), life(&lives, 2), "no new life");
+    assert_eq!(incarnation(watch.nodes[0].last(), 2), incarnation(&incarnations, 2), "no new life");
     assert_eq!(task.try_wait().unwrap(), None, "the task goes on");
     task.kill().unwrap();
     task.wait().unwrap();
@@ -95,13 +95,13 @@ fn a_paused_ssid_is_stalled_its_processes_live_and_it_is_up_again() {
 #[test]
 fn a_supervisor_that_hangs_for_good_is_the_end_of_its_life_and_the_keeper_begins_another() {
     let cluster = cluster!(3);
-    let mut watch = Watch::on(&cluster, [1, 3], PATIENCE);
-    let before = life(watch.nodes[0].last(), 2);
+    let mut watch = ViewWatcher::on(&cluster, [1, 3], WAIT_LIMIT);
+    let before = incarnation(watch.nodes[0].last(), 2);
     let supervisor = cluster.process(2, "ssi-init");
     let stop = || signal(&supervisor, Signal::STOP);
-    watch.time("node 2 is STALLED first", PATIENCE, stop, |view| is(view, 2, NodeState::Stalled));
-    watch.wait("node 2 is UP in a later life, and nobody has continued the old one", PATIENCE, |view| {
-        is(view, 2, NodeState::Up) && life(view, 2) > before
+    watch.time("node 2 is STALLED first", WAIT_LIMIT, stop, |view| is(view, 2, NodeState::Stalled));
+    watch.wait("node 2 is UP in a later life, and nobody has continued the old one", WAIT_LIMIT, |view| {
+        is(view, 2, NodeState::Up) && incarnation(view, 2) > before
     });
     watch.check_agreement();
     watch.check_troubles(|node, _| node == 2);
@@ -111,13 +111,13 @@ fn a_supervisor_that_hangs_for_good_is_the_end_of_its_life_and_the_keeper_begins
 #[test]
 fn a_node_that_is_paused_as_a_whole_is_down_and_finds_that_its_life_has_ended() {
     let cluster = cluster!(3, "--no-shm", QUICK_DETECTION);
-    let mut watch = Watch::on(&cluster, [1, 2], PATIENCE);
-    let before = life(watch.nodes[0].last(), 3);
+    let mut watch = ViewWatcher::on(&cluster, [1, 2], WAIT_LIMIT);
+    let before = incarnation(watch.nodes[0].last(), 3);
     let (mut task, _out) = long_task(&cluster, 1, 3);
     let all = cluster.pids(3);
     let took = watch.time(
         "node 3 is DOWN",
-        PATIENCE,
+        WAIT_LIMIT,
         || signal(&all, Signal::STOP),
         |view| is(view, 3, NodeState::Down),
     );
@@ -129,11 +129,11 @@ fn a_node_that_is_paused_as_a_whole_is_down_and_finds_that_its_life_has_ended() 
     let old: Vec<(i32, String)> =
         cluster.processes(3).into_iter().filter(|(_, name)| name != "ssi-keeper").collect();
     signal(&all, Signal::CONT);
-    watch.wait("node 3 is UP in a later life", PATIENCE, |view| {
-        is(view, 3, NodeState::Up) && life(view, 3) > before
+    watch.wait("node 3 is UP in a later life", WAIT_LIMIT, |view| {
+        is(view, 3, NodeState::Up) && incarnation(view, 3) > before
     });
     // A survivor could share its pid with a process of the new incarnation.
-    wait_until("every process of the former life is gone", PATIENCE, || {
+    wait_until("every process of the former life is gone", WAIT_LIMIT, || {
         let now = cluster.pids(3);
         old.iter().all(|(pid, _)| !now.contains(pid))
     });
@@ -144,21 +144,21 @@ fn a_node_that_is_paused_as_a_whole_is_down_and_finds_that_its_life_has_ended() 
 #[test]
 fn a_node_that_nobody_hears_is_down_though_it_hears_all_and_returns_in_a_later_life() {
     let cluster = cluster!(3, "--no-shm", QUICK_DETECTION);
-    let mut watch = Watch::on(&cluster, [1, 2], PATIENCE);
-    let before = life(watch.nodes[0].last(), 3);
+    let mut watch = ViewWatcher::on(&cluster, [1, 2], WAIT_LIMIT);
+    let before = incarnation(watch.nodes[0].last(), 3);
     let network = cluster.network(3);
     let cut = || {
         ["10.77.0.0/25", "10.77.0.128/25"].iter().for_each(|half| cluster.set_deaf(&network, half, true));
     };
-    let took = watch.time("node 3 is DOWN", PATIENCE, cut, |view| is(view, 3, NodeState::Down));
+    let took = watch.time("node 3 is DOWN", WAIT_LIMIT, cut, |view| is(view, 3, NodeState::Down));
     println!("DOWN after {took:?}");
     assert!(took < time_limit(SECOND + SECOND / 5), "two runs of ip(8) are in it: {took:?}");
     assert_eq!(cluster.ok(1, "onnode 2 echo alive"), "alive");
     for half in ["10.77.0.0/25", "10.77.0.128/25"] {
         cluster.set_deaf(&network, half, false);
     }
-    watch.wait("node 3 is UP in a later life", PATIENCE, |view| {
-        is(view, 3, NodeState::Up) && life(view, 3) > before
+    watch.wait("node 3 is UP in a later life", WAIT_LIMIT, |view| {
+        is(view, 3, NodeState::Up) && incarnation(view, 3) > before
     });
     watch.check_agreement();
     works(&cluster, &[1, 2, 3]);
@@ -169,7 +169,7 @@ fn a_node_that_nobody_hears_is_down_though_it_hears_all_and_returns_in_a_later_l
 #[ignore = "long"]
 fn a_one_way_cut_between_the_master_and_another_harms_nobody() {
     let cluster = cluster!(4, "--no-shm");
-    let mut watch = Watch::on(&cluster, [1, 2, 3, 4], PATIENCE);
+    let mut watch = ViewWatcher::on(&cluster, [1, 2, 3, 4], WAIT_LIMIT);
     let master = watch.nodes[0].last().master;
     let silent = 1 + master % 4;
     let (network, to) = (cluster.network(silent), format!("10.77.0.{master}/32"));
@@ -179,7 +179,7 @@ fn a_one_way_cut_between_the_master_and_another_harms_nobody() {
     while Instant::now() < until {
         assert_eq!(cluster.ok(silent, &format!("onnode {master} echo there")), "there");
         assert_eq!(cluster.ok(master, &format!("onnode {silent} echo there")), "there");
-        let_pass(SECOND / 10);
+        sleep_for(SECOND / 10);
     }
     cluster.set_deaf(&network, &to, false);
     works(&cluster, &[1, 2, 3, 4]);
@@ -192,25 +192,25 @@ fn a_voter_whose_disk_is_full_ends_nobodys_processes_and_heals_when_there_is_roo
     // One node has a full disk and one is stalled. The other three are a majority, whether three nodes vote or all five.
     let cluster = cluster!(5);
     let (network, before) = (cluster.network(3), cluster.life(1, 3));
-    cluster.onto_small_disk(&network, 4_096, PATIENCE);
-    let mut watch = Watch::on(&cluster, [1, 2, 5], PATIENCE);
-    watch.wait("node 3 is back", PATIENCE, |view| all_up(view) && life(view, 3) > before);
+    cluster.onto_small_disk(&network, 4_096, WAIT_LIMIT);
+    let mut watch = ViewWatcher::on(&cluster, [1, 2, 5], WAIT_LIMIT);
+    watch.wait("node 3 is back", WAIT_LIMIT, |view| all_up(view) && incarnation(view, 3) > before);
     works(&cluster, &[1, 3]);
     let (mut task, _out) = long_task(&cluster, 3, 3);
-    let lives = watch.nodes[0].last().clone();
+    let incarnations = watch.nodes[0].last().clone();
     cluster.fill_disk(3);
     // Cause transitions that node 3 cannot persist.
-    let unkept = cluster.unkept(4);
+    let paused_supervisor = cluster.unkept(4);
     let ssid = cluster.process(4, "ssid");
     let end = || signal(&ssid, Signal::KILL);
     watch.time("node 4 is STALLED", time_limit(SECOND), end, |view| is(view, 4, NodeState::Stalled));
-    drop(unkept);
-    watch.wait("node 4 is UP again, whatever node 3 can do", PATIENCE, |view| is(view, 4, NodeState::Up));
+    drop(paused_supervisor);
+    watch.wait("node 4 is UP again, whatever node 3 can do", WAIT_LIMIT, |view| is(view, 4, NodeState::Up));
     assert_eq!(cluster.ok(1, "onnode 4 echo alive"), "alive");
     cluster.make_room(3);
-    watch.wait("all are UP", PATIENCE, all_up);
+    watch.wait("all are UP", WAIT_LIMIT, all_up);
     assert_eq!(task.try_wait().unwrap(), None, "the task on node 3 goes on");
-    assert_eq!(life(watch.nodes[0].last(), 3), life(&lives, 3), "its life goes on");
+    assert_eq!(incarnation(watch.nodes[0].last(), 3), incarnation(&incarnations, 3), "its life goes on");
     task.kill().unwrap();
     task.wait().unwrap();
     watch.check_agreement();
@@ -221,23 +221,23 @@ fn a_voter_whose_disk_is_full_ends_nobodys_processes_and_heals_when_there_is_roo
 fn a_voter_that_lost_its_disk_joins_again_under_its_name_and_number() {
     let cluster = cluster!(3, QUICK_DETECTION);
     let network = cluster.network(3);
-    let mut watch = Watch::on(&cluster, [1, 2], PATIENCE);
-    let before = life(watch.nodes[0].last(), 3);
-    watch.time("node 3 is DOWN", PATIENCE, || cluster.kill_node(3), |view| is(view, 3, NodeState::Down));
-    wait_until("all of it has ended", PATIENCE, || cluster.pids(3).is_empty());
+    let mut watch = ViewWatcher::on(&cluster, [1, 2], WAIT_LIMIT);
+    let before = incarnation(watch.nodes[0].last(), 3);
+    watch.time("node 3 is DOWN", WAIT_LIMIT, || cluster.kill_node(3), |view| is(view, 3, NodeState::Down));
+    wait_until("all of it has ended", WAIT_LIMIT, || cluster.pids(3).is_empty());
     cluster.join_without_disk(&network, 1);
-    watch.wait("node 3 is UP in a later life", PATIENCE, |view| {
-        is(view, 3, NodeState::Up) && life(view, 3) > before
+    watch.wait("node 3 is UP in a later life", WAIT_LIMIT, |view| {
+        is(view, 3, NodeState::Up) && incarnation(view, 3) > before
     });
     works(&cluster, &[1, 2, 3]);
     // Its vote counts again: with another node stalled there is still a majority.
     watch.nodes.retain(|views| views.node == 1);
-    let unkept = cluster.unkept(2);
+    let paused_supervisor = cluster.unkept(2);
     let ssid = cluster.process(2, "ssid");
     let end = || signal(&ssid, Signal::KILL);
     watch.time("node 2 is STALLED", time_limit(SECOND), end, |view| is(view, 2, NodeState::Stalled));
-    drop(unkept);
-    watch.wait("node 2 is UP again", PATIENCE, all_up);
+    drop(paused_supervisor);
+    watch.wait("node 2 is UP again", WAIT_LIMIT, all_up);
     watch.check_agreement();
 }
 
@@ -256,7 +256,7 @@ fn set_cut(cluster: &Cluster, (one, other): (u32, u32), cut: bool) {
 fn a_link_that_is_cut_is_gone_round_by_commands_signals_and_files() {
     let cluster = cluster!(3, "--no-shm");
     let (mut task, mut out) = long_task(&cluster, 2, 3);
-    let mut watch = Watch::on(&cluster, [1, 2, 3], PATIENCE);
+    let mut watch = ViewWatcher::on(&cluster, [1, 2, 3], WAIT_LIMIT);
     cluster.ok(1, "echo before > /ssi/file");
     let master = watch.nodes[0].last().master;
     let (second, third) = (1 + master % 3, 1 + (master + 1) % 3);
@@ -275,7 +275,7 @@ fn a_link_that_is_cut_is_gone_round_by_commands_signals_and_files() {
     signal(&[task.id().cast_signed()], Signal::TERM);
     assert_eq!(out.read_line(&mut String::new()).unwrap(), 0, "its output ends with it");
     task.wait().unwrap();
-    wait_until("the task is gone", PATIENCE, || cluster.ok(3, "ps -e | grep -c sleep || true") == "0");
+    wait_until("the task is gone", WAIT_LIMIT, || cluster.ok(3, "ps -e | grep -c sleep || true") == "0");
     watch.check_agreement();
     watch.check_troubles(|_, _| false);
 }
@@ -284,7 +284,7 @@ fn a_link_that_is_cut_is_gone_round_by_commands_signals_and_files() {
 #[test]
 fn what_goes_round_arrives_whole_though_who_passes_it_on_is_restarted() {
     let cluster = cluster!(3, "--no-shm");
-    let mut watch = Watch::on(&cluster, [1, 2, 3], PATIENCE);
+    let mut watch = ViewWatcher::on(&cluster, [1, 2, 3], WAIT_LIMIT);
     let by = watch.nodes[0].last().master;
     let (here, there) = (1 + by % 3, 1 + (by + 1) % 3);
     set_cut(&cluster, (here, there), true);
@@ -297,7 +297,7 @@ fn what_goes_round_arrives_whole_though_who_passes_it_on_is_restarted() {
     let bytes = |file: &Path| std::fs::metadata(file).map_or(0, |file| file.len());
     std::thread::scope(|scope| {
         let running = commands.each_ref().map(|command| scope.spawn(|| cluster.ok(here, command)));
-        wait_until("a part has arrived", PATIENCE, || bytes(&out).min(bytes(&back)) > 3_000_000);
+        wait_until("a part has arrived", WAIT_LIMIT, || bytes(&out).min(bytes(&back)) > 3_000_000);
         signal(&cluster.process(by, "ssid"), Signal::KILL);
         running.into_iter().for_each(|one| drop(one.join().unwrap()));
     });

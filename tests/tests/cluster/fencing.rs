@@ -4,8 +4,8 @@
 
 use admin::wire::NodeState;
 use rustix::process::Signal;
-use ssi_tests::faults::{Network, signal};
-use ssi_tests::views::{Watch, is};
+use ssi_tests::faults::{NetworkNamespace, signal};
+use ssi_tests::views::{ViewWatcher, is};
 use ssi_tests::{Cluster, cluster, kill, run, scaled, time_limit, wait_until};
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -15,26 +15,26 @@ use std::time::{Duration, Instant, SystemTime};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Generous, for a busy machine. Latencies are checked separately.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 /// The watchdog's timeout in these tests.
 const TIMEOUT: Duration = SECOND.saturating_mul(2);
 /// The grace period without a lease in these tests.
 const GAP: Duration = SECOND;
 
 /// Kills node `k`, appends to its configuration, restarts it, and waits until node `asked` sees it UP.
-fn configure(cluster: &Cluster, asked: u32, k: u32, text: &str) -> Network {
+fn configure(cluster: &Cluster, asked: u32, k: u32, text: &str) -> NetworkNamespace {
     let network = cluster.network(k);
     let before = cluster.life(asked, k);
     cluster.kill_node(k);
-    wait_until("all of it has ended", PATIENCE, || cluster.pids(k).is_empty());
+    wait_until("all of it has ended", WAIT_LIMIT, || cluster.pids(k).is_empty());
     let file = std::fs::File::options().append(true).open(cluster.node_dir(k).join("node.toml"));
     file.unwrap().write_all(text.as_bytes()).unwrap();
     cluster.start_node(&network);
-    wait_until("it is UP again", PATIENCE, || {
+    wait_until("it is UP again", WAIT_LIMIT, || {
         cluster.life(asked, k) > before && cluster.state(asked, k) == "UP"
     });
     // Other nodes see it UP shortly before its first lease. Until then it serves nothing, and would have nothing to kill.
-    wait_until("it may serve", PATIENCE, || lease_ms(cluster, k) > 0);
+    wait_until("it may serve", WAIT_LIMIT, || lease_ms(cluster, k) > 0);
     network
 }
 
@@ -47,11 +47,11 @@ fn lease_ms(cluster: &Cluster, k: u32) -> u64 {
 }
 
 /// A file that stands in for a watchdog device.
-struct Recorder(PathBuf);
+struct FakeWatchdog(PathBuf);
 
-impl Recorder {
+impl FakeWatchdog {
     /// Configures a fake watchdog on node `k`, with the grace period `gap`.
-    fn on(cluster: &Cluster, asked: u32, k: u32, gap: Duration) -> Recorder {
+    fn on(cluster: &Cluster, asked: u32, k: u32, gap: Duration) -> FakeWatchdog {
         let path = cluster.dir.join("watchdog");
         std::fs::write(&path, "").unwrap();
         let (device, timeout, gap) = (path.display(), TIMEOUT.as_secs(), gap.as_secs());
@@ -59,7 +59,7 @@ impl Recorder {
             "\n[watchdog]\ndevice = '{device}'\ntimeout_s = {timeout}\ngap_s = {gap}\nassume_reliable = true\n"
         );
         configure(cluster, asked, k, &text);
-        Recorder(path)
+        FakeWatchdog(path)
     }
 
     fn fed(&self) -> String {
@@ -69,7 +69,7 @@ impl Recorder {
     /// Waits for `times` more keepalives.
     fn wait(&self, times: usize) {
         let before = self.fed().len();
-        wait_until("the watchdog is fed", PATIENCE, || self.fed().len() >= before + times);
+        wait_until("the watchdog is fed", WAIT_LIMIT, || self.fed().len() >= before + times);
     }
 }
 
@@ -100,7 +100,7 @@ pub fn proposed_ms(cluster: &Cluster, asked: u32, k: u32, state: &str) -> u64 {
 }
 
 /// The lines of `ssi transitions` about fencing.
-fn told(cluster: &Cluster, asked: u32) -> Vec<String> {
+fn fencing_lines(cluster: &Cluster, asked: u32) -> Vec<String> {
     let mut ssi = cluster.ssi_on(asked);
     ssi.args(["transitions", "-n", "100"]);
     run(ssi).out.lines().filter(|line| line.contains("FENCED")).map(str::to_owned).collect()
@@ -109,17 +109,17 @@ fn told(cluster: &Cluster, asked: u32) -> Vec<String> {
 #[test]
 fn a_watchdog_is_fed_over_restarts_of_daemons_and_stood_down_by_an_orderly_stop() {
     let cluster = cluster!(3);
-    let watchdog = Recorder::on(&cluster, 1, 3, 60 * SECOND);
-    let life = cluster.life(1, 3);
+    let watchdog = FakeWatchdog::on(&cluster, 1, 3, 60 * SECOND);
+    let incarnation = cluster.life(1, 3);
     assert_eq!(row(&cluster, 1, 3)["harmless_ms"], 62_000, "all know how long it may be dangerous");
     watchdog.wait(2);
     // Repeated stalls shorter than the gap neither reset the machine nor kill any process.
     for _ in 0..scaled(1, 3) {
         cluster.process(3, "ssid").into_iter().for_each(kill);
         watchdog.wait(3);
-        cluster.wait_state(1, 3, "UP", PATIENCE);
+        cluster.wait_state(1, 3, "UP", WAIT_LIMIT);
     }
-    assert_eq!(cluster.life(1, 3), life, "the same life");
+    assert_eq!(cluster.life(1, 3), incarnation, "the same life");
     assert!(watchdog.fed().bytes().all(|byte| byte == b'.'));
     let mut stop = cluster.ssi();
     stop.args(["node", "stop", "--dir"]).arg(cluster.node_dir(3));
@@ -127,21 +127,21 @@ fn a_watchdog_is_fed_over_restarts_of_daemons_and_stood_down_by_an_orderly_stop(
     assert_eq!(stopped.code, 0, "{}", stopped.err);
     assert!(watchdog.fed().ends_with('V') && watchdog.fed().matches('V').count() == 1, "{}", watchdog.fed());
     // It left, so it need not be fenced.
-    cluster.wait_state(1, 3, "DOWN", PATIENCE);
+    cluster.wait_state(1, 3, "DOWN", WAIT_LIMIT);
 }
 
 #[test]
 fn a_node_that_is_cut_off_ends_its_life_by_itself_before_anybody_calls_it_fenced() {
     let cluster = cluster!(3, "--no-shm");
-    let watchdog = Recorder::on(&cluster, 1, 3, GAP);
+    let watchdog = FakeWatchdog::on(&cluster, 1, 3, GAP);
     let before = cluster.life(1, 3);
     let supervisor = cluster.process(3, "ssi-init");
-    let mut watch = Watch::on(&cluster, [1, 2], PATIENCE);
+    let mut watch = ViewWatcher::on(&cluster, [1, 2], WAIT_LIMIT);
     let cut = Instant::now();
     cluster.set_link(3, false);
     // The last time at which init was seen running.
     let mut ended_ms = 0;
-    wait_until("its view has ended", PATIENCE, || {
+    wait_until("its view has ended", WAIT_LIMIT, || {
         let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
         let runs = cluster.process(3, "ssi-init") == supervisor;
         ended_ms = if runs { now_ms } else { ended_ms };
@@ -153,13 +153,13 @@ fn a_node_that_is_cut_off_ends_its_life_by_itself_before_anybody_calls_it_fenced
     assert!(ended < GAP + time_limit(SECOND + SECOND / 2), "{ended:?}");
     // Its next incarnation serves nothing yet, so the watchdog is fed again.
     watchdog.wait(2);
-    watch.wait("node 3 is FENCED", PATIENCE, |view| is(view, 3, NodeState::Fenced));
+    watch.wait("node 3 is FENCED", WAIT_LIMIT, |view| is(view, 3, NodeState::Fenced));
     let result = row(&cluster, 1, 3)["fencing"].clone();
     assert!(ended_ms < proposed_ms(&cluster, 1, 3, "FENCED"), "it was FENCED while it still ran");
     assert_eq!((&result["by"], &result["done"]), (&"watchdog".into(), &true.into()), "{result}");
     assert_eq!(result["incarnation"], before);
     cluster.set_link(3, true);
-    wait_until("node 3 is UP in a later life", PATIENCE, || {
+    wait_until("node 3 is UP in a later life", WAIT_LIMIT, || {
         cluster.life(1, 3) > before && cluster.state(1, 3) == "UP"
     });
     assert!(watchdog.fed().bytes().all(|byte| byte == b'.'), "the machine was never stood down");
@@ -168,17 +168,17 @@ fn a_node_that_is_cut_off_ends_its_life_by_itself_before_anybody_calls_it_fenced
 #[test]
 fn a_node_that_hangs_as_a_whole_is_not_fed_and_fenced_when_its_watchdog_has_surely_acted() {
     let cluster = cluster!(3, "--no-shm");
-    let watchdog = Recorder::on(&cluster, 1, 3, GAP);
+    let watchdog = FakeWatchdog::on(&cluster, 1, 3, GAP);
     let before = cluster.life(1, 3);
-    let mut watch = Watch::on(&cluster, [1], PATIENCE);
+    let mut watch = ViewWatcher::on(&cluster, [1], WAIT_LIMIT);
     let all = cluster.pids(3);
     let daemons: Vec<i32> =
         ["ssi-init", "ssid", "ssid-data"].iter().flat_map(|name| cluster.process(3, name)).collect();
     let paused = Paused(all.clone());
     let stop = || signal(&all, Signal::STOP);
-    watch.time("node 3 is DOWN", PATIENCE, stop, |view| is(view, 3, NodeState::Down));
+    watch.time("node 3 is DOWN", WAIT_LIMIT, stop, |view| is(view, 3, NodeState::Down));
     let fed = watchdog.fed().len();
-    watch.wait("node 3 is FENCED", PATIENCE, |view| is(view, 3, NodeState::Fenced));
+    watch.wait("node 3 is FENCED", WAIT_LIMIT, |view| is(view, 3, NodeState::Fenced));
     let took =
         Duration::from_millis(proposed_ms(&cluster, 1, 3, "FENCED") - proposed_ms(&cluster, 1, 3, "DOWN"));
     println!("FENCED {took:?} after DOWN");
@@ -187,15 +187,17 @@ fn a_node_that_hangs_as_a_whole_is_not_fed_and_fenced_when_its_watchdog_has_sure
     assert!(took < surely + time_limit(2 * SECOND), "{took:?}");
     assert_eq!(watchdog.fed().len(), fed, "by now a device would have reset it");
     assert_eq!(row(&cluster, 1, 3)["fencing"]["by"], "watchdog");
-    wait_until("node 2 lists the transition", PATIENCE, || {
-        told(&cluster, 2).iter().any(|line| line.contains("DOWN -> FENCED") && line.contains("watchdog"))
+    wait_until("node 2 lists the transition", WAIT_LIMIT, || {
+        fencing_lines(&cluster, 2)
+            .iter()
+            .any(|line| line.contains("DOWN -> FENCED") && line.contains("watchdog"))
     });
     // No real device has reset it, so it resumes, finds that it missed its keepalives, and kills its processes.
     drop(paused);
-    wait_until("node 3 is UP in a later life", PATIENCE, || {
+    wait_until("node 3 is UP in a later life", WAIT_LIMIT, || {
         cluster.life(1, 3) > before && cluster.state(1, 3) == "UP"
     });
-    wait_until("nothing of the old life runs on", PATIENCE, || {
+    wait_until("nothing of the old life runs on", WAIT_LIMIT, || {
         !cluster.pids(3).iter().any(|pid| daemons.contains(pid))
     });
 }
@@ -203,7 +205,7 @@ fn a_node_that_hangs_as_a_whole_is_not_fed_and_fenced_when_its_watchdog_has_sure
 #[test]
 fn a_mount_stands_still_before_its_node_is_declared_down_though_its_server_is_next_to_it() {
     let cluster = cluster!(3, "--no-shm");
-    let (log, mut watch) = (cluster.dir.join("made"), Watch::on(&cluster, [2, 3], PATIENCE));
+    let (log, mut watch) = (cluster.dir.join("made"), ViewWatcher::on(&cluster, [2, 3], WAIT_LIMIT));
     // Node 1 has the metadata server, so mkdir needs no network. The timestamp is taken before each call, so that a starved
     // shell cannot make the call look late.
     let script = format!(
@@ -212,11 +214,11 @@ fn a_mount_stands_still_before_its_node_is_declared_down_though_its_server_is_ne
     );
     let mut maker = cluster.command(1, &["bash", "-c", &script]).spawn().unwrap();
     let made = || std::fs::read_to_string(&log).unwrap_or_default();
-    wait_until("names are made", PATIENCE, || made().lines().count() > 5);
+    wait_until("names are made", WAIT_LIMIT, || made().lines().count() > 5);
     let before = made().lines().count();
     watch.time(
         "node 1 is DOWN",
-        PATIENCE,
+        WAIT_LIMIT,
         || cluster.set_link(1, false),
         |view| is(view, 1, NodeState::Down),
     );
@@ -256,16 +258,16 @@ fn a_fencing_that_fails_and_then_succeeds_is_in_the_table_with_agent_time_and_ex
     configure(&cluster, 2, 1, &text);
     configure(&cluster, 1, 2, &text);
     let network = cluster.network(3);
-    let life = cluster.life(1, 3);
+    let incarnation = cluster.life(1, 3);
     cluster.kill_node(3);
     let failed = |asked| row(&cluster, asked, 3)["fencing"]["done"] == false;
-    wait_until("all know that fencing has failed", PATIENCE, || failed(1) && failed(2));
+    wait_until("all know that fencing has failed", WAIT_LIMIT, || failed(1) && failed(2));
     let result = row(&cluster, 2, 3)["fencing"].clone();
     assert_eq!(result["status"], 3);
     assert_eq!(result["by"], agent.display().to_string());
     assert!(result["said"].as_str().unwrap().contains("the switch does not answer"), "{result}");
     assert_eq!(cluster.state(1, 3), "DOWN", "it is not FENCED");
-    let lines = told(&cluster, 1);
+    let lines = fencing_lines(&cluster, 1);
     assert!(
         lines.iter().any(|line| line.contains("not fenced") && line.contains("exit code 3")),
         "{lines:?}"
@@ -274,22 +276,22 @@ fn a_fencing_that_fails_and_then_succeeds_is_in_the_table_with_agent_time_and_ex
     assert_eq!(request, "ip=10.9.0.1\nplug=7\nnodename=node3\naction=reboot\n");
     std::fs::remove_file(cluster.dir.join("broken")).unwrap();
     for asked in [1, 2] {
-        cluster.wait_state(asked, 3, "FENCED", PATIENCE);
+        cluster.wait_state(asked, 3, "FENCED", WAIT_LIMIT);
     }
     let result = row(&cluster, 1, 3)["fencing"].clone();
     assert_eq!(
         (&result["done"], &result["status"], &result["incarnation"]),
-        (&true.into(), &0.into(), &life.into())
+        (&true.into(), &0.into(), &incarnation.into())
     );
-    assert!(result["at_ms"].as_u64().unwrap() > life, "lives are numbered by the clock too");
-    let lines = told(&cluster, 1);
+    assert!(result["at_ms"].as_u64().unwrap() > incarnation, "lives are numbered by the clock too");
+    let lines = fencing_lines(&cluster, 1);
     assert!(
         lines.iter().any(|line| line.contains("DOWN -> FENCED") && line.contains("exit code 0")),
         "{lines:?}"
     );
     cluster.start_node(&network);
-    wait_until("node 3 is UP in a later life", PATIENCE, || {
-        cluster.life(1, 3) > life && cluster.state(1, 3) == "UP"
+    wait_until("node 3 is UP in a later life", WAIT_LIMIT, || {
+        cluster.life(1, 3) > incarnation && cluster.state(1, 3) == "UP"
     });
 }
 
@@ -329,7 +331,7 @@ fn a_stock_agent_turns_a_dead_node_off() {
     configure(&cluster, 2, 1, &text);
     configure(&cluster, 1, 2, &text);
     cluster.kill_node(3);
-    cluster.wait_state(1, 3, "FENCED", PATIENCE);
+    cluster.wait_state(1, 3, "FENCED", WAIT_LIMIT);
     assert_eq!(std::fs::read_to_string(&switch).unwrap(), "off");
 }
 

@@ -1,13 +1,13 @@
 //! Process groups over several nodes: unmodified programs, signalled as one group from anywhere, each member once.
 
 use ssi_tests::running::wait_count;
-use ssi_tests::{Cluster, Ran, cluster, wait_until};
+use ssi_tests::{Cluster, CommandOutput, cluster, wait_until};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 /// A group member and its child. Each appends its name to `ready`, and to `got` for every signal. The signal is a real-time one,
 /// which the kernel never merges.
@@ -34,7 +34,7 @@ fn lines(directory: &Path, file: &str) -> Vec<String> {
 /// Checks that every member got the signal exactly `times` times. A late duplicate shows in the next round.
 fn each_got(directory: &Path, members: &[&str], times: usize) {
     let expected: Vec<&str> = members.iter().flat_map(|name| std::iter::repeat_n(*name, times)).collect();
-    wait_until("everybody got it", PATIENCE, || lines(directory, "got").len() >= expected.len());
+    wait_until("everybody got it", WAIT_LIMIT, || lines(directory, "got").len() >= expected.len());
     assert_eq!(lines(directory, "got"), expected);
 }
 
@@ -81,7 +81,7 @@ fn a_pipeline_over_three_nodes_is_signalled_as_one_group() {
         format!("{} </dev/null | onnode 2 {} | onnode 3 {} &", member("one"), member("two"), member("three"));
     let group = shell.ask(&format!("{pipeline} jobs -p"));
     let members = ["one", "one-child", "three", "three-child", "two", "two-child"];
-    wait_until("all are there", PATIENCE, || lines(directory, "ready") == members);
+    wait_until("all are there", WAIT_LIMIT, || lines(directory, "ready") == members);
     assert_eq!(shell.ask("kill -RTMIN+1 %1; echo $?"), "0");
     each_got(directory, &members, 1);
     for (times, node) in [(2, 2), (3, 3), (4, 1)] {
@@ -107,7 +107,7 @@ fn a_pipeline_over_three_nodes_is_signalled_as_one_group() {
     let nice = "ps -eo ni,args | grep '[/]member' | awk '{print $1}' | sort | uniq -c";
     assert_eq!(cluster.ok(3, nice).split_whitespace().last(), Some("7"));
     assert_eq!(shell.ask("kill -KILL %1; wait; echo ended"), "ended");
-    wait_until("nobody is left", PATIENCE, || cluster.sh(2, &format!("kill -0 -- -{group}")).code != 0);
+    wait_until("nobody is left", WAIT_LIMIT, || cluster.sh(2, &format!("kill -0 -- -{group}")).code != 0);
     shell.end();
 }
 
@@ -136,7 +136,7 @@ fn a_member_signals_its_own_group_and_a_session_of_its_own_is_left_out() {
     each_got(directory, &members, 3);
     // The group that `setsid` created on node 2 is found by its id, which is a pid of node 1.
     cluster.ok(1, &format!("kill -RTMIN+1 -- -{own}"));
-    wait_until("both of it got it", PATIENCE, || lines(directory, "got").len() == 20);
+    wait_until("both of it got it", WAIT_LIMIT, || lines(directory, "got").len() == 20);
     assert_eq!(lines(directory, "got")[..2], ["apart", "apart-child"]);
     child.kill().unwrap();
     child.wait().unwrap();
@@ -170,9 +170,9 @@ fn everybody_is_everybody_on_all_nodes_whom_the_caller_may_signal() {
     );
     shell.ask(&format!("{far} echo started"));
     let all = ["far", "far-child", "near", "near-child", "root", "root-child"];
-    wait_until("all are there", PATIENCE, || lines(directory, "ready") == all);
+    wait_until("all are there", WAIT_LIMIT, || lines(directory, "ready") == all);
     for (times, node) in [(1, 1), (2, 2)] {
-        let Ran { code, err, .. } = cluster.sh(node, &format!("{user} bash -c 'kill -RTMIN+1 -1'"));
+        let CommandOutput { code, err, .. } = cluster.sh(node, &format!("{user} bash -c 'kill -RTMIN+1 -1'"));
         assert_eq!((code, err.as_str()), (0, ""));
         each_got(directory, &all[..4], times);
     }
@@ -190,7 +190,7 @@ fn what_a_dead_node_leaves_of_a_job_is_still_one_job() {
     }
     wait_count(&cluster, "sleep 100[12]", 4);
     cluster.kill_node(3);
-    cluster.wait_state(1, 3, "DOWN", PATIENCE);
+    cluster.wait_state(1, 3, "DOWN", WAIT_LIMIT);
     wait_count(&cluster, "sleep 100[12]", 2);
     for job in ["%1", "%2"] {
         assert_eq!(

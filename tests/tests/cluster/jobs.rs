@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
 /// An MPI program that prints its node, sums the ranks, and optionally waits for a signal.
 const HELLO: &str = r#"
@@ -61,7 +61,7 @@ fn the_death_of_one_rank_ends_the_job_at_once() {
         message.contains("rank") && message.contains("node1") && message.contains("signal 9"),
         "{message}"
     );
-    wait_until("no rank is left", PATIENCE, || {
+    wait_until("no rank is left", WAIT_LIMIT, || {
         pids.iter().all(|pid| cluster.sh(2, &format!("kill -0 {pid}")).code != 0)
     });
 }
@@ -79,7 +79,7 @@ fn a_dead_node_ends_the_job_with_a_message() {
     let mut message = String::new();
     std::io::Read::read_to_string(&mut child.stderr.take().unwrap(), &mut message).unwrap();
     assert!(message.contains("node3") && message.contains("DOWN"), "{message}");
-    wait_until("no rank is left", PATIENCE, || cluster.sh(2, "pgrep -f /ssi/hello").code == 1);
+    wait_until("no rank is left", WAIT_LIMIT, || cluster.sh(2, "pgrep -f /ssi/hello").code == 1);
 }
 
 #[test]
@@ -88,11 +88,11 @@ fn no_rank_is_left_when_ssirun_is_killed() {
     let cluster = cluster!(3);
     let mut command = cluster.command(1, &["ssirun", "-n", "6", "sleep", "1000"]);
     let mut child = command.spawn().unwrap();
-    wait_until("six ranks run", PATIENCE, || cluster.sh(2, "pgrep -fc '^sleep 1000'").out.trim() == "6");
+    wait_until("six ranks run", WAIT_LIMIT, || cluster.sh(2, "pgrep -fc '^sleep 1000'").out.trim() == "6");
     let ssirun = cluster.processes(1).into_iter().find(|(_, name)| name == "ssirun").unwrap();
     kill(ssirun.0);
     child.wait().unwrap();
-    wait_until("no rank is left", PATIENCE, || cluster.sh(2, "pgrep -f '^sleep 1000'").code == 1);
+    wait_until("no rank is left", WAIT_LIMIT, || cluster.sh(2, "pgrep -f '^sleep 1000'").code == 1);
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn the_least_loaded_node_is_another_when_one_gets_work() {
     let first = cluster.ok(1, "fastnode");
     let spin = "import time\nend = time.time() + 30\nwhile time.time() < end: pass";
     let mut child = cluster.command(first.parse().unwrap(), &["python3", "-c", spin]).spawn().unwrap();
-    wait_until("fastnode names another", PATIENCE, || cluster.ok(1, "fastnode") != first);
+    wait_until("fastnode names another", WAIT_LIMIT, || cluster.ok(1, "fastnode") != first);
     assert!(cluster.ok(1, "loads").lines().count() == 4);
     child.kill().unwrap();
     child.wait().unwrap();
@@ -163,18 +163,18 @@ fn what_commands_have_used_is_told_everywhere_and_over_a_restart() {
     let work = "i=0; while ((i<20000)); do ((i++)); done; exit 3";
     assert_eq!(cluster.sh(1, &format!("ssirun -n 2 -ppn 1 bash -c '{work}'")).code, 3);
     let of_job = |record: &serde_json::Value| record["tasks"] == 2;
-    wait_until("node 2 tells of it", PATIENCE, || usage(&cluster, 2, "").iter().any(of_job));
+    wait_until("node 2 tells of it", WAIT_LIMIT, || usage(&cluster, 2, "").iter().any(of_job));
     let job = usage(&cluster, 2, "").into_iter().find(of_job).unwrap();
     assert_eq!((&job["home"], &job["exit"]), (&1.into(), &"3".into()), "{job}");
     assert_eq!(job["nodes"], serde_json::json!([1, 2]));
     assert!(job["user_us"].as_u64().unwrap() > 0 && job["rss_peak_kib"].as_u64().unwrap() > 0, "{job}");
     assert!(job["command"].as_str().unwrap().starts_with("bash -c i=0;"), "{job}");
     cluster.process(1, "ssid").into_iter().for_each(kill);
-    wait_until("node 1 has not forgotten", PATIENCE, || usage(&cluster, 2, "").contains(&job));
+    wait_until("node 1 has not forgotten", WAIT_LIMIT, || usage(&cluster, 2, "").contains(&job));
     if rustix::process::geteuid().is_root() {
         let other = "setpriv --reuid=12345 --regid=12345 --clear-groups";
         cluster.ok(2, &format!("{other} onnode 1 true"));
-        wait_until("another user sees his own", PATIENCE, || usage(&cluster, 2, other).len() == 1);
+        wait_until("another user sees his own", WAIT_LIMIT, || usage(&cluster, 2, other).len() == 1);
     }
 }
 
@@ -183,7 +183,7 @@ fn a_command_that_gave_up_a_right_and_what_it_starts_cannot_use_it() {
     let cluster = cluster!(2);
     let mut far = cluster.command(2, &["sleep", "1000"]).spawn().unwrap();
     let mut pid = String::new();
-    wait_until("it runs", PATIENCE, || {
+    wait_until("it runs", WAIT_LIMIT, || {
         pid = cluster.sh(1, "pgrep -x sleep").out.trim().to_owned();
         !pid.is_empty()
     });

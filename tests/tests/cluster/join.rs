@@ -1,13 +1,13 @@
 //! Joining a running cluster with a token: use limits, expiry, revocation and key rotation.
 
 use serde_json::Value;
-use ssi_tests::faults::Network;
-use ssi_tests::{Cluster, Ran, cluster, run, ssi_binary, wait_until};
+use ssi_tests::faults::NetworkNamespace;
+use ssi_tests::{Cluster, CommandOutput, cluster, run, ssi_binary, wait_until};
 use std::time::{Duration, SystemTime};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
-fn ssi(cluster: &Cluster, k: u32, line: &str) -> Ran {
+fn ssi(cluster: &Cluster, k: u32, line: &str) -> CommandOutput {
     let mut ssi = cluster.ssi_on(k);
     ssi.args(line.split(' '));
     run(ssi)
@@ -21,7 +21,7 @@ fn addnode(cluster: &Cluster, k: u32, flags: &str) -> Value {
 }
 
 /// Joins the machine in `network` as `name` with a token, with its state in the directory `dir`.
-fn join(cluster: &Cluster, network: &Network, token: &str, name: &str, dir: &str) -> Ran {
+fn join(cluster: &Cluster, network: &NetworkNamespace, token: &str, name: &str, dir: &str) -> CommandOutput {
     let (ssi, dir, k) = (ssi_binary(), cluster.dir.join(dir), network.node);
     let line = format!(
         "echo {token} | {} --dir {} node join --token - --address 10.77.0.{k} --name {name}",
@@ -60,7 +60,7 @@ fn a_fourth_machine_joins_with_a_token_and_a_fifth_does_not() {
     assert_eq!(key(&cluster, "node4"), key(&cluster, "node1"), "it has the cluster key now");
     cluster.start_node(&fourth);
     for asked in [1, 2, 3, 4] {
-        cluster.wait_state(asked, 4, "UP", PATIENCE);
+        cluster.wait_state(asked, 4, "UP", WAIT_LIMIT);
     }
     assert_eq!(cluster.ok(1, "onnode 4 hostname"), "node4");
 
@@ -104,7 +104,7 @@ fn a_token_that_was_taken_back_is_listed_nowhere_and_lets_nobody_in() {
     );
     assert_eq!(join(&cluster, &third, used["token"].as_str().unwrap(), "node3", "node3").code, 0);
     // An expired token drops out of the list.
-    wait_until("node 2 lists the two that are good", PATIENCE, || list(2).len() == 2);
+    wait_until("node 2 lists the two that are good", WAIT_LIMIT, || list(2).len() == 2);
     let rows = list(2);
     assert_eq!((&rows[0]["ticket"], &rows[1]["ticket"]), (&kept["ticket"], &used["ticket"]));
     assert_eq!((&rows[1]["uses"], &rows[1]["nodes"]), (&2.into(), &serde_json::json!([3])));
@@ -120,7 +120,7 @@ fn a_token_that_was_taken_back_is_listed_nowhere_and_lets_nobody_in() {
     }
     let again = ssi(&cluster, 1, &format!("addnode --revoke {}", kept["ticket"].as_str().unwrap()));
     assert!(again.code == 1 && again.err.contains("no join token"), "{}", again.err);
-    wait_until("node 2 lists none", PATIENCE, || list(2).is_empty());
+    wait_until("node 2 lists none", WAIT_LIMIT, || list(2).is_empty());
     let ran = join(&cluster, &third, kept["token"].as_str().unwrap(), "node4", "node4");
     assert!(ran.code == 1 && ran.err.contains("revoked"), "{}", ran.err);
     // A node that joined with a revoked token stays a member.
@@ -135,7 +135,7 @@ fn an_expired_token_and_one_of_a_former_key_open_nothing() {
     let third = cluster.plug_in(3);
     let made = addnode(&cluster, 1, " --ttl 1s");
     let expires = made["expires"].as_u64().unwrap();
-    wait_until("the token has expired", PATIENCE, || {
+    wait_until("the token has expired", WAIT_LIMIT, || {
         SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() > expires
     });
     let ran = join(&cluster, &third, made["token"].as_str().unwrap(), "node3", "expired");

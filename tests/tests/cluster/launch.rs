@@ -8,7 +8,7 @@ mod pmix;
 mod slurm;
 
 use serde_json::Value;
-use ssi_tests::{Cluster, Ran};
+use ssi_tests::{Cluster, CommandOutput};
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ pub fn start(cluster: &Cluster, k: u32, script: &str) -> Child {
     cluster.command(k, &["bash", "-c", script]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-pub fn finish(job: Child) -> Ran {
-    Ran::of(&job.wait_with_output().unwrap())
+pub fn finish(job: Child) -> CommandOutput {
+    CommandOutput::of(&job.wait_with_output().unwrap())
 }
 
 pub fn jobs(cluster: &Cluster, k: u32) -> Vec<Value> {

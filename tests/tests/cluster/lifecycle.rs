@@ -1,10 +1,10 @@
 //! Creating, stopping, starting and shrinking a cluster loses no data.
 
-use ssi_tests::{Cluster, Ran, cluster, run, ssi_binary};
+use ssi_tests::{Cluster, CommandOutput, cluster, run, ssi_binary};
 use std::process::Command;
 use std::time::Duration;
 
-fn ssi(cluster: &Cluster, line: &str) -> Ran {
+fn ssi(cluster: &Cluster, line: &str) -> CommandOutput {
     let mut ssi = cluster.ssi();
     ssi.args(line.split(' '));
     run(ssi)
@@ -16,14 +16,14 @@ fn ok(cluster: &Cluster, line: &str) -> String {
     ran.out
 }
 
-fn assert_refused(ran: Ran, reason: &str) {
+fn assert_refused(ran: CommandOutput, reason: &str) {
     assert!(ran.code == 1 && ran.err.contains(reason), "{reason}: {ran:?}");
 }
 
 /// Runs `ssi cluster down` on drop, since a restarted cluster is no longer tied to the test's pipe.
-struct Down<'a>(&'a Cluster);
+struct DownOnDrop<'a>(&'a Cluster);
 
-impl Drop for Down<'_> {
+impl Drop for DownOnDrop<'_> {
     fn drop(&mut self) {
         ssi(self.0, "cluster down");
     }
@@ -32,7 +32,7 @@ impl Drop for Down<'_> {
 #[test]
 fn stop_and_start_keep_the_files_and_down_reports_their_size() {
     let cluster = cluster!(4, "--failure-timeout", "20s");
-    let _down = Down(&cluster);
+    let _down = DownOnDrop(&cluster);
     ok(&cluster, "rmnode --force 4");
     let sum = cluster.ok(2, "head -c 9M /dev/urandom | tee /ssi/data | md5sum");
     assert_refused(ssi(&cluster, "cluster start"), "already running");

@@ -1,6 +1,6 @@
 //! The resource limits of an `ssi shell` session apply to everything that it starts, on every node.
 
-use ssi_tests::{Cluster, Ran, cluster, run};
+use ssi_tests::{Cluster, CommandOutput, cluster, run};
 
 /// Forks until a fork fails, and prints the number of children.
 const GREEDY: &str = r#"import os, signal
@@ -29,7 +29,7 @@ print(int(100 * (sum(os.times()[:4]) - before) / (time.monotonic() - begun)))"#;
 const HUNGRY: &str = "print(len(bytearray(200 << 20)))";
 
 /// Runs a script in a session on node 1 with the limit flags `limit`.
-fn session(cluster: &Cluster, limit: &str, script: &str) -> Ran {
+fn session(cluster: &Cluster, limit: &str, script: &str) -> CommandOutput {
     let mut ssi = cluster.ssi();
     ssi.args(["shell", "--node", "1"]).args(limit.split(' ')).args(["--", "bash", "-c", script]);
     run(ssi)

@@ -1,30 +1,30 @@
 //! Cluster-wide locks on real nodes, with holders, waiters and daemons that die.
 
-mod away;
-mod cut;
 mod dlm_tool;
+mod lease_loss;
 mod restarts;
 mod stuck;
+mod unavailable;
 
 use dlm::client::status;
 use dlm::{Flags, Mode};
-use ssi_tests::program::Program;
-use ssi_tests::{Cluster, Ran, cluster, kill, run, time_limit, wait_until};
+use ssi_tests::lock_client::LockClient;
+use ssi_tests::{Cluster, CommandOutput, cluster, kill, run, time_limit, wait_until};
 use std::io::Write as _;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 /// Generous, for a busy machine. Latencies are checked separately.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 /// A command on a node, killed with the test.
-struct Running(Child);
+struct BackgroundCommand(Child);
 
-impl Running {
-    fn start(cluster: &Cluster, node: u32, script: &str) -> Running {
+impl BackgroundCommand {
+    fn start(cluster: &Cluster, node: u32, script: &str) -> BackgroundCommand {
         let mut command = cluster.command(node, &["bash", "-c", script]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Running(command.spawn().unwrap())
+        BackgroundCommand(command.spawn().unwrap())
     }
 
     /// Sends the line that the script waits for with `read`.
@@ -32,13 +32,13 @@ impl Running {
         self.0.stdin.as_mut().unwrap().write_all(b"go\n").unwrap();
     }
 
-    fn end(mut self) -> Ran {
+    fn end(mut self) -> CommandOutput {
         let output = std::mem::replace(&mut self.0, std::process::Command::new("true").spawn().unwrap());
-        Ran::of(&output.wait_with_output().unwrap())
+        CommandOutput::of(&output.wait_with_output().unwrap())
     }
 }
 
-impl Drop for Running {
+impl Drop for BackgroundCommand {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -59,20 +59,21 @@ fn is_there(rows: &[serde_json::Value], name: &str, node: u32, state: &str) -> b
 #[track_caller]
 fn wait_row(cluster: &Cluster, asked: u32, name: &str, node: u32, state: &str) {
     let what = format!("node {asked} sees {name} {state} by node {node}");
-    wait_until(&what, PATIENCE, || is_there(&locks(cluster, asked), name, node, state));
+    wait_until(&what, WAIT_LIMIT, || is_there(&locks(cluster, asked), name, node, state));
 }
 
 #[test]
 fn a_lock_holds_on_all_nodes() {
     let cluster = cluster!(3);
-    let holder = Running::start(&cluster, 1, "ssi lock a bash -c 'echo held; read < <(tail -f /dev/null)'");
+    let holder =
+        BackgroundCommand::start(&cluster, 1, "ssi lock a bash -c 'echo held; read < <(tail -f /dev/null)'");
     wait_row(&cluster, 3, "a", 1, "granted");
     // A non-blocking request, and one with a timeout.
     assert_eq!(cluster.on(2, &["ssi", "lock", "-n", "a", "true"]).code, 1);
     assert_eq!(cluster.on(3, &["ssi", "lock", "-w", "0.2", "-E", "75", "a", "true"]).code, 75);
     // Other names are not affected.
     assert_eq!(cluster.on(2, &["ssi", "lock", "-n", "b", "true"]).code, 0);
-    let waiter = Running::start(&cluster, 2, "ssi lock a echo mine");
+    let waiter = BackgroundCommand::start(&cluster, 2, "ssi lock a echo mine");
     wait_row(&cluster, 3, "a", 2, "waiting");
     assert!(is_there(&locks(&cluster, 2), "a", 1, "granted"), "both are in every list");
     // The holder's process and its command are killed, from another node.
@@ -88,15 +89,15 @@ fn a_lock_holds_on_all_nodes() {
 #[test]
 fn readers_of_all_nodes_share_and_a_writer_is_alone() {
     let cluster = cluster!(3);
-    let mut readers: Vec<Program> = (1..=3).map(|node| Program::open(&cluster, node)).collect();
+    let mut readers: Vec<LockClient> = (1..=3).map(|node| LockClient::open(&cluster, node)).collect();
     for reader in &mut readers {
         assert_eq!(reader.lock("shared", Mode::PR, Flags::NOQUEUE).status, status::OK);
     }
-    let mut writer = Program::open(&cluster, 2);
+    let mut writer = LockClient::open(&cluster, 2);
     assert_eq!(writer.lock("shared", Mode::EX, Flags::NOQUEUE).status, status::AGAIN);
     let asked = writer.ask("shared", Mode::EX, Flags::NONE);
     // Each reader gets a blocking notification.
-    let lkids: Vec<u32> = readers.iter_mut().map(Program::blocking).collect();
+    let lkids: Vec<u32> = readers.iter_mut().map(LockClient::blocking).collect();
     for (reader, lkid) in readers.iter_mut().zip(lkids) {
         assert_eq!(reader.unlock(lkid).status, status::UNLOCKED);
     }
@@ -111,7 +112,7 @@ fn readers_of_all_nodes_share_and_a_writer_is_alone() {
 #[test]
 fn what_a_writer_leaves_behind_is_read_on_other_nodes_or_said_to_be_lost() {
     let cluster = cluster!(3);
-    let (mut one, mut two) = (Program::open(&cluster, 1), Program::open(&cluster, 2));
+    let (mut one, mut two) = (LockClient::open(&cluster, 1), LockClient::open(&cluster, 2));
     let written = one.lock("value", Mode::EX, Flags::VALBLK);
     assert_eq!((written.status, written.flags), (status::OK, 0));
     assert_eq!(one.convert(written.lkid, Mode::NL, b"what node 1 wrote").status, status::OK);
@@ -120,7 +121,7 @@ fn what_a_writer_leaves_behind_is_read_on_other_nodes_or_said_to_be_lost() {
     assert!(read.token > written.token, "tokens grow over nodes: {} {}", read.token, written.token);
     assert_eq!(two.unlock(read.lkid).status, status::UNLOCKED);
     // A third node's writer dies with the lock.
-    let mut three = Program::open(&cluster, 3);
+    let mut three = LockClient::open(&cluster, 3);
     assert_eq!(three.lock("value", Mode::EX, Flags::VALBLK).status, status::OK);
     let asked = two.ask("value", Mode::PR, Flags::VALBLK);
     drop(three);
@@ -133,14 +134,14 @@ fn what_a_writer_leaves_behind_is_read_on_other_nodes_or_said_to_be_lost() {
 fn the_locks_of_a_node_that_is_killed_are_given_on_and_those_that_it_mastered_stay() {
     let cluster = cluster!(3);
     // Node 3 is the first to use these, so it is their master.
-    let mut dead = Program::open(&cluster, 3);
+    let mut dead = LockClient::open(&cluster, 3);
     let names: Vec<String> = (0..8).map(|n| format!("held {n}")).collect();
     for name in &names {
         assert_eq!(dead.lock(name, Mode::EX, Flags::VALBLK).status, status::OK);
     }
     assert_eq!(dead.lock("shared", Mode::PR, Flags::NONE).status, status::OK);
     // Locks of other nodes, on resources whose master will die.
-    let (mut one, mut two) = (Program::open(&cluster, 1), Program::open(&cluster, 2));
+    let (mut one, mut two) = (LockClient::open(&cluster, 1), LockClient::open(&cluster, 2));
     let kept = one.lock("shared", Mode::PR, Flags::NONE);
     assert_eq!(kept.status, status::OK);
     // A surviving NL lock keeps the first resource, and so its value block's status.
@@ -167,51 +168,51 @@ fn the_locks_of_a_node_that_is_killed_are_given_on_and_those_that_it_mastered_st
 #[test]
 fn a_lock_manager_that_is_killed_tells_its_programs_and_the_others_get_what_they_had() {
     let cluster = cluster!(3);
-    let mut lost = Program::open(&cluster, 2);
+    let mut lost = LockClient::open(&cluster, 2);
     assert_eq!(lost.lock("x", Mode::EX, Flags::NONE).status, status::OK);
-    let mut other = Program::open(&cluster, 1);
+    let mut other = LockClient::open(&cluster, 1);
     let stays = other.lock("y", Mode::EX, Flags::NONE);
     let asked = other.ask("x", Mode::EX, Flags::NONE);
     wait_row(&cluster, 3, "x", 1, "waiting");
-    let life = cluster.life(1, 2);
+    let incarnation = cluster.life(1, 2);
     let ssid = cluster.process(2, "ssid");
     assert_eq!(ssid.len(), 1);
     kill(ssid[0]);
     // Its clients learn that their locks are lost. Waiters get them once the new daemon is in the membership view.
     assert!(lost.is_gone());
     assert_eq!(other.end_of(asked).status, status::OK);
-    let came = || Program::try_open(&cluster, 2).is_some();
-    wait_until("node 2 serves again", PATIENCE, came);
-    let mut again = Program::open(&cluster, 2);
+    let came = || LockClient::try_open(&cluster, 2).is_some();
+    wait_until("node 2 serves again", WAIT_LIMIT, came);
+    let mut again = LockClient::open(&cluster, 2);
     assert_eq!(again.lock("y", Mode::EX, Flags::NOQUEUE).status, status::AGAIN, "what others hold is held");
     assert_eq!(other.unlock(stays.lkid).status, status::UNLOCKED);
     assert_eq!(again.lock("y", Mode::EX, Flags::NONE).status, status::OK);
-    assert_eq!(cluster.life(1, 2), life, "the node lives on");
+    assert_eq!(cluster.life(1, 2), incarnation, "the node lives on");
 }
 
 #[test]
 fn two_commands_on_two_nodes_that_wait_in_a_circle_are_named() {
     let cluster = cluster!(3);
-    let circles = || {
+    let cycles = || {
         let ran = cluster.on(3, &["ssi", "locks", "--deadlocks", "--json"]);
-        let circles: serde_json::Value = serde_json::from_str(&ran.out).unwrap_or_default();
-        (ran.code, circles.as_array().cloned().unwrap_or_default())
+        let cycles: serde_json::Value = serde_json::from_str(&ran.out).unwrap_or_default();
+        (ran.code, cycles.as_array().cloned().unwrap_or_default())
     };
     let [mut one, mut two] = [(1, "a", "b"), (2, "b", "a")].map(|(node, has, wants)| {
         let inner = format!("read go; ssi lock --ignore-deadlock {wants} echo {wants}");
-        let running = Running::start(&cluster, node, &format!("ssi lock {has} bash -c '{inner}'"));
+        let running = BackgroundCommand::start(&cluster, node, &format!("ssi lock {has} bash -c '{inner}'"));
         wait_row(&cluster, 3, has, node, "granted");
         running
     });
-    assert_eq!(circles(), (0, Vec::new()));
+    assert_eq!(cycles(), (0, Vec::new()));
     one.go();
     wait_row(&cluster, 3, "b", 1, "waiting");
-    assert_eq!(circles(), (0, Vec::new()));
+    assert_eq!(cycles(), (0, Vec::new()));
     two.go();
     wait_row(&cluster, 3, "a", 2, "waiting");
     // The last request may not be queued at its master yet.
-    wait_until("the circle is seen", PATIENCE, || circles().0 == 1);
-    let (_, found) = circles();
+    wait_until("the circle is seen", WAIT_LIMIT, || cycles().0 == 1);
+    let (_, found) = cycles();
     assert_eq!(found.len(), 1, "{found:?}");
     let waits = found[0].as_array().unwrap();
     for (waits_on, has_on, lock) in [(1, 2, "b"), (2, 1, "a")] {
@@ -236,7 +237,7 @@ fn two_commands_on_two_nodes_that_wait_in_a_circle_are_named() {
     let ran = one.end();
     assert_eq!((ran.code, ran.out.as_str()), (0, "b\n"), "{}", ran.err);
     assert_eq!(two.end().out, "");
-    assert_eq!(circles(), (0, Vec::new()));
+    assert_eq!(cycles(), (0, Vec::new()));
 }
 
 #[test]
@@ -247,8 +248,8 @@ fn who_may_use_a_lockspace_is_said_once_for_all_nodes() {
         return;
     }
     // Root holds the locks on node 1, and other users try from node 2.
-    let mut own = Program::make(&cluster, 1, "own", 0o600);
-    let mut groups = Program::make(&cluster, 1, "groups", 0o660);
+    let mut own = LockClient::make(&cluster, 1, "own", 0o600);
+    let mut groups = LockClient::make(&cluster, 1, "groups", 0o660);
     for program in [&mut own, &mut groups] {
         assert_eq!(program.lock("a", Mode::EX, Flags::NONE).status, status::OK);
     }
@@ -310,7 +311,7 @@ fn a_lock_without_a_command_stays_until_it_is_dropped_from_any_node() {
         }
     }
     assert_eq!(cluster.on(2, &["ssi", "lock", "-u", "left"]).code, 0);
-    wait_until("it is had", PATIENCE, || cluster.on(2, &["ssi", "lock", "-n", "left", "true"]).code == 0);
+    wait_until("it is had", WAIT_LIMIT, || cluster.on(2, &["ssi", "lock", "-n", "left", "true"]).code == 0);
     assert_eq!(cluster.on(1, &["ssi", "lock", "-u", "left"]).code, 66);
     assert_eq!(cluster.on(1, &["ssi", "lock", "left"]).code, 0);
     assert_eq!(cluster.on(1, &["ssi", "lock", "-u", "left"]).code, 0);
@@ -352,13 +353,13 @@ fn c_programs_on_all_nodes_count_together() {
     let cluster = cluster!(3);
     let Some(lib) = libraries(&cluster) else { return };
     let program = compiled(&cluster, "counter");
-    let mut counters: Vec<Running> = (1..=3)
+    let mut counters: Vec<BackgroundCommand> = (1..=3)
         .map(|node| {
             let (lib, program) = (lib.display(), program.display());
             let mut command = cluster
                 .command(node, &["env", &format!("LD_LIBRARY_PATH={lib}"), &program.to_string(), "50"]);
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-            Running(command.spawn().unwrap())
+            BackgroundCommand(command.spawn().unwrap())
         })
         .collect();
     // Each prints the counter after adding its fifty, so the last one sees the total.

@@ -1,14 +1,14 @@
 //! `ssi node join`, `start` and `stop` as an operator types them, and their failure cases.
 
 use serde_json::Value;
-use ssi_tests::{Cluster, Ran, cluster, run, ssi_binary};
+use ssi_tests::{Cluster, CommandOutput, cluster, run, ssi_binary};
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
-fn ssi(cluster: &Cluster, k: u32, line: &str) -> Ran {
+fn ssi(cluster: &Cluster, k: u32, line: &str) -> CommandOutput {
     let mut ssi = cluster.ssi_on(k);
     ssi.args(line.split(' '));
     run(ssi)
@@ -34,10 +34,10 @@ fn a_machine_joins_from_a_relative_directory_and_is_told_when_it_was_removed() {
     let start = format!("cd {place} && exec {binary} --dir node2 node start");
     let mut command = cluster.inside(Some(&second));
     let mut node = command.args(["sh", "-c", &start]).spawn().unwrap();
-    cluster.wait_state(1, 2, "UP", PATIENCE);
+    cluster.wait_state(1, 2, "UP", WAIT_LIMIT);
     cluster.inside_ok(Some(&second), &format!("cd {place} && {binary} --dir node2 node stop"));
     assert!(node.wait().unwrap().success());
-    cluster.wait_state(1, 2, "DOWN", PATIENCE);
+    cluster.wait_state(1, 2, "DOWN", WAIT_LIMIT);
     let removed = ssi(&cluster, 1, "rmnode two");
     assert_eq!(removed.code, 0, "{}", removed.err);
 
@@ -115,7 +115,7 @@ fn a_node_whose_daemon_fails_at_each_start_can_be_stopped() {
     let mut keeper = keeper.args(["sh", "-c", &format!("exec {node} start")]).spawn().unwrap();
     let log = cluster.node_dir(2).join("ssid.log");
     let complains = || std::fs::read_to_string(&log).is_ok_and(|log| log.lines().count() > 3);
-    ssi_tests::wait_until("its daemon fails", PATIENCE, complains);
+    ssi_tests::wait_until("its daemon fails", WAIT_LIMIT, complains);
     cluster.inside_ok(Some(&second), &format!("{node} stop"));
     assert!(keeper.wait().unwrap().success());
 }
@@ -129,7 +129,7 @@ fn nothing_of_a_node_that_is_stopped_runs_on_when_others_have_its_locks() {
     let write = format!("while :; do echo $EPOCHREALTIME; sleep 0.001; done > {}", beats.display());
     let mut holder = cluster.command(3, &["ssi", "lock", "x", "bash", "-c", &write]).spawn().unwrap();
     let written = || std::fs::metadata(&beats).map_or(0, |file| file.len());
-    ssi_tests::wait_until("it has written two lines", PATIENCE, || written() > 40);
+    ssi_tests::wait_until("it has written two lines", WAIT_LIMIT, || written() > 40);
     let mut next = cluster.command(1, &["ssi", "lock", "x", "bash", "-c", "echo $EPOCHREALTIME"]);
     let next = next.stdout(Stdio::piped()).spawn().unwrap();
     let stopped = ssi(&cluster, 3, "node stop");

@@ -1,13 +1,13 @@
 //! Membership as every node sees it while nodes and daemons come and go.
 
 use admin::wire::NodeState;
-use ssi_tests::views::{Watch, all_up, is};
+use ssi_tests::views::{ViewWatcher, all_up, is};
 use ssi_tests::{QUICK_DETECTION, cluster, kill, run, time_limit, wait_until};
 use std::time::{Duration, Instant};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Generous, for a busy machine. Latencies are checked separately.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 #[test]
 fn every_node_lists_the_same_table() {
@@ -19,7 +19,7 @@ fn every_node_lists_the_same_table() {
         assert_eq!(table["local"].take(), k);
         table
     };
-    wait_until("the views agree", PATIENCE, || table(1) == table(2) && table(2) == table(3));
+    wait_until("the views agree", WAIT_LIMIT, || table(1) == table(2) && table(2) == table(3));
     let nodes = table(1)["nodes"].as_array().unwrap().clone();
     assert_eq!(nodes.len(), 3);
     let mut last = 0;
@@ -36,7 +36,7 @@ fn a_node_whose_processes_are_all_killed_is_down_within_a_second_and_the_view_mo
     cluster.kill_node(3);
     let killed = Instant::now();
     for asked in [1, 2] {
-        cluster.wait_state(asked, 3, "DOWN", PATIENCE);
+        cluster.wait_state(asked, 3, "DOWN", WAIT_LIMIT);
     }
     let took = killed.elapsed();
     println!("DOWN after {took:?}");
@@ -50,7 +50,7 @@ fn the_cluster_survives_its_master() {
     cluster.kill_node(1);
     let killed = Instant::now();
     for asked in [2, 3] {
-        cluster.wait_state(asked, 1, "DOWN", PATIENCE);
+        cluster.wait_state(asked, 1, "DOWN", WAIT_LIMIT);
     }
     let took = killed.elapsed();
     println!("DOWN after {took:?}");
@@ -70,7 +70,7 @@ fn a_node_whose_link_is_cut_is_down_within_a_second_and_comes_back_as_a_new_life
     cluster.set_link(2, false);
     let cut = Instant::now();
     for asked in [1, 3] {
-        cluster.wait_state(asked, 2, "DOWN", PATIENCE);
+        cluster.wait_state(asked, 2, "DOWN", WAIT_LIMIT);
     }
     let took = cut.elapsed();
     println!("DOWN after {took:?}");
@@ -80,27 +80,27 @@ fn a_node_whose_link_is_cut_is_down_within_a_second_and_comes_back_as_a_new_life
         ssi.arg("nodes");
         ssi
     });
-    wait_until("the lonely node says that it has no quorum", PATIENCE, || {
+    wait_until("the lonely node says that it has no quorum", WAIT_LIMIT, || {
         let mut ssi = cluster.ssi_on(2);
         ssi.arg("nodes");
         run(ssi).out.contains("NO QUORUM")
     });
     drop(alone);
     cluster.set_link(2, true);
-    cluster.wait_state(1, 2, "UP", PATIENCE);
-    wait_until("node 2 runs commands again", PATIENCE, || cluster.sh(1, "onnode 2 true").code == 0);
+    cluster.wait_state(1, 2, "UP", WAIT_LIMIT);
+    wait_until("node 2 runs commands again", WAIT_LIMIT, || cluster.sh(1, "onnode 2 true").code == 0);
 }
 
 #[test]
 fn a_killed_ssid_is_stalled_and_up_again_and_no_process_of_its_view_ends() {
     let cluster = cluster!(3);
     let sleeper = cluster.ok(2, "sleep 1000 > /dev/null & echo $!");
-    let mut watch = Watch::on(&cluster, [1], PATIENCE);
-    let (unkept, ssid) = (cluster.unkept(2), cluster.process(2, "ssid"));
+    let mut watch = ViewWatcher::on(&cluster, [1], WAIT_LIMIT);
+    let (paused_supervisor, ssid) = (cluster.unkept(2), cluster.process(2, "ssid"));
     assert_eq!(ssid.len(), 1);
-    watch.time("node 2 is STALLED", PATIENCE, || kill(ssid[0]), |view| is(view, 2, NodeState::Stalled));
-    drop(unkept);
-    watch.wait("node 2 is UP again", PATIENCE, all_up);
+    watch.time("node 2 is STALLED", WAIT_LIMIT, || kill(ssid[0]), |view| is(view, 2, NodeState::Stalled));
+    drop(paused_supervisor);
+    watch.wait("node 2 is UP again", WAIT_LIMIT, all_up);
     watch.check_troubles(|node, state| (node, state) == (2, "STALLED"));
     cluster.ok(2, &format!("kill {sleeper}"));
 }
@@ -135,10 +135,10 @@ fn a_supervisor_that_is_only_paused_is_no_dead_node() {
     };
     signal(rustix::process::Signal::STOP);
     // Its ssid still responds, so the node is STALLED rather than DOWN.
-    cluster.wait_state(1, 2, "STALLED", PATIENCE);
+    cluster.wait_state(1, 2, "STALLED", WAIT_LIMIT);
     signal(rustix::process::Signal::CONT);
     let mut seen = Vec::new();
-    wait_until("node 2 is UP again", PATIENCE, || {
+    wait_until("node 2 is UP again", WAIT_LIMIT, || {
         seen.push(cluster.state(1, 2));
         seen.last().is_some_and(|state| state == "UP")
     });
@@ -151,8 +151,8 @@ fn a_killed_supervisor_is_the_end_of_a_life_and_another_begins_by_itself() {
     let before = cluster.life(1, 2);
     kill(cluster.process(2, "ssi-init")[0]);
     // DOWN may last only milliseconds, so check the incarnation instead.
-    wait_until("node 2 has a new life", PATIENCE, || {
+    wait_until("node 2 has a new life", WAIT_LIMIT, || {
         cluster.life(1, 2) > before && cluster.state(1, 2) == "UP"
     });
-    wait_until("node 2 runs commands again", PATIENCE, || cluster.sh(1, "onnode 2 true").code == 0);
+    wait_until("node 2 runs commands again", WAIT_LIMIT, || cluster.sh(1, "onnode 2 true").code == 0);
 }

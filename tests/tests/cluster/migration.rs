@@ -17,7 +17,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_LIMIT: Duration = Duration::from_secs(120);
 /// For tests that pause a daemon.
 const SLOW_DETECTION: [&str; 2] = ["--lease=10s", "--failure-timeout=30s"];
 
@@ -78,7 +78,7 @@ impl Script {
 
     #[track_caller]
     fn line(&self) -> String {
-        self.lines.recv_timeout(PATIENCE).expect("the script prints a line")
+        self.lines.recv_timeout(WAIT_LIMIT).expect("the script prints a line")
     }
 
     fn send(&mut self, line: &str) {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 /// A uid that belongs to no account.
 const USER: &str = "64206";
 /// Passes this crate's path, as the user can reach it.
@@ -44,7 +44,7 @@ exec setpriv "--reuid=$6" "--regid=$6" --clear-groups $rights \
 #[test]
 fn the_readmes_cluster_works_without_root() {
     if geteuid().is_root() {
-        return as_somebody_else("the_readmes_cluster_works_without_root", false);
+        return rerun_unprivileged("the_readmes_cluster_works_without_root", false);
     }
     let cluster = cluster!(3);
     assert_eq!(
@@ -63,7 +63,7 @@ fn the_readmes_cluster_works_without_root() {
 #[test]
 fn subordinate_ids_are_other_users() {
     if geteuid().is_root() {
-        return as_somebody_else("subordinate_ids_are_other_users", true);
+        return rerun_unprivileged("subordinate_ids_are_other_users", true);
     }
     let cluster = cluster!(2);
     let other = "setpriv --reuid 1003 --regid 1004 --clear-groups";
@@ -82,7 +82,7 @@ fn subordinate_ids_are_other_users() {
 }
 
 /// Reruns this test as an unprivileged user, with subordinate ids if `has_ids`.
-fn as_somebody_else(test: &str, has_ids: bool) {
+fn rerun_unprivileged(test: &str, has_ids: bool) {
     let dir = tempfile::Builder::new().prefix("ssi-user").tempdir().unwrap();
     let own = std::env::current_exe().unwrap();
     let built = ssi_binary().parent().unwrap().to_owned();
@@ -208,9 +208,9 @@ fn a_fourth_machine(cluster: &Cluster) {
     );
     cluster.inside_ok(Some(&network), &join);
     cluster.start_node(&network);
-    cluster.wait_state(1, 4, "UP", PATIENCE);
+    cluster.wait_state(1, 4, "UP", WAIT_LIMIT);
     assert_eq!(cluster.ok(1, "onnode 4 hostname"), "node4");
     assert!(ssi(cluster, "addnode --list").contains("1/1"));
     ssi(cluster, "rmnode 4 --force");
-    wait_until("node 4 is in no view any more", PATIENCE, || cluster.state(2, 4) == "unknown");
+    wait_until("node 4 is in no view any more", WAIT_LIMIT, || cluster.state(2, 4) == "unknown");
 }

@@ -7,10 +7,10 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 /// On a busy machine everything may be slow.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
 /// A process on node `k` that probes `pid` with `kill -0` until that fails.
-fn asker(cluster: &Cluster, k: u32, pid: &str) -> Child {
+fn prober(cluster: &Cluster, k: u32, pid: &str) -> Child {
     let script = format!("exec 3<> <(:); while kill -0 {pid}; do {}; done", scaled("read -t 0.01 -u 3", ":"));
     let mut command = cluster.command(k, &["bash", "-c", &script]);
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
@@ -28,22 +28,24 @@ fn a_detached_process_outlives_the_node_of_its_number_which_never_gives_that_out
     let attached = start("onnode 2 sleep 1000");
     let runs = |asked: u32, pid: &str| cluster.sh(asked, &format!("where_pid {pid}")).out == "2\n";
     let all = [&pid, &others[0], &others[1], &others[2], &attached];
-    wait_until("all run on node 2", PATIENCE, || all.iter().all(|pid| runs(3, pid)));
-    wait_until("nohup and setsid have become sleep", PATIENCE, || {
+    wait_until("all run on node 2", WAIT_LIMIT, || all.iter().all(|pid| runs(3, pid)));
+    wait_until("nohup and setsid have become sleep", WAIT_LIMIT, || {
         others[1..].iter().all(|pid| cluster.ok(3, &format!("ps -o comm= -p {pid}")) == "sleep")
     });
-    let mut askers = [1, 2, 3].map(|k| asker(&cluster, k, &pid));
+    let mut askers = [1, 2, 3].map(|k| prober(&cluster, k, &pid));
 
     cluster.kill_node(4);
-    cluster.wait_state(3, 4, "DOWN", PATIENCE);
-    wait_until("what was not detached has ended", PATIENCE, || !runs(3, &attached));
+    cluster.wait_state(3, 4, "DOWN", WAIT_LIMIT);
+    wait_until("what was not detached has ended", WAIT_LIMIT, || !runs(3, &attached));
     for pid in [&pid, &others[0], &others[1], &others[2]] {
         assert!([1, 2, 3].iter().all(|k| runs(*k, pid)), "{pid} lives on");
         assert_eq!(cluster.ok(3, &format!("kill -0 {pid} && ps -o comm= -p {pid}")), "sleep");
     }
 
     cluster.start_node(&network);
-    wait_until("node 4 is back", PATIENCE, || cluster.state(1, 4) == "UP" && cluster.sh(4, "true").code == 0);
+    wait_until("node 4 is back", WAIT_LIMIT, || {
+        cluster.state(1, 4) == "UP" && cluster.sh(4, "true").code == 0
+    });
     assert!(runs(4, &pid), "node 4 knows again where its numbers are");
     let forks = || cluster.ok(4, "for i in $(seq 800); do (echo $BASHPID); done");
     let given = forks();
@@ -62,7 +64,7 @@ fn a_detached_process_outlives_the_node_of_its_number_which_never_gives_that_out
     for asker in &mut askers {
         asker.wait().unwrap();
     }
-    wait_until("its number is free again", PATIENCE, || forks().lines().any(|line| line == pid));
+    wait_until("its number is free again", WAIT_LIMIT, || forks().lines().any(|line| line == pid));
 }
 
 #[test]
@@ -77,19 +79,19 @@ fn the_number_of_a_group_is_not_given_out_while_it_has_members_elsewhere() {
     let kept = |id: &str| {
         cluster.ok(1, "cat /run/ssi/localproc/[0-9]*/stat | cut -d' ' -f5").lines().any(|of| of == id)
     };
-    wait_until("both numbers are kept", PATIENCE, || ids[1..].iter().all(|id| kept(id)));
+    wait_until("both numbers are kept", WAIT_LIMIT, || ids[1..].iter().all(|id| kept(id)));
     let forks = || cluster.ok(1, "for i in $(seq 800); do (echo $BASHPID); done");
     let given = forks();
     assert!(given.lines().all(|line| !ids.contains(&line)), "{ids:?}: {given}");
     assert_eq!(cluster.sh(1, &format!("kill -0 {group}")).code, 1, "no process has it");
     cluster.ok(1, &format!("kill -- -{group}"));
-    let lives = || cluster.sh(2, &format!("kill -0 {}", ids[0])).code == 0;
-    wait_until("the member gets what its group is sent", PATIENCE, || !lives());
-    wait_until("the number is free again", PATIENCE, || forks().lines().any(|line| line == group));
+    let incarnations = || cluster.sh(2, &format!("kill -0 {}", ids[0])).code == 0;
+    wait_until("the member gets what its group is sent", WAIT_LIMIT, || !incarnations());
+    wait_until("the number is free again", WAIT_LIMIT, || forks().lines().any(|line| line == group));
 }
 
 /// Parses each process's output: its pid, and two times in microseconds between which it was alive.
-fn lives(said: &str) -> impl Iterator<Item = (u32, u64, u64)> + '_ {
+fn lifetimes(said: &str) -> impl Iterator<Item = (u32, u64, u64)> + '_ {
     let number = |word: &str| word.replace(['.', ','], "").parse::<u64>().unwrap();
     said.lines().filter(|line| !line.starts_with("started")).map(move |line| {
         let words: Vec<u64> = line.split(' ').map(number).collect();
@@ -127,16 +129,19 @@ fn in_a_storm_of_forks_no_number_is_out_twice_and_no_signal_hits_another_process
     let mut by_pid: BTreeMap<u32, Vec<(u64, u64)>> = BTreeMap::new();
     for said in &said {
         let started = said.lines().find_map(|line| line.strip_prefix("started ")).unwrap();
-        assert_eq!(lives(said).count().to_string(), started, "every one of them has come to its own end");
-        for (pid, born, last) in lives(said).filter(|(pid, ..)| *pid >= NODE_LOCAL) {
+        assert_eq!(lifetimes(said).count().to_string(), started, "every one of them has come to its own end");
+        for (pid, born, last) in lifetimes(said).filter(|(pid, ..)| *pid >= NODE_LOCAL) {
             by_pid.entry(pid).or_default().push((born, last));
         }
     }
-    let again = by_pid.values().filter(|lives| lives.len() > 1).count();
+    let again = by_pid.values().filter(|incarnations| incarnations.len() > 1).count();
     println!("{} numbers, {again} of them given out again", by_pid.len());
     assert!(again > 0, "the storm was too short to tell");
-    for (pid, lives) in &mut by_pid {
-        lives.sort_unstable();
-        assert!(lives.windows(2).all(|two| two[0].1 <= two[1].0), "{pid} was out twice: {lives:?}");
+    for (pid, incarnations) in &mut by_pid {
+        incarnations.sort_unstable();
+        assert!(
+            incarnations.windows(2).all(|two| two[0].1 <= two[1].0),
+            "{pid} was out twice: {incarnations:?}"
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
-use ssi_tests::{cluster, let_pass, run, wait_until};
+use ssi_tests::{cluster, run, sleep_for, wait_until};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -33,7 +33,7 @@ fn a_job_with_locks_and_writes_rides_out_a_cut_and_a_pause() {
         wait_until("neither is listed as UP", TIMEOUT, || {
             [1, 3].map(|node| cluster.state(2, node)) == ["UNKNOWN"; 2]
         });
-        let_pass(outage.saturating_sub(started.elapsed()));
+        sleep_for(outage.saturating_sub(started.elapsed()));
     });
     signal(&paused, Signal::CONT);
     for node in 1..=3 {

@@ -1,11 +1,11 @@
 //! Where a local cluster cannot be made, the error says at once what to enable, and nothing is left.
 
-use ssi_tests::{Ran, cannot_run, run, ssi_binary};
+use ssi_tests::{CommandOutput, cannot_run, run, ssi_binary};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Runs `cluster up` in a new user namespace (`flags` go to unshare(1)), after the script `before` has removed a prerequisite.
-fn up_without(flags: &[&str], before: &str) -> Option<Ran> {
+fn up_without(flags: &[&str], before: &str) -> Option<CommandOutput> {
     if let Some(why) = cannot_run() {
         println!("{why}");
         return None;

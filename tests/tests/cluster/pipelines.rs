@@ -5,7 +5,7 @@ use ssi_tests::terminal::{END, INTERRUPT, SUSPEND, Terminal};
 use ssi_tests::{cluster, wait_until};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
 /// Types each line, and waits until the reader echoes it doubled after its label.
 fn are_read(bash: &mut Terminal, place: &str, lines: &[&str]) {
@@ -68,7 +68,7 @@ fn a_member_that_waits_for_the_terminal_can_be_suspended() {
     bash.prompt();
     // In the background it is stopped for reading, and all of its job with it.
     bash.run("onnode 2 cat | onnode 2 cat | cat &");
-    wait_until("the shell is told", PATIENCE, || bash.run("jobs").0.contains("Stopped"));
+    wait_until("the shell is told", WAIT_LIMIT, || bash.run("jobs").0.contains("Stopped"));
     bash.line("fg");
     bash.line("three");
     bash.shows("three");
@@ -78,7 +78,7 @@ fn a_member_that_waits_for_the_terminal_can_be_suspended() {
     // A job also stops if a local member reads, and the remote member does not take that input.
     let reads = "read go; while read a < /dev/tty; do echo here $a$a; done";
     bash.run(&format!("onnode 2 sh -c 'echo go; exec sleep 1010' | {{ {reads}; }} &"));
-    wait_until("the shell is told", PATIENCE, || bash.run("jobs").0.contains("Stopped"));
+    wait_until("the shell is told", WAIT_LIMIT, || bash.run("jobs").0.contains("Stopped"));
     bash.line("fg");
     are_read(&mut bash, "here", &["c", "d", "e"]);
     bash.keys(INTERRUPT);

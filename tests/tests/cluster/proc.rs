@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
 /// A process with the given numbers of threads and children. It prints its pid once they all exist.
 const FAMILY: &str = r#"
@@ -48,7 +48,7 @@ fn programs_say_the_same_here_and_there() {
     let cluster = cluster!(2);
     let (child, pid) = family(&cluster, 2, &["4", "3", "marker-child"]);
     let states = format!("ps -L -o state= -p {pid} --ppid {pid} | sort -u");
-    wait_until("all of them sleep", PATIENCE, || cluster.ok(2, &states) == "S");
+    wait_until("all of them sleep", WAIT_LIMIT, || cluster.ok(2, &states) == "S");
     for program in [
         "ps -o pid,ppid,pgid,sid,uid,nlwp,ni,tty,stat,wchan:20,args -p PID",
         "ps -L -o pid,lwp,comm -p PID",
@@ -110,7 +110,7 @@ fn htop_lists_processes_and_threads_of_every_node() {
     // htop's header shows the number of threads, and its rows the processes.
     let htop = "export TERM=xterm HOME=$(mktemp -d); (sleep 2; printf q) | \
         script -qc 'stty rows 60 cols 200; htop -C -d 3' /dev/null | sed 's/\\x1b\\[[0-9;?]*[a-zA-Z]//g;s/\\x1b(B//g' | tr -d '\\r'; rm -r $HOME";
-    wait_until("htop shows all", PATIENCE, || {
+    wait_until("htop shows all", WAIT_LIMIT, || {
         let screen = cluster.ok(1, htop);
         ["marker-there", "marker-here", "5 thr"].iter().all(|text| screen.contains(text))
     });
@@ -159,7 +159,7 @@ fn one_of_thousands_is_found_and_all_are_signalled_as_a_group() {
         assert_eq!(cluster.ok(1, &command), said, "{command}");
         println!("{:?}: {command}", begun.elapsed());
     }
-    wait_until("all have ended", PATIENCE, || cluster.sh(1, &format!("pgrep -g {group}")).code == 1);
+    wait_until("all have ended", WAIT_LIMIT, || cluster.sh(1, &format!("pgrep -g {group}")).code == 1);
     crowd.wait().unwrap();
     end(alone);
 }
@@ -203,7 +203,7 @@ fn a_dead_daemon_hides_nobody_and_holds_nobody_up() {
         let begun = Instant::now();
         assert_eq!(count(), "20", "the daemon of their node was killed");
         assert!(begun.elapsed() < time_limit(Duration::from_secs(20)), "{:?}", begun.elapsed());
-        wait_until("the next daemon answers", PATIENCE, || {
+        wait_until("the next daemon answers", WAIT_LIMIT, || {
             let limits = "cat /proc/$(pgrep -f '^marker-stays' | head -1)/limits";
             cluster.sh(1, limits).out.contains("Max processes")
         });

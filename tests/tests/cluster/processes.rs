@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 #[test]
 fn exit_codes_and_deaths_come_back_exactly() {
@@ -56,9 +56,9 @@ fn who_outlives_the_node_of_his_parent_belongs_to_init() {
     let script = "onnode 3 sh -c 'setsid nohup onnode 2 sleep 1044 > /dev/null 2>&1 & sleep 1000'";
     let mut parent = cluster.command(1, &["bash", "-c", script]).stdin(Stdio::null()).spawn().unwrap();
     let born_by = || cluster.sh(2, "ps -o ppid= -p $(pgrep -fx 'sleep 1044')").out.trim().to_owned();
-    wait_until("it runs", PATIENCE, || !["", "1"].contains(&born_by().as_str()));
+    wait_until("it runs", WAIT_LIMIT, || !["", "1"].contains(&born_by().as_str()));
     cluster.kill_node(3);
-    wait_until("init is its parent", PATIENCE, || born_by() == "1");
+    wait_until("init is its parent", WAIT_LIMIT, || born_by() == "1");
     parent.wait().unwrap();
 }
 
@@ -174,7 +174,7 @@ fn every_node_sees_every_process_once_under_one_pid() {
         children.push(child);
     }
     for asked in 1..=3 {
-        wait_until("ps shows all three", PATIENCE, || {
+        wait_until("ps shows all three", WAIT_LIMIT, || {
             let out =
                 cluster.ok(asked, "ps -eo pid,args | grep '[m]arker-process' | awk '{print $1}' | sort -n");
             let seen: Vec<u32> = out.lines().map(|line| line.parse().unwrap()).collect();
@@ -247,7 +247,7 @@ fn no_process_is_left_when_the_command_that_started_it_is_killed() {
     let _ = child.stdin.take().unwrap().write_all(b"x");
     child.kill().unwrap();
     child.wait().unwrap();
-    wait_until("the command is gone", PATIENCE, || cluster.sh(2, &format!("kill -0 {pid}")).code != 0);
+    wait_until("the command is gone", WAIT_LIMIT, || cluster.sh(2, &format!("kill -0 {pid}")).code != 0);
 }
 
 #[test]
@@ -286,9 +286,11 @@ fn a_node_whose_home_region_is_full_takes_spare_pids_that_all_nodes_know() {
     cluster.ok(1, &format!("kill -KILL {first}"));
     cluster.ok(2, &format!("kill -KILL {second}"));
     cluster.process(2, "ssid").into_iter().for_each(ssi_tests::kill);
-    wait_until("node 2 is asked again", PATIENCE, || cluster.sh(3, &format!("kill -KILL {third}")).code == 0);
+    wait_until("node 2 is asked again", WAIT_LIMIT, || {
+        cluster.sh(3, &format!("kill -KILL {third}")).code == 0
+    });
     for pid in [first, second, third] {
-        wait_until("it has ended everywhere", PATIENCE, || {
+        wait_until("it has ended everywhere", WAIT_LIMIT, || {
             [1, 2, 3].iter().all(|node| {
                 cluster
                     .sh(

@@ -1,26 +1,26 @@
 //! Calls on remote processes while a control daemon is down: they wait for it, and then give the right result.
 
 use rustix::process::Signal;
-use ssi_tests::faults::{Unkept, signal};
-use ssi_tests::{Cluster, cluster, is_long, let_pass, wait_until};
+use ssi_tests::faults::{PausedSupervisor, signal};
+use ssi_tests::{Cluster, cluster, is_long, sleep_for, wait_until};
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_LIMIT: Duration = Duration::from_secs(30);
 /// Longer than a client may be disconnected from its daemon before its tasks are killed.
 const GRACE: Duration = Duration::from_secs(7);
 /// How long a read of /proc waits for a silent node.
 const READS_WAIT: Duration = Duration::from_millis(1_500);
 
 /// Kills the control daemon of node `k`, which is not restarted until the result is dropped.
-fn without_daemon(cluster: &Cluster, k: u32) -> Unkept {
-    let unkept = cluster.unkept(k);
+fn without_daemon(cluster: &Cluster, k: u32) -> PausedSupervisor {
+    let paused_supervisor = cluster.unkept(k);
     signal(&cluster.process(k, "ssid"), Signal::KILL);
-    wait_until("ssid has ended", PATIENCE, || cluster.process(k, "ssid").is_empty());
-    unkept
+    wait_until("ssid has ended", WAIT_LIMIT, || cluster.process(k, "ssid").is_empty());
+    paused_supervisor
 }
 
 /// Starts a script on node 1 in `directory`, where files synchronise it with the test.
@@ -32,10 +32,10 @@ fn script(cluster: &Cluster, directory: &Path, script: &str) -> Child {
 /// Lets the script make its call while the daemon of node `k` is down.
 fn call_without_daemon(cluster: &Cluster, directory: &Path, k: u32) {
     let there = |file: &str| directory.join(file).exists();
-    wait_until("the script is ready", PATIENCE, || there("ready"));
+    wait_until("the script is ready", WAIT_LIMIT, || there("ready"));
     let away = without_daemon(cluster, k);
     std::fs::write(directory.join("go"), "").unwrap();
-    wait_until("it calls", PATIENCE, || there("calls"));
+    wait_until("it calls", WAIT_LIMIT, || there("calls"));
     drop(away);
 }
 
@@ -48,10 +48,10 @@ fn a_group_over_two_nodes_is_killed_whole() {
         "set -m; onnode 2 sh -c 'touch ready; sleep 1000; :' & until [ -e go ]; do sleep 0.05; done; touch calls; kill %1; wait",
     );
     let running = || cluster.sh(2, "pgrep -fx 'sleep 1000'").out.lines().count();
-    wait_until("its member forks on node 2", PATIENCE, || running() == 1);
+    wait_until("its member forks on node 2", WAIT_LIMIT, || running() == 1);
     call_without_daemon(&cluster, directory.path(), 1);
     shell.wait().unwrap();
-    wait_until("what the member has forked gets the signal as well", PATIENCE, || running() == 0);
+    wait_until("what the member has forked gets the signal as well", WAIT_LIMIT, || running() == 0);
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_parent_on_another_node_gets_the_signal() {
          while :; do sleep 0.05; done",
     );
     call_without_daemon(&cluster, directory.path(), 2);
-    wait_until("the parent has ended", PATIENCE, || parent.try_wait().unwrap().is_some());
+    wait_until("the parent has ended", WAIT_LIMIT, || parent.try_wait().unwrap().is_some());
     assert_eq!(parent.wait().unwrap().code(), Some(7));
 }
 
@@ -101,7 +101,7 @@ fn a_process_of_a_node_that_is_stalled_does_not_seem_to_be_gone() {
     let file_name = file.to_str().unwrap();
     let look =
         cluster.command(1, &["bash", "-c", &started, file_name]).stdout(Stdio::piped()).spawn().unwrap();
-    wait_until("it runs", PATIENCE, || file.exists());
+    wait_until("it runs", WAIT_LIMIT, || file.exists());
     let away = without_daemon(&cluster, 2);
     std::fs::write(file.with_extension("go"), "").unwrap();
     assert_eq!(look.wait_with_output().unwrap().stdout, b"there\n");
@@ -114,17 +114,17 @@ fn a_stopped_job_is_not_lost() {
     let cluster = cluster!(2);
     let pid = cluster.ok(1, "onnode 2 sleep 1000 < /dev/null > /dev/null 2>&1 & echo $!");
     let state = |k: u32| cluster.sh(k, &format!("ps -o stat= -p {pid}")).out.chars().next();
-    wait_until("it runs", PATIENCE, || cluster.sh(2, "pgrep -fx 'sleep 1000'").out.trim() == pid);
+    wait_until("it runs", WAIT_LIMIT, || cluster.sh(2, "pgrep -fx 'sleep 1000'").out.trim() == pid);
     cluster.ok(1, &format!("kill -STOP {pid}"));
     let shadow = format!("cut -d' ' -f3 /run/ssi/localproc/{pid}/stat");
-    wait_until("its command stops", PATIENCE, || cluster.ok(1, &shadow).eq_ignore_ascii_case("t"));
+    wait_until("its command stops", WAIT_LIMIT, || cluster.ok(1, &shadow).eq_ignore_ascii_case("t"));
     drop(without_daemon(&cluster, 1));
-    let_pass(GRACE);
-    wait_until("it is stopped, and there", PATIENCE, || state(2) == Some('T'));
+    sleep_for(GRACE);
+    wait_until("it is stopped, and there", WAIT_LIMIT, || state(2) == Some('T'));
     cluster.ok(1, &format!("kill -CONT {pid}"));
-    wait_until("it goes on", PATIENCE, || state(2) == Some('S'));
+    wait_until("it goes on", WAIT_LIMIT, || state(2) == Some('S'));
     cluster.ok(1, &format!("kill {pid}"));
-    wait_until("it has ended", PATIENCE, || state(2).is_none());
+    wait_until("it has ended", WAIT_LIMIT, || state(2).is_none());
 }
 
 /// Forks a child on node 2 that stops itself twice. Prints its pid and each status that waitpid(2) reports.
@@ -143,7 +143,7 @@ fn a_parent_hears_all_of_a_job_that_was_stopped_under_the_last_daemon_and_nothin
         let pid = told.next().unwrap();
         assert_eq!(told.next().unwrap(), "137f", "stopped by SIGSTOP");
         drop(without_daemon(&cluster, 1));
-        cluster.wait_state(1, 1, "UP", PATIENCE);
+        cluster.wait_state(1, 1, "UP", WAIT_LIMIT);
         let end = match fate {
             "is killed there" => {
                 send(2, "KILL", &pid);
@@ -173,21 +173,21 @@ fn a_suspended_client_keeps_its_command() {
         let script = ["sh", "-c", "kill -STOP $$; exec sleep 1000"];
         let mut client = cluster.command(2, &script).stdout(Stdio::null()).spawn().unwrap();
         let client_state = || std::fs::read_to_string(format!("/proc/{}/stat", client.id())).unwrap();
-        wait_until("it is suspended", PATIENCE, || client_state().contains(") T "));
+        wait_until("it is suspended", WAIT_LIMIT, || client_state().contains(") T "));
         (1..=2).for_each(|k| drop(without_daemon(&cluster, k)));
-        wait_until("there are other daemons", PATIENCE, || (1..=2).all(|k| cluster.state(k, k) == "UP"));
-        let_pass(if comes_back { GRACE } else { Duration::ZERO });
+        wait_until("there are other daemons", WAIT_LIMIT, || (1..=2).all(|k| cluster.state(k, k) == "UP"));
+        sleep_for(if comes_back { GRACE } else { Duration::ZERO });
         let running = |line: &str| cluster.sh(1, &format!("pgrep -fx '{line}'")).out.lines().count();
         assert_eq!(running("sh -c kill.*"), 1, "it is still there");
         if comes_back {
             signal(&[client.id() as i32], Signal::CONT);
-            wait_until("it goes on", PATIENCE, || running("sleep 1000") == 1);
+            wait_until("it goes on", WAIT_LIMIT, || running("sleep 1000") == 1);
             cluster.ok(1, "pkill -fx 'sleep 1000'");
             assert_eq!(client.wait().unwrap().signal(), Some(15), "its client is told how it ended");
         } else {
             client.kill().unwrap();
             client.wait().unwrap();
-            wait_until("its command ends with it", PATIENCE, || running("sh -c kill.*") == 0);
+            wait_until("its command ends with it", WAIT_LIMIT, || running("sh -c kill.*") == 0);
         }
     }
 }
@@ -213,11 +213,11 @@ fn nobody_reads_proc_for_ever_while_a_daemon_is_paused() {
                  timeout --foreground -s KILL 0.3 cat /proc/{pid}/io > /dev/null 2>&1; touch calls; wait; touch over"
             ),
         );
-        wait_until("the reader is ready", PATIENCE, || there("ready"));
+        wait_until("the reader is ready", WAIT_LIMIT, || there("ready"));
         let ssid = cluster.process(paused, "ssid");
         signal(&ssid, Signal::STOP);
         std::fs::write(directory.path().join("go"), "").unwrap();
-        wait_until("one can be killed", PATIENCE, || there("calls"));
+        wait_until("one can be killed", WAIT_LIMIT, || there("calls"));
         if paused == 1 {
             assert!(!there("over"), "nobody else can answer");
             if !for_good {
@@ -227,7 +227,7 @@ fn nobody_reads_proc_for_ever_while_a_daemon_is_paused() {
         wait_until("all have read", Duration::from_secs(limit), || there("over"));
         signal(&ssid, Signal::CONT);
         reader.wait().unwrap();
-        wait_until("all is as it was", PATIENCE, || cluster.sh(1, &look).out.trim() == whole);
+        wait_until("all is as it was", WAIT_LIMIT, || cluster.sh(1, &look).out.trim() == whole);
     }
     cluster.ok(1, &format!("kill {pid}"));
 }
@@ -243,16 +243,16 @@ fn a_process_is_in_proc_while_the_daemon_of_its_node_is_replaced() {
          touch over"
     );
     let mut reader = script(&cluster, directory.path(), &look);
-    wait_until("it looks", PATIENCE, || there("ready"));
+    wait_until("it looks", WAIT_LIMIT, || there("ready"));
     let replace = |_| {
         let began = Instant::now();
         drop(without_daemon(&cluster, 2));
-        wait_until("there is another daemon", PATIENCE, || cluster.sh(1, "onnode 2 true").code == 0);
+        wait_until("there is another daemon", WAIT_LIMIT, || cluster.sh(1, "onnode 2 true").code == 0);
         began.elapsed()
     };
     let slowest = (0..3).map(replace).max().unwrap();
     std::fs::write(directory.path().join("go"), "").unwrap();
-    wait_until("it has looked", PATIENCE, || there("over"));
+    wait_until("it has looked", WAIT_LIMIT, || there("over"));
     reader.wait().unwrap();
     // A starved daemon may be down for longer than reads are promised to wait.
     let is_excused = !is_long() && slowest > READS_WAIT;
@@ -291,7 +291,7 @@ fn what_is_set_of_a_command_that_has_not_begun_is_set_when_it_does() {
          until grep -q 'TracerPid:.[1-9]' /run/ssi/localproc/$!/status; do :; done
          { renice -n 7 -p $!; touch reniced; } & touch calls; wait",
     );
-    wait_until("it calls", PATIENCE, || directory.path().join("calls").exists());
+    wait_until("it calls", WAIT_LIMIT, || directory.path().join("calls").exists());
     signal(&ssid, Signal::CONT);
     shell.wait().unwrap();
     assert_eq!(std::fs::read_to_string(directory.path().join("nice")).unwrap(), "7\n");

@@ -5,7 +5,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
 #[test]
 fn what_a_killed_process_has_started_lives_on() {
@@ -13,9 +13,9 @@ fn what_a_killed_process_has_started_lives_on() {
     let script = "onnode 2 sh -c 'sleep 1000 & wait' < /dev/null > /dev/null 2>&1 & echo $!";
     let pid = cluster.ok(1, script);
     let child = || cluster.sh(2, "pgrep -fx 'sleep 1000'").out;
-    wait_until("it has a child", PATIENCE, || !child().is_empty());
+    wait_until("it has a child", WAIT_LIMIT, || !child().is_empty());
     cluster.ok(1, &format!("kill -KILL {pid}"));
-    wait_until("it has ended", PATIENCE, || cluster.sh(2, &format!("kill -0 {pid}")).code != 0);
+    wait_until("it has ended", WAIT_LIMIT, || cluster.sh(2, &format!("kill -0 {pid}")).code != 0);
     assert!(!child().is_empty());
     cluster.ok(1, &format!("kill {}", child().trim()));
 }
@@ -42,13 +42,13 @@ fn a_process_that_has_become_another_users_lives_on() {
     );
     let runs =
         || cluster.sh(2, &format!("ps -o uid=,comm= -p {pid}")).out.split_whitespace().eq(["0", "sleep"]);
-    wait_until("it is root's", PATIENCE, runs);
+    wait_until("it is root's", WAIT_LIMIT, runs);
     cluster.ok(1, &format!("{user} kill -KILL {pid}"));
     let ask = |who: &str| cluster.sh(1, &format!("{who} env kill -0 {pid}"));
-    wait_until("its number is borne again", PATIENCE, || ask("").code == 0);
+    wait_until("its number is borne again", WAIT_LIMIT, || ask("").code == 0);
     assert!(runs() && ask(user).err.contains("not permitted"), "{:?}", ask(user));
     cluster.ok(1, &format!("kill -KILL {pid}"));
-    wait_until("root has killed it", PATIENCE, || !runs());
+    wait_until("root has killed it", WAIT_LIMIT, || !runs());
 }
 
 /// This includes signals that the kernel may also raise for the shadow itself.

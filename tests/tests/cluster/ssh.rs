@@ -1,6 +1,6 @@
 //! The manual's sshd setting, with OpenSSH. Each client starts its own sshd on a pipe, so nothing listens.
 
-use ssi_tests::{Cluster, Ran, cluster, run, ssi_binary};
+use ssi_tests::{Cluster, CommandOutput, cluster, run, ssi_binary};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
@@ -78,7 +78,7 @@ impl Site {
     }
 
     #[track_caller]
-    fn checked(&self, ran: Ran) -> String {
+    fn checked(&self, ran: CommandOutput) -> String {
         assert_eq!(ran.code, 0, "{ran:?}\n{:?}", std::fs::read_to_string(self.0.path().join("log")));
         ran.out.trim().to_owned()
     }

@@ -5,7 +5,7 @@ use ssi_tests::terminal::{END, INTERRUPT, SUSPEND, Terminal};
 use ssi_tests::{Cluster, cluster, wait_until};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_pipeline_over_three_nodes_obeys_the_keys_and_the_shell() {
@@ -26,7 +26,7 @@ fn a_pipeline_over_three_nodes_obeys_the_keys_and_the_shell() {
     assert!(bash.run("jobs").0.contains("Running"));
     bash.line("fg");
     // Until bash has given the job the terminal, ^Z would go to bash itself.
-    wait_until("the job has the terminal", PATIENCE, || {
+    wait_until("the job has the terminal", WAIT_LIMIT, || {
         let ids = cluster.ok(1, "ps -C bash -o pid=,tpgid=");
         ids.split_whitespace().next() != ids.split_whitespace().last()
     });
@@ -171,7 +171,7 @@ fn only_the_foreground_reads_the_terminal() {
     let mut bash = Terminal::bash(&cluster, 1);
     bash.run("onnode 2 cat &");
     wait_state(&cluster, "cat", "T");
-    wait_until("the shell is told", PATIENCE, || bash.run("jobs -l").0.contains("Stopped (tty input)"));
+    wait_until("the shell is told", WAIT_LIMIT, || bash.run("jobs -l").0.contains("Stopped (tty input)"));
     bash.line("fg");
     bash.shows("cat");
     bash.line("typed once");
@@ -183,7 +183,7 @@ fn only_the_foreground_reads_the_terminal() {
     let (shown, _) = bash.run("onnode 2 echo from behind & wait");
     assert!(shown.contains("from behind"), "{shown}");
     bash.run("stty tostop; onnode 2 echo held back &");
-    wait_until("the shell is told", PATIENCE, || bash.run("jobs -l").0.contains("Stopped (tty output)"));
+    wait_until("the shell is told", WAIT_LIMIT, || bash.run("jobs -l").0.contains("Stopped (tty output)"));
     bash.line("fg");
     bash.shows("held back");
     bash.shows("held back");
@@ -224,7 +224,7 @@ fn what_a_command_has_left_behind_still_writes_on_the_terminal() {
     bash.hang_up();
     for k in [1, 2] {
         let nobody = || cluster.sh(k, "pgrep 'onnode|sh'").code == 1;
-        wait_until("the end of who cannot write any more", PATIENCE, nobody);
+        wait_until("the end of who cannot write any more", WAIT_LIMIT, nobody);
     }
 }
 
@@ -305,8 +305,8 @@ fn what_runs_in_the_background_outlives_its_shell() {
         bash.exit();
     }
     // The client checks its terminal twice a second.
-    let lives = "for i in $(seq 12); do sleep 0.1; kill -0 $(pgrep -fx 'sleep 101[45]') || exit 1; done; pkill -fx 'sleep 101[45]'";
-    cluster.ok(1, lives);
+    let incarnations = "for i in $(seq 12); do sleep 0.1; kill -0 $(pgrep -fx 'sleep 101[45]') || exit 1; done; pkill -fx 'sleep 101[45]'";
+    cluster.ok(1, incarnations);
 }
 
 /// Of two stops separated only by SIGCONT, the kernel reports just the last.

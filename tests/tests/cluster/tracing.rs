@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
 /// A program with a variable to inspect, which writes a word in a loop.
 const TALKER: &str = r#"
@@ -58,19 +58,19 @@ fn debuggers_tell_of_a_process_elsewhere_what_they_tell_here() {
 }
 
 /// A host process that is driven line by line.
-struct Asked {
+struct HostProcess {
     child: Child,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
 }
 
-impl Asked {
-    fn start(command: &[&str]) -> Asked {
+impl HostProcess {
+    fn start(command: &[&str]) -> HostProcess {
         let mut command_line = Command::new(command[0]);
         command_line.args(&command[1..]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command_line.spawn().unwrap();
         let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
-        Asked { child, input, output: BufReader::new(output).lines() }
+        HostProcess { child, input, output: BufReader::new(output).lines() }
     }
 
     fn ask(&mut self, line: &str) -> String {
@@ -89,8 +89,8 @@ fn what_is_outside_of_the_views_notices_nothing() {
     if ssi_tests::cannot_run().is_some() || !has_debuggers() {
         return;
     }
-    let mut traced = Asked::start(&["sh"]);
-    let mut container = Asked::start(&["unshare", "-Upfr", "--mount-proc", "sh"]);
+    let mut traced = HostProcess::start(&["sh"]);
+    let mut container = HostProcess::start(&["unshare", "-Upfr", "--mount-proc", "sh"]);
     let dir = tempfile::tempdir().unwrap();
     let (trace, pid) = (dir.path().join("trace"), traced.child.id().to_string());
     let mut strace = Command::new("strace");
@@ -98,11 +98,11 @@ fn what_is_outside_of_the_views_notices_nothing() {
     let mut strace = strace.spawn().unwrap();
     let tracer = format!("TracerPid:\t{}", strace.id());
     let is_traced = || std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains(&tracer);
-    wait_until("it is traced", PATIENCE, is_traced);
+    wait_until("it is traced", WAIT_LIMIT, is_traced);
     let mut all_is_well = |when: &str| {
         assert_eq!(traced.ask(&format!("echo {when}")), when);
         let written = format!("write(1, \"{when}\\n\"");
-        wait_until(when, PATIENCE, || std::fs::read_to_string(&trace).unwrap().contains(&written));
+        wait_until(when, WAIT_LIMIT, || std::fs::read_to_string(&trace).unwrap().contains(&written));
         // The container sees only its own processes, with its own pids.
         let own = "set -- /proc/[0-9]*; sleep 100 & kill $!; wait $!; echo $? $$ $#; unset x";
         assert_eq!(container.ask(own), "143 1 1", "{when}");
@@ -117,10 +117,10 @@ fn what_is_outside_of_the_views_notices_nothing() {
     let cluster = Cluster::start(2, &[]);
     all_is_well("beside");
     for (daemon, when) in [("ssid", "without-ssid"), ("ssid-data", "without-ssid-data")] {
-        let unkept = cluster.unkept(1);
+        let paused_supervisor = cluster.unkept(1);
         cluster.process(1, daemon).into_iter().for_each(ssi_tests::kill);
         all_is_well(when);
-        drop(unkept);
+        drop(paused_supervisor);
     }
     cluster.kill_node(2);
     all_is_well("without-a-node");

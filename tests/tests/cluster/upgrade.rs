@@ -3,7 +3,7 @@
 use admin::wire::NodeState;
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
-use ssi_tests::views::{Watch, all_up, is};
+use ssi_tests::views::{ViewWatcher, all_up, is};
 use ssi_tests::{Cluster, ssi_binary, wait_until};
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
 /// The inode of a process's executable.
 fn inode(pid: i32) -> u64 {
@@ -92,17 +92,17 @@ fn replace_by_next(binary: &Path, forgets: bool) -> u64 {
 }
 
 /// Kills the daemons of node `k`, and waits until their successors run the inode `new`.
-fn upgrade(cluster: &Cluster, watch: &mut Watch, k: u32, new: u64) {
+fn upgrade(cluster: &Cluster, watch: &mut ViewWatcher, k: u32, new: u64) {
     let old: Vec<i32> = ["ssid", "ssid-data"].iter().flat_map(|name| cluster.process(k, name)).collect();
     assert_eq!(old.len(), 2);
-    let unkept = cluster.unkept(k);
+    let paused_supervisor = cluster.unkept(k);
     let end = || signal(&old, Signal::KILL);
-    watch.time("the node is STALLED", PATIENCE, end, |view| is(view, k, NodeState::Stalled));
-    drop(unkept);
-    watch.wait("the node is UP again", PATIENCE, all_up);
-    cluster.wait_state(k, k, "UP", PATIENCE);
+    watch.time("the node is STALLED", WAIT_LIMIT, end, |view| is(view, k, NodeState::Stalled));
+    drop(paused_supervisor);
+    watch.wait("the node is UP again", WAIT_LIMIT, all_up);
+    cluster.wait_state(k, k, "UP", WAIT_LIMIT);
     for name in ["ssid", "ssid-data"] {
-        wait_until("the daemon is of the new file", PATIENCE, || {
+        wait_until("the daemon is of the new file", WAIT_LIMIT, || {
             let now = cluster.process(k, name);
             now.iter().all(|pid| !old.contains(pid) && inode(*pid) == new) && !now.is_empty()
         });
@@ -135,7 +135,7 @@ fn daemons_are_upgraded_one_node_at_a_time_and_nothing_that_runs_notices() {
     let binary = home.path().join("ssi");
     std::fs::copy(ssi_binary(), &binary).unwrap();
     let cluster = Cluster::start_of(&binary, 3, &[]);
-    let lives = [1, 2, 3].map(|k| cluster.life(1, k));
+    let incarnations = [1, 2, 3].map(|k| cluster.life(1, k));
     let mut echoes: Vec<Echo> =
         [(1, 2), (2, 3), (3, 1)].into_iter().map(|(from, to)| Echo::start(&cluster, from, to)).collect();
     let mut waiter =
@@ -147,7 +147,7 @@ fn daemons_are_upgraded_one_node_at_a_time_and_nothing_that_runs_notices() {
     let new = replace(&binary);
     for k in 1..=3 {
         let others: Vec<u32> = (1..=3).filter(|other| *other != k).collect();
-        let mut watch = Watch::on(&cluster, others, PATIENCE);
+        let mut watch = ViewWatcher::on(&cluster, others, WAIT_LIMIT);
         let supervisor = cluster.process(k, "ssi-init");
         upgrade(&cluster, &mut watch, k, new);
         assert_eq!(cluster.process(k, "ssi-init"), supervisor, "the supervisor goes on");
@@ -159,7 +159,7 @@ fn daemons_are_upgraded_one_node_at_a_time_and_nothing_that_runs_notices() {
         watch.check_agreement();
         watch.check_troubles(|node, state| (node, state) == (k, "STALLED"));
     }
-    assert_eq!([1, 2, 3].map(|k| cluster.life(1, k)), lives, "no node began anew");
+    assert_eq!([1, 2, 3].map(|k| cluster.life(1, k)), incarnations, "no node began anew");
     assert_eq!(waiter.try_wait().unwrap(), None);
     let_go(&cluster, &mut locks);
     cluster.ok(3, "echo > /ssi/go");
@@ -207,7 +207,7 @@ fn upgrade_locks(forgets: bool, at_each: impl Fn(&Cluster, u32)) {
     let new = replace_by_next(&binary, forgets);
     for k in 1..=3 {
         let others: Vec<u32> = (1..=3).filter(|other| *other != k).collect();
-        let mut watch = Watch::on(&cluster, others, PATIENCE);
+        let mut watch = ViewWatcher::on(&cluster, others, WAIT_LIMIT);
         upgrade(&cluster, &mut watch, k, new);
         for (held, at) in [1, 2, 3].into_iter().flat_map(|held| [(held, k), (held, k % 3 + 1)]) {
             is_refused(&cluster, held, at);
@@ -270,7 +270,7 @@ fn signals_and_waits_go_on_while_another_release_takes_over() {
     let new = replace_by_next(&binary, false);
     for k in 1..=3 {
         let others: Vec<u32> = (1..=3).filter(|other| *other != k).collect();
-        upgrade(&cluster, &mut Watch::on(&cluster, others, PATIENCE), k, new);
+        upgrade(&cluster, &mut ViewWatcher::on(&cluster, others, WAIT_LIMIT), k, new);
     }
     std::fs::write(&over, "").unwrap();
     for (pid, mut counts, mut counted, sends) in pairs {

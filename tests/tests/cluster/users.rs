@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_LIMIT: Duration = Duration::from_secs(30);
 /// A uid that belongs to no account.
 const USER: &str = "61003";
 /// The command prefix that switches to that user.
@@ -82,7 +82,7 @@ fn a_user_has_no_more_processes_than_the_cluster_lets_him() {
         told[0].clone()
     };
     // Each node holds a share in advance, so that the first fork need not wait.
-    wait_until("both nodes hold a share", PATIENCE, || {
+    wait_until("both nodes hold a share", WAIT_LIMIT, || {
         limit()["held"].as_object().is_some_and(|held| held.len() == 2)
     });
     // The script and its children count on any node, and so do the local commands that started them.
@@ -96,13 +96,13 @@ fn a_user_has_no_more_processes_than_the_cluster_lets_him() {
     assert!((LIMIT - 10..LIMIT).contains(&here), "{here} on node 1, when node 2 needs none: {}", limit());
     end(third);
     cluster.ok(2, &format!("ssi limit {USER} --processes none"));
-    wait_until("he may have as many as he likes", PATIENCE, || {
+    wait_until("he may have as many as he likes", WAIT_LIMIT, || {
         let (child, count) = greedy(&cluster, 1, None);
         end(child);
         count == 100
     });
     cluster.ok(2, &format!("ssi limit {USER} --processes {LIMIT}"));
-    wait_until("there is a group again", PATIENCE, || limit()["held"]["1"].is_u64());
+    wait_until("there is a group again", WAIT_LIMIT, || limit()["held"]["1"].is_u64());
     let tree = pm::cgroup::CgroupTree::of(&cluster.node_dir(1));
     assert!(tree.users("pids").unwrap().exists());
     drop(cluster);
@@ -157,7 +157,9 @@ fn who_may_not_see_others_on_one_machine_sees_them_nowhere() {
     let children = [start(1, "", "roots-here"), start(2, "", "roots-there"), start(2, AS_USER, "own-there")];
     for lister in ["ps -eo args", "ssi ps"] {
         let names = format!("{lister} | grep -oE '(own|roots)-(here|there)' | sort | xargs");
-        wait_until("root sees all", PATIENCE, || cluster.ok(1, &names) == "own-there roots-here roots-there");
+        wait_until("root sees all", WAIT_LIMIT, || {
+            cluster.ok(1, &names) == "own-there roots-here roots-there"
+        });
         assert_eq!(cluster.ok(1, &format!("{AS_USER} bash -c \"{names}\"")), "own-there", "{lister}");
     }
     for mut child in children {

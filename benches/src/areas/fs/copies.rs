@@ -6,7 +6,7 @@ use crate::Error;
 use crate::areas::cluster::cluster;
 use ssi_benches::Target::{self, AtLeast};
 use ssi_benches::{Figure, Unit};
-use ssi_tests::{Cluster, let_pass};
+use ssi_tests::{Cluster, sleep_for};
 use std::time::Duration;
 
 /// That of a local cluster.
@@ -61,7 +61,7 @@ pub fn failover() -> Result<(), Error> {
         let stalls = std::thread::scope(|scope| {
             let workers = [1, 2, 3]
                 .map(|node| (node, scope.spawn(move || load(node).map_err(|error| error.to_string()))));
-            let_pass(Duration::from_secs(3));
+            sleep_for(Duration::from_secs(3));
             cluster.kill_node(victim);
             let survivors = workers.into_iter().filter(|(node, _)| *node != victim);
             survivors

@@ -5,7 +5,7 @@ use super::copies::replicated;
 use crate::Error;
 use rustix::process::Signal;
 use ssi_benches::{Blocks, Figure, Target, Unit};
-use ssi_tests::{Cluster, let_pass, wait_until};
+use ssi_tests::{Cluster, sleep_for, wait_until};
 use std::time::Duration;
 
 const STALL_MAX: Duration = Duration::from_secs(30);
@@ -43,7 +43,7 @@ fn stall(cluster: &Cluster, name: &str, hang: impl FnOnce()) -> Result<(), Error
             run_workers(&[(&one, "stall . 1 40".into()), (&two, "stall . 2 40".into())])
                 .map_err(|error| error.to_string())
         });
-        let_pass(Duration::from_secs(3));
+        sleep_for(Duration::from_secs(3));
         hang();
         workers.join().map_err(|_| "a worker panicked".to_owned())?
     })?;

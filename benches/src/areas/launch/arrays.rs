@@ -6,7 +6,7 @@ use crate::areas::print;
 use batch::{Client, Id};
 use ssi_benches::{Target, Unit, alternate};
 use ssi_tests::slurm::Slurm;
-use ssi_tests::{Cluster, let_pass};
+use ssi_tests::{Cluster, sleep_for};
 use std::time::{Duration, Instant};
 
 const BLOCKS: usize = 5;
@@ -23,7 +23,7 @@ fn ours(cluster: &Cluster, tasks: u32) -> Result<f64, Error> {
         match queue.find(id)?.ok_or("the array is gone")? {
             array if array.has_succeeded() => return Ok(start.elapsed().as_secs_f64() * 1e6),
             array if array.state().is_final() => return Err(array.message.into()),
-            _ => let_pass(POLL_INTERVALS[0]),
+            _ => sleep_for(POLL_INTERVALS[0]),
         }
     }
 }
@@ -32,7 +32,7 @@ fn theirs(slurm: &Slurm<'_>) -> f64 {
     let start = Instant::now();
     slurm.ok("echo '#!/bin/sh' | sbatch --array 1-1000 -o /dev/null");
     while !slurm.ok("squeue --noheader").is_empty() {
-        let_pass(POLL_INTERVALS[1]);
+        sleep_for(POLL_INTERVALS[1]);
     }
     start.elapsed().as_secs_f64() * 1e6
 }

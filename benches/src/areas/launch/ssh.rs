@@ -3,7 +3,7 @@
 use crate::Error;
 use crate::areas::cluster::number;
 use crate::areas::own_path;
-use ssi_tests::{Cluster, let_pass};
+use ssi_tests::{Cluster, sleep_for};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -53,7 +53,7 @@ impl Ssh {
             if Instant::now() > deadline || ssh.daemon.try_wait()?.is_some() {
                 return Err(format!("cannot log in: {error}\nsshd: {}", std::fs::read_to_string(log)?).into());
             }
-            let_pass(Duration::from_millis(100));
+            sleep_for(Duration::from_millis(100));
         }
         Ok(ssh)
     }

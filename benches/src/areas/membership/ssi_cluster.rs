@@ -6,8 +6,8 @@ use crate::Error;
 use crate::areas::cluster::cluster;
 use admin::wire::{NodeState, View};
 use rustix::process::Signal;
-use ssi_tests::faults::{Network, signal};
-use ssi_tests::views::{Watch, is};
+use ssi_tests::faults::{NetworkNamespace, signal};
+use ssi_tests::views::{ViewWatcher, is};
 use ssi_tests::{Cluster, run, ssi_binary, wait_until};
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ const QUIET: Duration = Duration::from_millis(300);
 pub struct SsiCluster {
     cluster: Cluster,
     nodes: u32,
-    networks: Vec<Network>,
+    networks: Vec<NetworkNamespace>,
     probes: u32,
 }
 
@@ -38,9 +38,9 @@ impl SsiCluster {
     }
 
     /// Subscribes to the membership views of all nodes but `victim`, and waits until the cluster has settled.
-    fn watch_others(&self, victim: u32) -> Watch {
+    fn watch_others(&self, victim: u32) -> ViewWatcher {
         let nodes = self.nodes;
-        let mut watch = Watch::on(&self.cluster, (1..=nodes).filter(|k| *k != victim), TIMEOUT);
+        let mut watch = ViewWatcher::on(&self.cluster, (1..=nodes).filter(|k| *k != victim), TIMEOUT);
         watch.wait("all nodes are UP", TIMEOUT, |view| all_up(view, nodes));
         watch.listen(QUIET);
         watch.wait("all nodes are UP", TIMEOUT, |view| all_up(view, nodes));
@@ -149,7 +149,7 @@ impl SsiCluster {
     }
 
     /// Waits until every node is UP everywhere, and checks that all nodes reported the same table for each epoch.
-    fn wait_until_recovered(&self, watch: &mut Watch) {
+    fn wait_until_recovered(&self, watch: &mut ViewWatcher) {
         let nodes = self.nodes;
         watch.wait("all nodes are UP again", TIMEOUT, |view| all_up(view, nodes));
         watch.check_agreement();

@@ -6,7 +6,7 @@ use crate::areas::print_alone;
 use admin::wire::NodeState;
 use ssi_benches::{Target, Unit};
 use ssi_tests::Cluster;
-use ssi_tests::views::{Views, is};
+use ssi_tests::views::{ViewStream, is};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -54,7 +54,8 @@ fn notification_delay() -> Result<f64, Error> {
     let mut output = BufReader::new(shell.stdout.take().ok_or("no output")?);
     sleeping(&cluster, 3);
     let silent = |why| format!("node 1 tells no view: {why:?}");
-    let mut views = Views::of(1, &cluster.node_dir(1).join("run/admin.sock"), TIMEOUT).map_err(silent)?;
+    let mut views =
+        ViewStream::of(1, &cluster.node_dir(1).join("run/admin.sock"), TIMEOUT).map_err(silent)?;
     let notified = std::thread::spawn(move || output.read_line(&mut String::new()).map(|_| Instant::now()));
     cluster.kill_node(3);
     let down = views.until(Instant::now() + TIMEOUT, &|view| is(view, 3, NodeState::Down)).map_err(silent)?;

@@ -3,11 +3,11 @@
 use super::{show, submit, wait_for};
 use crate::files::stores::{await_up, halt, on_host};
 use crate::launch::{TIMEOUT, fails};
-use ssi_tests::faults::Network;
+use ssi_tests::faults::NetworkNamespace;
 use ssi_tests::{Cluster, cluster, wait_until};
 
 /// Halts all nodes and gives them the queue of format2.sh.
-fn install_fixture(cluster: &Cluster) -> Vec<Network> {
+fn install_fixture(cluster: &Cluster) -> Vec<NetworkNamespace> {
     let networks = halt(cluster, &[1, 2, 3]);
     on_host(cluster, concat!("tar xzf ", env!("CARGO_MANIFEST_DIR"), "/tests/cluster/batch/format2.tar.gz"));
     networks

@@ -2,7 +2,7 @@
 
 use super::python::Python;
 use super::{PATIENCE, data_log, is_root, keep_one_copy};
-use ssi_tests::faults::Network;
+use ssi_tests::faults::NetworkNamespace;
 use ssi_tests::{Cluster, cluster, kill, wait_until};
 use std::path::Path;
 
@@ -14,7 +14,7 @@ pub fn reboot(cluster: &Cluster, nodes: &[u32], script: &str) {
     await_up(cluster);
 }
 
-pub fn halt(cluster: &Cluster, nodes: &[u32]) -> Vec<Network> {
+pub fn halt(cluster: &Cluster, nodes: &[u32]) -> Vec<NetworkNamespace> {
     let networks = nodes.iter().map(|&node| cluster.network(node)).collect();
     wait_until("the nodes have ended", PATIENCE, || {
         nodes.iter().flat_map(|&node| cluster.pids(node)).inspect(|&pid| kill(pid)).count() == 0

@@ -3,7 +3,7 @@
 use super::PATIENCE;
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
-use ssi_tests::{Cluster, cluster, let_pass, time_limit};
+use ssi_tests::{Cluster, cluster, sleep_for, time_limit};
 use std::time::{Duration, Instant};
 
 const DEFAULTS: [&str; 3] = ["--no-shm", "--lease=3s", "--failure-timeout=15s"];
@@ -24,7 +24,7 @@ fn write_despite(cluster: &Cluster, culprit: u32, limit: Duration, fault: impl F
 fn stays_down_until(cluster: &Cluster, culprit: u32, repair: impl FnOnce()) {
     cluster.wait_state(2, culprit, "DOWN", PATIENCE);
     let incarnation = cluster.life(2, culprit);
-    let_pass(Duration::from_secs(12));
+    sleep_for(Duration::from_secs(12));
     assert_eq!((cluster.state(2, culprit), cluster.life(2, culprit)), ("DOWN".into(), incarnation));
     repair();
     cluster.wait_state(2, culprit, "UP", PATIENCE);

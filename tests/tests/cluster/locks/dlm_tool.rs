@@ -4,7 +4,7 @@ use super::libraries;
 use dlm::client::status;
 use dlm::{Flags, Mode};
 use ssi_tests::cluster;
-use ssi_tests::program::Program;
+use ssi_tests::lock_client::LockClient;
 
 #[test]
 fn debians_dlm_tool_dumps_the_locks_of_a_lockspace() {
@@ -18,7 +18,7 @@ fn debians_dlm_tool_dumps_the_locks_of_a_lockspace() {
     if !rustix::process::geteuid().is_root() {
         return println!("skipped: the kernel's file is root's");
     }
-    let mut program = Program::make(&cluster, 1, "films", 0o600);
+    let mut program = LockClient::make(&cluster, 1, "films", 0o600);
     assert_eq!(program.lock("a reel", Mode::EX, Flags::NONE).status, status::OK);
     let path = format!("PATH=/run/ssi/bin:{}:/usr/bin:/bin", unpacked.join("sbin").display());
     let libraries =

@@ -1,9 +1,9 @@
 //! A fault before every phase of the protocol: the process runs on exactly one node, with its state intact.
 
-use super::{PATIENCE, SLOW_DETECTION, Script, assert_ran_once, compile, start_state};
+use super::{SLOW_DETECTION, Script, WAIT_LIMIT, assert_ran_once, compile, start_state};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
-use ssi_tests::{Cluster, cluster, kill, let_pass, wait_until};
+use ssi_tests::{Cluster, cluster, kill, sleep_for, wait_until};
 use std::time::Duration;
 
 const BEFORE_COMMIT: [&str; 7] = ["offer", "stage", "precopy", "freeze", "layout", "copy", "restore"];
@@ -40,14 +40,14 @@ fn step_to(cluster: &Cluster, asked: u32, pid: &str, target: u32, phase: &str) -
 fn restart_daemon(cluster: &Cluster, node: u32) {
     let old = cluster.process(node, "ssid");
     old.iter().copied().for_each(kill);
-    wait_until("ssid is back", PATIENCE, || {
+    wait_until("ssid is back", WAIT_LIMIT, || {
         cluster.process(node, "ssid").iter().any(|pid| !old.contains(pid))
             && cluster.state(node, node) == "UP"
     });
 }
 
 fn settle(cluster: &Cluster, nodes: &[u32]) {
-    wait_until("the movers have ended", PATIENCE, || {
+    wait_until("the movers have ended", WAIT_LIMIT, || {
         nodes.iter().all(|node| cluster.process(*node, "ssi-mover").is_empty())
     });
 }
@@ -60,7 +60,7 @@ fn at_each_phase(route: &[u32], phases: &[&str], fault: impl Fn(&Cluster, u32, u
     for phase in phases {
         for hop in route.windows(2) {
             let (source, target) = (hop[0], hop[1]);
-            wait_until("it is at the source", PATIENCE, || {
+            wait_until("it is at the source", WAIT_LIMIT, || {
                 cluster.sh(1, &format!("migrate {pid} {source}")).code == 0
             });
             println!("{phase}, from node {source} to node {target}");
@@ -189,7 +189,7 @@ fn a_signal_to_the_frozen_original_reaches_the_copy() {
     let (script, pid) = start_state(&cluster, &dir, "", "1");
     move_with_fault(&cluster, 1, &pid, 2, "activate", || drop(cluster.ok(1, &format!("kill -KILL {pid}"))));
     assert_eq!(script.line(), "status 137");
-    wait_until("no copy survives", PATIENCE, || cluster.sh(2, &format!("kill -0 {pid}")).code != 0);
+    wait_until("no copy survives", WAIT_LIMIT, || cluster.sh(2, &format!("kill -0 {pid}")).code != 0);
 }
 
 #[test]
@@ -204,10 +204,10 @@ fn a_signal_waits_in_a_new_shadow_until_that_is_traced() {
     signal(&original, Signal::USR1);
     signal(&mover, Signal::STOP);
     drop(migrate.child.stdin.take());
-    let_pass(Duration::from_millis(200));
+    sleep_for(Duration::from_millis(200));
     signal(&init, Signal::STOP);
     signal(&mover, Signal::CONT);
-    let_pass(Duration::from_millis(500));
+    sleep_for(Duration::from_millis(500));
     signal(&init, Signal::CONT);
     assert!(migrate.child.wait().unwrap().success());
     script.send("signal");

@@ -1,6 +1,6 @@
 //! A move changes no file's contents, and does not silently change the directory that a process writes to.
 
-use super::{PATIENCE, Script, can_move, compile_source, start_state};
+use super::{Script, WAIT_LIMIT, can_move, compile_source, start_state};
 use ssi_tests::{cluster, wait_until};
 
 /// Writes a header, waits for input, and seeks back to complete the header.
@@ -76,7 +76,7 @@ fn another_working_directory_stops_the_leveller_and_is_a_warning_otherwise() {
 
     cluster.ok(2, &format!("mount -t tmpfs none {tmp}; loadlevel -a on"));
     let warning = format!("on node 2: its working directory {tmp} is another one there");
-    wait_until("the leveller has skipped both", PATIENCE, || {
+    wait_until("the leveller has skipped both", WAIT_LIMIT, || {
         let history = cluster.ok(1, "migrate --history");
         let is_skipped = |pid: &String| {
             history.lines().any(|line| line.contains(&format!(" {pid} ")) && line.contains(&warning))

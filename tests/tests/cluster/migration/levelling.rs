@@ -1,6 +1,6 @@
 //! Automatic load levelling, and draining a node.
 
-use super::{PATIENCE, Script, can_move, compile, start_state};
+use super::{Script, WAIT_LIMIT, can_move, compile, start_state};
 use ssi_tests::{cluster, wait_until};
 
 #[test]
@@ -19,7 +19,9 @@ fn opted_in_processes_spread_once_levelling_is_on() {
     assert_eq!(cluster.ok(1, "loadlevel --json | grep -c '\"on\": false'"), "3");
     assert_eq!(nodes(), "1 1 1 1");
     cluster.ok(2, "loadlevel -a on");
-    wait_until("the two that may move have spread", PATIENCE, || ["2 3 1 1", "3 2 1 1"].contains(&&*nodes()));
+    wait_until("the two that may move have spread", WAIT_LIMIT, || {
+        ["2 3 1 1", "3 2 1 1"].contains(&&*nodes())
+    });
     let history = cluster.ok(3, "migrate --history");
     assert!(history.matches("per core against").count() >= 2, "{history}");
 }

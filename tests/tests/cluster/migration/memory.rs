@@ -1,6 +1,6 @@
 //! Memory and registers that a plain copy would get wrong.
 
-use super::{PATIENCE, SLOW_DETECTION, Script, compile_source, start_state};
+use super::{SLOW_DETECTION, Script, WAIT_LIMIT, compile_source, start_state};
 use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::{cluster, wait_until};
@@ -19,7 +19,7 @@ fn a_read_that_is_under_way_during_precopy_is_not_lost() {
     let server = cluster.process(1, "ssid-data");
     let host_pid = cluster.process(1, "state")[0];
     signal(&server, Signal::STOP);
-    wait_until("the reader waits for its server", PATIENCE, || {
+    wait_until("the reader waits for its server", WAIT_LIMIT, || {
         let mut threads = std::fs::read_dir(format!("/proc/{host_pid}/task")).unwrap().flatten();
         let call =
             |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("syscall")).unwrap();
@@ -48,7 +48,7 @@ fn a_reader_moves_200_times_while_its_server_pauses_at_random() {
             while !is_over.load(Ordering::Relaxed) {
                 for (what, most_ms) in [(Signal::STOP, 150), (Signal::CONT, 60)] {
                     signal(&servers, what);
-                    ssi_tests::let_pass(Duration::from_millis(prng.below(most_ms)));
+                    ssi_tests::sleep_for(Duration::from_millis(prng.below(most_ms)));
                 }
             }
         });

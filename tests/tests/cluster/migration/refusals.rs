@@ -65,7 +65,7 @@ fn rights_pins_and_the_target_are_obeyed() {
     let private =
         Script::start(&cluster, 1, "cd /; echo 1 >/dev/shm/f; sh -c 'echo $$; read line' 5</dev/shm/f; true");
     assert!(refusal(&format!("migrate {} 2", private.line())).contains("on node 2: cannot open /dev/shm/f"));
-    wait_until("node 2 takes it", super::PATIENCE, || {
+    wait_until("node 2 takes it", super::WAIT_LIMIT, || {
         cluster.sh(1, &format!("migrate --check {pid} 2")).code == 0
     });
     assert_eq!(script.node(), 1);
@@ -98,15 +98,15 @@ fn without_the_set_user_id_stub_only_roots_processes_return_home() {
     }
     let Some(dir) = compile(&[]) else { return };
     let cluster = cluster!(3);
-    let (network, life, config) =
+    let (network, incarnation, config) =
         (cluster.network(3), cluster.life(1, 3), cluster.node_dir(3).join("node.toml"));
     cluster.kill_node(3);
-    wait_until("node 3 has ended", super::PATIENCE, || cluster.pids(3).is_empty());
+    wait_until("node 3 has ended", super::WAIT_LIMIT, || cluster.pids(3).is_empty());
     std::fs::write(&config, format!("setuid_stub = false\n{}", std::fs::read_to_string(&config).unwrap()))
         .unwrap();
     cluster.start_node(&network);
-    wait_until("node 3 is back", super::PATIENCE, || {
-        cluster.life(1, 3) > life && cluster.sh(1, "onnode 3 onnode 1 true").code == 0
+    wait_until("node 3 is back", super::WAIT_LIMIT, || {
+        cluster.life(1, 3) > incarnation && cluster.sh(1, "onnode 3 onnode 1 true").code == 0
     });
     assert_eq!(
         cluster.ok(1, "for n in 2 3; do onnode $n stat -c %a /run/ssi/restore/ssi-stub; done"),

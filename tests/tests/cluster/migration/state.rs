@@ -1,6 +1,6 @@
 //! What a process keeps when it moves.
 
-use super::{PATIENCE, Script, assert_ran_once, can_move, compile, compile_source, start_state};
+use super::{Script, WAIT_LIMIT, assert_ran_once, can_move, compile, compile_source, start_state};
 use ssi_tests::running::wait_state;
 use ssi_tests::terminal::{INTERRUPT, SUSPEND, Terminal};
 use ssi_tests::{Cluster, cluster, wait_until};
@@ -23,7 +23,7 @@ fn a_process_moves_on_and_returns_home_with_all_its_state() {
     let cluster = cluster!(3);
     tour(&cluster, start_state(&cluster, &dir, "", "16 /ssi"), &[2, 3, 2, 1, 3, 1, 2]);
     assert_ran_once(&cluster, "/ssi/log");
-    wait_until("the movers have ended", PATIENCE, || {
+    wait_until("the movers have ended", WAIT_LIMIT, || {
         (1..=3).all(|node| cluster.process(node, "ssi-mover").is_empty())
     });
 }
@@ -152,14 +152,14 @@ fn a_detached_process_survives_the_node_it_came_from() {
                  until pgrep -x python3 >/dev/null; do :; done; echo $!; cat";
     let script = Script::start(&cluster, 3, start);
     let pid = script.line();
-    wait_until("it has started up and moves", PATIENCE, || {
+    wait_until("it has started up and moves", WAIT_LIMIT, || {
         cluster.sh(1, &format!("migrate {pid} 2")).code == 0
     });
     cluster.kill_node(3);
-    cluster.wait_state(1, 3, "DOWN", PATIENCE);
-    cluster.wait_state(2, 3, "DOWN", PATIENCE);
+    cluster.wait_state(1, 3, "DOWN", WAIT_LIMIT);
+    cluster.wait_state(2, 3, "DOWN", WAIT_LIMIT);
     assert_eq!(cluster.ok(1, &format!("where_pid {pid}")), "2");
-    wait_until("it moves on", PATIENCE, || cluster.sh(1, &format!("migrate {pid} 1")).code == 0);
+    wait_until("it moves on", WAIT_LIMIT, || cluster.sh(1, &format!("migrate {pid} 1")).code == 0);
     assert_eq!(cluster.ok(2, &format!("where_pid {pid} && kill {pid}")), "1");
 }
 

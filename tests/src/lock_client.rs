@@ -7,36 +7,39 @@ use dlm::server::OPEN_SPACE;
 use dlm::{Flags, Mode};
 use std::collections::VecDeque;
 
+#[doc(hidden)]
+pub use crate::compat::lock_client::*;
+
 /// A connection to a lock manager. Dropping it releases its locks.
-pub struct Program {
+pub struct LockClient {
     connection: Connection,
     /// Notifications that were received but not consumed yet.
-    told: VecDeque<NoticeKind>,
+    pending: VecDeque<NoticeKind>,
 }
 
-impl Program {
+impl LockClient {
     /// Connects to a node and opens the default lockspace.
-    pub fn open(cluster: &Cluster, node: u32) -> Program {
-        Program::try_open(cluster, node).expect("the node's lock manager answers")
+    pub fn open(cluster: &Cluster, node: u32) -> LockClient {
+        LockClient::try_open(cluster, node).expect("the node's lock manager answers")
     }
 
     /// As `open`; `None` if the node's lock manager does not respond.
-    pub fn try_open(cluster: &Cluster, node: u32) -> Option<Program> {
-        Program::enter(cluster, node, Open { name: OPEN_SPACE.into(), ..Open::default() })
+    pub fn try_open(cluster: &Cluster, node: u32) -> Option<LockClient> {
+        LockClient::enter(cluster, node, Open { name: OPEN_SPACE.into(), ..Open::default() })
     }
 
     /// Connects and creates the lockspace `space`.
-    pub fn make(cluster: &Cluster, node: u32, space: &str, mode: u32) -> Program {
+    pub fn make(cluster: &Cluster, node: u32, space: &str, mode: u32) -> LockClient {
         let open = Open { name: space.into(), create: true, exclusive: true, mode, ..Open::default() };
-        Program::enter(cluster, node, open).expect("the lockspace is not there yet")
+        LockClient::enter(cluster, node, open).expect("the lockspace is not there yet")
     }
 
-    fn enter(cluster: &Cluster, node: u32, open: Open) -> Option<Program> {
+    fn enter(cluster: &Cluster, node: u32, open: Open) -> Option<LockClient> {
         let socket = cluster.node_dir(node).join("run/dlm.sock");
         let mut connection = Connection::connect(&socket).ok()?;
         let tag = connection.calls.next_tag();
         connection.calls.call(tag, Operation::Open(open)).ok()?;
-        Some(Program { connection, told: VecDeque::new() })
+        Some(LockClient { connection, pending: VecDeque::new() })
     }
 
     fn call(&mut self, what: Operation) -> u64 {
@@ -101,35 +104,35 @@ impl Program {
             NoticeKind::Completion(end) if end.tag == tag => Some(end.clone()),
             _ => None,
         };
-        self.hear(is_it)
+        self.receive(is_it)
     }
 
     /// True if no completion for `tag` has arrived yet.
     pub fn waits(&mut self, tag: u64) -> bool {
         while let Ok(Some(Notice { told: Some(told) })) = self.connection.notices.poll() {
-            self.told.push_back(told);
+            self.pending.push_back(told);
         }
-        !self.told.iter().any(|told| matches!(told, NoticeKind::Completion(end) if end.tag == tag))
+        !self.pending.iter().any(|told| matches!(told, NoticeKind::Completion(end) if end.tag == tag))
     }
 
     /// Waits for a blocking notification, and returns the id of the lock that blocks another request.
     pub fn blocking(&mut self) -> u32 {
-        self.hear(|told| match told {
+        self.receive(|told| match told {
             NoticeKind::Blocking(blocking) => Some(blocking.lkid),
             NoticeKind::Completion(_) => None,
         })
     }
 
-    fn hear<T>(&mut self, is_it: impl Fn(&NoticeKind) -> Option<T>) -> T {
-        if let Some(at) = self.told.iter().position(|told| is_it(told).is_some()) {
-            return self.told.remove(at).as_ref().and_then(is_it).unwrap();
+    fn receive<T>(&mut self, is_it: impl Fn(&NoticeKind) -> Option<T>) -> T {
+        if let Some(at) = self.pending.iter().position(|told| is_it(told).is_some()) {
+            return self.pending.remove(at).as_ref().and_then(is_it).unwrap();
         }
         loop {
             let notice = self.connection.notices.wait().unwrap();
             let Some(Notice { told: Some(told) }) = notice else { panic!("the lock manager is gone") };
             match is_it(&told) {
                 Some(it) => return it,
-                None => self.told.push_back(told),
+                None => self.pending.push_back(told),
             }
         }
     }

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_LIMIT: Duration = Duration::from_secs(20);
 /// Spare blocks of pids lie above all home regions.
 const SPARE: u32 = 4_000_000;
 
@@ -87,7 +87,7 @@ fn commands_outlive_both_daemons_on_both_ends_and_lose_nothing() {
         let old = cluster.process(node, daemon);
         old.iter().copied().for_each(kill);
         round(n as u32 + 2);
-        wait_until("the daemon is back", PATIENCE, || {
+        wait_until("the daemon is back", WAIT_LIMIT, || {
             let now = cluster.process(node, daemon);
             !now.is_empty() && now != old
         });
@@ -150,15 +150,15 @@ fn a_node_without_a_free_id_says_so_and_works_again_when_it_gets_some() {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
     assert_eq!(output.next().unwrap().unwrap(), "ready");
-    let (unkept, ssid) = (cluster.unkept(1), cluster.process(1, "ssid"));
+    let (paused_supervisor, ssid) = (cluster.unkept(1), cluster.process(1, "ssid"));
     signal(&ssid, Signal::STOP);
     std::fs::write(&go, "").unwrap();
-    wait_until("all ids are taken", PATIENCE, || go.with_extension("refused").exists());
+    wait_until("all ids are taken", WAIT_LIMIT, || go.with_extension("refused").exists());
     assert!(cluster.processes(1).len() > 700);
     signal(&ssid, Signal::CONT);
-    drop(unkept);
+    drop(paused_supervisor);
     assert_eq!(output.next().unwrap().unwrap(), "11", "EAGAIN");
-    wait_until("it has spare ids", PATIENCE, || cluster.on(1, &["true"]).code == 0);
+    wait_until("it has spare ids", WAIT_LIMIT, || cluster.on(1, &["true"]).code == 0);
     assert_eq!(cluster.ok(2, "onnode 1 hostname"), "node1");
     child.kill().unwrap();
     child.wait().unwrap();
