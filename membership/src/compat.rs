@@ -202,3 +202,7 @@ pub mod transition {
     pub use crate::transition::NodeChange as Change;
     pub use crate::transition::ViewHeader as Charter;
 }
+
+pub mod state_machine {
+    pub use crate::state_machine::TableMachine as Machine;
+}

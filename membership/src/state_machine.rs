@@ -3,6 +3,9 @@
 //! Invariant: the same entries in the same order produce the same state, also through a snapshot; a request that is in the log
 //! twice is executed once. An unknown command is never skipped, because this member would then diverge.
 
+#[doc(hidden)]
+pub use crate::compat::state_machine::*;
+
 use crate::command::{Command, CommandOutcome};
 use crate::table::{HISTORY_MAX, Table};
 use bytes::Bytes;

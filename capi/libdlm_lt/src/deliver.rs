@@ -67,7 +67,7 @@ impl OpenLockspace {
             (CallKind::Unlock, status::UNLOCKED, _) => drop(state.locks.remove(&end.lkid)),
             // After a grant or a refused conversion, the lock exists.
             (CallKind::Lock | CallKind::Adopt, _, Some(_)) => {
-                drop(state.locks.insert(end.lkid, pending_call.callbacks))
+                state.locks.insert(end.lkid, pending_call.callbacks);
             }
             (CallKind::Lock, ..) => drop(state.locks.remove(&end.lkid)),
             _ => {}

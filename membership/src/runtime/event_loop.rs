@@ -211,7 +211,7 @@ impl EventLoop {
                 }
                 // The fencing task exits only with the runtime.
                 Effect::Fence { node, life: incarnation } => {
-                    drop(self.sinks.fence_requests.send(FenceRequest { node, incarnation }))
+                    let _ = self.sinks.fence_requests.send(FenceRequest { node, incarnation });
                 }
                 Effect::Outdated => tracing::error!(
                     "node {}: a later version wrote a change of the cluster table that this ssid does not know: upgrade this node; until then it cannot be master",
