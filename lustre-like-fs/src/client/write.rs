@@ -274,6 +274,13 @@ impl Client {
             let stripe = file.layout.pieces(last, 1)[0].stripe;
             self.assign(&mut file, stripe).await?;
         }
+        // The append of a daemon that was killed may still be under way, and would write behind the cut. This call waits for it.
+        if file.map.objects.len() > 1 {
+            let barrier =
+                |object: ObjectRef| (object.stripe == 0).then(|| ObjectCall::FindAppend(Default::default()));
+            // A lost object can still be truncated.
+            let _ = self.call_objects(&file, barrier).await;
+        }
         if size == 0 {
             self.take_unsynced(file.attr.ino);
         }

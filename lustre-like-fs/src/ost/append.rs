@@ -136,6 +136,11 @@ impl Appends {
         })
     }
 
+    /// Returns when the appends to a file that are under way or waiting have ended.
+    pub async fn until_idle(&self, ino: u64) {
+        drop(self.files.lock(ino).await);
+    }
+
     /// Truncates an object between two appends, and forgets the earlier ones.
     pub async fn truncate(&self, copies: &Copies, request: ObjectRequest) -> Result<ObjectResponse, Fault> {
         let _turn = self.files.lock(request.object.ino).await;

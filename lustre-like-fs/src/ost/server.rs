@@ -311,6 +311,7 @@ impl ObjectServer {
             ObjectCall::SeekData(offset) => response.offset = seek(SeekFrom::Data(offset)).await?,
             ObjectCall::SeekHole(offset) => response.offset = seek(SeekFrom::Hole(offset)).await?,
             ObjectCall::FindAppend(operation) => {
+                self.appends.until_idle(object.ino).await;
                 if let Some(first) = store.get(object).await? {
                     response.offset = super::append::recorded_offset(store, &first, operation).await?;
                 }
