@@ -196,3 +196,28 @@ fn a_small_file_has_holes_too() {
     assert_eq!(python.eval(&seeks("SEEK_DATA")), "[8192, 8200, 16384, 16384]");
     assert_eq!(python.eval(&seeks("SEEK_HOLE")), "[0, 12288, 12288, 16385]");
 }
+
+#[test]
+fn a_truncation_waits_for_the_append_of_a_killed_daemon() {
+    use rustix::process::Signal;
+    use ssi_tests::faults::signal;
+    let cluster = cluster!(3, "--failure-timeout", "60s");
+    super::keep_one_copy(&cluster);
+    cluster.ok(1, "ssi fs setstripe -c 3 -S 64K -i 1 /ssi/log; yes | head -c 256K > /ssi/log; sync /ssi/log");
+    let (mut truncator, mut appender) = (Python::on(&cluster, 1, "log"), Python::on(&cluster, 2, "log"));
+    appender.eval("fcntl(f, F_SETFL, os.O_APPEND)");
+    truncator.eval("os.pread(f, 1, 0)");
+    appender.eval("os.write(f, b'x' * 10)");
+    // The append's server waits for the size of the third stripe.
+    let (third, requests) = (cluster.process(3, "ssid-data"), super::counter(&cluster, 1, "requests"));
+    signal(&third, Signal::STOP);
+    appender.start("os.write(f, b'x' * 200000)");
+    wait_until("the append has arrived", PATIENCE, || super::counter(&cluster, 1, "requests") > requests);
+    restart_daemon(&cluster, 2, "ssid-data");
+    truncator.start("os.ftruncate(f, 0)");
+    // Until the new daemon has given its predecessor's lock up.
+    ssi_tests::sleep_for(std::time::Duration::from_secs(4));
+    signal(&third, Signal::CONT);
+    assert_eq!([truncator.result(), appender.result()], ["ok", "200000"]);
+    assert_eq!(cluster.ok(1, "tr -d x < /ssi/log | wc -c"), "0");
+}
