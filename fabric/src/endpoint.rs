@@ -108,6 +108,11 @@ impl Endpoint {
         self.inner.shared.services.register(service, handler);
     }
 
+    /// Whether a handler is registered under this number.
+    pub fn is_serving(&self, service: ServiceId) -> bool {
+        self.inner.shared.services.contains(service)
+    }
+
     /// Sets a peer's address. Links to it at another address are closed.
     pub fn set_address(&self, peer: Peer, address: SocketAddr) {
         self.set_addresses(peer, &[address]);

@@ -45,6 +45,10 @@ impl Services {
         drop(former);
     }
 
+    pub fn contains(&self, service: ServiceId) -> bool {
+        self.find(service).handler.is_some()
+    }
+
     /// Removes all services.
     pub fn clear(&self) {
         let all = std::mem::take(&mut *self.handlers.write());
