@@ -36,7 +36,8 @@ pub use event::{Effect, Event, Proposal, Refusal};
 pub use ids::{DiskId, Index, LogId, Member, RequestId, Term, WriteId};
 pub use message::{AckContext, Envelope, Message};
 pub use runtime::{
-    ApplyResult, Handle, INBOX_MAX, Leadership, StartOptions, StateMachine, Transport, create, start,
+    ApplyResult, Handle, INBOX_MAX, Leadership, StartOptions, StateMachine, Transport, create,
+    force_sole_voter, start,
 };
 pub use session::{SLOTS_MAX, SessionLookup, Sessions};
 pub use store::{CHUNK_BYTES, Directory, Disk, DiskOutcome, Store};

@@ -21,10 +21,10 @@ pub use transport::Transport;
 
 use crate::config::Config;
 use crate::core::{Core, Status};
-use crate::entry::ClientRequestId;
+use crate::entry::{ClientRequestId, Entry, HardState, Payload, Write};
 use crate::error::Error;
 use crate::event::Event;
-use crate::ids::{DiskId, Index, Member};
+use crate::ids::{DiskId, Index, LogId, Member, Term};
 use crate::session::Sessions;
 use crate::store::{Directory, Store};
 use crate::voters::Voters;
@@ -133,6 +133,24 @@ pub fn create(
     let mut disk = Directory::at(dir).map_err(disk_error("open", dir))?;
     Store::create(&mut disk, member.disk, first(member))?;
     Ok(member)
+}
+
+/// Makes the stopped member in `dir` the only voter of its log, for when most of the others are lost for good. At its next start
+/// it commits all entries that it has. No other member of the old log may ever run again.
+///
+/// # Errors
+/// The store cannot be opened or written.
+pub fn force_sole_voter(dir: &std::path::Path, node: NodeId) -> Result<(), Error> {
+    let (mut store, recovered) = Store::open(Directory::at(dir).map_err(disk_error("open", dir))?)?;
+    let last = recovered.entries.last().map_or(recovered.snapshot.stamp, |entry| entry.stamp);
+    let stamp = LogId { term: Term(recovered.hard.term.0 + 1), index: Index(last.index.0 + 1) };
+    let voters = Voters::of([Member { node, disk: store.id() }]);
+    store.write(&Write {
+        hard: Some(HardState { term: stamp.term, vote: None, ..recovered.hard }),
+        entries: vec![Entry { stamp, payload: Payload::Voters(voters) }],
+        ..Write::default()
+    });
+    store.commit()
 }
 
 /// Opens the store and starts the member's threads.
