@@ -4,11 +4,8 @@
 
 use crate::error::Error;
 use crate::wire::{ErrorKind, Request, RequestKind, Response, SERVICE, VERSION};
-use base::codec::ServiceHello;
-use base::{FrameReader, encode_frame};
-use rustix::net::SendFlags;
 use rustix::time::Timespec;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -22,8 +19,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection to a daemon's `admin` service.
 pub struct Client {
     socket: PathBuf,
-    stream: UnixStream,
-    reader: FrameReader,
+    connection: base::Client,
 }
 
 impl Client {
@@ -33,10 +29,8 @@ impl Client {
     /// [`Error::NoDaemon`]; [`Error::Interrupted`] if a signal arrives during the wait.
     pub fn connect(socket: &Path) -> Result<Client, Error> {
         let no_daemon = |source| Error::NoDaemon { path: socket.into(), source };
-        let stream = dial(socket)?;
-        let hello = ServiceHello { service: SERVICE.into(), version: VERSION };
-        send(&stream, &encode_frame(&hello)).map_err(no_daemon)?;
-        Ok(Client { socket: socket.into(), stream, reader: FrameReader::default() })
+        let connection = base::Client::greet(dial(socket)?, SERVICE, VERSION).map_err(no_daemon)?;
+        Ok(Client { socket: socket.into(), connection })
     }
 
     /// Sends a request and waits for the reply.
@@ -67,7 +61,7 @@ impl Client {
     /// # Errors
     /// The connection broke.
     pub fn send(&mut self, request_kind: RequestKind) -> Result<(), Error> {
-        send(&self.stream, &encode_frame(&Request { ask: Some(request_kind) })).map_err(Error::Broken)
+        self.connection.send(&Request { ask: Some(request_kind) }).map_err(Error::Broken)
     }
 
     /// Waits for the reply to the request that was sent.
@@ -77,22 +71,13 @@ impl Client {
     pub fn receive(&mut self, limit: Duration) -> Result<Response, Error> {
         // A zero timeout would mean no timeout.
         let limit = limit.max(Duration::from_millis(1));
-        self.stream.set_read_timeout(Some(limit)).map_err(Error::Broken)?;
-        let mut buffer = [0; 16 << 10];
-        loop {
-            if let Some(reply) = self.reader.next::<Response>()? {
-                return accepted(reply);
-            }
-            match self.stream.read(&mut buffer) {
-                Ok(0) => return Err(Error::Closed),
-                Ok(n) => self.reader.push(&buffer[..n]),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => return Err(Error::Interrupted),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    return Err(Error::Silent { path: self.socket.clone(), waited: limit });
-                }
-                Err(error) => return Err(Error::Broken(error)),
-            }
-        }
+        self.connection.set_timeout(Some(limit)).map_err(Error::Broken)?;
+        accepted(self.connection.receive_interruptibly().map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => Error::Closed,
+            io::ErrorKind::Interrupted => Error::Interrupted,
+            io::ErrorKind::WouldBlock => Error::Silent { path: self.socket.clone(), waited: limit },
+            _ => error.downcast::<base::FrameError>().map_or_else(Error::Broken, Error::from),
+        })?)
     }
 }
 
@@ -129,16 +114,4 @@ fn accepted(reply: Response) -> Result<Response, Error> {
             text: reply.error,
         }),
     }
-}
-
-/// Writes without SIGPIPE: a C program may not expect it.
-fn send(stream: &UnixStream, mut frame: &[u8]) -> io::Result<()> {
-    while !frame.is_empty() {
-        match rustix::net::send(stream, frame, SendFlags::NOSIGNAL) {
-            Ok(sent) => frame = &frame[sent..],
-            Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(())
 }
