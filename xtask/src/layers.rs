@@ -7,7 +7,7 @@ use crate::paths::root;
 use crate::workspace::{self, Package};
 
 /// Directories of development tools. They may use any crate, and no product crate may use them.
-const TOOLS: [&str; 3] = ["tests", "benches", "xtask"];
+const TOOLS: [&str; 4] = ["tests", "benches", "xtask", "examples"];
 
 /// Checks the workspace against the table.
 pub fn check() -> Result<(), Error> {

@@ -1,0 +1,181 @@
+//! What the leader of a group can do, and its upkeep of the group's voters.
+
+use super::wire::Control;
+use super::{Group, Replicated, RequestId};
+use crate::Context;
+use base::NodeId;
+use futures_util::future::join_all;
+use prost::Message;
+use replog::{ClientRequestId, DiskId, Handle, Member};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::sync::MutexGuard;
+
+/// How often the leader repeats what may have been lost.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
+
+/// This node does not lead, or not yet. A change may still be applied.
+#[derive(Debug, thiserror::Error)]
+#[error("this node does not lead the group")]
+pub struct NotLeader;
+
+/// A member that may be the leader: each of its operations checks that.
+pub struct Leader<M: Replicated> {
+    group: Group<M>,
+    id: u64,
+    log: Handle<M>,
+}
+
+impl<M: Replicated> Leader<M> {
+    /// The daemon's context.
+    pub fn context(&self) -> &Context {
+        self.group.context()
+    }
+
+    /// The group's random id.
+    pub fn group_id(&self) -> u64 {
+        self.id
+    }
+
+    /// Commits and applies a request, unless one with this `id` has been.
+    ///
+    /// # Errors
+    /// See [`NotLeader`].
+    pub async fn propose(
+        &self,
+        RequestId(id): RequestId,
+        request: &M::Request,
+    ) -> Result<M::Reply, NotLeader> {
+        self.require_replicas()?;
+        let id = ClientRequestId { session: id, slot: 0, sequence: 1 };
+        let applied =
+            self.log.propose(Some(id), request.encode_to_vec().into()).await.map_err(|_| NotLeader)?;
+        self.group.0.changed.notify_one();
+        M::Reply::decode(applied.bytes).map_err(|_| NotLeader)
+    }
+
+    /// Reads a state that has every change acknowledged so far.
+    ///
+    /// # Errors
+    /// See [`NotLeader`].
+    pub async fn read<R: Send + 'static>(
+        &self,
+        read: impl FnOnce(&M) -> R + Send + 'static,
+    ) -> Result<R, NotLeader> {
+        self.require_replicas()?;
+        self.log.read(read).await.map_err(|_| NotLeader)
+    }
+
+    /// Returns after a change of the state or of the membership view, and every two seconds. For one task.
+    pub async fn changed(&self) {
+        self.group.0.changed.notified().await;
+    }
+
+    /// The group's voters, which stay the same while the guard lives.
+    pub async fn lock_voters(&self) -> (MutexGuard<'_, ()>, BTreeSet<NodeId>) {
+        let guard = self.group.0.reconfiguring.lock().await;
+        (guard, self.voters().iter().map(|member| member.node).collect())
+    }
+
+    /// A node's [`Replicated::VERSION`]; `None` if it does not reply.
+    pub async fn version_of(&self, node: NodeId) -> Option<u32> {
+        Some(self.group.control(node, Control::Probe(()), 0).await?.version)
+    }
+
+    fn voters(&self) -> BTreeSet<Member> {
+        self.log.voters().borrow().voters.clone()
+    }
+
+    /// Most of the cluster's voters must be the group's.
+    fn require_replicas(&self) -> Result<(), NotLeader> {
+        let view = self.context().view();
+        let replicas = self.voters().iter().filter(|member| view.voters.contains(&member.node.0)).count();
+        if replicas > view.voters.len() / 2 { Ok(()) } else { Err(NotLeader) }
+    }
+
+    /// Makes the cluster's voters the group's.
+    async fn follow_voters(&self) {
+        let _guard = self.group.0.reconfiguring.lock().await;
+        // A read succeeds once a leader has committed in its term, which a change of voters needs too.
+        let Ok(version) = self.log.read(M::voter_version).await else { return };
+        let (view, present) = (self.context().view(), self.voters());
+        let mut invitations = Vec::new();
+        for node in view.voters.iter().copied().map(NodeId) {
+            invitations.push(self.invite(
+                node,
+                present.iter().find(|member| member.node == node).copied(),
+                version,
+            ));
+        }
+        let wanted: BTreeSet<Member> = join_all(invitations).await.into_iter().flatten().collect();
+        if wanted != present
+            && wanted.len() > view.voters.len() / 2
+            && let Err(error) = self.log.change_voters(wanted, BTreeSet::new()).await
+        {
+            tracing::warn!("cannot change the voters of {}: {error}", M::NAME);
+        }
+        self.group.0.changed.notify_one();
+    }
+
+    /// A node that does not reply stays the member that it is `known` as.
+    async fn invite(&self, node: NodeId, known: Option<Member>, version: u32) -> Option<Member> {
+        if known.is_none() && self.version_of(node).await? < version {
+            tracing::warn!("node {node} must be upgraded before it can hold a replica of {}", M::NAME);
+            return None;
+        }
+        let reply = self.group.control(node, Control::Join(()), self.id).await;
+        let disk = reply.and_then(|reply| reply.disk.try_into().ok());
+        disk.map(|disk| Member { node, disk: DiskId(u128::from_le_bytes(disk)) }).or(known)
+    }
+}
+
+/// Stops the log's threads with the runtime.
+struct StopOnDrop<M: 'static>(Handle<M>);
+
+impl<M> Drop for StopOnDrop<M> {
+    fn drop(&mut self) {
+        self.0.stop();
+    }
+}
+
+impl<M: Replicated> Group<M> {
+    /// Runs `task` whenever this node becomes the leader, and drops it when that ends.
+    pub fn while_leading<Task: Future<Output = ()> + Send>(
+        &self,
+        task: impl Fn(Leader<M>) -> Task + Send + 'static,
+    ) {
+        let group = self.clone();
+        tokio::spawn(async move {
+            let (id, log) = group.0.member.wait().await.clone();
+            let (mut leadership, me) = (log.leadership(), Some(log.member()));
+            while let Ok(term) = leadership.wait_for(|now| now.leader == me).await.map(|now| *now) {
+                let work = task(Leader { group: group.clone(), id, log: log.clone() });
+                tokio::select! {
+                    () = async { work.await; std::future::pending().await } => {}
+                    has_stopped = async { leadership.wait_for(|now| *now != term).await.is_err() } => if has_stopped { return },
+                }
+            }
+        });
+    }
+
+    pub(super) fn as_leader(&self) -> Option<Leader<M>> {
+        let (id, log) = self.0.member.get()?.clone();
+        Some(Leader { group: self.clone(), id, log })
+    }
+
+    /// Runs for as long as this node's member.
+    pub(super) async fn maintain(self, log: Handle<M>) {
+        let Some(leader) = self.as_leader() else { return };
+        let (mut views, mut leadership, _stop) =
+            (self.context().views.clone(), log.leadership(), StopOnDrop(log.clone()));
+        while log.ended().borrow().is_none() {
+            leader.follow_voters().await;
+            tokio::select! {
+                Ok(()) = views.changed() => {}
+                Ok(()) = leadership.changed() => {}
+                () = tokio::time::sleep(UPKEEP_INTERVAL) => {}
+            }
+        }
+        tracing::error!("this node's replica of {} has stopped: {:?}", M::NAME, *log.ended().borrow());
+    }
+}

@@ -1,0 +1,134 @@
+//! What every node does for a group: it handles requests, and creates or joins the group when it is asked to.
+
+use super::store::{Store, StoreError};
+use super::wire::{self, Control};
+use super::{Group, Replicated, RequestId};
+use crate::Duplicate;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use prost::Message;
+use std::time::Duration;
+
+/// A store to create if there is none.
+pub(super) struct NewStore {
+    group: u64,
+    is_founder: bool,
+}
+
+/// Few heartbeats, for the sake of idle nodes. The lease keeps its default: members of release 0.1 elect after 400 ms.
+fn tune(config: &mut replog::Config) {
+    config.heartbeat = Duration::from_millis(400);
+    config.election_min = Duration::from_millis(1_500);
+    config.election_spread = Duration::from_millis(500);
+}
+
+impl<M: Replicated> Group<M> {
+    pub(super) fn store(&self) -> Store {
+        Store(self.context().state_dir.join(M::NAME))
+    }
+
+    pub(super) async fn handle(self, whole: Bytes) -> Bytes {
+        let request = wire::Request::decode(whole.clone()).unwrap_or_default();
+        let mut reply = wire::Reply { version: M::VERSION, ..Default::default() };
+        let opened = match request.control {
+            Some(Control::Join(())) => Some(self.join(request.group).await),
+            Some(Control::Create(())) => self.create(request.group).await,
+            Some(Control::Probe(())) => {
+                if let Some((_, log)) = self.0.member.get() {
+                    reply.is_leader = log.leadership().borrow().leader == Some(log.member());
+                    reply.members =
+                        log.voters().borrow().members().iter().map(|member| member.node.0).collect();
+                }
+                None
+            }
+            None => {
+                match self.execute(RequestId(request.id), wire::unwrap::<M, _>(whole, request.body)).await {
+                    Some(result) => return wire::wrap::<M, _>(&result, |body| wire::Reply { body, ..reply }),
+                    None => None,
+                }
+            }
+        };
+        match opened {
+            Some(Ok(disk)) => reply.disk = disk.0.to_le_bytes().into(),
+            Some(Err(error)) => reply.error = error.to_string(),
+            None => reply.knows_group = Some(self.store().exists()),
+        }
+        reply.encode_to_vec().into()
+    }
+
+    /// `None` if this node cannot execute it.
+    async fn execute(&self, id: RequestId, request: Option<M::Request>) -> Option<M::Reply> {
+        let request = match self.0.interceptor.get() {
+            Some(interceptor) => match interceptor(request?) {
+                Ok(reply) => return Some(reply.await),
+                Err(request) => request,
+            },
+            None => request?,
+        };
+        M::execute(&self.as_leader()?, id, request).await.ok()
+    }
+
+    async fn join(&self, group: u64) -> Result<replog::DiskId, StoreError> {
+        let disk = self.open_in_task(NewStore { group, is_founder: false }).await?;
+        if self.0.member.get().is_some_and(|(own, _)| *own != group) {
+            let error = StoreError::OtherGroup(self.store().0);
+            tracing::warn!("{error}");
+            return Err(error);
+        }
+        Ok(disk)
+    }
+
+    /// `None` if it is not for this node to do, or not now.
+    async fn create(&self, group: u64) -> Option<Result<replog::DiskId, StoreError>> {
+        let view = self.context().view();
+        let probes = view.nodes.iter().map(|node| self.control(node.node_id(), Control::Probe(()), 0));
+        let replies = join_all(probes).await;
+        let voters = view
+            .nodes
+            .iter()
+            .zip(&replies)
+            .filter(|(node, reply)| reply.is_some() && view.voters.contains(&node.id))
+            .count();
+        let exists = replies.iter().flatten().any(|reply| reply.knows_group());
+        if view.master != self.context().node.0 || exists || voters <= view.voters.len() / 2 {
+            return None;
+        }
+        Some(self.open_in_task(NewStore { group, is_founder: true }).await)
+    }
+
+    /// So that a caller's timeout cannot drop a log that has started.
+    async fn open_in_task(&self, new: NewStore) -> Result<replog::DiskId, StoreError> {
+        tokio::spawn(self.clone().open(Some(new))).await.unwrap_or(Err(StoreError::Stopping))
+    }
+
+    /// Starts this node's member, unless it runs.
+    pub(super) async fn open(self, new: Option<NewStore>) -> Result<replog::DiskId, StoreError> {
+        let _alone = self.0.opening.lock().await;
+        if let Some((_, log)) = self.0.member.get() {
+            return Ok(log.member().disk);
+        }
+        let this = self.clone();
+        let started = tokio::task::spawn_blocking(move || this.start_log(new)).await;
+        let (group, log) = started.unwrap_or(Err(StoreError::Stopping)).inspect_err(|error| {
+            tracing::error!("cannot open this node's replica of {}: {error}", M::NAME)
+        })?;
+        let disk = log.member().disk;
+        let _ = self.0.member.set((group, log.clone()));
+        tokio::spawn(self.clone().maintain(log));
+        Ok(disk)
+    }
+
+    /// Blocks.
+    fn start_log(&self, new: Option<NewStore>) -> Result<(u64, replog::Handle<M>), StoreError> {
+        let (store, context) = (self.store(), self.context());
+        if let Some(NewStore { group, is_founder }) = new.filter(|_| !store.exists()) {
+            store.create(group, context.node, is_founder)?;
+        }
+        let (group, dir) = (store.group()?, store.0.clone());
+        let options =
+            replog::StartOptions { log: group, node: context.node, dir, tune, on_thread_start: || () };
+        context.claim(Duplicate::Log(group))?;
+        let log = replog::start(options, context.transport.clone(), M::default());
+        Ok((group, log.inspect_err(|_| context.release(&Duplicate::Log(group))).map_err(store.log_error())?))
+    }
+}

@@ -1,0 +1,72 @@
+//! The group's own fields in requests and replies. Their tags are those of the batch queue's released protocol.
+
+use super::Replicated;
+use bytes::Bytes;
+use prost::{Message, Oneof};
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Request {
+    #[prost(oneof = "Control", tags = "10, 11, 13")]
+    pub control: Option<Control>,
+    /// For `Join` and `Create`.
+    #[prost(uint64, tag = "20")]
+    pub group: u64,
+    /// See [`super::RequestId`].
+    #[prost(fixed64, tag = "23")]
+    pub id: u64,
+    #[prost(bytes = "bytes", optional, tag = "100")]
+    pub body: Option<Bytes>,
+}
+
+#[derive(Clone, Copy, PartialEq, Oneof)]
+pub enum Control {
+    /// To any node: does it know of a group?
+    #[prost(message, tag = "10")]
+    Probe(()),
+    /// To any node: start a member, and name its disk.
+    #[prost(message, tag = "11")]
+    Join(()),
+    /// To the membership master: create the group if there is none.
+    #[prost(message, tag = "13")]
+    Create(()),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Reply {
+    /// Why `Join` or `Create` has failed.
+    #[prost(string, tag = "1")]
+    pub error: String,
+    #[prost(bytes = "bytes", optional, tag = "100")]
+    pub body: Option<Bytes>,
+    /// Set by a node that has not executed the request: whether it has a store.
+    #[prost(bool, optional, tag = "113")]
+    pub knows_group: Option<bool>,
+    #[prost(bytes = "vec", tag = "114")]
+    pub disk: Vec<u8>,
+    /// The node's [`Replicated::VERSION`].
+    #[prost(uint32, tag = "115")]
+    pub version: u32,
+    /// After `Probe`, as is the next.
+    #[prost(bool, tag = "200")]
+    pub is_leader: bool,
+    #[prost(uint32, repeated, tag = "201")]
+    pub members: Vec<u32>,
+}
+
+/// The encoding of a service's `message` together with the group's fields, which `header` builds around its body.
+pub fn wrap<M: Replicated, H: Message>(
+    message: &impl Message,
+    header: impl FnOnce(Option<Bytes>) -> H,
+) -> Bytes {
+    let body = message.encode_to_vec();
+    match M::IS_FLAT {
+        // Concatenated messages decode as one.
+        true => [body, header(None).encode_to_vec()].concat().into(),
+        false => header(Some(body.into())).encode_to_vec().into(),
+    }
+}
+
+/// The service's message, from the `whole` one or its `body`.
+pub fn unwrap<M: Replicated, T: Message + Default>(whole: Bytes, body: Option<Bytes>) -> Option<T> {
+    T::decode(if M::IS_FLAT { whole } else { body? }).ok()
+}

@@ -1,0 +1,90 @@
+//! Finds the leader of a Raft group, by asking the nodes that are likely to be members.
+
+use base::NodeId;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use membership::View;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// After so many searches in vain, one asks all nodes.
+const NARROW_SEARCHES: u32 = 15;
+
+/// What one node knows of a group. The default stands for no reply.
+#[derive(Debug, Default)]
+pub struct Location {
+    /// That node leads.
+    pub is_leader: bool,
+    /// The members, if that node is one.
+    pub members: Vec<NodeId>,
+}
+
+/// A client's best guess of a group's leader.
+#[derive(Default)]
+pub struct LeaderSearch {
+    known: Mutex<Option<NodeId>>,
+    search: tokio::sync::Mutex<Search>,
+}
+
+#[derive(Default)]
+struct Search {
+    ended: Option<Instant>,
+    members: BTreeSet<NodeId>,
+    narrow_left: u32,
+}
+
+impl LeaderSearch {
+    /// How long a search should wait for a node, and a request for the leader before a search begins.
+    pub const TIMEOUT: Duration = Duration::from_millis(500);
+
+    /// The node that was last seen to lead.
+    pub fn known(&self) -> Option<NodeId> {
+        *self.known.lock()
+    }
+
+    pub(crate) fn remember(&self, leader: NodeId) {
+        *self.known.lock() = Some(leader);
+    }
+
+    /// Updates the guess, unless a search has ended within `age`. Concurrent callers share one.
+    pub async fn run<Locating: Future<Output = Location>>(
+        &self,
+        age: Duration,
+        view: impl FnOnce() -> Arc<View>,
+        locate: impl Fn(NodeId) -> Locating,
+    ) {
+        let called = Instant::now();
+        let mut search = self.search.lock().await;
+        if search.ended.is_some_and(|ended| ended + age >= called) {
+            return;
+        }
+        let (view, is_wide) = (view(), search.narrow_left == 0 && search.ended.is_some());
+        let mut replies = FuturesUnordered::new();
+        for (node, ..) in view.lives() {
+            if is_wide || search.members.contains(&node) || view.voters.contains(&node.0) {
+                let location = locate(node);
+                replies.push(async move { (node, location.await) });
+            }
+        }
+        let (mut members, mut is_found) = (BTreeSet::new(), false);
+        while !is_found && let Some((node, location)) = replies.next().await {
+            members.extend(location.members);
+            if location.is_leader {
+                self.remember(node);
+                is_found = true;
+            }
+        }
+        search.narrow_left = match members.is_empty() {
+            _ if is_found || is_wide => NARROW_SEARCHES,
+            true => 0,
+            false => search.narrow_left.saturating_sub(1),
+        };
+        if !members.is_empty() {
+            search.members = members;
+        }
+        search.ended = Some(Instant::now());
+    }
+}
