@@ -4,7 +4,7 @@ use crate::array::Array;
 use crate::job::{Id, Job, Number, Submission};
 use crate::settings::{Setting, Settings};
 use crate::wire::{NodeUsage, NotUpgraded, Operation, Reply, Request};
-use launcher::rpc::{Connection, Error};
+use launcher::rpc::Error;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -19,12 +19,12 @@ pub struct Filter {
 
 /// A connection to the queue. Users see and change their own jobs, root everyone's.
 #[derive(Debug)]
-pub struct Client(Connection);
+pub struct Client(base::Client);
 
 impl Client {
     /// Connects through the `ssid` at `socket`.
     pub fn connect(socket: &Path) -> Result<Client, Error> {
-        Ok(Client(Connection::open(socket, crate::SERVICE)?))
+        Ok(Client(base::Client::open(socket, crate::SERVICE)?))
     }
 
     pub(crate) fn call(&mut self, job: u64, operation: Operation) -> Result<Reply, Error> {
@@ -32,8 +32,7 @@ impl Client {
     }
 
     fn request(&mut self, request: &Request) -> Result<Reply, Error> {
-        self.0.send(request)?;
-        let reply: Reply = self.0.receive()?;
+        let reply: Reply = self.0.call(request)?;
         if reply.version == 0 && request.operation.as_ref().is_some_and(Operation::is_extended) {
             return Err(Error::Refused(NotUpgraded("this node's ssid".into()).to_string()));
         }

@@ -13,37 +13,24 @@ use crate::job::{CHUNKS_MAX, DEPENDENCIES_MAX, NAME_BYTES_MAX};
 use crate::job::{SUBMISSION_BYTES_MAX, Submission};
 use crate::wire::{Operation, Reply, Request, VERSION};
 use crate::{fifo, mark};
-use base::{FrameReader, NodeId, encode_frame};
 use executor::Executor;
-use fabric::{Endpoint, Peer, Service};
+use futures_util::FutureExt;
 use launcher::registry::Registry;
-use launcher::rpc::{self, is_administrator, next_request};
-use membership::View;
+use pm::rights::{Right, Rights};
 use prost::Message;
-use replica::Replica;
 use router::Router;
+use service::local::{Access, Connection, is_administrator};
+use service::{Context, Duplicate, Group};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use sweeper::Sweeper;
-use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
-use tokio::sync::watch;
 
 /// What a node's part of the queue needs.
 pub struct Config {
-    /// This node.
-    pub node: NodeId,
-    /// Its incarnation.
-    pub incarnation: u64,
-    /// Where its replica is kept, if it gets one.
-    pub store: PathBuf,
     /// The directory of the admin socket, which the node view sees too.
     pub run_dir: PathBuf,
-    /// The daemon's endpoint.
-    pub endpoint: Endpoint,
-    /// The membership views.
-    pub views: watch::Receiver<Arc<View>>,
     /// The running jobs.
     pub registry: Arc<Registry>,
     /// The node view's own procfs.
@@ -73,35 +60,56 @@ enum Refusal {
 /// One node's part of the queue. It has no threads and no files until the first job is submitted.
 pub struct Server {
     router: Arc<Router>,
-    replica: Arc<Replica>,
     executor: Arc<Executor>,
     sweeper: Arc<Sweeper>,
 }
 
 impl Server {
     /// Starts it for the life of the daemon. Needs a tokio runtime.
-    pub fn start(config: Config) -> Arc<Server> {
-        let router = Arc::new(Router::new(config.endpoint.clone(), config.views.clone()));
-        let replica = Replica::open(&config, router.clone());
-        let endpoint = config.endpoint.clone();
+    pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
+        let group = Group::start(context)?;
+        let router = Arc::new(Router(group.clone()));
         let sweeper = Sweeper::start(config.procfs.clone(), router.clone());
         let executor = Executor::start(config, router.clone(), sweeper.clone());
-        let server = Arc::new(Server { router, replica, executor, sweeper });
-        endpoint.serve(router::SERVICE, server.clone());
-        server
+        let server = Arc::new(Server { router: router.clone(), executor, sweeper });
+        let for_peers = server.clone();
+        group.intercept(move |request: Request| match request.operation {
+            Some(operation) if operation.is_for_node() => Ok(for_peers.clone().serve_peer(operation).boxed()),
+            _ => Err(request),
+        });
+        group.while_leading(move |leader| leader::run(leader, router.clone()));
+        context
+            .local
+            .register(crate::SERVICE, Access::Cluster, move |connection| server.clone().serve(connection))
     }
 
-    /// Serves one connection of the admin socket.
-    pub async fn serve(self: Arc<Self>, mut stream: UnixStream, mut reader: FrameReader, may_submit: bool) {
-        while let Some(mut request) = next_request(&mut stream, &mut reader).await {
-            let reply = match self.authorize(&mut request, &stream, may_submit) {
+    async fn serve(self: Arc<Self>, mut connection: Connection) {
+        let rights = Rights::of(connection.peer.pid().unwrap_or(0).cast_unsigned());
+        let may_submit = rights.is_none_or(|rights| rights.include(Right::Migrate));
+        while let Some(mut request) = connection.receive().await {
+            let reply = match self.authorize(&mut request, &connection.stream, may_submit) {
                 Ok(()) => self.router.to_leader(request).await,
                 Err(refusal) => Reply::refusal(refusal),
             };
-            if stream.write_all(&encode_frame(&Reply { version: VERSION, ..reply })).await.is_err() {
+            if connection.send(&Reply { version: VERSION, ..reply }).await.is_err() {
                 return;
             }
         }
+    }
+
+    async fn serve_peer(self: Arc<Self>, operation: Operation) -> Reply {
+        match operation {
+            Operation::Wake(()) => self.executor.wake(),
+            Operation::Sweep(()) => self.sweeper.wake(),
+            Operation::Kill(marks) => self.sweeper.kill(marks.marks).await,
+            Operation::Prepare(assignment) => {
+                if let Err(error) = self.executor.prepare(*assignment).await {
+                    return Reply::refusal(error);
+                }
+            }
+            _ => {}
+        }
+        Reply::default()
     }
 
     fn authorize(&self, request: &mut Request, stream: &UnixStream, may_submit: bool) -> Result<(), Refusal> {
@@ -161,35 +169,5 @@ impl Server {
             mib: view.nodes.iter().map(|node| node.memory_bytes >> 20).max().unwrap_or(0),
         };
         fifo::allocate(job, &fifo::capacity(view.nodes.iter())).map(drop).ok_or(too_large)
-    }
-}
-
-impl Service for Server {
-    fn handle(self: Arc<Self>, from: Peer, message: fabric::Message) -> fabric::Reply {
-        let is_member = self.router.view().node(from.node).is_some();
-        let request = Request::decode(message.head).ok().filter(|_| is_member).unwrap_or_default();
-        fabric::Reply::later(async move {
-            let reply = match request.operation {
-                Some(Operation::Wake(())) => {
-                    self.executor.wake();
-                    Reply::default()
-                }
-                Some(Operation::Sweep(())) => {
-                    self.sweeper.wake();
-                    Reply::default()
-                }
-                Some(Operation::Kill(marks)) => {
-                    self.sweeper.kill(marks.marks).await;
-                    Reply::default()
-                }
-                Some(Operation::Prepare(assignment)) => self
-                    .executor
-                    .prepare(*assignment)
-                    .await
-                    .map_or_else(Reply::refusal, |()| Reply::default()),
-                _ => self.replica.serve(request).await,
-            };
-            rpc::pack(&Reply { version: VERSION, ..reply })
-        })
     }
 }

@@ -5,7 +5,7 @@ mod frame;
 mod records;
 
 use launcher::peer::tcp_peer_uid;
-use launcher::rpc::is_administrator;
+use service::local::is_administrator;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 use std::time::Duration;

@@ -1,20 +1,23 @@
 //! Requests to the queue. One that changes it is stored in the log as it is, so these tags never change.
+//!
+//! The [`service::Group`] has its own fields in the same messages: 10, 11, 13, 23 and 100 of a request, and 100, 113, 114 and those
+//! from 200 of a reply.
 
 use crate::job::{Job, Slot, Submission};
 use crate::settings::{Setting, Settings};
 use prost::{Message, Oneof};
 
-/// What this node understands. Version 0 has the operations up to `Found`, and drops the fields that it does not know.
+/// What this node understands. Version 0 has the operations up to `Wake`, and drops the fields that it does not know.
 pub const VERSION: u32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
     #[prost(
         oneof = "Operation",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35"
     )]
     pub operation: Option<Operation>,
-    /// The job that it concerns; for a listing, the first; for `Join` and `Found`, the id of the Raft group.
+    /// The job that it concerns; for a listing, the first.
     #[prost(uint64, tag = "20")]
     pub job: u64,
     /// It may concern this user's jobs only. Set by `ssid`, as are the following.
@@ -22,9 +25,6 @@ pub struct Request {
     pub uid: Option<u32>,
     #[prost(uint64, tag = "22")]
     pub time: u64,
-    /// Random, and the same when the request is sent again.
-    #[prost(fixed64, tag = "23")]
-    pub session: u64,
     /// The sender's [`VERSION`].
     #[prost(uint32, tag = "24")]
     pub version: u32,
@@ -66,18 +66,9 @@ pub enum Operation {
     ActiveOn(u32),
     #[prost(message, tag = "9")]
     Fetch(()),
-    /// To any node: does it know of a queue?
-    #[prost(message, tag = "10")]
-    Probe(()),
-    /// To any node: start a replica, and name its disk.
-    #[prost(message, tag = "11")]
-    Join(()),
     /// To any node: it has jobs to look after.
     #[prost(message, tag = "12")]
     Wake(()),
-    /// To the membership master: create the queue if there is none.
-    #[prost(message, tag = "13")]
-    Found(()),
     /// A `Submit` that version 0 must refuse rather than misread.
     #[prost(message, tag = "14")]
     SubmitExtended(Box<Submission>),
@@ -120,6 +111,14 @@ impl Operation {
                 | Operation::Settings(())
                 | Operation::Usage(())
                 | Operation::Ended(_)
+        )
+    }
+
+    /// True if the node that gets it handles it, and not the leader.
+    pub fn is_for_node(&self) -> bool {
+        matches!(
+            self,
+            Operation::Wake(()) | Operation::Sweep(()) | Operation::Kill(_) | Operation::Prepare(_)
         )
     }
 
@@ -218,11 +217,6 @@ pub struct Reply {
     pub jobs: Vec<Job>,
     #[prost(message, optional, tag = "112")]
     pub submission: Option<Submission>,
-    /// Set by a node that does not lead: whether it knows of a queue.
-    #[prost(bool, optional, tag = "113")]
-    pub knows_queue: Option<bool>,
-    #[prost(bytes = "vec", tag = "114")]
-    pub disk: Vec<u8>,
     /// The [`VERSION`] of the node that replies.
     #[prost(uint32, tag = "115")]
     pub version: u32,

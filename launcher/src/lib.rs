@@ -15,6 +15,7 @@ pub mod agent;
 pub mod allocation;
 pub mod arch;
 mod binding;
+mod compat;
 mod controller;
 mod error;
 pub mod hosts;

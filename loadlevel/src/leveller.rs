@@ -20,7 +20,7 @@ pub const SWITCH_PROPERTY: &str = "loadlevel";
 /// The node property that lists, separated by commas, the programs that are levelled without opting in.
 pub const PROGRAMS_PROPERTY: &str = "loadlevel.programs";
 
-const SERVICE: ServiceId = ServiceId(29);
+const SERVICE: ServiceId = service::numbers::LEVELLER;
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Moves and reservations tried after one sample.
 const ATTEMPTS_MAX: usize = 4;

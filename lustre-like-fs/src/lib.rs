@@ -22,6 +22,8 @@ pub mod health;
 mod identity;
 pub mod layout;
 mod leader;
+#[doc(hidden)]
+pub mod local;
 pub mod mds;
 pub mod mount;
 mod options;

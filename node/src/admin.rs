@@ -1,4 +1,4 @@
 //! The server side of the admin protocol. The `admin` crate has the messages and the client.
 
-pub(crate) mod files;
+pub(crate) mod flush;
 pub mod server;

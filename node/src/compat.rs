@@ -9,6 +9,7 @@ pub mod root {
 pub mod admin_server {
     pub use crate::admin::server::Handler as Desk;
     pub use crate::admin::server::ReplyFuture as Answering;
+    pub use service::local::{Connection, listen, next_frame};
 }
 
 pub mod capture {

@@ -4,7 +4,6 @@ mod changes;
 pub mod control;
 pub mod data;
 mod data_watch;
-mod files;
 mod handlers;
 mod history;
 mod host_sync;

@@ -19,6 +19,12 @@ pub enum Error {
     /// A request to a daemon failed.
     #[error(transparent)]
     Admin(#[from] admin::Error),
+    /// Two services of the daemon collide.
+    #[error(transparent)]
+    Service(#[from] service::Duplicate),
+    /// A replica of a service cannot be recovered.
+    #[error(transparent)]
+    Replica(#[from] service::group::StoreError),
     /// A step of starting or stopping failed.
     #[error("{what}: {source}")]
     Step {

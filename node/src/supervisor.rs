@@ -204,7 +204,7 @@ impl Supervisor {
             }
             let end = self.run_incarnation(signals);
             if matches!(end, EndReason::Signalled) {
-                crate::admin::files::sync_nodes(std::slice::from_ref(&self.state));
+                crate::admin::flush::sync_nodes(std::slice::from_ref(&self.state));
             }
             self.end_incarnation();
             self.notify_watchdog(Event::Ended);

@@ -60,7 +60,8 @@ impl Executor {
     }
 
     async fn round(self: &Arc<Self>) {
-        let Config { node, incarnation, ref run_dir, .. } = self.config;
+        let (context, run_dir) = (self.router.0.context(), &self.config.run_dir);
+        let (node, incarnation) = (context.node, context.incarnation.0);
         // Listed first: a directory that appears later may belong to a job that the reply does not have yet.
         let spooled = spool::numbers(run_dir);
         let active = self.router.to_leader(Request::new(0, Operation::ActiveOn(node.0))).await;
@@ -132,7 +133,7 @@ impl Executor {
                 let error = launched.err()?;
                 return Some(Finish {
                     exit_code: None,
-                    message: format!("node {} cannot start it: {error}", self.config.node),
+                    message: format!("node {} cannot start it: {error}", self.router.0.context().node),
                 });
             }
             State::Suspended if !entry.exists() => {}

@@ -1,8 +1,8 @@
 //! What the queue's leader does by itself: it starts jobs, fails those whose node is lost, and wakes the executors and
 //! sweepers.
 
-use super::replica::Replica;
-use super::router::stamp;
+use super::replica;
+use super::router::{Router, stamp};
 use crate::fifo;
 use crate::job::{Job, State};
 use crate::queue::Queue;
@@ -10,7 +10,8 @@ use crate::wire::{Finish, Operation, Request};
 use base::NodeId;
 use futures_util::future::join_all;
 use membership::View;
-use replog::Handle;
+use service::group::RequestId;
+use service::{Leader, Replicated};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,31 +24,15 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// Changes that are proposed at once.
 const REQUESTS_MAX: usize = 64;
 
-pub async fn run(replica: Arc<Replica>, log: Handle<Queue>) {
+/// Runs for as long as this node leads.
+pub async fn run(leader: Leader<Queue>, router: Arc<Router>) {
     let ended = Notify::new();
-    tokio::select! {
-        () = maintain_group(&replica, &log) => {}
-        () = schedule(&replica, &log, &ended) => {}
-        () = request_sweeps(&replica, &ended) => {}
-    }
-    tracing::error!("this node's replica of the batch queue has stopped: {:?}", *log.ended().borrow());
-}
-
-async fn maintain_group(replica: &Replica, log: &Handle<Queue>) {
-    let (mut views, mut leadership) = (replica.router.views.clone(), log.leadership());
-    while log.ended().borrow().is_none() {
-        // A read succeeds once a leader has committed in its term, which a change of voters needs too.
-        if log.read(|_| ()).await.is_ok() {
-            replica.follow_voters(log).await;
-            replica.changed.notify_one();
-            replica.upgrade(log).await;
+    let upgrade = async {
+        while !matches!(replica::upgrade(&leader).await, Ok(Ok(()))) {
+            tokio::time::sleep(INTERVAL).await;
         }
-        tokio::select! {
-            Ok(()) = views.changed() => {}
-            Ok(()) = leadership.changed() => {}
-            () = tokio::time::sleep(INTERVAL) => {}
-        }
-    }
+    };
+    tokio::join!(upgrade, schedule(&leader, &router, &ended), request_sweeps(&router, &ended));
 }
 
 fn fail_if_lost(job: &Job, view: &View) -> Option<Request> {
@@ -61,13 +46,13 @@ fn fail_if_lost(job: &Job, view: &View) -> Option<Request> {
     is_lost.then(|| Request::new(job.number, Operation::Finish(finish)))
 }
 
-fn notify(replica: &Replica, node: NodeId, operation: Operation) {
-    let router = replica.router.clone();
+fn notify(router: &Arc<Router>, node: NodeId, operation: Operation) {
+    let router = router.clone();
     tokio::spawn(async move { router.to_node(node, &Request::new(0, operation)).await });
 }
 
 /// Has all nodes sweep after jobs have ended, and once more later for a process that was on its way to another node.
-async fn request_sweeps(replica: &Replica, ended: &Notify) {
+async fn request_sweeps(router: &Arc<Router>, ended: &Notify) {
     let mut is_repeat_due = false;
     loop {
         if is_repeat_due {
@@ -76,12 +61,7 @@ async fn request_sweeps(replica: &Replica, ended: &Notify) {
             ended.notified().await;
             is_repeat_due = true;
         }
-        replica
-            .router
-            .view()
-            .nodes
-            .iter()
-            .for_each(|node| notify(replica, node.node_id(), Operation::Sweep(())));
+        router.view().nodes.iter().for_each(|node| notify(router, node.node_id(), Operation::Sweep(())));
         tokio::time::sleep(SWEEP_INTERVAL).await;
     }
 }
@@ -89,11 +69,11 @@ async fn request_sweeps(replica: &Replica, ended: &Notify) {
 /// An active job as the executors are told of it.
 type Announcement = (State, Vec<NodeId>);
 
-async fn schedule(replica: &Replica, log: &Handle<Queue>, ended: &Notify) {
+async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) {
     let (mut announced, mut since) = (None::<BTreeMap<u64, Announcement>>, Instant::now());
     loop {
-        replica.changed.notified().await;
-        let view = replica.router.view();
+        leader.changed().await;
+        let view = router.view();
         let plan = move |queue: &Queue| {
             let mut requests: Vec<Request> =
                 queue.active().filter_map(|job| fail_if_lost(job, &view)).collect();
@@ -104,7 +84,7 @@ async fn schedule(replica: &Replica, log: &Handle<Queue>, ended: &Notify) {
                 queue.active().map(|job| (job.number, (job.state(), nodes(job)))).collect();
             (requests, active)
         };
-        let Ok((requests, active)) = log.read(plan).await else {
+        let Ok((requests, active)) = leader.read(plan).await else {
             announced = None;
             continue;
         };
@@ -119,9 +99,12 @@ async fn schedule(replica: &Replica, log: &Handle<Queue>, ended: &Notify) {
             .iter()
             .filter(|&(number, job)| announced.as_ref().and_then(|before| before.get(number)) != Some(job));
         for node in changed.flat_map(|(_, (_, nodes))| nodes).collect::<BTreeSet<_>>() {
-            notify(replica, *node, Operation::Wake(()));
+            notify(router, *node, Operation::Wake(()));
         }
         announced = Some(active);
-        join_all(requests.into_iter().map(|request| replica.execute(stamp(request)))).await;
+        join_all(
+            requests.into_iter().map(|request| Queue::execute(leader, RequestId::random(), stamp(request))),
+        )
+        .await;
     }
 }

@@ -3,7 +3,7 @@
 use super::SERVICE;
 use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request, Turn};
 use crate::allocation::Allocation;
-use crate::rpc::{Connection, Error};
+use crate::rpc::Error;
 use base::NodeId;
 use loadlevel::PlacementDemand;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,12 +15,12 @@ const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A connection to the registry.
 #[derive(Debug)]
-pub struct Client(Connection);
+pub struct Client(base::Client);
 
 impl Client {
     /// Connects to the `ssid` at `socket`.
     pub fn connect(socket: &Path) -> Result<Client, Error> {
-        Ok(Client(Connection::open(socket, SERVICE)?))
+        Ok(Client(base::Client::open(socket, SERVICE)?))
     }
 
     /// Connects for a launch with `width` cores a rank, and orders the slots of its allocation so that the free ones come
@@ -60,8 +60,7 @@ impl Client {
     }
 
     fn call(&mut self, operation: Operation) -> Result<Reply, Error> {
-        self.0.send(&Request { operation: Some(operation) })?;
-        let reply: Reply = self.0.receive()?;
+        let reply: Reply = self.0.call(&Request { operation: Some(operation) })?;
         if reply.error.is_empty() { Ok(reply) } else { Err(Error::Refused(reply.error)) }
     }
 
@@ -114,7 +113,7 @@ impl Registration {
     }
 
     pub fn fd(&self) -> Option<BorrowedFd<'_>> {
-        self.client.as_ref().map(|client| client.0.stream.as_fd())
+        self.client.as_ref().map(|client| client.0.as_fd())
     }
 
     pub fn deadline(&self) -> Option<Instant> {
@@ -127,7 +126,7 @@ impl Registration {
         if self.deadline().is_some_and(|at| at <= Instant::now()) {
             self.register();
         } else if let Some(Client(connection)) = &mut self.client
-            && ready.contains(&connection.stream.as_raw_fd())
+            && ready.contains(&connection.as_fd().as_raw_fd())
         {
             let mut next = connection.receive::<Reply>().map(Some);
             while let Ok(Some(reply)) = next {

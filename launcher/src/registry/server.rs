@@ -1,26 +1,23 @@
 //! The job registry in `ssid`.
 
 use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request, Reserve, Turn};
-use crate::rpc::{self, is_administrator, next_request};
+use base::NodeId;
 use base::limits::NODES_MAX;
-use base::{FrameReader, NodeId, encode_frame};
-use fabric::{Endpoint, Peer, Service, ServiceId};
 use futures_util::future::join_all;
 use loadlevel::PlacementDemand;
-use membership::{NodeState, View};
+use membership::NodeState;
 use parking_lot::Mutex;
 use prost::Message;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use service::local::{Access, Connection, is_administrator};
+use service::{Context, Duplicate, numbers};
 use slab::Slab;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
-use tokio::io::AsyncWriteExt;
-use tokio::net::UnixStream;
 use tokio::net::unix::UCred;
-use tokio::sync::{Notify, OwnedMutexGuard, mpsc, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
 
-const FABRIC_SERVICE: ServiceId = ServiceId(20);
 const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reservations are repeated this often, and expire after three times as long.
@@ -57,9 +54,7 @@ type Turns = BTreeMap<(u32, String), Weak<tokio::sync::Mutex<()>>>;
 
 /// One node's part of the registry.
 pub struct Registry {
-    node: NodeId,
-    endpoint: Endpoint,
-    views: watch::Receiver<Arc<View>>,
+    context: Context,
     load: loadlevel::Handle,
     entries: Mutex<Slab<Entry>>,
     changed: Notify,
@@ -72,17 +67,10 @@ pub struct Registry {
 
 impl Registry {
     /// Starts it for the life of the daemon. Needs a tokio runtime.
-    pub fn start(
-        node: NodeId,
-        endpoint: Endpoint,
-        views: watch::Receiver<Arc<View>>,
-        load: loadlevel::Handle,
-    ) -> Arc<Registry> {
+    pub fn start(context: &Context, load: loadlevel::Handle) -> Result<Arc<Registry>, Duplicate> {
         let (entries, changed, reporting, reservations, turns) = Default::default();
         let registry = Arc::new(Registry {
-            node,
-            endpoint,
-            views,
+            context: context.clone(),
             load,
             entries,
             changed,
@@ -90,9 +78,15 @@ impl Registry {
             reservations,
             turns,
         });
-        registry.endpoint.serve(FABRIC_SERVICE, registry.clone());
+        let (for_peers, for_commands) = (registry.clone(), registry.clone());
+        context.serve(numbers::JOBS, move |from, request: Request| {
+            std::future::ready(for_peers.serve_peer(from, request.operation))
+        })?;
+        context.local.register(super::SERVICE, Access::Cluster, move |connection| {
+            for_commands.clone().serve(connection)
+        })?;
         tokio::spawn(registry.clone().refresh());
-        registry
+        Ok(registry)
     }
 
     async fn refresh(self: Arc<Self>) {
@@ -105,14 +99,14 @@ impl Registry {
     }
 
     /// Serves one connection of the admin socket.
-    pub async fn serve(self: Arc<Self>, mut stream: UnixStream, mut reader: FrameReader, peer: UCred) {
-        let uid = peer.uid();
+    async fn serve(self: Arc<Self>, mut connection: Connection) {
+        let (peer, uid) = (connection.peer, connection.peer.uid());
         if self.entries.lock().iter().filter(|(_, entry)| entry.uid == uid).count()
             >= CONNECTIONS_PER_USER_MAX
         {
             let error =
                 format!("a user may launch at most {CONNECTIONS_PER_USER_MAX} jobs at once from one node");
-            let _ = stream.write_all(&encode_frame(&Reply { error, ..Reply::default() })).await;
+            let _ = connection.send(&Reply { error, ..Reply::default() }).await;
             return;
         }
         let launcher =
@@ -122,7 +116,7 @@ impl Registry {
             self.entries.lock().insert(Entry { uid, job: None, cores: Cores::new(), controls, turn: None });
         loop {
             let reply = tokio::select! {
-                request = next_request::<Request>(&mut stream, &mut reader) => {
+                request = connection.receive::<Request>() => {
                     let request = request.filter(|request| request.encoded_len() <= REQUEST_BYTES_MAX);
                     let Some(Request { operation: Some(operation) }) = request else { break };
                     self.execute(key, peer, operation).await
@@ -136,7 +130,7 @@ impl Registry {
                 }
             };
             if let Some(reply) = reply
-                && stream.write_all(&encode_frame(&reply)).await.is_err()
+                && connection.send(&reply).await.is_err()
             {
                 break;
             }
@@ -157,7 +151,7 @@ impl Registry {
                     entry.cores = cores;
                     self.changed.notify_one();
                 }
-                entry.job = Some(JobInfo { uid: peer.uid(), home: self.node.0, ..job });
+                entry.job = Some(JobInfo { uid: peer.uid(), home: self.context.node.0, ..job });
                 entry.turn = None;
                 None
             }
@@ -186,7 +180,8 @@ impl Registry {
         let turn = tokio::time::timeout(TURN_TIMEOUT, lock.lock_owned()).await.ok();
         self.entries.lock()[key].turn = turn;
         let query = Query { uid: Some(uid), id: Some(batch_job), control: None };
-        let launches = self.query_on(query, |node| node == self.node || nodes.contains(&node.0)).await.jobs;
+        let launches =
+            self.query_on(query, |node| node == self.context.node || nodes.contains(&node.0)).await.jobs;
         let shares = launches
             .iter()
             .filter(|launch| !launch.is_batch_script && Some(launch.id) != own)
@@ -197,17 +192,16 @@ impl Registry {
     }
 
     async fn call(&self, node: NodeId, operation: Operation, timeout: Duration) -> Option<Reply> {
-        if node == self.node {
+        if node == self.context.node {
             return Some(self.serve_peer(node, Some(operation)));
         }
-        rpc::call(&self.endpoint, node, FABRIC_SERVICE, &Request { operation: Some(operation) }, timeout)
-            .await
+        self.context.call(node, numbers::JOBS, &Request { operation: Some(operation) }, timeout).await.ok()
     }
 
     /// Tells the coordinator what our jobs occupy, and has it place the ranks of a connection, if given.
     async fn report(&self, wanted: Option<(usize, PlacementDemand)>) -> Reply {
         let mut last_failure = self.reporting.lock().await;
-        let view = self.views.borrow().clone();
+        let view = self.context.view();
         let mut cores = Cores::new();
         self.entries.lock().iter().for_each(|(_, entry)| add(&mut cores, entry.cores.clone()));
         cores.retain(|node, _| view.node(NodeId(*node)).is_some());
@@ -217,11 +211,15 @@ impl Registry {
         let coordinator =
             coordinator.filter(|_| last_failure.is_none_or(|at| at.elapsed() > REFRESH_INTERVAL));
         let reply = self
-            .call(coordinator.unwrap_or(self.node), Operation::Reserve(request.clone()), PLACE_TIMEOUT)
+            .call(
+                coordinator.unwrap_or(self.context.node),
+                Operation::Reserve(request.clone()),
+                PLACE_TIMEOUT,
+            )
             .await;
         let reply = reply.unwrap_or_else(|| {
             *last_failure = Some(Instant::now());
-            self.coordinate(self.node, request)
+            self.coordinate(self.context.node, request)
         });
         if let Some((key, demand)) = wanted {
             add(&mut self.entries.lock()[key].cores, placed(&demand, &reply));
@@ -237,7 +235,7 @@ impl Registry {
             let mut all = cores.clone();
             reservations.values().for_each(|(cores, _)| add(&mut all, cores.clone()));
             let all = all.into_iter().map(|(node, count)| (NodeId(node), count)).collect();
-            let view = self.views.borrow().clone();
+            let view = self.context.view();
             match loadlevel::place(&demand, &view, &self.load.table(), &all) {
                 Ok(nodes) => reply.nodes = nodes.iter().map(|node| node.0).collect(),
                 Err(error) => reply.error = error.to_string(),
@@ -255,8 +253,8 @@ impl Registry {
 
     async fn query_on(&self, query: Query, is_wanted: impl Fn(NodeId) -> bool) -> Listing {
         let nodes: Vec<NodeId> = self
-            .views
-            .borrow()
+            .context
+            .view()
             .nodes
             .iter()
             .filter(|node| node.is_alive() && is_wanted(node.node_id()))
@@ -290,7 +288,7 @@ impl Registry {
             if let Some(job) = entry.job.as_ref().filter(is_wanted) {
                 listing.jobs.push(job.clone());
                 if query.control.is_some_and(|control| entry.controls.try_send(control).is_err()) {
-                    listing.incomplete.push(self.node.0);
+                    listing.incomplete.push(self.context.node.0);
                 }
             }
         }
@@ -320,12 +318,4 @@ fn fit(mut listing: Listing) -> Listing {
     listing.incomplete.sort_unstable();
     listing.incomplete.dedup();
     listing
-}
-
-impl Service for Registry {
-    fn handle(self: Arc<Self>, from: Peer, request: fabric::Message) -> fabric::Reply {
-        let is_member = self.views.borrow().node(from.node).is_some();
-        let request = Request::decode(request.head).ok().filter(|_| is_member).unwrap_or_default();
-        fabric::Reply::Now(rpc::pack(&self.serve_peer(from.node, request.operation)))
-    }
 }

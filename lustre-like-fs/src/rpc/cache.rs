@@ -8,7 +8,7 @@ use fabric::ServiceId;
 use std::time::Duration;
 
 /// The service of a client's cache.
-pub const CALLBACKS: ServiceId = ServiceId(0x100);
+pub const CALLBACKS: ServiceId = service::numbers::FILE_CALLBACKS;
 /// Set in the numbers of a caching client's handles. Other handles take no cache locks for their I/O.
 pub const CACHING_HANDLE: u64 = 1 << 63;
 /// Set in the numbers of the handles that a mount has opened for writing. The numbers of FUSE requests are even.

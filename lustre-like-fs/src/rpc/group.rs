@@ -3,7 +3,7 @@
 use super::{Response, Row, Sender};
 use fabric::ServiceId;
 
-pub const GROUP: ServiceId = ServiceId(0x101);
+pub const GROUP: ServiceId = service::numbers::METADATA_GROUP;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct GroupRequest {

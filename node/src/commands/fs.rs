@@ -17,11 +17,11 @@ pub use servers::{await_metadata, has_only_metadata, only_on};
 pub use stopping::{OkToStop, check_stop};
 
 use super::{CommandResult, format_bytes, print_json, print_table};
-use crate::admin::files::{self, Call, CallError, SetCopies};
 use crate::{Error, say};
 use admin::SocketPaths;
 use admin::wire::{RequestKind, SetStripe, Space};
 use clap::Subcommand;
+use lustre_like_fs::local::{self as files, Call, CallError, SetCopies};
 use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::MetadataExt;

@@ -2,7 +2,7 @@
 
 use super::FuseFds;
 use super::data_watch::DataWatch;
-use super::handlers::ControlHandler;
+use super::handlers::{ControlHandler, sees_cluster};
 use super::key_rotation::KeyRotation;
 use super::keyed_endpoint::KeyedEndpoint;
 use super::membership::row;
@@ -15,6 +15,8 @@ use loadlevel::LoadLevel;
 use membership::observers::{HeartbeatTargets, ObserverTimings};
 use membership::{ExitReason, Membership, Timings};
 use pm::procfs::ProcFs;
+use service::Context;
+use service::local::{Access, Registry, listen};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -104,42 +106,45 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     pm.share_limits(membership.clone(), &state.0);
     super::locks::start(&state, &endpoint, &membership)?;
     super::host_sync::start(&state, config.node_id(), membership.watch());
-    let listener = server::listen(&state.admin_socket()).map_err(Error::step("open the admin socket"))?;
+    let listener = listen(&state.admin_socket()).map_err(Error::step("open the admin socket"))?;
     let rekeying = KeyRotation::start(keyed_endpoint, &state, membership.clone(), pm.clone());
-    let jobs = launcher::registry::Registry::start(
-        config.node_id(),
-        endpoint.clone(),
-        membership.watch(),
-        load.clone(),
-    );
-    let queue = batch::Server::start(batch::Config {
-        node: config.node_id(),
-        incarnation: life.0,
-        store: state.0.join("queue"),
-        run_dir: state.run_dir(),
-        endpoint: endpoint.clone(),
-        views: membership.watch(),
-        registry: jobs.clone(),
-        procfs: for_queue.into(),
-        cgroups: pm::cgroup::CgroupTree::of(&state.0),
-    });
+    let (views, local) = (membership.watch(), Registry::new(sees_cluster));
+    let context =
+        Context::new(endpoint.clone(), life, views, membership.lease(), state.0.clone(), local.clone());
+    let registry = launcher::registry::Registry::start(&context, load.clone())?;
+    let cgroups = pm::cgroup::CgroupTree::of(&state.0);
+    batch::Server::start(
+        &context,
+        batch::Config { run_dir: state.run_dir(), registry, procfs: for_queue.into(), cgroups },
+    )?;
+    local.register(pm::migrate::SERVICE, Access::Cluster, move |connection| {
+        migration.clone().serve(connection)
+    })?;
+    let tasks = pm.clone();
+    local.register("tasks", Access::Anyone, move |connection| {
+        tasks.attach_client(connection.stream, connection.reader);
+        std::future::ready(())
+    })?;
+    super::views::start(&context)?;
+    super::lease::start(&context)?;
+    super::timeouts::start(&context, membership.clone())?;
+    super::pids::start(&context, pm.clone())?;
+    DataWatch::start(&context, membership.clone())?;
     tokio::spawn(crate::view_env::maintain(state.run_dir(), membership.watch()));
+    let node = config.node_id();
     let handler = ControlHandler {
-        data_watch: DataWatch::start(membership.clone()),
         membership,
         pm: pm.clone(),
         load,
-        migration,
-        jobs,
-        queue,
         endpoint,
-        node: config.node_id(),
+        node,
         started,
         rekeying,
         state: state.clone(),
     };
+    server::register(&local, Arc::new(handler))?;
     // Spawned, so that the worker thread that accepts a connection also serves it.
-    let serving = tokio::spawn(server::run(listener, Arc::new(handler)));
+    let serving = tokio::spawn(local.run(listener));
     tokio::select! {
         ended = serving => ended.map_err(Error::said),
         // The node view has ended. Exit, so that the node no longer appears alive.

@@ -2,7 +2,6 @@
 
 use super::FuseFds;
 use super::data_watch;
-use super::files::Files;
 use super::handlers::DataHandler;
 use super::keyed_endpoint::KeyedEndpoint;
 use super::pids::ViewProcesses;
@@ -11,8 +10,10 @@ use crate::config::{NodeConfig, StateDir};
 use crate::error::Error;
 use base::{Incarnation, NodeId};
 use fabric::{Peer, Role};
+use lustre_like_fs::local::{self, Files};
 use membership::View;
 use pm::wire::init::Request;
+use service::local::{Access, Registry, listen};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -70,10 +71,13 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let mount = mount
         .map(|mount| serve_mount(&state, &config, mount, &welcome.fuse_state, &client, link))
         .transpose()?;
-    let listener = server::listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
+    let listener = listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
     let files = Arc::new(Files { node: config.node_id(), started: started, client, servers, mount });
     tokio::spawn(restart_when_replaced(files.clone()));
-    server::run(listener, Arc::new(DataHandler { files, keyed_endpoint, started })).await;
+    let registry = Registry::new(super::handlers::sees_cluster);
+    server::register(&registry, Arc::new(DataHandler { files: files.clone(), keyed_endpoint, started }))?;
+    registry.register(local::SERVICE, Access::Anyone, move |connection| files.clone().serve(connection))?;
+    registry.run(listener).await;
     Ok(())
 }
 

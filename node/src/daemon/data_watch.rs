@@ -3,9 +3,10 @@
 //! The data daemon holds two connections to the admin socket: `data`, which closes as soon as it exits, and `data-heartbeat`, on
 //! which its runtime sends a byte every second. An older data daemon has only the first, and counts as working.
 
-use crate::admin::server::watch_presence;
 use membership::DataDaemonState;
 use rustix::process::{Pid, Signal, kill_process};
+use service::local::Access;
+use service::{Context, Duplicate};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -82,26 +83,35 @@ pub struct DataWatch {
 }
 
 impl DataWatch {
-    pub fn start(membership: membership::Handle) -> DataWatch {
+    pub fn start(context: &Context, membership: membership::Handle) -> Result<(), Duplicate> {
         let watch = DataWatch { membership, seen: Arc::default() };
         tokio::spawn(watch.clone().run());
-        watch
+        let (local, other) = (&context.local, watch.clone());
+        local.register(PRESENCE, Access::Administrator, move |connection| {
+            other.clone().serve_presence(connection.stream)
+        })?;
+        local.register(HEARTBEAT, Access::Administrator, move |connection| {
+            watch.clone().serve_heartbeats(connection.stream)
+        })
     }
 
     fn seen(&self) -> MutexGuard<'_, WatchState> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub async fn serve_presence(self, stream: UnixStream) {
+    async fn serve_presence(self, mut stream: UnixStream) {
         let note = |is_present| {
             let mut seen = self.seen();
             seen.presences = if is_present { seen.presences + 1 } else { seen.presences - 1 };
             self.membership.set_data_up(seen.presences > 0);
         };
-        watch_presence(stream, note).await;
+        note(true);
+        // The client sends nothing, so any read result means that it is gone.
+        let _ = stream.read(&mut [0]).await;
+        note(false);
     }
 
-    pub async fn serve_heartbeats(self, mut stream: UnixStream) {
+    async fn serve_heartbeats(self, mut stream: UnixStream) {
         self.seen().heartbeat_connections += 1;
         while stream.read(&mut [0; 64]).await.is_ok_and(|read| read > 0) {
             self.note_heartbeat();

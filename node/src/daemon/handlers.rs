@@ -1,13 +1,10 @@
 //! Request handlers of the two admin sockets.
 
-use super::data_watch::{self, DataWatch};
 use super::key_rotation::KeyRotation;
 use super::keyed_endpoint::KeyedEndpoint;
 use super::report;
 use super::{changes, history, table};
-use crate::admin::server::{
-    Connection, Handler, ReplyFuture, is_owner, not_permitted, refuse, refuse_because,
-};
+use crate::admin::server::{Handler, ReplyFuture, is_owner, not_permitted, refuse, refuse_because};
 use admin::wire::{ErrorKind, Layout, Load, PlacementRequest, RequestKind, Response, SetStripe, Space};
 use base::{NodeId, Pid};
 use fabric::Endpoint;
@@ -23,30 +20,24 @@ pub struct ControlHandler {
     pub membership: membership::Handle,
     pub pm: pm::Handle,
     pub load: loadlevel::Handle,
-    pub migration: pm::migrate::Migration,
-    /// Running jobs.
-    pub jobs: Arc<launcher::registry::Registry>,
-    /// The batch queue.
-    pub queue: Arc<batch::Server>,
     pub endpoint: Endpoint,
     pub node: NodeId,
     /// When this daemon started.
     pub started: Instant,
     pub rekeying: Arc<KeyRotation>,
     pub state: crate::config::StateDir,
-    pub data_watch: DataWatch,
 }
 
-/// False if the peer has dropped this right with `ssi cap`.
-fn has_right(peer: UCred, right: Right) -> bool {
-    Rights::of(peer.pid().unwrap_or(0).cast_unsigned()).is_none_or(|rights| rights.include(right))
+/// False if the peer has dropped that right with `ssi cap`.
+pub fn sees_cluster(peer: UCred) -> bool {
+    Rights::of(peer.pid().unwrap_or(0).cast_unsigned()).is_none_or(|rights| rights.include(Right::Cluster))
 }
 
 impl Handler for ControlHandler {
     fn answer(&self, ask: RequestKind, peer: UCred) -> ReplyFuture<'_> {
         Box::pin(async move {
             let pid = peer.pid().and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
-            if !has_right(peer, Right::Cluster) {
+            if !sees_cluster(peer) {
                 return refuse_because(
                     ErrorKind::NotPermitted,
                     "this process may not see the cluster (ssi cap)",
@@ -96,43 +87,6 @@ impl Handler for ControlHandler {
             }
         })
     }
-
-    fn serve(&self, connection: Connection) -> Option<Connection> {
-        match connection.hello.service.as_str() {
-            "tasks" => self.pm.attach_client(connection.stream, connection.reader),
-            launcher::registry::SERVICE if has_right(connection.peer, Right::Cluster) => {
-                tokio::spawn(self.jobs.clone().serve(connection.stream, connection.reader, connection.peer));
-            }
-            batch::SERVICE if has_right(connection.peer, Right::Cluster) => {
-                let may_submit = has_right(connection.peer, Right::Migrate);
-                tokio::spawn(self.queue.clone().serve(connection.stream, connection.reader, may_submit));
-            }
-            pm::migrate::SERVICE if has_right(connection.peer, Right::Cluster) => {
-                let requester = (!is_owner(connection.peer)).then(|| connection.peer.uid());
-                tokio::spawn(self.migration.clone().serve(connection.stream, connection.reader, requester));
-            }
-            "views" => {
-                tokio::spawn(super::views::serve(connection.stream, self.membership.watch(), self.node.0));
-            }
-            super::timeouts::SERVICE => {
-                tokio::spawn(super::timeouts::serve(connection, self.membership.clone()));
-            }
-            data_watch::PRESENCE if is_owner(connection.peer) => {
-                tokio::spawn(self.data_watch.clone().serve_presence(connection.stream));
-            }
-            data_watch::HEARTBEAT if is_owner(connection.peer) => {
-                tokio::spawn(self.data_watch.clone().serve_heartbeats(connection.stream));
-            }
-            super::pids::SERVICE if is_owner(connection.peer) => {
-                tokio::spawn(super::pids::serve(connection, self.pm.clone()));
-            }
-            "lease" if is_owner(connection.peer) => {
-                tokio::spawn(super::lease::serve(connection.stream, self.membership.lease()));
-            }
-            _ => return Some(connection),
-        }
-        None
-    }
 }
 
 /// How long to wait for the cluster to commit this node's departure. Without a majority the node stops anyway.
@@ -146,7 +100,7 @@ impl ControlHandler {
         self.pm.end_processes().await;
         // Once the node has left, the servers refuse what it has buffered.
         let state = self.state.clone();
-        let _ = tokio::task::spawn_blocking(move || crate::admin::files::sync_nodes(&[state])).await;
+        let _ = tokio::task::spawn_blocking(move || crate::admin::flush::sync_nodes(&[state])).await;
         if let Err(error) = tokio::time::timeout(LEAVE_TIMEOUT, self.membership.leave()).await {
             tracing::warn!(%error, "timed out waiting for the cluster to commit this node's departure");
         }
@@ -208,7 +162,7 @@ impl ControlHandler {
 
 /// The handler of `ssid --data`.
 pub struct DataHandler {
-    pub files: Arc<super::files::Files>,
+    pub files: Arc<lustre_like_fs::local::Files>,
     pub keyed_endpoint: KeyedEndpoint,
     /// When this daemon started.
     pub started: Instant,
@@ -232,14 +186,6 @@ impl Handler for DataHandler {
                 _ => refuse("this request must go to ssid"),
             }
         })
-    }
-
-    fn serve(&self, connection: Connection) -> Option<Connection> {
-        if connection.hello.service != crate::admin::files::SERVICE {
-            return Some(connection);
-        }
-        tokio::spawn(self.files.clone().serve(connection));
-        None
     }
 }
 

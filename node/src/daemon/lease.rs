@@ -9,6 +9,8 @@
 
 use base::Time;
 use membership::{Lease, LeaseWriter};
+use service::local::Access;
+use service::{Context, Duplicate};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -41,8 +43,15 @@ fn until(lease: &Lease) -> Time {
     if left.is_zero() { Time(0) } else { now + left }
 }
 
+pub fn start(context: &Context) -> Result<(), Duplicate> {
+    let lease = context.lease.clone();
+    context
+        .local
+        .register("lease", Access::Administrator, move |connection| serve(connection.stream, lease.clone()))
+}
+
 /// Streams the lease to a client until it disconnects or membership ends.
-pub async fn serve(mut stream: UnixStream, mut lease: Lease) {
+async fn serve(mut stream: UnixStream, mut lease: Lease) {
     let mut nothing = [0];
     loop {
         if stream.write_all(&until(&lease).0.to_le_bytes()).await.is_err() {
@@ -93,9 +102,9 @@ pub async fn follow(socket: PathBuf, lessor: LeaseWriter) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::server::next_frame;
     use base::FrameReader;
     use base::codec::ServiceHello;
+    use service::local::next_frame;
 
     #[test]
     fn a_finite_lease_is_passed_on_whole_and_never_extended() {

@@ -1,12 +1,12 @@
 //! Starts the node's lock manager and the socket on which it serves local programs.
 
-use crate::admin::server::listen;
 use crate::config::StateDir;
 use crate::error::Error;
 use dlm::node::Config;
 use dlm::server::{Persistence, RecoveryStore};
 use dlm::{Handle, server};
 use fabric::Endpoint;
+use service::local::listen;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

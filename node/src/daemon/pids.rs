@@ -1,22 +1,24 @@
 //! The node view's processes, as the filesystem needs them. For pids of other nodes the data daemon uses the service `pids`
 //! of `ssid`: it sends one pid, and gets whether that exists in the view now.
 
-use crate::admin::server::{Connection, next_frame};
 use base::{FrameReader, Pid, encode_frame};
+use service::local::{Access, next_frame};
+use service::{Context, Duplicate};
 use std::io;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
-pub const SERVICE: &str = "pids";
+const SERVICE: &str = "pids";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The server side, in `ssid`.
-pub async fn serve(Connection { mut stream, mut reader, .. }: Connection, pm: pm::Handle) {
-    if let Ok(Some(pid)) = next_frame::<u32>(&mut stream, &mut reader).await {
-        let _ = stream.write_all(&encode_frame(&pm.represent(Pid(pid)).await)).await;
-    }
+pub fn start(context: &Context, pm: pm::Handle) -> Result<(), Duplicate> {
+    context.local.register(SERVICE, Access::Administrator, move |connection| {
+        let pm = pm.clone();
+        async move { connection.reply_to_each(|pid| pm.represent(Pid(pid))).await }
+    })
 }
 
 pub struct ViewProcesses {

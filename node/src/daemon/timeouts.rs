@@ -1,45 +1,34 @@
-//! The `timeouts` service of the admin socket: one request with the new settings, one reply.
+//! The `timeouts` service of the admin socket: a request has the new settings.
 
-use crate::admin::server::{Connection, is_owner, next_frame, not_permitted, refuse};
+use crate::admin::server::{is_owner, not_permitted, refuse};
 use crate::error::Error;
 use admin::SocketPaths;
 use admin::wire::Response;
-use base::{FrameReader, encode_frame};
 use membership::Timeouts;
-use pm::rights::{Right, Rights};
-use std::io;
-use std::time::Duration;
-use tokio::io::AsyncWriteExt;
-use tokio::time::timeout;
+use service::local::{Access, Connection};
+use service::{Context, Duplicate};
 
-pub const SERVICE: &str = "timeouts";
-/// How long each side waits for the other's message.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const SERVICE: &str = "timeouts";
 
-/// Handles one connection.
-pub async fn serve(connection: Connection, membership: membership::Handle) -> io::Result<()> {
-    let Connection { mut stream, mut reader, peer, .. } = connection;
-    let Some(wanted) = timeout(TIMEOUT, next_frame(&mut stream, &mut reader)).await?? else { return Ok(()) };
-    let rights = Rights::of(peer.pid().unwrap_or(0).cast_unsigned());
-    let reply = if is_owner(peer) && rights.is_none_or(|rights| rights.include(Right::Cluster)) {
-        membership.set_timeouts(wanted).await.map_or_else(refuse, |()| Response::default())
-    } else {
-        not_permitted("change the cluster's timeouts")
+pub fn start(context: &Context, membership: membership::Handle) -> Result<(), Duplicate> {
+    context.local.register(SERVICE, Access::Cluster, move |connection| serve(connection, membership.clone()))
+}
+
+async fn serve(connection: Connection, membership: membership::Handle) {
+    let (is_permitted, membership) = (is_owner(connection.peer), &membership);
+    let set = |timeouts| async move {
+        match is_permitted {
+            true => membership.set_timeouts(timeouts).await.map_or_else(refuse, |()| Response::default()),
+            false => not_permitted("change the cluster's timeouts"),
+        }
     };
-    stream.write_all(&encode_frame(&reply)).await
+    connection.reply_to_each(set).await;
 }
 
 /// The client side: changes the settings through the node's daemon.
 pub fn set(place: &SocketPaths, timeouts: Timeouts) -> Result<(), Error> {
-    let request = async {
-        let mut stream = super::connect_service(&place.admin_socket(), SERVICE).await?;
-        stream.write_all(&encode_frame(&timeouts)).await?;
-        let reply =
-            timeout(TIMEOUT, next_frame::<Response>(&mut stream, &mut FrameReader::default())).await??;
-        reply.ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))
-    };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let reply =
-        runtime.and_then(|runtime| runtime.block_on(request)).map_err(Error::step("set the timeouts"))?;
-    if reply.error.is_empty() { Ok(()) } else { Err(Error::Said(reply.error)) }
+        base::Client::open(&place.admin_socket(), SERVICE).and_then(|mut client| client.call(&timeouts));
+    let Response { error, .. } = reply.map_err(Error::step("set the timeouts"))?;
+    if error.is_empty() { Ok(()) } else { Err(Error::Said(error)) }
 }

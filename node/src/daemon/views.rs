@@ -6,13 +6,22 @@ use super::table;
 use admin::wire::Response;
 use base::encode_frame;
 use membership::View;
+use service::local::Access;
+use service::{Context, Duplicate};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 
+pub fn start(context: &Context) -> Result<(), Duplicate> {
+    let (views, node) = (context.views.clone(), context.node.0);
+    context
+        .local
+        .register("views", Access::Cluster, move |connection| serve(connection.stream, views.clone(), node))
+}
+
 /// Streams views until the client disconnects or membership ends. `local` is this node's number.
-pub async fn serve(mut stream: UnixStream, mut views: watch::Receiver<Arc<View>>, local: u32) {
+async fn serve(mut stream: UnixStream, mut views: watch::Receiver<Arc<View>>, local: u32) {
     let mut nothing = [0];
     loop {
         let view = Some(table::view(&views.borrow_and_update()));
@@ -31,8 +40,8 @@ pub async fn serve(mut stream: UnixStream, mut views: watch::Receiver<Arc<View>>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::server::next_frame;
     use base::FrameReader;
+    use service::local::next_frame;
 
     fn view(epoch: u64) -> Arc<View> {
         Arc::new(View { epoch, ..View::default() })

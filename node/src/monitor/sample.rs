@@ -1,10 +1,10 @@
 //! What the monitor reads from the daemons, and what it remembers.
 
-use crate::admin::files::{self, Call, Stats};
 use crate::commands::job::{self, JobRow};
 use admin::SocketPaths;
 use admin::wire::{Fabric, Load, RequestKind, Space, View};
 use lustre_like_fs::health::Health;
+use lustre_like_fs::local::{self as files, Call, Stats};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::time::{Duration, SystemTime};

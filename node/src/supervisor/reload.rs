@@ -1,11 +1,11 @@
 //! Replaces the daemons of a running node with the installed binary.
 
 use super::pid_file::PidFile;
-use crate::admin::files::{self, Call};
 use crate::config::StateDir;
 use crate::error::Error;
 use admin::SocketPaths;
 use admin::wire::RequestKind;
+use lustre_like_fs::local::{self as files, Call};
 use std::time::{Duration, Instant};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -8,24 +8,23 @@ mod pages;
 use super::{Event, Handle, Shared};
 use crate::migrate::protocol::{Hop, Step, StepReply, StepRequest};
 use api::{MigrationCall, MigrationCallKind, MigrationReply, Move, MoveRequest, MoveState};
-use base::{FrameReader, NodeId, encode_frame};
+use base::NodeId;
 use bytes::Bytes;
 use driver::MoveDriver;
-use fabric::{Peer, Priority, Role, ServiceId};
+use fabric::{Peer, Priority, Role};
 use futures_util::future::join_all;
 use pages::ProcessMemory;
 use parking_lot::Mutex;
 use prost::Message;
 use rustix::io::Errno;
+use service::local::{Connection, is_administrator};
+use service::numbers;
 use std::collections::{HashMap, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 use tokio::sync::watch;
 
-const FABRIC_SERVICE: ServiceId = ServiceId(28);
 /// Finished moves that a node remembers, and that a listing shows.
 const HISTORY_MAX: usize = 256;
 /// How long `Follow` waits for progress, and the timeout for another node's reply to a command.
@@ -84,27 +83,15 @@ impl Migration {
             arriving: Mutex::default(),
         });
         let _ = pm.shared.movers.service.set(Arc::downgrade(&service));
-        pm.shared.endpoint.serve(FABRIC_SERVICE, service.clone());
+        pm.shared.endpoint.serve(numbers::MIGRATION, service.clone());
         pm.shared.spawn(service.clone().recover());
         Migration(service)
     }
 
-    /// Serves a command that asked for [`api::SERVICE`]. `requester` is its user, unless that may move any process.
-    pub async fn serve(
-        self,
-        mut stream: UnixStream,
-        mut frames: FrameReader,
-        requester: Option<u32>,
-    ) -> Option<()> {
-        let mut buffer = [0; 1_024];
-        loop {
-            while let Some(call) = frames.next::<MigrationCall>().ok()? {
-                let outcome = self.0.for_command(MigrationCall { requester, ..call }).await;
-                stream.write_all(&encode_frame(&outcome)).await.ok()?;
-            }
-            let length = stream.read(&mut buffer).await.ok().filter(|length| *length > 0)?;
-            frames.push(&buffer[..length]);
-        }
+    /// Serves a connection to [`api::SERVICE`]. Only an administrator may move other users' processes.
+    pub async fn serve(self, connection: Connection) {
+        let requester = Some(connection.peer.uid()).filter(|uid| !is_administrator(*uid));
+        connection.reply_to_each(|call| self.0.for_command(MigrationCall { requester, ..call })).await;
     }
 
     /// See [`MigrationConfig::allocation`].
@@ -212,7 +199,7 @@ impl MigrationService {
         match self
             .shared
             .endpoint
-            .call(Peer { node, role: Role::Control }, FABRIC_SERVICE, priority, message, limit)
+            .call(Peer { node, role: Role::Control }, numbers::MIGRATION, priority, message, limit)
             .await
         {
             Ok(reply) => MigrationReply::decode(reply.head).unwrap_or_else(|_| {

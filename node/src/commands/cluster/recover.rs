@@ -16,7 +16,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 #[command(after_help = "Steps:
   1. Stop every node. Make sure that the lost ones cannot come back by themselves.
   2. Put each machine's present address into its node.toml.
-  3. On one node, best a former voter: ssi cluster recover [--metadata], then ssi node start.
+  3. On one node, best the former voter that stopped last: ssi cluster recover [--metadata], then ssi node start.
   4. On each other node: ssi cluster recover --from ADDRESS:PORT, then ssi node start.
   5. Remove the lost nodes with ssi rmnode, and run ssi fs check.")]
 pub struct Recover {
@@ -52,12 +52,25 @@ impl Recover {
                 )));
             }
             membership::discard_log(&state.0).map_err(Error::said)?;
+            for kept in service::group::set_aside_all(&state.0)? {
+                say!(
+                    "this node's old replica is kept in {}; remove it once the cluster works",
+                    kept.display()
+                )?;
+            }
             say!("node {id} follows the recovered cluster; {start}")?;
             return Ok(0);
         }
         if self.metadata {
             lustre_like_fs::recover_metadata(&state.mdt_dir(&config), config.node_id())
                 .map_err(Error::said)?;
+        }
+        let recovered = service::group::recover_all(&state.0, config.node_id())?;
+        if recovered.is_empty() {
+            say!(
+                "this node has no replica of the batch queue; if another has queue/, copy it into {} and repeat this command",
+                state.0.display()
+            )?;
         }
         membership::recover_table(&state.0, &row(&config, Incarnation(0))).map_err(Error::said)?;
         say!("node {} is the only voter of cluster {}; {start}", config.id, config.cluster)?;

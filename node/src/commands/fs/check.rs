@@ -2,12 +2,12 @@
 
 use super::call;
 use super::survey::{as_json, describe, survey};
-use crate::admin::files::Call;
 use crate::commands::{CommandResult, format_bytes, print_json};
 use crate::say;
 use admin::SocketPaths;
 use clap::Args;
 use lustre_like_fs::admin::Depth;
+use lustre_like_fs::local::Call;
 use std::collections::HashSet;
 
 #[derive(Debug, Args)]

@@ -2,13 +2,13 @@
 
 use super::survey::administer;
 use super::{WAITING, call, health};
-use crate::admin::files;
 use crate::commands::{CommandResult, print_json};
 use crate::{Error, say};
 use admin::SocketPaths;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
 use lustre_like_fs::admin::{COPIES_MAX, Call, Settings};
+use lustre_like_fs::local as files;
 use std::time::Duration;
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(15);

@@ -2,10 +2,10 @@
 
 use super::survey::survey;
 use crate::Error;
-use crate::admin::files::{self, Call, CallError};
 use admin::SocketPaths;
 use lustre_like_fs::admin::Depth;
 use lustre_like_fs::health::Health;
+use lustre_like_fs::local::{self as files, Call, CallError};
 use std::time::Duration;
 
 /// For the daemon to say that the metadata server has not answered.

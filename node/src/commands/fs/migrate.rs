@@ -2,7 +2,6 @@
 
 use super::survey::{Progress, administer, wait};
 use super::{below_mount, copies, size, try_call};
-use crate::admin::files::{self, CallError};
 use crate::commands::{CommandResult, print_json};
 use crate::{Error, say};
 use admin::SocketPaths;
@@ -10,6 +9,7 @@ use clap::{ArgGroup, Args};
 use lustre_like_fs::Pattern;
 use lustre_like_fs::admin::{Call, Cursor, Survey};
 use lustre_like_fs::layout::{STRIPE_BYTES_MAX, STRIPE_BYTES_MIN};
+use lustre_like_fs::local::{self as files, CallError};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
 //! `ssi fs quota` and `ssi fs du`.
 
 use super::{below_mount, explained, text, try_call};
-use crate::admin::files::{Call, CallError, QuotaOf};
 use crate::commands::{CommandResult, format_bytes, print_json, print_table};
 use crate::{Error, sys};
 use admin::SocketPaths;
 use clap::{Arg, Args, Subcommand, value_parser};
+use lustre_like_fs::local::{Call, CallError, QuotaOf};
 use lustre_like_fs::quota::{self, Kind, Limits, Subject};
 use std::path::{Path, PathBuf};
 

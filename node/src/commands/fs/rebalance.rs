@@ -2,11 +2,11 @@
 
 use super::call;
 use super::survey::{Progress, overview};
-use crate::admin::files::Call;
 use crate::commands::{CommandResult, format_bytes, print_json};
 use crate::say;
 use admin::SocketPaths;
 use clap::Args;
+use lustre_like_fs::local::Call;
 
 #[derive(Debug, Args)]
 #[command(

@@ -3,13 +3,13 @@
 use super::call;
 use super::status::Report;
 use super::survey::{administer, overview, survey, wait};
-use crate::admin::files::{self, CallError};
 use crate::commands::{CommandResult, find_node, print_json, view};
 use crate::{Error, say};
 use admin::SocketPaths;
 use admin::wire::View;
 use clap::Args;
 use lustre_like_fs::admin::{Call, Depth, MetadataRole, NodeStatus, Overview, Request, StoreState};
+use lustre_like_fs::local::{self as files, CallError};
 use std::time::{Duration, Instant};
 
 /// For an election, and for a leader's first look at the group.

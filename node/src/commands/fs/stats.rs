@@ -1,10 +1,10 @@
 //! `ssi fs stats`.
 
 use super::call;
-use crate::admin::files::{Call, Stats};
 use crate::commands::{CommandResult, format_bytes, print_json, print_table};
 use crate::{Error, say};
 use admin::SocketPaths;
+use lustre_like_fs::local::{Call, Stats};
 use std::time::Duration;
 
 pub fn show(place: &SocketPaths, interval: Option<Duration>, json: bool) -> CommandResult {

@@ -2,10 +2,10 @@
 
 use super::{PROGRESS_INTERVAL, WAITING, call};
 use crate::Error;
-use crate::admin::files;
 use crate::commands::format_bytes;
 use admin::SocketPaths;
 use lustre_like_fs::admin::{Call, Depth, Findings, Overview, Problem, Request, Response, Survey};
+use lustre_like_fs::local as files;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 

@@ -2,10 +2,7 @@
 
 use crate::migrate::ranges::Range;
 use crate::wire::TaskId;
-use base::{FrameReader, ServiceHello, encode_frame};
-use rustix::net::SendFlags;
-use std::io::Read;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 
@@ -231,10 +228,7 @@ pub enum ClientError {
 
 /// A connection to this node's migration service.
 #[derive(Debug)]
-pub struct Client {
-    stream: UnixStream,
-    frames: FrameReader,
-}
+pub struct Client(base::Client);
 
 impl Client {
     /// Connects to the `ssid` that listens at `socket`.
@@ -242,9 +236,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Connection`].
     pub fn connect(socket: &Path) -> Result<Client, ClientError> {
-        let client = Client { stream: UnixStream::connect(socket)?, frames: FrameReader::default() };
-        client.send(&ServiceHello { service: SERVICE.into(), version: 1 })?;
-        Ok(client)
+        Ok(Client(base::Client::greet(UnixStream::connect(socket)?, SERVICE, 1)?))
     }
 
     /// Begins a move, on whichever node the process runs.
@@ -260,7 +252,7 @@ impl Client {
     /// # Errors
     /// As [`Client::start`].
     pub fn move_self(&mut self, target: u32) -> Result<Move, ClientError> {
-        let (pid, caller) = (std::process::id(), Some(self.stream.as_raw_fd().cast_unsigned()));
+        let (pid, caller) = (std::process::id(), Some(self.0.as_fd().as_raw_fd().cast_unsigned()));
         self.start(MoveRequest { pid, target, caller, cause: "migrate(3)".into(), ..MoveRequest::default() })
     }
 
@@ -299,32 +291,11 @@ impl Client {
     }
 
     fn call(&mut self, call: &MigrationCall) -> Result<Vec<Move>, ClientError> {
-        self.send(call)?;
-        let mut buffer = vec![0; 16 << 10];
-        loop {
-            match self.frames.next::<MigrationReply>().map_err(std::io::Error::other)? {
-                Some(outcome) if outcome.error.is_empty() => return Ok(outcome.moves),
-                Some(MigrationReply { error, errno, .. }) => {
-                    return Err(ClientError::Declined { errno: errno.cast_signed(), text: error });
-                }
-                None => {}
-            }
-            match self.stream.read(&mut buffer) {
-                Ok(0) => return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into()),
-                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-                length => self.frames.push(&buffer[..length?]),
+        match self.0.call(call)? {
+            MigrationReply { error, moves, .. } if error.is_empty() => Ok(moves),
+            MigrationReply { error, errno, .. } => {
+                Err(ClientError::Declined { errno: errno.cast_signed(), text: error })
             }
         }
-    }
-
-    fn send(&self, message: &impl prost::Message) -> std::io::Result<()> {
-        let frame = encode_frame(message);
-        let mut rest = &frame[..];
-        while !rest.is_empty() {
-            // SIGPIPE would end a C program.
-            rest = &rest
-                [rustix::io::retry_on_intr(|| rustix::net::send(&self.stream, rest, SendFlags::NOSIGNAL))?..];
-        }
-        Ok(())
     }
 }

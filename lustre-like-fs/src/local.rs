@@ -1,19 +1,19 @@
 //! The service `files` of the data daemon's socket: one request and one response for each connection.
 
-use crate::config::StateDir;
-use base::codec::ServiceHello;
-use base::{FrameReader, encode_frame};
-use lustre_like_fs::admin as filesystem;
-use lustre_like_fs::health::{Health, Rebalanced};
-use lustre_like_fs::quota::{Limits, Quota, Subject};
-use std::io::{self, Read, Write};
-use std::os::unix::net::UnixStream;
+#![allow(missing_docs, reason = "only the `ssi` command uses it")]
+
+mod server;
+
+pub use server::Files;
+
+use crate::admin as filesystem;
+use crate::health::{Health, Rebalanced};
+use crate::quota::{Limits, Quota, Subject};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub const SERVICE: &str = "files";
-/// A node stops after this time whether its stores are synced or not.
-const STOP_SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
@@ -67,7 +67,7 @@ pub struct QuotaOf {
     /// Or a directory below the mount.
     #[prost(string, optional, tag = "2")]
     pub path: Option<String>,
-    /// See [`lustre_like_fs::Client::set_quota`].
+    /// See [`crate::Client::set_quota`].
     #[prost(message, optional, tag = "3")]
     pub change: Option<Limits>,
 }
@@ -88,11 +88,11 @@ pub struct Migrate {
     pub ino: u64,
     /// The directory and name of a regular file.
     #[prost(message, optional, tag = "2")]
-    pub place: Option<lustre_like_fs::wire::Place>,
+    pub place: Option<crate::wire::Place>,
     #[prost(uint32, optional, tag = "3")]
     pub copies: Option<u32>,
     #[prost(message, optional, tag = "4")]
-    pub pattern: Option<lustre_like_fs::Pattern>,
+    pub pattern: Option<crate::Pattern>,
 }
 
 /// The nodes with a current copy of one object.
@@ -130,7 +130,7 @@ pub struct Response {
     pub quotas: Vec<Quota>,
 }
 
-/// See [`lustre_like_fs::Traffic`] and [`lustre_like_fs::CacheStats`].
+/// See [`crate::Traffic`] and [`crate::CacheStats`].
 #[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 pub struct Stats {
     #[prost(uint32, tag = "1")]
@@ -179,27 +179,14 @@ pub enum CallError {
 /// Blocks until the response arrives, or for at most `timeout`.
 pub fn call(socket: &Path, call: Call, timeout: Option<Duration>) -> Result<Response, CallError> {
     let exchange = || {
-        let mut stream = UnixStream::connect(socket)?;
-        stream.set_read_timeout(timeout)?;
-        let hello = ServiceHello { service: SERVICE.into(), version: admin::wire::VERSION };
-        stream.write_all(&[encode_frame(&hello), encode_frame(&Request { call: Some(call) })].concat())?;
-        let (mut bytes, mut frames) = (Vec::new(), FrameReader::default());
-        stream.read_to_end(&mut bytes)?;
-        frames.push(&bytes);
-        frames.next::<Response>().map_err(io::Error::other)?.ok_or(io::ErrorKind::UnexpectedEof.into())
+        let mut client = base::Client::open(socket, SERVICE)?;
+        client.set_timeout(timeout)?;
+        client.call::<Response>(&Request { call: Some(call) })
     };
     let response = exchange().map_err(|source| CallError::Unreachable { socket: socket.into(), source })?;
     if response.error.is_empty() {
         Ok(response)
     } else {
         Err(CallError::Failed { message: response.error, errno: response.errno })
-    }
-}
-
-/// Empties the caches of nodes that are about to stop, then syncs their stores. If that fails, the next start recovers as
-/// after a crash.
-pub fn sync_nodes(states: &[StateDir]) {
-    for step in [Call::Leave(()), Call::SyncNode(())] {
-        states.iter().for_each(|state| _ = call(&state.data_socket(), step.clone(), Some(STOP_SYNC_TIMEOUT)));
     }
 }

@@ -1,18 +1,17 @@
-//! The data daemon's end of the service `files` ([`crate::admin::files`]).
+//! The data daemon's end of the service `files`.
 
-use crate::admin::files::{Call, Migrate, Nodes, QuotaOf, Request, Response, Stats};
-use crate::admin::server::{Connection, is_owner, next_frame};
-use base::{NodeId, encode_frame};
-use lustre_like_fs::admin::{self, Depth};
-use lustre_like_fs::mount::Mount;
-use lustre_like_fs::quota::{Kind, Quota, Subject};
-use lustre_like_fs::wire::{MetaVerb, SetPattern};
-use lustre_like_fs::{Client, Error, Servers};
+use super::{Call, Migrate, Nodes, QuotaOf, Request, Response, Stats};
+use crate::admin::{self, Depth};
+use crate::mount::Mount;
+use crate::quota::{Kind, Quota, Subject};
+use crate::wire::{MetaVerb, SetPattern};
+use crate::{Client, Error, Servers};
+use base::NodeId;
 use rustix::io::Errno;
+use service::local::{Connection, is_administrator};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::io::AsyncWriteExt;
 use tokio::net::unix::UCred;
 
 /// A client sends its request together with its hello.
@@ -28,21 +27,20 @@ pub struct Files {
 }
 
 impl Files {
-    pub async fn serve(self: Arc<Self>, Connection { mut stream, mut reader, peer, .. }: Connection) {
-        let request =
-            tokio::time::timeout(REQUEST_TIMEOUT, next_frame::<Request>(&mut stream, &mut reader)).await;
-        if let Ok(Ok(Some(request))) = request {
+    pub async fn serve(self: Arc<Self>, mut connection: Connection) {
+        let peer = connection.peer;
+        if let Ok(Some(request)) = tokio::time::timeout(REQUEST_TIMEOUT, connection.receive()).await {
             let response = self.execute(request, peer).await.unwrap_or_else(|error| Response {
                 error: error.to_string(),
                 errno: error.errno().raw_os_error(),
                 ..Response::default()
             });
-            let _ = stream.write_all(&encode_frame(&response)).await;
+            let _ = connection.send(&response).await;
         }
     }
 
     async fn execute(&self, request: Request, peer: UCred) -> Result<Response, Error> {
-        let (mut response, is_owner) = (Response::default(), is_owner(peer));
+        let (mut response, is_owner) = (Response::default(), is_administrator(peer.uid()));
         match request.call.ok_or(Errno::NOSYS)? {
             Call::SyncCluster(()) => self.client.sync_all().await?,
             Call::SyncNode(()) => {
@@ -136,9 +134,11 @@ impl Files {
         let mut own = vec![Subject::new(Kind::User, peer.uid())];
         own.extend(groups.into_iter().map(|gid| Subject::new(Kind::Group, gid)));
         let subjects = match self.subject(of, peer).await? {
-            Some(subject) if is_owner(peer) || of.path.is_some() || own.contains(&subject) => vec![subject],
+            Some(subject) if is_administrator(peer.uid()) || of.path.is_some() || own.contains(&subject) => {
+                vec![subject]
+            }
             Some(_) => return Err(Errno::PERM.into()),
-            None if is_owner(peer) => Vec::new(),
+            None if is_administrator(peer.uid()) => Vec::new(),
             None => own,
         };
         self.client.quotas(subjects).await
