@@ -45,8 +45,11 @@ impl AccountingLog {
     /// Loads the records that an earlier daemon left in `file`.
     pub fn open(file: Option<PathBuf>) -> (AccountingLog, AccountingWriter) {
         let mut records = file.as_deref().map(load).unwrap_or_default();
-        let written = records.len();
-        records.drain(..written.saturating_sub(RECORDS_MAX));
+        let whole_bytes: usize = records.iter().map(|record| encode_frame(record).len()).sum();
+        let is_torn = file.iter().flat_map(std::fs::metadata).any(|file| file.len() != whole_bytes as u64);
+        // Records appended behind a torn one could never be read, so the next write rewrites the file.
+        let written = if is_torn { 2 * RECORDS_MAX } else { records.len() };
+        records.drain(..records.len().saturating_sub(RECORDS_MAX));
         let (unwritten, receiver) = channel(UNWRITTEN_MAX);
         let writer = AccountingWriter { file, written, records: receiver };
         (AccountingLog { records: Mutex::new(records.into()), unwritten }, writer)
@@ -172,6 +175,18 @@ mod tests {
         assert_eq!(tasks(UsageRequest { uid: None, max: 9 }), [1, 2]);
         assert_eq!(tasks(UsageRequest { uid: None, max: 1 }), [2]);
         assert_eq!(tasks(UsageRequest { uid: Some(1), max: 9 }), [1]);
+    }
+
+    #[tokio::test]
+    async fn records_that_follow_a_torn_one_are_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("usage");
+        std::fs::write(&file, [encode_frame(&record(0, 1)), vec![9, 0, 0, 0, 1]].concat()).unwrap();
+        let (log, writer) = AccountingLog::open(Some(file.clone()));
+        log.add(record(0, 2));
+        drop(log);
+        writer.write().await;
+        assert_eq!(Vec::from_iter(load(&file).iter().map(|record| record.tasks)), [1, 2]);
     }
 
     #[test]
