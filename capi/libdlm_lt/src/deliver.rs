@@ -25,6 +25,15 @@ impl LockspaceState {
     }
 }
 
+impl PendingCall {
+    /// Stores the id of a lock in its status block. Only under the state's lock, and before the callback, which may free the block.
+    pub(crate) fn publish_lkid(&self, lkid: u32) {
+        if let Some(block) = self.callbacks.block.filter(|_| self.kind == CallKind::Lock && lkid != 0) {
+            block.set_lkid(lkid);
+        }
+    }
+}
+
 fn call(callback: Option<Callback>, argument: CallbackArg) {
     if let Some(callback) = callback {
         // SAFETY: the program registered this function to be called with this argument on the dispatching thread.
@@ -53,6 +62,7 @@ impl OpenLockspace {
     fn complete(&self, end: &Completion) {
         let mut state = self.state.lock();
         let Some(pending_call) = state.calls.remove(&end.tag) else { return self.end_reading(state) };
+        pending_call.publish_lkid(end.lkid);
         let overtaken = state.take_superseded(&pending_call, end);
         let callbacks = match pending_call.kind {
             CallKind::Lock => pending_call.callbacks,

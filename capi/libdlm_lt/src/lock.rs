@@ -78,7 +78,7 @@ unsafe fn lock(space: &OpenLockspace, arguments: &LockArguments) -> Result<(), c
     };
     let is_adoption = Flags(flags).has(Flags::ORPHAN);
     let kind = if is_adoption { CallKind::Adopt } else { CallKind::Lock };
-    let (tag, lkid) =
+    let (tag, _) =
         space.begin(what, PendingCall { kind, lkid: 0, callbacks, is_awaited: waits || is_adoption })?;
     if is_adoption {
         space.wait_for(tag);
@@ -87,9 +87,6 @@ unsafe fn lock(space: &OpenLockspace, arguments: &LockArguments) -> Result<(), c
     if waits {
         space.wait_for(tag);
         return wait_result::result(Some(block));
-    }
-    if !is_conversion && block.status() == status::IN_PROGRESS {
-        block.set_lkid(lkid);
     }
     Ok(())
 }

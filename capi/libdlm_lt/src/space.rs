@@ -181,6 +181,7 @@ impl OpenLockspace {
             Ok(reply) => {
                 if let Some(pending_call) = self.state.lock().calls.get_mut(&tag) {
                     pending_call.lkid = reply.lkid;
+                    pending_call.publish_lkid(reply.lkid);
                 }
                 Ok((tag, reply.lkid))
             }
