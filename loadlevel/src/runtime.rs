@@ -98,7 +98,7 @@ pub struct Handle {
 
 impl Handle {
     /// From now on, moves processes away from this node while load levelling is on for it.
-    pub fn level(&self, migration: pm::migrate::Migration) {
+    pub fn level(&self, migration: pm::daemon::Migration) {
         crate::leveller::start(self.clone(), migration);
     }
 

@@ -118,8 +118,12 @@ pub fn init_config(
     incarnation: u64,
 ) -> pm::init::InitConfig {
     let tools = crate::commands::tracer::TOOLS.iter().map(|tool| tool.name);
-    let ours =
-        [crate::shadow::NAME, crate::shadow::EAGER_NAME, pm::restorer::NAME, crate::commands::dlm_tool::NAME];
+    let ours = [
+        crate::shadow::NAME,
+        crate::shadow::EAGER_NAME,
+        pm::rfork::restorer::NAME,
+        crate::commands::dlm_tool::NAME,
+    ];
     let ours = ours.into_iter().chain([launcher::agent::NAME, crate::commands::rsh::NAME]);
     let commands = crate::cli::COMMANDS.into_iter().chain(tools).chain(ours).map(str::to_owned).collect();
     pm::init::InitConfig {

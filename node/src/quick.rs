@@ -9,8 +9,8 @@
 use crate::commands::onnode::{Fast, Onnode};
 use crate::note;
 use crate::shadow;
-use pm::restorer;
-use pm::view::QUICK;
+use pm::init::view::QUICK;
+use pm::rfork::restorer;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -16,7 +16,7 @@ use base::NodeId;
 use pm::client::{
     ForegroundOptions, ImageSender, PausedProcess, TaskOutcome, Tasks, environment, foreground, stdio_here,
 };
-use pm::restorer;
+use pm::rfork::restorer;
 use pm::sys::restorer::inherited_descriptor;
 use pm::wire::TaskSpec;
 use std::ffi::OsString;

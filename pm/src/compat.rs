@@ -2,7 +2,11 @@
 
 pub mod root {
     pub use crate::Requester as Asker;
-    pub use crate::restorer as vessel;
+    pub use crate::daemon as control;
+    pub use crate::daemon::table;
+    pub use crate::init::view;
+    pub use crate::rfork::restorer;
+    pub use crate::rfork::restorer as vessel;
 }
 
 pub mod cgroup {
@@ -25,53 +29,60 @@ pub mod client {
 }
 
 pub mod control {
-    pub use crate::control::location_directory as origin;
-    pub use crate::control::ordered_channel as lane;
+    pub use crate::daemon::core::event;
+    pub use crate::daemon::core::location_directory;
+    pub use crate::daemon::core::location_directory as origin;
+    pub use crate::daemon::core::nodes;
+    pub use crate::daemon::core::ordered_channel;
+    pub use crate::daemon::core::ordered_channel as lane;
+    pub use crate::daemon::core::routes;
+    pub use crate::daemon::core::streams;
+    pub use crate::daemon::syscalls::caller;
 }
 
 pub mod control_caller {
-    pub use crate::control::caller::CallerStatus as Caller;
+    pub use crate::daemon::syscalls::caller::CallerStatus as Caller;
 }
 
 pub mod control_limits {
-    pub use crate::control::limits::ATTEMPT_TIMEOUT as ATTEMPT;
-    pub use crate::control::limits::CHANNEL_QUEUE_BYTES_MAX as LANE_QUEUE_BYTES_MAX;
-    pub use crate::control::limits::CHANNEL_WINDOW as LANE_WINDOW;
-    pub use crate::control::limits::DAEMON_RESTART_MAX as REPLACED_WITHIN;
-    pub use crate::control::limits::INIT_TIMEOUT as INIT_LONGEST;
-    pub use crate::control::limits::KILL_TIMEOUT as KILL_LONGEST;
-    pub use crate::control::limits::LAZY_SEND_INTERVAL as BY_AND_BY;
-    pub use crate::control::limits::LOST_SHADOWS_MAX as WIDOWED_MAX;
-    pub use crate::control::limits::REPORTS_TIMEOUT as ROLLS_LONGEST;
-    pub use crate::control::limits::RETRY_MAX as RETRY_LONGEST;
-    pub use crate::control::limits::RETRY_MIN as RETRY_SHORTEST;
-    pub use crate::control::limits::ROOT_SESSIONS as SESSIONS_OF_ROOT;
-    pub use crate::control::limits::SHORT_TIMEOUT as HURRIED_LONGEST;
-    pub use crate::control::limits::SHORT_TIMEOUT_PERIOD as HURRIED_FOR;
-    pub use crate::control::limits::SPAWN_TIMEOUT as SPAWN_LONGEST;
-    pub use crate::control::limits::TABLE_TIMEOUT as TABLE_LONGEST;
+    pub use crate::daemon::limits::ATTEMPT_TIMEOUT as ATTEMPT;
+    pub use crate::daemon::limits::CHANNEL_QUEUE_BYTES_MAX as LANE_QUEUE_BYTES_MAX;
+    pub use crate::daemon::limits::CHANNEL_WINDOW as LANE_WINDOW;
+    pub use crate::daemon::limits::DAEMON_RESTART_MAX as REPLACED_WITHIN;
+    pub use crate::daemon::limits::INIT_TIMEOUT as INIT_LONGEST;
+    pub use crate::daemon::limits::KILL_TIMEOUT as KILL_LONGEST;
+    pub use crate::daemon::limits::LAZY_SEND_INTERVAL as BY_AND_BY;
+    pub use crate::daemon::limits::LOST_SHADOWS_MAX as WIDOWED_MAX;
+    pub use crate::daemon::limits::REPORTS_TIMEOUT as ROLLS_LONGEST;
+    pub use crate::daemon::limits::RETRY_MAX as RETRY_LONGEST;
+    pub use crate::daemon::limits::RETRY_MIN as RETRY_SHORTEST;
+    pub use crate::daemon::limits::ROOT_SESSIONS as SESSIONS_OF_ROOT;
+    pub use crate::daemon::limits::SHORT_TIMEOUT as HURRIED_LONGEST;
+    pub use crate::daemon::limits::SHORT_TIMEOUT_PERIOD as HURRIED_FOR;
+    pub use crate::daemon::limits::SPAWN_TIMEOUT as SPAWN_LONGEST;
+    pub use crate::daemon::limits::TABLE_TIMEOUT as TABLE_LONGEST;
 }
 
 pub mod control_location_directory {
-    pub use crate::control::location_directory::LocationDirectory as Books;
-    pub use crate::control::location_directory::ProcessLocation as Place;
+    pub use crate::daemon::core::location_directory::LocationDirectory as Books;
+    pub use crate::daemon::core::location_directory::ProcessLocation as Place;
 }
 
 pub mod control_nodes {
-    pub use crate::control::nodes::DirectoryOwner as Keeper;
-    pub use crate::control::nodes::MembershipChanges as Changes;
+    pub use crate::daemon::core::nodes::DirectoryOwner as Keeper;
+    pub use crate::daemon::core::nodes::MembershipChanges as Changes;
 }
 
 pub mod control_ordered_channel {
-    pub use crate::control::ordered_channel::ChannelReceiver as Inlet;
-    pub use crate::control::ordered_channel::OrderedChannel as Lane;
-    pub use crate::control::ordered_channel::SendAttempt as Ticket;
-    pub use crate::control::ordered_channel::TrafficClass as Track;
+    pub use crate::daemon::core::ordered_channel::ChannelReceiver as Inlet;
+    pub use crate::daemon::core::ordered_channel::OrderedChannel as Lane;
+    pub use crate::daemon::core::ordered_channel::SendAttempt as Ticket;
+    pub use crate::daemon::core::ordered_channel::TrafficClass as Track;
 }
 
 pub mod control_streams {
-    pub use crate::control::streams::OutputRelay as Relay;
-    pub use crate::control::streams::end_offset as behind;
+    pub use crate::daemon::core::streams::OutputRelay as Relay;
+    pub use crate::daemon::core::streams::end_offset as behind;
 }
 
 pub mod filter {
@@ -86,7 +97,7 @@ pub mod procfs {
 }
 
 pub mod restorer {
-    pub use crate::restorer::reopen_argv as reopening;
+    pub use crate::rfork::restorer::reopen_argv as reopening;
 }
 
 pub mod sys {
@@ -160,7 +171,7 @@ pub mod sys_wait {
 }
 
 pub mod view {
-    pub use crate::view::NodeView as View;
+    pub use crate::init::view::NodeView as View;
 }
 
 pub mod wire {
@@ -232,4 +243,12 @@ pub mod wire_record {
 pub mod wire_usage {
     pub use crate::wire::usage::UsageRecord as Finished;
     pub use crate::wire::usage::UsageRequest as UsageWanted;
+}
+
+pub mod init {
+    pub use crate::init::shadows::shadow;
+}
+
+pub mod migrate_service {
+    pub use crate::daemon::{Migration, MigrationConfig};
 }

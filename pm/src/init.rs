@@ -10,52 +10,37 @@
 //!  keeper --spawn--> [new namespaces] main: bind the socket, enter the view, install the filter, serve
 //! ```
 
-mod ancestry;
-mod arrival;
-mod cgroup;
-mod children;
 pub mod config;
 mod connection;
 mod credential_helper;
-mod departure;
-mod endpoint;
 pub mod error;
-mod flow;
 mod freezer;
 mod heartbeat;
-mod job;
-mod keys;
 mod kill;
-mod launch;
 mod lease;
-mod moves;
-mod orphan;
+mod migration;
 mod pid_cursor;
-mod pidfd_proxies;
-mod placeholder;
 mod placeholders;
 mod poller;
 mod process;
 mod reply_cache;
 mod requests;
-mod reserved_pids;
 mod server;
-pub mod shadow;
-mod signals;
-mod stream;
-mod task;
-mod terminal;
-mod tracer;
-mod wide;
+pub mod shadows;
+mod streams;
+mod tasks;
+pub mod view;
 
-pub use children::TASKS_MAX;
+#[doc(hidden)]
+pub use crate::compat::init::*;
+
 pub use config::InitConfig;
 pub use error::Error;
 pub(crate) use kill::check_permission;
 pub(crate) use process::{Procfs, Stat};
+pub use tasks::children::TASKS_MAX;
 
 use crate::sys::pending_calls::PendingCalls;
-use crate::view::{self, NodeView, ViewConfig};
 use crate::wire::Limit;
 use rustix::fs::Mode;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
@@ -68,6 +53,7 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixListener;
 use std::rc::Rc;
+use view::{NodeView, ViewConfig};
 
 /// The name that `ssi-init` is executed by.
 pub const NAME: &str = "ssi-init";

@@ -4,8 +4,8 @@
 //!   command (client) ==Unix==> ssid (control) ==fabric==> ssid (control) ==Unix==> ssi-init (init) --> task
 //! ```
 //!
-//! The crate holds the node view and its pid 1 ([`init`], [`view`], [`filter`]), tasks and their streams ([`control`], [`link`]),
-//! system calls on remote processes, the cluster-wide /proc ([`procfs`], [`table`]), and the client side ([`client`]). [`wire`]
+//! The crate holds the node view and its pid 1 ([`init`], [`init::view`], [`filter`]), tasks and their streams ([`daemon`], [`link`]),
+//! system calls on remote processes, the cluster-wide /proc ([`procfs`], [`daemon::table`]), and the client side ([`client`]). [`wire`]
 //! defines the messages between them. docs/design/processes.md describes the design.
 //!
 //! Invariant: a task's streams and exit status are owned by the client and `ssi-init`. The daemons between them hold only state
@@ -18,30 +18,20 @@
 pub mod cgroup;
 pub mod client;
 mod compat;
-pub mod control;
+pub mod daemon;
 mod eager;
 pub mod filter;
 pub mod init;
-mod kernel_file;
-mod limits;
 pub mod link;
 pub mod migrate;
-mod notify;
-mod null;
-mod pid_blocks;
-mod pipe;
-mod process_list;
 pub mod procfs;
-pub mod restorer;
+pub mod rfork;
 pub mod rights;
 pub mod sys;
-pub mod table;
-mod user_limits;
-pub mod view;
 pub mod wire;
 
-pub use control::{Config, Handle, Pm};
-pub use process_list::Requester;
+pub use daemon::process_list::Requester;
+pub use daemon::{Config, Handle, Pm};
 
 #[doc(hidden)]
 pub use crate::compat::root::*;

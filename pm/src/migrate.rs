@@ -11,6 +11,7 @@
 //! Invariant: the copy runs only after the source has committed, and the original never runs after that, unless the target has
 //! confirmed that it discarded the copy.
 
+pub(crate) mod api;
 pub(crate) mod arch;
 mod call_sites;
 mod capture;
@@ -18,14 +19,13 @@ pub(crate) mod clock;
 mod cpu_clocks;
 mod descriptors;
 mod device;
-mod directory;
+pub(crate) mod directory;
 mod files;
 mod hooks;
 pub(crate) mod image;
 mod memory;
 pub(crate) mod mover;
 mod process;
-pub(crate) mod protocol;
 pub(crate) mod ranges;
 mod rebuild;
 mod renamed;
@@ -37,9 +37,13 @@ mod target;
 mod tracee;
 mod tracking;
 
-pub use crate::control::migration::api::{Client, ClientError, Move, MoveRequest, MoveState, Phase, SERVICE};
-pub use crate::control::migration::{Migration, MigrationConfig};
+pub use api::{Client, ClientError, Move, MoveRequest, MoveState, Phase, SERVICE};
 
+#[doc(hidden)]
+pub use crate::compat::migrate_service::*;
+
+/// Why a user may not move a process.
+pub(crate) const NOT_OWNER: &str = "only its owner or root may move it";
 /// A program that only waits. It is set-user-id root unless `node.toml` says otherwise, because restoring thread ids and clocks needs capabilities that a shadow lacks.
 pub(crate) const STUB: &str = "/run/ssi/restore/ssi-stub";
 /// The first argument of `ssi-shadow` when a process that has just left executes it.

@@ -12,7 +12,7 @@
 //!  0                                          as if its node were alone
 //! ```
 
-use crate::limits;
+use crate::sys::limits;
 
 /// The resource that keeps the rights.
 const RESOURCE: u32 = libc::RLIMIT_LOCKS;

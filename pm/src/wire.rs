@@ -16,6 +16,7 @@ pub mod group;
 pub mod image;
 pub mod init;
 pub mod location;
+pub(crate) mod migration;
 pub mod modes;
 pub mod peer;
 pub mod placeholder;

@@ -2,7 +2,7 @@
 
 use base::NodeId;
 use launcher::hosts::Resolver;
-use pm::migrate::{Migration, MigrationConfig};
+use pm::daemon::{Migration, MigrationConfig};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use std::io::Read;
 use std::path::Path;

@@ -9,9 +9,9 @@ use super::terminal::of_session;
 use super::{
     Credit, Error, ImageSender, Outputs, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome, Tasks,
 };
-use crate::null;
 use crate::sys::clone::fork_whole;
 use crate::sys::memory::keep_for_streams;
+use crate::sys::null;
 use crate::sys::signal::{block_all, block_only};
 use crate::wire::stream::has;
 use crate::wire::{

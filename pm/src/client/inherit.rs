@@ -2,7 +2,7 @@
 
 use super::Error;
 use super::terminal::window_size;
-use crate::kernel_file::{mask_in, read_text};
+use crate::sys::kernel_file::{mask_in, read_text};
 use crate::sys::session;
 use crate::sys::signal::inherited;
 use crate::wire::{STDERR, STDIN, STDOUT, Stdio, TaskSpec};

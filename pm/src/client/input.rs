@@ -2,7 +2,7 @@
 
 use super::terminal::{has_foreground, of_session};
 use super::{PollEntry, Tasks};
-use crate::pipe;
+use crate::sys::pipe;
 use crate::wire::stream::has;
 use crate::wire::{STDIN, StartedTask, TERMINAL, Window};
 use base::rope::take_read;

@@ -4,7 +4,7 @@ use super::inherit::streams_that_are;
 use super::input::InputSource;
 use super::inputs::Inputs;
 use super::terminal::of_session;
-use crate::null;
+use crate::sys::null;
 use crate::sys::restorer::inherited_descriptor;
 use crate::sys::signal::bit;
 use crate::wire::placeholder::PARENT_DEATH;

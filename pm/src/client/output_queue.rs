@@ -3,8 +3,8 @@
 //! Invariant: a credit is given back when, and only when, every byte queued before it is written (or the descriptor is
 //! broken and the bytes have nowhere to go). So what waits here is bounded by the windows of the streams it comes from.
 
+use crate::sys::{null, pipe};
 use crate::wire::Window;
-use crate::{null, pipe};
 use base::Rope;
 use bytes::Bytes;
 use rustix::fs::{FileType, fstat};

@@ -2,7 +2,7 @@
 
 use super::line_feed::LineFeed;
 use super::{Credit, OutputQueue, PollEntry, Tasks};
-use crate::null;
+use crate::sys::null;
 use crate::wire::{STDERR, STDOUT, TERMINAL};
 use bytes::Bytes;
 use rustix::event::PollFlags;

@@ -12,7 +12,7 @@
 
 use super::io_setup::IoSetup;
 use super::{Error, Tasks, open_files};
-use crate::restorer;
+use crate::rfork::restorer;
 use crate::sys::clone::exit_at_once;
 use crate::sys::signal::{block_all, block_only};
 use crate::wire::client::{Event, GRACE_MS};

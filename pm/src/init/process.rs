@@ -1,8 +1,8 @@
 //! Reads process information through the descriptor of the view's own procfs. It uses only files that need no access to the
 //! process's memory, so no read can block.
 
-use crate::kernel_file::{mask_in, read_all};
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, STATE, StatFields, TERMINAL};
+use crate::sys::kernel_file::{mask_in, read_all};
 use rustix::fs::{Mode, OFlags};
 use std::io::{self, Read};
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};

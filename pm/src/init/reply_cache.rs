@@ -5,7 +5,7 @@
 //!
 //! Invariant: this node executes each part of a call with a `CallId` once.
 
-use super::pidfd_proxies::PROXIES_MAX;
+use super::placeholders::pidfd_proxies::PROXIES_MAX;
 use crate::sys::pending_calls::SLOTS;
 use crate::wire::call::{CallId, CallResult};
 use std::collections::BTreeMap;

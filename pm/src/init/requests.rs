@@ -1,11 +1,11 @@
 //! Handlers for the daemons' requests.
 
 use super::connection::ConnectionError;
-use super::endpoint::StreamEndpoint;
 use super::kill::{self, SignalTargets};
-use super::launch::window_size;
 use super::poller::PollKey;
 use super::server::{DaemonRole, Server};
+use super::streams::endpoint::StreamEndpoint;
+use super::tasks::launch::window_size;
 use crate::wire::call::CallResult;
 use crate::wire::init::{
     FromInit, Hello, JOURNAL_VERSION, Report, Request, ShadowUpdate, ToInit, VERSION, Welcome,

@@ -1,23 +1,23 @@
 //! The event loop of `ssi-init`: handle ready descriptors, flush messages to the daemons, and wait again.
 
-use super::cgroup::TaskCgroups;
 use super::connection::{Connection, ConnectionError};
 use super::credential_helper::CredentialHelpers;
-use super::flow::DeferredTasks;
 use super::freezer::Freezer;
 use super::heartbeat::HeartbeatSender;
-use super::moves::Moves;
+use super::migration::moves::Moves;
 use super::pid_cursor::PidCursor;
-use super::pidfd_proxies::PidfdProxies;
-use super::placeholders::Placeholders;
+use super::placeholders::pidfd_proxies::PidfdProxies;
+use super::placeholders::reserved_pids::ReservedPids;
+use super::placeholders::table::Placeholders;
 use super::poller::{PollKey, Poller, Ready, Registration};
 use super::process::Procfs;
 use super::reply_cache::ReplyCache;
-use super::reserved_pids::ReservedPids;
-use super::task::Task;
-use super::terminal::Terminal;
-use super::tracer::Tracer;
-use super::wide::WideTasks;
+use super::shadows::tracer::Tracer;
+use super::streams::flow::DeferredTasks;
+use super::streams::terminal::Terminal;
+use super::streams::wide::WideTasks;
+use super::tasks::cgroup::TaskCgroups;
+use super::tasks::task::Task;
 use super::{Error, InitConfig};
 use crate::cgroup::CgroupTree;
 use crate::sys::signal;

@@ -3,10 +3,10 @@
 use super::files::{self, FileResolver, NoPath};
 use super::image::{DescriptionKind, Descriptor, FileDescription, FileId, Image, Pipe};
 use super::process::{Process, Status, shown};
-use super::protocol::StreamPipe;
 use super::{Context, Error};
 use crate::procfs::stat::TERMINAL;
 use crate::sys::inject;
+use crate::wire::migration::StreamPipe;
 use rustix::fs::{FlockOperation, OFlags, major, makedev, minor};
 use rustix::pipe::{SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size};
 use std::collections::BTreeMap;

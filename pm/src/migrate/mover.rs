@@ -2,9 +2,9 @@
 
 use super::Error;
 use super::files::FileResolver;
-use super::protocol::{Step, StepReply, StepRequest};
 use super::source::SourceMover;
 use super::target::TargetMover;
+use crate::wire::migration::{Step, StepReply, StepRequest};
 use base::{FrameReader, encode_frame};
 use prost::Message;
 use std::io::{Read, Write};

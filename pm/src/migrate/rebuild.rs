@@ -33,7 +33,7 @@ impl Stub {
         tracee.map_scratch(scratch)?;
         let scratch = Range { start: scratch, end: scratch + 2 * SCRATCH_BYTES };
         let mut calls = tracee.calls();
-        for limit in crate::limits::in_text(&process.text("limits")?) {
+        for limit in crate::sys::limits::in_text(&process.text("limits")?) {
             let raised = calls.words(&[limit.hard, limit.hard]);
             calls.may(libc::SYS_prlimit64, &[0, limit.resource.into(), raised, 0]);
         }

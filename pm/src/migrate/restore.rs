@@ -220,7 +220,8 @@ fn place_descriptors(
 
 /// A limit above what this node's root may set is cut to that, as for a remote command.
 fn set_limits(calls: &mut CallList, tracee: &Tracee, image: &Image) -> Result<(), Error> {
-    for (wanted, own) in image.limits.iter().zip(crate::limits::in_text(&tracee.process.text("limits")?)) {
+    for (wanted, own) in image.limits.iter().zip(crate::sys::limits::in_text(&tracee.process.text("limits")?))
+    {
         let cut = calls.words(&[wanted.soft.min(own.hard), wanted.hard.min(own.hard)]);
         calls.must("restore a limit", libc::SYS_prlimit64, &[0, wanted.resource.into(), cut, 0]);
         if wanted.hard > own.hard {

@@ -3,8 +3,8 @@
 //! The shadow relays that input, and reads ahead of the process unless other processes need the rest.
 
 use super::process::{Process, Status};
-use crate::pipe;
 use crate::procfs::stat::PARENT;
+use crate::sys::pipe;
 use rustix::fs::{FileType, OFlags, fstat};
 use std::os::fd::{AsFd, OwnedFd};
 

@@ -6,7 +6,6 @@ use super::files::FileResolver;
 use super::image::{CallSite, DescriptionKind, Image};
 use super::memory::{self, MemoryArea};
 use super::process::Process;
-use super::protocol::{Hop, MovePlan, Offer, Step, StepReply, StepRequest};
 use super::ranges::{self, Range};
 use super::shared_input::{self, InputSharing};
 use super::survey::{self, Survey};
@@ -15,6 +14,7 @@ use super::tracking::Tracker;
 use super::{Context, Error, SHADOW_FLAG, call_sites, capture, clock, device, hooks, refuse_if_any};
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{inject, native};
+use crate::wire::migration::{Hop, MovePlan, Offer, Step, StepReply, StepRequest};
 use crate::wire::modes::TerminalModes;
 use crate::wire::placeholder::Ancestry;
 use crate::wire::{Credentials, Signal, Stdio, TaskSpec};
@@ -140,7 +140,7 @@ impl SourceMover {
     fn offer(&mut self, requester: Option<u32>) -> Result<StepReply, Error> {
         let credentials = self.process.status()?.credentials();
         if requester.is_some_and(|uid| credentials.uids.iter().any(|own| *own != uid)) {
-            return Err(Error::refused(crate::control::migration::NOT_OWNER));
+            return Err(Error::refused(super::NOT_OWNER));
         }
         let mut survey = self.survey(&[], false)?;
         let timers = capture::timers(self.process).unwrap_or_else(|error| {

@@ -37,7 +37,7 @@ pub fn survey(
     }
     let mut image = Image {
         credentials: Some(status.credentials()),
-        limits: crate::limits::in_text(&process.text("limits")?),
+        limits: crate::sys::limits::in_text(&process.text("limits")?),
         umask: status.number("Umask", 8) as u32,
         ..Image::default()
     };

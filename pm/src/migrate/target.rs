@@ -7,12 +7,12 @@ use super::capture::TIMER_ID_MAX;
 use super::files::{self, FileResolver};
 use super::image::{DescriptionKind, FileDescription, FileId, Image, Pipe};
 use super::process::{Process, shown};
-use super::protocol::{Hop, MovePlan, Offer, Step, StepReply, StepRequest};
 use super::rebuild::Stub;
 use super::restore::{self, OpenedFiles, SPARE_DESCRIPTORS};
 use super::{Context, Error, STUB, clock, refuse_if_any, survey};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, native, signal};
+use crate::wire::migration::{Hop, MovePlan, Offer, Step, StepReply, StepRequest};
 use crate::wire::{Clocks, Credentials};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags, SeekFrom};
@@ -135,7 +135,7 @@ impl TargetMover {
         let is_home = self.plan.hop() == Hop::Home;
         let restorer = if is_home { Process(self.plan.pid) } else { Process::own() };
         let credentials = restorer.status()?.credentials();
-        let limits = crate::limits::in_text(&restorer.text("limits")?);
+        let limits = crate::sys::limits::in_text(&restorer.text("limits")?);
         let descriptors = limits.get(libc::RLIMIT_NOFILE as usize).map_or(0, |limit| limit.hard);
         let is_root = credentials.uids.get(1) == Some(&0);
         let is_confined = credentials.no_new_privs && !is_root
@@ -227,7 +227,7 @@ impl TargetMover {
 
     /// Lets the process open a pipe or terminal again through /proc.
     fn give_to_user(&self, file: &OwnedFd) {
-        if !crate::null::is_null(file) && !crate::null::is_directory(file) {
+        if !crate::sys::null::is_null(file) && !crate::sys::null::is_directory(file) {
             // A user namespace of one id has no other owner.
             let _ = rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(self.user.uid)), None);
         }

@@ -5,7 +5,7 @@ use super::files::FILES;
 use super::inode::{ProcInode, hash};
 use super::listing;
 use super::snapshot::{self, parse_pid};
-use crate::kernel_file::mask_in;
+use crate::sys::kernel_file::mask_in;
 use fuse::{EntryOut, Errno, Header};
 use parking_lot::Mutex;
 use rustix::fd::{AsFd, OwnedFd};

@@ -1,0 +1,217 @@
+//! The core's side of the location directory: sends and receives location reports, and admits clients once they are complete.
+//!
+//! ```text
+//!  CLOSED --ssi-init's tasks and all reports are in (or REPORTS_TIMEOUT)--> RESERVING --remote pids are reserved--> OPEN
+//! ```
+//!
+//! Until OPEN, clients wait and nothing starts here, so a returning node reuses no pid that still runs elsewhere.
+//!
+//! Invariant: a directory's owner receives the full report before any update.
+
+use super::nodes::DirectoryOwner;
+use crate::daemon::limits::REPORTS_TIMEOUT;
+use crate::daemon::{Core, Effect, Event, TimerKind};
+use crate::wire::StartedTask;
+use crate::wire::location::{LocationReport, LocationUpdate};
+use crate::wire::peer::RequestBody;
+use base::NodeId;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum StartupGate {
+    #[default]
+    Closed,
+    Reserving,
+    Open,
+}
+
+/// The reports that this node has sent, and the work held until the others' have arrived.
+#[derive(Debug, Default)]
+pub(in crate::daemon) struct LocationReports {
+    gate: StartupGate,
+    /// The owner last reported to, by origin.
+    reported_to: BTreeMap<NodeId, DirectoryOwner>,
+    /// The remote ids that local process groups and sessions use.
+    groups: BTreeSet<u32>,
+    /// This node's ids that remote groups and sessions use, as last passed to `Effect::Keep`.
+    kept: Option<BTreeSet<u32>>,
+    /// From clients.
+    events: VecDeque<Event>,
+    /// From other nodes.
+    orders: VecDeque<(NodeId, RequestBody)>,
+}
+
+impl LocationReports {
+    /// True once clients are let in and processes are started.
+    pub fn is_open(&self) -> bool {
+        self.gate == StartupGate::Open
+    }
+
+    /// True once all reports have arrived, or the wait has timed out.
+    pub fn knows(&self) -> bool {
+        self.gate != StartupGate::Closed
+    }
+
+    /// Holds a client's event until the gate opens.
+    pub fn hold_event(&mut self, event: Event) {
+        self.events.push_back(event);
+    }
+
+    /// Holds a peer's command until the gate opens.
+    pub fn hold_order(&mut self, from: NodeId, order: RequestBody) {
+        self.orders.push_back((from, order));
+    }
+
+    /// Drops the held commands of a lost node.
+    pub fn lose_node(&mut self, node: NodeId) {
+        self.orders.retain(|(from, _)| *from != node);
+    }
+}
+
+impl Core {
+    /// Sends a report to every directory owner that is new in the latest membership view.
+    pub(in crate::daemon) fn send_reports(&mut self) {
+        for origin in self.routes.nodes.all().collect::<Vec<_>>() {
+            let keeper = self.routes.nodes.keeper(origin);
+            if let Some(keeper) =
+                keeper.filter(|keeper| self.location_reports.reported_to.get(&origin) != Some(keeper))
+            {
+                self.send_report(origin, keeper);
+            }
+        }
+    }
+
+    /// Resends the reports to a node whose daemon has restarted.
+    pub(in crate::daemon) fn resend_reports(&mut self, node: NodeId) {
+        for origin in self.routes.nodes.all().collect::<Vec<_>>() {
+            if let Some(keeper) = self.routes.nodes.keeper(origin).filter(|keeper| keeper.node == node) {
+                self.send_report(origin, keeper);
+            }
+        }
+    }
+
+    fn send_report(&mut self, origin: NodeId, keeper: DirectoryOwner) {
+        self.location_reports.reported_to.insert(origin, keeper);
+        if keeper.node == self.config.node {
+            return;
+        }
+        let belongs = |pid| self.routes.hosted.contains(&pid) && self.routes.origin(pid) == Some(origin);
+        let processes = match self.routes.hosted.is_empty() {
+            true => Vec::new(),
+            false => self.processes().filter(|process| belongs(process.pid)).cloned().collect(),
+        };
+        let epoch = self.routes.nodes.epoch();
+        let groups = self.location_reports.groups.iter().copied();
+        let groups = groups.filter(|number| self.routes.origin(*number) == Some(origin)).collect();
+        let report = LocationReport { origin: origin.0, term: keeper.term, epoch, processes, groups };
+        self.post(keeper.node, RequestBody::Roll(report));
+    }
+
+    /// Updates the remote groups and sessions with local members, and reports the changes.
+    pub(in crate::daemon) fn take_groups(&mut self, groups: BTreeSet<u32>) {
+        let before = std::mem::replace(&mut self.location_reports.groups, groups);
+        let changed = before.symmetric_difference(&self.location_reports.groups);
+        let origins: BTreeSet<NodeId> = changed.filter_map(|number| self.routes.origin(*number)).collect();
+        for origin in origins {
+            if let Some(keeper) = self.routes.nodes.keeper(origin).filter(|_| self.settled) {
+                self.send_report(origin, keeper);
+            }
+        }
+    }
+
+    /// Reserves the ids of remote groups and sessions. None is released until all nodes have reported. Process pids are reserved
+    /// first, because a group's idle member takes the next free pid.
+    fn keep_groups(&mut self) {
+        if !self.location_reports.is_open() || !self.routes.is_complete() {
+            return;
+        }
+        let groups = self.routes.directory.groups().filter(|number| self.routes.is_home(*number as i32));
+        let groups = Some(groups.collect());
+        if self.location_reports.kept != groups {
+            self.effects.push(Effect::Keep(groups.iter().flatten().copied().collect()));
+            self.location_reports.kept = groups;
+        }
+    }
+
+    /// Reports the arrival or exit of a process with a remote pid.
+    pub(in crate::daemon) fn send_location_update(&mut self, process: &StartedTask, ended: bool) {
+        let keeper = self.routes.origin(process.pid).and_then(|origin| self.routes.nodes.keeper(origin));
+        if let Some(keeper) = keeper.filter(|keeper| self.settled && keeper.node != self.config.node) {
+            self.post(
+                keeper.node,
+                RequestBody::Moved(LocationUpdate { process: Some(process.clone()), ended }),
+            );
+        }
+    }
+
+    pub(in crate::daemon) fn take_location_report(&mut self, from: NodeId, report: &LocationReport) {
+        self.routes.take_report(from, report);
+        self.routes_version += 1;
+        if report.origin != self.config.node.0 {
+            return;
+        }
+        if self.location_reports.is_open() && !report.processes.is_empty() {
+            // A late report; pids with a local shadow are skipped.
+            let pids = report.processes.iter().map(|process| process.pid);
+            let pids = pids.filter(|pid| self.routes.is_home(*pid as i32)).collect();
+            self.effects.push(Effect::Reserve(pids));
+        }
+        self.keep_groups();
+        self.open();
+    }
+
+    pub(in crate::daemon) fn take_location_update(&mut self, from: NodeId, moved: &LocationUpdate) {
+        self.routes.directory.take_moved(from, moved);
+        self.routes_version += 1;
+        let pid = moved.process.as_ref().map_or(0, |process| process.pid);
+        let has_shadow = moved.ended || self.routes.seized.contains_key(&pid);
+        if self.location_reports.is_open() && self.routes.is_home(pid as i32) && !has_shadow {
+            // It has survived its shadow.
+            self.effects.push(Effect::Reserve(vec![pid]));
+        }
+        self.keep_groups();
+    }
+
+    /// Starts waiting for the other nodes' reports, after `ssi-init` has reported its tasks.
+    pub(in crate::daemon) fn await_reports(&mut self) {
+        self.due.insert((self.now + REPORTS_TIMEOUT, TimerKind::LocationReports));
+        self.send_reports();
+        self.open();
+    }
+
+    /// Opens the gate if the directory is complete.
+    pub(in crate::daemon) fn open(&mut self) {
+        if self.settled && self.routes.is_complete() {
+            self.open_with_what_is_known();
+        }
+    }
+
+    /// Begins to open the gate, unless that has already begun.
+    pub(in crate::daemon) fn open_with_what_is_known(&mut self) {
+        if self.location_reports.gate != StartupGate::Closed {
+            return;
+        }
+        self.location_reports.gate = StartupGate::Reserving;
+        let away = self.routes.directory.places().map(|(pid, _)| pid);
+        let away: Vec<u32> = away.filter(|pid| self.routes.is_home(*pid as i32)).collect();
+        match away.is_empty() {
+            true => self.reserved(),
+            false => self.effects.push(Effect::Reserve(away)),
+        }
+    }
+
+    /// Opens the gate: all of this node's pids that run elsewhere are reserved.
+    pub(in crate::daemon) fn reserved(&mut self) {
+        if self.location_reports.gate != StartupGate::Reserving {
+            return;
+        }
+        self.location_reports.gate = StartupGate::Open;
+        self.keep_groups();
+        for event in std::mem::take(&mut self.location_reports.events) {
+            self.dispatch(event);
+        }
+        for (from, order) in std::mem::take(&mut self.location_reports.orders) {
+            self.execute(from, order);
+        }
+    }
+}

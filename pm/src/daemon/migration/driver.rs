@@ -1,0 +1,423 @@
+//! Drives one move from the source node.
+//!
+//! Before the commit point nothing is sent twice: any failure aborts the move, so no stale page can overtake a newer one. After it the
+//! driver repeats `Activate` until the target reports whether the copy runs, and the next daemon continues if this one dies.
+
+use super::pages::ProcessMemory;
+use super::{MigrationService, Progress};
+use crate::cgroup::{self, limits_in};
+use crate::daemon::UNKNOWN;
+use crate::migrate::api::{MigrationCall, MigrationCallKind, Move, MoveRequest, MoveState, Phase};
+use crate::migrate::clock;
+use crate::migrate::ranges::{self, Range};
+use crate::rights::Placement;
+use crate::sys::kernel_file::read_text;
+use crate::wire::migration::{Hop, MovePlan, Step, StepReply, StepRequest};
+use base::NodeId;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use prost::Message;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Pages in one message, and messages in flight.
+const BATCH_BYTES: u64 = 1 << 20;
+const BATCH_RANGES: usize = 256;
+const WINDOW: usize = 6;
+/// A smaller process is copied while it is stopped.
+const PRECOPY_FROM: u64 = 4 << 20;
+/// Pre-copy ends when a round is this small, no longer shrinks, or is the last.
+const LAST_ROUND_BYTES: u64 = 512 << 10;
+const ROUNDS_MAX: usize = 8;
+/// How long the target may take for a step, and for comparing files.
+const STEP_WITHIN: Duration = Duration::from_secs(15);
+const COMPARE_WITHIN: Duration = Duration::from_secs(600);
+/// How long a stepwise move waits before it goes on by itself.
+const PAUSE_MAX: Duration = Duration::from_secs(20);
+const RETRY: Duration = Duration::from_millis(50);
+
+/// Why the process stays.
+type Reasons = Vec<String>;
+
+pub struct MoveDriver {
+    service: Arc<MigrationService>,
+    progress: Arc<Progress>,
+    request: MoveRequest,
+    id: u64,
+    plan: MovePlan,
+    is_offered: bool,
+    frozen_at: Option<Instant>,
+}
+
+impl MoveDriver {
+    pub fn new(service: Arc<MigrationService>, progress: Arc<Progress>, request: MoveRequest) -> MoveDriver {
+        let Move { id, pid, source, target, .. } = *progress.state.borrow();
+        let plan = MovePlan { pid, source, target, ..MovePlan::default() };
+        MoveDriver { service, progress, request, id, plan, is_offered: false, frozen_at: None }
+    }
+
+    pub async fn run(mut self) {
+        let began = Instant::now();
+        let outcome = match self.prepare().await {
+            Ok(()) if self.request.check => {
+                self.abort().await;
+                (MoveState::Movable, Vec::new())
+            }
+            Ok(()) => self.complete().await,
+            Err(reasons) => {
+                self.abort().await;
+                (MoveState::Refused, reasons)
+            }
+        };
+        self.conclude(outcome, began);
+    }
+
+    /// Finishes what the previous daemon began.
+    pub async fn recover(mut self, plan: MovePlan, is_committed: bool) {
+        (self.plan, self.is_offered) = (plan, true);
+        let began = Instant::now();
+        if !is_committed {
+            self.abort().await;
+            return self
+                .conclude((MoveState::Refused, vec!["ssid was restarted during the move".into()]), began);
+        }
+        let outcome = self.complete().await;
+        self.conclude(outcome, began);
+    }
+
+    fn conclude(&self, (state, reasons): (MoveState, Reasons), began: Instant) {
+        self.progress.state.send_modify(|done| {
+            done.set_state(state);
+            (done.reasons, done.elapsed_us) = (reasons, began.elapsed().as_micros() as u64);
+        });
+        self.service.record(&self.progress.state.borrow(), self.request.check);
+    }
+
+    fn order(&self, step: Step) -> StepRequest {
+        StepRequest::new(self.id, step)
+    }
+
+    fn target(&self) -> NodeId {
+        NodeId(self.plan.target)
+    }
+
+    async fn enter(&self, phase: Phase) {
+        self.progress
+            .state
+            .send_modify(|state| (state.phase, state.waiting) = (phase.into(), self.request.stepwise));
+        if self.request.stepwise {
+            let mut states = self.progress.state.subscribe();
+            let _ = tokio::time::timeout(PAUSE_MAX, states.wait_for(|state| !state.waiting)).await;
+            self.progress.state.send_modify(|state| state.waiting = false);
+        }
+    }
+
+    async fn at_source(&self, order: StepRequest) -> Result<StepReply, Reasons> {
+        let reply = self.service.shared.step(&order).await;
+        if reply.reasons.is_empty() { Ok(reply) } else { Err(reply.reasons) }
+    }
+
+    /// An error means that the outcome is unknown.
+    async fn request_target(&self, order: &StepRequest, limit: Duration) -> Result<StepReply, String> {
+        let call = MigrationCall {
+            order: order.encode_to_vec(),
+            ..MigrationCall::of(MigrationCallKind::Step, self.id)
+        };
+        let outcome = self.service.call(self.target(), &call, Bytes::new(), limit).await?;
+        StepReply::decode(&outcome.reply[..])
+            .map_err(|_| format!("node {} sent a malformed reply", self.target()))
+    }
+
+    async fn at_target(&self, order: StepRequest) -> Result<StepReply, Reasons> {
+        let compares = order
+            .offer
+            .iter()
+            .flat_map(|offer| offer.required.iter().chain(&offer.mapped))
+            .any(|file| !file.digest.is_empty());
+        let limit = if compares { COMPARE_WITHIN } else { STEP_WITHIN };
+        let reply = self.request_target(&order, limit).await.map_err(|reason| vec![reason])?;
+        if reply.reasons.is_empty() { Ok(reply) } else { Err(self.of_target(reply.reasons)) }
+    }
+
+    fn of_target(&self, reasons: Reasons) -> Reasons {
+        reasons.iter().map(|reason| format!("on node {}: {reason}", self.target())).collect()
+    }
+
+    /// Everything up to and including the commit point.
+    async fn prepare(&mut self) -> Result<(), Reasons> {
+        let MoveRequest { requester, caller, .. } = self.request;
+        let begin = StepRequest { plan: Some(self.plan), requester, caller, ..self.order(Step::Begin) };
+        let mut found = self.service.shared.step(&begin).await;
+        let (Some(plan), Some(offer)) = (found.plan, &found.offer) else { return Err(found.reasons) };
+        self.plan = plan;
+        let memory_bytes = offer.memory_bytes;
+        self.progress.state.send_modify(|state| {
+            (state.name, state.memory_bytes) = (offer.name.clone(), memory_bytes);
+            state.warnings.clone_from(&found.warnings);
+            state.uid = plan.task.map_or(0, |task| task.uid);
+        });
+        let mut reasons = std::mem::take(&mut found.reasons);
+        if plan.target == 0 || !reasons.is_empty() && !self.request.check {
+            return if reasons.is_empty() { Ok(()) } else { Err(reasons) };
+        }
+        let memory = ProcessMemory::open(&self.service.shared, plan.pid).await;
+        let memory = Arc::new(memory.map_err(|error| vec![format!("cannot open its memory: {error}")])?);
+        let shares_input = found.spec.as_ref().is_some_and(|spec| spec.shares_input);
+        let offered = self.offer(found, &memory).await;
+        if shares_input && offered.as_ref().is_ok_and(|reply| !reply.can_share_input) {
+            reasons.extend(
+                self.of_target(vec!["an older release would take the input of other processes".into()]),
+            );
+        }
+        reasons.extend(offered.as_ref().err().into_iter().flatten().cloned());
+        let (Ok(accepted), true) = (offered, reasons.is_empty()) else { return Err(reasons) };
+        let warnings = self.of_target(accepted.warnings);
+        if self.request.levelled && !warnings.is_empty() {
+            // No user asked for this move or would read a warning.
+            return Err(warnings);
+        }
+        self.progress.state.send_modify(|state| state.warnings.extend(warnings));
+        if self.request.check {
+            return Ok(());
+        }
+        self.enter(Phase::Stage).await;
+        let mappings = match memory_bytes >= PRECOPY_FROM && !self.request.stop_and_copy {
+            true => self.at_source(self.order(Step::Track)).await?.mappings,
+            false => Vec::new(),
+        };
+        let is_tracked = !mappings.is_empty();
+        self.at_target(StepRequest { mappings, ..self.order(Step::Stage) }).await?;
+        let unsent = if is_tracked { self.precopy(&memory).await? } else { Vec::new() };
+        self.stop_and_copy(&memory, accepted.missing, unsent).await?;
+        self.plan.incarnation = accepted.incarnation;
+        self.at_source(StepRequest { plan: Some(self.plan), ..self.order(Step::Commit) }).await.map(drop)
+    }
+
+    async fn offer(&mut self, found: StepReply, memory: &ProcessMemory) -> Result<StepReply, Reasons> {
+        self.enter(Phase::Offer).await;
+        if self.plan.hop() != Hop::First && !self.plan.orphan {
+            // The home must have settled the previous move, or it could apply the two in the wrong order.
+            let until = Instant::now() + STEP_WITHIN;
+            while self.runner().await != Some(self.plan.source) {
+                if Instant::now() > until {
+                    return Err(vec!["its home node does not answer".into()]);
+                }
+                tokio::time::sleep(RETRY / 10).await;
+            }
+        }
+        let (service, process) = (self.service.clone(), format!("/proc/{}", memory.pid));
+        let allocation =
+            tokio::task::spawn_blocking(move || service.config.allocation(process.as_ref())).await;
+        if allocation.ok().flatten().is_some_and(|nodes| !nodes.contains(&self.target())) {
+            return Err(self.of_target(vec!["it is outside the batch job's allocation".into()]));
+        }
+        let cgroups = read_text(format!("/proc/{}/cgroup", memory.pid)).unwrap_or_default();
+        let cgroup_limits = limits_in(cgroup::ROOT.as_ref(), &cgroups);
+        let order = |found: StepReply| StepRequest {
+            plan: Some(self.plan),
+            offer: found.offer,
+            spec: found.spec.map(|spec| crate::wire::TaskSpec { allowance: cgroup_limits, ..spec }),
+            ..StepRequest::new(self.id, Step::Offer)
+        };
+        self.is_offered = true;
+        let accepted = self.at_target(order(found)).await?;
+        if !accepted.wants_digests {
+            return Ok(accepted);
+        }
+        let mut found = self.service.shared.step(&self.order(Step::Digest)).await;
+        match found.offer.is_some() {
+            true => self.at_target(order(found)).await,
+            false => Err(std::mem::take(&mut found.reasons)),
+        }
+    }
+
+    /// Where the task runs according to its home, 0 if nowhere; `None` if the home cannot say now.
+    async fn runner(&self) -> Option<u32> {
+        let call = MigrationCall {
+            task: self.plan.task,
+            ..MigrationCall::of(MigrationCallKind::FindRunner, self.id)
+        };
+        let home = NodeId(self.plan.task?.home);
+        self.service.call(home, &call, Bytes::new(), STEP_WITHIN).await.ok().map(|outcome| outcome.node)
+    }
+
+    /// Returns the pages of the last round that could not be read.
+    async fn precopy(&self, memory: &Arc<ProcessMemory>) -> Result<Vec<Range>, Reasons> {
+        self.enter(Phase::Precopy).await;
+        let (mut unsent, mut previous) = (Vec::new(), u64::MAX);
+        for _ in 0..ROUNDS_MAX {
+            let scanned = self.at_source(StepRequest { ranges: unsent, ..self.order(Step::Scan) }).await?;
+            let bytes;
+            (bytes, unsent) = self.send_all(memory, scanned).await?;
+            if bytes <= LAST_ROUND_BYTES || bytes > previous / 4 * 3 {
+                break;
+            }
+            previous = bytes;
+        }
+        Ok(unsent)
+    }
+
+    async fn stop_and_copy(
+        &mut self,
+        memory: &Arc<ProcessMemory>,
+        missing: Vec<Vec<u8>>,
+        unsent: Vec<Range>,
+    ) -> Result<(), Reasons> {
+        self.enter(Phase::Freeze).await;
+        self.frozen_at = Some(Instant::now());
+        let mut frozen =
+            self.at_source(StepRequest { missing, ranges: unsent, ..self.order(Step::Freeze) }).await?;
+        let (mut clocks, read_at) = (frozen.clocks.take(), Instant::now());
+        let limits = frozen.image.iter_mut().flat_map(|image| &mut image.limits);
+        limits.filter(|_| self.request.levelled).for_each(Placement::opt_in);
+        self.enter(Phase::Layout).await;
+        let (ranges, output) = (std::mem::take(&mut frozen.discard), std::mem::take(&mut frozen.output));
+        self.at_target(StepRequest {
+            image: frozen.image.take(),
+            task: frozen.task.take(),
+            ranges,
+            output,
+            ..self.order(Step::Layout)
+        })
+        .await?;
+        self.enter(Phase::Copy).await;
+        if let Some(first) = self.send_all(memory, frozen).await?.1.first() {
+            return Err(vec![format!("cannot read its memory near {:#x}", first.start)]);
+        }
+        self.enter(Phase::Restore).await;
+        clocks.iter_mut().for_each(|clocks| clock::advance(clocks, read_at.elapsed()));
+        self.at_target(StepRequest { clocks, ..self.order(Step::Restore) }).await.map(drop)
+    }
+
+    /// Sends the pages and output of `reply` and its continuations. Returns the bytes of pages, and ranges that cover those it could not read.
+    async fn send_all(
+        &self,
+        memory: &Arc<ProcessMemory>,
+        mut reply: StepReply,
+    ) -> Result<(u64, Vec<Range>), Reasons> {
+        let (mut bytes, mut unsent) = (0, Vec::new());
+        loop {
+            bytes += ranges::bytes(&reply.pages);
+            let batches = stream::iter(ranges::batches(&reply.pages, BATCH_BYTES, BATCH_RANGES));
+            let mut sending =
+                batches.map(|pages| self.send_batch(memory.clone(), pages)).buffer_unordered(WINDOW);
+            while let Some(outcome) = sending.next().await {
+                unsent.extend(outcome?);
+            }
+            if !reply.output.is_empty() {
+                self.at_target(StepRequest { output: reply.output, ..self.order(Step::Output) }).await?;
+            }
+            if !reply.more {
+                return Ok((bytes, unsent));
+            }
+            reply = self.at_source(self.order(Step::More)).await?;
+        }
+    }
+
+    async fn send_batch(
+        &self,
+        memory: Arc<ProcessMemory>,
+        pages: Vec<Range>,
+    ) -> Result<Option<Range>, Reasons> {
+        let span = Range { start: pages[0].start, end: pages[pages.len() - 1].end };
+        let read =
+            tokio::task::spawn_blocking(move || memory.read(&pages).map(|content| (pages, content))).await;
+        // A running process may have unmapped them.
+        let Ok(Ok((pages, content))) = read else { return Ok(Some(span)) };
+        let (length, call) = (
+            content.len() as u64,
+            MigrationCall { pages, ..MigrationCall::of(MigrationCallKind::Pages, self.id) },
+        );
+        self.service
+            .call(self.target(), &call, content.into(), STEP_WITHIN)
+            .await
+            .map_err(|reason| vec![reason])?;
+        self.progress.state.send_if_modified(|state| {
+            state.sent_bytes += length;
+            false
+        });
+        Ok(None)
+    }
+
+    fn note_thaw(&self) {
+        let frozen_us = self.frozen_at.map_or(0, |at| at.elapsed().as_micros() as u64);
+        self.progress.state.send_modify(|state| state.frozen_us = frozen_us);
+    }
+
+    async fn abort(&self) {
+        self.service.shared.step(&self.order(Step::Abort)).await;
+        self.note_thaw();
+        if self.is_offered {
+            // A target that misses this discards its copy after a timeout.
+            let _ = self.request_target(&self.order(Step::Abort), STEP_WITHIN / 5).await;
+        }
+    }
+
+    /// Repeats `Activate` until the target replies. `None` if its processes have ended since the commit point.
+    async fn activate(&self) -> Option<StepReply> {
+        let order = StepRequest { plan: Some(self.plan), ..self.order(Step::Activate) };
+        loop {
+            match self.request_target(&order, STEP_WITHIN).await {
+                Ok(reply) => return (reply.incarnation == self.plan.incarnation).then_some(reply),
+                Err(_) if !self.service.is_alive(self.target()) => return None,
+                Err(_) => tokio::time::sleep(RETRY).await,
+            }
+        }
+    }
+
+    /// Everything after the commit point.
+    async fn complete(&self) -> (MoveState, Reasons) {
+        self.enter(Phase::Activate).await;
+        let hop = self.plan.hop();
+        let went_down = vec![format!("node {} went down", self.target())];
+        let (lost, mut reasons) = match self.activate().await {
+            Some(reply) if reply.activated => (false, self.of_target(reply.reasons)),
+            // A copy at home runs only after `Finish`; any other may have run for a moment.
+            None if hop != Hop::Home => (true, Vec::new()),
+            answer => {
+                self.abort().await;
+                return (MoveState::Refused, answer.map_or(went_down, |reply| self.of_target(reply.reasons)));
+            }
+        };
+        self.note_thaw();
+        self.enter(Phase::Finish).await;
+        let lost = lost || hop == Hop::Onward && !self.plan.orphan && !self.await_home().await;
+        let finished = self.service.shared.step(&StepRequest { lost, ..self.order(Step::Finish) }).await;
+        if lost {
+            return (MoveState::Lost, went_down);
+        }
+        reasons.extend(finished.reasons);
+        if hop == Hop::Home {
+            // It may take longer: the shadow first writes all output.
+            reasons.extend(
+                self.request_target(&self.order(Step::Resume), STEP_WITHIN)
+                    .await
+                    .into_iter()
+                    .flat_map(|reply| reply.reasons),
+            );
+            self.note_thaw();
+        }
+        for signal in finished.late {
+            for _ in 0..20 {
+                if self.service.shared.kill(signal.clone()).await != UNKNOWN.raw_os_error().cast_unsigned() {
+                    break;
+                }
+            }
+        }
+        (if reasons.is_empty() { MoveState::Moved } else { MoveState::Lost }, reasons)
+    }
+
+    /// Waits until the home follows the task to the target, or is down. False if the target goes down first.
+    async fn await_home(&self) -> bool {
+        let home = NodeId(self.plan.task.map_or(0, |task| task.home));
+        let mut pause = Duration::from_millis(1);
+        while self.service.is_alive(home) && self.runner().await.is_none_or(|node| node == self.plan.source) {
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(RETRY * 10);
+            if pause > RETRY && self.activate().await.is_none() {
+                return false;
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,148 @@
+//! The identity of a process in the node view, read from outside through /proc/PID/status.
+//!
+//! ```text
+//!  NStgid: 4711  16400  12      in the daemons' pid namespace, in the view, in a container inside the view
+//! ```
+
+use crate::rights::{Right, Rights};
+use crate::sys::kernel_file::read_text;
+use crate::wire::{Credentials, call};
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+#[doc(hidden)]
+pub use crate::compat::control_caller::*;
+
+/// CAP_KILL, capability(7).
+const CAP_KILL: u32 = 5;
+
+/// A process as its status file describes it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CallerStatus {
+    /// True if its pids are not cluster pids: it is in a nested pid namespace, or lacks the right to see the cluster.
+    pub nested: bool,
+    /// Its process group in the view; 0 if that was made outside.
+    pub group: u32,
+    /// Its credentials, as forwarded to other nodes.
+    pub who: call::Caller,
+    /// PR_SET_NO_NEW_PRIVS is set.
+    pub no_new_privs: bool,
+    /// Its capability bounding set.
+    pub bounding: u64,
+}
+
+impl CallerStatus {
+    /// Reads the status of thread or process `id`, numbered as this daemon's own pid namespace does. `None`: it is gone.
+    pub fn read(id: u32) -> Option<CallerStatus> {
+        let mut caller = CallerStatus::parse(&read_text(format!("/proc/{id}/status")).ok()?)?;
+        caller.nested |= Rights::of(id).is_some_and(|rights| !rights.include(Right::Cluster));
+        // A capability counts only where the user namespace is the daemon's own.
+        let namespace = |of: &str| std::fs::read_link(format!("/proc/{of}/ns/user")).ok();
+        static OWN: OnceLock<Option<PathBuf>> = OnceLock::new();
+        let own = OWN.get_or_init(|| namespace("self"));
+        if caller.who.capabilities != 0 && namespace(&id.to_string()) != *own {
+            caller.who.capabilities = 0;
+        }
+        Some(caller)
+    }
+
+    /// Parses a status file in one pass, since every trapped call waits for this.
+    pub fn parse(status: &str) -> Option<CallerStatus> {
+        let [mut uids, mut gids, mut ids, mut groups, mut sessions] = [None; 5];
+        let (mut capabilities, mut bounding, mut no_new_privs) = (None, u64::MAX, false);
+        let mask = |text: &str| u64::from_str_radix(text.trim(), 16).ok();
+        for (name, rest) in status.lines().filter_map(|line| line.split_once(':')) {
+            match name {
+                "Uid" => uids = Some(rest),
+                "Gid" => gids = Some(rest),
+                "NStgid" => ids = Some(rest),
+                "NSpgid" => groups = Some(rest),
+                "NSsid" => sessions = Some(rest),
+                "CapEff" => capabilities = Some(mask(rest)?),
+                "CapBnd" => bounding = mask(rest).unwrap_or(u64::MAX),
+                "NoNewPrivs" => no_new_privs = rest.trim() == "1",
+                _ => {}
+            }
+        }
+        let three = |text: &str| {
+            let mut numbers = numbers(text);
+            Some([numbers.next()?, numbers.next()?, numbers.next()?])
+        };
+        let ([uid, euid, suid], [gid, egid, sgid]) = (three(uids?)?, three(gids?)?);
+        let in_view = |text: Option<&str>| text.and_then(|text| numbers(text).nth(1)).unwrap_or(0);
+        let (pid, group, session) = (in_view(ids), in_view(groups), in_view(sessions));
+        let nested = numbers(ids?).count() > 2;
+        let who =
+            call::Caller { pid, uid, euid, suid, gid, egid, sgid, capabilities: capabilities?, session };
+        Some(CallerStatus { nested, group, who, no_new_privs, bounding })
+    }
+
+    /// Its process id in the view; `None` if it lives outside.
+    pub fn pid(&self) -> Option<u32> {
+        (self.who.pid != 0).then_some(self.who.pid)
+    }
+
+    /// Holds CAP_KILL in the daemon's user namespace.
+    pub fn may_kill(&self) -> bool {
+        self.who.capabilities >> CAP_KILL & 1 == 1
+    }
+}
+
+/// The numbers in a line, up to the first word that is none.
+fn numbers(text: &str) -> impl Iterator<Item = u32> + '_ {
+    text.split_ascii_whitespace().map_while(|word| word.parse().ok())
+}
+
+/// The credentials that a client's tasks get: those of its socket's other end.
+pub fn credentials(uid: u32, gid: u32, groups: Vec<u32>) -> Credentials {
+    Credentials { uid, gid, groups }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const STATUS: &str = "Name:\tbash\nTgid:\t4711\nUid:\t1000\t1001\t1002\t1003\nGid:\t1\t2\t3\t4\n\
+                          NStgid:\t4711\t16400\nNSpid:\t4712\t16401\nNSpgid:\t4005\t16395\nNSsid:\t4000\t16390\n\
+                          CapEff:\t0000000000000020\n";
+
+    #[test]
+    fn a_status_is_understood() {
+        let who = call::Caller {
+            pid: 16400,
+            uid: 1000,
+            euid: 1001,
+            suid: 1002,
+            gid: 1,
+            egid: 2,
+            sgid: 3,
+            capabilities: 0x20,
+            session: 16390,
+        };
+        let caller = CallerStatus::parse(STATUS).unwrap();
+        assert_eq!(
+            caller,
+            CallerStatus { nested: false, group: 16395, who, no_new_privs: false, bounding: u64::MAX }
+        );
+        assert!(caller.may_kill());
+        let outside = CallerStatus::parse(&STATUS.replace("4711\t16400", "4711")).unwrap();
+        assert_eq!((outside.pid(), outside.nested), (None, false));
+        let container = CallerStatus::parse(&STATUS.replace("4711\t16400", "4711\t16400\t7")).unwrap();
+        assert_eq!((container.pid(), container.nested), (Some(16400), true));
+    }
+
+    #[test]
+    fn this_process_can_be_read() {
+        let own = CallerStatus::read(std::process::id()).unwrap();
+        assert_eq!(own.who.uid, rustix::process::getuid().as_raw());
+        assert_eq!(CallerStatus::read(u32::MAX), None);
+    }
+
+    proptest! {
+        #[test]
+        fn nothing_in_a_status_makes_it_panic(text in "(Uid:|Gid:|NStgid:|NSpgid:|NSsid:|CapEff:|[0-9a-z\t\n ]){0,20}") {
+            let _ = CallerStatus::parse(&text);
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! `ssi-init`'s share of a migration to this node: it starts the stub, and makes a task of it on activation.
+//!
+//! Invariant: until activation the copy has not run, and may be discarded at any time. The source then learns that it was not
+//! activated.
+
+use super::moves::NextAction;
+use crate::init::placeholders::ancestry::LocalAncestry;
+use crate::init::server::Server;
+use crate::init::shadows::signals::SignalInput;
+use crate::init::streams::terminal::set_modes;
+use crate::init::tasks::children::TASKS_MAX;
+use crate::init::tasks::launch::{Launch, LaunchError, window_size};
+use crate::init::tasks::task::Task;
+use crate::migrate::STUB;
+use crate::sys::{native, signal};
+use crate::wire::init::Report;
+use crate::wire::migration::{Hop, MovePlan, Step, StepReply, StepRequest, TaskState};
+use crate::wire::{Chunk, Credentials, Stdio, TaskId, TaskSpec};
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::{Duration, Instant};
+
+/// How long a copy is kept without a message from its source.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// How long an activated copy waits for the daemon to let it run.
+const RESUME_WITHIN: Duration = Duration::from_secs(1);
+/// Activations remembered for a source that retries.
+const ACTIVATED_MAX: usize = 16_384;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ArrivalState {
+    Building,
+    Restored,
+    Aborting,
+    Activated,
+    Resumed,
+}
+
+#[derive(Debug)]
+struct Stub {
+    pid: u32,
+    pidfd: OwnedFd,
+    launch: Launch,
+    ancestry: Option<LocalAncestry>,
+}
+
+#[derive(Debug)]
+pub(in crate::init) struct Arrival {
+    pub plan: MovePlan,
+    /// The ids of its threads besides the leader, once a stub exists.
+    pub threads: Vec<u32>,
+    state: ArrivalState,
+    due: Instant,
+    spec: TaskSpec,
+    stub: Option<Stub>,
+    task: Option<TaskState>,
+    output: Vec<Chunk>,
+}
+
+impl Server {
+    pub(in crate::init) fn arrival_step(&mut self, request: u64, mut order: StepRequest) -> NextAction {
+        let (id, step) = (order.id, order.step());
+        if self.moves.activated.contains(&id) {
+            return self.step_after_activation(request, order);
+        }
+        if step == Step::Offer && !self.moves.has_mover(id) {
+            return self.begin_arrival(order);
+        }
+        let Some(arrival) =
+            self.moves.arrivals.get_mut(&id).filter(|arrival| arrival.state != ArrivalState::Aborting)
+        else {
+            return NextAction::refuse("the move was abandoned");
+        };
+        arrival.due = Instant::now() + SILENCE_MAX;
+        arrival.output.append(&mut order.output);
+        match step {
+            Step::Abort => arrival.state = ArrivalState::Aborting,
+            Step::Output => return NextAction::answer(StepReply::default()),
+            Step::Stage => match self.start_stub(id) {
+                Ok(pid) => order.stub = pid,
+                Err(LaunchError { errno, what }) => {
+                    return NextAction::refuse(format!(
+                        "cannot {what}: {}",
+                        std::io::Error::from_raw_os_error(errno)
+                    ));
+                }
+            },
+            Step::Layout => {
+                arrival.task = order.task.take();
+                if let Some((task, stub)) = arrival.task.as_ref().zip(arrival.stub.as_ref())
+                    && !stub
+                        .launch
+                        .streams()
+                        .eq(task.streams.iter().map(|stream| (stream.input, stream.output)))
+                {
+                    return NextAction::refuse("it has left the terminal that its streams go through");
+                }
+                arrival.threads = order
+                    .image
+                    .iter()
+                    .flat_map(|image| &image.threads)
+                    .skip(1)
+                    .map(|thread| thread.id)
+                    .collect();
+                arrival.threads.clone().into_iter().for_each(|tid| self.unreserve_pid(tid));
+                self.make_room_for_threads();
+            }
+            Step::Activate => return self.activate(id),
+            Step::Offer | Step::Restore | Step::KeepAlive => {}
+            _ => return NextAction::refuse("the step is out of order"),
+        }
+        NextAction::Forward(Box::new(order))
+    }
+
+    fn begin_arrival(&mut self, order: StepRequest) -> NextAction {
+        let plan = order.plan.unwrap_or_default();
+        let shadow_of = self.tracer.shadows().find(|(pid, _)| *pid == plan.pid).map(|(_, task)| task);
+        match plan.hop() {
+            Hop::Home if shadow_of != plan.task => return NextAction::refuse("its shadow is gone"),
+            Hop::First | Hop::Onward if shadow_of.is_some() => {
+                return NextAction::refuse(
+                    "its pid is held by a command that started it through another node",
+                );
+            }
+            _ if self.tasks.len() >= TASKS_MAX => {
+                return NextAction::refuse(format!("{TASKS_MAX} tasks run there already"));
+            }
+            _ => {}
+        }
+        // The source has given up any earlier move of this process.
+        let earlier =
+            self.moves.arrivals.iter().filter(|(_, other)| other.plan.pid == plan.pid).map(|(id, _)| *id);
+        earlier
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|id| self.take_step(0, StepRequest::new(id, Step::Abort)));
+        let arrival = Arrival {
+            plan,
+            threads: Vec::new(),
+            state: ArrivalState::Building,
+            due: Instant::now() + SILENCE_MAX,
+            spec: order.spec.clone().unwrap_or_default(),
+            stub: None,
+            task: None,
+            output: Vec::new(),
+        };
+        self.moves.arrivals.insert(order.id, arrival);
+        NextAction::Start(Box::new(order))
+    }
+
+    fn start_stub(&mut self, id: u64) -> Result<u32, LaunchError> {
+        let arrival = &self.moves.arrivals[&id];
+        let (task, cgroup_limits) = (arrival.plan.task.unwrap_or_default(), arrival.spec.allowance);
+        let ancestry = match arrival.plan.hop() {
+            Hop::Home => TaskSpec { on_null: 0b111, ..TaskSpec::default() },
+            Hop::First | Hop::Onward => arrival.spec.clone(),
+        };
+        let spec = TaskSpec {
+            argv: vec![STUB.into()],
+            cwd: "/".into(),
+            credentials: Some(Credentials::default()),
+            blocked_signals: u64::MAX,
+            ..ancestry
+        };
+        let cgroup_files = self.groups.prepare(task, cgroup_limits.as_ref())?;
+        self.maintain_pid_cursor();
+        self.evict_proxy(spec.keep_pid);
+        let (pid, launch, ancestry) = self.fork_task(&spec, cgroup_files)?;
+        let pidfd = native::pidfd_open(pid).map_err(|error| LaunchError {
+            errno: error.raw_os_error().unwrap_or(libc::EIO),
+            what: "open the stub".into(),
+        })?;
+        self.hide(pid);
+        if let Some(arrival) = self.moves.arrivals.get_mut(&id) {
+            arrival.stub = Some(Stub { pid, pidfd, launch, ancestry });
+        }
+        Ok(pid)
+    }
+
+    fn make_room_for_threads(&mut self) {
+        let highest = self.moves.arrivals.values().flat_map(|arrival| &arrival.threads).max();
+        self.cursor.make_room_for_threads(highest.copied().unwrap_or(0));
+    }
+
+    pub(in crate::init) fn arrival_reply(&mut self, id: u64, step: Step, reply: &StepReply) {
+        let Some(arrival) = self.moves.arrivals.get_mut(&id) else { return };
+        arrival.due = Instant::now() + SILENCE_MAX;
+        match step {
+            Step::Restore if reply.reasons.is_empty() && arrival.state == ArrivalState::Building => {
+                arrival.state = ArrivalState::Restored
+            }
+            Step::Resume | Step::Abort => {
+                if step == Step::Resume && !reply.reasons.is_empty() {
+                    tracing::error!(
+                        "process {} was lost on arrival: {}",
+                        arrival.plan.pid,
+                        reply.reasons.join("; ")
+                    );
+                }
+                self.drop_arrival(id);
+            }
+            _ => {}
+        }
+    }
+
+    fn activate(&mut self, id: u64) -> NextAction {
+        let Some(arrival) = self.moves.arrivals.get_mut(&id) else {
+            return NextAction::refuse("the move was abandoned");
+        };
+        let lives = |stub: &Stub| self.procfs.stat(stub.pid).is_some_and(|stat| !stat.ended);
+        let is_ready = arrival.state == ArrivalState::Restored && arrival.stub.as_ref().is_some_and(lives);
+        let is_home = arrival.plan.hop() == Hop::Home;
+        if !(is_ready && (is_home || self.make_task(id).is_some())) {
+            self.take_step(0, StepRequest::new(id, Step::Abort));
+            return NextAction::refuse("the copy has died");
+        }
+        if let Some(arrival) = self.moves.arrivals.get_mut(&id) {
+            (arrival.state, arrival.due) = (ArrivalState::Activated, Instant::now() + RESUME_WITHIN);
+        }
+        if self.moves.activated.len() == ACTIVATED_MAX {
+            self.moves.activated.pop_front();
+        }
+        self.moves.activated.push_back(id);
+        NextAction::answer(StepReply { activated: true, ..StepReply::default() })
+    }
+
+    fn make_task(&mut self, id: u64) -> Option<()> {
+        let arrival = self.moves.arrivals.get_mut(&id)?;
+        let (plan, threads, saved) = (arrival.plan, arrival.threads.clone(), arrival.task.take());
+        let (mut spec, output, task_id) =
+            (arrival.spec.clone(), std::mem::take(&mut arrival.output), plan.task?);
+        let Stub { pid, launch, ancestry, .. } = arrival.stub.take()?;
+        if let Some(saved) = &saved {
+            let size = saved.size.clone().unwrap_or_default();
+            (spec.modes, spec.rows, spec.columns) = (saved.modes.clone(), size.rows, size.columns);
+        }
+        let mut task = self.attach(task_id, spec.clone(), pid, launch, ancestry).ok()?;
+        task.finish_launch(&self.poller).map(|key| self.sources.remove(&key));
+        (task.started.from, task.started.threads, task.orphan) = (plan.source, threads, plan.orphan);
+        if let Some(saved) = &saved {
+            self.continue_streams(&mut task, &spec, saved, &output);
+        }
+        self.placeholder_changed(pid, true);
+        self.pids.insert(pid, task_id);
+        self.tasks.insert(task_id, task);
+        self.share_terminal(task_id, Some(&spec));
+        self.pending_output.insert(task_id);
+        self.report_task(task_id);
+        Some(())
+    }
+
+    fn continue_streams(&mut self, task: &mut Task, spec: &TaskSpec, saved: &TaskState, output: &[Chunk]) {
+        (task.signals, task.earlier_changes, task.started.wide) =
+            (SignalInput::resumed(saved.signals), saved.sequence, saved.wide);
+        for (endpoint, state) in task.endpoints.iter_mut().zip(&saved.streams) {
+            endpoint.restore(state, output, &self.procfs);
+            if saved.wide {
+                endpoint.widen(&self.poller);
+            }
+            if task.orphan {
+                endpoint.detach();
+            }
+            if let Some(master) = endpoint.terminal().filter(|_| spec.stdio() == Stdio::Pty)
+                && let Ok(modes) = rustix::termios::tcgetattr(master)
+            {
+                set_modes(master, modes, spec);
+                let _ = rustix::termios::tcsetwinsize(master, window_size(spec.rows, spec.columns));
+            }
+            let _ = endpoint.watch(&self.poller);
+        }
+    }
+
+    fn report_task(&mut self, id: TaskId) {
+        if let Some(state) = self.tasks.get(&id).map(Task::state) {
+            self.report(id, state);
+        }
+    }
+
+    fn step_after_activation(&mut self, request: u64, order: StepRequest) -> NextAction {
+        match (order.step(), self.moves.arrivals.get(&order.id).map(|arrival| arrival.state)) {
+            (Step::Resume, Some(ArrivalState::Activated)) => {
+                self.moves
+                    .arrivals
+                    .entry(order.id)
+                    .and_modify(|arrival| arrival.state = ArrivalState::Resumed);
+                return NextAction::Forward(Box::new(order));
+            }
+            (Step::Resume, Some(_)) if self.moves.join(order.id, request).is_some() => {
+                return NextAction::Wait;
+            }
+            // The task's home may have missed the first report.
+            (Step::Activate, _) => {
+                order.plan.and_then(|plan| plan.task).into_iter().for_each(|task| self.report_task(task))
+            }
+            _ => {}
+        }
+        NextAction::answer(StepReply { activated: true, ..StepReply::default() })
+    }
+
+    pub(in crate::init) fn drop_arrival(&mut self, id: u64) {
+        let Some(arrival) = self.moves.arrivals.remove(&id) else { return };
+        if let Some(stub) = arrival.stub {
+            signal::kill(stub.pidfd.as_fd());
+            stub.ancestry.iter().for_each(|place| self.release_ancestry(place));
+        }
+        self.make_room_for_threads();
+    }
+
+    pub(in crate::init) fn check_arrivals(&mut self, now: Instant) {
+        let all =
+            self.moves.arrivals.iter().map(|(id, arrival)| (*id, arrival.plan, arrival.state, arrival.due));
+        for (id, plan, state, due) in all.collect::<Vec<_>>() {
+            match (state, plan.task) {
+                (ArrivalState::Activated, _) if now >= due => {
+                    self.take_step(0, StepRequest::new(id, Step::Resume))
+                }
+                (ArrivalState::Building | ArrivalState::Restored, _)
+                    if now >= due && !self.moves.is_busy(id) =>
+                {
+                    self.take_step(0, StepRequest::new(id, Step::Abort));
+                }
+                // The shadow has executed the stub, but the daemon that it notified has died.
+                (ArrivalState::Resumed, Some(task))
+                    if self.tracer.has_shadow(plan.pid) && self.procfs.is_named(plan.pid, "ssi-stub") =>
+                {
+                    let reports = self.tracer.release(task);
+                    reports
+                        .into_iter()
+                        .chain([Report::ShadowGone(0)])
+                        .for_each(|report| self.report(task, report));
+                }
+                _ => {}
+            }
+        }
+    }
+}

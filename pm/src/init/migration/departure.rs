@@ -1,0 +1,247 @@
+//! `ssi-init`'s share of a migration from this node: the commit record, and a task's streams.
+
+use super::moves::NextAction;
+use crate::init::server::Server;
+use crate::init::streams::endpoint::StreamEndpoint;
+use crate::wire::init::{Report, ShadowUpdate};
+use crate::wire::migration::{Hop, MovePlan, Step, StepReply, StepRequest, TaskState};
+use crate::wire::modes::TerminalModes;
+use crate::wire::{Chunk, StatusChange, StreamOffset, TaskId, WindowSize};
+use std::collections::VecDeque;
+
+/// Pieces of buffered output in one reply.
+const CHUNKS_MAX: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DepartureState {
+    Undecided,
+    Aborting,
+    Committed,
+    Finishing,
+}
+
+#[derive(Debug)]
+pub(in crate::init) struct Departure {
+    pub plan: MovePlan,
+    state: DepartureState,
+    /// Output that the target has not been sent.
+    output: VecDeque<Chunk>,
+    /// Input that the frozen task has not read.
+    unread: Vec<u8>,
+}
+
+impl Departure {
+    pub fn is_committed(&self) -> bool {
+        matches!(self.state, DepartureState::Committed | DepartureState::Finishing)
+    }
+
+    pub fn is_ending(&self) -> bool {
+        self.state == DepartureState::Finishing && self.plan.hop() != Hop::First
+    }
+
+    /// The task that the process is on this node.
+    fn task(&self) -> Option<TaskId> {
+        self.plan.task.filter(|_| self.plan.hop() != Hop::First)
+    }
+}
+
+impl Server {
+    pub(in crate::init) fn begin_departure(&mut self, mut order: StepRequest) -> NextAction {
+        let mut plan = order.plan.unwrap_or_default();
+        let pid = plan.pid;
+        let Some(uid) = self.procfs.user(pid).filter(|_| !self.placeholders.contains(pid)) else {
+            return NextAction::refuse("no such process");
+        };
+        if pid == 1 || self.procfs.owner(pid).is_some_and(|owner| owner.process != pid) {
+            return NextAction::refuse("it is a thread, or the node's init");
+        }
+        let is_moving = self.moves.departures.values().any(|other| other.plan.pid == pid)
+            || self.moves.arrivals.values().any(|other| other.plan.pid == pid);
+        if is_moving {
+            return NextAction::refuse("it is moving already");
+        }
+        let task = self.pids.get(&pid).and_then(|id| Some((*id, self.tasks.get(id)?)));
+        match task.and_then(|(id, task)| Some((id, task, task.spec.as_ref()?))) {
+            Some((_, task, _)) if task.launching.is_some() => {
+                return NextAction::refuse("it is still starting");
+            }
+            Some((id, task, spec)) => {
+                let is_return = id.home == plan.target && !task.orphan;
+                if is_return && !spec.may_return {
+                    return NextAction::refuse("its shadow is of an older release and cannot take it back");
+                }
+                plan.set_hop(if is_return { Hop::Home } else { Hop::Onward });
+                (plan.task, plan.orphan) = (Some(id), task.orphan);
+                order.pipes = task.endpoints.iter().filter_map(StreamEndpoint::pipe).collect();
+                order.spec = Some((**spec).clone());
+            }
+            None => plan.task = Some(TaskId { home: self.config.node.0, session: order.id, index: 0, uid }),
+        }
+        order.plan = Some(plan);
+        let departure =
+            Departure { plan, state: DepartureState::Undecided, output: VecDeque::new(), unread: Vec::new() };
+        self.moves.departures.insert(order.id, departure);
+        NextAction::Start(Box::new(order))
+    }
+
+    pub(in crate::init) fn departure_step(&mut self, order: StepRequest) -> NextAction {
+        let Some(departure) = self.moves.departures.get_mut(&order.id) else {
+            return NextAction::refuse("no such move");
+        };
+        match (order.step(), departure.state) {
+            (Step::Abort | Step::Finish, DepartureState::Finishing) => {
+                return NextAction::answer(StepReply::default());
+            }
+            (Step::Abort, _) => departure.state = DepartureState::Aborting,
+            (Step::Freeze, DepartureState::Undecided) => {
+                let task = departure.task().and_then(|id| self.tasks.get_mut(&id));
+                task.into_iter().for_each(|task| task.pause(true, &self.poller));
+            }
+            (Step::Commit, DepartureState::Undecided) => {
+                departure.state = DepartureState::Committed;
+                departure.plan.incarnation = order.plan.map_or(0, |plan| plan.incarnation);
+                let plan = departure.plan;
+                self.announce_shadow(&plan);
+            }
+            (Step::Finish, DepartureState::Committed) => {
+                departure.state = DepartureState::Finishing;
+                let (hop, unread) = (departure.plan.hop(), std::mem::take(&mut departure.unread));
+                match departure.task() {
+                    // It dies like any task, and its exit is reported to its home.
+                    Some(id) if order.lost => self.resume_task(id),
+                    Some(id) => self.hand_over_task(id, (hop == Hop::Home).then_some(unread)),
+                    None => {}
+                }
+            }
+            (Step::Digest | Step::Track | Step::Scan | Step::More, DepartureState::Undecided) => {}
+            _ => return NextAction::refuse("the move was abandoned"),
+        }
+        NextAction::Forward(Box::new(order))
+    }
+
+    pub(in crate::init) fn departure_reply(&mut self, id: u64, step: Step, reply: &mut StepReply) {
+        let Some(departure) = self.moves.departures.get_mut(&id) else { return };
+        match step {
+            Step::Abort => return self.undo_departure(id),
+            Step::Finish => {
+                let plan = departure.plan;
+                self.moves.departures.remove(&id);
+                return self.seize_new_shadow(&plan);
+            }
+            Step::Freeze if reply.reasons.is_empty() => {
+                let input = reply.image.as_ref().and_then(|image| image.input.as_ref());
+                departure.unread = input.map(|input| input.content.clone()).unwrap_or_default();
+                if let Some(task) = departure.task().and_then(|id| self.tasks.get_mut(&id)) {
+                    let (state, output) = save(task);
+                    self.pending_output.extend(departure.task());
+                    if departure.plan.hop() == Hop::Onward {
+                        (reply.task, departure.output) = (Some(state), output);
+                    }
+                }
+            }
+            _ => {}
+        }
+        reply.output = departure.output.drain(..departure.output.len().min(CHUNKS_MAX)).collect();
+        reply.more |= !departure.output.is_empty();
+    }
+
+    pub(in crate::init) fn undo_departure(&mut self, id: u64) {
+        let Some(departure) = self.moves.departures.remove(&id) else { return };
+        match (departure.task(), departure.plan.task) {
+            (Some(task), _) => self.resume_task(task),
+            // Only a committed plan has the incarnation, and was announced.
+            (None, Some(task)) if departure.plan.incarnation != 0 => self.report(task, Report::ShadowGone(0)),
+            _ => {}
+        }
+    }
+
+    fn resume_task(&mut self, id: TaskId) {
+        let Some(task) = self.tasks.get_mut(&id).filter(|task| task.paused) else { return };
+        task.pause(false, &self.poller);
+        let keys: Vec<_> = task.endpoints.iter().map(|endpoint| endpoint.registration().key()).collect();
+        // An end of input may have come meanwhile, which no event announces.
+        keys.into_iter().for_each(|key| {
+            self.endpoint_ready(id, key, crate::init::poller::Ready { read: false, write: true })
+        });
+        self.deliver_signals(id);
+    }
+
+    /// The task is over on this node. If it goes home, `unread` is its unread input, and the client takes the rest of its output.
+    fn hand_over_task(&mut self, id: TaskId, unread: Option<Vec<u8>>) {
+        let Some(task) = self.tasks.get_mut(&id) else { return };
+        let outputs =
+            task.endpoints.iter().filter(|end| !end.is_channel()).filter_map(|end| end.output.as_ref());
+        let change = StatusChange {
+            ended: true,
+            sequence: task.change.as_ref().map_or(task.earlier_changes, |last| last.sequence) + 1,
+            written: outputs
+                .map(|output| StreamOffset { stream: output.number(), offset: output.length() })
+                .collect(),
+            taken: task.endpoints.iter().find_map(StreamEndpoint::taken),
+            returned: unread.map(Into::into),
+            ..StatusChange::default()
+        };
+        // The streams get no end: the process goes on writing them.
+        task.close(&self.poller);
+        task.change = Some(change.clone());
+        self.pids.remove(&task.started.pid);
+        self.share_terminal(id, None);
+        self.take_terminal(id);
+        if change.returned.is_some() {
+            self.report(id, Report::Changed(change));
+        } else {
+            self.drop_task(id);
+            self.report(id, Report::Left(()));
+        }
+    }
+
+    /// From the commit point on, the daemon treats a process that leaves its home as a shadow whose client is yet to connect.
+    pub(in crate::init) fn announce_shadow(&mut self, plan: &MovePlan) {
+        if let Some(task) = plan.task.filter(|_| plan.hop() == Hop::First) {
+            self.report(
+                task,
+                Report::Shadow(ShadowUpdate { pid: plan.pid, node: plan.target, ..ShadowUpdate::default() }),
+            );
+        }
+    }
+
+    fn seize_new_shadow(&mut self, plan: &MovePlan) {
+        let Some(task) = plan.task.filter(|_| plan.hop() == Hop::First && !self.tracer.has_shadow(plan.pid))
+        else {
+            return;
+        };
+        let shadow = ShadowUpdate { pid: plan.pid, node: plan.target, ..ShadowUpdate::default() };
+        let reports = match self.procfs.stat(plan.pid).filter(|stat| !stat.ended) {
+            Some(stat) => self.tracer.seize_unclaimed(task, &shadow, stat.parent),
+            None => vec![Report::ShadowGone(libc::SIGKILL as u32)],
+        };
+        reports.into_iter().for_each(|report| self.report(task, report));
+    }
+}
+
+fn save(task: &mut crate::init::tasks::task::Task) -> (TaskState, VecDeque<Chunk>) {
+    let terminal = task.endpoints.iter().find_map(StreamEndpoint::terminal);
+    let size = terminal.and_then(|terminal| rustix::termios::tcgetwinsize(terminal).ok());
+    let mut state = TaskState {
+        signals: task.signals.mark().offset,
+        sequence: task.change.as_ref().map_or(task.earlier_changes, |last| last.sequence),
+        wide: task.started.wide,
+        modes: terminal
+            .and_then(|terminal| rustix::termios::tcgetattr(terminal).ok())
+            .as_ref()
+            .map(TerminalModes::of),
+        size: size.map(|size| WindowSize {
+            rows: size.ws_row.into(),
+            columns: size.ws_col.into(),
+            foreground: false,
+        }),
+        streams: Vec::new(),
+    };
+    let mut output = VecDeque::new();
+    for endpoint in task.endpoints.iter_mut().filter(|endpoint| !endpoint.is_channel()) {
+        let (stream, chunks) = endpoint.save();
+        state.streams.push(stream);
+        output.extend(chunks);
+    }
+    (state, output)
+}

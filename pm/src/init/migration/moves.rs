@@ -1,0 +1,234 @@
+//! The migrations that this node takes part in, and their movers. `departure` and `arrival` do `ssi-init`'s share of each step.
+//!
+//! Invariant: when the control daemon goes, every move is undone that is neither committed nor activated.
+
+use super::arrival::Arrival;
+use super::departure::Departure;
+use crate::init::connection::Connection;
+use crate::init::poller::{Ready, Registration};
+use crate::init::server::{EventSource, Server};
+use crate::migrate::mover;
+use crate::sys::placeholder;
+use crate::wire::TaskId;
+use crate::wire::init::{FromInit, Report};
+use crate::wire::migration::{MovePlan, Step, StepReply, StepRequest};
+use crate::wire::placeholder::PlaceholderEvent;
+use bytes::Bytes;
+use prost::Message;
+use std::collections::{BTreeMap, VecDeque};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+
+/// Movers at the same time on one node.
+const MOVERS_MAX: usize = 32;
+
+#[derive(Debug)]
+struct Mover {
+    connection: Connection,
+    registration: Registration,
+    /// Outstanding steps and the ids of the daemon's requests for them; 0 if no reply is expected.
+    waiting: VecDeque<(Step, u64)>,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::init) struct Moves {
+    movers: BTreeMap<u64, Mover>,
+    pub departures: BTreeMap<u64, Departure>,
+    pub arrivals: BTreeMap<u64, Arrival>,
+    /// The latest moves whose copies were activated here.
+    pub activated: VecDeque<u64>,
+    /// Departures that were undone when a daemon went; the next one tells their targets.
+    abandoned: Vec<(u64, MovePlan)>,
+}
+
+impl Moves {
+    pub fn arriving_tasks(&self) -> impl Iterator<Item = TaskId> + '_ {
+        self.arrivals.values().filter_map(|arrival| arrival.plan.task)
+    }
+
+    pub fn awaits_thread(&self, tid: u32) -> bool {
+        self.arrivals.values().any(|arrival| arrival.threads.contains(&tid))
+    }
+
+    /// True if the process with this pid is an original that is being ended.
+    pub fn has_left(&self, pid: i32) -> bool {
+        self.departures
+            .values()
+            .any(|departure| departure.is_ending() && departure.plan.pid.cast_signed() == pid)
+    }
+
+    pub fn has_mover(&self, id: u64) -> bool {
+        self.movers.contains_key(&id)
+    }
+
+    pub fn is_busy(&self, id: u64) -> bool {
+        self.movers.get(&id).is_some_and(|mover| !mover.waiting.is_empty())
+    }
+
+    /// Makes `request` wait for the step that is under way.
+    pub fn join(&mut self, id: u64, request: u64) -> Option<()> {
+        self.movers.get_mut(&id)?.waiting.back_mut().map(|waiting| waiting.1 = request)
+    }
+}
+
+/// What `ssi-init` does with an order after its own share.
+pub(in crate::init) enum NextAction {
+    /// Start a mover for it.
+    Start(Box<StepRequest>),
+    Forward(Box<StepRequest>),
+    Reply(Box<StepReply>),
+    /// The reply will be that of an earlier order.
+    Wait,
+}
+
+impl NextAction {
+    pub fn refuse(reason: impl Into<String>) -> NextAction {
+        NextAction::answer(StepReply::refusal(reason))
+    }
+
+    pub fn answer(reply: StepReply) -> NextAction {
+        NextAction::Reply(Box::new(reply))
+    }
+}
+
+impl Server {
+    pub(in crate::init) fn migration_step(&mut self, request: u64, order: Bytes) {
+        match StepRequest::decode(order) {
+            Ok(order) => self.take_step(request, order),
+            Err(error) => {
+                self.reply_to_step(request, StepReply::refusal(format!("malformed order: {error}")))
+            }
+        }
+    }
+
+    pub(in crate::init) fn take_step(&mut self, request: u64, order: StepRequest) {
+        let (id, step) = (order.id, order.step());
+        let next = match step {
+            Step::Begin => self.begin_departure(order),
+            _ if self.moves.departures.contains_key(&id) => self.departure_step(order),
+            // The previous daemon has already finished it.
+            Step::Finish => NextAction::answer(StepReply::default()),
+            _ => self.arrival_step(request, order),
+        };
+        let sent = match next {
+            NextAction::Reply(reply) => return self.reply_to_step(request, *reply),
+            NextAction::Wait => return,
+            NextAction::Start(order) => self.start_mover(*order),
+            NextAction::Forward(order) => {
+                let mover = self.moves.movers.get_mut(&id);
+                mover
+                    .map(|mover| mover.connection.send(&*order))
+                    .ok_or_else(|| "its mover has died".to_owned())
+            }
+        };
+        match (sent, self.moves.movers.get_mut(&id)) {
+            (Ok(()), Some(mover)) => mover.waiting.push_back((step, request)),
+            (sent, _) => {
+                self.take_reply(id, step, request, StepReply::refusal(sent.err().unwrap_or_default()));
+                self.mover_gone(id);
+            }
+        }
+    }
+
+    fn start_mover(&mut self, first: StepRequest) -> Result<(), String> {
+        if self.moves.movers.len() >= MOVERS_MAX {
+            return Err(format!("{MOVERS_MAX} moves are under way already"));
+        }
+        let (id, mount) = (first.id, self.config.fs_mount.clone());
+        let start = || {
+            let (ours, theirs) = UnixStream::pair()?;
+            let (connection, mut registration) = (Connection::new(ours)?, self.poller.register());
+            let pid = placeholder::start(None, &[theirs.as_fd()], || mover::serve(&theirs, first, mount))?;
+            self.poller.watch(&mut registration, &connection, Ready::READ)?;
+            Ok::<_, std::io::Error>((pid, Mover { connection, registration, waiting: VecDeque::new() }))
+        };
+        let (pid, mover) = start().map_err(|error| format!("cannot start a mover: {error}"))?;
+        self.hide(pid);
+        self.sources.insert(mover.registration.key(), EventSource::Mover(id));
+        self.moves.movers.insert(id, mover);
+        Ok(())
+    }
+
+    /// Hides a process from /proc and from signals to groups, like a placeholder, until it ends.
+    pub(in crate::init) fn hide(&mut self, pid: u32) {
+        self.placeholders.pids.insert(pid);
+        self.report_placeholder_event(PlaceholderEvent::Borne(pid));
+    }
+
+    pub(in crate::init) fn read_mover(&mut self, id: u64) {
+        let Some(mover) = self.moves.movers.get_mut(&id) else { return };
+        let Ok(replies) = mover.connection.receive::<StepReply>() else { return self.mover_gone(id) };
+        let answered: Vec<_> =
+            replies.into_iter().filter_map(|reply| Some((mover.waiting.pop_front()?, reply))).collect();
+        for ((step, request), reply) in answered {
+            self.take_reply(id, step, request, reply);
+        }
+    }
+
+    fn take_reply(&mut self, id: u64, step: Step, request: u64, mut reply: StepReply) {
+        self.departure_reply(id, step, &mut reply);
+        self.arrival_reply(id, step, &reply);
+        self.reply_to_step(request, reply);
+    }
+
+    fn mover_gone(&mut self, id: u64) {
+        if let Some(mut mover) = self.moves.movers.remove(&id) {
+            self.sources.remove(&mover.registration.key());
+            let _ = self.poller.watch(&mut mover.registration, &mover.connection, Ready::default());
+            for (step, request) in mover.waiting {
+                self.take_reply(id, step, request, StepReply::refusal("its mover has died"));
+            }
+        }
+        if self.moves.departures.get(&id).is_some_and(|departure| !departure.is_committed()) {
+            self.undo_departure(id);
+        }
+        self.drop_arrival(id);
+    }
+
+    fn reply_to_step(&mut self, request_id: u64, reply: StepReply) {
+        if request_id != 0 {
+            self.send_step_reply(request_id, StepReply { incarnation: self.config.incarnation.0, ..reply });
+        }
+    }
+
+    fn send_step_reply(&mut self, request_id: u64, reply: StepReply) {
+        let report = Some(Report::Migration(reply.encode_to_vec().into()));
+        self.send_to_control(FromInit { task: None, request_id, report });
+    }
+
+    pub(in crate::init) fn flush_movers(&mut self) {
+        for mover in self.moves.movers.values_mut() {
+            // A broken connection is noticed by reading.
+            let _ = mover.connection.flush();
+            let wanted = Ready { read: true, write: mover.connection.is_waiting() };
+            let _ = self.poller.watch(&mut mover.registration, &mover.connection, wanted);
+        }
+    }
+
+    /// The control daemon is gone.
+    pub(in crate::init) fn abandon_moves(&mut self) {
+        self.moves.movers.values_mut().flat_map(|mover| &mut mover.waiting).for_each(|waiting| waiting.1 = 0);
+        let undecided = self.moves.departures.iter().filter(|(_, departure)| !departure.is_committed());
+        let undecided: Vec<(u64, MovePlan)> =
+            undecided.map(|(id, departure)| (*id, departure.plan)).collect();
+        let ids: Vec<u64> =
+            undecided.iter().map(|found| found.0).chain(self.moves.arrivals.keys().copied()).collect();
+        self.moves.abandoned.extend(undecided);
+        ids.into_iter().for_each(|id| self.take_step(0, StepRequest::new(id, Step::Abort)));
+    }
+
+    /// What a new daemon has to finish.
+    pub(in crate::init) fn report_moves(&mut self) {
+        for (id, plan) in std::mem::take(&mut self.moves.abandoned) {
+            self.send_step_reply(0, StepReply { id, plan: Some(plan), ..StepReply::default() });
+        }
+        let committed = self.moves.departures.iter().filter(|(_, departure)| departure.is_committed());
+        for (id, plan) in committed.map(|(id, departure)| (*id, departure.plan)).collect::<Vec<_>>() {
+            self.announce_shadow(&plan);
+            self.send_step_reply(
+                0,
+                StepReply { id, plan: Some(plan), committed: true, ..StepReply::default() },
+            );
+        }
+    }
+}

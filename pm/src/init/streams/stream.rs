@@ -1,0 +1,417 @@
+//! The two directions of a task's stream: bytes with offsets, retained until acknowledged. Pure.
+//!
+//! ```text
+//!  Output   acknowledged ......... sent ......... read from the task
+//!           |  kept, sent to the daemon | kept      |   at most a window is kept
+//!  Input    accepted ............ received
+//!           |  kept, not yet written to the task    |   the client may drop what is accepted
+//! ```
+
+use crate::wire::migration::StreamState;
+use crate::wire::{Chunk, StreamOffset, Window};
+use base::Rope;
+use bytes::Bytes;
+
+/// From the task to its client.
+#[derive(Debug)]
+pub struct Output {
+    stream: u32,
+    wide: bool,
+    kept: Rope,
+    acknowledged: u64,
+    sent: u64,
+    ended: bool,
+    end_sent: bool,
+}
+
+impl Output {
+    /// An empty stream with this number.
+    pub fn new(stream: u32) -> Output {
+        Output {
+            stream,
+            wide: false,
+            kept: Rope::default(),
+            acknowledged: 0,
+            sent: 0,
+            ended: false,
+            end_sent: false,
+        }
+    }
+
+    /// The stream that [`Output::save`] described, without its bytes.
+    pub fn resumed(state: &StreamState) -> Output {
+        let StreamState { acknowledged, ended, .. } = *state;
+        Output { acknowledged, sent: acknowledged, ended, ..Output::new(state.output()) }
+    }
+
+    /// Describes it for another node; returns the bytes that are kept.
+    pub fn save(&self, state: &mut StreamState) -> Vec<Chunk> {
+        (state.output, state.acknowledged, state.ended) = (Some(self.stream), self.acknowledged, self.ended);
+        let mut from = 0;
+        let next = || {
+            let data = self.kept.piece(from, Window::NARROW.piece);
+            from += data.len();
+            (!data.is_empty()).then_some(Chunk { stream: self.stream, data, ..Chunk::default() })
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    /// The stream number.
+    pub fn number(&self) -> u32 {
+        self.stream
+    }
+
+    /// Enables the wide window.
+    pub fn widen(&mut self) {
+        self.wide = true;
+    }
+
+    /// The current window.
+    pub fn window(&self) -> Window {
+        Window::of(self.wide, self.stream, self.acknowledged)
+    }
+
+    /// How many bytes may be read from the task now.
+    pub fn room(&self) -> usize {
+        if self.ended { 0 } else { self.window().bytes.saturating_sub(self.kept.len()) }
+    }
+
+    /// Appends the task's output.
+    pub fn push(&mut self, bytes: Bytes) {
+        self.kept.push(bytes);
+    }
+
+    /// The task will write no more.
+    pub fn finish(&mut self) {
+        self.ended = true;
+    }
+
+    /// True if only end of file remains to be sent.
+    pub fn only_ends(&self) -> bool {
+        self.ended && !self.end_sent && self.sent == self.length()
+    }
+
+    /// How much was read from the task.
+    pub fn length(&self) -> u64 {
+        self.acknowledged + self.kept.len() as u64
+    }
+
+    /// The next chunk not yet sent to this daemon.
+    pub fn next_chunk(&mut self) -> Option<Chunk> {
+        let data = self.kept.piece((self.sent - self.acknowledged) as usize, self.window().piece);
+        let offset = self.sent;
+        let behind = offset + data.len() as u64;
+        let is_end = self.ended && behind == self.length() && !self.end_sent;
+        if data.is_empty() && !is_end {
+            return None;
+        }
+        self.sent = behind;
+        self.end_sent |= is_end;
+        Some(Chunk { stream: self.stream, offset, data, end: is_end })
+    }
+
+    /// The client has everything up to `offset`.
+    pub fn acknowledge(&mut self, offset: u64) {
+        let offset = offset.min(self.length());
+        if let Some(n) = offset.checked_sub(self.acknowledged) {
+            self.kept.advance(n as usize);
+            self.acknowledged = offset;
+            self.sent = self.sent.max(offset);
+        }
+    }
+
+    /// Resends the retained bytes from `offset` on.
+    pub fn rewind(&mut self, offset: u64) {
+        self.sent = offset.clamp(self.acknowledged, self.length());
+        self.end_sent = false;
+    }
+}
+
+/// From the client into the task.
+#[derive(Debug)]
+pub struct Input {
+    stream: u32,
+    wide: bool,
+    kept: Rope,
+    accepted: u64,
+    /// The accepted bytes that were written to the task.
+    written: u64,
+    /// The offset last acknowledged to the client.
+    acknowledged: u64,
+    /// An acknowledgement is due at once.
+    is_urgent: bool,
+    ends: bool,
+    closed: bool,
+    broken: bool,
+}
+
+impl Input {
+    /// An empty stream with this number.
+    pub fn new(stream: u32) -> Input {
+        Input {
+            stream,
+            wide: false,
+            kept: Rope::default(),
+            accepted: 0,
+            written: 0,
+            acknowledged: 0,
+            is_urgent: false,
+            ends: false,
+            closed: false,
+            broken: false,
+        }
+    }
+
+    /// Enables the wide window.
+    pub fn widen(&mut self) {
+        self.wide = true;
+    }
+
+    /// The current window.
+    pub fn window(&self) -> Window {
+        Window::of(self.wide, self.stream, self.accepted)
+    }
+
+    /// The stream that [`Input::save`] described. The home node sends again what was not accepted.
+    pub fn resumed(state: &StreamState) -> Input {
+        let StreamState { accepted, written, closed, broken, .. } = *state;
+        Input { accepted, written, ends: closed, closed, broken, ..Input::new(state.input()) }
+    }
+
+    /// Describes it for another node.
+    pub fn save(&self, state: &mut StreamState) {
+        (state.input, state.accepted, state.written) = (Some(self.stream), self.accepted, self.written);
+        (state.closed, state.broken) = (self.closed, self.broken);
+    }
+
+    fn received(&self) -> u64 {
+        self.accepted + self.kept.len() as u64
+    }
+
+    /// Appends the chunk's new bytes. Duplicates, bytes after a gap and bytes beyond the window are dropped; the client then gets
+    /// the accepted offset and resends from there.
+    pub fn push(&mut self, chunk: &Chunk) {
+        if chunk.offset != self.received() {
+            self.acknowledged = 0;
+        }
+        let Some(known) = self.received().checked_sub(chunk.offset) else { return };
+        let known = usize::try_from(known).unwrap_or(usize::MAX).min(chunk.data.len());
+        let fresh = chunk.data.slice(known..);
+        if self.closed {
+            return;
+        }
+        if self.broken {
+            self.accepted += fresh.len() as u64;
+        } else {
+            let room = self.window().bytes.saturating_sub(self.kept.len());
+            self.kept.push(fresh.slice(..fresh.len().min(room)));
+        }
+        self.ends |= chunk.end && self.received() == chunk.offset + chunk.data.len() as u64;
+    }
+
+    /// What to write into the task next.
+    pub fn next_bytes(&self) -> &[u8] {
+        self.kept.front()
+    }
+
+    /// All pending bytes, for a consumer of whole records.
+    pub fn rest(&self) -> Vec<u8> {
+        self.kept.to_vec()
+    }
+
+    /// Replaces the pending bytes.
+    pub fn replace_rest(&mut self, bytes: &[u8]) {
+        self.kept = Rope::default();
+        self.kept.extend(bytes);
+    }
+
+    /// Advances past `n` written bytes.
+    pub fn wrote(&mut self, n: usize) {
+        self.kept.advance(n);
+        self.accepted += n as u64;
+        self.written = self.accepted;
+    }
+
+    /// How much of the stream was written into the task.
+    pub fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// Accepts and discards pending and future input, because the reader is gone.
+    pub fn discard(&mut self) {
+        self.accepted = self.received();
+        self.kept = Rope::default();
+        self.broken = true;
+    }
+
+    /// True after [`Input::discard`].
+    pub fn is_broken(&self) -> bool {
+        self.broken
+    }
+
+    /// True once, when everything before the end was written: close it now.
+    pub fn take_end(&mut self) -> bool {
+        let now = self.ends && self.kept.is_empty() && !self.closed;
+        self.closed |= now;
+        now
+    }
+
+    /// Makes the next acknowledgement due at once.
+    pub fn request_ack(&mut self) {
+        self.is_urgent = true;
+    }
+
+    /// The accepted offset, if an acknowledgement is due.
+    pub fn take_ack(&mut self) -> Option<StreamOffset> {
+        let credit = Window::of(self.wide, self.stream, self.acknowledged).credit;
+        let is_due = self.is_urgent || self.accepted - self.acknowledged >= credit as u64;
+        is_due.then(|| {
+            (self.acknowledged, self.is_urgent) = (self.accepted, false);
+            self.mark()
+        })
+    }
+
+    /// How far the stream was accepted; its end counts as one more.
+    pub fn mark(&self) -> StreamOffset {
+        StreamOffset { stream: self.stream, offset: self.accepted + u64::from(self.closed) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{TERMINAL, WIDE_FROM};
+    use proptest::prelude::*;
+
+    #[test]
+    fn a_new_daemon_hears_everything_that_was_not_acknowledged_once_more() {
+        let mut output = Output::new(1);
+        output.push("hello world".into());
+        assert_eq!(output.next_chunk().unwrap().data, b"hello world"[..]);
+        assert_eq!(output.next_chunk(), None);
+        output.acknowledge(6);
+        output.finish();
+        output.rewind(0);
+        let chunk = output.next_chunk().unwrap();
+        assert_eq!((chunk.offset, &chunk.data[..], chunk.end), (6, &b"world"[..], true));
+        assert_eq!(output.next_chunk(), None);
+        output.acknowledge(12);
+        output.rewind(0);
+        assert_eq!(
+            output.next_chunk().unwrap(),
+            Chunk { stream: 1, offset: 11, data: Bytes::new(), end: true }
+        );
+    }
+
+    #[test]
+    fn a_full_window_stops_reading_until_it_is_acknowledged() {
+        let mut output = Output::new(1);
+        output.push(vec![7; Window::NARROW.bytes].into());
+        assert_eq!(output.room(), 0);
+        output.acknowledge(10);
+        assert_eq!(output.room(), 10);
+    }
+
+    #[test]
+    fn input_with_a_gap_or_beyond_the_window_is_not_taken() {
+        let mut input = Input::new(0);
+        input.push(&Chunk { stream: 0, offset: 5, data: Bytes::from_static(b"x"), end: true });
+        assert_eq!(input.next_bytes(), b"");
+        let much = vec![1; Window::NARROW.bytes + 9];
+        input.push(&Chunk { stream: 0, offset: 0, data: much.into(), end: true });
+        input.wrote(Window::NARROW.bytes);
+        assert!(!input.take_end(), "nine bytes and the end have to come again");
+        assert_eq!(input.mark().offset, Window::NARROW.bytes as u64);
+    }
+
+    #[test]
+    fn what_is_accepted_is_told_when_it_is_worth_a_message_and_to_whoever_sends_it_again() {
+        let (mut input, credit) = (Input::new(0), Window::NARROW.credit);
+        let chunk = |offset: usize| Chunk {
+            stream: 0,
+            offset: offset as u64,
+            data: vec![1; credit / 2].into(),
+            end: false,
+        };
+        let mut send = |offset| {
+            input.push(&chunk(offset));
+            input.wrote(input.next_bytes().len());
+            input.take_ack().map(|mark| mark.offset as usize)
+        };
+        assert_eq!((send(0), send(credit / 2), send(credit)), (None, Some(credit), None));
+        assert_eq!(send(credit), Some(credit / 2 * 3), "its sender has not heard of it");
+    }
+
+    #[test]
+    fn a_stream_that_nobody_reads_swallows_everything() {
+        let mut input = Input::new(0);
+        input.push(&Chunk { stream: 0, offset: 0, data: Bytes::from_static(b"abc"), end: false });
+        input.discard();
+        input.push(&Chunk { stream: 0, offset: 3, data: Bytes::from_static(b"de"), end: true });
+        assert!(input.take_end());
+        assert_eq!(input.mark().offset, 6);
+    }
+
+    #[test]
+    fn only_bulk_of_a_wide_task_gets_a_wide_window() {
+        let room = |stream, wide, arrived: u64| {
+            let mut output = Output { wide, ..Output::new(stream) };
+            output.push(vec![0; arrived as usize].into());
+            output.acknowledge(arrived);
+            output.room()
+        };
+        assert_eq!(room(1, true, WIDE_FROM), Window::WIDE.bytes);
+        let others =
+            [room(1, true, WIDE_FROM - 1), room(1, false, WIDE_FROM), room(TERMINAL, true, WIDE_FROM)];
+        assert_eq!(others, [Window::NARROW.bytes; 3]);
+    }
+
+    proptest! {
+        #[test]
+        fn sender_and_receiver_never_wait_for_each_other_while_the_window_widens(
+            steps in prop::collection::vec((20_000usize..300_000, 20_000usize..300_000), 1..8),
+        ) {
+            let (mut sender, mut receiver) = (Output::new(0), Input::new(0));
+            sender.widen();
+            receiver.widen();
+            let zeros = Bytes::from(vec![0; 300_000]);
+            for (offered, taken) in steps.into_iter().cycle().take(600) {
+                sender.push(zeros.slice(..offered.min(sender.room())));
+                std::iter::from_fn(|| sender.next_chunk()).for_each(|chunk| receiver.push(&chunk));
+                prop_assert_eq!(receiver.received(), sender.length());
+                prop_assert!(!receiver.kept.is_empty());
+                receiver.wrote(taken.min(receiver.kept.len()));
+                receiver.take_ack().into_iter().for_each(|mark| sender.acknowledge(mark.offset));
+            }
+            prop_assert_eq!(sender.window(), Window::WIDE);
+        }
+
+        #[test]
+        fn input_arrives_whole_however_often_it_is_repeated(
+            data in prop::collection::vec(any::<u8>(), 0..200),
+            cuts in prop::collection::vec((0usize..200, 0usize..60), 0..40),
+        ) {
+            let (mut input, mut written) = (Input::new(0), Vec::new());
+            let whole = Chunk { stream: 0, offset: 0, data: data.clone().into(), end: true };
+            let chunks = cuts.into_iter().map(|(at, len)| {
+                let at = at.min(data.len());
+                let end = data.len().min(at + len);
+                Chunk { stream: 0, offset: at as u64, data: Bytes::copy_from_slice(&data[at..end]), end: end == data.len() }
+            });
+            for chunk in chunks.chain([whole]) {
+                input.push(&chunk);
+                let n = input.next_bytes().len().div_ceil(2);
+                written.extend_from_slice(&input.next_bytes()[..n]);
+                input.wrote(n);
+            }
+            while !input.next_bytes().is_empty() {
+                let n = input.next_bytes().len();
+                written.extend_from_slice(input.next_bytes());
+                input.wrote(n);
+            }
+            prop_assert_eq!(written, data.clone());
+            prop_assert!(input.take_end());
+            prop_assert_eq!(input.mark().offset, data.len() as u64 + 1);
+        }
+    }
+}

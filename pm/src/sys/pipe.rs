@@ -1,0 +1,138 @@
+//! Pipe helpers: peeking, polling and resizing. Busy pipes are enlarged, because a full pipe costs a context switch and each
+//! chunk a message.
+
+use crate::sys::null;
+use crate::wire::{STDOUT, Window};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fd::{AsFd, BorrowedFd};
+use rustix::io::Errno;
+use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_getpipe_size, fcntl_setpipe_size};
+
+/// The default pipe capacity, pipe(7). A transfer of this size indicates a bulk stream.
+pub(crate) const USUAL_BYTES: usize = 64 << 10;
+
+/// The capacity of a pipe shrunk by `narrow` (PIPE_BUF).
+pub(crate) const PEEK_BYTES: usize = 4 << 10;
+
+/// Shrinks the pipe to one chunk, so that it becomes writable only when fully read. False on failure.
+pub(crate) fn narrow(end: impl AsFd) -> bool {
+    // The kernel rounds to one page, which holds one chunk of any length.
+    fcntl_setpipe_size(end, PEEK_BYTES).is_ok()
+}
+
+/// Peeks at up to `most` bytes of the pipe, at most `PEEK_BYTES`. Empty at end of file.
+///
+/// # Errors
+/// `AGAIN`: the pipe is empty.
+pub(crate) fn peek(end: BorrowedFd<'_>, most: usize) -> Result<Vec<u8>, Errno> {
+    let (read, write) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
+    let length = rustix::pipe::tee(end, &write, most.min(PEEK_BYTES), SpliceFlags::NONBLOCK)?;
+    let mut seen = vec![0; length];
+    // All of it is there.
+    let length = rustix::io::read(&read, &mut seen[..])?;
+    seen.truncate(length);
+    Ok(seen)
+}
+
+/// True if the pipe has no writer and holds exactly `length` bytes.
+pub(crate) fn ends_after(end: BorrowedFd<'_>, length: usize) -> bool {
+    let mut fds = [PollFd::new(&end, PollFlags::IN)];
+    let is_left =
+        poll(&mut fds, Some(&Timespec::default())).is_ok() && fds[0].revents().contains(PollFlags::HUP);
+    is_left && rustix::io::ioctl_fionread(end) == Ok(length as u64)
+}
+
+/// True if a write to `end` would fail, because the other end is closed.
+pub(crate) fn has_no_reader(end: BorrowedFd<'_>) -> bool {
+    let mut fds = [PollFd::new(&end, PollFlags::empty())];
+    poll(&mut fds, Some(&Timespec::default())).is_ok() && fds[0].revents().contains(PollFlags::ERR)
+}
+
+/// True if a write to `end` would wait.
+fn is_full(end: BorrowedFd<'_>) -> bool {
+    poll(&mut [PollFd::new(&end, PollFlags::OUT)], Some(&Timespec::default())) == Ok(0)
+}
+
+/// How much the pipe at `end` is sure to take without a wait: all that it holds only if it is empty.
+///
+/// # Errors
+/// `AGAIN`: it is full. Another stream may have filled it since it was polled.
+pub(crate) fn room(end: BorrowedFd<'_>) -> Result<usize, Errno> {
+    match (fcntl_getpipe_size(end), rustix::io::ioctl_fionread(end)) {
+        (Ok(holds), Ok(0)) => Ok(holds),
+        _ if is_full(end) => Err(Errno::AGAIN),
+        _ => Ok(rustix::pipe::PIPE_BUF),
+    }
+}
+
+/// Discards up to `length` bytes from the pipe.
+pub(crate) fn skip(end: BorrowedFd<'_>, mut length: usize) {
+    if length == 0 {
+        return;
+    }
+    let Ok(nowhere) = null::open(STDOUT) else { return };
+    while length > 0 {
+        match rustix::pipe::splice(end, None, &nowhere, None, length, SpliceFlags::NONBLOCK) {
+            Ok(taken) if taken > 0 => length -= taken,
+            // Another reader was faster.
+            _ => return,
+        }
+    }
+}
+
+/// Restores the pipe's default capacity.
+pub(crate) fn widen(end: impl AsFd) {
+    let _ = fcntl_setpipe_size(end, USUAL_BYTES);
+}
+
+/// Makes the pipe at `end` hold a batch of a stream. False if it does not: the user has too many large ones, or this is no pipe.
+pub(crate) fn enlarge(end: impl AsFd, window: Window) -> bool {
+    let end = end.as_fd();
+    fcntl_getpipe_size(end)
+        .is_ok_and(|bytes| bytes >= window.batch || fcntl_setpipe_size(end, window.batch).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_narrow_pipe_is_writable_again_when_all_was_read() {
+        let (read, write) = rustix::pipe::pipe().unwrap();
+        assert!(narrow(&write));
+        let is_writable = || !is_full(write.as_fd());
+        rustix::io::write(&write, b"piece").unwrap();
+        for taken in [2, 3] {
+            assert!(!is_writable());
+            assert_eq!(rustix::io::read(&read, &mut vec![0; taken][..]).unwrap(), taken);
+        }
+        assert!(is_writable());
+    }
+
+    #[test]
+    fn what_is_looked_at_is_still_there_until_it_is_skipped() {
+        let (read, write) = rustix::pipe::pipe().unwrap();
+        assert_eq!(peek(read.as_fd(), 9), Err(Errno::AGAIN));
+        for chunk in [&b"one"[..], b"two"] {
+            rustix::io::write(&write, chunk).unwrap();
+        }
+        assert_eq!(peek(read.as_fd(), 4).unwrap(), b"onet");
+        skip(read.as_fd(), 4);
+        assert!(!ends_after(read.as_fd(), 2));
+        drop(write);
+        assert!(ends_after(read.as_fd(), 2) && !ends_after(read.as_fd(), 1));
+        assert_eq!(peek(read.as_fd(), 9).unwrap(), b"wo");
+        // Skipping more than the pipe holds does not block.
+        skip(read.as_fd(), 9);
+        assert_eq!(peek(read.as_fd(), 9).unwrap(), b"");
+    }
+
+    #[test]
+    fn a_pipe_grows_and_never_shrinks_and_nothing_else_grows() {
+        let (read, write) = rustix::pipe::pipe().unwrap();
+        assert!(enlarge(&write, Window::WIDE) && enlarge(&read, Window::NARROW));
+        let much = vec![0; Window::WIDE.batch];
+        assert_eq!(rustix::io::write(&write, &much).unwrap(), much.len());
+        assert!(!enlarge(std::fs::File::open("/dev/null").unwrap(), Window::NARROW));
+    }
+}

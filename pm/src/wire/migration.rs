@@ -1,0 +1,272 @@
+//! The steps of a move. The driver in the source's `ssid` sends each to a mover, through the `ssi-init` of the mover's node.
+
+use crate::migrate::directory::LocalDirectory;
+use crate::migrate::image::{FileId, Image, Machine, Mapping};
+use crate::migrate::ranges::Range;
+use crate::wire::modes::TerminalModes;
+use crate::wire::{Chunk, Clocks, Signal, TaskId, TaskSpec, WindowSize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum Step {
+    /// Either side: undo everything. The reply says whether the copy had been activated.
+    Abort = 0,
+    /// Source: start a mover and inspect the running process.
+    Begin = 1,
+    /// Source: repeat the offer with digests of node-local files.
+    Digest = 2,
+    /// Source: start tracking writes.
+    Track = 3,
+    /// Source: list the pages written since the last scan.
+    Scan = 4,
+    /// Source: stop the process and capture its image.
+    Freeze = 5,
+    /// Source: the next part of a long page list, or of the task's buffered output.
+    More = 6,
+    /// Source: the commit point.
+    Commit = 7,
+    /// Source: replace the process by a shadow, or end it.
+    Finish = 8,
+    /// Target: start a mover and check that the process fits.
+    Offer = 9,
+    /// Target: start the stub, and map the memory that pre-copy fills.
+    Stage = 10,
+    /// Target: map the final address space.
+    Layout = 11,
+    /// Target: take more buffered output.
+    Output = 12,
+    /// Target: restore everything else, leaving the copy stopped.
+    Restore = 13,
+    /// Target: make the copy a task.
+    Activate = 14,
+    /// Target: let it run.
+    Resume = 15,
+    /// Target: the move is still wanted. The reply shows that the mover lives.
+    KeepAlive = 16,
+}
+
+/// How a process is related to the node it leaves and the one it goes to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+#[repr(i32)]
+pub enum Hop {
+    /// It leaves its home and becomes its own shadow there.
+    First = 0,
+    /// It is a task, and goes to a third node.
+    Onward = 1,
+    /// It is a task, and takes the place of its shadow.
+    Home = 2,
+}
+
+/// The process, nodes and kind of a move.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct MovePlan {
+    #[prost(uint32, tag = "1")]
+    pub pid: u32,
+    #[prost(uint32, tag = "2")]
+    pub source: u32,
+    #[prost(uint32, tag = "3")]
+    pub target: u32,
+    #[prost(enumeration = "Hop", tag = "4")]
+    pub hop: i32,
+    #[prost(message, optional, tag = "5")]
+    pub task: Option<TaskId>,
+    /// The task's home node is gone.
+    #[prost(bool, tag = "6")]
+    pub orphan: bool,
+    /// The target's incarnation when the move began.
+    #[prost(uint64, tag = "7")]
+    pub incarnation: u64,
+}
+
+/// What the target needs to decide whether the process fits.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Offer {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(message, optional, tag = "2")]
+    pub machine: Option<Machine>,
+    #[prost(uint64, tag = "3")]
+    pub memory_bytes: u64,
+    /// Files that must exist on the target.
+    #[prost(message, repeated, tag = "4")]
+    pub required: Vec<FileId>,
+    /// Privately mapped files, which travel as copies if they do not.
+    #[prost(message, repeated, tag = "5")]
+    pub mapped: Vec<FileId>,
+    /// The kernel's own mappings.
+    #[prost(message, repeated, tag = "6")]
+    pub special: Vec<Mapping>,
+    /// A free address for the restorer's scratch memory.
+    #[prost(uint64, tag = "7")]
+    pub scratch: u64,
+    #[prost(uint32, repeated, tag = "8")]
+    pub threads: Vec<u32>,
+    #[prost(uint32, tag = "9")]
+    pub timers: u32,
+    #[prost(uint32, tag = "10")]
+    pub descriptor_max: u32,
+    /// The working directory, if it is writable and outside the cluster filesystem.
+    #[prost(message, optional, tag = "11")]
+    pub directory: Option<LocalDirectory>,
+}
+
+/// The offsets of one endpoint's streams.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct StreamState {
+    #[prost(uint32, optional, tag = "1")]
+    pub input: Option<u32>,
+    #[prost(uint64, tag = "2")]
+    pub accepted: u64,
+    #[prost(uint64, tag = "3")]
+    pub written: u64,
+    #[prost(bool, tag = "4")]
+    pub closed: bool,
+    #[prost(bool, tag = "5")]
+    pub broken: bool,
+    /// If input is acknowledged on read: the offset reported to the client.
+    #[prost(uint64, optional, tag = "6")]
+    pub drained: Option<u64>,
+    #[prost(uint32, optional, tag = "7")]
+    pub output: Option<u32>,
+    #[prost(uint64, tag = "8")]
+    pub acknowledged: u64,
+    #[prost(bool, tag = "9")]
+    pub ended: bool,
+}
+
+/// What `ssi-init` keeps of a task.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct TaskState {
+    #[prost(message, repeated, tag = "1")]
+    pub streams: Vec<StreamState>,
+    #[prost(uint64, tag = "2")]
+    pub signals: u64,
+    #[prost(uint64, tag = "3")]
+    pub sequence: u64,
+    #[prost(bool, tag = "4")]
+    pub wide: bool,
+    #[prost(message, optional, tag = "5")]
+    pub modes: Option<TerminalModes>,
+    #[prost(message, optional, tag = "6")]
+    pub size: Option<WindowSize>,
+}
+
+/// A pipe that carries a task's standard stream.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct StreamPipe {
+    #[prost(uint32, tag = "1")]
+    pub stream: u32,
+    #[prost(uint64, tag = "2")]
+    pub inode: u64,
+}
+
+/// A step and its arguments; each step uses a few of the fields.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StepRequest {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(enumeration = "Step", tag = "2")]
+    pub step: i32,
+    #[prost(message, optional, tag = "3")]
+    pub plan: Option<MovePlan>,
+    /// The requesting user; absent for root.
+    #[prost(uint32, optional, tag = "4")]
+    pub requester: Option<u32>,
+    /// The connection descriptor of a process that requests its own move.
+    #[prost(uint32, optional, tag = "5")]
+    pub caller: Option<u32>,
+    #[prost(message, repeated, tag = "6")]
+    pub pipes: Vec<StreamPipe>,
+    #[prost(message, optional, tag = "7")]
+    pub offer: Option<Offer>,
+    #[prost(message, optional, tag = "8")]
+    pub spec: Option<TaskSpec>,
+    /// `Finish`: the target went down at the commit point.
+    #[prost(bool, tag = "9")]
+    pub lost: bool,
+    #[prost(message, repeated, tag = "10")]
+    pub mappings: Vec<Mapping>,
+    /// Mapped files that the target lacks.
+    #[prost(bytes = "vec", repeated, tag = "11")]
+    pub missing: Vec<Vec<u8>>,
+    /// Pages that could not be read (`Scan`, `Freeze`), or that the target must discard (`Layout`).
+    #[prost(message, repeated, tag = "12")]
+    pub ranges: Vec<Range>,
+    #[prost(message, optional, tag = "13")]
+    pub image: Option<Image>,
+    #[prost(message, optional, tag = "14")]
+    pub task: Option<TaskState>,
+    #[prost(message, repeated, tag = "15")]
+    pub output: Vec<Chunk>,
+    #[prost(message, optional, tag = "16")]
+    pub clocks: Option<Clocks>,
+    #[prost(uint32, tag = "17")]
+    pub stub: u32,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct StepReply {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Why the step failed; empty if it succeeded.
+    #[prost(string, repeated, tag = "2")]
+    pub reasons: Vec<String>,
+    #[prost(message, optional, tag = "3")]
+    pub plan: Option<MovePlan>,
+    #[prost(message, optional, tag = "4")]
+    pub offer: Option<Offer>,
+    #[prost(message, optional, tag = "5")]
+    pub spec: Option<TaskSpec>,
+    #[prost(bool, tag = "6")]
+    pub wants_digests: bool,
+    #[prost(bytes = "vec", repeated, tag = "7")]
+    pub missing: Vec<Vec<u8>>,
+    #[prost(message, repeated, tag = "8")]
+    pub mappings: Vec<Mapping>,
+    /// Pages to send.
+    #[prost(message, repeated, tag = "9")]
+    pub pages: Vec<Range>,
+    #[prost(message, repeated, tag = "10")]
+    pub discard: Vec<Range>,
+    #[prost(message, optional, tag = "11")]
+    pub image: Option<Image>,
+    #[prost(message, optional, tag = "12")]
+    pub task: Option<TaskState>,
+    #[prost(message, repeated, tag = "13")]
+    pub output: Vec<Chunk>,
+    /// `pages` or `output` continues in the reply to `More`.
+    #[prost(bool, tag = "14")]
+    pub more: bool,
+    #[prost(message, optional, tag = "15")]
+    pub clocks: Option<Clocks>,
+    #[prost(uint32, tag = "16")]
+    pub stub: u32,
+    #[prost(bool, tag = "17")]
+    pub activated: bool,
+    #[prost(uint64, tag = "18")]
+    pub incarnation: u64,
+    /// Signals that reached the original after its image was taken.
+    #[prost(message, repeated, tag = "19")]
+    pub late: Vec<Signal>,
+    /// To a new daemon: the move in `plan` was interrupted after its commit point.
+    #[prost(bool, tag = "20")]
+    pub committed: bool,
+    /// `Begin`, `Offer`: how the process may behave differently after the move.
+    #[prost(string, repeated, tag = "21")]
+    pub warnings: Vec<String>,
+    /// `Offer`: the target understands [`TaskSpec::shares_input`].
+    #[prost(bool, tag = "22")]
+    pub can_share_input: bool,
+}
+
+impl StepRequest {
+    pub fn new(id: u64, step: Step) -> StepRequest {
+        StepRequest { id, step: step.into(), ..StepRequest::default() }
+    }
+}
+
+impl StepReply {
+    pub fn refusal(reason: impl Into<String>) -> StepReply {
+        StepReply { reasons: vec![reason.into()], ..StepReply::default() }
+    }
+}
