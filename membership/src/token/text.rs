@@ -13,6 +13,7 @@
 //! Invariant: [`Token::parse`] accepts exactly what [`Token::text`] produces, apart from white space and letter case.
 
 use super::{CLUSTER_BYTES_MAX, SEEDS_MAX, TicketId, Token, TokenError};
+use data_encoding::BASE32_NOPAD;
 use fabric::ClusterKey;
 use sha2::{Digest, Sha256};
 use std::net::{IpAddr, SocketAddr};
@@ -24,7 +25,7 @@ pub const TEXT_BYTES_MAX: usize = 1_024;
 
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
-const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+const ALPHABET: &str = "abcdefghijklmnopqrstuvwxyz234567";
 
 impl Token {
     /// The token as text, which is secret.
@@ -130,38 +131,14 @@ impl Fields<'_> {
 }
 
 fn spelled(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 8 / 5 + 1);
-    let (mut kept, mut bits) = (0u32, 0);
-    for byte in bytes {
-        (kept, bits) = ((kept << 8) | u32::from(*byte), bits + 8);
-        while bits >= 5 {
-            bits -= 5;
-            text.push(char::from(ALPHABET[(kept >> bits) as usize & 31]));
-        }
-    }
-    if bits > 0 {
-        text.push(char::from(ALPHABET[(kept << (5 - bits)) as usize & 31]));
-    }
-    text
+    BASE32_NOPAD.encode(bytes).to_ascii_lowercase()
 }
 
 fn read(text: &str) -> Result<Vec<u8>, TokenError> {
-    let mut bytes = Vec::with_capacity(text.len() * 5 / 8);
-    let (mut kept, mut bits) = (0u32, 0);
-    for (at, letter) in text.chars().enumerate() {
-        let value = match letter {
-            'a'..='z' => letter as u32 - 'a' as u32,
-            '2'..='7' => letter as u32 - '2' as u32 + 26,
-            _ => return Err(TokenError::Character(PREFIX.len() + at + 1)),
-        };
-        (kept, bits) = ((kept << 5) | value, bits + 5);
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push((kept >> bits) as u8);
-        }
+    if let Some(at) = text.chars().position(|letter| !ALPHABET.contains(letter)) {
+        return Err(TokenError::Character(PREFIX.len() + at + 1));
     }
-    // Valid base32 leaves fewer than five bits over, all zero.
-    if bits >= 5 || kept & ((1 << bits) - 1) != 0 { Err(TokenError::Checksum) } else { Ok(bytes) }
+    BASE32_NOPAD.decode(text.to_ascii_uppercase().as_bytes()).map_err(|_| TokenError::Checksum)
 }
 
 #[cfg(test)]
@@ -211,7 +188,7 @@ mod tests {
         fn one_wrong_letter_is_found(at in 0usize..100, letter in 0usize..32) {
             let text = sample().text();
             let at = PREFIX.len() + at;
-            let changed = format!("{}{}{}", &text[..at], char::from(ALPHABET[letter]), &text[at + 1..]);
+            let changed = format!("{}{}{}", &text[..at], &ALPHABET[letter..=letter], &text[at + 1..]);
             if changed != text {
                 prop_assert!(Token::parse(&changed).is_err());
             }
