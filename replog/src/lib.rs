@@ -46,6 +46,10 @@ pub use voters::{LEARNERS_MAX, VOTERS_MAX, Voters};
 #[doc(hidden)]
 pub use crate::compat::root::*;
 
+/// Part of the reason with which a member ends if its leader lacks an entry that was committed. That happens only after a voter has
+/// returned with older contents.
+pub const CONTRADICTED: &str = "contradicts committed entry";
+
 #[cfg(test)]
 #[path = "../tests/sim/mod.rs"]
 mod sim;

@@ -276,7 +276,10 @@ impl Replica {
             Err(error) = keep_space(member) => error.to_string(),
             why = sweep => why,
             never = keep_witness(member) => match never {},
-            why = ended.wait_for(Option::is_some) => why.ok().and_then(|why| why.clone()).unwrap_or_default(),
+            why = ended.wait_for(Option::is_some) => {
+                let why = why.ok().and_then(|why| why.clone()).unwrap_or_default();
+                if why.contains(replog::CONTRADICTED) { machine::DIVERGED.into() } else { why }
+            }
         }
     }
 

@@ -57,6 +57,9 @@ impl Core {
             let hint = self.log.last_possible_match(prev.index.before().min(last), prev.term);
             return self.send(leader, Message::Mismatch { prev: prev.index, hint, mark });
         }
+        if self.log.stamp(prev.index).is_some_and(|own| own != prev) {
+            return self.halt(&self.contradiction(prev.index));
+        }
         let upto = entries.last().map_or(prev, |entry| entry.stamp).index;
         let new = match self.merge_entries(entries) {
             Ok(new) => new,
@@ -70,6 +73,10 @@ impl Core {
         }
     }
 
+    fn contradiction(&self, index: Index) -> String {
+        format!("the leader of term {} {} {index}", self.hard.term, crate::CONTRADICTED)
+    }
+
     /// Appends entries, truncating any that conflict. Returns true if any entry was new.
     fn merge_entries(&mut self, entries: Vec<Entry>) -> Result<bool, String> {
         let mut new = false;
@@ -79,10 +86,7 @@ impl Core {
                 continue;
             }
             if index <= self.commit {
-                return Err(format!(
-                    "the leader of term {} contradicts committed entry {index}",
-                    self.hard.term
-                ));
+                return Err(self.contradiction(index));
             }
             if index <= self.log.last().index {
                 self.log.truncate(index);
@@ -171,4 +175,41 @@ fn is_contiguous(prev: LogId, entries: &[Entry], term: Term) -> bool {
         before = entry.stamp;
     }
     before.term <= term
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Config, DiskId, Envelope, Event, HardState, Payload, RecoveredState, Voters};
+    use base::NodeId;
+
+    #[test]
+    fn a_heartbeat_of_a_leader_with_another_committed_history_halts_the_follower() {
+        let [me, leader] = [1, 2].map(|node| Member { node: NodeId(node), disk: DiskId(1) });
+        let id = |term, index| LogId { term: Term(term), index: Index(index) };
+        let halted = |prev| {
+            let recovered = RecoveredState {
+                hard: HardState { term: Term(1), vote: None, commit: Index(3) },
+                snapshot: SnapshotMeta { voters: Voters::of([me, leader]), ..SnapshotMeta::default() },
+                entries: (1..=3)
+                    .map(|index| Entry { stamp: id(1, index), payload: Payload::Blank })
+                    .collect(),
+            };
+            let mut core = Core::new(Time(0), Config::new(me, 1), recovered);
+            let body = Message::Append {
+                prev,
+                entries: Vec::new(),
+                commit: prev.index,
+                mark: AckContext::default(),
+            };
+            core.handle(
+                Time(1),
+                Event::Message(Envelope { from: leader, to: me, term: Term(2), body }),
+                &mut Vec::new(),
+            );
+            core.halted()
+        };
+        assert_eq!([halted(id(1, 2)), halted(id(2, 4))], [None, None]);
+        assert_eq!(halted(id(2, 2)).unwrap(), "the leader of term 2 contradicts committed entry 2");
+    }
 }
