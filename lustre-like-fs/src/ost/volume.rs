@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const NANOS: i64 = 1_000_000_000;
+/// With fewer free inodes a disk counts as full.
+const INODES_RESERVED: u64 = 64;
 const ATTRIBUTE: &str = "user.ssi.appends";
 
 pub type SharedFile = Arc<dyn StoredFile>;
@@ -97,7 +99,11 @@ impl Volume for Directory {
     }
 
     fn space(&self) -> Result<Space, Errno> {
-        rustix::fs::fstatvfs(&self.top).map(|stat| space::from_statvfs(&stat))
+        let stat = rustix::fs::fstatvfs(&self.top)?;
+        // Some filesystems count no inodes.
+        let is_out_of_inodes = stat.f_files > 0 && stat.f_favail < INODES_RESERVED;
+        let space = space::from_statvfs(&stat);
+        Ok(Space { available: if is_out_of_inodes { 0 } else { space.available }, ..space })
     }
 
     fn completed_writes(&self) -> Option<u64> {

@@ -91,3 +91,14 @@ fn copies_go_to_different_racks() {
         "0"
     );
 }
+
+#[test]
+fn a_store_without_inodes_counts_as_full() {
+    let cluster = cluster!(3);
+    use_small_disks(&cluster, [64, 64, 64]);
+    on_host(&cluster, "mount -o remount,nr_inodes=$(df --output=iused m1 | tail -1 | xargs) m1");
+    wait_until("the operator is told", PATIENCE, || {
+        cluster.sh(2, "ssi fs status").out.contains("node 1 has only 0 MiB")
+    });
+    cluster.ok(2, "cd /ssi; for i in 1 2 3 4; do head -c 3M /dev/zero > f$i && sync f$i || exit; done");
+}
