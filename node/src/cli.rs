@@ -1,16 +1,20 @@
 //! The command line: one definition of every subcommand and flag, used for parsing, help, man pages and completion.
 
+pub mod commands;
 mod examples;
 mod man;
+pub mod manual;
 mod names;
+pub mod output;
+pub mod quick;
 
-pub use names::{COMMANDS, called_as, normalize};
+pub use names::{called_as, normalize};
 
 #[doc(hidden)]
 pub use crate::compat::cli::*;
 
-use crate::commands::{self, CommandResult};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use commands::CommandResult;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
@@ -35,86 +39,86 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 pub enum CliCommand {
     /// List the nodes of the cluster: number, name, state, address, resources, pid range.
-    Nodes(commands::nodes::Nodes),
+    Nodes(commands::cluster::nodes::Nodes),
     /// Show the load of every node.
-    Loads(commands::loads::Loads),
+    Loads(commands::process::loads::Loads),
     /// Print the least loaded node.
-    Fastnode(commands::loads::Fastnode),
+    Fastnode(commands::process::loads::Fastnode),
     /// Run a command on the least loaded node.
-    Fast(commands::onnode::Fast),
+    Fast(commands::process::onnode::Fast),
     /// Run a command on one node.
-    Onnode(commands::onnode::Onnode),
+    Onnode(commands::process::onnode::Onnode),
     /// Run a command on every node that is UP.
-    Onall(commands::onall::Onall),
+    Onall(commands::process::onall::Onall),
     /// Run a command on every node of a class.
-    Onclass(commands::onall::Onclass),
+    Onclass(commands::process::onall::Onclass),
     /// Start a bash that runs each command on the least loaded node.
     #[command(name = "bash-ll")]
-    BashLl(commands::bash_ll::BashLl),
+    BashLl(commands::process::bash_ll::BashLl),
     /// List the processes of all nodes as a tree.
-    Ps(commands::ps::Ps),
+    Ps(commands::process::ps::Ps),
     /// Watch the nodes and their processes, full-screen.
-    Top(commands::top::Top),
+    Top(commands::process::top::Top),
     /// Print the node on which a process runs.
     #[command(name = "where_pid", alias = "where-pid")]
-    WherePid(commands::where_pid::WherePid),
+    WherePid(commands::process::where_pid::WherePid),
     /// The same as where_pid, under the name of OpenSSI's library.
     #[command(name = "node_pid", hide = true)]
-    NodePid(commands::where_pid::WherePid),
+    NodePid(commands::process::where_pid::WherePid),
     /// Move a running process to another node.
-    Migrate(commands::migrate::Migrate),
+    Migrate(commands::process::migrate::Migrate),
     /// Let the cluster move processes from busy nodes to idle ones.
-    Loadlevel(commands::loadlevel::Loadlevel),
+    Loadlevel(commands::process::loadlevel::Loadlevel),
     /// Run a command that sees this node's own /proc only.
-    Localview(commands::onnode::Localview),
+    Localview(commands::process::onnode::Localview),
     /// Run a command that sees the total CPUs, memory and load of the cluster.
-    View(commands::view::View),
+    View(commands::process::view::View),
     /// Run an MPI program (or any command) as a job of N ranks.
-    Ssirun(Box<commands::ssirun::Ssirun>),
+    Ssirun(Box<commands::jobs::ssirun::Ssirun>),
     /// List your jobs on all nodes; root sees everyone's.
-    Jobs(commands::job::Jobs),
+    Jobs(commands::jobs::Jobs),
     /// Submit, show, end or signal a job.
     #[command(subcommand)]
-    Job(commands::job::Job),
+    Job(commands::jobs::Job),
     /// Serve Maui's WIKI protocol, so that Maui schedules the batch queue.
-    Wikid(commands::wikid::Wikid),
+    Wikid(commands::jobs::wikid::Wikid),
     /// Use the queue through qsub, qstat and the like, or set up a real PBS.
     #[command(subcommand)]
-    Pbs(commands::pbs::Pbs),
+    Pbs(commands::jobs::pbs::Pbs),
     /// Run a shell command line on a node, as rsh does; mpirun uses it.
-    Rsh(commands::rsh::Rsh),
+    Rsh(commands::jobs::rsh::Rsh),
     /// Open a shell, or run a command, inside the cluster on one node.
-    Shell(commands::shell::Shell),
+    Shell(commands::process::shell::Shell),
     /// Show, create, start or stop a cluster.
     Cluster(commands::cluster::Cluster),
     /// Show a process's cluster rights, or run a command with fewer.
-    Cap(commands::cap::Cap),
+    Cap(commands::process::cap::Cap),
     /// Show or set how many processes a user may have in the whole cluster.
-    Limit(commands::limit::Limit),
+    Limit(commands::process::limit::Limit),
     /// Show the time, CPU and memory used by finished commands.
-    Usage(commands::usage::Usage),
+    Usage(commands::process::usage::Usage),
     /// List or follow membership changes.
-    Transitions(commands::transitions::Transitions),
+    Transitions(commands::cluster::transitions::Transitions),
     /// Create a join token and print the join command.
-    Addnode(commands::addnode::Addnode),
+    Addnode(commands::cluster::addnode::Addnode),
     /// Remove a node permanently.
-    Rmnode(commands::membership::Rmnode),
+    Rmnode(commands::cluster::members::Rmnode),
     /// Join a machine to a cluster; start, stop, drain, name its node.
     #[command(subcommand)]
-    Node(commands::node::Node),
+    Node(commands::cluster::node::Node),
     /// The parallel filesystem: layouts and space.
     #[command(subcommand)]
     Fs(commands::fs::Fs),
     /// Mount the parallel filesystem on this host, for programs outside the cluster.
-    Mount(commands::mount::Mount),
+    Mount(commands::fs::mount::Mount),
     /// The helper that mount(8) runs for the type ssi.
-    #[command(name = commands::mount::HELPER, hide = true)]
-    MountHelper(commands::mount::Helper),
+    #[command(name = commands::fs::mount::HELPER, hide = true)]
+    MountHelper(commands::fs::mount::Helper),
     /// The fabric: links, rates, refused connections.
     #[command(subcommand)]
     Fabric(commands::fabric::Fabric),
     /// Run a command under a cluster-wide lock, like flock(1).
-    Lock(commands::lock::Lock),
+    Lock(commands::locks::lock::Lock),
     /// List lock holders, waiters and deadlocks.
     Locks(commands::locks::Locks),
     /// Check this machine and its connections to the other nodes, and suggest remedies.
@@ -126,28 +130,28 @@ pub enum CliCommand {
     Config(commands::config::Config),
     /// Print the cluster's name.
     #[command(name = "cluster_name", hide = true)]
-    ClusterName(commands::api::ClusterName),
+    ClusterName(commands::openssi::ClusterName),
     /// Print the numbers of the nodes that are UP.
     #[command(name = "cluster_membership", hide = true)]
-    ClusterMembership(commands::api::ClusterMembership),
+    ClusterMembership(commands::openssi::ClusterMembership),
     /// Print the next transition of a node to or from UP.
     #[command(name = "cluster_transition", hide = true)]
-    ClusterTransition(commands::api::ClusterTransition),
+    ClusterTransition(commands::openssi::ClusterTransition),
     /// Print any transition, in relation to another.
     #[command(name = "cluster_detailedtransition", hide = true)]
-    ClusterDetailedtransition(commands::api::ClusterDetailedtransition),
+    ClusterDetailedtransition(commands::openssi::ClusterDetailedtransition),
     /// Print the number of this node.
     #[command(name = "clusternode_num", hide = true)]
-    ClusternodeNum(commands::api::ClusternodeNum),
+    ClusternodeNum(commands::openssi::ClusternodeNum),
     /// Print whether a node is UP.
     #[command(name = "clusternode_avail", hide = true)]
-    ClusternodeAvail(commands::api::ClusternodeAvail),
+    ClusternodeAvail(commands::openssi::ClusternodeAvail),
     /// Print information about a node.
     #[command(name = "clusternode_info", hide = true)]
-    ClusternodeInfo(commands::api::ClusternodeInfo),
+    ClusternodeInfo(commands::openssi::ClusternodeInfo),
     /// Change the state of a node.
     #[command(name = "clusternode_setinfo", hide = true)]
-    ClusternodeSetinfo(commands::api::ClusternodeSetinfo),
+    ClusternodeSetinfo(commands::openssi::ClusternodeSetinfo),
     /// Write the man pages of every command and of libssi into a directory.
     Man(Man),
     /// Print the completion script for a shell.
@@ -197,7 +201,7 @@ impl Cli {
             if error.use_stderr() && is_lock {
                 // Exit as flock(1) does, because 2 could be the wrapped command's exit code.
                 let _ = error.print();
-                std::process::exit(commands::lock::USAGE.into());
+                std::process::exit(commands::locks::lock::USAGE.into());
             }
             error.exit()
         })
@@ -311,7 +315,7 @@ impl Man {
         for command in standalone_commands() {
             man::write(command, &self.directory).map_err(failed())?;
         }
-        commands::manual::write(&self.directory).map_err(failed())?;
+        crate::cli::manual::write(&self.directory).map_err(failed())?;
         Ok(0)
     }
 }
@@ -333,7 +337,7 @@ impl Completion {
 /// The definitions of the commands that are called by their own names.
 fn standalone_commands() -> Vec<clap::Command> {
     let all = definition(None);
-    let own = all.get_subcommands().filter(|command| COMMANDS.contains(&command.get_name()));
+    let own = all.get_subcommands().filter(|command| crate::programs::COMMANDS.contains(&command.get_name()));
     let alone = |command: &clap::Command| {
         let name = command.get_name().to_owned();
         command.clone().display_name(name.clone()).bin_name(name).version(env!("CARGO_PKG_VERSION"))

@@ -1,25 +1,13 @@
 //! The daemons of a node: `ssid` ([`control`]) and `ssid --data` ([`data`]), and how ssi-init is set up for them.
 
-mod changes;
+pub mod admin;
 pub mod control;
 pub mod data;
-mod data_watch;
-mod handlers;
-mod history;
-mod host_sync;
-mod key_rotation;
-mod keyed_endpoint;
-mod lease;
-mod locks;
+mod keys;
 mod log;
-pub mod membership;
-mod migration;
-mod pids;
-mod report;
 pub(crate) mod reserve;
-mod table;
-pub(crate) mod timeouts;
-mod views;
+pub(crate) mod services;
+pub(crate) mod view;
 
 use crate::config::{NodeConfig, StateDir};
 use crate::error::Error;
@@ -117,15 +105,6 @@ pub fn init_config(
     key: &fabric::ClusterKey,
     incarnation: u64,
 ) -> pm::init::InitConfig {
-    let tools = crate::commands::tracer::TOOLS.iter().map(|tool| tool.name);
-    let ours = [
-        crate::shadow::NAME,
-        crate::shadow::EAGER_NAME,
-        pm::rfork::restorer::NAME,
-        crate::commands::dlm_tool::NAME,
-    ];
-    let ours = ours.into_iter().chain([launcher::agent::NAME, crate::commands::rsh::NAME]);
-    let commands = crate::cli::COMMANDS.into_iter().chain(tools).chain(ours).map(str::to_owned).collect();
     pm::init::InitConfig {
         node: config.node_id(),
         hostname: config.name.clone(),
@@ -133,8 +112,8 @@ pub fn init_config(
         init_socket: state.init_socket(),
         admin_socket: state.admin_socket(),
         binary: binary.into(),
-        quick: crate::quick::beside(binary),
-        commands,
+        quick: crate::programs::beside(binary),
+        commands: crate::programs::links(),
         regions: config.regions(),
         fs_mount: Some(config.mount.clone()),
         cluster_proc: true,
@@ -242,7 +221,7 @@ async fn connect_init(state: &StateDir, data: bool) -> Result<InitConnection, Er
 /// No daemon is listening.
 async fn connect_service(socket: &Path, service: &str) -> std::io::Result<UnixStream> {
     let mut stream = UnixStream::connect(socket).await?;
-    let hello = ServiceHello { service: service.into(), version: admin::wire::VERSION };
+    let hello = ServiceHello { service: service.into(), version: ::admin::wire::VERSION };
     stream.write_all(&encode_frame(&hello)).await?;
     Ok(stream)
 }

@@ -3,25 +3,23 @@
 //! Only this crate depends on all others. It holds no protocol logic: it reads configuration, opens sockets, wires the parts
 //! together and provides the user interface.
 
-pub mod admin;
 pub mod capture;
 pub mod cli;
-pub mod commands;
+mod client;
 mod compat;
 pub mod config;
 pub mod daemon;
-mod doctor;
 mod durable;
 pub mod error;
 pub mod local;
 mod monitor;
-pub mod output;
-pub mod quick;
+mod programs;
+pub mod setup;
 pub mod shadow;
+mod stderr;
 pub mod supervisor;
 pub mod sys;
-mod view_env;
-pub mod watchdog;
+mod units;
 
 pub use error::Error;
 

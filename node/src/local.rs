@@ -18,9 +18,9 @@ pub mod member;
 pub mod network;
 pub(crate) mod permission;
 
-use crate::commands::cluster::TimeoutFlags;
 use crate::config::{Security, StateDir};
 use crate::error::Error;
+use crate::setup::TimeoutFlags;
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

@@ -4,9 +4,9 @@
 #![no_main]
 #![allow(unsafe_code)]
 
-use node::commands::dlm_tool;
-use node::commands::tracer::TracingTool;
-use node::quick;
+use node::cli::commands::locks::dlm_tool;
+use node::cli::commands::process::tracer::TracingTool;
+use node::cli::quick;
 use std::ffi::OsString;
 
 /// The exit code of a Rust program that panics.
@@ -37,7 +37,7 @@ fn run() -> u8 {
         return quick::exit_code(dlm_tool::NAME, dlm_tool::run(arguments));
     }
     let name = node::cli::called_as(&arguments);
-    if let Some(outcome) = node::commands::pbs::run_real_command(&name, &arguments) {
+    if let Some(outcome) = node::cli::commands::jobs::pbs::run_real_command(&name, &arguments) {
         return quick::exit_code(&name, outcome);
     }
     quick::exit_code(&name, node::cli::Cli::read(node::cli::normalize(arguments)).run())

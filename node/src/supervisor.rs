@@ -20,12 +20,14 @@
 //! ```
 
 mod daemon;
+pub(crate) mod flush;
 pub(crate) mod fuse_connection;
 mod hang_detector;
 mod lease;
 mod pid_file;
 mod reload;
 mod unfence;
+pub mod watchdog;
 
 pub(crate) use daemon::is_traced;
 pub(crate) use lease::send_leases as tell_lease;
@@ -35,8 +37,8 @@ use crate::config::{NodeConfig, StateDir};
 use crate::daemon::control::{EVICTED, REMOVED};
 use crate::error::Error;
 use crate::note;
+use crate::supervisor::watchdog::Watchdog;
 use crate::sys::{self, Signals};
-use crate::watchdog::Watchdog;
 use base::Time;
 use daemon::{EARLY_EXIT, SupervisedDaemon};
 use fabric::Role;
@@ -204,7 +206,7 @@ impl Supervisor {
             }
             let end = self.run_incarnation(signals);
             if matches!(end, EndReason::Signalled) {
-                crate::admin::flush::sync_nodes(std::slice::from_ref(&self.state));
+                crate::supervisor::flush::sync_nodes(std::slice::from_ref(&self.state));
             }
             self.end_incarnation();
             self.notify_watchdog(Event::Ended);
@@ -330,7 +332,7 @@ impl Supervisor {
 
     fn start_init(&mut self) -> Result<(), Error> {
         std::fs::create_dir_all(self.state.run_dir()).map_err(Error::step("make the run directory"))?;
-        crate::view_env::write_files(&self.state.run_dir(), &Default::default());
+        crate::daemon::view::environment::write_files(&self.state.run_dir(), &Default::default());
         self.incarnation = pid_file::next_incarnation(&self.state, self.config.node_id(), self.incarnation);
         let config = self.init_config(self.incarnation)?;
         let pid = pm::init::spawn(&config).map_err(|e| Error::Said(format!("start the view: {e}")))?;

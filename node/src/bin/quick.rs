@@ -1,4 +1,4 @@
-//! `ssi-quick`: the commands of [`node::quick`], without the rest of `ssi`.
+//! `ssi-quick`: the commands of [`node::cli::quick`], without the rest of `ssi`.
 //!
 //! It uses C's `main`. Rust's start-up code takes 0.15 ms, mostly to read the process's memory map for stack overflow reports;
 //! `node::sys::init_process` does the part that is needed.
@@ -18,7 +18,7 @@ extern "C" fn main() -> i32 {
     node::sys::init_process();
     // std gets the arguments from the C library even without Rust's `main`.
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    if let Some(code) = node::quick::main(&arguments) {
+    if let Some(code) = node::cli::quick::main(&arguments) {
         std::process::exit(code.into());
     }
     let mut words = arguments.into_iter();

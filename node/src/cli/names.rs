@@ -1,41 +1,18 @@
 //! The names under which the binary can be invoked, and how each maps to a subcommand.
 
-use crate::commands;
+use super::commands::fs::mount;
+use super::commands::jobs;
+use crate::programs::COMMANDS;
 use std::ffi::OsString;
 use std::path::PathBuf;
-
-/// Names under which the binary acts as one subcommand.
-pub const COMMANDS: [&str; 21] = [
-    "onnode",
-    "onall",
-    "fastnode",
-    "fast",
-    "loads",
-    "where_pid",
-    "localview",
-    "ssirun",
-    "onclass",
-    "bash-ll",
-    "migrate",
-    "loadlevel",
-    "node_pid",
-    "cluster_name",
-    "cluster_membership",
-    "cluster_transition",
-    "cluster_detailedtransition",
-    "clusternode_num",
-    "clusternode_avail",
-    "clusternode_info",
-    "clusternode_setinfo",
-];
 
 /// The program name for messages: the command's own, or `ssi`.
 pub fn called_as(arguments: &[OsString]) -> String {
     let called = arguments.first().map(PathBuf::from).unwrap_or_default();
     let name = called.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    if ["ssid", commands::mount::HELPER, commands::rsh::NAME].contains(&name)
+    if ["ssid", mount::HELPER, jobs::rsh::NAME].contains(&name)
         || COMMANDS.contains(&name)
-        || commands::pbs::COMMANDS.contains(&name)
+        || jobs::pbs::COMMANDS.contains(&name)
     {
         name.to_owned()
     } else {
@@ -49,11 +26,11 @@ pub fn normalize(arguments: Vec<OsString>) -> Vec<OsString> {
     let name = called_as(&arguments);
     let mut line = vec![OsString::from("ssi")];
     match name.as_str() {
-        commands::mount::HELPER => line.push(commands::mount::HELPER.into()),
+        mount::HELPER => line.push(mount::HELPER.into()),
         "ssid" => line.push("daemon".into()),
-        commands::rsh::NAME => line.push("rsh".into()),
+        jobs::rsh::NAME => line.push("rsh".into()),
         command if COMMANDS.contains(&command) => line.push(command.into()),
-        command if commands::pbs::COMMANDS.contains(&command) => line.extend(["pbs".into(), command.into()]),
+        command if jobs::pbs::COMMANDS.contains(&command) => line.extend(["pbs".into(), command.into()]),
         _ => {}
     }
     line.extend(arguments.into_iter().skip(1));
@@ -64,7 +41,7 @@ pub fn normalize(arguments: Vec<OsString>) -> Vec<OsString> {
     };
     if line.get(subcommand).is_some_and(|word| word == "ssirun") {
         let options = line.split_off(subcommand + 1);
-        line.extend(commands::ssirun::normalize(options));
+        line.extend(jobs::ssirun::normalize(options));
     }
     line
 }

@@ -1,14 +1,14 @@
 //! `ssid`: membership, processes, load and the admin socket of one node.
 
 use super::FuseFds;
-use super::data_watch::DataWatch;
-use super::handlers::{ControlHandler, sees_cluster};
-use super::key_rotation::KeyRotation;
-use super::keyed_endpoint::KeyedEndpoint;
-use super::membership::row;
-use crate::admin::server;
+use super::admin::handlers::{ControlHandler, sees_cluster};
+use super::keys::key_rotation::KeyRotation;
+use super::keys::keyed_endpoint::KeyedEndpoint;
+use super::services::data_watch::DataWatch;
 use crate::config::{NodeConfig, StateDir};
+use crate::daemon::admin::server;
 use crate::error::Error;
+use crate::setup::bootstrap::row;
 use base::{Incarnation, NodeId};
 use fabric::Role;
 use loadlevel::LoadLevel;
@@ -100,12 +100,12 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     if welcome.version >= pm::wire::init::LEASE_VERSION {
         tokio::spawn(send_lease_to_init(pm.clone(), membership.clone()));
     }
-    let migration = super::migration::start(&pm, &load, &membership, config.node_id());
+    let migration = super::services::migration::start(&pm, &load, &membership, config.node_id());
     load.level(migration.clone());
     pm.supply_pids(membership.clone());
     pm.share_limits(membership.clone(), &state.0);
-    super::locks::start(&state, &endpoint, &membership)?;
-    super::host_sync::start(&state, config.node_id(), membership.watch());
+    super::services::locks::start(&state, &endpoint, &membership)?;
+    super::view::host_sync::start(&state, config.node_id(), membership.watch());
     let listener = listen(&state.admin_socket()).map_err(Error::step("open the admin socket"))?;
     let rekeying = KeyRotation::start(keyed_endpoint, &state, membership.clone(), pm.clone());
     let (views, local) = (membership.watch(), Registry::new(sees_cluster));
@@ -125,12 +125,12 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         tasks.attach_client(connection.stream, connection.reader);
         std::future::ready(())
     })?;
-    super::views::start(&context)?;
-    super::lease::start(&context)?;
-    super::timeouts::start(&context, membership.clone())?;
-    super::pids::start(&context, pm.clone())?;
+    super::services::views::start(&context)?;
+    super::services::lease::start(&context)?;
+    super::services::timeouts::start(&context, membership.clone())?;
+    super::services::pids::start(&context, pm.clone())?;
     DataWatch::start(&context, membership.clone())?;
-    tokio::spawn(crate::view_env::maintain(state.run_dir(), membership.watch()));
+    tokio::spawn(crate::daemon::view::environment::maintain(state.run_dir(), membership.watch()));
     let node = config.node_id();
     let handler = ControlHandler {
         membership,
@@ -199,7 +199,8 @@ async fn update_heartbeat_targets(
 /// Forwards the lease to init until membership ends.
 async fn send_lease_to_init(pm: pm::Handle, membership: membership::Handle) {
     let is_sole_voter = || membership.view().voters.len() <= 1;
-    super::lease::pass_to_init(membership.lease(), is_sole_voter, |until| pm.tell_lease(until)).await;
+    super::services::lease::pass_to_init(membership.lease(), is_sole_voter, |until| pm.tell_lease(until))
+        .await;
 }
 
 /// Exits as soon as the cluster evicts this incarnation. The supervisor starts a new one, unless the node was removed.

@@ -1,12 +1,12 @@
 //! `ssid --data`: the filesystem's servers and client of one node.
 
 use super::FuseFds;
-use super::data_watch;
-use super::handlers::DataHandler;
-use super::keyed_endpoint::KeyedEndpoint;
-use super::pids::ViewProcesses;
-use crate::admin::server;
+use super::admin::handlers::DataHandler;
+use super::keys::keyed_endpoint::KeyedEndpoint;
+use super::services::data_watch;
+use super::services::pids::ViewProcesses;
 use crate::config::{NodeConfig, StateDir};
+use crate::daemon::admin::server;
 use crate::error::Error;
 use base::{Incarnation, NodeId};
 use fabric::{Peer, Role};
@@ -59,7 +59,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     options.store_registry = Some(state.stores_file());
     options.incarnation = Some(incarnation);
     let (lessor, lease) = membership::Lease::new();
-    tokio::spawn(super::lease::follow(state.admin_socket(), lessor));
+    tokio::spawn(super::services::lease::follow(state.admin_socket(), lessor));
     options.lease = Some(lease.clone());
     let servers =
         lustre_like_fs::Servers::start_with(servers, options.clone(), endpoint.clone(), views.clone());
@@ -72,9 +72,9 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
         .map(|mount| serve_mount(&state, &config, mount, &welcome.fuse_state, &client, link))
         .transpose()?;
     let listener = listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
-    let files = Arc::new(Files { node: config.node_id(), started: started, client, servers, mount });
+    let files = Arc::new(Files { node: config.node_id(), started, client, servers, mount });
     tokio::spawn(restart_when_replaced(files.clone()));
-    let registry = Registry::new(super::handlers::sees_cluster);
+    let registry = Registry::new(super::admin::handlers::sees_cluster);
     server::register(&registry, Arc::new(DataHandler { files: files.clone(), keyed_endpoint, started }))?;
     registry.register(local::SERVICE, Access::Anyone, move |connection| files.clone().serve(connection))?;
     registry.run(listener).await;

@@ -86,7 +86,7 @@ pub fn stop(dir: &Path) -> Result<(), Error> {
     keep(dir)?;
     if let Some(running) = RunningCluster::find(dir) {
         await_saved_table(&plan);
-        crate::admin::flush::sync_nodes(&(1..=plan.nodes).map(|k| plan.state(k)).collect::<Vec<_>>());
+        crate::supervisor::flush::sync_nodes(&(1..=plan.nodes).map(|k| plan.state(k)).collect::<Vec<_>>());
         // On SIGTERM the ssi-local of an earlier release would remove the files.
         end_by(&running, &[Signal::KILL])?;
     }

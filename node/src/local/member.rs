@@ -54,11 +54,11 @@ pub fn run(plan: &LocalConfig, k: u32) -> Result<(), Error> {
         setuid_stub: None,
     };
     if k == 1 {
-        crate::commands::cluster::create(&state, &config, plan.timeouts.over(membership::Timeouts::FAST)?)?;
+        crate::setup::create(&state, &config, plan.timeouts.over(membership::Timeouts::FAST)?)?;
     } else {
         let seed = std::net::SocketAddr::new(network::address(1), crate::config::PORT);
         let key = wait_for_turn(plan, k)?;
-        crate::commands::node::become_member(&state, config, seed, &key, JOIN_TIMEOUT)?;
+        crate::setup::become_member(&state, config, seed, &key, JOIN_TIMEOUT)?;
     }
     Supervisor::new(state)?.run()
 }

@@ -1,8 +1,8 @@
 //! The status page: HTML with inline SVG, no script and no outside asset.
 
 use super::sample::{History, POINTS_MAX, Sample, busy_cores};
-use crate::commands::format_bytes;
-use crate::commands::job::JobRow;
+use crate::client::jobs::JobRow;
+use crate::units::format_bytes;
 use lustre_like_fs::health::Verdict;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! What the monitor reads from the daemons, and what it remembers.
 
-use crate::commands::job::{self, JobRow};
+use crate::client::jobs::{self, JobRow};
 use admin::SocketPaths;
 use admin::wire::{Fabric, Load, RequestKind, Space, View};
 use lustre_like_fs::health::Health;
@@ -50,12 +50,12 @@ impl Sample {
         // Each request to an absent daemon would wait for it to restart.
         if nodes.is_some() {
             loads = record(&mut sources, "loads", place.ask(RequestKind::Loads(()))).map(|reply| reply.loads);
-            jobs = record(&mut sources, "jobs", job::current(place));
+            jobs = record(&mut sources, "jobs", jobs::current(place));
             fabrics.extend(record(&mut sources, "control fabric", place.ask(RequestKind::Fabric(()))));
         }
         let mut health = None;
         if stats.is_some() {
-            health = record(&mut sources, "health", crate::commands::fs::health(place, STATS_TIMEOUT));
+            health = record(&mut sources, "health", crate::client::files::health(place, STATS_TIMEOUT));
             space = record(&mut sources, "space", place.ask_data(RequestKind::Space(())))
                 .map(|reply| reply.space);
             fabrics.extend(record(&mut sources, "data fabric", place.ask_data(RequestKind::Fabric(()))));

@@ -1,0 +1,116 @@
+//! `ssi node drain`: keeps new work off a node, and may move its processes away.
+
+use super::members::{NodeArg, drain};
+use crate::cli::commands::process::migrate::{run_move, warn};
+use crate::cli::commands::{CommandResult, find_node, print_json, print_table};
+use crate::client::view;
+use crate::{Error, note};
+use admin::SocketPaths;
+use admin::wire::{DrainRequest, Process, RequestKind, TableChange};
+use clap::Args;
+use pm::migrate::{MoveRequest, MoveState};
+use std::path::Path;
+
+/// Nodes that are tried for one process.
+const TARGETS_MAX: usize = 8;
+
+/// Arguments of `ssi node drain`.
+#[derive(Debug, Args)]
+pub struct Drain {
+    #[command(flatten)]
+    named: NodeArg,
+    /// Also move every process that can move, and list the rest. Exits 1 if any stays.
+    #[arg(long)]
+    migrate: bool,
+    /// Print the list as JSON.
+    #[arg(long, requires = "migrate")]
+    json: bool,
+}
+
+/// A node that processes can move to.
+struct Target {
+    node: u32,
+    cost: u64,
+    /// How much one more process adds to `cost`.
+    step: u64,
+}
+
+impl Drain {
+    /// Drains the node and, with `--migrate`, moves its processes away.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        if !self.migrate {
+            return drain(&self.named, true, dir);
+        }
+        let place = SocketPaths::find(dir)?;
+        let (table, _) = view(&place)?;
+        let node = find_node(&table, &self.named.node)?.id;
+        crate::cli::commands::change(&place, TableChange::Drain(DrainRequest { node, drain: true }))?;
+        let list = crate::cli::commands::process::ps::process_list::fetch(&place, false)?;
+        if list.silent.contains(&node) {
+            return Err(Error::Said(format!("node {node} is drained, but does not answer")));
+        }
+        let loads = place.ask(RequestKind::Loads(()))?.loads.into_iter().filter(|load| {
+            table.nodes.iter().any(|row| row.id == load.node && row.id != node && !row.draining)
+        });
+        let mut targets: Vec<Target> = loads
+            .map(|load| Target {
+                node: load.node,
+                cost: load.cost,
+                step: 1_000 / u64::from(load.cpus.max(1)),
+            })
+            .collect();
+        let is_own = |process: &Process| place.in_view && process.pid == std::process::id();
+        let processes = list.rows.iter().filter(|process| {
+            process.node == node && process.pid > 1 && process.state != "Z" && !is_own(process)
+        });
+        let results: Vec<_> =
+            processes.map(|process| (process, evacuate(&place, process.pid, &mut targets))).collect();
+        self.print(&results)?;
+        if results.iter().any(|(_, result)| result.is_ok()) {
+            note!(
+                "Processes that were started from node {node} still need it for their parent and standard streams, unless they are detached."
+            );
+        }
+        Ok(u8::from(results.iter().any(|(_, result)| result.is_err())))
+    }
+
+    fn print(&self, results: &[(&Process, Result<u32, Vec<String>>)]) -> Result<(), Error> {
+        if self.json {
+            let row = |(process, result): &(&Process, Result<u32, Vec<String>>)| {
+                let reasons = result.clone().err().unwrap_or_default();
+                serde_json::json!({ "pid": process.pid, "command": process.command, "to": result.as_ref().ok(), "reasons": reasons })
+            };
+            return print_json(&results.iter().map(row).collect()).map(drop);
+        }
+        let row = |(process, result): &(&Process, Result<u32, Vec<String>>)| {
+            let result = result.as_ref().map_or_else(
+                |reasons| format!("stays: {}", reasons.join("; ")),
+                |node| format!("moved to node {node}"),
+            );
+            vec![process.pid.to_string(), process.command.chars().take(30).collect(), result]
+        };
+        print_table(&["PID", "COMMAND", "RESULT"], &results.iter().map(row).collect::<Vec<_>>())
+    }
+}
+
+/// Moves a process to the cheapest node that takes it.
+fn evacuate(place: &SocketPaths, pid: u32, targets: &mut [Target]) -> Result<u32, Vec<String>> {
+    targets.sort_by_key(|target| target.cost);
+    let mut reasons = vec!["no other node takes work".to_owned()];
+    for target in targets.iter_mut().take(TARGETS_MAX) {
+        let request =
+            MoveRequest { pid, target: target.node, cause: "drain".into(), ..MoveRequest::default() };
+        let done = run_move(place, request).map_err(|error| vec![error.to_string()])?;
+        if done.state() == MoveState::Moved {
+            warn(&done);
+            target.cost = target.cost.saturating_add(target.step);
+            return Ok(target.node);
+        }
+        reasons = done.reasons;
+        // Try another node only if the obstacle was on the target.
+        if !reasons.iter().all(|reason| reason.starts_with("on node")) {
+            break;
+        }
+    }
+    Err(reasons)
+}

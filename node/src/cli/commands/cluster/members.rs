@@ -1,0 +1,215 @@
+//! `ssi rmnode`, and the `ssi node` subcommands that drain, rename or describe a node.
+
+use crate::cli::commands::process::onnode;
+use crate::cli::commands::{CommandResult, change, find_node};
+use crate::client::view;
+use crate::{Error, say};
+use admin::wire::{DescribeRequest, DrainRequest, NodeState, Property, RenameRequest, TableChange, View};
+use admin::{Cluster, SocketPaths, State};
+use clap::Args;
+use pm::client::TaskOutcome;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+#[doc(hidden)]
+pub use crate::compat::commands_membership::*;
+
+/// Timeout for stopping a node with `--force`.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Changes fetched at once while waiting for it to stop.
+const PAGE: usize = 64;
+
+/// Take a node out of the cluster for good.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The node must be DOWN. --force stops a running node first, which kills all its processes."
+)]
+pub struct Rmnode {
+    /// Name or number of the node.
+    node: String,
+    /// Stop the node first if it is alive.
+    #[arg(long)]
+    force: bool,
+    /// Remove it although files have their only copy of some data there. That data is lost; `ssi fs drain` keeps it.
+    #[arg(long)]
+    discard_data: bool,
+}
+
+/// A node, by name or number.
+#[derive(Debug, Args)]
+pub struct NodeArg {
+    /// Name or number of the node.
+    pub node: String,
+}
+
+/// Arguments of `ssi node rename`.
+#[derive(Debug, Args)]
+pub struct Rename {
+    /// Name or number of the node.
+    node: String,
+    /// Its new name.
+    name: String,
+}
+
+/// Arguments of `ssi node describe`.
+#[derive(Debug, Args)]
+#[command(after_help = "KEY= removes the property. `ssi nodes --json` shows the properties.")]
+pub struct Describe {
+    /// Name or number of the node.
+    node: String,
+    /// The properties to set.
+    #[arg(required = true, value_name = "KEY=VALUE", value_parser = property)]
+    properties: Vec<Property>,
+}
+
+fn property(text: &str) -> Result<Property, String> {
+    let (key, value) = text.split_once('=').ok_or("KEY=VALUE is needed")?;
+    Ok(Property { key: key.into(), value: value.into() })
+}
+
+impl Rmnode {
+    fn check_data(&self, place: &SocketPaths, node: &admin::wire::Node) -> Result<(), Error> {
+        if crate::cli::commands::fs::has_only_metadata(place, node.id) {
+            return Err(Error::Said(format!(
+                "node {0} ({1}) is the only voter for the filesystem's metadata; run `ssi fs drain {0}` first",
+                node.id, node.name
+            )));
+        }
+        if self.discard_data {
+            return Ok(());
+        }
+        let why = match crate::cli::commands::fs::only_on(place, node.id) {
+            Ok(0) => return Ok(()),
+            Ok(files) => {
+                format!(
+                    "holds the only copy of data of {files} file(s); run `ssi fs drain {}` while it is UP",
+                    node.id
+                )
+            }
+            Err(error) => {
+                format!("may hold the only copy of file data, and the check failed: {error}. Try again")
+            }
+        };
+        Err(Error::Said(format!(
+            "node {} ({}) {why}, or pass --discard-data to lose that data",
+            node.id, node.name
+        )))
+    }
+
+    /// Removes the node from the cluster table.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let place = SocketPaths::find(dir)?;
+        let (table, local) = view(&place)?;
+        let node = find_node(&table, &self.node)?;
+        let alive = matches!(node.state(), NodeState::Up | NodeState::Stalled);
+        if alive && node.id == local {
+            return Err(Error::Said(
+                "a node cannot remove itself: run this on another node, or select one with --dir".into(),
+            ));
+        }
+        check_removable(&table, node)?;
+        self.check_data(&place, node)?;
+        if alive && !self.force {
+            return Err(Error::Said(format!(
+                "node {} ({}) is {}: stop it there with `ssi node stop`, or use --force",
+                node.id,
+                node.name,
+                node.state_name()
+            )));
+        }
+        if alive {
+            stop(&place, &table, node.id)?;
+            // It may have received data since the first check.
+            self.check_data(&place, node)
+                .map_err(|error| Error::Said(format!("stopped, but not removed: {error}")))?;
+        }
+        change(&place, TableChange::Remove(node.id))?;
+        say!("node {} ({}) is no longer in cluster {}", node.id, node.name, table.cluster)?;
+        Ok(0)
+    }
+}
+
+/// Fails early if the remaining voters would have no quorum to commit the removal.
+fn check_removable(table: &View, node: &admin::wire::Node) -> Result<(), Error> {
+    let refuse = |why: &str| Err(Error::Said(format!("node {} ({}) {why}", node.id, node.name)));
+    let voters = table.nodes.iter().filter(|row| row.voter);
+    let remaining = voters.clone().filter(|row| {
+        row.id != node.id && row.state() < NodeState::Down && !table.unconfirmed.contains(&row.id)
+    });
+    if remaining.count() * 2 <= voters.count() {
+        return refuse(
+            "cannot be removed: the other nodes have no quorum; bring a majority of the voters UP first",
+        );
+    }
+    Ok(())
+}
+
+/// Stops another node, and waits until the cluster declares it DOWN.
+///
+/// # Errors
+/// That node refuses, or does not stop within 30 s.
+pub fn stop(place: &SocketPaths, table: &View, node: u32) -> Result<(), Error> {
+    let cluster = Cluster::at(place.clone());
+    let mut position = cluster.membership()?.transition;
+    let command = ["clusternode_setinfo", &node.to_string(), "GOINGDOWN"].map(Into::into).to_vec();
+    let ran = onnode::try_on(place, table, node, command);
+    // Stopping the node kills the remote command too, so only a nonzero exit code means failure.
+    if let Ok(TaskOutcome::Exited(code)) = ran
+        && code != 0
+    {
+        return Err(Error::Said(format!("cannot stop node {node}")));
+    }
+    let until = Instant::now() + STOP_TIMEOUT;
+    loop {
+        let state = cluster.node(node)?.state;
+        if matches!(state, State::Down | State::Fenced) {
+            return Ok(());
+        }
+        let left = until.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            let why = ran.err().map_or_else(String::new, |error| format!(": {error}"));
+            return Err(Error::Said(format!(
+                "node {node} is {} and does not stop{why}. Power it off, and remove it once it is DOWN",
+                state.name()
+            )));
+        }
+        let changes = cluster.wait(position, false, PAGE, Some(left))?;
+        position = changes.last().map_or(position, |change| change.id);
+    }
+}
+
+/// Drains or undrains a node.
+pub fn drain(named: &NodeArg, drain: bool, dir: Option<&Path>) -> CommandResult {
+    let place = SocketPaths::find(dir)?;
+    let (table, _) = view(&place)?;
+    let node = find_node(&table, &named.node)?;
+    change(&place, TableChange::Drain(DrainRequest { node: node.id, drain }))?;
+    let what = if drain { "gets no new work; what runs there goes on" } else { "gets work again" };
+    say!("node {} ({}) {what}", node.id, node.name)?;
+    Ok(0)
+}
+
+impl Rename {
+    /// Renames the node.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let place = SocketPaths::find(dir)?;
+        let (table, _) = view(&place)?;
+        let node = find_node(&table, &self.node)?;
+        change(&place, TableChange::Rename(RenameRequest { node: node.id, name: self.name.clone() }))?;
+        say!("node {} was {} and is {} now", node.id, node.name, self.name)?;
+        Ok(0)
+    }
+}
+
+impl Describe {
+    /// Sets the properties.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let place = SocketPaths::find(dir)?;
+        let (table, _) = view(&place)?;
+        let node = find_node(&table, &self.node)?.id;
+        for property in self.properties {
+            change(&place, TableChange::Describe(DescribeRequest { node, property: Some(property) }))?;
+        }
+        Ok(0)
+    }
+}

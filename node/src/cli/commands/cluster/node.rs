@@ -1,0 +1,170 @@
+//! `ssi node`: joins a machine to a cluster, and starts, stops and administers its node.
+
+use super::NodeOptions;
+use super::members::{Describe, NodeArg, Rename, drain};
+use crate::cli::commands::CommandResult;
+use crate::config::{StateDir, read_key};
+use crate::setup;
+use crate::setup::doctor::{self, Status, host};
+use crate::supervisor::Supervisor;
+use crate::{Error, say};
+use admin::SocketPaths;
+use admin::wire::RequestKind;
+use clap::{Args, Subcommand};
+use membership::token::Token;
+use std::io::Read;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+#[doc(hidden)]
+pub use crate::compat::commands_node::*;
+
+/// How long joining may take.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for joining with a token, which lists several members, of which some may be down.
+const TOKEN_JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Maximum bytes of standard input that are read for a token.
+const INPUT_BYTES_MAX: u64 = 4_096;
+
+/// How long a node's processes may take to end.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The subcommands of `ssi node`.
+#[derive(Debug, Subcommand)]
+pub enum Node {
+    /// Make this machine a member of a cluster (start it with `ssi node start`).
+    Join(Box<Join>),
+    /// Run this machine's node in the foreground until it is stopped.
+    Start,
+    /// Stop this machine's node and kill its processes.
+    Stop {
+        /// On a terminal, stop it although the other nodes need its copies of files or of the metadata.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Tell whether the filesystem stays available without a node.
+    OkToStop(crate::cli::commands::fs::OkToStop),
+    /// Restart the two daemons from the installed binary; running jobs continue.
+    Reload,
+    /// Stop placing new work on a node; running work continues.
+    Drain(super::drain::Drain),
+    /// Resume placing work on a drained node.
+    Undrain(NodeArg),
+    /// Rename a node; its number does not change.
+    Rename(Rename),
+    /// Set properties of a node: KEY=VALUE.
+    Describe(Describe),
+}
+
+/// Arguments of `ssi node join`.
+#[derive(Debug, Args)]
+pub struct Join {
+    /// Address and port of a node that is UP; not used with --token.
+    #[arg(required_unless_present = "token", requires = "key")]
+    seed: Option<SocketAddr>,
+    /// Join token from `ssi addnode`; "-" reads it from standard input, hidden from other users.
+    #[arg(long, conflicts_with_all = ["seed", "key", "cluster"])]
+    token: Option<String>,
+    /// File with the cluster key.
+    #[arg(long, requires = "seed")]
+    key: Option<PathBuf>,
+    /// The cluster's name.
+    #[arg(long, default_value = "ssi")]
+    cluster: String,
+    #[command(flatten)]
+    machine: NodeOptions,
+}
+
+/// Parses the token, reading it from standard input for `-`.
+fn token(given: &str) -> Result<Token, Error> {
+    let mut text = given.to_owned();
+    if given == "-" {
+        text.clear();
+        let mut input = std::io::stdin().take(INPUT_BYTES_MAX);
+        input.read_to_string(&mut text).map_err(Error::step("read the token"))?;
+    }
+    Token::parse(&text).map_err(Error::said)
+}
+
+impl Join {
+    /// Joins the cluster and returns the node's number.
+    fn run(self, state: &StateDir) -> Result<u32, Error> {
+        let config = |cluster: &str| self.machine.config(cluster, 1, crate::config::PID_REGION);
+        if let Some(given) = &self.token {
+            let token = token(given)?;
+            return setup::join_with_token(state, config(&token.cluster), &token, TOKEN_JOIN_TIMEOUT);
+        }
+        let (Some(seed), Some(key)) = (self.seed, &self.key) else {
+            return Err(Error::Said("either --token, or an address and --key".into()));
+        };
+        setup::become_member(state, config(&self.cluster), seed, &read_key(key)?, JOIN_TIMEOUT)
+    }
+}
+
+/// Prints the problems that `ssi doctor` would find, and runs the node.
+fn start(state: StateDir) -> Result<(), Error> {
+    if !state.config_file().exists() {
+        return Err(Error::Said(format!(
+            "{} does not exist: first run `ssi cluster init` or `ssi node join`",
+            state.config_file().display()
+        )));
+    }
+    let config = state.load()?;
+    let supervisor = Supervisor::new(state.clone())?;
+    pm::cgroup::claim_origin();
+    let address = host::address(config.address);
+    let is_reachable = address.status == Status::Ok;
+    doctor::warn(&[host::essentials(), vec![address]].concat());
+    // Probing takes seconds if a port is blocked, so a child does it. The supervisor reaps it.
+    if let Some(ssi) = std::env::current_exe().ok().filter(|_| is_reachable) {
+        let mut doctor = Command::new(ssi);
+        doctor
+            .args(["doctor", "--startup", "--dir"])
+            .arg(&state.0)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null());
+        let _ = doctor.spawn();
+    }
+    supervisor.run()
+}
+
+impl Node {
+    /// Runs the subcommand.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let state = StateDir::chosen(dir)?;
+        match self {
+            Node::Join(join) => {
+                join.machine.check(true)?;
+                super::note_unused_watchdog(&join.machine)?;
+                super::note_unused_rdma(&join.machine)?;
+                let id = join.run(&state)?;
+                crate::cli::commands::doctor::warn_of_network(&state, id);
+                say!("this machine is node {id}; start it: ssi node start --dir {}", state.0.display())?;
+            }
+            Node::Start => start(state)?,
+            Node::Reload => crate::supervisor::reload(&state)?,
+            Node::OkToStop(question) => return question.run(&SocketPaths::find(dir)?),
+            Node::Stop { force } => {
+                let place = SocketPaths { run_dir: state.run_dir(), in_view: false };
+                crate::cli::commands::fs::check_stop(&place, force)?;
+                match place.ask(RequestKind::Stop(())) {
+                    // ssid may exit with its node before it replies. The wait below shows whether the node has stopped.
+                    Ok(_) | Err(admin::Error::Closed | admin::Error::Broken(_)) => {}
+                    // An ssid that fails at every start never replies, so signal the supervisor.
+                    Err(admin::Error::NoDaemon { .. }) if crate::supervisor::signal_stop(&state) => {}
+                    Err(error) => return Err(error.into()),
+                }
+                crate::supervisor::wait_until_free(&state, STOP_TIMEOUT)?;
+            }
+            Node::Drain(drain) => return drain.run(dir),
+            Node::Undrain(named) => return drain(&named, false, dir),
+            Node::Rename(rename) => return rename.run(dir),
+            Node::Describe(describe) => return describe.run(dir),
+        }
+        Ok(0)
+    }
+}

@@ -1,0 +1,80 @@
+//! `ssi cluster recover`.
+
+use crate::cli::commands::CommandResult;
+use crate::config::StateDir;
+use crate::setup::bootstrap::{join, row};
+use crate::{Error, say};
+use base::Incarnation;
+use clap::Args;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Args)]
+#[command(after_help = "Steps:
+  1. Stop every node. Make sure that the lost ones cannot come back by themselves.
+  2. Put each machine's present address into its node.toml.
+  3. On one node, best the former voter that stopped last: ssi cluster recover [--metadata], then ssi node start.
+  4. On each other node: ssi cluster recover --from ADDRESS:PORT, then ssi node start.
+  5. Remove the lost nodes with ssi rmnode, and run ssi fs check.")]
+pub struct Recover {
+    /// Follow the recovered node that runs at this address.
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    from: Option<SocketAddr>,
+    /// Also make this node's copy of the filesystem's metadata the only one. Use it only if most of the nodes with a copy
+    /// are lost: changes that had not reached this one are lost too.
+    #[arg(long, conflicts_with = "from")]
+    metadata: bool,
+}
+
+impl Recover {
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let state = StateDir::chosen(dir)?;
+        let mut config = state.load()?;
+        crate::supervisor::wait_until_free(&state, Duration::ZERO).map_err(|_| {
+            Error::Said("this node is running; stop every node first with `ssi node stop`".into())
+        })?;
+        let start = format!("start it: ssi node start --dir {}", state.0.display());
+        if let Some(seed) = self.from {
+            // The cluster knows a node by its name, which may have been changed there.
+            let saved = membership::saved_view(&state.0).map_err(Error::said)?;
+            config.name = saved.node(config.node_id()).map_or(config.name, |row| row.name.clone());
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let runtime = runtime.map_err(Error::step("start a runtime"))?;
+            let (id, key) = (config.id, state.key()?);
+            let joined = runtime.block_on(join(&state, config, seed, &key, JOIN_TIMEOUT))?;
+            if joined.id != id {
+                return Err(Error::Said(format!(
+                    "the cluster at {seed} does not have node {id}; move {} away and join this machine as a new node",
+                    state.0.display()
+                )));
+            }
+            membership::discard_log(&state.0).map_err(Error::said)?;
+            for kept in service::group::set_aside_all(&state.0)? {
+                say!(
+                    "this node's old replica is kept in {}; remove it once the cluster works",
+                    kept.display()
+                )?;
+            }
+            say!("node {id} follows the recovered cluster; {start}")?;
+            return Ok(0);
+        }
+        if self.metadata {
+            lustre_like_fs::recover_metadata(&state.mdt_dir(&config), config.node_id())
+                .map_err(Error::said)?;
+        }
+        let recovered = service::group::recover_all(&state.0, config.node_id())?;
+        if recovered.is_empty() {
+            say!(
+                "this node has no replica of the batch queue; if another has queue/, copy it into {} and repeat this command",
+                state.0.display()
+            )?;
+        }
+        membership::recover_table(&state.0, &row(&config, Incarnation(0))).map_err(Error::said)?;
+        say!("node {} is the only voter of cluster {}; {start}", config.id, config.cluster)?;
+        say!("then, on each other node: ssi cluster recover --from {}", config.control_address())?;
+        Ok(0)
+    }
+}

@@ -1,0 +1,155 @@
+//! `ssi doctor`: checks this machine and its paths to the other nodes.
+
+use super::{CommandResult, print_json};
+use crate::config::{NodeConfig, StateDir};
+use crate::setup::doctor::network::{self, Peer, ProbeReport};
+use crate::setup::doctor::{self, Finding, Status, host};
+use crate::{Error, say};
+use admin::SocketPaths;
+use admin::wire::{RequestKind, Response};
+use clap::Args;
+use lustre_like_fs::health::{Cause, Verdict};
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+/// Nodes that a starting node probes: when all start at once, each must not probe all.
+const STARTUP_PEERS_MAX: usize = 8;
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Check this machine, and its connections to the other nodes.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exit code: 0 if no check failed (warnings included), 1 if one did, 2 on a usage error."
+)]
+pub struct Doctor {
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    /// Print only the problems that keep a starting node from reaching its peers.
+    #[arg(long, hide = true)]
+    startup: bool,
+}
+
+/// Prints the problems that keep the node in `state` from reaching the running nodes.
+pub(super) fn warn_of_network(state: &StateDir, local: u32) {
+    let peers = Peer::saved(&state.0, local).into_iter().take(STARTUP_PEERS_MAX).collect();
+    let mut reports = network::probe(peers).unwrap_or_default();
+    // It is normal for some nodes to be off.
+    if reports.iter().any(ProbeReport::is_running) {
+        reports.retain(ProbeReport::is_running);
+    }
+    doctor::warn(&network::findings(&reports));
+}
+
+impl Doctor {
+    /// Runs the checks and prints them.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        if self.startup {
+            let state = StateDir::chosen(dir)?;
+            warn_of_network(&state, state.load()?.id);
+            return Ok(0);
+        }
+        let findings = match SocketPaths::find(dir) {
+            Ok(place) => of_node(&place)?,
+            Err(error) if dir.is_some() => return Err(error.into()),
+            Err(_) => [host::all(None), vec![Finding::ok("node", "none is set up on this machine")]].concat(),
+        };
+        if self.json {
+            print_json(&serde_json::json!(findings))?;
+        } else {
+            findings.iter().try_for_each(print)?;
+        }
+        Ok(findings.iter().any(|finding| finding.status == Status::Failed).into())
+    }
+}
+
+fn print(finding: &Finding) -> Result<(), Error> {
+    let status = match finding.status {
+        Status::Ok => "ok",
+        Status::Warning => "WARNING",
+        Status::Failed => "FAILED",
+    };
+    say!("{status:<8} {:<11} {}", finding.check, finding.detail)?;
+    finding.remedy.iter().try_for_each(|remedy| say!("{:<20} remedy: {remedy}", ""))
+}
+
+fn of_node(place: &SocketPaths) -> Result<Vec<Finding>, Error> {
+    let state = place.run_dir.parent().filter(|_| !place.in_view).map(|dir| StateDir(dir.into()));
+    let loaded = state.as_ref().map(StateDir::load).transpose();
+    let config = loaded.as_ref().ok().and_then(Option::as_ref);
+    let mut findings = host::all(config);
+    if let Err(error) = &loaded {
+        findings.push(Finding::failed("node", error.to_string(), "correct node.toml"));
+    }
+    let reply = place.ask(RequestKind::Nodes(()));
+    findings.extend(daemons(place, &reply));
+    let found = reply.ok().and_then(live_peers).or_else(|| Some(saved_peers(state.as_ref()?, config?)));
+    let Some((address, peers)) = found else { return Ok(findings) };
+    let own = host::address(address);
+    let is_local_cluster = state.is_some_and(|state| state.0.with_file_name("cluster.json").exists());
+    if own.status == Status::Ok {
+        findings.push(own);
+        findings.extend(network::findings(&network::probe(peers).map_err(Error::step("probe the nodes"))?));
+    } else if is_local_cluster {
+        findings.push(Finding::ok("network", "private to the local cluster; see `ssi shell -- ssi doctor`"));
+    } else {
+        findings.push(own);
+    }
+    Ok(findings)
+}
+
+/// This node's address, and the other nodes.
+fn live_peers(reply: Response) -> Option<(IpAddr, Vec<Peer>)> {
+    let (own, others): (Vec<_>, Vec<_>) =
+        reply.view?.nodes.into_iter().partition(|node| node.id == reply.local);
+    let peers =
+        others.iter().filter_map(|node| Peer::new(&node.name, &node.control_address, &node.data_address));
+    Some((own.first()?.control_address.parse::<SocketAddr>().ok()?.ip(), peers.collect()))
+}
+
+fn saved_peers(state: &StateDir, config: &NodeConfig) -> (IpAddr, Vec<Peer>) {
+    (config.address, Peer::saved(&state.0, config.id))
+}
+
+fn daemons(place: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec<Finding> {
+    let start = "start it with `ssi node start` or `systemctl start ssi`, and read";
+    let reply = match reply {
+        Ok(reply) => reply,
+        Err(error) => return vec![Finding::failed("node", error.to_string(), format!("{start} ssid.log"))],
+    };
+    let mut findings = vec![match reply.quorum {
+        true => Finding::ok("node", format!("node {} runs and has a quorum", reply.local)),
+        false => Finding::failed(
+            "node",
+            format!("node {} runs, but has no quorum", reply.local),
+            "start most of the voters (`ssi cluster voters`), and fix any network failure below",
+        ),
+    }];
+    match place.ask_data(RequestKind::Fabric(())) {
+        Err(error) => findings.push(Finding::failed("node", error.to_string(), "read ssid-data.log")),
+        Ok(Response { fabric, .. }) => {
+            let rdma = fabric.and_then(|fabric| fabric.rdma).unwrap_or_default();
+            let fallbacks = rdma.fallbacks.iter().map(|(peer, why)| format!("TCP is used for {peer}: {why}"));
+            let problems = rdma.problems.iter().cloned().chain(fallbacks);
+            let problems = problems.filter(|_| !fabric::rdma_devices().is_empty());
+            findings.extend(problems.map(|why| Finding::warning("rdma", why, "see `ssi fabric status`")));
+            findings.extend(filesystem(place));
+        }
+    }
+    findings
+}
+
+fn filesystem(place: &SocketPaths) -> Vec<Finding> {
+    let finding = |cause: Cause| match cause.kind().verdict() {
+        Verdict::Error => Finding::failed("filesystem", cause.what, cause.remedy),
+        _ => Finding::warning("filesystem", cause.what, cause.remedy),
+    };
+    match crate::client::files::health(place, HEALTH_TIMEOUT) {
+        Err(error) => vec![Finding::failed("filesystem", error.to_string(), "read ssid-data.log")],
+        Ok(health) if health.causes.is_empty() => {
+            vec![Finding::ok("filesystem", "everything has its copies")]
+        }
+        Ok(health) => health.causes.into_iter().map(finding).collect(),
+    }
+}

@@ -1,0 +1,240 @@
+//! `ssi fs`: layouts, copies and space of the parallel filesystem, as users of lfs(1) know them.
+
+mod check;
+mod config;
+mod migrate;
+pub mod mount;
+mod quota;
+mod rebalance;
+mod servers;
+mod stats;
+mod status;
+mod stopping;
+
+pub use servers::{await_metadata, has_only_metadata, only_on};
+pub use stopping::{OkToStop, check_stop};
+
+use super::{CommandResult, print_json, print_table};
+use crate::client::files::{WAITING, call, try_call};
+use crate::units::format_bytes;
+use crate::{Error, say};
+use admin::SocketPaths;
+use admin::wire::{RequestKind, SetStripe, Space};
+use clap::Subcommand;
+use lustre_like_fs::local::{self as files, Call, SetCopies};
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The filesystem.
+#[derive(Debug, Subcommand)]
+pub enum Fs {
+    /// Show how a file is striped, or what new files in a directory get.
+    Getstripe {
+        /// Files or directories below the mount.
+        #[arg(required = true)]
+        paths: Vec<PathBuf>,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Set the striping of new files in a directory, or make a new file with a striping.
+    Setstripe {
+        /// Stripe size, a multiple of 64 KiB; suffixes K, M, G.
+        #[arg(long, short = 'S', value_name = "SIZE", default_value = "0", value_parser = size)]
+        stripe_size: u64,
+        /// Object servers to stripe over; -1: all.
+        #[arg(long, short = 'c', value_name = "COUNT", default_value_t = 0, allow_negative_numbers = true)]
+        stripe_count: i32,
+        /// Number of the node that holds the first stripe.
+        #[arg(long, short = 'i', value_name = "NODE", default_value_t = 0)]
+        stripe_index: u32,
+        /// Copies of the data, on different nodes; 0: the default of `ssi fs config`. An existing file gains or loses
+        /// copies in the background.
+        #[arg(long, value_name = "N", value_parser = copies())]
+        copies: Option<u32>,
+        /// A directory, or a file that does not exist yet; with --copies alone, any file.
+        path: PathBuf,
+    },
+    /// Show the space of every object server.
+    Df {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show usage and quotas of users, groups and directories, or set them.
+    Quota(quota::Quota),
+    /// Show the usage of directories that have a quota, without walking them.
+    Du(quota::Du),
+    /// Write all file data and metadata to disk on every node, and wait for it.
+    ///
+    /// `sync` and `sync -f` do not reach a FUSE filesystem. Without this command or fsync, writing to disk starts within two seconds.
+    Sync,
+    /// Show what this node's object server and cache have done, and at what rates.
+    ///
+    /// The counts and rates cover the time since the data daemon started, or the interval. Cache hits are the metadata
+    /// operations that needed no server; those that the kernel answered by itself are not counted.
+    Stats {
+        /// Measure for so many seconds.
+        #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3_600))]
+        interval: Option<u64>,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the servers and the filesystem's health, with causes and remedies.
+    Status(status::Status),
+    /// Show or change the number of copies and how they are rebuilt and scrubbed.
+    Config(config::Config),
+    /// Move all data and metadata off a node while the filesystem is in use.
+    Drain(servers::Drain),
+    /// Create empty stores in place of a node's lost ones, and rebuild them.
+    Replace(servers::Replace),
+    /// Even out the stores, for example after adding a node.
+    Rebalance(rebalance::Rebalance),
+    /// Change the copies or the striping of existing files.
+    Migrate(migrate::Migrate),
+    /// Read all copies of all files, and name the damaged ones.
+    Check(check::Check),
+}
+
+fn copies() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(0..=i64::from(lustre_like_fs::admin::COPIES_MAX))
+}
+
+/// `64K`, `1M`, `4194304`.
+fn size(text: &str) -> Result<u64, String> {
+    let (digits, factor) = match text.to_ascii_uppercase().chars().last() {
+        Some('K') => (&text[..text.len() - 1], 1 << 10),
+        Some('M') => (&text[..text.len() - 1], 1 << 20),
+        Some('G') => (&text[..text.len() - 1], 1 << 30),
+        _ => (text, 1),
+    };
+    let number: u64 = digits.parse().map_err(|e| format!("{e}"))?;
+    number.checked_mul(factor).ok_or_else(|| "too large".into())
+}
+
+impl Fs {
+    /// Asks `ssid --data` and prints.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let place = SocketPaths::find(dir)?;
+        match self {
+            Fs::Getstripe { paths, json } => getstripe(&place, paths, json),
+            Fs::Setstripe { stripe_size, stripe_count, stripe_index, copies, path } => {
+                let count = u32::try_from(stripe_count).unwrap_or(u32::MAX);
+                let below = below_mount(&path)?;
+                if copies.is_none() || (stripe_size, count, stripe_index) != (0, 0, 0) {
+                    let striping =
+                        SetStripe { path: below.clone(), size: stripe_size, count, first: stripe_index };
+                    place.ask_data(RequestKind::SetStripe(striping))?;
+                }
+                if let Some(copies) = copies {
+                    let set = Call::SetCopies(SetCopies { path: text(below)?, copies });
+                    try_call(&place, set, WAITING)?
+                        .map_err(|error| Error::Said(format!("{}: {error}", path.display())))?;
+                }
+                Ok(0)
+            }
+            Fs::Df { json } => df(&place, json),
+            Fs::Quota(quota) => quota.run(&place),
+            Fs::Du(du) => du.run(&place),
+            Fs::Sync => call(&place, Call::SyncCluster(()), "waiting for the disks").map(|_| 0),
+            Fs::Stats { interval, json } => stats::show(&place, interval.map(Duration::from_secs), json),
+            Fs::Status(status) => status.run(&place),
+            Fs::Config(config) => config.run(&place),
+            Fs::Drain(drain) => drain.run(&place),
+            Fs::Replace(replace) => replace.run(&place),
+            Fs::Rebalance(rebalance) => rebalance.run(&place),
+            Fs::Migrate(migrate) => migrate.run(&place),
+            Fs::Check(check) => check.run(&place),
+        }
+    }
+}
+
+/// The path below /ssi that the user means.
+fn below_mount(path: &Path) -> Result<Vec<u8>, Error> {
+    let absolute = std::path::absolute(path).map_err(Error::step("find the working directory"))?;
+    let root = absolute.ancestors().find(|above| *above == Path::new("/ssi") || is_mount_root(above));
+    let below = root.and_then(|root| absolute.strip_prefix(root).ok());
+    let below = below.ok_or_else(|| {
+        Error::Said(format!("{}: not below /ssi or another mount of the filesystem", path.display()))
+    })?;
+    Ok(below.as_os_str().to_owned().into_vec())
+}
+
+fn text(path: Vec<u8>) -> Result<String, Error> {
+    String::from_utf8(path).map_err(|_| Error::Said("the path is not UTF-8".into()))
+}
+
+/// Whether the filesystem is mounted at `path`, for example by `ssi mount`.
+fn is_mount_root(path: &Path) -> bool {
+    let Some(stat) = path.metadata().ok().filter(|stat| stat.ino() == fuse::ROOT_ID) else { return false };
+    let device = format!("{}:{}", rustix::fs::major(stat.dev()), rustix::fs::minor(stat.dev()));
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    mounts.lines().any(|mount| mount.split(' ').nth(2) == Some(&device) && mount.contains(" - fuse ssi "))
+}
+
+fn getstripe(place: &SocketPaths, paths: Vec<PathBuf>, json: bool) -> CommandResult {
+    let mut all = Vec::new();
+    for path in paths {
+        let layout = place.ask_data(RequestKind::Stripe(below_mount(&path)?))?.layout.unwrap_or_default();
+        let count = if layout.count == u32::MAX { -1 } else { i64::from(layout.count) };
+        let files::Response { copies, stripes, .. } =
+            call(place, Call::Copies(text(below_mount(&path)?)?), WAITING)?;
+        let current: Vec<Vec<u32>> = stripes.into_iter().map(|stripe| stripe.nodes).collect();
+        all.push(serde_json::json!({"path": path, "stripe_size": layout.size, "stripe_count": count,
+            "nodes": layout.nodes, "directory": layout.directory, "copies": copies, "current_copies": current}));
+        if !json {
+            say!("{}\nstripe_count:  {count}\nstripe_size:   {}", path.display(), layout.size)?;
+            for (k, node) in layout.nodes.iter().enumerate() {
+                say!("stripe {k}: node {node}")?;
+            }
+            say!("copies:        {copies}")?;
+            for (k, nodes) in current.iter().enumerate().filter(|(_, nodes)| !nodes.is_empty()) {
+                say!(
+                    "copies of object {k}: {}",
+                    nodes.iter().map(u32::to_string).collect::<Vec<_>>().join(" ")
+                )?;
+            }
+        }
+    }
+    if json { print_json(&serde_json::Value::Array(all)) } else { Ok(0) }
+}
+
+fn df(place: &SocketPaths, json: bool) -> CommandResult {
+    let space = place.ask_data(RequestKind::Space(()))?.space;
+    if json {
+        let row = |s: &Space| serde_json::json!({"node": s.node, "total": s.total, "free": s.free, "error": s.error});
+        return print_json(&serde_json::Value::Array(space.iter().map(row).collect()));
+    }
+    let row = |s: &Space| match s.error.as_str() {
+        "" => vec![
+            s.node.to_string(),
+            format_bytes(s.total),
+            format_bytes(s.total - s.free.min(s.total)),
+            format_bytes(s.free),
+        ],
+        error => vec![s.node.to_string(), error.to_owned(), String::new(), String::new()],
+    };
+    let rows: Vec<Vec<String>> = space.iter().map(row).collect();
+    print_table(&["NODE", "SIZE", "USED", "FREE"], &rows)?;
+    Ok(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_suffixes() {
+        assert_eq!((size("64K"), size("1m"), size("7")), (Ok(65_536), Ok(1 << 20), Ok(7)));
+        assert!(size("x").is_err() && size("").is_err() && size("99999999999G").is_err());
+    }
+
+    #[test]
+    fn only_paths_of_the_filesystem_are_taken() {
+        assert_eq!(below_mount(Path::new("/ssi/a/b")).unwrap(), b"a/b");
+        assert!(below_mount(Path::new("/etc/passwd")).is_err());
+    }
+}

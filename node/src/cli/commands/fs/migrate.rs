@@ -1,0 +1,167 @@
+//! `ssi fs migrate`.
+
+use super::{below_mount, copies, size};
+use crate::cli::commands::{CommandResult, print_json};
+use crate::client::files::survey::{Progress, administer, wait};
+use crate::client::files::try_call;
+use crate::{Error, say};
+use admin::SocketPaths;
+use clap::{ArgGroup, Args};
+use lustre_like_fs::Pattern;
+use lustre_like_fs::admin::{Call, Cursor, Survey};
+use lustre_like_fs::layout::{STRIPE_BYTES_MAX, STRIPE_BYTES_MIN};
+use lustre_like_fs::local::{self as files, CallError};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Args)]
+#[command(
+    group = ArgGroup::new("change").required(true).multiple(true),
+    after_help = "Copies are added while a file is in use. Restriping copies a file to a new inode, with the same name and \
+        attributes; it skips files that are open or have several names. Exits with 1 if a file was skipped."
+)]
+pub struct Migrate {
+    /// Copies of the data; 0: the default of `ssi fs config`.
+    #[arg(long, value_name = "N", value_parser = copies(), group = "change")]
+    copies: Option<u32>,
+    /// Restripe with this stripe size, a multiple of 64 KiB; suffixes K, M, G [default with -c: 1M].
+    #[arg(long, short = 'S', value_name = "SIZE", value_parser = size, group = "change")]
+    stripe_size: Option<u64>,
+    /// Restripe over so many object servers; -1: all [default with -S: all].
+    #[arg(long, short = 'c', value_name = "COUNT", allow_negative_numbers = true, group = "change")]
+    stripe_count: Option<i32>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    /// Files, or directories with all below them. New files there get the same settings.
+    #[arg(required = true)]
+    paths: Vec<PathBuf>,
+}
+
+struct Walk<'a> {
+    place: &'a SocketPaths,
+    change: files::Migrate,
+    /// The inodes of the files that were changed.
+    done: Vec<u64>,
+    skipped: Vec<(PathBuf, String)>,
+    progress: Progress,
+}
+
+impl Migrate {
+    pub fn run(self, place: &SocketPaths) -> CommandResult {
+        let stripe_count = self.stripe_count.map_or(0, |count| count.try_into().unwrap_or(0));
+        let pattern = Pattern { stripe_size: self.stripe_size.unwrap_or(0), stripe_count, start: 0 };
+        if !pattern.is_valid() {
+            return Err(Error::Said(format!(
+                "the stripe size must be a multiple of {STRIPE_BYTES_MIN}, up to {STRIPE_BYTES_MAX}"
+            )));
+        }
+        let pattern = (self.stripe_size.is_some() || self.stripe_count.is_some()).then_some(pattern);
+        let change = files::Migrate { copies: self.copies, pattern, ..files::Migrate::default() };
+        let mut walk =
+            Walk { place, change, done: Vec::new(), skipped: Vec::new(), progress: Progress::start() };
+        for path in self.paths.iter().map(|path| in_filesystem(path)).collect::<Result<Vec<_>, _>>()? {
+            walk.tree(path)?;
+        }
+        walk.await_copies()?;
+        if self.json {
+            let skipped = walk
+                .skipped
+                .iter()
+                .map(|(path, why)| serde_json::json!({"path": path.to_string_lossy(), "reason": why}));
+            print_json(
+                &serde_json::json!({"migrated": walk.done.len(), "skipped": skipped.collect::<Vec<_>>()}),
+            )?;
+        } else {
+            walk.skipped.iter().try_for_each(|(path, why)| say!("{path:?} was skipped: {why}"))?;
+            say!("{} files migrated, {} skipped", walk.done.len(), walk.skipped.len())?;
+        }
+        Ok((!walk.skipped.is_empty()).into())
+    }
+}
+
+/// Inode numbers mean something only on a mount of the filesystem.
+fn in_filesystem(path: &Path) -> Result<PathBuf, Error> {
+    let hint = "run this in `ssi shell`, or on a host mount";
+    let real =
+        path.canonicalize().map_err(|error| Error::Said(format!("{}: {error}; {hint}", path.display())))?;
+    below_mount(&real)?;
+    let device = |path: &Path| path.metadata().ok().map(|stat| stat.dev());
+    match real.ancestors().any(|above| device(above) == device(&real) && super::is_mount_root(above)) {
+        true => Ok(real),
+        false => Err(Error::Said(format!("{} is not in the cluster's filesystem; {hint}", path.display()))),
+    }
+}
+
+impl Walk<'_> {
+    fn tree(&mut self, top: PathBuf) -> Result<(), Error> {
+        let device = top.metadata().map_err(Error::step("read the attributes"))?.dev();
+        let mut paths = vec![top];
+        while let Some(path) = paths.pop() {
+            let Some(stat) = path.symlink_metadata().ok().filter(|stat| stat.dev() == device) else {
+                continue;
+            };
+            if stat.is_dir() {
+                self.change(&path, stat.ino(), None)?;
+                match std::fs::read_dir(&path) {
+                    Ok(entries) => paths.extend(entries.flatten().map(|entry| entry.path())),
+                    Err(error) => self.skipped.push((path, error.to_string())),
+                }
+            } else if stat.is_file()
+                && let Some((parent, name)) =
+                    path.parent().and_then(|parent| parent.metadata().ok()).zip(path.file_name())
+            {
+                let place =
+                    lustre_like_fs::wire::Place { parent: parent.ino(), name: name.as_bytes().into() };
+                if self.change(&path, stat.ino(), Some(place))? {
+                    self.done.push(path.symlink_metadata().map_or(stat.ino(), |now| now.ino()));
+                }
+            }
+            self.progress.show(|| format!("{} files migrated", self.done.len()));
+        }
+        Ok(())
+    }
+
+    /// False if it is gone or was skipped.
+    fn change(
+        &mut self,
+        path: &Path,
+        ino: u64,
+        place: Option<lustre_like_fs::wire::Place>,
+    ) -> Result<bool, Error> {
+        let call = files::Call::Migrate(files::Migrate { ino, place, ..self.change.clone() });
+        let why = match try_call(self.place, call, &format!("migrating {path:?}"))? {
+            Ok(_) => return Ok(true),
+            Err(CallError::Failed { errno: libc::ENOENT, .. }) => return Ok(false),
+            Err(CallError::Failed { errno: libc::EPERM, .. }) => {
+                return Err(Error::Said(crate::client::files::NOT_OWNER.into()));
+            }
+            Err(CallError::Failed { errno: libc::EBUSY, .. }) => {
+                "it is open, or has changed meanwhile".into()
+            }
+            Err(CallError::Failed { errno: libc::EMLINK, .. }) => "it has several names".into(),
+            Err(error) => error.to_string(),
+        };
+        self.skipped.push((path.into(), why));
+        Ok(false)
+    }
+
+    fn await_copies(&self) -> Result<(), Error> {
+        let mut left = &self.done[..];
+        wait(|| {
+            while let [ino, rest @ ..] = left {
+                let survey = Survey {
+                    from: Cursor { ino: *ino, ..Cursor::default() },
+                    single: true,
+                    ..Survey::default()
+                };
+                if administer(self.place, Call::Survey(survey))?.findings.degraded > 0 {
+                    return Ok(Err(format!("{} files wait for their copies", left.len())));
+                }
+                left = rest;
+            }
+            Ok(Ok(()))
+        })
+    }
+}

@@ -1,0 +1,191 @@
+//! `ssi fs drain` and `ssi fs replace`, and what the commands that change the membership have to know.
+
+use super::status::Report;
+use crate::cli::commands::{CommandResult, find_node, print_json};
+use crate::client::files::survey::{administer, overview, survey, wait};
+use crate::client::files::{call, overview_within};
+use crate::client::view;
+use crate::{Error, say};
+use admin::SocketPaths;
+use admin::wire::View;
+use clap::Args;
+use lustre_like_fs::admin::{Call, Depth, MetadataRole, NodeStatus, Overview, Request, StoreState};
+use lustre_like_fs::local::{self as files, CallError};
+use std::time::{Duration, Instant};
+
+/// For an election, and for a leader's first look at the group.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Returns when the node is empty; `ssi rmnode` then succeeds. The work goes on if this command is interrupted."
+)]
+pub struct Drain {
+    /// Name or number of the node.
+    node: String,
+    /// Use the node again. What has moved stays where it is.
+    #[arg(long)]
+    cancel: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The node must be UP, and the directory of each lost store missing or empty. Returns when the copies are rebuilt."
+)]
+pub struct Replace {
+    /// Name or number of the node.
+    node: String,
+    /// Replace it although files have their only copy of some data there. That data is lost.
+    #[arg(long)]
+    discard_data: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+fn status_of(overview: &Overview, node: u32) -> NodeStatus {
+    overview.nodes.iter().copied().find(|status| status.node == node).unwrap_or_default()
+}
+
+/// Unlike other requests, this does not wait for a metadata server that is gone.
+fn overview_soon(place: &SocketPaths) -> Result<Overview, Error> {
+    overview_within(place, LEADER_TIMEOUT)
+}
+
+/// Waits until the voters `have_changed` and the metadata has followed them, so that a former voter may be switched off.
+/// False if that takes long.
+pub fn await_metadata(place: &SocketPaths, have_changed: impl Fn(&View) -> bool) -> bool {
+    let started = Instant::now();
+    let followed = wait(|| {
+        let (table, _) = view(place)?;
+        let left = LEADER_TIMEOUT.saturating_sub(started.elapsed());
+        if left.is_zero() {
+            return Ok(Ok(false));
+        }
+        Ok(match have_changed(&table) && overview_within(place, left)?.settled_epoch >= table.epoch {
+            false => Err("moving the metadata".into()),
+            true => Ok(true),
+        })
+    });
+    followed.unwrap_or(false)
+}
+
+/// Whether the metadata is known to depend on `node` alone.
+pub fn has_only_metadata(place: &SocketPaths, node: u32) -> bool {
+    overview_soon(place).is_ok_and(|overview| {
+        let has_follower = overview.nodes.iter().any(|status| status.metadata() == MetadataRole::Follower);
+        status_of(&overview, node).metadata() == MetadataRole::Leader && !has_follower
+    })
+}
+
+/// How many files have data on `node`, which may be DOWN, of which no other copy can be read now.
+///
+/// # Errors
+/// The metadata server cannot be reached.
+pub fn only_on(place: &SocketPaths, node: u32) -> Result<u64, Error> {
+    overview_soon(place)?;
+    Ok(survey(place, Depth::Count, node)?.only_on_node)
+}
+
+impl Drain {
+    pub fn run(self, place: &SocketPaths) -> CommandResult {
+        let node = find_node(&view(place)?.0, &self.node)?.id;
+        let moved = if self.cancel {
+            administer(place, Call::Undrain(node)).map(|_| 0)?
+        } else {
+            drain(place, node)?
+        };
+        match (self.json, self.cancel) {
+            (true, _) => {
+                return print_json(
+                    &serde_json::json!({"node": node, "drained": !self.cancel, "files": moved}),
+                );
+            }
+            (false, true) => say!("node {node} takes data again")?,
+            (false, false) => {
+                say!("node {node} is empty; {moved} files had data there. Remove it with `ssi rmnode`")?
+            }
+        }
+        Ok(0)
+    }
+}
+
+/// Returns how many files had a copy there.
+fn drain(place: &SocketPaths, node: u32) -> Result<u64, Error> {
+    let is_other =
+        |status: &NodeStatus| status.node != node && status.store() == StoreState::Up && !status.draining;
+    if !overview(place)?.nodes.iter().any(is_other) {
+        return Err(Error::Said(format!(
+            "no other node's store is in service to take the data of node {node}"
+        )));
+    }
+    let files = survey(place, Depth::Count, node)?.on_node;
+    let request = files::Call::Admin(Request { call: Some(Call::Drain(node)) });
+    match crate::client::files::try_call(place, request, "checking that the other stores have room")? {
+        Err(CallError::Failed { errno: libc::ENOSPC, .. }) => {
+            return Err(Error::Said(format!(
+                "the other stores that are in service cannot hold the data of node {node}; remove files, or add a node"
+            )));
+        }
+        Err(CallError::Failed { errno: libc::EPERM, .. }) => {
+            return Err(Error::Said(crate::client::files::NOT_OWNER.into()));
+        }
+        drained => drained.map_err(Error::said)?,
+    };
+    wait(|| {
+        // Clients learn where new objects may go when they next call the server.
+        let _ = call(place, files::Call::SyncCluster(()), "waiting for the disks");
+        let (findings, status) = (survey(place, Depth::Count, node)?, status_of(&overview(place)?, node));
+        let serves = status.store() == StoreState::Up;
+        if !serves && findings.only_on_node > 0 {
+            let files = findings.only_on_node;
+            return Err(Error::Said(format!(
+                "node {node} is out of service and has the only copy of data of {files} file(s); bring it back"
+            )));
+        }
+        Ok(match findings.on_node {
+            0 if status.metadata() != MetadataRole::None => Err("moving the metadata".into()),
+            0 if serves && status.stale_copies > 0 => Err("removing the old copies".into()),
+            0 => Ok(files),
+            left => Err(format!("{left} of {files} files are left on node {node}")),
+        })
+    })
+}
+
+impl Replace {
+    pub fn run(self, place: &SocketPaths) -> CommandResult {
+        let node = find_node(&view(place)?.0, &self.node)?.id;
+        let has_failed = wait(|| {
+            let is_alive = find_node(&view(place)?.0, &self.node)?.state() < admin::wire::NodeState::Down;
+            Ok(match status_of(&overview_soon(place)?, node).store() {
+                StoreState::Down if !is_alive => {
+                    return Err(Error::Said(format!("node {node} is DOWN; start it first")));
+                }
+                StoreState::Down => Err(format!("node {node} is starting")),
+                state => Ok(state == StoreState::Failed),
+            })
+        })?;
+        let lost = if has_failed && !self.discard_data { only_on(place, node)? } else { 0 };
+        if lost > 0 {
+            return Err(Error::Said(format!(
+                "the store of node {node} has the only copy of data of {lost} file(s); mount its disk, or pass --discard-data to lose that data"
+            )));
+        }
+        if !call(place, files::Call::ReplaceStores(node), "waiting for the node")?.replaced {
+            return Err(Error::Said(format!(
+                "no store of node {node} is missing. To replace a damaged one, move its directory away first"
+            )));
+        }
+        let report = wait(|| {
+            let report = Report::fetch(place)?;
+            let is_done = status_of(&report.overview, node).store() != StoreState::Failed
+                && report.overview.has_metadata_copies
+                && report.health.degraded == 0;
+            Ok(if is_done { Ok(report) } else { Err(report.summary()) })
+        });
+        report?.print(self.json)
+    }
+}

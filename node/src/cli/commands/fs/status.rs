@@ -1,0 +1,139 @@
+//! `ssi fs status`.
+
+use crate::cli::commands::{CommandResult, print_json, print_table};
+use crate::client::files::health;
+use crate::client::files::survey::{as_json, describe, overview, survey, wait};
+use crate::{Error, say};
+use admin::SocketPaths;
+use clap::Args;
+use lustre_like_fs::admin::{Depth, MetadataRole, NodeStatus, Overview, StoreState};
+use lustre_like_fs::health::{Cause, CauseKind, Health, Verdict};
+use std::time::Duration;
+
+/// Enough for an election.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(15);
+/// More files with problems are only counted; `--json` has all unavailable ones.
+const LISTED_MAX: usize = 20;
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exits with 0 if the metadata and every file have their copies and no program waits for them, and otherwise with 1. Warnings do not count."
+)]
+pub struct Status {
+    /// Wait until that is so.
+    #[arg(long)]
+    wait: bool,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+pub struct Report {
+    pub overview: Overview,
+    pub health: Health,
+}
+
+impl Report {
+    pub fn fetch(place: &SocketPaths) -> Result<Report, Error> {
+        // This waits for a daemon that is restarting.
+        admin::Client::connect(&place.data_socket())?;
+        let health = wait(|| {
+            let health = health(place, METADATA_TIMEOUT)?;
+            Ok(if health.is_counting {
+                Err(format!("counting the files: {} so far", health.files))
+            } else {
+                Ok(health)
+            })
+        })?;
+        let mut report = Report { overview: Overview::default(), health };
+        if report.has_metadata() {
+            report.overview = overview(place)?;
+        }
+        Ok(report)
+    }
+
+    fn has_metadata(&self) -> bool {
+        !self.health.causes.iter().any(|cause| cause.kind() == CauseKind::NoMetadata)
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.overview.has_metadata_copies && self.health.verdict() < Verdict::Error
+    }
+
+    pub fn summary(&self) -> String {
+        if !self.has_metadata() {
+            return "nothing is known of the files until the metadata server answers".into();
+        }
+        let Health { files, degraded, unavailable, damaged, .. } = self.health;
+        let metadata = if self.overview.has_metadata_copies { "has its copies" } else { "lacks a copy" };
+        match degraded + unavailable {
+            0 if damaged > 0 => format!("the metadata {metadata}; of {files} files, {damaged} are damaged"),
+            0 => format!("the metadata {metadata}; all {files} files have their copies"),
+            _ => format!(
+                "the metadata {metadata}; of {files} files, {degraded} lack a copy and {unavailable} are unavailable"
+            ),
+        }
+    }
+
+    pub fn print(&self, json: bool) -> CommandResult {
+        let Report { overview, health } = self;
+        if json {
+            let row = |node: &NodeStatus| {
+                serde_json::json!({"node": node.node, "metadata": node.metadata(), "store": node.store(),
+                    "draining": node.draining, "stale_copies": node.stale_copies})
+            };
+            let cause = |cause: &Cause| {
+                serde_json::json!({"cause": cause.kind(), "severity": cause.kind().verdict(),
+                    "node": (cause.node != 0).then_some(cause.node), "what": cause.what, "remedy": cause.remedy})
+            };
+            let scrub = serde_json::json!({"interval_s": health.scrub.interval_s, "running": health.scrub.is_running,
+                "finished_s": (health.scrub.finished_s != 0).then_some(health.scrub.finished_s)});
+            print_json(
+                &serde_json::json!({"healthy": self.is_healthy(), "metadata_has_copies": overview.has_metadata_copies,
+                "verdict": health.verdict(), "causes": health.causes.iter().map(cause).collect::<Vec<_>>(),
+                "files": health.files, "degraded": health.degraded, "unavailable": health.unavailable,
+                "damaged": health.damaged, "slow_requests": health.slow_requests, "format": health.format, "scrub": scrub,
+                "nodes": overview.nodes.iter().map(row).collect::<Vec<_>>(), "problems": as_json(&health.problems)}),
+            )?;
+        } else {
+            print_table(
+                &["NODE", "METADATA", "STORE", "STALE-COPIES"],
+                &overview.nodes.iter().map(row).collect::<Vec<_>>(),
+            )?;
+            health.problems.iter().take(LISTED_MAX).try_for_each(|problem| say!("{}", describe(problem)))?;
+            for cause in &health.causes {
+                let severity = if cause.kind().verdict() == Verdict::Error { "error" } else { "warning" };
+                say!("{severity}: {}\n  remedy: {}", cause.what, cause.remedy)?;
+            }
+            say!("{}", self.summary())?;
+        }
+        Ok((!self.is_healthy()).into())
+    }
+}
+
+fn row(node: &NodeStatus) -> Vec<String> {
+    let word = |is_none: bool, name: String| if is_none { "-".into() } else { name.to_lowercase() };
+    let store = word(node.store() == StoreState::None, format!("{:?}", node.store()));
+    vec![
+        node.node.to_string(),
+        word(node.metadata() == MetadataRole::None, format!("{:?}", node.metadata())),
+        if node.draining { format!("{store},draining") } else { store },
+        node.stale_copies.to_string(),
+    ]
+}
+
+impl Status {
+    pub fn run(self, place: &SocketPaths) -> CommandResult {
+        let report = wait(|| {
+            let report = Report::fetch(place)?;
+            Ok(if self.wait && !report.is_healthy() { Err(report.summary()) } else { Ok(report) })
+        });
+        let mut report = report?;
+        if self.json && !report.health.problems.is_empty() && report.health.unavailable > LISTED_MAX as u64 {
+            let all = survey(place, Depth::Count, 0)?.problems;
+            report.health.problems.retain(|problem| !problem.what.starts_with("no copy is in service"));
+            report.health.problems.extend(all);
+        }
+        report.print(self.json)
+    }
+}

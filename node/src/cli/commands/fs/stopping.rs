@@ -1,0 +1,115 @@
+//! `ssi node ok-to-stop`, and the same question before `ssi node stop`.
+
+use crate::cli::commands::{CommandResult, find_node, print_json};
+use crate::client::files::health;
+use crate::client::files::overview_within;
+use crate::client::files::survey::wait;
+use crate::client::view;
+use crate::{Error, note, say};
+use admin::SocketPaths;
+use clap::Args;
+use lustre_like_fs::admin::{MetadataRole, StoreState};
+use lustre_like_fs::health::CauseKind;
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+const ANSWER_TIME: Duration = Duration::from_secs(15);
+/// A stop is not held up for longer.
+const STOP_TIME: Duration = Duration::from_secs(2);
+
+/// Tell whether the filesystem stays available without a node.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exits with 0 if all files and the metadata stay available without the node, and otherwise with 1."
+)]
+pub struct OkToStop {
+    /// Name or number of the node [default: this one].
+    node: Option<String>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+impl OkToStop {
+    /// Asks and prints.
+    pub fn run(self, place: &SocketPaths) -> CommandResult {
+        let (table, local) = view(place)?;
+        let node = self.node.map_or(Ok(local), |name| find_node(&table, &name).map(|node| node.id))?;
+        let reasons = reasons(place, node, ANSWER_TIME)?
+            .unwrap_or_else(|| vec!["the metadata server cannot tell yet what depends on it".into()]);
+        if self.json {
+            print_json(&serde_json::json!({"node": node, "ok": reasons.is_empty(), "reasons": reasons}))?;
+        } else if reasons.is_empty() {
+            say!("node {node} can be stopped")?;
+        } else {
+            say!("node {node} should not be stopped: {}", reasons.join("; "))?;
+        }
+        Ok((!reasons.is_empty()).into())
+    }
+}
+
+/// Warns if other nodes depend on this one's copies.
+///
+/// # Errors
+/// They do, and this runs on a terminal without `force`.
+pub fn check_stop(place: &SocketPaths, force: bool) -> Result<(), Error> {
+    // A node that does not answer serves nothing either.
+    if std::os::unix::net::UnixStream::connect(place.data_socket()).is_err() {
+        return Ok(());
+    }
+    let ((done, reply), asked) = (std::sync::mpsc::channel(), place.clone());
+    std::thread::spawn(move || {
+        let (table, local) = view(&asked).ok()?;
+        let has_others =
+            table.nodes.iter().any(|node| node.id != local && node.state() < admin::wire::NodeState::Down);
+        done.send((local, has_others.then(|| reasons(&asked, local, STOP_TIME))?.ok()??)).ok()
+    });
+    let Some((node, reasons)) = reply.recv_timeout(STOP_TIME).ok().filter(|(_, reasons)| !reasons.is_empty())
+    else {
+        return Ok(());
+    };
+    let problem =
+        format!("without node {node}, programs on the other nodes will wait: {}", reasons.join("; "));
+    if std::io::stdin().is_terminal() && !force {
+        return Err(Error::Said(format!(
+            "{problem}. Wait until `ssi node ok-to-stop` agrees, run `ssi fs drain {node}`, or pass --force"
+        )));
+    }
+    note!("ssi: warning: {problem}");
+    Ok(())
+}
+
+/// What depends on `node`; `None` if that is not known in time.
+fn reasons(place: &SocketPaths, node: u32, timeout: Duration) -> Result<Option<Vec<String>>, Error> {
+    let started = Instant::now();
+    let health = wait(|| {
+        let health = health(place, timeout)?;
+        Ok(if health.is_counting && started.elapsed() < timeout {
+            Err("counting the files".into())
+        } else {
+            Ok(health)
+        })
+    })?;
+    if health.is_counting || health.causes.iter().any(|cause| cause.kind() == CauseKind::NoMetadata) {
+        return Ok(None);
+    }
+    let overview = overview_within(place, timeout)?;
+    let sole = match health.format {
+        0 if overview.nodes.iter().any(|status| status.node == node && status.store() == StoreState::Up) => {
+            super::only_on(place, node)?
+        }
+        _ => health.sole_copies.iter().find(|sole| sole.node == node).map_or(0, |sole| sole.files),
+    };
+    let mut reasons =
+        Vec::from_iter((sole > 0).then(|| format!("it has the only current copy of data of {sole} file(s)")));
+    let with = |roles: &'static [MetadataRole]| {
+        overview.nodes.iter().filter(move |status| roles.contains(&status.metadata()))
+    };
+    let voters = || with(&[MetadataRole::Leader, MetadataRole::Follower]);
+    if voters().any(|status| status.node == node)
+        && 2 * (voters().count() - 1) <= voters().count() + with(&[MetadataRole::Unreachable]).count()
+    {
+        reasons.push("the metadata has no majority without it".into());
+    }
+    Ok(Some(reasons))
+}

@@ -1,0 +1,23 @@
+//! The links named after PBS's commands, which give way to a real PBS.
+
+use crate::Error;
+use crate::cli::commands::CommandResult;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// Names under which the binary acts as a subcommand of `ssi pbs`.
+pub const COMMANDS: [&str; 6] = ["qsub", "qstat", "qdel", "qhold", "qrls", "pbsnodes"];
+
+/// If `name` is one of [`COMMANDS`] and our link hides another program of that name in PATH, executes that program.
+pub fn run_real_command(name: &str, arguments: &[OsString]) -> Option<CommandResult> {
+    let path = std::env::var_os("PATH").filter(|_| COMMANDS.contains(&name))?;
+    let is_program =
+        |file: &PathBuf| file.is_file() && rustix::fs::access(file, rustix::fs::Access::EXEC_OK).is_ok();
+    let is_ours = |file: &PathBuf| file.canonicalize().is_ok_and(|target| target.ends_with("ssi"));
+    let programs = std::env::split_paths(&path).map(|directory| directory.join(name)).filter(is_program);
+    // Skip programs before our link in PATH: one may be a wrapper that has called us.
+    let real = programs.skip_while(|file| !is_ours(file)).find(|file| !is_ours(file))?;
+    let source = crate::sys::exec(Command::new(&real).args(&arguments[1..]));
+    Some(Err(Error::File { path: real, source }))
+}

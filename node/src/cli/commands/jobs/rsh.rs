@@ -1,0 +1,42 @@
+//! `ssi-rsh`: `onnode` with the command line of rsh, for the launchers of MPI libraries.
+
+use crate::Error;
+use crate::cli::commands::CommandResult;
+use crate::cli::commands::process::onnode::Onnode;
+use crate::client::view;
+use admin::SocketPaths;
+use clap::Args;
+use launcher::hosts::Resolver;
+use std::ffi::OsString;
+use std::path::Path;
+
+/// The command's own name.
+pub const NAME: &str = crate::programs::RSH;
+
+/// Run a shell command line on a node, as rsh does.
+#[derive(Debug, Args)]
+pub struct Rsh {
+    /// Do not read standard input.
+    #[arg(short)]
+    no_input: bool,
+    /// Ignored; launchers pass it to ssh.
+    #[arg(short, short_alias = 'q', action = clap::ArgAction::Count)]
+    x: u8,
+    /// The node's name or address.
+    host: String,
+    /// Words that are joined and given to /bin/sh.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
+    command: Vec<OsString>,
+}
+
+impl Rsh {
+    /// Runs the command line with /bin/sh on the node.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let (table, local) = view(&SocketPaths::find(dir)?)?;
+        let node =
+            Resolver::new(&table, base::NodeId(local)).list("host", &self.host).map_err(Error::said)?[0].node;
+        let line =
+            vec![node.to_string().into(), "/bin/sh".into(), "-c".into(), self.command.join(" ".as_ref())];
+        Onnode { pin: false, no_input: self.no_input, pid: None, line }.run(dir)
+    }
+}

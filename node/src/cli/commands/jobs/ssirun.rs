@@ -1,0 +1,199 @@
+//! `ssirun`: an MPI program, or any command, as a job of N ranks.
+
+mod mpiexec_syntax;
+mod options;
+mod values;
+
+pub use mpiexec_syntax::normalize;
+pub use options::Ssirun;
+
+use crate::Error;
+use crate::cli::commands::CommandResult;
+use crate::client::view;
+use admin::SocketPaths;
+use admin::wire::{NodeState, View};
+use base::NodeId;
+use launcher::allocation::Allocation;
+use launcher::arch::{self, Builds};
+use launcher::hosts::{Host, Resolver};
+use launcher::placement::{Part, Policy};
+use launcher::{App, Binding, Launch, Level, Stdin, Universe, registry};
+use options::Program;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+type Environment = BTreeMap<OsString, OsString>;
+
+impl Ssirun {
+    /// Places the ranks, runs them, and ends with the job's exit code.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let programs = mpiexec_syntax::split_programs(&self).unwrap_or_else(|error| error.exit());
+        let place = SocketPaths::find(dir)?;
+        let (table, local) = view(&place)?;
+        let mut resolver = Resolver::new(&table, NodeId(local));
+        let mut launch = self.launch();
+        launch.allocation = Allocation::from_environment(&mut resolver).map_err(Error::said)?;
+        let mut parts: Vec<Part> = programs
+            .iter()
+            .map(|program| program.part(&mut resolver))
+            .collect::<Result<_, _>>()
+            .map_err(Error::said)?;
+        let cores_per_rank = launch.binding.map_or(1, |binding| binding.width);
+        let mut registry =
+            registry::Client::for_launch(&place.admin_socket(), launch.allocation.as_mut(), cores_per_rank)
+                .map_err(Error::said)?;
+        let map_by = self.map_by.unwrap_or_default();
+        let policy = Policy {
+            view: &table,
+            allocation: launch.allocation.as_ref(),
+            per_node: self.ppn.filter(|count| *count > 0).or(map_by.per_node).or(self.pernode.then_some(1)),
+            nodes: self.nodes,
+            cores_per_rank,
+            cyclic: map_by.cyclic,
+            oversubscribe: self.oversubscribe || map_by.oversubscribe,
+        };
+        launch.universe = self.universe(&policy, &parts);
+        let suitable = programs.iter().map(|program| {
+            let directory = program.wdir.as_deref().or(self.first.wdir.as_deref()).unwrap_or(Path::new(""));
+            let builds = Builds::find(&program.command[0], directory);
+            arch::suitable(&table, builds.as_ref(), program.arch.as_deref())
+        });
+        let suitable: Vec<_> = suitable.collect::<Result<_, _>>().map_err(Error::said)?;
+        policy.restrict(&mut parts, &suitable).map_err(Error::said)?;
+        let placed = policy.place(&parts, &mut |demand| registry.place(demand)).map_err(Error::said)?;
+        let size: usize = placed.iter().map(Vec::len).sum();
+        if let Stdin::Rank(rank) = self.stdin
+            && rank as usize >= size
+        {
+            return Err(Error::Said(format!("--stdin {rank}: the job's last rank is {}", size - 1)));
+        }
+        let inherited = crate::daemon::view::environment::inherited(&place).into_iter().collect();
+        for (program, nodes) in programs.iter().zip(placed) {
+            program.check_arch(&table, &nodes).map_err(Error::said)?;
+            launch.apps.push(App {
+                command: program.command.clone(),
+                env: self.environment(program, &inherited),
+                wdir: program.wdir.clone().or(self.first.wdir.clone()),
+                placement: nodes.into_iter().map(|node| (node, table.name_of(node.0))).collect(),
+            });
+        }
+        Ok(launch.run(&place.admin_socket(), Some(registry)))
+    }
+
+    fn launch(&self) -> Launch {
+        let in_directory = |stream: &str| {
+            self.output_filename
+                .as_ref()
+                .map(|directory| format!("{}/1/rank.%r/{stream}", directory.replace('%', "%%")))
+        };
+        let from_environment = || values::duration(&std::env::var("MPIEXEC_TIMEOUT").ok()?).ok();
+        let mut launch = Launch::default();
+        launch.mpi = self.mpi;
+        launch.binding = self.binding();
+        launch.report_bindings = self.report_bindings;
+        launch.dry_run = self.dry_run;
+        launch.stdin = self.stdin;
+        launch.label = self.prepend_rank;
+        launch.unbuffered = self.unbuffered;
+        launch.output_files = [(&self.outfile_pattern, "stdout"), (&self.error, "stderr")]
+            .map(|(own, stream)| own.clone().or(self.output.clone()).or(in_directory(stream)));
+        launch.timeout = self.timeout.or_else(from_environment).filter(|timeout| !timeout.is_zero());
+        launch.local_view = self.localview;
+        launch.verbose = self.verbose;
+        launch.allowance = self.allowance.given();
+        launch
+    }
+
+    /// Spawned ranks stay on the nodes that the command line names.
+    fn universe(&self, policy: &Policy<'_>, parts: &[Part]) -> Universe {
+        let mut universe = Universe::default();
+        universe.oversubscribe = policy.oversubscribe;
+        if parts.first().is_some_and(|first| !first.hosts.is_empty()) {
+            universe.hosts = parts.iter().flat_map(|part| part.hosts.clone()).collect();
+        }
+        let slots = |hosts: &[Host]| match policy.per_node {
+            Some(each) => {
+                each.saturating_mul(hosts.iter().map(|host| host.node).collect::<BTreeSet<_>>().len() as u32)
+            }
+            None => hosts.iter().map(|host| host.slots.unwrap_or(1)).fold(0, u32::saturating_add),
+        };
+        let up = policy.view.nodes.iter().filter(|node| node.state() == NodeState::Up && !node.draining);
+        universe.size = self.usize.unwrap_or_else(|| match policy.allocation {
+            _ if !universe.hosts.is_empty() => slots(&universe.hosts),
+            Some(allocation) => slots(&allocation.hosts),
+            None => up.map(|node| node.cpus / policy.cores_per_rank.max(1)).sum(),
+        });
+        universe
+    }
+
+    /// Ranks are bound only on request; a missing option follows from the others.
+    fn binding(&self) -> Option<Binding> {
+        let map_by = self.map_by.unwrap_or_default();
+        let width = self.cpus_per_task.or(map_by.width).or(self.bind_to.and_then(|bind_to| bind_to.width));
+        let unit = if self.use_hwthread_cpus || map_by.level == Some(Level::Thread) {
+            Level::Thread
+        } else {
+            Level::Core
+        };
+        let bind_to = self.bind_to.map(|bind_to| bind_to.level).or(width.map(|_| unit)).or(map_by.level)?;
+        let binding = Binding {
+            map_by: map_by.level.unwrap_or(bind_to).into(),
+            bind_to: bind_to.into(),
+            width: width.unwrap_or(1),
+        };
+        (bind_to != Level::Machine || width.is_some()).then_some(binding)
+    }
+
+    fn environment(&self, program: &Program, inherited: &Environment) -> Environment {
+        let only = |none: bool, list: &[OsString]| (none || !list.is_empty()).then(|| list.to_vec());
+        let exports_all =
+            self.export.is_empty() || self.export.iter().any(|word| word.eq_ignore_ascii_case("ALL"));
+        let mut env = inherited.clone();
+        if let Some(kept) =
+            only(program.envnone, &program.envlist).or(only(self.genvnone || !exports_all, &self.genvlist))
+        {
+            env.retain(|name, _| kept.contains(name) || name == "PATH");
+        }
+        for word in self.export.iter().chain(&self.first.x).chain(&program.x).map(|word| word.as_bytes()) {
+            if let Some(at) = word.iter().position(|byte| *byte == b'=') {
+                env.insert(OsStr::from_bytes(&word[..at]).into(), OsStr::from_bytes(&word[at + 1..]).into());
+            } else if let Some((name, value)) = inherited.get_key_value(OsStr::from_bytes(word)) {
+                env.insert(name.clone(), value.clone());
+            }
+        }
+        for (prefix, pairs) in [("OMPI_MCA_", &self.mca), ("", &self.genv), ("", &program.env)] {
+            env.extend(
+                pairs
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .map(|[name, value]| (OsString::from_iter([OsStr::new(prefix), name]), value.clone())),
+            );
+        }
+        env
+    }
+}
+
+impl Program {
+    /// A host list may contradict `--arch`.
+    fn check_arch(&self, table: &View, nodes: &[NodeId]) -> Result<(), arch::Error> {
+        let Some(wanted) = self.arch.clone() else { return Ok(()) };
+        match table.nodes.iter().find(|node| node.arch != wanted && nodes.contains(&node.node_id())) {
+            Some(node) => {
+                Err(arch::Error::OtherNode { node: node.name.clone(), arch: node.arch.clone(), wanted })
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn part(&self, resolver: &mut Resolver<'_>) -> Result<Part, launcher::hosts::Error> {
+        let hosts = match &self.hostfile {
+            Some(file) => resolver.file(file)?,
+            None if self.hosts.is_empty() => Vec::new(),
+            None => resolver.list("--hosts", &self.hosts.join(","))?,
+        };
+        Ok(Part { ranks: self.ranks, hosts })
+    }
+}

@@ -1,0 +1,243 @@
+//! `ssi job submit`: queues a script, as qsub does.
+
+use crate::cli::commands::{CommandResult, print_json};
+use crate::client::view;
+use crate::{Error, note, say};
+use admin::SocketPaths;
+use batch::script::Script;
+use batch::{Id, Subscript};
+use clap::Args;
+use launcher::hosts::Resolver;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The exit code of `-W block=true` for a job that has none, as in OpenPBS.
+const NOT_RUN: u8 = 3;
+
+/// Options override the script's #PBS lines.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true, args_override_self = true)]
+pub struct Submit {
+    /// The job's name [default: the script's].
+    #[arg(short = 'N', long)]
+    name: Option<String>,
+    /// nodes=N:ppn=P, select=N:ncpus=C:mpiprocs=P:mem=SIZE, mem=SIZE, place=scatter:excl, walltime=H:MM:SS [default: one core].
+    #[arg(short = 'l', long, value_name = "LIST")]
+    resources: Vec<String>,
+    /// File or directory for stdout [default: NAME.oNUMBER here].
+    #[arg(short, long, value_name = "PATH")]
+    output: Option<String>,
+    /// File or directory for stderr [default: NAME.eNUMBER here].
+    #[arg(short, long, value_name = "PATH")]
+    error: Option<String>,
+    /// Write both streams to stdout's file (oe) or to stderr's (eo).
+    #[arg(short, long, value_name = "HOW")]
+    join: Option<String>,
+    /// Pass on the whole environment.
+    #[arg(short = 'V', long)]
+    export_all: bool,
+    /// Set or pass on these variables: A=1,B,C='x,y'.
+    #[arg(short, long, value_name = "LIST")]
+    variables: Vec<String>,
+    /// Run once for each index: 1-100, 0-20:5, 1,4,9; %N lets at most N run at once.
+    #[arg(short = 'J', long, value_name = "INDICES")]
+    array: Option<String>,
+    /// The same as in Torque, which appends the index to the paths of -o and -e.
+    #[arg(short = 't', value_name = "INDICES", conflicts_with = "array")]
+    torque_array: Option<String>,
+    /// depend=afterok:ID:ID (or after, afternotok, afterany), block=true, umask=MASK, group_list=GROUP, max_run_subjobs=N.
+    #[arg(short = 'W', long, value_name = "LIST")]
+    attributes: Vec<String>,
+    /// Hold the job until it is released.
+    #[arg(short, long)]
+    hold: bool,
+    /// Do not start before [[[[CC]YY]MM]DD]hhmm[.SS].
+    #[arg(short = 'a', long, value_name = "TIME")]
+    begin: Option<String>,
+    /// The shell for a script whose #! line is missing or names /bin/sh.
+    #[arg(short = 'S', long, value_name = "PATH")]
+    shell: Option<String>,
+    /// Start in this directory [default: the home directory].
+    #[arg(short = 'd', long, value_name = "PATH")]
+    chdir: Option<String>,
+    /// Accepted, as are -A, -P, -m, -M, -k and -r: there is one queue, no accounting and no mail.
+    #[arg(short, long, value_name = "NAME")]
+    queue: Option<String>,
+    #[command(flatten)]
+    others: UnsupportedOptions,
+    /// Do not print the id.
+    #[arg(short = 'z', long)]
+    quiet: bool,
+    /// Print the id as JSON.
+    #[arg(long)]
+    json: bool,
+    /// Print help.
+    #[arg(long, action = clap::ArgAction::Help)]
+    help: Option<bool>,
+    /// The script, or - for standard input, which is qsub's default.
+    script: Option<PathBuf>,
+    /// A command with its arguments to run instead of a script.
+    #[arg(last = true)]
+    command: Vec<OsString>,
+}
+
+/// Options of qsub that have no effect, or are refused.
+#[derive(Debug, Args)]
+struct UnsupportedOptions {
+    #[arg(short = 'A', hide = true)]
+    account: Option<String>,
+    #[arg(short = 'P', hide = true)]
+    project: Option<String>,
+    #[arg(short = 'm', hide = true)]
+    mail_events: Option<String>,
+    #[arg(short = 'M', hide = true)]
+    mail_to: Option<String>,
+    #[arg(short = 'k', hide = true)]
+    keep: Option<String>,
+    #[arg(short = 'r', hide = true)]
+    rerun: Option<String>,
+    #[arg(short = 'c', hide = true)]
+    checkpoint: Option<String>,
+    #[arg(short = 'p', hide = true, allow_hyphen_values = true)]
+    priority: Option<String>,
+    #[arg(short = 'I', hide = true)]
+    interactive: bool,
+}
+
+/// A script that runs one command.
+fn script_of(command: &[OsString]) -> Vec<u8> {
+    let quoted = |word: &OsString| {
+        let parts: Vec<&[u8]> = word.as_bytes().split(|byte| *byte == b'\'').collect();
+        [&b" '"[..], &parts.join(&b"'\\''"[..])[..], b"'"].concat()
+    };
+    b"#!/bin/sh\nexec".iter().copied().chain(command.iter().flat_map(quoted)).collect()
+}
+
+impl Submit {
+    /// The entry point of `ssi job submit`. Unlike qsub it requires a script, treats a single word after `--` as the script, and
+    /// prints help for a lone `-h`.
+    pub fn run_with_script(mut self, dir: Option<&Path>) -> CommandResult {
+        if self.script.is_none() && self.command.len() == 1 {
+            self.script = self.command.pop().map(PathBuf::from);
+        }
+        if self.script.is_some() || !self.command.is_empty() {
+            return self.run(dir);
+        }
+        if self.hold {
+            crate::cli::Cli::read(["ssi", "job", "submit", "--help"].map(OsString::from).into());
+        }
+        note!("ssi: name a script, or - for standard input");
+        Ok(2)
+    }
+
+    fn read<'a>(&self, resolver: Resolver<'a>) -> Result<Script<'a>, Error> {
+        if self.others.interactive {
+            return Err(Error::said("-I: interactive jobs are not supported; use ssirun or onnode"));
+        }
+        let script = match (&self.script, &self.command[..]) {
+            (Some(_), [_, ..]) => return Err(Error::said("give a script or a command after --, not both")),
+            (None, [_, ..]) => Script::read("STDIN", &script_of(&self.command)[..], resolver),
+            (Some(path), []) if path != Path::new("-") => {
+                let file =
+                    std::fs::File::open(path).map_err(|source| Error::File { path: path.clone(), source })?;
+                Script::read(&path.to_string_lossy(), file, resolver)
+            }
+            _ => Script::read("STDIN", std::io::stdin(), resolver),
+        };
+        let mut script = script.map_err(Error::said)?;
+        let (export_all, hold) = (self.export_all.then(String::new), self.hold.then(String::new));
+        for (letter, values) in [
+            ('N', self.name.as_slice()),
+            ('l', &self.resources),
+            ('o', self.output.as_slice()),
+            ('e', self.error.as_slice()),
+            ('j', self.join.as_slice()),
+            ('V', export_all.as_slice()),
+            ('v', &self.variables),
+            ('J', self.array.as_slice()),
+            ('t', self.torque_array.as_slice()),
+            ('W', &self.attributes),
+            ('h', hold.as_slice()),
+            ('a', self.begin.as_slice()),
+            ('S', self.shell.as_slice()),
+            ('d', self.chdir.as_slice()),
+            ('q', self.queue.as_slice()),
+            ('r', self.others.rerun.as_slice()),
+            ('c', self.others.checkpoint.as_slice()),
+            ('p', self.others.priority.as_slice()),
+        ] {
+            values.iter().try_for_each(|value| script.option(letter, value)).map_err(Error::said)?;
+        }
+        Ok(script)
+    }
+
+    /// Queues the job and prints its id.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let place = SocketPaths::find(dir)?;
+        let (table, local) = view(&place)?;
+        let script = self.read(Resolver::new(&table, base::NodeId(local)))?;
+        for warning in &script.warnings {
+            note!("ssi: warning: {warning}");
+        }
+        let directory = std::env::current_dir().map_err(Error::step("find the working directory"))?;
+        // Reading the umask changes it, but this command creates no file.
+        let umask = rustix::process::umask(rustix::fs::Mode::RWXO).bits();
+        let blocks = script.blocks;
+        let group = script.group.as_deref().map(|name| {
+            crate::sys::group_id(name)
+                .ok_or_else(|| Error::Said(format!("-W group_list: there is no group {name:?}")))
+        });
+        let mut submission = script
+            .finish(&directory, &crate::daemon::view::environment::inherited(&place), umask)
+            .map_err(Error::said)?;
+        submission.payload.env.splice(
+            ..0,
+            crate::daemon::view::environment::MPIRUN
+                .map(|(name, value)| format!("{name}={value}").into_bytes()),
+        );
+        submission.payload.group = group.transpose()?;
+        let subscript = if submission.job.array.is_some() { Subscript::All } else { Subscript::None };
+        let id = Id {
+            number: crate::client::jobs::connect(&place)?.submit(submission).map_err(Error::said)?,
+            subscript,
+        };
+        if self.json {
+            print_json(&serde_json::json!({ "id": id.to_string() }))?;
+        } else if !self.quiet {
+            say!("{id}")?;
+        }
+        if blocks { wait(&place, id) } else { Ok(0) }
+    }
+}
+
+/// Waits for a job's end, also across a restart of `ssid`, and returns its exit code.
+fn wait(place: &SocketPaths, id: Id) -> CommandResult {
+    let mut has_warned = false;
+    loop {
+        match crate::client::jobs::connect(place)
+            .and_then(|mut queue| queue.job(id.number).map_err(Error::said))
+        {
+            Ok(None) => {
+                return Err(Error::said(format!(
+                    "job {id} has ended, and the queue no longer remembers how"
+                )));
+            }
+            Ok(Some(job)) if job.state().is_final() => {
+                if !job.message.is_empty() {
+                    note!("ssi: job {id}: {}", job.message);
+                }
+                let code = job.exit_code.filter(|code| *code != 0 || job.has_succeeded());
+                return Ok(code.map_or(NOT_RUN, |code| code as u8));
+            }
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                note!("ssi: {error}; still waiting for job {id}")
+            }
+            _ => {}
+        }
+        #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}

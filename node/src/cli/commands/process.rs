@@ -1,0 +1,17 @@
+//! The commands that start, list, move and limit processes.
+
+pub mod bash_ll;
+pub mod cap;
+pub mod limit;
+pub mod loadlevel;
+pub mod loads;
+pub mod migrate;
+pub mod onall;
+pub mod onnode;
+pub mod ps;
+pub mod shell;
+pub mod top;
+pub mod tracer;
+pub mod usage;
+pub mod view;
+pub mod where_pid;

@@ -1,0 +1,121 @@
+//! `loads` and `fastnode`: the load of each node, and the least loaded one.
+
+use crate::cli::commands::{CommandResult, print_json, print_table};
+use crate::say;
+use crate::units::format_bytes;
+use admin::SocketPaths;
+use admin::wire::{Load, NodeState, RequestKind};
+use base::NodeId;
+use clap::Args;
+use launcher::allocation::Allocation;
+use launcher::hosts::Resolver;
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// Show the load of every node: what the processes of the cluster use there.
+#[derive(Debug, Args)]
+pub struct Loads {
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// Print the number of the least loaded node.
+#[derive(Debug, Args)]
+pub struct Fastnode {
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+impl Loads {
+    /// Prints the load table.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let reply = SocketPaths::find(dir)?.ask(RequestKind::Loads(()))?;
+        if self.json {
+            return print_json(&serde_json::Value::Array(reply.loads.iter().map(as_json).collect()));
+        }
+        let rows: Vec<Vec<String>> = reply.loads.iter().map(row).collect();
+        print_table(&["NODE", "LOAD", "CPUS", "RUNNABLE", "SPEED", "MEMORY", "OF", "AGE"], &rows)?;
+        Ok(0)
+    }
+}
+
+fn row(load: &Load) -> Vec<String> {
+    vec![
+        load.node.to_string(),
+        format!("{:.2}", f64::from(load.busy_permille) * f64::from(load.cpus) / 1000.0),
+        load.cpus.to_string(),
+        load.runnable.to_string(),
+        load.speed.to_string(),
+        format_bytes(load.memory_used),
+        format_bytes(load.memory_total),
+        format!("{}ms", load.age_ms),
+    ]
+}
+
+fn as_json(load: &Load) -> serde_json::Value {
+    serde_json::json!({
+        "node": load.node, "busy_permille": load.busy_permille, "cpus": load.cpus, "speed": load.speed,
+        "runnable": load.runnable, "memory_used": load.memory_used, "memory_total": load.memory_total,
+        "age_ms": load.age_ms, "cost": load.cost,
+    })
+}
+
+impl Fastnode {
+    /// Prints the least loaded node.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let node = fastest(&SocketPaths::find(dir)?)?;
+        if self.json {
+            return print_json(&serde_json::json!({ "node": node }));
+        }
+        say!("{node}")?;
+        Ok(0)
+    }
+}
+
+/// The PBS or Slurm allocation that this command runs in, if any.
+///
+/// # Errors
+/// It names a host that is no node of the cluster.
+pub fn allocation(place: &SocketPaths) -> Result<Option<Allocation>, crate::Error> {
+    if !Allocation::is_present() {
+        return Ok(None);
+    }
+    let (table, local) = crate::client::view(place)?;
+    Allocation::from_environment(&mut Resolver::new(&table, NodeId(local))).map_err(crate::Error::said)
+}
+
+/// The least loaded node; inside a batch job, of its allocation.
+///
+/// # Errors
+/// No daemon, or no node is UP.
+pub fn fastest(place: &SocketPaths) -> Result<u32, crate::Error> {
+    fastest_of(place, None)
+}
+
+/// As [`fastest`], among these nodes if any are given.
+pub(in crate::cli::commands) fn fastest_of(
+    place: &SocketPaths,
+    nodes: Option<&BTreeSet<NodeId>>,
+) -> Result<u32, crate::Error> {
+    let mut reply = place.ask(RequestKind::Loads(()))?;
+    if let Some(nodes) = nodes {
+        let table = crate::client::view(place)?.0;
+        let takes_work =
+            |id| table.node(id).is_some_and(|node| node.state() == NodeState::Up && !node.draining);
+        reply.loads.retain(|load| nodes.contains(&NodeId(load.node)) && takes_work(NodeId(load.node)));
+        let best = reply.loads.iter().min_by_key(|load| load.cost);
+        reply.fastest = best.ok_or_else(|| crate::Error::said(launcher::arch::Error::NoneAvailable))?.node;
+    }
+    if let Some(allocation) = allocation(place)? {
+        let allocated = reply.loads.iter().filter(|load| allocation.contains(NodeId(load.node)));
+        let best = allocated.min_by_key(|load| load.cost).map(|load| load.node);
+        return best
+            .ok_or_else(|| crate::Error::Said(format!("no node of batch job {} is UP", allocation.job)));
+    }
+    if reply.fastest == 0 {
+        return Err(crate::Error::Said("no node is UP".into()));
+    }
+    Ok(reply.fastest)
+}

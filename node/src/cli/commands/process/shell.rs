@@ -1,0 +1,45 @@
+//! `ssi shell`: enters a node view, from the host or from another node.
+
+use super::onnode::{run_spec, spec, tasks};
+use crate::cli::commands::{CommandResult, command_or_shell, node_or};
+use crate::client::view;
+use admin::SocketPaths;
+use clap::Args;
+use pm::wire::TaskSpec;
+use std::ffi::OsString;
+use std::path::Path;
+
+/// Open a shell, or run a command, inside the cluster.
+#[derive(Debug, Args)]
+pub struct Shell {
+    /// Name or number of the node [default: the local node].
+    #[arg(long, short)]
+    node: Option<String>,
+    #[command(flatten)]
+    allowance: crate::cli::commands::jobs::resource_limits::ResourceLimits,
+    /// The command and its arguments [default: $SHELL].
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    command: Vec<OsString>,
+}
+
+impl Shell {
+    /// Runs the command with our terminal or pipes.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        // In a local cluster, contact the target node directly, so that no other node needs to be up.
+        let number = self.node.as_ref().and_then(|node| node.parse().ok());
+        let near = number.and_then(|number| SocketPaths::of_node(dir, number));
+        let near = near.and_then(|place| view(&place).ok().map(|known| (place, known)));
+        let (place, (table, local)) = match near {
+            Some(near) => near,
+            None => {
+                let place = SocketPaths::find(dir)?;
+                let known = view(&place)?;
+                (place, known)
+            }
+        };
+        let node = node_or(local, &table, self.node.as_deref())?;
+        let command = command_or_shell(self.command);
+        let spec = TaskSpec { allowance: self.allowance.given(), ..spec(&place, command)? };
+        run_spec("ssi shell", tasks(&place)?, (node, &table.name_of(node)), spec, false)
+    }
+}

@@ -1,0 +1,65 @@
+//! `ssi view`: runs a command that sees the CPUs and memory of the whole cluster, or of one node.
+
+use super::onnode::{run_spec, spec, tasks};
+use crate::cli::commands::{CommandResult, command_or_shell, node_or};
+use crate::client::view;
+use admin::SocketPaths;
+use admin::wire::NodeState;
+use clap::{Args, ValueEnum};
+use std::ffi::OsString;
+use std::path::Path;
+
+/// Open a shell, or run a command, that sees the cluster as one machine.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "With `cluster`, programs that read /proc/stat, meminfo, loadavg, cpuinfo or uptime (free, top, \
+        vmstat, lscpu) show totals over all nodes. So does nproc, through OMP_NUM_THREADS unless you set it. \
+        Children see the same. Each process still runs on one node: beware of programs that start a thread \
+        per CPU."
+)]
+pub struct View {
+    /// Which CPUs, memory and load the command sees.
+    #[arg(long, value_enum, default_value_t)]
+    resources: Resources,
+    /// Name or number of the node to run on [default: the local node].
+    #[arg(long, short)]
+    node: Option<String>,
+    /// The command and its arguments [default: $SHELL].
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    command: Vec<OsString>,
+}
+
+/// The values of `--resources`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum Resources {
+    /// Totals over all nodes.
+    #[default]
+    Cluster,
+    /// This node only.
+    Node,
+}
+
+const THREADS: &[u8] = b"OMP_NUM_THREADS=";
+
+impl View {
+    /// Runs the command with our terminal or pipes.
+    pub fn run(self, dir: Option<&Path>) -> CommandResult {
+        let place = SocketPaths::find(dir)?;
+        let (table, local) = view(&place)?;
+        let node = node_or(local, &table, self.node.as_deref())?;
+        let mut spec = spec(&place, command_or_shell(self.command))?;
+        let up = table.nodes.iter().filter(|node| node.state() == NodeState::Up);
+        let cpus: u32 = up.map(|node| node.cpus).sum();
+        let threads = [THREADS, cpus.to_string().as_bytes()].concat();
+        if self.resources == Resources::Node {
+            // Drop the value that an enclosing `ssi view` has set.
+            spec.env.retain(|variable| *variable != threads);
+        } else {
+            spec.cluster_resources = true;
+            if !spec.env.iter().any(|variable| variable.starts_with(THREADS)) {
+                spec.env.push(threads.into());
+            }
+        }
+        run_spec("ssi view", tasks(&place)?, (node, &table.name_of(node)), spec, false)
+    }
+}

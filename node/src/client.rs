@@ -1,0 +1,15 @@
+//! Requests to a node's daemons that the commands and the monitor share.
+
+pub mod files;
+pub mod jobs;
+
+use crate::Error;
+use admin::SocketPaths;
+use admin::wire::{RequestKind, Response, View};
+
+/// Fetches the cluster table and the local node's number.
+pub fn view(place: &SocketPaths) -> Result<(View, u32), Error> {
+    let reply = place.ask(RequestKind::Nodes(()))?;
+    let Response { view, local, .. } = reply;
+    Ok((view.ok_or_else(|| Error::Said("ssid has no view yet; ask again".into()))?, local))
+}

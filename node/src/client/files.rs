@@ -1,0 +1,63 @@
+//! Requests to the filesystem, through the node's data daemon.
+
+mod health;
+pub mod survey;
+
+pub use health::health;
+
+use crate::Error;
+use admin::SocketPaths;
+use lustre_like_fs::admin::{self as fs_admin, Overview};
+use lustre_like_fs::local::{self as files, Call, CallError};
+use std::io::IsTerminal;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
+
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
+pub const NOT_OWNER: &str = "only root or the node's owner may do this";
+
+pub const WAITING: &str = "waiting for the metadata server";
+
+/// Calls the data daemon. On a terminal it shows what it is `waiting` for and for how long.
+pub fn call(place: &SocketPaths, call: Call, waiting: &str) -> Result<files::Response, Error> {
+    try_call(place, call, waiting)?.map_err(explained)
+}
+
+pub fn explained(error: CallError) -> Error {
+    match error {
+        CallError::Failed { errno: libc::EPERM, .. } => Error::Said(NOT_OWNER.into()),
+        CallError::Failed { errno: libc::ENOSYS, .. } => Error::Said(
+            "a daemon runs an older build; upgrade all nodes, and run `ssi node reload` on each".into(),
+        ),
+        error => Error::said(error),
+    }
+}
+
+/// The same with the daemon's error apart.
+pub fn try_call(
+    place: &SocketPaths,
+    call: Call,
+    waiting: &str,
+) -> Result<Result<files::Response, CallError>, Error> {
+    // This waits for a daemon that is restarting.
+    admin::Client::connect(&place.data_socket())?;
+    let (socket, (done, result), started) = (place.data_socket(), std::sync::mpsc::channel(), Instant::now());
+    std::thread::spawn(move || drop(done.send(files::call(&socket, call, None))));
+    loop {
+        match result.recv_timeout(PROGRESS_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) if std::io::stderr().is_terminal() => {
+                crate::note!("ssi: {waiting} ({} s)", started.elapsed().as_secs())
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            ended => return ended.map_err(Error::said),
+        }
+    }
+}
+
+pub fn overview_within(place: &SocketPaths, timeout: Duration) -> Result<Overview, Error> {
+    admin::Client::connect(&place.data_socket())?;
+    let request = Call::Admin(fs_admin::Request { call: Some(fs_admin::Call::Overview(())) });
+    let response = files::call(&place.data_socket(), request, Some(timeout));
+    Ok(response.map_err(|_| Error::Said("the metadata server does not answer".into()))?.admin.overview)
+}

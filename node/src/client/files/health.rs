@@ -1,0 +1,32 @@
+//! The filesystem's health, as `ssi fs status`, `ssi doctor`, the monitor and `ssi node stop` all read it.
+
+use super::survey::survey;
+use crate::Error;
+use admin::SocketPaths;
+use lustre_like_fs::admin::Depth;
+use lustre_like_fs::health::Health;
+use lustre_like_fs::local::{self as files, Call, CallError};
+use std::time::Duration;
+
+/// For the daemon to say that the metadata server has not answered.
+const REPLY_TIME: Duration = Duration::from_secs(2);
+
+/// Waits for the metadata server for `timeout` at most.
+///
+/// # Errors
+/// This node's data daemon does not answer.
+pub fn health(place: &SocketPaths, timeout: Duration) -> Result<Health, Error> {
+    match files::call(
+        &place.data_socket(),
+        Call::Health(timeout.as_millis() as u64),
+        Some(timeout + REPLY_TIME),
+    ) {
+        // The daemon has yet to be reloaded after an upgrade.
+        Err(CallError::Failed { errno: libc::ENOSYS, .. }) => {
+            let has_metadata_copies =
+                crate::client::files::overview_within(place, timeout)?.has_metadata_copies;
+            Ok(Health::of_older_build(survey(place, Depth::Count, 0)?, has_metadata_copies))
+        }
+        response => Ok(response.map_err(Error::said)?.health),
+    }
+}

@@ -1,0 +1,89 @@
+//! What the administrative commands share: surveys of all files, and waiting with progress.
+
+use super::{PROGRESS_INTERVAL, WAITING, call};
+use crate::Error;
+use crate::units::format_bytes;
+use admin::SocketPaths;
+use lustre_like_fs::admin::{Call, Depth, Findings, Overview, Problem, Request, Response, Survey};
+use lustre_like_fs::local as files;
+use std::io::IsTerminal;
+use std::time::{Duration, Instant};
+
+/// The pause between two looks doubles from the first to the second.
+const POLL: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
+
+/// Tells a terminal every few seconds how far the work is.
+pub struct Progress(Instant);
+
+impl Progress {
+    pub fn start() -> Progress {
+        Progress(Instant::now())
+    }
+
+    pub fn show(&mut self, text: impl FnOnce() -> String) {
+        if self.0.elapsed() >= PROGRESS_INTERVAL && std::io::stderr().is_terminal() {
+            crate::note!("ssi: {}", text());
+            self.0 = Instant::now();
+        }
+    }
+}
+
+pub fn administer(place: &SocketPaths, request: Call) -> Result<Response, Error> {
+    Ok(call(place, files::Call::Admin(Request { call: Some(request) }), WAITING)?.admin)
+}
+
+pub fn overview(place: &SocketPaths) -> Result<Overview, Error> {
+    Ok(administer(place, Call::Overview(()))?.overview)
+}
+
+/// Goes through all files. `node` is the one whose files are counted.
+pub fn survey(place: &SocketPaths, depth: Depth, node: u32) -> Result<Findings, Error> {
+    let (mut findings, mut progress, total) =
+        (Findings::default(), Progress::start(), overview(place)?.inodes);
+    let mut next = Some(Default::default());
+    while let Some(from) = next {
+        findings.add(
+            administer(place, Call::Survey(Survey { from, depth: depth.into(), node, single: false }))?
+                .findings,
+        );
+        progress
+            .show(|| format!("{} of {total} inodes, {} read", findings.inodes, format_bytes(findings.bytes)));
+        next = findings.next;
+    }
+    Ok(findings)
+}
+
+/// Repeats `look` until it has a result; its inner error says what is left. Looking takes at most half of the time.
+pub fn wait<T>(mut look: impl FnMut() -> Result<Result<T, String>, Error>) -> Result<T, Error> {
+    let (mut progress, mut pause) = (Progress::start(), POLL[0]);
+    loop {
+        let started = Instant::now();
+        match look()? {
+            Ok(result) => return Ok(result),
+            Err(left) => progress.show(|| left),
+        }
+        #[expect(clippy::disallowed_methods, reason = "the server has no event for this")]
+        std::thread::sleep(pause.max(started.elapsed()));
+        pause = (pause * 2).min(POLL[1]);
+    }
+}
+
+/// Its path in a node view, or its inode number if it has none.
+pub fn path_of(problem: &Problem) -> String {
+    match problem.path.is_empty() {
+        true => format!("inode {}", problem.ino),
+        false => format!("/ssi{}", String::from_utf8_lossy(&problem.path)),
+    }
+}
+
+/// A line for a terminal, on which a name's control characters must stay text.
+pub fn describe(problem: &Problem) -> String {
+    let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    let path: String = path_of(problem).chars().map(escape).collect();
+    format!("{path}: {}{}", problem.what, if problem.repaired { " (repaired)" } else { "" })
+}
+
+pub fn as_json(problems: &[Problem]) -> serde_json::Value {
+    let row = |problem: &Problem| serde_json::json!({"path": path_of(problem), "inode": problem.ino, "problem": problem.what, "repaired": problem.repaired});
+    problems.iter().map(row).collect()
+}

@@ -1,0 +1,257 @@
+//! Request handlers of the two admin sockets.
+
+use super::report;
+use super::{changes, history, table};
+use crate::daemon::admin::server::{Handler, ReplyFuture, is_owner, not_permitted, refuse, refuse_because};
+use crate::daemon::keys::key_rotation::KeyRotation;
+use crate::daemon::keys::keyed_endpoint::KeyedEndpoint;
+use admin::wire::{ErrorKind, Layout, Load, PlacementRequest, RequestKind, Response, SetStripe, Space};
+use base::{NodeId, Pid};
+use fabric::Endpoint;
+use lustre_like_fs::layout::{STRIPE_BYTES_DEFAULT, STRIPE_BYTES_MAX, STRIPE_BYTES_MIN};
+use lustre_like_fs::{Pattern, ServerSpace, Striping};
+use pm::rights::{Right, Rights};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::net::unix::UCred;
+
+/// The handler of `ssid`.
+pub struct ControlHandler {
+    pub membership: membership::Handle,
+    pub pm: pm::Handle,
+    pub load: loadlevel::Handle,
+    pub endpoint: Endpoint,
+    pub node: NodeId,
+    /// When this daemon started.
+    pub started: Instant,
+    pub rekeying: Arc<KeyRotation>,
+    pub state: crate::config::StateDir,
+}
+
+/// False if the peer has dropped that right with `ssi cap`.
+pub fn sees_cluster(peer: UCred) -> bool {
+    Rights::of(peer.pid().unwrap_or(0).cast_unsigned()).is_none_or(|rights| rights.include(Right::Cluster))
+}
+
+impl Handler for ControlHandler {
+    fn answer(&self, ask: RequestKind, peer: UCred) -> ReplyFuture<'_> {
+        Box::pin(async move {
+            let pid = peer.pid().and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
+            if !sees_cluster(peer) {
+                return refuse_because(
+                    ErrorKind::NotPermitted,
+                    "this process may not see the cluster (ssi cap)",
+                );
+            }
+            match ask {
+                RequestKind::Nodes(()) => self.nodes().await,
+                RequestKind::Loads(()) => self.loads(),
+                RequestKind::WherePid(pid) => match self.pm.where_pid(Pid(pid)).await {
+                    Some(node) => Response { nodes: vec![node.0], ..Response::default() },
+                    None => Response::default(),
+                },
+                RequestKind::Processes(wanted) => {
+                    let requester = pm::Requester { uid: peer.uid(), gid: peer.gid(), pid };
+                    Response {
+                        processes: Some(self.pm.census(wanted, requester).await),
+                        ..Response::default()
+                    }
+                }
+                RequestKind::Placement(wanted) => self.placement(&wanted),
+                RequestKind::Fabric(()) => Response {
+                    fabric: Some(report::fabric(&self.endpoint, self.started)),
+                    ..Response::default()
+                },
+                RequestKind::Rekey(wanted) if is_owner(peer) => self.rekeying.rotate(&wanted).await,
+                RequestKind::Rekey(_) => not_permitted("change the cluster's key"),
+                RequestKind::Stop(()) if is_owner(peer) => self.stop().await,
+                RequestKind::Stop(()) => not_permitted("stop it"),
+                RequestKind::Transitions(wanted) => history::handle(&self.membership.history(), wanted).await,
+                RequestKind::Usage(wanted) => {
+                    let uid = if is_owner(peer) { wanted.uid } else { Some(peer.uid()) };
+                    report::usage(self.pm.usage(pm::wire::usage::UsageRequest { uid, max: wanted.max }).await)
+                }
+                RequestKind::Tokens(()) if is_owner(peer) => Response {
+                    tokens: changes::tokens(&self.membership.view().tickets),
+                    ..Response::default()
+                },
+                RequestKind::Tokens(()) => not_permitted("list join tokens"),
+                RequestKind::Change(wanted) if is_owner(peer) => {
+                    changes::handle(&self.membership, &self.rekeying, wanted).await
+                }
+                RequestKind::Change(_) => not_permitted("change the cluster table"),
+                RequestKind::Stripe(_)
+                | RequestKind::SetStripe(_)
+                | RequestKind::Space(())
+                | RequestKind::ReadKeys(()) => refuse("this request must go to ssid --data"),
+            }
+        })
+    }
+}
+
+/// How long to wait for the cluster to commit this node's departure. Without a majority the node stops anyway.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl ControlHandler {
+    /// Stops the node. Its processes are killed first, so that none is left when other nodes get their locks. Then it leaves the
+    /// cluster, and sends SIGTERM to the supervisor, which ends the rest; if the supervisor is dead, it shuts the node view down
+    /// itself.
+    async fn stop(&self) -> Response {
+        self.pm.end_processes().await;
+        // Once the node has left, the servers refuse what it has buffered.
+        let state = self.state.clone();
+        let _ = tokio::task::spawn_blocking(move || crate::supervisor::flush::sync_nodes(&[state])).await;
+        if let Err(error) = tokio::time::timeout(LEAVE_TIMEOUT, self.membership.leave()).await {
+            tracing::warn!(%error, "timed out waiting for the cluster to commit this node's departure");
+        }
+        match crate::daemon::supervisor_pid() {
+            Some(supervisor) => {
+                if let Err(error) = rustix::process::kill_process(supervisor, rustix::process::Signal::TERM) {
+                    return refuse(format!("the keeper (pid {}): {error}", supervisor.as_raw_nonzero()));
+                }
+            }
+            None => self.pm.shutdown_view(),
+        }
+        Response::default()
+    }
+
+    async fn nodes(&self) -> Response {
+        let status = self.membership.status().await;
+        let mut view = table::view(&self.membership.view());
+        if let Some(status) = &status {
+            view.unconfirmed = table::unconfirmed(&view, self.membership.local(), status);
+        }
+        let quorum = status.as_ref().is_some_and(|status| status.quorum);
+        let lease = status.and_then(|status| status.lease).unwrap_or_default();
+        let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
+        Response { view: Some(view), local: self.node.0, quorum, lease_ms, ..Response::default() }
+    }
+
+    fn loads(&self) -> Response {
+        let row = |load: &loadlevel::NodeLoad| Load {
+            node: load.sample.node,
+            busy_permille: load.sample.busy_permille,
+            memory_used: load.sample.memory_used,
+            memory_total: load.sample.memory_total,
+            cpus: load.sample.cpus,
+            speed: load.sample.speed,
+            runnable: load.sample.runnable,
+            age_ms: u64::try_from(load.age.as_millis()).unwrap_or(u64::MAX),
+            cost: load.cost,
+        };
+        let table = self.load.table();
+        let fastest = self.load.fastnode().map_or(0, |node| node.0);
+        Response { loads: table.iter().map(row).collect(), fastest, ..Response::default() }
+    }
+
+    fn placement(&self, wanted: &PlacementRequest) -> Response {
+        let view = self.membership.view();
+        match loadlevel::placement(wanted.ranks, wanted.per_node, &wanted.hosts, &view, &self.load.table()) {
+            Ok(nodes) => {
+                self.load.placed(&nodes);
+                Response {
+                    nodes: nodes.iter().map(|node| node.0).collect(),
+                    view: Some(table::view(&view)),
+                    ..Response::default()
+                }
+            }
+            Err(error) => refuse(error),
+        }
+    }
+}
+
+/// The handler of `ssid --data`.
+pub struct DataHandler {
+    pub files: Arc<lustre_like_fs::local::Files>,
+    pub keyed_endpoint: KeyedEndpoint,
+    /// When this daemon started.
+    pub started: Instant,
+}
+
+impl Handler for DataHandler {
+    fn answer(&self, ask: RequestKind, peer: UCred) -> ReplyFuture<'_> {
+        Box::pin(async move {
+            match ask {
+                RequestKind::Stripe(path) => self.stripe(&path, peer).await,
+                RequestKind::SetStripe(wanted) => self.set_stripe(&wanted, peer).await,
+                RequestKind::Space(()) => self.space().await,
+                RequestKind::Fabric(()) => {
+                    let fabric = report::fabric(self.keyed_endpoint.endpoint(), self.started);
+                    Response { fabric: Some(fabric), ..Response::default() }
+                }
+                RequestKind::ReadKeys(()) if is_owner(peer) => match self.keyed_endpoint.reload().await {
+                    Ok(()) => Response::default(),
+                    Err(error) => refuse(error),
+                },
+                _ => refuse("this request must go to ssid"),
+            }
+        })
+    }
+}
+
+impl DataHandler {
+    async fn stripe(&self, path: &[u8], peer: UCred) -> Response {
+        let Ok(path) = std::str::from_utf8(path) else { return refuse("the path is not UTF-8") };
+        let striping = match self.files.client.getstripe(path, peer.uid(), peer.gid()).await {
+            Ok(striping) => striping,
+            Err(error) => return refuse(format!("/ssi/{path}: {error}")),
+        };
+        let layout = match striping {
+            Striping::File(layout) => Layout {
+                size: layout.stripe_size,
+                count: layout.count(),
+                nodes: layout.osts,
+                directory: false,
+            },
+            Striping::Directory(pattern) => {
+                let pattern = pattern.unwrap_or_default();
+                let size = if pattern.stripe_size == 0 { STRIPE_BYTES_DEFAULT } else { pattern.stripe_size };
+                let count = if pattern.stripe_count == 0 { u32::MAX } else { pattern.stripe_count };
+                Layout { size, count, nodes: Vec::new(), directory: true }
+            }
+        };
+        Response { layout: Some(layout), ..Response::default() }
+    }
+
+    async fn set_stripe(&self, wanted: &SetStripe, peer: UCred) -> Response {
+        let Ok(path) = std::str::from_utf8(&wanted.path) else { return refuse("the path is not UTF-8") };
+        let start = match self.index_of(wanted.first).await {
+            Ok(start) => start,
+            Err(why) => return refuse(why),
+        };
+        let count = if wanted.count == u32::MAX { 0 } else { wanted.count };
+        let pattern = Pattern { stripe_size: wanted.size, stripe_count: count, start };
+        if !pattern.is_valid() {
+            return refuse(format!(
+                "a stripe size of {} bytes: multiples of {STRIPE_BYTES_MIN} up to {STRIPE_BYTES_MAX} can be",
+                wanted.size
+            ));
+        }
+        match self.files.client.setstripe(path, pattern, peer.uid(), peer.gid()).await {
+            Ok(()) => Response::default(),
+            Err(error) => refuse(format!("/ssi/{path}: {error}")),
+        }
+    }
+
+    /// The 1-based index of `node` in the list of object servers; 0 for node 0.
+    async fn index_of(&self, node: u32) -> Result<u32, String> {
+        if node == 0 {
+            return Ok(0);
+        }
+        let servers = self.files.client.object_servers().await.map_err(|error| error.to_string())?;
+        match servers.iter().position(|server| server.0 == node) {
+            Some(index) => Ok(index as u32 + 1),
+            None => Err(format!("node {node} has no object server that is there")),
+        }
+    }
+
+    async fn space(&self) -> Response {
+        let row = |server: ServerSpace| match server.space {
+            Ok(space) => {
+                Space { node: server.node.0, total: space.total, free: space.available, error: String::new() }
+            }
+            Err(error) => Space { node: server.node.0, total: 0, free: 0, error: error.to_string() },
+        };
+        Response { space: self.files.client.df().await.into_iter().map(row).collect(), ..Response::default() }
+    }
+}

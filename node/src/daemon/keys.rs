@@ -1,0 +1,4 @@
+//! The daemons' use of the cluster key, and its rotation.
+
+pub(super) mod key_rotation;
+pub(super) mod keyed_endpoint;

@@ -1,0 +1,9 @@
+//! What `ssid` offers to the node's other processes, beside the `admin` service.
+
+pub(super) mod data_watch;
+pub(super) mod lease;
+pub(super) mod locks;
+pub(super) mod migration;
+pub(super) mod pids;
+pub(crate) mod timeouts;
+pub(super) mod views;

@@ -1,0 +1,166 @@
+//! Checks of the local machine.
+
+use super::Finding;
+use crate::config::{NodeConfig, Security};
+use crate::local::permission;
+use rustix::process::{Resource, geteuid, getrlimit};
+use std::net::{IpAddr, UdpSocket};
+use std::path::Path;
+
+const KERNEL_MIN: (u32, u32) = (5, 19);
+/// The memory that the receive pools of one RDMA port and the filesystem's default buffers can pin.
+const MEMLOCK_MIN_BYTES: u64 = 1 << 30;
+
+fn read(path: impl AsRef<Path>) -> Option<String> {
+    std::fs::read_to_string(path).ok().map(|text| text.trim().to_owned())
+}
+
+/// The checks that must pass for a node to start.
+pub fn essentials() -> Vec<Finding> {
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    vec![kernel(&release, &|path| read(path)), namespaces(), fuse()]
+}
+
+/// All checks that need no running node.
+pub fn all(config: Option<&NodeConfig>) -> Vec<Finding> {
+    let (mut findings, devices) = (essentials(), fabric::rdma_devices());
+    findings.push(cgroups());
+    let is_active = |device: &str| {
+        let ports = std::fs::read_dir(format!("/sys/class/infiniband/{device}/ports"));
+        let mut states =
+            ports.into_iter().flatten().flatten().filter_map(|port| read(port.path().join("state")));
+        states.any(|state| state.ends_with("ACTIVE"))
+    };
+    findings.push(rdma(&devices, &is_active, config.map(|config| config.security)));
+    findings.push(memlock(getrlimit(Resource::Memlock).maximum, !devices.is_empty()));
+    findings
+}
+
+fn kernel(release: &str, read: &dyn Fn(&str) -> Option<String>) -> Finding {
+    let mut numbers = release.split(['.', '-']).map(|number| number.parse().unwrap_or(0));
+    let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+    let remedy = format!("run Linux {}.{} or newer, as distributions build it", KERNEL_MIN.0, KERNEL_MIN.1);
+    let actions = read("/proc/sys/kernel/seccomp/actions_avail").unwrap_or_default();
+    if !actions.contains("user_notif") {
+        Finding::failed("kernel", format!("Linux {release} lacks seccomp user notification"), remedy)
+    } else if read("/proc/sys/kernel/ns_last_pid").is_none() {
+        Finding::failed("kernel", format!("Linux {release} lacks CONFIG_CHECKPOINT_RESTORE"), remedy)
+    } else if version < KERNEL_MIN {
+        Finding::warning("kernel", format!("Linux {release} works only if it has backports"), remedy)
+    } else {
+        Finding::ok("kernel", format!("Linux {release}"))
+    }
+}
+
+fn namespaces() -> Finding {
+    match permission::try_namespaces() {
+        Ok(()) => Finding::ok("namespaces", "can be created"),
+        Err((error, remedy)) => {
+            Finding::failed("namespaces", format!("cannot create namespaces: {error}"), remedy)
+        }
+    }
+}
+
+fn fuse() -> Finding {
+    match permission::try_fuse() {
+        Ok(()) => Finding::ok("fuse", "/dev/fuse can be opened"),
+        Err((error, remedy)) => Finding::failed("fuse", format!("cannot open /dev/fuse: {error}"), remedy),
+    }
+}
+
+fn cgroups() -> Finding {
+    let tree = pm::cgroup::CgroupTree::of(Path::new("doctor"));
+    let is_writable = |group: &Path| {
+        let top = group.ancestors().find(|above| above.exists());
+        top.is_some_and(|top| rustix::fs::access(top, rustix::fs::Access::WRITE_OK).is_ok())
+    };
+    let controllers = pm::cgroup::CONTROLLERS.map(|name| (name, tree.users(name).ok()));
+    let groups = controllers.into_iter().chain([("freezer", tree.freezable())]);
+    let missing: Vec<&str> = groups
+        .filter(|(_, group)| !group.as_deref().is_some_and(is_writable))
+        .map(|(name, _)| name)
+        .collect();
+    if missing.is_empty() {
+        return Finding::ok("cgroups", "memory, cpu, pids and the freezer are available");
+    }
+    let remedy = match geteuid().is_root() {
+        true => "for resource limits, mount cgroup2 writable at /sys/fs/cgroup and enable these controllers",
+        false => "for resource limits, run the node as root",
+    };
+    Finding::warning("cgroups", format!("not available: {}", missing.join(", ")), remedy)
+}
+
+fn rdma(devices: &[String], is_active: &dyn Fn(&str) -> bool, security: Option<Security>) -> Finding {
+    let names = devices.join(", ");
+    if devices.is_empty() {
+        Finding::ok("rdma", "no device; nodes use TCP")
+    } else if !devices.iter().any(|device| is_active(device)) {
+        let remedy = "check the cable and, on InfiniBand, the subnet manager (`rdma link`)";
+        Finding::warning("rdma", format!("no port of {names} is active"), remedy)
+    } else if security == Some(Security::Encrypted) {
+        let remedy = "on a trusted network, set security = \"authenticated\" in node.toml on every node";
+        Finding::warning("rdma", format!("RDMA ({names}) is unused because it cannot be encrypted"), remedy)
+    } else {
+        Finding::ok("rdma", names)
+    }
+}
+
+fn memlock(limit: Option<u64>, has_rdma: bool) -> Finding {
+    let Some(bytes) = limit else { return Finding::ok("memlock", "unlimited") };
+    let shown = crate::units::format_bytes(bytes);
+    if has_rdma && bytes < MEMLOCK_MIN_BYTES {
+        let remedy = "start the node with `ulimit -l unlimited`, as the systemd unit does";
+        return Finding::warning(
+            "memlock",
+            format!("this shell's limit of {shown} is too low for RDMA"),
+            remedy,
+        );
+    }
+    Finding::ok("memlock", shown)
+}
+
+/// Whether other machines can reach this one at `address`.
+pub fn address(address: IpAddr) -> Finding {
+    let remedy = "use an address of this machine that the other nodes can reach (`ip address` lists them)";
+    if !is_unicast(address) {
+        return Finding::failed("address", format!("{address} is not the address of one machine"), remedy);
+    }
+    match UdpSocket::bind((address, 0)) {
+        Ok(_) => Finding::ok("address", address.to_string()),
+        Err(_) => {
+            Finding::failed("address", format!("this machine does not have the address {address}"), remedy)
+        }
+    }
+}
+
+/// False for 0.0.0.0 and the like, on which a daemon can listen but to which no peer can connect.
+pub fn is_unicast(address: IpAddr) -> bool {
+    !address.is_unspecified() && !address.is_multicast() && address != std::net::Ipv4Addr::BROADCAST
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::setup::doctor::Status;
+
+    #[test]
+    fn a_kernel_is_judged_by_its_features_and_version() {
+        let full = |_: &str| Some("kill_process user_notif allow".to_owned());
+        assert_eq!(kernel("6.1.0-59-amd64", &full).status, Status::Ok);
+        assert_eq!(kernel("5.14.0-427.el9", &full).status, Status::Warning);
+        assert!(kernel("4.18.0", &|_| Some("allow".into())).detail.contains("seccomp"));
+        let without = |path: &str| full(path).filter(|_| !path.ends_with("ns_last_pid"));
+        assert!(kernel("6.8.0", &without).detail.contains("CHECKPOINT_RESTORE"));
+    }
+
+    #[test]
+    fn rdma_needs_an_active_port_no_encryption_and_locked_memory() {
+        let devices = ["mlx5_0".to_owned()];
+        assert!(rdma(&devices, &|_| false, None).line().contains("subnet manager"));
+        assert!(rdma(&devices, &|_| true, Some(Security::Encrypted)).line().contains("authenticated"));
+        assert_eq!(rdma(&devices, &|_| true, Some(Security::Authenticated)).status, Status::Ok);
+        let limits = [(Some(8 << 20), true), (Some(8 << 20), false), (None, true)];
+        let statuses = limits.map(|(limit, has_rdma)| memlock(limit, has_rdma).status);
+        assert_eq!(statuses, [Status::Warning, Status::Ok, Status::Ok]);
+    }
+}
