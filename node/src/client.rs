@@ -4,6 +4,7 @@ pub mod files;
 pub mod jobs;
 
 use crate::Error;
+use crate::error::ClusterError;
 use admin::SocketPaths;
 use admin::wire::{RequestKind, Response, View};
 
@@ -11,5 +12,5 @@ use admin::wire::{RequestKind, Response, View};
 pub fn view(place: &SocketPaths) -> Result<(View, u32), Error> {
     let reply = place.ask(RequestKind::Nodes(()))?;
     let Response { view, local, .. } = reply;
-    Ok((view.ok_or_else(|| Error::Said("ssid has no view yet; ask again".into()))?, local))
+    Ok((view.ok_or(ClusterError::NoView)?, local))
 }

@@ -10,7 +10,7 @@ pub(crate) mod services;
 pub(crate) mod view;
 
 use crate::config::{NodeConfig, StateDir};
-use crate::error::Error;
+use crate::error::{DaemonError, Error};
 use base::codec::ServiceHello;
 use base::{Incarnation, encode_frame};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -91,7 +91,7 @@ pub fn lock_state_dir(state: &StateDir, name: &str) -> Result<File, Error> {
     match rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(lock),
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            Err(Error::Said(format!("another {name} is already running on {}", state.0.display())))
+            Err(DaemonError::AlreadyRunning { dir: state.0.clone(), name: name.to_string() }.into())
         }
         Err(errno) => Err(Error::File { path, source: errno.into() }),
     }
@@ -143,13 +143,13 @@ impl FuseFds {
     ) -> Result<fuse::Session, Error> {
         let agreed = match agreed {
             [] => None,
-            bytes => Some(fuse::Agreed::from_bytes(bytes).map_err(Error::said)?),
+            bytes => Some(fuse::Agreed::from_bytes(bytes)?),
         };
         let on_agreed: Arc<dyn Fn(&fuse::Agreed) + Send + Sync> =
             Arc::new(move |agreed: &fuse::Agreed| store(agreed.to_bytes()));
         let config =
             fuse::Config { on_agreed: Some(on_agreed), journal: self.journal.map(Arc::new), ..config };
-        fuse::Session::adopt(self.device, agreed, filesystem, config).map_err(Error::said)
+        fuse::Session::adopt(self.device, agreed, filesystem, config).map_err(Error::from)
     }
 }
 
@@ -208,7 +208,7 @@ async fn connect_init(state: &StateDir, data: bool) -> Result<InitConnection, Er
         match pm::link::Link::connect(&path, data) {
             Ok(connected) => return Ok(connected),
             Err(error) if Instant::now() > until => {
-                return Err(Error::Said(format!("ssi-init does not answer at {}: {error}", path.display())));
+                return Err(DaemonError::NoInit { path, error }.into());
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
         }

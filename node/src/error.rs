@@ -1,4 +1,26 @@
-//! The error type of commands and daemons.
+//! The error type of commands and daemons: the errors of the lower crates, and one enum of refusals for each area.
+
+mod cluster;
+mod daemon;
+mod files;
+mod job;
+mod local;
+mod mount;
+mod process;
+mod rekey;
+mod setup;
+mod usage;
+
+pub use cluster::ClusterError;
+pub use daemon::DaemonError;
+pub use files::FilesError;
+pub use job::JobError;
+pub use local::LocalError;
+pub use mount::MountError;
+pub use process::ProcessError;
+pub use rekey::RekeyError;
+pub use setup::SetupError;
+pub use usage::UsageError;
 
 use std::path::PathBuf;
 
@@ -33,7 +55,107 @@ pub enum Error {
         /// The cause.
         source: std::io::Error,
     },
-    /// A ready-made message, often from a daemon or a lower crate.
+    /// The arguments of a command are wrong, or it cannot run here.
+    #[error(transparent)]
+    Usage(#[from] UsageError),
+    /// A query or a change of the cluster's membership failed.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
+    /// A node's supervisor or daemons cannot start, go on or stop.
+    #[error(transparent)]
+    Daemon(#[from] DaemonError),
+    /// A machine cannot create, join or recover a cluster.
+    #[error(transparent)]
+    Setup(#[from] SetupError),
+    /// A rotation of the cluster key failed.
+    #[error(transparent)]
+    Rekey(#[from] RekeyError),
+    /// A local cluster cannot start or stop.
+    #[error(transparent)]
+    Local(#[from] LocalError),
+    /// A command of the filesystem failed.
+    #[error(transparent)]
+    Files(#[from] FilesError),
+    /// A command of the batch queue failed.
+    #[error(transparent)]
+    Job(#[from] JobError),
+    /// A process cannot be started, found or moved.
+    #[error(transparent)]
+    Process(#[from] ProcessError),
+    /// The filesystem cannot be mounted on the host.
+    #[error(transparent)]
+    Mount(#[from] MountError),
+    /// Membership refused a change, or cannot use its files.
+    #[error(transparent)]
+    Membership(#[from] membership::Error),
+    /// A join token is invalid.
+    #[error(transparent)]
+    Token(#[from] membership::token::TokenError),
+    /// An endpoint cannot be opened, or a call to another node failed.
+    #[error(transparent)]
+    Fabric(#[from] fabric::Error),
+    /// A cluster key cannot be generated or encrypted.
+    #[error(transparent)]
+    Key(#[from] fabric::KeyError),
+    /// A FUSE session cannot be taken over.
+    #[error(transparent)]
+    Fuse(#[from] fuse::Error),
+    /// The filesystem cannot open or recover its stores.
+    #[error(transparent)]
+    Filesystem(#[from] lustre_like_fs::Error),
+    /// A request to the data daemon failed.
+    #[error(transparent)]
+    FilesystemCall(#[from] lustre_like_fs::local::CallError),
+    /// The lock manager cannot start.
+    #[error(transparent)]
+    Locks(#[from] dlm::Error),
+    /// The process manager cannot start.
+    #[error(transparent)]
+    ProcessManager(#[from] pm::daemon::Error),
+    /// A remote command cannot be run.
+    #[error(transparent)]
+    Task(#[from] pm::client::Error),
+    /// A request to the migration service failed.
+    #[error(transparent)]
+    Migration(#[from] pm::migrate::ClientError),
+    /// A request to the job registry or the batch queue failed.
+    #[error(transparent)]
+    JobRequest(#[from] launcher::rpc::Error),
+    /// No build of a program suits the nodes.
+    #[error(transparent)]
+    Architecture(#[from] launcher::arch::Error),
+    /// A list of hosts is invalid.
+    #[error(transparent)]
+    Hosts(#[from] launcher::hosts::Error),
+    /// The ranks of a job cannot be placed.
+    #[error(transparent)]
+    Placement(#[from] launcher::placement::Error),
+    /// A batch script or an option of it is invalid.
+    #[error(transparent)]
+    Script(#[from] batch::script::Error),
+    /// A value cannot be converted to or from JSON.
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// A message is malformed.
+    #[error(transparent)]
+    Decode(#[from] prost::DecodeError),
+    /// The kernel gives no random numbers.
+    #[error(transparent)]
+    Random(#[from] getrandom::Error),
+    /// A directory cannot be part of a search path.
+    #[error(transparent)]
+    SearchPath(#[from] std::env::JoinPathsError),
+    /// A task of the runtime panicked or was cancelled.
+    #[error(transparent)]
+    AsyncTask(#[from] tokio::task::JoinError),
+    /// A thread ended without a result.
+    #[error(transparent)]
+    Thread(#[from] std::sync::mpsc::RecvTimeoutError),
+    /// An I/O error that is shown as it is. Prefer [`Error::File`] or [`Error::Step`], which say what failed.
+    #[error(transparent)]
+    Io(std::io::Error),
+    /// A ready-made message.
+    #[deprecated(note = "use a typed variant")]
     #[error("{0}")]
     Said(String),
 }
@@ -46,6 +168,8 @@ impl Error {
     }
 
     /// Wraps a lower crate's error as its message.
+    #[deprecated(note = "use `?` or `Error::from`")]
+    #[expect(deprecated, reason = "it makes the deprecated variant")]
     pub fn said(error: impl std::fmt::Display) -> Error {
         Error::Said(error.to_string())
     }

@@ -19,7 +19,7 @@ pub mod network;
 pub(crate) mod permission;
 
 use crate::config::{Security, StateDir};
-use crate::error::Error;
+use crate::error::{Error, LocalError};
 use crate::setup::TimeoutFlags;
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
@@ -145,7 +145,7 @@ impl RunningCluster {
 
     fn store(&self) -> Result<(), Error> {
         let path = RunningCluster::file(&self.plan.dir);
-        let text = serde_json::to_string(self).map_err(Error::said)?;
+        let text = serde_json::to_string(self)?;
         crate::durable::write(&path, text.as_bytes(), 0o644)
     }
 }
@@ -194,7 +194,7 @@ fn check_owner(dir: &Path) -> Result<(), Error> {
     if owner == rustix::process::geteuid().as_raw() {
         return Ok(());
     }
-    Err(Error::Said(format!("{} belongs to user {owner}: name a directory of your own", dir.display())))
+    Err(LocalError::ForeignDir { dir: dir.into(), owner }.into())
 }
 
 /// Creates the directory, or reuses one that is empty or was left by a dead local cluster.
@@ -209,17 +209,10 @@ fn claim(dir: &Path) -> Result<(), Error> {
     let other = entries.iter().find(|entry| !is_ours(&entry.file_name()));
     let left_by_us = dir.join(LOG).is_file();
     if let Some(entry) = other.or(entries.first().filter(|_| !left_by_us)) {
-        return Err(Error::Said(format!(
-            "{} is not empty (it contains {:?}): choose an empty or new directory",
-            dir.display(),
-            entry.file_name()
-        )));
+        return Err(LocalError::DirNotEmpty { dir: dir.into(), entry: entry.file_name() }.into());
     }
     if is_kept(dir) {
-        return Err(Error::Said(format!(
-            "{0} holds a stopped cluster: `ssi cluster start --dir {0}` starts it, `ssi cluster down --dir {0}` deletes it",
-            dir.display()
-        )));
+        return Err(LocalError::StoppedCluster { dir: dir.into() }.into());
     }
     clear(dir);
     std::fs::create_dir_all(dir).map_err(failed)?;

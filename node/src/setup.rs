@@ -8,6 +8,7 @@ pub use timeouts::TimeoutFlags;
 
 use crate::Error;
 use crate::config::{NodeConfig, StateDir};
+use crate::error::SetupError;
 use membership::Timeouts;
 use membership::token::Token;
 use std::net::SocketAddr;
@@ -20,7 +21,7 @@ use std::time::Duration;
 pub fn create(state: &StateDir, config: &NodeConfig, timeouts: Timeouts) -> Result<(), Error> {
     config.check()?;
     create_state_dir(state)?;
-    let key = fabric::ClusterKey::generate().map_err(Error::said)?;
+    let key = fabric::ClusterKey::generate()?;
     crate::setup::bootstrap::first_table(state, config, timeouts)?;
     state.store(config)?;
     // The key comes last: a local cluster's other nodes wait for it, and then expect the rest to exist.
@@ -33,10 +34,7 @@ pub fn create(state: &StateDir, config: &NodeConfig, timeouts: Timeouts) -> Resu
 /// It holds one, or cannot be created.
 pub fn create_state_dir(state: &StateDir) -> Result<(), Error> {
     if state.config_file().exists() {
-        return Err(Error::Said(format!(
-            "{} exists: this machine is a node already",
-            state.config_file().display()
-        )));
+        return Err(SetupError::AlreadyNode { file: state.config_file() }.into());
     }
     crate::durable::create_dir_all(&state.0)?;
     // Only a node with an empty list of stores may create them.
@@ -66,8 +64,8 @@ pub fn become_member(
 /// Completes the state directory of a machine that has joined, and returns its number.
 fn store_member(state: &StateDir, config: &NodeConfig, key: &fabric::ClusterKey) -> Result<u32, Error> {
     config.check()?;
-    if membership::saved_table(&state.0).map_err(Error::said)?.view().mds == config.id {
-        lustre_like_fs::forbid_new_metadata_store(&state.stores_file()).map_err(Error::said)?;
+    if membership::saved_table(&state.0)?.view().mds == config.id {
+        lustre_like_fs::forbid_new_metadata_store(&state.stores_file())?;
     }
     state.store_key(key)?;
     state.store(config)?;

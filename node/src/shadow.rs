@@ -11,6 +11,7 @@
 //! before starting the task.
 
 use crate::Error;
+use crate::error::UsageError;
 use admin::SocketPaths;
 use base::NodeId;
 use pm::client::{
@@ -78,7 +79,7 @@ fn end(name: &str, ran: Result<TaskOutcome, Error>, says_why: bool) -> u8 {
 }
 
 fn usage() -> Error {
-    Error::Said("this is for libssi: see rexec(3) and rfork(3)".into())
+    UsageError::InternalProgram.into()
 }
 
 fn run_program(node: &str, words: Vec<OsString>) -> Result<TaskOutcome, Error> {
@@ -86,7 +87,7 @@ fn run_program(node: &str, words: Vec<OsString>) -> Result<TaskOutcome, Error> {
     let mut words = words.into_iter().map(OsString::into_vec);
     let program = words.next().ok_or_else(usage)?;
     let spec = TaskSpec::to_execute(&program, words.map(Into::into).collect(), environment());
-    run(node, tasks()?, spec.map_err(Error::said)?.begun_in_rust(), None)
+    run(node, tasks()?, spec?.begun_in_rust(), None)
 }
 
 fn follow(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
@@ -102,8 +103,7 @@ fn follow(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
 fn follow_migrated(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     let [node, session] = numbers[..] else { return Err(usage()) };
     let node = u32::try_from(node).map_err(|_| usage())?;
-    let tasks = Tasks::of_migrated(&SocketPaths::find(None)?.admin_socket(), session, NodeId(node))
-        .map_err(Error::said)?;
+    let tasks = Tasks::of_migrated(&SocketPaths::find(None)?.admin_socket(), session, NodeId(node))?;
     run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
 }
 
@@ -117,7 +117,7 @@ fn run_image(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     let still = PausedProcess { pid, entry, argument, thread, ready, outcome };
     // A failure is reported only to the caller of rfork(3).
     let Ok(parcel) = ImageSender::pack(still) else { std::process::exit(255) };
-    let mut spec = TaskSpec::from_here(vec![restorer::NAME.into()]).map_err(Error::said)?;
+    let mut spec = TaskSpec::from_here(vec![restorer::NAME.into()])?;
     spec.program = restorer::PATH.into();
     spec.env = vec![RESTORER_ENVIRONMENT.into()];
     spec.channel_env = restorer::CHANNEL_VARIABLE.into();
@@ -125,11 +125,11 @@ fn run_image(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
 }
 
 fn tasks() -> Result<Tasks, Error> {
-    Tasks::open(&SocketPaths::find(None)?.admin_socket()).map_err(Error::said)
+    Tasks::open(&SocketPaths::find(None)?.admin_socket()).map_err(Error::from)
 }
 
 fn run(node: u32, tasks: Tasks, spec: TaskSpec, parcel: Option<ImageSender>) -> Result<TaskOutcome, Error> {
     let (node, node_name) = (NodeId(node), format!("node {node}"));
     let options = ForegroundOptions { tasks, node, node_name: &node_name, spec, shadow: true, parcel };
-    foreground(options).map_err(Error::said)
+    foreground(options).map_err(Error::from)
 }

@@ -35,7 +35,7 @@ pub(crate) use reload::reload;
 
 use crate::config::{NodeConfig, StateDir};
 use crate::daemon::control::{EVICTED, REMOVED};
-use crate::error::Error;
+use crate::error::{DaemonError, Error};
 use crate::note;
 use crate::supervisor::watchdog::Watchdog;
 use crate::sys::{self, Signals};
@@ -87,7 +87,7 @@ pub fn wait_until_free(state: &StateDir, limit: Duration) -> Result<(), Error> {
     let lock = File::open(&path).map_err(|source| Error::File { path, source })?;
     while rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_err() {
         if Instant::now() > until {
-            return Err(Error::Said(format!("the node in {} did not stop", state.0.display())));
+            return Err(DaemonError::StopTimeout { dir: state.0.clone() }.into());
         }
         let _ = poll(&mut [], Some(&Timespec { tv_sec: 0, tv_nsec: 5_000_000 }));
     }
@@ -121,13 +121,8 @@ fn claim(state: &StateDir) -> Result<File, Error> {
     // Do not truncate yet: the file may belong to another supervisor.
     let lock = File::options().create(true).truncate(false).write(true).open(&path);
     let lock = lock.map_err(|source| Error::File { path: path.clone(), source })?;
-    rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(|_| {
-        Error::Said(format!(
-            "{} is in use by another node that is running (see `ssi nodes`); stop it first: ssi node stop --dir {}",
-            state.0.display(),
-            state.0.display()
-        ))
-    })?;
+    rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive)
+        .map_err(|_| DaemonError::StateDirInUse { dir: state.0.clone() })?;
     crate::daemon::reserve::adjust(state);
     // Record our pid, so that `ssi node stop` can signal us when ssid does not respond.
     std::fs::write(&path, std::process::id().to_string()).map_err(|source| Error::File { path, source })?;
@@ -215,7 +210,7 @@ impl Supervisor {
                 EndReason::Removed => return Err(self.removed()),
                 // Retry only if a node view was created before; otherwise the failure is permanent.
                 EndReason::NoView if !had_view => {
-                    return Err(Error::Said("cannot create a node view on this machine".into()));
+                    return Err(DaemonError::NoView.into());
                 }
                 EndReason::NoView => {}
                 EndReason::Evicted | EndReason::ViewGone | EndReason::LeaseExpired => had_view = true,
@@ -335,7 +330,7 @@ impl Supervisor {
         crate::daemon::view::environment::write_files(&self.state.run_dir(), &Default::default());
         self.incarnation = pid_file::next_incarnation(&self.state, self.config.node_id(), self.incarnation);
         let config = self.init_config(self.incarnation)?;
-        let pid = pm::init::spawn(&config).map_err(|e| Error::Said(format!("start the view: {e}")))?;
+        let pid = pm::init::spawn(&config).map_err(|e| DaemonError::StartView { error: e })?;
         self.init = Pid::from_raw(pid.cast_signed());
         self.store_pid_file();
         Ok(())
@@ -364,10 +359,13 @@ impl Supervisor {
 
     fn removed(&self) -> Error {
         let NodeConfig { id, name, cluster, .. } = &self.config;
-        Error::Said(format!(
-            "node {id} ({name}) was removed from cluster {cluster}: to come back, empty {} and join again (`ssi addnode` on a node of the cluster)",
-            self.state.0.display()
-        ))
+        DaemonError::Removed {
+            dir: self.state.0.clone(),
+            id: *id,
+            name: name.clone(),
+            cluster: cluster.clone(),
+        }
+        .into()
     }
 
     fn store_pid_file(&self) {

@@ -12,6 +12,7 @@ pub mod monitor;
 pub mod openssi;
 pub mod process;
 
+use crate::error::ClusterError;
 use crate::{Error, say};
 use admin::SocketPaths;
 use admin::wire::View;
@@ -29,7 +30,11 @@ pub fn find_node<'a>(view: &'a View, name: &str) -> Result<&'a admin::wire::Node
     view.find(name).ok_or_else(|| {
         let known: Vec<String> =
             view.nodes.iter().map(|node| format!("{} ({})", node.name, node.id)).collect();
-        Error::Said(format!("no node {name:?} in cluster {}; there are {}", view.cluster, known.join(", ")))
+        Error::from(ClusterError::UnknownNode {
+            cluster: view.cluster.clone(),
+            known: known.join(", "),
+            name: name.into(),
+        })
     })
 }
 
@@ -73,6 +78,6 @@ pub fn print_table(head: &[&str], rows: &[Vec<String>]) -> Result<(), Error> {
 
 /// Prints a value as JSON.
 pub fn print_json(value: &serde_json::Value) -> CommandResult {
-    say!("{}", serde_json::to_string_pretty(value).map_err(Error::said)?)?;
+    say!("{}", serde_json::to_string_pretty(value)?)?;
     Ok(0)
 }

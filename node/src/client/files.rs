@@ -6,6 +6,7 @@ pub mod survey;
 pub use health::health;
 
 use crate::Error;
+use crate::error::FilesError;
 use admin::SocketPaths;
 use lustre_like_fs::admin::{self as fs_admin, Overview};
 use lustre_like_fs::local::{self as files, Call, CallError};
@@ -14,8 +15,6 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
-
-pub const NOT_OWNER: &str = "only root or the node's owner may do this";
 
 pub const WAITING: &str = "waiting for the metadata server";
 
@@ -26,11 +25,9 @@ pub fn call(place: &SocketPaths, call: Call, waiting: &str) -> Result<files::Res
 
 pub fn explained(error: CallError) -> Error {
     match error {
-        CallError::Failed { errno: libc::EPERM, .. } => Error::Said(NOT_OWNER.into()),
-        CallError::Failed { errno: libc::ENOSYS, .. } => Error::Said(
-            "a daemon runs an older build; upgrade all nodes, and run `ssi node reload` on each".into(),
-        ),
-        error => Error::said(error),
+        CallError::Failed { errno: libc::EPERM, .. } => FilesError::NotOwner.into(),
+        CallError::Failed { errno: libc::ENOSYS, .. } => FilesError::OlderDaemon.into(),
+        error => error.into(),
     }
 }
 
@@ -50,7 +47,7 @@ pub fn try_call(
                 crate::note!("ssi: {waiting} ({} s)", started.elapsed().as_secs())
             }
             Err(RecvTimeoutError::Timeout) => {}
-            ended => return ended.map_err(Error::said),
+            ended => return ended.map_err(Error::from),
         }
     }
 }
@@ -59,5 +56,5 @@ pub fn overview_within(place: &SocketPaths, timeout: Duration) -> Result<Overvie
     admin::Client::connect(&place.data_socket())?;
     let request = Call::Admin(fs_admin::Request { call: Some(fs_admin::Call::Overview(())) });
     let response = files::call(&place.data_socket(), request, Some(timeout));
-    Ok(response.map_err(|_| Error::Said("the metadata server does not answer".into()))?.admin.overview)
+    Ok(response.map_err(|_| FilesError::NoMetadataServer)?.admin.overview)
 }

@@ -11,7 +11,7 @@ use launcher::rpc;
 pub use row::{JobRow, printable, user};
 
 pub fn connect(place: &SocketPaths) -> Result<batch::Client, Error> {
-    batch::Client::connect(&place.admin_socket()).map_err(Error::said)
+    batch::Client::connect(&place.admin_socket()).map_err(Error::from)
 }
 
 /// The caller's jobs in the queue that an action on `id` concerns. Subjobs of a range that have ended are left out, unless all have.
@@ -34,7 +34,7 @@ impl JobSources {
     pub fn open(place: &SocketPaths) -> Result<JobSources, Error> {
         Ok(JobSources {
             table: view(place)?.0,
-            registry: registry::Client::connect(&place.admin_socket()).map_err(Error::said)?,
+            registry: registry::Client::connect(&place.admin_socket())?,
             queue: connect(place)?,
         })
     }
@@ -104,7 +104,7 @@ impl JobSources {
 /// The caller's jobs, and the error if the queue could not be listed.
 pub fn list(place: &SocketPaths, filter: batch::Filter) -> Result<(Vec<JobRow>, Option<rpc::Error>), Error> {
     let mut sources = JobSources::open(place)?;
-    let launches = sources.launches(None, None).map_err(Error::said)?;
+    let launches = sources.launches(None, None)?;
     let launches = launches
         .into_iter()
         .filter(|job| !job.is_batch_script)
@@ -118,5 +118,5 @@ pub fn list(place: &SocketPaths, filter: batch::Filter) -> Result<(Vec<JobRow>, 
 /// The caller's jobs that have not ended.
 pub fn current(place: &SocketPaths) -> Result<Vec<JobRow>, Error> {
     let (rows, error) = list(place, batch::Filter::default())?;
-    error.map_or(Ok(rows), |error| Err(Error::said(error)))
+    error.map_or(Ok(rows), |error| Err(error.into()))
 }

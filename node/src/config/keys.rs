@@ -9,7 +9,7 @@
 //! Invariant: the file is replaced atomically, so a daemon that starts during a rotation finds a complete step.
 
 use super::StateDir;
-use crate::error::Error;
+use crate::error::{Error, RekeyError};
 use fabric::{ClusterKey, Keys};
 use std::path::Path;
 
@@ -58,9 +58,7 @@ impl KeyRing {
     /// Another rotation is in progress.
     pub fn after(&self, step: RekeyStep, key: &ClusterKey) -> Result<KeyRing, Error> {
         if self.target().is_some_and(|target| target != key) {
-            return Err(Error::Said(
-                "another key change is in progress: `ssi cluster rekey` completes it".into(),
-            ));
+            return Err(RekeyError::InProgress.into());
         }
         let there = self.current == *key;
         Ok(match step {

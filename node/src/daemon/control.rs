@@ -7,7 +7,7 @@ use super::keys::keyed_endpoint::KeyedEndpoint;
 use super::services::data_watch::DataWatch;
 use crate::config::{NodeConfig, StateDir};
 use crate::daemon::admin::server;
-use crate::error::Error;
+use crate::error::{DaemonError, Error};
 use crate::setup::bootstrap::row;
 use base::{Incarnation, NodeId};
 use fabric::Role;
@@ -78,7 +78,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         endpoint.clone(),
         heartbeats,
     );
-    let membership = membership.map_err(Error::said)?;
+    let membership = membership?;
     tokio::spawn(exit_when_evicted(membership.clone(), config.node_id()));
     let (life, lease, guarded) = (welcome.incarnation, membership.lease(), harmless_ms > 0);
     tokio::spawn(crate::supervisor::tell_lease(state.clone(), life, lease, guarded));
@@ -93,7 +93,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         ledger: Some(held.ledger),
         accounts: Some(state.usage_file()),
     };
-    let pm = pm::Pm::start(processes, endpoint.clone(), link, membership.watch()).map_err(Error::said)?;
+    let pm = pm::Pm::start(processes, endpoint.clone(), link, membership.watch())?;
     serve_proc(held.fuse, for_proc, &welcome.fuse_state, &pm)?;
     let life = Incarnation(welcome.incarnation);
     tokio::spawn(update_heartbeat_targets(pm.clone(), membership.clone(), config.node_id(), life));
@@ -146,9 +146,9 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     // Spawned, so that the worker thread that accepts a connection also serves it.
     let serving = tokio::spawn(local.run(listener));
     tokio::select! {
-        ended = serving => ended.map_err(Error::said),
+        ended = serving => ended.map_err(Error::from),
         // The node view has ended. Exit, so that the node no longer appears alive.
-        () = pm.closed() => Err(Error::Said("ssi-init has ended, or serves another ssid".into())),
+        () = pm.closed() => Err(DaemonError::InitEnded.into()),
     }
 }
 
@@ -159,7 +159,7 @@ fn unpack_fds(mut fds: Vec<OwnedFd>) -> Result<InitFds, Error> {
         Ok([listener, device, procfs, ledger]) => {
             Ok(InitFds { listener, fuse: FuseFds { device, journal }, procfs, ledger })
         }
-        Err(fds) => Err(Error::Said(format!("ssi-init handed over {} descriptors, not 4", fds.len()))),
+        Err(fds) => Err(DaemonError::DescriptorCount { count: fds.len() }.into()),
     }
 }
 

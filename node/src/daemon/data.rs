@@ -7,7 +7,7 @@ use super::services::data_watch;
 use super::services::pids::ViewProcesses;
 use crate::config::{NodeConfig, StateDir};
 use crate::daemon::admin::server;
-use crate::error::Error;
+use crate::error::{DaemonError, Error};
 use base::{Incarnation, NodeId};
 use fabric::{Peer, Role};
 use lustre_like_fs::local::{self, Files};
@@ -39,12 +39,12 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
         .is_ok_and(|agreed| !lustre_like_fs::mount::can_serve(&agreed))
     {
         data_watch::send_one_heartbeat(&state.admin_socket()).await;
-        return Err(Error::said(OldMount));
+        return Err(DaemonError::OldMount.into());
     }
     let keyed_endpoint = KeyedEndpoint::start(&state, &config, Role::Data).await?;
     let endpoint = keyed_endpoint.endpoint().clone();
     tokio::spawn(data_watch::send_heartbeats(state.admin_socket()));
-    let table = membership::saved_table(&state.0).map_err(Error::said)?;
+    let table = membership::saved_table(&state.0)?;
     let view = table.view().clone();
     let control = Peer { node: config.node_id(), role: Role::Control };
     endpoint.set_address(control, config.control_address());
@@ -63,7 +63,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     options.lease = Some(lease.clone());
     let servers =
         lustre_like_fs::Servers::start_with(servers, options.clone(), endpoint.clone(), views.clone());
-    let servers = servers.await.map_err(Error::said)?;
+    let servers = servers.await?;
     let client = lustre_like_fs::Client::with_options(endpoint, incarnation, views, &options);
     let client = client.under(lease);
     let mut fds = fds.into_iter();
@@ -142,10 +142,3 @@ async fn raise_read_ahead(
         tracing::debug!(%error, "the filesystem keeps the kernel's default read-ahead");
     }
 }
-
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "this node's filesystem was mounted by a build with format 1, whose file locks do not hold across nodes; nothing was changed. \
-     Stop every node (`ssi node stop`) and start it with this build, or put the old build back"
-)]
-struct OldMount;

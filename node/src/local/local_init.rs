@@ -5,7 +5,7 @@ use super::{
     permission, start_time,
 };
 use crate::config::StateDir;
-use crate::error::Error;
+use crate::error::{Error, LocalError};
 use crate::supervisor::fuse_connection::FuseConnection;
 use crate::sys::{self, Fork, Signals};
 use admin::Client;
@@ -50,10 +50,7 @@ pub struct ClusterGuard {
 pub fn up(plan: &LocalConfig, tied: bool) -> Result<ClusterGuard, Error> {
     plan.check()?;
     if RunningCluster::find(&plan.dir).is_some() {
-        let dir = plan.dir.display();
-        return Err(Error::Said(format!(
-            "a cluster is already running in {dir}: `ssi cluster down --dir {dir}` removes it"
-        )));
+        return Err(LocalError::DirInUse { dir: plan.dir.clone() }.into());
     }
     permission::check_fuse()?;
     claim(&plan.dir)?;
@@ -66,7 +63,7 @@ pub fn up(plan: &LocalConfig, tied: bool) -> Result<ClusterGuard, Error> {
 /// There is none, it runs, or it does not start; its files are kept in every case.
 pub fn start(dir: &Path) -> Result<u32, Error> {
     if RunningCluster::find(dir).is_some() {
-        return Err(Error::Said(format!("the cluster in {} is already running", dir.display())));
+        return Err(LocalError::AlreadyRunning { dir: dir.into() }.into());
     }
     let plan = restartable(dir)?;
     plan.check()?;
@@ -115,14 +112,8 @@ fn await_saved_table(plan: &LocalConfig) {
 /// The plan of the cluster in `dir`, if its files can outlive it.
 fn restartable(dir: &Path) -> Result<LocalConfig, Error> {
     match RunningCluster::last(dir) {
-        None => Err(Error::Said(format!(
-            "there is no local cluster in {}: `ssi cluster up` creates one",
-            dir.display()
-        ))),
-        Some(last) if last.plan.ost_bytes > 0 => Err(Error::Said(
-            "this cluster's files are in memory (--ost-mib) and cannot be kept; `ssi cluster down` ends it"
-                .into(),
-        )),
+        None => Err(LocalError::NoCluster { dir: dir.into() }.into()),
+        Some(last) if last.plan.ost_bytes > 0 => Err(LocalError::InMemory.into()),
         Some(last) => Ok(LocalConfig { dir: dir.into(), ..last.plan }),
     }
 }
@@ -181,13 +172,10 @@ fn wait_ready(
         } else if line == "ready" {
             return noted;
         } else {
-            return Err(Error::Said(line.replace('\t', "\n")));
+            return Err(LocalError::Reported(line.replace('\t', "\n")).into());
         }
     }
-    Err(Error::Said(format!(
-        "the local cluster ended before it was ready; see {}",
-        plan.dir.join(LOG).display()
-    )))
+    Err(LocalError::EndedEarly { log: plan.dir.join(LOG) }.into())
 }
 
 /// Waits for the pipe to close, which means that ssi-local has exited.
@@ -301,7 +289,7 @@ impl LocalInit {
         self.limit_store(&state)?;
         let log = File::options().create(true).append(true).open(state.log_file("keeper"));
         let log = log.map_err(Error::step("open the keeper's log"))?;
-        let plan = serde_json::to_string(&self.plan).map_err(Error::said)?;
+        let plan = serde_json::to_string(&self.plan)?;
         let mut command = Command::new(&self.binary);
         command.args(["local-node", "--index", &k.to_string(), "--plan", &plan]);
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
@@ -334,17 +322,18 @@ impl LocalInit {
                 Err(error) => last = error.to_string(),
             }
             if self.wait(signals, Some(Duration::from_millis(10))) {
-                return Err(Error::Said("interrupted before the nodes were up".into()));
+                return Err(LocalError::Interrupted.into());
             }
             if let Some(k) = self.lost {
-                return Err(Error::Said(format!("{} cannot start\n{}", node_name(k), self.log(k))));
+                return Err(LocalError::NodeFailed { name: node_name(k), log: self.log(k) }.into());
             }
         }
-        Err(Error::Said(format!(
-            "the nodes were not all UP within {} s: {last}\n{}",
-            within.as_secs(),
-            (1..=self.plan.nodes).map(|k| self.log(k)).collect::<String>()
-        )))
+        Err(LocalError::StartTimeout {
+            seconds: within.as_secs(),
+            logs: (1..=self.plan.nodes).map(|k| self.log(k)).collect(),
+            last,
+        }
+        .into())
     }
 
     /// Why the cluster is not ready, or `None`. Every node must see all nodes UP, and enough voters to survive the loss of one.
@@ -442,7 +431,7 @@ pub fn down(dir: &Path) -> Result<(), Error> {
             let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
             entries.for_each(|entry| pm::cgroup::sweep(&entry.path()));
         }
-        None => return Err(Error::Said(format!("no local cluster runs in {}", dir.display()))),
+        None => return Err(LocalError::NotRunning { dir: dir.into() }.into()),
     }
     clear(dir);
     Ok(())
@@ -454,7 +443,7 @@ fn end(running: &RunningCluster) -> Result<(), Error> {
 }
 
 fn end_by(running: &RunningCluster, signals: &[Signal]) -> Result<(), Error> {
-    let pid = Pid::from_raw(running.pid).ok_or_else(|| Error::Said("cluster.json is damaged".into()))?;
+    let pid = Pid::from_raw(running.pid).ok_or(LocalError::DamagedRecord)?;
     let fd = pidfd_open(pid, PidfdFlags::empty()).map_err(Error::step("find ssi-local"))?;
     if start_time(running.pid) != Some(running.start_time) {
         return Ok(());
@@ -482,5 +471,5 @@ fn end_by(running: &RunningCluster, signals: &[Signal]) -> Result<(), Error> {
             connections.iter().for_each(FuseConnection::abort);
         }
     }
-    Err(Error::Said(format!("ssi-local (pid {}) did not stop", running.pid)))
+    Err(LocalError::StopTimeout { pid: running.pid }.into())
 }

@@ -1,6 +1,6 @@
 //! The local cluster's network: a bridge in ssi-local's namespace, a veth pair to each node. Made with ip(8).
 
-use crate::error::Error;
+use crate::error::{Error, LocalError};
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Command, Stdio};
@@ -61,9 +61,9 @@ fn ip(batch: &str) -> Result<(), Error> {
     if output.status.success() {
         return Ok(());
     }
-    Err(Error::Said(format!(
-        "ip: {}(batch: {})",
-        String::from_utf8_lossy(&output.stderr),
-        batch.replace('\n', "; ")
-    )))
+    Err(LocalError::Network {
+        stderr: String::from_utf8_lossy(&output.stderr).into(),
+        batch: batch.replace('\n', "; "),
+    }
+    .into())
 }

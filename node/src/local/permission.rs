@@ -1,7 +1,7 @@
 //! Checks that this user may create a local cluster. Errors name the setting to enable.
 
 use super::id_maps::become_root;
-use crate::error::Error;
+use crate::error::{Error, LocalError};
 use crate::sys;
 use std::io;
 
@@ -19,7 +19,7 @@ const SWITCHES: [(&str, &str, &str); 3] = [
 /// # Errors
 /// It is missing or not accessible; the error includes the remedy.
 pub fn check_fuse() -> Result<(), Error> {
-    try_fuse().map_err(|(error, remedy)| Error::Said(format!("{FUSE} cannot be opened: {error}; {remedy}")))
+    try_fuse().map_err(|(error, remedy)| Error::from(LocalError::Fuse { device: FUSE, error, remedy }))
 }
 
 /// As [`check_fuse`], with the cause and the remedy apart.
@@ -55,7 +55,8 @@ fn read(path: &str) -> Option<String> {
 pub fn enter_namespaces() -> Result<(), Error> {
     let root = rustix::process::geteuid().is_root();
     let outcome = if root { leave_namespaces() } else { become_root().and_then(|()| leave_namespaces()) };
-    outcome.map_err(|error| Error::Said(format!("make namespaces: {error}; {}", advice(root, &error, &read))))
+    outcome
+        .map_err(|error| Error::from(LocalError::Namespaces { remedy: advice(root, &error, &read), error }))
 }
 
 fn leave_namespaces() -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! Creates the cluster table of a new cluster, or joins an existing one.
 
 use crate::config::{NodeConfig, StateDir};
-use crate::error::Error;
+use crate::error::{Error, SetupError};
 use base::Incarnation;
 use fabric::{ClusterKey, Endpoint};
 use membership::Node;
@@ -47,7 +47,7 @@ pub fn first_table(
         timeouts,
     )
     .map(drop)
-    .map_err(Error::said)
+    .map_err(Error::from)
 }
 
 /// Joins through the member at `seed`, retrying until `limit`. A refusal is final.
@@ -61,14 +61,14 @@ pub async fn join(
     key: &fabric::ClusterKey,
     limit: Duration,
 ) -> Result<NodeConfig, Error> {
-    let endpoint = Endpoint::bind(config.joining_endpoint(key)).await.map_err(Error::said)?;
+    let endpoint = Endpoint::bind(config.joining_endpoint(key)).await?;
     let until = Instant::now() + limit;
     let wanted = row(&config, Incarnation(0));
     let joined =
         membership::join(&endpoint, seed, wanted, until.saturating_duration_since(Instant::now())).await;
     endpoint.close().await;
-    let (id, view) = joined.map_err(|e| Error::Said(format!("join the cluster at {seed}: {e}")))?;
-    membership::persist_joined(&state.0, &view).map_err(Error::said)?;
+    let (id, view) = joined.map_err(|e| SetupError::Join { seed, error: e })?;
+    membership::persist_joined(&state.0, &view)?;
     config.id = id.0;
     config.pid_region = view.pid_region;
     Ok(config)
@@ -84,11 +84,11 @@ pub async fn join_with_token(
     token: &Token,
     limit: Duration,
 ) -> Result<(NodeConfig, ClusterKey), Error> {
-    let endpoint = Endpoint::bind(config.newcomer_endpoint(&token.key)).await.map_err(Error::said)?;
+    let endpoint = Endpoint::bind(config.newcomer_endpoint(&token.key)).await?;
     let entered = membership::join_with_token(&endpoint, token, &row(&config, Incarnation(0)), limit).await;
     endpoint.close().await;
     let membership::TokenJoinResult { node, view, key } =
-        entered.map_err(|error| Error::Said(format!("join cluster {}: {error}", token.cluster)))?;
-    membership::persist_joined(&state.0, &view).map_err(Error::said)?;
+        entered.map_err(|error| SetupError::JoinWithToken { cluster: token.cluster.clone(), error })?;
+    membership::persist_joined(&state.0, &view)?;
     Ok((NodeConfig { id: node.0, pid_region: view.pid_region, ..config }, key))
 }

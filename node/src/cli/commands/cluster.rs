@@ -16,6 +16,7 @@ pub use crate::compat::commands_cluster::*;
 
 use super::CommandResult;
 use crate::config::{self, NodeConfig, StateDir};
+use crate::error::SetupError;
 use crate::local::{self, LocalConfig, local_init};
 use crate::setup::create;
 use crate::setup::doctor::{self, Status, host};
@@ -149,7 +150,7 @@ impl NodeOptions {
         for &address in [self.address].iter().chain(&self.rails) {
             let finding = host::address(address);
             if finding.status == Status::Failed && (needs_address || !host::is_unicast(address)) {
-                return Err(Error::Said(finding.line()));
+                return Err(SetupError::Address(finding.line()).into());
             }
             doctor::warn(&[finding]);
         }

@@ -1,7 +1,6 @@
 //! Internal subcommands that run a node's processes.
 
 use super::CommandResult;
-use crate::Error;
 use crate::config::StateDir;
 use crate::local::{LocalConfig, member};
 use clap::Args;
@@ -46,7 +45,7 @@ impl Daemon {
 impl LocalNode {
     /// Runs until the node ends.
     pub fn run(self) -> CommandResult {
-        let plan: LocalConfig = serde_json::from_str(&self.plan).map_err(Error::said)?;
+        let plan: LocalConfig = serde_json::from_str(&self.plan)?;
         member::run(&plan, self.index)?;
         Ok(0)
     }

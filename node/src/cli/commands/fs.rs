@@ -16,6 +16,7 @@ pub use stopping::{OkToStop, check_stop};
 
 use super::{CommandResult, print_json, print_table};
 use crate::client::files::{WAITING, call, try_call};
+use crate::error::FilesError;
 use crate::units::format_bytes;
 use crate::{Error, say};
 use admin::SocketPaths;
@@ -132,7 +133,7 @@ impl Fs {
                 if let Some(copies) = copies {
                     let set = Call::SetCopies(SetCopies { path: text(below)?, copies });
                     try_call(&place, set, WAITING)?
-                        .map_err(|error| Error::Said(format!("{}: {error}", path.display())))?;
+                        .map_err(|error| FilesError::Call { path: path.clone(), error })?;
                 }
                 Ok(0)
             }
@@ -157,14 +158,12 @@ fn below_mount(path: &Path) -> Result<Vec<u8>, Error> {
     let absolute = std::path::absolute(path).map_err(Error::step("find the working directory"))?;
     let root = absolute.ancestors().find(|above| *above == Path::new("/ssi") || is_mount_root(above));
     let below = root.and_then(|root| absolute.strip_prefix(root).ok());
-    let below = below.ok_or_else(|| {
-        Error::Said(format!("{}: not below /ssi or another mount of the filesystem", path.display()))
-    })?;
+    let below = below.ok_or_else(|| FilesError::NotBelowMount { path: path.into() })?;
     Ok(below.as_os_str().to_owned().into_vec())
 }
 
 fn text(path: Vec<u8>) -> Result<String, Error> {
-    String::from_utf8(path).map_err(|_| Error::Said("the path is not UTF-8".into()))
+    String::from_utf8(path).map_err(|_| Error::from(FilesError::PathNotUtf8))
 }
 
 /// Whether the filesystem is mounted at `path`, for example by `ssi mount`.

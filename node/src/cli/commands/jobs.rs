@@ -10,6 +10,7 @@ pub mod wikid;
 
 use super::{CommandResult, print_json, print_table};
 use crate::client::jobs::{JobRow, JobSources, connect, list, targets};
+use crate::error::JobError;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::{Args, Subcommand};
@@ -93,7 +94,7 @@ pub struct BatchJobIds {
 }
 
 fn no_such_job(id: &str) -> Error {
-    Error::Said(format!("you have no job {id:?} (ssi jobs lists yours)"))
+    JobError::NotFound { id: id.into() }.into()
 }
 
 /// Runs `action` for each id, continuing after failures. Returns exit code 1 if any failed.
@@ -106,9 +107,9 @@ impl BatchJobIds {
     fn set_held(&self, dir: Option<&Path>, held: bool) -> CommandResult {
         let mut queue = connect(&SocketPaths::find(dir)?)?;
         Ok(for_each(&self.jobs, |id| {
-            let jobs = targets(&mut queue, id).map_err(Error::said)?;
+            let jobs = targets(&mut queue, id)?;
             let results: Vec<_> =
-                jobs.iter().map(|job| queue.set_held(job.id(), held).map_err(Error::said)).collect();
+                jobs.iter().map(|job| queue.set_held(job.id(), held).map_err(Error::from)).collect();
             if jobs.is_empty() { Err(no_such_job(id)) } else { results.into_iter().collect() }
         }))
     }
@@ -132,7 +133,7 @@ impl Jobs {
         } else {
             print_table(&JobRow::HEAD, &rows.iter().map(JobRow::cells_with_reason).collect::<Vec<_>>())?;
         }
-        error.map_or(Ok(0), |error| Err(Error::said(error)))
+        error.map_or(Ok(0), |error| Err(error.into()))
     }
 }
 
@@ -153,7 +154,7 @@ impl Job {
         };
         let mut sources = JobSources::open(&SocketPaths::find(dir)?)?;
         Ok(for_each(&jobs, |id| {
-            let rows = sources.act(id, control).map_err(Error::said)?;
+            let rows = sources.act(id, control)?;
             if rows.is_empty() {
                 return Err(no_such_job(id));
             }

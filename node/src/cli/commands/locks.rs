@@ -44,10 +44,10 @@ impl Locks {
     /// Prints the locks or the deadlocks.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let place = SocketPaths::find(dir)?;
-        let mut connection = Connection::connect(&place.lock_socket()).map_err(Error::said)?;
+        let mut connection = Connection::connect(&place.lock_socket())?;
         let mut ask = |what| -> Result<Reply, Error> {
             let tag = connection.calls.next_tag();
-            connection.calls.call(tag, what).map_err(Error::said)
+            connection.calls.call(tag, what).map_err(Error::from)
         };
         let what = if self.deadlocks { Operation::Waits(()) } else { Operation::List(()) };
         let Reply { mut rows, waits, silent, .. } = ask(what)?;

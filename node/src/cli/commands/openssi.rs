@@ -6,6 +6,7 @@ use super::cluster::members;
 use super::cluster::transitions::{as_json, line};
 use super::{CommandResult, find_node, print_json};
 use crate::client::view;
+use crate::error::UsageError;
 use crate::{Error, say};
 use admin::{Cluster, NodeInfo, SocketPaths, State, TransId, TransitionSelector};
 use clap::{Args, ValueEnum};
@@ -295,7 +296,7 @@ impl TransitionOptions {
                 let limit = wait.map(|seconds| Duration::from_secs(seconds.into()));
                 cluster.wait(id, simple, 1, limit)?.pop()
             }
-            (Some(_), _) => return Err(Error::Said("--wait waits for the next one only".into())),
+            (Some(_), _) => return Err(UsageError::WaitNotNext.into()),
             (None, SelectorArg::Next) if simple => cluster.next_simple(id.unwrap_or_default())?,
             (None, which) => match cluster.transition(which.selector(), id.unwrap_or_default()) {
                 Err(admin::Error::NoTransition) => None,

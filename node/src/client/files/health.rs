@@ -27,6 +27,6 @@ pub fn health(place: &SocketPaths, timeout: Duration) -> Result<Health, Error> {
                 crate::client::files::overview_within(place, timeout)?.has_metadata_copies;
             Ok(Health::of_older_build(survey(place, Depth::Count, 0)?, has_metadata_copies))
         }
-        response => Ok(response.map_err(Error::said)?.health),
+        response => Ok(response?.health),
     }
 }

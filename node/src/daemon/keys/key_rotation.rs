@@ -15,7 +15,7 @@
 use super::keyed_endpoint::{KeyedEndpoint, wall_seconds};
 use crate::config::{RekeyStep, StateDir};
 use crate::daemon::admin::server::refuse;
-use crate::error::Error;
+use crate::error::{Error, RekeyError};
 use admin::Client;
 use admin::wire::{Rekey, RequestKind, Response};
 use base::NodeId;
@@ -150,9 +150,7 @@ impl KeyRotation {
 
     async fn coordinate(&self, wanted: &[u8]) -> Result<BTreeSet<NodeId>, Error> {
         if !self.membership.status().await.is_some_and(|status| status.quorum) {
-            return Err(Error::Said(
-                "the key is not changed: no majority of the nodes can be reached".into(),
-            ));
+            return Err(RekeyError::NoQuorum.into());
         }
         let target = self.target(wanted).await?;
         let mut changed = BTreeSet::new();
@@ -178,15 +176,13 @@ impl KeyRotation {
             under_way = under_way.or(self.unwrapped(&state.target));
         }
         match (under_way, wanted) {
-            (Some(target), Some(wanted)) if target != wanted => Err(Error::Said(
-                "another key change is in progress: complete it first with `ssi cluster rekey`, without --key-file".into(),
-            )),
+            (Some(target), Some(wanted)) if target != wanted => Err(RekeyError::OtherKeyInProgress.into()),
             (Some(target), _) => Ok(target),
             (None, Some(wanted)) if wanted == self.keyed_endpoint.ring().current => {
-                Err(Error::Said("this is the cluster's key already".into()))
+                Err(RekeyError::SameKey.into())
             }
             (None, Some(wanted)) => Ok(wanted),
-            (None, None) => ClusterKey::generate().map_err(Error::said),
+            (None, None) => ClusterKey::generate().map_err(Error::from),
         }
     }
 
@@ -212,9 +208,7 @@ impl KeyRotation {
                     // The node was declared DOWN meanwhile, so it no longer takes part.
                     Err(_) if !self.alive().contains(&node) => {}
                     Err(error) => {
-                        return Err(Error::Said(format!(
-                            "{error}; the key change is not complete, but the cluster keeps working: `ssi cluster rekey` completes it"
-                        )));
+                        return Err(RekeyError::Incomplete { error: Box::new(error) }.into());
                     }
                 }
             }
@@ -231,9 +225,14 @@ impl KeyRotation {
             request,
             STEP_TIMEOUT,
         );
-        let reply = call.await.map_err(Error::said)?;
-        let state = StepReply::decode(reply.head).map_err(|error| Error::Said(format!("{peer}: {error}")))?;
-        if state.error.is_empty() { Ok(state) } else { Err(Error::Said(format!("{peer}: {}", state.error))) }
+        let reply = call.await?;
+        let state =
+            StepReply::decode(reply.head).map_err(|error| RekeyError::MalformedReply { peer, error })?;
+        if state.error.is_empty() {
+            Ok(state)
+        } else {
+            Err(RekeyError::Refused { reason: state.error, peer }.into())
+        }
     }
 
     /// Executes the coordinator's request on this node.
@@ -244,11 +243,11 @@ impl KeyRotation {
             1 => Some(RekeyStep::Take),
             2 => Some(RekeyStep::Prove),
             3 => Some(RekeyStep::Finish),
-            _ => return Err(Error::Said("unsupported rekey step from a newer version".into())),
+            _ => return Err(RekeyError::UnknownStep.into()),
         };
         if let Some(step) = step {
             let key = self.unwrapped(&order.key);
-            let key = key.ok_or_else(|| Error::Said("cannot decrypt the key in the rekey request".into()))?;
+            let key = key.ok_or(RekeyError::Undecryptable)?;
             self.keyed_endpoint.ring().after(step, &key)?.store(&self.state)?;
             self.notify_data_daemon().await?;
             self.keyed_endpoint.reload().await?;
@@ -261,7 +260,7 @@ impl KeyRotation {
 
     /// Encrypts `key` under this node's current key, which all nodes accept, since the link may be plaintext.
     fn wrapped(&self, key: &ClusterKey) -> Result<Vec<u8>, Error> {
-        self.keyed_endpoint.ring().current.wrap(key).map_err(Error::said)
+        self.keyed_endpoint.ring().current.wrap(key).map_err(Error::from)
     }
 
     /// Decrypts a key that another node wrapped under any key that this node accepts.
@@ -277,7 +276,7 @@ impl KeyRotation {
             let socket = self.state.data_socket();
             let told =
                 tokio::task::spawn_blocking(move || Client::connect(&socket)?.ask(RequestKind::ReadKeys(())));
-            match told.await.map_err(Error::said)? {
+            match told.await? {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() > until => return Err(error.into()),
                 Err(_) => tokio::time::sleep(RETRY).await,
@@ -292,10 +291,10 @@ impl Service for KeyRotation {
             let outcome = match StepRequest::decode(request.head) {
                 // Only the control daemons of members may request a rotation.
                 _ if from.node == NodeId(0) || from.role != Role::Control => {
-                    Err(Error::Said("the sender may not request a key change".into()))
+                    Err(RekeyError::NotPermitted.into())
                 }
                 Ok(order) => self.execute(&order).await,
-                Err(error) => Err(Error::said(error)),
+                Err(error) => Err(error.into()),
             };
             let state =
                 outcome.unwrap_or_else(|error| StepReply { error: error.to_string(), target: Vec::new() });

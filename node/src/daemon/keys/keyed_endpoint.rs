@@ -37,7 +37,7 @@ impl KeyedEndpoint {
         let ring = state.key_ring()?;
         let keys = ring.keys();
         let (links, rdma) = (config.daemon_endpoint(state, role, &keys), config.rdma.settings());
-        let endpoint = Endpoint::bind_with_rdma(links, &rdma).await.map_err(Error::said)?;
+        let endpoint = Endpoint::bind_with_rdma(links, &rdma).await?;
         endpoint.set_keys(keys.clone());
         let tickets = Mutex::default();
         Ok(KeyedEndpoint {

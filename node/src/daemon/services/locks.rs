@@ -25,7 +25,7 @@ pub fn start(
     endpoint: &Endpoint,
     membership: &membership::Handle,
 ) -> Result<Handle, Error> {
-    let seed = getrandom::u64().map_err(Error::said)?;
+    let seed = getrandom::u64()?;
     let config = Config {
         node: membership.local().node_id(),
         life: dlm::lock_incarnation(membership.local()),
@@ -37,13 +37,13 @@ pub fn start(
         lease: LEASE,
         remaster: dlm::node::RemasterPolicy::default(),
     };
-    let locks = Handle::start(config, endpoint.clone()).map_err(Error::said)?;
+    let locks = Handle::start(config, endpoint.clone())?;
     let (mut book, left) = RecoveryStore::open(&state.lock_book(), membership.local().incarnation)
         .map_err(Error::step("open the lock manager's state directory"))?;
     locks.resume(&mut book, &left);
     tokio::spawn(locks.clone().follow(membership.clone()));
     let listener = listen(&state.lock_socket()).map_err(Error::step("open the lock manager's socket"))?;
-    let keeping = Persistence { book, left, seed: getrandom::u64().map_err(Error::said)? };
+    let keeping = Persistence { book, left, seed: getrandom::u64()? };
     tokio::spawn(server::run_persistent(listener, locks.clone(), keeping));
     Ok(locks)
 }

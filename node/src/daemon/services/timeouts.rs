@@ -1,7 +1,7 @@
 //! The `timeouts` service of the admin socket: a request has the new settings.
 
 use crate::daemon::admin::server::{is_owner, not_permitted, refuse};
-use crate::error::Error;
+use crate::error::{ClusterError, Error};
 use admin::SocketPaths;
 use admin::wire::Response;
 use membership::Timeouts;
@@ -30,5 +30,5 @@ pub fn set(place: &SocketPaths, timeouts: Timeouts) -> Result<(), Error> {
     let reply =
         base::Client::open(&place.admin_socket(), SERVICE).and_then(|mut client| client.call(&timeouts));
     let Response { error, .. } = reply.map_err(Error::step("set the timeouts"))?;
-    if error.is_empty() { Ok(()) } else { Err(Error::Said(error)) }
+    if error.is_empty() { Ok(()) } else { Err(ClusterError::Refused(error).into()) }
 }

@@ -2,6 +2,7 @@
 
 use crate::cli::commands::CommandResult;
 use crate::client::view;
+use crate::error::ClusterError;
 use crate::{Error, say};
 use admin::SocketPaths;
 use admin::wire::{ChangeRequest, ErrorKind, JoinToken, RequestKind, Response, TableChange, TokenRequest};
@@ -73,7 +74,7 @@ impl Addnode {
             RequestKind::Change(ChangeRequest { wish: Some(TableChange::Token(wanted)) }),
         )?
         .token;
-        let token = Token::parse(&text).map_err(Error::said)?;
+        let token = Token::parse(&text)?;
         let command = format!("ssi node join --token {text} --address ADDRESS");
         if self.json {
             let seeds: Vec<String> = token.seeds.iter().map(ToString::to_string).collect();
@@ -94,9 +95,7 @@ impl Addnode {
 
 fn send_request(place: &SocketPaths, ask: RequestKind) -> Result<Response, Error> {
     place.ask(ask).map_err(|error| match error.why() {
-        Some(ErrorKind::Unknown) => {
-            Error::Said("this node's ssid is older than this command and does not support such tokens".into())
-        }
+        Some(ErrorKind::Unknown) => ClusterError::TokenUnsupported.into(),
         _ => error.into(),
     })
 }

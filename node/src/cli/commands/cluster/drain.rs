@@ -4,6 +4,7 @@ use super::members::{NodeArg, drain};
 use crate::cli::commands::process::migrate::{run_move, warn};
 use crate::cli::commands::{CommandResult, find_node, print_json, print_table};
 use crate::client::view;
+use crate::error::ClusterError;
 use crate::{Error, note};
 use admin::SocketPaths;
 use admin::wire::{DrainRequest, Process, RequestKind, TableChange};
@@ -47,7 +48,7 @@ impl Drain {
         crate::cli::commands::change(&place, TableChange::Drain(DrainRequest { node, drain: true }))?;
         let list = crate::cli::commands::process::ps::process_list::fetch(&place, false)?;
         if list.silent.contains(&node) {
-            return Err(Error::Said(format!("node {node} is drained, but does not answer")));
+            return Err(ClusterError::DrainedNodeSilent { node }.into());
         }
         let loads = place.ask(RequestKind::Loads(()))?.loads.into_iter().filter(|load| {
             table.nodes.iter().any(|row| row.id == load.node && row.id != node && !row.draining)

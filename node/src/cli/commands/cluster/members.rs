@@ -3,6 +3,7 @@
 use crate::cli::commands::process::onnode;
 use crate::cli::commands::{CommandResult, change, find_node};
 use crate::client::view;
+use crate::error::ClusterError;
 use crate::{Error, say};
 use admin::wire::{DescribeRequest, DrainRequest, NodeState, Property, RenameRequest, TableChange, View};
 use admin::{Cluster, SocketPaths, State};
@@ -70,10 +71,7 @@ fn property(text: &str) -> Result<Property, String> {
 impl Rmnode {
     fn check_data(&self, place: &SocketPaths, node: &admin::wire::Node) -> Result<(), Error> {
         if crate::cli::commands::fs::has_only_metadata(place, node.id) {
-            return Err(Error::Said(format!(
-                "node {0} ({1}) is the only voter for the filesystem's metadata; run `ssi fs drain {0}` first",
-                node.id, node.name
-            )));
+            return Err(ClusterError::OnlyMetadataVoter { id: node.id, name: node.name.clone() }.into());
         }
         if self.discard_data {
             return Ok(());
@@ -90,10 +88,7 @@ impl Rmnode {
                 format!("may hold the only copy of file data, and the check failed: {error}. Try again")
             }
         };
-        Err(Error::Said(format!(
-            "node {} ({}) {why}, or pass --discard-data to lose that data",
-            node.id, node.name
-        )))
+        Err(ClusterError::HoldsOnlyCopy { id: node.id, name: node.name.clone(), why }.into())
     }
 
     /// Removes the node from the cluster table.
@@ -103,25 +98,23 @@ impl Rmnode {
         let node = find_node(&table, &self.node)?;
         let alive = matches!(node.state(), NodeState::Up | NodeState::Stalled);
         if alive && node.id == local {
-            return Err(Error::Said(
-                "a node cannot remove itself: run this on another node, or select one with --dir".into(),
-            ));
+            return Err(ClusterError::RemovesItself.into());
         }
         check_removable(&table, node)?;
         self.check_data(&place, node)?;
         if alive && !self.force {
-            return Err(Error::Said(format!(
-                "node {} ({}) is {}: stop it there with `ssi node stop`, or use --force",
-                node.id,
-                node.name,
-                node.state_name()
-            )));
+            return Err(ClusterError::StillRunning {
+                id: node.id,
+                name: node.name.clone(),
+                state: node.state_name().to_string(),
+            }
+            .into());
         }
         if alive {
             stop(&place, &table, node.id)?;
             // It may have received data since the first check.
             self.check_data(&place, node)
-                .map_err(|error| Error::Said(format!("stopped, but not removed: {error}")))?;
+                .map_err(|error| ClusterError::StoppedNotRemoved { error: Box::new(error) })?;
         }
         change(&place, TableChange::Remove(node.id))?;
         say!("node {} ({}) is no longer in cluster {}", node.id, node.name, table.cluster)?;
@@ -131,15 +124,12 @@ impl Rmnode {
 
 /// Fails early if the remaining voters would have no quorum to commit the removal.
 fn check_removable(table: &View, node: &admin::wire::Node) -> Result<(), Error> {
-    let refuse = |why: &str| Err(Error::Said(format!("node {} ({}) {why}", node.id, node.name)));
     let voters = table.nodes.iter().filter(|row| row.voter);
     let remaining = voters.clone().filter(|row| {
         row.id != node.id && row.state() < NodeState::Down && !table.unconfirmed.contains(&row.id)
     });
     if remaining.count() * 2 <= voters.count() {
-        return refuse(
-            "cannot be removed: the other nodes have no quorum; bring a majority of the voters UP first",
-        );
+        return Err(ClusterError::NoQuorumWithout { id: node.id, name: node.name.clone() }.into());
     }
     Ok(())
 }
@@ -157,7 +147,7 @@ pub fn stop(place: &SocketPaths, table: &View, node: u32) -> Result<(), Error> {
     if let Ok(TaskOutcome::Exited(code)) = ran
         && code != 0
     {
-        return Err(Error::Said(format!("cannot stop node {node}")));
+        return Err(ClusterError::StopRefused { node }.into());
     }
     let until = Instant::now() + STOP_TIMEOUT;
     loop {
@@ -168,10 +158,7 @@ pub fn stop(place: &SocketPaths, table: &View, node: u32) -> Result<(), Error> {
         let left = until.saturating_duration_since(Instant::now());
         if left.is_zero() {
             let why = ran.err().map_or_else(String::new, |error| format!(": {error}"));
-            return Err(Error::Said(format!(
-                "node {node} is {} and does not stop{why}. Power it off, and remove it once it is DOWN",
-                state.name()
-            )));
+            return Err(ClusterError::StopTimeout { state: state.name(), node, why }.into());
         }
         let changes = cluster.wait(position, false, PAGE, Some(left))?;
         position = changes.last().map_or(position, |change| change.id);

@@ -4,6 +4,7 @@ use super::NodeOptions;
 use super::members::{Describe, NodeArg, Rename, drain};
 use crate::cli::commands::CommandResult;
 use crate::config::{StateDir, read_key};
+use crate::error::{SetupError, UsageError};
 use crate::setup;
 use crate::setup::doctor::{self, Status, host};
 use crate::supervisor::Supervisor;
@@ -87,7 +88,7 @@ fn token(given: &str) -> Result<Token, Error> {
         let mut input = std::io::stdin().take(INPUT_BYTES_MAX);
         input.read_to_string(&mut text).map_err(Error::step("read the token"))?;
     }
-    Token::parse(&text).map_err(Error::said)
+    Token::parse(&text).map_err(Error::from)
 }
 
 impl Join {
@@ -99,7 +100,7 @@ impl Join {
             return setup::join_with_token(state, config(&token.cluster), &token, TOKEN_JOIN_TIMEOUT);
         }
         let (Some(seed), Some(key)) = (self.seed, &self.key) else {
-            return Err(Error::Said("either --token, or an address and --key".into()));
+            return Err(UsageError::NoTokenOrKey.into());
         };
         setup::become_member(state, config(&self.cluster), seed, &read_key(key)?, JOIN_TIMEOUT)
     }
@@ -108,10 +109,7 @@ impl Join {
 /// Prints the problems that `ssi doctor` would find, and runs the node.
 fn start(state: StateDir) -> Result<(), Error> {
     if !state.config_file().exists() {
-        return Err(Error::Said(format!(
-            "{} does not exist: first run `ssi cluster init` or `ssi node join`",
-            state.config_file().display()
-        )));
+        return Err(SetupError::NotNode { file: state.config_file() }.into());
     }
     let config = state.load()?;
     let supervisor = Supervisor::new(state.clone())?;

@@ -2,6 +2,7 @@
 
 use crate::cli::commands::CommandResult;
 use crate::config::StateDir;
+use crate::error::SetupError;
 use crate::setup::bootstrap::{join, row};
 use crate::{Error, say};
 use base::Incarnation;
@@ -33,25 +34,20 @@ impl Recover {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let state = StateDir::chosen(dir)?;
         let mut config = state.load()?;
-        crate::supervisor::wait_until_free(&state, Duration::ZERO).map_err(|_| {
-            Error::Said("this node is running; stop every node first with `ssi node stop`".into())
-        })?;
+        crate::supervisor::wait_until_free(&state, Duration::ZERO).map_err(|_| SetupError::NodeRunning)?;
         let start = format!("start it: ssi node start --dir {}", state.0.display());
         if let Some(seed) = self.from {
             // The cluster knows a node by its name, which may have been changed there.
-            let saved = membership::saved_view(&state.0).map_err(Error::said)?;
+            let saved = membership::saved_view(&state.0)?;
             config.name = saved.node(config.node_id()).map_or(config.name, |row| row.name.clone());
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.map_err(Error::step("start a runtime"))?;
             let (id, key) = (config.id, state.key()?);
             let joined = runtime.block_on(join(&state, config, seed, &key, JOIN_TIMEOUT))?;
             if joined.id != id {
-                return Err(Error::Said(format!(
-                    "the cluster at {seed} does not have node {id}; move {} away and join this machine as a new node",
-                    state.0.display()
-                )));
+                return Err(SetupError::NotInRecoveredCluster { dir: state.0.clone(), seed, id }.into());
             }
-            membership::discard_log(&state.0).map_err(Error::said)?;
+            membership::discard_log(&state.0)?;
             for kept in service::group::set_aside_all(&state.0)? {
                 say!(
                     "this node's old replica is kept in {}; remove it once the cluster works",
@@ -62,8 +58,7 @@ impl Recover {
             return Ok(0);
         }
         if self.metadata {
-            lustre_like_fs::recover_metadata(&state.mdt_dir(&config), config.node_id())
-                .map_err(Error::said)?;
+            lustre_like_fs::recover_metadata(&state.mdt_dir(&config), config.node_id())?;
         }
         let recovered = service::group::recover_all(&state.0, config.node_id())?;
         if recovered.is_empty() {
@@ -72,7 +67,7 @@ impl Recover {
                 state.0.display()
             )?;
         }
-        membership::recover_table(&state.0, &row(&config, Incarnation(0))).map_err(Error::said)?;
+        membership::recover_table(&state.0, &row(&config, Incarnation(0)))?;
         say!("node {} is the only voter of cluster {}; {start}", config.id, config.cluster)?;
         say!("then, on each other node: ssi cluster recover --from {}", config.control_address())?;
         Ok(0)

@@ -2,7 +2,8 @@
 
 use crate::cli::commands::CommandResult;
 use crate::config::read_key;
-use crate::{Error, say};
+use crate::error::ClusterError;
+use crate::say;
 use admin::SocketPaths;
 use admin::wire::{Rekey as Wanted, RequestKind};
 use clap::Args;
@@ -26,7 +27,7 @@ impl Rekey {
         let key = self.key_file.as_deref().map(read_key).transpose()?;
         let key = key.map(|key| key.as_bytes().to_vec()).unwrap_or_default();
         let reply = SocketPaths::find(dir)?.ask_within(RequestKind::Rekey(Wanted { key }), REKEY_TIMEOUT)?;
-        let view = reply.view.ok_or_else(|| Error::Said("ssid did not return the node list".into()))?;
+        let view = reply.view.ok_or(ClusterError::NoNodeList)?;
         say!(
             "the key of cluster {} is changed on {} nodes; nothing was interrupted",
             view.cluster,

@@ -3,7 +3,8 @@
 use crate::cli::commands::cluster::nodes::lease_text;
 use crate::cli::commands::{CommandResult, change, find_node, fs, print_json};
 use crate::client::view;
-use crate::{Error, note, say};
+use crate::error::ClusterError;
+use crate::{note, say};
 use admin::SocketPaths;
 use admin::wire::{NodeState, ReplaceRequest, RequestKind, TableChange, View};
 use clap::Args;
@@ -67,7 +68,7 @@ impl Status {
     /// Prints the cluster's status.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let reply = SocketPaths::find(dir)?.ask(RequestKind::Nodes(()))?;
-        let view = reply.view.clone().ok_or_else(|| Error::Said("ssid has no view yet; ask again".into()))?;
+        let view = reply.view.clone().ok_or(ClusterError::NoView)?;
         let known = view.nodes.iter().filter(|node| !view.unconfirmed.contains(&node.id));
         let count = |state| known.clone().filter(|node| node.state() == state).count();
         let states = [NodeState::Up, NodeState::Stalled, NodeState::Down, NodeState::Fenced].map(count);

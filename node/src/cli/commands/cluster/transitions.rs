@@ -71,7 +71,7 @@ impl Transitions {
 
     fn show(&self, change: &Change, table: &View) -> Result<(), Error> {
         if self.json {
-            say!("{}", serde_json::to_string(&as_json(change)).map_err(Error::said)?)?;
+            say!("{}", serde_json::to_string(&as_json(change))?)?;
         } else {
             say!("{}", line(change, table))?;
         }

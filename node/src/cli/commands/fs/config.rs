@@ -3,7 +3,7 @@
 use crate::cli::commands::{CommandResult, print_json};
 use crate::client::files::survey::administer;
 use crate::client::files::{WAITING, call, health};
-use crate::{Error, say};
+use crate::say;
 use admin::SocketPaths;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
@@ -48,7 +48,7 @@ impl Config {
         let health = health(place, HEALTH_TIMEOUT)?;
         let scrub_s = (health.format != 0).then_some(health.scrub.interval_s);
         if json {
-            let mut all = serde_json::to_value(settings).map_err(Error::said)?;
+            let mut all = serde_json::to_value(settings)?;
             all["scrub_interval_s"] = scrub_s.into();
             return print_json(&all);
         }

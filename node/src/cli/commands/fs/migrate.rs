@@ -4,6 +4,7 @@ use super::{below_mount, copies, size};
 use crate::cli::commands::{CommandResult, print_json};
 use crate::client::files::survey::{Progress, administer, wait};
 use crate::client::files::try_call;
+use crate::error::FilesError;
 use crate::{Error, say};
 use admin::SocketPaths;
 use clap::{ArgGroup, Args};
@@ -53,9 +54,7 @@ impl Migrate {
         let stripe_count = self.stripe_count.map_or(0, |count| count.try_into().unwrap_or(0));
         let pattern = Pattern { stripe_size: self.stripe_size.unwrap_or(0), stripe_count, start: 0 };
         if !pattern.is_valid() {
-            return Err(Error::Said(format!(
-                "the stripe size must be a multiple of {STRIPE_BYTES_MIN}, up to {STRIPE_BYTES_MAX}"
-            )));
+            return Err(FilesError::StripeSize { min: STRIPE_BYTES_MIN, max: STRIPE_BYTES_MAX }.into());
         }
         let pattern = (self.stripe_size.is_some() || self.stripe_count.is_some()).then_some(pattern);
         let change = files::Migrate { copies: self.copies, pattern, ..files::Migrate::default() };
@@ -83,14 +82,12 @@ impl Migrate {
 
 /// Inode numbers mean something only on a mount of the filesystem.
 fn in_filesystem(path: &Path) -> Result<PathBuf, Error> {
-    let hint = "run this in `ssi shell`, or on a host mount";
-    let real =
-        path.canonicalize().map_err(|error| Error::Said(format!("{}: {error}; {hint}", path.display())))?;
+    let real = path.canonicalize().map_err(|error| FilesError::Unresolved { path: path.into(), error })?;
     below_mount(&real)?;
     let device = |path: &Path| path.metadata().ok().map(|stat| stat.dev());
     match real.ancestors().any(|above| device(above) == device(&real) && super::is_mount_root(above)) {
         true => Ok(real),
-        false => Err(Error::Said(format!("{} is not in the cluster's filesystem; {hint}", path.display()))),
+        false => Err(FilesError::OutsideFilesystem { path: path.into() }.into()),
     }
 }
 
@@ -135,7 +132,7 @@ impl Walk<'_> {
             Ok(_) => return Ok(true),
             Err(CallError::Failed { errno: libc::ENOENT, .. }) => return Ok(false),
             Err(CallError::Failed { errno: libc::EPERM, .. }) => {
-                return Err(Error::Said(crate::client::files::NOT_OWNER.into()));
+                return Err(FilesError::NotOwner.into());
             }
             Err(CallError::Failed { errno: libc::EBUSY, .. }) => {
                 "it is open, or has changed meanwhile".into()

@@ -5,6 +5,7 @@
 use crate::Error;
 use crate::cli::commands::CommandResult;
 use crate::config::StateDir;
+use crate::error::MountError;
 use admin::SocketPaths;
 use clap::Args;
 use rustix::fs::{AtFlags, CWD, StatxFlags};
@@ -69,28 +70,6 @@ struct Options {
     wait: Duration,
 }
 
-#[derive(Debug, thiserror::Error)]
-enum MountError {
-    #[error(
-        "unknown mount option {0:?}; use ro, rw, noexec, exec, node=NUMBER, dir=STATE_DIRECTORY or wait=SECONDS"
-    )]
-    Option(String),
-    #[error(
-        "mounting needs root and a cluster started by root; other users reach the files through `ssi shell`"
-    )]
-    NotRoot,
-    #[error("the filesystem is already mounted inside the cluster; run this command on the host")]
-    InView,
-    #[error("node {0} does not run on this machine; --node chooses among the nodes of a local cluster")]
-    NoSuchNode(u32),
-    #[error("this node belongs to the cluster {actual:?}, not {wanted:?}; give that name as the source")]
-    OtherCluster { wanted: String, actual: String },
-    #[error("the node in {} is not running; start it, or add the option wait=SECONDS", .0.display())]
-    NotRunning(PathBuf),
-    #[error("cannot mount on {}: {source}", directory.display())]
-    System { directory: PathBuf, source: io::Error },
-}
-
 impl Options {
     fn parse(text: &str) -> Result<Options, MountError> {
         let mut options = Options::default();
@@ -115,7 +94,7 @@ impl Helper {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let actual = self.mount.state(dir)?.load()?.cluster;
         if actual != self.cluster {
-            return Err(Error::said(MountError::OtherCluster { wanted: self.cluster, actual }));
+            return Err(MountError::OtherCluster { wanted: self.cluster, actual }.into());
         }
         if self.fake { Ok(0) } else { self.mount.run(dir) }
     }
@@ -125,20 +104,20 @@ impl Mount {
     /// Mounts. If the directory has this mount already, only its options change.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let state = self.state(dir)?;
-        self.mount(&state, &state.load()?.mount).map(|()| 0).map_err(Error::said)
+        self.mount(&state, &state.load()?.mount).map(|()| 0).map_err(Error::from)
     }
 
     fn state(&self, dir: Option<&Path>) -> Result<StateDir, Error> {
         let dir = self.options.dir.as_deref().or(dir);
         if SocketPaths::find(None).is_ok_and(|place| place.in_view) {
-            return Err(Error::said(MountError::InView));
+            return Err(MountError::InView.into());
         }
         let state = |place: SocketPaths| StateDir(place.run_dir.with_file_name(""));
         let found = state(SocketPaths::find(dir)?);
         match self.node.or(self.options.node) {
             Some(node) if node != found.load()?.id => SocketPaths::of_node(dir, node)
                 .map(state)
-                .ok_or_else(|| Error::said(MountError::NoSuchNode(node))),
+                .ok_or_else(|| Error::from(MountError::NoSuchNode(node))),
             _ => Ok(found),
         }
     }

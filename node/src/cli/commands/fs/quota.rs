@@ -3,6 +3,7 @@
 use super::{below_mount, text};
 use crate::cli::commands::{CommandResult, print_json, print_table};
 use crate::client::files::{explained, try_call};
+use crate::error::{FilesError, UsageError};
 use crate::units::format_bytes;
 use crate::{Error, sys};
 use admin::SocketPaths;
@@ -94,7 +95,7 @@ impl Whose {
             (
                 Err(error @ CallError::Failed { errno: libc::ENOENT | libc::ENOTDIR | libc::EACCES, .. }),
                 Some(path),
-            ) => Err(Error::Said(format!("{}: {error}", path.display()))),
+            ) => Err(FilesError::Call { path: path.clone(), error }.into()),
             (Err(error), _) => Err(explained(error)),
         }
     }
@@ -102,9 +103,7 @@ impl Whose {
     fn quotas(&self, place: &SocketPaths) -> Result<Vec<quota::Quota>, Error> {
         let quotas = self.ask(place, Call::Quotas, None)?;
         match self.directory.as_deref().filter(|_| quotas.is_empty()).map(Path::display) {
-            Some(path) => Err(Error::Said(format!(
-                "{path} has no quota, so it is not counted; use du(1), or have root run `ssi fs quota set --dir {path}`"
-            ))),
+            Some(path) => Err(FilesError::NoQuota { path: path.to_string() }.into()),
             None => Ok(quotas),
         }
     }
@@ -119,7 +118,7 @@ impl Quota {
     pub fn run(self, place: &SocketPaths) -> CommandResult {
         match self.change {
             Some(Change::Set { whose: Whose { directory: None, .. }, bytes: None, inodes: None }) => {
-                Err(Error::Said("nothing to set: give --bytes or --inodes".into()))
+                Err(UsageError::NoQuotaLimit.into())
             }
             Some(Change::Set { whose, bytes, inodes }) => {
                 whose.ask(place, Call::SetQuota, Some(Limits { bytes, inodes })).map(|_| 0)

@@ -5,6 +5,7 @@ use crate::cli::commands::{CommandResult, find_node, print_json};
 use crate::client::files::survey::{administer, overview, survey, wait};
 use crate::client::files::{call, overview_within};
 use crate::client::view;
+use crate::error::FilesError;
 use crate::{Error, say};
 use admin::SocketPaths;
 use admin::wire::View;
@@ -118,22 +119,18 @@ fn drain(place: &SocketPaths, node: u32) -> Result<u64, Error> {
     let is_other =
         |status: &NodeStatus| status.node != node && status.store() == StoreState::Up && !status.draining;
     if !overview(place)?.nodes.iter().any(is_other) {
-        return Err(Error::Said(format!(
-            "no other node's store is in service to take the data of node {node}"
-        )));
+        return Err(FilesError::NoOtherStore { node }.into());
     }
     let files = survey(place, Depth::Count, node)?.on_node;
     let request = files::Call::Admin(Request { call: Some(Call::Drain(node)) });
     match crate::client::files::try_call(place, request, "checking that the other stores have room")? {
         Err(CallError::Failed { errno: libc::ENOSPC, .. }) => {
-            return Err(Error::Said(format!(
-                "the other stores that are in service cannot hold the data of node {node}; remove files, or add a node"
-            )));
+            return Err(FilesError::NoRoom { node }.into());
         }
         Err(CallError::Failed { errno: libc::EPERM, .. }) => {
-            return Err(Error::Said(crate::client::files::NOT_OWNER.into()));
+            return Err(FilesError::NotOwner.into());
         }
-        drained => drained.map_err(Error::said)?,
+        drained => drained?,
     };
     wait(|| {
         // Clients learn where new objects may go when they next call the server.
@@ -142,9 +139,7 @@ fn drain(place: &SocketPaths, node: u32) -> Result<u64, Error> {
         let serves = status.store() == StoreState::Up;
         if !serves && findings.only_on_node > 0 {
             let files = findings.only_on_node;
-            return Err(Error::Said(format!(
-                "node {node} is out of service and has the only copy of data of {files} file(s); bring it back"
-            )));
+            return Err(FilesError::OnlyCopyOutOfService { node, files }.into());
         }
         Ok(match findings.on_node {
             0 if status.metadata() != MetadataRole::None => Err("moving the metadata".into()),
@@ -162,7 +157,7 @@ impl Replace {
             let is_alive = find_node(&view(place)?.0, &self.node)?.state() < admin::wire::NodeState::Down;
             Ok(match status_of(&overview_soon(place)?, node).store() {
                 StoreState::Down if !is_alive => {
-                    return Err(Error::Said(format!("node {node} is DOWN; start it first")));
+                    return Err(FilesError::NodeDown { node }.into());
                 }
                 StoreState::Down => Err(format!("node {node} is starting")),
                 state => Ok(state == StoreState::Failed),
@@ -170,14 +165,10 @@ impl Replace {
         })?;
         let lost = if has_failed && !self.discard_data { only_on(place, node)? } else { 0 };
         if lost > 0 {
-            return Err(Error::Said(format!(
-                "the store of node {node} has the only copy of data of {lost} file(s); mount its disk, or pass --discard-data to lose that data"
-            )));
+            return Err(FilesError::OnlyCopyOnLostStore { node, lost }.into());
         }
         if !call(place, files::Call::ReplaceStores(node), "waiting for the node")?.replaced {
-            return Err(Error::Said(format!(
-                "no store of node {node} is missing. To replace a damaged one, move its directory away first"
-            )));
+            return Err(FilesError::NoMissingStore { node }.into());
         }
         let report = wait(|| {
             let report = Report::fetch(place)?;

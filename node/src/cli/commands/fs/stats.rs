@@ -2,8 +2,8 @@
 
 use crate::cli::commands::{CommandResult, print_json, print_table};
 use crate::client::files::call;
+use crate::say;
 use crate::units::format_bytes;
-use crate::{Error, say};
 use admin::SocketPaths;
 use lustre_like_fs::local::{Call, Stats};
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub fn show(place: &SocketPaths, interval: Option<Duration>, json: bool) -> Comm
     let bytes = stats.local_bytes + stats.inline_bytes + stats.one_sided_bytes;
     let operations = stats.cache_hits + stats.cache_misses;
     if json {
-        let mut all = serde_json::to_value(&stats).map_err(Error::said)?;
+        let mut all = serde_json::to_value(&stats)?;
         all["per_second"] = serde_json::json!({"requests": rate(stats.requests), "bytes": rate(bytes),
             "metadata_operations": rate(operations), "revocations": rate(stats.revocations)});
         return print_json(&all);

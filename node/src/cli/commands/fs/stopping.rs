@@ -5,6 +5,7 @@ use crate::client::files::health;
 use crate::client::files::overview_within;
 use crate::client::files::survey::wait;
 use crate::client::view;
+use crate::error::FilesError;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::Args;
@@ -71,9 +72,7 @@ pub fn check_stop(place: &SocketPaths, force: bool) -> Result<(), Error> {
     let problem =
         format!("without node {node}, programs on the other nodes will wait: {}", reasons.join("; "));
     if std::io::stdin().is_terminal() && !force {
-        return Err(Error::Said(format!(
-            "{problem}. Wait until `ssi node ok-to-stop` agrees, run `ssi fs drain {node}`, or pass --force"
-        )));
+        return Err(FilesError::NodeNeeded { problem, node }.into());
     }
     note!("ssi: warning: {problem}");
     Ok(())

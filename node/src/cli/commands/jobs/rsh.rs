@@ -1,6 +1,5 @@
 //! `ssi-rsh`: `onnode` with the command line of rsh, for the launchers of MPI libraries.
 
-use crate::Error;
 use crate::cli::commands::CommandResult;
 use crate::cli::commands::process::onnode::Onnode;
 use crate::client::view;
@@ -33,8 +32,7 @@ impl Rsh {
     /// Runs the command line with /bin/sh on the node.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let (table, local) = view(&SocketPaths::find(dir)?)?;
-        let node =
-            Resolver::new(&table, base::NodeId(local)).list("host", &self.host).map_err(Error::said)?[0].node;
+        let node = Resolver::new(&table, base::NodeId(local)).list("host", &self.host)?[0].node;
         let line =
             vec![node.to_string().into(), "/bin/sh".into(), "-c".into(), self.command.join(" ".as_ref())];
         Onnode { pin: false, no_input: self.no_input, pid: None, line }.run(dir)

@@ -54,9 +54,9 @@ pub struct Config {
 fn apply(dir: Option<&Path>, setting: Setting) -> Result<Settings, Error> {
     let mut queue = connect(&SocketPaths::find(dir)?)?;
     if setting != (Setting { uid: setting.uid, ..Setting::default() }) {
-        queue.configure(setting).map_err(Error::said)?;
+        queue.configure(setting)?;
     }
-    queue.settings().map_err(Error::said)
+    queue.settings().map_err(Error::from)
 }
 
 impl Limit {

@@ -7,9 +7,9 @@ mod values;
 pub use mpiexec_syntax::normalize;
 pub use options::Ssirun;
 
-use crate::Error;
 use crate::cli::commands::CommandResult;
 use crate::client::view;
+use crate::error::UsageError;
 use admin::SocketPaths;
 use admin::wire::{NodeState, View};
 use base::NodeId;
@@ -34,16 +34,12 @@ impl Ssirun {
         let (table, local) = view(&place)?;
         let mut resolver = Resolver::new(&table, NodeId(local));
         let mut launch = self.launch();
-        launch.allocation = Allocation::from_environment(&mut resolver).map_err(Error::said)?;
-        let mut parts: Vec<Part> = programs
-            .iter()
-            .map(|program| program.part(&mut resolver))
-            .collect::<Result<_, _>>()
-            .map_err(Error::said)?;
+        launch.allocation = Allocation::from_environment(&mut resolver)?;
+        let mut parts: Vec<Part> =
+            programs.iter().map(|program| program.part(&mut resolver)).collect::<Result<_, _>>()?;
         let cores_per_rank = launch.binding.map_or(1, |binding| binding.width);
         let mut registry =
-            registry::Client::for_launch(&place.admin_socket(), launch.allocation.as_mut(), cores_per_rank)
-                .map_err(Error::said)?;
+            registry::Client::for_launch(&place.admin_socket(), launch.allocation.as_mut(), cores_per_rank)?;
         let map_by = self.map_by.unwrap_or_default();
         let policy = Policy {
             view: &table,
@@ -60,18 +56,18 @@ impl Ssirun {
             let builds = Builds::find(&program.command[0], directory);
             arch::suitable(&table, builds.as_ref(), program.arch.as_deref())
         });
-        let suitable: Vec<_> = suitable.collect::<Result<_, _>>().map_err(Error::said)?;
-        policy.restrict(&mut parts, &suitable).map_err(Error::said)?;
-        let placed = policy.place(&parts, &mut |demand| registry.place(demand)).map_err(Error::said)?;
+        let suitable: Vec<_> = suitable.collect::<Result<_, _>>()?;
+        policy.restrict(&mut parts, &suitable)?;
+        let placed = policy.place(&parts, &mut |demand| registry.place(demand))?;
         let size: usize = placed.iter().map(Vec::len).sum();
         if let Stdin::Rank(rank) = self.stdin
             && rank as usize >= size
         {
-            return Err(Error::Said(format!("--stdin {rank}: the job's last rank is {}", size - 1)));
+            return Err(UsageError::StdinRank { last: size - 1, rank }.into());
         }
         let inherited = crate::daemon::view::environment::inherited(&place).into_iter().collect();
         for (program, nodes) in programs.iter().zip(placed) {
-            program.check_arch(&table, &nodes).map_err(Error::said)?;
+            program.check_arch(&table, &nodes)?;
             launch.apps.push(App {
                 command: program.command.clone(),
                 env: self.environment(program, &inherited),

@@ -2,6 +2,7 @@
 
 use crate::cli::commands::{CommandResult, print_json};
 use crate::client::view;
+use crate::error::JobError;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use batch::script::Script;
@@ -135,10 +136,10 @@ impl Submit {
 
     fn read<'a>(&self, resolver: Resolver<'a>) -> Result<Script<'a>, Error> {
         if self.others.interactive {
-            return Err(Error::said("-I: interactive jobs are not supported; use ssirun or onnode"));
+            return Err(JobError::Interactive.into());
         }
         let script = match (&self.script, &self.command[..]) {
-            (Some(_), [_, ..]) => return Err(Error::said("give a script or a command after --, not both")),
+            (Some(_), [_, ..]) => return Err(JobError::ScriptAndCommand.into()),
             (None, [_, ..]) => Script::read("STDIN", &script_of(&self.command)[..], resolver),
             (Some(path), []) if path != Path::new("-") => {
                 let file =
@@ -147,7 +148,7 @@ impl Submit {
             }
             _ => Script::read("STDIN", std::io::stdin(), resolver),
         };
-        let mut script = script.map_err(Error::said)?;
+        let mut script = script?;
         let (export_all, hold) = (self.export_all.then(String::new), self.hold.then(String::new));
         for (letter, values) in [
             ('N', self.name.as_slice()),
@@ -169,7 +170,7 @@ impl Submit {
             ('c', self.others.checkpoint.as_slice()),
             ('p', self.others.priority.as_slice()),
         ] {
-            values.iter().try_for_each(|value| script.option(letter, value)).map_err(Error::said)?;
+            values.iter().try_for_each(|value| script.option(letter, value))?;
         }
         Ok(script)
     }
@@ -188,11 +189,10 @@ impl Submit {
         let blocks = script.blocks;
         let group = script.group.as_deref().map(|name| {
             crate::sys::group_id(name)
-                .ok_or_else(|| Error::Said(format!("-W group_list: there is no group {name:?}")))
+                .ok_or_else(|| Error::from(JobError::UnknownGroup { name: name.to_string() }))
         });
-        let mut submission = script
-            .finish(&directory, &crate::daemon::view::environment::inherited(&place), umask)
-            .map_err(Error::said)?;
+        let mut submission =
+            script.finish(&directory, &crate::daemon::view::environment::inherited(&place), umask)?;
         submission.payload.env.splice(
             ..0,
             crate::daemon::view::environment::MPIRUN
@@ -200,10 +200,7 @@ impl Submit {
         );
         submission.payload.group = group.transpose()?;
         let subscript = if submission.job.array.is_some() { Subscript::All } else { Subscript::None };
-        let id = Id {
-            number: crate::client::jobs::connect(&place)?.submit(submission).map_err(Error::said)?,
-            subscript,
-        };
+        let id = Id { number: crate::client::jobs::connect(&place)?.submit(submission)?, subscript };
         if self.json {
             print_json(&serde_json::json!({ "id": id.to_string() }))?;
         } else if !self.quiet {
@@ -218,12 +215,10 @@ fn wait(place: &SocketPaths, id: Id) -> CommandResult {
     let mut has_warned = false;
     loop {
         match crate::client::jobs::connect(place)
-            .and_then(|mut queue| queue.job(id.number).map_err(Error::said))
+            .and_then(|mut queue| queue.job(id.number).map_err(Error::from))
         {
             Ok(None) => {
-                return Err(Error::said(format!(
-                    "job {id} has ended, and the queue no longer remembers how"
-                )));
+                return Err(JobError::Forgotten { id }.into());
             }
             Ok(Some(job)) if job.state().is_final() => {
                 if !job.message.is_empty() {

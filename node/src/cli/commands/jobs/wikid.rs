@@ -37,7 +37,7 @@ impl Wikid {
         let set_external = |external| {
             batch::Client::connect(&place.admin_socket())
                 .and_then(|mut queue| queue.set_external_scheduler(external))
-                .map_err(Error::said)
+                .map_err(Error::from)
         };
         if self.release {
             return set_external(false).map(|()| 0);

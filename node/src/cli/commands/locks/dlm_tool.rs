@@ -54,7 +54,7 @@ pub fn run(arguments: Vec<OsString>) -> CommandResult {
     if Path::new(LIBRARIES).join("libdlm.so.3").exists() {
         let others = std::env::var_os("LD_LIBRARY_PATH").filter(|paths| !paths.is_empty());
         let paths = others.iter().flat_map(std::env::split_paths).chain([LIBRARIES.into()]);
-        command.env("LD_LIBRARY_PATH", std::env::join_paths(paths).map_err(Error::said)?);
+        command.env("LD_LIBRARY_PATH", std::env::join_paths(paths)?);
     }
     let error = crate::sys::exec(command.arg0(NAME).args(arguments));
     eprintln!("{}: {error}", program.display());
@@ -70,9 +70,9 @@ fn dumped(arguments: &[OsString]) -> Option<&str> {
 fn show_locks(space: &str) -> Result<(), Error> {
     let place = SocketPaths::find(None)?;
     let (_, local) = view(&place)?;
-    let mut connection = Connection::connect(&place.lock_socket()).map_err(Error::said)?;
+    let mut connection = Connection::connect(&place.lock_socket())?;
     let tag = connection.calls.next_tag();
-    let mut rows = connection.calls.call(tag, Operation::List(())).map_err(Error::said)?.rows;
+    let mut rows = connection.calls.call(tag, Operation::List(()))?.rows;
     rows.retain(|row| row.node == local && row.space == space.as_bytes());
     sys::unshare(libc::CLONE_NEWNS).map_err(Error::step("make a mount namespace"))?;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;

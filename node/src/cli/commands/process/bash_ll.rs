@@ -6,6 +6,7 @@
 
 use crate::Error;
 use crate::cli::commands::CommandResult;
+use crate::error::UsageError;
 use admin::SocketPaths;
 use clap::Args;
 use rustix::fs::MemfdFlags;
@@ -34,7 +35,7 @@ impl BashLl {
     /// Executes bash; returns only on failure.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         if !SocketPaths::find(dir)?.in_view {
-            return Err(Error::Said("bash-ll runs only inside the cluster: `ssi shell -- bash-ll`".into()));
+            return Err(UsageError::BashOutsideView.into());
         }
         let start =
             rustix::fs::memfd_create("bash-ll", MemfdFlags::empty()).map_err(Error::step("make a file"))?;

@@ -1,6 +1,7 @@
 //! `ssi cap`: shows a process's cluster rights, or runs a command with fewer.
 
 use crate::cli::commands::{CommandResult, print_json};
+use crate::error::ProcessError;
 use crate::{Error, say};
 use clap::{Args, ValueEnum};
 use pm::rights::{Right, Rights};
@@ -70,9 +71,8 @@ impl Cap {
             None => own(),
             Some(pid) => {
                 let text = std::fs::read_to_string(format!("/proc/{pid}/limits"));
-                let text = text.map_err(|error| Error::Said(format!("process {pid}: {error}")))?;
-                in_limits(&text)
-                    .ok_or_else(|| Error::Said(format!("cannot read the limits of process {pid}")))?
+                let text = text.map_err(|error| ProcessError::Inaccessible { pid, error })?;
+                in_limits(&text).ok_or(ProcessError::UnreadableLimits { pid })?
             }
         };
         let names: Vec<&str> =

@@ -3,6 +3,7 @@
 use crate::Error;
 use crate::cli::commands::{CommandResult, change, print_json, print_table};
 use crate::client::view;
+use crate::error::UsageError;
 use crate::sys::{user_id, user_name};
 use admin::SocketPaths;
 use admin::wire::{LimitRequest, TableChange, UserLimit, View};
@@ -42,8 +43,9 @@ pub(in crate::cli::commands) fn count(text: &str) -> Result<u32, String> {
 impl Limit {
     /// Sets the limit if one is given, and prints the limits.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let known =
-            |name: &String| user_id(name).ok_or_else(|| Error::Said(format!("there is no user {name}")));
+        let known = |name: &String| {
+            user_id(name).ok_or_else(|| Error::from(UsageError::UnknownUser { name: name.clone() }))
+        };
         let uid = self.user.as_ref().map(known).transpose()?;
         let place = SocketPaths::find(dir)?;
         if let (Some(uid), Some(processes)) = (uid, self.processes) {

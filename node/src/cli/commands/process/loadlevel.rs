@@ -3,7 +3,8 @@
 use super::migrate::set_placement;
 use crate::cli::commands::{CommandResult, change, find_node, print_json, print_table};
 use crate::client::view;
-use crate::{Error, note};
+use crate::error::{ProcessError, UsageError};
+use crate::note;
 use admin::SocketPaths;
 use admin::wire::{DescribeRequest, Node, Property, TableChange};
 use clap::Args;
@@ -50,12 +51,12 @@ impl Loadlevel {
         let switch = match &self.command[..] {
             [] if !has_subject => return show(&place, self.json),
             [word] if !has_subject && (word == "on" || word == "off") => {
-                return Err(Error::Said("say where: -a for all nodes, or -n NODE".into()));
+                return Err(UsageError::NoNodeChosen.into());
             }
             [program, arguments @ ..] if !has_subject => return execute(&place, program, arguments),
             [] if self.pid.is_some() || self.programs.is_some() => None,
             [word] if word == "on" || word == "off" => Some(word == "on"),
-            _ => return Err(Error::Said("expected `on` or `off`".into())),
+            _ => return Err(UsageError::NotOnOrOff.into()),
         };
         if let Some(pid) = self.pid {
             return opt_in(&place, pid, switch != Some(false));
@@ -94,9 +95,7 @@ fn property<'a>(node: &'a Node, key: &str) -> &'a str {
 fn opt_in(place: &SocketPaths, pid: u32, on: bool) -> CommandResult {
     let limits = std::fs::read_to_string(format!("/proc/{pid}/limits"));
     if place.in_view && limits.is_ok_and(|text| Placement::in_limits(&text) == Placement::Pinned) {
-        return Err(Error::Said(format!(
-            "process {pid} is pinned (migrate --unpin) or may not migrate (ssi cap)"
-        )));
+        return Err(ProcessError::Pinned { pid }.into());
     }
     set_placement(place, pid, if on { Placement::Levelled } else { Placement::Manual })
 }

@@ -1,6 +1,7 @@
 //! `loads` and `fastnode`: the load of each node, and the least loaded one.
 
 use crate::cli::commands::{CommandResult, print_json, print_table};
+use crate::error::{ClusterError, JobError};
 use crate::say;
 use crate::units::format_bytes;
 use admin::SocketPaths;
@@ -83,7 +84,7 @@ pub fn allocation(place: &SocketPaths) -> Result<Option<Allocation>, crate::Erro
         return Ok(None);
     }
     let (table, local) = crate::client::view(place)?;
-    Allocation::from_environment(&mut Resolver::new(&table, NodeId(local))).map_err(crate::Error::said)
+    Allocation::from_environment(&mut Resolver::new(&table, NodeId(local))).map_err(crate::Error::from)
 }
 
 /// The least loaded node; inside a batch job, of its allocation.
@@ -106,16 +107,16 @@ pub(in crate::cli::commands) fn fastest_of(
             |id| table.node(id).is_some_and(|node| node.state() == NodeState::Up && !node.draining);
         reply.loads.retain(|load| nodes.contains(&NodeId(load.node)) && takes_work(NodeId(load.node)));
         let best = reply.loads.iter().min_by_key(|load| load.cost);
-        reply.fastest = best.ok_or_else(|| crate::Error::said(launcher::arch::Error::NoneAvailable))?.node;
+        reply.fastest = best.ok_or(launcher::arch::Error::NoneAvailable)?.node;
     }
     if let Some(allocation) = allocation(place)? {
         let allocated = reply.loads.iter().filter(|load| allocation.contains(NodeId(load.node)));
         let best = allocated.min_by_key(|load| load.cost).map(|load| load.node);
         return best
-            .ok_or_else(|| crate::Error::Said(format!("no node of batch job {} is UP", allocation.job)));
+            .ok_or_else(|| crate::Error::from(JobError::NoNodeUp { job: allocation.job.to_string() }));
     }
     if reply.fastest == 0 {
-        return Err(crate::Error::Said("no node is UP".into()));
+        return Err(ClusterError::NoNodeUp.into());
     }
     Ok(reply.fastest)
 }

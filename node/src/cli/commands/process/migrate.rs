@@ -2,6 +2,7 @@
 
 use crate::cli::commands::{CommandResult, find_node, print_json, print_table};
 use crate::client::view;
+use crate::error::{ProcessError, UsageError};
 use crate::units::format_bytes;
 use crate::{Error, note, say};
 use admin::SocketPaths;
@@ -107,19 +108,19 @@ pub fn warn(done: &Move) {
 /// Sets a process's placement policy; pid 0 means this process.
 pub fn set_placement(place: &SocketPaths, pid: u32, placement: Placement) -> CommandResult {
     if !place.in_view {
-        return Err(Error::Said("this works only inside the cluster: run it in `ssi shell`".into()));
+        return Err(UsageError::OutsideView.into());
     }
     let whom = if pid == 0 { "this process".into() } else { format!("process {pid}") };
     placement.set(pid).map(|()| 0).map_err(|error| match error.raw_os_error() {
-        Some(libc::EINVAL) => Error::Said(format!("{whom} has restricted rights (ssi cap)")),
-        _ => Error::Said(format!("{whom}: {error}")),
+        Some(libc::EINVAL) => ProcessError::Restricted { whom }.into(),
+        _ => ProcessError::Placement { whom, error }.into(),
     })
 }
 
 /// Starts a move and follows it to its end, also over a restart of a daemon.
 pub fn run_move(place: &SocketPaths, request: MoveRequest) -> Result<Move, Error> {
     let pid = request.pid;
-    let failed = |error: ClientError| Error::Said(format!("process {pid}: {error}"));
+    let failed = |error: ClientError| Error::from(ProcessError::Move { pid, error });
     let mut client = Client::connect(&place.admin_socket()).map_err(failed)?;
     let mut known = client.start(request).map_err(failed)?;
     let (mut progress, mut silent_since) =
@@ -143,7 +144,7 @@ pub fn run_move(place: &SocketPaths, request: MoveRequest) -> Result<Move, Error
                 known.set_state(MoveState::Moved)
             }
             Err(error) if silent_since.get_or_insert_with(Instant::now).elapsed() > RESTART_TIMEOUT => {
-                return Err(Error::Said(format!("{}; `where_pid {pid}` shows where it runs", failed(error))));
+                return Err(ProcessError::MoveUnknown { error: Box::new(failed(error)), pid }.into());
             }
             Err(_) => {
                 let _ = rustix::event::poll(
@@ -241,9 +242,7 @@ fn as_json(known: &Move) -> serde_json::Value {
 }
 
 fn history(place: &SocketPaths, json: bool) -> CommandResult {
-    let moves = Client::connect(&place.admin_socket())
-        .and_then(|mut client| client.history())
-        .map_err(Error::said)?;
+    let moves = Client::connect(&place.admin_socket()).and_then(|mut client| client.history())?;
     if json {
         return print_json(&moves.iter().map(as_json).collect());
     }

@@ -3,6 +3,7 @@
 use super::onnode::spec;
 use crate::cli::commands::CommandResult;
 use crate::client::view;
+use crate::error::ClusterError;
 use crate::{Error, note};
 use admin::SocketPaths;
 use admin::wire::{Node, NodeState, View};
@@ -67,7 +68,7 @@ impl Onclass {
         let nodes: Vec<&Node> =
             table.nodes.iter().filter(|node| classes(node).any(|class| class == self.class)).collect();
         if nodes.is_empty() {
-            return Err(Error::Said(no_class(&self.class, &table)));
+            return Err(no_class(&self.class, &table));
         }
         self.what.run("onclass", &place, nodes)
     }
@@ -79,13 +80,11 @@ fn classes(node: &Node) -> impl Iterator<Item = &str> {
     written.flat_map(|property| property.value.split([',', ' '])).filter(|class| !class.is_empty())
 }
 
-fn no_class(class: &str, table: &View) -> String {
+fn no_class(class: &str, table: &View) -> Error {
     let known: BTreeSet<&str> = table.nodes.iter().flat_map(classes).collect();
     let known: Vec<&str> = known.into_iter().collect();
     let there = if known.is_empty() { "none yet".to_owned() } else { known.join(", ") };
-    format!(
-        "no node is in class {class:?}; there are {there}. `ssi node describe NODE class={class}` puts one into it"
-    )
+    ClusterError::EmptyClass { class: class.into(), there }.into()
 }
 
 impl RunArgs {
@@ -100,12 +99,12 @@ impl RunArgs {
             note!("{name}: {} is {}: skipped", node.name, node.state_name());
         }
         if nodes.is_empty() {
-            return Err(Error::Said("none of these nodes is UP".into()));
+            return Err(ClusterError::NoChosenNodeUp.into());
         }
         let spec = spec(place, self.command)?;
         let socket = place.admin_socket();
         let options =
             RunAllOptions { socket: &socket, program: name, nodes: &nodes, spec, prefix: self.label };
-        run_on_all(&options).map_err(Error::said)
+        run_on_all(&options).map_err(Error::from)
     }
 }

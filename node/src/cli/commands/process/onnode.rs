@@ -3,6 +3,7 @@
 use super::loads;
 use crate::cli::commands::{CommandResult, find_node};
 use crate::client::view;
+use crate::error::{ProcessError, UsageError};
 use crate::{Error, note};
 use admin::SocketPaths;
 use admin::wire::{RequestKind, View};
@@ -75,14 +76,14 @@ impl Onnode {
         let place = SocketPaths::find(dir)?;
         if self.no_input {
             let nothing = std::fs::File::open("/dev/null").map_err(Error::step("open /dev/null"))?;
-            rustix::stdio::dup2_stdin(nothing).map_err(Error::said)?;
+            rustix::stdio::dup2_stdin(nothing).map_err(|errno| Error::Io(errno.into()))?;
         }
         let there = match self.pid {
             Some(pid) => TargetNode::of_number(&place, runs_on(&place, pid)?)?,
             None => TargetNode::named(&place, &self.line.remove(0).to_string_lossy())?,
         };
         if self.line.is_empty() {
-            return Err(Error::Said("missing command: onnode NODE COMMAND".into()));
+            return Err(UsageError::NoCommand.into());
         }
         there.run("onnode", &place, self.line, self.pin)
     }
@@ -94,7 +95,7 @@ impl Onnode {
 /// There is no such process.
 fn runs_on(place: &SocketPaths, pid: u32) -> Result<u32, Error> {
     let node = place.ask(RequestKind::WherePid(pid))?.nodes.first().copied();
-    node.ok_or_else(|| Error::Said(format!("{pid}: no such process")))
+    node.ok_or_else(|| Error::from(ProcessError::NotFound { pid }))
 }
 
 /// True if the first argument is not an option and `SSI_DIR` is unset.
@@ -127,8 +128,7 @@ impl Fast {
         if builds.is_none() && self.arch.is_none() {
             return loads::fastest(place);
         }
-        let nodes =
-            arch::suitable(&view(place)?.0, builds.as_ref(), self.arch.as_deref()).map_err(Error::said)?;
+        let nodes = arch::suitable(&view(place)?.0, builds.as_ref(), self.arch.as_deref())?;
         loads::fastest_of(place, nodes.as_ref())
     }
 }
@@ -205,7 +205,7 @@ impl TargetNode {
         if let Some(builds) = Builds::find(&command[0], Path::new(""))
             && let Some(arch) = self.arch(place)
         {
-            command[0] = builds.require(&arch).map_err(Error::said)?.into();
+            command[0] = builds.require(&arch)?.into();
         }
         if self.is_here {
             return Err(exec_or_exit(own_name, command, pin));
@@ -252,7 +252,7 @@ pub fn run_spec(name: &str, tasks: Tasks, there: (u32, &str), spec: TaskSpec, sh
         shadow,
         parcel: None,
     });
-    let ending = ending.map_err(Error::said)?;
+    let ending = ending?;
     if let Some(message) = ending.message() {
         note!("{name}: {message}");
     }
@@ -278,7 +278,7 @@ pub fn try_on(
         shadow: false,
         parcel: None,
     };
-    foreground(options).map_err(Error::said)
+    foreground(options).map_err(Error::from)
 }
 
 /// Connects to the `tasks` service of `ssid`.
@@ -286,7 +286,7 @@ pub fn try_on(
 /// # Errors
 /// The daemon does not respond.
 pub fn tasks(place: &SocketPaths) -> Result<Tasks, Error> {
-    Tasks::open(&place.admin_socket()).map_err(Error::said)
+    Tasks::open(&place.admin_socket()).map_err(Error::from)
 }
 
 /// The task specification for `command`, inheriting from this process. From the host, the cluster's commands are put first in
@@ -295,8 +295,7 @@ pub fn tasks(place: &SocketPaths) -> Result<Tasks, Error> {
 /// # Errors
 /// The working directory is gone.
 pub fn spec(place: &SocketPaths, command: Vec<OsString>) -> Result<TaskSpec, Error> {
-    let mut spec =
-        TaskSpec::from_here(command.into_iter().map(OsString::into_vec).collect()).map_err(Error::said)?;
+    let mut spec = TaskSpec::from_here(command.into_iter().map(OsString::into_vec).collect())?;
     if !place.in_view {
         let env = crate::daemon::view::environment::inherited(place);
         spec.env = env

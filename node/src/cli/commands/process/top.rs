@@ -13,6 +13,7 @@ mod screen;
 use crate::Error;
 use crate::cli::commands::CommandResult;
 use crate::client::view;
+use crate::error::UsageError;
 use admin::SocketPaths;
 use clap::Args;
 use keys::keys;
@@ -52,11 +53,9 @@ impl Top {
         // Report an unreachable daemon before switching to the full screen.
         view(&place)?;
         if !isatty(std::io::stdin()) || !isatty(std::io::stdout()) {
-            return Err(Error::Said(
-                "top needs a terminal; `ssi ps` and `ssi loads` print what it shows".into(),
-            ));
+            return Err(UsageError::NoTerminal.into());
         }
-        let signals = Signals::catch(&CAUGHT).map_err(Error::said)?;
+        let signals = Signals::catch(&CAUGHT)?;
         let poller = Poller::start(place.clone(), Duration::from_secs_f64(self.delay))?;
         let mut shown = App { place, signals, poller, screen: Screen::default() };
         let mut terminal = ratatui::try_init().map_err(Error::step("set up the terminal"))?;

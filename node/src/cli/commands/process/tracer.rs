@@ -9,6 +9,7 @@ use super::onnode::run_shadowed;
 use crate::Error;
 use crate::cli::commands::CommandResult;
 use crate::client::view;
+use crate::error::ProcessError;
 use admin::SocketPaths;
 use admin::wire::{RequestKind, View};
 use std::ffi::OsString;
@@ -214,11 +215,13 @@ fn remote_node(place: &SocketPaths, pids: &[u32], local: u32, table: &View) -> R
         let Some(node) = place.ask(RequestKind::WherePid(*pid))?.nodes.first().copied() else { continue };
         match found {
             Some((first, other)) if other != node => {
-                return Err(Error::Said(format!(
-                    "{first} runs on {} and {pid} on {}: attach to one at a time",
-                    table.name_of(other),
-                    table.name_of(node)
-                )));
+                return Err(ProcessError::TracedOnTwoNodes {
+                    first_node: table.name_of(other),
+                    node: table.name_of(node),
+                    first,
+                    pid: *pid,
+                }
+                .into());
             }
             _ => found = Some((*pid, node)),
         }

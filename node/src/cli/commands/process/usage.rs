@@ -3,6 +3,7 @@
 use crate::Error;
 use crate::cli::commands::cluster::transitions::utc;
 use crate::cli::commands::{CommandResult, print_json, print_table};
+use crate::error::UsageError;
 use crate::sys::{user_id, user_name};
 use crate::units::format_bytes;
 use admin::SocketPaths;
@@ -43,8 +44,9 @@ pub struct Usage {
 impl Usage {
     /// Prints the records or their summary.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let known =
-            |name: &String| user_id(name).ok_or_else(|| Error::Said(format!("there is no user {name}")));
+        let known = |name: &String| {
+            user_id(name).ok_or_else(|| Error::from(UsageError::UnknownUser { name: name.clone() }))
+        };
         let uid = self.user.as_ref().map(known).transpose()?;
         let max = if self.summary { ALL } else { self.last };
         let finished = SocketPaths::find(dir)?.ask(RequestKind::Usage(UsageRequest { uid, max }))?.finished;

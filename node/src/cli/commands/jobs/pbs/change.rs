@@ -3,7 +3,7 @@
 use crate::cli::commands::CommandResult;
 use crate::cli::commands::jobs::BatchJobIds;
 use crate::client::jobs::{connect, targets};
-use crate::{Error, note};
+use crate::note;
 use admin::SocketPaths;
 use clap::Args;
 use std::path::Path;
@@ -53,7 +53,7 @@ fn for_each(
         code = failed;
     };
     for id in &ids.jobs {
-        let jobs = targets(&mut queue, id).map_err(Error::said)?;
+        let jobs = targets(&mut queue, id)?;
         if jobs.is_empty() {
             fail(UNKNOWN_JOB, format!("Unknown Job Id {id}"));
         }

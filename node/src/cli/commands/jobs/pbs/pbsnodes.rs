@@ -4,7 +4,7 @@ use super::attributes::{self, Attributes, joined};
 use crate::cli::commands::{CommandResult, find_node};
 use crate::client::jobs::connect;
 use crate::client::view;
-use crate::{Error, say};
+use crate::say;
 use admin::SocketPaths;
 use admin::wire::{Node, NodeState};
 use batch::{Filter, Job, NodeUsage};
@@ -117,8 +117,8 @@ impl Pbsnodes {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let place = SocketPaths::find(dir)?;
         let (view, mut queue) = (view(&place)?.0, connect(&place)?);
-        let usage = queue.usage().map_err(Error::said)?;
-        let mut jobs = queue.list(Filter { ended: false, subjobs: true }).map_err(Error::said)?;
+        let usage = queue.usage()?;
+        let mut jobs = queue.list(Filter { ended: false, subjobs: true })?;
         jobs.retain(|job| !job.slots.is_empty());
         let mut nodes =
             self.nodes.iter().map(|name| find_node(&view, name)).collect::<Result<Vec<_>, _>>()?;

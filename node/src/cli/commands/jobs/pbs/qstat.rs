@@ -79,7 +79,7 @@ pub struct Qstat {
 impl Qstat {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let place = SocketPaths::find(dir)?;
-        let (mut jobs, code) = self.fetch(&mut connect(&place)?).map_err(Error::said)?;
+        let (mut jobs, code) = self.fetch(&mut connect(&place)?)?;
         jobs.retain(|job| self.is_wanted(job));
         let view = view(&place)?.0;
         let is_alternative = self.alternative

@@ -1,0 +1,50 @@
+//! Errors of the `ssi fs` commands.
+
+use std::path::PathBuf;
+
+/// A command of the filesystem failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum FilesError {
+    #[error("{path}: {error}")]
+    Call { path: PathBuf, error: lustre_like_fs::local::CallError },
+    #[error("{path}: not below /ssi or another mount of the filesystem")]
+    NotBelowMount { path: PathBuf },
+    #[error("the path is not UTF-8")]
+    PathNotUtf8,
+    #[error("the stripe size must be a multiple of {min}, up to {max}")]
+    StripeSize { min: u64, max: u64 },
+    #[error("{path}: {error}; run this in `ssi shell`, or on a host mount")]
+    Unresolved { path: PathBuf, error: std::io::Error },
+    #[error("{path} is not in the cluster's filesystem; run this in `ssi shell`, or on a host mount")]
+    OutsideFilesystem { path: PathBuf },
+    #[error("only root or the node's owner may do this")]
+    NotOwner,
+    #[error(
+        "{path} has no quota, so it is not counted; use du(1), or have root run `ssi fs quota set --dir {path}`"
+    )]
+    NoQuota { path: String },
+    #[error("no other node's store is in service to take the data of node {node}")]
+    NoOtherStore { node: u32 },
+    #[error(
+        "the other stores that are in service cannot hold the data of node {node}; remove files, or add a node"
+    )]
+    NoRoom { node: u32 },
+    #[error("node {node} is out of service and has the only copy of data of {files} file(s); bring it back")]
+    OnlyCopyOutOfService { node: u32, files: u64 },
+    #[error("node {node} is DOWN; start it first")]
+    NodeDown { node: u32 },
+    #[error(
+        "the store of node {node} has the only copy of data of {lost} file(s); mount its disk, or pass --discard-data to lose that data"
+    )]
+    OnlyCopyOnLostStore { node: u32, lost: u64 },
+    #[error("no store of node {node} is missing. To replace a damaged one, move its directory away first")]
+    NoMissingStore { node: u32 },
+    #[error("{problem}. Wait until `ssi node ok-to-stop` agrees, run `ssi fs drain {node}`, or pass --force")]
+    NodeNeeded { problem: String, node: u32 },
+    #[error("a daemon runs an older build; upgrade all nodes, and run `ssi node reload` on each")]
+    OlderDaemon,
+    #[error("the metadata server does not answer")]
+    NoMetadataServer,
+}

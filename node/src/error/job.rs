@@ -1,0 +1,20 @@
+//! Errors of the job commands.
+
+/// A command of the batch queue failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum JobError {
+    #[error("you have no job {id:?} (ssi jobs lists yours)")]
+    NotFound { id: String },
+    #[error("-I: interactive jobs are not supported; use ssirun or onnode")]
+    Interactive,
+    #[error("give a script or a command after --, not both")]
+    ScriptAndCommand,
+    #[error("-W group_list: there is no group {name:?}")]
+    UnknownGroup { name: String },
+    #[error("job {id} has ended, and the queue no longer remembers how")]
+    Forgotten { id: batch::Id },
+    #[error("no node of batch job {job} is UP")]
+    NoNodeUp { job: String },
+}
