@@ -7,14 +7,15 @@ pub mod manual;
 mod names;
 pub mod output;
 pub mod quick;
+mod table;
 
 pub use names::{called_as, normalize};
 
 #[doc(hidden)]
 pub use crate::compat::cli::*;
 
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use commands::CommandResult;
+use clap::{Args, CommandFactory, FromArgMatches, Parser};
+use commands::{CommandResult, cluster, jobs, openssi, process};
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
@@ -35,133 +36,132 @@ pub struct Cli {
     pub verb: CliCommand,
 }
 
-/// The subcommands of `ssi`.
-#[derive(Debug, Subcommand)]
-pub enum CliCommand {
+table::commands! {
+    |dir|
     /// List the nodes of the cluster: number, name, state, address, resources, pid range.
-    Nodes(commands::cluster::nodes::Nodes),
+    Nodes(cluster::nodes::Nodes) => run(dir) only_prints,
     /// Show the load of every node.
-    Loads(commands::process::loads::Loads),
+    Loads(process::loads::Loads) => run(dir) only_prints,
     /// Print the least loaded node.
-    Fastnode(commands::process::loads::Fastnode),
+    Fastnode(process::loads::Fastnode) => run(dir) only_prints,
     /// Run a command on the least loaded node.
-    Fast(commands::process::onnode::Fast),
+    Fast(process::onnode::Fast) => run(dir),
     /// Run a command on one node.
-    Onnode(commands::process::onnode::Onnode),
+    Onnode(process::onnode::Onnode) => run(dir),
     /// Run a command on every node that is UP.
-    Onall(commands::process::onall::Onall),
+    Onall(process::onall::Onall) => run(dir),
     /// Run a command on every node of a class.
-    Onclass(commands::process::onall::Onclass),
+    Onclass(process::onall::Onclass) => run(dir),
     /// Start a bash that runs each command on the least loaded node.
     #[command(name = "bash-ll")]
-    BashLl(commands::process::bash_ll::BashLl),
+    BashLl(process::bash_ll::BashLl) => run(dir),
     /// List the processes of all nodes as a tree.
-    Ps(commands::process::ps::Ps),
+    Ps(process::ps::Ps) => run(dir) only_prints,
     /// Watch the nodes and their processes, full-screen.
-    Top(commands::process::top::Top),
+    Top(process::top::Top) => run(dir),
     /// Print the node on which a process runs.
     #[command(name = "where_pid", alias = "where-pid")]
-    WherePid(commands::process::where_pid::WherePid),
+    WherePid(process::where_pid::WherePid) => run("where_pid", dir) only_prints,
     /// The same as where_pid, under the name of OpenSSI's library.
     #[command(name = "node_pid", hide = true)]
-    NodePid(commands::process::where_pid::WherePid),
+    NodePid(process::where_pid::WherePid) => run("node_pid", dir) only_prints,
     /// Move a running process to another node.
-    Migrate(commands::process::migrate::Migrate),
+    Migrate(process::migrate::Migrate) => run(dir),
     /// Let the cluster move processes from busy nodes to idle ones.
-    Loadlevel(commands::process::loadlevel::Loadlevel),
+    Loadlevel(process::loadlevel::Loadlevel) => run(dir),
     /// Run a command that sees this node's own /proc only.
-    Localview(commands::process::onnode::Localview),
+    Localview(process::onnode::Localview) => run(dir),
     /// Run a command that sees the total CPUs, memory and load of the cluster.
-    View(commands::process::view::View),
+    View(process::view::View) => run(dir),
     /// Run an MPI program (or any command) as a job of N ranks.
-    Ssirun(Box<commands::jobs::ssirun::Ssirun>),
+    Ssirun(Box<jobs::ssirun::Ssirun>) => run(dir),
     /// List your jobs on all nodes; root sees everyone's.
-    Jobs(commands::jobs::Jobs),
+    Jobs(jobs::Jobs) => run(dir) only_prints,
     /// Submit, show, end or signal a job.
     #[command(subcommand)]
-    Job(commands::jobs::Job),
+    Job(jobs::Job) => run(dir),
     /// Serve Maui's WIKI protocol, so that Maui schedules the batch queue.
-    Wikid(commands::jobs::wikid::Wikid),
+    Wikid(jobs::wikid::Wikid) => run(dir),
     /// Use the queue through qsub, qstat and the like, or set up a real PBS.
     #[command(subcommand)]
-    Pbs(commands::jobs::pbs::Pbs),
+    Pbs(jobs::pbs::Pbs) => run(dir) only_prints,
     /// Run a shell command line on a node, as rsh does; mpirun uses it.
-    Rsh(commands::jobs::rsh::Rsh),
+    Rsh(jobs::rsh::Rsh) => run(dir),
     /// Open a shell, or run a command, inside the cluster on one node.
-    Shell(commands::process::shell::Shell),
+    Shell(process::shell::Shell) => run(dir),
     /// Show, create, start or stop a cluster.
-    Cluster(commands::cluster::Cluster),
+    Cluster(cluster::Cluster) => run(dir),
     /// Show a process's cluster rights, or run a command with fewer.
-    Cap(commands::process::cap::Cap),
+    Cap(process::cap::Cap) => run(),
     /// Show or set how many processes a user may have in the whole cluster.
-    Limit(commands::process::limit::Limit),
+    Limit(process::limit::Limit) => run(dir) only_prints,
     /// Show the time, CPU and memory used by finished commands.
-    Usage(commands::process::usage::Usage),
+    Usage(process::usage::Usage) => run(dir) only_prints,
     /// List or follow membership changes.
-    Transitions(commands::cluster::transitions::Transitions),
+    Transitions(cluster::transitions::Transitions) => run(dir) only_prints,
     /// Create a join token and print the join command.
-    Addnode(commands::cluster::addnode::Addnode),
+    Addnode(cluster::addnode::Addnode) => run(dir),
     /// Remove a node permanently.
-    Rmnode(commands::cluster::members::Rmnode),
+    Rmnode(cluster::members::Rmnode) => run(dir),
     /// Join a machine to a cluster; start, stop, drain, name its node.
     #[command(subcommand)]
-    Node(commands::cluster::node::Node),
+    Node(cluster::node::Node) => run(dir),
     /// The parallel filesystem: layouts and space.
     #[command(subcommand)]
-    Fs(commands::fs::Fs),
+    Fs(commands::fs::Fs) => run(dir) only_prints,
     /// Mount the parallel filesystem on this host, for programs outside the cluster.
-    Mount(commands::fs::mount::Mount),
+    Mount(commands::fs::mount::Mount) => run(dir),
     /// The helper that mount(8) runs for the type ssi.
     #[command(name = commands::fs::mount::HELPER, hide = true)]
-    MountHelper(commands::fs::mount::Helper),
+    MountHelper(commands::fs::mount::Helper) => run(dir),
     /// The fabric: links, rates, refused connections.
     #[command(subcommand)]
-    Fabric(commands::fabric::Fabric),
+    Fabric(commands::fabric::Fabric) => run(dir) only_prints,
     /// Run a command under a cluster-wide lock, like flock(1).
-    Lock(commands::locks::lock::Lock),
+    Lock(commands::locks::lock::Lock) => run(dir),
     /// List lock holders, waiters and deadlocks.
-    Locks(commands::locks::Locks),
+    Locks(commands::locks::Locks) => run(dir) only_prints,
     /// Check this machine and its connections to the other nodes, and suggest remedies.
-    Doctor(commands::doctor::Doctor),
+    Doctor(commands::doctor::Doctor) => run(dir),
     /// Serve Prometheus metrics and a status page.
-    Monitor(commands::monitor::Monitor),
+    Monitor(commands::monitor::Monitor) => run(dir),
     /// Check a configuration file.
     #[command(subcommand)]
-    Config(commands::config::Config),
+    Config(commands::config::Config) => run() only_prints,
     /// Print the cluster's name.
     #[command(name = "cluster_name", hide = true)]
-    ClusterName(commands::openssi::ClusterName),
+    ClusterName(openssi::ClusterName) => run(dir) only_prints,
     /// Print the numbers of the nodes that are UP.
     #[command(name = "cluster_membership", hide = true)]
-    ClusterMembership(commands::openssi::ClusterMembership),
+    ClusterMembership(openssi::ClusterMembership) => run(dir) only_prints,
     /// Print the next transition of a node to or from UP.
     #[command(name = "cluster_transition", hide = true)]
-    ClusterTransition(commands::openssi::ClusterTransition),
+    ClusterTransition(openssi::ClusterTransition) => run(dir) only_prints,
     /// Print any transition, in relation to another.
     #[command(name = "cluster_detailedtransition", hide = true)]
-    ClusterDetailedtransition(commands::openssi::ClusterDetailedtransition),
+    ClusterDetailedtransition(openssi::ClusterDetailedtransition) => run(dir) only_prints,
     /// Print the number of this node.
     #[command(name = "clusternode_num", hide = true)]
-    ClusternodeNum(commands::openssi::ClusternodeNum),
+    ClusternodeNum(openssi::ClusternodeNum) => run(dir) only_prints,
     /// Print whether a node is UP.
     #[command(name = "clusternode_avail", hide = true)]
-    ClusternodeAvail(commands::openssi::ClusternodeAvail),
+    ClusternodeAvail(openssi::ClusternodeAvail) => run(dir) only_prints,
     /// Print information about a node.
     #[command(name = "clusternode_info", hide = true)]
-    ClusternodeInfo(commands::openssi::ClusternodeInfo),
+    ClusternodeInfo(openssi::ClusternodeInfo) => run(dir) only_prints,
     /// Change the state of a node.
     #[command(name = "clusternode_setinfo", hide = true)]
-    ClusternodeSetinfo(commands::openssi::ClusternodeSetinfo),
+    ClusternodeSetinfo(openssi::ClusternodeSetinfo) => run(dir),
     /// Write the man pages of every command and of libssi into a directory.
-    Man(Man),
+    Man(Man) => run(),
     /// Print the completion script for a shell.
-    Completion(Completion),
+    Completion(Completion) => run() only_prints,
     /// (internal) Run a daemon of a node.
     #[command(hide = true)]
-    Daemon(commands::daemon::Daemon),
+    Daemon(commands::daemon::Daemon) => run(dir),
     /// (internal) Run one node of a local cluster.
     #[command(hide = true)]
-    LocalNode(commands::daemon::LocalNode),
+    LocalNode(commands::daemon::LocalNode) => run(),
 }
 
 /// Arguments of `ssi man`.
@@ -212,98 +212,7 @@ impl Cli {
         if self.verb.only_prints() {
             crate::sys::end_on_closed_pipe();
         }
-        let dir = self.dir.as_deref();
-        match self.verb {
-            CliCommand::Nodes(command) => command.run(dir),
-            CliCommand::Loads(command) => command.run(dir),
-            CliCommand::Fastnode(command) => command.run(dir),
-            CliCommand::Fast(command) => command.run(dir),
-            CliCommand::Onnode(command) => command.run(dir),
-            CliCommand::Onall(command) => command.run(dir),
-            CliCommand::Onclass(command) => command.run(dir),
-            CliCommand::BashLl(command) => command.run(dir),
-            CliCommand::Ps(command) => command.run(dir),
-            CliCommand::Top(command) => command.run(dir),
-            CliCommand::WherePid(command) => command.run("where_pid", dir),
-            CliCommand::NodePid(command) => command.run("node_pid", dir),
-            CliCommand::Migrate(command) => command.run(dir),
-            CliCommand::Loadlevel(command) => command.run(dir),
-            CliCommand::Localview(command) => command.run(dir),
-            CliCommand::View(command) => command.run(dir),
-            CliCommand::Ssirun(command) => command.run(dir),
-            CliCommand::Jobs(command) => command.run(dir),
-            CliCommand::Job(command) => command.run(dir),
-            CliCommand::Pbs(command) => command.run(dir),
-            CliCommand::Wikid(command) => command.run(dir),
-            CliCommand::Rsh(command) => command.run(dir),
-            CliCommand::Shell(command) => command.run(dir),
-            CliCommand::Cluster(command) => command.run(dir),
-            CliCommand::Transitions(command) => command.run(dir),
-            CliCommand::Cap(command) => command.run(),
-            CliCommand::Limit(command) => command.run(dir),
-            CliCommand::Usage(command) => command.run(dir),
-            CliCommand::Addnode(command) => command.run(dir),
-            CliCommand::Rmnode(command) => command.run(dir),
-            CliCommand::ClusterName(command) => command.run(dir),
-            CliCommand::ClusterMembership(command) => command.run(dir),
-            CliCommand::ClusterTransition(command) => command.run(dir),
-            CliCommand::ClusterDetailedtransition(command) => command.run(dir),
-            CliCommand::ClusternodeNum(command) => command.run(dir),
-            CliCommand::ClusternodeAvail(command) => command.run(dir),
-            CliCommand::ClusternodeInfo(command) => command.run(dir),
-            CliCommand::ClusternodeSetinfo(command) => command.run(dir),
-            CliCommand::Node(command) => command.run(dir),
-            CliCommand::Fs(command) => command.run(dir),
-            CliCommand::Mount(command) => command.run(dir),
-            CliCommand::MountHelper(command) => command.run(dir),
-            CliCommand::Fabric(command) => command.run(dir),
-            CliCommand::Lock(command) => command.run(dir),
-            CliCommand::Locks(command) => command.run(dir),
-            CliCommand::Doctor(command) => command.run(dir),
-            CliCommand::Monitor(command) => command.run(dir),
-            CliCommand::Config(command) => command.run(),
-            CliCommand::Man(man) => man.run(),
-            CliCommand::Completion(completion) => completion.run(),
-            CliCommand::Daemon(command) => command.run(dir),
-            CliCommand::LocalNode(command) => command.run(),
-        }
-    }
-}
-
-impl CliCommand {
-    /// True for subcommands that only query and print, and so need no cleanup on SIGPIPE.
-    fn only_prints(&self) -> bool {
-        use CliCommand::{
-            ClusterDetailedtransition, ClusterMembership, ClusterName, ClusterTransition, ClusternodeAvail,
-            ClusternodeInfo, ClusternodeNum, Completion, Config, Fabric, Fastnode, Fs, Limit, Loads, Locks,
-            NodePid, Nodes, Ps, Transitions, Usage, WherePid,
-        };
-        matches!(
-            self,
-            Nodes(_)
-                | ClusterDetailedtransition(_)
-                | ClusterMembership(_)
-                | ClusterName(_)
-                | ClusterTransition(_)
-                | ClusternodeAvail(_)
-                | ClusternodeInfo(_)
-                | ClusternodeNum(_)
-                | Transitions(_)
-                | Usage(_)
-                | Limit(_)
-                | Loads(_)
-                | Locks(_)
-                | Fastnode(_)
-                | NodePid(_)
-                | Ps(_)
-                | CliCommand::Jobs(_)
-                | CliCommand::Pbs(_)
-                | WherePid(_)
-                | Fs(_)
-                | Fabric(_)
-                | Config(_)
-                | Completion(_)
-        )
+        self.verb.run(self.dir.as_deref())
     }
 }
 

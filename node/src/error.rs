@@ -154,6 +154,9 @@ pub enum Error {
     /// An I/O error that is shown as it is. Prefer [`Error::File`] or [`Error::Step`], which say what failed.
     #[error(transparent)]
     Io(std::io::Error),
+    /// A command that another crate defines has failed.
+    #[error(transparent)]
+    Command(#[from] Box<dyn std::error::Error + Send + Sync>),
     /// A ready-made message.
     #[deprecated(note = "use a typed variant")]
     #[error("{0}")]
