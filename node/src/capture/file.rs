@@ -1,9 +1,17 @@
 //! Reads pcap files and the packet blocks of pcapng incrementally, so that a live capture can be piped in.
+//!
+//! pcap-parser decodes the records. This module reads exactly one at a time, and limits its size.
 
+use pcap_parser::traits::PcapNGPacketBlock;
+use pcap_parser::{Block, EPB_MAGIC, IDB_MAGIC, PcapError, SHB_MAGIC, SPB_MAGIC, nom};
 use std::io::{self, Read};
 
 /// A longer packet length means that the file is corrupt.
 const PACKET_BYTES_MAX: usize = 16 << 20;
+const PCAP_HEADER_BYTES: usize = 24;
+const PCAP_RECORD_HEADER_BYTES: usize = 16;
+/// A pcapng block has at least its type and, twice, its length.
+const BLOCK_BYTES_MIN: usize = 12;
 
 /// A packet as it was captured.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +29,26 @@ struct Interface {
     link_type: u32,
     /// Nanoseconds are `ticks * 10^9 / per_second`.
     per_second: u64,
+}
+
+impl Interface {
+    /// `resolution` is pcapng's `if_tsresol`: a power of 10, or of 2 if the top bit is set.
+    fn new(link_type: u32, resolution: u8) -> Interface {
+        let base: u64 = if resolution & 0x80 == 0 { 10 } else { 2 };
+        Interface {
+            link_type,
+            per_second: base.checked_pow(u32::from(resolution & 0x7f)).unwrap_or(1_000_000),
+        }
+    }
+
+    fn packet(self, ticks: u64, bytes: &[u8]) -> Packet {
+        let ns = u128::from(ticks) * 1_000_000_000 / u128::from(self.per_second);
+        Packet {
+            time_ns: u64::try_from(ns).unwrap_or(u64::MAX),
+            link_type: self.link_type,
+            bytes: bytes.to_vec(),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -45,24 +73,26 @@ impl<R: Read> Capture<R> {
     ///
     /// # Errors
     /// It cannot be read, or is neither pcap nor pcapng.
-    pub fn open(mut source: R) -> io::Result<Capture<R>> {
-        let mut magic = [0; 4];
-        source.read_exact(&mut magic)?;
+    pub fn open(source: R) -> io::Result<Capture<R>> {
         let mut capture = Capture { source, big_endian: false, format: Format::Pcapng(Vec::new()) };
-        let per_second = match magic {
-            [0xd4, 0xc3, 0xb2, 0xa1] | [0xa1, 0xb2, 0xc3, 0xd4] => 1_000_000,
-            [0x4d, 0x3c, 0xb2, 0xa1] | [0xa1, 0xb2, 0x3c, 0x4d] => 1_000_000_000,
-            [0x0a, 0x0d, 0x0d, 0x0a] => {
-                capture.section()?;
-                return Ok(capture);
-            }
+        let mut head = Vec::new();
+        capture.read_more(&mut head, 4)?;
+        if head == SHB_MAGIC.to_le_bytes() {
+            capture.block(head)?;
+            return Ok(capture);
+        }
+        if !matches!(pcap_parser::parse_pcap_header(&head), Err(nom::Err::Error(_))) {
+            capture.read_more(&mut head, PCAP_HEADER_BYTES - 4)?;
+        }
+        let header = match pcap_parser::parse_pcap_header(&head) {
+            Ok((_, header)) if !header.is_modified_format() => header,
             _ => return Err(broken("wrong magic number")),
         };
-        capture.big_endian = magic[0] == 0xa1;
-        let head = capture.bytes(20)?;
+        capture.big_endian = header.is_bigendian();
         // The upper bits describe per-packet checksums, which are not used in practice.
-        let link_type = capture.u32(&head, 16) & 0x0fff_ffff;
-        capture.format = Format::Pcap(Interface { link_type, per_second });
+        let link_type = header.network.0 as u32 & 0x0fff_ffff;
+        capture.format =
+            Format::Pcap(Interface::new(link_type, if header.is_nanosecond_precision() { 9 } else { 6 }));
         Ok(capture)
     }
 
@@ -84,104 +114,88 @@ impl<R: Read> Capture<R> {
         }
     }
 
-    fn bytes(&mut self, length: usize) -> io::Result<Vec<u8>> {
+    /// Appends the next `length` bytes of the file to `record`.
+    fn read_more(&mut self, record: &mut Vec<u8>, length: usize) -> io::Result<()> {
         if length > PACKET_BYTES_MAX {
             return Err(broken("invalid packet length"));
         }
-        let mut bytes = vec![0; length];
-        self.source.read_exact(&mut bytes)?;
-        Ok(bytes)
-    }
-
-    /// The integer at offset `at`, in the file's byte order; 0 if out of range.
-    fn u32(&self, bytes: &[u8], at: usize) -> u32 {
-        let number =
-            bytes.get(at..at + 4).and_then(|bytes| <[u8; 4]>::try_from(bytes).ok()).unwrap_or_default();
-        if self.big_endian { u32::from_be_bytes(number) } else { u32::from_le_bytes(number) }
-    }
-
-    fn u16(&self, bytes: &[u8], at: usize) -> u16 {
-        let number =
-            bytes.get(at..at + 2).and_then(|bytes| <[u8; 2]>::try_from(bytes).ok()).unwrap_or_default();
-        if self.big_endian { u16::from_be_bytes(number) } else { u16::from_le_bytes(number) }
+        let start = record.len();
+        record.resize(start + length, 0);
+        self.source.read_exact(&mut record[start..])
     }
 
     fn pcap(&mut self, interface: Interface) -> io::Result<Packet> {
-        let head = self.bytes(16)?;
-        let (seconds, ticks) = (u64::from(self.u32(&head, 0)), u64::from(self.u32(&head, 4)));
-        let length = self.u32(&head, 8) as usize;
-        let time_ns = seconds * 1_000_000_000 + ticks * (1_000_000_000 / interface.per_second);
-        Ok(Packet { time_ns, link_type: interface.link_type, bytes: self.bytes(length)? })
-    }
-
-    /// Reads a section header after its block type, and switches to its byte order.
-    fn section(&mut self) -> io::Result<()> {
-        let head = self.bytes(8)?;
-        self.big_endian = match head[4..8] {
-            [0x4d, 0x3c, 0x2b, 0x1a] => false,
-            [0x1a, 0x2b, 0x3c, 0x4d] => true,
-            _ => return Err(broken("invalid byte order mark")),
-        };
-        let length = self.u32(&head, 0) as usize;
-        self.bytes(length.checked_sub(12).ok_or_else(|| broken("section too short"))?)?;
-        self.format = Format::Pcapng(Vec::new());
-        Ok(())
+        let parse =
+            if self.big_endian { pcap_parser::parse_pcap_frame_be } else { pcap_parser::parse_pcap_frame };
+        let (mut record, mut missing) = (Vec::new(), PCAP_RECORD_HEADER_BYTES);
+        loop {
+            self.read_more(&mut record, missing)?;
+            missing = match parse(&record) {
+                Ok((_, frame)) => {
+                    let ticks = u64::from(frame.ts_sec) * interface.per_second + u64::from(frame.ts_usec);
+                    return Ok(interface.packet(ticks, frame.data));
+                }
+                Err(nom::Err::Incomplete(nom::Needed::Size(bytes))) => bytes.get(),
+                Err(_) => return Err(broken("invalid packet length")),
+            };
+        }
     }
 
     fn pcapng(&mut self) -> io::Result<Packet> {
         loop {
-            let kind = self.bytes(4)?;
-            if kind == [0x0a, 0x0d, 0x0d, 0x0a] {
-                self.section()?;
-                continue;
-            }
-            let length = self.bytes(4)?;
-            let length =
-                (self.u32(&length, 0) as usize).checked_sub(12).ok_or_else(|| broken("block too short"))?;
-            let body = self.bytes(length)?;
-            self.bytes(4)?;
-            match self.u32(&kind, 0) {
-                1 => self.interface(&body),
-                3 => return self.packet(&body, 0, 0, 4),
-                6 => {
-                    let ticks = u64::from(self.u32(&body, 4)) << 32 | u64::from(self.u32(&body, 8));
-                    return self.packet(&body, self.u32(&body, 0) as usize, ticks, 20);
-                }
-                _ => {}
+            if let Some(packet) = self.block(Vec::new())? {
+                return Ok(packet);
             }
         }
     }
 
-    fn interface(&mut self, body: &[u8]) {
-        let mut interface = Interface { link_type: self.u16(body, 0).into(), per_second: 1_000_000 };
-        let mut at = 8;
-        while at + 4 <= body.len() {
-            let (code, length) = (self.u16(body, at), usize::from(self.u16(body, at + 2)));
-            if let (9, Some(resolution)) = (code, body.get(at + 4)) {
-                let power = u32::from(resolution & 0x7f);
-                let per_second =
-                    if resolution & 0x80 == 0 { 10u64.checked_pow(power) } else { 2u64.checked_pow(power) };
-                interface.per_second = per_second.unwrap_or(1_000_000);
+    /// Reads the pcapng block that starts with `record`, and returns its packet if it has one.
+    fn block(&mut self, mut record: Vec<u8>) -> io::Result<Option<Packet>> {
+        let missing = BLOCK_BYTES_MIN - record.len();
+        self.read_more(&mut record, missing)?;
+        let is_section = record.starts_with(&SHB_MAGIC.to_le_bytes());
+        if is_section {
+            if let Err(nom::Err::Error(PcapError::HeaderNotRecognized)) =
+                pcap_parser::parse_sectionheaderblock(&record)
+            {
+                return Err(broken("invalid byte order mark"));
             }
-            at += 4 + length.next_multiple_of(4);
+            self.big_endian = record.ends_with(&pcap_parser::BOM_MAGIC.to_be_bytes());
         }
-        if let Format::Pcapng(interfaces) = &mut self.format {
-            interfaces.push(interface);
+        let number = if self.big_endian { u32::from_be_bytes } else { u32::from_le_bytes };
+        let [kind, length] = [0, 4].map(|at| number(std::array::from_fn(|byte| record[at + byte])));
+        let too_short = || broken(if is_section { "section too short" } else { "block too short" });
+        self.read_more(&mut record, (length as usize).checked_sub(BLOCK_BYTES_MIN).ok_or_else(too_short)?)?;
+        if ![SHB_MAGIC, IDB_MAGIC, SPB_MAGIC, EPB_MAGIC].contains(&kind) {
+            return Ok(None);
         }
-    }
-
-    fn packet(&self, body: &[u8], interface: usize, ticks: u64, at: usize) -> io::Result<Packet> {
-        let Format::Pcapng(interfaces) = &self.format else { return Err(broken("a block in a pcap")) };
-        let interface = interfaces.get(interface).ok_or_else(|| broken("packet of an unknown interface"))?;
-        let captured = if at == 20 { self.u32(body, 12) } else { self.u32(body, 0) } as usize;
-        let rest = body.get(at..).ok_or_else(|| broken("a packet shorter than its header"))?;
-        let ns = u128::from(ticks) * 1_000_000_000 / u128::from(interface.per_second.max(1));
-        let time_ns = u64::try_from(ns).unwrap_or(u64::MAX);
-        Ok(Packet {
-            time_ns,
-            link_type: interface.link_type,
-            bytes: rest[..captured.min(rest.len())].to_vec(),
-        })
+        let parse = if self.big_endian { pcap_parser::parse_block_be } else { pcap_parser::parse_block_le };
+        let (_, block) = parse(&record).map_err(|error| match (error, kind) {
+            (nom::Err::Incomplete(_), SPB_MAGIC | EPB_MAGIC) => broken("a packet shorter than its header"),
+            (nom::Err::Incomplete(_), _) => too_short(),
+            _ => broken("malformed block"),
+        })?;
+        let Format::Pcapng(interfaces) = &mut self.format else { return Err(broken("a block in a pcap")) };
+        let (interface, ticks, bytes) = match &block {
+            Block::SimplePacket(packet) => (0, 0, packet.packet_data()),
+            Block::EnhancedPacket(packet) => (
+                packet.if_id,
+                u64::from(packet.ts_high) << 32 | u64::from(packet.ts_low),
+                packet.packet_data(),
+            ),
+            Block::InterfaceDescription(described) => {
+                interfaces.push(Interface::new(described.linktype.0 as u32, described.if_tsresol));
+                return Ok(None);
+            }
+            // A new section.
+            _ => {
+                interfaces.clear();
+                return Ok(None);
+            }
+        };
+        let interface =
+            interfaces.get(interface as usize).ok_or_else(|| broken("packet of an unknown interface"))?;
+        Ok(Some(interface.packet(ticks, bytes)))
     }
 }
 
@@ -230,7 +244,7 @@ mod tests {
         fn any_bytes_are_a_capture_or_none(head in prop::sample::select(vec![0xa1b2_c3d4u32, 0x0a0d_0d0a]), bytes in prop::collection::vec(0u8..40, 0..300)) {
             let mut file = be(&[head]);
             if head == 0x0a0d_0d0a {
-                file.extend(be(&[16, 0x1a2b_3c4d, 0, 1, 20, 0x0001_0000, 0, 20]));
+                file.extend(be(&[28, 0x1a2b_3c4d, 0x0001_0000, 0, 0, 28, 1, 20, 0x0001_0000, 0, 20]));
             }
             file.extend(&bytes);
             let _ = all(&file);

@@ -3,13 +3,8 @@
 //! Invariant: a packet that is not TCP, or is truncated within its TCP header, yields `None`.
 
 use super::file::Packet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-
-const TCP: u8 = 6;
-const FIN: u8 = 1;
-const SYN: u8 = 2;
-const RST: u8 = 4;
-const ACK: u8 = 16;
+use etherparse::{LaxNetSlice, LaxSlicedPacket, TransportSlice};
+use std::net::{IpAddr, SocketAddr};
 
 /// A TCP segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,86 +29,45 @@ impl Segment {
     /// The segment in a packet.
     pub fn of(packet: &Packet) -> Option<Segment> {
         let bytes = &packet.bytes[..];
-        let ip = match packet.link_type {
-            0 | 108 => bytes.get(4..)?,
-            1 => ethernet(bytes)?,
-            12 | 14 | 101 | 228 | 229 => bytes,
-            113 => bytes.get(16..)?,
-            276 => bytes.get(20..)?,
+        // The lax parser accepts a truncated payload, and the IP length of 0 that segmentation offload leaves.
+        let after = |header: usize| LaxSlicedPacket::from_ip(bytes.get(header..)?).ok();
+        let layers = match packet.link_type {
+            0 | 108 => after(4)?,
+            1 => LaxSlicedPacket::from_ethernet(bytes).ok()?,
+            12 | 14 | 101 | 228 | 229 => after(0)?,
+            113 => after(16)?,
+            276 => after(20)?,
             _ => return None,
         };
-        match ip.first()? >> 4 {
-            4 => ipv4(ip),
-            6 => ipv6(ip),
-            _ => None,
-        }
+        let (from, to): (IpAddr, IpAddr) = match layers.net? {
+            LaxNetSlice::Ipv4(ip) => {
+                (ip.header().source_addr().into(), ip.header().destination_addr().into())
+            }
+            LaxNetSlice::Ipv6(ip) => {
+                (ip.header().source_addr().into(), ip.header().destination_addr().into())
+            }
+            LaxNetSlice::Arp(_) => return None,
+        };
+        let TransportSlice::Tcp(tcp) = layers.transport? else { return None };
+        Some(Segment {
+            from: SocketAddr::new(from, tcp.source_port()),
+            to: SocketAddr::new(to, tcp.destination_port()),
+            sequence: tcp.sequence_number(),
+            begins: tcp.syn(),
+            answers: tcp.ack(),
+            ends: tcp.fin() || tcp.rst(),
+            payload: tcp.payload().to_vec(),
+        })
     }
-}
-
-fn number<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
-    bytes.get(at..at + N)?.try_into().ok()
-}
-
-fn ethernet(bytes: &[u8]) -> Option<&[u8]> {
-    let mut at = 12;
-    loop {
-        match u16::from_be_bytes(number(bytes, at)?) {
-            0x8100 | 0x88a8 => at += 4,
-            0x0800 | 0x86dd => return bytes.get(at + 2..),
-            _ => return None,
-        }
-    }
-}
-
-fn ipv4(bytes: &[u8]) -> Option<Segment> {
-    let header = usize::from(bytes[0] & 15) * 4;
-    let total = usize::from(u16::from_be_bytes(number(bytes, 2)?));
-    let fragment = u16::from_be_bytes(number(bytes, 6)?) & 0x3fff;
-    if header < 20 || *bytes.get(9)? != TCP || fragment != 0 {
-        return None;
-    }
-    let ends: [[u8; 4]; 2] = [number(bytes, 12)?, number(bytes, 16)?];
-    // A length of 0 means TCP segmentation offload.
-    let end = if total == 0 { bytes.len() } else { total.min(bytes.len()) };
-    segment(bytes.get(header..end)?, ends.map(|ip| IpAddr::V4(Ipv4Addr::from(ip))))
-}
-
-fn ipv6(bytes: &[u8]) -> Option<Segment> {
-    let length = usize::from(u16::from_be_bytes(number(bytes, 4)?));
-    let ends: [[u8; 16]; 2] = [number(bytes, 8)?, number(bytes, 24)?];
-    let end = if length == 0 { bytes.len() } else { (40 + length).min(bytes.len()) };
-    let (mut next, mut at) = (*bytes.get(6)?, 40);
-    while matches!(next, 0 | 43 | 60) {
-        let extension: [u8; 2] = number(bytes, at)?;
-        next = extension[0];
-        at += (usize::from(extension[1]) + 1) * 8;
-    }
-    if next != TCP {
-        return None;
-    }
-    segment(bytes.get(at..end)?, ends.map(|ip| IpAddr::V6(Ipv6Addr::from(ip))))
-}
-
-fn segment(bytes: &[u8], [from, to]: [IpAddr; 2]) -> Option<Segment> {
-    let port = |at| Some(u16::from_be_bytes(number(bytes, at)?));
-    let header = usize::from(*bytes.get(12)? >> 4) * 4;
-    let flags = *bytes.get(13)?;
-    let payload = bytes.get(header.max(20)..)?.to_vec();
-    Some(Segment {
-        from: SocketAddr::new(from, port(0)?),
-        to: SocketAddr::new(to, port(2)?),
-        sequence: u32::from_be_bytes(number(bytes, 4)?),
-        begins: flags & SYN != 0,
-        answers: flags & ACK != 0,
-        ends: flags & (FIN | RST) != 0,
-        payload,
-    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    const SYN: u8 = 2;
+    const ACK: u8 = 16;
 
     /// A TCP header, from port 1 to port 2, with these flags, and a payload.
     fn tcp(flags: u8) -> Vec<u8> {
