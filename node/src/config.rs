@@ -15,7 +15,9 @@ pub use crate::compat::config::*;
 
 use crate::error::Error;
 use base::{NodeId, PidRegions};
+use membership::table::NAME_BYTES_MAX;
 use serde::{Deserialize, Serialize};
+use std::io::Read;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -23,6 +25,8 @@ use std::path::{Path, PathBuf};
 pub const PORT: u16 = 7100;
 /// Ids in each home region unless the cluster was made with another size.
 pub const PID_REGION: u32 = 16_384;
+/// The largest `node.toml` or key file, in MiB. The fence devices of 1,000 nodes take less than one.
+const FILE_MIB_MAX: u64 = 4;
 
 /// The contents of `node.toml`.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
@@ -174,11 +178,20 @@ impl NodeConfig {
                 self.regions().node_max()
             ));
         }
+        if self.cluster.is_empty() || self.cluster.len() > NAME_BYTES_MAX {
+            return wrong(format!(
+                "cluster = {:?}: a name of 1 to {NAME_BYTES_MAX} bytes is needed",
+                self.cluster
+            ));
+        }
         if self.name.is_empty()
-            || self.name.len() > 64
+            || self.name.len() > NAME_BYTES_MAX
             || !self.name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
         {
-            return wrong(format!("name = {:?}: 1 to 64 letters, digits, '-', '_' or '.'", self.name));
+            return wrong(format!(
+                "name = {:?}: 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.'",
+                self.name
+            ));
         }
         if self.cpus == 0 || self.speed == 0 || self.memory_mib == 0 {
             return wrong("cpus, speed and memory_mib must be at least 1".into());
@@ -281,8 +294,7 @@ impl StateDir {
     /// [`Error::Config`] or [`Error::File`].
     pub fn load(&self) -> Result<NodeConfig, Error> {
         let path = self.config_file();
-        let text =
-            std::fs::read_to_string(&path).map_err(|source| Error::File { path: path.clone(), source })?;
+        let text = read_text(&path)?;
         let config: NodeConfig =
             toml::from_str(&text).map_err(|e| Error::Config(format!("{}: {e}", path.display())))?;
         config.check()?;
@@ -323,6 +335,22 @@ impl StateDir {
     }
 }
 
+/// Reads a configuration file, and refuses one that is too large without reading the rest.
+fn read_text(path: &Path) -> Result<String, Error> {
+    let failed = |source| Error::File { path: path.into(), source };
+    let (mut bytes, limit) = (Vec::new(), FILE_MIB_MAX << 20);
+    std::fs::File::open(path)
+        .and_then(|file| file.take(limit + 1).read_to_end(&mut bytes))
+        .map_err(failed)?;
+    if bytes.len() as u64 > limit {
+        return Err(Error::Config(format!(
+            "{}: larger than the limit of {FILE_MIB_MAX} MiB; check that it is the right file",
+            path.display()
+        )));
+    }
+    std::io::read_to_string(&bytes[..]).map_err(failed)
+}
+
 /// Reads a cluster key from a file.
 ///
 /// # Errors
@@ -353,11 +381,32 @@ mod tests {
             (NodeConfig { id: 0, ..sample() }, "id"),
             (NodeConfig { id: 400, ..sample() }, "id"),
             (NodeConfig { name: "a b".into(), ..sample() }, "name"),
+            (NodeConfig { name: "n".repeat(64), ..sample() }, "1 to 63 letters"),
+            (NodeConfig { cluster: String::new(), ..sample() }, "cluster = "),
+            (NodeConfig { cluster: "c".repeat(64), ..sample() }, "cluster = "),
             (NodeConfig { cpus: 0, ..sample() }, "cpus"),
             (NodeConfig { mount: "/a/b".into(), ..sample() }, "mount"),
         ] {
             let message = config.check().unwrap_err().to_string();
             assert!(message.contains(key), "{message}");
+        }
+    }
+
+    #[test]
+    fn names_may_have_63_bytes() {
+        NodeConfig { name: "n".repeat(63), cluster: "c".repeat(63), ..sample() }.check().unwrap();
+    }
+
+    #[test]
+    fn a_huge_file_is_refused_without_being_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateDir(dir.path().into());
+        for file in [state.config_file(), state.key_file()] {
+            std::fs::File::create(file).unwrap().set_len(100 << 30).unwrap();
+        }
+        for error in [state.load().err(), state.key().err()] {
+            let message = error.unwrap().to_string();
+            assert!(message.contains("larger than the limit of 4 MiB"), "{message}");
         }
     }
 

@@ -103,8 +103,7 @@ impl KeyRing {
     /// # Errors
     /// [`Error::File`], or [`Error::Config`] if it holds no key.
     pub fn read(path: &Path) -> Result<KeyRing, Error> {
-        let text =
-            std::fs::read_to_string(path).map_err(|source| Error::File { path: path.into(), source })?;
+        let text = super::read_text(path)?;
         KeyRing::parse(&text).map_err(|error| Error::Config(format!("{}: {error}", path.display())))
     }
 
