@@ -5,6 +5,10 @@
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum UsageError {
+    #[error(
+        "the daemons cannot be reloaded from inside the cluster; run `ssi node reload` on the node's host"
+    )]
+    ReloadInView,
     #[error("either --token, or an address and --key")]
     NoTokenOrKey,
     #[error("nothing to set: give --bytes or --inodes")]

@@ -65,6 +65,15 @@ fn a_cluster_with_stores_in_memory_is_not_stopped() {
 }
 
 #[test]
+fn inside_a_view_stop_and_reload_concern_that_node() {
+    let cluster = cluster!(3);
+    assert_refused(cluster.sh(3, "env -u SSI_DIR ssi node reload"), "on the node's host");
+    // The command ends with its node, so its exit code says nothing.
+    cluster.sh(3, "env -u SSI_DIR ssi node stop --force");
+    cluster.wait_state(1, 3, "DOWN", Duration::from_secs(30));
+}
+
+#[test]
 fn a_refused_rmnode_stops_nothing() {
     let cluster = cluster!(3, "--lease", "2s", "--failure-timeout", "5s");
     cluster.ok(1, "ssi fs config --metadata-copies 1; ssi fs status --wait");

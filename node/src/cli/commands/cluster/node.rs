@@ -134,6 +134,8 @@ impl Node {
     /// Runs the subcommand.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let state = StateDir::chosen(dir)?;
+        // A node view shows neither its state directory nor its daemons' processes, only their sockets.
+        let enclosing_view = SocketPaths::find(dir).ok().filter(|sockets| sockets.in_view);
         match self {
             Node::Join(join) => {
                 join.machine.check(true)?;
@@ -144,19 +146,25 @@ impl Node {
                 say!("this machine is node {id}; start it: ssi node start --dir {}", state.0.display())?;
             }
             Node::Start => start(state)?,
+            Node::Reload if enclosing_view.is_some() => return Err(UsageError::ReloadInView.into()),
             Node::Reload => crate::supervisor::reload(&state)?,
             Node::OkToStop(question) => return question.run(&SocketPaths::find(dir)?),
             Node::Stop { force } => {
-                let place = SocketPaths { run_dir: state.run_dir(), in_view: false };
+                let place = enclosing_view
+                    .unwrap_or_else(|| SocketPaths { run_dir: state.run_dir(), in_view: false });
                 crate::cli::commands::fs::check_stop(&place, force)?;
                 match place.ask(RequestKind::Stop(())) {
                     // ssid may exit with its node before it replies. The wait below shows whether the node has stopped.
                     Ok(_) | Err(admin::Error::Closed | admin::Error::Broken(_)) => {}
                     // An ssid that fails at every start never replies, so signal the supervisor.
-                    Err(admin::Error::NoDaemon { .. }) if crate::supervisor::signal_stop(&state) => {}
+                    Err(admin::Error::NoDaemon { .. })
+                        if !place.in_view && crate::supervisor::signal_stop(&state) => {}
                     Err(error) => return Err(error.into()),
                 }
-                crate::supervisor::wait_until_free(&state, STOP_TIMEOUT)?;
+                // Inside the view, this process ends with the node.
+                if !place.in_view {
+                    crate::supervisor::wait_until_free(&state, STOP_TIMEOUT)?;
+                }
             }
             Node::Drain(drain) => return drain.run(dir),
             Node::Undrain(named) => return drain(&named, false, dir),
