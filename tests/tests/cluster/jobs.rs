@@ -169,6 +169,8 @@ fn what_commands_have_used_is_told_everywhere_and_over_a_restart() {
     assert_eq!(job["nodes"], serde_json::json!([1, 2]));
     assert!(job["user_us"].as_u64().unwrap() > 0 && job["rss_peak_kib"].as_u64().unwrap() > 0, "{job}");
     assert!(job["command"].as_str().unwrap().starts_with("bash -c i=0;"), "{job}");
+    let head = cluster.ok(2, "ssi usage | sed -n 1p | tr -s ' '");
+    assert_eq!(head, "ENDED (UTC) USER TASKS NODES ELAPSED USERCPU SYSCPU MEMORY EXIT COMMAND");
     cluster.process(1, "ssid").into_iter().for_each(kill);
     wait_until("node 1 has not forgotten", WAIT_LIMIT, || usage(&cluster, 2, "").contains(&job));
     if rustix::process::geteuid().is_root() {

@@ -230,6 +230,7 @@ fn two_commands_on_two_nodes_that_wait_in_a_circle_are_named() {
     let told = cluster.on(1, &["ssi", "locks", "--deadlocks"]);
     assert_eq!(told.code, 1);
     assert_eq!(told.out.lines().count(), 3, "{}", told.out);
+    assert!(told.out.starts_with("cycle "), "{}", told.out);
     assert!(told.out.contains("on node 1 waits for ssi:b in EX"), "{}", told.out);
     // Killing one waiter unblocks the other.
     let gives_up = waits.iter().find(|wait| wait["waiter"]["node"] == 2).unwrap();

@@ -140,7 +140,7 @@ fn print_cycles(waits: &[WaitRow], as_values: bool) -> CommandResult {
         say!("nobody waits in a circle")?;
     }
     for (number, waits) in cycles {
-        say!("circle {number}:")?;
+        say!("cycle {number}:")?;
         for wait in waits {
             say!("  {}", sentence(wait))?;
         }
