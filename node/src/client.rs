@@ -9,8 +9,8 @@ use admin::SocketPaths;
 use admin::wire::{RequestKind, Response, View};
 
 /// Fetches the cluster table and the local node's number.
-pub fn view(place: &SocketPaths) -> Result<(View, u32), Error> {
-    let reply = place.ask(RequestKind::Nodes(()))?;
+pub fn view(sockets: &SocketPaths) -> Result<(View, u32), Error> {
+    let reply = sockets.ask(RequestKind::Nodes(()))?;
     let Response { view, local, .. } = reply;
     Ok((view.ok_or(ClusterError::NoView)?, local))
 }

@@ -23,10 +23,10 @@ struct Documents {
 ///
 /// # Errors
 /// The listener, a thread or the runtime cannot be set up.
-pub fn serve(place: SocketPaths, listener: TcpListener, interval: Duration) -> Result<(), Error> {
+pub fn serve(sockets: SocketPaths, listener: TcpListener, interval: Duration) -> Result<(), Error> {
     let mut history = History::default();
     let mut refresh = move || {
-        let sample = Sample::take(&place);
+        let sample = Sample::take(&sockets);
         history.add(&sample);
         Arc::new(Documents {
             metrics: metrics::render(&sample),

@@ -53,8 +53,8 @@ pub fn command_or_shell(command: Vec<OsString>) -> Vec<OsString> {
 ///
 /// # Errors
 /// No daemon responds, or the cluster refuses.
-pub fn change(place: &SocketPaths, change: TableChange) -> Result<(), Error> {
-    place.ask(RequestKind::Change(ChangeRequest { wish: Some(change) }))?;
+pub fn change(sockets: &SocketPaths, change: TableChange) -> Result<(), Error> {
+    sockets.ask(RequestKind::Change(ChangeRequest { wish: Some(change) }))?;
     Ok(())
 }
 

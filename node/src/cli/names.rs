@@ -20,7 +20,7 @@ pub fn called_as(arguments: &[OsString]) -> String {
     }
 }
 
-/// The argument list as [`Cli`] takes it: a command called by its own name becomes a verb of `ssi`, and mpiexec's
+/// The argument list as [`Cli`] takes it: a command called by its own name becomes a subcommand of `ssi`, and mpiexec's
 /// one-dash flags in front of the program get their second dash.
 pub fn normalize(arguments: Vec<OsString>) -> Vec<OsString> {
     let name = called_as(&arguments);

@@ -19,8 +19,8 @@ pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 pub const WAITING: &str = "waiting for the metadata server";
 
 /// Calls the data daemon. On a terminal it shows what it is `waiting` for and for how long.
-pub fn call(place: &SocketPaths, call: Call, waiting: &str) -> Result<files::Response, Error> {
-    try_call(place, call, waiting)?.map_err(explained)
+pub fn call(sockets: &SocketPaths, call: Call, waiting: &str) -> Result<files::Response, Error> {
+    try_call(sockets, call, waiting)?.map_err(explained)
 }
 
 pub fn explained(error: CallError) -> Error {
@@ -33,13 +33,14 @@ pub fn explained(error: CallError) -> Error {
 
 /// The same with the daemon's error apart.
 pub fn try_call(
-    place: &SocketPaths,
+    sockets: &SocketPaths,
     call: Call,
     waiting: &str,
 ) -> Result<Result<files::Response, CallError>, Error> {
     // This waits for a daemon that is restarting.
-    admin::Client::connect(&place.data_socket())?;
-    let (socket, (done, result), started) = (place.data_socket(), std::sync::mpsc::channel(), Instant::now());
+    admin::Client::connect(&sockets.data_socket())?;
+    let (socket, (done, result), started) =
+        (sockets.data_socket(), std::sync::mpsc::channel(), Instant::now());
     std::thread::spawn(move || drop(done.send(files::call(&socket, call, None))));
     loop {
         match result.recv_timeout(PROGRESS_INTERVAL) {
@@ -52,9 +53,9 @@ pub fn try_call(
     }
 }
 
-pub fn overview_within(place: &SocketPaths, timeout: Duration) -> Result<Overview, Error> {
-    admin::Client::connect(&place.data_socket())?;
+pub fn overview_within(sockets: &SocketPaths, timeout: Duration) -> Result<Overview, Error> {
+    admin::Client::connect(&sockets.data_socket())?;
     let request = Call::Admin(fs_admin::Request { call: Some(fs_admin::Call::Overview(())) });
-    let response = files::call(&place.data_socket(), request, Some(timeout));
+    let response = files::call(&sockets.data_socket(), request, Some(timeout));
     Ok(response.map_err(|_| FilesError::NoMetadataServer)?.admin.overview)
 }

@@ -10,8 +10,8 @@ use launcher::registry::{self, Control, JobInfo, Query};
 use launcher::rpc;
 pub use row::{JobRow, printable, user};
 
-pub fn connect(place: &SocketPaths) -> Result<batch::Client, Error> {
-    batch::Client::connect(&place.admin_socket()).map_err(Error::from)
+pub fn connect(sockets: &SocketPaths) -> Result<batch::Client, Error> {
+    batch::Client::connect(&sockets.admin_socket()).map_err(Error::from)
 }
 
 /// The caller's jobs in the queue that an action on `id` concerns. Subjobs of a range that have ended are left out, unless all have.
@@ -31,11 +31,11 @@ pub struct JobSources {
 }
 
 impl JobSources {
-    pub fn open(place: &SocketPaths) -> Result<JobSources, Error> {
+    pub fn open(sockets: &SocketPaths) -> Result<JobSources, Error> {
         Ok(JobSources {
-            table: view(place)?.0,
-            registry: registry::Client::connect(&place.admin_socket())?,
-            queue: connect(place)?,
+            table: view(sockets)?.0,
+            registry: registry::Client::connect(&sockets.admin_socket())?,
+            queue: connect(sockets)?,
         })
     }
 
@@ -102,8 +102,11 @@ impl JobSources {
 }
 
 /// The caller's jobs, and the error if the queue could not be listed.
-pub fn list(place: &SocketPaths, filter: batch::Filter) -> Result<(Vec<JobRow>, Option<rpc::Error>), Error> {
-    let mut sources = JobSources::open(place)?;
+pub fn list(
+    sockets: &SocketPaths,
+    filter: batch::Filter,
+) -> Result<(Vec<JobRow>, Option<rpc::Error>), Error> {
+    let mut sources = JobSources::open(sockets)?;
     let launches = sources.launches(None, None)?;
     let launches = launches
         .into_iter()
@@ -116,7 +119,7 @@ pub fn list(place: &SocketPaths, filter: batch::Filter) -> Result<(Vec<JobRow>, 
 }
 
 /// The caller's jobs that have not ended.
-pub fn current(place: &SocketPaths) -> Result<Vec<JobRow>, Error> {
-    let (rows, error) = list(place, batch::Filter::default())?;
+pub fn current(sockets: &SocketPaths) -> Result<Vec<JobRow>, Error> {
+    let (rows, error) = list(sockets, batch::Filter::default())?;
     error.map_or(Ok(rows), |error| Err(error.into()))
 }

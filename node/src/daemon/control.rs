@@ -80,8 +80,8 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     );
     let membership = membership?;
     tokio::spawn(exit_when_evicted(membership.clone(), config.node_id()));
-    let (life, lease, guarded) = (welcome.incarnation, membership.lease(), harmless_ms > 0);
-    tokio::spawn(crate::supervisor::tell_lease(state.clone(), life, lease, guarded));
+    let (incarnation, lease, guarded) = (welcome.incarnation, membership.lease(), harmless_ms > 0);
+    tokio::spawn(crate::supervisor::tell_lease(state.clone(), incarnation, lease, guarded));
     let copy = |fd: &OwnedFd| fd.try_clone().map_err(Error::step("duplicate a descriptor"));
     let (for_load, for_proc, for_queue) = (copy(&held.procfs)?, copy(&held.procfs)?, copy(&held.procfs)?);
     let load = LoadLevel::start(load_config(&config), endpoint.clone(), for_load, membership.watch());
@@ -95,8 +95,8 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     };
     let pm = pm::Pm::start(processes, endpoint.clone(), link, membership.watch())?;
     serve_proc(held.fuse, for_proc, &welcome.fuse_state, &pm)?;
-    let life = Incarnation(welcome.incarnation);
-    tokio::spawn(update_heartbeat_targets(pm.clone(), membership.clone(), config.node_id(), life));
+    let incarnation = Incarnation(welcome.incarnation);
+    tokio::spawn(update_heartbeat_targets(pm.clone(), membership.clone(), config.node_id(), incarnation));
     if welcome.version >= pm::wire::init::LEASE_VERSION {
         tokio::spawn(send_lease_to_init(pm.clone(), membership.clone()));
     }
@@ -109,8 +109,14 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     let listener = listen(&state.admin_socket()).map_err(Error::step("open the admin socket"))?;
     let rekeying = KeyRotation::start(keyed_endpoint, &state, membership.clone(), pm.clone());
     let (views, local) = (membership.watch(), Registry::new(sees_cluster));
-    let context =
-        Context::new(endpoint.clone(), life, views, membership.lease(), state.0.clone(), local.clone());
+    let context = Context::new(
+        endpoint.clone(),
+        incarnation,
+        views,
+        membership.lease(),
+        state.0.clone(),
+        local.clone(),
+    );
     let registry = launcher::registry::Registry::start(&context, load.clone())?;
     let cgroups = pm::cgroup::CgroupTree::of(&state.0);
     batch::Server::start(
@@ -176,13 +182,14 @@ async fn update_heartbeat_targets(
     pm: pm::Handle,
     membership: membership::Handle,
     node: NodeId,
-    life: Incarnation,
+    incarnation: Incarnation,
 ) {
     let mut views = membership.watch();
     let mut told = None;
     loop {
         let view = views.borrow_and_update().clone();
-        let aim = HeartbeatTargets::of(&view, node, life, &Timings::default(), &ObserverTimings::default());
+        let aim =
+            HeartbeatTargets::of(&view, node, incarnation, &Timings::default(), &ObserverTimings::default());
         let rows = aim.listeners.iter().filter_map(|listener| view.node(*listener));
         let addresses: Vec<SocketAddr> = rows.filter_map(membership::Node::control_addr).collect();
         let wanted = Some((addresses, aim.interval, aim.by_turns));

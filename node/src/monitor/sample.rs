@@ -41,24 +41,25 @@ fn record<T>(
 }
 
 impl Sample {
-    pub fn take(place: &SocketPaths) -> Sample {
+    pub fn take(sockets: &SocketPaths) -> Sample {
         let mut sources = Vec::new();
-        let nodes = record(&mut sources, "ssid", place.ask(RequestKind::Nodes(())));
-        let stats = files::call(&place.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
+        let nodes = record(&mut sources, "ssid", sockets.ask(RequestKind::Nodes(())));
+        let stats = files::call(&sockets.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
         let stats = record(&mut sources, "ssid-data", stats).map(|response| response.stats);
         let (mut loads, mut jobs, mut space, mut fabrics) = (None, None, None, Vec::new());
         // Each request to an absent daemon would wait for it to restart.
         if nodes.is_some() {
-            loads = record(&mut sources, "loads", place.ask(RequestKind::Loads(()))).map(|reply| reply.loads);
-            jobs = record(&mut sources, "jobs", jobs::current(place));
-            fabrics.extend(record(&mut sources, "control fabric", place.ask(RequestKind::Fabric(()))));
+            loads =
+                record(&mut sources, "loads", sockets.ask(RequestKind::Loads(()))).map(|reply| reply.loads);
+            jobs = record(&mut sources, "jobs", jobs::current(sockets));
+            fabrics.extend(record(&mut sources, "control fabric", sockets.ask(RequestKind::Fabric(()))));
         }
         let mut health = None;
         if stats.is_some() {
-            health = record(&mut sources, "health", crate::client::files::health(place, STATS_TIMEOUT));
-            space = record(&mut sources, "space", place.ask_data(RequestKind::Space(())))
+            health = record(&mut sources, "health", crate::client::files::health(sockets, STATS_TIMEOUT));
+            space = record(&mut sources, "space", sockets.ask_data(RequestKind::Space(())))
                 .map(|reply| reply.space);
-            fabrics.extend(record(&mut sources, "data fabric", place.ask_data(RequestKind::Fabric(()))));
+            fabrics.extend(record(&mut sources, "data fabric", sockets.ask_data(RequestKind::Fabric(()))));
         }
         let nodes = nodes.unwrap_or_default();
         Sample {

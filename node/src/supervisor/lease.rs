@@ -47,12 +47,12 @@ impl LeaseReceiver {
     }
 
     /// Drains the socket, and returns the latest lease expiry that this incarnation's daemon has sent since the last call.
-    pub(super) fn latest(&self, life: u64) -> Option<Time> {
+    pub(super) fn latest(&self, incarnation: u64) -> Option<Time> {
         let mut message = [0; 17];
         let mut until = None;
         while let Ok(length) = self.socket.recv(&mut message) {
-            until =
-                until.max(decode(&message[..length]).filter(|(of, _)| *of == life).map(|(_, until)| until));
+            until = until
+                .max(decode(&message[..length]).filter(|(of, _)| *of == incarnation).map(|(_, until)| until));
         }
         until
     }
@@ -65,20 +65,20 @@ impl AsFd for LeaseReceiver {
 }
 
 fn decode(message: &[u8]) -> Option<(u64, Time)> {
-    let (life, until) = <&[u8; 16]>::try_from(message).ok()?.split_at(8);
+    let (incarnation, until) = <&[u8; 16]>::try_from(message).ok()?.split_at(8);
     let number = |bytes: &[u8]| bytes.try_into().map(u64::from_le_bytes).ok();
-    Some((number(life)?, Time(number(until)?)))
+    Some((number(incarnation)?, Time(number(until)?)))
 }
 
-fn encode(life: u64, until: Time) -> [u8; 16] {
+fn encode(incarnation: u64, until: Time) -> [u8; 16] {
     let mut message = [0; 16];
-    message[..8].copy_from_slice(&life.to_le_bytes());
+    message[..8].copy_from_slice(&incarnation.to_le_bytes());
     message[8..].copy_from_slice(&until.0.to_le_bytes());
     message
 }
 
 /// The sender in `ssid`. `guarded` is true if the node has a watchdog device.
-pub(crate) async fn send_leases(state: StateDir, life: u64, lease: membership::Lease, guarded: bool) {
+pub(crate) async fn send_leases(state: StateDir, incarnation: u64, lease: membership::Lease, guarded: bool) {
     let path = state.keeper_socket();
     let Ok(socket) = UnixDatagram::unbound() else { return };
     let mut pace = tokio::time::interval(if guarded { WATCHDOG_INTERVAL } else { HEARTBEAT_INTERVAL });
@@ -86,7 +86,7 @@ pub(crate) async fn send_leases(state: StateDir, life: u64, lease: membership::L
         pace.tick().await;
         let (now, left) = (membership::now(), lease.left().min(HORIZON_MAX));
         let until = if left.is_zero() { Time(0) } else { now + left };
-        if !send(&socket, &path, encode(life, until)) {
+        if !send(&socket, &path, encode(incarnation, until)) {
             tracing::debug!("cannot reach ssi-keeper");
         }
     }
@@ -109,8 +109,8 @@ mod tests {
         let leases = LeaseReceiver::listen(&state).unwrap();
         assert_eq!(leases.latest(7), None);
         let (socket, path) = (UnixDatagram::unbound().unwrap(), state.keeper_socket());
-        for (life, until) in [(7, 400), (7, 600), (6, 9_000), (7, 500)] {
-            assert!(send(&socket, &path, encode(life, Time(until))));
+        for (incarnation, until) in [(7, 400), (7, 600), (6, 9_000), (7, 500)] {
+            assert!(send(&socket, &path, encode(incarnation, Time(until))));
         }
         socket.send_to(&[1; 17], &path).unwrap();
         socket.send_to(b"garbage", &path).unwrap();
@@ -124,7 +124,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_bytes_are_a_lease_or_none(bytes in prop::collection::vec(any::<u8>(), 0..20)) {
-            prop_assert_eq!(decode(&bytes).map(|(life, until)| encode(life, until).to_vec()), (bytes.len() == 16).then_some(bytes));
+            prop_assert_eq!(decode(&bytes).map(|(incarnation, until)| encode(incarnation, until).to_vec()), (bytes.len() == 16).then_some(bytes));
         }
     }
 }

@@ -105,11 +105,11 @@ mod tests {
         assert_eq!(PidFile::load(&state), PidFile::default());
         let mut left = Command::new("sleep").arg("100").spawn().unwrap();
         let mut other = Command::new("sleep").arg("100").spawn().unwrap();
-        let mut life = PidFile::of([Pid::from_child(&left)].into_iter());
+        let mut pid_file = PidFile::of([Pid::from_child(&left)].into_iter());
         // A process that has a recorded pid, but started at another time.
-        life.processes.push((other.id() as i32, 1));
-        life.store(&state).unwrap();
-        assert_eq!(PidFile::load(&state), life);
+        pid_file.processes.push((other.id() as i32, 1));
+        pid_file.store(&state).unwrap();
+        assert_eq!(PidFile::load(&state), pid_file);
         assert_eq!(PidFile::load(&state).kill(), 1);
         assert!(!left.wait().unwrap().success());
         assert_eq!(other.try_wait().unwrap(), None);

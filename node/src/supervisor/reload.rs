@@ -21,13 +21,13 @@ pub fn reload(state: &StateDir) -> Result<(), Error> {
     if super::running(state).is_none() {
         return Err(DaemonError::NotRunning { dir: state.0.clone() }.into());
     }
-    let place = SocketPaths { run_dir: state.run_dir(), in_view: false };
-    let stats = files::call(&place.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
+    let sockets = SocketPaths { run_dir: state.run_dir(), in_view: false };
+    let stats = files::call(&sockets.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
     if stats.is_ok_and(|response| response.stats.is_disk_hung) {
         return Err(DaemonError::DiskHung.into());
     }
-    let has_data = || place.ask_data(RequestKind::Fabric(())).is_ok();
-    let has_control = || place.ask(RequestKind::Nodes(())).is_ok();
+    let has_data = || sockets.ask_data(RequestKind::Fabric(())).is_ok();
+    let has_control = || sockets.ask(RequestKind::Nodes(())).is_ok();
     for (name, is_ready) in [("ssid", &has_control as &dyn Fn() -> bool), ("ssid-data", &has_data)] {
         if PidFile::load(state).named(name).kill() == 0 {
             return Err(DaemonError::CannotKill { name }.into());

@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 pub struct Cluster {
     /// What to do [default: status].
     #[command(subcommand)]
-    verb: Option<ClusterCommand>,
+    command: Option<ClusterCommand>,
 }
 
 /// The subcommands of `ssi cluster`.
@@ -220,7 +220,7 @@ pub(super) fn note_unused_rdma(machine: &NodeOptions) -> Result<(), Error> {
 impl Cluster {
     /// Runs the subcommand.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        match self.verb.unwrap_or_else(|| ClusterCommand::Status(status::Status::default())) {
+        match self.command.unwrap_or_else(|| ClusterCommand::Status(status::Status::default())) {
             ClusterCommand::Status(status) => status.run(dir),
             ClusterCommand::Voters(voters) => voters.run(dir),
             ClusterCommand::Watching(watching) => watching.run(dir),

@@ -51,7 +51,7 @@ impl Doctor {
             return Ok(0);
         }
         let findings = match SocketPaths::find(dir) {
-            Ok(place) => of_node(&place)?,
+            Ok(sockets) => of_node(&sockets)?,
             Err(error) if dir.is_some() => return Err(error.into()),
             Err(_) => [host::all(None), vec![Finding::ok("node", "none is set up on this machine")]].concat(),
         };
@@ -74,16 +74,16 @@ fn print(finding: &Finding) -> Result<(), Error> {
     finding.remedy.iter().try_for_each(|remedy| say!("{:<20} remedy: {remedy}", ""))
 }
 
-fn of_node(place: &SocketPaths) -> Result<Vec<Finding>, Error> {
-    let state = place.run_dir.parent().filter(|_| !place.in_view).map(|dir| StateDir(dir.into()));
+fn of_node(sockets: &SocketPaths) -> Result<Vec<Finding>, Error> {
+    let state = sockets.run_dir.parent().filter(|_| !sockets.in_view).map(|dir| StateDir(dir.into()));
     let loaded = state.as_ref().map(StateDir::load).transpose();
     let config = loaded.as_ref().ok().and_then(Option::as_ref);
     let mut findings = host::all(config);
     if let Err(error) = &loaded {
         findings.push(Finding::failed("node", error.to_string(), "correct node.toml"));
     }
-    let reply = place.ask(RequestKind::Nodes(()));
-    findings.extend(daemons(place, &reply));
+    let reply = sockets.ask(RequestKind::Nodes(()));
+    findings.extend(daemons(sockets, &reply));
     let found = reply.ok().and_then(live_peers).or_else(|| Some(saved_peers(state.as_ref()?, config?)));
     let Some((address, peers)) = found else { return Ok(findings) };
     let own = host::address(address);
@@ -112,7 +112,7 @@ fn saved_peers(state: &StateDir, config: &NodeConfig) -> (IpAddr, Vec<Peer>) {
     (config.address, Peer::saved(&state.0, config.id))
 }
 
-fn daemons(place: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec<Finding> {
+fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec<Finding> {
     let start = "start it with `ssi node start` or `systemctl start ssi`, and read";
     let reply = match reply {
         Ok(reply) => reply,
@@ -126,7 +126,7 @@ fn daemons(place: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec<F
             "start most of the voters (`ssi cluster voters`), and fix any network failure below",
         ),
     }];
-    match place.ask_data(RequestKind::Fabric(())) {
+    match sockets.ask_data(RequestKind::Fabric(())) {
         Err(error) => findings.push(Finding::failed("node", error.to_string(), "read ssid-data.log")),
         Ok(Response { fabric, .. }) => {
             let rdma = fabric.and_then(|fabric| fabric.rdma).unwrap_or_default();
@@ -134,18 +134,18 @@ fn daemons(place: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec<F
             let problems = rdma.problems.iter().cloned().chain(fallbacks);
             let problems = problems.filter(|_| !fabric::rdma_devices().is_empty());
             findings.extend(problems.map(|why| Finding::warning("rdma", why, "see `ssi fabric status`")));
-            findings.extend(filesystem(place));
+            findings.extend(filesystem(sockets));
         }
     }
     findings
 }
 
-fn filesystem(place: &SocketPaths) -> Vec<Finding> {
+fn filesystem(sockets: &SocketPaths) -> Vec<Finding> {
     let finding = |cause: Cause| match cause.kind().verdict() {
         Verdict::Error => Finding::failed("filesystem", cause.what, cause.remedy),
         _ => Finding::warning("filesystem", cause.what, cause.remedy),
     };
-    match crate::client::files::health(place, HEALTH_TIMEOUT) {
+    match crate::client::files::health(sockets, HEALTH_TIMEOUT) {
         Err(error) => vec![Finding::failed("filesystem", error.to_string(), "read ssid-data.log")],
         Ok(health) if health.causes.is_empty() => {
             vec![Finding::ok("filesystem", "everything has its copies")]

@@ -119,36 +119,36 @@ fn size(text: &str) -> Result<u64, String> {
 impl Fs {
     /// Asks `ssid --data` and prints.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
+        let sockets = SocketPaths::find(dir)?;
         match self {
-            Fs::Getstripe { paths, json } => getstripe(&place, paths, json),
+            Fs::Getstripe { paths, json } => getstripe(&sockets, paths, json),
             Fs::Setstripe { stripe_size, stripe_count, stripe_index, copies, path } => {
                 let count = u32::try_from(stripe_count).unwrap_or(u32::MAX);
                 let below = below_mount(&path)?;
                 if copies.is_none() || (stripe_size, count, stripe_index) != (0, 0, 0) {
                     let striping =
                         SetStripe { path: below.clone(), size: stripe_size, count, first: stripe_index };
-                    place.ask_data(RequestKind::SetStripe(striping))?;
+                    sockets.ask_data(RequestKind::SetStripe(striping))?;
                 }
                 if let Some(copies) = copies {
                     let set = Call::SetCopies(SetCopies { path: text(below)?, copies });
-                    try_call(&place, set, WAITING)?
+                    try_call(&sockets, set, WAITING)?
                         .map_err(|error| FilesError::Call { path: path.clone(), error })?;
                 }
                 Ok(0)
             }
-            Fs::Df { json } => df(&place, json),
-            Fs::Quota(quota) => quota.run(&place),
-            Fs::Du(du) => du.run(&place),
-            Fs::Sync => call(&place, Call::SyncCluster(()), "waiting for the disks").map(|_| 0),
-            Fs::Stats { interval, json } => stats::show(&place, interval.map(Duration::from_secs), json),
-            Fs::Status(status) => status.run(&place),
-            Fs::Config(config) => config.run(&place),
-            Fs::Drain(drain) => drain.run(&place),
-            Fs::Replace(replace) => replace.run(&place),
-            Fs::Rebalance(rebalance) => rebalance.run(&place),
-            Fs::Migrate(migrate) => migrate.run(&place),
-            Fs::Check(check) => check.run(&place),
+            Fs::Df { json } => df(&sockets, json),
+            Fs::Quota(quota) => quota.run(&sockets),
+            Fs::Du(du) => du.run(&sockets),
+            Fs::Sync => call(&sockets, Call::SyncCluster(()), "waiting for the disks").map(|_| 0),
+            Fs::Stats { interval, json } => stats::show(&sockets, interval.map(Duration::from_secs), json),
+            Fs::Status(status) => status.run(&sockets),
+            Fs::Config(config) => config.run(&sockets),
+            Fs::Drain(drain) => drain.run(&sockets),
+            Fs::Replace(replace) => replace.run(&sockets),
+            Fs::Rebalance(rebalance) => rebalance.run(&sockets),
+            Fs::Migrate(migrate) => migrate.run(&sockets),
+            Fs::Check(check) => check.run(&sockets),
         }
     }
 }
@@ -174,13 +174,13 @@ fn is_mount_root(path: &Path) -> bool {
     mounts.lines().any(|mount| mount.split(' ').nth(2) == Some(&device) && mount.contains(" - fuse ssi "))
 }
 
-fn getstripe(place: &SocketPaths, paths: Vec<PathBuf>, json: bool) -> CommandResult {
+fn getstripe(sockets: &SocketPaths, paths: Vec<PathBuf>, json: bool) -> CommandResult {
     let mut all = Vec::new();
     for path in paths {
-        let layout = place.ask_data(RequestKind::Stripe(below_mount(&path)?))?.layout.unwrap_or_default();
+        let layout = sockets.ask_data(RequestKind::Stripe(below_mount(&path)?))?.layout.unwrap_or_default();
         let count = if layout.count == u32::MAX { -1 } else { i64::from(layout.count) };
         let files::Response { copies, stripes, .. } =
-            call(place, Call::Copies(text(below_mount(&path)?)?), WAITING)?;
+            call(sockets, Call::Copies(text(below_mount(&path)?)?), WAITING)?;
         let current: Vec<Vec<u32>> = stripes.into_iter().map(|stripe| stripe.nodes).collect();
         all.push(serde_json::json!({"path": path, "stripe_size": layout.size, "stripe_count": count,
             "nodes": layout.nodes, "directory": layout.directory, "copies": copies, "current_copies": current}));
@@ -201,8 +201,8 @@ fn getstripe(place: &SocketPaths, paths: Vec<PathBuf>, json: bool) -> CommandRes
     if json { print_json(&serde_json::Value::Array(all)) } else { Ok(0) }
 }
 
-fn df(place: &SocketPaths, json: bool) -> CommandResult {
-    let space = place.ask_data(RequestKind::Space(()))?.space;
+fn df(sockets: &SocketPaths, json: bool) -> CommandResult {
+    let space = sockets.ask_data(RequestKind::Space(()))?.space;
     if json {
         let row = |s: &Space| serde_json::json!({"node": s.node, "total": s.total, "free": s.free, "error": s.error});
         return print_json(&serde_json::Value::Array(space.iter().map(row).collect()));

@@ -43,8 +43,8 @@ pub struct Locks {
 impl Locks {
     /// Prints the locks or the deadlocks.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let mut connection = Connection::connect(&place.lock_socket())?;
+        let sockets = SocketPaths::find(dir)?;
+        let mut connection = Connection::connect(&sockets.lock_socket())?;
         let mut ask = |what| -> Result<Reply, Error> {
             let tag = connection.calls.next_tag();
             connection.calls.call(tag, what).map_err(Error::from)

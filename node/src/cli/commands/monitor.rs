@@ -32,10 +32,10 @@ fn interval(text: &str) -> Result<Duration, &'static str> {
 impl Monitor {
     /// Serves until it is killed.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
+        let sockets = SocketPaths::find(dir)?;
         let listener =
             TcpListener::bind(self.listen).map_err(Error::step(format!("listen on {}", self.listen)))?;
         say!("listening on http://{}/", listener.local_addr().unwrap_or(self.listen))?;
-        crate::monitor::serve(place, listener, self.interval).map(|()| 0)
+        crate::monitor::serve(sockets, listener, self.interval).map(|()| 0)
     }
 }

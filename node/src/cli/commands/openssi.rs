@@ -185,9 +185,9 @@ impl ClusternodeAvail {
     /// Prints 1 if the node is UP, otherwise 0.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let tell = || {
-            let place = SocketPaths::find(dir)?;
-            let (table, _) = view(&place)?;
-            let up = Cluster::at(place).is_up(find_node(&table, &self.node)?.id)?;
+            let sockets = SocketPaths::find(dir)?;
+            let (table, _) = view(&sockets)?;
+            let up = Cluster::at(sockets).is_up(find_node(&table, &self.node)?.id)?;
             say!("{}", u8::from(up))?;
             Ok(u8::from(!up))
         };
@@ -199,13 +199,13 @@ impl ClusternodeInfo {
     /// Prints the node's information.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let tell = || {
-            let place = SocketPaths::find(dir)?;
-            let (table, local) = view(&place)?;
+            let sockets = SocketPaths::find(dir)?;
+            let (table, local) = view(&sockets)?;
             let id = match &self.node {
                 Some(name) => find_node(&table, name)?.id,
                 None => local,
             };
-            let node = Cluster::at(place).node(id)?;
+            let node = Cluster::at(sockets).node(id)?;
             if self.json { print_json(&info_json(&node)) } else { print(Ok(info_text(&node))) }
         };
         refused("clusternode_info", tell())
@@ -251,13 +251,13 @@ impl ClusternodeSetinfo {
     /// Requests the state change.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let ask = || {
-            let place = SocketPaths::find(dir)?;
-            let (table, local) = view(&place)?;
+            let sockets = SocketPaths::find(dir)?;
+            let (table, local) = view(&sockets)?;
             let node = find_node(&table, &self.node)?.id;
             if self.state == State::GoingDown && node != local {
-                members::stop(&place, &table, node)?;
+                members::stop(&sockets, &table, node)?;
             } else {
-                Cluster::at(place).set_state(node, self.state)?;
+                Cluster::at(sockets).set_state(node, self.state)?;
             }
             Ok(0)
         };
@@ -287,9 +287,9 @@ impl TransitionOptions {
         which: SelectorArg,
         simple: bool,
     ) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, _) = view(&place)?;
-        let cluster = Cluster::at(place);
+        let sockets = SocketPaths::find(dir)?;
+        let (table, _) = view(&sockets)?;
+        let cluster = Cluster::at(sockets);
         let found = match (self.wait, which) {
             (Some(wait), SelectorArg::Next) => {
                 let id = id.map_or_else(|| cluster.membership().map(|now| now.transition), Ok)?;

@@ -15,17 +15,17 @@ const REPLY_TIME: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// This node's data daemon does not answer.
-pub fn health(place: &SocketPaths, timeout: Duration) -> Result<Health, Error> {
+pub fn health(sockets: &SocketPaths, timeout: Duration) -> Result<Health, Error> {
     match files::call(
-        &place.data_socket(),
+        &sockets.data_socket(),
         Call::Health(timeout.as_millis() as u64),
         Some(timeout + REPLY_TIME),
     ) {
         // The daemon has yet to be reloaded after an upgrade.
         Err(CallError::Failed { errno: libc::ENOSYS, .. }) => {
             let has_metadata_copies =
-                crate::client::files::overview_within(place, timeout)?.has_metadata_copies;
-            Ok(Health::of_older_build(survey(place, Depth::Count, 0)?, has_metadata_copies))
+                crate::client::files::overview_within(sockets, timeout)?.has_metadata_copies;
+            Ok(Health::of_older_build(survey(sockets, Depth::Count, 0)?, has_metadata_copies))
         }
         response => Ok(response?.health),
     }

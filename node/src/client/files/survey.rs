@@ -28,22 +28,22 @@ impl Progress {
     }
 }
 
-pub fn administer(place: &SocketPaths, request: Call) -> Result<Response, Error> {
-    Ok(call(place, files::Call::Admin(Request { call: Some(request) }), WAITING)?.admin)
+pub fn administer(sockets: &SocketPaths, request: Call) -> Result<Response, Error> {
+    Ok(call(sockets, files::Call::Admin(Request { call: Some(request) }), WAITING)?.admin)
 }
 
-pub fn overview(place: &SocketPaths) -> Result<Overview, Error> {
-    Ok(administer(place, Call::Overview(()))?.overview)
+pub fn overview(sockets: &SocketPaths) -> Result<Overview, Error> {
+    Ok(administer(sockets, Call::Overview(()))?.overview)
 }
 
 /// Goes through all files. `node` is the one whose files are counted.
-pub fn survey(place: &SocketPaths, depth: Depth, node: u32) -> Result<Findings, Error> {
+pub fn survey(sockets: &SocketPaths, depth: Depth, node: u32) -> Result<Findings, Error> {
     let (mut findings, mut progress, total) =
-        (Findings::default(), Progress::start(), overview(place)?.inodes);
+        (Findings::default(), Progress::start(), overview(sockets)?.inodes);
     let mut next = Some(Default::default());
     while let Some(from) = next {
         findings.add(
-            administer(place, Call::Survey(Survey { from, depth: depth.into(), node, single: false }))?
+            administer(sockets, Call::Survey(Survey { from, depth: depth.into(), node, single: false }))?
                 .findings,
         );
         progress

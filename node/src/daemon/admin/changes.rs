@@ -12,12 +12,12 @@ use membership::{Error, Handle};
 use std::time::Duration;
 
 /// Proposes the change and replies with the outcome.
-pub async fn handle(membership: &Handle, rekeying: &KeyRotation, wanted: ChangeRequest) -> Response {
+pub async fn handle(membership: &Handle, rekeying: &KeyRotation, request: ChangeRequest) -> Response {
     let unknown =
         || refuse_because(ErrorKind::Unknown, "unsupported change: this ssid is older than the command");
-    let Some(change) = wanted.wish else { return unknown() };
-    if let TableChange::Token(wanted) = change {
-        return token(rekeying, wanted).await;
+    let Some(change) = request.wish else { return unknown() };
+    if let TableChange::Token(request) = change {
+        return token(rekeying, request).await;
     }
     if let TableChange::Revoke(name) = change {
         return revoke(membership, rekeying, &name).await;
@@ -30,8 +30,8 @@ pub async fn handle(membership: &Handle, rekeying: &KeyRotation, wanted: ChangeR
 }
 
 /// Creates a join token.
-async fn token(rekeying: &KeyRotation, wanted: TokenRequest) -> Response {
-    match rekeying.create_token(Duration::from_secs(wanted.seconds.into()), wanted.uses).await {
+async fn token(rekeying: &KeyRotation, request: TokenRequest) -> Response {
+    match rekeying.create_token(Duration::from_secs(request.seconds.into()), request.uses).await {
         Ok(token) => Response { token: token.text(), ..Response::default() },
         Err(error) => refuse_because(kind(&error), error),
     }

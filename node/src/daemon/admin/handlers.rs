@@ -50,34 +50,38 @@ impl Handler for ControlHandler {
                     Some(node) => Response { nodes: vec![node.0], ..Response::default() },
                     None => Response::default(),
                 },
-                RequestKind::Processes(wanted) => {
+                RequestKind::Processes(request) => {
                     let requester = pm::Requester { uid: peer.uid(), gid: peer.gid(), pid };
                     Response {
-                        processes: Some(self.pm.census(wanted, requester).await),
+                        processes: Some(self.pm.census(request, requester).await),
                         ..Response::default()
                     }
                 }
-                RequestKind::Placement(wanted) => self.placement(&wanted),
+                RequestKind::Placement(request) => self.placement(&request),
                 RequestKind::Fabric(()) => Response {
                     fabric: Some(report::fabric(&self.endpoint, self.started)),
                     ..Response::default()
                 },
-                RequestKind::Rekey(wanted) if is_owner(peer) => self.rekeying.rotate(&wanted).await,
+                RequestKind::Rekey(request) if is_owner(peer) => self.rekeying.rotate(&request).await,
                 RequestKind::Rekey(_) => not_permitted("change the cluster's key"),
                 RequestKind::Stop(()) if is_owner(peer) => self.stop().await,
                 RequestKind::Stop(()) => not_permitted("stop it"),
-                RequestKind::Transitions(wanted) => history::handle(&self.membership.history(), wanted).await,
-                RequestKind::Usage(wanted) => {
-                    let uid = if is_owner(peer) { wanted.uid } else { Some(peer.uid()) };
-                    report::usage(self.pm.usage(pm::wire::usage::UsageRequest { uid, max: wanted.max }).await)
+                RequestKind::Transitions(request) => {
+                    history::handle(&self.membership.history(), request).await
+                }
+                RequestKind::Usage(request) => {
+                    let uid = if is_owner(peer) { request.uid } else { Some(peer.uid()) };
+                    report::usage(
+                        self.pm.usage(pm::wire::usage::UsageRequest { uid, max: request.max }).await,
+                    )
                 }
                 RequestKind::Tokens(()) if is_owner(peer) => Response {
                     tokens: changes::tokens(&self.membership.view().tickets),
                     ..Response::default()
                 },
                 RequestKind::Tokens(()) => not_permitted("list join tokens"),
-                RequestKind::Change(wanted) if is_owner(peer) => {
-                    changes::handle(&self.membership, &self.rekeying, wanted).await
+                RequestKind::Change(request) if is_owner(peer) => {
+                    changes::handle(&self.membership, &self.rekeying, request).await
                 }
                 RequestKind::Change(_) => not_permitted("change the cluster table"),
                 RequestKind::Stripe(_)
@@ -144,9 +148,10 @@ impl ControlHandler {
         Response { loads: table.iter().map(row).collect(), fastest, ..Response::default() }
     }
 
-    fn placement(&self, wanted: &PlacementRequest) -> Response {
+    fn placement(&self, request: &PlacementRequest) -> Response {
         let view = self.membership.view();
-        match loadlevel::placement(wanted.ranks, wanted.per_node, &wanted.hosts, &view, &self.load.table()) {
+        match loadlevel::placement(request.ranks, request.per_node, &request.hosts, &view, &self.load.table())
+        {
             Ok(nodes) => {
                 self.load.placed(&nodes);
                 Response {
@@ -173,7 +178,7 @@ impl Handler for DataHandler {
         Box::pin(async move {
             match ask {
                 RequestKind::Stripe(path) => self.stripe(&path, peer).await,
-                RequestKind::SetStripe(wanted) => self.set_stripe(&wanted, peer).await,
+                RequestKind::SetStripe(request) => self.set_stripe(&request, peer).await,
                 RequestKind::Space(()) => self.space().await,
                 RequestKind::Fabric(()) => {
                     let fabric = report::fabric(self.keyed_endpoint.endpoint(), self.started);
@@ -213,18 +218,18 @@ impl DataHandler {
         Response { layout: Some(layout), ..Response::default() }
     }
 
-    async fn set_stripe(&self, wanted: &SetStripe, peer: UCred) -> Response {
-        let Ok(path) = std::str::from_utf8(&wanted.path) else { return refuse("the path is not UTF-8") };
-        let start = match self.index_of(wanted.first).await {
+    async fn set_stripe(&self, request: &SetStripe, peer: UCred) -> Response {
+        let Ok(path) = std::str::from_utf8(&request.path) else { return refuse("the path is not UTF-8") };
+        let start = match self.index_of(request.first).await {
             Ok(start) => start,
             Err(why) => return refuse(why),
         };
-        let count = if wanted.count == u32::MAX { 0 } else { wanted.count };
-        let pattern = Pattern { stripe_size: wanted.size, stripe_count: count, start };
+        let count = if request.count == u32::MAX { 0 } else { request.count };
+        let pattern = Pattern { stripe_size: request.size, stripe_count: count, start };
         if !pattern.is_valid() {
             return refuse(format!(
                 "a stripe size of {} bytes: multiples of {STRIPE_BYTES_MIN} up to {STRIPE_BYTES_MAX} can be",
-                wanted.size
+                request.size
             ));
         }
         match self.files.client.setstripe(path, pattern, peer.uid(), peer.gid()).await {

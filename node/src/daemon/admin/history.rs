@@ -10,22 +10,22 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Replies as soon as a matching transition exists, or with none when the request's timeout expires.
-pub async fn handle(history: &History, wanted: TransitionsRequest) -> Response {
-    let max = match wanted.max {
+pub async fn handle(history: &History, request: TransitionsRequest) -> Response {
+    let max = match request.max {
         0 => TRANSITIONS_MAX,
         max => max.min(TRANSITIONS_MAX),
     };
     let max = usize::try_from(max).unwrap_or(usize::MAX);
-    if wanted.before > 0 {
-        return transitions_reply(before(history, wanted.before, max).iter());
+    if request.before > 0 {
+        return transitions_reply(before(history, request.before, max).iter());
     }
-    let until = Instant::now() + Duration::from_millis(wanted.wait_ms.min(WAIT_MS_MAX).into());
+    let until = Instant::now() + Duration::from_millis(request.wait_ms.min(WAIT_MS_MAX).into());
     // Mark the channel as seen before reading the history, so that no wake-up is lost.
     let mut views = history.watch();
     loop {
         views.borrow_and_update();
-        match after(history, wanted.after, max) {
-            None => return too_old(wanted.after),
+        match after(history, request.after, max) {
+            None => return too_old(request.after),
             Some(steps) if steps.is_empty() => {}
             Some(steps) => return transitions_reply(steps.iter()),
         }
@@ -98,35 +98,35 @@ mod tests {
         reply.transitions.iter().map(|step| step.number).collect()
     }
 
-    fn wanted(after: u64) -> TransitionsRequest {
+    fn request(after: u64) -> TransitionsRequest {
         TransitionsRequest { after, ..Default::default() }
     }
 
     #[tokio::test]
     async fn pages_have_no_holes_in_both_directions() {
         let history = History::new(tables(200).pop().unwrap());
-        assert_eq!(numbers(&handle(&history, wanted(0)).await), (2..=201).collect::<Vec<_>>());
-        assert_eq!(numbers(&handle(&history, wanted(150)).await), (151..=201).collect::<Vec<_>>());
-        let few = TransitionsRequest { max: 3, ..wanted(5) };
+        assert_eq!(numbers(&handle(&history, request(0)).await), (2..=201).collect::<Vec<_>>());
+        assert_eq!(numbers(&handle(&history, request(150)).await), (151..=201).collect::<Vec<_>>());
+        let few = TransitionsRequest { max: 3, ..request(5) };
         assert_eq!(numbers(&handle(&history, few).await), [6, 7, 8]);
         let last = TransitionsRequest { before: u64::MAX, max: 2, ..Default::default() };
         assert_eq!(numbers(&handle(&history, last).await), [200, 201]);
-        assert_eq!(numbers(&handle(&history, wanted(201)).await), Vec::<u64>::new());
+        assert_eq!(numbers(&handle(&history, request(201)).await), Vec::<u64>::new());
     }
 
     #[tokio::test]
     async fn what_is_forgotten_is_told() {
         let old = tables(membership::table::HISTORY_MAX as u64 + 10).pop().unwrap();
         let history = History::new(old);
-        assert_eq!(handle(&history, wanted(5)).await.why(), ErrorKind::TooOld);
-        assert_eq!(handle(&history, wanted(0)).await.transitions[0].number, 12);
+        assert_eq!(handle(&history, request(5)).await.why(), ErrorKind::TooOld);
+        assert_eq!(handle(&history, request(0)).await.transitions[0].number, 12);
     }
 
     #[tokio::test]
     async fn a_waiter_is_woken_by_the_next_one() {
         let all = tables(1);
         let history = History::new(all[0].clone());
-        let waiting = TransitionsRequest { wait_ms: 20_000, ..wanted(1) };
+        let waiting = TransitionsRequest { wait_ms: 20_000, ..request(1) };
         let (answered, ()) = tokio::join!(handle(&history, waiting), async {
             tokio::task::yield_now().await;
             let feed: TableUpdate = all[1].feed(1);
@@ -138,7 +138,7 @@ mod tests {
     #[tokio::test]
     async fn a_waiter_whose_time_is_over_gets_none() {
         let history = History::new(tables(0).pop().unwrap());
-        let waiting = TransitionsRequest { wait_ms: 1, ..wanted(1) };
+        let waiting = TransitionsRequest { wait_ms: 1, ..request(1) };
         assert_eq!(handle(&history, waiting).await, Response::default());
     }
 }

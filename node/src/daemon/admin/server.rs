@@ -166,8 +166,8 @@ mod tests {
     #[tokio::test]
     async fn who_waits_and_goes_is_waited_for_no_longer() {
         let (_dir, socket, mut heard) = start();
-        let wanted = TransitionsRequest { wait_ms: 30_000, ..Default::default() };
-        let ask = encode_frame(&Request { ask: Some(RequestKind::Transitions(wanted)) });
+        let request = TransitionsRequest { wait_ms: 30_000, ..Default::default() };
+        let ask = encode_frame(&Request { ask: Some(RequestKind::Transitions(request)) });
         let (stream, _) = connect_and_send(&socket, VERSION, &ask).await;
         assert_eq!(heard.recv().await, Some("waits"));
         drop(stream);

@@ -89,8 +89,8 @@ impl KeyRotation {
     ///
     /// # Errors
     /// As [`membership::Handle::token_create`].
-    pub async fn create_token(&self, life: Duration, uses: u32) -> Result<Token, membership::Error> {
-        let token = self.membership.token_create(life, uses).await?;
+    pub async fn create_token(&self, lifetime: Duration, uses: u32) -> Result<Token, membership::Error> {
+        let token = self.membership.token_create(lifetime, uses).await?;
         self.keyed_endpoint.admit(&self.membership.view().tickets);
         Ok(token)
     }
@@ -134,8 +134,8 @@ impl KeyRotation {
     }
 
     /// Coordinates a rotation, and replies with the nodes that took part.
-    pub async fn rotate(&self, wanted: &Rekey) -> Response {
-        match self.coordinate(&wanted.key).await {
+    pub async fn rotate(&self, requested: &Rekey) -> Response {
+        match self.coordinate(&requested.key).await {
             Ok(nodes) => {
                 let nodes = nodes.into_iter().map(|node| node.0).collect();
                 Response {
@@ -148,11 +148,11 @@ impl KeyRotation {
         }
     }
 
-    async fn coordinate(&self, wanted: &[u8]) -> Result<BTreeSet<NodeId>, Error> {
+    async fn coordinate(&self, requested: &[u8]) -> Result<BTreeSet<NodeId>, Error> {
         if !self.membership.status().await.is_some_and(|status| status.quorum) {
             return Err(RekeyError::NoQuorum.into());
         }
-        let target = self.target(wanted).await?;
+        let target = self.target(requested).await?;
         let mut changed = BTreeSet::new();
         for step in [RekeyStep::Take, RekeyStep::Prove, RekeyStep::Finish] {
             changed = self.run_step(step, &target).await?;
@@ -167,21 +167,23 @@ impl KeyRotation {
     }
 
     /// The new key: that of the rotation in progress, else the requested one, else a random one.
-    async fn target(&self, wanted: &[u8]) -> Result<ClusterKey, Error> {
-        let wanted = key_of(wanted);
+    async fn target(&self, requested: &[u8]) -> Result<ClusterKey, Error> {
+        let requested = key_of(requested);
         let query = StepRequest { step: 0, key: Vec::new() };
         let mut under_way = None;
         for node in self.alive() {
             let state = self.call(node, &query).await?;
             under_way = under_way.or(self.unwrapped(&state.target));
         }
-        match (under_way, wanted) {
-            (Some(target), Some(wanted)) if target != wanted => Err(RekeyError::OtherKeyInProgress.into()),
+        match (under_way, requested) {
+            (Some(target), Some(requested)) if target != requested => {
+                Err(RekeyError::OtherKeyInProgress.into())
+            }
             (Some(target), _) => Ok(target),
-            (None, Some(wanted)) if wanted == self.keyed_endpoint.ring().current => {
+            (None, Some(requested)) if requested == self.keyed_endpoint.ring().current => {
                 Err(RekeyError::SameKey.into())
             }
-            (None, Some(wanted)) => Ok(wanted),
+            (None, Some(requested)) => Ok(requested),
             (None, None) => ClusterKey::generate().map_err(Error::from),
         }
     }

@@ -26,9 +26,9 @@ async fn serve(connection: Connection, membership: membership::Handle) {
 }
 
 /// The client side: changes the settings through the node's daemon.
-pub fn set(place: &SocketPaths, timeouts: Timeouts) -> Result<(), Error> {
+pub fn set(sockets: &SocketPaths, timeouts: Timeouts) -> Result<(), Error> {
     let reply =
-        base::Client::open(&place.admin_socket(), SERVICE).and_then(|mut client| client.call(&timeouts));
+        base::Client::open(&sockets.admin_socket(), SERVICE).and_then(|mut client| client.call(&timeouts));
     let Response { error, .. } = reply.map_err(Error::step("set the timeouts"))?;
     if error.is_empty() { Ok(()) } else { Err(ClusterError::Refused(error).into()) }
 }

@@ -26,9 +26,9 @@ pub const MPIRUN: [(&str, &str); 4] = [
 const RSH: &str = "/run/ssi/bin/ssi-rsh";
 
 /// Our environment as a command in the view should get it.
-pub fn inherited(place: &SocketPaths) -> Vec<(OsString, OsString)> {
+pub fn inherited(sockets: &SocketPaths) -> Vec<(OsString, OsString)> {
     let mut env: Vec<_> = std::env::vars_os().collect();
-    if !place.in_view {
+    if !sockets.in_view {
         let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
         env.retain(|(name, _)| name != "PATH" && name != "SSI_DIR");
         env.push(("PATH".into(), OsString::from_iter(["/run/ssi/bin:".into(), path])));

@@ -56,22 +56,22 @@ fn seconds(text: &str) -> Result<u32, String> {
 impl Addnode {
     /// Creates a token and prints the join command, or lists or revokes tokens.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
+        let sockets = SocketPaths::find(dir)?;
         if self.list {
-            return list(send_request(&place, RequestKind::Tokens(()))?.tokens, self.json);
+            return list(send_request(&sockets, RequestKind::Tokens(()))?.tokens, self.json);
         }
         if let Some(id) = &self.revoke {
             send_request(
-                &place,
+                &sockets,
                 RequestKind::Change(ChangeRequest { wish: Some(TableChange::Revoke(id.clone())) }),
             )?;
             return Ok(0);
         }
-        let (table, _) = view(&place)?;
-        let wanted = TokenRequest { seconds: self.ttl, uses: self.uses };
+        let (table, _) = view(&sockets)?;
+        let request = TokenRequest { seconds: self.ttl, uses: self.uses };
         let text = send_request(
-            &place,
-            RequestKind::Change(ChangeRequest { wish: Some(TableChange::Token(wanted)) }),
+            &sockets,
+            RequestKind::Change(ChangeRequest { wish: Some(TableChange::Token(request)) }),
         )?
         .token;
         let token = Token::parse(&text)?;
@@ -83,18 +83,20 @@ impl Addnode {
                 "uses": self.uses, "seeds": seeds, "command": command,
             }));
         }
-        let (life, name) = (duration_in_words(self.ttl), &table.cluster);
+        let (lifetime, name) = (duration_in_words(self.ttl), &table.cluster);
         match self.uses {
-            1 => say!("run on the machine that is to join cluster {name}, within {life}:")?,
-            uses => say!("run on each of {uses} machines that are to join cluster {name}, within {life}:")?,
+            1 => say!("run on the machine that is to join cluster {name}, within {lifetime}:")?,
+            uses => {
+                say!("run on each of {uses} machines that are to join cluster {name}, within {lifetime}:")?
+            }
         }
         say!("    {command}\n    ssi node start")?;
         Ok(0)
     }
 }
 
-fn send_request(place: &SocketPaths, ask: RequestKind) -> Result<Response, Error> {
-    place.ask(ask).map_err(|error| match error.why() {
+fn send_request(sockets: &SocketPaths, ask: RequestKind) -> Result<Response, Error> {
+    sockets.ask(ask).map_err(|error| match error.why() {
         Some(ErrorKind::Unknown) => ClusterError::TokenUnsupported.into(),
         _ => error.into(),
     })

@@ -42,15 +42,15 @@ impl Drain {
         if !self.migrate {
             return drain(&self.named, true, dir);
         }
-        let place = SocketPaths::find(dir)?;
-        let (table, _) = view(&place)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, _) = view(&sockets)?;
         let node = find_node(&table, &self.named.node)?.id;
-        crate::cli::commands::change(&place, TableChange::Drain(DrainRequest { node, drain: true }))?;
-        let list = crate::cli::commands::process::ps::process_list::fetch(&place, false)?;
+        crate::cli::commands::change(&sockets, TableChange::Drain(DrainRequest { node, drain: true }))?;
+        let list = crate::cli::commands::process::ps::process_list::fetch(&sockets, false)?;
         if list.silent.contains(&node) {
             return Err(ClusterError::DrainedNodeSilent { node }.into());
         }
-        let loads = place.ask(RequestKind::Loads(()))?.loads.into_iter().filter(|load| {
+        let loads = sockets.ask(RequestKind::Loads(()))?.loads.into_iter().filter(|load| {
             table.nodes.iter().any(|row| row.id == load.node && row.id != node && !row.draining)
         });
         let mut targets: Vec<Target> = loads
@@ -60,12 +60,12 @@ impl Drain {
                 step: 1_000 / u64::from(load.cpus.max(1)),
             })
             .collect();
-        let is_own = |process: &Process| place.in_view && process.pid == std::process::id();
+        let is_own = |process: &Process| sockets.in_view && process.pid == std::process::id();
         let processes = list.rows.iter().filter(|process| {
             process.node == node && process.pid > 1 && process.state != "Z" && !is_own(process)
         });
         let results: Vec<_> =
-            processes.map(|process| (process, evacuate(&place, process.pid, &mut targets))).collect();
+            processes.map(|process| (process, evacuate(&sockets, process.pid, &mut targets))).collect();
         self.print(&results)?;
         if results.iter().any(|(_, result)| result.is_ok()) {
             note!(
@@ -95,13 +95,13 @@ impl Drain {
 }
 
 /// Moves a process to the cheapest node that takes it.
-fn evacuate(place: &SocketPaths, pid: u32, targets: &mut [Target]) -> Result<u32, Vec<String>> {
+fn evacuate(sockets: &SocketPaths, pid: u32, targets: &mut [Target]) -> Result<u32, Vec<String>> {
     targets.sort_by_key(|target| target.cost);
     let mut reasons = vec!["no other node takes work".to_owned()];
     for target in targets.iter_mut().take(TARGETS_MAX) {
         let request =
             MoveRequest { pid, target: target.node, cause: "drain".into(), ..MoveRequest::default() };
-        let done = run_move(place, request).map_err(|error| vec![error.to_string()])?;
+        let done = run_move(sockets, request).map_err(|error| vec![error.to_string()])?;
         if done.state() == MoveState::Moved {
             warn(&done);
             target.cost = target.cost.saturating_add(target.step);

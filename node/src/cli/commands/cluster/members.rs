@@ -69,14 +69,14 @@ fn property(text: &str) -> Result<Property, String> {
 }
 
 impl Rmnode {
-    fn check_data(&self, place: &SocketPaths, node: &admin::wire::Node) -> Result<(), Error> {
-        if crate::cli::commands::fs::has_only_metadata(place, node.id) {
+    fn check_data(&self, sockets: &SocketPaths, node: &admin::wire::Node) -> Result<(), Error> {
+        if crate::cli::commands::fs::has_only_metadata(sockets, node.id) {
             return Err(ClusterError::OnlyMetadataVoter { id: node.id, name: node.name.clone() }.into());
         }
         if self.discard_data {
             return Ok(());
         }
-        let why = match crate::cli::commands::fs::only_on(place, node.id) {
+        let why = match crate::cli::commands::fs::only_on(sockets, node.id) {
             Ok(0) => return Ok(()),
             Ok(files) => {
                 format!(
@@ -93,15 +93,15 @@ impl Rmnode {
 
     /// Removes the node from the cluster table.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, local) = view(&place)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, local) = view(&sockets)?;
         let node = find_node(&table, &self.node)?;
         let alive = matches!(node.state(), NodeState::Up | NodeState::Stalled);
         if alive && node.id == local {
             return Err(ClusterError::RemovesItself.into());
         }
         check_removable(&table, node)?;
-        self.check_data(&place, node)?;
+        self.check_data(&sockets, node)?;
         if alive && !self.force {
             return Err(ClusterError::StillRunning {
                 id: node.id,
@@ -111,12 +111,12 @@ impl Rmnode {
             .into());
         }
         if alive {
-            stop(&place, &table, node.id)?;
+            stop(&sockets, &table, node.id)?;
             // It may have received data since the first check.
-            self.check_data(&place, node)
+            self.check_data(&sockets, node)
                 .map_err(|error| ClusterError::StoppedNotRemoved { error: Box::new(error) })?;
         }
-        change(&place, TableChange::Remove(node.id))?;
+        change(&sockets, TableChange::Remove(node.id))?;
         say!("node {} ({}) is no longer in cluster {}", node.id, node.name, table.cluster)?;
         Ok(0)
     }
@@ -138,11 +138,11 @@ fn check_removable(table: &View, node: &admin::wire::Node) -> Result<(), Error> 
 ///
 /// # Errors
 /// That node refuses, or does not stop within 30 s.
-pub fn stop(place: &SocketPaths, table: &View, node: u32) -> Result<(), Error> {
-    let cluster = Cluster::at(place.clone());
+pub fn stop(sockets: &SocketPaths, table: &View, node: u32) -> Result<(), Error> {
+    let cluster = Cluster::at(sockets.clone());
     let mut position = cluster.membership()?.transition;
     let command = ["clusternode_setinfo", &node.to_string(), "GOINGDOWN"].map(Into::into).to_vec();
-    let ran = onnode::try_on(place, table, node, command);
+    let ran = onnode::try_on(sockets, table, node, command);
     // Stopping the node kills the remote command too, so only a nonzero exit code means failure.
     if let Ok(TaskOutcome::Exited(code)) = ran
         && code != 0
@@ -167,10 +167,10 @@ pub fn stop(place: &SocketPaths, table: &View, node: u32) -> Result<(), Error> {
 
 /// Drains or undrains a node.
 pub fn drain(named: &NodeArg, drain: bool, dir: Option<&Path>) -> CommandResult {
-    let place = SocketPaths::find(dir)?;
-    let (table, _) = view(&place)?;
+    let sockets = SocketPaths::find(dir)?;
+    let (table, _) = view(&sockets)?;
     let node = find_node(&table, &named.node)?;
-    change(&place, TableChange::Drain(DrainRequest { node: node.id, drain }))?;
+    change(&sockets, TableChange::Drain(DrainRequest { node: node.id, drain }))?;
     let what = if drain { "gets no new work; what runs there goes on" } else { "gets work again" };
     say!("node {} ({}) {what}", node.id, node.name)?;
     Ok(0)
@@ -179,10 +179,10 @@ pub fn drain(named: &NodeArg, drain: bool, dir: Option<&Path>) -> CommandResult 
 impl Rename {
     /// Renames the node.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, _) = view(&place)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, _) = view(&sockets)?;
         let node = find_node(&table, &self.node)?;
-        change(&place, TableChange::Rename(RenameRequest { node: node.id, name: self.name.clone() }))?;
+        change(&sockets, TableChange::Rename(RenameRequest { node: node.id, name: self.name.clone() }))?;
         say!("node {} was {} and is {} now", node.id, node.name, self.name)?;
         Ok(0)
     }
@@ -191,11 +191,11 @@ impl Rename {
 impl Describe {
     /// Sets the properties.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, _) = view(&place)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, _) = view(&sockets)?;
         let node = find_node(&table, &self.node)?.id;
         for property in self.properties {
-            change(&place, TableChange::Describe(DescribeRequest { node, property: Some(property) }))?;
+            change(&sockets, TableChange::Describe(DescribeRequest { node, property: Some(property) }))?;
         }
         Ok(0)
     }

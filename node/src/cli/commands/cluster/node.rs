@@ -150,19 +150,19 @@ impl Node {
             Node::Reload => crate::supervisor::reload(&state)?,
             Node::OkToStop(question) => return question.run(&SocketPaths::find(dir)?),
             Node::Stop { force } => {
-                let place = enclosing_view
+                let sockets = enclosing_view
                     .unwrap_or_else(|| SocketPaths { run_dir: state.run_dir(), in_view: false });
-                crate::cli::commands::fs::check_stop(&place, force)?;
-                match place.ask(RequestKind::Stop(())) {
+                crate::cli::commands::fs::check_stop(&sockets, force)?;
+                match sockets.ask(RequestKind::Stop(())) {
                     // ssid may exit with its node before it replies. The wait below shows whether the node has stopped.
                     Ok(_) | Err(admin::Error::Closed | admin::Error::Broken(_)) => {}
                     // An ssid that fails at every start never replies, so signal the supervisor.
                     Err(admin::Error::NoDaemon { .. })
-                        if !place.in_view && crate::supervisor::signal_stop(&state) => {}
+                        if !sockets.in_view && crate::supervisor::signal_stop(&state) => {}
                     Err(error) => return Err(error.into()),
                 }
                 // Inside the view, this process ends with the node.
-                if !place.in_view {
+                if !sockets.in_view {
                     crate::supervisor::wait_until_free(&state, STOP_TIMEOUT)?;
                 }
             }

@@ -113,11 +113,11 @@ impl Status {
 impl Watching {
     /// Sets the threshold if one is given, and prints the mode.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
+        let sockets = SocketPaths::find(dir)?;
         if let Some(most) = self.above {
-            change(&place, TableChange::DirectMax(most))?;
+            change(&sockets, TableChange::DirectMax(most))?;
         }
-        let (table, _) = view(&place)?;
+        let (table, _) = view(&sockets)?;
         if self.json {
             return print_json(&json!({ "watched": table.watched, "above": table.direct_max }));
         }
@@ -134,28 +134,28 @@ fn watched_by(view: &View) -> &'static str {
 impl Voters {
     /// Changes the voters if requested, and prints them.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, _) = view(&place)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, _) = view(&sockets)?;
         let mut replaced = None;
         if let Some(names) = &self.replace {
             let (old, new) = (find_node(&table, &names[0])?.id, find_node(&table, &names[1])?.id);
-            change(&place, TableChange::ReplaceVoter(ReplaceRequest { old, new }))?;
+            change(&sockets, TableChange::ReplaceVoter(ReplaceRequest { old, new }))?;
             replaced = Some(old);
         } else if let Some(count) = self.count {
-            change(&place, TableChange::Voters(count))?;
+            change(&sockets, TableChange::Voters(count))?;
         }
         let have_changed = |table: &View| match (replaced, self.count) {
             (Some(old), _) => !voters(table).contains(&old),
             // Do not wait for more voters: they are added only as nodes come UP.
             (None, count) => count.is_none_or(|count| voters(table).len() <= count as usize),
         };
-        if (replaced.is_some() || self.count.is_some()) && !fs::await_metadata(&place, have_changed) {
+        if (replaced.is_some() || self.count.is_some()) && !fs::await_metadata(&sockets, have_changed) {
             note!(
                 "ssi: the filesystem's metadata has not followed the voters yet; run `ssi fs status --wait` before you \
                  switch a node off"
             );
         }
-        let (table, _) = view(&place)?;
+        let (table, _) = view(&sockets)?;
         let voters = voters(&table);
         if self.json {
             return print_json(&json!({ "voters": voters, "voters_wanted": table.voters_wanted }));

@@ -32,10 +32,10 @@ pub fn of(view: &View) -> Timeouts {
 impl TimeoutsCommand {
     /// Applies the flags, if any, and prints the settings.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let timeouts = self.flags.over(of(&view(&place)?.0))?;
+        let sockets = SocketPaths::find(dir)?;
+        let timeouts = self.flags.over(of(&view(&sockets)?.0))?;
         if self.flags != TimeoutFlags::default() {
-            crate::daemon::services::timeouts::set(&place, timeouts)?;
+            crate::daemon::services::timeouts::set(&sockets, timeouts)?;
         }
         if self.json {
             return print_json(&serde_json::json!({

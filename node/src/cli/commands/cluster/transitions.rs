@@ -41,9 +41,9 @@ pub struct Transitions {
 impl Transitions {
     /// Prints the transitions, and with `--follow` waits for more.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, _) = view(&place)?;
-        let cluster = Cluster::at(place);
+        let sockets = SocketPaths::find(dir)?;
+        let (table, _) = view(&sockets)?;
+        let cluster = Cluster::at(sockets);
         let mut known = all_after(&cluster, self.since.unwrap_or(TransId::BEGINNING))?;
         let mut position = known.last().map_or(self.since.unwrap_or_default(), |change| change.id);
         if self.since.is_none() {

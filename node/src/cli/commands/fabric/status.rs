@@ -32,17 +32,17 @@ struct RateSample {
 impl Status {
     /// Samples the daemons and prints their status.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
+        let sockets = SocketPaths::find(dir)?;
         let former = match self.interval {
             None => Vec::new(),
             Some(seconds) => {
-                let former = query_daemons(&place)?.0;
+                let former = query_daemons(&sockets)?.0;
                 let pause = Timespec { tv_sec: seconds.into(), tv_nsec: 0 };
                 poll(&mut [], Some(&pause)).map_err(Error::step("wait between two samples"))?;
                 former
             }
         };
-        let (daemons, silent) = query_daemons(&place)?;
+        let (daemons, silent) = query_daemons(&sockets)?;
         let samples: Vec<RateSample> = daemons.into_iter().map(|now| RateSample::new(now, &former)).collect();
         if self.json {
             print_json(&as_json(&samples, &silent))?;
@@ -60,9 +60,9 @@ impl Status {
 }
 
 /// The status of each daemon that responds, and the errors of those that do not.
-fn query_daemons(place: &SocketPaths) -> Result<(Vec<Fabric>, Vec<String>), Error> {
+fn query_daemons(sockets: &SocketPaths) -> Result<(Vec<Fabric>, Vec<String>), Error> {
     let (mut daemons, mut silent) = (Vec::new(), Vec::new());
-    let answers = [place.ask(RequestKind::Fabric(())), place.ask_data(RequestKind::Fabric(()))];
+    let answers = [sockets.ask(RequestKind::Fabric(())), sockets.ask_data(RequestKind::Fabric(()))];
     let mut first = None;
     for reply in answers {
         match reply {

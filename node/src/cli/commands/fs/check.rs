@@ -23,10 +23,10 @@ pub struct Check {
 }
 
 impl Check {
-    pub fn run(self, place: &SocketPaths) -> CommandResult {
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         // Buffered changes are checked too. A failed store shows in the findings.
-        let _ = call(place, Call::SyncCluster(()), "waiting for the disks");
-        let findings = survey(place, if self.repair { Depth::Repair } else { Depth::Check }, 0)?;
+        let _ = call(sockets, Call::SyncCluster(()), "waiting for the disks");
+        let findings = survey(sockets, if self.repair { Depth::Repair } else { Depth::Check }, 0)?;
         let files = |repaired: bool| -> HashSet<u64> {
             findings
                 .problems

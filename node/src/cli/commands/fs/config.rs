@@ -36,16 +36,16 @@ pub struct Config {
 }
 
 impl Config {
-    pub fn run(self, place: &SocketPaths) -> CommandResult {
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         let Config { copies, metadata_copies, rebuild_rate, rebuild_delay, scrub_interval, json } = self;
         let changes =
             Settings { copies, metadata_copies, rebuild_mib_s: rebuild_rate, rebuild_delay_s: rebuild_delay };
         if let Some(interval) = scrub_interval {
-            call(place, files::Call::SetScrubInterval(interval.as_secs()), WAITING)?;
+            call(sockets, files::Call::SetScrubInterval(interval.as_secs()), WAITING)?;
         }
         let call = if changes == Settings::default() { Call::Overview(()) } else { Call::Configure(changes) };
-        let settings = administer(place, call)?.overview.settings;
-        let health = health(place, HEALTH_TIMEOUT)?;
+        let settings = administer(sockets, call)?.overview.settings;
+        let health = health(sockets, HEALTH_TIMEOUT)?;
         let scrub_s = (health.format != 0).then_some(health.scrub.interval_s);
         if json {
             let mut all = serde_json::to_value(settings)?;

@@ -41,7 +41,7 @@ pub struct Migrate {
 }
 
 struct Walk<'a> {
-    place: &'a SocketPaths,
+    sockets: &'a SocketPaths,
     change: files::Migrate,
     /// The inodes of the files that were changed.
     done: Vec<u64>,
@@ -50,7 +50,7 @@ struct Walk<'a> {
 }
 
 impl Migrate {
-    pub fn run(self, place: &SocketPaths) -> CommandResult {
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         let stripe_count = self.stripe_count.map_or(0, |count| count.try_into().unwrap_or(0));
         let pattern = Pattern { stripe_size: self.stripe_size.unwrap_or(0), stripe_count, start: 0 };
         if !pattern.is_valid() {
@@ -59,7 +59,7 @@ impl Migrate {
         let pattern = (self.stripe_size.is_some() || self.stripe_count.is_some()).then_some(pattern);
         let change = files::Migrate { copies: self.copies, pattern, ..files::Migrate::default() };
         let mut walk =
-            Walk { place, change, done: Vec::new(), skipped: Vec::new(), progress: Progress::start() };
+            Walk { sockets, change, done: Vec::new(), skipped: Vec::new(), progress: Progress::start() };
         for path in self.paths.iter().map(|path| in_filesystem(path)).collect::<Result<Vec<_>, _>>()? {
             walk.tree(path)?;
         }
@@ -109,9 +109,9 @@ impl Walk<'_> {
                 && let Some((parent, name)) =
                     path.parent().and_then(|parent| parent.metadata().ok()).zip(path.file_name())
             {
-                let place =
+                let entry =
                     lustre_like_fs::wire::Place { parent: parent.ino(), name: name.as_bytes().into() };
-                if self.change(&path, stat.ino(), Some(place))? {
+                if self.change(&path, stat.ino(), Some(entry))? {
                     self.done.push(path.symlink_metadata().map_or(stat.ino(), |now| now.ino()));
                 }
             }
@@ -125,10 +125,10 @@ impl Walk<'_> {
         &mut self,
         path: &Path,
         ino: u64,
-        place: Option<lustre_like_fs::wire::Place>,
+        entry: Option<lustre_like_fs::wire::Place>,
     ) -> Result<bool, Error> {
-        let call = files::Call::Migrate(files::Migrate { ino, place, ..self.change.clone() });
-        let why = match try_call(self.place, call, &format!("migrating {path:?}"))? {
+        let call = files::Call::Migrate(files::Migrate { ino, place: entry, ..self.change.clone() });
+        let why = match try_call(self.sockets, call, &format!("migrating {path:?}"))? {
             Ok(_) => return Ok(true),
             Err(CallError::Failed { errno: libc::ENOENT, .. }) => return Ok(false),
             Err(CallError::Failed { errno: libc::EPERM, .. }) => {
@@ -153,7 +153,7 @@ impl Walk<'_> {
                     single: true,
                     ..Survey::default()
                 };
-                if administer(self.place, Call::Survey(survey))?.findings.degraded > 0 {
+                if administer(self.sockets, Call::Survey(survey))?.findings.degraded > 0 {
                     return Ok(Err(format!("{} files wait for their copies", left.len())));
                 }
                 left = rest;

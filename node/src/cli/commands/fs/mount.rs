@@ -109,10 +109,10 @@ impl Mount {
 
     fn state(&self, dir: Option<&Path>) -> Result<StateDir, Error> {
         let dir = self.options.dir.as_deref().or(dir);
-        if SocketPaths::find(None).is_ok_and(|place| place.in_view) {
+        if SocketPaths::find(None).is_ok_and(|sockets| sockets.in_view) {
             return Err(MountError::InView.into());
         }
-        let state = |place: SocketPaths| StateDir(place.run_dir.with_file_name(""));
+        let state = |sockets: SocketPaths| StateDir(sockets.run_dir.with_file_name(""));
         let found = state(SocketPaths::find(dir)?);
         match self.node.or(self.options.node) {
             Some(node) if node != found.load()?.id => SocketPaths::of_node(dir, node)

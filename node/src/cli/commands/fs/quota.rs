@@ -83,14 +83,14 @@ pub struct Du {
 impl Whose {
     fn ask(
         &self,
-        place: &SocketPaths,
+        sockets: &SocketPaths,
         call: fn(QuotaOf) -> Call,
         change: Option<Limits>,
     ) -> Result<Vec<quota::Quota>, Error> {
         let subject = self.user.map(|uid| Subject::new(Kind::User, uid));
         let subject = subject.or(self.group.map(|gid| Subject::new(Kind::Group, gid)));
         let path = self.directory.as_deref().map(directory_below_mount).transpose()?;
-        match (try_call(place, call(QuotaOf { subject, path, change }), COUNTING)?, &self.directory) {
+        match (try_call(sockets, call(QuotaOf { subject, path, change }), COUNTING)?, &self.directory) {
             (Ok(response), _) => Ok(response.quotas),
             (
                 Err(error @ CallError::Failed { errno: libc::ENOENT | libc::ENOTDIR | libc::EACCES, .. }),
@@ -100,8 +100,8 @@ impl Whose {
         }
     }
 
-    fn quotas(&self, place: &SocketPaths) -> Result<Vec<quota::Quota>, Error> {
-        let quotas = self.ask(place, Call::Quotas, None)?;
+    fn quotas(&self, sockets: &SocketPaths) -> Result<Vec<quota::Quota>, Error> {
+        let quotas = self.ask(sockets, Call::Quotas, None)?;
         match self.directory.as_deref().filter(|_| quotas.is_empty()).map(Path::display) {
             Some(path) => Err(FilesError::NoQuota { path: path.to_string() }.into()),
             None => Ok(quotas),
@@ -115,28 +115,29 @@ fn directory_below_mount(path: &Path) -> Result<String, Error> {
 }
 
 impl Quota {
-    pub fn run(self, place: &SocketPaths) -> CommandResult {
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         match self.change {
             Some(Change::Set { whose: Whose { directory: None, .. }, bytes: None, inodes: None }) => {
                 Err(UsageError::NoQuotaLimit.into())
             }
             Some(Change::Set { whose, bytes, inodes }) => {
-                whose.ask(place, Call::SetQuota, Some(Limits { bytes, inodes })).map(|_| 0)
+                whose.ask(sockets, Call::SetQuota, Some(Limits { bytes, inodes })).map(|_| 0)
             }
-            Some(Change::Remove { whose }) => whose.ask(place, Call::SetQuota, None).map(|_| 0),
-            None => {
-                print(self.whose.quotas(place)?.into_iter().map(|quota| (name_of(&quota), quota)), self.json)
-            }
+            Some(Change::Remove { whose }) => whose.ask(sockets, Call::SetQuota, None).map(|_| 0),
+            None => print(
+                self.whose.quotas(sockets)?.into_iter().map(|quota| (name_of(&quota), quota)),
+                self.json,
+            ),
         }
     }
 }
 
 impl Du {
-    pub fn run(self, place: &SocketPaths) -> CommandResult {
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         let mut found = Vec::new();
         for path in self.paths {
             let name = path.display().to_string();
-            let quotas = Whose { user: None, group: None, directory: Some(path) }.quotas(place)?;
+            let quotas = Whose { user: None, group: None, directory: Some(path) }.quotas(sockets)?;
             found.extend(quotas.into_iter().map(|quota| (name.clone(), quota)));
         }
         print(found.into_iter(), self.json)

@@ -22,11 +22,11 @@ pub struct Rebalance {
 }
 
 impl Rebalance {
-    pub fn run(self, place: &SocketPaths) -> CommandResult {
-        let (total, mut progress, mut next) = (overview(place)?.inodes, Progress::start(), Some(0));
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
+        let (total, mut progress, mut next) = (overview(sockets)?.inodes, Progress::start(), Some(0));
         let (mut inodes, mut moved, mut bytes, mut failed) = (0, 0, 0, 0);
         while let Some(from) = next {
-            let step = call(place, Call::Rebalance(from), "moving a copy")?.rebalanced;
+            let step = call(sockets, Call::Rebalance(from), "moving a copy")?.rebalanced;
             (inodes, moved, bytes, failed) =
                 (inodes + step.inodes, moved + step.moved, bytes + step.bytes, failed + step.failed);
             progress.show(|| format!("{inodes} of {total} inodes, {} moved", format_bytes(bytes)));

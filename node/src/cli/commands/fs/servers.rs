@@ -52,21 +52,21 @@ fn status_of(overview: &Overview, node: u32) -> NodeStatus {
 }
 
 /// Unlike other requests, this does not wait for a metadata server that is gone.
-fn overview_soon(place: &SocketPaths) -> Result<Overview, Error> {
-    overview_within(place, LEADER_TIMEOUT)
+fn overview_soon(sockets: &SocketPaths) -> Result<Overview, Error> {
+    overview_within(sockets, LEADER_TIMEOUT)
 }
 
 /// Waits until the voters `have_changed` and the metadata has followed them, so that a former voter may be switched off.
 /// False if that takes long.
-pub fn await_metadata(place: &SocketPaths, have_changed: impl Fn(&View) -> bool) -> bool {
+pub fn await_metadata(sockets: &SocketPaths, have_changed: impl Fn(&View) -> bool) -> bool {
     let started = Instant::now();
     let followed = wait(|| {
-        let (table, _) = view(place)?;
+        let (table, _) = view(sockets)?;
         let left = LEADER_TIMEOUT.saturating_sub(started.elapsed());
         if left.is_zero() {
             return Ok(Ok(false));
         }
-        Ok(match have_changed(&table) && overview_within(place, left)?.settled_epoch >= table.epoch {
+        Ok(match have_changed(&table) && overview_within(sockets, left)?.settled_epoch >= table.epoch {
             false => Err("moving the metadata".into()),
             true => Ok(true),
         })
@@ -75,8 +75,8 @@ pub fn await_metadata(place: &SocketPaths, have_changed: impl Fn(&View) -> bool)
 }
 
 /// Whether the metadata is known to depend on `node` alone.
-pub fn has_only_metadata(place: &SocketPaths, node: u32) -> bool {
-    overview_soon(place).is_ok_and(|overview| {
+pub fn has_only_metadata(sockets: &SocketPaths, node: u32) -> bool {
+    overview_soon(sockets).is_ok_and(|overview| {
         let has_follower = overview.nodes.iter().any(|status| status.metadata() == MetadataRole::Follower);
         status_of(&overview, node).metadata() == MetadataRole::Leader && !has_follower
     })
@@ -86,18 +86,18 @@ pub fn has_only_metadata(place: &SocketPaths, node: u32) -> bool {
 ///
 /// # Errors
 /// The metadata server cannot be reached.
-pub fn only_on(place: &SocketPaths, node: u32) -> Result<u64, Error> {
-    overview_soon(place)?;
-    Ok(survey(place, Depth::Count, node)?.only_on_node)
+pub fn only_on(sockets: &SocketPaths, node: u32) -> Result<u64, Error> {
+    overview_soon(sockets)?;
+    Ok(survey(sockets, Depth::Count, node)?.only_on_node)
 }
 
 impl Drain {
-    pub fn run(self, place: &SocketPaths) -> CommandResult {
-        let node = find_node(&view(place)?.0, &self.node)?.id;
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
+        let node = find_node(&view(sockets)?.0, &self.node)?.id;
         let moved = if self.cancel {
-            administer(place, Call::Undrain(node)).map(|_| 0)?
+            administer(sockets, Call::Undrain(node)).map(|_| 0)?
         } else {
-            drain(place, node)?
+            drain(sockets, node)?
         };
         match (self.json, self.cancel) {
             (true, _) => {
@@ -115,15 +115,15 @@ impl Drain {
 }
 
 /// Returns how many files had a copy there.
-fn drain(place: &SocketPaths, node: u32) -> Result<u64, Error> {
+fn drain(sockets: &SocketPaths, node: u32) -> Result<u64, Error> {
     let is_other =
         |status: &NodeStatus| status.node != node && status.store() == StoreState::Up && !status.draining;
-    if !overview(place)?.nodes.iter().any(is_other) {
+    if !overview(sockets)?.nodes.iter().any(is_other) {
         return Err(FilesError::NoOtherStore { node }.into());
     }
-    let files = survey(place, Depth::Count, node)?.on_node;
+    let files = survey(sockets, Depth::Count, node)?.on_node;
     let request = files::Call::Admin(Request { call: Some(Call::Drain(node)) });
-    match crate::client::files::try_call(place, request, "checking that the other stores have room")? {
+    match crate::client::files::try_call(sockets, request, "checking that the other stores have room")? {
         Err(CallError::Failed { errno: libc::ENOSPC, .. }) => {
             return Err(FilesError::NoRoom { node }.into());
         }
@@ -134,8 +134,8 @@ fn drain(place: &SocketPaths, node: u32) -> Result<u64, Error> {
     };
     wait(|| {
         // Clients learn where new objects may go when they next call the server.
-        let _ = call(place, files::Call::SyncCluster(()), "waiting for the disks");
-        let (findings, status) = (survey(place, Depth::Count, node)?, status_of(&overview(place)?, node));
+        let _ = call(sockets, files::Call::SyncCluster(()), "waiting for the disks");
+        let (findings, status) = (survey(sockets, Depth::Count, node)?, status_of(&overview(sockets)?, node));
         let serves = status.store() == StoreState::Up;
         if !serves && findings.only_on_node > 0 {
             let files = findings.only_on_node;
@@ -151,11 +151,11 @@ fn drain(place: &SocketPaths, node: u32) -> Result<u64, Error> {
 }
 
 impl Replace {
-    pub fn run(self, place: &SocketPaths) -> CommandResult {
-        let node = find_node(&view(place)?.0, &self.node)?.id;
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
+        let node = find_node(&view(sockets)?.0, &self.node)?.id;
         let has_failed = wait(|| {
-            let is_alive = find_node(&view(place)?.0, &self.node)?.state() < admin::wire::NodeState::Down;
-            Ok(match status_of(&overview_soon(place)?, node).store() {
+            let is_alive = find_node(&view(sockets)?.0, &self.node)?.state() < admin::wire::NodeState::Down;
+            Ok(match status_of(&overview_soon(sockets)?, node).store() {
                 StoreState::Down if !is_alive => {
                     return Err(FilesError::NodeDown { node }.into());
                 }
@@ -163,15 +163,15 @@ impl Replace {
                 state => Ok(state == StoreState::Failed),
             })
         })?;
-        let lost = if has_failed && !self.discard_data { only_on(place, node)? } else { 0 };
+        let lost = if has_failed && !self.discard_data { only_on(sockets, node)? } else { 0 };
         if lost > 0 {
             return Err(FilesError::OnlyCopyOnLostStore { node, lost }.into());
         }
-        if !call(place, files::Call::ReplaceStores(node), "waiting for the node")?.replaced {
+        if !call(sockets, files::Call::ReplaceStores(node), "waiting for the node")?.replaced {
             return Err(FilesError::NoMissingStore { node }.into());
         }
         let report = wait(|| {
-            let report = Report::fetch(place)?;
+            let report = Report::fetch(sockets)?;
             let is_done = status_of(&report.overview, node).store() != StoreState::Failed
                 && report.overview.has_metadata_copies
                 && report.health.degraded == 0;

@@ -8,8 +8,9 @@ use admin::SocketPaths;
 use lustre_like_fs::local::{Call, Stats};
 use std::time::Duration;
 
-pub fn show(place: &SocketPaths, interval: Option<Duration>, json: bool) -> CommandResult {
-    let fetch = || call(place, Call::Stats(()), "waiting for the data daemon").map(|response| response.stats);
+pub fn show(sockets: &SocketPaths, interval: Option<Duration>, json: bool) -> CommandResult {
+    let fetch =
+        || call(sockets, Call::Stats(()), "waiting for the data daemon").map(|response| response.stats);
     let mut stats = fetch()?;
     if let Some(interval) = interval {
         #[expect(clippy::disallowed_methods, reason = "the length of time is what is measured")]

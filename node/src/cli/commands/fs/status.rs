@@ -34,11 +34,11 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn fetch(place: &SocketPaths) -> Result<Report, Error> {
+    pub fn fetch(sockets: &SocketPaths) -> Result<Report, Error> {
         // This waits for a daemon that is restarting.
-        admin::Client::connect(&place.data_socket())?;
+        admin::Client::connect(&sockets.data_socket())?;
         let health = wait(|| {
-            let health = health(place, METADATA_TIMEOUT)?;
+            let health = health(sockets, METADATA_TIMEOUT)?;
             Ok(if health.is_counting {
                 Err(format!("counting the files: {} so far", health.files))
             } else {
@@ -47,7 +47,7 @@ impl Report {
         })?;
         let mut report = Report { overview: Overview::default(), health };
         if report.has_metadata() {
-            report.overview = overview(place)?;
+            report.overview = overview(sockets)?;
         }
         Ok(report)
     }
@@ -123,14 +123,14 @@ fn row(node: &NodeStatus) -> Vec<String> {
 }
 
 impl Status {
-    pub fn run(self, place: &SocketPaths) -> CommandResult {
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         let report = wait(|| {
-            let report = Report::fetch(place)?;
+            let report = Report::fetch(sockets)?;
             Ok(if self.wait && !report.is_healthy() { Err(report.summary()) } else { Ok(report) })
         });
         let mut report = report?;
         if self.json && !report.health.problems.is_empty() && report.health.unavailable > LISTED_MAX as u64 {
-            let all = survey(place, Depth::Count, 0)?.problems;
+            let all = survey(sockets, Depth::Count, 0)?.problems;
             report.health.problems.retain(|problem| !problem.what.starts_with("no copy is in service"));
             report.health.problems.extend(all);
         }

@@ -33,10 +33,10 @@ pub struct OkToStop {
 
 impl OkToStop {
     /// Asks and prints.
-    pub fn run(self, place: &SocketPaths) -> CommandResult {
-        let (table, local) = view(place)?;
+    pub fn run(self, sockets: &SocketPaths) -> CommandResult {
+        let (table, local) = view(sockets)?;
         let node = self.node.map_or(Ok(local), |name| find_node(&table, &name).map(|node| node.id))?;
-        let reasons = reasons(place, node, ANSWER_TIME)?
+        let reasons = reasons(sockets, node, ANSWER_TIME)?
             .unwrap_or_else(|| vec!["the metadata server cannot tell yet what depends on it".into()]);
         if self.json {
             print_json(&serde_json::json!({"node": node, "ok": reasons.is_empty(), "reasons": reasons}))?;
@@ -53,12 +53,12 @@ impl OkToStop {
 ///
 /// # Errors
 /// They do, and this runs on a terminal without `force`.
-pub fn check_stop(place: &SocketPaths, force: bool) -> Result<(), Error> {
+pub fn check_stop(sockets: &SocketPaths, force: bool) -> Result<(), Error> {
     // A node that does not answer serves nothing either.
-    if std::os::unix::net::UnixStream::connect(place.data_socket()).is_err() {
+    if std::os::unix::net::UnixStream::connect(sockets.data_socket()).is_err() {
         return Ok(());
     }
-    let ((done, reply), asked) = (std::sync::mpsc::channel(), place.clone());
+    let ((done, reply), asked) = (std::sync::mpsc::channel(), sockets.clone());
     std::thread::spawn(move || {
         let (table, local) = view(&asked).ok()?;
         let has_others =
@@ -79,10 +79,10 @@ pub fn check_stop(place: &SocketPaths, force: bool) -> Result<(), Error> {
 }
 
 /// What depends on `node`; `None` if that is not known in time.
-fn reasons(place: &SocketPaths, node: u32, timeout: Duration) -> Result<Option<Vec<String>>, Error> {
+fn reasons(sockets: &SocketPaths, node: u32, timeout: Duration) -> Result<Option<Vec<String>>, Error> {
     let started = Instant::now();
     let health = wait(|| {
-        let health = health(place, timeout)?;
+        let health = health(sockets, timeout)?;
         Ok(if health.is_counting && started.elapsed() < timeout {
             Err("counting the files".into())
         } else {
@@ -92,10 +92,10 @@ fn reasons(place: &SocketPaths, node: u32, timeout: Duration) -> Result<Option<V
     if health.is_counting || health.causes.iter().any(|cause| cause.kind() == CauseKind::NoMetadata) {
         return Ok(None);
     }
-    let overview = overview_within(place, timeout)?;
+    let overview = overview_within(sockets, timeout)?;
     let sole = match health.format {
         0 if overview.nodes.iter().any(|status| status.node == node && status.store() == StoreState::Up) => {
-            super::only_on(place, node)?
+            super::only_on(sockets, node)?
         }
         _ => health.sole_copies.iter().find(|sole| sole.node == node).map_or(0, |sole| sole.files),
     };

@@ -30,16 +30,19 @@ impl Ssirun {
     /// Places the ranks, runs them, and ends with the job's exit code.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let programs = mpiexec_syntax::split_programs(&self).unwrap_or_else(|error| error.exit());
-        let place = SocketPaths::find(dir)?;
-        let (table, local) = view(&place)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, local) = view(&sockets)?;
         let mut resolver = Resolver::new(&table, NodeId(local));
         let mut launch = self.launch();
         launch.allocation = Allocation::from_environment(&mut resolver)?;
         let mut parts: Vec<Part> =
             programs.iter().map(|program| program.part(&mut resolver)).collect::<Result<_, _>>()?;
         let cores_per_rank = launch.binding.map_or(1, |binding| binding.width);
-        let mut registry =
-            registry::Client::for_launch(&place.admin_socket(), launch.allocation.as_mut(), cores_per_rank)?;
+        let mut registry = registry::Client::for_launch(
+            &sockets.admin_socket(),
+            launch.allocation.as_mut(),
+            cores_per_rank,
+        )?;
         let map_by = self.map_by.unwrap_or_default();
         let policy = Policy {
             view: &table,
@@ -65,7 +68,7 @@ impl Ssirun {
         {
             return Err(UsageError::StdinRank { last: size - 1, rank }.into());
         }
-        let inherited = crate::daemon::view::environment::inherited(&place).into_iter().collect();
+        let inherited = crate::daemon::view::environment::inherited(&sockets).into_iter().collect();
         for (program, nodes) in programs.iter().zip(placed) {
             program.check_arch(&table, &nodes)?;
             launch.apps.push(App {
@@ -75,7 +78,7 @@ impl Ssirun {
                 placement: nodes.into_iter().map(|node| (node, table.name_of(node.0))).collect(),
             });
         }
-        Ok(launch.run(&place.admin_socket(), Some(registry)))
+        Ok(launch.run(&sockets.admin_socket(), Some(registry)))
     }
 
     fn launch(&self) -> Launch {

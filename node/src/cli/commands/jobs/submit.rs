@@ -177,8 +177,8 @@ impl Submit {
 
     /// Queues the job and prints its id.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, local) = view(&place)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, local) = view(&sockets)?;
         let script = self.read(Resolver::new(&table, base::NodeId(local)))?;
         for warning in &script.warnings {
             note!("ssi: warning: {warning}");
@@ -192,7 +192,7 @@ impl Submit {
                 .ok_or_else(|| Error::from(JobError::UnknownGroup { name: name.to_string() }))
         });
         let mut submission =
-            script.finish(&directory, &crate::daemon::view::environment::inherited(&place), umask)?;
+            script.finish(&directory, &crate::daemon::view::environment::inherited(&sockets), umask)?;
         submission.payload.env.splice(
             ..0,
             crate::daemon::view::environment::MPIRUN
@@ -200,21 +200,21 @@ impl Submit {
         );
         submission.payload.group = group.transpose()?;
         let subscript = if submission.job.array.is_some() { Subscript::All } else { Subscript::None };
-        let id = Id { number: crate::client::jobs::connect(&place)?.submit(submission)?, subscript };
+        let id = Id { number: crate::client::jobs::connect(&sockets)?.submit(submission)?, subscript };
         if self.json {
             print_json(&serde_json::json!({ "id": id.to_string() }))?;
         } else if !self.quiet {
             say!("{id}")?;
         }
-        if blocks { wait(&place, id) } else { Ok(0) }
+        if blocks { wait(&sockets, id) } else { Ok(0) }
     }
 }
 
 /// Waits for a job's end, also across a restart of `ssid`, and returns its exit code.
-fn wait(place: &SocketPaths, id: Id) -> CommandResult {
+fn wait(sockets: &SocketPaths, id: Id) -> CommandResult {
     let mut has_warned = false;
     loop {
-        match crate::client::jobs::connect(place)
+        match crate::client::jobs::connect(sockets)
             .and_then(|mut queue| queue.job(id.number).map_err(Error::from))
         {
             Ok(None) => {

@@ -33,9 +33,9 @@ pub struct Wikid {
 impl Wikid {
     /// Serves until it is killed.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
+        let sockets = SocketPaths::find(dir)?;
         let set_external = |external| {
-            batch::Client::connect(&place.admin_socket())
+            batch::Client::connect(&sockets.admin_socket())
                 .and_then(|mut queue| queue.set_external_scheduler(external))
                 .map_err(Error::from)
         };
@@ -48,7 +48,7 @@ impl Wikid {
         say!("listening on {}", listener.local_addr().unwrap_or(self.listen))?;
         let Wikid { key, user, trust: trusted, .. } = self;
         batch::wiki::Server {
-            place,
+            place: sockets,
             key,
             user,
             trusted,

@@ -68,9 +68,9 @@ fn dumped(arguments: &[OsString]) -> Option<&str> {
 }
 
 fn show_locks(space: &str) -> Result<(), Error> {
-    let place = SocketPaths::find(None)?;
-    let (_, local) = view(&place)?;
-    let mut connection = Connection::connect(&place.lock_socket())?;
+    let sockets = SocketPaths::find(None)?;
+    let (_, local) = view(&sockets)?;
+    let mut connection = Connection::connect(&sockets.lock_socket())?;
     let tag = connection.calls.next_tag();
     let mut rows = connection.calls.call(tag, Operation::List(()))?.rows;
     rows.retain(|row| row.node == local && row.space == space.as_bytes());

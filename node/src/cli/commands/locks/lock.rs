@@ -126,9 +126,9 @@ impl Lock {
             return Err(Failure::new(USAGE, words));
         }
         let command = self.what_to_run()?;
-        let place = SocketPaths::find(dir).map_err(|error| Failure::new(UNAVAILABLE, error))?;
+        let sockets = SocketPaths::find(dir).map_err(|error| Failure::new(UNAVAILABLE, error))?;
         // Unlocking needs no recoverable connection, and so no space on the node's disk.
-        let mut session = LockSession::open(&place, self.space(), &self.name, !self.unlock)?;
+        let mut session = LockSession::open(&sockets, self.space(), &self.name, !self.unlock)?;
         if self.unlock {
             return self.release_persistent(session);
         }

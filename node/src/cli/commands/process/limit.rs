@@ -47,11 +47,11 @@ impl Limit {
             user_id(name).ok_or_else(|| Error::from(UsageError::UnknownUser { name: name.clone() }))
         };
         let uid = self.user.as_ref().map(known).transpose()?;
-        let place = SocketPaths::find(dir)?;
+        let sockets = SocketPaths::find(dir)?;
         if let (Some(uid), Some(processes)) = (uid, self.processes) {
-            change(&place, TableChange::LimitUser(LimitRequest { uid, processes }))?;
+            change(&sockets, TableChange::LimitUser(LimitRequest { uid, processes }))?;
         }
-        let (table, _) = view(&place)?;
+        let (table, _) = view(&sockets)?;
         let limits = table.user_limits.iter().filter(|limit| uid.is_none_or(|uid| limit.uid == uid));
         if self.json {
             return print_json(&Value::Array(limits.map(as_json).collect()));

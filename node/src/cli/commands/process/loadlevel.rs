@@ -46,22 +46,22 @@ pub struct Loadlevel {
 impl Loadlevel {
     /// Shows or changes the settings, or executes the command.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
+        let sockets = SocketPaths::find(dir)?;
         let has_subject = self.all || self.node.is_some() || self.pid.is_some() || self.programs.is_some();
         let switch = match &self.command[..] {
-            [] if !has_subject => return show(&place, self.json),
+            [] if !has_subject => return show(&sockets, self.json),
             [word] if !has_subject && (word == "on" || word == "off") => {
                 return Err(UsageError::NoNodeChosen.into());
             }
-            [program, arguments @ ..] if !has_subject => return execute(&place, program, arguments),
+            [program, arguments @ ..] if !has_subject => return execute(&sockets, program, arguments),
             [] if self.pid.is_some() || self.programs.is_some() => None,
             [word] if word == "on" || word == "off" => Some(word == "on"),
             _ => return Err(UsageError::NotOnOrOff.into()),
         };
         if let Some(pid) = self.pid {
-            return opt_in(&place, pid, switch != Some(false));
+            return opt_in(&sockets, pid, switch != Some(false));
         }
-        let (table, _) = view(&place)?;
+        let (table, _) = view(&sockets)?;
         let nodes = match &self.node {
             Some(name) => vec![find_node(&table, name)?],
             None => table.nodes.iter().collect(),
@@ -71,7 +71,7 @@ impl Loadlevel {
         for (key, value) in programs.into_iter().chain(switch) {
             for node in nodes.iter().filter(|node| property(node, key) != value) {
                 let property = Some(Property { key: key.into(), value: value.clone() });
-                change(&place, TableChange::Describe(DescribeRequest { node: node.id, property }))?;
+                change(&sockets, TableChange::Describe(DescribeRequest { node: node.id, property }))?;
             }
         }
         Ok(0)
@@ -92,23 +92,23 @@ fn property<'a>(node: &'a Node, key: &str) -> &'a str {
     node.info.iter().find(|property| property.key == key).map_or("", |property| &property.value)
 }
 
-fn opt_in(place: &SocketPaths, pid: u32, on: bool) -> CommandResult {
+fn opt_in(sockets: &SocketPaths, pid: u32, on: bool) -> CommandResult {
     let limits = std::fs::read_to_string(format!("/proc/{pid}/limits"));
-    if place.in_view && limits.is_ok_and(|text| Placement::in_limits(&text) == Placement::Pinned) {
+    if sockets.in_view && limits.is_ok_and(|text| Placement::in_limits(&text) == Placement::Pinned) {
         return Err(ProcessError::Pinned { pid }.into());
     }
-    set_placement(place, pid, if on { Placement::Levelled } else { Placement::Manual })
+    set_placement(sockets, pid, if on { Placement::Levelled } else { Placement::Manual })
 }
 
-fn execute(place: &SocketPaths, program: &OsString, arguments: &[OsString]) -> CommandResult {
-    set_placement(place, 0, Placement::Levelled)?;
+fn execute(sockets: &SocketPaths, program: &OsString, arguments: &[OsString]) -> CommandResult {
+    set_placement(sockets, 0, Placement::Levelled)?;
     let error = crate::sys::exec(Command::new(program).args(arguments));
     note!("loadlevel: {}: {error}", program.display());
     Ok(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 })
 }
 
-fn show(place: &SocketPaths, json: bool) -> CommandResult {
-    let (table, _) = view(place)?;
+fn show(sockets: &SocketPaths, json: bool) -> CommandResult {
+    let (table, _) = view(sockets)?;
     let is_on = |node: &Node| property(node, SWITCH_PROPERTY) == "on";
     if json {
         let row = |node: &Node| {

@@ -79,11 +79,11 @@ impl Fastnode {
 ///
 /// # Errors
 /// It names a host that is no node of the cluster.
-pub fn allocation(place: &SocketPaths) -> Result<Option<Allocation>, crate::Error> {
+pub fn allocation(sockets: &SocketPaths) -> Result<Option<Allocation>, crate::Error> {
     if !Allocation::is_present() {
         return Ok(None);
     }
-    let (table, local) = crate::client::view(place)?;
+    let (table, local) = crate::client::view(sockets)?;
     Allocation::from_environment(&mut Resolver::new(&table, NodeId(local))).map_err(crate::Error::from)
 }
 
@@ -91,25 +91,25 @@ pub fn allocation(place: &SocketPaths) -> Result<Option<Allocation>, crate::Erro
 ///
 /// # Errors
 /// No daemon, or no node is UP.
-pub fn fastest(place: &SocketPaths) -> Result<u32, crate::Error> {
-    fastest_of(place, None)
+pub fn fastest(sockets: &SocketPaths) -> Result<u32, crate::Error> {
+    fastest_of(sockets, None)
 }
 
 /// As [`fastest`], among these nodes if any are given.
 pub(in crate::cli::commands) fn fastest_of(
-    place: &SocketPaths,
+    sockets: &SocketPaths,
     nodes: Option<&BTreeSet<NodeId>>,
 ) -> Result<u32, crate::Error> {
-    let mut reply = place.ask(RequestKind::Loads(()))?;
+    let mut reply = sockets.ask(RequestKind::Loads(()))?;
     if let Some(nodes) = nodes {
-        let table = crate::client::view(place)?.0;
+        let table = crate::client::view(sockets)?.0;
         let takes_work =
             |id| table.node(id).is_some_and(|node| node.state() == NodeState::Up && !node.draining);
         reply.loads.retain(|load| nodes.contains(&NodeId(load.node)) && takes_work(NodeId(load.node)));
         let best = reply.loads.iter().min_by_key(|load| load.cost);
         reply.fastest = best.ok_or(launcher::arch::Error::NoneAvailable)?.node;
     }
-    if let Some(allocation) = allocation(place)? {
+    if let Some(allocation) = allocation(sockets)? {
         let allocated = reply.loads.iter().filter(|load| allocation.contains(NodeId(load.node)));
         let best = allocated.min_by_key(|load| load.cost).map(|load| load.node);
         return best

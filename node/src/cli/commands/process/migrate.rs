@@ -61,15 +61,19 @@ pub struct Migrate {
 impl Migrate {
     /// Moves, checks or pins the process, or prints the history.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let Some(pid) = self.pid else { return history(&place, self.json) };
+        let sockets = SocketPaths::find(dir)?;
+        let Some(pid) = self.pid else { return history(&sockets, self.json) };
         if self.pin || self.unpin {
-            return set_placement(&place, pid, if self.pin { Placement::Pinned } else { Placement::Manual });
+            return set_placement(
+                &sockets,
+                pid,
+                if self.pin { Placement::Pinned } else { Placement::Manual },
+            );
         }
-        let (table, _) = view(&place)?;
+        let (table, _) = view(&sockets)?;
         let target = match self.node.as_deref() {
             None => 0,
-            Some("fast") if table.find("fast").is_none() => super::loads::fastest(&place)?,
+            Some("fast") if table.find("fast").is_none() => super::loads::fastest(&sockets)?,
             Some(name) => find_node(&table, name)?.id,
         };
         let (check, stop_and_copy, stepwise) = (self.check, self.stop_and_copy, self.step);
@@ -82,7 +86,7 @@ impl Migrate {
             cause: "on request".into(),
             ..MoveRequest::default()
         };
-        let done = run_move(&place, request)?;
+        let done = run_move(&sockets, request)?;
         warn(&done);
         match done.state() {
             _ if self.json => drop(print_json(&as_json(&done))?),
@@ -106,8 +110,8 @@ pub fn warn(done: &Move) {
 }
 
 /// Sets a process's placement policy; pid 0 means this process.
-pub fn set_placement(place: &SocketPaths, pid: u32, placement: Placement) -> CommandResult {
-    if !place.in_view {
+pub fn set_placement(sockets: &SocketPaths, pid: u32, placement: Placement) -> CommandResult {
+    if !sockets.in_view {
         return Err(UsageError::OutsideView.into());
     }
     let whom = if pid == 0 { "this process".into() } else { format!("process {pid}") };
@@ -118,10 +122,10 @@ pub fn set_placement(place: &SocketPaths, pid: u32, placement: Placement) -> Com
 }
 
 /// Starts a move and follows it to its end, also over a restart of a daemon.
-pub fn run_move(place: &SocketPaths, request: MoveRequest) -> Result<Move, Error> {
+pub fn run_move(sockets: &SocketPaths, request: MoveRequest) -> Result<Move, Error> {
     let pid = request.pid;
     let failed = |error: ClientError| Error::from(ProcessError::Move { pid, error });
-    let mut client = Client::connect(&place.admin_socket()).map_err(failed)?;
+    let mut client = Client::connect(&sockets.admin_socket()).map_err(failed)?;
     let mut known = client.start(request).map_err(failed)?;
     let (mut progress, mut silent_since) =
         (Progress { due: Instant::now() + PROGRESS_AFTER, is_shown: false }, None);
@@ -139,7 +143,7 @@ pub fn run_move(place: &SocketPaths, request: MoveRequest) -> Result<Move, Error
             Ok(update) => (known, silent_since) = (update, None),
             // The move ended while the daemon restarted, so neither instance can report it.
             Err(ClientError::Declined { errno: libc::ESTALE, .. })
-                if runs_on(place, pid) == Some(known.target) =>
+                if runs_on(sockets, pid) == Some(known.target) =>
             {
                 known.set_state(MoveState::Moved)
             }
@@ -151,15 +155,15 @@ pub fn run_move(place: &SocketPaths, request: MoveRequest) -> Result<Move, Error
                     &mut [],
                     Some(&rustix::time::Timespec { tv_sec: 0, tv_nsec: 50_000_000 }),
                 );
-                client = Client::connect(&place.admin_socket()).unwrap_or(client);
+                client = Client::connect(&sockets.admin_socket()).unwrap_or(client);
             }
         }
     }
     Ok(known)
 }
 
-fn runs_on(place: &SocketPaths, pid: u32) -> Option<u32> {
-    place.ask(admin::wire::RequestKind::WherePid(pid)).ok()?.nodes.first().copied()
+fn runs_on(sockets: &SocketPaths, pid: u32) -> Option<u32> {
+    sockets.ask(admin::wire::RequestKind::WherePid(pid)).ok()?.nodes.first().copied()
 }
 
 /// The progress line on standard error.
@@ -241,8 +245,8 @@ fn as_json(known: &Move) -> serde_json::Value {
     })
 }
 
-fn history(place: &SocketPaths, json: bool) -> CommandResult {
-    let moves = Client::connect(&place.admin_socket()).and_then(|mut client| client.history())?;
+fn history(sockets: &SocketPaths, json: bool) -> CommandResult {
+    let moves = Client::connect(&sockets.admin_socket()).and_then(|mut client| client.history())?;
     if json {
         return print_json(&moves.iter().map(as_json).collect());
     }

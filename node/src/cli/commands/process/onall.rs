@@ -54,23 +54,23 @@ struct RunArgs {
 impl Onall {
     /// Runs the command on every node.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, _) = view(&place)?;
-        self.what.run("onall", &place, table.nodes.iter().collect())
+        let sockets = SocketPaths::find(dir)?;
+        let (table, _) = view(&sockets)?;
+        self.what.run("onall", &sockets, table.nodes.iter().collect())
     }
 }
 
 impl Onclass {
     /// Runs the command on the nodes of the class.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, _) = view(&place)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, _) = view(&sockets)?;
         let nodes: Vec<&Node> =
             table.nodes.iter().filter(|node| classes(node).any(|class| class == self.class)).collect();
         if nodes.is_empty() {
             return Err(no_class(&self.class, &table));
         }
-        self.what.run("onclass", &place, nodes)
+        self.what.run("onclass", &sockets, nodes)
     }
 }
 
@@ -88,8 +88,8 @@ fn no_class(class: &str, table: &View) -> Error {
 }
 
 impl RunArgs {
-    fn run(self, name: &str, place: &SocketPaths, mut nodes: Vec<&Node>) -> CommandResult {
-        if let Some(allocation) = super::loads::allocation(place)? {
+    fn run(self, name: &str, sockets: &SocketPaths, mut nodes: Vec<&Node>) -> CommandResult {
+        if let Some(allocation) = super::loads::allocation(sockets)? {
             nodes.retain(|node| allocation.contains(node.node_id()));
         }
         let (up, others): (Vec<_>, Vec<_>) =
@@ -101,8 +101,8 @@ impl RunArgs {
         if nodes.is_empty() {
             return Err(ClusterError::NoChosenNodeUp.into());
         }
-        let spec = spec(place, self.command)?;
-        let socket = place.admin_socket();
+        let spec = spec(sockets, self.command)?;
+        let socket = sockets.admin_socket();
         let options =
             RunAllOptions { socket: &socket, program: name, nodes: &nodes, spec, prefix: self.label };
         run_on_all(&options).map_err(Error::from)

@@ -73,19 +73,19 @@ impl Onnode {
 
     /// Runs the command on the chosen node.
     pub fn run(mut self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
+        let sockets = SocketPaths::find(dir)?;
         if self.no_input {
             let nothing = std::fs::File::open("/dev/null").map_err(Error::step("open /dev/null"))?;
             rustix::stdio::dup2_stdin(nothing).map_err(|errno| Error::Io(errno.into()))?;
         }
         let there = match self.pid {
-            Some(pid) => TargetNode::of_number(&place, runs_on(&place, pid)?)?,
-            None => TargetNode::named(&place, &self.line.remove(0).to_string_lossy())?,
+            Some(pid) => TargetNode::of_number(&sockets, runs_on(&sockets, pid)?)?,
+            None => TargetNode::named(&sockets, &self.line.remove(0).to_string_lossy())?,
         };
         if self.line.is_empty() {
             return Err(UsageError::NoCommand.into());
         }
-        there.run("onnode", &place, self.line, self.pin)
+        there.run("onnode", &sockets, self.line, self.pin)
     }
 }
 
@@ -93,8 +93,8 @@ impl Onnode {
 ///
 /// # Errors
 /// There is no such process.
-fn runs_on(place: &SocketPaths, pid: u32) -> Result<u32, Error> {
-    let node = place.ask(RequestKind::WherePid(pid))?.nodes.first().copied();
+fn runs_on(sockets: &SocketPaths, pid: u32) -> Result<u32, Error> {
+    let node = sockets.ask(RequestKind::WherePid(pid))?.nodes.first().copied();
     node.ok_or_else(|| Error::from(ProcessError::NotFound { pid }))
 }
 
@@ -112,34 +112,34 @@ impl Fast {
 
     /// Runs the command on the least loaded node.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let pinned = place.in_view && std::env::var_os(PINNED).is_some();
+        let sockets = SocketPaths::find(dir)?;
+        let pinned = sockets.in_view && std::env::var_os(PINNED).is_some();
         let there = if pinned {
-            TargetNode::here(&place)?
+            TargetNode::here(&sockets)?
         } else {
-            TargetNode::of_number(&place, self.choose(&place)?)?
+            TargetNode::of_number(&sockets, self.choose(&sockets)?)?
         };
-        there.run("fast", &place, self.command, false)
+        there.run("fast", &sockets, self.command, false)
     }
 
     /// The least loaded node that can run the command.
-    fn choose(&self, place: &SocketPaths) -> Result<u32, Error> {
+    fn choose(&self, sockets: &SocketPaths) -> Result<u32, Error> {
         let builds = Builds::find(&self.command[0], Path::new(""));
         if builds.is_none() && self.arch.is_none() {
-            return loads::fastest(place);
+            return loads::fastest(sockets);
         }
-        let nodes = arch::suitable(&view(place)?.0, builds.as_ref(), self.arch.as_deref())?;
-        loads::fastest_of(place, nodes.as_ref())
+        let nodes = arch::suitable(&view(sockets)?.0, builds.as_ref(), self.arch.as_deref())?;
+        loads::fastest_of(sockets, nodes.as_ref())
     }
 }
 
 impl Localview {
     /// Runs the command with this node's real /proc.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let there = TargetNode::here(&place)?;
-        let spec = TaskSpec { local_view: true, ..spec(&place, self.command)? };
-        run_spec("localview", tasks(&place)?, (there.node, &there.name), spec, false)
+        let sockets = SocketPaths::find(dir)?;
+        let there = TargetNode::here(&sockets)?;
+        let spec = TaskSpec { local_view: true, ..spec(&sockets, self.command)? };
+        run_spec("localview", tasks(&sockets)?, (there.node, &there.name), spec, false)
     }
 }
 
@@ -153,44 +153,44 @@ struct TargetNode {
 
 impl TargetNode {
     /// Resolves a node name or number.
-    fn named(place: &SocketPaths, word: &str) -> Result<TargetNode, Error> {
+    fn named(sockets: &SocketPaths, word: &str) -> Result<TargetNode, Error> {
         match word.parse() {
-            Ok(node) => TargetNode::of_number(place, node),
-            Err(_) => TargetNode::in_table(place, |table, _| Ok(find_node(table, word)?.id)),
+            Ok(node) => TargetNode::of_number(sockets, node),
+            Err(_) => TargetNode::in_table(sockets, |table, _| Ok(find_node(table, word)?.id)),
         }
     }
 
     /// Inside a node view a number needs no lookup: the daemon reports an unknown node when the task starts.
-    fn of_number(place: &SocketPaths, node: u32) -> Result<TargetNode, Error> {
-        match place.node() {
+    fn of_number(sockets: &SocketPaths, node: u32) -> Result<TargetNode, Error> {
+        match sockets.node() {
             Some(local) => Ok(TargetNode { node, name: format!("node {node}"), is_here: node == local }),
-            None => TargetNode::in_table(place, |table, _| Ok(find_node(table, &node.to_string())?.id)),
+            None => TargetNode::in_table(sockets, |table, _| Ok(find_node(table, &node.to_string())?.id)),
         }
     }
 
     /// The local node.
-    fn here(place: &SocketPaths) -> Result<TargetNode, Error> {
-        match place.node() {
-            Some(local) => TargetNode::of_number(place, local),
-            None => TargetNode::in_table(place, |_, local| Ok(local)),
+    fn here(sockets: &SocketPaths) -> Result<TargetNode, Error> {
+        match sockets.node() {
+            Some(local) => TargetNode::of_number(sockets, local),
+            None => TargetNode::in_table(sockets, |_, local| Ok(local)),
         }
     }
 
     fn in_table(
-        place: &SocketPaths,
+        sockets: &SocketPaths,
         choose: impl FnOnce(&View, u32) -> Result<u32, Error>,
     ) -> Result<TargetNode, Error> {
-        let (table, local) = view(place)?;
+        let (table, local) = view(sockets)?;
         let node = choose(&table, local)?;
-        Ok(TargetNode { node, name: table.name_of(node), is_here: place.in_view && node == local })
+        Ok(TargetNode { node, name: table.name_of(node), is_here: sockets.in_view && node == local })
     }
 
     /// The node's architecture, if it can be determined.
-    fn arch(&self, place: &SocketPaths) -> Option<String> {
+    fn arch(&self, sockets: &SocketPaths) -> Option<String> {
         if self.is_here {
             return Some(std::env::consts::ARCH.into());
         }
-        Some(view(place).ok()?.0.node(base::NodeId(self.node))?.arch.clone())
+        Some(view(sockets).ok()?.0.node(base::NodeId(self.node))?.arch.clone())
     }
 
     /// Runs the command: by exec on this node, otherwise as a remote task, whose shadow this process becomes if it is in a node
@@ -198,23 +198,23 @@ impl TargetNode {
     fn run(
         &self,
         own_name: &str,
-        place: &SocketPaths,
+        sockets: &SocketPaths,
         mut command: Vec<OsString>,
         pin: bool,
     ) -> CommandResult {
         if let Some(builds) = Builds::find(&command[0], Path::new(""))
-            && let Some(arch) = self.arch(place)
+            && let Some(arch) = self.arch(sockets)
         {
             command[0] = builds.require(&arch)?.into();
         }
         if self.is_here {
             return Err(exec_or_exit(own_name, command, pin));
         }
-        let (tasks, mut spec) = (tasks(place)?, spec(place, command)?);
+        let (tasks, mut spec) = (tasks(sockets)?, spec(sockets, command)?);
         if pin {
             spec.env.push([PINNED.as_bytes(), b"=1"].concat().into());
         }
-        run_spec(own_name, tasks, (self.node, &self.name), spec, place.in_view)
+        run_spec(own_name, tasks, (self.node, &self.name), spec, sockets.in_view)
     }
 }
 
@@ -232,12 +232,12 @@ fn exec_or_exit(name: &str, command: Vec<OsString>, pin: bool) -> Error {
 /// Does what `onnode` does, as the command called `name`.
 pub fn run_shadowed(
     name: &str,
-    place: &SocketPaths,
+    sockets: &SocketPaths,
     table: &View,
     node: u32,
     command: Vec<OsString>,
 ) -> CommandResult {
-    run_spec(name, tasks(place)?, (node, &table.name_of(node)), spec(place, command)?, place.in_view)
+    run_spec(name, tasks(sockets)?, (node, &table.name_of(node)), spec(sockets, command)?, sockets.in_view)
 }
 
 /// Runs a task on a node (number and name) with our streams, terminal and signals, and exits the same way. With `shadow`, the
@@ -264,12 +264,12 @@ pub fn run_spec(name: &str, tasks: Tasks, there: (u32, &str), spec: TaskSpec, sh
 /// # Errors
 /// It cannot be run there.
 pub fn try_on(
-    place: &SocketPaths,
+    sockets: &SocketPaths,
     table: &View,
     node: u32,
     command: Vec<OsString>,
 ) -> Result<TaskOutcome, Error> {
-    let (tasks, spec, node_name) = (tasks(place)?, spec(place, command)?, table.name_of(node));
+    let (tasks, spec, node_name) = (tasks(sockets)?, spec(sockets, command)?, table.name_of(node));
     let options = ForegroundOptions {
         tasks,
         node: base::NodeId(node),
@@ -285,8 +285,8 @@ pub fn try_on(
 ///
 /// # Errors
 /// The daemon does not respond.
-pub fn tasks(place: &SocketPaths) -> Result<Tasks, Error> {
-    Tasks::open(&place.admin_socket()).map_err(Error::from)
+pub fn tasks(sockets: &SocketPaths) -> Result<Tasks, Error> {
+    Tasks::open(&sockets.admin_socket()).map_err(Error::from)
 }
 
 /// The task specification for `command`, inheriting from this process. From the host, the cluster's commands are put first in
@@ -294,10 +294,10 @@ pub fn tasks(place: &SocketPaths) -> Result<Tasks, Error> {
 ///
 /// # Errors
 /// The working directory is gone.
-pub fn spec(place: &SocketPaths, command: Vec<OsString>) -> Result<TaskSpec, Error> {
+pub fn spec(sockets: &SocketPaths, command: Vec<OsString>) -> Result<TaskSpec, Error> {
     let mut spec = TaskSpec::from_here(command.into_iter().map(OsString::into_vec).collect())?;
-    if !place.in_view {
-        let env = crate::daemon::view::environment::inherited(place);
+    if !sockets.in_view {
+        let env = crate::daemon::view::environment::inherited(sockets);
         spec.env = env
             .iter()
             .map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat().into())

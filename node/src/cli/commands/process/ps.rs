@@ -45,9 +45,9 @@ pub struct Ps {
 impl Ps {
     /// Prints the selected processes.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, _) = view(&place)?;
-        let ProcessList { mut rows, silent } = fetch(&place, self.job.is_some() || self.json)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, _) = view(&sockets)?;
+        let ProcessList { mut rows, silent } = fetch(&sockets, self.job.is_some() || self.json)?;
         let mut users = UserNames::default();
         self.choose(&mut rows, &table, &mut users)?;
         for node in &silent {
@@ -113,9 +113,9 @@ fn print(rows: &[Process], table: &View, users: &mut UserNames) -> Result<(), Er
         cut(&line, screen_width())
     };
     say!("{}", line(HEAD, "COMMAND"))?;
-    for (place, stem) in forest(rows) {
-        let command = format!("{stem}{}", rows[place].command);
-        say!("{}", line(cells[place].each_ref().map(String::as_str), &command))?;
+    for (index, stem) in forest(rows) {
+        let command = format!("{stem}{}", rows[index].command);
+        say!("{}", line(cells[index].each_ref().map(String::as_str), &command))?;
     }
     Ok(())
 }

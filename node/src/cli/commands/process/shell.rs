@@ -28,18 +28,18 @@ impl Shell {
         // In a local cluster, contact the target node directly, so that no other node needs to be up.
         let number = self.node.as_ref().and_then(|node| node.parse().ok());
         let near = number.and_then(|number| SocketPaths::of_node(dir, number));
-        let near = near.and_then(|place| view(&place).ok().map(|known| (place, known)));
-        let (place, (table, local)) = match near {
+        let near = near.and_then(|sockets| view(&sockets).ok().map(|known| (sockets, known)));
+        let (sockets, (table, local)) = match near {
             Some(near) => near,
             None => {
-                let place = SocketPaths::find(dir)?;
-                let known = view(&place)?;
-                (place, known)
+                let sockets = SocketPaths::find(dir)?;
+                let known = view(&sockets)?;
+                (sockets, known)
             }
         };
         let node = node_or(local, &table, self.node.as_deref())?;
         let command = command_or_shell(self.command);
-        let spec = TaskSpec { allowance: self.allowance.given(), ..spec(&place, command)? };
-        run_spec("ssi shell", tasks(&place)?, (node, &table.name_of(node)), spec, false)
+        let spec = TaskSpec { allowance: self.allowance.given(), ..spec(&sockets, command)? };
+        run_spec("ssi shell", tasks(&sockets)?, (node, &table.name_of(node)), spec, false)
     }
 }

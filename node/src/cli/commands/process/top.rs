@@ -49,15 +49,15 @@ fn seconds(text: &str) -> Result<f64, String> {
 impl Top {
     /// Runs until the user quits.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
+        let sockets = SocketPaths::find(dir)?;
         // Report an unreachable daemon before switching to the full screen.
-        view(&place)?;
+        view(&sockets)?;
         if !isatty(std::io::stdin()) || !isatty(std::io::stdout()) {
             return Err(UsageError::NoTerminal.into());
         }
         let signals = Signals::catch(&CAUGHT)?;
-        let poller = Poller::start(place.clone(), Duration::from_secs_f64(self.delay))?;
-        let mut shown = App { place, signals, poller, screen: Screen::default() };
+        let poller = Poller::start(sockets.clone(), Duration::from_secs_f64(self.delay))?;
+        let mut shown = App { sockets, signals, poller, screen: Screen::default() };
         let mut terminal = ratatui::try_init().map_err(Error::step("set up the terminal"))?;
         let outcome = shown.run(&mut terminal);
         ratatui::restore();
@@ -69,7 +69,7 @@ impl Top {
 const CAUGHT: [i32; 5] = [libc::SIGWINCH, libc::SIGCONT, libc::SIGTERM, libc::SIGHUP, libc::SIGINT];
 
 struct App {
-    place: SocketPaths,
+    sockets: SocketPaths,
     signals: Signals,
     poller: Poller,
     screen: Screen,
@@ -118,7 +118,7 @@ impl App {
                 Some(Action::Quit) => return Ok(false),
                 Some(Action::Suspend) => pause(terminal)?,
                 Some(Action::Kill { pid, signal }) => {
-                    let said = send(&self.place, pid, signal);
+                    let said = send(&self.sockets, pid, signal);
                     self.screen.set_message(said);
                     self.poller.hurry();
                 }
@@ -141,10 +141,10 @@ fn pause(terminal: &mut DefaultTerminal) -> Result<(), Error> {
 }
 
 /// Sends a signal and returns a status message. On the host the pid means another process, so kill(1) is run inside the cluster.
-fn send(place: &SocketPaths, pid: u32, signal: Signal) -> String {
+fn send(sockets: &SocketPaths, pid: u32, signal: Signal) -> String {
     let number = signal.as_raw();
     let done = format!("signal {number} sent to {pid}");
-    if place.in_view {
+    if sockets.in_view {
         let target = i32::try_from(pid).ok().and_then(Pid::from_raw);
         return match target.map(|pid| kill_process(pid, signal)) {
             Some(Ok(())) => done,
@@ -152,7 +152,7 @@ fn send(place: &SocketPaths, pid: u32, signal: Signal) -> String {
             None => format!("{pid}: no such process"),
         };
     }
-    let state = place.run_dir.parent().unwrap_or(&place.run_dir);
+    let state = sockets.run_dir.parent().unwrap_or(&sockets.run_dir);
     let ssi = std::env::current_exe().unwrap_or_else(|_| "ssi".into());
     let mut kill = Command::new(ssi);
     kill.arg("--dir").arg(state).args(["shell", "--", "kill", &format!("-{number}"), &pid.to_string()]);

@@ -103,14 +103,14 @@ impl TracingTool {
     pub fn run(&self, arguments: Vec<OsString>) -> CommandResult {
         let pids = self.processes(&arguments[1..]);
         if !pids.is_empty()
-            && let Ok(place) = SocketPaths::find(None)
-            && place.in_view
-            && let Ok((table, local)) = view(&place)
+            && let Ok(sockets) = SocketPaths::find(None)
+            && sockets.in_view
+            && let Ok((table, local)) = view(&sockets)
         {
-            match remote_node(&place, &pids, local, &table) {
+            match remote_node(&sockets, &pids, local, &table) {
                 Ok(Some(node)) => {
                     let line = std::iter::once(self.name.into()).chain(arguments.into_iter().skip(1));
-                    return run_shadowed(self.name, &place, &table, node, line.collect());
+                    return run_shadowed(self.name, &sockets, &table, node, line.collect());
                 }
                 // If the process cannot be located, let the local tool report what it finds.
                 Ok(None) | Err(Error::Admin(_)) => {}
@@ -209,10 +209,10 @@ fn numbers(text: &str) -> impl Iterator<Item = u32> {
 }
 
 /// The remote node on which all of `pids` run; `None` if they are local.
-fn remote_node(place: &SocketPaths, pids: &[u32], local: u32, table: &View) -> Result<Option<u32>, Error> {
+fn remote_node(sockets: &SocketPaths, pids: &[u32], local: u32, table: &View) -> Result<Option<u32>, Error> {
     let mut found: Option<(u32, u32)> = None;
     for pid in pids {
-        let Some(node) = place.ask(RequestKind::WherePid(*pid))?.nodes.first().copied() else { continue };
+        let Some(node) = sockets.ask(RequestKind::WherePid(*pid))?.nodes.first().copied() else { continue };
         match found {
             Some((first, other)) if other != node => {
                 return Err(ProcessError::TracedOnTwoNodes {

@@ -44,10 +44,10 @@ const THREADS: &[u8] = b"OMP_NUM_THREADS=";
 impl View {
     /// Runs the command with our terminal or pipes.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, local) = view(&place)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, local) = view(&sockets)?;
         let node = node_or(local, &table, self.node.as_deref())?;
-        let mut spec = spec(&place, command_or_shell(self.command))?;
+        let mut spec = spec(&sockets, command_or_shell(self.command))?;
         let up = table.nodes.iter().filter(|node| node.state() == NodeState::Up);
         let cpus: u32 = up.map(|node| node.cpus).sum();
         let threads = [THREADS, cpus.to_string().as_bytes()].concat();
@@ -60,6 +60,6 @@ impl View {
                 spec.env.push(threads.into());
             }
         }
-        run_spec("ssi view", tasks(&place)?, (node, &table.name_of(node)), spec, false)
+        run_spec("ssi view", tasks(&sockets)?, (node, &table.name_of(node)), spec, false)
     }
 }

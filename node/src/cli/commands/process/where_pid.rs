@@ -25,11 +25,11 @@ pub struct WherePid {
 impl WherePid {
     /// Prints each process's node, as the command called `name`. Exit code 1 if one of them does not exist.
     pub fn run(self, name: &str, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (table, _) = view(&place)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (table, _) = view(&sockets)?;
         let mut found = Vec::new();
         for pid in &self.pids {
-            let node = place.ask(RequestKind::WherePid(*pid))?.nodes.first().copied();
+            let node = sockets.ask(RequestKind::WherePid(*pid))?.nodes.first().copied();
             found.push((*pid, node));
         }
         if self.json {

@@ -115,8 +115,8 @@ impl Row<'_> {
 
 impl Pbsnodes {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (view, mut queue) = (view(&place)?.0, connect(&place)?);
+        let sockets = SocketPaths::find(dir)?;
+        let (view, mut queue) = (view(&sockets)?.0, connect(&sockets)?);
         let usage = queue.usage()?;
         let mut jobs = queue.list(Filter { ended: false, subjobs: true })?;
         jobs.retain(|job| !job.slots.is_empty());

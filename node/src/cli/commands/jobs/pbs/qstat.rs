@@ -78,10 +78,10 @@ pub struct Qstat {
 
 impl Qstat {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let place = SocketPaths::find(dir)?;
-        let (mut jobs, code) = self.fetch(&mut connect(&place)?)?;
+        let sockets = SocketPaths::find(dir)?;
+        let (mut jobs, code) = self.fetch(&mut connect(&sockets)?)?;
         jobs.retain(|job| self.is_wanted(job));
-        let view = view(&place)?.0;
+        let view = view(&sockets)?.0;
         let is_alternative = self.alternative
             || self.nodes
             || self.comments

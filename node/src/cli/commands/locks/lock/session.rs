@@ -33,13 +33,13 @@ impl LockSession {
     /// Opens a lockspace, creating it if needed. `name` is the lock's name. With `keeps`, the connection survives a restart of
     /// the lock manager.
     pub fn open(
-        place: &SocketPaths,
+        sockets: &SocketPaths,
         space: &OsStr,
         name: &OsStr,
         keeps: bool,
     ) -> Result<LockSession, Failure> {
         let connect = if keeps { Connection::keep } else { Connection::connect };
-        let connected = connect(&place.lock_socket());
+        let connected = connect(&sockets.lock_socket());
         let connection = connected.map_err(|error| Failure::new(UNAVAILABLE, error))?;
         let mut session =
             LockSession { connection, lock_name: name.to_string_lossy().into_owned(), has_warned: false };

@@ -7,13 +7,13 @@ use std::collections::HashMap;
 
 /// The indices of `rows` in display order, each with the tree prefix for its command.
 pub fn forest(rows: &[Process]) -> Vec<(usize, String)> {
-    let places: HashMap<u32, usize> = rows.iter().enumerate().map(|(place, row)| (row.pid, place)).collect();
+    let indices: HashMap<u32, usize> = rows.iter().enumerate().map(|(index, row)| (row.pid, index)).collect();
     let mut children: Vec<Vec<usize>> = vec![Vec::new(); rows.len()];
     let mut roots = Vec::new();
-    for (place, row) in rows.iter().enumerate() {
-        match places.get(&row.parent) {
-            Some(parent) if *parent != place => children[*parent].push(place),
-            _ => roots.push(place),
+    for (index, row) in rows.iter().enumerate() {
+        match indices.get(&row.parent) {
+            Some(parent) if *parent != index => children[*parent].push(index),
+            _ => roots.push(index),
         }
     }
     let mut shown = vec![false; rows.len()];
@@ -22,9 +22,9 @@ pub fn forest(rows: &[Process]) -> Vec<(usize, String)> {
         show(root, &children, &mut shown, &mut order);
     }
     // Rows read at different times can form a parent cycle.
-    for place in 0..rows.len() {
-        if !shown[place] {
-            show(place, &children, &mut shown, &mut order);
+    for index in 0..rows.len() {
+        if !shown[index] {
+            show(index, &children, &mut shown, &mut order);
         }
     }
     order
@@ -36,13 +36,13 @@ const PREFIX_MAX: usize = 90;
 /// Lays out one tree. Iterative, because a chain may be as long as the process list.
 fn show(root: usize, children: &[Vec<usize>], shown: &mut [bool], order: &mut Vec<(usize, String)>) {
     let mut waiting = vec![(root, String::new(), String::new())];
-    while let Some((place, stem, below)) = waiting.pop() {
-        if std::mem::replace(&mut shown[place], true) {
+    while let Some((index, stem, below)) = waiting.pop() {
+        if std::mem::replace(&mut shown[index], true) {
             continue;
         }
-        order.push((place, stem));
-        for (nth, child) in children[place].iter().enumerate().rev() {
-            let deeper = match nth + 1 == children[place].len() {
+        order.push((index, stem));
+        for (nth, child) in children[index].iter().enumerate().rev() {
+            let deeper = match nth + 1 == children[index].len() {
                 _ if below.len() >= PREFIX_MAX => "",
                 true => "   ",
                 false => "|  ",
@@ -59,7 +59,7 @@ mod tests {
     fn drawn(family: &[(u32, u32)]) -> Vec<String> {
         let row = |&(pid, parent): &(u32, u32)| Process { pid, parent, ..Process::default() };
         let rows: Vec<Process> = family.iter().map(row).collect();
-        forest(&rows).into_iter().map(|(place, stem)| format!("{stem}{}", rows[place].pid)).collect()
+        forest(&rows).into_iter().map(|(index, stem)| format!("{stem}{}", rows[index].pid)).collect()
     }
 
     #[test]

@@ -22,10 +22,10 @@ pub struct ProcessList {
 ///
 /// # Errors
 /// No daemon responds, or it is too old for this request.
-pub fn fetch(place: &SocketPaths, jobs: bool) -> Result<ProcessList, Error> {
+pub fn fetch(sockets: &SocketPaths, jobs: bool) -> Result<ProcessList, Error> {
     let (mut list, mut after) = (ProcessList::default(), 0);
     loop {
-        let reply = place.ask(RequestKind::Processes(ProcessesRequest { after, jobs }))?;
+        let reply = sockets.ask(RequestKind::Processes(ProcessesRequest { after, jobs }))?;
         let page = reply.processes.unwrap_or_default();
         let last = page.rows.last().map_or(after, |row| row.pid);
         list.rows.extend(page.rows);

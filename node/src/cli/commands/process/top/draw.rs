@@ -49,9 +49,9 @@ fn heading(screen: &Screen) -> String {
         SortKey::Time => "time",
         SortKey::Pid => "pid",
     };
-    let place = screen.node.map_or_else(|| "all nodes".to_owned(), |node| screen.name_of(node));
+    let scope = screen.node.map_or_else(|| "all nodes".to_owned(), |node| screen.name_of(node));
     let count = screen.shown().count();
-    format!("cluster {}: {count} processes on {place}, by {order}", screen.cluster)
+    format!("cluster {}: {count} processes on {scope}, by {order}", screen.cluster)
 }
 
 fn node_lines(screen: &Screen, room: usize) -> Vec<Line<'static>> {
@@ -73,7 +73,7 @@ fn node_line(node: &Node, load: Option<&Load>, widest: usize) -> Line<'static> {
     let Some(load) = load else { return Line::raw(start) };
     let busy = load.busy_permille.min(1_000) as usize;
     let full = (busy * BAR).div_ceil(1_000);
-    let bar: String = (0..BAR).map(|place| if place < full { '#' } else { '-' }).collect();
+    let bar: String = (0..BAR).map(|cell| if cell < full { '#' } else { '-' }).collect();
     let memory = format!("{} of {}", format_bytes(load.memory_used), format_bytes(load.memory_total));
     Line::raw(format!("{start}{bar} {:>3}% {memory:<16}  {}", busy / 10, load.runnable))
 }

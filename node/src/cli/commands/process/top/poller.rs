@@ -40,14 +40,14 @@ impl Poller {
     ///
     /// # Errors
     /// The thread or its socket pair cannot be created.
-    pub fn start(place: SocketPaths, delay: Duration) -> Result<Poller, Error> {
+    pub fn start(sockets: SocketPaths, delay: Duration) -> Result<Poller, Error> {
         let (news_in, update) = channel();
         let (hurry, hurried) = channel();
         let (wakeup, mut ring) = UnixStream::pair().map_err(Error::step("make a socket pair"))?;
         wakeup.set_nonblocking(true).map_err(Error::step("make a socket pair"))?;
         let ask = move || {
             loop {
-                let told = take_snapshot(&place).map_err(|error| error.to_string());
+                let told = take_snapshot(&sockets).map_err(|error| error.to_string());
                 if news_in.send(told).is_err() || ring.write_all(&[1]).is_err() {
                     return;
                 }
@@ -81,11 +81,11 @@ impl AsFd for Poller {
     }
 }
 
-fn take_snapshot(place: &SocketPaths) -> Result<Box<Snapshot>, Error> {
-    let (table, _) = view(place)?;
-    let loads = place.ask(RequestKind::Loads(()))?.loads;
+fn take_snapshot(sockets: &SocketPaths) -> Result<Box<Snapshot>, Error> {
+    let (table, _) = view(sockets)?;
+    let loads = sockets.ask(RequestKind::Loads(()))?.loads;
     // An older daemon has no migration history.
     let moves =
-        Client::connect(&place.admin_socket()).and_then(|mut client| client.history()).unwrap_or_default();
-    Ok(Box::new(Snapshot { table, loads, moves, census: fetch(place, false)? }))
+        Client::connect(&sockets.admin_socket()).and_then(|mut client| client.history()).unwrap_or_default();
+    Ok(Box::new(Snapshot { table, loads, moves, census: fetch(sockets, false)? }))
 }

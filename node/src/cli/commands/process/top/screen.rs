@@ -200,7 +200,7 @@ impl Screen {
     }
 
     fn confirm_kill(&mut self) {
-        match self.selected_index().and_then(|place| self.shown().nth(place)) {
+        match self.selected_index().and_then(|index| self.shown().nth(index)) {
             Some(row) => self.pending_kill = Some((row.process.pid, row.process.command.clone())),
             None => self.message = "choose a process first, with the arrows".into(),
         }
@@ -209,18 +209,18 @@ impl Screen {
     /// Moves the selection. With none yet, selects the first visible line.
     fn move_selection(&mut self, by: isize) {
         let last = self.shown().count().saturating_sub(1);
-        let place = match self.selected_index() {
-            Some(place) => place.saturating_add_signed(by).min(last),
+        let index = match self.selected_index() {
+            Some(index) => index.saturating_add_signed(by).min(last),
             None => self.top.min(last),
         };
-        let chosen = self.shown().nth(place).map(|row| row.process.pid);
+        let chosen = self.shown().nth(index).map(|row| row.process.pid);
         self.selected = chosen;
-        self.follow(place);
+        self.follow(index);
     }
 
-    fn follow(&mut self, place: usize) {
+    fn follow(&mut self, index: usize) {
         let height = self.height.max(1);
-        self.top = self.top.clamp((place + 1).saturating_sub(height), place);
+        self.top = self.top.clamp((index + 1).saturating_sub(height), index);
     }
 }
 
