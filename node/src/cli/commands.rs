@@ -1,4 +1,4 @@
-//! The subcommands of `ssi`, one file each, and their shared helpers.
+//! The subcommands of `ssi`, grouped by subject, and their shared helpers.
 
 pub mod cluster;
 pub mod config;

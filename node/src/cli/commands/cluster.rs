@@ -1,4 +1,5 @@
 //! `ssi cluster`: creates a cluster, starts and stops a local one, and shows or changes its key, voters and timeouts.
+//! The submodules also hold the commands that list, add, drain and remove nodes.
 
 pub mod addnode;
 pub mod drain;

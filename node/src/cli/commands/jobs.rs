@@ -1,4 +1,5 @@
 //! `ssi jobs` and `ssi job`: the jobs of the whole cluster.
+//! The submodules also hold the other job commands: `ssirun`, `ssi-rsh`, `ssi pbs` and `ssi wikid`.
 
 pub mod pbs;
 pub mod resource_limits;

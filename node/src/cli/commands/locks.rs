@@ -1,4 +1,5 @@
 //! `ssi locks`: lists lock holders, waiters and deadlock cycles.
+//! The submodules hold `ssi lock` and the wrapper of `dlm_tool`.
 
 pub mod dlm_tool;
 pub mod lock;
