@@ -1,28 +1,16 @@
 //! The daemons of a node: `ssid` ([`control`]) and `ssid --data` ([`data`]), and how ssi-init is set up for them.
 
-mod changes;
+pub mod admin;
 pub mod control;
 pub mod data;
-mod data_watch;
-mod handlers;
-mod history;
-mod host_sync;
-mod key_rotation;
-mod keyed_endpoint;
-mod lease;
-mod locks;
+mod keys;
 mod log;
-pub mod membership;
-mod migration;
-mod pids;
-mod report;
 pub(crate) mod reserve;
-mod table;
-pub(crate) mod timeouts;
-mod views;
+pub(crate) mod services;
+pub(crate) mod view;
 
 use crate::config::{NodeConfig, StateDir};
-use crate::error::Error;
+use crate::error::{DaemonError, Error};
 use base::codec::ServiceHello;
 use base::{Incarnation, encode_frame};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -103,7 +91,7 @@ pub fn lock_state_dir(state: &StateDir, name: &str) -> Result<File, Error> {
     match rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(lock),
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            Err(Error::Said(format!("another {name} is already running on {}", state.0.display())))
+            Err(DaemonError::AlreadyRunning { dir: state.0.clone(), name: name.to_string() }.into())
         }
         Err(errno) => Err(Error::File { path, source: errno.into() }),
     }
@@ -117,15 +105,6 @@ pub fn init_config(
     key: &fabric::ClusterKey,
     incarnation: u64,
 ) -> pm::init::InitConfig {
-    let tools = crate::commands::tracer::TOOLS.iter().map(|tool| tool.name);
-    let ours = [
-        crate::shadow::NAME,
-        crate::shadow::EAGER_NAME,
-        pm::rfork::restorer::NAME,
-        crate::commands::dlm_tool::NAME,
-    ];
-    let ours = ours.into_iter().chain([launcher::agent::NAME, crate::commands::rsh::NAME]);
-    let commands = crate::cli::COMMANDS.into_iter().chain(tools).chain(ours).map(str::to_owned).collect();
     pm::init::InitConfig {
         node: config.node_id(),
         hostname: config.name.clone(),
@@ -133,8 +112,8 @@ pub fn init_config(
         init_socket: state.init_socket(),
         admin_socket: state.admin_socket(),
         binary: binary.into(),
-        quick: crate::quick::beside(binary),
-        commands,
+        quick: crate::programs::beside(binary),
+        commands: crate::programs::links(),
         regions: config.regions(),
         fs_mount: Some(config.mount.clone()),
         cluster_proc: true,
@@ -164,13 +143,13 @@ impl FuseFds {
     ) -> Result<fuse::Session, Error> {
         let agreed = match agreed {
             [] => None,
-            bytes => Some(fuse::Agreed::from_bytes(bytes).map_err(Error::said)?),
+            bytes => Some(fuse::Agreed::from_bytes(bytes)?),
         };
         let on_agreed: Arc<dyn Fn(&fuse::Agreed) + Send + Sync> =
             Arc::new(move |agreed: &fuse::Agreed| store(agreed.to_bytes()));
         let config =
             fuse::Config { on_agreed: Some(on_agreed), journal: self.journal.map(Arc::new), ..config };
-        fuse::Session::adopt(self.device, agreed, filesystem, config).map_err(Error::said)
+        fuse::Session::adopt(self.device, agreed, filesystem, config).map_err(Error::from)
     }
 }
 
@@ -229,7 +208,7 @@ async fn connect_init(state: &StateDir, data: bool) -> Result<InitConnection, Er
         match pm::link::Link::connect(&path, data) {
             Ok(connected) => return Ok(connected),
             Err(error) if Instant::now() > until => {
-                return Err(Error::Said(format!("ssi-init does not answer at {}: {error}", path.display())));
+                return Err(DaemonError::NoInit { path, error }.into());
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
         }
@@ -242,7 +221,7 @@ async fn connect_init(state: &StateDir, data: bool) -> Result<InitConnection, Er
 /// No daemon is listening.
 async fn connect_service(socket: &Path, service: &str) -> std::io::Result<UnixStream> {
     let mut stream = UnixStream::connect(socket).await?;
-    let hello = ServiceHello { service: service.into(), version: admin::wire::VERSION };
+    let hello = ServiceHello { service: service.into(), version: ::admin::wire::VERSION };
     stream.write_all(&encode_frame(&hello)).await?;
     Ok(stream)
 }

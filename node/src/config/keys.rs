@@ -9,7 +9,7 @@
 //! Invariant: the file is replaced atomically, so a daemon that starts during a rotation finds a complete step.
 
 use super::StateDir;
-use crate::error::Error;
+use crate::error::{Error, RekeyError};
 use fabric::{ClusterKey, Keys};
 use std::path::Path;
 
@@ -58,9 +58,7 @@ impl KeyRing {
     /// Another rotation is in progress.
     pub fn after(&self, step: RekeyStep, key: &ClusterKey) -> Result<KeyRing, Error> {
         if self.target().is_some_and(|target| target != key) {
-            return Err(Error::Said(
-                "another key change is in progress: `ssi cluster rekey` completes it".into(),
-            ));
+            return Err(RekeyError::InProgress.into());
         }
         let there = self.current == *key;
         Ok(match step {
@@ -105,8 +103,7 @@ impl KeyRing {
     /// # Errors
     /// [`Error::File`], or [`Error::Config`] if it holds no key.
     pub fn read(path: &Path) -> Result<KeyRing, Error> {
-        let text =
-            std::fs::read_to_string(path).map_err(|source| Error::File { path: path.into(), source })?;
+        let text = super::read_text(path)?;
         KeyRing::parse(&text).map_err(|error| Error::Config(format!("{}: {error}", path.display())))
     }
 

@@ -1,14 +1,14 @@
 //! `ssid`: membership, processes, load and the admin socket of one node.
 
 use super::FuseFds;
-use super::data_watch::DataWatch;
-use super::handlers::{ControlHandler, sees_cluster};
-use super::key_rotation::KeyRotation;
-use super::keyed_endpoint::KeyedEndpoint;
-use super::membership::row;
-use crate::admin::server;
+use super::admin::handlers::{ControlHandler, sees_cluster};
+use super::keys::key_rotation::KeyRotation;
+use super::keys::keyed_endpoint::KeyedEndpoint;
+use super::services::data_watch::DataWatch;
 use crate::config::{NodeConfig, StateDir};
-use crate::error::Error;
+use crate::daemon::admin::server;
+use crate::error::{DaemonError, Error};
+use crate::setup::bootstrap::row;
 use base::{Incarnation, NodeId};
 use fabric::Role;
 use loadlevel::LoadLevel;
@@ -78,10 +78,10 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         endpoint.clone(),
         heartbeats,
     );
-    let membership = membership.map_err(Error::said)?;
+    let membership = membership?;
     tokio::spawn(exit_when_evicted(membership.clone(), config.node_id()));
-    let (life, lease, guarded) = (welcome.incarnation, membership.lease(), harmless_ms > 0);
-    tokio::spawn(crate::supervisor::tell_lease(state.clone(), life, lease, guarded));
+    let (incarnation, lease, guarded) = (welcome.incarnation, membership.lease(), harmless_ms > 0);
+    tokio::spawn(crate::supervisor::tell_lease(state.clone(), incarnation, lease, guarded));
     let copy = |fd: &OwnedFd| fd.try_clone().map_err(Error::step("duplicate a descriptor"));
     let (for_load, for_proc, for_queue) = (copy(&held.procfs)?, copy(&held.procfs)?, copy(&held.procfs)?);
     let load = LoadLevel::start(load_config(&config), endpoint.clone(), for_load, membership.watch());
@@ -93,24 +93,30 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         ledger: Some(held.ledger),
         accounts: Some(state.usage_file()),
     };
-    let pm = pm::Pm::start(processes, endpoint.clone(), link, membership.watch()).map_err(Error::said)?;
+    let pm = pm::Pm::start(processes, endpoint.clone(), link, membership.watch())?;
     serve_proc(held.fuse, for_proc, &welcome.fuse_state, &pm)?;
-    let life = Incarnation(welcome.incarnation);
-    tokio::spawn(update_heartbeat_targets(pm.clone(), membership.clone(), config.node_id(), life));
+    let incarnation = Incarnation(welcome.incarnation);
+    tokio::spawn(update_heartbeat_targets(pm.clone(), membership.clone(), config.node_id(), incarnation));
     if welcome.version >= pm::wire::init::LEASE_VERSION {
         tokio::spawn(send_lease_to_init(pm.clone(), membership.clone()));
     }
-    let migration = super::migration::start(&pm, &load, &membership, config.node_id());
+    let migration = super::services::migration::start(&pm, &load, &membership, config.node_id());
     load.level(migration.clone());
     pm.supply_pids(membership.clone());
     pm.share_limits(membership.clone(), &state.0);
-    super::locks::start(&state, &endpoint, &membership)?;
-    super::host_sync::start(&state, config.node_id(), membership.watch());
+    super::services::locks::start(&state, &endpoint, &membership)?;
+    super::view::host_sync::start(&state, config.node_id(), membership.watch());
     let listener = listen(&state.admin_socket()).map_err(Error::step("open the admin socket"))?;
     let rekeying = KeyRotation::start(keyed_endpoint, &state, membership.clone(), pm.clone());
     let (views, local) = (membership.watch(), Registry::new(sees_cluster));
-    let context =
-        Context::new(endpoint.clone(), life, views, membership.lease(), state.0.clone(), local.clone());
+    let context = Context::new(
+        endpoint.clone(),
+        incarnation,
+        views,
+        membership.lease(),
+        state.0.clone(),
+        local.clone(),
+    );
     let registry = launcher::registry::Registry::start(&context, load.clone())?;
     let cgroups = pm::cgroup::CgroupTree::of(&state.0);
     batch::Server::start(
@@ -125,12 +131,12 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         tasks.attach_client(connection.stream, connection.reader);
         std::future::ready(())
     })?;
-    super::views::start(&context)?;
-    super::lease::start(&context)?;
-    super::timeouts::start(&context, membership.clone())?;
-    super::pids::start(&context, pm.clone())?;
+    super::services::views::start(&context)?;
+    super::services::lease::start(&context)?;
+    super::services::timeouts::start(&context, membership.clone())?;
+    super::services::pids::start(&context, pm.clone())?;
     DataWatch::start(&context, membership.clone())?;
-    tokio::spawn(crate::view_env::maintain(state.run_dir(), membership.watch()));
+    tokio::spawn(crate::daemon::view::environment::maintain(state.run_dir(), membership.watch()));
     let node = config.node_id();
     let handler = ControlHandler {
         membership,
@@ -146,9 +152,9 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     // Spawned, so that the worker thread that accepts a connection also serves it.
     let serving = tokio::spawn(local.run(listener));
     tokio::select! {
-        ended = serving => ended.map_err(Error::said),
+        ended = serving => ended.map_err(Error::from),
         // The node view has ended. Exit, so that the node no longer appears alive.
-        () = pm.closed() => Err(Error::Said("ssi-init has ended, or serves another ssid".into())),
+        () = pm.closed() => Err(DaemonError::InitEnded.into()),
     }
 }
 
@@ -159,7 +165,7 @@ fn unpack_fds(mut fds: Vec<OwnedFd>) -> Result<InitFds, Error> {
         Ok([listener, device, procfs, ledger]) => {
             Ok(InitFds { listener, fuse: FuseFds { device, journal }, procfs, ledger })
         }
-        Err(fds) => Err(Error::Said(format!("ssi-init handed over {} descriptors, not 4", fds.len()))),
+        Err(fds) => Err(DaemonError::DescriptorCount { count: fds.len() }.into()),
     }
 }
 
@@ -176,13 +182,14 @@ async fn update_heartbeat_targets(
     pm: pm::Handle,
     membership: membership::Handle,
     node: NodeId,
-    life: Incarnation,
+    incarnation: Incarnation,
 ) {
     let mut views = membership.watch();
     let mut told = None;
     loop {
         let view = views.borrow_and_update().clone();
-        let aim = HeartbeatTargets::of(&view, node, life, &Timings::default(), &ObserverTimings::default());
+        let aim =
+            HeartbeatTargets::of(&view, node, incarnation, &Timings::default(), &ObserverTimings::default());
         let rows = aim.listeners.iter().filter_map(|listener| view.node(*listener));
         let addresses: Vec<SocketAddr> = rows.filter_map(membership::Node::control_addr).collect();
         let wanted = Some((addresses, aim.interval, aim.by_turns));
@@ -199,7 +206,8 @@ async fn update_heartbeat_targets(
 /// Forwards the lease to init until membership ends.
 async fn send_lease_to_init(pm: pm::Handle, membership: membership::Handle) {
     let is_sole_voter = || membership.view().voters.len() <= 1;
-    super::lease::pass_to_init(membership.lease(), is_sole_voter, |until| pm.tell_lease(until)).await;
+    super::services::lease::pass_to_init(membership.lease(), is_sole_voter, |until| pm.tell_lease(until))
+        .await;
 }
 
 /// Exits as soon as the cluster evicts this incarnation. The supervisor starts a new one, unless the node was removed.

@@ -1,13 +1,13 @@
 //! `ssid --data`: the filesystem's servers and client of one node.
 
 use super::FuseFds;
-use super::data_watch;
-use super::handlers::DataHandler;
-use super::keyed_endpoint::KeyedEndpoint;
-use super::pids::ViewProcesses;
-use crate::admin::server;
+use super::admin::handlers::DataHandler;
+use super::keys::keyed_endpoint::KeyedEndpoint;
+use super::services::data_watch;
+use super::services::pids::ViewProcesses;
 use crate::config::{NodeConfig, StateDir};
-use crate::error::Error;
+use crate::daemon::admin::server;
+use crate::error::{DaemonError, Error};
 use base::{Incarnation, NodeId};
 use fabric::{Peer, Role};
 use lustre_like_fs::local::{self, Files};
@@ -39,12 +39,12 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
         .is_ok_and(|agreed| !lustre_like_fs::mount::can_serve(&agreed))
     {
         data_watch::send_one_heartbeat(&state.admin_socket()).await;
-        return Err(Error::said(OldMount));
+        return Err(DaemonError::OldMount.into());
     }
     let keyed_endpoint = KeyedEndpoint::start(&state, &config, Role::Data).await?;
     let endpoint = keyed_endpoint.endpoint().clone();
     tokio::spawn(data_watch::send_heartbeats(state.admin_socket()));
-    let table = membership::saved_table(&state.0).map_err(Error::said)?;
+    let table = membership::saved_table(&state.0)?;
     let view = table.view().clone();
     let control = Peer { node: config.node_id(), role: Role::Control };
     endpoint.set_address(control, config.control_address());
@@ -59,11 +59,11 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     options.store_registry = Some(state.stores_file());
     options.incarnation = Some(incarnation);
     let (lessor, lease) = membership::Lease::new();
-    tokio::spawn(super::lease::follow(state.admin_socket(), lessor));
+    tokio::spawn(super::services::lease::follow(state.admin_socket(), lessor));
     options.lease = Some(lease.clone());
     let servers =
         lustre_like_fs::Servers::start_with(servers, options.clone(), endpoint.clone(), views.clone());
-    let servers = servers.await.map_err(Error::said)?;
+    let servers = servers.await?;
     let client = lustre_like_fs::Client::with_options(endpoint, incarnation, views, &options);
     let client = client.under(lease);
     let mut fds = fds.into_iter();
@@ -72,9 +72,9 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
         .map(|mount| serve_mount(&state, &config, mount, &welcome.fuse_state, &client, link))
         .transpose()?;
     let listener = listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
-    let files = Arc::new(Files { node: config.node_id(), started: started, client, servers, mount });
+    let files = Arc::new(Files { node: config.node_id(), started, client, servers, mount });
     tokio::spawn(restart_when_replaced(files.clone()));
-    let registry = Registry::new(super::handlers::sees_cluster);
+    let registry = Registry::new(super::admin::handlers::sees_cluster);
     server::register(&registry, Arc::new(DataHandler { files: files.clone(), keyed_endpoint, started }))?;
     registry.register(local::SERVICE, Access::Anyone, move |connection| files.clone().serve(connection))?;
     registry.run(listener).await;
@@ -142,10 +142,3 @@ async fn raise_read_ahead(
         tracing::debug!(%error, "the filesystem keeps the kernel's default read-ahead");
     }
 }
-
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "this node's filesystem was mounted by a build with format 1, whose file locks do not hold across nodes; nothing was changed. \
-     Stop every node (`ssi node stop`) and start it with this build, or put the old build back"
-)]
-struct OldMount;

@@ -1,0 +1,16 @@
+//! Requests to a node's daemons that the commands and the monitor share.
+
+pub mod files;
+pub mod jobs;
+
+use crate::Error;
+use crate::error::ClusterError;
+use admin::SocketPaths;
+use admin::wire::{RequestKind, Response, View};
+
+/// Fetches the cluster table and the local node's number.
+pub fn view(sockets: &SocketPaths) -> Result<(View, u32), Error> {
+    let reply = sockets.ask(RequestKind::Nodes(()))?;
+    let Response { view, local, .. } = reply;
+    Ok((view.ok_or(ClusterError::NoView)?, local))
+}
