@@ -11,6 +11,7 @@ All nodes also race on the same names and files, and fail at any result or errno
 import bisect
 import collections
 import contextlib
+import itertools
 import mmap
 import os
 import random
@@ -142,10 +143,13 @@ class Races:
         """Appends and truncations leave whole records."""
         file = os.open("journal", os.O_RDWR | os.O_APPEND)
         for _ in range(3):
-            os.write(file, bytes([self.own + 1]) * RECORD)
+            assert os.write(file, bytes([self.own + 1]) * RECORD) == RECORD
         data = os.pread(file, 100 * RECORD, 0)
         records = [data[at : at + RECORD] for at in range(0, len(data), RECORD)]
-        assert all(record[0] and record == record[:1] * RECORD for record in records), "a record is torn or zero"
+        # As on a local disk, a reader may see the beginning of an append that is under way.
+        is_whole = len(data) % RECORD == 0 or len(data) % (64 << 10) == 0
+        is_whole &= all(record[0] and record == record[:1] * len(record) for record in records)
+        assert is_whole, f"a record is torn or zero: {[(byte, len(list(run))) for byte, run in itertools.groupby(data)]}"
         if len(records) > 20:
             os.ftruncate(file, 0)
         os.close(file)
