@@ -45,7 +45,8 @@ impl<S: Store> Change<'_, S> {
             true => self.set_acl(&mut inode, &place.name, set.value.clone())?,
             false => self.put_xattr(&mut inode, &place.name, set.value.clone()),
         }
-        self.measure_xattrs(&mut inode)?;
+        inode.xattr_bytes =
+            self.other_xattr_bytes(&inode, &place.name)? + (place.name.len() + set.value.len()) as u64;
         inode.ctime = self.now;
         self.put(&inode);
         Ok(MetaReply::default())
@@ -77,7 +78,7 @@ impl<S: Store> Change<'_, S> {
         }
         self.erase(record::xattr_key(inode.ino, &place.name));
         if inode.xattr_bytes > 0 {
-            self.measure_xattrs(&mut inode)?;
+            inode.xattr_bytes = self.other_xattr_bytes(&inode, &place.name)?;
         }
         inode.ctime = self.now;
         self.put(&inode);
@@ -99,10 +100,11 @@ impl<S: Store> Change<'_, S> {
         self.write(record::xattr_key(inode.ino, name), value);
     }
 
-    fn measure_xattrs(&self, inode: &mut Inode) -> Result<(), Error> {
-        let rows = self.xattrs(inode)?;
-        inode.xattr_bytes = rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
-        Ok(())
+    /// The size of the names and values, without the attribute `name`.
+    fn other_xattr_bytes(&self, inode: &Inode, name: &[u8]) -> Result<u64, Error> {
+        let (start, rows) = (record::xattr_key(inode.ino, &[]).len(), self.xattrs(inode)?);
+        let others = rows.iter().filter(|(key, _)| key[start..] != *name);
+        Ok(others.map(|(key, value)| (key.len() - start + value.len()) as u64).sum())
     }
 
     fn names(&self, inode: &Inode) -> Result<Vec<u8>, Error> {
