@@ -20,7 +20,7 @@ impl Task {
             None => {
                 let attr = match Box::pin(self.fetch_attributes()).await {
                     Err(Error::Errno(Errno::NOENT)) => {
-                        self.recall_inherited().await;
+                        self.recall_held().await;
                         self.removed_attributes()?
                     }
                     fetched => fetched?,
@@ -67,7 +67,7 @@ impl Task {
             Some(size) => self.unless_busy(|| self.truncate(change.clone(), size)).await?,
             None => match self.change_attributes(change.clone()).await {
                 Err(Error::Errno(Errno::NOENT)) => {
-                    self.recall_inherited().await;
+                    self.recall_held().await;
                     self.change_removed(&change).ok_or(Errno::NOENT)?
                 }
                 changed => changed?,
@@ -102,15 +102,22 @@ impl Task {
         Ok(attr)
     }
 
-    /// Takes the attributes of a removed inode from the kernel, if only an earlier daemon knew them.
-    async fn recall_inherited(&self) {
+    /// Prepares the reply for a removed inode that the caller holds open, since fstat(2) cannot start over. If only an earlier
+    /// daemon knew its attributes, they are taken from the kernel.
+    async fn recall_held(&self) {
         let (processes, thread, ino) = (self.mount.processes.clone(), self.header.pid, self.header.nodeid);
-        let Some(cache) = self.client().cache().filter(|cache| !cache.state().inodes.contains(ino)) else {
+        let Some(cache) = self.client().cache() else { return };
+        let known = cache.state().inodes.removed(ino);
+        if known.as_ref().is_some_and(|attr| attr.mode & KIND_MASK != REGULAR) {
             return;
-        };
+        }
         let held = tokio::task::spawn_blocking(move || processes::held_attributes(&*processes, thread, ino));
         if let Ok(Some(attr)) = held.await {
-            cache.state().inodes.count_lookup(&attr);
+            let mut state = cache.state();
+            state.sightings.remove(now().steady, ino);
+            if known.is_none() {
+                state.inodes.count_lookup(&attr);
+            }
         }
     }
 
