@@ -1,5 +1,7 @@
 //! The example counter on three nodes, over loopback TCP, with faults at seeded moments.
 
+#![expect(clippy::disallowed_methods, reason = "the test polls, and places its faults in time")]
+
 use base::{Incarnation, NodeId, Prng};
 use fabric::{ClusterKey, Endpoint, Peer, Role};
 use membership::{Lease, NodeState, View};

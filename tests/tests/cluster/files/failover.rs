@@ -171,7 +171,7 @@ fn files_are_restriped_and_the_first_node_is_drained_while_one_is_open() {
 fn a_cluster_is_recovered_from_one_node_and_at_new_addresses() {
     let cluster = cluster!(3);
     cluster.ok(2, "cd /ssi; ssi fs status --wait; ssi fs config --copies 3; seq 500000 > large; echo small > small; ssi fs sync");
-    let job = cluster.ok(2, "cd /ssi; echo true | qsub -h");
+    let job = cluster.ok(2, "cd /ssi; echo true | ssi pbs qsub -h");
     wait_until("all hold the queue", PATIENCE, || {
         let holds = |node| {
             cluster.inside_sh(None, &format!("grep -rq STDIN {}/queue", cluster.node_dir(node).display()))
@@ -202,14 +202,14 @@ fn a_cluster_is_recovered_from_one_node_and_at_new_addresses() {
     recover(survivor, "--metadata");
     wait_until("it serves alone", PATIENCE, || cluster.sh(survivor, read).out == "small\n");
     cluster.ok(survivor, "seq 9 > /ssi/new");
-    assert_eq!(cluster.ok(survivor, &format!("qstat {job} | grep -c ' H '")), "1");
+    assert_eq!(cluster.ok(survivor, &format!("ssi pbs qstat {job} | grep -c ' H '")), "1");
     // Here the others are not lost, which shows that their old logs do no harm.
     (1..=3)
         .filter(|node| *node != survivor)
         .for_each(|node| recover(node, &format!("--from 10.78.0.{survivor}:7100")));
     await_up(&cluster);
     let other = survivor % 3 + 1;
-    cluster.ok(other, &format!("ssi fs status --wait; qdel {job}"));
+    cluster.ok(other, &format!("ssi fs status --wait; ssi pbs qdel {job}"));
     if is_long() {
         wait_until("all vote", PATIENCE, || cluster.ok(other, "ssi nodes | grep -c voter") == "3");
         halt(&cluster, &[survivor]);
