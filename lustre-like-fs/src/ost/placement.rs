@@ -39,6 +39,14 @@ impl Placements {
         }
     }
 
+    /// Has the next request fetch the placement again, unless one is under way.
+    pub fn forget_if_idle(&self, object: ObjectId) {
+        let mut entries = self.0.lock();
+        if entries.get(&object).is_some_and(|entry| Arc::strong_count(entry) == 1) {
+            entries.remove(&object);
+        }
+    }
+
     pub fn invalidate_all(&self) {
         let objects: Vec<ObjectId> = self.0.lock().keys().copied().collect();
         objects.into_iter().for_each(|object| self.invalidate(object));

@@ -317,7 +317,12 @@ impl ObjectServer {
                 }
             }
             ObjectCall::Stat(list) => return stat(store, &list, false).await,
-            ObjectCall::SyncAndStat(list) => return stat(store, &list, true).await,
+            ObjectCall::SyncAndStat(list) => {
+                let response = stat(store, &list, true).await;
+                // A cached placement has the old version, which a copy that is restored from a backup would pass.
+                list.objects.iter().for_each(|object| copies.placements.forget_if_idle((*object).into()));
+                return response;
+            }
             ObjectCall::Destroy(list) => {
                 for object in list.objects {
                     copies.placements.invalidate(object.into());

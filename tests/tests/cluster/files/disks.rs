@@ -244,3 +244,24 @@ fn a_request_that_waits_for_30_s_is_logged_and_reported() {
     cluster.start_node(&networks[0]);
     assert_eq!(reader.result(), "100000");
 }
+
+#[test]
+fn objects_that_are_restored_under_a_running_node_are_not_served() {
+    let cluster = cluster!(3);
+    cluster.ok(3, "ssi fs status --wait; ssi fs setstripe -c 1 -i 3 /ssi/f");
+    let daemon = cluster.process(3, "ssid-data")[0];
+    let fill = |letter: char| {
+        let write = "dd of=/ssi/f bs=1M iflag=fullblock conv=notrunc,fsync status=none";
+        cluster.ok(2, &format!("head -c 300K /dev/zero | tr '\\0' {letter} | {write}"));
+        wait_until("the object is confirmed and closed", PATIENCE, || {
+            let mut open = std::fs::read_dir(format!("/proc/{daemon}/fd")).unwrap().flatten();
+            let is_object = |path: std::path::PathBuf| path.to_string_lossy().contains("/objects/");
+            is_confirmed(&cluster, 3) && !open.any(|fd| std::fs::read_link(fd.path()).is_ok_and(is_object))
+        });
+    };
+    fill('A');
+    on_host(&cluster, "mkdir earlier; cp -a node3/ost/objects node3/ost/checksums earlier");
+    fill('B');
+    on_host(&cluster, "cp -a --remove-destination earlier/* node3/ost");
+    assert_eq!(cluster.ok(3, "tr -s AB < /ssi/f"), "B");
+}
