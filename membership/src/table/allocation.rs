@@ -95,7 +95,7 @@ mod tests {
     }
 
     fn up(view: &mut View, id: u32, incarnation: u64) -> NodeIncarnation {
-        start_incarnation(view, &Node { id, incarnation: incarnation, ..machine(id as u16) }).unwrap();
+        start_incarnation(view, &Node { id, incarnation, ..machine(id as u16) }).unwrap();
         NodeIncarnation { node: id, life: incarnation }
     }
 
