@@ -51,14 +51,7 @@ struct Room {
 impl MetadataServer {
     pub(super) async fn quota(&self, client: ClientId, call: QuotaCall) -> Result<QuotaResponse, Error> {
         let quotas = match call {
-            QuotaCall::Reserve(reserve) => {
-                return match self.reserve(client, reserve).await {
-                    Err(Error::Errno(Errno::DQUOT)) if self.outlast_replaced_files(reserve).await? => {
-                        self.reserve(client, reserve).await
-                    }
-                    reply => reply,
-                };
-            }
+            QuotaCall::Reserve(reserve) => return self.reserve(client, reserve).await,
             QuotaCall::Set(set) => self.set_quota(set).await.map(|()| Vec::new())?,
             QuotaCall::List(wanted) => self.list_quotas(wanted.subjects).await?,
             QuotaCall::Above(tree) => {
@@ -107,32 +100,17 @@ impl MetadataServer {
         }
     }
 
-    /// A file that a rename has replaced is kept for some seconds, and must not cause a refusal. Waits until those of this
-    /// owner have gone; false if there are none.
-    async fn outlast_replaced_files(&self, reserve: Reserve) -> Result<bool, Error> {
-        let kept = self.namespace(|namespace| {
-            let mut subjects = namespace.subjects_of(reserve.owner);
-            subjects.retain(|subject| namespace.index.quotas.contains_key(subject));
-            namespace.replaced_files_of(&subjects)
-        })?;
-        let deadline = steady_now() + ANSWER_WAIT;
-        for file in &kept {
-            while steady_now() < deadline
-                && self.namespace(|namespace| Ok(namespace.index.replaced.contains(file)))?
-            {
-                sleep(SETTLE_PAUSE).await;
-            }
-        }
-        Ok(!kept.is_empty())
-    }
-
     fn room(&self, ledger: &Ledger, reserve: Reserve) -> Result<Room, Error> {
         self.namespace(|namespace| {
             let mut room =
                 Room { subjects: Vec::new(), at_most: Usage::UNLIMITED, at_least: Usage::UNLIMITED };
             for subject in namespace.subjects_of(reserve.owner) {
                 let Some(QuotaRecord { limits, .. }) = namespace.index.quotas.get(&subject) else { continue };
-                let recorded = namespace.recorded_usage(subject);
+                let mut recorded = namespace.recorded_usage(subject);
+                // The files that are kept for some seconds after a rename has replaced them must not cause a refusal.
+                if !limits.left(recorded.plus(ledger.pending(subject))).covers(reserve.needed) {
+                    recorded = recorded.minus(namespace.replaced_usage(subject)?);
+                }
                 room.at_most = room.at_most.with(limits.left(recorded), u64::min);
                 room.at_least =
                     room.at_least.with(limits.left(recorded.plus(ledger.pending(subject))), u64::min);
@@ -181,7 +159,9 @@ impl MetadataServer {
         self.namespace(|namespace| {
             let mut totals = Totals::new();
             for (ino, usage) in measured {
-                let Some(inode) = namespace.inode(ino)? else { continue };
+                let Some(inode) = namespace.inode(ino)?.filter(|inode| !namespace.is_abandoned(inode)) else {
+                    continue;
+                };
                 for subject in namespace.subjects_of(inode.owner()) {
                     let total = totals.entry(subject).or_default();
                     *total = total.plus(usage.minus(inode.usage()));

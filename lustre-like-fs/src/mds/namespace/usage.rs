@@ -8,7 +8,7 @@ use crate::mds::store::{Batch, Store};
 use crate::quota::{Kind, Subject, Usage};
 use crate::rpc::Owner;
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Extended attributes up to this size count as a part of their inode.
 const FREE_XATTR_BYTES: u64 = 4_096;
@@ -104,16 +104,21 @@ impl<S: Store> Namespace<S> {
         own_subjects(Owner { tree: 0, ..owner }).chain(self.trees_from(owner.tree)).collect()
     }
 
-    /// The handles that keep replaced files which count for one of the `subjects`.
-    pub(crate) fn replaced_files_of(&self, subjects: &[Subject]) -> Result<Vec<(u64, u64)>, Error> {
-        let mut found = Vec::new();
-        for &(handle, ino) in &self.index.replaced {
-            let owner = self.inode(ino)?.map(|inode| self.subjects_of(inode.owner())).unwrap_or_default();
-            if owner.iter().any(|subject| subjects.contains(subject)) {
-                found.push((handle, ino));
+    /// Whether a file has no name, and no client has it open.
+    pub(crate) fn is_abandoned(&self, inode: &Inode) -> bool {
+        inode.nlink == 0 && self.index.handles_of(inode.ino).next().is_none()
+    }
+
+    /// The share of a subject's recorded usage that is in files which are only kept because a rename has just replaced them.
+    pub(crate) fn replaced_usage(&self, subject: Subject) -> Result<Usage, Error> {
+        let mut total = Usage::default();
+        for ino in self.index.replaced.iter().map(|(_, ino)| *ino).collect::<BTreeSet<_>>() {
+            let inode = self.inode(ino)?.filter(|inode| self.is_abandoned(inode));
+            if let Some(inode) = inode.filter(|inode| self.subjects_of(inode.owner()).contains(&subject)) {
+                total = total.plus(inode.usage());
             }
         }
-        Ok(found)
+        Ok(total)
     }
 
     pub(crate) fn put_quota(&mut self, subject: Subject, quota: Option<QuotaRecord>) -> Result<(), Error> {

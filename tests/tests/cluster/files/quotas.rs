@@ -116,7 +116,7 @@ fn usage_is_never_reported_from_an_unfinished_walk() {
 #[test]
 fn extended_attributes_count_and_replaced_files_do_not() {
     let cluster = cluster!(2);
-    cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d --bytes 8M; touch /ssi/d/f");
+    cluster.ok(1, "mkdir /ssi/d; ssi fs quota set --dir /ssi/d --bytes 1M; touch /ssi/d/f");
     let each = |call| format!("python3 -c 'import os\nfor name in {call}'");
     assert_refused(
         &cluster,
@@ -124,11 +124,12 @@ fn extended_attributes_count_and_replaced_files_do_not() {
         &each(r#"range(200): os.setxattr("/ssi/d/f", f"user.{name}", bytes(60000))"#),
     );
     let (bytes, _) = usage(&cluster, 1, "du /ssi/d");
-    assert!((7 * MIB..=8 * MIB).contains(&bytes), "{bytes}");
+    assert!((MIB - 70_000..=MIB).contains(&bytes), "{bytes}");
     cluster.ok(1, &each(r#"os.listxattr("/ssi/d/f"): os.removexattr("/ssi/d/f", name)"#));
     assert_eq!(usage(&cluster, 1, "du /ssi/d"), (0, 2));
 
-    cluster.ok(2, "cd /ssi/d; for _ in 1 2 3; do head -c 3M /dev/zero > new && mv new f || exit; done");
+    cluster.ok(1, "ssi fs quota set --dir /ssi/d --bytes 8M");
+    cluster.ok(2, "cd /ssi/d; for _ in $(seq 6); do head -c 3M /dev/zero > new && mv new f || exit; done");
 }
 
 #[test]
