@@ -149,10 +149,12 @@ impl Replica {
         loop {
             let member = self.member.borrow().clone();
             let generation = member.iter().flatten().map(|member| member.generation).max().unwrap_or(0);
+            // A member with another history would count as a copy again after each opening.
+            let may_heal = member.as_ref().is_err_and(|why| !why.contains(machine::DIVERGED));
             let failure = tokio::select! {
                 _ = stopping.wait_for(|stopping| *stopping) => None,
                 _ = invited.wait_for(|invited| *invited > generation), if member.is_ok() => None,
-                () = sleep(REOPEN_PAUSE), if member.is_err() => None,
+                () = sleep(REOPEN_PAUSE), if may_heal => None,
                 why = self.take_part(member.iter().flatten().next()) => Some(why),
             };
             if let Ok(Some(member)) = member {
