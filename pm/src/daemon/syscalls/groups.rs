@@ -47,8 +47,14 @@ impl Shared {
 
     /// True if the group's leader is a live local process. Without one, members may be on any node.
     fn has_local_leader(&self, group: u32) -> bool {
-        let leader = self.view_procfs().and_then(|procfs| procfs.stat(group));
-        leader.is_some_and(|leader| leader.group == group && !leader.ended)
+        let Some(procfs) = self.view_procfs() else { return false };
+        let Some(leader) = procfs.stat(group).filter(|leader| leader.group == group && !leader.ended) else {
+            return false;
+        };
+        // To reserve the id of a remote group, `ssi-init` briefly runs a session leader with that pid.
+        let is_real =
+            || !procfs.is_named(group, crate::sys::placeholder::NAME) && procfs.stat(group).is_some();
+        leader.parent != 1 || leader.session != group || is_real()
     }
 
     /// True if a shadow of this node is in the group.

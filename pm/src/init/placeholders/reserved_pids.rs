@@ -102,6 +102,8 @@ fn member_of(number: u32) -> io::Result<u32> {
     })?;
     drop(said);
     let mut pid = [0; 4];
-    says.read_exact(&mut pid)?;
-    Ok(u32::from_ne_bytes(pid))
+    let read = says.read_exact(&mut pid);
+    // The leader is no placeholder: until it is reaped, a signal to the group would count it as a member.
+    crate::sys::wait::end(number);
+    read.map(|()| u32::from_ne_bytes(pid))
 }

@@ -35,6 +35,24 @@ static void kill_of_a_group(void) {
     FAILS(kill(-group, 0), ESRCH);
 }
 
+// Its origin reserves the id of a group whose leader has ended. That must not show, at whatever moment.
+static void kill_of_a_group_that_has_just_ended(void) {
+    skip_without_children();
+    for (int round = 0; round < 20; round++) {
+        struct subject two[2] = {0};
+        start_two(two);
+        pid_t group = two[0].pid;
+        dismiss(&two[0]);
+        for (int signals = 0; signals < round; signals++) {
+            GIVES(kill(-group, SIGUSR2), 0);
+            gets(&two[1], SIGUSR2);
+        }
+        dismiss(&two[1]);
+        for (int probes = 0; probes < 10; probes++)
+            FAILS(kill(-group, 0), ESRCH);
+    }
+}
+
 static void kill_of_our_own_group(void) {
     skip_without_children();
     struct subject child = {0};
@@ -90,6 +108,7 @@ static void wait4_of_a_group(void) {
 
 const struct test_case groups[] = {
     {"kill(-group) reaches each member once", kill_of_a_group},
+    {"kill(-group) is exact while the group ends", kill_of_a_group_that_has_just_ended},
     {"kill(0) reaches our own group", kill_of_our_own_group},
     {"kill(-1) reaches whom the user may signal", kill_of_everybody},
     {"setpriority of a group", nice_values_of_a_group},
