@@ -111,10 +111,11 @@ impl TestClient {
     fn await_completion(&mut self, tag: u64) -> Completion {
         loop {
             let Notice { told: output } = self.0.notices.wait().unwrap().expect("the conversation goes on");
-            match output.unwrap() {
-                NoticeKind::Completion(end) if end.tag == tag => return end,
-                NoticeKind::Completion(end) => panic!("{end:?} instead of the end of {tag}"),
-                NoticeKind::Blocking(_) => {}
+            match output {
+                Some(NoticeKind::Completion(end)) if end.tag == tag => return end,
+                Some(NoticeKind::Completion(end)) => panic!("{end:?} instead of the end of {tag}"),
+                // After a reconnect the server sends an empty notice, as a wake-up.
+                Some(NoticeKind::Blocking(_)) | None => {}
             }
         }
     }
