@@ -2,7 +2,7 @@
 
 use crate::Cluster;
 use dlm::client::Connection;
-use dlm::client::wire::{Completion, Convert, Lock, Notice, NoticeKind, Open, Operation, Unlock};
+use dlm::client::wire::{Completion, Convert, Lock, NoticeKind, Open, Operation, Unlock};
 use dlm::server::OPEN_SPACE;
 use dlm::{Flags, Mode};
 use std::collections::VecDeque;
@@ -77,8 +77,7 @@ impl LockClient {
         loop {
             match self.connection.notices.wait().ok()??.told {
                 Some(NoticeKind::Completion(end)) if end.tag == tag => return Some(end),
-                Some(_) => {}
-                None => return None,
+                Some(_) | None => {}
             }
         }
     }
@@ -109,8 +108,8 @@ impl LockClient {
 
     /// True if no completion for `tag` has arrived yet.
     pub fn waits(&mut self, tag: u64) -> bool {
-        while let Ok(Some(Notice { told: Some(told) })) = self.connection.notices.poll() {
-            self.pending.push_back(told);
+        while let Ok(Some(notice)) = self.connection.notices.poll() {
+            self.pending.extend(notice.told);
         }
         !self.pending.iter().any(|told| matches!(told, NoticeKind::Completion(end) if end.tag == tag))
     }
@@ -128,8 +127,9 @@ impl LockClient {
             return self.pending.remove(at).as_ref().and_then(is_it).unwrap();
         }
         loop {
-            let notice = self.connection.notices.wait().unwrap();
-            let Some(Notice { told: Some(told) }) = notice else { panic!("the lock manager is gone") };
+            let notice = self.connection.notices.wait().unwrap().expect("the lock manager is gone");
+            // After a reconnect the server sends an empty notice, as a wake-up.
+            let Some(told) = notice.told else { continue };
             match is_it(&told) {
                 Some(it) => return it,
                 None => self.pending.push_back(told),
