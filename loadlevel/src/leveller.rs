@@ -1,7 +1,7 @@
 //! Runs the policy after each sample: finds the processes that have opted in, reserves room on a target, and has them moved.
 
 use crate::policy::{self, Candidate, Cause};
-use crate::{Handle, INTERVAL, ProcessStat, Sample, procfs};
+use crate::{Handle, INTERVAL, ProcessStat, Sample};
 use base::{NodeId, Prng};
 use fabric::{Message, Peer, Priority, Reply, Role, Service, ServiceId};
 use membership::View;
@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use pm::daemon::Migration;
 use pm::migrate::{MoveRequest, MoveState};
 use pm::rights::Placement;
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use prost::Message as _;
 use std::collections::HashMap;
 use std::os::fd::AsRawFd;
@@ -234,7 +236,8 @@ fn explain(cause: Cause, source: &Sample, target: &Sample) -> String {
 fn may_move(procfs: &Path, pid: u32, programs: &str) -> bool {
     let read = |pid: u32, name: &str| std::fs::read(procfs.join(format!("{pid}/{name}"))).unwrap_or_default();
     let parent = |pid: &u32| {
-        str::from_utf8(procfs::field(&read(*pid, "stat"), 4)?).ok()?.parse().ok().filter(|pid| *pid > 1)
+        let stat = Stat::from_read(&read(*pid, "stat")[..]).ok()?;
+        u32::try_from(stat.ppid).ok().filter(|pid| *pid > 1)
     };
     let is_listed = |pid: u32| {
         let name = read(pid, "comm");

@@ -2,6 +2,8 @@
 //! the node view's /proc.
 
 use crate::sampler::ProcessStat;
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use std::io;
@@ -11,7 +13,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 const PROCESSES_MAX: usize = 65_536;
 /// Threads of one process whose state is read; beyond them only used time counts.
 const THREADS_MAX: usize = 64;
-/// Bytes of a stat line that are read; the relevant fields are in the first few hundred.
+/// Bytes of a stat line that are read; a whole line has a few hundred.
 const STAT_BYTES_MAX: usize = 1_024;
 
 /// The rows of all processes in the procfs whose root is `root`.
@@ -36,10 +38,9 @@ pub fn rows(root: impl AsFd, page_bytes: u64) -> io::Result<Vec<ProcessStat>> {
 }
 
 fn read_row(root: BorrowedFd<'_>, pid: u32, page_bytes: u64) -> Option<ProcessStat> {
-    let line = read_stat(root, &format!("{pid}/stat"))?;
-    let row = parse_stat(pid, &line, page_bytes)?;
-    let has_threads = field(&line, 20).is_some_and(|count| count != b"1");
-    Some(ProcessStat { runnable_threads: if has_threads { runnable_threads(root, pid) } else { 0 }, ..row })
+    let stat = read_stat(root, &format!("{pid}/stat"))?;
+    let runnable_threads = if stat.num_threads == 1 { 0 } else { runnable_threads(root, pid) };
+    Some(ProcessStat { runnable_threads, ..to_row(pid, &stat, page_bytes) })
 }
 
 fn runnable_threads(root: BorrowedFd<'_>, pid: u32) -> u32 {
@@ -47,44 +48,31 @@ fn runnable_threads(root: BorrowedFd<'_>, pid: u32) -> u32 {
     let threads =
         openat(root, format!("{pid}/task"), flags, Mode::empty()).and_then(Dir::new).into_iter().flatten();
     let tids = threads.flatten().filter_map(|entry| entry.file_name().to_str().ok()?.parse::<u32>().ok());
-    let lines = tids
+    let stats = tids
         .filter(|tid| *tid != pid)
         .take(THREADS_MAX)
         .filter_map(|tid| read_stat(root, &format!("{pid}/task/{tid}/stat")));
-    lines.filter(|line| field(line, 3) == Some(b"R")).count() as u32
+    stats.filter(|stat| stat.state == 'R').count() as u32
 }
 
-/// A field after the command name in a stat line, numbered as in proc(5).
-pub fn field(line: &[u8], number: usize) -> Option<&[u8]> {
-    let name_end = line.iter().rposition(|&byte| byte == b')')?;
-    line[name_end + 1..].split(|byte| *byte == b' ').nth(number - 2)
-}
-
-fn read_stat(root: BorrowedFd<'_>, path: &str) -> Option<Vec<u8>> {
+fn read_stat(root: BorrowedFd<'_>, path: &str) -> Option<Stat> {
     let stat = openat(root, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?;
     // One read suffices: the kernel generates the whole line at once. It reports no file size, so `fs::read` would need six.
     let mut line = Vec::with_capacity(STAT_BYTES_MAX);
     rustix::io::read(stat, spare_capacity(&mut line)).ok()?;
-    Some(line)
+    Stat::from_read(&line[..]).ok()
 }
 
-/// Parses /proc/PID/stat (proc(5)): `pid (name) state ppid ...`. The name may contain any character, so fields are counted from
-/// the last `)`.
-fn parse_stat(pid: u32, line: &[u8], page_bytes: u64) -> Option<ProcessStat> {
-    let name_end = line.iter().rposition(|&byte| byte == b')')?;
-    let fields: Vec<&str> =
-        std::str::from_utf8(&line[name_end + 1..]).ok()?.split_ascii_whitespace().collect();
-    // The state is field 3 in proc(5), and the first after the name.
-    let number = |field: usize| fields.get(field - 3).and_then(|text| text.parse::<u64>().ok());
-    Some(ProcessStat {
+fn to_row(pid: u32, stat: &Stat, page_bytes: u64) -> ProcessStat {
+    ProcessStat {
         pid,
-        start: number(22)?,
-        runnable: *fields.first()? == "R",
-        own_ticks: number(14)?.saturating_add(number(15)?),
-        children_ticks: number(16)?.saturating_add(number(17)?),
-        rss_bytes: number(24)?.saturating_mul(page_bytes),
+        start: stat.starttime,
+        runnable: stat.state == 'R',
+        own_ticks: stat.utime.saturating_add(stat.stime),
+        children_ticks: u64::try_from(stat.cutime.saturating_add(stat.cstime)).unwrap_or(0),
+        rss_bytes: stat.rss.saturating_mul(page_bytes),
         runnable_threads: 0,
-    })
+    }
 }
 
 #[cfg(test)]
@@ -92,10 +80,21 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
+    /// The rows of a procfs in which process 7 has this name, and process 8 has an empty `stat`.
+    fn rows_with_name(name: &[u8]) -> Vec<ProcessStat> {
+        let fields =
+            b") S 1 7 7 0 -1 4194304 98 0 0 0 11 22 33 44 20 0 1 0 334024 3133440 383 18446744073709551615 \
+            1 2 3 0 0 0 0 0 0 0 0 0 17 1 0 0 0 0 0 4 5 6 7 8 9 10 0\n";
+        let root = tempfile::tempdir().unwrap();
+        for (pid, line) in [("7", [b"7 (", name, fields].concat()), ("8", Vec::new())] {
+            std::fs::create_dir(root.path().join(pid)).unwrap();
+            std::fs::write(root.path().join(pid).join("stat"), line).unwrap();
+        }
+        rows(std::fs::File::open(root.path()).unwrap(), 4_096).unwrap()
+    }
+
     #[test]
     fn a_stat_line_is_read_by_its_fields_whatever_the_name() {
-        let line = b"7 (a) R (b) S 1 7 7 0 -1 4194304 98 0 0 0 11 22 33 44 20 0 1 0 334024 3133440 383 18446744073709551615 1";
-        let row = parse_stat(7, line, 4_096).unwrap();
         let wanted = ProcessStat {
             pid: 7,
             start: 334_024,
@@ -105,7 +104,9 @@ mod tests {
             rss_bytes: 383 * 4_096,
             runnable_threads: 0,
         };
-        assert_eq!(row, wanted);
+        for name in [&b"a) R (b"[..], b"", b"a\nb", b"\xff) "] {
+            assert_eq!(rows_with_name(name), std::slice::from_ref(&wanted));
+        }
     }
 
     #[test]
@@ -118,8 +119,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn garbage_gives_no_row_and_no_panic(line in prop::collection::vec(any::<u8>(), 0..200)) {
-            let _ = parse_stat(1, &line, 4_096);
+        fn no_name_changes_the_row(name in prop::collection::vec(any::<u8>(), 0..16)) {
+            prop_assert_eq!(rows_with_name(&name), rows_with_name(b"plain"));
         }
     }
 }

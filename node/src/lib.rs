@@ -13,6 +13,7 @@ mod durable;
 pub mod error;
 pub mod local;
 mod monitor;
+mod mounts;
 mod programs;
 pub mod setup;
 pub mod shadow;

@@ -21,6 +21,8 @@ pub(crate) mod permission;
 use crate::config::{Security, StateDir};
 use crate::error::{Error, LocalError};
 use crate::setup::TimeoutFlags;
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -241,10 +243,9 @@ fn is_ours(name: &std::ffi::OsStr) -> bool {
         || number.is_some_and(|k| node_name(k) == name)
 }
 
-/// Field 22 of /proc/PID/stat.
+/// When the process started, in clock ticks since boot.
 pub(crate) fn start_time(pid: i32) -> Option<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()
+    Stat::from_file(format!("/proc/{pid}/stat")).ok().map(|stat| stat.starttime)
 }
 
 #[cfg(test)]

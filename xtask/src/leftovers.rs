@@ -9,6 +9,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
+
 use crate::sys::{self, Signal, SignalTarget};
 
 /// How long the kernel may take to release the resources of killed processes.
@@ -63,9 +66,7 @@ impl ClusterFootprint {
                 left.push(describe_process(pid, &format!("is in its namespace {}", namespace.display())));
             }
         }
-        let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-        let named = mounts.lines().filter(|line| mentions(line.as_bytes(), &self.dir));
-        left.extend(named.map(|line| format!("mount {line}")));
+        left.extend(mounts_naming(&fs::read("/proc/self/mountinfo").unwrap_or_default(), &self.dir));
         if self.dir.exists() {
             left.push(format!("file {}", self.dir.display()));
         }
@@ -139,9 +140,17 @@ fn self_and_ancestors() -> Vec<u32> {
 }
 
 fn parent_of(pid: u32) -> Option<u32> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command name is in parentheses and may contain anything. The state and the parent's pid follow it.
-    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
+    Stat::from_file(format!("/proc/{pid}/stat")).ok()?.ppid.try_into().ok()
+}
+
+/// The lines of `mountinfo` that name `dir` anywhere: as the mount point, as the source or in an option.
+fn mounts_naming(mountinfo: &[u8], dir: &Path) -> Vec<String> {
+    let unescape = |line: &str| {
+        line.replace(r"\040", " ").replace(r"\011", "\t").replace(r"\012", "\n").replace(r"\134", r"\")
+    };
+    let mountinfo = String::from_utf8_lossy(mountinfo);
+    let named = mountinfo.lines().filter(|line| mentions(unescape(line).as_bytes(), dir));
+    named.map(|line| format!("mount {line}")).collect()
 }
 
 fn pids() -> Vec<u32> {
@@ -181,6 +190,15 @@ mod tests {
         );
         assert!(
             !mentions(b"/tmp/ssi-demo-123", dir) && !mentions(b"/tmp/ssi-demo-1", dir) && !mentions(b"", dir)
+        );
+    }
+
+    #[test]
+    fn a_mount_is_found_despite_escapes_and_odd_neighbours() {
+        let mountinfo = b"30 22 0:25 / /media/\xff rw - vfat /dev/sdb rw\n31 22 0:26 / /tmp/a\\040b/ssi rw - fuse ssi rw\n";
+        assert_eq!(
+            mounts_naming(mountinfo, Path::new("/tmp/a b")),
+            [r"mount 31 22 0:26 / /tmp/a\040b/ssi rw - fuse ssi rw"]
         );
     }
 

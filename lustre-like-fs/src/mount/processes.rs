@@ -2,6 +2,8 @@
 
 use crate::wire::Attr;
 use base::Pid;
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::fs::{AtFlags, CWD, StatxFlags, StatxTimestamp, statx};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -57,12 +59,8 @@ pub(super) fn is_dying(processes: &dyn Processes, thread: u32) -> Option<bool> {
 
 /// Whether the thread has begun to exit.
 pub(super) fn is_exiting(processes: &dyn Processes, thread: u32) -> bool {
-    let stat = std::fs::read(processes.procfs().join(format!("{thread}/stat"))).unwrap_or_default();
-    let flags = String::from_utf8_lossy(&stat)
-        .rsplit(')')
-        .next()
-        .and_then(|rest| rest.split_whitespace().nth(6)?.parse().ok());
-    flags.is_some_and(|flags: i64| flags & i64::from(libc::PF_EXITING) != 0)
+    Stat::from_file(processes.procfs().join(format!("{thread}/stat")))
+        .is_ok_and(|stat| stat.flags & libc::PF_EXITING.cast_unsigned() != 0)
 }
 
 /// False if the thread is known to be in another system call.

@@ -262,7 +262,7 @@ impl LocalInit {
             .map_err(Error::step("set mount propagation"))?;
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         // Keep the host's hidepid options.
-        let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+        let mounts = crate::mounts::mountinfo("/proc/self".as_ref());
         let options = std::ffi::CString::new(HidePid::at(&mounts, "/proc").options()).expect("no zero byte");
         mount("proc", "/proc", "proc", flags, options.as_c_str()).map_err(Error::step(OWN_PROC))?;
         network::make_bridge()?;

@@ -15,9 +15,8 @@ pub(crate) struct FuseConnection(OwnedFd);
 
 /// `MAJOR:MINOR` of the filesystem at `point`, as the process with this directory in procfs sees it.
 pub(crate) fn device_at(process: &Path, point: &Path) -> Option<String> {
-    let mounts = std::fs::read_to_string(process.join("mountinfo")).ok()?;
-    let is_ours = |mount: &&str| mount.split(' ').nth(4) == point.to_str() && mount.contains(" - fuse ssi ");
-    Some(mounts.lines().rfind(is_ours)?.split(' ').nth(2)?.to_owned())
+    let topmost = crate::mounts::ssi_mounts(process).into_iter().rfind(|mount| mount.point == point);
+    topmost.map(|mount| mount.device)
 }
 
 impl FuseConnection {

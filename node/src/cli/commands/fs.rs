@@ -170,8 +170,7 @@ fn text(path: Vec<u8>) -> Result<String, Error> {
 fn is_mount_root(path: &Path) -> bool {
     let Some(stat) = path.metadata().ok().filter(|stat| stat.ino() == fuse::ROOT_ID) else { return false };
     let device = format!("{}:{}", rustix::fs::major(stat.dev()), rustix::fs::minor(stat.dev()));
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    mounts.lines().any(|mount| mount.split(' ').nth(2) == Some(&device) && mount.contains(" - fuse ssi "))
+    crate::mounts::ssi_mounts("/proc/self".as_ref()).iter().any(|mount| mount.device == device)
 }
 
 fn getstripe(sockets: &SocketPaths, paths: Vec<PathBuf>, json: bool) -> CommandResult {

@@ -4,6 +4,8 @@
 //! which its runtime sends a byte every second. An older data daemon has only the first, and counts as working.
 
 use membership::DataDaemonState;
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::process::{Pid, Signal, kill_process};
 use service::local::Access;
 use service::{Context, Duplicate};
@@ -181,10 +183,7 @@ fn data_daemon() -> Option<Pid> {
 
 fn has_running_thread(pid: Pid) -> bool {
     let mut threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    threads.any(|thread| {
-        let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with('R'))
-    })
+    threads.any(|thread| Stat::from_file(thread.path().join("stat")).is_ok_and(|stat| stat.state == 'R'))
 }
 
 fn kill_data_daemon() {
