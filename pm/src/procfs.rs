@@ -44,7 +44,7 @@ mod tree;
 
 pub(crate) use holders::held_pidfds;
 pub use mounts::HidePid;
-pub(crate) use mounts::shared_filesystem;
+pub(crate) use mounts::{shared_filesystem, shared_mount_in};
 pub use resources::read_machine;
 pub(crate) use rows::shown_to;
 pub use rows::{PART_BYTES_MAX, ids_in_use, read_part, read_row, read_rows};

@@ -1,6 +1,6 @@
 //! The files that a process takes along to another node.
 
-use crate::procfs::LOCAL_PROC;
+use crate::procfs::{LOCAL_PROC, shared_mount_in};
 use crate::wire::image::OpenFile;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -38,10 +38,5 @@ pub fn open_files(process: &str, all: bool) -> Vec<OpenFile> {
 
 /// The mount point of the shared filesystem.
 fn shared_mount() -> Option<PathBuf> {
-    let mounts = std::fs::read_to_string(PathBuf::from(LOCAL_PROC).join("self/mountinfo")).ok()?;
-    let is_ours = |line: &&str| {
-        let mut behind = line.split(" - ").nth(1).unwrap_or_default().split(' ');
-        behind.next().is_some_and(|kind| kind.starts_with("fuse")) && behind.next() == Some("ssi")
-    };
-    mounts.lines().find(is_ours)?.split(' ').nth(4).map(PathBuf::from)
+    shared_mount_in(&std::fs::read(PathBuf::from(LOCAL_PROC).join("self/mountinfo")).ok()?)
 }

@@ -1,7 +1,9 @@
 //! Reads process information through the descriptor of the view's own procfs. It uses only files that need no access to the
 //! process's memory, so no read can block.
 
-use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, STATE, StatFields, TERMINAL};
+use crate::procfs::stat::{
+    FOREGROUND, GROUP, PARENT, SESSION, START_TIME, STATE, StatFields, TERMINAL, state,
+};
 use crate::sys::kernel_file::{mask_in, read_all};
 use rustix::fs::{Mode, OFlags};
 use std::io::{self, Read};
@@ -110,7 +112,6 @@ impl Procfs {
 
     /// True if a signal or a tracer has stopped it.
     pub fn is_stopped(&self, pid: u32) -> bool {
-        let state = |text: &[u8]| text.get(text.iter().rposition(|byte| *byte == b')')? + 2).copied();
         self.read(pid, "stat").is_ok_and(|text| matches!(state(&text), Some(b'T' | b't')))
     }
 

@@ -22,6 +22,7 @@
 
 use crate::init::Error;
 use crate::procfs::HidePid;
+use crate::sys::kernel_file::read_text;
 use base::NodeId;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
@@ -315,7 +316,7 @@ fn mount_processes_and_files(config: &ViewConfig) -> Result<NodeView, Error> {
 
 /// Mounts procfs with the host's `hidepid` options.
 fn mount_procfs(point: &Path, flags: MountFlags) -> Result<(), Errno> {
-    let hiding = HidePid::at(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default(), "/proc");
+    let hiding = HidePid::at(&read_text("/proc/self/mountinfo").unwrap_or_default(), "/proc");
     let mount = |hiding: HidePid| {
         let options = std::ffi::CString::new(hiding.options()).unwrap_or_default();
         rustix::mount::mount("proc", point, "proc", flags, Some(options.as_c_str()))

@@ -1,41 +1,65 @@
-//! Parses the view's mounts: the shared filesystem's mount point, and procfs's `hidepid` option.
+//! This crate's parser of `mountinfo`: finds the shared filesystem's mount point, and procfs's `hidepid` option.
+//!
+//! procfs-core is not used: it allocates two maps for each mount, and the file is parsed for each link that a peer reads.
 
 use super::LOCAL_PROC;
 use super::snapshot::{Reader, read_at};
 use rustix::fd::BorrowedFd;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
 
-/// The fields that we use of a `mountinfo` line.
+/// The fields that we use of a `mountinfo` line, with their escapes.
 struct Mount<'a> {
-    point: &'a str,
-    kind: &'a str,
-    source: &'a str,
-    options: &'a str,
+    point: &'a [u8],
+    kind: &'a [u8],
+    source: &'a [u8],
+    options: &'a [u8],
 }
 
 impl Mount<'_> {
-    /// `36 35 98:0 /root /point rw,noatime master:1 - ext3 /dev/root rw,errors=continue`
-    fn of_line(line: &str) -> Option<Mount<'_>> {
-        let (place, what) = line.split_once(" - ")?;
-        let mut what = what.split(' ');
-        let point = place.split(' ').nth(4)?;
+    /// Parses a line like `36 35 98:0 /root /point rw,noatime master:1 - ext3 /dev/root rw,errors=continue`.
+    fn of_line(line: &[u8]) -> Option<Mount<'_>> {
+        let mut fields = line.split(|&byte| byte == b' ');
+        let point = fields.nth(4)?;
+        fields.find(|field| *field == b"-")?;
         Some(Mount {
             point,
-            kind: what.next()?,
-            source: what.next()?,
-            options: what.next().unwrap_or_default(),
+            kind: fields.next()?,
+            source: fields.next()?,
+            options: fields.next().unwrap_or_default(),
         })
+    }
+
+    /// The mount point, with the kernel's octal escapes decoded (`\040` is a space).
+    fn path(&self) -> PathBuf {
+        let (mut path, mut rest) = (Vec::with_capacity(self.point.len()), self.point);
+        loop {
+            let byte;
+            (byte, rest) = match rest {
+                [b'\\', high @ b'0'..=b'3', middle @ b'0'..=b'7', low @ b'0'..=b'7', tail @ ..] => {
+                    ((high - b'0') << 6 | (middle - b'0') << 3 | (low - b'0'), tail)
+                }
+                [plain, tail @ ..] => (*plain, tail),
+                [] => return OsString::from_vec(path).into(),
+            };
+            path.push(byte);
+        }
     }
 }
 
-/// The mount point of the shared filesystem in the view of `procfs`.
-pub(crate) fn shared_filesystem(procfs: BorrowedFd<'_>) -> Option<String> {
-    let mounts = read_at(procfs, "1/mountinfo").ok()?;
-    shared_in(&String::from_utf8_lossy(&mounts))
+fn parse(mountinfo: &[u8]) -> impl DoubleEndedIterator<Item = Mount<'_>> {
+    mountinfo.split(|&byte| byte == b'\n').filter_map(Mount::of_line)
 }
 
-fn shared_in(mounts: &str) -> Option<String> {
-    let mut mounts = mounts.lines().filter_map(Mount::of_line);
-    mounts.find(|mount| mount.kind == "fuse" && mount.source == "ssi").map(|mount| mount.point.to_owned())
+/// The mount point of the shared filesystem in the view of `procfs`.
+pub(crate) fn shared_filesystem(procfs: BorrowedFd<'_>) -> Option<PathBuf> {
+    shared_mount_in(&read_at(procfs, "1/mountinfo").ok()?)
+}
+
+/// The mount point of the shared filesystem, from the contents of a `mountinfo` file.
+pub(crate) fn shared_mount_in(mountinfo: &[u8]) -> Option<PathBuf> {
+    parse(mountinfo).find(|mount| mount.kind == b"fuse" && mount.source == b"ssi").map(|mount| mount.path())
 }
 
 /// The procfs mount options `hidepid` and `gid`, which hide other users' processes.
@@ -50,10 +74,11 @@ pub struct HidePid {
 impl HidePid {
     /// The options of the procfs mounted at `point`, from `mountinfo` text.
     pub fn at(mounts: &str, point: &str) -> HidePid {
-        let mut mounts = mounts.lines().filter_map(Mount::of_line);
-        let last = mounts.rfind(|mount| mount.kind == "proc" && mount.point == point);
+        let last =
+            parse(mounts.as_bytes()).rfind(|mount| mount.kind == b"proc" && mount.path() == Path::new(point));
+        let options = last.and_then(|mount| str::from_utf8(mount.options).ok());
         let mut hiding = HidePid::default();
-        for option in last.map_or("", |mount| mount.options).split(',') {
+        for option in options.unwrap_or_default().split(',') {
             match option.split_once('=') {
                 Some(("hidepid", "noaccess" | "1")) => hiding.level = 1,
                 Some(("hidepid", "off" | "0")) => hiding.level = 0,
@@ -106,8 +131,15 @@ mod tests {
 
     #[test]
     fn the_shared_filesystem_is_known_by_its_source() {
-        assert_eq!(shared_in(MOUNTS).as_deref(), Some("/shared"));
-        assert_eq!(shared_in("nonsense\n1 2 - x"), None);
+        assert_eq!(shared_mount_in(MOUNTS.as_bytes()), Some("/shared".into()));
+        assert_eq!(shared_mount_in(b"nonsense\n1 2 - x"), None);
+    }
+
+    #[test]
+    fn a_mount_point_may_hold_escapes_and_any_bytes() {
+        let mounts = b"1 0 0:1 / /\xfe rw - tmpfs  rw\n2 1 0:2 / /a\\040-\\040b\\012\\134040\xff rw shared:1 - fuse ssi rw\n";
+        let point = shared_mount_in(mounts).unwrap();
+        assert_eq!(point.into_os_string().into_vec(), b"/a - b\n\\040\xff");
     }
 
     #[test]

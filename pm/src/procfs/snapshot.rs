@@ -191,13 +191,6 @@ pub(crate) fn parse_fd(name: &[u8]) -> Option<u32> {
     if name == b"0" { Some(0) } else { parse_pid(name) }
 }
 
-/// The process's name as in `comm`: what stands in parentheses in `stat`.
-pub(crate) fn comm(stat: &[u8]) -> &[u8] {
-    let start = stat.iter().position(|&byte| byte == b'(').map_or(0, |at| at + 1);
-    let end = stat.iter().rposition(|&byte| byte == b')').unwrap_or(stat.len());
-    stat.get(start..end).unwrap_or_default()
-}
-
 pub(super) fn open_dir(dir: BorrowedFd<'_>, path: &str) -> Result<OwnedFd, Errno> {
     rustix::fs::openat(dir, path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
 }
@@ -263,12 +256,6 @@ mod tests {
         ] {
             assert!(matches!(read(bad, 0), Err(Errno::NOENT | Errno::SRCH)), "{bad}");
         }
-    }
-
-    #[test]
-    fn a_name_may_hold_parentheses() {
-        assert_eq!(comm(b"7 (a) b (c) S 1 2 3"), b"a) b (c");
-        assert_eq!((comm(b""), comm(b")(")), (&b""[..], &b""[..]));
     }
 
     #[test]

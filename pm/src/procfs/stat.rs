@@ -1,4 +1,7 @@
-//! The fields of `/proc/PID/stat`, which count from 1 (proc_pid_stat(5)).
+//! This crate's parser of `/proc/PID/stat`. Fields count from 1, as in proc_pid_stat(5).
+//!
+//! procfs-core is not used: it cannot write a line back byte for byte, and it panics on some truncated lines, which a peer could
+//! send.
 
 /// One letter: `Z` and `X` have ended.
 pub(crate) const STATE: usize = 3;
@@ -15,6 +18,22 @@ pub(crate) const FOREGROUND: usize = 8;
 /// When it began, clock ticks since boot.
 pub(crate) const START_TIME: usize = 22;
 
+/// Splits a line before the `)` that ends the name. The name may hold any bytes, so that is the last `)`.
+fn split_at_name_end(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    Some(text.split_at(text.iter().rposition(|&byte| byte == b')')?))
+}
+
+/// The process's name, without its parentheses; empty if the text is malformed.
+pub(crate) fn comm(text: &[u8]) -> &[u8] {
+    let head = split_at_name_end(text).map_or(text, |(head, _)| head);
+    head.splitn(2, |&byte| byte == b'(').nth(1).unwrap_or_default()
+}
+
+/// The state letter, read without allocating.
+pub(crate) fn state(text: &[u8]) -> Option<u8> {
+    split_at_name_end(text)?.1.get(2).copied()
+}
+
 /// A parsed `stat` line: the text up to the end of the name, which may hold spaces and parentheses, and the fields after it.
 #[derive(Clone, Debug)]
 pub(crate) struct StatFields<'a> {
@@ -26,8 +45,7 @@ pub(crate) struct StatFields<'a> {
 impl<'a> StatFields<'a> {
     /// `None` if the text is malformed.
     pub(crate) fn parse(text: &'a [u8]) -> Option<StatFields<'a>> {
-        let name_end = text.iter().rposition(|&byte| byte == b')')?;
-        let (head, rest) = text.split_at(name_end);
+        let (head, rest) = split_at_name_end(text)?;
         Some(StatFields { head, fields: rest.split(|&byte| byte == b' ').collect() })
     }
 
@@ -51,5 +69,31 @@ impl<'a> StatFields<'a> {
     /// The whole text.
     pub(crate) fn join(&self) -> Vec<u8> {
         [self.head, &self.fields.join(&b' ')].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    #[test]
+    fn a_name_may_hold_parentheses() {
+        assert_eq!(comm(b"7 (a) b (c) S 1 2 3"), b"a) b (c");
+        assert_eq!((comm(b""), comm(b")(")), (&b""[..], &b""[..]));
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn no_name_shifts_the_fields(name in prop::collection::vec(prop::sample::select(&b"() \nT1\xff"[..]), 0..16)) {
+            let text = [&b"7 ("[..], &name, b") S 5 -6\n"].concat();
+            let fields = StatFields::parse(&text).unwrap();
+            assert_eq!((comm(&text), state(&text)), (&name[..], Some(b'S')));
+            assert_eq!((fields.number(PARENT), fields.number(GROUP)), (Some(5), Some(-6)));
+            assert_eq!(fields.join(), text);
+        }
     }
 }

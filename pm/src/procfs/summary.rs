@@ -1,6 +1,7 @@
 //! The summary of one process that `ssi ps` and `ssi top` show, from its `stat` and command line.
 
-use super::snapshot::{comm, entry_names, open_dir, parse_pid, read_at};
+use super::snapshot::{entry_names, open_dir, parse_pid, read_at};
+use super::stat::{GROUP, PARENT, SESSION, START_TIME, STATE, StatFields, comm};
 use admin::wire::{COMMAND_BYTES_MAX, Process};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::time::{ClockId, clock_gettime};
@@ -32,18 +33,16 @@ pub fn read_summary(procfs: BorrowedFd<'_>, pid: u32, job: bool) -> Option<Proce
 
 /// Parses the fields of `stat` after the name, which may hold spaces and parentheses.
 fn parse(stat: &[u8]) -> Option<Process> {
-    let behind = stat.iter().rposition(|&byte| byte == b')')? + 1;
-    let fields: Vec<&str> = str::from_utf8(&stat[behind..]).ok()?.split_ascii_whitespace().collect();
-    // The state is field 3 of proc_pid_stat(5).
-    let number = |field: usize| fields.get(field - 3).and_then(|text| text.parse::<i64>().ok()).unwrap_or(0);
+    let fields = StatFields::parse(stat)?;
+    let number = |field: usize| fields.number(field).unwrap_or(0);
     let positive = |field: usize| u64::try_from(number(field)).unwrap_or(0);
     let id = |field: usize| u32::try_from(number(field)).unwrap_or(0);
-    let started_ms = to_ms(positive(22));
+    let started_ms = to_ms(positive(START_TIME));
     Some(Process {
-        state: (*fields.first()?).to_owned(),
-        parent: id(4),
-        group: id(5),
-        session: id(6),
+        state: str::from_utf8(fields.text(STATE)?).ok()?.to_owned(),
+        parent: id(PARENT),
+        group: id(GROUP),
+        session: id(SESSION),
         cpu_ms: to_ms(positive(14) + positive(15)),
         nice: i32::try_from(number(19)).unwrap_or(0),
         threads: id(20),

@@ -5,6 +5,7 @@
 
 use crate::client::open_files;
 use crate::procfs::LOCAL_PROC;
+use crate::procfs::stat::StatFields;
 use crate::sys::signal::ignore_children;
 use crate::wire::image::{Image, Mapping, PageRun};
 use prost::Message;
@@ -176,7 +177,7 @@ fn describe(paused: &mut PausedProcess) -> Result<(Image, File), Errno> {
         }
         image.mappings.push(part.mapping);
     }
-    let stat = std::fs::read_to_string(process.join("stat")).map_err(of)?;
+    let stat = std::fs::read(process.join("stat")).map_err(of)?;
     image.layout = layout(&stat, &image.mappings).unwrap_or_default();
     Ok((image, memory))
 }
@@ -250,9 +251,9 @@ fn add_page(runs: &mut Vec<PageRun>, address: u64, page: u64, mapping: u64) {
 
 /// What `prctl_mm_map` wants to know, from proc_pid_stat(5): start_code, end_code, start_data, end_data, start_brk, brk, start_stack,
 /// arg_start, arg_end, env_start, env_end.
-fn layout(stat: &str, mappings: &[Mapping]) -> Option<Vec<u64>> {
-    let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
-    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+fn layout(stat: &[u8], mappings: &[Mapping]) -> Option<Vec<u64>> {
+    let fields = StatFields::parse(stat)?;
+    let field = |number: usize| u64::try_from(fields.number(number)?).ok();
     let heap = field(47)?;
     // The end of the heap is in no file; its mapping ends there, rounded up.
     let part = mappings.iter().find(|part| (part.start..part.start + part.length).contains(&heap));
@@ -302,10 +303,8 @@ mod tests {
 
     #[test]
     fn the_heap_ends_where_its_mapping_does() {
-        let stat = format!(
-            "7 (a) b) S {}",
-            (4..=52).map(|n| (n * 0x1000).to_string()).collect::<Vec<_>>().join(" ")
-        );
+        let numbers = (4..=52).map(|n| (n * 0x1000).to_string()).collect::<Vec<_>>().join(" ");
+        let stat = [b"7 (a) \n\xff) S ", numbers.as_bytes()].concat();
         let heap = Mapping { start: 47 * 0x1000, length: 0x800, ..Mapping::default() };
         let layout = layout(&stat, &[heap]).unwrap();
         assert_eq!(layout.len(), 11);
