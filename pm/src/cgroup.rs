@@ -34,7 +34,7 @@ pub const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
 /// The `<command>` group for processes without one of their own.
 pub const OTHERS: &str = "others";
 
-/// The groups of one node.
+/// The cgroups of one node.
 #[derive(Clone, Debug)]
 pub struct CgroupTree {
     root: PathBuf,
@@ -49,7 +49,7 @@ impl CgroupTree {
         CgroupTree::below(ROOT.as_ref(), state_dir)
     }
 
-    /// As `of`, with the cgroup filesystem at `root`.
+    /// Like [`CgroupTree::of`], with the cgroup filesystem mounted at `root`.
     pub fn below(root: &Path, state_dir: &Path) -> CgroupTree {
         let node = state_dir.to_string_lossy().trim_start_matches('/').replace('/', "_");
         CgroupTree {
@@ -80,7 +80,7 @@ impl CgroupTree {
     /// The parent of all users' groups.
     ///
     /// # Errors
-    /// As `user`.
+    /// EOPNOTSUPP: the controller is unavailable.
     pub fn users(&self, controller: &str) -> io::Result<PathBuf> {
         let top = self.hierarchy(controller).ok_or(io::Error::from_raw_os_error(libc::EOPNOTSUPP))?;
         Ok(top.join(&self.node))
@@ -128,7 +128,7 @@ impl CgroupTree {
         make_directory(group)
     }
 
-    /// Removes the group of one command, and what is empty then above it. False if a process is left in one.
+    /// Removes a command's cgroups, and any parents that become empty. False if one of them still has a process.
     pub fn remove(&self, uid: u32, command: &str) -> bool {
         let gone = |top: &PathBuf| {
             let user = top.join(uid.to_string());
@@ -184,14 +184,14 @@ pub fn limits_in(root: &Path, text: &str) -> Option<CgroupLimits> {
     found
 }
 
-/// The command of a path that ends in `ssi/<node>/<uid>/<command>`.
+/// The command id in a cgroup path that ends in `ssi/<node>/<uid>/<command>`.
 fn command_in(path: &str) -> Option<u64> {
     let mut parts = path.rsplit('/');
     let command = parts.next().filter(|name| name.len() == 16)?;
     (parts.nth(2) == Some("ssi")).then(|| u64::from_str_radix(command, 16).ok())?
 }
 
-/// Removes what is left of a node that has ended: all its processes are gone.
+/// Removes the leftover cgroups of a stopped node, whose processes have all exited.
 pub fn sweep(state_dir: &Path) {
     for top in CgroupTree::of(state_dir).tops() {
         for user in directories(&top) {
@@ -208,7 +208,7 @@ fn directories(path: &Path) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect()
 }
 
-/// Removes these, then `ssi` above the last, as far as nothing is in them: other nodes of this machine may have theirs beside ours.
+/// Removes these cgroups, then the `ssi` directory above the last. Non-empty ones stay: other nodes on this machine may use them.
 fn remove_empty(groups: &[&Path]) {
     let shared = groups.last().and_then(|last| last.parent()).filter(|above| above.ends_with("ssi"));
     groups.iter().copied().chain(shared).for_each(|group| drop(fs::remove_dir(group)));

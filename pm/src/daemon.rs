@@ -144,12 +144,12 @@ impl Core {
         std::mem::take(&mut self.effects)
     }
 
-    /// When [`Event::Tick`] is wanted at the latest.
+    /// The latest time at which the runtime must deliver [`Event::Tick`].
     pub fn deadline(&self) -> Option<Time> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Where signals go; changes whenever [`Core::routes_version`] does.
+    /// The routing table for signals and calls; changes whenever [`Core::routes_version`] does.
     pub fn routes(&self) -> &Routes {
         &self.routes
     }

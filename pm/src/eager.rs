@@ -29,7 +29,7 @@ pub(crate) fn spawn_eagerly(
     let waker = Waker::from(begun.clone());
     if work.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
         *begun.rest.lock() = Some(work);
-        // A wake-up before the store found no future to resume.
+        // A wake-up that came before the future was stored had nothing to resume, so resume it now.
         if begun.woken.load(SeqCst) {
             begun.resume();
         }
@@ -77,7 +77,7 @@ mod tests {
         assert_eq!(await_value(|word| drop(std::thread::spawn(|| word.send(2).unwrap()))), 2);
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let (heard, hearing) = channel();
-        // It wakes itself in its first poll.
+        // This future wakes itself during its first poll.
         let work = async move {
             tokio::task::yield_now().await;
             heard.send(3).unwrap();

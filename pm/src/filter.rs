@@ -28,7 +28,7 @@ pub struct Instruction {
     pub code: u16,
     /// Instructions to skip if a jump's condition holds.
     pub when_true: u8,
-    /// Instructions to skip if it does not.
+    /// Instructions to skip if the jump's condition does not hold.
     pub when_false: u8,
     /// Constant operand.
     pub operand: u32,
@@ -250,7 +250,7 @@ impl ProgramBuilder {
         }
     }
 
-    /// To `Notify` if the id that was loaded is another node's, else to `otherwise`.
+    /// Emits a jump to `Notify` if the loaded pid is another node's, else to `otherwise`.
     fn foreign(&mut self, regions: PidRegions, node: NodeId, otherwise: JumpTarget) {
         let home = regions.home(node);
         self.jump(JUMP_GREATER_EQUAL, PID_LIMIT, otherwise, JumpTarget::Next);
@@ -353,7 +353,7 @@ mod tests {
         program(PidRegions::new(16_384).unwrap(), NodeId(2))
     }
 
-    /// `target` in argument `n`, every other argument is of another node.
+    /// True if the call is trapped with `target` in argument `n`, and another node's pid in every other argument.
     fn is_trapped_at(nr: u32, n: u32, target: i32) -> bool {
         let mut args = [60_000; 6];
         args[n as usize] = target as i64 as u64;
@@ -404,7 +404,7 @@ mod tests {
     fn only_those_who_begin_to_trace_name_a_process() {
         let requests = [libc::PTRACE_ATTACH as i64, libc::PTRACE_SEIZE as i64, libc::PTRACE_CONT as i64];
         for (request, trapped) in requests.into_iter().zip([true, true, false]) {
-            // One of this node's own numbers may be a shadow's.
+            // A pid of this node is trapped too, because it may be a shadow's.
             for target in [16_400, 33_000] {
                 assert_eq!(verdict(libc::SYS_ptrace, &[request, target]), trapped, "{request} {target}");
             }

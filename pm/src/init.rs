@@ -115,7 +115,7 @@ fn start(config: InitConfig) -> Result<Server, Error> {
         move |source: io::Error| Error::Start { what, source }
     };
     let _ = rustix::thread::set_name(c"ssi-init");
-    // Tasks join this session, each with a group of its own: so SIGTSTP finds no orphaned group.
+    // Tasks join this session, each in its own group, so that no group is orphaned and SIGTSTP stops it.
     let _ = rustix::process::setsid();
     crate::sys::signal::reset_for_init();
     // Do this while /proc is still the host's. A failure only slows each task's start a little.

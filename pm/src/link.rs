@@ -34,12 +34,12 @@ pub enum Error {
     /// A malformed frame arrived.
     #[error("ssi-init sent a malformed frame: {0}")]
     Frame(#[from] FrameError),
-    /// The other end is too old.
+    /// `ssi-init` uses a protocol version that is too old.
     #[error(
         "ssi-init uses protocol version {theirs}, this daemon {VERSION_OLDEST} to {VERSION}: restart the node"
     )]
     Version {
-        /// Its version.
+        /// The protocol version of `ssi-init`.
         theirs: u32,
     },
     /// The first reply was not `Welcome`, or its descriptors were missing.

@@ -44,7 +44,8 @@ pub use crate::compat::migrate_service::*;
 
 /// Why a user may not move a process.
 pub(crate) const NOT_OWNER: &str = "only its owner or root may move it";
-/// A program that only waits. It is set-user-id root unless `node.toml` says otherwise, because restoring thread ids and clocks needs capabilities that a shadow lacks.
+/// The path of the stub, an idle program into which a process is restored. It is set-user-id root unless `node.toml` says
+/// otherwise, because restoring thread ids and clocks needs capabilities that a shadow lacks.
 pub(crate) const STUB: &str = "/run/ssi/restore/ssi-stub";
 /// The first argument of `ssi-shadow` when a process that has just left executes it.
 pub const SHADOW_FLAG: &str = "--migrated";

@@ -29,10 +29,10 @@ pub enum Right {
 }
 
 impl Right {
-    /// All, the smallest first.
+    /// All rights, the smallest first.
     pub const ALL: [Right; 3] = [Right::Cluster, Right::Rfork, Right::Migrate];
 
-    /// Its name on the command line.
+    /// The right's name on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Right::Cluster => "cluster",
@@ -60,12 +60,12 @@ impl Rights {
         limits::hard(pid, RESOURCE).map(Rights)
     }
 
-    /// True if this is among them.
+    /// True if these rights include `right`.
     pub fn include(self, right: Right) -> bool {
         self.0 >= right as u64
     }
 
-    /// What is left without this one: the smaller ones.
+    /// The rights that remain after dropping `right`, which are the smaller ones.
     #[must_use]
     pub fn without(self, right: Right) -> Rights {
         Rights(self.0.min(right as u64 - 1))
@@ -74,7 +74,7 @@ impl Rights {
     /// Gives this process these rights, and with it all that it starts from now on.
     ///
     /// # Errors
-    /// EPERM: they are more than it has, and it lacks CAP_SYS_RESOURCE.
+    /// EPERM: the process would gain rights, and lacks CAP_SYS_RESOURCE.
     pub fn take_on(self) -> std::io::Result<()> {
         let limit = (self.0 != u64::MAX).then_some(self.0);
         let limit = rustix::process::Rlimit { current: limit, maximum: limit };
@@ -85,11 +85,11 @@ impl Rights {
 /// Whether load levelling may move a process. The soft limit of the same resource keeps it, so children inherit it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
-    /// It moves only on request.
+    /// The process moves only on request.
     Manual,
-    /// Load levelling may move it.
+    /// Load levelling may move the process.
     Levelled,
-    /// It never moves.
+    /// The process never moves.
     Pinned,
 }
 
@@ -97,7 +97,7 @@ impl Placement {
     const LEVELLED: u64 = 0x5353_0001;
     const PINNED: u64 = 0x5353_0002;
 
-    /// From the soft limit that keeps it.
+    /// Decodes the placement from the soft limit of `RLIMIT_LOCKS`.
     pub fn from_limit(soft: u64) -> Placement {
         match soft {
             Placement::LEVELLED => Placement::Levelled,
@@ -114,14 +114,14 @@ impl Placement {
         }
     }
 
-    /// Changes a process's limit, if it is the one, so that the process is levelled.
+    /// Opts a process into load levelling by changing `limit`, if that is its `RLIMIT_LOCKS`.
     pub(crate) fn opt_in(limit: &mut crate::wire::Limit) {
         if limit.resource == RESOURCE && limit.hard >= Placement::LEVELLED {
             limit.soft = Placement::LEVELLED;
         }
     }
 
-    /// Sets it for a process anywhere in the cluster, or for this one if `pid` is 0. Only in a node view.
+    /// Sets the placement of a process anywhere in the cluster, or of this one if `pid` is 0. Works only in a node view.
     ///
     /// # Errors
     /// As prlimit(2); EINVAL if the process lacks the right to migrate.

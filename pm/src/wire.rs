@@ -179,13 +179,13 @@ pub struct Signal {
 /// Identity and negotiated features of a started task.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StartedTask {
-    /// Its pid.
+    /// The task's pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Its start time; see `Signal::start_time`.
+    /// The task's start time; see `Signal::start_time`.
     #[prost(uint64, tag = "2")]
     pub start_time: u64,
-    /// Where it runs.
+    /// The node on which the task runs.
     #[prost(uint32, tag = "3")]
     pub node: u32,
     /// The runner has honoured `TaskSpec::on_terminal`.
@@ -206,7 +206,7 @@ pub struct StartedTask {
     /// See [`TaskSpec::agent`].
     #[prost(message, optional, tag = "110")]
     pub agent: Option<JobAgent>,
-    /// The node that it has migrated from, or 0.
+    /// The node from which the task has migrated, or 0.
     #[prost(uint32, tag = "120")]
     pub from: u32,
     /// The threads that it brought along, besides its leader. Their ids belong to other nodes.

@@ -250,7 +250,7 @@ impl Client {
         tokio::time::timeout(LONGEST, heard).await.expect("something is told in time")
     }
 
-    /// Listens until all output was printed and the task has ended.
+    /// Collects output until the task has exited and its streams have ended.
     async fn hear_out(&mut self, text: &mut Vec<u8>) -> u32 {
         let (mut end, mut status) = (false, None);
         while !end || status.is_none() {

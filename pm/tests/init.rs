@@ -47,7 +47,7 @@ fn how_a_task_ends_comes_back_exactly() {
     assert!(dumping == 3 | 0x80 || dumping == 3, "{dumping:#x}: with the core bit where cores are allowed");
 }
 
-/// The client waits for that much output, and not for other processes that hold the pipe.
+/// The client waits for the output written up to the exit, not for other processes that still hold the pipe.
 #[test]
 fn the_end_of_a_task_says_how_much_it_has_written() {
     let node = node_or_skip!(NodeOptions::default());

@@ -25,7 +25,7 @@ const SHADOW: &str = "PROCFS_TEST_SHADOW";
 const FOREIGN: u32 = 32_773;
 /// Where the FUSE filesystem is mounted, for the tools to bind over their /proc.
 const MOUNT: &str = "/run/ssi/cluster";
-/// While this exists no other node replies.
+/// While this file exists, the fake remote node does not reply.
 const SILENT: &str = "/run/silent";
 /// Where the process on the other node has its working directory.
 const CWD: &str = "/run/cwd";
@@ -38,7 +38,7 @@ struct OtherNode {
 }
 
 impl OtherNode {
-    /// Its processes look like this one, but for pid and name.
+    /// The fake node's processes are copies of this one, with other pids and names.
     fn new(procfs: &OwnedFd, shadow: u32) -> OtherNode {
         let like = read_row(procfs.as_fd(), std::process::id()).unwrap();
         let mut rows = vec![renamed(&like, FOREIGN, "foreign-sleep"), renamed(&like, shadow, "moved")];
@@ -165,7 +165,7 @@ fn again(program: &[&str], test: &str, role: &str) -> Command {
     command
 }
 
-/// What is made inside the namespaces.
+/// The test's mounts and server inside its namespaces.
 struct Sandbox {
     test: &'static str,
     device: OwnedFd,

@@ -23,7 +23,7 @@ fn own_text() -> String {
 /// If the caller is alone in its version 2 group, as in a systemd unit, moves it into a child of that group. Call this
 /// before starting any other process.
 pub fn claim_origin() {
-    // Without permission, the node behaves as in a shared group.
+    // Errors are ignored: without permission, the node behaves as if it shared its cgroup with other processes.
     let _ = StartCgroups(own_text()).enter_leaf(ROOT.as_ref(), std::process::id());
 }
 

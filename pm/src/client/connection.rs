@@ -21,7 +21,7 @@ pub(crate) const VERSION: u32 = 1;
 /// Larger than a task's first event, which at worst is a failure with the program's path.
 const PEEK_BYTES: usize = 16 << 10;
 
-/// An open connection, the hello already on its way.
+/// An open connection to `ssid`, with the service hello already queued.
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: UnixStream,
@@ -31,9 +31,9 @@ pub(crate) struct Connection {
 
 /// The result of a read.
 pub(crate) enum ReadResult {
-    /// These messages, perhaps none.
+    /// The messages that were read, perhaps none.
     Messages(Vec<ToClient>),
-    /// These messages, and then the other end was gone, for this reason.
+    /// The daemon closed the connection: its last messages, and the reason.
     Closed(Vec<ToClient>, String),
 }
 
@@ -66,7 +66,7 @@ impl Connection {
 
     /// Wraps a connection inherited over exec, from which nothing has been read.
     pub(crate) fn taken_over(socket: OwnedFd) -> Connection {
-        // It was to stay open over one exec.
+        // Close-on-exec was cleared only so that the socket would survive the last exec.
         let _ = fcntl_setfd(&socket, FdFlags::CLOEXEC);
         Connection { stream: socket.into(), outgoing: Rope::default(), frames: FrameReader::default() }
     }
@@ -107,7 +107,7 @@ impl Connection {
         self.outgoing = Rope::default();
     }
 
-    /// True if the other end is gone, whatever is still to be read.
+    /// True if the daemon has closed the connection, even if unread data remains.
     pub(crate) fn is_hung_up(&self) -> bool {
         let mut fds = [PollFd::new(&self.stream, PollFlags::RDHUP)];
         poll(&mut fds, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
@@ -131,7 +131,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads what is there.
+    /// Reads the available messages without blocking.
     pub(crate) fn receive(&mut self) -> ReadResult {
         let mut messages = Vec::new();
         // Bound the reads, so that the caller's other descriptors are not starved.

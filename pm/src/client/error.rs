@@ -15,7 +15,7 @@ pub enum Error {
         /// The last attempt's error.
         why: String,
     },
-    /// The admin socket may not be used.
+    /// Connecting to the admin socket failed, and a retry would not help.
     #[error("cannot reach ssid through {path}: {source}")]
     Connect {
         /// The admin socket.
@@ -29,7 +29,7 @@ pub enum Error {
     /// More tasks than one client may have.
     #[error("{asked} processes requested; one command starts at most {max}")]
     TooMany {
-        /// How many were asked for.
+        /// The number of tasks requested.
         asked: usize,
         /// `limits::TASKS_PER_CLIENT_MAX`.
         max: usize,
@@ -40,7 +40,7 @@ pub enum Error {
     /// A system call of this process failed.
     #[error("{what}: {source}")]
     System {
-        /// Which step.
+        /// The step that failed.
         what: &'static str,
         /// The underlying error.
         source: std::io::Error,

@@ -3,7 +3,7 @@
 use crate::wire::{StartedTask, StatusChange, TaskFailure};
 use bytes::Bytes;
 
-/// Something happened to one task.
+/// An event about one task.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TaskEvent {
     /// The task, as [`Session::spawn`](super::Session::spawn) numbered it.
@@ -17,27 +17,27 @@ pub struct TaskEvent {
 pub enum TaskEventKind {
     /// The task is running. Reported once.
     Started(StartedTask),
-    /// It could not be started. It is forgotten already.
+    /// The task could not be started. The session has already dropped it.
     Failed(TaskFailure),
     /// The next bytes of an output stream. To be acknowledged ([`Session::written`](super::Session::written)) when they are written.
     Output {
-        /// Which stream.
+        /// The stream number.
         stream: u32,
         /// The bytes; never empty.
         data: Bytes,
     },
     /// The stream ends here.
     OutputEnd {
-        /// Which stream.
+        /// The stream number.
         stream: u32,
     },
-    /// An input stream that was full takes bytes again, or has taken all.
+    /// A full input stream has room again, or the task has accepted all its input.
     InputRoom {
-        /// Which stream.
+        /// The stream number.
         stream: u32,
     },
     /// The task stopped, continued or exited. An exit is reported once, after its output; its descendants' output may follow.
     Changed(StatusChange),
-    /// Its node is DOWN. It is forgotten already.
+    /// The task's node is DOWN. The session has already dropped the task.
     Lost(TaskFailure),
 }

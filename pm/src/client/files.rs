@@ -8,14 +8,14 @@ use std::path::PathBuf;
 /// The close-on-exec flag in `fdinfo`.
 const CLOEXEC: u32 = libc::O_CLOEXEC as u32;
 
-/// The files of the shared filesystem that `process` (a pid, or `self`) has open beyond its standard streams; those that exec closes
-/// only if `all`.
+/// The files of the shared filesystem that `process` (a pid, or `self`) has open, except its standard streams. Close-on-exec
+/// descriptors are included only if `all`.
 pub fn open_files(process: &str, all: bool) -> Vec<OpenFile> {
     let process = PathBuf::from(LOCAL_PROC).join(process);
     let numbers = std::fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
     let numbers = numbers.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     let numbers: Vec<u32> = numbers.filter(|number| *number > 2).collect();
-    // Looked up lazily: it takes longer than all the rest.
+    // The mount point is looked up lazily, because parsing `mountinfo` is the slowest step here.
     let mut shared = None;
     let mut file = |number: u32| {
         let path = std::fs::read_link(process.join("fd").join(number.to_string())).ok()?;

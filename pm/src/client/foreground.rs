@@ -73,7 +73,7 @@ pub fn foreground(options: ForegroundOptions<'_>) -> Result<TaskOutcome, Error> 
         match fork_whole() {
             Ok(None) => run.relay_in_background(),
             Ok(Some(_)) => return Ok(run.ended()),
-            // Without the fork, later output is lost.
+            // If the fork fails, the descendants' later output is lost.
             Err(_) => {}
         }
     }
@@ -81,6 +81,7 @@ pub fn foreground(options: ForegroundOptions<'_>) -> Result<TaskOutcome, Error> 
     Ok(run.ended())
 }
 
+/// The state of one call of [`foreground`].
 struct ForegroundRun<'a> {
     tasks: Tasks,
     index: u32,
@@ -102,10 +103,10 @@ struct ForegroundRun<'a> {
     is_background_relay: bool,
     /// See `StatusChange::key`.
     key: i32,
-    /// In that fork: our terminal, polled for a hang-up.
+    /// In the background relay: our terminal, polled for a hang-up.
     window: Option<BorrowedFd<'static>>,
     ending: Option<TaskOutcome>,
-    /// The task returns to replace this process: the input that we have read and it has not.
+    /// Set if the task migrates home to replace this process: the input that we have read but the task has not.
     returned: Option<Vec<u8>>,
 }
 
@@ -152,7 +153,7 @@ impl<'a> ForegroundRun<'a> {
         })
     }
 
-    /// Waits for one round of events and deals with them. True when all is over.
+    /// Waits for one round of events and handles them. True when the command is finished.
     fn step(&mut self) -> Result<bool, Error> {
         let timeout = self.timeout();
         let mut watches = vec![PollEntry::new(self.signals.as_fd(), PollFlags::IN)];
@@ -193,7 +194,7 @@ impl<'a> ForegroundRun<'a> {
         Ok(self.is_over(silent))
     }
 
-    /// True if the task has ended and others still have its output.
+    /// True if the task has exited but other processes still hold its output streams open.
     fn leaves_writers(&self) -> bool {
         matches!(self.ending, Some(TaskOutcome::Exited(_) | TaskOutcome::Killed { .. }))
             && !self.open.is_empty()
@@ -269,7 +270,7 @@ impl<'a> ForegroundRun<'a> {
                     block_only(0);
                 }
             }
-            // The next step watches stdin again.
+            // Nothing to do: the next `step` polls stdin again.
             TaskEventKind::InputRoom { .. } => {}
             TaskEventKind::Output { stream: CHANNEL, data } => {
                 if let Some(image_sender) = &mut self.image {

@@ -17,7 +17,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 /// The view's real procfs first: reading our own status there costs no round trip through the cluster's /proc.
 const OWN_STATUS: [&str; 2] = ["/run/ssi/localproc/self/status", "/proc/self/status"];
-/// Where there is no /proc.
+/// The umask to assume when /proc cannot be read.
 const USUAL_UMASK: u32 = 0o022;
 
 impl TaskSpec {

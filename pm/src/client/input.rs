@@ -27,7 +27,7 @@ pub(super) const FOREGROUND_CHECK: Duration = Duration::from_millis(500);
 
 /// How long bulk input accumulates after a read shorter than a chunk; each read wakes four processes.
 const COALESCE_DELAY: Duration = Duration::from_micros(700);
-/// A writer of less than this may be waiting for a response.
+/// Shorter reads are forwarded without delay, because their writer may be waiting for a response.
 const BULK_BYTES_MIN: usize = 16 << 10;
 
 /// The state of an input source.
@@ -47,13 +47,13 @@ pub struct InputSource {
     fd: BorrowedFd<'static>,
     stream: u32,
     is_terminal: bool,
-    /// We were in the terminal's foreground at the last successful check. A terminal that its shell has left does not become
-    /// ours.
+    /// We were in the terminal's foreground at the last successful check. The value is kept when the check fails, so that we do not
+    /// start reading a terminal whose shell has exited.
     is_foreground: Cell<bool>,
-    /// It is the task's terminal, in raw mode: only a hang-up ends that.
+    /// The source is the terminal behind the task's pty, in raw mode. Only a hang-up ends its input.
     pty: bool,
     state: InputState,
-    /// How much was read.
+    /// Total bytes read from the descriptor.
     read: u64,
     /// A pipe that is only peeked at until the task has read from it.
     sips: bool,
@@ -61,7 +61,7 @@ pub struct InputSource {
     is_shared: bool,
     /// Peeked bytes that were sent to the task and are still in the pipe.
     ahead: Vec<u8>,
-    /// It is not read before this time.
+    /// Reading is paused until this time, so that short writes coalesce.
     gathers: Option<Instant>,
     buffer: Vec<u8>,
     /// The error that ended reading early.
@@ -69,7 +69,7 @@ pub struct InputSource {
 }
 
 impl InputSource {
-    /// Our stdin, as this process was given it; `pty`: the task's terminal stands for it.
+    /// This process's stdin. `pty`: stdin is a terminal, relayed to the task's pty.
     pub fn here(pty: bool) -> InputSource {
         let is_pipe = |stat: Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo;
         let sips = fstat(stdin()).is_ok_and(is_pipe);
@@ -111,7 +111,8 @@ impl InputSource {
         }
     }
 
-    /// The terminal of our session, if that has one, for a task that does not have it for all of its streams: less(1) may be reading it here.
+    /// Our controlling terminal, if any, as input for a task that uses it for only some streams. A local pipeline member such as
+    /// less(1) may be reading it too.
     pub(super) fn of_session() -> Option<InputSource> {
         of_session().map(|terminal| InputSource::new(terminal, TERMINAL, true))
     }
@@ -125,12 +126,12 @@ impl InputSource {
         self.fd
     }
 
-    /// True if it is the task's terminal.
+    /// True if this source feeds the task's pty.
     pub(super) fn is_pty(&self) -> bool {
         self.pty
     }
 
-    /// True if the task waits for it.
+    /// True if the task needs this input, so that it is being read.
     pub(super) fn is_wanted(&self) -> bool {
         self.state == InputState::Open
     }
@@ -185,7 +186,7 @@ impl InputSource {
         bytes
     }
 
-    /// What is there, at most `room` bytes.
+    /// Reads the available input, at most `room` bytes.
     fn read(&mut self, room: usize) -> Bytes {
         if self.sips && (self.is_shared || self.read < pipe::PEEK_BYTES as u64) {
             return self.peek(room).into();
@@ -200,7 +201,7 @@ impl InputSource {
             Err(Errno::AGAIN | Errno::INTR) => 0,
             // End of file or an error: either ends the input.
             ended => {
-                // EIO of a terminal: it is gone.
+                // EIO from a terminal means a hang-up, which is not a failure.
                 self.failure = ended.err().filter(|_| !self.is_terminal).map(|errno| errno.to_string());
                 let due = Instant::now() + if self.pty { HANG_UP_FIRST } else { Duration::ZERO };
                 self.state = InputState::Gone(due);
@@ -216,7 +217,7 @@ impl InputSource {
         take_read(&mut self.buffer)
     }
 
-    /// Why it could not be read to its end, once.
+    /// Takes the error that ended reading early, if any.
     pub(super) fn take_failure(&mut self) -> Option<String> {
         self.failure.take()
     }
@@ -225,7 +226,7 @@ impl InputSource {
     fn peek(&mut self, room: usize) -> Vec<u8> {
         let seen = match pipe::peek(self.fd, room) {
             Ok(seen) => seen,
-            // Another reader was faster.
+            // Another reader has emptied the pipe since it was polled.
             Err(Errno::AGAIN) => return Vec::new(),
             Err(_) => {
                 self.sips = false;
@@ -239,7 +240,7 @@ impl InputSource {
         seen
     }
 
-    /// Takes from the pipe the first `length` bytes of what was looked at, which the task has read.
+    /// Removes from the pipe the first `length` peeked bytes, which the task has now read.
     fn consume(&mut self, length: usize) {
         let seen = std::mem::take(&mut self.ahead);
         if self.is_shared && length > 0 && pipe::peek(self.fd, length).as_deref() != Ok(&seen[..length]) {
@@ -260,7 +261,7 @@ impl InputSource {
         self.state = InputState::Ended;
         self.consume((self.ahead.len() as u64).min(taken.saturating_sub(self.read)) as usize);
         let ahead = i64::try_from(self.read.saturating_sub(taken)).unwrap_or(0);
-        // Nothing but a file can be read again.
+        // Only a seekable file can take the read-ahead back.
         let is_back = ahead == 0 || rustix::fs::seek(self.fd, SeekFrom::Current(-ahead)).is_ok();
         if is_back { 0 } else { ahead as usize }
     }

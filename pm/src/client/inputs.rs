@@ -12,11 +12,11 @@ use rustix::termios::{LocalModes, Termios, tcgetattr};
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
-/// Stdin, then our terminal if the task uses it for only some streams.
+/// The input sources of a foreground task: stdin, and our terminal if the task uses it for only some streams.
 #[derive(Debug)]
 pub(super) struct Inputs {
     list: Vec<InputSource>,
-    /// In that case: the standard streams that are the terminal, bit n for stream n.
+    /// If the task uses the terminal for only some streams: which ones, bit n for stream n.
     on_terminal: Option<u32>,
     /// The terminal's signal keys.
     keys: SignalKeys,
@@ -26,7 +26,7 @@ pub(super) struct Inputs {
 }
 
 impl Inputs {
-    /// Our stdin (`pty`: the task's terminal stands for it), and the terminal.
+    /// Combines our stdin with the optional `terminal` source. `pty`: stdin is relayed to the task's pty.
     pub fn new(pty: bool, terminal: Option<InputSource>) -> Inputs {
         let on_terminal = terminal.is_some().then(|| streams_that_are(is_of_session));
         let list: Vec<InputSource> = [InputSource::here(pty)].into_iter().chain(terminal).collect();
@@ -46,7 +46,7 @@ impl Inputs {
         self.modes.as_ref().filter(is_meant).map(TerminalModes::of)
     }
 
-    /// The descriptors that are read.
+    /// The descriptors of all input sources.
     pub fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'static>> {
         self.list.iter().map(InputSource::fd)
     }
@@ -72,12 +72,12 @@ impl Inputs {
         }
     }
 
-    /// True if the task has a part of the terminal, and this stream is on it.
+    /// True if the task uses the terminal for only some streams, and `stream` is one of them.
     pub fn has(&self, stream: u32) -> bool {
         self.on_terminal.is_some_and(|parts| has(parts, stream))
     }
 
-    /// Adds the descriptors that the task `index` takes something from now.
+    /// Adds poll entries for the sources from which task `index` can take input now.
     pub fn watch<'a>(&self, tasks: &Tasks, index: u32, watches: &mut Vec<PollEntry<'a>>) {
         watches.extend(self.list.iter().filter_map(|input| input.watch(tasks, index)));
     }
@@ -89,7 +89,7 @@ impl Inputs {
         self.list.iter().filter_map(InputSource::timeout).chain(shares.then_some(FOREGROUND_CHECK)).min()
     }
 
-    /// Gives the task `index` what has come on the descriptors in `ready`, and the ends that are due.
+    /// Sends task `index` the input from the descriptors in `ready`, and any end of file that is due.
     pub fn feed(&mut self, ready: &[i32], tasks: &mut Tasks, index: u32) {
         for input in &mut self.list {
             let bytes = input.feed(ready, tasks, index);
@@ -99,7 +99,7 @@ impl Inputs {
         }
     }
 
-    /// Why one of them could not be read to its end, once.
+    /// Takes the error that ended reading a source early, if any.
     pub fn take_failure(&mut self) -> Option<String> {
         self.list.iter_mut().find_map(InputSource::take_failure)
     }
@@ -118,7 +118,7 @@ impl Inputs {
         self.raw.is_some()
     }
 
-    /// The task is in a pipeline on the terminal, whose other members have that, too.
+    /// True if the task shares the terminal with other members of a pipeline.
     pub fn has_neighbours(&self) -> bool {
         self.on_terminal.is_some() && !(self.has(STDIN) && self.has(STDOUT))
     }
@@ -141,7 +141,7 @@ impl Inputs {
         }
     }
 
-    /// The task has the terminal, or will have it when it goes on.
+    /// Starts reading all sources, because the task has the terminal or gets it when it continues.
     pub fn want(&mut self) {
         self.list.iter_mut().for_each(InputSource::want);
     }

@@ -21,7 +21,7 @@ pub(super) struct IoSetup {
     pub pty: bool,
     /// Our terminal, for a task that uses it for only some streams.
     pub terminal: Option<BorrowedFd<'static>>,
-    /// What the task reads.
+    /// The task's input sources.
     pub inputs: Inputs,
 }
 
@@ -29,7 +29,7 @@ impl IoSetup {
     /// Derives the setup from this process, and records it in `spec`.
     pub fn here(spec: &mut TaskSpec, shadow: bool) -> IoSetup {
         let pty = spec.stdio() == Stdio::Pty;
-        // What a shadow's task writes to the terminal is a stream of its own.
+        // A task with a shadow sends terminal output on a separate stream, so its stdout may use the wide window.
         spec.may_widen = !pty && (shadow || !isatty(stdout()));
         spec.keep_pid = if shadow { std::process::id() } else { 0 };
         spec.may_return = shadow;
@@ -51,8 +51,8 @@ impl IoSetup {
         if spec.has_keys() {
             inputs.want();
         } else if spec.on_terminal.is_some() {
-            // A shell ignores these, as do its `$(..)` and `>(..)` commands. But the task needs them to signal that it wants the
-            // terminal.
+            // A shell ignores SIGTTIN and SIGTTOU, as do its `$(..)` and `>(..)` commands. But the task must stop on them, to show
+            // that it wants the terminal.
             let waits = !(bit(libc::SIGTTIN) | bit(libc::SIGTTOU));
             (spec.ignored_signals, spec.blocked_signals) =
                 (spec.ignored_signals & waits, spec.blocked_signals & waits);

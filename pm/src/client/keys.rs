@@ -20,7 +20,7 @@ pub(super) struct SignalKeys {
 }
 
 impl SignalKeys {
-    /// Of a terminal with these modes.
+    /// Reads the signal keys from a terminal's modes.
     pub fn of(modes: &Termios) -> SignalKeys {
         if !modes.local_modes.contains(LocalModes::ISIG) {
             return SignalKeys::default();

@@ -3,7 +3,7 @@
 /// "Down, in the same column" (ECMA-48 IND): what a line feed means to a program that has set the modes of its terminal.
 const INDEX: &[u8] = b"\x1bD";
 
-/// The translator's state between chunks.
+/// The state of the line-feed translation between chunks.
 #[derive(Debug, Default)]
 pub(super) struct LineFeed {
     after_return: bool,

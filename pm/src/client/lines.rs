@@ -21,22 +21,23 @@ pub struct LineMux {
     waiting: BTreeSet<u32>,
 }
 
+/// The prefix and held-back output of one source.
 #[derive(Debug, Default)]
 struct Source {
     prefix: Vec<u8>,
     held: Vec<u8>,
     has_ended: bool,
-    /// What is held goes out even without a newline.
+    /// The held bytes are to be written even without a final newline.
     flushed: bool,
 }
 
 impl LineMux {
-    /// Each line of `source` shall start with `prefix`. Without this call: with nothing.
+    /// Sets the prefix for each line of `source`; the default is none.
     pub fn prefix(&mut self, source: u32, prefix: &[u8]) {
         self.sources.entry(source).or_default().prefix = prefix.to_vec();
     }
 
-    /// Bytes of `source`; gives back what may be written now.
+    /// Adds output of `source`, and returns the bytes that may be written now.
     pub fn push(&mut self, source: u32, data: &[u8]) -> Vec<u8> {
         let entry = self.sources.entry(source).or_default();
         entry.held.extend_from_slice(data);
@@ -46,7 +47,7 @@ impl LineMux {
         output
     }
 
-    /// `source` has ended: gives back what was held for it.
+    /// Marks `source` as ended, and returns its held bytes.
     pub fn finish(&mut self, source: u32) -> Vec<u8> {
         self.sources.entry(source).or_default().has_ended = true;
         let mut output = self.lines_of(source);
@@ -169,7 +170,7 @@ mod tests {
         assert_eq!(mux.push(1, &part).len(), part.len() + 1, "behind a line that was left open");
         assert_eq!(mux.finish(1), b"");
         assert_eq!(mux.push(2, b"on\n"), b"\non\n");
-        // The wait is bounded.
+        // A source that has `HELD_BYTES_MAX` held back stops waiting for the unfinished line.
         mux.push(2, &part);
         assert_eq!(mux.push(4, &vec![b'\n'; HELD_BYTES_MAX]).len(), HELD_BYTES_MAX + 1);
     }

@@ -7,31 +7,31 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The outcome of a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskOutcome {
-    /// It exited with this code.
+    /// The task exited with this code.
     Exited(u8),
-    /// A signal killed it.
+    /// A signal killed the task.
     Killed {
         /// The signal's number.
         signal: u8,
-        /// It left a core dump.
+        /// The task dumped core.
         core: bool,
     },
-    /// It never ran.
+    /// The task could not be started.
     NotStarted {
         /// 127: there is no such program; 126: it may not be run; 255: the node could not start it.
         code: u8,
         /// What failed, on which node, why.
         message: String,
     },
-    /// Its node is DOWN: its status is not known. As with ssh, the code is 255.
+    /// The task's node is DOWN, so its status is unknown. As with ssh, the exit code is 255.
     Lost {
-        /// Which node.
+        /// A message for the user that names the node.
         message: String,
     },
 }
 
 impl TaskOutcome {
-    /// From the status word of an end; `None` for a stop or a continue.
+    /// The outcome for an exit status; `None` for a stop or a continue.
     pub fn of(change: &StatusChange) -> Option<TaskOutcome> {
         let status = change.wait_status;
         let signal = (status & 0x7f) as u8;
@@ -42,7 +42,7 @@ impl TaskOutcome {
         }
     }
 
-    /// From a task that could not be started on `node`.
+    /// The outcome of a task that could not be started on `node`.
     pub fn not_started(failed: &TaskFailure, node: &str) -> TaskOutcome {
         let exec = failed.what.starts_with("exec ");
         let code = match failed.errno as i32 {
@@ -53,13 +53,13 @@ impl TaskOutcome {
         TaskOutcome::NotStarted { code, message: failure_text(failed, node) }
     }
 
-    /// From a task whose node went DOWN.
+    /// The outcome of a task whose node went DOWN.
     pub fn lost(failed: &TaskFailure, node: &str) -> TaskOutcome {
         let message = if node.is_empty() { failed.what.clone() } else { format!("{node} is DOWN") };
         TaskOutcome::Lost { message }
     }
 
-    /// The code as a shell shows it: of a killed task 128 and the signal.
+    /// The exit code as a shell shows it; for a killed task, 128 plus the signal number.
     pub fn code(&self) -> u8 {
         match self {
             TaskOutcome::Exited(code) | TaskOutcome::NotStarted { code, .. } => *code,
@@ -81,19 +81,19 @@ impl TaskOutcome {
         if let TaskOutcome::Killed { signal, core } = *self {
             die_by(signal, core);
         }
-        // Also where the signal could not kill us: the code that a shell would have shown.
+        // If the signal failed to kill us, exit with the code that a shell would have shown.
         std::process::exit(i32::from(self.code()))
     }
 }
 
-/// Where a shadow leaves the core that stands for its task's.
+/// The directory in which a shadow dumps a dummy core, to mirror its task's core-dump bit.
 const CORES: &str = "/run/ssi/cores";
 
 /// Raises the signal with its default action.
 fn die_by(signal: u8, core: bool) {
     let limit = getrlimit(Resource::Core);
     let current = if core { limit.maximum } else { Some(0) };
-    // Refused at worst: then only the core-dump bit differs.
+    // If setrlimit fails, only the core-dump bit of our status differs from the task's.
     let _ = setrlimit(Resource::Core, Rlimit { current, maximum: limit.maximum });
     if core {
         // This core only sets the status bit; the task dumped the real one on its runner. `ssi-init` empties this directory.
@@ -141,9 +141,9 @@ pub fn signal_text(signal: u8) -> &'static str {
     TEXTS.get(usize::from(signal)).copied().unwrap_or("Real-time signal")
 }
 
-/// `node2: exec foo: No such file or directory`.
+/// Formats a failure for the user, such as `node2: exec foo: No such file or directory`.
 fn failure_text(failed: &TaskFailure, node: &str) -> String {
-    // "node3 is DOWN", "node 9: no such node": a sentence that is complete already.
+    // Messages such as "node3 is DOWN" or "node 9: no such node" need no prefix or errno text.
     if failed.errno == 0 || failed.what.starts_with("node") {
         return failed.what.clone();
     }

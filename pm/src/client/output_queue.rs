@@ -21,7 +21,7 @@ pub struct Credit {
     pub index: u32,
     /// The stream.
     pub stream: u32,
-    /// How many bytes of it.
+    /// The number of bytes to acknowledge.
     pub bytes: usize,
 }
 
@@ -44,7 +44,7 @@ impl<Fd: AsFd> OutputQueue<Fd> {
         OutputQueue { fd, kind, queue: Rope::default(), queued: 0, credits: VecDeque::new(), broken: false }
     }
 
-    /// Queues `data`; `credit` is given back by [`OutputQueue::write`] behind it.
+    /// Queues `data`. `credit` becomes due once `data` has been written.
     pub fn push(&mut self, data: Bytes, credit: Option<Credit>) {
         if !self.broken {
             self.queued += data.len() as u64;
@@ -53,12 +53,12 @@ impl<Fd: AsFd> OutputQueue<Fd> {
         self.credits.extend(credit.map(|credit| (self.queued, credit)));
     }
 
-    /// True while something waits: call [`OutputQueue::write`] when the descriptor is writable.
+    /// True while output is queued: call [`OutputQueue::write`] when the descriptor is writable.
     pub fn is_waiting(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    /// True once it could not be written to.
+    /// True after a write to the descriptor has failed.
     pub fn is_broken(&self) -> bool {
         self.broken
     }
@@ -85,26 +85,26 @@ impl<Fd: AsFd> OutputQueue<Fd> {
         }
     }
 
-    /// The descriptor is shared with others, so it cannot be made nonblocking. Whatever poll(2) calls writable takes PIPE_BUF bytes; how
-    /// much more depends on what it is.
+    /// Writes without blocking. The descriptor is shared with other processes, so it cannot be made nonblocking. Any descriptor
+    /// that polls as writable takes PIPE_BUF bytes; how much more depends on its file type.
     fn write_some(&self) -> Result<usize, Errno> {
         let (fd, front) = (self.fd(), self.queue.front());
         let at_most = |bytes: usize| write(fd, &front[..front.len().min(bytes)]);
         match self.kind {
             FileType::RegularFile | FileType::BlockDevice => at_most(Window::WIDE.piece),
             FileType::Socket => match send(fd, front, SendFlags::DONTWAIT) {
-                // A datagram socket, or /dev/null has replaced it.
+                // The descriptor is a datagram socket, or has been replaced by /dev/null.
                 Err(Errno::MSGSIZE | Errno::NOTSOCK) => at_most(PIPE_BUF),
                 sent => sent,
             },
             FileType::Fifo => {
                 if front.len() >= pipe::USUAL_BYTES {
-                    // No larger: a user's pipes have 64 MiB together, pipe(7).
+                    // Enlarge only to the narrow window: all of a user's pipes share 64 MiB, see pipe(7).
                     pipe::enlarge(fd, Window::NARROW);
                 }
-                // No offset: as writev(2).
+                // Offset -1 makes pwritev2 behave like writev(2).
                 match pwritev2(fd, &self.queue.slices(), u64::MAX, ReadWriteFlags::NOWAIT) {
-                    // A named pipe, or any before Linux 6.4.
+                    // RWF_NOWAIT is unsupported on named pipes, and on all pipes before Linux 6.4.
                     Err(Errno::OPNOTSUPP) => pipe::room(fd).and_then(at_most),
                     written => written,
                 }
@@ -114,14 +114,14 @@ impl<Fd: AsFd> OutputQueue<Fd> {
         }
     }
 
-    /// The credits that are due: acknowledge them.
+    /// Takes the credits whose bytes have been written, for the caller to acknowledge.
     pub fn take_credits(&mut self) -> Vec<Credit> {
         let done = self.queued - self.queue.len() as u64;
         let due = self.credits.iter().take_while(|(position, _)| self.broken || *position <= done).count();
         self.credits.drain(..due).map(|(_, credit)| credit).collect()
     }
 
-    /// The descriptor, to be watched.
+    /// The output descriptor, for polling.
     pub fn fd(&self) -> BorrowedFd<'_> {
         self.fd.as_fd()
     }

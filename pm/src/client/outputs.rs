@@ -15,7 +15,7 @@ const STREAMS: [u32; 3] = [STDOUT, STDERR, TERMINAL];
 /// A command's output queues.
 #[derive(Debug)]
 pub struct Outputs {
-    /// Of stdout, of stderr and, for a task that has only a part of it, of the terminal.
+    /// The queues for stdout, stderr and, if the task uses it for only some streams, the terminal.
     queues: Vec<OutputQueue<BorrowedFd<'static>>>,
     closed: [bool; 2],
     /// The stream that goes to a terminal which keeps its output modes.
@@ -32,7 +32,7 @@ impl Outputs {
         }
     }
 
-    /// The same, and the terminal of our session. `shared`: it keeps its output modes, for others.
+    /// Our stdout, stderr and controlling terminal. `shared`: the terminal keeps its output modes, because other processes use it.
     pub(super) fn with_terminal(terminal: BorrowedFd<'static>, shared: bool) -> Outputs {
         let mut outputs = Outputs::here();
         outputs.queues.push(OutputQueue::new(terminal));
@@ -86,13 +86,13 @@ impl Outputs {
         self.queues.iter().any(OutputQueue::is_waiting)
     }
 
-    /// The streams that have nowhere to go any more.
+    /// The streams whose descriptors can no longer be written.
     pub fn broken(&self) -> impl Iterator<Item = u32> {
         let streams = STREAMS.into_iter().zip(&self.queues);
         streams.filter(|(_, queue)| queue.is_broken()).map(|(stream, _)| stream)
     }
 
-    /// Adds the descriptors that something waits for.
+    /// Adds poll entries for the descriptors that have queued output.
     pub fn watch<'a>(&'a self, watches: &mut Vec<PollEntry<'a>>) {
         let waiting = self.queues.iter().filter(|queue| queue.is_waiting());
         watches.extend(waiting.map(|queue| PollEntry::new(queue.fd(), PollFlags::OUT)));
@@ -101,7 +101,7 @@ impl Outputs {
     /// Writes to the descriptors in `ready`, and acknowledges what is written.
     ///
     /// # Errors
-    /// One of them is broken (EPIPE, ENOSPC, ...). Reported once, with its stream; later output for it is dropped.
+    /// A descriptor is broken (EPIPE, ENOSPC, ...). Reported once, with its stream; later output for it is dropped.
     pub fn write(&mut self, ready: &[i32], tasks: &mut Tasks) -> Result<(), (u32, std::io::Error)> {
         let mut outcome = Ok(());
         for (stream, queue) in STREAMS.into_iter().zip(&mut self.queues) {

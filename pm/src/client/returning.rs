@@ -1,4 +1,4 @@
-//! A shadow makes room for its task, which migrates home.
+//! Prepares a shadow to be replaced by its task, which is migrating back to this node.
 
 use super::Error;
 use crate::migrate::STUB;

@@ -32,7 +32,7 @@ impl TaskSpec {
     /// The working directory is gone.
     pub fn to_execute(program: &[u8], mut argv: Vec<Bytes>, env: Vec<Bytes>) -> Result<TaskSpec, Error> {
         if argv.is_empty() {
-            // As the kernel does.
+            // Like execve(2), turn an empty argument list into one empty argument.
             argv.push(Bytes::new());
         }
         let mut spec = TaskSpec::with_environment(argv, env)?;
@@ -57,7 +57,7 @@ impl RexecTask {
     /// Starts the task on `node`, with this process as its shadow.
     ///
     /// # Errors
-    /// Those of execve(2) there; EINVAL if there is no such node, EHOSTDOWN if it is DOWN. The process is then unchanged.
+    /// The errors of execve(2) on `node`; EINVAL if there is no such node, EHOSTDOWN if it is DOWN. The process is then unchanged.
     pub fn begin(mut tasks: Tasks, node: NodeId, mut spec: TaskSpec) -> Result<RexecTask, Errno> {
         if spec.encoded_len() > SPEC_BYTES_MAX {
             return Err(Errno::TOOBIG);
@@ -71,7 +71,7 @@ impl RexecTask {
             Ok(Event::Failed(failed) | Event::Lost(failed)) => Err(failed.reason()),
             Ok(_) => Ok(RexecTask { tasks, _before: before }),
             Err(error) => {
-                // The task may be running, and only one of the two may continue. A shadow would exit likewise.
+                // The task may already be running, so the calling program must not continue too. A shadow would exit likewise.
                 eprintln!("rexec: {error}");
                 exit_at_once(255)
             }

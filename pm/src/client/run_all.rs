@@ -45,7 +45,7 @@ pub fn run_on_all(options: &RunAllOptions<'_>) -> Result<u8, Error> {
         TaskOutcome::Killed { signal, core: false }.imitate();
     }
     Ok(match all.highest {
-        // We sent that SIGPIPE.
+        // Output was lost: report failure, even if the tasks died of the SIGPIPE that we sent them.
         0 | BROKEN_PIPE if all.has_lost => 1,
         highest => highest,
     })
@@ -55,6 +55,7 @@ pub fn run_on_all(options: &RunAllOptions<'_>) -> Result<u8, Error> {
 const BROKEN_PIPE: u8 = 128 + libc::SIGPIPE as u8;
 const CAUGHT: [i32; 4] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT];
 
+/// The state of one call of [`run_on_all`].
 struct RunAllState<'a> {
     options: &'a RunAllOptions<'a>,
     tasks: Tasks,
@@ -75,7 +76,7 @@ impl<'a> RunAllState<'a> {
     fn start(options: &'a RunAllOptions<'a>) -> Result<RunAllState<'a>, Error> {
         let mut spec = options.spec.clone();
         if spec.stdio() == Stdio::Pty {
-            // One terminal cannot belong to many.
+            // Several tasks cannot share our terminal, so they get pipes.
             spec.set_stdio(Stdio::Merged);
         }
         let signals = Signals::catch(&CAUGHT)?;

@@ -28,6 +28,7 @@ pub struct Session {
     due: Vec<TaskEvent>,
 }
 
+/// The client's state for one task.
 #[derive(Debug)]
 struct Task {
     node: NodeId,
@@ -48,24 +49,26 @@ struct Task {
     inputs: BTreeMap<u32, Input>,
 }
 
+/// How much of one output stream has been received, written and acknowledged.
 #[derive(Debug, Default)]
 struct Output {
     /// Bytes received.
     received: u64,
     /// Bytes that the caller has written.
     written: u64,
-    /// How many of them were acknowledged.
+    /// Bytes acknowledged to `ssid`.
     acknowledged: u64,
     ended: bool,
 }
 
 impl Output {
-    /// What is received, as a mark: the end counts as one more.
+    /// The received offset, in which end of stream counts as one more byte.
     fn received(&self, stream: u32) -> StreamOffset {
         StreamOffset { stream, offset: self.received + u64::from(self.ended) }
     }
 }
 
+/// One input stream's bytes, retained until the runner accepts them.
 #[derive(Debug, Default)]
 struct Input {
     accepted: u64,
@@ -74,7 +77,7 @@ struct Input {
 }
 
 impl Session {
-    /// A session numbered `id`: random, not 0.
+    /// Creates a session. `id` must be random and non-zero.
     pub fn new(id: u64) -> Session {
         Session { id, next_index: 0, tasks: BTreeMap::new(), due: Vec::new() }
     }
@@ -98,7 +101,7 @@ impl Session {
         self.id
     }
 
-    /// The tasks that are not forgotten.
+    /// The indexes of the tasks that the session still tracks.
     pub fn tasks(&self) -> impl Iterator<Item = u32> {
         self.tasks.keys().copied()
     }
@@ -135,7 +138,7 @@ impl Session {
         }
     }
 
-    /// Input for a task: as much of `data` as there is room for. Gives back how much that was.
+    /// Queues as much of `data` as the task's window allows. Returns the byte count and the messages to send.
     pub fn input(&mut self, index: u32, stream: u32, data: &Bytes) -> (usize, Vec<ToDaemon>) {
         let taken = data.len().min(self.input_room(index, stream));
         let Some(task) = self.tasks.get_mut(&index).filter(|_| taken > 0) else { return (0, Vec::new()) };
@@ -203,7 +206,7 @@ impl Session {
         self.tasks.contains_key(&index).then(|| to_daemon(index, Request::Resize(size)))
     }
 
-    /// The caller needs nothing more of this task. If it still runs it is killed.
+    /// Drops the task from the session. If it still runs, it is killed.
     pub fn forget(&mut self, index: u32) -> Option<ToDaemon> {
         self.tasks.remove(&index).map(|_| to_daemon(index, Request::Forget(())))
     }
@@ -226,7 +229,7 @@ impl Session {
     /// A description of the protocol violation; reconnect and resume.
     pub fn receive(&mut self, message: ToClient) -> Result<Vec<TaskEvent>, String> {
         let index = message.index;
-        // Of a forgotten task there may still be something on its way.
+        // Messages about a forgotten task may still be in flight; ignore them.
         let Some(task) = self.tasks.get_mut(&index) else { return Ok(Vec::new()) };
         let mut event = match message.event {
             Some(Event::Output(chunk)) => task.output(index, chunk)?,
@@ -329,7 +332,7 @@ impl Task {
         }
         let known = (output.received - chunk.offset).min(chunk.data.len() as u64) as usize;
         let data = chunk.data.slice(known..);
-        // An end below what was received belongs to a chunk that was cut short when it was sent again.
+        // Ignore an end-of-stream flag below the received offset: that chunk was truncated when it was resent.
         let ends = chunk.end && chunk.offset + chunk.data.len() as u64 == output.received + data.len() as u64;
         output.received += data.len() as u64;
         let mut event = Vec::new();
@@ -367,7 +370,7 @@ impl Task {
 }
 
 impl Input {
-    /// The chunks that carry what is kept from offset `from` on, and the end.
+    /// The chunks that carry the retained input from offset `from` on, including end of stream.
     fn chunks(&self, index: u32, stream: u32, wide: bool, from: u64) -> Vec<ToDaemon> {
         let window = Window::of(wide, stream, self.accepted);
         let mut chunks: Vec<Chunk> = Vec::new();

@@ -19,7 +19,7 @@ pub(super) const FORWARDED: [i32; 8] = [
     libc::SIGCONT,
 ];
 
-/// Signals that are caught instead of acting. Their actions are the default ones again only when the process ends.
+/// A set of caught signals, delivered through a descriptor. Their default actions are never restored.
 pub struct Signals {
     delivery: SignalDelivery<UnixStream, SignalOnly>,
 }
@@ -31,7 +31,7 @@ impl std::fmt::Debug for Signals {
 }
 
 impl Signals {
-    /// Catches `numbers`, except those that this process ignores, as it was started to.
+    /// Catches the signals `numbers`, except those that this process ignores.
     ///
     /// # Errors
     /// A signal that cannot be caught, or no descriptors.
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn a_signal_makes_the_descriptor_readable() {
-        // SIGPIPE: Rust's runtime ignores it.
+        // SIGPIPE is not caught, because Rust's runtime ignores it.
         let mut signals = Signals::catch(&[libc::SIGPIPE, libc::SIGWINCH]).unwrap();
         rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::PIPE).unwrap();
         rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::WINCH).unwrap();

@@ -12,7 +12,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Between two attempts to connect.
+/// The delay between two connection attempts.
 const RETRY: Duration = Duration::from_millis(50);
 /// A connection that lived this long starts a new grace time when it breaks.
 const STABLE: Duration = Duration::from_millis(1_000);
@@ -23,17 +23,18 @@ pub struct Tasks {
     path: PathBuf,
     session: Session,
     link: LinkState,
-    /// Signals and sizes that were to be sent while there was no connection.
+    /// Signals and terminal sizes held back while there is no connection.
     held: Vec<ToDaemon>,
 }
 
+/// Whether the client is connected to `ssid`, or reconnecting within the grace period.
 #[derive(Debug)]
 enum LinkState {
     Up { connection: Connection, since: Instant, grace_end: Instant },
     Down { grace_end: Instant, next_attempt: Instant, why: String },
 }
 
-/// Signals and sizes held for the next connection, at most; the oldest go first.
+/// Most signals and terminal sizes held for the next connection; the oldest are dropped first.
 const HELD_MAX: usize = 256;
 
 impl Tasks {
@@ -43,7 +44,7 @@ impl Tasks {
     /// [`Error::NoAnswer`], [`Error::Connect`], or no randomness.
     pub fn open(socket: &Path) -> Result<Tasks, Error> {
         let mut id = [0; 8];
-        // The system call itself: in a static program the crate for it reads a file.
+        // Call getrandom(2) directly: in a static program the `getrandom` crate reads a file instead.
         rustix::rand::getrandom(&mut id, GetRandomFlags::empty())
             .map_err(Error::system("random number for the session"))?;
         Tasks::connected(socket, Session::new(u64::from_ne_bytes(id).max(1)), false)
@@ -93,7 +94,7 @@ impl Tasks {
     /// specification, because after vfork(2) the memory is the parent's.
     ///
     /// # Errors
-    /// As `wait`.
+    /// The errors of [`Tasks::wait`].
     pub(super) fn peek_first_event(&mut self) -> Result<Event, Error> {
         loop {
             self.send_queued();
@@ -129,7 +130,7 @@ impl Tasks {
         self.session.input_room(index, stream)
     }
 
-    /// Input for a task; gives back how much of `data` was taken.
+    /// Sends input to a task, and returns how many bytes of `data` were taken.
     pub fn input(&mut self, index: u32, stream: u32, data: &Bytes) -> usize {
         let (taken, messages) = self.session.input(index, stream, data);
         messages.iter().for_each(|message| self.send(message));
@@ -239,7 +240,7 @@ impl Tasks {
         matches!(self.link, LinkState::Up { .. })
     }
 
-    /// Sends what is queued, waiting for room at most `timeout`. A command's last act.
+    /// Sends the queued messages, waiting at most `timeout` for room. Call it before the command exits.
     pub fn flush(&mut self, timeout: Duration) {
         let deadline = Instant::now() + timeout;
         while let LinkState::Up { connection, .. } = &mut self.link {
@@ -351,7 +352,7 @@ impl Tasks {
 
     fn lost(&mut self, why: String) {
         let now = Instant::now();
-        // One that breaks at once counts as no connection at all: it neither extends the grace nor spins.
+        // A connection that breaks at once neither restarts the grace period nor is retried without delay.
         let (grace_end, next_attempt) = match &self.link {
             LinkState::Up { since, grace_end, .. } if now.duration_since(*since) < STABLE => {
                 (*grace_end, now + RETRY)
@@ -400,7 +401,7 @@ fn until(deadline: Instant) -> Timespec {
     Timespec { tv_sec: left.as_secs().min(1 << 30) as i64, tv_nsec: i64::from(left.subsec_nanos()) }
 }
 
-/// Waits for nothing but a moment, between two attempts to connect.
+/// Sleeps until `moment`, or until a signal arrives.
 fn pause_until(moment: Instant) -> Result<(), Error> {
     let left = until(moment);
     match poll(&mut [], Some(&left)) {

@@ -60,7 +60,7 @@ impl Drop for RawMode<'_> {
     }
 }
 
-/// The terminal of our session, for as long as this process lives; `None` if that has none.
+/// Opens our controlling terminal and never closes it; `None` if the session has none.
 pub(super) fn of_session() -> Option<BorrowedFd<'static>> {
     let terminal = File::options().read(true).write(true).open("/dev/tty").ok()?;
     let terminal: &'static File = Box::leak(Box::new(terminal));
@@ -77,13 +77,13 @@ pub fn in_foreground<Fd: AsFd>(fd: Fd) -> bool {
     isatty(&fd) && has_foreground(&fd).unwrap_or(true)
 }
 
-/// Whether our group is in the foreground of the terminal; `None`: that is not our session's, or not any more.
+/// Whether our group is in the terminal's foreground; `None` if `fd` is not, or no longer, our controlling terminal.
 pub(super) fn has_foreground<Fd: AsFd>(fd: Fd) -> Option<bool> {
     let group = tcgetpgrp(fd).ok()?;
     Some(group.as_raw_nonzero().get().unsigned_abs() == session::group())
 }
 
-/// The terminal's size; `None` if it is none.
+/// The terminal's size; `None` if `fd` is not a terminal.
 pub(crate) fn window_size<Fd: AsFd>(fd: Fd) -> Option<WindowSize> {
     let size = tcgetwinsize(fd).ok()?;
     Some(WindowSize { rows: u32::from(size.ws_row), columns: u32::from(size.ws_col), foreground: false })

@@ -80,6 +80,7 @@ fn gone() -> Error {
     machine("a client's saved identity")(Errno::SRCH.into())
 }
 
+/// The daemon's end of one client's connection.
 struct ClientConnection {
     shared: Arc<Shared>,
     client: ClientId,
@@ -138,7 +139,7 @@ impl ClientConnection {
         shared.drive(Event::ClientClosed(client));
     }
 
-    /// The first message, and those that came with it.
+    /// Reads the client's `Hello`, and any messages that arrived with it.
     async fn hello(&mut self) -> Option<(Hello, Vec<ToDaemon>)> {
         let mut batch = self.batch().await?.into_iter();
         match batch.next()?.request {
@@ -188,7 +189,7 @@ impl ClientConnection {
             if let Some(spec) = &mut spawn.spec {
                 let own = spec.keep_pid != 0 && spec.keep_pid == self.pid;
                 spec.family = own.then(|| self.ancestry()).flatten();
-                // Other processes may have changed these since the client connected.
+                // Reread the scheduling attributes: other processes may have changed them since the client connected.
                 spec.standing = self.attributes.map(|attributes| attributes.now(self.host_pid));
                 spec.limits = match self.host_pid {
                     0 => Vec::new(),

@@ -6,7 +6,7 @@ use base::{Rope, push_frame};
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// Whole frames, in their order.
+/// Encoded frames waiting to be sent, in order.
 #[derive(Default)]
 pub(super) struct PendingFrames {
     clients: BTreeMap<ClientId, Rope>,
@@ -24,7 +24,7 @@ impl PendingFrames {
 }
 
 impl Shared {
-    /// Sends all that was collected.
+    /// Sends all batched frames to the clients and `ssi-init`.
     pub(super) fn send_frames(&self) {
         // Hold the lock while sending, so that later frames cannot overtake these.
         let mut frames = self.frames.lock();

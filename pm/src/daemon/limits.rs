@@ -7,7 +7,7 @@ pub use crate::compat::control_limits::*;
 
 /// Sessions of clients on one node, those in their grace time included.
 pub const SESSIONS_MAX: usize = 16_384;
-/// How many of them are kept for root.
+/// The number of those sessions (`SESSIONS_MAX`) that are reserved for root.
 pub const ROOT_SESSIONS: usize = 256;
 /// Tasks that run on one node for all clients of the cluster.
 pub const HOSTED_MAX: usize = 16_384;
@@ -38,7 +38,7 @@ pub const SPAWN_TIMEOUT: Duration = Duration::from_secs(30);
 pub const REPORTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a foreign kill may take, restarts of `ssid` on the way included.
 pub const KILL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Bytes of content that one scan of /proc brings along at first, from all nodes together.
+/// Bytes of file contents that a scan of /proc fetches up front, from all nodes together.
 pub const SCAN_BYTES_MAX: usize = 16 << 20;
 /// Concurrent table reads for other nodes; further requests wait.
 pub const TABLE_READERS_MAX: usize = 4;

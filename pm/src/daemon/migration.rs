@@ -43,11 +43,13 @@ pub trait MigrationConfig: Send + Sync + 'static {
     fn allocation(&self, process: &Path) -> Option<Vec<NodeId>>;
 }
 
+/// The observable state of one outgoing move, and who requested it.
 struct Progress {
     state: watch::Sender<Move>,
     requester: Option<u32>,
 }
 
+/// A move to this node, whose pages the daemon is receiving.
 struct IncomingMove {
     memory: Arc<ProcessMemory>,
     kept_alive: Instant,
@@ -129,7 +131,8 @@ impl Shared {
             .and_then(|procfs| procfs.owner(writer))
             .is_some_and(|owner| owner.process == pid)
         {
-            // It cannot be stopped inside this write, nor move before it has closed the file.
+            // A process that moves itself cannot be stopped inside this write, and must close the file first. So retry in the
+            // background.
             self.spawn(async move {
                 let is_still_open = |done: Move| done.reasons.iter().any(|reason| reason.ends_with("/goto"));
                 for pause in (2..12).map(|exponent| Duration::from_millis(1 << exponent)) {
@@ -406,7 +409,7 @@ impl MigrationService {
     async fn recover(self: Arc<Self>) {
         loop {
             let StepReply { id, plan, committed, .. } = self.shared.movers.next_interrupted().await;
-            // Until then a live target could pass for DOWN.
+            // Wait for the membership view, without which a live target would look DOWN.
             self.shared.until_known().await;
             let plan = plan.unwrap_or_default();
             let request = MoveRequest {
@@ -429,7 +432,7 @@ impl MigrationService {
             self.arriving.lock().remove(&id);
         }
         if step == Step::Activate {
-            // A dying mover takes the copy along; found out now, that still lets the original resume.
+            // Check that the mover is alive, since its death kills the copy. Found out now, that still lets the original resume.
             self.shared.step(&StepRequest::new(id, Step::KeepAlive)).await;
         }
         let mut reply = self.shared.step(&order).await;
@@ -477,7 +480,7 @@ impl MigrationService {
     }
 }
 
-/// A move with a bounded number of reasons.
+/// A copy of the move with at most `reasons_max` reasons.
 fn brief(whole: &Move, reasons_max: usize) -> Move {
     let mut brief = whole.clone();
     if brief.reasons.len() > reasons_max {

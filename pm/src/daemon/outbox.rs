@@ -22,7 +22,7 @@ struct Queue {
 }
 
 impl Queue {
-    /// True if something was written, false if nothing waits.
+    /// Writes queued bytes once. True if something was written, false if the queue is empty.
     fn write(&mut self, stream: &LocalStream) -> io::Result<bool> {
         if self.waiting.is_empty() {
             return Ok(false);

@@ -33,7 +33,7 @@ struct PidRange {
     used: usize,
 }
 
-/// The next action.
+/// The next step in managing this node's pid ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum RangeAction {
     /// No change is needed.

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 /// The shortest interval between scans of all processes' groups. A freed pid is the last that the kernel reuses.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Scans take at most one part in this many of the time.
+/// Scans for groups take at most 1/`SHARE` of the elapsed time.
 const SHARE: u32 = 20;
 
 /// Reports to the core which remote groups have local members, after tasks start or exit and periodically.
@@ -93,7 +93,7 @@ impl Shared {
                 }
             };
             match made {
-                // It has ended meanwhile, or its client has come back.
+                // ESRCH: the process has exited meanwhile. EEXIST: its shadow holds the pid again.
                 Ok(()) | Err(Errno::SRCH | Errno::EXIST) => {}
                 Err(errno) => tracing::error!("the pid {pid} is in use elsewhere and not reserved: {errno}"),
             }

@@ -227,7 +227,7 @@ impl Service for ProcessService {
         if matches!(request.body, Some(RequestBody::Greet(()))) {
             shared.renew_watches();
         }
-        // Handle it inline, so that the channel sees requests in arrival order.
+        // Handle an ordered request inline, so that the channel sees requests in arrival order.
         let reply = shared.take(Event::Peer { from: from.node, request });
         ready(reply.unwrap_or_else(|| error_reply(Errno::INVAL)))
     }

@@ -257,7 +257,7 @@ impl Shared {
 
     /// Waits for `knows_processes`, which becomes true soon whatever other nodes do.
     pub(crate) async fn until_known(&self) {
-        // The sender lives as long as this.
+        // The wait cannot fail, because `self` owns the sender.
         let _ = self.knows.subscribe().wait_for(|knows| *knows).await;
     }
 
@@ -320,7 +320,7 @@ async fn wait_for_deadlines(shared: Arc<Shared>) {
         let deadline = {
             let core = shared.core.lock();
             let deadline = core.deadline().map_or(u64::MAX, |at| at.0);
-            // Store it under the lock, so that a new, earlier deadline is never compared with a stale one.
+            // Store the deadline under the lock, so that a new, earlier one is never compared with a stale one.
             shared.armed.store(deadline, Ordering::Release);
             deadline
         };
@@ -390,7 +390,7 @@ impl Handle {
     /// Waits until `ssi-init` has exited or accepted another daemon, or `close` was called.
     pub async fn closed(&self) {
         let mut stop = self.shared.stop.subscribe();
-        // The sender lives in `shared`.
+        // The wait cannot fail, because `shared` owns the sender.
         let _ = stop.wait_for(|stop| *stop).await;
     }
 

@@ -65,7 +65,7 @@ impl TableState {
         let replies = others.into_iter().map(async |node| {
             loop {
                 let reply = self.part(node, part.clone()).await;
-                // Its cached rows can stand in.
+                // Do not wait for a silent node whose cached rows can be shown.
                 let is_known = reply.is_ok() || self.last.lock().contains_key(&node);
                 if is_known || !self.may_come_back(node).await {
                     break (node, reply);
@@ -86,7 +86,7 @@ impl TableState {
                 rows
             } else {
                 let Some((_, rows)) = last.get(&node) else { continue };
-                // They were fetched for another user, who may have been allowed to see more.
+                // The cached rows were fetched for another user, who may have been allowed to see more.
                 Arc::new(rows.iter().map(|row| shown_to(row.clone(), uid)).collect())
             };
             told.push(NodeRows { node, rows });
@@ -211,7 +211,7 @@ impl TableState {
     }
 }
 
-/// One of this node's pids without a local shadow has exited.
+/// True if this node allocated `pid` and has no shadow for it, which means that the process has exited.
 fn has_ended(routes: &Routes, own: NodeId, pid: u32) -> bool {
     routes.origin(pid) == Some(own) && !routes.is_shadow(pid)
 }
@@ -266,7 +266,7 @@ impl ProcessTable for ForeignProcesses {
 
     fn has_ended(&self, pid: u32) -> bool {
         let (shared, routes) = (&self.inner.shared, self.inner.shared.routes());
-        // Its shadow was killed and reaped, but the report is still in transit.
+        // The process's shadow may have been killed and reaped while the report is still in transit.
         let is_here = |procfs| accessat(procfs, pid.to_string(), Access::EXISTS, AtFlags::empty()).is_ok();
         let is_lost = routes.is_seized(pid) && shared.procfs.as_ref().is_some_and(|procfs| !is_here(procfs));
         is_lost || has_ended(&routes, shared.node(), pid)
@@ -355,7 +355,7 @@ pub(crate) fn quick_file(shared: &Shared, file: &FileRequest) -> Option<PeerRepl
     Some(answer(read(&procfs, file, shared.node(), shared.routes().launcher_of(file.pid))))
 }
 
-/// The procfs to read it from; `None` if the cluster has no such process.
+/// The procfs from which to read the requested file; `None` if the pid is node-local.
 fn readable(shared: &Shared, file: &FileRequest) -> Option<Arc<OwnedFd>> {
     let node_local = shared.routes().regions().node_local().contains(&file.pid);
     shared.procfs.clone().filter(|_| file.pid == 0 || !node_local)

@@ -32,15 +32,15 @@ const POLLS_PER_SCAN: u32 = 100;
 /// Each sample moves the remembered peak towards the current usage by one part in this many, halving the gap in a second.
 const PEAK_DECAY: u32 = 30;
 
-/// What is known of a user's limit here.
+/// The inputs for computing this node's share of one user's process limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ShareState {
     limit: u32,
     /// The part assigned to no node.
     free: u32,
-    /// What this node has.
+    /// This node's current share of the limit.
     share: u32,
-    /// Processes here.
+    /// The user's processes on this node.
     used: u32,
     /// The recent peak of `used`.
     recent_peak: u32,
@@ -136,7 +136,7 @@ fn follow(users: &mut Users, view: &View, tree: &CgroupTree) -> bool {
 async fn gather(shared: &Arc<Shared>, users: &Users) {
     let groups: Vec<UserCgroup> = users.values().flatten().map(|user| user.group.clone()).collect();
     let Some(procfs) = shared.procfs.clone().filter(|_| !groups.is_empty()) else { return };
-    // If it fails the next round finds them.
+    // Processes that this pass misses are moved by the next.
     let _ = tokio::task::spawn_blocking(move || group::gather(procfs.as_fd(), &groups)).await;
 }
 
@@ -178,8 +178,8 @@ impl LimitedUser {
             return Ok(());
         }
         let since = membership.hold_share(uid, wanted).await?;
-        // Wait for our membership view to show it, or we would request it again. An error means that membership has stopped,
-        // which is handled elsewhere.
+        // Wait for our membership view to show the new share, or we would request it again. An error means that membership has
+        // stopped, which is handled elsewhere.
         let _ = membership.watch().wait_for(|view| view.epoch() >= since).await;
         Ok(())
     }

@@ -73,7 +73,7 @@ struct EncodedConfig {
     incarnation: u64,
     #[prost(bytes = "vec", optional, tag = "14")]
     quick: Option<Vec<u8>>,
-    /// Inverted, because an older keeper leaves it out.
+    /// The negation of `setuid_stub`, because an older supervisor omits the field.
     #[prost(bool, tag = "15")]
     plain_stub: bool,
 }

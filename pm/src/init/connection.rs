@@ -19,7 +19,7 @@ const QUEUE_BYTES_FULL: usize = 1 << 20;
 /// Why a connection is over.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectionError {
-    /// The daemon closed it, or died.
+    /// The daemon closed the connection, or died.
     #[error("the daemon closed its connection")]
     Closed,
     /// The daemon does not read.
@@ -51,7 +51,7 @@ impl Connection {
     /// Wraps a connected socket.
     ///
     /// # Errors
-    /// It cannot be made nonblocking.
+    /// The socket cannot be made nonblocking.
     pub fn new(stream: UnixStream) -> io::Result<Connection> {
         stream.set_nonblocking(true)?;
         enlarge_send_buffer(&stream);

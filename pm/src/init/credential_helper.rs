@@ -53,7 +53,7 @@ impl Server {
         }
         if let Some(helper) = self.helpers.values_mut().find(|d| d.call.id.is_some() && d.call.id == call.id)
         {
-            // The daemon that asked first is gone.
+            // This is a retry of a running call: reply to the new daemon, since the first is gone.
             (helper.daemon, helper.request_id) = (daemon, request_id);
             return;
         }
@@ -97,7 +97,7 @@ impl Server {
         self.poller.watch(&mut registration, &report, Ready::READ)?;
         self.cursor.rewind_if_needed();
         let pid = credential_helper::start(call, reply.as_fd())?;
-        // It is our unreaped child, so the pid cannot have been reused.
+        // The helper is our unreaped child, so its pid cannot have been reused.
         Ok((native::pidfd_open(pid)?, report, registration))
     }
 
@@ -109,7 +109,7 @@ impl Server {
         let mut report = [0; REPORT_BYTES];
         // The helper's single write is smaller than the pipe, so one read gets it all.
         let length = rustix::io::read(&helper.report, &mut report[..]).unwrap_or(0);
-        // It may have been stopped between its report and its exit.
+        // Kill the helper, because its user may have stopped it between its report and its exit.
         signal::kill(helper.process.as_fd());
         match credential_helper::decode(&report[..length]) {
             Some(called) => {

@@ -23,7 +23,7 @@ const SCANS_MAX: usize = 100;
 
 #[derive(Debug)]
 pub(super) struct Freezer {
-    /// The group of this node; `None` if there is no hierarchy of version 2.
+    /// This node's cgroup; `None` if there is no version 2 hierarchy.
     group: Option<PathBuf>,
     /// See [`CgroupTree::detached`].
     detached: Option<PathBuf>,
@@ -52,7 +52,7 @@ impl Freezer {
             self.stopped.extend(&running);
             return running;
         };
-        // Without permission for it, no process is in it.
+        // Errors are ignored: without permission for that cgroup, no process can have joined it.
         let _ = self.detached.as_deref().and_then(freeze_cgroup);
         let own = self.group.as_deref().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
         let is_in = |pid: &u32| procfs.group(*pid).is_none_or(|group| group.contains(&*own));
@@ -65,7 +65,7 @@ impl Freezer {
                 break;
             }
             for pid in outside {
-                // It may have ended.
+                // The write fails if the process has exited meanwhile.
                 let _ = fs::write(&view, pid.to_string());
                 tried.insert(pid);
             }

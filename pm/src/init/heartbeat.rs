@@ -101,12 +101,12 @@ impl HeartbeatSender {
         }
     }
 
-    /// When the next one is due.
+    /// When the next heartbeat is due.
     pub fn due(&self) -> Option<Instant> {
         self.beats.due().map(|due| self.began + due.since(Time(0)))
     }
 
-    /// Sends what is due. A watcher that cannot be reached is no reason to stop.
+    /// Sends the heartbeats that are due. An unreachable observer is skipped.
     pub fn beat(&mut self, now: Instant) {
         let turn = self.beats.next(Time(0) + now.saturating_duration_since(self.began));
         if turn.is_empty() {

@@ -13,7 +13,7 @@ const SIGNAL_MAX: u32 = 64;
 /// The local targets of a signal to a group or to all processes.
 #[derive(Clone, Debug, Default)]
 pub struct SignalTargets {
-    /// The groups that count as the one that is named.
+    /// The local process groups that count as the target group.
     pub groups: BTreeSet<u32>,
     /// Excluded pids: shadows and placeholders, whose real processes are signalled on their own nodes.
     pub without: BTreeSet<u32>,

@@ -59,7 +59,7 @@ impl Server {
             sender: 1,
             ..Signal::default()
         };
-        // It may have ended.
+        // Delivery fails if the process has exited meanwhile.
         let _ = kill::deliver(&self.procfs, &order, &SignalTargets::default());
     }
 

@@ -1,4 +1,4 @@
-//! `ssi-init`'s share of a migration.
+//! The part of a migration that `ssi-init` performs.
 
 pub(super) mod arrival;
 pub(super) mod departure;

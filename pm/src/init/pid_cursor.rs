@@ -41,7 +41,7 @@ pub struct PidCursor {
 }
 
 impl PidCursor {
-    /// Sets fence and cursor so that the next process gets the first id of `range`.
+    /// Sets `pid_max` and `ns_last_pid` so that the next process gets the first pid of `range`.
     ///
     /// # Errors
     /// [`Error::Start`]: the two files cannot be written (no CAP_SYS_ADMIN, or /proc/sys is read-only).
@@ -106,10 +106,10 @@ impl PidCursor {
         Ok(())
     }
 
-    /// Keeps the fence above `tid`, for the threads of arriving processes; 0 puts it back.
+    /// Keeps `pid_max` above `tid`, for the threads of arriving processes; 0 restores it.
     pub fn make_room_for_threads(&mut self, tid: u32) {
         if std::mem::replace(&mut self.arriving, tid) != tid {
-            // If it cannot move, creating the thread fails and the move is refused.
+            // If `pid_max` cannot be raised, creating the thread fails and the move is refused.
             let _ = self.restore_fence();
         }
     }

@@ -13,9 +13,9 @@ pub struct PollKey(u64);
 /// What a descriptor is watched for, or is ready for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ready {
-    /// Reading (or its end, or an error).
+    /// Readable, at end of file, or in error.
     pub read: bool,
-    /// Writing (or an error).
+    /// Writable, or in error.
     pub write: bool,
 }
 
@@ -39,7 +39,7 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// The key that its events carry.
+    /// The key that this descriptor's events carry.
     pub fn key(&self) -> PollKey {
         self.key
     }
@@ -52,7 +52,7 @@ pub struct Poller {
 }
 
 impl Poller {
-    /// An empty one.
+    /// Creates an epoll instance with no descriptors.
     ///
     /// # Errors
     /// epoll_create1(2) failed.

@@ -13,15 +13,15 @@ use std::sync::Arc;
 /// Selected fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
-    /// Parent.
+    /// The parent's pid.
     pub parent: u32,
     /// Process group.
     pub group: u32,
     /// Session.
     pub session: u32,
-    /// It has a controlling terminal.
+    /// The process has a controlling terminal.
     pub terminal: bool,
-    /// Its group is the foreground of that terminal.
+    /// The process's group is in the foreground of its terminal.
     pub foreground: bool,
     /// Start time in clock ticks since boot.
     pub start_time: u64,
@@ -104,13 +104,13 @@ impl Procfs {
         self.read(pid, "status").is_ok_and(|text| mask(&text, name, signal) == Some(true))
     }
 
-    /// Its control group of version 2; `None` if there is no such process.
+    /// The process's version 2 cgroup; `None` if there is no such process.
     pub fn group(&self, pid: u32) -> Option<String> {
         let text = String::from_utf8(self.read(pid, "cgroup").ok()?).ok()?;
         text.lines().find_map(|line| line.strip_prefix("0::")).map(str::to_owned)
     }
 
-    /// True if a signal or a tracer has stopped it.
+    /// True if a signal or a tracer has stopped the process.
     pub fn is_stopped(&self, pid: u32) -> bool {
         self.read(pid, "stat").is_ok_and(|text| matches!(state(&text), Some(b'T' | b't')))
     }
@@ -143,7 +143,7 @@ impl Procfs {
         text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect()
     }
 
-    /// Every process there is.
+    /// The pids of all processes in the view.
     pub fn pids(&self) -> Vec<u32> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let opened = rustix::fs::openat(&self.root, ".", flags, Mode::empty());
@@ -152,11 +152,11 @@ impl Procfs {
     }
 }
 
-/// The name, in parentheses, may contain anything; the fields follow the last `)`.
+/// Extracts the fields of a `stat` line; `None` if it is malformed.
 fn parse_stat(text: &[u8]) -> Option<Stat> {
     let fields = StatFields::parse(text)?;
     let id = |field| u32::try_from(fields.number(field)?).ok();
-    // Its foreground group is -1 where there is no terminal.
+    // Check the terminal first: without one, the foreground group is -1.
     let terminal = fields.number(TERMINAL)? != 0;
     Some(Stat {
         parent: id(PARENT)?,
@@ -178,7 +178,7 @@ fn parse_owner(text: &[u8]) -> Option<Owner> {
     Some(Owner { process, uid, saved_uid })
 }
 
-/// True if the masks of a status file say that nothing stands between `signal` and its default action.
+/// True if the masks in a status file show that `signal` is neither blocked, ignored nor caught.
 fn takes_default(text: &[u8], signal: i32) -> bool {
     ["SigBlk:", "SigIgn:", "SigCgt:"].into_iter().all(|name| mask(text, name, signal) == Some(false))
 }

@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 
 /// The interval of periodic maintenance, such as rewinding the pid cursor.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(50);
-/// Our timers stand still during a suspend, while the lease runs on.
+/// The longest wait between lease checks: poll timeouts stand still during a system suspend, while the lease runs on.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// How often to check whether an exited task's descendants still use its terminal; leaving a session raises no event.
 const LINGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ const UNIDENTIFIED_MAX: usize = 16;
 /// Which daemon a connection belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DaemonRole {
-    /// No `Hello` yet.
+    /// The peer has not sent `Hello` yet.
     Stranger,
     /// `ssid`.
     Control,
@@ -50,7 +50,7 @@ pub(super) enum DaemonRole {
     Data,
 }
 
-/// What an event is about.
+/// The kind of descriptor that a poll event belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum EventSource {
     Listener,
@@ -63,6 +63,7 @@ pub(super) enum EventSource {
     ErrorPipe(TaskId),
 }
 
+/// The connection to one daemon.
 #[derive(Debug)]
 pub(super) struct Daemon {
     pub(super) role: DaemonRole,
@@ -104,7 +105,7 @@ pub(super) struct Server {
     pub(super) placeholders: Placeholders,
     pub(super) reserved_pids: ReservedPids,
     pub(super) moves: Moves,
-    /// By session.
+    /// The terminals of sessions that span nodes, by session id.
     pub(super) terminals: BTreeMap<u32, Terminal>,
     pub(super) tasks: BTreeMap<TaskId, Task>,
     pub(super) groups: TaskCgroups,
@@ -113,7 +114,7 @@ pub(super) struct Server {
     pub(super) pending_output: BTreeSet<TaskId>,
     /// Tasks that have ended, and on whose terminal others still write.
     pub(super) lingering: BTreeSet<TaskId>,
-    /// The next check of those tasks.
+    /// When to check the `lingering` tasks next.
     pub(super) linger_check_due: Instant,
     /// Tasks whose only pending output is end of file.
     pub(super) closing: DeferredTasks,
@@ -125,17 +126,17 @@ pub(super) struct Server {
     /// Limits that tasks get where their description names none.
     pub(super) limits: Vec<Limit>,
     pub(super) ending: bool,
-    /// The kernel may have more changes of children than were taken.
+    /// The last round of reaping stopped at its limit, so more wait results may be pending.
     pub(super) unreaped: bool,
     socket: UnixListener,
     signals: OwnedFd,
-    /// Held: while they are registered, their events come.
+    /// The poller registrations of the listening socket and the signalfd.
     _registrations: [Registration; 2],
     maintenance_due: Instant,
 }
 
 impl Server {
-    /// Puts the parts together and begins to watch `socket` and `signals`.
+    /// Builds the server, and starts polling `socket` and `signals`.
     pub(super) fn new(
         config: InitConfig,
         procfs: Rc<Procfs>,
@@ -275,7 +276,7 @@ impl Server {
 
     fn signalled(&mut self) {
         while let Some((number, sender)) = signal::next(self.signals.as_fd()) {
-            // Only the keeper may end the node by a signal: a sender outside the view has no pid in it.
+            // Only the supervisor may end the node by a signal. It is outside the view, so its pid appears as 0.
             self.ending |= number != libc::SIGCHLD && sender == 0;
         }
         self.reap();

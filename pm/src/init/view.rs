@@ -116,7 +116,7 @@ pub fn enter(config: &ViewConfig) -> Result<NodeView, Error> {
     Ok(view)
 }
 
-/// Optional: without them the view has the host's files.
+/// Binds the node's own `ETC_FILES` over the host's. Where that fails, the view keeps the host's file.
 fn cover_etc() {
     for name in ETC_FILES {
         let target = Path::new("/etc").join(name);
@@ -159,7 +159,7 @@ fn check_mount_point(config: &ViewConfig) -> Result<(), Error> {
             Some(_) => Err(in_use(io::ErrorKind::DirectoryNotEmpty)),
             None => Ok(()),
         },
-        // The host's mount of this filesystem from before the node restarted.
+        // A stale FUSE mount of this filesystem on the host, from before the node restarted.
         Err(error) if error.kind() == io::ErrorKind::NotConnected && is_top_level(point) => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotFound && is_top_level(point) => Ok(()),
         Err(error) => Err(failed(step(), MOUNT_POINT, error)),

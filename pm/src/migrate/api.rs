@@ -15,19 +15,19 @@ pub struct MoveRequest {
     /// The process.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Where to; 0 in a check that is for no particular node.
+    /// The target node; 0 in a check that is for no particular node.
     #[prost(uint32, tag = "2")]
     pub target: u32,
-    /// Only find out whether it could move.
+    /// Only check whether the process could move.
     #[prost(bool, tag = "3")]
     pub check: bool,
-    /// Freeze it for the whole transfer.
+    /// Freeze the process for the whole transfer, without pre-copy.
     #[prost(bool, tag = "4")]
     pub stop_and_copy: bool,
     /// Wait for [`Client::proceed`] before each phase.
     #[prost(bool, tag = "5")]
     pub stepwise: bool,
-    /// Why, for the log.
+    /// The reason for the move, for the log.
     #[prost(string, tag = "6")]
     pub cause: String,
     /// The requesting user, unless that is root. Filled in by `ssid`.
@@ -48,7 +48,7 @@ pub struct MoveRequest {
 pub enum Phase {
     /// The source inspects the process.
     Check = 0,
-    /// The target checks that it fits.
+    /// The target checks that it can run the process.
     Offer = 1,
     /// The target starts an empty process.
     Stage = 2,
@@ -72,7 +72,7 @@ pub enum Phase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum MoveState {
-    /// It is under way.
+    /// The move is in progress.
     Moving = 0,
     /// The process runs on the target.
     Moved = 1,
@@ -87,19 +87,19 @@ pub enum MoveState {
 /// A move, under way or over.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Move {
-    /// Its random id.
+    /// The move's random id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// The process.
     #[prost(uint32, tag = "2")]
     pub pid: u32,
-    /// Its command name.
+    /// The process's command name.
     #[prost(string, tag = "3")]
     pub name: String,
-    /// The node that it leaves.
+    /// The node that the process leaves.
     #[prost(uint32, tag = "4")]
     pub source: u32,
-    /// The node that it goes to.
+    /// The node that the process goes to.
     #[prost(uint32, tag = "5")]
     pub target: u32,
     /// See [`MoveRequest::cause`].
@@ -111,10 +111,10 @@ pub struct Move {
     /// A `Phase` value.
     #[prost(enumeration = "Phase", tag = "8")]
     pub phase: i32,
-    /// It waits for [`Client::proceed`].
+    /// A stepwise move is waiting for [`Client::proceed`].
     #[prost(bool, tag = "9")]
     pub waiting: bool,
-    /// Why it was refused or lost.
+    /// Why the move was refused, or the process lost.
     #[prost(string, repeated, tag = "10")]
     pub reasons: Vec<String>,
     /// The private memory of the process.
@@ -129,7 +129,7 @@ pub struct Move {
     /// How long the whole move took.
     #[prost(uint64, tag = "14")]
     pub elapsed_us: u64,
-    /// When it began, in milliseconds since the epoch.
+    /// When the move began, in milliseconds since the epoch.
     #[prost(uint64, tag = "15")]
     pub began_ms: u64,
     /// The process's owner.
@@ -148,7 +148,7 @@ pub enum MigrationCallKind {
     Follow = 1,
     Proceed = 2,
     History = 3,
-    /// The rest is only for daemons: a step for the target's mover.
+    /// A step for the target's mover. Only daemons may send this and the following kinds.
     Step = 4,
     /// Pages, with their content as bulk.
     Pages = 5,
@@ -167,7 +167,7 @@ pub struct MigrationCall {
     pub id: u64,
     #[prost(message, optional, tag = "4")]
     pub request: Option<MoveRequest>,
-    /// An encoded `Order`.
+    /// An encoded `StepRequest`.
     #[prost(bytes = "vec", tag = "5")]
     pub order: Vec<u8>,
     #[prost(message, repeated, tag = "6")]
@@ -187,7 +187,7 @@ pub struct MigrationReply {
     pub errno: u32,
     #[prost(message, repeated, tag = "3")]
     pub moves: Vec<Move>,
-    /// An encoded `Reply`.
+    /// An encoded `StepReply`.
     #[prost(bytes = "vec", tag = "4")]
     pub reply: Vec<u8>,
     #[prost(uint32, tag = "5")]

@@ -24,7 +24,7 @@ const STAT_CALLS: [u32; 5] = [4, 5, 6, 262, 332];
 const MOV_EAX: u8 = 0xb8;
 const CALL: u8 = 0xe8;
 const JMP: u8 = 0xe9;
-/// The length of each of these three instructions.
+/// The length of the `mov eax`, `call` and `jmp` instructions.
 const PATCH_BYTES: usize = 5;
 /// The most bytes from the start of a site to its `syscall`.
 const PREFIX_BYTES_MAX: usize = 24;
@@ -52,7 +52,7 @@ pub fn find(process: Process, areas: &[MemoryArea]) -> Result<Vec<CallSite>, Err
         for chunk in (area.range.start..area.range.end).step_by(CHUNK_BYTES as usize) {
             // Chunks overlap by the length of a site.
             let length = buffer.len().min((area.range.end - chunk) as usize);
-            // A running process may have unmapped it.
+            // The read may fail, because a running process can unmap the area.
             let length = memory.read_at(&mut buffer[..length], chunk).unwrap_or(0);
             sites.extend(search(&buffer[..length], chunk, |hook| {
                 let mut head = [0; CODE_OFFSET];
@@ -135,7 +135,7 @@ impl CallSite {
         self.number().is_some_and(|number| STAT_CALLS.contains(&number))
     }
 
-    /// The address of its hook's table, if it has a hook.
+    /// The address of the table in this site's hook, if it has a hook.
     pub fn table(&self) -> Option<u64> {
         (self.hook != 0).then(|| self.hook + TABLE_OFFSET as u64)
     }

@@ -123,7 +123,7 @@ fn query_process(tracee: &mut Tracee, image: &mut Image, times: &mut Vec<CpuTime
     let [dumpable, huge_pages, secure_bits] =
         [libc::PR_GET_DUMPABLE, libc::PR_GET_THP_DISABLE, libc::PR_GET_SECUREBITS]
             .map(|option| calls.must("read a process attribute", libc::SYS_prctl, &[option as u64]));
-    // `fdinfo` is wrong about this flag for some terminals.
+    // Ask the process for close-on-exec, because `fdinfo` is wrong about it for some terminals.
     let flags = |number: u32| [number.into(), libc::F_GETFD as u64];
     let queries: Vec<usize> = image
         .descriptors

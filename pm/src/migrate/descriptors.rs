@@ -24,9 +24,9 @@ pub const NO_STREAM: u32 = 3;
 /// The standard streams of the process.
 #[derive(Clone, Debug)]
 pub enum Streams {
-    /// Its descriptors 0 to 2, which its shadow will keep.
+    /// The process's own descriptors 0 to 2, which its shadow will keep.
     Own,
-    /// It is a task: these pipes, and its terminal for the streams in this bit set.
+    /// The process is a task: its stream pipes, and the bit set of the streams that are on its terminal.
     OfTask { pipes: Vec<StreamPipe>, on_terminal: u32 },
 }
 
@@ -145,7 +145,7 @@ impl Classifier {
         Ok(())
     }
 
-    /// The description of `open`, or what it is that cannot move.
+    /// The file description of `open`, or the reason why it cannot move.
     fn describe<'a>(
         &self,
         open: &'a OpenDescriptor,

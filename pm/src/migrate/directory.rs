@@ -50,7 +50,7 @@ impl LocalDirectory {
         })
     }
 
-    /// True if this node has the very same directory at that path.
+    /// True if the same path on this node names the same directory.
     pub fn is_here(&self, user: &Credentials, is_same_machine: bool) -> bool {
         LocalDirectory::at(&self.path, user).is_some_and(|own| self.is_same(&own, is_same_machine))
     }

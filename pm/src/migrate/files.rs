@@ -17,7 +17,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Their files describe the node, whatever they contain now.
+/// Files below these paths describe the node that reads them, so their contents are not compared.
 const KERNEL_FILESYSTEMS: [&str; 3] = ["/proc", "/sys", crate::procfs::LOCAL_PROC];
 
 pub fn as_path(bytes: &[u8]) -> &Path {
@@ -52,11 +52,11 @@ pub struct FileResolver {
     mount: Option<PathBuf>,
     /// The other node is another machine, so node-local files need digests.
     pub compares_content: bool,
-    /// By device, inode, size and modification time.
+    /// Cached digests, by device, inode, size and modification time.
     digests: BTreeMap<(u64, u64, u64, i64), Vec<u8>>,
     /// The new paths of renamed files, by inode.
     renamed: BTreeMap<u64, PathBuf>,
-    /// How long the search for them has taken so far.
+    /// The time spent so far searching for renamed files.
     search_time: Duration,
 }
 

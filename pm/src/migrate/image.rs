@@ -8,7 +8,7 @@ use crate::wire::{Limit, Schedule};
 pub struct FileId {
     #[prost(bytes = "vec", tag = "1")]
     pub path: Vec<u8>,
-    /// It is on the cluster filesystem, where the inode number identifies it.
+    /// The file is on the cluster filesystem, where the inode number identifies it.
     #[prost(bool, tag = "2")]
     pub shared: bool,
     #[prost(uint64, tag = "3")]
@@ -34,7 +34,7 @@ pub struct Mapping {
     pub end: u64,
     #[prost(uint32, tag = "3")]
     pub protection: u32,
-    /// As mmap(2) takes them.
+    /// The flags for mmap(2).
     #[prost(uint32, tag = "4")]
     pub flags: u32,
     /// Absent for anonymous memory, and for a file that travels as a copy.
@@ -86,7 +86,7 @@ pub struct FileDescription {
     pub kind: i32,
     #[prost(uint32, tag = "2")]
     pub index: u32,
-    /// As open(2) takes them.
+    /// The flags for open(2).
     #[prost(uint32, tag = "3")]
     pub flags: u32,
     #[prost(uint64, tag = "4")]
@@ -125,7 +125,7 @@ pub struct Thread {
     pub extended: Vec<u8>,
     #[prost(uint64, tag = "4")]
     pub blocked: u64,
-    /// One `siginfo_t` each.
+    /// The thread's pending signals, one `siginfo_t` each.
     #[prost(bytes = "vec", repeated, tag = "5")]
     pub pending: Vec<Vec<u8>>,
     /// A `stack_t`.
@@ -184,13 +184,14 @@ pub struct Credentials {
     pub no_new_privs: bool,
 }
 
+/// The checkpoint of a frozen process, without the contents of its memory.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Image {
     #[prost(message, repeated, tag = "1")]
     pub mappings: Vec<Mapping>,
     #[prost(message, repeated, tag = "2")]
     pub descriptions: Vec<FileDescription>,
-    /// In ascending order.
+    /// The open descriptors, in ascending order.
     #[prost(message, repeated, tag = "3")]
     pub descriptors: Vec<Descriptor>,
     #[prost(message, repeated, tag = "4")]
@@ -198,7 +199,7 @@ pub struct Image {
     /// The pipe of a task's standard input, with what the task has not read.
     #[prost(message, optional, tag = "5")]
     pub input: Option<Pipe>,
-    /// The leader comes first.
+    /// The threads, leader first.
     #[prost(message, repeated, tag = "6")]
     pub threads: Vec<Thread>,
     /// The kernel's `struct sigaction` for signals 1 to 64.
@@ -236,10 +237,10 @@ pub struct Image {
     pub huge_pages_disabled: bool,
     #[prost(sint32, tag = "22")]
     pub oom_score_adj: i32,
-    /// The membarrier(2) commands it has registered for.
+    /// The membarrier(2) commands for which the process has registered.
     #[prost(uint32, tag = "23")]
     pub barriers: u32,
-    /// The processor features it has asked permission for.
+    /// The processor features that the process has requested permission to use.
     #[prost(uint64, tag = "24")]
     pub features: u64,
     #[prost(message, optional, tag = "25")]
@@ -272,6 +273,7 @@ pub struct CpuTime {
     pub system: u64,
 }
 
+/// The patched call sites, and the values that their hooks must report.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Hooks {
     #[prost(message, repeated, tag = "1")]
@@ -279,7 +281,7 @@ pub struct Hooks {
     /// The time used on all nodes so far.
     #[prost(message, repeated, tag = "2")]
     pub times: Vec<CpuTime>,
-    /// Differs from the generation that the hooks have.
+    /// The new table's generation, which differs from the one in the hooks' current table.
     #[prost(uint64, tag = "3")]
     pub generation: u64,
     /// The device number that the process sees for the cluster filesystem.
@@ -287,7 +289,7 @@ pub struct Hooks {
     pub device: Option<u64>,
 }
 
-/// What a process can depend on in the machine it runs on.
+/// The properties of a machine on which a running process may depend.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Machine {
     #[prost(string, tag = "1")]

@@ -45,7 +45,7 @@ pub struct MemoryArea {
     inode: u64,
     path: Vec<u8>,
     flags: String,
-    /// Bytes of its own: anonymous, or copied on write.
+    /// The area's private bytes: anonymous, or copied on write.
     pub private_bytes: u64,
     has_key: bool,
 }
@@ -217,7 +217,7 @@ pub fn free_address(areas: &[MemoryArea]) -> Result<u64, Error> {
 #[derive(Debug, Default)]
 pub struct Pages {
     pub all: Vec<Range>,
-    /// Those not written since they were last write-protected.
+    /// The pages not written since they were last write-protected.
     pub clean: Vec<Range>,
     /// Guard pages, which have no content.
     pub guards: Vec<Range>,

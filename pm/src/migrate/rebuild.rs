@@ -15,6 +15,7 @@ pub const MOVER: u64 = 3;
 const FILES_AT_ONCE: usize = 256;
 const MADV_GUARD_INSTALL: u64 = 102;
 
+/// A traced stub process whose address space is being rebuilt.
 #[derive(Debug)]
 pub struct Stub {
     pub tracee: Tracee,

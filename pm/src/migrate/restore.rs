@@ -37,7 +37,7 @@ pub struct OpenedFiles {
     pub device: Option<u64>,
 }
 
-/// Leaves the process stopped, ready to be released.
+/// Restores the image's remaining state in the stub, and leaves it stopped, ready to be released.
 pub fn restore(
     tracee: &mut Tracee,
     image: &Image,
@@ -50,7 +50,7 @@ pub fn restore(
     }
     let leader = tracee.leader();
     continue_clocks(tracee, clocks)?;
-    // Only an administrator may lower it, and it only guides the kernel.
+    // Errors are ignored: only root may lower `oom_score_adj`, and it is only a hint.
     let _ = std::fs::write(tracee.process.path("oom_score_adj"), image.oom_score_adj.to_string());
     let mut calls = tracee.calls();
     set_attributes(&mut calls, image, opened);
@@ -218,7 +218,7 @@ fn place_descriptors(
     Ok(())
 }
 
-/// A limit above what this node's root may set is cut to that, as for a remote command.
+/// Restores the resource limits, clamped to what this node's root may set, as for a remote command.
 fn set_limits(calls: &mut CallList, tracee: &Tracee, image: &Image) -> Result<(), Error> {
     for (wanted, own) in image.limits.iter().zip(crate::sys::limits::in_text(&tracee.process.text("limits")?))
     {
@@ -232,7 +232,7 @@ fn set_limits(calls: &mut CallList, tracee: &Tracee, image: &Image) -> Result<()
     Ok(())
 }
 
-/// What this node's root may not set stays as it is, as for a remote command.
+/// Restores a thread's scheduling attributes, skipping those that this node's root may not set, as for a remote command.
 fn set_schedule(calls: &mut CallList, thread: &Thread) {
     let schedule = thread.schedule.unwrap_or_default();
     let priority = calls.words(&[schedule.priority.into()]);
@@ -338,7 +338,7 @@ fn set_timers(calls: &mut CallList, image: &Image) {
     let mut next = 0;
     for timer in &image.timers {
         let (id, event) = (calls.words(&[timer.id.into()]), calls.bytes(&timer.event));
-        // Otherwise ids are given out in sequence.
+        // Where timer ids cannot be chosen, the kernel assigns them in sequence, so use up the unwanted ones.
         for unused in (next..timer.id).filter(|_| !chooses_ids) {
             calls.must("restore a timer", libc::SYS_timer_create, &[libc::CLOCK_MONOTONIC as u64, 0, id]);
             calls.must("restore a timer", libc::SYS_timer_delete, &[unused.into()]);

@@ -8,7 +8,7 @@ use crate::sys::pipe;
 use rustix::fs::{FileType, OFlags, fstat};
 use std::os::fd::{AsFd, OwnedFd};
 
-/// The command that asks for a move inherits the input of its shell, and leaves it alone.
+/// The `migrate` command inherits its shell's input but never reads it, so it does not count as a reader.
 const MIGRATE: &str = "migrate";
 
 #[derive(Clone, Debug, PartialEq, Eq)]

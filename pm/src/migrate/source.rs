@@ -27,7 +27,7 @@ use std::os::fd::OwnedFd;
 const SHADOW: &str = "/run/ssi/bin/ssi-shadow";
 /// Ranges in one reply.
 const RANGES_MAX: usize = 16_384;
-/// An encoded image; it must fit into one frame with a page list and some output.
+/// The largest encoded image; it must fit into one frame with a page list and some output.
 const IMAGE_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Debug)]
@@ -37,14 +37,14 @@ pub struct SourceMover {
     start_time: i64,
     files: FileResolver,
     classifier: Classifier,
-    /// The task's specification, if it is one.
+    /// The task's specification, if the process is a task.
     spec: Option<TaskSpec>,
     /// The streams and ancestry that were offered to the target.
     offered: Option<TaskSpec>,
     /// The user and the writable node-local working directory that were offered to the target.
     user: Credentials,
     directory: Option<LocalDirectory>,
-    /// How its standard input is shared, on a first hop.
+    /// How the process's standard input is shared, when it first leaves its home.
     input: InputSharing,
     areas: Vec<MemoryArea>,
     sites: Vec<CallSite>,
@@ -115,7 +115,7 @@ impl SourceMover {
         }
     }
 
-    /// The pid may belong to another process by now.
+    /// Fails if the pid now belongs to another process.
     fn check_identity(&self) -> Result<(), Error> {
         if self.process.stat([START_TIME])? == [self.start_time] { Ok(()) } else { Err(Error::Ended) }
     }
@@ -362,7 +362,7 @@ impl SourceMover {
             tracee.kill();
             return Ok(StepReply { late, ..StepReply::default() });
         }
-        // Those for the process or its leader stay pending, and the shadow passes them on.
+        // Signals for the whole process or its leader stay pending, and the shadow forwards them.
         late.retain(|signal| signal.thread != 0 && signal.thread != self.process.0);
         match self.become_shadow(&mut tracee, &image) {
             Ok(()) => tracee.release(),
@@ -403,7 +403,7 @@ impl SourceMover {
         let (leader, task) = (tracee.leader(), self.plan.task.unwrap_or_default());
         let relayed = relayed_streams(image);
         for number in (0..3).filter(|number| relayed >> number & 1 == 1) {
-            // The copy cannot clear the flag any more for the others who use this stream.
+            // Clear O_NONBLOCK, which the migrated process can no longer reset for the stream's other users.
             let stream = tracee.descriptor(number)?;
             let _ = rustix::fs::fcntl_getfl(&stream)
                 .and_then(|flags| rustix::fs::fcntl_setfl(&stream, flags - OFlags::NONBLOCK));
@@ -483,7 +483,7 @@ pub fn word(info: &[u8], index: usize) -> u32 {
     info.as_chunks().0.get(index).copied().map_or(0, u32::from_ne_bytes)
 }
 
-/// The copy's timers send such a signal again.
+/// True for a timer's signal, which the copy's restored timers will send again.
 fn is_from_timer(info: &[u8]) -> bool {
     let (number, code) = (word(info, 0).cast_signed(), word(info, 2).cast_signed());
     code == libc::SI_TIMER

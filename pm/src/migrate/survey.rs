@@ -23,7 +23,7 @@ pub struct Survey {
     pub reasons: Vec<String>,
 }
 
-/// `missing` are mapped files that the target lacks.
+/// Inspects a process without stopping it. `missing` are mapped files that the target lacks.
 pub fn survey(
     process: Process,
     files: &mut FileResolver,
@@ -149,7 +149,7 @@ impl Survey {
     }
 }
 
-/// This machine.
+/// The properties of this machine that a process may depend on.
 pub fn machine() -> Result<Machine, Error> {
     let range = memory::vdso(&memory::special(Process::own())?)?;
     let mut vdso = vec![0; range.len() as usize];

@@ -211,7 +211,7 @@ impl TargetMover {
         Ok(())
     }
 
-    /// A node-local working directory need only exist, as for a remote command.
+    /// Opens the working directory. A node-local one need only exist, as for a remote command.
     fn open_directory(&self, path: &[u8]) -> Result<OwnedFd, Error> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         files::as_user(&self.user, || rustix::fs::open(files::as_path(path), flags, Mode::empty()))
@@ -228,7 +228,7 @@ impl TargetMover {
     /// Lets the process open a pipe or terminal again through /proc.
     fn give_to_user(&self, file: &OwnedFd) {
         if !crate::sys::null::is_null(file) && !crate::sys::null::is_directory(file) {
-            // A user namespace of one id has no other owner.
+            // Errors are ignored: in a single-id user namespace the file already belongs to the only user.
             let _ = rustix::fs::fchown(file, Some(rustix::fs::Uid::from_raw(self.user.uid)), None);
         }
     }

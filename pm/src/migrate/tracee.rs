@@ -37,6 +37,7 @@ thread_local! {
     static STATUSES: RefCell<BTreeMap<u32, VecDeque<u32>>> = RefCell::default();
 }
 
+/// The kind of ptrace stop that a thread is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stop {
     Interrupted,
@@ -106,7 +107,7 @@ impl CallList {
         self.must("", number, arguments)
     }
 
-    /// The address that these bytes will have. Two zero words follow at least.
+    /// Adds data for the calls, and returns its address in the tracee. At least two zero words follow it.
     pub fn bytes(&mut self, bytes: &[u8]) -> u64 {
         let address = self.base + self.data.len() as u64;
         self.data.extend_from_slice(bytes);
@@ -118,7 +119,7 @@ impl CallList {
         self.bytes(&words.iter().flat_map(|word| word.to_ne_bytes()).collect::<Vec<u8>>())
     }
 
-    /// Room for output.
+    /// Reserves an output buffer, and returns its address in the tracee.
     pub fn buffer(&mut self, length: usize) -> u64 {
         self.bytes(&vec![0; length])
     }
@@ -136,7 +137,7 @@ pub struct Tracee {
     pub process: Process,
     pub pidfd: OwnedFd,
     pub threads: BTreeMap<u32, SavedThread>,
-    /// Job control has stopped it.
+    /// Job control has stopped the process.
     pub is_stopped: bool,
     /// Signals that cannot be blocked and arrived during injected calls. They are sent again on release.
     pub deferred: Vec<i32>,
@@ -234,7 +235,7 @@ impl Tracee {
         self.memory.write_all_at(bytes, address).context("write the process's memory")
     }
 
-    /// Takes a copy of one of its descriptors.
+    /// Duplicates one of the tracee's descriptors into this process.
     pub fn descriptor(&self, number: u32) -> Result<OwnedFd, Error> {
         let flags = rustix::process::PidfdGetfdFlags::empty();
         rustix::process::pidfd_getfd(&self.pidfd, number.cast_signed(), flags).context("copy a descriptor")
@@ -369,7 +370,7 @@ impl Tracee {
                 _ => {}
             }
             if wanted == Stop::Interrupted {
-                // Any other stop uses the interrupt up.
+                // Any other stop consumes the pending PTRACE_INTERRUPT, so request it again.
                 traced("stop the process", ptrace::interrupt(tid))?;
             }
         }
@@ -408,7 +409,7 @@ impl Tracee {
             );
         }
         for tid in self.threads.keys() {
-            // It fails only for a thread that was killed.
+            // Detaching fails only for a thread that was killed.
             let _ = ptrace::detach(*tid, 0);
         }
     }

@@ -17,16 +17,17 @@ use std::os::fd::{AsFd, OwnedFd};
 
 const USER_MODE_ONLY: u64 = 1;
 
+/// Tracks which pages a running process has written since they were last sent.
 #[derive(Debug)]
 pub struct Tracker {
     process: Process,
-    /// Closing it ends the protection.
+    /// Closing this descriptor ends the write protection.
     _userfaultfd: OwnedFd,
     pagemap: File,
     pub mappings: Vec<Mapping>,
     /// Pages of which the target may have some version.
     touched: Vec<Range>,
-    /// Pages of which it has the version that was last protected.
+    /// Pages whose contents on the target are current as of their last write-protection.
     valid: Vec<Range>,
 }
 

@@ -3,7 +3,7 @@
 /// A file of the directory of a foreign process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ProcFile {
-    /// Its name below /proc/PID (and below /proc/PID/task/TID).
+    /// The file's name below /proc/PID (and below /proc/PID/task/TID).
     pub(crate) name: &'static str,
     /// Its permission bits.
     pub(crate) mode: u32,
@@ -24,7 +24,7 @@ pub(crate) enum FileScope {
 }
 
 impl ProcFile {
-    /// True if the directory of a thread (or else of a process) has it.
+    /// True if the file appears in a thread's directory (`task`), or else in a process's.
     pub(crate) fn is_in(&self, task: bool) -> bool {
         self.scope != if task { FileScope::Process } else { FileScope::Thread }
     }

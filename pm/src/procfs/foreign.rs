@@ -28,10 +28,10 @@ struct CachedScan {
     until: Instant,
 }
 
-/// The other nodes' processes.
+/// Cached access to the other nodes' processes.
 pub(crate) struct RemoteCache {
     table: Arc<dyn ProcessTable>,
-    /// By the thread that reads.
+    /// The cached scans, by the id of the reading thread.
     scans: Mutex<HashMap<u32, CachedScan>>,
 }
 
@@ -73,7 +73,7 @@ impl RemoteCache {
         match node {
             ProcInode::Local { pid } => self.table.opened(header.pid, pid, 0),
             ProcInode::Process { pid } => {
-                // It was looked up just before.
+                // The kernel looked the process up just before this open, so the reader's scan should have it.
                 let known = match self.scan_of(header) {
                     Some(scan) => self.with_deadline(scan.start_time(&*self.table, pid)).await.ok().flatten(),
                     None => None,
@@ -249,7 +249,7 @@ mod tests {
     #[derive(Default)]
     struct CountingTable {
         requests: Arc<AtomicUsize>,
-        /// There are so many that they are listed with their ids alone.
+        /// Simulates so many processes that the first reply lists only their ids.
         crowded: bool,
     }
 
@@ -338,7 +338,7 @@ mod tests {
             assert_eq!(questions.load(Ordering::Relaxed), wanted, "{files:?} of {} processes", NODES * EACH);
         }
     }
-    /// killall(1) opens the directory of each.
+    /// killall(1) opens the directory of every process.
     #[tokio::test]
     async fn to_open_everybody_costs_one_question_a_node_more() {
         let table = CountingTable { crowded: true, ..CountingTable::default() };

@@ -18,15 +18,16 @@ pub(crate) enum ProcInode {
     Root,
     /// The directory of a local process.
     Local { pid: u32 },
-    /// A file in it, known by the hash of its name: a symlink to the real one.
+    /// A file of a local process, identified by the hash of its name: a symlink to the real one.
     LocalFile { pid: u32, hash: u32 },
-    /// `exe`, `cwd` or `root` in it (an index into `FILES`); see `ProcessLink`.
+    /// `exe`, `cwd` or `root` of a local process (an index into `FILES`); for `salt`, see `ProcessLink`.
     LocalLink { pid: u32, salt: u32, file: u8 },
-    /// Its directory of threads.
+    /// The `task` directory of a local process.
     LocalTasks { pid: u32 },
-    /// The directory of one of its threads.
+    /// The directory of a local thread.
     LocalTask { pid: u32, tid: u32 },
-    /// A symlink in that directory, identified by its position in the real one, which is the same for every thread until reboot.
+    /// A symlink in a local thread's directory, identified by its position in the real one, which is the same for every thread
+    /// until reboot.
     LocalTaskFile { pid: u32, tid: u32, place: u8 },
     /// Another entry of the real procfs root, known by the hash of its name: a symlink.
     LocalEntry { hash: u64 },
@@ -35,28 +36,28 @@ pub(crate) enum ProcInode {
     Sys,
     /// The directory of a foreign process.
     Process { pid: u32 },
-    /// A file in it; an index of [`FILES`].
+    /// A file of a foreign process; `file` is an index into [`FILES`].
     ProcessFile { pid: u32, file: u8 },
-    /// A symlink in it. The kernel caches a link's target for the inode's lifetime, but a process can change directory, so each
-    /// LOOKUP returns a new `salt` and thus a new inode.
+    /// A symlink of a foreign process. The kernel caches a link's target for the inode's lifetime, but a process can change
+    /// directory, so each LOOKUP returns a new `salt` and thus a new inode.
     ProcessLink { pid: u32, salt: u32, file: u8 },
-    /// Its directory of threads.
+    /// The `task` directory of a foreign process.
     Tasks { pid: u32 },
-    /// The directory of a thread.
+    /// The directory of a foreign thread.
     Task { pid: u32, tid: u32 },
-    /// A file in it.
+    /// A file of a foreign thread.
     TaskFile { pid: u32, tid: u32, file: u8 },
     /// `fd` of a foreign process, or of one of its threads.
     Fds { pid: u32 },
-    /// `fdinfo`, likewise.
+    /// `fdinfo` of a foreign process, or of one of its threads.
     FdInfos { pid: u32 },
     /// A link in `fd`; for `salt`, see `ProcessLink`.
     Fd { pid: u32, salt: u32, fd: Fd },
     /// A file in `fdinfo`.
     FdInfo { pid: u32, fd: u32 },
-    /// The directory of what the whole cluster has: `stat`, `meminfo`, ...
+    /// `/proc/.cluster`, the directory of cluster-wide `stat`, `meminfo`, ...
     Cluster,
-    /// A file in it, an index of [`super::resources::NAMES`].
+    /// A file in `/proc/.cluster`; `file` is an index into [`super::resources::NAMES`].
     ClusterFile { file: u8 },
     /// `goto` of any process: writing a node to it moves the process.
     Goto { pid: u32 },
@@ -67,7 +68,7 @@ pub(crate) enum ProcInode {
 pub(crate) struct Fd {
     /// Its number.
     pub(crate) number: u32,
-    /// What it is open for: 1 reading, 2 writing, 3 both.
+    /// The access mode: 1 read, 2 write, 3 both.
     pub(crate) access: u8,
 }
 
@@ -75,7 +76,7 @@ pub(crate) struct Fd {
 pub(crate) const FD_LIMIT: u32 = 1 << 20;
 
 const HASH_MASK: u64 = (1 << 56) - 1;
-/// Salts of descriptors are shorter.
+/// A descriptor's inode number has room for only 12 bits of salt.
 const FD_SALT_MASK: u32 = 0xfff;
 
 /// FNV-1a, cut to the bits that fit.

@@ -23,7 +23,7 @@ pub(crate) const PID_VALID: Duration = Duration::from_millis(100);
 /// The cache time for entries that last as long as their parent directory.
 pub(crate) const NAME_VALID: Duration = Duration::from_secs(86_400);
 
-/// One entry.
+/// One entry of a directory listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     cookie: u64,
@@ -89,7 +89,7 @@ impl Listing {
         listing
     }
 
-    /// The directory of one of its threads.
+    /// The directory of a foreign thread.
     pub(crate) fn task(pid: u32, tid: u32, uid: u32, gid: u32) -> Listing {
         let mut listing = Listing::files(uid, gid, true, |file| ProcInode::TaskFile { pid, tid, file });
         // A thread's descriptors are found by its own number as well.

@@ -30,11 +30,11 @@ pub(crate) struct LocalProc {
     salts: AtomicU32,
 }
 
-/// What the names in `sys` begin with, as entries of /proc.
+/// The prefix that distinguishes entries of /proc/sys from entries of /proc.
 pub(crate) const SYS: &[u8] = b"sys/";
 
 impl LocalProc {
-    /// Over the real procfs whose root is `procfs`.
+    /// Wraps the real procfs whose root is `procfs`.
     pub(crate) fn new(procfs: OwnedFd) -> LocalProc {
         let (names, file_names, task_names, process_names) = Default::default();
         LocalProc { procfs, names, file_names, task_names, process_names, salts: AtomicU32::new(1) }
@@ -140,7 +140,7 @@ impl LocalProc {
         Ok(listing::entry(ProcInode::LocalTaskFile { pid, tid, place }, 0, 0))
     }
 
-    /// A counter that wraps at 2^24.
+    /// The next salt for a link's inode number; it wraps at 2^24.
     pub(crate) fn salt(&self) -> u32 {
         self.salts.fetch_add(1, Ordering::Relaxed) & 0xff_ffff
     }

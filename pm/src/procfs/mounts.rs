@@ -65,7 +65,7 @@ pub(crate) fn shared_mount_in(mountinfo: &[u8]) -> Option<PathBuf> {
 /// The procfs mount options `hidepid` and `gid`, which hide other users' processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HidePid {
-    /// 0: nothing is hidden; 1: their directories cannot be entered; 2 and more: they are not listed.
+    /// 0: nothing is hidden; 1: other users' process directories cannot be entered; 2 and more: they are not listed.
     pub level: u8,
     /// Members of this group see everything.
     pub group: Option<u32>,

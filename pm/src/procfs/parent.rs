@@ -26,7 +26,7 @@ pub(crate) fn file(name: &str, content: Vec<u8>, parent: Option<u32>) -> Vec<u8>
     }
 }
 
-/// The same for a row of the process table.
+/// A row of the process table with `parent`, if given, in place of the real one.
 pub(crate) fn row(mut row: ProcessRow, parent: Option<u32>) -> ProcessRow {
     if parent.is_some() {
         row.stat = file("stat", row.stat.into(), parent).into();

@@ -43,7 +43,7 @@ pub fn read_part(
     for id in ids {
         if !full {
             let Some(row) = read_with_content(dir, id, of, part) else { continue };
-            // A tag and a length stand before each row.
+            // Allow 8 bytes for the row's protobuf tag and length.
             bytes += row.encoded_len() + 8;
             full = !rows.is_empty() && (bytes > bytes_max || begun.elapsed() > PART_TIME_MAX);
             if !full {
@@ -95,7 +95,7 @@ fn basic(dir: BorrowedFd<'_>, id: u32, reader: Reader) -> Option<ProcessRow> {
         stat: if reader.check_ptrace_access(own.as_fd()).is_ok() { stat } else { mask_stat(&stat) }.into(),
         statm: statm.ok()?.into(),
         status: status.ok()?.into(),
-        // A process that is just ending has none any more; it is shown as a zombie.
+        // An exiting process has no command line; it is shown as a zombie.
         cmdline: cmdline.unwrap_or_default().into(),
         ..bare(id, &owner)
     })
@@ -164,7 +164,7 @@ mod tests {
     #[test]
     fn what_does_not_fit_into_a_part_is_listed_without_content_or_comes_with_the_next() {
         let (procfs, me) = (procfs(), std::process::id());
-        // Besides pid 1: in a namespace of its own a test may be alone.
+        // Start a second process, because in its own pid namespace the test may be alone with pid 1.
         let mut other = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
         let read = |part: TableRequest| read_part(procfs.as_fd(), &part, |pid| pid != me).unwrap();
         let all = read(TableRequest { bytes: 1, rest: true, ..TableRequest::default() });

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// Contents that are older are fetched anew.
+/// Cached contents older than this are fetched again.
 const FRESH: Duration = Duration::from_secs(2);
 
 /// A remote process in the snapshot.

@@ -3,19 +3,19 @@
 //! procfs-core is not used: it cannot write a line back byte for byte, and it panics on some truncated lines, which a peer could
 //! send.
 
-/// One letter: `Z` and `X` have ended.
+/// The state letter; `Z` and `X` mean that the process has exited.
 pub(crate) const STATE: usize = 3;
-/// The parent.
+/// The parent's pid.
 pub(crate) const PARENT: usize = 4;
 /// The process group.
 pub(crate) const GROUP: usize = 5;
 /// The session.
 pub(crate) const SESSION: usize = 6;
-/// The terminal.
+/// The controlling terminal's device number; 0 if there is none.
 pub(crate) const TERMINAL: usize = 7;
-/// The group in its foreground.
+/// The terminal's foreground process group.
 pub(crate) const FOREGROUND: usize = 8;
-/// When it began, clock ticks since boot.
+/// The start time, in clock ticks since boot.
 pub(crate) const START_TIME: usize = 22;
 
 /// Splits a line before the `)` that ends the name. The name may hold any bytes, so that is the last `)`.
@@ -38,7 +38,7 @@ pub(crate) fn state(text: &[u8]) -> Option<u8> {
 #[derive(Clone, Debug)]
 pub(crate) struct StatFields<'a> {
     head: &'a [u8],
-    /// From the second on, which is what is left of the name.
+    /// The fields from number 2 on. Field 2 holds only the name's closing parenthesis.
     fields: Vec<&'a [u8]>,
 }
 
@@ -54,19 +54,19 @@ impl<'a> StatFields<'a> {
         self.fields.get(field - 2).copied()
     }
 
-    /// The same as a number.
+    /// A field after the name, parsed as a number.
     pub(crate) fn number(&self, field: usize) -> Option<i64> {
         str::from_utf8(self.text(field)?).ok()?.trim_end().parse().ok()
     }
 
-    /// Changes a field that is there.
+    /// Replaces a field; does nothing if the line is too short to have it.
     pub(crate) fn set(&mut self, field: usize, text: &'a [u8]) {
         if let Some(place) = self.fields.get_mut(field - 2) {
             *place = text;
         }
     }
 
-    /// The whole text.
+    /// Reassembles the line, with any replaced fields.
     pub(crate) fn join(&self) -> Vec<u8> {
         [self.head, &self.fields.join(&b' ')].concat()
     }

@@ -6,7 +6,7 @@ use admin::wire::{COMMAND_BYTES_MAX, Process};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::time::{ClockId, clock_gettime};
 
-/// What `ssirun` sets for each rank, and what it starts inherits.
+/// The environment variable that `ssirun` sets for each rank, and that the rank's children inherit.
 const JOB_VARIABLE: &[u8] = b"SSI_JOB_ID=";
 
 /// The pids of `procfs`, ascending.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub struct NodeRows {
     /// The node.
     pub node: NodeId,
-    /// Its processes, without shadows.
+    /// The node's processes, without shadows.
     pub rows: Arc<Vec<ProcessRow>>,
 }
 

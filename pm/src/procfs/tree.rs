@@ -278,7 +278,7 @@ impl ProcTree {
         self.hiding.hides(level, owner, reader, || self.local.groups(header.pid))
     }
 
-    /// What a file of another node, or of all, holds.
+    /// The contents of a foreign process's file, or of a cluster-wide file.
     async fn content(&self, node: ProcInode, header: &Header) -> Result<Bytes, Errno> {
         if let ProcInode::ClusterFile { file } = node {
             let name = NAMES[usize::from(file)];
@@ -332,7 +332,7 @@ impl ProcTree {
             return Err(Errno::ACCESS);
         }
         let content = self.content(node, header).await.map_err(absent)?;
-        // Copy it, so that an open file does not pin the whole table's buffer.
+        // Copy the contents, so that an open file does not pin the whole table's buffer.
         let content = Bytes::copy_from_slice(&content);
         self.handles.open(node, HandleState::Content(content, false))
     }
@@ -350,7 +350,7 @@ impl ProcTree {
         Ok(content)
     }
 
-    /// The directory as it is at offset 0; further on, as it was then.
+    /// Lists a directory. Offset 0 takes a new snapshot; later offsets continue in it.
     async fn list(
         &self,
         node: ProcInode,

@@ -25,7 +25,7 @@ const PRESENT: u64 = 0b11 << 62;
 /// A paused process, and where its copy resumes.
 #[derive(Debug)]
 pub struct PausedProcess {
-    /// Its pid: a child of ours.
+    /// The process's pid; it is our child.
     pub pid: u32,
     /// See [`Image::entry`].
     pub entry: u64,
@@ -121,7 +121,7 @@ fn conclude(paused: &mut PausedProcess, errno: i32) {
     if let Some(pid) = i32::try_from(paused.pid).ok().and_then(Pid::from_raw) {
         // Suppress SIGCHLD: a shadow's signals go to the task.
         ignore_children();
-        // It is our unreaped child, so the pid cannot have been reused.
+        // The paused process is our unreaped child, so its pid cannot have been reused.
         let _ = kill_process(pid, Signal::KILL);
         let _ = rustix::io::retry_on_intr(|| waitpid(Some(pid), WaitOptions::empty()));
     }
@@ -150,7 +150,7 @@ fn of(error: std::io::Error) -> Errno {
 }
 
 fn describe(paused: &mut PausedProcess) -> Result<(Image, File), Errno> {
-    // It does not come if the process has been killed.
+    // The ready byte never arrives if the process has been killed.
     paused.ready.read_exact(&mut [0]).map_err(|_| Errno::CHILD)?;
     let process = PathBuf::from(LOCAL_PROC).join(paused.pid.to_string());
     let memory = File::open(process.join("mem")).map_err(of)?;
@@ -168,9 +168,9 @@ fn describe(paused: &mut PausedProcess) -> Result<(Image, File), Errno> {
     for line in maps.lines() {
         let part = MapsEntry::parse(line)?;
         match part.name {
-            // The kernel has it at the same place in every process.
+            // The kernel maps this page at the same address in every process.
             "[vsyscall]" => continue,
-            // This process's own, because that of a process that has migrated is patched.
+            // Send our own vDSO, because that of a process that has migrated is patched.
             "[vdso]" => image.vdso = crate::rfork::restorer::own_vdso()?,
             _ if !part.mapping.kernel.is_empty() => {}
             _ => part.content(&pages, &mut image.runs)?,
@@ -249,13 +249,13 @@ fn add_page(runs: &mut Vec<PageRun>, address: u64, page: u64, mapping: u64) {
     }
 }
 
-/// What `prctl_mm_map` wants to know, from proc_pid_stat(5): start_code, end_code, start_data, end_data, start_brk, brk, start_stack,
+/// The addresses for `prctl_mm_map`, from `stat`: start_code, end_code, start_data, end_data, start_brk, brk, start_stack,
 /// arg_start, arg_end, env_start, env_end.
 fn layout(stat: &[u8], mappings: &[Mapping]) -> Option<Vec<u64>> {
     let fields = StatFields::parse(stat)?;
     let field = |number: usize| u64::try_from(fields.number(number)?).ok();
     let heap = field(47)?;
-    // The end of the heap is in no file; its mapping ends there, rounded up.
+    // procfs does not show `brk`, so use the end of the heap's mapping, which is `brk` rounded up to a page.
     let part = mappings.iter().find(|part| (part.start..part.start + part.length).contains(&heap));
     let end = part.map_or(heap, |part| part.start + part.length);
     [Some(26), Some(27), Some(45), Some(46), Some(47), None, Some(28), Some(48), Some(49), Some(50), Some(51)]

@@ -75,7 +75,7 @@ fn file_of(word: &[u8]) -> Option<OpenFile> {
     Some(OpenFile { number, flags, offset, path: parts.next()?.to_vec() })
 }
 
-/// A file that is missing, or that the user may not open here, stays closed.
+/// Reopens the files under their old descriptor numbers. One that is missing or inaccessible here stays closed.
 fn reopen_all(files: &[OpenFile]) {
     for file in files {
         let _ = reopen(file);

@@ -18,7 +18,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 
 /// Larger than any valid buffer, so that the kernel itself rejects an excessive length.
 const BUFFER_BYTES: usize = 2 * MEMORY_MAX;
-/// errno and length of the output, u32 each; value, i64.
+/// The size of a report's header: errno and output length (u32 each), then the return value (i64).
 const HEAD_BYTES: usize = 16;
 /// The highest nice value.
 const NICEST: libc::c_int = 19;
@@ -150,7 +150,7 @@ fn become_caller(caller: &Caller) -> Result<(), i32> {
         libc::sigfillset(&raw mut all);
         libc::sigprocmask(libc::SIG_BLOCK, &raw const all, std::ptr::null_mut());
         checked(libc::prctl(libc::PR_SET_SECUREBITS, SECBIT_NO_SETUID_FIXUP, 0, 0, 0).into())?;
-        // A user namespace of one id forbids it; there is nothing to drop there.
+        // Errors are ignored: a single-id user namespace forbids setgroups, and has no groups to drop.
         libc::syscall(libc::SYS_setgroups, 0, 0);
         checked(libc::syscall(libc::SYS_setresgid, caller.gid, caller.egid, caller.sgid))?;
         checked(libc::syscall(libc::SYS_setresuid, caller.uid, caller.euid, caller.suid))?;

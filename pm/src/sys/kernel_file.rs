@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Larger than nearly all such files.
+/// The initial buffer size, larger than nearly all /proc files.
 const USUAL_BYTES: usize = 8 << 10;
 
 /// Reads a whole file, usually in one call. Its size is unknown, so `std::fs::read` would need eight.
@@ -21,7 +21,7 @@ pub(crate) fn read_all(mut file: File) -> io::Result<Vec<u8>> {
 /// As `read_all`, as text.
 pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     let text = read_all(File::open(path)?)?;
-    // Names of processes may be anything.
+    // Decode lossily, because process names and paths may hold any bytes.
     Ok(String::from_utf8(text).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }
 

@@ -23,7 +23,7 @@ pub fn hard(pid: u32, resource: u32) -> Option<u64> {
     asked.or_else(|| of(pid).into_iter().find(|limit| limit.resource == resource)).map(|limit| limit.hard)
 }
 
-/// The lines are in the order of the resources, below a headline.
+/// Parses the text of `/proc/PID/limits`: a header, then one line per resource in numerical order.
 pub fn in_text(text: &str) -> Vec<Limit> {
     let number = |word: &str| if word == "unlimited" { Some(u64::MAX) } else { word.parse().ok() };
     let limit = |(resource, line): (u32, &str)| {

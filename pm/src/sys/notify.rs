@@ -16,7 +16,7 @@ const RESPONSE_CONTINUE: u32 = 1;
 /// A call that was trapped; its caller waits for [`Listener::respond`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Notification {
-    /// The kernel's id for it.
+    /// The kernel's id for the notification.
     pub id: u64,
     /// The calling thread's id in the receiver's pid namespace; 0 if it is not visible there.
     pub pid: u32,
@@ -24,7 +24,7 @@ pub struct Notification {
     pub nr: u32,
     /// `AUDIT_ARCH_*` of the call.
     pub arch: u32,
-    /// Its arguments.
+    /// The system call's arguments.
     pub args: [u64; 6],
 }
 
@@ -53,7 +53,7 @@ pub enum Response {
     Continue,
 }
 
-/// The listening end. Any number of threads may use it.
+/// The listener descriptor of a seccomp filter. Any number of threads may use it.
 #[derive(Debug)]
 pub struct Listener {
     fd: OwnedFd,
@@ -108,8 +108,9 @@ impl Listener {
 
     /// Gives the caller of `id` a copy of `fd`, whose number its call returns.
     ///
-    /// In two steps. With SECCOMP_ADDFD_FLAG_SEND the call counts as completed before the caller has the descriptor, and if we are killed or stopped in
-    /// between it returns 0, its standard input. This way the worst is a descriptor too many.
+    /// Installing the descriptor and responding are separate steps. With SECCOMP_ADDFD_FLAG_SEND the call counts as completed
+    /// before the caller has the descriptor; if we were killed or stopped in between, it would return 0, the caller's standard
+    /// input. With two steps the worst case is a leaked descriptor.
     fn add(&self, id: u64, fd: &OwnedFd) -> io::Result<bool> {
         let (srcfd, newfd_flags) = (fd.as_raw_fd() as u32, libc::O_CLOEXEC as u32);
         let raw = libc::seccomp_notif_addfd { id, flags: 0, srcfd, newfd: 0, newfd_flags };

@@ -28,7 +28,7 @@ pub(crate) fn peek(end: BorrowedFd<'_>, most: usize) -> Result<Vec<u8>, Errno> {
     let (read, write) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
     let length = rustix::pipe::tee(end, &write, most.min(PEEK_BYTES), SpliceFlags::NONBLOCK)?;
     let mut seen = vec![0; length];
-    // All of it is there.
+    // One read suffices: tee(2) has already put all the bytes in our pipe.
     let length = rustix::io::read(&read, &mut seen[..])?;
     seen.truncate(length);
     Ok(seen)
@@ -53,7 +53,7 @@ fn is_full(end: BorrowedFd<'_>) -> bool {
     poll(&mut [PollFd::new(&end, PollFlags::OUT)], Some(&Timespec::default())) == Ok(0)
 }
 
-/// How much the pipe at `end` is sure to take without a wait: all that it holds only if it is empty.
+/// The number of bytes that the pipe is sure to accept without blocking; its full capacity only if it is empty.
 ///
 /// # Errors
 /// `AGAIN`: it is full. Another stream may have filled it since it was polled.
@@ -74,7 +74,7 @@ pub(crate) fn skip(end: BorrowedFd<'_>, mut length: usize) {
     while length > 0 {
         match rustix::pipe::splice(end, None, &nowhere, None, length, SpliceFlags::NONBLOCK) {
             Ok(taken) if taken > 0 => length -= taken,
-            // Another reader was faster.
+            // Another reader has emptied the pipe.
             _ => return,
         }
     }
@@ -85,7 +85,7 @@ pub(crate) fn widen(end: impl AsFd) {
     let _ = fcntl_setpipe_size(end, USUAL_BYTES);
 }
 
-/// Makes the pipe at `end` hold a batch of a stream. False if it does not: the user has too many large ones, or this is no pipe.
+/// Enlarges the pipe to hold one batch of `window`. False if the user has too many large pipes, or `end` is not a pipe.
 pub(crate) fn enlarge(end: impl AsFd, window: Window) -> bool {
     let end = end.as_fd();
     fcntl_getpipe_size(end)

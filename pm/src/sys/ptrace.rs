@@ -32,7 +32,7 @@ pub fn seize(pid: u32) -> io::Result<()> {
 /// Resumes the stopped tracee, delivering `signal` (0: none).
 ///
 /// # Errors
-/// ESRCH: it is not stopped, or gone.
+/// ESRCH: the tracee is not stopped, or is gone.
 pub fn proceed(pid: u32, signal: i32) -> io::Result<()> {
     native::ptrace(libc::PTRACE_CONT as _, pid, signal as u64)
 }
@@ -40,7 +40,7 @@ pub fn proceed(pid: u32, signal: i32) -> io::Result<()> {
 /// Has a tracee stop for a moment, wherever it is.
 ///
 /// # Errors
-/// ESRCH: it is gone.
+/// ESRCH: the tracee is gone.
 pub fn interrupt(pid: u32) -> io::Result<()> {
     native::ptrace(libc::PTRACE_INTERRUPT as _, pid, 0)
 }
@@ -48,7 +48,7 @@ pub fn interrupt(pid: u32) -> io::Result<()> {
 /// Detaches from a stopped tracee, delivering `signal` (0: none).
 ///
 /// # Errors
-/// ESRCH: it is not stopped, or gone.
+/// ESRCH: the tracee is not stopped, or is gone.
 pub fn detach(pid: u32, signal: i32) -> io::Result<()> {
     native::ptrace(libc::PTRACE_DETACH as _, pid, signal as u64)
 }
@@ -61,7 +61,7 @@ pub fn listen(pid: u32) -> io::Result<()> {
     native::ptrace(libc::PTRACE_LISTEN as _, pid, 0)
 }
 
-/// Where the signal comes from that stopped the tracee for delivery.
+/// The sender of the signal for whose delivery the tracee has stopped.
 ///
 /// # Errors
 /// ESRCH: it is gone; EINVAL: it is in a group-stop, where there is none.

@@ -40,7 +40,7 @@ impl ReceiveSlot {
     /// As [`Listener::receive`].
     ///
     /// # Errors
-    /// The same.
+    /// The errors of [`Listener::receive`].
     pub fn receive(&mut self, listener: &Listener) -> io::Result<Option<Notification>> {
         listener.receive_into(self.0.first_chunk_mut().expect("so much was mapped"))
     }

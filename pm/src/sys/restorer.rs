@@ -36,7 +36,7 @@ pub fn inherited_descriptor(number: RawFd) -> Option<OwnedFd> {
     unsafe { (libc::fcntl(number, libc::F_GETFD) >= 0).then(|| OwnedFd::from_raw_fd(number)) }
 }
 
-/// Gives an open file another number; whatever had that is closed.
+/// Moves an open file to descriptor `number`, closing whatever had that number.
 ///
 /// # Errors
 /// dup3(2).
@@ -76,7 +76,7 @@ impl Trampoline {
     /// Finds room for the call list, its code, and the kernel's mappings while they are moved.
     pub fn find(image: &[Mapping], own: &[Mapping]) -> Option<Trampoline> {
         let kernel: u64 = own.iter().filter(|part| !part.kernel.is_empty()).map(|part| part.length).sum();
-        // No more steps than some for each mapping and run; a gigabyte of addresses costs nothing.
+        // The call list has a few steps for each mapping and page run, so 1 GiB is ample; unused addresses cost nothing.
         let length = (1 << 30) + kernel;
         let is_free = |start: u64| {
             let mut parts = image.iter().chain(own);
@@ -147,7 +147,7 @@ mod code {
         static ssi_vessel_code_end: u8;
     }
 
-    /// The instructions.
+    /// The machine code that runs the call list.
     pub fn bytes() -> &'static [u8] {
         // SAFETY: both names mark this program's own code, the first its beginning and the second its end.
         unsafe {
@@ -171,7 +171,8 @@ pub fn replace(
     let layout = memory_map(&image.layout);
     let steps = steps(image, own, trampoline, channel.as_raw_fd(), program.map(File::as_raw_fd));
     let code = code::bytes();
-    // Code, then the numbers for the entry, the layout, the steps; the kernel's parts pass through the end.
+    // The trampoline holds the code, the entry's arguments, the memory map and the call list. Its end is staging room for the
+    // kernel's mappings.
     let (numbers, map, list) = (PAGE, PAGE + 64, PAGE + 512);
     let used = (list + size_of_val(&steps[..]) as u64).next_multiple_of(PAGE);
     if used > 1 << 30 {
@@ -216,7 +217,7 @@ fn memory_map(layout: &[u64]) -> [u64; 13] {
     map
 }
 
-/// A call whose result must be this.
+/// A call that must return `result`.
 fn must(number: libc::c_long, arguments: [u64; 6], result: u64) -> SyscallStep {
     let [a, b, c, d, e, f] = arguments;
     [number as u64, a, b, c, d, e, f, 1, result]
@@ -269,7 +270,7 @@ fn steps(
         steps.push(may(libc::SYS_prctl, exe));
         steps.push(may(libc::SYS_close, [program as u64, 0, 0, 0, 0, 0]));
     }
-    // Without it malloc(3) finds that the heap cannot grow, and takes other memory.
+    // If restoring the memory map fails, malloc(3) finds that the heap cannot grow, and uses mmap(2) instead.
     let map = trampoline.start + PAGE + 64;
     let set = [libc::PR_SET_MM as u64, libc::PR_SET_MM_MAP as u64, map, size_of::<[u64; 13]>() as u64, 0, 0];
     steps.push(may(libc::SYS_prctl, set));
@@ -289,7 +290,7 @@ fn clear(kernel: &[&Mapping], trampoline: Trampoline) -> Vec<SyscallStep> {
     gaps.map(|(start, end)| must(libc::SYS_munmap, [start, end - start, 0, 0, 0, 0], 0)).collect()
 }
 
-/// Moves them through the end of the trampoline, because one mapping's new address may be another's old one.
+/// Moves the kernel's mappings by way of the trampoline's end, because one mapping's new address may be another's old one.
 fn move_kernel_parts(kernel: &[&Mapping], wanted: &[Mapping], trampoline: Trampoline) -> Vec<SyscallStep> {
     let flags = (libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED) as u64;
     let step =

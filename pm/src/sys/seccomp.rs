@@ -18,7 +18,7 @@ const FLAG_WAIT_KILLABLE_RECV: libc::c_ulong = 1 << 5;
 /// the kernel does not accept.
 pub fn install(program: &[Instruction]) -> io::Result<OwnedFd> {
     match set_filter(program, FLAG_NEW_LISTENER | FLAG_WAIT_KILLABLE_RECV) {
-        // Before Linux 5.19 there was no such flag; there a signal repeats the notification.
+        // Before Linux 5.19 there is no killable-wait flag, so a signal makes the kernel repeat the notification.
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => set_filter(program, FLAG_NEW_LISTENER),
         result => result,
     }

@@ -259,7 +259,7 @@ pub fn set_realtime_priority() {
     }
 }
 
-/// Returns to normal scheduling.
+/// Returns this process to normal scheduling.
 pub fn set_normal_priority() {
     let param = libc::sched_param { sched_priority: 0 };
     // SAFETY: as above.

@@ -32,7 +32,7 @@ impl LocalStream {
     /// Takes a stream over.
     ///
     /// # Errors
-    /// It cannot be watched.
+    /// The stream cannot be registered with the runtime.
     pub fn new(stream: UnixStream) -> io::Result<LocalStream> {
         stream.set_nonblocking(true)?;
         super::socket::enlarge_send_buffer(&stream);
@@ -70,12 +70,12 @@ impl LocalStream {
     /// Waits until there may be room.
     ///
     /// # Errors
-    /// The runtime ends.
+    /// The runtime is shutting down.
     pub async fn writable(&self) -> io::Result<()> {
         if self.room.get().is_none() {
             let again = self.stream.get_ref().as_fd().try_clone_to_owned();
             match again.and_then(|again| watch(again, Interest::WRITABLE)) {
-                // Another task may have been quicker.
+                // Another task may have registered a duplicate first; then ours is dropped.
                 Ok(room) => drop(self.room.set(room)),
                 // Out of descriptors: the writer retries after a delay.
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,

@@ -68,7 +68,7 @@ impl LaunchStep {
 }
 
 const LOCAL_PROC: &CStr = c"/run/ssi/localproc";
-/// Only root may enter it, and there is nothing in it.
+/// An empty directory that only root may enter, used in place of an inaccessible working directory.
 const CLOSED: &CStr = c"/run/ssi/closed";
 const SHELL: &CStr = c"/bin/sh";
 /// Descriptors of the child are first moved up here, out of the way of 0, 1, 2, 3.
@@ -136,6 +136,7 @@ fn report_failure(error_pipe: RawFd, step: LaunchStep, errno: i32) {
     unsafe { libc::write(error_pipe, told.as_ptr().cast(), told.len()) };
 }
 
+/// The launch step that failed, and its errno.
 type Failure = (LaunchStep, i32);
 
 fn checked(step: LaunchStep, result: libc::c_long) -> Result<RawFd, Failure> {
@@ -154,7 +155,7 @@ fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> Failure {
         .and_then(|()| if params.local_view { mount_local_view() } else { Ok(()) })
         .and_then(|()| {
             if let Some(clocks) = &params.clocks {
-                // A kernel without time namespaces leaves it the node's clocks.
+                // On a kernel without time namespaces, the task keeps the node's clocks.
                 let _ = crate::migrate::clock::continue_here(clocks);
             }
             set_limits(params);
@@ -193,8 +194,8 @@ fn place_streams(plan: &LaunchPlan, error_pipe: RawFd) -> Result<(), Failure> {
         // never touches again: it runs no destructor.
         checked(LaunchStep::Streams, unsafe { libc::dup2(*fd, place) }.into())?;
     }
-    // Close them before exec: the remaining steps may block on a filesystem, and must not hold other tasks' pipes open
-    // meanwhile.
+    // Close the other descriptors before exec: the remaining steps may block on a filesystem, and must not hold other tasks' pipes
+    // open meanwhile.
     let close = |first: libc::c_uint, last: libc::c_uint| {
         // SAFETY: close_range takes numbers; the child uses none of these descriptors and runs no destructor of theirs.
         checked(LaunchStep::Streams, unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) })
@@ -251,7 +252,7 @@ const RESOURCES: [(&CStr, &CStr); 5] = [
     (c"/proc/.cluster/cpuinfo", c"/proc/cpuinfo"),
     (c"/proc/.cluster/uptime", c"/proc/uptime"),
 ];
-/// The C library counts processors here. Not every machine shows its sysfs.
+/// The sysfs files from which the C library counts processors. They may be missing.
 const PROCESSORS: [&CStr; 2] = [c"/sys/devices/system/cpu/online", c"/sys/devices/system/cpu/possible"];
 
 fn mount_cluster_resources() -> Result<(), Failure> {
@@ -373,7 +374,7 @@ fn exit_after_failed_exec(program: &CStr, errno: i32) -> ! {
 /// Tries the candidate paths as execvp(3) does; returns only on failure, with the errno.
 fn exec(params: &ExecParams, vectors: &mut ExecVectors) -> i32 {
     let mut told = libc::ENOENT;
-    // To fail, execve takes several times as long as access.
+    // Skip missing paths with access(2), because a failing execve(2) takes several times as long.
     let is_there = |candidate: &&CStr| {
         // SAFETY: a live string.
         let found = unsafe { libc::access(candidate.as_ptr(), libc::F_OK) } == 0;

@@ -14,16 +14,16 @@ pub struct WaitResult {
     pub pid: u32,
     /// The status word.
     pub status: u32,
-    /// User time it consumed, microseconds.
+    /// User CPU time, in microseconds.
     pub user_us: u64,
-    /// System time it consumed, microseconds.
+    /// System CPU time, in microseconds.
     pub system_us: u64,
     /// Peak resident set, KiB.
     pub rss_peak_kib: u64,
 }
 
 impl WaitResult {
-    /// True if it has ended: by exit or by a signal.
+    /// True if the process has exited or was killed.
     pub fn has_ended(&self) -> bool {
         self.status & 0xff != 0x7f && self.status != CONTINUED
     }
@@ -31,8 +31,8 @@ impl WaitResult {
 
 /// The next end or stop of any child, thread or tracee, without waiting; `None` if there is none.
 ///
-/// A tracee's continuing must not be asked for here: the kernel has one such state, and a tracer that takes it takes it
-/// from the real parent. See [`continued`].
+/// This must not use WCONTINUED: the kernel reports a continue only once, so a tracer that collects it hides it from the real
+/// parent. See [`continued`].
 pub fn next() -> Option<WaitResult> {
     wait(-1, libc::WNOHANG | libc::WUNTRACED)
 }

@@ -16,7 +16,7 @@ pub const MEMORY_MAX: usize = 4_096;
 /// Values of setpriority(2)'s first argument for a process group and for a user.
 const PRIO_PGRP: i32 = 1;
 pub(crate) const PRIO_USER: i32 = 2;
-/// The same for ioprio_set(2).
+/// Values of ioprio_set(2)'s first argument for a process group and for a user.
 const IOPRIO_WHO_PGRP: i32 = 2;
 pub(crate) const IOPRIO_WHO_USER: i32 = 3;
 

@@ -37,7 +37,7 @@ pub struct Resume {
     /// The node that the task was started on.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Its pid if known.
+    /// The task's pid, if known.
     #[prost(uint32, tag = "2")]
     pub pid: u32,
     /// What the client has of each output stream.

@@ -28,10 +28,10 @@ pub struct GroupMembers {
 /// A process of a group.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct GroupMember {
-    /// Where it runs.
+    /// The node on which the member runs.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Its pid.
+    /// The member's pid.
     #[prost(uint32, tag = "2")]
     pub pid: u32,
 }

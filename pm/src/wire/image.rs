@@ -12,13 +12,13 @@ pub const DESCRIPTION_BYTES_MAX: usize = 32 << 20;
 /// A part of the address space.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Mapping {
-    /// Its first address.
+    /// The mapping's first address.
     #[prost(uint64, tag = "1")]
     pub start: u64,
-    /// Its length, whole pages.
+    /// The mapping's length in bytes, a multiple of the page size.
     #[prost(uint64, tag = "2")]
     pub length: u64,
-    /// As mmap(2) takes it.
+    /// The protection bits for mmap(2).
     #[prost(uint32, tag = "3")]
     pub protection: u32,
     /// True for the stack, which grows down.
@@ -43,7 +43,7 @@ pub struct PageRun {
 /// A file of the shared filesystem that is open.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct OpenFile {
-    /// Its descriptor.
+    /// The descriptor number.
     #[prost(uint32, tag = "1")]
     pub number: u32,
     /// Flags as for open(2).
@@ -52,7 +52,7 @@ pub struct OpenFile {
     /// The file offset.
     #[prost(uint64, tag = "3")]
     pub offset: u64,
-    /// Its path.
+    /// The file's path.
     #[prost(bytes = "vec", tag = "4")]
     pub path: Vec<u8>,
 }
@@ -72,7 +72,7 @@ pub struct Image {
     /// The first argument of the entry point.
     #[prost(uint64, tag = "4")]
     pub argument: u64,
-    /// Its thread pointer.
+    /// The copy's thread pointer.
     #[prost(uint64, tag = "5")]
     pub thread: u64,
     /// The vDSO's contents; the copy holds addresses into it.
@@ -84,7 +84,7 @@ pub struct Image {
     /// Open files of the shared filesystem.
     #[prost(message, repeated, tag = "8")]
     pub files: Vec<OpenFile>,
-    /// Its program's file, for `/proc/PID/exe`.
+    /// The path of the program, for `/proc/PID/exe`.
     #[prost(bytes = "vec", tag = "9")]
     pub program: Vec<u8>,
     /// Code, data, heap, stack, arguments, environment: the addresses of `prctl_mm_map`.

@@ -61,7 +61,7 @@ pub struct Welcome {
 /// A task's state in `ssi-init`, sent to a new control daemon.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TaskState {
-    /// Its process.
+    /// The task's pid and start time.
     #[prost(message, optional, tag = "1")]
     pub started: Option<StartedTask>,
     /// The last status change, if any: a stop, or an exit that is not yet acknowledged.

@@ -1,6 +1,6 @@
 //! Runners' reports of the processes that run away from their origin, the node that allocated their pids.
 //!
-//! Both messages go, in order, to the owner of that origin's location directory (`control::location_directory`).
+//! Both messages go, in order, to the owner of that origin's location directory (`core::location_directory`).
 
 use super::StartedTask;
 
@@ -13,7 +13,7 @@ pub struct LocationReport {
     /// The node that allocates these pids.
     #[prost(uint32, tag = "1")]
     pub origin: u32,
-    /// The directory owner's term, as the sender knows it (`control::nodes`).
+    /// The directory owner's term, as the sender knows it (`core::nodes`).
     #[prost(fixed64, tag = "2")]
     pub term: u64,
     /// The epoch of the membership view that the term comes from.

@@ -39,21 +39,21 @@ pub enum Step {
     Restore = 13,
     /// Target: make the copy a task.
     Activate = 14,
-    /// Target: let it run.
+    /// Target: let the copy run.
     Resume = 15,
     /// Target: the move is still wanted. The reply shows that the mover lives.
     KeepAlive = 16,
 }
 
-/// How a process is related to the node it leaves and the one it goes to.
+/// The kind of move, by how its source and target relate to the process's home node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Hop {
-    /// It leaves its home and becomes its own shadow there.
+    /// The process leaves its home node, where the original becomes its shadow.
     First = 0,
-    /// It is a task, and goes to a third node.
+    /// The process is already a remote task, and moves to another node that is not its home.
     Onward = 1,
-    /// It is a task, and takes the place of its shadow.
+    /// The process is a remote task that returns home, and replaces its shadow.
     Home = 2,
 }
 
@@ -90,7 +90,7 @@ pub struct Offer {
     /// Files that must exist on the target.
     #[prost(message, repeated, tag = "4")]
     pub required: Vec<FileId>,
-    /// Privately mapped files, which travel as copies if they do not.
+    /// Privately mapped files, which are sent as copies if the target lacks them.
     #[prost(message, repeated, tag = "5")]
     pub mapped: Vec<FileId>,
     /// The kernel's own mappings.
@@ -134,7 +134,7 @@ pub struct StreamState {
     pub ended: bool,
 }
 
-/// What `ssi-init` keeps of a task.
+/// The part of a task's record in `ssi-init` that moves with it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TaskState {
     #[prost(message, repeated, tag = "1")]

@@ -63,7 +63,7 @@ pub enum TaskOp {
     /// The client has reconnected with these offsets; resend the remaining output and the task's state.
     #[prost(message, tag = "6")]
     Resume(super::client::Resume),
-    /// Drop it, and kill it if it still runs.
+    /// Drop the task, and kill it if it still runs.
     #[prost(message, tag = "7")]
     Forget(OrphanReason),
 }
@@ -102,7 +102,7 @@ pub enum RunnerEvent {
 /// One process as /proc shows it, in a node's table.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ProcessRow {
-    /// Its pid.
+    /// The process's pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
     /// Effective owner, as the directory's owner.
@@ -180,7 +180,7 @@ pub struct Request {
     /// The operation.
     #[prost(oneof = "RequestBody", tags = "1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 15, 16, 19, 20")]
     pub body: Option<RequestBody>,
-    /// The id of the ordered channel (`control::ordered_channel`); larger than any that this sender used before.
+    /// The id of the ordered channel (`core::ordered_channel`); larger than any that this sender used before.
     #[prost(uint64, tag = "8")]
     pub lane: u64,
     /// The sequence number in the channel, from 1; 0: an unordered request (`Kill`, `Table`, `File`, `Where`, `Call`, `Group`,
@@ -201,7 +201,7 @@ impl Request {
     /// The reverse of [`Request::into_message`].
     ///
     /// # Errors
-    /// The head is no request.
+    /// The message's head does not decode as a request.
     pub fn from_message(message: fabric::Message) -> Result<Request, prost::DecodeError> {
         let mut request = Request::decode(message.head)?;
         if let Some(chunk) = request.piece().filter(|chunk| chunk.data.is_empty()) {
@@ -219,10 +219,10 @@ impl Request {
     }
 }
 
-/// The requests.
+/// The operations that one `ssid` can request of another.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum RequestBody {
-    /// Start these.
+    /// Start these tasks.
     #[prost(message, tag = "1")]
     Spawn(SpawnMany),
     /// From a task's home to its runner.
@@ -252,7 +252,7 @@ pub enum RequestBody {
     /// All processes on the sender with one origin's pids; sent to the owner of that origin's directory.
     #[prost(message, tag = "13")]
     Roll(LocationReport),
-    /// One such process has arrived or exited.
+    /// One process with a remote pid has arrived on the sender's node, or exited there.
     #[prost(message, tag = "14")]
     Moved(LocationUpdate),
     /// Processes of the receiver's view that have cluster pids, or threads of one.

@@ -11,16 +11,16 @@ pub use crate::compat::wire_placeholder::*;
 /// The identity of a remote process, as its local proxy needs it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RemoteProcess {
-    /// Its pid.
+    /// The process's pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Its start time; see `Signal::start_time`.
+    /// The process's start time; see `Signal::start_time`.
     #[prost(uint64, tag = "2")]
     pub start_time: u64,
-    /// Its real user id. The proxy takes it, so that the same users may signal both.
+    /// The process's real uid. The proxy takes it, so that the same users may signal both.
     #[prost(uint32, tag = "3")]
     pub uid: u32,
-    /// Its saved user id, for the same reason.
+    /// The process's saved uid, which the proxy takes too.
     #[prost(uint32, tag = "4")]
     pub saved_uid: u32,
 }
@@ -28,13 +28,13 @@ pub struct RemoteProcess {
 /// A process's parent, group and session, by their ids on its home node. A task that keeps its pid gets the same on its runner.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Ancestry {
-    /// Its parent; 1: an orphan.
+    /// The parent's pid; 1: the process is an orphan.
     #[prost(uint32, tag = "1")]
     pub parent: u32,
-    /// Its process group.
+    /// The process group id.
     #[prost(uint32, tag = "2")]
     pub group: u32,
-    /// Its session.
+    /// The session id.
     #[prost(uint32, tag = "3")]
     pub session: u32,
     /// The session has a controlling terminal.
@@ -146,7 +146,7 @@ pub enum PlaceholderEvent {
 impl RemoteProcess {
     /// Gives `signal` the weakest credentials that can signal a process with these uids; no more is known of the sender.
     pub fn signalled_by(&self, signal: Signal) -> Signal {
-        // If one of the two is root, the other is the weaker claim.
+        // Take the larger uid, so that the signal does not claim root if only one of the two is root.
         let uid = self.uid.max(self.saved_uid);
         Signal { sender_euid: uid, privileged: signal.privileged || uid == 0, ..signal }
     }
@@ -155,7 +155,7 @@ impl RemoteProcess {
 /// The exit of a pidfd proxy.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ProxyExit {
-    /// Its pid.
+    /// The proxy's pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
     /// The proxy was killed, so the remote process must get SIGKILL. Only older versions set this; newer ones send a `Signal`
@@ -167,10 +167,10 @@ pub struct ProxyExit {
 /// Between two nodes: a subscription to a process's exit, or the notification of that exit.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ExitWatch {
-    /// Its pid.
+    /// The watched process's pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Its start time; 0 in the first request, matching any process with the pid.
+    /// The watched process's start time; 0 in the first request, matching any process with the pid.
     #[prost(uint64, tag = "2")]
     pub start_time: u64,
     /// The node that watches.

@@ -184,7 +184,7 @@ pub struct TaskSpec {
     /// The command that usage records show instead of `argv`.
     #[prost(bytes = "bytes", repeated, tag = "111")]
     pub accounted_as: Vec<Bytes>,
-    /// Its shadow understands `StatusChange::returned`.
+    /// The task's shadow understands `StatusChange::returned`.
     #[prost(bool, tag = "120")]
     pub may_return: bool,
     /// Clocks that continue in the task.
@@ -219,7 +219,7 @@ pub struct JobAgent {
     /// The client's pid, or 0 if that is outside the node view. Filled in by `ssid`.
     #[prost(uint32, tag = "1")]
     pub launcher: u32,
-    /// How many tasks it counts as in usage records.
+    /// The number of tasks that the agent counts as in usage records.
     #[prost(uint32, tag = "2")]
     pub ranks: u32,
 }
@@ -242,7 +242,7 @@ impl TaskSpec {
 /// Attributes that survive execve(2), and that a process must not escape by starting its program on another node.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct InheritedAttributes {
-    /// Its nice value.
+    /// The nice value.
     #[prost(sint32, tag = "1")]
     pub nice: i32,
     /// PR_SET_NO_NEW_PRIVS is set.
@@ -251,13 +251,13 @@ pub struct InheritedAttributes {
     /// Its capability bounding set, bit n for number n of capabilities(7).
     #[prost(fixed64, tag = "3")]
     pub bounding: u64,
-    /// How it is scheduled.
+    /// The CPU and I/O scheduling attributes.
     #[prost(message, optional, tag = "4")]
     pub schedule: Option<Schedule>,
     /// The real uid, to which a set-user-id program may switch back.
     #[prost(uint32, optional, tag = "5")]
     pub real_uid: Option<u32>,
-    /// Its real group.
+    /// The real gid.
     #[prost(uint32, optional, tag = "6")]
     pub real_gid: Option<u32>,
 }
@@ -268,7 +268,7 @@ pub struct Schedule {
     /// sched_setscheduler(2): the policy and its flags.
     #[prost(uint32, tag = "1")]
     pub policy: u32,
-    /// The priority that goes with it.
+    /// The static priority for the policy.
     #[prost(uint32, tag = "2")]
     pub priority: u32,
     /// ioprio_set(2).

@@ -47,7 +47,7 @@ pub struct Chunk {
 /// A position in a stream; acknowledges everything before it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StreamOffset {
-    /// Which stream.
+    /// The stream number.
     #[prost(uint32, tag = "1")]
     pub stream: u32,
     /// Bytes since the start of the stream. The end counts as one more.

@@ -32,13 +32,13 @@ pub struct UsageRecord {
     /// Tasks with unknown exit status: their node went down, or their client abandoned them.
     #[prost(uint32, tag = "7")]
     pub lost: u32,
-    /// How long the longest ran, milliseconds.
+    /// The run time of the longest task, in milliseconds.
     #[prost(uint64, tag = "8")]
     pub elapsed_ms: u64,
-    /// User time of all, with the children they waited for, microseconds.
+    /// User CPU time of all tasks and the children that they waited for, in microseconds.
     #[prost(uint64, tag = "9")]
     pub user_us: u64,
-    /// System time, likewise.
+    /// System CPU time of all tasks and the children that they waited for, in microseconds.
     #[prost(uint64, tag = "10")]
     pub system_us: u64,
     /// Largest resident set of one process, KiB.
@@ -52,10 +52,10 @@ pub struct UsageRecord {
 /// Selects accounting records.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct UsageRequest {
-    /// Of this user only.
+    /// Select only this user's records.
     #[prost(uint32, optional, tag = "1")]
     pub uid: Option<u32>,
-    /// At most this many, the newest.
+    /// Return at most this many of the newest records.
     #[prost(uint32, tag = "2")]
     pub max: u32,
 }

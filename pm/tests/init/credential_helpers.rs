@@ -58,7 +58,7 @@ fn calls_are_made(request: NodeOptions) {
     assert_eq!(call(&mut daemon, &root, CallKind::Getpgid, &[pid]), value(pid as i64));
     assert_eq!(call(&mut daemon, &root, CallKind::Getsid, &[pid]), value(1));
     assert_eq!(call(&mut daemon, &root, CallKind::Setpriority, &[0, pid, 17]), value(0));
-    // As the system call has it: 20 - nice.
+    // The raw system call returns 20 minus the nice value.
     assert_eq!(call(&mut daemon, &root, CallKind::Getpriority, &[0, pid]), value(3));
     let mut set = |limits: [u64; 2]| {
         let input = limits.iter().flat_map(|limit| limit.to_ne_bytes()).collect();
@@ -72,7 +72,7 @@ fn calls_are_made(request: NodeOptions) {
     assert_eq!(call(&mut daemon, &root, CallKind::Getsid, &[30_000]), errno(libc::ESRCH));
     assert_eq!(call(&mut daemon, &root, CallKind::SchedSetparam, &[pid, 1]), errno(libc::EFAULT));
     assert_eq!(call(&mut daemon, &root, CallKind::None, &[pid]), errno(libc::EINVAL));
-    // Root without capabilities is the owner of its processes, and no more.
+    // Root without capabilities may lower the priority of its own processes, but not raise it.
     let weak = caller(0, 0);
     assert_eq!(call(&mut daemon, &weak, CallKind::Setpriority, &[0, pid, 19]), value(0));
     assert_eq!(call(&mut daemon, &weak, CallKind::Setpriority, &[0, pid, 0]), errno(libc::EACCES));
@@ -117,7 +117,7 @@ fn a_user_is_refused_what_is_not_his() {
     assert_eq!(call(&mut daemon, &user, CallKind::Setpriority, &[0, own, 5]), value(0));
     assert_eq!(call(&mut daemon, &user, CallKind::Setpriority, &[0, own, 4]), errno(libc::EACCES));
     assert_eq!(call(&mut daemon, &user, CallKind::Getsid, &[roots]), value(1));
-    // With a capability, but not as root.
+    // A user with CAP_SYS_NICE may change the priority of root's process.
     let able = caller(USER, 1 << 23);
     assert_eq!(call(&mut daemon, &able, CallKind::Setpriority, &[0, roots, 5]), value(0));
 }

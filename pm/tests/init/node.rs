@@ -114,6 +114,7 @@ pub fn pause() {
     let _ = rustix::event::poll(&mut [], Some(&rustix::event::Timespec { tv_sec: 0, tv_nsec: 2_000_000 }));
 }
 
+/// The test's connection to `ssi-init`, in the role of `ssid`.
 pub struct Daemon {
     stream: UnixStream,
     reader: FrameReader,
@@ -184,7 +185,7 @@ impl Daemon {
         }
     }
 
-    /// The next report that `wanted` takes; what comes before stays for later.
+    /// Waits for the next report that `wanted` accepts. Other reports stay queued.
     pub fn wait_for<T>(&mut self, mut wanted: impl FnMut(&FromInit) -> Option<T>) -> T {
         for n in 0..self.backlog.len() {
             if let Some(found) = wanted(&self.backlog[n]) {

@@ -1,4 +1,4 @@
-//! Shadows: what reaches one goes to its task, what its task does happens to it, its parent sees nothing else.
+//! Shadows: their signals are forwarded to their tasks, and their parents see exactly the tasks' stops and exits.
 
 use crate::node::{Daemon, Node, NodeOptions, spec, task};
 use crate::node_or_skip;
@@ -6,7 +6,7 @@ use pm::wire::init::{Report, Request, ShadowUpdate};
 use pm::wire::record::SignalRecord;
 use pm::wire::{Chunk, STDIN, STDOUT, Signal, StatusChange, TaskId};
 
-/// The task whose shadow the child of task 1 is.
+/// The index of the remote task, whose shadow is the child of task 1.
 const REMOTE: u32 = 9;
 
 /// The shadow's parent prints its child's pid and every change of it.
@@ -101,7 +101,7 @@ fn a_shadow_stops_goes_on_and_ends_with_its_task() {
 fn ends_itself_as_its_task(wait_status: u32, signal: &str) {
     let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
-    // What a command does when it learns how its task ended.
+    // The script imitates its task's death by signal, as a real shadow does.
     let script = format!("cd /run/ssi/cores && read x && kill -{signal} $$");
     let pid = with_shadow(&mut daemon, &["sh", "-c", &script]);
     send(&mut daemon, pid, libc::SIGTERM);
@@ -118,7 +118,7 @@ fn ends_itself_as_its_task(wait_status: u32, signal: &str) {
 #[test]
 fn a_shadow_dumps_core_exactly_when_its_task_did() {
     ends_itself_as_its_task(libc::SIGQUIT as u32, "QUIT");
-    // Where cores go to a program, whether the bit comes is up to that program.
+    // If `core_pattern` pipes to a program, the core-dump bit depends on that program.
     if !std::fs::read("/proc/sys/kernel/core_pattern").is_ok_and(|pattern| pattern.starts_with(b"|")) {
         ends_itself_as_its_task(libc::SIGQUIT as u32 | 0x80, "QUIT");
     }
@@ -139,7 +139,7 @@ fn what_a_shadow_was_sent_for_a_task_that_there_is_not_is_its_own() {
     let release = ShadowUpdate { release: true, ..ShadowUpdate::default() };
     daemon.send_request(Some(task(REMOTE)), Request::Shadow(release));
     assert_eq!(seen_by_parent(&mut daemon), 0x137f);
-    // Its signals are no longer intercepted.
+    // The released shadow's signals are no longer intercepted.
     send(&mut daemon, pid, libc::SIGCONT);
     assert_eq!(seen_by_parent(&mut daemon), 0xffff);
     send(&mut daemon, pid, libc::SIGTERM);

@@ -39,9 +39,9 @@ pub enum Event {
         hello: Hello,
         /// Its peer credentials.
         credentials: Credentials,
-        /// Its pid in the view; 0 if it lives outside of it.
+        /// The client's pid in the node view; 0 if it runs outside.
         pid: u32,
-        /// It may start nothing on other nodes.
+        /// The client may not start tasks on other nodes.
         confined: bool,
     },
     /// The messages from one read of a client's socket.
@@ -51,25 +51,25 @@ pub enum Event {
         /// The messages in order.
         batch: Vec<ToDaemon>,
     },
-    /// That many bytes went into the client's socket.
+    /// Bytes were written to a client's socket.
     ClientWritten {
         /// The connection.
         client: ClientId,
         /// Encoded bytes.
         bytes: usize,
     },
-    /// The connection is gone.
+    /// A client's connection has closed.
     ClientClosed(ClientId),
     /// A placeholder or pidfd proxy was created or removed. While it exists, the local process with this pid is not the real one.
     Kin {
-        /// Its pid.
+        /// The pid that the placeholder or proxy holds.
         pid: u32,
-        /// True if it was created.
+        /// True if the process was created, false if it was removed.
         here: bool,
     },
     /// The remote ids that local process groups and sessions use.
     Groups(BTreeSet<u32>),
-    /// What [`Effect::Reserve`] named is reserved.
+    /// The pids of the last [`Effect::Reserve`] are now reserved.
     Reserved,
     /// A migration's source asks the home for the task's current runner; exactly one `Effect::Answer` follows.
     FindRunner(crate::wire::TaskId),
@@ -102,7 +102,7 @@ pub enum Event {
         /// The attempt.
         ticket: SendAttempt,
     },
-    /// The time that [`Core::deadline`] named has come.
+    /// The time returned by [`Core::deadline`] has come.
     Tick,
 }
 

@@ -337,7 +337,7 @@ impl Core {
         }
     }
 
-    /// True if the client may be sent more output.
+    /// True if the client's send queue has room for more output.
     pub(in crate::daemon) fn has_room(&self, session: SessionId) -> bool {
         self.sessions
             .get(&session)

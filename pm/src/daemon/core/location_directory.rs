@@ -25,7 +25,7 @@ pub use crate::compat::control_location_directory::*;
 pub struct ProcessLocation {
     /// The node.
     pub node: NodeId,
-    /// Its start time there; see `Signal::start_time`.
+    /// The process's start time on that node; see `Signal::start_time`.
     pub start_time: u64,
 }
 
@@ -101,12 +101,12 @@ impl LocationDirectory {
         self.reports.insert((origin, from), ReportVersion { term: report.term, epoch: report.epoch });
     }
 
-    /// A process has come to `from`, or ended there.
+    /// Records that a process has arrived on node `from`, or exited there.
     pub fn take_moved(&mut self, from: NodeId, moved: &LocationUpdate) {
         let Some(process) = &moved.process else { return };
         let place = ProcessLocation::of(from, process);
         if self.dying.get(&process.pid) == Some(&place) {
-            // It has ended, or has survived the kill.
+            // The process has exited, or has survived the kill; either way it is no longer dying.
             self.dying.remove(&process.pid);
         }
         if !moved.ended {

@@ -17,6 +17,7 @@ use crate::wire::peer::RequestBody;
 use base::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+/// Holds back clients and spawns at start-up, until this node's pids that run elsewhere are reserved.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum StartupGate {
     #[default]
@@ -35,9 +36,9 @@ pub(in crate::daemon) struct LocationReports {
     groups: BTreeSet<u32>,
     /// This node's ids that remote groups and sessions use, as last passed to `Effect::Keep`.
     kept: Option<BTreeSet<u32>>,
-    /// From clients.
+    /// Clients' events, held until the gate opens.
     events: VecDeque<Event>,
-    /// From other nodes.
+    /// Other nodes' commands, held until the gate opens.
     orders: VecDeque<(NodeId, RequestBody)>,
 }
 
@@ -166,7 +167,7 @@ impl Core {
         let pid = moved.process.as_ref().map_or(0, |process| process.pid);
         let has_shadow = moved.ended || self.routes.seized.contains_key(&pid);
         if self.location_reports.is_open() && self.routes.is_home(pid as i32) && !has_shadow {
-            // It has survived its shadow.
+            // The remote process has outlived its shadow, so nothing else holds its pid here.
             self.effects.push(Effect::Reserve(vec![pid]));
         }
         self.keep_groups();

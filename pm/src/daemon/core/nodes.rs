@@ -11,6 +11,7 @@ use crate::wire::TaskFailure;
 #[doc(hidden)]
 pub use crate::compat::control_nodes::*;
 
+/// One node's entry in the latest membership view.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct NodeInfo {
     name: String,
@@ -27,7 +28,7 @@ pub struct DirectoryOwner {
     pub term: u64,
 }
 
-/// The nodes of the newest view.
+/// The nodes of the latest membership view.
 #[derive(Clone, Debug, Default)]
 pub struct Nodes {
     epoch: u64,
@@ -109,7 +110,7 @@ impl Nodes {
         self.known.get(&node).is_some_and(|known| known.alive)
     }
 
-    /// All nodes that live.
+    /// All live nodes.
     pub fn alive(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.known.iter().filter(|(_, known)| known.alive).map(|(id, _)| *id)
     }
@@ -119,7 +120,7 @@ impl Nodes {
         self.epoch
     }
 
-    /// Why nothing can run on `node`; `None` if it lives.
+    /// The error for a spawn on `node`; `None` if the node is alive.
     pub fn refusal(&self, node: NodeId) -> Option<TaskFailure> {
         let (errno, what) = match self.known.get(&node) {
             Some(known) if known.alive => return None,
@@ -132,7 +133,7 @@ impl Nodes {
         Some(TaskFailure { errno: errno.raw_os_error() as u32, what, node: node.0 })
     }
 
-    /// "node 1", "nodes 1-3", "nodes 1-3, 5".
+    /// Lists the members for a message: "node 1", "nodes 1-3", "nodes 1-3, 5".
     fn describe_members(&self) -> String {
         let mut ranges: Vec<(u32, u32)> = Vec::new();
         for id in self.known.keys() {

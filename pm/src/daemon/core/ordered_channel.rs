@@ -16,7 +16,7 @@
 //! The last case is an older receiver during a rolling upgrade.
 //!
 //! Invariant: while both daemons live, no request is lost, duplicated or reordered within its class. A receiver's restart may
-//! repeat those in flight; a sender's restart forgets them. In both cases `control` resends its state.
+//! repeat those in flight; a sender's restart forgets them. In both cases the core resends its state.
 
 use crate::daemon::limits::{CHANNEL_WINDOW, RETRY_MAX, RETRY_MIN};
 use crate::wire::SIGNALS;
@@ -74,7 +74,7 @@ struct QueuedRequest {
     bytes: usize,
 }
 
-/// The sender's end.
+/// The sending end of an ordered channel.
 #[derive(Debug)]
 pub struct OrderedChannel {
     id: u64,
@@ -215,13 +215,13 @@ impl OrderedChannel {
 /// The receiver's decision about an ordered request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Execute it and reply 0.
+    /// The request is next in sequence: execute it and reply 0.
     Next,
     /// Reply with this errno without executing it.
     Answer(u32),
 }
 
-/// The receiver's end.
+/// The receiving end of an ordered channel.
 #[derive(Debug, Default)]
 pub struct ChannelReceiver {
     lane: u64,

@@ -124,7 +124,7 @@ fn a_late_copy_of_the_first_request_misleads_a_receiver_that_was_restarted_only_
     let (third, _) = channel.poll(Time(0)).unwrap();
     let Admission::Answer(errno) = new.admit(third.lane, third.sequence) else { panic!("there is a gap") };
     channel.answered(Time(0), third, errno);
-    // That request might have been overtaken; the first of a round cannot be.
+    // One EAGAIN may come from reordering, so the sender only retries. EAGAIN for the first request of a round proves a gap.
     let later = Time(0) + RETRY_MAX;
     let (again, _) = channel.poll(later).unwrap();
     assert_eq!((again.lane, again.sequence), (third.lane, third.sequence));

@@ -50,7 +50,7 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Nothing is away and nothing is hosted.
+    /// An empty routing table.
     pub fn new(node: NodeId, regions: PidRegions) -> Routes {
         let (directory, hosted, threads, alone, seized, remote, launchers) = Default::default();
         Routes {
@@ -75,15 +75,15 @@ impl Routes {
         if !self.owns_directory(origin) {
             return match self.nodes.keeper(origin) {
                 Some(keeper) => Route::Node(keeper.node),
-                // Before the first view.
+                // No membership view has arrived yet.
                 None if self.nodes.epoch() == 0 => Route::Unknown,
                 None => Route::Errno(Errno::SRCH),
             };
         }
         match self.directory.place(id) {
-            // The shadow of a group's leader is in the group, with members of this node.
+            // A group whose leader has a shadow here is not forwarded: the group may have other local members.
             Some(place) if target > 0 || origin != self.node => Route::Node(place.node),
-            // Its task has not started yet, or has just exited.
+            // The pid is a shadow's, whose task has not started yet or has just exited.
             _ if target > 0 && self.seized.contains_key(&id) => Route::Unknown,
             _ if origin == self.node => Route::Here,
             _ if self.directory.is_complete(origin, self.node, &self.nodes) => Route::Errno(Errno::SRCH),
@@ -175,7 +175,7 @@ impl Routes {
         self.placeholders.contains(&pid)
     }
 
-    /// The nodes that live.
+    /// The cluster's nodes and their liveness.
     pub fn nodes(&self) -> &Nodes {
         &self.nodes
     }

@@ -21,9 +21,9 @@ pub(in crate::daemon) struct HostedTask {
     started: Option<StartedTask>,
     change: Option<StatusChange>,
     accepted: BTreeMap<u32, u64>,
-    /// By stream.
+    /// Flow control for each output stream, by stream number.
     outputs: BTreeMap<u32, OutputRelay>,
-    /// Its home is gone for good: it is not reported, and is forgotten when it exits.
+    /// The task's home node is gone for good, so the task is not reported, and is forgotten when it exits.
     orphan: bool,
 }
 
@@ -139,7 +139,7 @@ impl Core {
         self.hosted.values().filter_map(|hosted| hosted.started.as_ref())
     }
 
-    /// Tasks that were found here and whose home had gone before this daemon began.
+    /// Orphans the tasks whose home node went down before this daemon started.
     pub(in crate::daemon) fn drop_dead_homes(&mut self) {
         let homes: BTreeSet<NodeId> = self.hosted.keys().map(|task| NodeId(task.home)).collect();
         for home in homes {
@@ -174,7 +174,7 @@ impl Core {
         }
     }
 
-    /// A task that was here before this daemon.
+    /// Records a task that `ssi-init` started under a previous daemon.
     fn found(&mut self, task: TaskId, state: TaskState) {
         let hosted = self.hosted.entry(task).or_default();
         (hosted.change, hosted.orphan) = (state.change, state.orphan);
@@ -191,7 +191,7 @@ impl Core {
             false => self.announce(task),
         }
         if self.settled && task.home != self.config.node.0 && !self.routes.nodes.is_alive(NodeId(task.home)) {
-            // It has migrated here while its home went down.
+            // The task migrated here while its home node went down.
             self.drop_home(NodeId(task.home));
         }
     }

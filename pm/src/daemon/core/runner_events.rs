@@ -136,12 +136,12 @@ impl Core {
         let room = self.has_room(id.into());
         let Some(task) = self.task(id) else { return };
         if task.spec.is_some() {
-            // Hold it back: a client that has not seen the start would repeat the spawn and request all output again.
+            // Hold the output back: a client that has not seen the start would repeat the spawn and request all output again.
             task.early.push(chunk);
             return;
         }
         if !room {
-            // Nothing is lost: `ssi-init` retains it, and the stream resumes from the last offset sent.
+            // Skip the chunk. `ssi-init` retains it, and the stream resumes from the last offset sent.
             task.lagging = true;
             return;
         }
@@ -166,7 +166,7 @@ impl Core {
         let Some(task) = self.task(id) else { return };
         let event = task.input.entry(mark.stream).or_default().accepted(mark.offset);
         if mark.stream == SIGNALS {
-            // Always forward it: the previous acknowledgement may have been lost with a daemon.
+            // Always forward the acknowledgement: the previous one may have been lost in a daemon restart.
             self.send_to_init(id, Request::Acknowledge(mark));
         } else if event {
             self.send_to_client(id, ClientEvent::Accepted(mark));

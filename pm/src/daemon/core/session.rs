@@ -55,7 +55,7 @@ pub(in crate::daemon) struct Session {
     pub queued: usize,
     /// The tasks by the client's index.
     pub tasks: BTreeMap<u32, Task>,
-    /// What they have used.
+    /// The resource usage of the session's tasks.
     pub usage: Usage,
 }
 
@@ -76,18 +76,18 @@ impl Session {
     }
 }
 
-/// One task of a session.
+/// The home node's state for one task of a session.
 #[derive(Debug)]
 pub(in crate::daemon) struct Task {
-    /// Where it runs.
+    /// The node on which the task runs.
     pub node: NodeId,
     /// The specification, kept until the runner replies.
     pub spec: Option<TaskSpec>,
     /// The spawn's deadline.
     pub spawn_until: Time,
-    /// Its process, once known.
+    /// The task's pid and start time, once known.
     pub started: Option<StartedTask>,
-    /// Its last change.
+    /// The task's last stop, continue or exit.
     pub change: Option<StatusChange>,
     /// The pending `Failed` or `Lost` event.
     pub over: Option<Event>,
@@ -134,7 +134,7 @@ impl Task {
         self.change.as_ref().is_some_and(|change| change.ended)
     }
 
-    /// How many tasks it counts as in usage records.
+    /// The number of tasks that this one counts as in usage records.
     pub fn ranks(&self) -> u32 {
         self.started.as_ref().and_then(|started| started.agent).map_or(1, |agent| agent.ranks.max(1))
     }

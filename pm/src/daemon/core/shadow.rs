@@ -45,7 +45,8 @@ impl Core {
         if let Some(task) = self.task(id) {
             task.withheld = Some(Vec::new());
         }
-        // Every version of `ssi-init` replies to this in order. No process has this pid, so it is cheap.
+        // The barrier is a null signal, to which every version of `ssi-init` replies in order. No process has this pid, so it is
+        // cheap.
         let request = init::Request::Signal(Signal { target: i32::MAX, ..Signal::default() });
         let request = ToInit { task: Some(id), request_id: SEIZED, request: Some(request) };
         self.effects.push(Effect::Init(request));
@@ -323,7 +324,7 @@ mod tests {
         assert_eq!(client_message_count(&mut core, SEIZED, Report::Errno(0)), 1);
     }
 
-    /// It may be a program that called rexec(3), and goes on.
+    /// The refused client may be a program that called rexec(3) and keeps running, so it must be released.
     #[test]
     fn who_is_refused_after_a_restart_is_no_shadow_any_more() {
         let mut core = core(vec![Report::Shadow(init::ShadowUpdate {

@@ -19,7 +19,7 @@ use std::time::Duration;
 use world::World;
 
 const NODES: u32 = 3;
-/// Pids of one node.
+/// The number of pids in each node's home region.
 const REGION: u32 = 1_024;
 /// Bytes of output that a model task keeps unacknowledged: small, so that windows matter.
 const WINDOW: usize = 64;

@@ -31,10 +31,10 @@ fn rest_from(mut chunk: Chunk, offset: u64) -> Option<Chunk> {
 /// Why a client's input cannot be taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InputError {
-    /// Bytes are missing before it.
+    /// The chunk starts beyond the next expected offset.
     #[error("input leaves a gap before offset {0}")]
     Gap(u64),
-    /// More than the window is unaccepted.
+    /// The client has sent more than one window of unaccepted input.
     #[error("more than a window of input was sent without being accepted")]
     Window,
 }
@@ -72,11 +72,11 @@ impl Input {
         Ok(Some(new))
     }
 
-    /// `ssi-init` has everything before `offset`. False if that was known.
+    /// Records that `ssi-init` has accepted everything before `offset`. False if that was already known.
     pub fn accepted(&mut self, offset: u64) -> bool {
         let event = offset > self.accepted;
         self.accepted = self.accepted.max(offset);
-        // Byte by byte, as the client counts its window, too.
+        // Trim partly accepted chunks too, because the client counts its window in bytes.
         while self.pieces.front().is_some_and(|chunk| chunk.offset < self.accepted) {
             let Some(chunk) = self.pieces.pop_front() else { break };
             self.bytes -= chunk.data.len();
@@ -88,7 +88,7 @@ impl Input {
         event
     }
 
-    /// How much `ssi-init` has.
+    /// The offset up to which `ssi-init` has accepted input.
     pub fn mark(&self) -> u64 {
         self.accepted
     }
@@ -109,7 +109,7 @@ pub struct Output {
 }
 
 impl Output {
-    /// True, once for each gap, if there is one before the chunk.
+    /// True if bytes are missing before the chunk; reported once for each gap.
     pub fn misses(&mut self, chunk: &Chunk) -> bool {
         chunk.offset > self.sent && std::mem::replace(&mut self.gap, self.sent + 1) != self.sent + 1
     }
@@ -138,7 +138,7 @@ impl Output {
         self.sent
     }
 
-    /// How much the client has.
+    /// The offset that the client has acknowledged.
     pub fn mark(&self) -> u64 {
         self.acknowledged
     }
@@ -152,7 +152,7 @@ impl Output {
 pub struct OutputRelay {
     /// The offset of the first skipped chunk.
     hole: Option<u64>,
-    /// `ssi-init` has been asked to rewind to it.
+    /// `ssi-init` has been asked to rewind to the hole.
     is_rewound: bool,
     acknowledged: u64,
 }

@@ -7,7 +7,7 @@ use crate::wire::usage::{COMMAND_BYTES_MAX, UsageRecord};
 use base::NodeId;
 use bytes::Bytes;
 
-/// The sum so far.
+/// The accumulated resource usage of one session's tasks.
 #[derive(Clone, Debug, Default)]
 pub(in crate::daemon) struct Usage {
     sum: UsageRecord,

@@ -36,7 +36,7 @@ const COMPARE_WITHIN: Duration = Duration::from_secs(600);
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Why the process stays.
+/// The reasons why a move is refused or has failed.
 type Reasons = Vec<String>;
 
 pub struct MoveDriver {
@@ -117,7 +117,7 @@ impl MoveDriver {
         if reply.reasons.is_empty() { Ok(reply) } else { Err(reply.reasons) }
     }
 
-    /// An error means that the outcome is unknown.
+    /// Sends a step to the target node. An error means that its outcome is unknown.
     async fn request_target(&self, order: &StepRequest, limit: Duration) -> Result<StepReply, String> {
         let call = MigrationCall {
             order: order.encode_to_vec(),
@@ -173,7 +173,7 @@ impl MoveDriver {
         let (Ok(accepted), true) = (offered, reasons.is_empty()) else { return Err(reasons) };
         let warnings = self.of_target(accepted.warnings);
         if self.request.levelled && !warnings.is_empty() {
-            // No user asked for this move or would read a warning.
+            // An automatic move treats warnings as a refusal, because no user would read them.
             return Err(warnings);
         }
         self.progress.state.send_modify(|state| state.warnings.extend(warnings));
@@ -322,7 +322,7 @@ impl MoveDriver {
         let span = Range { start: pages[0].start, end: pages[pages.len() - 1].end };
         let read =
             tokio::task::spawn_blocking(move || memory.read(&pages).map(|content| (pages, content))).await;
-        // A running process may have unmapped them.
+        // The pages are unreadable: the running process may have unmapped them.
         let Ok(Ok((pages, content))) = read else { return Ok(Some(span)) };
         let (length, call) = (
             content.len() as u64,
@@ -388,7 +388,7 @@ impl MoveDriver {
         }
         reasons.extend(finished.reasons);
         if hop == Hop::Home {
-            // It may take longer: the shadow first writes all output.
+            // Resuming at home may outlast the timeout, because the shadow first writes all output.
             reasons.extend(
                 self.request_target(&self.order(Step::Resume), STEP_WITHIN)
                     .await

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{OnceLock, Weak};
 use tokio::sync::{Notify, oneshot};
 
+/// The daemon's outstanding requests to movers, and the interrupted moves that `ssi-init` has reported.
 #[derive(Default)]
 pub struct Movers {
     waiting: Mutex<HashMap<u64, oneshot::Sender<StepReply>>>,

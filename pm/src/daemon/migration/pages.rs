@@ -13,10 +13,10 @@ use std::os::unix::fs::FileExt;
 
 #[derive(Debug)]
 pub struct ProcessMemory {
-    /// In the daemon's pid namespace.
+    /// The process's pid in the daemon's pid namespace.
     pub pid: u32,
     pidfd: OwnedFd,
-    /// Slower than process_vm_readv(2), but ignores page protection.
+    /// `/proc/PID/mem`, which is slower than process_vm_readv(2) but ignores page protection.
     file: File,
 }
 
@@ -31,7 +31,7 @@ impl ProcessMemory {
         Ok(ProcessMemory { pid, pidfd, file })
     }
 
-    /// While this holds, the pid is no other process's.
+    /// True while the process is alive, which proves that its pid has not been reused.
     pub fn is_alive(&self) -> bool {
         poll(&mut [PollFd::new(&self.pidfd, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
     }

@@ -21,7 +21,7 @@ const CAP_KILL: u32 = 5;
 pub struct CallerStatus {
     /// True if its pids are not cluster pids: it is in a nested pid namespace, or lacks the right to see the cluster.
     pub nested: bool,
-    /// Its process group in the view; 0 if that was made outside.
+    /// The caller's process group in the view; 0 if the group was created outside.
     pub group: u32,
     /// Its credentials, as forwarded to other nodes.
     pub who: call::Caller,
@@ -77,18 +77,18 @@ impl CallerStatus {
         Some(CallerStatus { nested, group, who, no_new_privs, bounding })
     }
 
-    /// Its process id in the view; `None` if it lives outside.
+    /// The caller's pid in the view; `None` if it runs outside.
     pub fn pid(&self) -> Option<u32> {
         (self.who.pid != 0).then_some(self.who.pid)
     }
 
-    /// Holds CAP_KILL in the daemon's user namespace.
+    /// True if the caller holds CAP_KILL in the daemon's user namespace.
     pub fn may_kill(&self) -> bool {
         self.who.capabilities >> CAP_KILL & 1 == 1
     }
 }
 
-/// The numbers in a line, up to the first word that is none.
+/// The leading numbers of a line, up to the first word that is not a number.
 fn numbers(text: &str) -> impl Iterator<Item = u32> + '_ {
     text.split_ascii_whitespace().map_while(|word| word.parse().ok())
 }

@@ -126,7 +126,7 @@ impl Shared {
         match self.request_pidfd(PlaceholderOp::Watch(remote.clone())).await {
             Ok(process) => {
                 self.follow_watch(remote, process);
-                // It may have ended meanwhile.
+                // The remote process may have exited while no daemon was watching.
                 self.renew_watches();
             }
             Err(errno) => tracing::warn!("the pidfd of process {} cannot be taken over: {errno}", remote.pid),
@@ -244,7 +244,7 @@ impl Shared {
         loop {
             match peer_errno(self.kill(signal.clone()).await) {
                 UNKNOWN => {}
-                // Its queue is full.
+                // The target's signal queue is full.
                 Errno::AGAIN => tokio::time::sleep(RETRY_MAX).await,
                 _ => return,
             }
@@ -288,7 +288,7 @@ impl Shared {
             if let Some(watched) =
                 here.get(&watch.pid).filter(|watched| watched.start_time == watch.start_time)
             {
-                // Without a receiver its end is under way already.
+                // The send fails only if the watch is already ending.
                 let _ = watched.events.send(WatchEvent::Ended);
             }
             return PeerReply::default();
@@ -377,7 +377,7 @@ impl Shared {
             Some(PlaceholderEvent::Held(_)) | None => return,
         };
         if let Some(watched) = self.watches.here.lock().get(&pid) {
-            // Without a receiver its end is under way already.
+            // The send fails only if the watch is already ending.
             let _ = watched.events.send(turn);
         }
     }

@@ -119,7 +119,8 @@ impl Shared {
             return CallResult { value: group.map_or(called.value, i64::from), ..called };
         }
         if at_home && call.kind() == CallKind::SchedSetaffinity {
-            // Apply it to the shadow too: a query with a short mask (taskset) sees the shadow's.
+            // Apply the call to the shadow too: a query with a short CPU mask (taskset) is not trapped, and sees the shadow's
+            // affinity.
             let id = call.id.map(|id| CallId { part: target.unsigned_abs(), ..id });
             self.call_init(Request::Call(Call { id, ..call })).await;
         }
@@ -153,7 +154,7 @@ impl Shared {
         let route = match target {
             0 => Route::Errno(Errno::INVAL),
             1.. => self.routes().from_peer(target),
-            // This node's part of a group.
+            // A call on a group applies only to this node's members.
             _ => Route::Here,
         };
         self.forward_by_route(route, target, op).await

@@ -51,7 +51,8 @@ impl Shared {
         let Some(leader) = procfs.stat(group).filter(|leader| leader.group == group && !leader.ended) else {
             return false;
         };
-        // To reserve the id of a remote group, `ssi-init` briefly runs a session leader with that pid.
+        // To reserve the id of a remote group, `ssi-init` briefly runs a session leader with that pid. The second `stat` covers an
+        // exit between the two reads, after which `is_named` is false for that process too.
         let is_real =
             || !procfs.is_named(group, crate::sys::placeholder::NAME) && procfs.stat(group).is_some();
         leader.parent != 1 || leader.session != group || is_real()
@@ -204,7 +205,7 @@ impl Shared {
         members.groups.contains(&pid).then_some(group)
     }
 
-    /// This node's part of a group.
+    /// Lists this node's members of a process group.
     pub(in crate::daemon) fn members_here(&self, group: &GroupQuery) -> GroupMembers {
         let (routes, procfs) = (self.routes(), self.view_procfs());
         let group_of = |pid: &u32| procfs.as_ref()?.stat(*pid).map(|stat| stat.group);

@@ -7,7 +7,7 @@
 //! under the same `CallId`, and it is executed once. Arguments are read once, so what was checked is what is sent. "Continue" is
 //! used only where the kernel then checks the caller's own permissions.
 //!
-//! Errors follow kill(2)'s order: ESRCH, EINVAL, EPERM. `filter` decides which pids are trapped, and `control::routes` where they
+//! Errors follow kill(2)'s order: ESRCH, EINVAL, EPERM. `filter` decides which pids are trapped, and `core::routes` where they
 //! go.
 
 mod advice;

@@ -39,7 +39,7 @@ impl UserCgroup {
         }
     }
 
-    /// Processes and threads in it.
+    /// The number of processes and threads in the cgroup.
     pub fn used(&self) -> u32 {
         let text = fs::read_to_string(self.path.join("pids.current")).unwrap_or_default();
         text.trim().parse().unwrap_or(0)
@@ -53,7 +53,7 @@ impl UserCgroup {
         self.tree.remove(self.uid, OTHERS)
     }
 
-    /// True if a process with this `/proc/PID/cgroup` is in it.
+    /// True if a process with this `/proc/PID/cgroup` text is in the cgroup.
     fn has(&self, cgroup: &str) -> bool {
         let own: PathBuf =
             self.path.components().rev().take(3).collect::<Vec<_>>().into_iter().rev().collect();
@@ -84,7 +84,7 @@ pub fn gather(procfs: BorrowedFd<'_>, groups: &[UserCgroup]) {
         let uid = user_of(&read("status"));
         let Some(group) = groups.iter().find(|group| Some(group.uid) == uid) else { continue };
         if !group.has(&read("cgroup")) {
-            // It may have ended.
+            // The write fails if the process has exited meanwhile.
             let _ = fs::write(group.path.join(OTHERS).join("cgroup.procs"), pid.to_string());
         }
     }

@@ -1,4 +1,4 @@
-//! `ssi-init`'s share of a migration to this node: it starts the stub, and makes a task of it on activation.
+//! The target node's part of a migration in `ssi-init`: it starts the stub, and turns it into a task on activation.
 //!
 //! Invariant: until activation the copy has not run, and may be discarded at any time. The source then learns that it was not
 //! activated.
@@ -35,6 +35,7 @@ enum ArrivalState {
     Resumed,
 }
 
+/// The idle process into which an arriving process is restored.
 #[derive(Debug)]
 struct Stub {
     pid: u32,
@@ -43,10 +44,11 @@ struct Stub {
     ancestry: Option<LocalAncestry>,
 }
 
+/// The state of one migration to this node.
 #[derive(Debug)]
 pub(in crate::init) struct Arrival {
     pub plan: MovePlan,
-    /// The ids of its threads besides the leader, once a stub exists.
+    /// The ids of the process's threads besides the leader, once a stub exists.
     pub threads: Vec<u32>,
     state: ArrivalState,
     due: Instant,

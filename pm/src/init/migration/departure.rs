@@ -1,4 +1,4 @@
-//! `ssi-init`'s share of a migration from this node: the commit record, and a task's streams.
+//! The source node's part of a migration in `ssi-init`: the commit record, and a task's streams.
 
 use super::moves::NextAction;
 use crate::init::server::Server;
@@ -20,6 +20,7 @@ enum DepartureState {
     Finishing,
 }
 
+/// The state of one migration from this node.
 #[derive(Debug)]
 pub(in crate::init) struct Departure {
     pub plan: MovePlan,
@@ -39,7 +40,7 @@ impl Departure {
         self.state == DepartureState::Finishing && self.plan.hop() != Hop::First
     }
 
-    /// The task that the process is on this node.
+    /// The id of the migrating process's task, if it runs as a task on this node.
     fn task(&self) -> Option<TaskId> {
         self.plan.task.filter(|_| self.plan.hop() != Hop::First)
     }
@@ -107,7 +108,7 @@ impl Server {
                 departure.state = DepartureState::Finishing;
                 let (hop, unread) = (departure.plan.hop(), std::mem::take(&mut departure.unread));
                 match departure.task() {
-                    // It dies like any task, and its exit is reported to its home.
+                    // The target was lost, so the original dies like any task, and its exit is reported to its home.
                     Some(id) if order.lost => self.resume_task(id),
                     Some(id) => self.hand_over_task(id, (hop == Hop::Home).then_some(unread)),
                     None => {}
@@ -149,7 +150,7 @@ impl Server {
         let Some(departure) = self.moves.departures.remove(&id) else { return };
         match (departure.task(), departure.plan.task) {
             (Some(task), _) => self.resume_task(task),
-            // Only a committed plan has the incarnation, and was announced.
+            // Withdraw the shadow that was announced at the commit point. Only a committed plan has an incarnation.
             (None, Some(task)) if departure.plan.incarnation != 0 => self.report(task, Report::ShadowGone(0)),
             _ => {}
         }
@@ -159,7 +160,7 @@ impl Server {
         let Some(task) = self.tasks.get_mut(&id).filter(|task| task.paused) else { return };
         task.pause(false, &self.poller);
         let keys: Vec<_> = task.endpoints.iter().map(|endpoint| endpoint.registration().key()).collect();
-        // An end of input may have come meanwhile, which no event announces.
+        // End of input may have arrived while the task was paused, and no poll event would announce it.
         keys.into_iter().for_each(|key| {
             self.endpoint_ready(id, key, crate::init::poller::Ready { read: false, write: true })
         });
@@ -181,7 +182,7 @@ impl Server {
             returned: unread.map(Into::into),
             ..StatusChange::default()
         };
-        // The streams get no end: the process goes on writing them.
+        // Close without sending end of stream, because the process keeps writing on its new node.
         task.close(&self.poller);
         task.change = Some(change.clone());
         self.pids.remove(&task.started.pid);

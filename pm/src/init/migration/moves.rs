@@ -1,4 +1,4 @@
-//! The migrations that this node takes part in, and their movers. `departure` and `arrival` do `ssi-init`'s share of each step.
+//! The migrations that this node takes part in, and their movers. `departure` and `arrival` do `ssi-init`'s part of each step.
 //!
 //! Invariant: when the control daemon goes, every move is undone that is neither committed nor activated.
 
@@ -22,6 +22,7 @@ use std::os::unix::net::UnixStream;
 /// Movers at the same time on one node.
 const MOVERS_MAX: usize = 32;
 
+/// The connection to one mover process.
 #[derive(Debug)]
 struct Mover {
     connection: Connection,
@@ -30,6 +31,7 @@ struct Mover {
     waiting: VecDeque<(Step, u64)>,
 }
 
+/// The migrations in progress to and from this node.
 #[derive(Debug, Default)]
 pub(in crate::init) struct Moves {
     movers: BTreeMap<u64, Mover>,
@@ -71,13 +73,13 @@ impl Moves {
     }
 }
 
-/// What `ssi-init` does with an order after its own share.
+/// What `ssi-init` does with a migration step after doing its own part.
 pub(in crate::init) enum NextAction {
-    /// Start a mover for it.
+    /// Start a mover for the step.
     Start(Box<StepRequest>),
     Forward(Box<StepRequest>),
     Reply(Box<StepReply>),
-    /// The reply will be that of an earlier order.
+    /// Send nothing yet: the reply to an earlier request will serve for this one.
     Wait,
 }
 
@@ -106,7 +108,7 @@ impl Server {
         let next = match step {
             Step::Begin => self.begin_departure(order),
             _ if self.moves.departures.contains_key(&id) => self.departure_step(order),
-            // The previous daemon has already finished it.
+            // The previous daemon has already finished this move.
             Step::Finish => NextAction::answer(StepReply::default()),
             _ => self.arrival_step(request, order),
         };
@@ -205,7 +207,7 @@ impl Server {
         }
     }
 
-    /// The control daemon is gone.
+    /// Undoes the moves that are neither committed nor activated, after the control daemon has disconnected.
     pub(in crate::init) fn abandon_moves(&mut self) {
         self.moves.movers.values_mut().flat_map(|mover| &mut mover.waiting).for_each(|waiting| waiting.1 = 0);
         let undecided = self.moves.departures.iter().filter(|(_, departure)| !departure.is_committed());
@@ -217,7 +219,7 @@ impl Server {
         ids.into_iter().for_each(|id| self.take_step(0, StepRequest::new(id, Step::Abort)));
     }
 
-    /// What a new daemon has to finish.
+    /// Reports the unfinished moves to a new daemon.
     pub(in crate::init) fn report_moves(&mut self) {
         for (id, plan) in std::mem::take(&mut self.moves.abandoned) {
             self.send_step_reply(0, StepReply { id, plan: Some(plan), ..StepReply::default() });

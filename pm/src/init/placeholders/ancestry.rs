@@ -21,13 +21,13 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 /// A task's local parent, session and group.
 #[derive(Clone, Debug, Default)]
 pub struct LocalAncestry {
-    /// The pid that its parent placeholder stands for; 1: `ssi-init`.
+    /// The remote pid that the task's parent placeholder stands for; 1: `ssi-init`.
     parent: u32,
-    /// The pid that its session placeholder stands for; 1: none.
+    /// The remote pid that the task's session placeholder stands for; 1: none.
     session: u32,
-    /// The process group that it was started in, which stands for the one at its home.
+    /// The process group that the task was started in, which stands for its group at home.
     group: u32,
-    /// The placeholders that it holds references to.
+    /// The placeholders to which the task holds references.
     placeholders: Vec<PollKey>,
 }
 
@@ -36,7 +36,7 @@ impl LocalAncestry {
         self.parent
     }
 
-    /// The process group that it was started in: it may have left that since.
+    /// The process group that the task was started in, and may have left since.
     pub fn group(&self) -> u32 {
         self.group
     }

@@ -41,7 +41,7 @@ pub enum PlaceholderAction {
     /// Start a task. Descriptors: its parameters, error pipe, `cgroup.procs` files and streams.
     #[prost(message, tag = "1")]
     Task(ForkParams),
-    /// Become that task. Descriptors: the same.
+    /// Execute a task in place of the placeholder. Descriptors: as for `Task`.
     #[prost(message, tag = "2")]
     Become(ForkParams),
     /// Start another placeholder. Descriptor: its end of the command socket.
@@ -55,10 +55,10 @@ pub enum PlaceholderAction {
 /// The parameters of a fork.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct ForkParams {
-    /// Its pid; 0: any.
+    /// The child's pid; 0: any.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Its process group; 0: its own. A placeholder without one stays in its parent's.
+    /// The child's process group; 0: a new one. A placeholder without one stays in its parent's.
     #[prost(uint32, optional, tag = "2")]
     pub group: Option<u32>,
     /// The group gets the terminal.
@@ -67,7 +67,7 @@ pub struct ForkParams {
     /// How many of the descriptors are `cgroup.procs` files.
     #[prost(uint32, tag = "4")]
     pub cgroup_files: u32,
-    /// It has the session's terminal.
+    /// The child uses the session's terminal.
     #[prost(bool, tag = "5")]
     pub pty: bool,
 }
@@ -78,7 +78,7 @@ pub struct PlaceholderMessage {
     /// Set in a reply: the errno, or 0.
     #[prost(uint32, optional, tag = "1")]
     pub errno: Option<u32>,
-    /// A child: just started, or changed.
+    /// The pid of the child that was started, or whose status changed.
     #[prost(uint32, tag = "2")]
     pub pid: u32,
     /// This and the following fields are those of `WaitResult`.
@@ -103,7 +103,7 @@ impl PlaceholderMessage {
 /// Sends one message with these descriptors.
 ///
 /// # Errors
-/// The other end is gone, or takes no more now.
+/// The other end is gone, or the socket is full.
 pub fn send(socket: impl AsFd, message: &impl Message, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -154,7 +154,7 @@ pub fn describe(params: &ExecParams) -> io::Result<OwnedFd> {
 /// A placeholder's own state.
 #[derive(Debug)]
 pub struct Placeholder {
-    /// Its end of the command socket.
+    /// The placeholder's end of the command socket.
     pub socket: OwnedFd,
     /// The session's terminal.
     pub terminal: Option<OwnedFd>,
@@ -251,7 +251,7 @@ impl Placeholder {
     ) -> io::Result<LaunchPlan> {
         let mut bytes = Vec::new();
         let mut description = std::fs::File::from(description);
-        // An earlier attempt, which found the pid taken, may have read it.
+        // Rewind, because an earlier attempt that found the pid taken may have read the file.
         description.rewind()?;
         description.read_to_end(&mut bytes)?;
         let params = ExecParams::decode(Bytes::from(bytes)).map_err(io::Error::other)?;

@@ -34,9 +34,9 @@ pub const INIT: u32 = 1;
 /// The record of one placeholder.
 #[derive(Debug)]
 struct PlaceholderEntry {
-    /// The remote pid that it stands for.
+    /// The remote pid that the placeholder stands for.
     remote_pid: u32,
-    /// Its actual pid.
+    /// The placeholder's actual pid.
     pid: u32,
     /// The remote pid and key of its parent placeholder.
     parent: (u32, Option<PollKey>),
@@ -44,9 +44,9 @@ struct PlaceholderEntry {
     registration: Registration,
     /// The number of tasks and placeholders that use it.
     users: usize,
-    /// When it was last released.
+    /// When the placeholder's last user released it.
     idle: Instant,
-    /// It has forked a child.
+    /// The placeholder has forked a child.
     has_children: bool,
 }
 

@@ -24,14 +24,14 @@ use crate::wire::placeholder::{STOP, stops, wants_terminal};
 /// Marks signals that we send a shadow ourselves (`si_value`): "SSI" and a version.
 pub const MARK: u64 = 0x5353_4900_0000_0001;
 
-/// What happens to a shadow, or to its task.
+/// An input to a shadow's state machine: a ptrace stop of the shadow, or a status change of its task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A signal-delivery-stop: the shadow is about to receive `signal`.
     Delivery {
         /// Signal number.
         signal: i32,
-        /// Who sent it.
+        /// The signal's sender.
         origin: SignalSender,
     },
     /// A group-stop with this signal.
@@ -48,27 +48,27 @@ pub enum Event {
     NoTask,
 }
 
-/// What the tracer does.
+/// An action that the tracer executes for a shadow's state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Resume the shadow with this signal (0: none).
     Proceed(i32),
-    /// Leave it in its group-stop.
+    /// Leave the shadow in its group-stop (PTRACE_LISTEN).
     Listen,
-    /// Send it this signal with our mark.
+    /// Send the shadow this signal, tagged with `MARK`.
     Send(i32),
     /// Report to the control daemon that the shadow was sent `signal`.
     Report {
         /// Signal number.
         signal: i32,
-        /// Who sent it.
+        /// The signal's sender.
         origin: SignalSender,
     },
-    /// Interrupt it with PTRACE_INTERRUPT.
+    /// Interrupt the shadow with PTRACE_INTERRUPT.
     Interrupt,
     /// Detach, delivering this signal (0: none).
     LetGo(i32),
-    /// Let it dump core, or keep it from doing so, when it ends itself as the task did.
+    /// Allow or forbid a core dump when the shadow imitates its task's death.
     AllowCore(bool),
 }
 
@@ -96,7 +96,7 @@ pub struct Shadow {
     terminal_stop_signal: Option<i32>,
     /// No event has been handled yet.
     is_new: bool,
-    /// The next trap is one of ours.
+    /// The next trap comes from our own PTRACE_INTERRUPT.
     is_interrupted: bool,
 }
 
@@ -114,12 +114,12 @@ impl Shadow {
         }
     }
 
-    /// True once it is a plain process again.
+    /// True once the shadow is an ordinary process again.
     pub fn is_released(&self) -> bool {
         matches!(self.state, ShadowState::Released | ShadowState::Leaving)
     }
 
-    /// One event; the effects are carried out in order.
+    /// Handles one event. The caller executes the returned effects in order.
     pub fn handle(&mut self, event: Event) -> Vec<Effect> {
         let is_first = std::mem::replace(&mut self.is_new, false);
         match event {
@@ -143,7 +143,7 @@ impl Shadow {
             Event::GroupStop(_) if self.state == ShadowState::Released => vec![Effect::Listen],
             Event::GroupStop(signal) => {
                 self.state = ShadowState::Stopped;
-                // It was stopped before it was seized: the task does not know.
+                // The shadow was stopped before it was seized, so the stop must still be forwarded to the task.
                 let report = Effect::Report { signal, origin: SignalSender::default() };
                 is_first.then_some(report).into_iter().chain([Effect::Listen]).collect()
             }
@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn a_stop_that_overtakes_a_continue_stops_the_shadow_again() {
         let mut shadow = stopped();
-        // SIGCONT has woken it, and the next SIGSTOP has discarded it before it was delivered.
+        // SIGCONT woke the shadow, but the next SIGSTOP discarded it before delivery.
         assert_eq!(shadow.handle(Event::Trap), [Effect::Proceed(0)]);
         assert_eq!(shadow.handle(delivery(libc::SIGSTOP, FROM_SHELL)), [Effect::Proceed(libc::SIGSTOP)]);
         assert_eq!(shadow.handle(Event::GroupStop(libc::SIGSTOP)), [Effect::Listen]);
@@ -320,7 +320,7 @@ mod tests {
         let mut shadow = Shadow::new(500, false);
         shadow.handle(Event::TaskStopped(libc::SIGSTOP));
         assert_eq!(shadow.handle(Event::TaskContinued), [Effect::Send(libc::SIGCONT)]);
-        // The stop had been dequeued already: it must not stop the shadow any more.
+        // Our stop signal was already dequeued when the task continued, and must no longer stop the shadow.
         assert_eq!(shadow.handle(delivery(STOP, OURS)), [Effect::Proceed(STOP)], "which does nothing");
     }
 

@@ -46,7 +46,7 @@ impl SignalOutput {
         self.output.push(record.encode().to_vec().into());
     }
 
-    /// The far end has everything before `offset`.
+    /// Records that the runner has accepted all signals before `offset`.
     pub fn acknowledge(&mut self, offset: u64) {
         self.output.acknowledge(offset);
     }
@@ -112,7 +112,7 @@ impl Server {
         self.deliver_signals(id);
     }
 
-    /// Delivers all that the task takes now.
+    /// Delivers as many queued signals as the task accepts now.
     pub(in crate::init) fn deliver_signals(&mut self, id: TaskId) {
         let Some(task) = self.tasks.get_mut(&id).filter(|task| !task.paused) else { return };
         let (pid, start_time) = (task.started.pid, task.started.start_time);

@@ -36,7 +36,7 @@ struct TracedShadow {
     /// The task's runner.
     node: u32,
     shadow: Shadow,
-    /// The parent that it had when it was seized.
+    /// The shadow's parent when it was seized.
     parent: u32,
     signals: SignalOutput,
     /// `StatusChange::asked` of the task's last stop.
@@ -183,7 +183,7 @@ impl Tracer {
         seized.take_reports()
     }
 
-    /// There is no such task: the process is no shadow any more, and gets what it was sent for the task.
+    /// Detaches from the shadow of a task that does not exist, and delivers to it the signals that it received for that task.
     pub fn release(&mut self, task: TaskId) -> Vec<Report> {
         let found = self.find(task).filter(|(_, seized)| !seized.shadow.is_released());
         let sent = found.map(|(pid, seized)| (pid, seized.signals.take_back()));

@@ -48,7 +48,7 @@ pub struct StreamEndpoint {
     rest: Option<OwnedFd>,
     /// The first chunks are acknowledged when the task has read them, not when they are written.
     ack_on_read: bool,
-    /// The same for all chunks: see [`TaskSpec::shares_input`](crate::wire::TaskSpec::shares_input).
+    /// Like `ack_on_read`, but for all chunks: see [`TaskSpec::shares_input`](crate::wire::TaskSpec::shares_input).
     is_shared_input: bool,
     /// The offset up to which the task is known to have read.
     drained: u64,
@@ -56,13 +56,13 @@ pub struct StreamEndpoint {
     output_since_input: usize,
     /// Reading is paused briefly, to coalesce short writes.
     gathers: bool,
-    /// Its task is migrating: it is neither read nor written.
+    /// The task is migrating, so the descriptor is neither read nor written.
     paused: bool,
     /// Identifies the task's end of the pipe.
     inode: u64,
-    /// Into the task.
+    /// The stream that is written to the task.
     pub input: Option<Input>,
-    /// Out of the task.
+    /// The stream that is read from the task.
     pub output: Option<Output>,
 }
 
@@ -360,7 +360,7 @@ impl StreamEndpoint {
         let _ = self.watch(poller);
     }
 
-    /// Bytes that have passed here, both ways.
+    /// Total bytes transferred, in both directions.
     pub fn carried(&self) -> u64 {
         self.input.as_ref().map_or(0, Input::written) + self.output.as_ref().map_or(0, Output::length)
     }
@@ -393,7 +393,7 @@ impl StreamEndpoint {
         if let (Some(fd), Some(output), false) =
             (&self.fd, &mut self.output, self.silent || self.discards_output)
         {
-            // Bounded, because others may go on writing to a terminal.
+            // The loop is bounded, because other processes may keep writing to a terminal.
             for _ in 0..64 {
                 let mut buffer = Vec::with_capacity(Window::WIDE.batch);
                 let Ok(1..) = rustix::io::read(fd, spare_capacity(&mut buffer)) else { break };

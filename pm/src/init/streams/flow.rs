@@ -16,7 +16,7 @@ const EOF_DELAY: Duration = Duration::from_millis(2);
 /// switch and a message.
 const COALESCE_DELAY: Duration = Duration::from_millis(1);
 
-/// Tasks for which something is put off, and until when.
+/// Tasks whose stream handling is deferred, and the deadline.
 #[derive(Debug, Default)]
 pub(in crate::init) struct DeferredTasks {
     tasks: BTreeSet<TaskId>,
@@ -29,7 +29,7 @@ impl DeferredTasks {
         self.due.get_or_insert_with(|| Instant::now() + timeout);
     }
 
-    /// When they are due, if that is before `latest`.
+    /// The deferred tasks' deadline, or `latest` if that is earlier.
     pub(in crate::init) fn due_by(&self, latest: Instant) -> Instant {
         self.due.map_or(latest, |due| due.min(latest))
     }
@@ -40,7 +40,7 @@ impl DeferredTasks {
 }
 
 impl Server {
-    /// A descriptor of a task can be read or written.
+    /// Handles a poll event on one of a task's descriptors.
     pub(in crate::init) fn endpoint_ready(&mut self, id: TaskId, key: PollKey, ready: Ready) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let has_ended = task.has_ended();
@@ -86,7 +86,7 @@ impl Server {
         }
     }
 
-    /// Does what was put off until `now`.
+    /// Resumes the deferred streams whose deadline has passed.
     pub(in crate::init) fn resume_streams(&mut self, now: Instant) {
         self.pending_output.append(&mut self.closing.take_due(now));
         for id in self.gathering.take_due(now) {

@@ -13,7 +13,7 @@ use rustix::termios::{LocalModes, SpecialCodeIndex, tcgetattr, tcgetpgrp};
 use std::os::fd::AsFd;
 
 impl Server {
-    /// The signal of the last such key among the chunk's new bytes.
+    /// The signal of the last signal-generating key among the chunk's new bytes.
     pub(in crate::init) fn key_in(&self, id: TaskId, chunk: &Chunk) -> Option<i32> {
         let task = self.tasks.get(&id).filter(|task| !task.is_stopped())?;
         let endpoint = task.endpoints.iter().find(|end| end.terminal().is_some())?;
@@ -49,7 +49,7 @@ impl Server {
     }
 }
 
-/// The signal that this pty generates for the last such key in `typed`.
+/// The signal that this pty generates for the last signal-generating key in `typed`.
 fn signal_of(master: impl AsFd, typed: &[u8]) -> Option<i32> {
     const KEYS: [(SpecialCodeIndex, i32); 3] = [
         (SpecialCodeIndex::VINTR, libc::SIGINT),

@@ -12,7 +12,7 @@ use crate::wire::{Chunk, StreamOffset, Window};
 use base::Rope;
 use bytes::Bytes;
 
-/// From the task to its client.
+/// An output stream, from the task to its client.
 #[derive(Debug)]
 pub struct Output {
     stream: u32,
@@ -44,7 +44,7 @@ impl Output {
         Output { acknowledged, sent: acknowledged, ended, ..Output::new(state.output()) }
     }
 
-    /// Describes it for another node; returns the bytes that are kept.
+    /// Saves the stream's state for another node, and returns the retained bytes.
     pub fn save(&self, state: &mut StreamState) -> Vec<Chunk> {
         (state.output, state.acknowledged, state.ended) = (Some(self.stream), self.acknowledged, self.ended);
         let mut from = 0;
@@ -127,7 +127,7 @@ impl Output {
     }
 }
 
-/// From the client into the task.
+/// An input stream, from the client to the task.
 #[derive(Debug)]
 pub struct Input {
     stream: u32,
@@ -178,7 +178,7 @@ impl Input {
         Input { accepted, written, ends: closed, closed, broken, ..Input::new(state.input()) }
     }
 
-    /// Describes it for another node.
+    /// Saves the stream's state for another node.
     pub fn save(&self, state: &mut StreamState) {
         (state.input, state.accepted, state.written) = (Some(self.stream), self.accepted, self.written);
         (state.closed, state.broken) = (self.closed, self.broken);
@@ -249,7 +249,7 @@ impl Input {
         self.broken
     }
 
-    /// True once, when everything before the end was written: close it now.
+    /// True, once, when the whole stream has been written and the caller should close the descriptor.
     pub fn take_end(&mut self) -> bool {
         let now = self.ends && self.kept.is_empty() && !self.closed;
         self.closed |= now;

@@ -24,9 +24,9 @@ pub fn set_modes(master: &OwnedFd, mut modes: Termios, spec: &TaskSpec) {
 pub struct Terminal {
     /// The pty master.
     pub master: OwnedFd,
-    /// The group that has it, if the shell at home has not taken it back.
+    /// The foreground group, unless the shell at home has taken the terminal back.
     pub given: Option<u32>,
-    /// Its modes when it was new.
+    /// The terminal's initial modes.
     modes: Termios,
 }
 

@@ -14,7 +14,7 @@ const FLOWING_MAX: usize = 4;
 /// A task that carried less than `WIDE_FROM` in this time counts as idle.
 const IDLE: Duration = Duration::from_secs(10);
 
-/// The wide tasks of this node: how much each had carried when it was last seen to flow, and when that was.
+/// The tasks with wide windows: each one's byte count when it was last active, and the time of that.
 #[derive(Debug, Default)]
 pub struct WideTasks(BTreeMap<TaskId, (u64, Instant)>);
 
@@ -27,7 +27,7 @@ impl WideTasks {
         flows && self.0.insert(task, (bytes, now)).is_none()
     }
 
-    /// The task is gone.
+    /// Forgets a task that is gone.
     pub fn remove(&mut self, task: TaskId) {
         self.0.remove(&task);
     }

@@ -95,7 +95,7 @@ impl TaskCgroups {
         let tasks: BTreeSet<TaskId> = tasks.collect();
         self.of.retain(|task, _| tasks.contains(task));
         let needed: BTreeSet<&(u32, String)> = self.of.values().collect();
-        // A process that the command left behind keeps it.
+        // A cgroup stays while it holds a process that the command left behind.
         self.made.retain(|group| needed.contains(group) || !self.tree.remove(group.0, &group.1));
     }
 }

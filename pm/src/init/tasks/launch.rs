@@ -41,16 +41,17 @@ fn making<T>(what: &str, result: Result<T, Errno>) -> Result<T, LaunchError> {
 /// A task about to be started.
 #[derive(Debug)]
 pub struct Launch {
-    /// For the child.
+    /// The setup that the child performs before its exec.
     pub plan: LaunchPlan,
-    /// Our ends, not watched yet.
+    /// Our ends of the task's streams, not yet registered with the poller.
     ends: Vec<StreamEnd>,
     /// The read end of the pipe on which the child reports a failure.
     pub error_pipe: OwnedFd,
-    /// Its write end.
+    /// The write end of the error pipe.
     pub child_error_pipe: OwnedFd,
 }
 
+/// Our end of one of the task's descriptors, and the streams that it carries.
 #[derive(Debug)]
 struct StreamEnd {
     kind: EndpointKind,
@@ -119,7 +120,7 @@ impl Launch {
     }
 }
 
-/// What is to be executed; an argument list may begin with another name.
+/// The program to execute, which may differ from `argv[0]`.
 fn program(spec: &TaskSpec) -> Option<&[u8]> {
     let named = [Some(&spec.program[..]), spec.argv.first().map(|first| &first[..])];
     named.into_iter().flatten().find(|program| !program.is_empty())
@@ -254,7 +255,7 @@ pub fn new_terminal(rows: u32, columns: u32) -> Result<OwnedFd, LaunchError> {
     making(MAKING, rustix::pty::unlockpt(&master))?;
     making(MAKING, rustix::termios::tcsetwinsize(&master, window_size(rows, columns)))?;
     let mode = Mode::from_raw_mode(0o620);
-    // In a user namespace the terminal belongs to the one user there is already.
+    // Errors are ignored: in a single-id user namespace the terminal already belongs to the only user.
     let _ = rustix::fs::fchmod(open_slave(&master)?, mode);
     Ok(master)
 }

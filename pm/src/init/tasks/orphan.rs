@@ -46,7 +46,7 @@ impl Server {
         }
         if lives_on {
             tracing::info!("process {} lost its home node: it keeps running", started.pid);
-            // Its parent was on the lost node too.
+            // The task's parent was on the lost node too.
             if let Some(stat) = self.procfs.stat(started.pid) {
                 self.release_placeholder(stat.parent);
             }

@@ -21,7 +21,7 @@ use std::time::Instant;
 /// The outcome of a launch, read from the error pipe.
 #[derive(Debug)]
 pub enum LaunchOutcome {
-    /// Nothing yet.
+    /// The child has reported nothing yet.
     Unknown,
     /// The pipe closed or reported success: the program runs.
     Runs,
@@ -39,38 +39,39 @@ pub struct PendingLaunch {
     pub spec: TaskSpec,
 }
 
+/// The record that `ssi-init` keeps of one task.
 #[derive(Debug)]
 pub struct Task {
-    /// Its process.
+    /// The task's pid and start time.
     pub started: StartedTask,
     /// Present until the program runs.
     pub launching: Option<PendingLaunch>,
-    /// The last change.
+    /// The task's last stop, continue or exit.
     pub change: Option<StatusChange>,
-    /// Our ends of its descriptors.
+    /// Our ends of the task's descriptors.
     pub endpoints: Vec<StreamEndpoint>,
-    /// Its local ancestry, if it has placeholders.
+    /// The task's local ancestry, if it has placeholders.
     pub ancestry: Option<LocalAncestry>,
     /// The signals forwarded from its shadow.
     pub signals: SignalInput,
     born: Instant,
-    /// It has its terminal, or has asked for it: see [`TaskSpec::has_keys`].
+    /// The task has its terminal, or has asked for it: see [`TaskSpec::has_keys`].
     pub has_keys: bool,
     /// See [`TaskSpec::detached`].
     pub detached: bool,
     /// See [`TaskSpec::may_widen`].
     pub may_widen: bool,
-    /// A process has sent it SIGTTIN or SIGTTOU, which will stop it.
+    /// A process has sent the task SIGTTIN or SIGTTOU, which will stop it.
     pub asked_to_stop: bool,
     /// See `StatusChange::key`.
     pub key: u32,
-    /// Its home is gone for good.
+    /// The task's home node is gone for good.
     pub orphan: bool,
-    /// How to start it again on another node, if it keeps the pid of a shadow.
+    /// The specification for restarting the task on another node, if it keeps the pid of a shadow.
     pub spec: Option<Box<TaskSpec>>,
-    /// It is migrating: its streams and forwarded signals are paused.
+    /// The task is migrating, so its streams and forwarded signals are paused.
     pub paused: bool,
-    /// How many changes it had on other nodes.
+    /// The number of status changes that the task had on earlier nodes.
     pub earlier_changes: u64,
 }
 
@@ -107,7 +108,7 @@ impl Task {
         })
     }
 
-    /// Stops watching everything of the task's.
+    /// Deregisters and closes all of the task's descriptors.
     pub fn close(&mut self, poller: &Poller) {
         self.endpoints.iter_mut().for_each(|endpoint| endpoint.close(poller));
         self.finish_launch(poller);
@@ -131,12 +132,12 @@ impl Task {
         self.change.as_ref().is_some_and(|change| change.ended)
     }
 
-    /// True between a stop and the continuing.
+    /// True while the task is stopped.
     pub fn is_stopped(&self) -> bool {
         self.change.as_ref().is_some_and(|change| change.stopped_by().is_some())
     }
 
-    /// True if its client shows what is written on a terminal.
+    /// True if the task's client relays terminal output.
     pub fn shows_terminal(&self) -> bool {
         self.endpoints.iter().any(|end| end.terminal().is_some())
     }

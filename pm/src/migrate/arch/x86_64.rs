@@ -60,7 +60,7 @@ const ORIG_RAX: usize = 15;
 const RIP: usize = 16;
 const CS: usize = 17;
 const FLAGS: usize = 18;
-/// rdi, rsi, rdx, r10, r8, r9.
+/// The indexes of the argument registers: rdi, rsi, rdx, r10, r8, r9.
 const ARGUMENTS: [usize; 6] = [14, 13, 12, 7, 9, 8];
 const TRAP_FLAG: u64 = 0x100;
 const CODE_SEGMENT_64: u64 = 0x33;
@@ -134,7 +134,7 @@ impl Registers {
         self.0[RAX] == RESTART_SYSCALL
     }
 
-    /// Goes back to just before the kernel set up that restart.
+    /// Rewinds the registers to just before the kernel set up restart_syscall(2).
     pub fn undo_restart(&mut self) {
         (self.0[RIP], self.0[RAX]) = (self.0[RIP] + SYSCALL.len() as u64, RESTART_BLOCK);
         if ![POLL, NANOSLEEP, FUTEX, CLOCK_NANOSLEEP].contains(&self.0[ORIG_RAX]) {
@@ -160,9 +160,9 @@ impl Registers {
                 name if name.contains("poll") => POLL,
                 name if name.contains("nanosleep") && !has_clock => NANOSLEEP,
                 name if name.contains("nanosleep") => CLOCK_NANOSLEEP,
-                // No timeout of poll(2) is that large.
+                // The third argument is a pointer: no timeout of poll(2) is that large.
                 _ if has_clock && second == 0 && (1 << 32..ADDRESSES_END).contains(&third) => CLOCK_NANOSLEEP,
-                // Nor is a futex operation or a count of descriptors.
+                // The second argument is a pointer: no futex operation or descriptor count is that large.
                 _ if (1 << 32..ADDRESSES_END).contains(&second) => NANOSLEEP,
                 _ => return false,
             };

@@ -22,7 +22,7 @@ pub(super) fn apply(params: &ExecParams) -> Result<(), Failure> {
                         libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0).into(),
                     )?;
                 }
-                // Past the kernel's last capability.
+                // The number is beyond the kernel's last capability.
                 _ => break,
             }
         }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use std::ffi::CStr;
 use std::os::fd::OwnedFd;
 
-/// Everything that the child needs.
+/// Everything that a task's child process needs between fork and exec.
 #[derive(Debug)]
 pub struct LaunchPlan {
     /// The serialisable part.
@@ -81,12 +81,12 @@ pub struct ExecParams {
 /// Which session and process group a task is in.
 #[derive(Debug)]
 pub enum SessionRole {
-    /// It leads a session of its own.
+    /// The task leads a new session.
     Leader {
         /// Descriptor 0 becomes its controlling terminal.
         terminal: bool,
     },
-    /// It stays in its parent's session.
+    /// The task stays in its parent's session.
     Member {
         /// A group of that session; 0: one of its own.
         group: u32,
@@ -98,9 +98,9 @@ pub enum SessionRole {
 /// What a task does with its inherited controlling terminal.
 #[derive(Debug)]
 pub enum TerminalAction {
-    /// Its group goes to the foreground. SIGTTOU is blocked.
+    /// The task's group goes to the foreground. SIGTTOU is blocked.
     Take(OwnedFd),
-    /// It gives up the terminal, so that opening /dev/tty fails.
+    /// The task gives up the terminal, so that opening /dev/tty fails.
     Leave(OwnedFd),
 }
 

@@ -41,7 +41,7 @@ impl World {
     pub(super) fn return_node(&mut self, node: u32) {
         self.pids.remove(&node);
         self.reserved.remove(&node);
-        // It starts with the membership view from when it died.
+        // The restarted daemon begins with the membership view from when its node died.
         self.start_daemon(node);
         self.back = true;
         self.agree(1);

@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 /// The result of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LookupResult {
-    /// It is there.
+    /// The process was found.
     Yes,
     /// Retry: a daemon on the path is restarting, or lacks a report.
     Later,
-    /// "No such process."
+    /// The lookup returned "no such process".
     No,
 }
 
@@ -67,7 +67,7 @@ impl World {
         self.unknown = unknown;
     }
 
-    /// All processes that live, but those that are being killed because their client is gone.
+    /// All live processes, except those being killed because their client is gone.
     fn living(&self) -> Vec<u32> {
         let wanted = |session| {
             let client = self.clients.iter().find(|client| client.session == session);

@@ -14,7 +14,7 @@ pub(super) struct Process {
     pub(super) sent: usize,
     pub(super) acknowledged: u64,
     pub(super) change: Option<StatusChange>,
-    /// Its home is gone for good.
+    /// The task's home node is gone for good.
     pub(super) orphan: bool,
 }
 

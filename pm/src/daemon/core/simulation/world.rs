@@ -14,17 +14,18 @@ use membership::{Node, NodeState, View};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// A simulated client and its session.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) node: u32,
     pub(super) session: u64,
     pub(super) connection: Option<ClientId>,
     pub(super) before: bool,
-    /// It never comes back once its connection ends.
+    /// The client never reconnects once its connection ends.
     pub(super) dead: bool,
-    /// Its process has ended.
+    /// The client's process has exited.
     pub(super) gone: bool,
-    /// Its pid in the view, 0 outside of it: that of its first task too, if that one runs elsewhere.
+    /// The client's pid in the view, 0 outside. Its first task has the same pid if it runs on another node.
     pub(super) pid: u32,
     pub(super) tasks: Vec<ClientTask>,
 }
@@ -77,6 +78,7 @@ pub(super) enum SimEvent {
     },
 }
 
+/// The simulated cluster: daemons, clients, tasks and messages in flight.
 pub(super) struct World {
     pub(super) prng: Prng,
     pub(super) now: u64,
@@ -96,11 +98,11 @@ pub(super) struct World {
     pub(super) reserved: BTreeMap<u32, BTreeSet<u32>>,
     /// Since when a lookup has been undecided, by requesting node and pid.
     pub(super) unknown: BTreeMap<(u32, u32), u64>,
-    /// What the last check of all living processes was made with.
+    /// The state at the last lookup check of all live processes.
     pub(super) checked: Option<CheckedState>,
     /// The one node that has died.
     pub(super) dead: Option<u32>,
-    /// That node has returned in a new incarnation.
+    /// The dead node has returned in a new incarnation.
     pub(super) back: bool,
     pub(super) faulty_until: u64,
 }
@@ -190,7 +192,7 @@ impl World {
         self.queue.insert((self.now + milliseconds * MILLISECOND, self.count), event);
     }
 
-    /// Delivers in the order of `stream`, some time from now.
+    /// Delivers `event` after a delay, in order with the other events of `stream`.
     pub(super) fn send(&mut self, stream: String, event: SimEvent) {
         let delay = self.prng.below(3 * MILLISECOND);
         let last = self.streams.entry(stream).or_default();

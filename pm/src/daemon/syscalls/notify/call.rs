@@ -21,7 +21,7 @@ pub(super) enum DecodedCall {
     Pidfd {
         /// The process.
         target: i32,
-        /// Of pidfd_open(2).
+        /// The flags of pidfd_open(2).
         flags: u32,
     },
     /// A signal is sent through a descriptor.
@@ -154,10 +154,10 @@ mod tests {
 
     #[test]
     fn every_call_of_the_table_is_understood_and_names_somebody() {
-        // A descriptor's process is not among the arguments.
+        // Skip pidfd_send_signal(2), whose target is a descriptor instead of a pid.
         let named = CALLS.iter().filter(|(number, _)| *number != libc::SYS_pidfd_send_signal);
         for (number, _) in named.copied() {
-            // A pid in every argument, and no group.
+            // Pass a pid in every argument, except those that hold flags or would select a group.
             let args = match number {
                 libc::SYS_pidfd_open => [2060, 0, 0, 0, 0, 0],
                 libc::SYS_getpriority | libc::SYS_setpriority => [0, 2060, 0, 0, 0, 0],

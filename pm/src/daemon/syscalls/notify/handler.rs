@@ -26,11 +26,11 @@ use std::sync::Arc;
 
 /// How a call is completed.
 pub(super) enum Decision {
-    /// With this response, at once.
+    /// Respond at once.
     Respond(Response),
-    /// Its caller no longer waits.
+    /// The caller no longer waits, so no response is needed.
     Gone,
-    /// By an async task.
+    /// An async task will respond.
     Later,
 }
 
