@@ -11,18 +11,18 @@ pub enum Error {
     /// A host that cannot run anything now.
     #[error("node {name} is {}", .state.to_ascii_uppercase())]
     HostNotUp {
-        /// Its name.
+        /// The host's name.
         name: String,
-        /// Its state.
+        /// The host's membership state.
         state: String,
     },
-    /// A host that gets no new work.
+    /// A host that is drained, and so accepts no new work.
     #[error("node {0} is drained (ssi node undrain lets work go there again)")]
     HostDrained(String),
-    /// No node is UP and gets work.
+    /// Every node is drained or not UP.
     #[error("no node of this cluster is UP and gets new work")]
     NoNode,
-    /// No ranks at all.
+    /// The job requests no ranks.
     #[error("a job has at least one rank")]
     NoRanks,
     /// More ranks than a job may have.
@@ -33,14 +33,14 @@ pub enum Error {
         /// The maximum.
         most: u32,
     },
-    /// More ranks than the nodes may get.
+    /// More ranks than fit on the nodes under the per-node limit.
     #[error("{ranks} ranks do not fit on {nodes} nodes with at most {per_node} ranks each (-ppn)")]
     TooManyPerNode {
         /// The number requested.
         ranks: u32,
         /// Nodes that may be used.
         nodes: usize,
-        /// Ranks that each may get.
+        /// The limit of ranks per node.
         per_node: u32,
     },
 }

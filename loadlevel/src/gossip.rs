@@ -21,7 +21,7 @@ pub fn has_changed(old: &Sample, new: &Sample) -> bool {
         || old.memory_used.abs_diff(new.memory_used) > new.memory_total / 100
 }
 
-/// The receivers of `me`. `up` lists the nodes that are UP, in the same order everywhere.
+/// The nodes to which `me` sends its samples. `up` lists the nodes that are UP, in the same order everywhere.
 pub fn receivers(up: &[NodeId], me: NodeId, has_changed: bool, prng: &mut Prng) -> Vec<NodeId> {
     let is_relayed = (DIRECT_NODES_MAX + 1..=RELAYED_NODES_MAX).contains(&up.len());
     let rank = up.iter().position(|node| *node == me).filter(|_| is_relayed);

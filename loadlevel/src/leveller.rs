@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The node property that is `on` where load levelling is.
+/// The node property that enables load levelling on a node when it is `on`.
 pub const SWITCH_PROPERTY: &str = "loadlevel";
 /// The node property that lists, separated by commas, the programs that are levelled without opting in.
 pub const PROGRAMS_PROPERTY: &str = "loadlevel.programs";
@@ -60,7 +60,8 @@ fn is_on(view: &View, node: NodeId) -> bool {
     property(view, node, SWITCH_PROPERTY) == "on"
 }
 
-/// The target's side. Gossip is stale, so a node counts the processes it has agreed to take until they show in its own sample.
+/// Admits migrations on the target node. Gossip is stale, so the node counts the processes that it has agreed to take until
+/// they show in its own sample.
 struct Admission {
     load: Handle,
     reserved: Mutex<Vec<(Candidate, Instant)>>,
@@ -98,6 +99,7 @@ impl Service for Admission {
     }
 }
 
+/// The task that moves processes away from this node.
 struct Leveller {
     load: Handle,
     migration: Migration,

@@ -17,7 +17,7 @@ const GAIN_MIN: f64 = 0.5;
 /// The assumed cost of a move: a fixed time, and a transfer rate.
 const MOVE_SECONDS: f64 = 0.1;
 const MOVE_BYTES_PER_SECOND: f64 = 200e6;
-/// Most processes end before this age.
+/// Younger processes are not moved, because most processes end before this age.
 const AGE_MIN: Duration = Duration::from_millis(500);
 /// Targets within this share of the best gain are chosen at random, so that busy nodes do not all choose the same one.
 const NEARLY_BEST: f64 = 0.9;
@@ -28,18 +28,20 @@ pub struct Candidate {
     pub pid: u32,
     pub demand_millicores: u64,
     pub memory_bytes: u64,
-    /// How long it has been on its node. It is expected to run as long again.
+    /// How long the process has been on its node. It is expected to run as long again.
     pub age: Duration,
-    /// The nodes of its batch job.
+    /// The nodes allocated to the process's batch job.
     pub allocation: Option<Vec<NodeId>>,
 }
 
+/// The overloaded resource that a move relieves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     Memory,
     Processor,
 }
 
+/// A move that the policy has chosen.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Decision {
     /// An index into the candidates.
@@ -60,7 +62,7 @@ fn price(node: &Sample) -> [f64; 2] {
     [demand * slowdown, cpus * 4.0 * (pressure * MEMORY_STEEPNESS).exp_m1()]
 }
 
-/// The node after `process` has arrived.
+/// The node's load after `process` has arrived.
 pub fn with(node: &Sample, process: &Candidate) -> Sample {
     Sample {
         demand_millicores: node.demand_millicores.saturating_add(process.demand_millicores),
@@ -69,7 +71,7 @@ pub fn with(node: &Sample, process: &Candidate) -> Sample {
     }
 }
 
-/// The node after `process` has left.
+/// The node's load after `process` has left.
 pub fn without(node: &Sample, process: &Candidate) -> Sample {
     Sample {
         demand_millicores: node.demand_millicores.saturating_sub(process.demand_millicores),

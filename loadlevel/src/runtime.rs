@@ -69,6 +69,7 @@ impl LoadLevel {
     }
 }
 
+/// The state that the sampler task, the gossip handler and the handles share.
 pub(crate) struct Shared {
     start: Instant,
     table: Mutex<LoadTable>,

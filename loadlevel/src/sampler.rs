@@ -21,7 +21,7 @@ pub struct ProcessStat {
     pub pid: u32,
     /// Start time in clock ticks since boot, which guards against pid reuse.
     pub start: u64,
-    /// True if it is runnable (state R).
+    /// True if the process is runnable (state R).
     pub runnable: bool,
     /// User and system time of its own, clock ticks.
     pub own_ticks: u64,
@@ -29,7 +29,7 @@ pub struct ProcessStat {
     pub children_ticks: u64,
     /// Resident set, bytes.
     pub rss_bytes: u64,
-    /// Its threads besides the first that are running or ready to.
+    /// The number of runnable threads, not counting the main thread.
     pub runnable_threads: u32,
 }
 

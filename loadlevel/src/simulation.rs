@@ -7,7 +7,7 @@ use base::Prng;
 use std::collections::VecDeque;
 
 const NODES: usize = 1_000;
-/// A node knows this many others, as they were this many rounds ago.
+/// Each node has samples of this many other nodes. The samples are `STALE_ROUNDS` rounds old.
 const KNOWN: usize = 32;
 const STALE_ROUNDS: usize = 4;
 const MOVES_PER_ROUND: usize = 4;

@@ -8,7 +8,7 @@ pub struct Sample {
     /// The node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Cores that it offers to the cluster.
+    /// Cores that the node offers to the cluster.
     #[prost(uint32, tag = "2")]
     pub cpus: u32,
     /// Cores in use by its view's processes, in thousandths of `cpus`. More than 1,000 if they use more than is given.
@@ -20,7 +20,7 @@ pub struct Sample {
     /// Bytes of memory that the view's processes hold (shared pages count for each).
     #[prost(uint64, tag = "5")]
     pub memory_used: u64,
-    /// Bytes of memory that it offers to the cluster.
+    /// Bytes of memory that the node offers to the cluster.
     #[prost(uint64, tag = "6")]
     pub memory_total: u64,
     /// Relative speed of a core; 100 is the reference.
@@ -29,7 +29,7 @@ pub struct Sample {
     /// Milliseconds on that node's clock, used only to order its own samples.
     #[prost(uint64, tag = "8")]
     pub at_ms: u64,
-    /// Thousandths of cores that its processes would use if there were enough.
+    /// Thousandths of cores that the node's processes would use if there were enough.
     #[prost(uint64, tag = "9")]
     pub demand_millicores: u64,
 }
@@ -51,7 +51,7 @@ impl Sample {
 pub struct AgedSample {
     #[prost(message, optional, tag = "1")]
     pub sample: Option<Sample>,
-    /// Its age when it was sent, milliseconds.
+    /// The sample's age when it was sent, milliseconds.
     #[prost(uint64, tag = "2")]
     pub age_ms: u64,
 }

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 
 /// The port of `ssid` on the fabric, and of heartbeats; `ssid --data` has the next one.
 pub const PORT: u16 = 7100;
-/// Ids in each home region unless the cluster was made with another size.
+/// The default number of pids in each node's home region.
 pub const PID_REGION: u32 = 16_384;
 /// The largest `node.toml` or key file, in MiB. The fence devices of 1,000 nodes take less than one.
 const FILE_MIB_MAX: u64 = 4;
@@ -43,7 +43,7 @@ pub struct NodeConfig {
     /// Port of `ssid`; `ssid --data` takes the next one. Default 7100.
     #[serde(default = "default_port")]
     pub port: u16,
-    /// Ids in each home region, a power of two, the same on all nodes. Default 16384.
+    /// Pids in each node's home region, a power of two, the same on all nodes. Default 16384.
     #[serde(default = "default_region")]
     pub pid_region: u32,
     /// Cores that this node gives to the cluster. Default: all it has.

@@ -127,7 +127,7 @@ pub fn init_config(
 /// The descriptors of a FUSE mount, as passed by ssi-init.
 struct FuseFds {
     device: OwnedFd,
-    /// An older ssi-init has none.
+    /// The mount's journal; an older ssi-init passes none.
     journal: Option<OwnedFd>,
 }
 

@@ -37,7 +37,7 @@ pub struct LocalConfig {
     pub dir: PathBuf,
     /// The number of nodes.
     pub nodes: u32,
-    /// Ids in each home region.
+    /// Pids in each node's home region.
     pub pid_region: u32,
     /// Cores of each node.
     pub cpus: u32,
@@ -173,7 +173,7 @@ pub(crate) fn stored_bytes(dir: &Path) -> u64 {
     fn size(entry: std::fs::DirEntry) -> u64 {
         match entry.metadata() {
             Ok(found) if found.is_dir() => entries(&entry.path()).map(size).sum(),
-            // The reserves are preallocated and empty.
+            // Do not count the space reserves, which are preallocated files of length 0.
             Ok(found) if found.len() == 0 => 0,
             found => found.map_or(0, |file| file.blocks() * 512),
         }
@@ -277,7 +277,7 @@ mod tests {
         assert!(refused.contains("not empty") && refused.contains("precious"), "{refused}");
         clear(dir.path());
         assert!(precious.exists());
-        // A directory that only looks like a node's is not proof enough.
+        // A subdirectory named like a node's does not prove that a local cluster made the directory.
         let other = tempfile::tempdir().unwrap();
         std::fs::create_dir(other.path().join("node1")).unwrap();
         assert!(claim(other.path()).is_err());

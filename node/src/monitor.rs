@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The two responses, rendered from one sample.
+/// The metrics text and the status page, rendered from one sample.
 struct Documents {
     metrics: String,
     page: String,

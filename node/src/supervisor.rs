@@ -221,7 +221,7 @@ impl Supervisor {
         }
     }
 
-    /// Tries until it succeeds, since the state directory's disk may have failed for a while. False if told to stop.
+    /// Retries starting ssi-init, since the state directory's disk may have failed for a while. False on a stop signal.
     fn restart_init(&mut self, signals: &Signals) -> bool {
         let mut reported = None;
         loop {

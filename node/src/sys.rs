@@ -251,7 +251,7 @@ pub fn user_name(uid: u32) -> Option<String> {
 
 /// The name of a group, if the machine knows one.
 pub fn group_name(gid: u32) -> Option<String> {
-    // The entry lists all members.
+    // A large buffer, because the group's entry lists all its members.
     let mut buffer = vec![0; 1 << 20];
     let mut found = std::ptr::null_mut();
     // SAFETY: as in `user_name`.
@@ -286,7 +286,7 @@ pub fn group_id(name: &str) -> Option<u32> {
         return Some(gid);
     }
     let name = std::ffi::CString::new(name).ok()?;
-    // The entry lists all members.
+    // A large buffer, because the group's entry lists all its members.
     let mut buffer = vec![0; 1 << 20];
     let mut found = std::ptr::null_mut();
     // SAFETY: as in `user_id`.

@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStdin, Command, Stdio};
 
 /// A fake state directory, with a lock manager on a thread that ends with the test process.
-struct Node(tempfile::TempDir);
+struct FakeNode(tempfile::TempDir);
 
-impl Node {
-    fn start() -> Node {
+impl FakeNode {
+    fn start() -> FakeNode {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("node.toml"), "").unwrap();
         std::fs::create_dir(dir.path().join("run")).unwrap();
@@ -28,7 +28,7 @@ impl Node {
             });
         });
         is_ready.recv().unwrap();
-        Node(dir)
+        FakeNode(dir)
     }
 
     fn socket(&self) -> PathBuf {
@@ -61,30 +61,30 @@ impl Node {
     }
 
     /// A command that holds a lock until its input ends.
-    fn hold(&self, line: &[&str]) -> Holder {
+    fn hold(&self, line: &[&str]) -> LockHolder {
         let script = ["sh", "-c", "echo held; read line"];
         let mut command = self.ssi(&[line, &script[..]].concat());
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut said = String::new();
         BufReader::new(child.stdout.take().unwrap()).read_line(&mut said).unwrap();
         assert_eq!(said, "held\n");
-        Holder { input: child.stdin.take(), child }
+        LockHolder { input: child.stdin.take(), child }
     }
 }
 
-struct Holder {
+struct LockHolder {
     child: Child,
     input: Option<ChildStdin>,
 }
 
-impl Holder {
+impl LockHolder {
     fn end(mut self) {
         self.input.take().unwrap().write_all(b"\n").unwrap();
         assert!(self.child.wait().unwrap().success());
     }
 }
 
-impl Drop for Holder {
+impl Drop for LockHolder {
     fn drop(&mut self) {
         // The command reads the end of its input, and ends.
         drop(self.input.take());
@@ -94,7 +94,7 @@ impl Drop for Holder {
 
 #[test]
 fn the_exit_code_is_the_commands() {
-    let node = Node::start();
+    let node = FakeNode::start();
     assert_eq!(node.code(&["lock", "a", "sh", "-c", "exit 7"]), 7);
     assert_eq!(node.code(&["lock", "a", "-c", "kill -TERM $$"]), 128 + 15);
     assert_eq!(node.code(&["lock", "a", "/no/such/program"]), 69);
@@ -103,7 +103,7 @@ fn the_exit_code_is_the_commands() {
 
 #[test]
 fn who_cannot_or_will_not_wait_is_told_by_the_exit_code() {
-    let node = Node::start();
+    let node = FakeNode::start();
     let holder = node.hold(&["lock", "-s", "a"]);
     assert_eq!(node.code(&["lock", "-s", "-n", "a", "true"]), 0);
     assert_eq!(node.code(&["lock", "-n", "a", "true"]), 1);
@@ -115,7 +115,7 @@ fn who_cannot_or_will_not_wait_is_told_by_the_exit_code() {
 
 #[test]
 fn a_lock_without_a_command_stays_until_it_is_dropped() {
-    let node = Node::start();
+    let node = FakeNode::start();
     assert_eq!(node.code(&["lock", "a"]), 0);
     assert_eq!(node.code(&["lock", "-n", "a", "true"]), 1);
     let listed: serde_json::Value = serde_json::from_str(&node.said(&["locks", "--json"])).unwrap();
@@ -127,7 +127,7 @@ fn a_lock_without_a_command_stays_until_it_is_dropped() {
 
 #[test]
 fn a_lock_that_is_busy_is_no_failure_and_no_failure_looks_like_one() {
-    let node = Node::start();
+    let node = FakeNode::start();
     for (name, length) in [(String::new(), "0"), ("x".repeat(65), "65")] {
         let (code, said) = node.failure(&["lock", &name, "true"]);
         assert_eq!(code, 64);
@@ -152,7 +152,7 @@ fn a_lock_that_is_busy_is_no_failure_and_no_failure_looks_like_one() {
 }
 
 /// Connects as a program and opens an existing lockspace.
-fn enter(node: &Node, space: &str) -> Connection {
+fn enter(node: &FakeNode, space: &str) -> Connection {
     let mut connection = Connection::connect(&node.socket()).unwrap();
     let open = Open { name: space.into(), ..Open::default() };
     connection.calls.call(1, Operation::Open(open)).unwrap();
@@ -173,7 +173,7 @@ fn end_of(connection: &mut Connection, tag: u64, what: Operation) -> Completion 
 
 #[test]
 fn a_lockspace_is_made_by_who_needs_it_and_the_end_of_a_command_is_no_writers_death() {
-    let node = Node::start();
+    let node = FakeNode::start();
     assert_eq!(node.code(&["lock", "--space", "own", "res", "true"]), 0);
     let mut program = enter(&node, "own");
     let null = Lock { name: b"res".to_vec(), mode: 0, ..Lock::default() };
@@ -191,7 +191,7 @@ fn a_lockspace_is_made_by_who_needs_it_and_the_end_of_a_command_is_no_writers_de
 
 #[test]
 fn a_list_names_the_process_that_has_the_lock() {
-    let node = Node::start();
+    let node = FakeNode::start();
     let mut command = node.ssi(&["lock", "a", "sh", "-c", "echo $$; read line"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut pid = String::new();
@@ -214,7 +214,7 @@ fn a_list_names_the_process_that_has_the_lock() {
 
 #[test]
 fn of_two_commands_that_wait_for_each_other_one_gives_up() {
-    let node = Node::start();
+    let node = FakeNode::start();
     let ssi = env!("CARGO_BIN_EXE_ssi");
     let dir = node.0.path().to_str().unwrap();
     let inner = |name: &'static str| format!("echo held; read line; {ssi} --dir {dir} lock {name} true");

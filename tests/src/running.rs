@@ -3,7 +3,7 @@
 use crate::{Cluster, wait_until};
 use std::time::Duration;
 
-/// Generous, for a busy machine.
+/// The timeout of each wait, generous for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many processes of the cluster have exactly this command line.

@@ -26,13 +26,13 @@ pub const END: &str = "\u{4}";
 pub const SUSPEND: &str = "\u{1a}";
 
 /// Output not consumed yet, and whether it has ended.
-type Screen = Arc<(Mutex<(String, bool)>, Condvar)>;
+type OutputBuffer = Arc<(Mutex<(String, bool)>, Condvar)>;
 
 /// A terminal, and the program whose controlling terminal it is.
 pub struct Terminal {
     master: Arc<OwnedFd>,
     child: Child,
-    screen: Screen,
+    screen: OutputBuffer,
     /// The thread that reads the output, and the socket whose closing stops it.
     reader: Option<(UnixStream, JoinHandle<()>)>,
 }
@@ -51,7 +51,7 @@ impl Terminal {
         session.args(["--ctty", "--wait"]).arg(ssi.get_program()).args(ssi.get_args());
         session.envs(ssi.get_envs().filter_map(|(name, value)| Some((name, value?)))).env("TERM", "xterm");
         let child = session.stdin(copy()).stdout(copy()).stderr(copy()).spawn().expect("setsid starts");
-        let (master, screen) = (Arc::new(master), Screen::default());
+        let (master, screen) = (Arc::new(master), OutputBuffer::default());
         let (ours, theirs) = UnixStream::pair().expect("a socket pair");
         let (shown, on) = (master.clone(), screen.clone());
         let thread = std::thread::spawn(move || show(&shown, &theirs, &on));
@@ -171,7 +171,7 @@ fn set_size(master: &OwnedFd, rows: u16, columns: u16) {
     tcsetwinsize(master, size).expect("a size");
 }
 
-fn show(master: &OwnedFd, until: &UnixStream, screen: &Screen) {
+fn show(master: &OwnedFd, until: &UnixStream, screen: &OutputBuffer) {
     let mut buffer = [0; 4096];
     loop {
         let mut watched = [PollFd::new(master, PollFlags::IN), PollFd::new(until, PollFlags::IN)];

@@ -1,5 +1,5 @@
 //! Time in tests. The default run shares the machine with other tests, so it must pass when any process is starved for a while.
-//! The long run has the machine to itself, and holds the product to its exact figures.
+//! The long run (`--long`) has the machine to itself, and checks the documented latencies exactly.
 
 use std::time::{Duration, Instant};
 

@@ -129,7 +129,7 @@ impl ViewWatcher {
         let views = |k| {
             let socket = cluster.node_dir(k).join("run/admin.sock");
             let mut views = None;
-            // Its daemon may be starting.
+            // The node's daemon may still be starting.
             crate::wait_until(&format!("node {k} tells its view"), limit, || {
                 views = ViewStream::of(k, &socket, limit).ok();
                 views.is_some()

@@ -8,12 +8,12 @@ use std::process::{Child, Stdio};
 /// A running `ssi wikid`; it ends with this value.
 pub struct Wikid {
     process: Child,
-    /// Its loopback port.
+    /// The loopback address on which `ssi wikid` listens.
     pub address: SocketAddr,
 }
 
 impl Wikid {
-    /// Starts it on the host with further options.
+    /// Starts `ssi wikid` on the host, with further options.
     pub fn start(cluster: &Cluster, options: &[&str]) -> Wikid {
         let mut command = cluster.ssi();
         command

@@ -52,7 +52,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
 pub fn build(built: &Path, out: &Path) -> Result<Packages, Error> {
     setup::packages_for(Prerequisites::Package)?;
     let stage = out.join("stage");
-    // It may be left from an interrupted run.
+    // An interrupted run may have left the staging directory.
     let _ = fs::remove_dir_all(&stage);
     let packages =
         Packages { deb: deb(built, &stage.join("deb"), out)?, tarball: tarball(built, &stage, out)? };

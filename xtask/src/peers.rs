@@ -21,7 +21,7 @@ pub struct Peer {
     programs: &'static [&'static str],
 }
 
-/// The end-to-end tests use the same directory.
+/// OpenSSH. The end-to-end tests use the same directory.
 pub const OPENSSH: Peer =
     Peer { directory: "openssh", packages: &["openssh-server", "openssh-sftp-server"], programs: &["sshd"] };
 pub const IPERF: Peer = Peer { directory: "iperf3", packages: &["iperf3"], programs: &["iperf3"] };

@@ -39,7 +39,7 @@ struct ScaleTest {
     /// The names of the environment variables for the node count and the seed.
     nodes: &'static str,
     seed: &'static str,
-    /// Larger requests are reduced to this.
+    /// A larger node count is reduced to this.
     nodes_max: u32,
 }
 
@@ -199,7 +199,7 @@ fn simulate(simulation: &Simulation, run: &SimRun) -> Result<bool, Error> {
     let test = format!("test --release --package {package} {}", run.selector);
     paths::build(&format!("{test} --no-run"))?;
     let begin = Instant::now();
-    // Canaries fail on purpose, so a sweep shows only the output of failed tests.
+    // Some tests plant a bug and fail on purpose, so a sweep shows only the output of failed tests.
     let shown = if run.replay_flags.is_some() { "--nocapture" } else { "" };
     let command = cargo(&format!("{test} --quiet -- {shown}")).timeout(TIMEOUT);
     let set =

@@ -25,7 +25,7 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(40);
 const BENCH_TIMEOUT: Duration = Duration::from_secs(400);
 /// The timeout of a command given on the command line.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
-/// Two nodes communicate, and the third takes no part.
+/// The guest's RDMA nodes: two communicate, and the third takes no part.
 const NODES: u32 = 3;
 /// The name under which a skip or failure of the whole machine is reported.
 const SUITE_TITLE: &str = "verbs in a virtual machine";

@@ -38,12 +38,12 @@ fn worker_on(cluster: &Cluster, node: u32, workload: &str, block: usize) -> Resu
     Ok(cluster.command(node, &[own_path()?.as_str(), "dlm-worker", workload, &prefix, &LOCKS.to_string()]))
 }
 
-/// Pairs of lock and unlock a second, each on a name that was never used.
+/// Lock-and-unlock pairs per second, each on a name that was never used.
 fn new_names(cluster: &Cluster, block: usize) -> Result<f64, Error> {
     number(worker_on(cluster, 2, "new", block)?)
 }
 
-/// Grants a second, each of a lock that the other node held last.
+/// Grants per second, each of a lock that the other node held last.
 fn handovers(cluster: &Cluster, block: usize) -> Result<f64, Error> {
     let mut workers = Vec::new();
     for (node, first_lock) in [(2, "0"), (3, "1")] {

@@ -32,39 +32,39 @@ const CLIENT_NODES: [u32; 2] = [2, 3];
 type Workload = fn(&[Client; 2]) -> Result<Vec<f64>, Error>;
 
 /// A workload that also runs on MooseFS.
-struct Row {
+struct ComparedWorkload {
     name: &'static str,
     workload: Workload,
     unit: Unit,
     results: &'static [(&'static str, Target)],
 }
 
-const ROWS: [Row; 6] = [
-    Row {
+const ROWS: [ComparedWorkload; 6] = [
+    ComparedWorkload {
         name: "stream",
         workload: |clients| stream(clients, FILE_MIB),
         unit: Unit::MibPerSecond,
         results: &[("write1m", AtLeast(2.0)), ("read1m", AtLeast(1.3))],
     },
-    Row {
+    ComparedWorkload {
         name: "interleaved",
         workload: |[one, other]| Ok(vec![interleaved([one, one])?, interleaved([one, other])?]),
         unit: Unit::MibPerSecond,
         results: &[("write47k.one_node", AtLeast(1.2)), ("write47k.two_nodes", AtLeast(1.2))],
     },
-    Row {
+    ComparedWorkload {
         name: "read4k",
         workload: random_read,
         unit: Unit::Micros,
         results: &[("read4k.p50", AtMost(0.7))],
     },
-    Row {
+    ComparedWorkload {
         name: "metadata",
         workload: small::metadata,
         unit: Unit::PerSecond,
         results: &[("create", AtLeast(1.5)), ("stat", AtLeast(10.0)), ("unlink", AtLeast(1.5))],
     },
-    Row {
+    ComparedWorkload {
         name: "small",
         workload: small::small_files,
         unit: Unit::PerSecond,
@@ -75,7 +75,7 @@ const ROWS: [Row; 6] = [
             ("small.read.two_nodes", AtLeast(1.0)),
         ],
     },
-    Row {
+    ComparedWorkload {
         name: "tree",
         workload: small::tree,
         unit: Unit::Micros,
@@ -108,7 +108,7 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     println!(
         "# TCP, stores on tmpfs, one copy except in fs.copies, .failover, .hang, .repair, .mapped and .quota; ours is authenticated unless a line says encrypted"
     );
-    let rows: Vec<&Row> = ROWS
+    let rows: Vec<&ComparedWorkload> = ROWS
         .iter()
         .filter(|row| chosen(row.name) || names == ["encrypted"] || names == ["passthrough"])
         .collect();
@@ -152,7 +152,7 @@ fn clients(cluster: &Cluster) -> [Client<'static>; 2] {
     CLIENT_NODES.map(|node| Client::in_view(cluster.node_dir(node)))
 }
 
-fn compare(rows: &[&Row], with_encryption: bool, with_passthrough: bool) -> Result<(), Error> {
+fn compare(rows: &[&ComparedWorkload], with_encryption: bool, with_passthrough: bool) -> Result<(), Error> {
     let plain = tcp_cluster(3, "authenticated")?;
     let (ours, peer) = (clients(&plain), moosefs::start(&plain, 1)?);
     let bare = with_passthrough.then(|| passthrough::start(&plain)).transpose()?;
@@ -160,7 +160,7 @@ fn compare(rows: &[&Row], with_encryption: bool, with_passthrough: bool) -> Resu
 }
 
 fn compare_on(
-    rows: &[&Row],
+    rows: &[&ComparedWorkload],
     ours: &[Client; 2],
     peer: &[Client; 2],
     with_encryption: bool,
@@ -229,7 +229,7 @@ fn memory() -> Result<(), Error> {
     Ok(())
 }
 
-/// The largest of the data daemons.
+/// The largest peak resident size among the data daemons of nodes 1 to 3.
 fn peak_rss_kib(cluster: &Cluster) -> Result<f64, Error> {
     let peaks = (1..=3).flat_map(|node| cluster.process(node, "ssid-data")).filter_map(peak_kib);
     Ok(peaks.max().ok_or("no ssid-data is running")? as f64)

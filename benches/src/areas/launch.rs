@@ -13,9 +13,9 @@ use ssi_benches::{Target, Unit, alternate};
 
 const BLOCKS: usize = 7;
 
-type Row = (&'static str, fn() -> Result<(), Error>);
+type NamedBenchmark = (&'static str, fn() -> Result<(), Error>);
 
-const ROWS: [Row; 4] = [
+const ROWS: [NamedBenchmark; 4] = [
     ("starts", starts),
     ("getjobs", queue::run),
     ("array1000", arrays::against_slurm),

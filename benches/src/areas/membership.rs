@@ -15,13 +15,13 @@ use ssi_cluster::SsiCluster;
 use ssi_tests::faults::CpuLoad;
 use std::time::Duration;
 
-/// Alternating blocks of each side.
+/// The number of blocks of measurements for SSI, and as many for corosync; they alternate.
 const TURNS: usize = 6;
-/// Our runs in one block. The peer takes ten times as long, and has one.
+/// SSI's runs in one block. A run of corosync takes ten times as long, so its blocks have one.
 const RUNS: usize = 4;
-/// Runs where there is no peer.
+/// The number of runs for a result that is not compared with corosync.
 const RUNS_ALONE: usize = 24;
-/// Runs with many nodes.
+/// The number of runs on a large cluster.
 const RUNS_MANY: usize = 8;
 /// How long the cores are kept busy.
 const BUSY: Duration = Duration::from_secs(60);
@@ -79,7 +79,7 @@ fn against_corosync(part: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// The results that have no peer.
+/// Measures the results that are not compared with corosync.
 fn without_peer(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
     let stalled = format!("membership.daemon_killed.{nodes}.p99");
     let serves = format!("membership.master_killed.{nodes}.p99");

@@ -68,13 +68,19 @@ fn spin(rounds: u64) {
     );
 }
 
-struct Measured {
+struct MigrationTimings {
     frozen_us: f64,
     mib_per_second: f64,
 }
 
 /// Starts a process on node 1 and moves it along `route`; measures the last move.
-fn measure(cluster: &Cluster, mib: u32, rate: u32, route: &[u32], flags: &str) -> Result<Measured, Error> {
+fn measure(
+    cluster: &Cluster,
+    mib: u32,
+    rate: u32,
+    route: &[u32],
+    flags: &str,
+) -> Result<MigrationTimings, Error> {
     let script = format!("cd /; {} migrate-worker hold {mib} {rate}; true", own_path()?);
     let mut child =
         cluster.command(1, &["sh", "-c", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
@@ -91,7 +97,8 @@ fn measure(cluster: &Cluster, mib: u32, rate: u32, route: &[u32], flags: &str) -
         let done: serde_json::Value =
             serde_json::from_str(&cluster.ok(1, &format!("migrate --json {flags} {pid} {node}")))?;
         let seconds = done["elapsed_us"].as_f64().ok_or("no time")? / 1e6;
-        measured = Some(Measured { frozen_us: longest_gap()?, mib_per_second: f64::from(mib) / seconds });
+        measured =
+            Some(MigrationTimings { frozen_us: longest_gap()?, mib_per_second: f64::from(mib) / seconds });
     }
     drop(input);
     child.wait()?;

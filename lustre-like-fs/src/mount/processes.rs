@@ -8,7 +8,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags, StatxTimestamp, statx};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
-/// The pid namespace in which the filesystem was mounted.
+/// Access to the processes of the pid namespace in which the filesystem was mounted.
 pub trait Processes: Send + Sync {
     /// A procfs of that namespace.
     fn procfs(&self) -> PathBuf;
@@ -23,7 +23,7 @@ pub trait Processes: Send + Sync {
     fn make_visible(&self, pid: Pid) -> Pin<Box<dyn Future<Output = bool> + Send + '_>>;
 }
 
-/// All nodes use the pid namespace of this process.
+/// For a setup in which all nodes share this process's pid namespace.
 pub(super) struct SameNamespace;
 
 impl Processes for SameNamespace {
@@ -63,14 +63,14 @@ pub(super) fn is_exiting(processes: &dyn Processes, thread: u32) -> bool {
         .is_ok_and(|stat| stat.flags & libc::PF_EXITING.cast_unsigned() != 0)
 }
 
-/// False if the thread is known to be in another system call.
+/// False if the thread is known to be in a system call other than a rename.
 pub(super) fn may_be_renaming(processes: &dyn Processes, thread: u32) -> bool {
     #[cfg(target_arch = "x86_64")]
-    // The last three are those of 32-bit programs.
+    // 38, 302 and 353 are rename, renameat and renameat2 of 32-bit programs.
     const RENAMES: [libc::c_long; 6] =
         [libc::SYS_rename, libc::SYS_renameat, libc::SYS_renameat2, 38, 302, 353];
     #[cfg(not(target_arch = "x86_64"))]
-    // The second is renameat.
+    // 38 is renameat.
     const RENAMES: [libc::c_long; 2] = [libc::SYS_renameat2, 38];
     let call =
         std::fs::read_to_string(processes.procfs().join(format!("{thread}/syscall"))).unwrap_or_default();

@@ -40,7 +40,7 @@ pub struct CaptureEvent {
 }
 
 #[derive(Debug)]
-struct Direction {
+struct DirectionState {
     stream: Reassembler,
     /// `None` once the stream can no longer be decoded.
     decoder: Option<StreamDecoder>,
@@ -52,7 +52,7 @@ struct Direction {
 struct Connection {
     serial: u64,
     initiator: SocketAddr,
-    directions: BTreeMap<SocketAddr, Direction>,
+    directions: BTreeMap<SocketAddr, DirectionState>,
 }
 
 /// All connections of a capture.
@@ -64,10 +64,10 @@ pub struct ConnectionTracker {
 }
 
 impl Connection {
-    fn direction(&mut self, from: SocketAddr) -> &mut Direction {
+    fn direction(&mut self, from: SocketAddr) -> &mut DirectionState {
         let speaker =
             if from == self.initiator { ConnectionSide::Dialling } else { ConnectionSide::Accepting };
-        self.directions.entry(from).or_insert_with(|| Direction {
+        self.directions.entry(from).or_insert_with(|| DirectionState {
             stream: Reassembler::default(),
             decoder: Some(StreamDecoder::new(speaker)),
             is_fabric: false,
@@ -75,7 +75,7 @@ impl Connection {
     }
 }
 
-impl Direction {
+impl DirectionState {
     /// Decodes the next chunks. Also returns true if the stream turns out not to be fabric traffic.
     fn decode(&mut self, pieces: Vec<StreamChunk>) -> (Vec<EventKind>, bool) {
         let (mut what, mut is_foreign) = (Vec::new(), false);

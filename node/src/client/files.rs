@@ -31,13 +31,13 @@ pub fn explained(error: CallError) -> Error {
     }
 }
 
-/// The same with the daemon's error apart.
+/// As [`call`], but an error that the daemon replies with is returned as the inner `Err`.
 pub fn try_call(
     sockets: &SocketPaths,
     call: Call,
     waiting: &str,
 ) -> Result<Result<files::Response, CallError>, Error> {
-    // This waits for a daemon that is restarting.
+    // Connecting waits for a data daemon that is restarting.
     admin::Client::connect(&sockets.data_socket())?;
     let (socket, (done, result), started) =
         (sockets.data_socket(), std::sync::mpsc::channel(), Instant::now());

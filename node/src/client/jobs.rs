@@ -76,7 +76,7 @@ impl JobSources {
         Ok(JobRow::of_batch_job(job, &self.table))
     }
 
-    /// The signal goes to the job's ranks; to its script only while it has none.
+    /// Sends the signal to the job's ranks, or to its script while it has no ranks.
     fn signal_batch_job(&mut self, job: &batch::Job, signal: Option<Control>) -> Result<(), rpc::Error> {
         if job.array.as_ref().is_some_and(|array| array.running > 0) {
             let subjobs = self.queue.subjobs(job)?;

@@ -15,12 +15,13 @@ static LOG: OnceLock<Log> = OnceLock::new();
 #[derive(Clone, Default)]
 struct Log(Arc<(Mutex<Backlog>, Condvar)>);
 
+/// The lines that wait for the writer thread.
 #[derive(Default)]
 struct Backlog {
     bytes: Vec<u8>,
     dropped_lines: u64,
     is_writing: bool,
-    /// A wait has timed out, and the thread has not caught up since.
+    /// A wait for a line to be written has timed out, and the writer thread has not caught up since.
     is_behind: bool,
 }
 

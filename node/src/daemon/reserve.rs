@@ -1,11 +1,11 @@
-//! Space that `ssid` keeps for its own start on a full disk, where it creates a few small files.
+//! Disk space that `ssid` reserves so that it can start on a full disk: at its start it creates a few small files.
 
 use crate::config::StateDir;
 use rustix::fs::FallocateFlags;
 
 const RESERVE_BYTES: u64 = 256 << 10;
 
-/// Frees the reserve if the disk is full, and takes it if there is plenty of room.
+/// Deletes the reserve file if the disk is full, and creates it if there is plenty of room.
 pub fn adjust(state: &StateDir) {
     let path = state.0.join("reserve");
     let Ok(disk) = rustix::fs::statvfs(&state.0) else { return };

@@ -342,7 +342,7 @@ impl LocalInit {
         let nodes = self.supervisors.len() as u32;
         for &(k, _) in &self.supervisors {
             let reply = Client::connect(&self.plan.state(k).admin_socket())?.ask(RequestKind::Nodes(()))?;
-            // Until then a restarted node shows the table of its last run.
+            // Until it has a quorum, a restarted node shows the cluster table of its last run.
             if !reply.quorum {
                 return Ok(Some(format!("{} had no quorum", node_name(k))));
             }

@@ -44,7 +44,7 @@ pub async fn serve(
     Ok(())
 }
 
-/// A web page could point its own domain at loopback and so read this one (DNS rebinding).
+/// Checks the request's host name, because a web page could point its own domain at loopback to read ours (DNS rebinding).
 fn names_this_machine<B>(request: &Request<B>) -> bool {
     let Some(host) = request.headers().get(HOST) else { return true };
     Authority::try_from(host.as_bytes()).is_ok_and(|authority| {

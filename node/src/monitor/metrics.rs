@@ -25,7 +25,7 @@ impl Metrics {
     }
 }
 
-/// Adds, so that rows with equal labels are summed.
+/// Adds `value` to the gauge rather than setting it, so that rows with equal labels are summed.
 fn add(gauge: &GaugeVec, labels: &[&str], value: impl Into<f64>) {
     gauge.with_label_values(labels).add(value.into());
 }

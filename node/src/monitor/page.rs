@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 const STYLE: &str = include_str!("page.css");
-/// A long queue is cut off.
+/// The most jobs that the page lists.
 const JOBS_MAX: usize = 200;
 const GRAPH_WIDTH: usize = 2 * (POINTS_MAX - 1);
 const GRAPH_HEIGHT: f64 = 26.0;
@@ -25,7 +25,7 @@ fn status(is_good: bool, words: &str) -> Html {
     Html(format!("<span class={}>{}</span>", if is_good { "good" } else { "bad" }, text(words).0))
 }
 
-/// The newest point is at the right edge, and `top` at the upper one.
+/// Draws a graph, with the newest point at the right edge and the value `top` at the upper edge.
 fn graph(points: &VecDeque<f64>, top: f64) -> Html {
     let top = points.iter().copied().fold(top.max(1.0), f64::max);
     let left = 2 * (POINTS_MAX - points.len());

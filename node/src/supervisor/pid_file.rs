@@ -21,7 +21,7 @@ pub(super) struct PidFile {
 }
 
 impl PidFile {
-    /// These processes; those that have ended are left out.
+    /// Records these processes; those that have ended are left out.
     pub(super) fn of(pids: impl Iterator<Item = Pid>) -> PidFile {
         let pids = pids.map(Pid::as_raw_pid);
         PidFile { processes: pids.filter_map(|pid| Some((pid, start_time(pid)?))).collect() }

@@ -118,7 +118,7 @@ impl Follower {
         Follower { child, lines, since }
     }
 
-    /// Reads its lines up to the change with the id of `last`.
+    /// Reads the program's lines, up to the change that has the same id as `last`.
     fn up_to(&mut self, last: &str) -> Vec<String> {
         let id = last.split(' ').next().unwrap().to_owned();
         let mut told = Vec::new();
@@ -284,7 +284,7 @@ fn a_node_is_removed_and_the_voters_are_chosen() {
             json(&cluster, k, "nodes --json")["nodes"].as_array().unwrap().len() == 2
         });
     }
-    // It may be removed as soon as it has left; its processes end a moment later.
+    // A node may be removed as soon as it has left the cluster; its processes end a moment later.
     wait_until("its view has ended", WAIT_LIMIT, || cluster.process(3, "ssi-init").is_empty());
     assert_eq!(cluster.sh(1, "clusternode_info 3").code, 2);
 

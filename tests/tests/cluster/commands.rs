@@ -53,8 +53,8 @@ fn a_command_goes_where_it_is_sent() {
     child.wait().unwrap();
 }
 
-/// A shell execs the last command of its line, which so has the pid that the earlier commands had as their parent on the remote
-/// node.
+/// A shell execs the last command of its line. That command thus has the shell's pid, which on the remote node has already
+/// stood for the parent of the earlier commands.
 #[test]
 fn the_last_command_of_a_line_goes_like_the_others() {
     let cluster = cluster!(2);
@@ -119,7 +119,7 @@ fn ps_shows_one_tree_over_all_nodes() {
     assert!(on_two.len() == 1 && on_two[0]["command"] == "sleep 1001", "{on_two:?}");
     assert_eq!(ps(&cluster, &format!("-u root {parent}")).len(), 4);
     assert_eq!(cluster.sh(1, "ssi ps -u no-such-user").code, 1);
-    // From the host too; then the whole job of an ssirun by its number.
+    // `ssi ps` works from the host too. Then list all processes of an ssirun job by the job's number.
     let mut ssi = cluster.ssi();
     ssi.args(["ps", &parent.to_string()]);
     assert_eq!(ssi_tests::run(ssi).out.lines().count(), 5);

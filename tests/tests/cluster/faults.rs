@@ -230,7 +230,7 @@ fn a_voter_that_lost_its_disk_joins_again_under_its_name_and_number() {
         is(view, 3, NodeState::Up) && incarnation(view, 3) > before
     });
     works(&cluster, &[1, 2, 3]);
-    // Its vote counts again: with another node stalled there is still a majority.
+    // Node 3's vote counts again: with another node stalled there is still a majority.
     watch.nodes.retain(|views| views.node == 1);
     let paused_supervisor = cluster.unkept(2);
     let ssid = cluster.process(2, "ssid");

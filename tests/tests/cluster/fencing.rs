@@ -74,9 +74,9 @@ impl FakeWatchdog {
 }
 
 /// Resumes these paused processes on drop.
-struct Paused(Vec<i32>);
+struct ResumeOnDrop(Vec<i32>);
 
-impl Drop for Paused {
+impl Drop for ResumeOnDrop {
     fn drop(&mut self) {
         signal(&self.0, Signal::CONT);
     }
@@ -126,7 +126,7 @@ fn a_watchdog_is_fed_over_restarts_of_daemons_and_stood_down_by_an_orderly_stop(
     let stopped = run(stop);
     assert_eq!(stopped.code, 0, "{}", stopped.err);
     assert!(watchdog.fed().ends_with('V') && watchdog.fed().matches('V').count() == 1, "{}", watchdog.fed());
-    // It left, so it need not be fenced.
+    // Node 3 left in an orderly way, so it need not be fenced.
     cluster.wait_state(1, 3, "DOWN", WAIT_LIMIT);
 }
 
@@ -151,7 +151,7 @@ fn a_node_that_is_cut_off_ends_its_life_by_itself_before_anybody_calls_it_fenced
     println!("its view has ended after {ended:?}");
     assert!(ended > GAP, "a gap is forgiven: {ended:?}");
     assert!(ended < GAP + time_limit(SECOND + SECOND / 2), "{ended:?}");
-    // Its next incarnation serves nothing yet, so the watchdog is fed again.
+    // Node 3's next incarnation serves nothing yet, so the watchdog is fed again.
     watchdog.wait(2);
     watch.wait("node 3 is FENCED", WAIT_LIMIT, |view| is(view, 3, NodeState::Fenced));
     let result = row(&cluster, 1, 3)["fencing"].clone();
@@ -174,7 +174,7 @@ fn a_node_that_hangs_as_a_whole_is_not_fed_and_fenced_when_its_watchdog_has_sure
     let all = cluster.pids(3);
     let daemons: Vec<i32> =
         ["ssi-init", "ssid", "ssid-data"].iter().flat_map(|name| cluster.process(3, name)).collect();
-    let paused = Paused(all.clone());
+    let paused = ResumeOnDrop(all.clone());
     let stop = || signal(&all, Signal::STOP);
     watch.time("node 3 is DOWN", WAIT_LIMIT, stop, |view| is(view, 3, NodeState::Down));
     let fed = watchdog.fed().len();
@@ -192,7 +192,7 @@ fn a_node_that_hangs_as_a_whole_is_not_fed_and_fenced_when_its_watchdog_has_sure
             .iter()
             .any(|line| line.contains("DOWN -> FENCED") && line.contains("watchdog"))
     });
-    // No real device has reset it, so it resumes, finds that it missed its keepalives, and kills its processes.
+    // No real watchdog has reset node 3, so it resumes, finds that it missed its keepalives, and kills its processes.
     drop(paused);
     wait_until("node 3 is UP in a later life", WAIT_LIMIT, || {
         cluster.life(1, 3) > before && cluster.state(1, 3) == "UP"
@@ -254,7 +254,7 @@ fn a_fencing_that_fails_and_then_succeeds_is_in_the_table_with_agent_time_and_ex
         "\n[[fence]]\nnode = 'node3'\nagent = '{}'\nretries = 0\nparameters = {{ ip = '10.9.0.1', plug = '7' }}\n",
         agent.display()
     );
-    // Either may be master.
+    // Configure the fence device on nodes 1 and 2, since either may be master.
     configure(&cluster, 2, 1, &text);
     configure(&cluster, 1, 2, &text);
     let network = cluster.network(3);

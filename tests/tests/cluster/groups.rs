@@ -180,7 +180,7 @@ fn everybody_is_everybody_on_all_nodes_whom_the_caller_may_signal() {
     shell.end();
 }
 
-/// This holds even if the job's leader was on the dead node.
+/// The surviving processes stay one job even if the job's leader was on the dead node.
 #[test]
 fn what_a_dead_node_leaves_of_a_job_is_still_one_job() {
     let cluster = cluster!(3);

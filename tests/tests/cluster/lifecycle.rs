@@ -171,7 +171,7 @@ fn a_reload_replaces_both_daemons_under_a_running_job() {
     assert!(cluster.inside_sh(None, &reload).err.contains("typo"));
     assert_eq!(daemons(), before);
     std::fs::write(dir.join("node.toml"), config).unwrap();
-    // From outside the local cluster's pid namespace.
+    // Reloading also works from outside the local cluster's pid namespace.
     let mut from_host = cluster.ssi();
     from_host.args(["node", "reload", "--dir"]).arg(&dir);
     let reloaded = ssi_tests::run(from_host);

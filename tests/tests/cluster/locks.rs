@@ -133,7 +133,7 @@ fn what_a_writer_leaves_behind_is_read_on_other_nodes_or_said_to_be_lost() {
 #[test]
 fn the_locks_of_a_node_that_is_killed_are_given_on_and_those_that_it_mastered_stay() {
     let cluster = cluster!(3);
-    // Node 3 is the first to use these, so it is their master.
+    // Node 3 is the first to lock these resources, so it is their master.
     let mut dead = LockClient::open(&cluster, 3);
     let names: Vec<String> = (0..8).map(|n| format!("held {n}")).collect();
     for name in &names {
@@ -178,7 +178,7 @@ fn a_lock_manager_that_is_killed_tells_its_programs_and_the_others_get_what_they
     let ssid = cluster.process(2, "ssid");
     assert_eq!(ssid.len(), 1);
     kill(ssid[0]);
-    // Its clients learn that their locks are lost. Waiters get them once the new daemon is in the membership view.
+    // The killed daemon's clients learn that their locks are lost. Waiters get them once the new daemon is in the membership view.
     assert!(lost.is_gone());
     assert_eq!(other.end_of(asked).status, status::OK);
     let came = || LockClient::try_open(&cluster, 2).is_some();
@@ -363,7 +363,7 @@ fn c_programs_on_all_nodes_count_together() {
             BackgroundCommand(command.spawn().unwrap())
         })
         .collect();
-    // Each prints the counter after adding its fifty, so the last one sees the total.
+    // Each program prints the counter after its fifty increments, so the last one sees the total.
     let seen = counters.iter_mut().map(|counter| {
         let mut line = String::new();
         let out = counter.0.stdout.as_mut().unwrap();

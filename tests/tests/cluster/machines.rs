@@ -78,7 +78,7 @@ fn a_daemon_that_dies_again_and_again_is_told_where_the_operator_looks() {
     let mut said = BufReader::new(node.stderr.take().unwrap()).lines().map_while(Result::ok);
     let told = said.find(|line| line.contains("ssid has exited 3 times"));
     let last = said.next();
-    // Stop it cleanly, so that its node view ends too.
+    // Stop the supervisor cleanly, so that its node view ends too.
     let keeper = rustix::process::Pid::from_child(&node);
     rustix::process::kill_process(keeper, rustix::process::Signal::TERM).unwrap();
     node.wait().unwrap();

@@ -65,7 +65,7 @@ fn the_cluster_survives_its_master() {
 
 #[test]
 fn a_node_whose_link_is_cut_is_down_within_a_second_and_comes_back_as_a_new_life() {
-    // Over shared memory its ssid would still be reachable.
+    // Without --no-shm, the cut node's ssid would still be reachable over shared memory.
     let cluster = cluster!(3, "--no-shm", QUICK_DETECTION);
     cluster.set_link(2, false);
     let cut = Instant::now();
@@ -134,7 +134,7 @@ fn a_supervisor_that_is_only_paused_is_no_dead_node() {
         rustix::process::kill_process(pid, signal).unwrap();
     };
     signal(rustix::process::Signal::STOP);
-    // Its ssid still responds, so the node is STALLED rather than DOWN.
+    // Node 2's ssid still responds, so the node is STALLED rather than DOWN.
     cluster.wait_state(1, 2, "STALLED", WAIT_LIMIT);
     signal(rustix::process::Signal::CONT);
     let mut seen = Vec::new();

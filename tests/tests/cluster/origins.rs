@@ -59,7 +59,7 @@ fn a_detached_process_outlives_the_node_of_its_number_which_never_gives_that_out
         assert_eq!(asker.try_wait().unwrap(), None, "there was no moment in which it seemed not to exist");
     }
 
-    // On its own node the call is not even trapped.
+    // On the process's own node, kill(2) is not even intercepted.
     cluster.ok(4, &format!("kill {pid} {}", others.join(" ")));
     for asker in &mut askers {
         asker.wait().unwrap();
@@ -70,7 +70,7 @@ fn a_detached_process_outlives_the_node_of_its_number_which_never_gives_that_out
 #[test]
 fn the_number_of_a_group_is_not_given_out_while_it_has_members_elsewhere() {
     let cluster = cluster!(2, "--pid-region", "512");
-    // Its leader ends at once, and so does the shell, which leads the session.
+    // The group's leader exits at once, and so does the shell, which leads the session.
     let group = "set -m; onnode 2 sh -c 'sleep 1000 < /dev/null > /dev/null 2>&1 &' & wait; echo $!";
     let group = cluster.ok(1, group);
     let member = cluster.ok(2, "ps -e -o pid=,pgid=,sid=,args= | grep 'sleep 1000$' | grep -v grep");

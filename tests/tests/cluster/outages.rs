@@ -10,7 +10,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_job_with_locks_and_writes_rides_out_a_cut_and_a_pause() {
-    // The long run has the defaults of real machines. Either outage outlasts its lease.
+    // The long run uses the default lease of real machines. In both runs the outage is longer than the lease.
     let (lease, outage) = if std::env::var_os("SSI_TEST_LONG").is_some() { ("3s", 10) } else { ("400ms", 2) };
     let cluster = cluster!(3, "--no-shm", "--lease", lease, "--failure-timeout", "15s");
     let outage = Duration::from_secs(outage);
@@ -25,7 +25,7 @@ fn a_job_with_locks_and_writes_rides_out_a_cut_and_a_pause() {
 
     cluster.lose_packets(3, outage);
     cluster.wait_state(2, 3, "UP", TIMEOUT);
-    // Without node 1 and node 3 there is no quorum either.
+    // With node 1 paused and node 3 cut off, the cluster also loses its quorum.
     let paused = cluster.pids(1);
     signal(&paused, Signal::STOP);
     cluster.lose_packets_while(3, || {

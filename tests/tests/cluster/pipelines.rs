@@ -58,7 +58,7 @@ fn a_member_that_waits_for_the_terminal_can_be_suspended() {
         bash.keys(SUSPEND);
         bash.shows("Stopped");
         bash.prompt();
-        // The first ^Z came before it read the terminal, the second while it did.
+        // The first ^Z came before the remote shell read the terminal; the second comes while it reads.
         cluster.sh(2, "pkill -fx 'sleep 1007'");
         bash.line("fg");
         bash.line(key);
@@ -66,7 +66,7 @@ fn a_member_that_waits_for_the_terminal_can_be_suspended() {
     }
     bash.keys(END);
     bash.prompt();
-    // In the background it is stopped for reading, and all of its job with it.
+    // A background job's member that reads the terminal is stopped, and the rest of the job with it.
     bash.run("onnode 2 cat | onnode 2 cat | cat &");
     wait_until("the shell is told", WAIT_LIMIT, || bash.run("jobs").0.contains("Stopped"));
     bash.line("fg");
@@ -89,7 +89,7 @@ fn a_member_that_waits_for_the_terminal_can_be_suspended() {
     bash.shows("42");
     bash.line("exit 4");
     assert_eq!(bash.prompt().1, 0);
-    // So does top(1), which catches the signal for that.
+    // top(1) also stops itself, from its SIGTTOU handler; this script imitates that.
     let own = r#"$SIG{TTOU} = sub { kill STOP, $$ }; open T, "+</dev/tty"; $t = POSIX::Termios->new;"#;
     let own = format!(r#"{own} $t->getattr(fileno T); $t->setattr(fileno T); print "goes on\n""#);
     assert_eq!(bash.run(&format!("onnode 2 perl -MPOSIX -e '{own}' | cat")).0, "goes on");

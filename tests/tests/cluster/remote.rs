@@ -132,7 +132,7 @@ fn a_program_that_has_gone_elsewhere_by_rexec_is_still_a_job_of_its_shell() {
     assert_eq!(shell.prompt().1, 148, "128 + SIGTSTP");
     wait_state(&cluster, "sleep 1030", "T");
     shell.line("fg");
-    // Once it resumes, it has the terminal.
+    // Once the command resumes, it has the terminal.
     wait_state(&cluster, "sleep 1030", "S");
     shell.keys(INTERRUPT);
     assert_eq!(shell.prompt().1, 130, "128 + SIGINT");

@@ -51,7 +51,7 @@ fn a_process_that_has_become_another_users_lives_on() {
     wait_until("root has killed it", WAIT_LIMIT, || !runs());
 }
 
-/// This includes signals that the kernel may also raise for the shadow itself.
+/// Even signals that the kernel may also raise for the shadow itself are forwarded, if a process sent them.
 #[test]
 fn what_a_process_sends_reaches_the_command() {
     let cluster = cluster!(2);

@@ -42,14 +42,14 @@ BatchMode yes
 END
 "#;
 
-struct Site(TempDir);
+struct SshSetup(TempDir);
 
-impl Site {
-    fn new(cluster: &Cluster, node: u32, openssh: &Path) -> Site {
+impl SshSetup {
+    fn new(cluster: &Cluster, node: u32, openssh: &Path) -> SshSetup {
         let manual = include_str!("../../../docs/install.md");
         let setting = manual[manual.find("Match Group").unwrap()..].split("```").next().unwrap();
         let setting = setting.replace("/var/lib/ssi", cluster.node_dir(node).to_str().unwrap());
-        let site = Site(tempfile::tempdir().unwrap());
+        let site = SshSetup(tempfile::tempdir().unwrap());
         for directory in [site.0.path(), &cluster.dir] {
             std::fs::set_permissions(directory, PermissionsExt::from_mode(0o755)).unwrap();
         }
@@ -92,7 +92,7 @@ fn logins_and_file_transfers_land_in_the_view() {
     }
     let cluster = cluster!(2);
     cluster.ok(1, "install -d -o 61003 /ssi/tester");
-    let site = Site::new(&cluster, 2, &openssh);
+    let site = SshSetup::new(&cluster, 2, &openssh);
 
     let command = r#"ssh -F config site 'hostname; id -u; onnode 1 hostname; echo "a  b" ${PWD##*/}; exit 7' || echo $?"#;
     assert_eq!(site.ok(command), "node2\n61003\nnode1\na  b home\n7");

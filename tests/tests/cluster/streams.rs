@@ -39,7 +39,7 @@ fn who_writes_to_a_reader_that_has_gone_ends_as_here() {
     assert_eq!(cluster.ok(1, "printf '1\\n2\\n' | while read n; do onnode -n 2 echo $n; done"), "1\n2");
 }
 
-/// Otherwise a `while read` loop would end after its first remote command, even one that reads nothing.
+/// If unread input were consumed, a `while read` loop would end after its first remote command.
 #[test]
 fn what_a_command_does_not_read_is_there_for_the_next() {
     let cluster = cluster!(2);
@@ -113,7 +113,7 @@ fn who_ignores_broken_pipes_does_so_there_too() {
     }
 }
 
-/// This is the situation after su(1).
+/// After su(1), a user is often in a directory that they cannot enter.
 #[test]
 fn a_directory_that_its_user_cannot_enter_keeps_no_command_from_starting() {
     let cluster = cluster!(2);

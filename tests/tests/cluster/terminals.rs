@@ -69,7 +69,7 @@ fn obeys_the_keys(cluster: &Cluster, bash: &mut Terminal, job: &str, sleeper: &s
 fn what_a_remote_command_forks_belongs_to_its_job() {
     let cluster = cluster!(3);
     let mut bash = Terminal::bash(&cluster, 1);
-    // Alone, with the terminal; and as a member of a pipeline, without it.
+    // A remote command alone, which gets the terminal, and one in a pipeline, which does not.
     for job in ["onnode 2 sh -c 'sleep 1004; echo never'", "onnode 2 sh -c 'sleep 1004; echo never' | cat"] {
         obeys_the_keys(&cluster, &mut bash, job, "sleep 1004");
     }
@@ -152,7 +152,7 @@ fn a_terminal_is_set_there_as_it_is_here() {
 #[test]
 fn the_jobs_of_a_terminal_are_listed_with_it_and_no_others() {
     let cluster = cluster!(2);
-    // This takes the first terminal on node 2, with the same name as the shell's on node 1.
+    // This command gets the first pseudo-terminal of node 2, which has the same name as the shell's on node 1.
     let there = Terminal::start(&cluster, 2, &["sleep", "1008"]);
     let mut bash = Terminal::bash(&cluster, 1);
     bash.run("onnode 2 sleep 1007 &");
@@ -262,7 +262,7 @@ fn a_full_screen_program_of_another_node_fills_the_terminal() {
     wait_count(&cluster, &format!("{name} 1000"), 1);
     bash.line("HOME=/nowhere onnode 2 htop -C -p $!");
     bash.shows("longlong");
-    // Only a wider screen has room for all of it.
+    // The end of the long command line appears only on a wider screen.
     assert!(!bash.shows("F10").contains("-end"));
     bash.resize(30, 200);
     bash.shows("-end");
@@ -322,7 +322,7 @@ fn a_command_that_stops_itself_again_stops_again() {
     assert_eq!(bash.prompt().1, 9);
 }
 
-/// The debugger's own message is "Object is remote" at best.
+/// A debugger's own message for a remote process is "Object is remote" at best, so SSI adds a hint.
 #[test]
 fn a_debugger_is_told_what_gets_it_to_its_process() {
     const SEIZE: &str =

@@ -178,7 +178,7 @@ fn nobody_shakes_off_on_another_node_what_he_was_denied_here() {
         "sh -c 'setpriv --pdeathsig KILL onnode 2 sleep 777 > /dev/null 2>&1 & \
          until grep -qs sleep /proc/$!/comm; do sleep 0.05; done'",
     );
-    // It dies with its parent.
+    // The remote command dies with its parent.
     ssi_tests::running::wait_count(&cluster, "sleep 777", 0);
     if has_one_user() {
         return;
@@ -220,7 +220,7 @@ fn no_door_of_ours_makes_a_user_somebody_else() {
         "ssi cap --drop cluster",
         "ssi lock name",
     ];
-    // One line a process; `sort -u` makes them one.
+    // Each command prints one line of `id`; `sort -u` merges them if they are equal.
     let told = cluster.ok(
         1,
         &format!(

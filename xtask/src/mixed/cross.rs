@@ -15,7 +15,7 @@ const GCC: &str = "aarch64-linux-gnu-gcc";
 /// Debian 12's plain `rustc` is too old.
 const RUSTC_PACKAGE: &str = "rustc-web";
 const STD_PACKAGE: &str = "libstd-rust-web-dev";
-/// What the guest runs.
+/// The Debian packages of the guest's root filesystem.
 const ROOT_PACKAGES: [&str; 14] = [
     "base-files",
     "bash",
@@ -37,13 +37,13 @@ const ROOT_PACKAGES: [&str; 14] = [
 pub struct Sysroot(PathBuf);
 
 impl Sysroot {
-    /// Unpacks it on first use.
+    /// Returns the arm64 root, and unpacks it on first use.
     pub fn ready(cache: &Path) -> Result<Self, Error> {
         let root = cache.join("root");
         apt::staged(&root, |stage, tree| {
             let index = AptIndex::arm64()?;
             let mut packages = index.with_dependencies(&ROOT_PACKAGES).map_err(unavailable)?;
-            // Only for mpi.h: its dependencies are compilers.
+            // Needed only for mpi.h, so its dependencies, which are compilers, are left out.
             packages.push("libmpich-dev".to_owned());
             println!("setup: unpacking Debian arm64 in {} ({} packages)", root.display(), packages.len());
             index.download(&packages, stage).map_err(unavailable)?;

@@ -150,7 +150,7 @@ impl Progress {
     }
 }
 
-/// Runs the tests. Returns their tally and the duration of each.
+/// Runs the tests. Returns their summary and the duration of each.
 pub fn run(tests: &[Test], length: RunLength) -> Result<(TestSummary, Vec<(Duration, String)>), Error> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let progress = Progress {

@@ -19,10 +19,10 @@ use crate::run::{Cmd, RunningCmd};
 
 /// With working KVM, a machine boots in a second or two.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The links to 1,000 peers take 1.3 GiB, half of it in rxe.
+/// The guest's memory. The links to 1,000 peers take 1.3 GiB, half of it in rxe.
 const MEMORY_MIB: u32 = 2_048;
 const CONSOLE_LINES_SHOWN: usize = 30;
-/// Enough for the stacks of a hung guest.
+/// Console lines shown after a timeout: enough for the stacks of a hung guest.
 const DUMP_LINES_SHOWN: usize = 250;
 /// The guest kills a script at its timeout. If it has not reported that after this long, the guest itself hangs.
 const OVERDUE: Duration = Duration::from_secs(30);

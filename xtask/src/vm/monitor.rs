@@ -10,14 +10,14 @@ use crate::run::{Cmd, RunningCmd};
 
 /// The registers, then magic SysRq: raise the log level, print the CPUs' stacks, print the blocked tasks.
 const COMMANDS: &[u8] = b"info registers -a\nsendkey alt-sysrq-8\nsendkey alt-sysrq-l\nsendkey alt-sysrq-w\n";
-/// How long the guest gets to print that on its console.
+/// How long the guest gets to print its stacks on the console.
 const DUMP_TIME: Duration = Duration::from_secs(10);
 
 /// A FIFO for commands and a file for the replies.
 pub struct Monitor(PathBuf);
 
 impl Monitor {
-    /// Creates both in `directory`.
+    /// Creates the FIFO and the file in `directory`.
     pub fn new(directory: &Path) -> Result<Self, Error> {
         let monitor = Self(directory.join("monitor"));
         Cmd::new(["mkfifo"]).args([monitor.0.with_extension("in")]).checked()?;

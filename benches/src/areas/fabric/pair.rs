@@ -32,7 +32,7 @@ impl Worker {
         Ok(Worker { args: args.to_owned(), child, _dir: dir })
     }
 
-    /// The one line that it prints.
+    /// Reads the one line that the worker prints.
     fn line(&mut self) -> Result<String, Error> {
         let output = self.child.stdout.as_mut().ok_or("the worker has no output")?;
         let line = BufReader::new(output).lines().next().transpose()?;
@@ -42,7 +42,7 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // It may have exited already.
+        // The worker may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -27,7 +27,7 @@ const REQUEST_BYTES: usize = 64;
 const MIB: usize = 1 << 20;
 /// Concurrent writes. Each stream has its own MiB at both ends.
 const STREAMS: usize = 4;
-/// Of one call or transfer.
+/// The timeout of one RPC or transfer.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
-/// One mount.
+/// One node's mount of the filesystem that is measured.
 pub struct Client<'a> {
     /// Makes a command that runs its further arguments where the mount is visible.
     pub enter: Box<dyn Fn() -> Command + 'a>,
@@ -97,7 +97,7 @@ pub fn per_second(amount: u64, tasks: &[(&Client, String)]) -> Result<f64, Error
     Ok(amount as f64 / (times.greatest - times.least))
 }
 
-/// The same for bytes, in MiB/s.
+/// As [`per_second`], for bytes, in MiB/s.
 pub fn mib_per_second(bytes: u64, tasks: &[(&Client, String)]) -> Result<f64, Error> {
     Ok(per_second(bytes, tasks)? / super::MIB as f64)
 }

@@ -9,7 +9,7 @@ use ssi_benches::{Figure, Unit};
 use ssi_tests::{Cluster, sleep_for};
 use std::time::Duration;
 
-/// That of a local cluster.
+/// The default failure timeout of a local cluster.
 const FAILURE_TIMEOUT: Duration = Duration::from_millis(600);
 
 const ROWS: [Row; 3] = [

@@ -12,7 +12,7 @@ const STALL_MAX: Duration = Duration::from_secs(30);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const FILE_BYTES: u64 = 1 << 30;
 
-/// The longest stall of writers on nodes 1 and 2, while something of node 3 hangs.
+/// Measures the longest stall of writers on nodes 1 and 2 while node 3's data daemon or disk hangs.
 pub fn hangs() -> Result<(), Error> {
     let cluster = replicated(&["--failure-timeout", "15s"])?;
     stall(&cluster, "fs.hang.daemon.stall", || {
@@ -53,7 +53,7 @@ fn stall(cluster: &Cluster, name: &str, hang: impl FnOnce()) -> Result<(), Error
     Ok(())
 }
 
-/// Kills a node, and starts it again after `meanwhile`. Returns when all have their copies.
+/// Kills a node, and starts it again after `meanwhile`. Returns when every file has all its copies again.
 fn restart(cluster: &Cluster, node: u32, meanwhile: impl FnOnce()) {
     let network = cluster.network(node);
     cluster.kill_node(node);
@@ -63,7 +63,7 @@ fn restart(cluster: &Cluster, node: u32, meanwhile: impl FnOnce()) {
     wait_until("the node is back", START_TIMEOUT, || cluster.sh(node, "ssi fs status --wait").code == 0);
 }
 
-/// All that a node's network interface carries from its start until its copy of a large file is current again.
+/// Measures a restarted node's network traffic until its copy of a large file is current again.
 pub fn repair() -> Result<(), Error> {
     let cluster = replicated(&["--failure-timeout", "3s"])?;
     cluster.ok(

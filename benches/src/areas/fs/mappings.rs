@@ -7,7 +7,7 @@ use crate::areas::print;
 use ssi_benches::{BLOCKS_MIN, Figure, Target, Unit, alternate};
 use ssi_tests::Cluster;
 
-/// Waits until the counter has its parity, and raises it. Prints the median time of half a round, in microseconds.
+/// Two processes take turns to increment a counter in a shared page. Prints the median time of a turn, in microseconds.
 const TURNS: &str = r#"
 import mmap, os, statistics, sys, time
 mapping, times = mmap.mmap(os.open("/ssi/page", os.O_RDWR), 4096), []
@@ -19,7 +19,7 @@ for turn in range(int(sys.argv[1]), 250, 2):
 print(statistics.median(later - earlier for earlier, later in zip(times, times[1:])) / 2 * 1e6)
 "#;
 
-/// While one process has a file mapped and read, prints the microseconds that a second takes for the same.
+/// Prints the microseconds that a second process takes to map and read a file that a first one has mapped and read.
 const SECOND: &str = r#"
 import mmap, os, sys, time
 def read():

@@ -7,7 +7,7 @@ use ssi_tests::Cluster;
 /// From Debian's libfuse3-dev.
 const SOURCE: &str = "/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c";
 
-/// Both clients are one mount.
+/// Mounts the passthrough filesystem. Both clients use that one mount.
 pub fn start(cluster: &Cluster) -> Result<[Client<'_>; 2], Error> {
     let (dir, built) = (cluster.dir.join("passthrough"), tempfile::tempdir_in("/tmp")?);
     let (at, program) = (dir.display(), built.path().join("passthrough_ll"));

@@ -6,7 +6,7 @@ use crate::Error;
 use ssi_benches::{Figure, Target, Unit};
 use ssi_tests::Cluster;
 
-/// As in IO500's mdtest-hard.
+/// The size of a small file, as in IO500's mdtest-hard.
 const SMALL_BYTES: u64 = 3_901;
 /// The source tree: the kernel's user headers.
 const TREE: &str = "-C /usr/include linux asm-generic";
@@ -52,7 +52,8 @@ pub fn tree([one, other]: &[Client; 2]) -> Result<Vec<f64>, Error> {
     Ok(vec![unpack, time(one, search)?, time(other, format!("test $(ls -lR {dir} | wc -l) -gt 100"))?])
 }
 
-/// The create rate with a million files, 100,000 of them in the directory, beside that when empty; and the daemons' memory.
+/// Compares the create rate of an empty filesystem with that at a million files, 100,000 of them in the same directory.
+/// Also prints the daemons' memory.
 pub fn million() -> Result<(), Error> {
     const TIMED: u64 = 20_000;
     let cluster = tcp_cluster(3, "authenticated")?;
@@ -82,7 +83,7 @@ pub fn million() -> Result<(), Error> {
     snapshot(&cluster, client)
 }
 
-/// Of `ssi fs status`, in microseconds.
+/// The run times of `ssi fs status`, in microseconds.
 fn status_times(cluster: &Cluster) -> Vec<f64> {
     let time = |_| {
         let (mut status, started) = (cluster.ssi_on(2), std::time::Instant::now());

@@ -79,7 +79,7 @@ fn now() -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// What a record begins and ends with.
+/// The marker that the record at `offset` begins and ends with, which readers verify.
 fn label(offset: u64) -> [u8; 8] {
     (!offset).to_le_bytes()
 }

@@ -10,7 +10,7 @@ use ssi_tests::{Cluster, sleep_for};
 use std::time::{Duration, Instant};
 
 const BLOCKS: usize = 5;
-/// Ours and Slurm's. Polling Slurm starts a process, so it is done less often.
+/// The poll intervals for SSI and for Slurm. Polling Slurm starts a process, so it is done less often.
 const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(20), Duration::from_millis(250)];
 
 fn ours(cluster: &Cluster, tasks: u32) -> Result<f64, Error> {

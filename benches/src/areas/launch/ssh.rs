@@ -32,7 +32,7 @@ pub struct Ssh {
 }
 
 impl Ssh {
-    /// Why this machine cannot run it, if so.
+    /// Why this machine cannot run the ssh benchmark, if it cannot.
     pub fn missing() -> Option<&'static str> {
         let has_sshd = ssi_tests::run(shell("command -v sshd")).code == 0;
         (!has_sshd || !rustix::process::geteuid().is_root())

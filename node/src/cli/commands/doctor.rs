@@ -13,7 +13,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-/// Nodes that a starting node probes: when all start at once, each must not probe all.
+/// The most peers that a starting node probes, so that a whole cluster that starts at once does not probe all pairs.
 const STARTUP_PEERS_MAX: usize = 8;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(4);
 

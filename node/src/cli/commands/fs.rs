@@ -104,7 +104,7 @@ fn copies() -> clap::builder::RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(0..=i64::from(lustre_like_fs::admin::COPIES_MAX))
 }
 
-/// `64K`, `1M`, `4194304`.
+/// Parses a size such as `64K`, `1M` or `4194304`.
 fn size(text: &str) -> Result<u64, String> {
     let (digits, factor) = match text.to_ascii_uppercase().chars().last() {
         Some('K') => (&text[..text.len() - 1], 1 << 10),
@@ -117,7 +117,7 @@ fn size(text: &str) -> Result<u64, String> {
 }
 
 impl Fs {
-    /// Asks `ssid --data` and prints.
+    /// Sends the request to `ssid --data`, and prints the result.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let sockets = SocketPaths::find(dir)?;
         match self {

@@ -8,10 +8,10 @@ use lustre_like_fs::health::Health;
 use lustre_like_fs::local::{self as files, Call, CallError};
 use std::time::Duration;
 
-/// For the daemon to say that the metadata server has not answered.
+/// Extra time for the data daemon to report that the metadata server has timed out.
 const REPLY_TIME: Duration = Duration::from_secs(2);
 
-/// Waits for the metadata server for `timeout` at most.
+/// Fetches the filesystem's health, waiting at most `timeout` for the metadata server.
 ///
 /// # Errors
 /// This node's data daemon does not answer.

@@ -1,4 +1,4 @@
-//! What the administrative commands share: surveys of all files, and waiting with progress.
+//! Scans of all files, and waiting with a progress display, for the `ssi fs` commands.
 
 use super::{PROGRESS_INTERVAL, WAITING, call};
 use crate::Error;
@@ -9,10 +9,10 @@ use lustre_like_fs::local as files;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-/// The pause between two looks doubles from the first to the second.
+/// The shortest and the longest poll interval. The interval doubles after each poll.
 const POLL: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 
-/// Tells a terminal every few seconds how far the work is.
+/// Prints progress to a terminal every few seconds.
 pub struct Progress(Instant);
 
 impl Progress {
@@ -53,7 +53,7 @@ pub fn survey(sockets: &SocketPaths, depth: Depth, node: u32) -> Result<Findings
     Ok(findings)
 }
 
-/// Repeats `look` until it has a result; its inner error says what is left. Looking takes at most half of the time.
+/// Polls `look` until it has a result; its inner error describes the remaining work. Polling takes at most half of the time.
 pub fn wait<T>(mut look: impl FnMut() -> Result<Result<T, String>, Error>) -> Result<T, Error> {
     let (mut progress, mut pause) = (Progress::start(), POLL[0]);
     loop {
@@ -68,7 +68,7 @@ pub fn wait<T>(mut look: impl FnMut() -> Result<Result<T, String>, Error>) -> Re
     }
 }
 
-/// Its path in a node view, or its inode number if it has none.
+/// The affected file's path in a node view, or its inode number if it has no path.
 pub fn path_of(problem: &Problem) -> String {
     match problem.path.is_empty() {
         true => format!("inode {}", problem.ino),
@@ -76,7 +76,7 @@ pub fn path_of(problem: &Problem) -> String {
     }
 }
 
-/// A line for a terminal, on which a name's control characters must stay text.
+/// Describes a problem in one line. Control characters in a file's name do not reach the terminal.
 pub fn describe(problem: &Problem) -> String {
     let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
     let path: String = path_of(problem).chars().map(escape).collect();

@@ -34,7 +34,7 @@ struct ArrayRow {
     queued: u64,
     running: u32,
     ended: u32,
-    /// Those that have ended, but not with exit code 0.
+    /// Subjobs that have ended, but not with exit code 0.
     unsuccessful: u32,
 }
 

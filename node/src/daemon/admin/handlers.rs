@@ -28,7 +28,7 @@ pub struct ControlHandler {
     pub state: crate::config::StateDir,
 }
 
-/// False if the peer has dropped that right with `ssi cap`.
+/// False if the peer has dropped the `cluster` right with `ssi cap`.
 pub fn sees_cluster(peer: UCred) -> bool {
     Rights::of(peer.pid().unwrap_or(0).cast_unsigned()).is_none_or(|rights| rights.include(Right::Cluster))
 }

@@ -32,7 +32,7 @@ use std::time::{Duration, Instant};
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for notifying `ssid --data`, which may be starting.
 const DATA_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delay between attempts to notify it.
+/// Delay between attempts to notify `ssid --data`.
 const RETRY: Duration = Duration::from_millis(20);
 
 /// The coordinator's request to another `ssid`.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// How long to wait for links to reconnect with a new key. Slower ones finish in the background.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Poll interval during that wait.
+/// Poll interval while waiting for links to reconnect.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The wall clock, seconds since 1970.

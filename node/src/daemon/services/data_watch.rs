@@ -27,9 +27,9 @@ const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 const STALLED_AFTER: u32 = 4;
 /// Seconds without a heartbeat or a running thread, after which the daemon is killed.
 const HUNG_AFTER: u32 = 10;
-/// Seconds without a heartbeat after which it is killed even if threads are running.
+/// Seconds without a heartbeat, after which the data daemon is killed even if its threads are running.
 const SPINNING_AFTER: u32 = 24;
-/// Seconds for its successor to send a heartbeat.
+/// Seconds that a restarted data daemon has to send its first heartbeat.
 const RESTART_TIME: u32 = 8;
 
 /// What to do about the data daemon.
@@ -39,11 +39,11 @@ enum Action {
     Kill,
     /// Have the master declare this node DOWN.
     GiveUp,
-    /// The master has not declared it DOWN, so it is of an older release.
+    /// End this incarnation locally: the master has not declared the node DOWN, so the master is of an older release.
     EndIncarnation,
 }
 
-/// Counts checks rather than time, so that a pause of the whole machine blames no daemon.
+/// Times the data daemon's silence. Counts checks rather than time, so that a pause of the whole machine is not a hang.
 #[derive(Default)]
 struct HangTimer {
     seconds: u32,
@@ -193,7 +193,7 @@ fn kill_data_daemon() {
     }
 }
 
-/// The data daemon's side; reconnects when `ssid` restarts. An older `ssid` refuses the heartbeats.
+/// Sends the data daemon's heartbeats, and reconnects when `ssid` restarts. An older `ssid` refuses them.
 pub async fn send_heartbeats(socket: PathBuf) {
     loop {
         if let Ok(heartbeats) = crate::daemon::connect_service(&socket, HEARTBEAT).await

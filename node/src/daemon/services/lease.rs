@@ -21,7 +21,7 @@ const RENEWAL_MIN: Duration = Duration::from_millis(100);
 const RENEWAL_MAX: Duration = Duration::from_millis(750);
 /// Only a sole voter's lease, which never expires, is longer than this.
 const FINITE_MAX: Duration = Duration::from_secs(3_600);
-/// Such a lease is passed on only this far ahead: nodes may join meanwhile.
+/// A lease that never expires is forwarded only this far ahead, because nodes may join meanwhile.
 const HORIZON_MAX: Duration = Duration::from_secs(1);
 /// Delay between attempts to connect to `ssid`.
 const RETRY: Duration = Duration::from_millis(20);
@@ -66,8 +66,8 @@ async fn serve(mut stream: UnixStream, mut lease: Lease) {
     }
 }
 
-/// Passes the lease to `ssi-init` until membership ends. A finite one ends there by the clock. A sole voter's is passed on
-/// unlimited, so that its processes outlast any restart of `ssid`, and so must be withdrawn as soon as others vote.
+/// Passes the lease to `ssi-init` until membership ends. A finite lease expires there by itself. A sole voter's lease is passed
+/// on unlimited, so that its processes outlast any restart of `ssid`; it must be withdrawn as soon as there are other voters.
 pub async fn pass_to_init(mut lease: Lease, is_sole_voter: impl Fn() -> bool, tell: impl Fn(Time)) {
     let mut is_unlimited = false;
     loop {
@@ -120,7 +120,7 @@ mod tests {
         use futures_util::poll;
         use std::cell::Cell;
         let end = membership::now() + Duration::from_secs(200);
-        // The finite lease is seen, or has already ended.
+        // When other voters join, the unlimited lease is withdrawn, whether its finite successor is still held or has expired.
         for (next, is_sole_voter, is_withdrawn) in
             [(Some(end), false, true), (None, false, true), (None, true, false)]
         {

@@ -10,7 +10,8 @@ use std::path::Path;
 /// Bytes of a node file that are read.
 const NODE_FILE_BYTES_MAX: u64 = 1 << 20;
 
-struct Cluster {
+/// What the migration service needs of membership and of the nodes' loads.
+struct MigrationContext {
     load: loadlevel::Handle,
     membership: membership::Handle,
     node: NodeId,
@@ -22,10 +23,10 @@ pub fn start(
     membership: &membership::Handle,
     node: NodeId,
 ) -> Migration {
-    Migration::start(pm, Cluster { load: load.clone(), membership: membership.clone(), node })
+    Migration::start(pm, MigrationContext { load: load.clone(), membership: membership.clone(), node })
 }
 
-impl MigrationConfig for Cluster {
+impl MigrationConfig for MigrationContext {
     fn find_node(&self, word: &str) -> Option<NodeId> {
         let named = self.membership.view().find(word).map(membership::Node::node_id);
         named.or_else(|| self.load.fastnode().filter(|_| word == "fast"))
@@ -55,7 +56,7 @@ impl MigrationConfig for Cluster {
             Some(list) => list.to_owned(),
             None => node_file(process, variable("PBS_NODEFILE")?).unwrap_or_default(),
         };
-        // A list that cannot be understood allows no move.
+        // An invalid host list gives an empty allocation, which allows no migration.
         let view = crate::daemon::admin::table::view(&self.membership.view());
         let hosts = Resolver::new(&view, self.node).list("the allocation", &list).unwrap_or_default();
         Some(hosts.iter().map(|host| host.node).collect())

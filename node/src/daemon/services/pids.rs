@@ -1,5 +1,5 @@
-//! The node view's processes, as the filesystem needs them. For pids of other nodes the data daemon uses the service `pids`
-//! of `ssid`: it sends one pid, and gets whether that exists in the view now.
+//! Gives the filesystem access to the node view's processes. For a pid of another node the data daemon calls the service `pids`
+//! of `ssid`, which replies whether that pid now exists in the view.
 
 use base::{FrameReader, Pid, encode_frame};
 use service::local::{Access, next_frame};

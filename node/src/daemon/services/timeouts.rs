@@ -1,4 +1,4 @@
-//! The `timeouts` service of the admin socket: a request has the new settings.
+//! The `timeouts` service of the admin socket, which changes the cluster's timeouts.
 
 use crate::daemon::admin::server::{is_owner, not_permitted, refuse};
 use crate::error::{ClusterError, Error};

@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_millis(2_500);
 const UDP_ATTEMPTS: u32 = 5;
 /// Nodes probed at once, with three sockets each.
 const PARALLEL_MAX: usize = 200;
-/// File times and `make` go wrong beyond this.
+/// The largest tolerated clock offset between nodes. Beyond it, file times and `make` go wrong.
 const OFFSET_MAX_S: f64 = 1.0;
 
 /// A node to probe.

@@ -29,7 +29,7 @@ fn commands_keep_to_the_allocation() {
         fails(&cluster, &format!("{batch} ssirun -n 4 true"), 1, &["node2", "allocation"]);
         fails(&cluster, &format!("{batch} ssirun -H node1 true"), 1, &["node1 is not in the allocation"]);
     }
-    // Each line stands for NCPUS processors, unless the server knows better.
+    // Each line of the PBS node file stands for NCPUS processors, unless the PBS server reports the real counts.
     assert_eq!(cluster.ok(1, &format!("{pbs} NCPUS=2 ssirun -n 6 {NODES}")), "223223");
     file(
         &cluster,

@@ -33,7 +33,7 @@ fn an_array_runs_once_for_each_index() {
         );
     }
     assert_eq!(["out-0", "out-7", "out"].map(|name| read(&cluster, name)), ["0\n", "7\n", "0\n7\n"]);
-    // These end only when all run at once.
+    // The five subjobs end only if all run at the same time.
     let together = "echo $PBS_ARRAYID; until [ $(wc -l <$PBS_O_WORKDIR/out) = 5 ]; do sleep 0.05; done";
     wait_for(&cluster, &submit(&cluster, "-J 1-5 -o out", together), "completed");
     assert_eq!(cluster.ok(1, &format!("sort {}/out | xargs", cluster.dir.display())), "1 2 3 4 5");

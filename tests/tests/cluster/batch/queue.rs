@@ -34,7 +34,7 @@ fn jobs_run_in_order_as_their_submitters() {
     cluster.ok(3, &format!("ssi job kill {first}"));
     assert_eq!(wait_for(&cluster, &second, "completed")["exit_code"], 3);
     let id = cluster.ok(1, &format!("{user} id; nice"));
-    // Without the group that marks the job's processes.
+    // sed removes the supplementary group that marks the job's processes.
     assert_eq!(
         cluster.ok(1, "sed -E 's/,20[0-9]{8}//' /ssi/w/sea.o2 /ssi/w/sea.e2"),
         format!("{id}\n2.ssi /ssi/w red node1 node1 node2 node2\noops")

@@ -50,7 +50,7 @@ fn spawned_ranks_take_free_slots_within_the_allocation() {
     ] {
         assert_eq!(cluster.ok(1, &format!("{} | sort | xargs", run(launcher, script))), expected, "{script}");
     }
-    // The other launch starts when the parent has its slot.
+    // A second ssirun in the same allocation starts once the spawning rank has its slot.
     let batch_of_three =
         format!("PBS_JOBID=8 PBS_NODEFILE={}", file(&cluster, "three", "node1\nnode2\nnode3\n"));
     let script = "ssirun -n 1 sleep 1213 & until pgrep -xf \"sleep 1213\" >/dev/null; do sleep 0.05; done; spawn 1 report; kill $!; wait";
@@ -74,7 +74,7 @@ fn spawned_ranks_share_the_fate_of_their_job() {
     fails(&cluster, &run(r#"spawn 1 "exit 5"; sleep 100"#), 5, &["rank 1 on node2", "without MPI_Finalize"]);
     fails(&cluster, &run(r#"spawn 1 : "" absent; sleep 100"#), 127, &["rank 1: node2: exec absent"]);
 
-    // The parent ends first, and the world of the first child is not counted any more.
+    // The parent exits first. The first spawned world has ended, and no longer counts among the job's ranks.
     let job = start(&cluster, 1, &run(r#"spawn 1 :; spawn 2 "sleep 1212""#));
     wait_count(&cluster, "sleep 1212", 2);
     wait_until("the job lists the running worlds", TIMEOUT, || {

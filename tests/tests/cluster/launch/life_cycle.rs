@@ -79,7 +79,7 @@ fn output_is_prompt_and_complete() {
     cluster.ok(1, "kill $(pgrep -x ssirun)");
     finish(job);
 
-    // Nobody reads this flood.
+    // The test never reads this job's output, so its ranks must block.
     let flood = start(&cluster, 1, "ssirun -n 4 yes 1205");
     wait_count(&cluster, "yes 1205", 4);
     wait_until("the ranks are held back", TIMEOUT, || {
@@ -119,7 +119,7 @@ fn failures_name_rank_node_and_cause() {
     );
     fails(&cluster, &format!("{build} && ssirun -H 1,2 {source}.out"), 127, &["rank 1: node2", "libone.so"]);
 
-    // Node 3 takes the order to start but never carries it out.
+    // With its ssid stopped, node 3 receives the start request but never carries it out.
     ssi_tests::faults::signal(&cluster.process(3, "ssid"), rustix::process::Signal::STOP);
     let mut job = start(&cluster, 1, "ssirun -H 1:1,3:2 sh -c 'echo; sleep 100'");
     let has_begun = job.stdout.as_mut().unwrap().read(&mut [0]).unwrap() == 1;

@@ -35,7 +35,7 @@ fn barriers_are_strict_and_cost_messages_per_node() {
         let ran = cluster
             .sh(1, &format!("ssirun -v -ppn {each} -n 1 {client} : {client} | sort | uniq -c | xargs"));
         assert_eq!(ran.out, format!("{} found 1 p1\n", 3 * each));
-        // From each node one for joining and one for each fence; two for the name service.
+        // Each node sends one message to join and one for each fence; the name service adds two.
         assert_eq!(ran.err, "ssirun: 3 nodes, 2 fences, 11 wire-up messages received\n");
     }
 }
@@ -118,7 +118,7 @@ MPI.COMM_WORLD.Abort(3) if MPI.COMM_WORLD.rank else MPI.COMM_WORLD.Barrier()
     for command in [program.clone(), format!("/usr/bin/python3 -B {program}"), format!("-u env {program}")] {
         assert_eq!(lines(&command), "c c python python", "{command}");
     }
-    // Behind a wrapper the rank has a pipe, and Open MPI sets the buffering.
+    // Behind a wrapper such as env(1), the rank's output is a pipe, and Open MPI sets the buffering.
     assert_eq!(lines(&format!("env {program}")), "c c");
     assert_eq!(cluster.ok(1, "ssirun sh -c 'test -t 1 || echo pipe'"), "pipe");
     cluster.ok(1, "cd /dev/shm; head -c 1M /dev/urandom > data; ssirun -u -H node2 cat < data | cmp - data");

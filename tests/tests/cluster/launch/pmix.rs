@@ -48,7 +48,7 @@ fn compile(cluster: &Cluster, source: &str) -> String {
     program
 }
 
-/// What Open MPI 5 does for MPI_Comm_create_from_group. Debian 12 has only version 4.
+/// Makes the PMIx calls of Open MPI 5's MPI_Comm_create_from_group directly, since Debian 12 has only Open MPI 4.
 #[test]
 fn each_group_gets_a_context_id_and_its_members_data() {
     let cluster = cluster!(2);

@@ -39,7 +39,7 @@ fn signals_for_job_steps_reach_the_ranks() {
     let rank = file(&cluster, "rank", rank);
     let job = slurm.ok(&format!("sbatch --parsable -N 2 -o out --wrap 'ssirun {rank}; echo ended $?'"));
     wait_until("the step has set its traps", TIMEOUT, || cluster.inside_sh(None, "pgrep -x cat").code == 0);
-    // Like the warning of `sbatch --signal`, these go to the steps and not to the script.
+    // Like the warning of `sbatch --signal`, scancel's signals go to the job steps and not to the batch script.
     for (signal, lines) in [("USR1", "USR1 USR1"), ("TERM", "USR1 USR1 TERM TERM")] {
         slurm.ok(&format!("scancel --signal={signal} {job}"));
         wait_until("the ranks have the signal", TIMEOUT, || slurm.ok("xargs < out") == lines);

@@ -47,7 +47,7 @@ fn a_try_does_not_wait_for_a_node_whose_daemon_is_stopped() {
     let mut holder = LockClient::open(&cluster, 3);
     let held = holder.lock("s", Mode::EX, Flags::NONE);
     assert_eq!(held.status, status::OK);
-    // Node 3 holds it, and another node is its master.
+    // Node 3 holds the lock `t`, and another node is its master.
     let mut other = LockClient::open(&cluster, 2);
     assert_eq!(other.lock("t", Mode::NL, Flags::NONE).status, status::OK);
     assert_eq!(holder.lock("t", Mode::EX, Flags::NONE).status, status::OK);

@@ -112,7 +112,7 @@ fn the_target_daemon_dies_at_every_phase() {
 #[test]
 #[ignore = "long"]
 fn the_home_daemon_dies_at_every_phase() {
-    // More restarts in a row are a crash loop, in which a client gives up after 5 s.
+    // Three phases per cluster: more restarts in a row are a crash loop, in which a client gives up after 5 s.
     for phases in all_phases().chunks(3) {
         at_each_phase(&[2, 3], phases, |cluster, _, _| restart_daemon(cluster, 1));
     }

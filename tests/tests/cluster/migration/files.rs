@@ -131,7 +131,7 @@ os.close(0)
 ",
     );
     let sum = cluster.ok(1, "seq 1000000 | cksum");
-    // In the long run the streams' windows grow.
+    // The long run sends enough data for the streams' flow-control windows to grow.
     for (route, sizes) in
         [(&[2, 3, 2][..], ssi_tests::scaled("5000 90000 7", "5000 4500000 7")), (&[2, 1], "300000 10")]
     {
@@ -143,7 +143,7 @@ os.close(0)
         assert_eq!(script.line(), sum, "{route:?}");
     }
 
-    // The shell reads bytes that are already on their way to the process.
+    // The shell competes for the input: it reads bytes that are already being forwarded to the migrated process.
     let rival =
         format!("{{ {reader} 4 <&0 4<&- & read go <&4; read line; kill -USR1 $!; wait $!; echo $?; }}");
     let mut script =

@@ -24,7 +24,7 @@ fn compare(program: &str, name: &str) {
     for (n, node) in (1..).zip([1, 2, 3, 1, 3, 2]) {
         script.send(&n.to_string());
         assert_eq!(script.line(), "sending");
-        // The first part waits until the program has begun to read.
+        // No move during the first part of the input, which only waits until the program has begun to read.
         if n > 1 {
             assert_eq!(
                 cluster.ok(2, &format!("pid=$(pgrep -x {name}); migrate $pid {node} && where_pid $pid")),
@@ -70,7 +70,7 @@ fn streams_lose_no_byte_while_their_reader_stalls() {
     );
     assert_eq!(script.line(), "stalled");
     cluster.ok(1, "migrate $(pgrep -x tee) 3 && migrate $(pgrep -x tee) 2");
-    // Going home ends only when the reader has taken the output that is under way.
+    // A move back to the home node completes only when the reader has consumed the output in flight.
     let home = Script::start(&cluster, 2, "migrate --step $(pgrep -x tee) 1 < <(yes)");
     while home.line() != "finish" {}
     script.send("");

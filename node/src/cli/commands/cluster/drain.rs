@@ -29,7 +29,7 @@ pub struct Drain {
 }
 
 /// A node that processes can move to.
-struct Target {
+struct TargetNode {
     node: u32,
     cost: u64,
     /// How much one more process adds to `cost`.
@@ -53,8 +53,8 @@ impl Drain {
         let loads = sockets.ask(RequestKind::Loads(()))?.loads.into_iter().filter(|load| {
             table.nodes.iter().any(|row| row.id == load.node && row.id != node && !row.draining)
         });
-        let mut targets: Vec<Target> = loads
-            .map(|load| Target {
+        let mut targets: Vec<TargetNode> = loads
+            .map(|load| TargetNode {
                 node: load.node,
                 cost: load.cost,
                 step: 1_000 / u64::from(load.cpus.max(1)),
@@ -95,7 +95,7 @@ impl Drain {
 }
 
 /// Moves a process to the cheapest node that takes it.
-fn evacuate(sockets: &SocketPaths, pid: u32, targets: &mut [Target]) -> Result<u32, Vec<String>> {
+fn evacuate(sockets: &SocketPaths, pid: u32, targets: &mut [TargetNode]) -> Result<u32, Vec<String>> {
     targets.sort_by_key(|target| target.cost);
     let mut reasons = vec!["no other node takes work".to_owned()];
     for target in targets.iter_mut().take(TARGETS_MAX) {

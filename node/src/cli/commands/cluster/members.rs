@@ -17,7 +17,7 @@ pub use crate::compat::commands_membership::*;
 
 /// Timeout for stopping a node with `--force`.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Changes fetched at once while waiting for it to stop.
+/// Membership changes fetched at once while waiting for a node to stop.
 const PAGE: usize = 64;
 
 /// Take a node out of the cluster for good.
@@ -112,7 +112,7 @@ impl Rmnode {
         }
         if alive {
             stop(&sockets, &table, node.id)?;
-            // It may have received data since the first check.
+            // The node may have received file data since the first check.
             self.check_data(&sockets, node)
                 .map_err(|error| ClusterError::StoppedNotRemoved { error: Box::new(error) })?;
         }

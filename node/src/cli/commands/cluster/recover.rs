@@ -37,7 +37,7 @@ impl Recover {
         crate::supervisor::wait_until_free(&state, Duration::ZERO).map_err(|_| SetupError::NodeRunning)?;
         let start = format!("start it: ssi node start --dir {}", state.0.display());
         if let Some(seed) = self.from {
-            // The cluster knows a node by its name, which may have been changed there.
+            // The cluster knows a node by its name, which may have been changed in the cluster table.
             let saved = membership::saved_view(&state.0)?;
             config.name = saved.node(config.node_id()).map_or(config.name, |row| row.name.clone());
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

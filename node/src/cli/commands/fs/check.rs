@@ -24,7 +24,7 @@ pub struct Check {
 
 impl Check {
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
-        // Buffered changes are checked too. A failed store shows in the findings.
+        // Flush first, so that buffered changes are checked too. If a store fails, the findings show that.
         let _ = call(sockets, Call::SyncCluster(()), "waiting for the disks");
         let findings = survey(sockets, if self.repair { Depth::Repair } else { Depth::Check }, 0)?;
         let files = |repaired: bool| -> HashSet<u64> {

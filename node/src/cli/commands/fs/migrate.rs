@@ -40,7 +40,8 @@ pub struct Migrate {
     paths: Vec<PathBuf>,
 }
 
-struct Walk<'a> {
+/// The state of a walk over the files to be migrated.
+struct MigrationWalk<'a> {
     sockets: &'a SocketPaths,
     change: files::Migrate,
     /// The inodes of the files that were changed.
@@ -58,8 +59,13 @@ impl Migrate {
         }
         let pattern = (self.stripe_size.is_some() || self.stripe_count.is_some()).then_some(pattern);
         let change = files::Migrate { copies: self.copies, pattern, ..files::Migrate::default() };
-        let mut walk =
-            Walk { sockets, change, done: Vec::new(), skipped: Vec::new(), progress: Progress::start() };
+        let mut walk = MigrationWalk {
+            sockets,
+            change,
+            done: Vec::new(),
+            skipped: Vec::new(),
+            progress: Progress::start(),
+        };
         for path in self.paths.iter().map(|path| in_filesystem(path)).collect::<Result<Vec<_>, _>>()? {
             walk.tree(path)?;
         }
@@ -80,7 +86,7 @@ impl Migrate {
     }
 }
 
-/// Inode numbers mean something only on a mount of the filesystem.
+/// Refuses a path outside the cluster's filesystem, where inode numbers would mean other files.
 fn in_filesystem(path: &Path) -> Result<PathBuf, Error> {
     let real = path.canonicalize().map_err(|error| FilesError::Unresolved { path: path.into(), error })?;
     below_mount(&real)?;
@@ -91,7 +97,7 @@ fn in_filesystem(path: &Path) -> Result<PathBuf, Error> {
     }
 }
 
-impl Walk<'_> {
+impl MigrationWalk<'_> {
     fn tree(&mut self, top: PathBuf) -> Result<(), Error> {
         let device = top.metadata().map_err(Error::step("read the attributes"))?.dev();
         let mut paths = vec![top];
@@ -120,7 +126,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// False if it is gone or was skipped.
+    /// Migrates one file. False if the file is gone or was skipped.
     fn change(
         &mut self,
         path: &Path,

@@ -42,8 +42,8 @@ pub struct Mount {
     #[arg(long)]
     node: Option<u32>,
     /// Comma-separated: ro, rw, noexec, exec, node=NUMBER, dir=STATE_DIRECTORY, wait=SECONDS (for the node to start).
-    #[arg(long, short, default_value = "rw", value_parser = Options::parse)]
-    options: Options,
+    #[arg(long, short, default_value = "rw", value_parser = MountOptions::parse)]
+    options: MountOptions,
 }
 
 /// The arguments that mount(8) gives a helper.
@@ -61,8 +61,9 @@ pub struct Helper {
     _ignored: u8,
 }
 
+/// The parsed `-o` options of a mount.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Options {
+struct MountOptions {
     read_only: bool,
     noexec: bool,
     node: Option<u32>,
@@ -70,9 +71,9 @@ struct Options {
     wait: Duration,
 }
 
-impl Options {
-    fn parse(text: &str) -> Result<Options, MountError> {
-        let mut options = Options::default();
+impl MountOptions {
+    fn parse(text: &str) -> Result<MountOptions, MountError> {
+        let mut options = MountOptions::default();
         for option in text.split(',').map(str::trim) {
             let number = |value: &str| value.parse::<u32>().map_err(|_| MountError::Option(option.into()));
             match (option, option.split_once('=')) {
@@ -151,7 +152,7 @@ impl Mount {
     }
 
     fn attach(&self, mount: &OwnedFd) -> io::Result<()> {
-        // The mount of an earlier incarnation of the node.
+        // Remove a dead mount that an earlier incarnation of the node has left.
         if rustix::fs::statfs(&self.directory).err() == Some(Errno::NOTCONN) {
             rustix::mount::unmount(&self.directory, UnmountFlags::DETACH)?;
         }
@@ -207,9 +208,9 @@ mod tests {
             words in Just(vec!["ro", "node=2", " dir=/a=b", "wait=7", "_netdev", "x-systemd.after=ssi", ""]).prop_shuffle(),
             wrong in "(node=|wait=-|dirr|suid)[a-z]{0,4}",
         ) {
-            let expected = Options { read_only: true, noexec: false, node: Some(2), dir: Some("/a=b".into()), wait: Duration::from_secs(7) };
-            prop_assert_eq!(Options::parse(&words.join(",")).unwrap(), expected);
-            let message = Options::parse(&[words.join(","), wrong.clone()].join(",")).unwrap_err().to_string();
+            let expected = MountOptions { read_only: true, noexec: false, node: Some(2), dir: Some("/a=b".into()), wait: Duration::from_secs(7) };
+            prop_assert_eq!(MountOptions::parse(&words.join(",")).unwrap(), expected);
+            let message = MountOptions::parse(&[words.join(","), wrong.clone()].join(",")).unwrap_err().to_string();
             prop_assert!(message.contains(&["\"", &wrong, "\""].concat()));
         }
     }

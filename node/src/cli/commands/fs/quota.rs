@@ -17,7 +17,7 @@ const COUNTING: &str = "counting files";
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    // It takes the place of the global --dir, which means something else here.
+    // Rename the global --dir to --cluster-dir, because here --dir names a directory with a quota.
     arg = Arg::new("dir").long("cluster-dir").global(true).hide(true).value_parser(value_parser!(PathBuf)),
     after_help = "Root sees all users, groups and directories with quotas. Other users see themselves, their groups, and with --dir any \
     directory that they can reach. Bytes are those of one copy of the regular files. To name a local cluster, put its --dir before `fs`.\n\nExamples:\n  \
@@ -55,6 +55,7 @@ enum Change {
     },
 }
 
+// The user, group or directory that a quota applies to.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
 struct Whose {

@@ -1,4 +1,4 @@
-//! `ssi fs drain` and `ssi fs replace`, and what the commands that change the membership have to know.
+//! `ssi fs drain` and `ssi fs replace`, and the filesystem checks of the commands that change the membership.
 
 use super::status::Report;
 use crate::cli::commands::{CommandResult, find_node, print_json};
@@ -14,7 +14,7 @@ use lustre_like_fs::admin::{Call, Depth, MetadataRole, NodeStatus, Overview, Req
 use lustre_like_fs::local::{self as files, CallError};
 use std::time::{Duration, Instant};
 
-/// For an election, and for a leader's first look at the group.
+/// Long enough for the metadata servers to elect a leader, and for that leader to check its Raft group.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
@@ -56,8 +56,8 @@ fn overview_soon(sockets: &SocketPaths) -> Result<Overview, Error> {
     overview_within(sockets, LEADER_TIMEOUT)
 }
 
-/// Waits until the voters `have_changed` and the metadata has followed them, so that a former voter may be switched off.
-/// False if that takes long.
+/// Waits until the cluster's voters `have_changed` and the metadata replicas have moved to them, so that a former voter may
+/// be switched off. False on timeout.
 pub fn await_metadata(sockets: &SocketPaths, have_changed: impl Fn(&View) -> bool) -> bool {
     let started = Instant::now();
     let followed = wait(|| {
@@ -114,7 +114,7 @@ impl Drain {
     }
 }
 
-/// Returns how many files had a copy there.
+/// Moves all file data off `node`. Returns how many files had a copy there.
 fn drain(sockets: &SocketPaths, node: u32) -> Result<u64, Error> {
     let is_other =
         |status: &NodeStatus| status.node != node && status.store() == StoreState::Up && !status.draining;

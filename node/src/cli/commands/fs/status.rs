@@ -10,7 +10,7 @@ use lustre_like_fs::admin::{Depth, MetadataRole, NodeStatus, Overview, StoreStat
 use lustre_like_fs::health::{Cause, CauseKind, Health, Verdict};
 use std::time::Duration;
 
-/// Enough for an election.
+/// Long enough for the metadata servers to elect a leader.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(15);
 /// More files with problems are only counted; `--json` has all unavailable ones.
 const LISTED_MAX: usize = 20;
@@ -28,6 +28,7 @@ pub struct Status {
     json: bool,
 }
 
+/// The filesystem's state, as `ssi fs status` shows it.
 pub struct Report {
     pub overview: Overview,
     pub health: Health,
@@ -35,7 +36,7 @@ pub struct Report {
 
 impl Report {
     pub fn fetch(sockets: &SocketPaths) -> Result<Report, Error> {
-        // This waits for a daemon that is restarting.
+        // Connecting waits for a data daemon that is restarting.
         admin::Client::connect(&sockets.data_socket())?;
         let health = wait(|| {
             let health = health(sockets, METADATA_TIMEOUT)?;

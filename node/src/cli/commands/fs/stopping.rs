@@ -1,4 +1,4 @@
-//! `ssi node ok-to-stop`, and the same question before `ssi node stop`.
+//! `ssi node ok-to-stop`, and the same check before `ssi node stop`.
 
 use crate::cli::commands::{CommandResult, find_node, print_json};
 use crate::client::files::health;
@@ -15,7 +15,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 const ANSWER_TIME: Duration = Duration::from_secs(15);
-/// A stop is not held up for longer.
+/// The check delays `ssi node stop` by at most this long.
 const STOP_TIME: Duration = Duration::from_secs(2);
 
 /// Tell whether the filesystem stays available without a node.
@@ -32,7 +32,7 @@ pub struct OkToStop {
 }
 
 impl OkToStop {
-    /// Asks and prints.
+    /// Checks whether the node can stop, and prints the result.
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         let (table, local) = view(sockets)?;
         let node = self.node.map_or(Ok(local), |name| find_node(&table, &name).map(|node| node.id))?;
@@ -54,7 +54,7 @@ impl OkToStop {
 /// # Errors
 /// They do, and this runs on a terminal without `force`.
 pub fn check_stop(sockets: &SocketPaths, force: bool) -> Result<(), Error> {
-    // A node that does not answer serves nothing either.
+    // A data daemon that is unreachable serves no files, so stopping it loses nothing.
     if std::os::unix::net::UnixStream::connect(sockets.data_socket()).is_err() {
         return Ok(());
     }
@@ -78,7 +78,7 @@ pub fn check_stop(sockets: &SocketPaths, force: bool) -> Result<(), Error> {
     Ok(())
 }
 
-/// What depends on `node`; `None` if that is not known in time.
+/// The reasons why the filesystem needs `node`; `None` if the check times out.
 fn reasons(sockets: &SocketPaths, node: u32, timeout: Duration) -> Result<Option<Vec<String>>, Error> {
     let started = Instant::now();
     let health = wait(|| {

@@ -58,7 +58,7 @@ impl Cap {
             own().without(right).take_on().map_err(Error::step("drop a right"))?;
         }
         if matches!(right, Some(Right::Cluster)) {
-            // The cluster-wide /proc would still show it remote processes.
+            // The cluster-wide /proc would still show remote processes to the command.
             command.insert(0, "localview".into());
         }
         let error = crate::sys::exec(Command::new(&command[0]).args(&command[1..]));

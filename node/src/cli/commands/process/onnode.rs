@@ -146,7 +146,7 @@ impl Localview {
 /// The node on which a command is to run.
 struct TargetNode {
     node: u32,
-    /// For messages.
+    /// The node's name, for messages.
     name: String,
     is_here: bool,
 }

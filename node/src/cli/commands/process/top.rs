@@ -57,7 +57,7 @@ impl Top {
         }
         let signals = Signals::catch(&CAUGHT)?;
         let poller = Poller::start(sockets.clone(), Duration::from_secs_f64(self.delay))?;
-        let mut shown = App { sockets, signals, poller, screen: Screen::default() };
+        let mut shown = EventLoop { sockets, signals, poller, screen: Screen::default() };
         let mut terminal = ratatui::try_init().map_err(Error::step("set up the terminal"))?;
         let outcome = shown.run(&mut terminal);
         ratatui::restore();
@@ -68,14 +68,15 @@ impl Top {
 /// Includes the termination signals, so that the terminal is restored before exit.
 const CAUGHT: [i32; 5] = [libc::SIGWINCH, libc::SIGCONT, libc::SIGTERM, libc::SIGHUP, libc::SIGINT];
 
-struct App {
+/// Waits for keys, snapshots and signals, and redraws the screen.
+struct EventLoop {
     sockets: SocketPaths,
     signals: Signals,
     poller: Poller,
     screen: Screen,
 }
 
-impl App {
+impl EventLoop {
     fn run(&mut self, terminal: &mut DefaultTerminal) -> Result<(), Error> {
         loop {
             terminal

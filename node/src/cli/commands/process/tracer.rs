@@ -38,9 +38,9 @@ pub struct TracingTool {
 /// The meaning of a tool's positional arguments.
 #[derive(Debug, PartialEq, Eq)]
 enum PositionalArgs {
-    /// The first starts a command, which is traced locally.
+    /// The first positional argument starts a command, which is traced locally.
     Command,
-    /// All are pids.
+    /// All positional arguments are pids.
     Processes,
     /// A program and then a pid; long options may have one dash.
     Debugger,
@@ -179,7 +179,7 @@ impl TracingTool {
         }
     }
 
-    /// `-fp7`: flags, then perhaps an option with its value.
+    /// Classifies bundled short options such as `-fp7`: flags, then perhaps an option with its value.
     fn cluster<'a>(&self, cluster: &'a str) -> ArgKind<'a> {
         let Some(at) = cluster.find(|letter| self.short.contains(letter)) else { return ArgKind::Flag };
         let value = cluster.get(at + 1..).filter(|value| !value.is_empty());

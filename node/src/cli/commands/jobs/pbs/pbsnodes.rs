@@ -39,14 +39,14 @@ pub struct Pbsnodes {
     nodes: Vec<String>,
 }
 
-struct Row<'a> {
+struct NodeRow<'a> {
     node: &'a Node,
     usage: NodeUsage,
     /// The jobs on this node, with the cores that each has here.
     jobs: Vec<(&'a Job, u32)>,
 }
 
-impl Row<'_> {
+impl NodeRow<'_> {
     fn state(&self) -> &'static str {
         match (self.node.state() == NodeState::Up, self.node.draining) {
             (false, true) => "down,offline",
@@ -91,7 +91,7 @@ impl Row<'_> {
     }
 
     fn summary(&self) -> String {
-        let Row { node, usage, jobs } = self;
+        let NodeRow { node, usage, jobs } = self;
         let suspended = jobs.iter().filter(|(job, _)| job.state() == batch::State::Suspended).count() as u32;
         let rounded = |bytes: u64| {
             if bytes >> 30 > 0 { format!("{}gb", bytes >> 30) } else { format!("{}mb", bytes >> 20) }
@@ -129,7 +129,7 @@ impl Pbsnodes {
             let jobs = jobs
                 .iter()
                 .filter_map(|job| Some((job, job.slots.iter().find(|slot| slot.node == node.id)?.cores)));
-            Row { node, usage: usage.get(&node.id).copied().unwrap_or_default(), jobs: jobs.collect() }
+            NodeRow { node, usage: usage.get(&node.id).copied().unwrap_or_default(), jobs: jobs.collect() }
         });
         if self.json || self.format.is_some() {
             attributes::print_objects(

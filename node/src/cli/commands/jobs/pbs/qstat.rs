@@ -112,7 +112,7 @@ impl Qstat {
         Ok(code)
     }
 
-    /// The jobs, and the exit code.
+    /// Fetches the requested jobs. Also returns qstat's exit code.
     fn fetch(&self, queue: &mut batch::Client) -> Result<(Vec<Job>, u8), launcher::rpc::Error> {
         let ended = self.ended || self.history;
         if self.jobs.iter().all(|operand| operand == if self.server { SERVER } else { QUEUE }) {
@@ -217,7 +217,7 @@ impl Qstat {
     }
 }
 
-/// The columns from Que to Ext.
+/// The number of jobs in each state, as qstat's columns Que to Ext.
 fn counts(jobs: &[Job]) -> String {
     let count = |letters: &str| jobs.iter().filter(|job| letters.contains(state_letter(job))).count();
     ["Q", "RBS", "H", "W", "T", "E"].map(|letters| format!("{:5}", count(letters))).join(" ")
