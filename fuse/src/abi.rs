@@ -21,27 +21,27 @@ macro_rules! layouts {
 }
 
 layouts! {
-    /// In front of every request.
+    /// The header of every request.
     InHeader 40 { len: u32, opcode: u32, unique: u64, nodeid: u64, uid: u32, gid: u32, pid: u32, total_extlen: u16, padding: u16 }
-    /// In front of every reply (`error` is a negative errno) and notification (`unique` 0, `error` its code).
+    /// The header of every reply (`error` is a negative errno) and notification (`unique` is 0, `error` is its code).
     OutHeader 16 { len: u32, error: i32, unique: u64 }
-    /// INIT as every kernel sends it.
+    /// The arguments of INIT that every kernel version sends.
     InitIn 16 { major: u32, minor: u32, max_readahead: u32, flags: u32 }
-    /// The answer to INIT.
+    /// The reply to INIT.
     InitOut 64 {
         major: u32, minor: u32, max_readahead: u32, flags: u32, max_background: u16, congestion_threshold: u16,
         max_write: u32, time_gran: u32, max_pages: u16, map_alignment: u16, flags2: u32, max_stack_depth: u32,
         request_timeout: u16, unused: [u16; 11],
     }
-    /// FORGET.
+    /// The arguments of FORGET.
     ForgetIn 8 { nlookup: u64 }
-    /// BATCH_FORGET, followed by `count` of [`ForgetOne`].
+    /// The arguments of BATCH_FORGET, followed by `count` of [`ForgetOne`].
     BatchForgetIn 8 { count: u32, dummy: u32 }
-    /// One of BATCH_FORGET.
+    /// One entry of BATCH_FORGET.
     ForgetOne 16 { nodeid: u64, nlookup: u64 }
-    /// GETATTR.
+    /// The arguments of GETATTR.
     GetAttrIn 16 { getattr_flags: u32, dummy: u32, fh: u64 }
-    /// SETATTR.
+    /// The arguments of SETATTR.
     SetAttrIn 88 {
         valid: u32, padding: u32, fh: u64, size: u64, lock_owner: u64, atime: u64, mtime: u64, ctime: u64,
         atimensec: u32, mtimensec: u32, ctimensec: u32, mode: u32, unused4: u32, uid: u32, gid: u32, unused5: u32,
@@ -56,72 +56,72 @@ layouts! {
     Rename2In 16 { newdir: u64, flags: u32, padding: u32 }
     /// LINK, followed by the new name.
     LinkIn 8 { oldnodeid: u64 }
-    /// OPEN and OPENDIR.
+    /// The arguments of OPEN and OPENDIR.
     OpenIn 8 { flags: u32, open_flags: u32 }
     /// CREATE, followed by the name.
     CreateIn 16 { flags: u32, mode: u32, umask: u32, open_flags: u32 }
-    /// READ, READDIR and READDIRPLUS.
+    /// The arguments of READ, READDIR and READDIRPLUS.
     ReadIn 40 { fh: u64, offset: u64, size: u32, read_flags: u32, lock_owner: u64, flags: u32, padding: u32 }
     /// WRITE, followed by the data.
     WriteIn 40 { fh: u64, offset: u64, size: u32, write_flags: u32, lock_owner: u64, flags: u32, padding: u32 }
-    /// RELEASE and RELEASEDIR.
+    /// The arguments of RELEASE and RELEASEDIR.
     ReleaseIn 24 { fh: u64, flags: u32, release_flags: u32, lock_owner: u64 }
-    /// FLUSH.
+    /// The arguments of FLUSH.
     FlushIn 24 { fh: u64, unused: u32, padding: u32, lock_owner: u64 }
-    /// FSYNC and FSYNCDIR.
+    /// The arguments of FSYNC and FSYNCDIR.
     FsyncIn 16 { fh: u64, fsync_flags: u32, padding: u32 }
     /// SETXATTR without `SETXATTR_EXT`, followed by the name and the value.
     SetXattrIn 8 { size: u32, flags: u32 }
-    /// With it, this comes before the name.
+    /// With `SETXATTR_EXT`, these further arguments of SETXATTR precede the name.
     SetXattrExt 8 { setxattr_flags: u32, padding: u32 }
     /// GETXATTR (followed by the name) and LISTXATTR.
     GetXattrIn 8 { size: u32, padding: u32 }
-    /// GETLK, SETLK and SETLKW.
+    /// The arguments of GETLK, SETLK and SETLKW.
     LkIn 48 { fh: u64, owner: u64, lk: FileLock, lk_flags: u32, padding: u32 }
-    /// A lock, in both directions.
+    /// A byte-range lock, in requests and in the reply to GETLK.
     FileLock 24 { start: u64, end: u64, kind: u32, pid: u32 }
-    /// ACCESS.
+    /// The arguments of ACCESS.
     AccessIn 8 { mask: u32, padding: u32 }
-    /// INTERRUPT.
+    /// The arguments of INTERRUPT.
     InterruptIn 8 { unique: u64 }
     /// IOCTL, followed by `in_size` bytes.
     IoctlIn 32 { fh: u64, flags: u32, cmd: u32, arg: u64, in_size: u32, out_size: u32 }
-    /// POLL.
+    /// The arguments of POLL.
     PollIn 24 { fh: u64, kh: u64, flags: u32, events: u32 }
-    /// FALLOCATE.
+    /// The arguments of FALLOCATE.
     FallocateIn 32 { fh: u64, offset: u64, length: u64, mode: u32, padding: u32 }
-    /// LSEEK.
+    /// The arguments of LSEEK.
     LseekIn 24 { fh: u64, offset: u64, whence: u32, padding: u32 }
-    /// COPY_FILE_RANGE.
+    /// The arguments of COPY_FILE_RANGE.
     CopyFileRangeIn 56 { fh_in: u64, off_in: u64, nodeid_out: u64, fh_out: u64, off_out: u64, len: u64, flags: u64 }
     /// A file's attributes.
     AttrOut 88 {
         ino: u64, size: u64, blocks: u64, atime: u64, mtime: u64, ctime: u64, atimensec: u32, mtimensec: u32,
         ctimensec: u32, mode: u32, nlink: u32, uid: u32, gid: u32, rdev: u32, blksize: u32, flags: u32,
     }
-    /// LOOKUP, MKDIR, ...: a name's answer.
+    /// The reply to LOOKUP, MKDIR and other requests that return a directory entry (`fuse_entry_out`).
     Entry 128 {
         nodeid: u64, generation: u64, entry_valid: u64, attr_valid: u64, entry_valid_nsec: u32,
         attr_valid_nsec: u32, attr: AttrOut,
     }
-    /// GETATTR and SETATTR: the answer.
+    /// The reply to GETATTR and SETATTR.
     AttrReply 104 { attr_valid: u64, attr_valid_nsec: u32, dummy: u32, attr: AttrOut }
-    /// OPEN, OPENDIR and (after an [`Entry`]) CREATE: the answer.
+    /// The reply to OPEN, OPENDIR and (after an [`Entry`]) CREATE.
     OpenOut 16 { fh: u64, open_flags: u32, backing_id: i32 }
-    /// WRITE and COPY_FILE_RANGE: the answer.
+    /// The reply to WRITE and COPY_FILE_RANGE.
     WriteOut 8 { size: u32, padding: u32 }
-    /// STATFS: the answer.
+    /// The reply to STATFS.
     StatFsOut 80 {
         blocks: u64, bfree: u64, bavail: u64, files: u64, ffree: u64, bsize: u32, namelen: u32, frsize: u32,
         padding: u32, spare: [u32; 6],
     }
-    /// GETXATTR and LISTXATTR with size 0: the answer.
+    /// The reply to GETXATTR and LISTXATTR with size 0.
     GetXattrOut 8 { size: u32, padding: u32 }
-    /// LSEEK: the answer.
+    /// The reply to LSEEK.
     LseekOut 8 { offset: u64 }
-    /// POLL: the answer.
+    /// The reply to POLL.
     PollOut 8 { revents: u32, padding: u32 }
-    /// IOCTL: the answer, followed by data.
+    /// The reply to IOCTL, followed by data.
     IoctlOut 16 { result: i32, flags: u32, in_iovs: u32, out_iovs: u32 }
     /// The notification INVAL_INODE.
     InvalInodeOut 24 { ino: u64, off: i64, len: i64 }
@@ -182,7 +182,7 @@ pub mod opcode {
     pub const TMPFILE: u32 = 51;
 }
 
-/// What can be agreed at INIT: bits of `flags | flags2 << 32`.
+/// The capabilities negotiated at INIT: bits of `flags | flags2 << 32`.
 #[allow(missing_docs, reason = "the kernel's names")]
 pub mod init_flags {
     pub const ASYNC_READ: u64 = 1 << 0;
@@ -227,13 +227,13 @@ pub const WRITE_KILL_SUIDGID: u32 = 1 << 2;
 pub const SETXATTR_ACL_KILL_SGID: u32 = 1 << 0;
 /// Notification: drop an inode's attributes and pages.
 pub const NOTIFY_INVAL_INODE: i32 = 2;
-/// Notification: drop a name.
+/// Notification: drop a cached directory entry.
 pub const NOTIFY_INVAL_ENTRY: i32 = 3;
-/// Notification: put data into the page cache, and extend the file to its end.
+/// Notification: put data into the page cache, and extend the file to the end of that data.
 pub const NOTIFY_STORE: i32 = 4;
-/// Notification: deliver every request again that was read and not answered.
+/// Notification: resend every request that the daemon has read and not replied to.
 pub const NOTIFY_RESEND: i32 = 7;
-/// `InHeader.unique` of a request that is delivered again. The answer must bear it too.
+/// Set in `InHeader.unique` of a resent request. The reply must carry the bit too.
 pub const UNIQUE_RESEND: u64 = 1 << 63;
-/// Set in the `unique` of a request, it names the INTERRUPT of that request.
+/// A request's `unique` with this bit set identifies the INTERRUPT for that request.
 pub const UNIQUE_INTERRUPT: u64 = 1;

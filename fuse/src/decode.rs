@@ -1,4 +1,4 @@
-//! From the kernel's bytes to an [`Operation`]. Pure; short or odd bytes are `Malformed`, never a panic.
+//! Decodes the kernel's bytes into an [`Operation`]. Pure; truncated or invalid input gives `MalformedRequest`, never a panic.
 
 use crate::abi::{self, opcode};
 use crate::operation::{Forgotten, Header, Operation, SetAttr, SetTime, Timestamp};
@@ -7,14 +7,14 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use zerocopy::{FromBytes, Immutable, KnownLayout};
 
-/// The bytes are no request of the kind that they claim to be.
+/// The bytes are not a valid request for their opcode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Malformed;
+pub(crate) struct MalformedRequest;
 
-/// What a message is, once its header is read.
+/// A decoded message from the kernel.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Decoded {
-    /// The handshake.
+pub(crate) enum DecodedRequest {
+    /// The INIT handshake, and its `flags2`.
     Init(abi::InitIn, u32),
     /// A request for the file system.
     Operation(Operation),
@@ -22,7 +22,7 @@ pub(crate) enum Decoded {
     Unknown,
 }
 
-/// The header in front, if there is one.
+/// Decodes the request header; `None` if the message is too short.
 pub(crate) fn decode_header(message: &[u8]) -> Option<abi::InHeader> {
     abi::InHeader::read_from_prefix(message).ok().map(|(header, _)| header)
 }
@@ -38,13 +38,13 @@ pub(crate) fn is_silent(opcode: u32) -> bool {
     matches!(opcode, opcode::FORGET | opcode::BATCH_FORGET | opcode::INTERRUPT)
 }
 
-/// The arguments behind the header; `body` is all of them and nothing more.
-pub(crate) fn decode(header: &abi::InHeader, body: Bytes) -> Result<Decoded, Malformed> {
-    let mut body = Body(body);
+/// Decodes a request's arguments. `body` is exactly the bytes after the header.
+pub(crate) fn decode(header: &abi::InHeader, body: Bytes) -> Result<DecodedRequest, MalformedRequest> {
+    let mut body = BodyReader(body);
     if header.opcode == opcode::INIT {
         let init = body.take::<abi::InitIn>()?;
         let flags2 = body.take::<u32>().unwrap_or(0);
-        return Ok(Decoded::Init(init, flags2));
+        return Ok(DecodedRequest::Init(init, flags2));
     }
     let operation = match namespace(header.opcode, &mut body)? {
         Some(operation) => Some(operation),
@@ -53,11 +53,11 @@ pub(crate) fn decode(header: &abi::InHeader, body: Bytes) -> Result<Decoded, Mal
             None => attributes(header, &mut body)?,
         },
     };
-    Ok(operation.map_or(Decoded::Unknown, Decoded::Operation))
+    Ok(operation.map_or(DecodedRequest::Unknown, DecodedRequest::Operation))
 }
 
 /// Operations on names in a directory.
-fn namespace(code: u32, body: &mut Body) -> Result<Option<Operation>, Malformed> {
+fn namespace(code: u32, body: &mut BodyReader) -> Result<Option<Operation>, MalformedRequest> {
     Ok(Some(match code {
         opcode::LOOKUP => Operation::Lookup { name: body.name()? },
         opcode::SYMLINK => Operation::SymLink { name: body.name()?, target: body.name()? },
@@ -95,8 +95,8 @@ fn namespace(code: u32, body: &mut Body) -> Result<Option<Operation>, Malformed>
     }))
 }
 
-/// Operations through an open file or directory.
-fn open_files(code: u32, body: &mut Body) -> Result<Option<Operation>, Malformed> {
+/// Operations on an open file or directory.
+fn open_files(code: u32, body: &mut BodyReader) -> Result<Option<Operation>, MalformedRequest> {
     Ok(Some(match code {
         opcode::OPEN => Operation::Open { flags: body.take::<abi::OpenIn>()?.flags },
         opcode::OPENDIR => Operation::OpenDir { flags: body.take::<abi::OpenIn>()?.flags },
@@ -137,8 +137,8 @@ fn open_files(code: u32, body: &mut Body) -> Result<Option<Operation>, Malformed
     }))
 }
 
-/// The rarer operations through an open file.
-fn special(code: u32, body: &mut Body) -> Result<Option<Operation>, Malformed> {
+/// The less common operations on an open file.
+fn special(code: u32, body: &mut BodyReader) -> Result<Option<Operation>, MalformedRequest> {
     Ok(Some(match code {
         opcode::FALLOCATE => {
             let abi::FallocateIn { fh, offset, length, mode, .. } = body.take()?;
@@ -175,8 +175,8 @@ fn special(code: u32, body: &mut Body) -> Result<Option<Operation>, Malformed> {
     }))
 }
 
-/// Operations on a node itself, and those about requests.
-fn attributes(header: &abi::InHeader, body: &mut Body) -> Result<Option<Operation>, Malformed> {
+/// Operations on an inode itself, and control requests such as INTERRUPT.
+fn attributes(header: &abi::InHeader, body: &mut BodyReader) -> Result<Option<Operation>, MalformedRequest> {
     Ok(Some(match header.opcode {
         opcode::FORGET => {
             let abi::ForgetIn { nlookup } = body.take()?;
@@ -214,7 +214,8 @@ fn attributes(header: &abi::InHeader, body: &mut Body) -> Result<Option<Operatio
     }))
 }
 
-/// What `SETXATTR_EXT` has put at the start of `rest`, which ends with a value of `size` bytes. Its zeros tell it from a name.
+/// The `SETXATTR_EXT` arguments at the start of `rest`, if present. `rest` ends with a value of `size` bytes. Their zero padding
+/// distinguishes them from a name.
 pub(crate) fn setxattr_extension(size: u32, rest: &[u8]) -> Option<abi::SetXattrExt> {
     let before_nul = rest.get(..rest.len().checked_sub(size as usize + 1)?)?;
     abi::SetXattrExt::read_from_prefix(before_nul)
@@ -223,7 +224,7 @@ pub(crate) fn setxattr_extension(size: u32, rest: &[u8]) -> Option<abi::SetXattr
         .filter(|found| found.padding == 0)
 }
 
-fn write(body: &mut Body) -> Result<Operation, Malformed> {
+fn write(body: &mut BodyReader) -> Result<Operation, MalformedRequest> {
     let abi::WriteIn { fh, offset, size, write_flags, lock_owner, flags, .. } = body.take()?;
     let data = body.bytes(size)?;
     let lock_owner = when(write_flags & 2 != 0, lock_owner);
@@ -252,26 +253,26 @@ fn when<T>(is: bool, value: T) -> Option<T> {
     is.then_some(value)
 }
 
-/// What is left of a message.
-struct Body(Bytes);
+/// A cursor over the undecoded bytes of a request.
+struct BodyReader(Bytes);
 
-impl Body {
-    fn take<T: FromBytes + KnownLayout + Immutable>(&mut self) -> Result<T, Malformed> {
-        let (value, _) = T::read_from_prefix(&self.0).map_err(|_| Malformed)?;
+impl BodyReader {
+    fn take<T: FromBytes + KnownLayout + Immutable>(&mut self) -> Result<T, MalformedRequest> {
+        let (value, _) = T::read_from_prefix(&self.0).map_err(|_| MalformedRequest)?;
         let _ = self.0.split_to(size_of::<T>());
         Ok(value)
     }
 
-    /// A name ended by a NUL.
-    fn name(&mut self) -> Result<OsString, Malformed> {
-        let length = self.0.iter().position(|&byte| byte == 0).ok_or(Malformed)?;
+    /// Reads a NUL-terminated name.
+    fn name(&mut self) -> Result<OsString, MalformedRequest> {
+        let length = self.0.iter().position(|&byte| byte == 0).ok_or(MalformedRequest)?;
         let name = self.0.split_to(length + 1);
         Ok(OsStr::from_bytes(&name[..length]).to_owned())
     }
 
-    fn bytes(&mut self, size: u32) -> Result<Bytes, Malformed> {
+    fn bytes(&mut self, size: u32) -> Result<Bytes, MalformedRequest> {
         let size = size as usize;
-        if size > self.0.len() { Err(Malformed) } else { Ok(self.0.split_to(size)) }
+        if size > self.0.len() { Err(MalformedRequest) } else { Ok(self.0.split_to(size)) }
     }
 }
 
@@ -296,7 +297,7 @@ mod tests {
         fn cut_requests_are_malformed(keep in 0usize..90) {
             let whole = abi::SetAttrIn::default();
             let cut = Bytes::copy_from_slice(&whole.as_bytes()[..keep.min(87)]);
-            prop_assert_eq!(decode(&header(opcode::SETATTR, 1), cut), Err(Malformed));
+            prop_assert_eq!(decode(&header(opcode::SETATTR, 1), cut), Err(MalformedRequest));
         }
     }
 
@@ -304,7 +305,8 @@ mod tests {
     fn a_rename_carries_both_names() {
         let mut body = abi::Rename2In { newdir: 7, flags: 1, padding: 0 }.as_bytes().to_vec();
         body.extend_from_slice(b"old\0new\0");
-        let Ok(Decoded::Operation(operation)) = decode(&header(opcode::RENAME2, 3), body.into()) else {
+        let Ok(DecodedRequest::Operation(operation)) = decode(&header(opcode::RENAME2, 3), body.into())
+        else {
             panic!()
         };
         let expected =
@@ -315,7 +317,7 @@ mod tests {
     #[test]
     fn a_huge_forget_count_does_not_allocate() {
         let body = abi::BatchForgetIn { count: u32::MAX, dummy: 0 }.as_bytes().to_vec();
-        assert_eq!(decode(&header(opcode::BATCH_FORGET, 0), body.into()), Err(Malformed));
+        assert_eq!(decode(&header(opcode::BATCH_FORGET, 0), body.into()), Err(MalformedRequest));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The entries of one READDIR or READDIRPLUS answer.
+//! The entries of one READDIR or READDIRPLUS reply.
 
 use crate::abi;
 use crate::reply::EntryOut;
@@ -6,11 +6,11 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use zerocopy::IntoBytes;
 
-/// What a directory entry names: the type bits of a mode, shifted down (`DT_*`).
+/// The file type of a directory entry: the type bits of a mode, shifted down (`DT_*`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u32)]
 pub enum FileType {
-    /// Not told; the reader must stat.
+    /// The type is not reported; the reader must call stat(2).
     Unknown = 0,
     /// A named pipe.
     Fifo = 1,
@@ -44,7 +44,7 @@ impl FileType {
     }
 }
 
-/// Entries in the kernel's layout, as many as fit into what was asked for.
+/// Directory entries in the kernel's layout, up to the requested size.
 #[derive(Debug)]
 pub struct DirBuffer {
     bytes: Vec<u8>,
@@ -52,28 +52,28 @@ pub struct DirBuffer {
 }
 
 impl DirBuffer {
-    /// Room for `size` bytes, as READDIR asked.
+    /// An empty buffer for `size` bytes, the size that READDIR requested.
     pub fn new(size: u32) -> DirBuffer {
         let size_max = size as usize;
         DirBuffer { bytes: Vec::with_capacity(size_max.min(64 << 10)), size_max }
     }
 
-    /// Adds an entry for READDIR. `offset` is where the next READDIR goes on *after* this entry (never 0).
-    /// False if it does not fit: stop here.
+    /// Adds an entry for READDIR. `offset` (never 0) is where the next READDIR resumes *after* this entry. Returns false if the
+    /// entry does not fit; add no more then.
     #[must_use]
     pub fn add(&mut self, ino: u64, offset: u64, kind: FileType, name: &OsStr) -> bool {
         self.push(&[], ino, offset, kind, name)
     }
 
-    /// Adds an entry for READDIRPLUS: like an answered LOOKUP, it counts as one reference to `entry.nodeid`, unless that
-    /// is 0 (`.`, `..`, or nothing known).
+    /// Adds an entry for READDIRPLUS. Like a LOOKUP reply, it counts as one reference to `entry.nodeid`, unless that is 0 (`.`,
+    /// `..`, or unknown attributes).
     #[must_use]
     pub fn add_plus(&mut self, entry: &EntryOut, offset: u64, name: &OsStr) -> bool {
         let kind = FileType::of_mode(entry.attr.mode);
         self.push(entry.raw().as_bytes(), entry.attr.ino, offset, kind, name)
     }
 
-    /// Whether [`DirBuffer::add_plus`] would take this name.
+    /// True if [`DirBuffer::add_plus`] has room for an entry with this name.
     pub fn has_room_plus(&self, name: &OsStr) -> bool {
         self.bytes.len() + entry_bytes(size_of::<abi::Entry>(), name) <= self.size_max
     }
@@ -83,7 +83,7 @@ impl DirBuffer {
         self.bytes.is_empty()
     }
 
-    /// What the kernel is sent.
+    /// The encoded entries, as sent to the kernel.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }

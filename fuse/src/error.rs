@@ -1,33 +1,33 @@
-//! What can go wrong between this crate and the kernel.
+//! Errors of mounts and sessions.
 
 use rustix::io::Errno;
 use std::path::PathBuf;
 
-/// Errors of mounting and of a session. What concerns one request only is answered to the kernel and never seen here.
+/// An error of mounting or of a session. An error that concerns only one request goes to the kernel in its reply instead.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// `/dev/fuse` could not be opened.
     #[error("/dev/fuse cannot be opened: {0} (is the fuse module loaded?)")]
     Device(#[source] Errno),
-    /// mount(2) refused.
+    /// mount(2) failed.
     #[error("FUSE cannot be mounted on {}: {errno}", target.display())]
     Mount {
-        /// Where it was to be mounted.
+        /// The mount point.
         target: PathBuf,
-        /// Why not.
+        /// The error of mount(2).
         #[source]
         errno: Errno,
     },
     /// A system call on the device or its helpers failed.
     #[error("the FUSE session's {call} failed: {errno}")]
     Call {
-        /// Which call.
+        /// The name of the system call.
         call: &'static str,
-        /// Why.
+        /// The error of the system call.
         #[source]
         errno: Errno,
     },
-    /// There is no memory to read requests into.
+    /// The journal, into which requests are read, cannot be created, grown or mapped.
     #[error("the journal of FUSE requests cannot be used: {0}")]
     Journal(#[source] std::io::Error),
     /// A thread could not be started.
@@ -40,10 +40,10 @@ pub enum Error {
         major: u32,
         /// The kernel's minor version.
         minor: u32,
-        /// The least minor version.
+        /// The oldest supported minor version.
         least: u32,
     },
-    /// Stored bytes are no [`crate::Agreed`].
+    /// The stored bytes, of this length, do not decode as [`crate::Agreed`].
     #[error("the stored FUSE agreement does not decode ({0} bytes)")]
     Agreed(usize),
 }

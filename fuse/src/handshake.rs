@@ -1,4 +1,4 @@
-//! INIT: what this side wants, what the kernel offers, and what both agree on. Pure.
+//! The INIT handshake: negotiates the daemon's settings with the kernel's capabilities. Pure.
 
 use crate::abi::{self, init_flags as flag};
 use crate::error::Error;
@@ -8,38 +8,39 @@ use std::time::Duration;
 
 /// The oldest protocol understood: 7.31 (kernel 5.4).
 const MINOR_MIN: u32 = 31;
-/// The newest that this side claims: it makes no difference to layouts, what counts are the flags.
+/// The newest minor version that the daemon announces. Layouts do not depend on it, only on the negotiated flags.
 const MINOR_MAX: u32 = 40;
 const PAGE_BYTES: u32 = 4_096;
 
-/// Hears what was agreed at INIT.
+/// A callback that receives the parameters negotiated at INIT.
 pub type OnAgreed = Arc<dyn Fn(&Agreed) + Send + Sync>;
 
-/// What a session wants.
+/// The settings of a session.
 #[derive(Clone)]
 pub struct Config {
-    /// Bytes of the longest WRITE.
+    /// The maximum size of a WRITE, in bytes.
     pub max_write: u32,
-    /// Bytes of the longest READ, wherever in memory they go, if the kernel offers MAX_PAGES and allows as much; it may also be as long as a WRITE.
+    /// The maximum size of a READ at any buffer alignment, in bytes, if the kernel offers MAX_PAGES and allows that much. A READ
+    /// may also be as long as a WRITE.
     pub max_read: u32,
     /// Bytes that the kernel may read ahead.
     pub max_readahead: u32,
-    /// Requests that nobody waits for (read-ahead, asynchronous direct I/O) under way at once.
+    /// The maximum number of background requests (read-ahead, asynchronous direct I/O) in flight.
     pub max_background: u16,
-    /// [`crate::init_flags`] wanted; those that the kernel does not offer are left out.
+    /// The requested [`crate::init_flags`]; those that the kernel does not offer are left out.
     pub flags: u64,
-    /// How long a thread that has answered looks for the next request before it sleeps.
+    /// How long a thread polls for the next request before it sleeps.
     pub linger: Duration,
-    /// Called once, when INIT is agreed and *before* the kernel hears it: what is stored here is what
-    /// [`crate::Session::adopt`] takes in the next life of the daemon.
+    /// Called once, when INIT is negotiated and *before* the kernel gets the reply. Store its argument and pass it to
+    /// [`crate::Session::adopt`] after a daemon restart.
     pub on_agreed: Option<OnAgreed>,
-    /// From [`crate::new_journal`], the same in every life of the daemon, and in use by no other process or session. Without one, only Linux 6.9 and later
-    /// can say what a dead daemon had taken.
+    /// The journal from [`crate::new_journal`]. It must be the same after each daemon restart, and in use by no other process or
+    /// session. Without one, only Linux 6.9 and later can resend the requests that a dead daemon had read.
     pub journal: Option<Arc<OwnedFd>>,
 }
 
 impl Default for Config {
-    /// 1 MiB reads and writes, 1 MiB read-ahead, 64 in the background, and [`Config::FLAGS`].
+    /// 1 MiB reads and writes, 1 MiB read-ahead, 64 background requests, and [`Config::FLAGS`].
     fn default() -> Config {
         Config {
             max_write: 1 << 20,
@@ -55,9 +56,9 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The flags of the default: the server sees open-with-truncate and the umask itself, directories are read and
-    /// searched in parallel, files open with `DIRECT_IO` can be mapped, and a daemon's successor can ask for resends.
-    /// Set-user-id bits stay the kernel's business (no HANDLE_KILLPRIV), there is no export over NFS.
+    /// The default flags: the server handles open-with-truncate and the umask itself, directories are read and searched in
+    /// parallel, files open with `DIRECT_IO` can be mapped, and a restarted daemon can have requests resent. The kernel still
+    /// clears set-user-id bits (no HANDLE_KILLPRIV), and NFS export is not supported.
     pub const FLAGS: u64 = flag::ASYNC_READ
         | flag::ATOMIC_O_TRUNC
         | flag::BIG_WRITES
@@ -67,13 +68,13 @@ impl Config {
         | flag::DIRECT_IO_ALLOW_MMAP
         | flag::HAS_RESEND;
 
-    /// Bytes of the buffer that any request fits into.
+    /// The size of a buffer that can hold any request, in bytes.
     pub(crate) fn buffer_bytes(&self, agreed: Option<&Agreed>) -> usize {
         let write = agreed.map_or(0, |agreed| agreed.max_write).max(self.max_write).max(PAGE_BYTES);
         write as usize + PAGE_BYTES as usize
     }
 
-    /// The answer to the kernel's INIT.
+    /// Negotiates the mount's parameters, and builds the reply to the kernel's INIT.
     pub(crate) fn agree(&self, kernel: &abi::InitIn, flags2: u32) -> Result<(Agreed, abi::InitOut), Error> {
         if kernel.major != 7 || kernel.minor < MINOR_MIN {
             return Err(Error::TooOld { major: kernel.major, minor: kernel.minor, least: MINOR_MIN });
@@ -82,7 +83,7 @@ impl Config {
         let flags = offered & (self.flags | flag::MAX_PAGES | flag::INIT_EXT);
         let limit: u16 = if flags & flag::MAX_PAGES == 0 { 32 } else { u16::MAX };
         let max_write = self.max_write.clamp(PAGE_BYTES, u32::from(limit) * PAGE_BYTES);
-        // What does not begin with a page lies in one page more.
+        // A buffer that is not page-aligned spans one more page.
         let pages = self.max_read.max(max_write).div_ceil(PAGE_BYTES) + 1;
         let max_pages = pages.min(u32::from(limit)) as u16;
         let agreed = Agreed { minor: kernel.minor.min(MINOR_MAX), flags, max_write };
@@ -103,27 +104,28 @@ impl Config {
     }
 }
 
-/// What was agreed with the kernel at INIT, which happens once in the life of a mount.
+/// The parameters negotiated with the kernel at INIT, which happens once per mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Agreed {
     /// Minor version of the protocol (the major one is 7).
     pub minor: u32,
     /// [`crate::init_flags`] in force.
     pub flags: u64,
-    /// Bytes of the longest WRITE.
+    /// The maximum size of a WRITE, in bytes.
     pub max_write: u32,
 }
 
 impl Agreed {
     const MAGIC: [u8; 4] = *b"fua1";
 
-    /// For keeping over a restart of the daemon: magic 4, minor 4, flags 8, max_write 4 bytes, little-endian.
+    /// Serializes the parameters, to keep them across a daemon restart: magic 4, minor 4, flags 8, max_write 4 bytes,
+    /// little-endian.
     pub fn to_bytes(&self) -> Vec<u8> {
         let minor = self.minor.to_le_bytes();
         [&Self::MAGIC[..], &minor, &self.flags.to_le_bytes(), &self.max_write.to_le_bytes()].concat()
     }
 
-    /// The other way round.
+    /// Decodes the output of [`Agreed::to_bytes`].
     ///
     /// # Errors
     /// [`Error::Agreed`] if these are not the bytes of [`Agreed::to_bytes`].

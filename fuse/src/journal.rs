@@ -1,19 +1,20 @@
-//! The memory that requests are read into. It outlives the daemon, so the next one finds there what was taken and not answered.
+//! The journal: shared memory that requests are read into. It outlives the daemon, so a restarted daemon finds the unanswered
+//! requests there.
 //!
 //! ```text
 //!  memfd:  | slot 0: header, arguments ... hole | slot 1 ... |      as many as were in use at once
 //!          0                              SLOT_BYTES
 //! ```
 //!
-//! The end of slot 0's hole is the [`StateArea`].
+//! The unused end of slot 0 is the [`StateArea`].
 //!
-//! Nothing is copied, and nothing is struck out: which of the requests are still waited for the kernel knows.
+//! Requests are neither copied nor marked as answered: the kernel knows which of them it still waits for.
 //!
-//! Invariant: a slot is read into again only when its request is answered and nobody has its bytes any more.
+//! Invariant: a slot is reused only when its request is answered and no reference to its bytes remains.
 #![allow(unsafe_code)]
 
 use crate::error::Error;
-use crate::retained::Trailer;
+use crate::retained::SlotTrailer;
 use bytes::Bytes;
 use memmap2::{MmapMut, MmapOptions, MmapRaw};
 use parking_lot::{Condvar, Mutex};
@@ -23,19 +24,19 @@ use std::any::Any;
 use std::io;
 use std::sync::Arc;
 
-/// From one slot to the next, in all builds. Only what a request has filled takes memory.
+/// The distance between slots, which must be the same in all builds. Only the pages that a request has filled use memory.
 const SLOT_BYTES: u64 = 32 << 20;
-/// Requests that are taken and not answered; more wait in the kernel. Each is a mapping, of which a process may have 65,530.
+/// Maximum requests read and not yet answered; more wait in the kernel. Each is a mapping, of which a process may have 65,530.
 const SLOTS_MAX: u64 = 16_384;
-/// The most that a request can fill.
+/// The maximum size of a request.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
-/// Unused slots that keep their memory, unless the filesystem wants another number.
+/// The default number of unused slots that keep their memory.
 pub(crate) const WARM_MAX: usize = 16;
 const PAGE_BYTES: usize = 4_096;
-/// Payloads up to this many bytes are copied, so that a name that is kept does not hold a slot.
+/// Payloads up to this many bytes are copied, so that a file name that the filesystem keeps does not pin a slot.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
-/// An empty journal, for whoever holds a mount to keep beside it: see [`Config::journal`](crate::Config::journal).
+/// Creates an empty journal. The process that holds the mount keeps it too: see [`Config::journal`](crate::Config::journal).
 ///
 /// # Errors
 /// memfd_create(2) failed.
@@ -46,71 +47,72 @@ pub fn new_journal() -> io::Result<OwnedFd> {
     Ok(memory)
 }
 
-type Attachment = Arc<dyn Any + Send + Sync>;
+type SlotAttachment = Arc<dyn Any + Send + Sync>;
 
-/// The slots, as one session has them.
+/// One session's access to the journal and its pool of slots.
 #[derive(Debug)]
 pub(crate) struct Journal {
     memory: Arc<OwnedFd>,
     buffer_bytes: usize,
     warm_max: usize,
-    stock: Mutex<Stock>,
+    pool: Mutex<SlotPool>,
     returned: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Stock {
-    /// Unused and mapped, the last used at the end.
-    warm: Vec<(u64, MmapRaw, Option<Attachment>)>,
-    /// Unused, and holes.
+struct SlotPool {
+    /// Free slots that are still mapped, most recently used last.
+    warm: Vec<(u64, MmapRaw, Option<SlotAttachment>)>,
+    /// Free slots that are unmapped and whose pages were released.
     cold: Vec<u64>,
-    /// All that there are.
+    /// The total number of slots, free or in use.
     count: u64,
 }
 
 impl Journal {
-    /// Takes `memory` over, for requests of `buffer_bytes` at most; gives back every slot that is there, too, as the last session has left it.
+    /// Opens the journal in `memory`, for requests of up to `buffer_bytes`. Also returns every existing slot, as the previous
+    /// session left it.
     pub(crate) fn open(
         memory: Arc<OwnedFd>,
         buffer_bytes: usize,
         warm_max: usize,
-    ) -> Result<(Arc<Journal>, Vec<Lease>), Error> {
+    ) -> Result<(Arc<Journal>, Vec<SlotLease>), Error> {
         assert!(buffer_bytes as u64 <= REQUEST_BYTES_MAX, "a request fits into a slot");
         let count = rustix::fs::fstat(&memory).map_err(failed)?.st_size.cast_unsigned() / SLOT_BYTES;
-        let stock = Mutex::new(Stock { count, ..Stock::default() });
-        let journal = Arc::new(Journal { memory, buffer_bytes, warm_max, stock, returned: Condvar::new() });
+        let pool = Mutex::new(SlotPool { count, ..SlotPool::default() });
+        let journal = Arc::new(Journal { memory, buffer_bytes, warm_max, pool, returned: Condvar::new() });
         let left = (0..count).map(|slot| journal.map(slot)).collect::<Result<_, _>>()?;
         Ok((journal, left))
     }
 
-    /// A slot to read into; waits while all are in use.
-    pub(crate) fn lease(self: &Arc<Self>) -> Result<Lease, Error> {
-        let mut stock = self.stock.lock();
+    /// Takes a free slot to read a request into. Blocks while all slots are in use.
+    pub(crate) fn lease(self: &Arc<Self>) -> Result<SlotLease, Error> {
+        let mut pool = self.pool.lock();
         loop {
-            if let Some((slot, buffer, attachment)) = stock.warm.pop() {
-                return Ok(Lease {
+            if let Some((slot, buffer, attachment)) = pool.warm.pop() {
+                return Ok(SlotLease {
                     slot,
                     buffer: Some(buffer),
                     attachment: Mutex::new(attachment),
                     journal: self.clone(),
                 });
             }
-            if let Some(slot) = stock.cold.pop() {
+            if let Some(slot) = pool.cold.pop() {
                 return self.map(slot);
             }
-            if stock.count < SLOTS_MAX {
-                rustix::fs::ftruncate(&self.memory, (stock.count + 1) * SLOT_BYTES).map_err(failed)?;
-                stock.count += 1;
-                return self.map(stock.count - 1);
+            if pool.count < SLOTS_MAX {
+                rustix::fs::ftruncate(&self.memory, (pool.count + 1) * SLOT_BYTES).map_err(failed)?;
+                pool.count += 1;
+                return self.map(pool.count - 1);
             }
-            self.returned.wait(&mut stock);
+            self.returned.wait(&mut pool);
         }
     }
 
-    fn map(self: &Arc<Self>, slot: u64) -> Result<Lease, Error> {
+    fn map(self: &Arc<Self>, slot: u64) -> Result<SlotLease, Error> {
         let mapped =
             MmapOptions::new().offset(slot * SLOT_BYTES).len(self.buffer_bytes).map_raw(&*self.memory);
-        Ok(Lease {
+        Ok(SlotLease {
             slot,
             buffer: Some(mapped.map_err(failed)?),
             attachment: Mutex::default(),
@@ -119,12 +121,12 @@ impl Journal {
     }
 }
 
-/// 16 MiB of the journal in which a filesystem keeps what its next daemon must know. It starts as zeros.
+/// 16 MiB of the journal in which a filesystem keeps state across daemon restarts. It starts as zeros.
 #[derive(Debug)]
 pub struct StateArea(MmapMut);
 
 impl StateArea {
-    /// To be called once for a journal.
+    /// Maps the journal's state area. Call once per journal.
     pub(crate) fn of(journal: &Arc<Journal>) -> Result<StateArea, Error> {
         // Makes sure that slot 0 exists.
         drop(journal.lease()?);
@@ -151,18 +153,18 @@ fn failed(error: impl Into<io::Error>) -> Error {
     Error::Journal(error.into())
 }
 
-/// A slot, which goes back to the journal when nobody needs it any more.
+/// Exclusive use of one journal slot, which returns to the pool on drop.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(crate) struct SlotLease {
     slot: u64,
-    /// There until it is dropped.
+    /// The slot's mapping; `None` only during drop.
     buffer: Option<MmapRaw>,
-    attachment: Mutex<Option<Attachment>>,
+    attachment: Mutex<Option<SlotAttachment>>,
     journal: Arc<Journal>,
 }
 
-impl Lease {
-    /// The bytes `start..end`, and what keeps the slot as it is.
+impl SlotLease {
+    /// Returns the bytes `start..end`, and a `Slot` that keeps the slot from being reused.
     pub(crate) fn hand_on(self, start: usize, end: usize) -> (Bytes, Slot) {
         let slot = Slot::new(Arc::new(self), end);
         let body = match end - start <= COPIED_BYTES_MAX {
@@ -176,14 +178,14 @@ impl Lease {
         self.buffer.as_ref().expect("taken only on drop").as_mut_ptr()
     }
 
-    /// The longest WRITE.
+    /// The maximum size of a WRITE's data.
     pub(crate) fn payload_bytes_max(&self) -> usize {
         self.journal.buffer_bytes - PAGE_BYTES
     }
 
-    pub(crate) fn trailer(&self) -> &Trailer {
-        let at =
-            self.journal.buffer_bytes / align_of::<Trailer>() * align_of::<Trailer>() - size_of::<Trailer>();
+    pub(crate) fn trailer(&self) -> &SlotTrailer {
+        let at = self.journal.buffer_bytes / align_of::<SlotTrailer>() * align_of::<SlotTrailer>()
+            - size_of::<SlotTrailer>();
         // SAFETY: the place is aligned and inside the mapping, any bits are valid atomics, and nothing else accesses it while
         // the lease is shared.
         unsafe { &*self.start().add(at).cast() }
@@ -192,8 +194,8 @@ impl Lease {
     /// The first `length` bytes, which nobody changes while the lease is shared.
     pub(crate) fn bytes(&self, length: usize) -> &[u8] {
         assert!(length <= self.journal.buffer_bytes, "a request lies inside its slot");
-        // SAFETY: the bytes are inside the mapping. A slot is in the stock or has one lease, the file never shrinks, and a
-        // journal has one session at a time.
+        // SAFETY: the bytes are inside the mapping. A slot is in the pool or has one lease, the file never shrinks, and a journal
+        // has one session at a time.
         unsafe { std::slice::from_raw_parts(self.start(), length) }
     }
 
@@ -202,7 +204,7 @@ impl Lease {
         let attachment = self.attachment.lock().take();
         drop(attachment);
         let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        // On failure the slot only keeps its memory.
+        // A failure is harmless: the slot just keeps its memory.
         let _ = rustix::fs::fallocate(
             &self.journal.memory,
             hole,
@@ -215,16 +217,16 @@ impl Lease {
 /// The journal slot that holds one request, header included. The data of a WRITE is its last bytes.
 #[derive(Clone, Debug)]
 pub struct Slot {
-    lease: Arc<Lease>,
+    lease: Arc<SlotLease>,
     length: usize,
 }
 
 impl Slot {
-    pub(crate) fn new(lease: Arc<Lease>, length: usize) -> Slot {
+    pub(crate) fn new(lease: Arc<SlotLease>, length: usize) -> Slot {
         Slot { lease, length }
     }
 
-    pub(crate) fn lease(&self) -> &Arc<Lease> {
+    pub(crate) fn lease(&self) -> &Arc<SlotLease> {
         &self.lease
     }
 
@@ -234,7 +236,7 @@ impl Slot {
         &self,
         create: impl FnOnce(BorrowedFd<'_>, u64, usize) -> Option<T>,
     ) -> Option<Arc<T>> {
-        let Lease { slot, journal, attachment, .. } = &*self.lease;
+        let SlotLease { slot, journal, attachment, .. } = &*self.lease;
         let mut attachment = attachment.lock();
         if attachment.is_none() {
             *attachment =
@@ -243,7 +245,7 @@ impl Slot {
         attachment.clone()?.downcast().ok()
     }
 
-    /// Drops the attachment and frees the pages behind the request. For requests that wait long.
+    /// Drops the attachment and frees the slot's pages after the end of the request. For requests that stay unanswered for long.
     pub fn shrink(&self) {
         if !self.lease.trailer().is_retained() {
             self.lease.free_from(self.length as u64);
@@ -257,32 +259,32 @@ impl AsRef<[u8]> for Slot {
     }
 }
 
-impl AsRef<[u8]> for Lease {
+impl AsRef<[u8]> for SlotLease {
     fn as_ref(&self) -> &[u8] {
         self.bytes(self.journal.buffer_bytes)
     }
 }
 
-impl AsMut<[u8]> for Lease {
+impl AsMut<[u8]> for SlotLease {
     fn as_mut(&mut self) -> &mut [u8] {
         // SAFETY: as in `bytes`, and the lease is not shared.
         unsafe { std::slice::from_raw_parts_mut(self.start(), self.journal.buffer_bytes) }
     }
 }
 
-impl Drop for Lease {
+impl Drop for SlotLease {
     fn drop(&mut self) {
         if self.trailer().is_retained() {
             return;
         }
-        let Journal { stock, returned, warm_max, .. } = &*self.journal;
-        let mut stock = stock.lock();
-        if let Some(buffer) = self.buffer.take().filter(|_| stock.warm.len() < *warm_max) {
-            stock.warm.push((self.slot, buffer, self.attachment.get_mut().take()));
+        let Journal { pool, returned, warm_max, .. } = &*self.journal;
+        let mut pool = pool.lock();
+        if let Some(buffer) = self.buffer.take().filter(|_| pool.warm.len() < *warm_max) {
+            pool.warm.push((self.slot, buffer, self.attachment.get_mut().take()));
         } else {
             // Dropping the attachment runs the filesystem's code, which may return other slots.
-            parking_lot::MutexGuard::unlocked(&mut stock, || self.free_from(0));
-            stock.cold.push(self.slot);
+            parking_lot::MutexGuard::unlocked(&mut pool, || self.free_from(0));
+            pool.cold.push(self.slot);
         }
         returned.notify_one();
     }
@@ -354,7 +356,7 @@ mod tests {
     #[test]
     fn the_memory_of_a_burst_is_given_back() {
         let journal = journal();
-        let mut leases: Vec<Lease> = (0..100).map(|_| journal.lease().unwrap()).collect();
+        let mut leases: Vec<SlotLease> = (0..100).map(|_| journal.lease().unwrap()).collect();
         leases.iter_mut().for_each(|lease| lease.as_mut()[..BYTES - 100].fill(7));
         let used = || rustix::fs::fstat(&journal.memory).unwrap().st_blocks as usize;
         let each = used() / leases.len();

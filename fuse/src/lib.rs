@@ -1,4 +1,4 @@
-//! The kernel's FUSE protocol on a descriptor that somebody else opened, mounted and holds.
+//! The kernel's FUSE protocol, served on a descriptor that another process opened, mounted and holds.
 //!
 //! ```text
 //!   ssi-init: mount() ──── descriptor ────> daemon: Session::adopt() ── Request ──> Filesystem
@@ -6,13 +6,12 @@
 //!                          kernel <────────────┴────────────── Reply <──────────────────┘
 //! ```
 //!
-//! Owns the layouts ([`abi`]), their decoding ([`Operation`]), the handshake ([`Agreed`]) and the threads that read the
-//! device ([`Session`]). It knows nothing of what the files hold.
+//! This crate has the layouts ([`abi`]), their decoding ([`Operation`]), the handshake ([`Agreed`]) and the threads that read the
+//! device ([`Session`]). It knows nothing about file contents.
 //!
-//! Invariants: every request that the kernel waits for is answered exactly once, by whom it is given to or, when it is
-//! dropped, with EIO. A mount outlives the daemon that serves it: the next daemon adopts the descriptor, and what the
-//! dead one had taken and not answered it finds in the journal ([`Config::journal`]).
-//! Bytes of the kernel that do not decode become EIO, never a panic.
+//! Invariants: every request that the kernel waits for is answered exactly once: by the filesystem, or with EIO if its [`Reply`]
+//! is dropped. A mount outlives the daemon that serves it: the next daemon adopts the descriptor, and finds the unanswered
+//! requests in the journal ([`Config::journal`]). A request that does not decode gets EIO, never a panic.
 
 pub mod abi;
 mod decode;

@@ -8,14 +8,14 @@ use std::ffi::CString;
 use std::fmt::Write;
 use std::path::Path;
 
-/// How a mount treats its users.
+/// The options of a FUSE mount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MountOptions {
-    /// Others than the mounter may use it.
+    /// Users other than the mounter may access the mount.
     pub allow_other: bool,
     /// The kernel checks permission bits; otherwise the file system must.
     pub default_permissions: bool,
-    /// Bytes of the longest READ; `None`: what INIT agrees on.
+    /// The maximum size of a READ, in bytes; `None`: as negotiated at INIT.
     pub max_read: Option<u32>,
     /// Set-user-id bits have no effect.
     pub nosuid: bool,
@@ -49,10 +49,9 @@ impl MountOptions {
     }
 }
 
-/// Mounts on the directory `target` and returns the descriptor on which the kernel will ask. `fs_name` is what
-/// /proc/mounts shows as the source. Does not wait for anybody to answer; the caller must not use the mount before.
-/// Works as root and in an unprivileged user namespace that owns the mount namespace (device and mount must come from
-/// the same user namespace).
+/// Mounts on the directory `target` and returns the descriptor on which the kernel sends requests. `fs_name` is what /proc/mounts
+/// shows as the source. Does not wait for a server; the caller must not access the mount until one runs. Works as root and in an
+/// unprivileged user namespace that owns the mount namespace (device and mount must come from the same user namespace).
 ///
 /// # Errors
 /// [`Error::Device`], [`Error::Mount`].

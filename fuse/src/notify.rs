@@ -20,7 +20,8 @@ const CHILD_STACK_BYTES: usize = 64 << 10;
 pub struct Notifier(pub(crate) Arc<OwnedFd>);
 
 impl Notifier {
-    /// Drops an inode's attributes and ACLs, and voids the replies with its attributes that are under way. Never blocks.
+    /// Drops an inode's cached attributes and ACLs, and makes the kernel ignore the attributes in replies still in flight. Never
+    /// blocks.
     ///
     /// # Errors
     /// The kernel's.
@@ -46,7 +47,7 @@ impl Notifier {
         self.send_from_child(&invalidation(ino, range.start.cast_signed(), length))
     }
 
-    /// Drops a name, or the knowledge that there is no such name. Blocks while the kernel has the directory locked.
+    /// Drops a cached directory entry, positive or negative. Blocks while the kernel has the directory locked.
     ///
     /// # Errors
     /// The kernel's, or no process can be created.
@@ -55,7 +56,7 @@ impl Notifier {
         self.send_from_child(&message(abi::NOTIFY_INVAL_ENTRY, &[entry.as_bytes(), name, &[0]]))
     }
 
-    /// Puts the last byte of a regular file into its page, which raises the kernel's size to `size`. Blocks.
+    /// Stores a regular file's last byte in the page cache, which raises the kernel's file size to `size`. Blocks.
     ///
     /// # Errors
     /// The kernel's, or no process can be created.
@@ -68,9 +69,10 @@ impl Notifier {
         rustix::io::retry_on_intr(|| rustix::io::write(&*self.0, message)).map(drop)
     }
 
-    /// The child shares our memory, but of our descriptors it keeps only the device. We wait for it killably.
+    /// Sends a notification from a child process, which shares our memory but keeps only the device's descriptor. Our wait for it
+    /// is killable.
     fn send_from_child(&self, message: &[u8]) -> Result<(), Errno> {
-        let mut job = Job { notifier: self, message, result: Err(Errno::INTR) };
+        let mut job = NotifyJob { notifier: self, message, result: Err(Errno::INTR) };
         let mut stack = Vec::<u128>::with_capacity(CHILD_STACK_BYTES / size_of::<u128>());
         let top = stack.spare_capacity_mut().as_mut_ptr_range().end;
         let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES;
@@ -88,7 +90,7 @@ impl Notifier {
     }
 }
 
-struct Job<'a> {
+struct NotifyJob<'a> {
     notifier: &'a Notifier,
     message: &'a [u8],
     result: Result<(), Errno>,
@@ -96,7 +98,7 @@ struct Job<'a> {
 
 extern "C" fn run_job(job: *mut c_void) -> c_int {
     // SAFETY: `send_from_child` passes its job and does not touch it meanwhile.
-    let job = unsafe { &mut *job.cast::<Job<'_>>() };
+    let job = unsafe { &mut *job.cast::<NotifyJob<'_>>() };
     let _ = rustix::thread::set_name(c"fuse-notify");
     let device = job.notifier.0.as_raw_fd().cast_unsigned();
     // SAFETY: the first call gives this process a descriptor table of its own; only then does the second run.

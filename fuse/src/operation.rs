@@ -4,18 +4,18 @@ use crate::abi::FileLock;
 use bytes::Bytes;
 use std::ffi::OsString;
 
-/// Who asks, about what.
+/// A request's header: its id, its inode and the caller's credentials.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The kernel's number of this request.
+    /// The kernel's id of this request.
     pub unique: u64,
-    /// The node it is about ([`crate::ROOT_ID`] is the root); the directory where a name is given.
+    /// The inode that the request concerns ([`crate::ROOT_ID`] is the root); the parent directory if the request has a name.
     pub nodeid: u64,
-    /// The asker's file system user id, in the mounter's user namespace.
+    /// The caller's file system user id, in the mounter's user namespace.
     pub uid: u32,
-    /// The asker's file system group id, likewise.
+    /// The caller's file system group id, in the mounter's user namespace.
     pub gid: u32,
-    /// The asker's *thread* id in the mounter's pid namespace; 0 if it has none there.
+    /// The caller's *thread* id in the mounter's pid namespace; 0 if it has none there.
     pub pid: u32,
 }
 
@@ -31,16 +31,16 @@ pub struct Timestamp {
 /// A time to set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetTime {
-    /// The server's own now.
+    /// The server's current time.
     Now,
-    /// This one.
+    /// The given time.
     At(Timestamp),
 }
 
-/// What SETATTR changes; `None` leaves as it is.
+/// The attributes that SETATTR changes; `None` leaves an attribute unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SetAttr {
-    /// The open file it comes through (ftruncate).
+    /// The file handle, if the call was made on an open file (ftruncate).
     pub fh: Option<u64>,
     /// Permission bits and type.
     pub mode: Option<u32>,
@@ -50,20 +50,20 @@ pub struct SetAttr {
     pub gid: Option<u32>,
     /// Length in bytes.
     pub size: Option<u64>,
-    /// Last access.
+    /// The access time.
     pub atime: Option<SetTime>,
-    /// Last change of content.
+    /// The modification time.
     pub mtime: Option<SetTime>,
-    /// Last change of anything (only with a write-back cache).
+    /// The status change time (only with a write-back cache).
     pub ctime: Option<Timestamp>,
 }
 
-/// `nlookup` references to `nodeid` are gone.
+/// One entry of FORGET or BATCH_FORGET: the kernel has dropped `nlookup` references to `nodeid`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forgotten {
-    /// The node.
+    /// The inode's node id.
     pub nodeid: u64,
-    /// How many of the entries that were answered for it.
+    /// The number of references dropped. Each entry reply for the inode added one.
     pub nlookup: u64,
 }
 
@@ -92,81 +92,83 @@ impl From<Lock> for FileLock {
     }
 }
 
-/// What is asked. The comment names the method of [`crate::Reply`] that answers it; [`crate::Reply::error`] always does.
+/// The operation of a request. Each variant names the method of [`crate::Reply`] that answers it; [`crate::Reply::error`] answers
+/// any.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the fields are those of the system call of the same name")]
 pub enum Operation {
-    /// Find `name` in the directory: `entry`.
+    /// Look up `name` in the directory. Reply with `entry`.
     Lookup { name: OsString },
-    /// References are gone (of FORGET and BATCH_FORGET): `none`.
+    /// The kernel has dropped inode references (FORGET and BATCH_FORGET). Reply with `none`.
     Forget { forgotten: Vec<Forgotten> },
-    /// Attributes: `attr`.
+    /// Get attributes. Reply with `attr`.
     GetAttr { fh: Option<u64> },
-    /// Change attributes: `attr`.
+    /// Change attributes. Reply with `attr`.
     SetAttr(SetAttr),
-    /// A symbolic link's target: `data`.
+    /// Read a symbolic link's target. Reply with `data`.
     ReadLink,
-    /// Make a symbolic link: `entry`.
+    /// Create a symbolic link. Reply with `entry`.
     SymLink { name: OsString, target: OsString },
-    /// Make a node; `mode` holds the type, and the umask is not yet applied (DONT_MASK): `entry`.
+    /// Create a node; `mode` holds the type, and the umask is not yet applied (DONT_MASK). Reply with `entry`.
     MkNod { name: OsString, mode: u32, rdev: u32, umask: u32 },
-    /// Make a directory: `entry`.
+    /// Create a directory. Reply with `entry`.
     MkDir { name: OsString, mode: u32, umask: u32 },
-    /// Remove a name that is no directory: `empty`.
+    /// Remove a name that is not a directory. Reply with `empty`.
     Unlink { name: OsString },
-    /// Remove an empty directory: `empty`.
+    /// Remove an empty directory. Reply with `empty`.
     RmDir { name: OsString },
-    /// Move `name` to `new_name` of `new_parent`, `flags` as renameat2(2): `empty`.
+    /// Move `name` to `new_name` in `new_parent`, with `flags` as for renameat2(2). Reply with `empty`.
     Rename { name: OsString, new_parent: u64, new_name: OsString, flags: u32 },
-    /// Another name for the node `existing` in the header's directory: `entry`.
+    /// Create a hard link to the inode `existing` in the header's directory. Reply with `entry`.
     Link { existing: u64, new_name: OsString },
-    /// Open: `opened`.
+    /// Open a file. Reply with `opened`.
     Open { flags: u32 },
-    /// Read, at most `size` bytes; fewer means end of file: `data`.
+    /// Read up to `size` bytes; fewer means end of file. Reply with `data`.
     Read { fh: u64, offset: u64, size: u32, flags: u32, lock_owner: Option<u64> },
-    /// Write: `written`. `cached`: the kernel's page cache writes, the header's ids are not the writer's.
+    /// Write data. `cached`: this is write-back from the page cache, so the header's ids are not the writer's. Reply with
+    /// `written`.
     Write { fh: u64, offset: u64, data: Bytes, flags: u32, lock_owner: Option<u64>, cached: bool },
-    /// Figures of the file system: `statfs`.
+    /// Get file system statistics. Reply with `statfs`.
     StatFs,
-    /// The last descriptor of an open file is closed: `empty`.
+    /// The last descriptor of an open file was closed. Reply with `empty`.
     Release { fh: u64, flags: u32, lock_owner: Option<u64> },
-    /// Make durable: `empty`.
+    /// Make a file's changes durable. Reply with `empty`.
     Fsync { fh: u64, datasync: bool },
-    /// `empty`.
+    /// Set an extended attribute. Reply with `empty`.
     SetXattr { name: OsString, value: Bytes, flags: u32 },
-    /// With `size` 0 `xattr_size`, else `data` (ERANGE if it does not fit).
+    /// Get an extended attribute. Reply with `xattr_size` if `size` is 0, else with `data` (ERANGE if it does not fit).
     GetXattr { name: OsString, size: u32 },
-    /// As GetXattr, of all names, each ended by a NUL.
+    /// List the names of the extended attributes, each NUL-terminated. Reply as for `GetXattr`.
     ListXattr { size: u32 },
-    /// `empty`.
+    /// Remove an extended attribute. Reply with `empty`.
     RemoveXattr { name: OsString },
-    /// A descriptor is closed (one of several perhaps): `empty`.
+    /// A descriptor of an open file was closed, not necessarily the last. Reply with `empty`.
     Flush { fh: u64, lock_owner: u64 },
-    /// Open a directory: `opened`.
+    /// Open a directory. Reply with `opened`.
     OpenDir { flags: u32 },
-    /// Entries after `offset`: `directory`.
+    /// Read the directory entries after `offset`. Reply with `directory`.
     ReadDir { fh: u64, offset: u64, size: u32 },
-    /// Entries with attributes: `directory`.
+    /// Read directory entries with their attributes. Reply with `directory`.
     ReadDirPlus { fh: u64, offset: u64, size: u32 },
-    /// `empty`.
+    /// Close an open directory. Reply with `empty`.
     ReleaseDir { fh: u64, flags: u32 },
-    /// `empty`.
+    /// Make a directory's changes durable. Reply with `empty`.
     FsyncDir { fh: u64, datasync: bool },
-    /// access(2), only without `default_permissions`: `empty`.
+    /// Check permissions for access(2); sent only without `default_permissions`. Reply with `empty`.
     Access { mask: u32 },
-    /// Make and open a file: `created`.
+    /// Create and open a file. Reply with `created`.
     Create { name: OsString, mode: u32, umask: u32, flags: u32 },
-    /// Make and open a file without a name: `created`.
+    /// Create and open an unnamed file (O_TMPFILE). Reply with `created`.
     TmpFile { mode: u32, umask: u32, flags: u32 },
-    /// The asker of request `unique` was sent a signal: answer that one soon, with EINTR perhaps. `none`.
+    /// The caller of request `unique` got a signal, so answer that request soon, possibly with EINTR. Reply with `none`.
     Interrupt { unique: u64 },
-    /// The mount goes away: `empty`.
+    /// The file system is being unmounted. Reply with `empty`.
     Destroy,
-    /// `empty`.
+    /// Allocate or deallocate space, as fallocate(2). Reply with `empty`.
     Fallocate { fh: u64, offset: u64, length: u64, mode: u32 },
-    /// SEEK_DATA and SEEK_HOLE: `seeked`.
+    /// Seek with SEEK_DATA or SEEK_HOLE. Reply with `seeked`.
     Lseek { fh: u64, offset: u64, whence: u32 },
-    /// Copy inside the server: `written`.
+    /// Copy a range between files on the server. Reply with `written`.
     CopyFileRange {
         fh_in: u64,
         offset_in: u64,
@@ -176,12 +178,12 @@ pub enum Operation {
         length: u64,
         flags: u64,
     },
-    /// `ioctl`.
+    /// Run an ioctl(2) command. Reply with `ioctl`.
     Ioctl { fh: u64, flags: u32, command: u32, argument: u64, input: Bytes, out_size: u32 },
-    /// `polled`.
+    /// Poll an open file for events. Reply with `polled`.
     Poll { fh: u64, kh: u64, flags: u32, events: u32 },
-    /// Who holds a lock that stands in the way: `lock`.
+    /// Find a lock that conflicts with `lock`. Reply with `lock`.
     GetLock { fh: u64, owner: u64, lock: Lock, flock: bool },
-    /// Lock or unlock, `wait`ing for it if asked: `empty`.
+    /// Lock or unlock; with `wait`, block until the lock is granted. Reply with `empty`.
     SetLock { fh: u64, owner: u64, lock: Lock, flock: bool, wait: bool },
 }

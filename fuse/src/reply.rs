@@ -1,4 +1,4 @@
-//! Answers to requests. One [`Reply`] answers one request, once, from any thread.
+//! Replies to requests. One [`Reply`] answers one request, once, from any thread.
 
 use crate::abi;
 use crate::directory::DirBuffer;
@@ -16,27 +16,27 @@ use zerocopy::IntoBytes;
 pub struct Attr {
     /// Inode number.
     pub ino: u64,
-    /// Bytes.
+    /// The size in bytes.
     pub size: u64,
     /// Blocks of 512 bytes in use.
     pub blocks: u64,
-    /// Last access.
+    /// The access time.
     pub atime: Timestamp,
-    /// Last change of content.
+    /// The modification time.
     pub mtime: Timestamp,
-    /// Last change of anything.
+    /// The status change time.
     pub ctime: Timestamp,
     /// Type and permission bits.
     pub mode: u32,
-    /// Names.
+    /// The number of hard links.
     pub nlink: u32,
     /// Owner.
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// What a device node stands for.
+    /// The device number, for a device node.
     pub rdev: u32,
-    /// The size that reads and writes best have, in bytes.
+    /// The preferred I/O size, in bytes.
     pub blksize: u32,
 }
 
@@ -63,16 +63,16 @@ impl Attr {
     }
 }
 
-/// What a name stands for.
+/// The result of a lookup: the inode that a name refers to, and how long the kernel may cache it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EntryOut {
-    /// The node; 0 with an `entry_valid` lets the kernel remember that there is no such name.
+    /// The inode's node id. 0 with a nonzero `entry_valid` makes the kernel cache a negative entry.
     pub nodeid: u64,
-    /// Tells nodes apart that had the same number one after the other.
+    /// Distinguishes inodes that reuse the same node id.
     pub generation: u64,
-    /// How long the kernel may believe the name.
+    /// How long the kernel may cache the directory entry.
     pub entry_valid: Duration,
-    /// How long it may believe the attributes.
+    /// How long the kernel may cache the attributes.
     pub attr_valid: Duration,
     /// The attributes.
     pub attr: Attr,
@@ -92,28 +92,28 @@ impl EntryOut {
     }
 }
 
-/// Figures of a file system, as statfs(2) shows them.
+/// File system statistics, as statfs(2) reports them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StatFs {
-    /// Blocks of `frsize` bytes.
+    /// Total blocks, of `frsize` bytes each.
     pub blocks: u64,
-    /// Free ones.
+    /// Free blocks.
     pub bfree: u64,
-    /// Free ones for ordinary users.
+    /// Free blocks available to unprivileged users.
     pub bavail: u64,
-    /// Inodes.
+    /// Total inodes.
     pub files: u64,
-    /// Free ones.
+    /// Free inodes.
     pub ffree: u64,
-    /// The block size that suits transfers, bytes.
+    /// The preferred I/O size, in bytes.
     pub bsize: u32,
-    /// The longest name, bytes.
+    /// The maximum length of a file name, in bytes.
     pub namelen: u32,
-    /// The block size that the figures count, bytes.
+    /// The unit of the block counts, in bytes.
     pub frsize: u32,
 }
 
-/// The right, and the duty, to answer one request. Dropped unused it answers EIO.
+/// The handle that answers one request. If it is dropped unused, it replies with EIO.
 pub struct Reply {
     device: Arc<OwnedFd>,
     unique: u64,
@@ -134,30 +134,30 @@ impl Reply {
         Reply { device, unique, owed, slot }
     }
 
-    /// Where the request lies in the journal.
+    /// The journal slot that holds the request.
     pub fn slot(&self) -> &Slot {
         &self.slot
     }
 
-    /// It failed.
+    /// Replies with an error.
     pub fn error(self, errno: Errno) {
         self.send(errno.raw_os_error(), &[]);
     }
 
-    /// It is done and there is nothing to say.
+    /// Replies with success and no payload.
     pub fn empty(self) {
         self.send(0, &[]);
     }
 
-    /// No answer is expected (Forget, Interrupt); to any other request it answers EIO.
+    /// Finishes a request that expects no reply (Forget, Interrupt). Any other request gets EIO.
     pub fn none(self) {}
 
-    /// What the name stands for.
+    /// Replies with a directory entry.
     pub fn entry(self, entry: &EntryOut) {
         self.send(0, &[entry.raw().as_bytes()]);
     }
 
-    /// The attributes, and how long the kernel may believe them.
+    /// Replies with attributes, which the kernel may cache for `valid`.
     pub fn attr(self, attr: &Attr, valid: Duration) {
         let out = abi::AttrReply {
             attr_valid: valid.as_secs(),
@@ -168,12 +168,12 @@ impl Reply {
         self.send(0, &[out.as_bytes()]);
     }
 
-    /// Bytes: of a file, a link's target, an extended attribute.
+    /// Replies with bytes: file data, a link's target or an extended attribute.
     pub fn data(self, data: &[u8]) {
         self.send(0, &[data]);
     }
 
-    /// Bytes in several pieces (at most [`Reply::PIECES_MAX`]), without putting them together first.
+    /// Replies with bytes in several pieces (at most [`Reply::PIECES_MAX`]), without concatenating them first.
     pub fn data_vectored(self, pieces: &[&[u8]]) {
         if pieces.len() <= Self::PIECES_MAX {
             self.send(0, pieces);
@@ -185,23 +185,23 @@ impl Reply {
     /// The most pieces that [`Reply::data_vectored`] sends without copying.
     pub const PIECES_MAX: usize = 1_000;
 
-    /// So many bytes are written.
+    /// Replies with the number of bytes written.
     pub fn written(self, bytes: u32) {
         self.send(0, &[abi::WriteOut { size: bytes, padding: 0 }.as_bytes()]);
     }
 
-    /// Open, as `fh`, with [`crate::open_flags`].
+    /// Replies to an open with the file handle `fh` and [`crate::open_flags`].
     pub fn opened(self, fh: u64, flags: u32) {
         self.send(0, &[abi::OpenOut { fh, open_flags: flags, backing_id: 0 }.as_bytes()]);
     }
 
-    /// Made and open.
+    /// Replies to a create with the new entry, its file handle and [`crate::open_flags`].
     pub fn created(self, entry: &EntryOut, fh: u64, flags: u32) {
         let open = abi::OpenOut { fh, open_flags: flags, backing_id: 0 };
         self.send(0, &[entry.raw().as_bytes(), open.as_bytes()]);
     }
 
-    /// The file system's figures.
+    /// Replies with file system statistics.
     pub fn statfs(self, figures: &StatFs) {
         let StatFs { blocks, bfree, bavail, files, ffree, bsize, namelen, frsize } = *figures;
         let (padding, spare) = (0, [0; 6]);
@@ -210,33 +210,33 @@ impl Reply {
         self.send(0, &[out.as_bytes()]);
     }
 
-    /// Directory entries; an empty buffer is the end of the directory.
+    /// Replies with directory entries; an empty buffer marks the end of the directory.
     pub fn directory(self, entries: &DirBuffer) {
         self.send(0, &[entries.as_bytes()]);
     }
 
-    /// How many bytes the extended attribute, or the list of names, has.
+    /// Replies with the size of an extended attribute, or of the list of their names.
     pub fn xattr_size(self, bytes: u32) {
         self.send(0, &[abi::GetXattrOut { size: bytes, padding: 0 }.as_bytes()]);
     }
 
-    /// The offset that LSEEK found.
+    /// Replies with the offset that LSEEK found.
     pub fn seeked(self, offset: u64) {
         self.send(0, &[abi::LseekOut { offset }.as_bytes()]);
     }
 
-    /// What is ready.
+    /// Replies with the poll events that are ready.
     pub fn polled(self, revents: u32) {
         self.send(0, &[abi::PollOut { revents, padding: 0 }.as_bytes()]);
     }
 
-    /// The value that ioctl(2) returns, and the bytes it fills in.
+    /// Replies with the return value of ioctl(2) and its output bytes.
     pub fn ioctl(self, result: i32, output: &[u8]) {
         let out = abi::IoctlOut { result, ..Default::default() };
         self.send(0, &[out.as_bytes(), output]);
     }
 
-    /// The lock that stands in the way; kind `F_UNLCK` if none does.
+    /// Replies with the conflicting lock, or with kind `F_UNLCK` if there is none.
     pub fn lock(self, lock: Lock) {
         self.send(0, &[abi::FileLock::from(lock).as_bytes()]);
     }
@@ -273,13 +273,13 @@ fn write_reply(device: &OwnedFd, unique: u64, errno: i32, pieces: &[&[u8]]) {
     slices.extend(pieces.iter().filter(|piece| !piece.is_empty()).map(|piece| IoSlice::new(piece)));
     match rustix::io::retry_on_intr(|| rustix::io::writev(device.as_fd(), &slices)) {
         Ok(_) => {}
-        // The asker was killed meanwhile, or the mount is gone: nobody is left to hear.
+        // The caller was killed meanwhile, or the mount is gone, so the reply is no longer needed.
         Err(Errno::NOENT | Errno::NODEV | Errno::CONNABORTED | Errno::PERM) => {}
         Err(refused) if errno != 0 || body == 0 => {
             tracing::error!(unique, errno, "the kernel refuses a FUSE reply: {refused}");
         }
         Err(refused) => {
-            // The asker must not hang because its answer was malformed (too long, a bad error number).
+            // The caller must not hang because the reply was malformed (too long, or a bad error number).
             tracing::error!(unique, length, "the kernel refuses a FUSE reply: {refused}; it gets EIO");
             write_reply(device, unique, Errno::IO.raw_os_error(), &[]);
         }

@@ -1,5 +1,5 @@
-//! Write-back buffers. A WRITE that is answered before its data is stored stays in its journal slot, where the next daemon
-//! finds it. Later writes that continue it are copied behind it.
+//! Write-back buffers. A WRITE that is answered before its data is stored stays in its journal slot, where a restarted daemon
+//! finds it. Later contiguous writes are appended to it.
 //!
 //! ```text
 //!  slot:  | request header | data of the first write | data of further writes ... | trailer |
@@ -7,7 +7,7 @@
 #![allow(unsafe_code)]
 
 use crate::abi;
-use crate::journal::{Lease, Slot};
+use crate::journal::{Slot, SlotLease};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -15,20 +15,21 @@ use std::sync::atomic::Ordering::SeqCst;
 
 const DATA_START: usize = size_of::<abi::InHeader>() + size_of::<abi::WriteIn>();
 
-/// The last bytes of a slot. No request reaches them: a slot has a page more than the longest WRITE.
+/// The metadata of a retained write, in the last bytes of its slot. No request overwrites it: a slot is a page larger than the
+/// longest WRITE.
 #[repr(C)]
-pub(crate) struct Trailer {
-    /// 0 unless the slot is retained.
+pub(crate) struct SlotTrailer {
+    /// The inode number of the written file; 0 unless the slot holds a retained write.
     ino: AtomicU64,
     offset: AtomicU64,
     length: AtomicU64,
-    /// The latest request that was added, and the length before it.
+    /// The id of the last request appended. `length_before_last` is the data's length without that request.
     last_unique: AtomicU64,
     length_before_last: AtomicU64,
     time: AtomicU64,
 }
 
-impl Trailer {
+impl SlotTrailer {
     pub(crate) fn is_retained(&self) -> bool {
         self.ino.load(SeqCst) != 0
     }
@@ -37,7 +38,7 @@ impl Trailer {
 /// Data of one or more writes that outlives the daemon until [`RetainedWrite::finish`]. Dropping it keeps the data for the
 /// next session.
 #[derive(Debug)]
-pub struct RetainedWrite(Arc<Lease>);
+pub struct RetainedWrite(Arc<SlotLease>);
 
 impl RetainedWrite {
     /// Retains the `length` bytes of the WRITE `unique` in `slot`, for `offset` of the file `ino`.
@@ -56,11 +57,11 @@ impl RetainedWrite {
         RetainedWrite(slot.lease().clone())
     }
 
-    pub(crate) fn inherit(lease: Lease) -> RetainedWrite {
+    pub(crate) fn inherit(lease: SlotLease) -> RetainedWrite {
         RetainedWrite(Arc::new(lease))
     }
 
-    /// The file.
+    /// The inode number of the written file.
     pub fn ino(&self) -> u64 {
         self.0.trailer().ino.load(SeqCst)
     }
@@ -72,22 +73,22 @@ impl RetainedWrite {
         offset..offset + trailer.length.load(SeqCst)
     }
 
-    /// What [`RetainedWrite::set_time`] was given last.
+    /// The time last passed to [`RetainedWrite::set_time`].
     pub fn time(&self) -> i64 {
         self.0.trailer().time.load(SeqCst).cast_signed()
     }
 
-    /// Keeps the time of the latest write with the data.
+    /// Stores the time of the latest write with the data.
     pub fn set_time(&mut self, time: i64) {
         self.0.trailer().time.store(time.cast_unsigned(), SeqCst);
     }
 
-    /// The latest request whose data it holds.
+    /// The id of the last request whose data was added.
     pub fn last_unique(&self) -> u64 {
         self.0.trailer().last_unique.load(SeqCst)
     }
 
-    /// Bytes that can still be added.
+    /// The number of bytes that can still be appended.
     pub fn room(&self) -> usize {
         self.0.payload_bytes_max() - self.length()
     }
@@ -109,20 +110,20 @@ impl RetainedWrite {
         trailer.length.store((length + data.len()) as u64, SeqCst);
     }
 
-    /// Takes the latest request's data back, because that request will be executed again.
+    /// Removes the last request's data, because that request will be executed again.
     pub fn roll_back(self) -> RetainedWrite {
         let trailer = self.0.trailer();
         trailer.length.store(trailer.length_before_last.load(SeqCst), SeqCst);
         self
     }
 
-    /// The data, and the slot whose last bytes it is.
+    /// The journal slot, and the retained data, with which the slot's contents end.
     pub fn data(&self) -> (Slot, Bytes) {
         let slot = Slot::new(self.0.clone(), DATA_START + self.length());
         (slot.clone(), Bytes::from_owner(slot).slice(DATA_START..))
     }
 
-    /// The data is stored, or given up.
+    /// Stops retaining the data, once it is stored or abandoned.
     pub fn finish(self) {
         self.0.trailer().ino.store(0, SeqCst);
     }

@@ -8,10 +8,10 @@
 //! request from waking all of them.
 
 use crate::abi::{self, NOTIFY_RESEND, UNIQUE_INTERRUPT};
-use crate::decode::{self, Decoded, Malformed};
+use crate::decode::{self, DecodedRequest, MalformedRequest};
 use crate::error::Error;
 use crate::handshake::{Agreed, Config};
-use crate::journal::{Journal, Lease, StateArea, WARM_MAX, new_journal};
+use crate::journal::{Journal, SlotLease, StateArea, WARM_MAX, new_journal};
 use crate::notify::Notifier;
 use crate::operation::{Header, Operation};
 use crate::reply::Reply;
@@ -27,20 +27,20 @@ use std::thread;
 use std::time::Instant;
 use zerocopy::{FromBytes, IntoBytes};
 
-/// A served request: who asks, what, and the means to answer.
+/// A request for the filesystem, with the handle that answers it.
 #[derive(Debug)]
 pub struct Request {
-    /// Who asks about which node.
+    /// The caller's credentials and the target inode.
     pub header: Header,
-    /// What is asked.
+    /// The requested operation.
     pub operation: Operation,
-    /// Answers it, once.
+    /// Answers the request, once.
     pub reply: Reply,
 }
 
 impl Request {
-    /// Whether this is a WRITE that must clear the file's set-user-id and set-group-id bits, or with `SETXATTR_EXT` a SETXATTR
-    /// that must clear the second.
+    /// True for a WRITE that must clear the file's set-user-id and set-group-id bits, or (with `SETXATTR_EXT`) a SETXATTR that
+    /// must clear the set-group-id bit.
     pub fn clears_set_id(&self) -> bool {
         let message = self.reply.slot().as_ref();
         let arguments = &message[size_of::<abi::InHeader>()..];
@@ -62,15 +62,15 @@ impl Request {
 /// The result of [`Session::receive`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Received {
-    /// One request was passed on.
+    /// One request was passed to the filesystem.
     Request,
-    /// None is queued: wait until the device is readable.
+    /// No request is queued: wait until the device is readable.
     Nothing,
     /// The mount is gone.
     Unmounted,
 }
 
-/// What a mount shows.
+/// The filesystem implementation that serves a mount's requests.
 pub trait Filesystem: Send + Sync {
     /// Answers `request` now or later, here or on another thread. May block, but occupies one of the session's threads
     /// as long as it does.
@@ -88,28 +88,28 @@ pub trait Filesystem: Send + Sync {
     }
 }
 
-/// What a filesystem needs to cache, and what its last daemon has left in the journal.
+/// The state that a filesystem inherits from the previous daemon through the journal, and the notifier that it needs for caching.
 #[derive(Debug)]
 pub struct Inheritance {
-    /// For this mount.
+    /// Invalidates the kernel's caches of this mount.
     pub notifier: Notifier,
-    /// As the last daemon left it.
+    /// The state area, as the previous daemon left it.
     pub state: StateArea,
     /// Writes that were retained and not finished.
     pub writes: Vec<RetainedWrite>,
-    /// The requests that the last daemon had taken and not answered. They are delivered again.
+    /// The ids of the requests that the previous daemon had read and not answered. They are delivered again.
     pub unanswered: Vec<u64>,
 }
 
-/// The serving of one mount by one daemon.
+/// One daemon's session on a mount: reads its requests and passes them to the filesystem.
 pub struct Session {
     device: Arc<OwnedFd>,
     stop: Arc<OwnedFd>,
     filesystem: Arc<dyn Filesystem>,
     config: Config,
     journal: Arc<Journal>,
-    /// What the last session has taken and not answered, the oldest last.
-    inherited: Mutex<Vec<(abi::InHeader, Lease)>>,
+    /// The requests that the previous session read and did not answer, oldest last.
+    inherited: Mutex<Vec<(abi::InHeader, SlotLease)>>,
 }
 
 /// Ends [`Session::run`] from another thread.
@@ -117,8 +117,8 @@ pub struct Session {
 pub struct Stopper(Arc<OwnedFd>);
 
 impl Stopper {
-    /// Every thread of the session returns after the request that it is handling. The mount stays, and requests wait in the
-    /// kernel for the next session.
+    /// Makes every thread of the session return after its current request. The mount stays, and requests wait in the kernel for
+    /// the next session.
     pub fn stop(&self) {
         if let Err(errno) = rustix::io::write(&*self.0, &1u64.to_ne_bytes()) {
             tracing::error!("a FUSE session cannot be told to stop: {errno}");
@@ -126,13 +126,13 @@ impl Stopper {
     }
 }
 
-/// Which descriptor an epoll event is about.
+/// The epoll tokens of the FUSE device and of the stop eventfd.
 const DEVICE: u64 = 0;
 const STOP: u64 = 1;
 
 impl Session {
-    /// Prepares to serve the mount behind `device`. `agreed` is what an earlier session's `on_agreed` was given, `None` if
-    /// INIT was never answered. What an earlier session had read and not answered (its INIT too) is served first.
+    /// Prepares to serve the mount of `device`. `agreed` is what an earlier session's `on_agreed` received, or `None` if INIT was
+    /// never answered. Requests that an earlier session had read and not answered (including INIT) are served first.
     ///
     /// # Errors
     /// [`Error::Call`] if the device cannot be set up, [`Error::Journal`].
@@ -160,7 +160,7 @@ impl Session {
             copies.push(copy);
         }
         let inherited = awaited(&device, left.into_iter().chain(copies));
-        // The last session may have had no journal.
+        // The previous session may have had no journal, so ask the kernel to resend its unanswered requests.
         if inherited.is_empty()
             && let Err(errno) = tell(&device, 0, NOTIFY_RESEND)
         {
@@ -179,7 +179,7 @@ impl Session {
         Ok(Session { device, stop, filesystem, config, journal, inherited: Mutex::new(inherited) })
     }
 
-    /// The means to end [`Session::run`].
+    /// A handle that ends [`Session::run`].
     pub fn stopper(&self) -> Stopper {
         Stopper(self.stop.clone())
     }
@@ -198,7 +198,7 @@ impl Session {
             let started: Result<Vec<_>, _> = (0..threads.max(1)).map(start).collect();
             let started = started.inspect_err(|_| self.stopper().stop()).map_err(Error::Thread)?;
             let ends = started.into_iter().map(|thread| thread.join().expect("a FUSE thread does not panic"));
-            // All are joined before the first error is told.
+            // Join all threads before returning the first error.
             let ends: Vec<Result<(), Error>> = ends.collect();
             ends.into_iter().collect()
         })
@@ -215,13 +215,13 @@ impl Session {
             if must_stop(poll.as_fd())? {
                 return Ok(());
             }
-            // While requests queue up they are taken without asking epoll in between; but never so long that a
-            // stop would go unheard.
+            // Read queued requests without calling epoll in between, but only a bounded number, so that a stop is noticed.
             let (mut last, mut reads) = (Instant::now(), 0);
             while reads < READS_PER_WAIT {
                 match self.receive()? {
                     Received::Request => (last, reads) = (Instant::now(), reads + 1),
-                    // Who reads a directory of small files asks again in a moment: to be woken for that takes longer than the answer.
+                    // Poll briefly: a program that reads many small files sends its next request at once, and a wake-up costs
+                    // more than the reply.
                     Received::Nothing if reads > 0 && last.elapsed() < self.config.linger => {
                         thread::yield_now()
                     }
@@ -246,7 +246,7 @@ impl Session {
             match rustix::io::read(&*self.device, lease.as_mut()) {
                 Ok(length) => return self.take(lease, length).map(|()| Received::Request),
                 Err(Errno::AGAIN) => return Ok(Received::Nothing),
-                // The request was taken back, or a signal came: the next one then.
+                // The kernel withdrew the request, or a signal interrupted the read: try again.
                 Err(Errno::INTR | Errno::NOENT) => {}
                 Err(Errno::NODEV | Errno::CONNABORTED) => return Ok(Received::Unmounted),
                 Err(errno) => return Err(Error::Call { call: "read", errno }),
@@ -254,17 +254,18 @@ impl Session {
         }
     }
 
-    /// Passes on the oldest request that the last session left; false if there is none.
+    /// Passes the previous session's oldest unanswered request to the filesystem. Returns false if there is none.
     fn replay(&self) -> Result<bool, Error> {
         let Some((header, lease)) = self.inherited.lock().pop() else { return Ok(false) };
         self.take(lease, header.len as usize)?;
-        // The last session may have consumed its INTERRUPT. EAGAIN makes the kernel repeat one, and fails if there was none.
+        // The previous session may have consumed this request's INTERRUPT. Replying EAGAIN makes the kernel resend it, and fails
+        // if there was none.
         let _ = tell(&self.device, header.unique | UNIQUE_INTERRUPT, -Errno::AGAIN.raw_os_error());
         Ok(true)
     }
 
-    /// One message of the kernel, in the first `length` bytes of `lease`.
-    fn take(&self, lease: Lease, length: usize) -> Result<(), Error> {
+    /// Decodes and dispatches the kernel's message in the first `length` bytes of `lease`.
+    fn take(&self, lease: SlotLease, length: usize) -> Result<(), Error> {
         let Some(raw) = decode::decode_header(&lease.as_ref()[..length]) else {
             tracing::error!(length, "the kernel sent a FUSE request shorter than its header");
             return Ok(());
@@ -272,12 +273,12 @@ impl Session {
         let (body, request) = lease.hand_on(size_of::<abi::InHeader>(), length);
         let reply = Reply::new(self.device.clone(), raw.unique, !decode::is_silent(raw.opcode), request);
         match decode::decode(&raw, body) {
-            Ok(Decoded::Operation(operation)) => {
+            Ok(DecodedRequest::Operation(operation)) => {
                 self.filesystem.handle(Request { header: raw.into(), operation, reply });
             }
-            Ok(Decoded::Init(init, flags2)) => self.initialise(&init, flags2, reply)?,
-            Ok(Decoded::Unknown) => reply.error(Errno::NOSYS),
-            Err(Malformed) => {
+            Ok(DecodedRequest::Init(init, flags2)) => self.initialise(&init, flags2, reply)?,
+            Ok(DecodedRequest::Unknown) => reply.error(Errno::NOSYS),
+            Err(MalformedRequest) => {
                 tracing::error!(opcode = raw.opcode, length, "a FUSE request does not decode");
                 reply.error(Errno::IO);
             }
@@ -303,10 +304,10 @@ impl Session {
     }
 }
 
-/// Requests read in a row before the thread looks whether it shall stop.
+/// Maximum requests read in a row before the thread checks for a stop.
 const READS_PER_WAIT: usize = 32;
 
-/// Waits for a request (false) or the stop (true).
+/// Waits for a request or a stop. Returns true for a stop.
 fn must_stop(poll: BorrowedFd<'_>) -> Result<bool, Error> {
     let mut events = [Event { flags: EventFlags::empty(), data: EventData::new_u64(DEVICE) }; 2];
     let count = match epoll::wait(poll, &mut events[..], None) {
@@ -317,9 +318,9 @@ fn must_stop(poll: BorrowedFd<'_>) -> Result<bool, Error> {
     Ok(events[..count].iter().any(|event| event.data.u64() == STOP))
 }
 
-/// The header of the request in `lease`, if the kernel still waits for it. To answer the INTERRUPT of such a request changes
-/// nothing; for any other it is ENOENT.
-fn awaited_in(device: &OwnedFd, lease: &Lease) -> Option<abi::InHeader> {
+/// The header of the request in `lease`, if the kernel still waits for its reply. The probe is a reply to the request's
+/// INTERRUPT, which has no effect on a pending request and fails with ENOENT for any other.
+fn awaited_in(device: &OwnedFd, lease: &SlotLease) -> Option<abi::InHeader> {
     decode::decode_header(lease.as_ref()).filter(|header| {
         header.len as usize <= lease.as_ref().len()
             && !decode::is_silent(header.opcode)
@@ -327,8 +328,8 @@ fn awaited_in(device: &OwnedFd, lease: &Lease) -> Option<abi::InHeader> {
     })
 }
 
-/// Those of the requests that the kernel still waits for, the oldest last.
-fn awaited(device: &OwnedFd, requests: impl Iterator<Item = Lease>) -> Vec<(abi::InHeader, Lease)> {
+/// The requests whose replies the kernel still waits for, oldest last.
+fn awaited(device: &OwnedFd, requests: impl Iterator<Item = SlotLease>) -> Vec<(abi::InHeader, SlotLease)> {
     let mut awaited: Vec<_> =
         requests.filter_map(|lease| Some((awaited_in(device, &lease)?, lease))).collect();
     awaited.sort_by_key(|(header, _)| std::cmp::Reverse(header.unique));
@@ -336,7 +337,7 @@ fn awaited(device: &OwnedFd, requests: impl Iterator<Item = Lease>) -> Vec<(abi:
     awaited
 }
 
-/// Writes a message that is a header alone.
+/// Writes a reply or notification that has only a header.
 fn tell(device: &OwnedFd, unique: u64, error: i32) -> Result<(), Errno> {
     let header = abi::OutHeader { len: size_of::<abi::OutHeader>() as u32, error, unique };
     rustix::io::write(device, header.as_bytes()).map(|_| ())

@@ -29,26 +29,26 @@ const MANY: u64 = 3_000;
 const NAMES: [(&str, u64); 6] =
     [("hello", HELLO), ("hole", HOLE), ("stop", STOP), ("link", LINK), ("many", 6), ("sink", SINK)];
 const HELLO: u64 = 2;
-/// Reading it is never answered by a server of the role `hole`.
+/// The inode of a file whose reads a server in the role `hole` never answers.
 const HOLE: u64 = 3;
-/// Reading it ends the session.
+/// The inode of a file that stops the session when it is read.
 const STOP: u64 = 4;
 const LINK: u64 = 5;
 const DIR: u64 = 6;
-/// Keeps what is written.
+/// The inode of a file that stores the data written to it.
 const SINK: u64 = 7;
 const FIRST_OF_MANY: u64 = 100;
 
-/// A small tree in memory.
+/// A small in-memory filesystem.
 #[derive(Default)]
-struct Tree {
+struct TestFilesystem {
     swallows: bool,
     swallowed: Mutex<Vec<Request>>,
     sink: Mutex<Vec<u8>>,
     stopper: OnceLock<Stopper>,
 }
 
-impl Tree {
+impl TestFilesystem {
     fn attr(&self, nodeid: u64) -> Option<Attr> {
         let (mode, size) = match nodeid {
             ROOT_ID | DIR => (0o040_755, 0),
@@ -114,7 +114,7 @@ impl Tree {
     }
 }
 
-impl Filesystem for Tree {
+impl Filesystem for TestFilesystem {
     fn handle(&self, request: Request) {
         let nodeid = request.header.nodeid;
         if request.header.unique & fuse::abi::UNIQUE_RESEND != 0 {
@@ -149,7 +149,7 @@ impl Filesystem for Tree {
                 request.reply.written(data.len() as u32);
             }
             &Operation::ReadDir { offset, size, .. } => {
-                request.reply.directory(&Tree::list(nodeid, offset, size))
+                request.reply.directory(&TestFilesystem::list(nodeid, offset, size))
             }
             Operation::StatFs => {
                 request.reply.statfs(&StatFs {
@@ -159,7 +159,7 @@ impl Filesystem for Tree {
                     ..Default::default()
                 });
             }
-            // Dropped: the asker gets EIO.
+            // The reply is dropped unused, so the caller gets EIO.
             Operation::GetXattr { name, .. } if name == "user.dropped" => {}
             Operation::GetXattr { .. } => request.reply.error(Errno::NODATA),
             Operation::Release { .. } | Operation::ReleaseDir { .. } | Operation::Flush { .. } => {
@@ -171,8 +171,8 @@ impl Filesystem for Tree {
     }
 }
 
-/// Serves the device on standard input until the mount is gone or somebody reads `stop`.
-/// `$FUSE_TEST_AGREED` names the file that stands for ssi-init's memory; beside it may be a journal.
+/// Serves the FUSE device on standard input until the mount is gone or the file `stop` is read. `$FUSE_TEST_AGREED` names the
+/// file that keeps the negotiated parameters, as ssi-init would. A file `journal` beside it is used if it exists.
 fn serve(role: &str) {
     let device = std::io::stdin().as_fd().try_clone_to_owned().unwrap();
     let store = std::env::var_os("FUSE_TEST_AGREED").unwrap();
@@ -182,17 +182,17 @@ fn serve(role: &str) {
     let journal = journal.ok().map(|file| Arc::new(file.into()));
     let on_agreed = Arc::new(move |agreed: &Agreed| fs::write(&store, agreed.to_bytes()).unwrap());
     let config = Config { on_agreed: Some(on_agreed), journal, ..Default::default() };
-    let tree = Arc::new(Tree { swallows: role == "hole", ..Default::default() });
+    let tree = Arc::new(TestFilesystem { swallows: role == "hole", ..Default::default() });
     let session = Session::adopt(device, agreed, tree.clone(), config).unwrap();
     tree.stopper.set(session.stopper()).unwrap();
     session.run(3).unwrap();
 }
 
-/// A process that ends with its owner.
-struct Ending(Child);
+/// A child process that is killed on drop.
+struct KillOnDrop(Child);
 
-impl Ending {
-    /// Its exit status, once it has ended by itself.
+impl KillOnDrop {
+    /// Waits for the process to exit by itself, and returns its status.
     fn status(&mut self) -> ExitStatus {
         assert!(self.ends(), "a process of the test does not end");
         self.0.wait().unwrap()
@@ -209,8 +209,8 @@ impl Ending {
     }
 }
 
-impl Drop for Ending {
-    /// Not waited for without end: a reader of the mount cannot die before the device closes, after us.
+impl Drop for KillOnDrop {
+    /// The wait is bounded: a process blocked on the mount cannot die until the device closes, which happens after this drop.
     fn drop(&mut self) {
         let _ = self.0.kill();
         if self.ends() {
@@ -219,7 +219,7 @@ impl Drop for Ending {
     }
 }
 
-/// This test binary, running only the test `test`, as `role`.
+/// A command that runs this test binary again, with only the test `test`, in the role `role`.
 fn again(program: &[&str], test: &str, role: &str) -> Command {
     let this = std::env::current_exe().unwrap();
     let mut command = match program {
@@ -234,10 +234,10 @@ fn again(program: &[&str], test: &str, role: &str) -> Command {
     command
 }
 
-fn server(test: &str, role: &str, device: &OwnedFd, dir: &Path) -> Ending {
+fn server(test: &str, role: &str, device: &OwnedFd, dir: &Path) -> KillOnDrop {
     let mut command = again(&[], test, role);
     command.stdin(Stdio::from(device.try_clone().unwrap())).stdout(Stdio::null());
-    Ending(command.env("FUSE_TEST_AGREED", dir.join("agreed")).spawn().unwrap())
+    KillOnDrop(command.env("FUSE_TEST_AGREED", dir.join("agreed")).spawn().unwrap())
 }
 
 /// Runs `body(mount point, device, directory)` of the test called `test` in namespaces of its own.
@@ -272,17 +272,17 @@ fn in_namespaces(test: &str, body: impl FnOnce(&Path, OwnedFd, &Path)) {
 }
 
 /// `cat` of a file of the mount, as a process of its own.
-fn cat(file: &Path) -> Ending {
-    Ending(Command::new("cat").arg(file).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap())
+fn cat(file: &Path) -> KillOnDrop {
+    KillOnDrop(Command::new("cat").arg(file).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap())
 }
 
-fn output(cat: &mut Ending) -> String {
+fn output(cat: &mut KillOnDrop) -> String {
     assert!(cat.status().success());
     std::io::read_to_string(cat.0.stdout.take().unwrap()).unwrap()
 }
 
 /// Waits until the process sleeps in the kernel's FUSE code for an answer.
-fn wait_until_blocked(reader: &Ending) {
+fn wait_until_blocked(reader: &KillOnDrop) {
     let deadline = Instant::now() + Duration::from_secs(WAIT_S as u64);
     let wchan = format!("/proc/{}/wchan", reader.0.id());
     while !fs::read_to_string(&wchan).unwrap().contains("request_wait_answer") {
@@ -358,7 +358,7 @@ fn a_stopped_session_leaves_the_mount_to_the_next() {
     let test = "a_stopped_session_leaves_the_mount_to_the_next";
     in_namespaces(test, |target, device, dir| {
         let mut first = server(test, "serve", &device, dir);
-        // The session may end between the read and the close; the next one answers the rest.
+        // The session may stop between `cat`'s read and its close; the next session answers the remaining requests.
         let mut stop = cat(&target.join("stop"));
         let status = first.status();
         assert!(status.success() && status.signal().is_none(), "{status}");
