@@ -76,7 +76,7 @@ pub fn cycles(observed_edges: &[ObservedEdge]) -> Vec<Cycle> {
 fn extract_cycles(mut graph: WaitForGraph) -> Vec<Cycle> {
     let mut found = Vec::new();
     graph.trim();
-    // Youngest first, so that each actor is the youngest of any cycle still through it.
+    // Visit the youngest actor first, so that each actor is the youngest in any remaining cycle that contains it.
     for actor in graph.edges.keys().rev().copied().collect::<Vec<_>>() {
         if let Some(edges) = graph.shortest_cycle(actor) {
             found.push(Cycle { edges });

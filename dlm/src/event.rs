@@ -141,7 +141,7 @@ pub enum PurgeCause {
     Down {
         /// The failed node.
         node: NodeId,
-        /// When its lease has certainly expired.
+        /// When the failed node's lease has certainly expired.
         until: Time,
     },
     /// A node is FENCED: all its locks are dropped.
@@ -185,7 +185,8 @@ pub enum Event {
         /// The refusal to report.
         why: Refusal,
     },
-    /// Grants an AWAIT request, as its master decided. The grant must be compatible with this table's granted locks.
+    /// Grants a request queued with `Flags::AWAIT`, as the resource's master decided. The grant must be compatible with this
+    /// table's granted locks.
     Allow {
         /// The waiting lock.
         lock: LockId,
@@ -198,7 +199,7 @@ pub enum Event {
         /// The resource's value block.
         value: ValueBlock,
     },
-    /// Refuses an AWAIT request.
+    /// Refuses a request queued with `Flags::AWAIT`.
     Deny {
         /// The waiting lock.
         lock: LockId,

@@ -29,7 +29,7 @@ struct TreapNode {
 
 /// Selects the trees of granted or of requested ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Interest {
+pub enum RangeKind {
     Granted,
     /// Requested and not yet granted.
     Wanted,
@@ -52,7 +52,7 @@ impl Default for Extents {
 
 impl Extents {
     /// Adds a lock's range.
-    pub fn insert(&mut self, interest: Interest, mode: Mode, span: Span, lock: u32) {
+    pub fn insert(&mut self, interest: RangeKind, mode: Mode, span: Span, lock: u32) {
         let priority = self.priorities.next_u64();
         let node = TreapNode { span, lock, priority, max_last: span.last, left: NONE, right: NONE };
         let index = match self.free.pop() {
@@ -72,7 +72,7 @@ impl Extents {
     }
 
     /// Removes a lock's range. The arguments must match those of `insert`.
-    pub fn remove(&mut self, interest: Interest, mode: Mode, span: Span, lock: u32) {
+    pub fn remove(&mut self, interest: RangeKind, mode: Mode, span: Span, lock: u32) {
         let root = self.roots[interest as usize][mode as usize];
         let (below, rest) = self.split(root, (span.first, lock));
         let (found, above) = self.split(rest, (span.first, lock + 1));
@@ -84,7 +84,7 @@ impl Extents {
     /// Calls `stop` for each lock in one of `modes` that overlaps `span`, until it returns true. Returns whether it did.
     pub fn any(
         &self,
-        interest: Interest,
+        interest: RangeKind,
         modes: ModeSet,
         span: Span,
         mut stop: impl FnMut(u32) -> bool,
@@ -210,13 +210,13 @@ mod tests {
             asked in (0u64..60, 0u64..12),
         ) {
             let mut extents = Extents::default();
-            let mut list: Vec<(u32, Span, Interest)> = Vec::new();
+            let mut list: Vec<(u32, Span, RangeKind)> = Vec::new();
             for (number, (first, length, goes, which)) in history.into_iter().enumerate() {
                 if goes && !list.is_empty() {
                     let (lock, span, interest) = list.swap_remove(which.index(list.len()));
                     extents.remove(interest, Mode::PW, span, lock);
                 } else {
-                    let interest = if number % 3 == 0 { Interest::Wanted } else { Interest::Granted };
+                    let interest = if number % 3 == 0 { RangeKind::Wanted } else { RangeKind::Granted };
                     extents.insert(interest, Mode::PW, span(first, length), number as u32);
                     list.push((number as u32, span(first, length), interest));
                 }
@@ -224,9 +224,9 @@ mod tests {
             let asked = span(asked.0, asked.1);
             let mut seen = Vec::new();
             let modes = ModeSet::of(&[Mode::EX, Mode::PW]);
-            extents.any(Interest::Granted, modes, asked, |lock| { seen.push(lock); false });
+            extents.any(RangeKind::Granted, modes, asked, |lock| { seen.push(lock); false });
             let mut expected: Vec<u32> = list.iter()
-                .filter(|(_, span, interest)| *interest == Interest::Granted && span.meets(asked))
+                .filter(|(_, span, interest)| *interest == RangeKind::Granted && span.meets(asked))
                 .map(|(lock, ..)| *lock).collect();
             seen.sort_unstable();
             expected.sort_unstable();

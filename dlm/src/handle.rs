@@ -80,7 +80,7 @@ impl Handle {
         self.shared.tick()
     }
 
-    /// The current era and the resource trees that this node masters.
+    /// The current era (the last epoch in which an incarnation began or ended) and the resource trees that this node masters.
     pub fn mastered(&self) -> (Epoch, Vec<Key>) {
         self.shared.inspect(|state| (state.core().era(), state.core().mastered().collect()))
     }

@@ -146,7 +146,7 @@ pub enum Message {
     Yours {
         /// The requested resource.
         key: Key,
-        /// The new master's fencing tokens must exceed this.
+        /// A lower bound that the new master's fencing tokens must exceed.
         floor: u64,
     },
     /// Master to requester: the request is queued.
@@ -195,7 +195,7 @@ pub enum Message {
         key: Key,
         /// The blocking lock's id at the master.
         lock: LockId,
-        /// The requested mode. For a cached lock, NL withdraws the callback.
+        /// The mode of the blocked request. For a cached lock, NL withdraws the callback.
         mode: Mode,
         /// The requested scope.
         scope: Scope,
@@ -255,7 +255,8 @@ pub enum Message {
     },
     /// A step of deadlock detection.
     Search(DeadlockMessage),
-    /// Master to holders: the tree is being remastered. Send nothing more about it until `Moved` names its master.
+    /// Master to holders: the resource tree is moving to another master. Send nothing more about it until `Moved` names that
+    /// master.
     Moving {
         /// The tree's root.
         key: Key,
@@ -325,7 +326,7 @@ pub enum Message {
     },
     /// Master to a restarted daemon: the result of each reclaim.
     Restored(Vec<ReclaimResult>),
-    /// A new incarnation to all nodes: reclaiming is over, so purge its predecessor's remaining locks.
+    /// Restarted daemon to all nodes: reclaiming is over, so purge the remaining locks of its previous incarnation.
     Settled,
     /// Partition owner to all nodes: its partitions are recovered, and these are the new ids of the receiver's locks.
     Recovered {

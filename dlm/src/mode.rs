@@ -84,7 +84,7 @@ impl Mode {
         self as u8 >= other as u8 && !matches!((self, other), (PR, CW))
     }
 
-    /// The strongest mode that both cover: what a holder may rely on while it converts from one to the other.
+    /// The strongest mode that both modes cover: what a holder may rely on while it converts from one to the other.
     pub const fn meet(self, other: Mode) -> Mode {
         match (self.covers(other), other.covers(self)) {
             (true, _) => other,

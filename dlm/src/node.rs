@@ -250,7 +250,7 @@ impl Node {
         self.trees.keys_where(|_, tree| !tree.is_releasing && tree.transferred.is_none()).into_iter()
     }
 
-    /// The last era that this node knows.
+    /// This node's current era: the last epoch in which an incarnation began or ended.
     pub fn era(&self) -> Epoch {
         self.cluster.era()
     }

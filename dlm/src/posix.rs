@@ -6,12 +6,12 @@
 use std::collections::HashSet;
 use std::hash::Hash;
 
-/// What a lock excludes.
+/// The kind of a byte-range lock: shared or exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// `F_RDLCK`: other owners' exclusive locks.
+    /// `F_RDLCK`: conflicts with other owners' exclusive locks.
     Shared,
-    /// `F_WRLCK`: all locks of other owners.
+    /// `F_WRLCK`: conflicts with all locks of other owners.
     Exclusive,
 }
 
@@ -31,7 +31,7 @@ pub struct RangeLock<O, D> {
 }
 
 impl<O: Eq, D> RangeLock<O, D> {
-    /// Whether the two cannot be held at the same time.
+    /// True if the two locks cannot be held at the same time.
     pub fn conflicts_with(&self, other: &Self) -> bool {
         self.owner != other.owner
             && self.first <= other.last
@@ -55,7 +55,7 @@ impl<O: Copy + Eq, D: Copy> RangeLocks<O, D> {
         &self.0
     }
 
-    /// The lowest lock that prevents `wanted`: the result of `F_GETLK`.
+    /// The conflicting lock that starts lowest, if any: the result of `F_GETLK`.
     pub fn conflict(&self, wanted: &RangeLock<O, D>) -> Option<RangeLock<O, D>> {
         self.0.iter().filter(|held| held.conflicts_with(wanted)).min_by_key(|held| held.first).copied()
     }

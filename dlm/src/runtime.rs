@@ -44,8 +44,8 @@ use deferred::DeferredQueue;
 use fabric::{Endpoint, service};
 use listing::ClientQueries;
 use membership::Clock;
-use owners::Owners;
-pub(crate) use owners::{FollowUp, Listener};
+use owners::OwnerListeners;
+pub(crate) use owners::{EffectListener, FollowUpWork};
 use parking_lot::Mutex;
 use peers::{OutgoingBatch, PeerChannels};
 use rpc::{BatchReply, EventSource};
@@ -60,7 +60,7 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The state shared by the handles, the fabric service and the timer thread.
 pub(crate) struct Runtime {
-    /// For RPCs that outlive the current call.
+    /// A weak reference to this runtime, for RPCs that outlive the current call.
     weak_self: Weak<Runtime>,
     pub(crate) node: NodeId,
     pub(crate) endpoint: Endpoint,
@@ -77,11 +77,12 @@ pub(crate) struct RuntimeState {
     /// The file of the value journal.
     values: Option<ValueFile>,
     channels: PeerChannels,
-    owners: Owners,
+    owners: OwnerListeners,
     effects: Vec<Effect>,
-    follow_up: FollowUp,
+    follow_up: FollowUpWork,
     has_lease: bool,
-    /// Checked before each grant, so that a paused daemon sees the expiry before any notification arrives.
+    /// The node's lease. It is checked before each grant, so that a paused daemon sees the expiry before any notification
+    /// arrives.
     lease: Option<membership::Lease>,
     deferred: DeferredQueue,
     /// Grants that a view caused while there was no lease, and all later effects for the same owners.
@@ -127,9 +128,9 @@ fn serve(config: Config, endpoint: Endpoint, clock: Clock, timer: Timer) -> Resu
         incarnation,
         values: None,
         channels: PeerChannels::new(incarnation),
-        owners: Owners::new(node),
+        owners: OwnerListeners::new(node),
         effects: Vec::new(),
-        follow_up: FollowUp::default(),
+        follow_up: FollowUpWork::default(),
         has_lease: true,
         lease: None,
         deferred: DeferredQueue::default(),
@@ -241,7 +242,7 @@ impl RuntimeState {
         &self.core
     }
 
-    pub(crate) fn owners(&mut self) -> &mut Owners {
+    pub(crate) fn owners(&mut self) -> &mut OwnerListeners {
         &mut self.owners
     }
 

@@ -117,7 +117,7 @@ impl Table {
         }
     }
 
-    /// The largest fencing token issued so far, which is the next master's floor.
+    /// The largest fencing token issued so far. The next master's tokens must exceed it.
     pub fn last_token(&self) -> u64 {
         self.last_token
     }
@@ -141,7 +141,7 @@ impl Table {
     }
 }
 
-/// The floor of an epoch's fencing tokens.
+/// The lower bound of an epoch's fencing tokens.
 pub fn first_token(epoch: Epoch) -> u64 {
     epoch.0 << TOKEN_COUNT_BITS
 }

@@ -163,7 +163,8 @@ impl LockTracker {
                 continue;
             };
             let left = held.mode.meet(wanted);
-            // Carried out or not, the conversion's value is now current: no other owner can have written since.
+            // Whether or not the daemon carried out the conversion, its value block is current: no other owner can have written
+            // since.
             let wrote = written(held.mode, left, convert).filter(|_| left == wanted);
             held.value = wrote.unwrap_or(held.value).filter(|_| left >= Mode::CW);
             held.mode = left;

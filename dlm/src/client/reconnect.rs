@@ -44,7 +44,7 @@ pub enum FetchResult {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum ConnectionPhase {
     Up,
     Down,
     Ended,
@@ -52,7 +52,7 @@ enum Phase {
 
 struct SessionState {
     sockets: Arc<ClientSockets>,
-    phase: Phase,
+    phase: ConnectionPhase,
     /// Calls that wait for their reply.
     calls_in_flight: u32,
     tracker: LockTracker,
@@ -97,7 +97,7 @@ impl ClientSession {
     pub fn new(line: ClientSockets, socket: &Path, keeps: bool) -> Arc<ClientSession> {
         let state = SessionState {
             sockets: Arc::new(line),
-            phase: Phase::Up,
+            phase: ConnectionPhase::Up,
             calls_in_flight: 0,
             tracker: LockTracker::default(),
             ticket: None,
@@ -122,7 +122,7 @@ impl ClientSession {
     /// Ends the session and returns its last sockets.
     pub fn end(&self) -> Arc<ClientSockets> {
         let mut state = self.state.lock();
-        state.phase = Phase::Ended;
+        state.phase = ConnectionPhase::Ended;
         self.changed.notify_all();
         Arc::clone(&state.sockets)
     }
@@ -152,12 +152,14 @@ impl ClientSession {
     /// # Errors
     /// The session has ended.
     fn wait_up(&self, state: &mut MutexGuard<'_, SessionState>) -> Result<(), Error> {
-        while state.phase == Phase::Down && self.has_reconnect_thread() {
+        while state.phase == ConnectionPhase::Down && self.has_reconnect_thread() {
             self.changed.wait(state);
         }
         match state.phase {
-            Phase::Up => Ok(()),
-            Phase::Down | Phase::Ended => Err(Error::Broken(io::ErrorKind::NotConnected.into())),
+            ConnectionPhase::Up => Ok(()),
+            ConnectionPhase::Down | ConnectionPhase::Ended => {
+                Err(Error::Broken(io::ErrorKind::NotConnected.into()))
+            }
         }
     }
 
@@ -170,11 +172,13 @@ impl ClientSession {
         state: &mut MutexGuard<'_, SessionState>,
         line: &Arc<ClientSockets>,
     ) -> Result<(), Error> {
-        if state.phase == Phase::Up && Arc::ptr_eq(&state.sockets, line) {
+        if state.phase == ConnectionPhase::Up && Arc::ptr_eq(&state.sockets, line) {
             // Wake the reconnect thread even if the server did not close the socket.
             let _ = line.calls.shutdown(std::net::Shutdown::Both);
         }
-        while self.has_reconnect_thread() && state.phase != Phase::Ended && Arc::ptr_eq(&state.sockets, line)
+        while self.has_reconnect_thread()
+            && state.phase != ConnectionPhase::Ended
+            && Arc::ptr_eq(&state.sockets, line)
         {
             self.changed.wait(state);
         }
@@ -273,10 +277,10 @@ impl ClientSession {
     /// Reconnects after the sockets closed. Returns the new socket to watch, or `None` if the session has ended.
     fn reconnect(&self) -> Option<UnixStream> {
         let mut state = self.state.lock();
-        if state.phase == Phase::Ended {
+        if state.phase == ConnectionPhase::Ended {
             return None;
         }
-        state.phase = Phase::Down;
+        state.phase = ConnectionPhase::Down;
         self.changed.notify_all();
         // Let each caller in flight read its reply or see EOF first.
         while state.calls_in_flight > 0 {
@@ -285,9 +289,9 @@ impl ClientSession {
         state.drain();
         let plan = state.tracker.plan();
         let (until, opened) = (Instant::now() + RECONNECT_TIMEOUT, state.ticket);
-        while state.phase != Phase::Ended && Instant::now() < until {
+        while state.phase != ConnectionPhase::Ended && Instant::now() < until {
             match MutexGuard::unlocked(&mut state, || resume(&self.socket, opened, &plan)) {
-                Ok(_) if state.phase == Phase::Ended => return None,
+                Ok(_) if state.phase == ConnectionPhase::Ended => return None,
                 Ok((line, refused)) => {
                     let Ok(watched) = line.calls.try_clone() else { break };
                     state.install(line, plan.done.into_iter().chain(refused));
@@ -298,7 +302,7 @@ impl ClientSession {
                 Err(ReconnectError::Retry) => _ = self.changed.wait_for(&mut state, RECONNECT_INTERVAL),
             }
         }
-        state.phase = Phase::Ended;
+        state.phase = ConnectionPhase::Ended;
         self.changed.notify_all();
         None
     }
@@ -327,13 +331,13 @@ impl SessionState {
     fn install(&mut self, line: ClientSockets, done: impl Iterator<Item = Notice>) {
         self.queue.extend(done);
         if self.inherits {
-            // Running children keep the old sockets; only later ones inherit the new.
+            // Child processes that are already running keep the old sockets; only later children inherit the new ones.
             let _ = clear_cloexec(&line);
         }
         if let Some(hook) = &self.hook {
             hook(line.notices.as_fd());
         }
-        (self.sockets, self.phase) = (Arc::new(line), Phase::Up);
+        (self.sockets, self.phase) = (Arc::new(line), ConnectionPhase::Up);
     }
 }
 

@@ -17,7 +17,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The server replies immediately, even if the requested lock is contended.
+/// The timeout for a call's reply. The server replies immediately, even if the requested lock is contended.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The two sockets and their read buffers.

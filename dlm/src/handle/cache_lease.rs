@@ -21,7 +21,7 @@ pub struct CacheLease {
     lease: OnceLock<Lease>,
     /// Time is simulated, so only the lease's own clock is valid.
     is_simulated: AtomicBool,
-    /// The tick throughout which the lease is known to hold; 0 for none.
+    /// The coarse clock's tick throughout which the lease is known to hold; 0 for none.
     valid_tick: AtomicU64,
 }
 

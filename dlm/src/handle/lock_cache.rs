@@ -37,7 +37,7 @@ pub struct CacheEntry {
     token: u64,
     /// The mode in which a thread is using the lock; `None` if idle.
     used_mode: Option<Mode>,
-    /// The join of the blocking callbacks' modes since the last grant.
+    /// The weakest mode that covers all blocking callbacks since the last grant.
     wanted: Option<Mode>,
     waker: Option<Waker>,
     /// Unlock on release instead of caching.
@@ -89,7 +89,7 @@ impl LockCache {
     }
 
     fn shard(&self, hash: u64) -> (u32, &Mutex<Shard>) {
-        // The shard's hash table uses the other end of the hash.
+        // Pick the shard by the high bits, because the shard's hash table indexes by the low bits.
         let shard = (hash >> 48) as usize % SHARDS;
         (shard as u32, &self.shards[shard])
     }

@@ -9,7 +9,7 @@ use crate::flags::Flags;
 use crate::message::Key;
 use crate::mode::Mode;
 use crate::policy::Scope;
-use crate::runtime::{FollowUp, Listener};
+use crate::runtime::{EffectListener, FollowUpWork};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::OnceLock;
@@ -155,7 +155,7 @@ impl ProcessOwner {
         }
     }
 
-    fn granted(&self, grant: &Grant, output: &mut FollowUp) {
+    fn granted(&self, grant: &Grant, output: &mut FollowUpWork) {
         let mut waits = self.waits.lock();
         let Some(wait) = waits.get_mut(&grant.tag) else { return };
         let slot = match wait.kind {
@@ -181,7 +181,7 @@ impl ProcessOwner {
         }
     }
 
-    fn ended(&self, tag: u64, reply: Result<Option<LocalGrant>, Refusal>, output: &mut FollowUp) {
+    fn ended(&self, tag: u64, reply: Result<Option<LocalGrant>, Refusal>, output: &mut FollowUpWork) {
         let mut waits = self.waits.lock();
         let Some(wait) = waits.get_mut(&tag) else { return };
         if matches!(wait.state, WaitState::Abandoned) {
@@ -192,14 +192,14 @@ impl ProcessOwner {
     }
 }
 
-fn end(wait: &mut LocalWait, reply: Result<Option<LocalGrant>, Refusal>, output: &mut FollowUp) {
+fn end(wait: &mut LocalWait, reply: Result<Option<LocalGrant>, Refusal>, output: &mut FollowUpWork) {
     if let WaitState::Pending(waker) = std::mem::replace(&mut wait.state, WaitState::Done(reply)) {
         output.wakes.extend(waker);
     }
 }
 
-impl Listener for ProcessOwner {
-    fn on_effect(&self, effect: Effect, output: &mut FollowUp) {
+impl EffectListener for ProcessOwner {
+    fn on_effect(&self, effect: Effect, output: &mut FollowUpWork) {
         match effect {
             Effect::Queued { tag, lock, owner } => {
                 let mut waits = self.waits.lock();

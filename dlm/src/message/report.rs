@@ -31,7 +31,7 @@ pub struct ScopedLockReport {
     pub holder: u64,
     /// The transaction, for deadlock detection.
     pub transaction: Transaction,
-    /// The granted mode. During a conversion the holder relies only on the meet of this and `wanted`.
+    /// The granted mode. During a conversion the holder relies only on the strongest mode that both this and `wanted` cover.
     pub mode: Mode,
     /// The granted scope.
     pub scope: Scope,
@@ -50,11 +50,11 @@ pub struct ScopedPlacement {
     pub lock: LockId,
     /// The lock's id at the master.
     pub at_master: LockId,
-    /// The granted mode. It is the pending conversion's if the dead master must have granted that.
+    /// The granted mode. It is the mode of the pending conversion if the dead master must have granted that conversion.
     pub mode: Mode,
 }
 
-/// A tree in transfer, as its old master reports it.
+/// A resource tree that is moving to a new master, as its old master reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransferReport {
     /// The tree's root.

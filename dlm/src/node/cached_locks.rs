@@ -63,15 +63,15 @@ pub struct CachedLock {
     pub outstanding: Option<Box<OutstandingRequest>>,
     /// The mode of the master's pending blocking callback.
     pub callback_mode: Option<Mode>,
-    /// The target of a release in progress: the proxy is converting, or has converted and the master is unknown.
+    /// The target mode of a release in progress: the proxy lock is converting, or has converted while the master is unknown.
     pub releasing_to: Option<Option<Mode>>,
     /// Set while a reclaimed lock awaits its master's confirmation: the value block as its owners know it.
     pub reclaimed_value: Option<ValueBlock>,
     /// Local requests kept out of the local table until the master replies.
     pub parked: Vec<ParkedRequest>,
-    /// The proxy stays stronger than the cached mode requires, or a waiter would read a value older than its request.
+    /// The local value block is too old for a waiting reader, so the proxy lock stays stronger than the cached mode requires.
     pub is_stale: bool,
-    /// The value block's serial number at the master when last synchronized; `synced` is the local one at that time.
+    /// The value block's serial number at the master when last synchronized; `synced` is the local serial number at that time.
     pub serial: u64,
     pub synced: u64,
     pub idle_since: Option<u64>,
@@ -142,7 +142,7 @@ impl Node {
     }
 
     pub(super) fn reconcile_all(&mut self) {
-        // Skip the majority, for which `reconcile` would change nothing.
+        // Skip the cached locks that `reconcile` would not change, which are the majority.
         let is_unsettled = |_: &Key, token: &CachedLock| {
             let is_alone = self.users.is_alone(token.proxy);
             let is_noted = is_alone == token.idle_since.is_some() && (token.mode.is_some() || !is_alone);
@@ -181,7 +181,7 @@ impl Node {
         if token.outstanding.is_some() || (token.mode.is_some() && token.master.is_none()) {
             return;
         }
-        // The proxy cannot block an NL lock, so keep the cached lock while one is queued.
+        // The proxy lock cannot block an NL request, so keep the cached lock while an NL request is queued.
         let waits_null = self.users.is_wanted(token.proxy, Mode::NL).then_some(Mode::NL);
         let used = self.users.joined_besides(token.proxy).or(waits_null);
         let has_more = token.mode.is_some() && token.mode != used && token.mode != Some(mode);
@@ -213,7 +213,7 @@ impl Node {
 
     /// Sends the outstanding request to the master if known, else to the directory.
     pub(super) fn send_request(&mut self, key: Key) {
-        // A cached lock on the root gives the master of the whole tree.
+        // All resources of a tree share one master, so a cached lock on the root identifies it.
         let known = self.cached_locks.get(&key.root()).filter(|root| root.mode.is_some());
         let known = known.and_then(|root| root.master);
         let Some(token) = self.cached_locks.get_mut(&key) else { return };
@@ -330,9 +330,9 @@ impl Node {
         let Some(asked) = token.outstanding.take_if(|asked| asked.request.tag == tag) else { return };
         match why {
             Refusal::Cancelled => {}
-            // Its trylock was already refused. Other parked requests will send their own.
+            // The trylock behind this request was already refused. Other parked requests will ask the master themselves.
             Refusal::Again if asked.is_cancelled => {}
-            // The request was for the first parked trylock, possibly in a stronger mode than that needed.
+            // The denied request was made for the first parked trylock, possibly in a stronger mode than the trylock needed.
             Refusal::Again => {
                 let tried = self.cached_locks.get(&key).and_then(|token| token.parked.first());
                 let mode = tried.map(|parked| Self::parked_mode(&parked.event).0);

@@ -66,7 +66,7 @@ impl Detector {
         self.check_at
     }
 
-    /// Drops the search at a new era. Nodes that still wait will request another from that era's detector.
+    /// Abandons the deadlock search when a new era begins. Nodes that still wait will request another from that era's detector.
     pub fn forget_search(&mut self) {
         self.search = None;
     }
@@ -194,7 +194,7 @@ impl Node {
         }
     }
 
-    /// Ends a round: confirms the cycles after the first, refuses the victims after the second.
+    /// Ends a search round: after the first round, confirms the cycles found; after the second, refuses the victims' waits.
     fn conclude(&mut self, round: SearchRound) {
         if round.cycles.is_empty() {
             let found = cycles(&round.seen);

@@ -27,7 +27,7 @@ impl Node {
     /// Forwards a request to the tree's master, or makes the requester the master.
     pub(super) fn lookup(&mut self, from: NodeId, incarnation: Incarnation, request: LockRequest) {
         if self.cluster.owner(partition(&request.key)) != Some(self.me()) {
-            // The requester has an older view, and will resend after its next one.
+            // The requester has an older membership view, and will resend the lookup after its next view.
             return;
         }
         let root = request.key.root();
@@ -52,7 +52,7 @@ impl Node {
     /// Removes the entry of a tree that its master released.
     pub(super) fn on_tree_release(&mut self, from: NodeId, key: Key, floor: u64) {
         if self.cluster.owner(partition(&key)) != Some(self.me()) {
-            // The master reports the tree to the partition's new owner.
+            // The partition has another owner now, to which the master will report the tree.
             return;
         }
         if self.is_frozen(partition(&key)) {

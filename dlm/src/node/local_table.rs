@@ -149,7 +149,7 @@ impl Node {
             _ => return false,
         };
         if flags.has(Flags::ORPHAN) {
-            // An orphan to adopt is local, and the cached lock already covers it.
+            // The orphan being adopted is local, so this node's cached lock already covers its mode.
             return false;
         }
         let is_covered = token.covers(mode);
@@ -159,7 +159,7 @@ impl Node {
         (!is_covered && (flags.has(Flags::NOQUEUE) || mode == Mode::NL)) || (is_covered && reads)
     }
 
-    /// The mode of a parked request, and whether it is a try.
+    /// The mode of a parked request, and whether it is a trylock.
     pub(super) fn parked_mode(event: &Event) -> (Mode, bool) {
         match event {
             Event::Request(request) => (request.mode, request.flags.has(Flags::NOQUEUE)),

@@ -63,7 +63,8 @@ pub struct MasterTree {
 #[derive(Clone, Copy, Debug)]
 pub struct TransferTarget {
     pub to: NodeId,
-    /// The era in which that incarnation ended. Only the holders know its grants then, and the directory must be told.
+    /// The era in which the new master's incarnation ended. Only the holders know its grants then, and the directory must be
+    /// told.
     pub ended: Option<Epoch>,
 }
 
@@ -71,7 +72,7 @@ pub struct TransferTarget {
 #[derive(Clone, Debug, Default)]
 pub struct MasterResource {
     pub holders: SmallMap<NodeId, NodeLock>,
-    /// Requests that overtook their node's `Drop`.
+    /// Requests that arrived before the `Drop` message that their node had sent earlier.
     pub early_requests: SmallMap<NodeId, LockRequest>,
     /// Requests that wait for the value block to be fetched from its writer.
     pub readers: Vec<ValueReader>,
@@ -106,7 +107,7 @@ impl Node {
         if self.is_duplicate(from, &ask) {
             return;
         }
-        // A node has one outstanding request per resource, so this one replaces any other.
+        // A node has one outstanding request per resource, so this request replaces any earlier one.
         if let Some(resource) = self.master_resources.get_mut(&ask.key) {
             resource.early_requests.remove(&from);
             resource.readers.retain(|reader| reader.from != from);
@@ -166,8 +167,8 @@ impl Node {
             lock: holder.lock,
             mode: request.mode,
             scope: None,
-            // Two converting nodes may both be able to release. Only their local owners can deadlock, and the detector sees
-            // those.
+            // Two nodes converting at once are not deadlocked if they can release their cached locks. Only their local owners can
+            // deadlock, and the detector sees those waits.
             flags: Flags::NODLCKWT,
             value: None,
             deadline: None,
@@ -228,10 +229,10 @@ impl Node {
         self.apply_at_master(Event::Cancel { tag: NO_REPLY, owner: owner(node), lock });
     }
 
-    /// A holder cannot release now, so fails the trylocks that it blocks.
+    /// Handles `InUse`: a holder cannot release now, so the trylocks that it blocks fail.
     pub(super) fn on_in_use(&mut self, from: NodeId, key: Key, mode: Mode) {
         if self.trees.get(&key.root()).is_some_and(|tree| tree.moving.is_some()) {
-            // The trylock is resent after the move.
+            // The tree is moving to another master; the trylock is resent afterwards.
             return;
         }
         let Some(resource) = self.master_resources.get(&key) else { return };
@@ -314,7 +315,7 @@ impl Node {
     fn apply_at_resource(&mut self, about: Option<Key>, event: Event) {
         let moves = |key: &Key| self.trees.get(&key.root()).is_some_and(|tree| tree.moving.is_some());
         if matches!(event, Event::Victim { .. }) && about.as_ref().is_some_and(moves) {
-            // The deadlock detector will find the cycle again after the move.
+            // The tree is moving to another master; the deadlock detector will find the cycle again afterwards.
             return;
         }
         let mut effects = std::mem::take(&mut self.master_scratch);
@@ -364,7 +365,7 @@ impl Node {
                     self.forget_holder(key, owner.node, lock);
                 }
                 let why = if tried && why == Refusal::Cancelled { Refusal::Again } else { why };
-                // The incarnation that requested a frozen lock has ended.
+                // A frozen lock gets no reply, because the daemon incarnation that requested it has ended.
                 if tag != NO_REPLY && !is_frozen {
                     self.send(owner.node, Message::Denied { tag, key, why });
                 }

@@ -290,7 +290,7 @@ impl Node {
         if !report.more {
             self.recovery.finished.insert(from);
         }
-        // Only nodes live in this era send its reports, so counting them suffices.
+        // Only nodes that are live in this era send reports for it, so counting the reports suffices.
         if !self.recovery.is_done && self.recovery.finished.len() == self.cluster.live_count() {
             self.finish_recovery(&self.cluster.live());
         }

@@ -103,7 +103,7 @@ impl Node {
             && !tree.is_releasing
             && tree.moving.is_none()
             && tree.taken_from.is_none();
-        // No move while a dead node's lease is pending: its expiry could grant locks during the move.
+        // Do not move the tree while a dead node's lease is still running: its expiry could grant locks during the move.
         if is_free && self.recovery.next_lease_expiry().is_none() && self.cluster.is_live(to) {
             self.begin_move(root, to);
         }

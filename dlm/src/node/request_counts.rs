@@ -15,7 +15,7 @@ pub struct RemasterPolicy {
     pub halved: Duration,
     /// How long one node must have made more than three quarters of the requests.
     pub watched: Duration,
-    /// The cooldown after a move, during which the tree stays.
+    /// The cooldown after a move, during which the tree keeps its new master.
     pub rests: Duration,
 }
 

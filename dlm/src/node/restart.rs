@@ -153,7 +153,7 @@ impl Node {
         let era = self.cluster.era();
         self.restart.restarted.insert(node, era);
         self.restart.unsettled.insert(node);
-        // Scoped locks belong to the daemon itself, so they end with it.
+        // Scoped locks belong to the daemon itself, not to its clients, so they do not survive its restart.
         let scoped = self
             .master_resources
             .entries_where(|_, resource| resource.scoped.keys().any(|(at, _)| *at == node));
@@ -254,7 +254,7 @@ impl Node {
             return self.send_restored(node, &restored);
         };
         if !holder.is_frozen {
-            // `Restored` was already sent.
+            // A repeated reclaim: the lock is no longer frozen, and `Restored` was already sent.
             return;
         }
         let (key, mode, lock) = (copy.key, copy.mode, holder.lock);
@@ -371,7 +371,7 @@ impl Node {
         self.apply_local(Event::ValueOf { lock: proxy, value });
     }
 
-    /// Releases a lock that was restored twice around a view change, unless it is the one in use.
+    /// Releases a duplicate lock, restored twice around a view change, unless it is the lock that this node has cached.
     fn release_if_unknown(&mut self, from: NodeId, key: Key, lock: LockId) {
         let token = self.cached_locks.get(&key);
         if token.is_none_or(|token| token.master != Some(from) || token.lock != Some(lock)) {

@@ -151,7 +151,7 @@ impl Node {
         let reads =
             value_transfer(entry.mode, convert.mode) == ValueTransfer::Read && flags.has(Flags::VALBLK);
         if (covers && !reads) || entry.wait.is_some() || flags.has_any(UNSUPPORTED_FLAGS) {
-            // The local table grants or refuses these immediately.
+            // This conversion does not need the master: the local table grants or refuses it immediately.
             let flags = flags.without(Flags::AWAIT);
             let effects = self.apply_local_and_collect(Event::Convert(Convert { flags, ..*convert }));
             if let Some(Effect::Granted(grant)) = effects.first() {
@@ -210,7 +210,8 @@ impl Node {
             let (mode, scope) = (None, None);
             self.send(master, Message::Drop(LockRelease { key, lock: at_master, mode, scope, value, floor }));
         } else if let Some(moving) = entry.moving {
-            // Release it once the next master sends its id. If a master dies instead, the value is invalid anyway.
+            // The tree is moving: release the lock once the next master sends its lock id. If a master dies instead, the value is
+            // invalid anyway.
             let written = value.or(entry.unsent_release.flatten());
             self.deferred_unlocks.insert(lock, DeferredUnlock { between: moving, written });
         }

@@ -19,12 +19,12 @@ use std::hash::{BuildHasher, Hash};
 use std::ops::Index;
 
 /// An entry, and the hash of its key.
-type Slot<K, V> = (u64, Box<(K, V)>);
+type HashedEntry<K, V> = (u64, Box<(K, V)>);
 
 /// A hash map with boxed entries and sorted iteration.
 #[derive(Clone)]
 pub struct SortedHashMap<K, V> {
-    table: HashTable<Slot<K, V>>,
+    table: HashTable<HashedEntry<K, V>>,
     hasher: FixedState,
     /// The bucket of the last hit. It may hold another entry by now.
     last: Cell<usize>,
@@ -68,9 +68,9 @@ impl<K: Copy + Ord + Hash, V> SortedHashMap<K, V> {
         self.table.clear();
     }
 
-    fn entry(&mut self, key: &K) -> (u64, Entry<'_, Slot<K, V>>) {
+    fn entry(&mut self, key: &K) -> (u64, Entry<'_, HashedEntry<K, V>>) {
         let hash = self.hasher.hash_one(key);
-        let is_it = |(other, entry): &Slot<K, V>| *other == hash && entry.0 == *key;
+        let is_it = |(other, entry): &HashedEntry<K, V>| *other == hash && entry.0 == *key;
         (hash, self.table.entry(hash, is_it, |(hash, _)| *hash))
     }
 

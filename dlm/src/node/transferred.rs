@@ -69,7 +69,7 @@ impl Node {
         let mut handed: BTreeMap<Key, BTreeMap<NodeId, Option<NodeId>>> = BTreeMap::new();
         for (from, report) in reports {
             for TransferReport { key, to, ended } in &report.handed {
-                // A tree that this owner has rebuilt since is newer than the report.
+                // If this partition owner has rebuilt the tree since, its state is newer than the report.
                 let is_settled =
                     ended.is_some_and(|ended| ended <= last) && !frozen.contains(&partition(key));
                 if !is_settled {

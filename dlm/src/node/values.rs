@@ -32,7 +32,8 @@ pub struct ValueReader {
 #[derive(Clone, Copy, Debug)]
 pub struct ParkedRequest {
     pub event: TableEvent,
-    /// The tag of the node's last request before this one was parked. The value in that request's reply is too old for this one.
+    /// The tag of this node's last request to the master before this request was parked. The value block in the reply to that tag
+    /// is too old.
     pub after: u64,
     /// The deadline, and a sequence number that makes it unique.
     pub until: Option<(Time, u64)>,
@@ -65,7 +66,7 @@ impl Node {
         if let Some(resource) = self.master_resources.get_mut(&request.key) {
             resource.readers.push(ValueReader { from, request, writer, number });
         }
-        // A frozen lock is queried after it has been reclaimed.
+        // A frozen lock's holder is sent the `Fetch` only after it has reclaimed the lock.
         if !holder.is_frozen {
             self.send(writer, Message::Fetch { key: request.key, lock: holder.lock, number });
         }
@@ -86,7 +87,7 @@ impl Node {
         let is_mine = |token: &CachedLock| token.lock == Some(lock) && token.master == Some(from);
         let value = match self.cached_locks.get(&key).is_some_and(is_mine) {
             true => self.changed_value(key),
-            // A `Drop` with the value precedes this reply.
+            // This node has already sent the value in a `Drop`, which arrives before this reply.
             false => None,
         };
         self.send(from, Message::Fetched { key, number, value });

@@ -84,7 +84,7 @@ impl PeerChannels {
     pub fn received(&mut self, now: Time, from: NodeId, bytes: Bytes) -> Result<Vec<(Header, Bytes)>, Error> {
         let (header, _) = wire::header(&bytes)?;
         if header.to != self.incarnation {
-            // Addressed to a previous run of this daemon, whose state is gone.
+            // The batch is addressed to a previous run of this daemon, whose state is gone.
             return Ok(Vec::new());
         }
         if let Some(line) = self.senders.get_mut(&from).filter(|line| line.to() == header.life) {
@@ -305,7 +305,7 @@ mod tests {
         let sent = one.due(Time(2));
         assert_eq!(sent.len(), 1);
         assert_eq!(tags(&two.received(Time(2), NodeId(1), sent[0].1.clone()).unwrap()), [1, 2]);
-        // A cork lasts only until the next tick.
+        // Corked output is held back only until the next tick.
         one.cork(Time(2), NodeId(2));
         assert_eq!(say(&mut one, 2), 0);
         let later = one.next_deadline().unwrap();

@@ -62,8 +62,8 @@ struct BatchCall {
 }
 
 impl RuntimeState {
-    /// Corks the output to the peer that caused this update. Returns false for a local update, or for a peer's reply when no
-    /// output is pending; the woken tasks' messages then go out first.
+    /// Holds back (corks) the output to the peer that caused this update. Returns false for a local update, or for a peer's reply
+    /// when no output is pending; the woken tasks' messages then go out first.
     pub(super) fn cork(&mut self, with: EventSource, now: Time) -> bool {
         let node = match with {
             EventSource::Request(node) => node,

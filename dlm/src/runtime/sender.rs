@@ -24,7 +24,7 @@ pub const RESEND_AFTER: Duration = Duration::from_millis(500);
 struct UnsentBatch {
     era: Epoch,
     count: u32,
-    /// Starts with room for the header.
+    /// The encoded records, after space reserved for the batch header.
     bytes: Vec<u8>,
 }
 

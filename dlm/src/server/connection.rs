@@ -161,7 +161,7 @@ async fn serve_all(listener: UnixListener, server: Arc<Server>) {
         let Ok(credentials) = stream.peer_cred() else { continue };
         let Some(place) = places.take(credentials.uid()) else {
             let full = encode_frame(&Reply { status: status::LIMIT_REACHED, ..Reply::default() });
-            // A new socket has buffer space, and a client that has left needs no reply.
+            // The result can be ignored: a new socket has buffer space, and a client that has left needs no reply.
             let _ = rustix::net::send(&stream, &full, SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
             continue;
         };
@@ -243,7 +243,7 @@ impl Drop for OwnerGuard {
         let now = self.server.locks.now();
         self.server.deferred.lock().retain(|request| request.owner != self.owner);
         let changes = {
-            // Hold the registry across both steps, so that any orphan found in it can already be purged.
+            // Keep the registry locked across both steps, so that any orphan found in it can already be purged.
             let mut registry = self.server.registry.lock();
             self.server.locks.leave(self.owner);
             registry.leave(self.owner.holder, now)

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// Maximum number of connections, over all users.
 const CONNECTIONS_MAX: usize = 4_096;
-/// A connection costs two descriptors, and half of the limit is kept for other uses.
+/// The share of the descriptor limit per connection: it uses two descriptors, and half of the limit is kept for other uses.
 const DESCRIPTORS_PER_CONNECTION: u64 = 4;
 
 /// Counts connections against the limits.

@@ -28,9 +28,9 @@ use std::time::Duration;
 /// The lockspace of the records. No named lockspace has this id.
 const RECORDS: Lockspace = Lockspace(0);
 const VERSION: u8 = 1;
-/// A daemon that has just started gets its lease within this time.
+/// How long to wait for the node's lease. A daemon that has just started gets it within this time.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Conflicting locks on a record are brief, unless a node lacks its lease.
+/// The timeout of a record lookup. Conflicting locks on a record are brief, unless a node lacks its lease.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The record locks of the lockspaces that this node has joined.

@@ -209,7 +209,8 @@ impl Session {
             *self.children.entry(held.parent).or_default() += 1;
         }
         self.locks.insert(lkid, held);
-        // Without a transaction it is unknown whether this wait blocks the client, so the lock becomes an actor of its own.
+        // Without a transaction it is unknown whether this wait blocks the whole client, so deadlock detection treats the lock as
+        // a transaction of its own.
         let alone = 1 << 63 | u64::from(self.owner.node.0) << 32 | u64::from(lkid);
         let transaction = Transaction(if call.transaction == 0 { alone } else { call.transaction });
         Ok(Event::Request(Request {

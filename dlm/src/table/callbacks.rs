@@ -5,7 +5,7 @@
 
 use super::Table;
 use crate::event::{Effect, LockId};
-use crate::extents::Interest;
+use crate::extents::RangeKind;
 use crate::flags::Flags;
 use crate::lock::{LockState, RequestedMode};
 use crate::mode::{Mode, ModeSet};
@@ -35,7 +35,7 @@ impl Table {
         let holders: Vec<u32> = match &held.extents {
             Some(extents) => {
                 let mut holders = Vec::new();
-                extents.any(Interest::Granted, others, requested.scope.span(), |other| {
+                extents.any(RangeKind::Granted, others, requested.scope.span(), |other| {
                     holders.push(other);
                     false
                 });
@@ -79,7 +79,7 @@ impl Table {
         };
         match &held.extents {
             Some(extents) => {
-                extents.any(Interest::Wanted, wanted, scope.span(), note);
+                extents.any(RangeKind::Wanted, wanted, scope.span(), note);
             }
             None => {
                 for other in held.converting.iter(&self.locks).chain(held.waiting.iter(&self.locks)) {

@@ -100,8 +100,8 @@ impl Table {
         }
     }
 
-    /// True if the conversion would wait for one that waits for it. Checking pairs suffices: in a longer cycle within one queue,
-    /// some conversion waits for one behind it, which in turn waits for all ahead of it.
+    /// True if this conversion and another would wait for each other. Checking pairs suffices: in a longer cycle within one
+    /// queue, some conversion waits for one behind it, which in turn waits for all ahead of it.
     fn would_deadlock(&self, resource: u32, lock: u32, requested: &RequestedMode) -> bool {
         let held = &self.resources[resource];
         let mine = Conversion { lock: &self.locks[lock], request: requested };

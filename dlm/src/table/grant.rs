@@ -5,7 +5,7 @@
 use super::Table;
 use super::timers::Timer;
 use crate::event::{Effect, Grant, GrantStatus, LockId, VALUE_BYTES};
-use crate::extents::{Extents, Interest};
+use crate::extents::{Extents, RangeKind};
 use crate::flags::Flags;
 use crate::lock::{LockState, PendingRequest, RequestedMode};
 use crate::mode::{Mode, ModeSet, ValueTransfer, value_transfer};
@@ -42,7 +42,7 @@ impl Table {
             return false;
         }
         match &held.extents {
-            Some(extents) => extents.any(Interest::Wanted, conflicts, requested.scope.span(), |other| {
+            Some(extents) => extents.any(RangeKind::Wanted, conflicts, requested.scope.span(), |other| {
                 self.locks[other].state == state
             }),
             None => queue.iter(&self.locks).any(|other| {
@@ -83,7 +83,7 @@ impl Table {
             return others.is_empty();
         }
         if let Some(extents) = &held.extents {
-            return !extents.any(Interest::Granted, others, scope.span(), |other| other != lock);
+            return !extents.any(RangeKind::Granted, others, scope.span(), |other| other != lock);
         }
         let in_the_way = |other: u32| {
             let other_lock = &self.locks[other];
@@ -131,7 +131,7 @@ impl Table {
         self.notify_new_holder(resource, lock, effects);
     }
 
-    /// Grants an AWAIT request, as its master decided.
+    /// Grants a request queued with `Flags::AWAIT`, as the resource's master decided.
     pub(super) fn allow(
         &mut self,
         id: LockId,
@@ -209,7 +209,7 @@ impl Table {
         changed.scope = scope;
         held.granted_count.add(mode);
         if let Some(extents) = &mut held.extents {
-            extents.insert(Interest::Granted, mode, scope.span(), lock);
+            extents.insert(RangeKind::Granted, mode, scope.span(), lock);
         }
     }
 
@@ -219,7 +219,7 @@ impl Table {
         let Some(mode) = changed.granted.take() else { return };
         held.granted_count.take(mode);
         if let Some(extents) = &mut held.extents {
-            extents.remove(Interest::Granted, mode, changed.scope.span(), lock);
+            extents.remove(RangeKind::Granted, mode, changed.scope.span(), lock);
         }
     }
 
@@ -243,7 +243,7 @@ impl Table {
         held.noorder_count += u32::from(requested.flags.has(Flags::NOORDER));
         held.alt_mode_count += u32::from(requested.flags.has_any(Flags::ALTPR | Flags::ALTCW));
         if let Some(extents) = &mut held.extents {
-            extents.insert(Interest::Wanted, requested.mode, requested.scope.span(), lock);
+            extents.insert(RangeKind::Wanted, requested.mode, requested.scope.span(), lock);
         }
         self.locks[lock].pending =
             Some(PendingRequest { request: *requested, since: self.now, number, position });
@@ -262,7 +262,7 @@ impl Table {
         held.noorder_count -= u32::from(requested.flags.has(Flags::NOORDER));
         held.alt_mode_count -= u32::from(requested.flags.has_any(Flags::ALTPR | Flags::ALTCW));
         if let Some(extents) = &mut held.extents {
-            Extents::remove(extents, Interest::Wanted, requested.mode, requested.scope.span(), lock);
+            Extents::remove(extents, RangeKind::Wanted, requested.mode, requested.scope.span(), lock);
         }
         if let Some(deadline) = requested.deadline {
             self.timers.remove(&(deadline, Timer::Deadline(id)));

@@ -30,7 +30,7 @@ impl Table {
             }
         };
         match gone {
-            // Only lease expiry or fencing ends a held-over lock.
+            // A dead node's retained (held-over) guarded lock ends only when its lease expires or the node is fenced.
             PurgeCause::Holder(_) => {
                 locks.retain(|lock| !self.locks[*lock].orphan && !self.locks[*lock].held_over);
             }
@@ -55,7 +55,7 @@ impl Table {
         }
     }
 
-    /// Purges one lock, or keeps it as an orphan or held over.
+    /// Purges one lock, or keeps it: as an orphan, or as a dead node's guarded lock (held over).
     fn purge_or_retain(&mut self, lock: u32, gone: PurgeCause, effects: &mut Vec<Effect>) {
         let Some(mode) = self.locks[lock].granted else { return self.purge(lock, effects) };
         let lasting = self.locks[lock].sticky_flags;

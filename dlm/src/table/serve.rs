@@ -9,7 +9,7 @@
 
 use super::Table;
 use crate::event::Effect;
-use crate::extents::Interest;
+use crate::extents::RangeKind;
 use crate::flags::Flags;
 use crate::lock::{LockState, PendingRequest, RequestedMode};
 use crate::mode::{Mode, ModeSet};
@@ -115,7 +115,7 @@ impl Table {
     fn serve_ranges(&mut self, resource: u32, freed: Span, effects: &mut Vec<Effect>) -> Option<Span> {
         let mut candidates = Vec::new();
         self.resources[resource].extents.as_ref()?.any(
-            Interest::Wanted,
+            RangeKind::Wanted,
             ModeSet::of(&Mode::ALL),
             freed,
             |lock| {
@@ -152,7 +152,7 @@ impl Table {
     /// True if a conflicting request is still queued ahead.
     fn is_stopped(&self, resource: u32, rank: (bool, i64), requested: &RequestedMode) -> bool {
         self.resources[resource].extents.as_ref().is_some_and(|extents| {
-            extents.any(Interest::Wanted, requested.mode.conflicts(), requested.scope.span(), |other| {
+            extents.any(RangeKind::Wanted, requested.mode.conflicts(), requested.scope.span(), |other| {
                 self.rank(other) < rank && (rank.0 || !self.yields(other))
             })
         })

@@ -11,7 +11,7 @@ use base::Time;
 pub enum Timer {
     /// A lock's wait times out.
     Deadline(u64),
-    /// The lease of a held-over lock's node expires.
+    /// The lease of a dead node expires, which ends its retained guarded lock.
     HeldOver(u64),
     /// A resource need no longer be kept to report its invalid value block.
     InvalidValue(u64),

@@ -161,7 +161,8 @@ impl Table {
         self.last_wait
     }
 
-    /// The latest wait on the resource of `lock` that will read the value block in NL or CR, beside a possible writer.
+    /// The sequence number of the latest wait on the resource of `lock` that will read the value block in NL or CR, concurrently
+    /// with a possible writer.
     pub fn last_read_wait(&self, lock: LockId) -> Option<u64> {
         let held = &self.resources[self.locks[self.locks.find(lock.0)?].resource];
         let waits = held.converting.iter(&self.locks).chain(held.waiting.iter(&self.locks));

@@ -35,7 +35,7 @@ pub const RESTORED: u8 = 34;
 
 pub const MORE: u8 = 1;
 const NO_MODE: u8 = 255;
-/// No table issues this lock id.
+/// The lock id that encodes a lost lock. No table issues it.
 const NO_LOCK: LockId = LockId(0);
 
 pub fn put_report(writer: &mut Writer<'_>, report: &RecoveryReport) {

@@ -183,9 +183,9 @@ fn put_scope<'w, 'a>(writer: &'w mut Writer<'a>, scope: &Scope) -> &'w mut Write
 }
 
 /// A value block that was written, and whether it is valid.
-type Written = Option<([u8; VALUE_BYTES], bool)>;
+type WrittenValue = Option<([u8; VALUE_BYTES], bool)>;
 
-fn written_flags(value: &Written) -> u8 {
+fn written_flags(value: &WrittenValue) -> u8 {
     match value {
         None => 0,
         Some((_, false)) => BYTES,
@@ -193,7 +193,7 @@ fn written_flags(value: &Written) -> u8 {
     }
 }
 
-fn written(value: &Written) -> &[u8] {
+fn written(value: &WrittenValue) -> &[u8] {
     value.as_ref().map_or(&[], |(bytes, _)| bytes)
 }
 
@@ -228,7 +228,7 @@ fn put_drop(writer: &mut Writer<'_>, drop: &LockRelease) {
 pub fn take(reader: &mut Reader<'_>) -> Result<Message, Error> {
     let (kind, flags, mode_number, length) = (reader.u8()?, reader.u8()?, reader.u8()?, reader.u8()?);
     let lockspace = reader.u32()?;
-    let record = Record { kind, flags, mode_number, length, lockspace };
+    let record = RecordHeader { kind, flags, mode_number, length, lockspace };
     match kind {
         LOOKUP | ASK | FORWARD => record.ask(reader),
         YOURS | RELEASE | QUEUED | CANCEL | NOT_MASTER | NOTED => record.numbered(reader),
@@ -276,7 +276,7 @@ pub fn take(reader: &mut Reader<'_>) -> Result<Message, Error> {
 }
 
 /// The first eight bytes of a record.
-struct Record {
+struct RecordHeader {
     kind: u8,
     flags: u8,
     mode_number: u8,
@@ -284,7 +284,7 @@ struct Record {
     lockspace: u32,
 }
 
-impl Record {
+impl RecordHeader {
     fn mode(&self) -> Result<Mode, Error> {
         mode(self.mode_number)
     }
@@ -297,7 +297,7 @@ impl Record {
         if self.flags & flag == 0 { Ok(None) } else { reader.scope().map(Some) }
     }
 
-    fn written(&self, reader: &mut Reader<'_>) -> Result<Written, Error> {
+    fn written(&self, reader: &mut Reader<'_>) -> Result<WrittenValue, Error> {
         match self.flags & BYTES {
             0 => Ok(None),
             _ => Ok(Some((reader.value_bytes()?, self.flags & BYTES_VALID != 0))),

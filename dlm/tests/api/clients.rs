@@ -7,7 +7,7 @@ use dlm::client::wire::{NoticeKind, Open, Operation, Release};
 use dlm::client::{status, wire};
 use dlm::node::MemberState;
 use dlm::{Flags, Handle, Mode, Refusal};
-use nodes::{Nodes, member};
+use nodes::{TestCluster, member};
 
 /// A client of one node, whose server runs as a task of the runtime.
 struct TestClient(dlm::client::Connection);
@@ -83,7 +83,7 @@ impl TestClient {
 #[test]
 fn resources_below_others_are_shared_between_nodes() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let (nodes, dir) = (runtime.block_on(Nodes::start(2)), tempfile::tempdir().unwrap());
+    let (nodes, dir) = (runtime.block_on(TestCluster::start(2)), tempfile::tempdir().unwrap());
     let [mut ann, mut bob] = [0, 1].map(|at| TestClient::start(&runtime, &nodes.handles[at], dir.path()));
     let parents = [&mut ann, &mut bob].map(|program| {
         let (tag, lkid) = program.request("volume", Mode::CR, Flags::NONE, 0, 0);
@@ -92,7 +92,7 @@ fn resources_below_others_are_shared_between_nodes() {
     });
     let (tag, _) = ann.request("file", Mode::EX, Flags::NONE, parents[0], 0);
     assert_eq!(ann.completion_status(tag), status::OK);
-    // The same child conflicts. The same name as a root, and a sibling, do not.
+    // The same child resource conflicts. A root of the same name, and a sibling, do not.
     let (taken, _) = bob.request("file", Mode::EX, Flags::NOQUEUE, parents[1], 0);
     assert_eq!(bob.completion_status(taken), status::from_refusal(Refusal::Again));
     for (name, parent) in [("file", 0), ("other", parents[1])] {
@@ -104,7 +104,7 @@ fn resources_below_others_are_shared_between_nodes() {
 #[test]
 fn what_was_left_behind_on_a_node_is_taken_away_from_another() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let (nodes, dir) = (runtime.block_on(Nodes::start(2)), tempfile::tempdir().unwrap());
+    let (nodes, dir) = (runtime.block_on(TestCluster::start(2)), tempfile::tempdir().unwrap());
     let [ann, mut bob] = [0, 1].map(|at| TestClient::connect(&runtime, &nodes.handles[at], dir.path()));
     let leaves = |mut program: TestClient, pid| {
         let open = Open { name: "ssi".into(), pid, ..Open::default() };
@@ -128,7 +128,7 @@ fn what_was_left_behind_on_a_node_is_taken_away_from_another() {
 #[test]
 fn a_lockspace_is_on_all_nodes_until_the_last_one_has_left_it() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let (nodes, dir) = (runtime.block_on(Nodes::start(3)), tempfile::tempdir().unwrap());
+    let (nodes, dir) = (runtime.block_on(TestCluster::start(3)), tempfile::tempdir().unwrap());
     let connect = |at: usize| TestClient::connect(&runtime, &nodes.handles[at], dir.path());
     let release = |program: &mut TestClient| {
         program.status(Operation::Release(Release { name: "x".into(), force: false }))
@@ -143,11 +143,11 @@ fn a_lockspace_is_on_all_nodes_until_the_last_one_has_left_it() {
     assert_eq!(release(&mut ann), status::OK);
     assert_eq!(connect(2).open("x", false, false), status::OK);
     bob.0.close();
-    // The last member leaves asynchronously.
+    // The last node leaves the lockspace asynchronously, so poll until the lockspace is gone.
     while connect(2).open("x", false, false) != status::NOT_FOUND {
         std::thread::yield_now();
     }
-    // All nodes can recreate it concurrently, since the record lock serializes them.
+    // All nodes can recreate the lockspace concurrently, since the lock on its record serializes them.
     let mut makers = [0, 1, 2].map(connect);
     std::thread::scope(|scope| {
         let made = makers.each_mut().map(|maker| scope.spawn(|| maker.open("x", true, true)));
@@ -165,9 +165,9 @@ fn a_lockspace_is_on_all_nodes_until_the_last_one_has_left_it() {
 #[test]
 fn a_lockspace_is_known_after_the_death_of_its_master_and_gone_after_that_of_who_made_it() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let (nodes, dir) = (runtime.block_on(Nodes::start(3)), tempfile::tempdir().unwrap());
+    let (nodes, dir) = (runtime.block_on(TestCluster::start(3)), tempfile::tempdir().unwrap());
     let connect = |at: usize| TestClient::connect(&runtime, &nodes.handles[at], dir.path());
-    // Node 3 comes first, so it masters the records. It is the only member of the second lockspace.
+    // Node 3 opens the lockspaces first, so it masters their records. It is the only member of the lockspace "own".
     assert_eq!(connect(2).open("shared", true, false), status::OK);
     assert_eq!(connect(2).open("own", true, false), status::OK);
     assert_eq!(connect(0).open("shared", true, false), status::OK);
@@ -182,7 +182,7 @@ fn a_lockspace_is_known_after_the_death_of_its_master_and_gone_after_that_of_who
 #[test]
 fn a_circle_over_two_nodes_that_nobody_breaks_is_seen_from_each_of_three() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let (nodes, dir) = (runtime.block_on(Nodes::start(3)), tempfile::tempdir().unwrap());
+    let (nodes, dir) = (runtime.block_on(TestCluster::start(3)), tempfile::tempdir().unwrap());
     let [mut ann, mut bob, mut eve] =
         [0, 1, 2].map(|at| TestClient::start(&runtime, &nodes.handles[at], dir.path()));
     // Without transactions the detector sees no deadlock, since each lock could belong to another thread.
@@ -220,7 +220,7 @@ fn a_circle_over_two_nodes_that_nobody_breaks_is_seen_from_each_of_three() {
 #[test]
 fn transactions_that_wait_in_a_circle_within_a_node_and_over_two_are_told() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let (nodes, dir) = (runtime.block_on(Nodes::start(2)), tempfile::tempdir().unwrap());
+    let (nodes, dir) = (runtime.block_on(TestCluster::start(2)), tempfile::tempdir().unwrap());
     std::thread::scope(|scope| {
         for (round, places) in [[0, 0], [0, 1]].into_iter().enumerate() {
             let [mut ann, mut bob] =

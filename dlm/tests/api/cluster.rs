@@ -8,7 +8,7 @@ use dlm::node::MemberState;
 use dlm::server::lockspace;
 use dlm::{Flags, Lockspace, Mode, Name, Refusal};
 use futures_util::FutureExt as _;
-use nodes::{Nodes, member};
+use nodes::{TestCluster, member};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn name(text: &str) -> Name {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lock_excludes_tasks_of_all_nodes() {
-    let nodes = Nodes::start(3).await;
+    let nodes = TestCluster::start(3).await;
     let inside = Arc::new(std::sync::atomic::AtomicU32::new(0));
     let tasks = (0..12).map(|task| {
         let (handle, inside) = (nodes.handles[task % 3].clone(), inside.clone());
@@ -45,7 +45,7 @@ async fn a_lock_excludes_tasks_of_all_nodes() {
 
 #[tokio::test]
 async fn what_was_let_go_is_had_again_until_somebody_wants_it() {
-    let nodes = Nodes::start(2).await;
+    let nodes = TestCluster::start(2).await;
     let [one, two] = &nodes.handles[..] else { panic!("two nodes") };
     let lock = one.lock(space(), name("kept"), Mode::EX, Flags::NONE).await.unwrap();
     let token = lock.token();
@@ -67,8 +67,8 @@ async fn what_was_let_go_is_had_again_until_somebody_wants_it() {
     assert!(writer.token() > token && writer.is_wanted().is_none());
 }
 
-/// The frames that all nodes have sent on outbound links: calls and their slot upkeep.
-fn frames_sent(nodes: &Nodes) -> u64 {
+/// The number of frames that all nodes have sent on outbound links: RPCs and their flow control.
+fn frames_sent(nodes: &TestCluster) -> u64 {
     let peers = nodes.endpoints.iter().flat_map(|endpoint| endpoint.status().peers);
     peers.flat_map(|peer| peer.links).map(|link| link.traffic.frames_sent).sum()
 }
@@ -79,10 +79,10 @@ async fn a_lock_that_goes_to_and_fro_costs_a_message_each_way() {
     const STRETCHES: u32 = 2_000;
     const TURNS: u64 = 20;
     const FRAMES_MAX: u64 = 3 * TURNS / 2;
-    let nodes = Arc::new(Nodes::start(2).await);
-    // While a node is starved its timers add frames, so the protocol's own cost is that of the cheapest stretch.
-    // Returns the frames of the last stretch: the first cheap one, if there is any.
-    let to_and_fro = async |nodes: Arc<Nodes>, node: usize| {
+    let nodes = Arc::new(TestCluster::start(2).await);
+    // A node that is short of CPU sends extra frames from its timers, so measure in batches of turns. Returns the frame count of
+    // the first batch below `FRAMES_MAX`, or else of the last batch.
+    let to_and_fro = async |nodes: Arc<TestCluster>, node: usize| {
         let mut frames = u64::MAX;
         for _ in 0..STRETCHES {
             let before = frames_sent(&nodes);
@@ -115,7 +115,7 @@ async fn a_lock_that_goes_to_and_fro_costs_a_message_each_way() {
 
 #[tokio::test]
 async fn without_a_lease_waits_end_in_time_and_tries_at_once() {
-    let nodes = Nodes::start(2).await;
+    let nodes = TestCluster::start(2).await;
     let [one, two] = &nodes.handles[..] else { panic!("two nodes") };
     let held = one.lock(space(), name("held"), Mode::PR, Flags::NONE).await.unwrap();
     let wait = |handle: &dlm::Handle, mode, limit| {
@@ -128,7 +128,7 @@ async fn without_a_lease_waits_end_in_time_and_tries_at_once() {
     let writer = wait(one, Mode::EX, Duration::from_millis(200));
     assert_eq!(held.wanted().await, Mode::EX);
     one.lease(false);
-    // One request queues behind the writer; the next two arrive without a lease.
+    // One request queues behind the writer; the next two are made while the node has no lease.
     let reader = wait(one, Mode::PR, Duration::from_secs(60));
     let late = one.lock(space(), name("new"), Mode::EX, Flags::NONE).within(Duration::from_millis(50)).await;
     assert_eq!(late.unwrap_err(), Refusal::TimedOut);
@@ -144,7 +144,7 @@ async fn without_a_lease_waits_end_in_time_and_tries_at_once() {
 
 #[tokio::test]
 async fn values_and_conversions_go_from_node_to_node() {
-    let nodes = Nodes::start(2).await;
+    let nodes = TestCluster::start(2).await;
     let [one, two] = &nodes.handles[..] else { panic!("two nodes") };
     let mut lock = one.lock(space(), name("value"), Mode::EX, Flags::VALBLK).await.unwrap();
     assert_eq!(lock.value(), Some(&[0; 32]));
@@ -160,7 +160,7 @@ async fn values_and_conversions_go_from_node_to_node() {
 
 #[tokio::test]
 async fn who_does_not_wait_any_more_is_in_nobodys_way() {
-    let nodes = Nodes::start(2).await;
+    let nodes = TestCluster::start(2).await;
     let [one, two] = &nodes.handles[..] else { panic!("two nodes") };
     let held = one.lock(space(), name("x"), Mode::EX, Flags::NONE).await.unwrap();
     let late = two.lock(space(), name("x"), Mode::EX, Flags::NONE).within(Duration::from_millis(30)).await;
@@ -168,14 +168,14 @@ async fn who_does_not_wait_any_more_is_in_nobodys_way() {
     // Submit a request and drop it at once.
     assert!(two.lock(space(), name("x"), Mode::EX, Flags::NONE).now_or_never().is_none());
     drop(held);
-    // No request is left in the queue to block this one.
+    // The dropped request has left the queue, so it does not block a new one.
     let third = one.lock(space(), name("x"), Mode::EX, Flags::NONE).await.unwrap();
     assert_eq!(third.mode(), Mode::EX);
 }
 
 #[tokio::test]
 async fn without_a_lease_nothing_is_granted_and_with_it_all_is() {
-    let nodes = Nodes::start(2).await;
+    let nodes = TestCluster::start(2).await;
     let [one, two] = &nodes.handles[..] else { panic!("two nodes") };
     drop(one.lock(space(), name("x"), Mode::EX, Flags::VALBLK).await.unwrap());
     one.lease(false);
@@ -196,7 +196,7 @@ async fn without_a_lease_nothing_is_granted_and_with_it_all_is() {
 /// Without the lease, another node may have been granted the cached lock unnoticed.
 #[tokio::test]
 async fn without_a_lease_nobody_has_what_was_let_go_and_kept() {
-    let nodes = Nodes::start(2).await;
+    let nodes = TestCluster::start(2).await;
     let one = &nodes.handles[0];
     drop(one.lock(space(), name("x"), Mode::EX, Flags::NONE).await.unwrap());
     one.lease(false);
@@ -210,7 +210,7 @@ async fn without_a_lease_nobody_has_what_was_let_go_and_kept() {
 
 #[tokio::test]
 async fn the_locks_of_a_dead_node_are_given_on_and_its_trees_are_rebuilt() {
-    let nodes = Nodes::start(3).await;
+    let nodes = TestCluster::start(3).await;
     let [one, two, three] = &nodes.handles[..] else { panic!("three nodes") };
     let dead = three.lock(space(), name("dead"), Mode::EX, Flags::VALBLK).await.unwrap();
     // An NL lock keeps the resource alive.
@@ -234,7 +234,7 @@ async fn the_locks_of_a_dead_node_are_given_on_and_its_trees_are_rebuilt() {
 #[test]
 fn threads_wait_without_a_runtime_of_their_own() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let nodes = runtime.block_on(Nodes::start(2));
+    let nodes = runtime.block_on(TestCluster::start(2));
     std::thread::scope(|scope| {
         for handle in nodes.handles.iter().cycle().take(4) {
             scope.spawn(move || {

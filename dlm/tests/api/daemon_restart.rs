@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use tokio::runtime::Runtime;
 
 /// A standalone lock manager that can be stopped as if it were killed.
-struct Node {
+struct TestServer {
     dir: tempfile::TempDir,
     run: Option<Runtime>,
     runs: u32,
@@ -26,9 +26,9 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-impl Node {
-    fn start() -> Node {
-        let mut node = Node { dir: tempfile::tempdir().unwrap(), run: None, runs: 0 };
+impl TestServer {
+    fn start() -> TestServer {
+        let mut node = TestServer { dir: tempfile::tempdir().unwrap(), run: None, runs: 0 };
         node.start_daemon();
         node
     }
@@ -123,7 +123,7 @@ impl TestClient {
 
 #[test]
 fn what_programs_hold_and_wait_for_outlives_the_daemon() {
-    let mut node = Node::start();
+    let mut node = TestServer::start();
     let (mut one, mut two) = (node.open("s"), node.open("s"));
     let held = one.lock("a", Mode::EX, Flags::VALBLK);
     let below = one.start_lock("below", Mode::PR, held.lkid, Flags::NONE).0;
@@ -151,10 +151,10 @@ fn what_programs_hold_and_wait_for_outlives_the_daemon() {
     assert!(end.token > held.token, "tokens grow over runs");
 }
 
-/// The usual counter pattern: hold NL permanently and convert to EX briefly.
+/// The usual pattern for a counter in a value block: hold NL permanently and convert to EX briefly.
 #[test]
 fn a_value_that_nobody_holds_for_writing_outlives_the_daemon() {
-    let mut node = Node::start();
+    let mut node = TestServer::start();
     let mut one = node.open("s");
     let null = one.lock("counter", Mode::NL, Flags::NONE);
     let begun = one.lock("parent", Mode::NL, Flags::NONE);
@@ -168,7 +168,7 @@ fn a_value_that_nobody_holds_for_writing_outlives_the_daemon() {
         node.kill();
         node.start_daemon();
     }
-    // A value that this run only read must survive the next restart too.
+    // A value block that this run of the daemon only read must survive the next restart too.
     let had = one.lock("counter", Mode::EX, Flags::VALBLK);
     assert_eq!((had.flags, had.value), (0, vec![3; 32]));
     assert_eq!(one.unlock(had.lkid), status::UNLOCKED);
@@ -178,7 +178,7 @@ fn a_value_that_nobody_holds_for_writing_outlives_the_daemon() {
     assert_eq!((had.flags, had.value), (0, vec![3; 32]));
     let read = one.convert(below.lkid, Mode::PR, &[0; 32]);
     assert_eq!((read.flags, read.value), (0, vec![9; 32]));
-    // A value on which no lock is held at the restart.
+    // Set up a value block on which no lock is held at the restart.
     let mut two = node.open("s");
     let left = two.lock("left", Mode::EX, Flags::VALBLK);
     assert_eq!(two.convert(left.lkid, Mode::CR, &[5; 32]).status, status::OK);
@@ -192,7 +192,7 @@ fn a_value_that_nobody_holds_for_writing_outlives_the_daemon() {
 
 #[test]
 fn who_does_not_come_back_loses_what_it_had_and_nobody_waits_for_ever() {
-    let mut node = Node::start();
+    let mut node = TestServer::start();
     let gone = Connection::connect(&node.socket()).unwrap();
     let (mut gone, mut stays) = (TestClient::of(gone, OPEN_SPACE), node.open(OPEN_SPACE));
     assert_eq!(gone.lock("a", Mode::EX, Flags::NONE).status, status::OK);
@@ -214,7 +214,7 @@ fn who_does_not_come_back_loses_what_it_had_and_nobody_waits_for_ever() {
 
 #[test]
 fn an_orphan_and_a_lockspace_outlive_the_daemon() {
-    let mut node = Node::start();
+    let mut node = TestServer::start();
     let mut one = node.open("s");
     let left = one.lock("left", Mode::PR, Flags::PERSISTENT);
     one.0.close();
@@ -239,10 +239,10 @@ fn an_orphan_and_a_lockspace_outlive_the_daemon() {
     );
 }
 
-/// Regression: a client whose record was not saved kept its lock, and the next run granted it to another.
+/// Regression: a client whose record was not saved kept its lock, and the restarted daemon granted that lock to another client.
 #[test]
 fn who_cannot_be_written_down_is_not_let_in_if_its_locks_are_to_outlive_the_daemon() {
-    let node = Node::start();
+    let node = TestServer::start();
     let own = node.folder().join("1");
     let (keeps, away) =
         (|| TestClient(Connection::keep(&node.socket()).unwrap()), node.folder().join("away"));
@@ -262,7 +262,7 @@ fn who_cannot_be_written_down_is_not_let_in_if_its_locks_are_to_outlive_the_daem
 /// Regression: two locks shared an id, so releasing one removed the other from the recovery store.
 #[test]
 fn the_number_of_an_orphan_is_nobody_elses_in_the_next_run() {
-    let mut node = Node::start();
+    let mut node = TestServer::start();
     let mut one = node.open(OPEN_SPACE);
     let left = one.lock("left", Mode::EX, Flags::PERSISTENT);
     one.0.close();
@@ -274,7 +274,7 @@ fn the_number_of_an_orphan_is_nobody_elses_in_the_next_run() {
 
 #[test]
 fn a_ticket_is_good_for_nobody_else() {
-    let node = Node::start();
+    let node = TestServer::start();
     let mut one = node.open(OPEN_SPACE);
     assert_eq!(one.call(Operation::Resume(77)), Err(status::DISCONNECTED));
     assert_eq!(one.call(Operation::Resume(0)), Err(status::DISCONNECTED));

@@ -7,10 +7,10 @@ mod users;
 mod values;
 mod world;
 
-use world::{Plan, World};
+use world::{SimConfig, World};
 
 /// Runs `seeds` seeds from `first`, or a third of them outside the long run. A failure reports its seed.
-fn run(first: u64, seeds: u64, plan: Plan) {
+fn run(first: u64, seeds: u64, plan: SimConfig) {
     let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { seeds } else { seeds / 3 };
     let mut counted = [0; 8];
     for seed in first..first + seeds {
@@ -31,20 +31,20 @@ fn run(first: u64, seeds: u64, plan: Plan) {
 
 #[test]
 fn without_faults_everybody_is_served() {
-    run(1, 150, Plan { nodes: 4, faults: 0, ..Plan::default() });
+    run(1, 150, SimConfig { nodes: 4, faults: 0, ..SimConfig::default() });
 }
 
 #[test]
 fn one_death_costs_nobody_else_anything() {
-    run(10_000, 150, Plan { nodes: 4, faults: 1, ..Plan::default() });
+    run(10_000, 150, SimConfig { nodes: 4, faults: 1, ..SimConfig::default() });
 }
 
 #[test]
 fn who_waits_for_a_stalled_node_waits_until_it_goes_on() {
-    run(15_000, 100, Plan { nodes: 4, faults: 1, stalls: 6, ..Plan::default() });
+    run(15_000, 100, SimConfig { nodes: 4, faults: 1, stalls: 6, ..SimConfig::default() });
 }
 
 #[test]
 fn many_deaths_and_returns_are_survived() {
-    run(20_000, 150, Plan { nodes: 6, faults: 5, stalls: 2, ..Plan::default() });
+    run(20_000, 150, SimConfig { nodes: 6, faults: 5, stalls: 2, ..SimConfig::default() });
 }

@@ -14,13 +14,13 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 /// A server in a thread of its own; it ends with the test process.
-struct Node {
+struct TestServer {
     _dir: tempfile::TempDir,
     socket: PathBuf,
 }
 
-impl Node {
-    fn start() -> Node {
+impl TestServer {
+    fn start() -> TestServer {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("dlm.sock");
         let (ready, is_ready) = std::sync::mpsc::channel();
@@ -36,7 +36,7 @@ impl Node {
             });
         });
         is_ready.recv().unwrap();
-        Node { _dir: dir, socket }
+        TestServer { _dir: dir, socket }
     }
 
     fn open(&self, space: &str) -> TestClient {
@@ -107,7 +107,7 @@ impl TestClient {
 
 #[test]
 fn a_holder_is_called_back_and_gives_way() {
-    let node = Node::start();
+    let node = TestServer::start();
     let (mut ann, mut bob) = (node.open("s"), node.open("s"));
     let (held, _) = ann.lock("r", Mode::EX);
     let (tag, waits) = bob.request("r", Mode::PR, Flags::NONE);
@@ -122,7 +122,7 @@ fn a_holder_is_called_back_and_gives_way() {
 
 #[test]
 fn a_value_travels_and_is_marked_when_its_writer_dies() {
-    let node = Node::start();
+    let node = TestServer::start();
     let (mut ann, mut bob) = (node.open("s"), node.open("s"));
     let (held, _) = ann.lock("r", Mode::EX);
     let (tag, _) = ann.convert(held, Mode::NL, vec![7; 32]);
@@ -137,7 +137,7 @@ fn a_value_travels_and_is_marked_when_its_writer_dies() {
 
 #[test]
 fn what_cannot_wait_is_refused_and_leaves_no_lock() {
-    let node = Node::start();
+    let node = TestServer::start();
     let (mut ann, mut bob) = (node.open("s"), node.open("s"));
     ann.lock("r", Mode::PW);
     let (tag, lkid) = bob.request("r", Mode::PW, Flags::NOQUEUE);
@@ -150,7 +150,7 @@ fn what_cannot_wait_is_refused_and_leaves_no_lock() {
 
 #[test]
 fn a_wait_can_be_cancelled_or_unlocked_by_force_and_ends_once() {
-    let node = Node::start();
+    let node = TestServer::start();
     let (mut ann, mut bob) = (node.open("s"), node.open("s"));
     ann.lock("r", Mode::EX);
     let (waits, lkid) = bob.request("r", Mode::PR, Flags::NONE);
@@ -173,7 +173,7 @@ fn a_wait_can_be_cancelled_or_unlocked_by_force_and_ends_once() {
 
 #[test]
 fn a_persistent_lock_outlives_its_program_and_can_be_adopted_or_purged() {
-    let node = Node::start();
+    let node = TestServer::start();
     let mut ann = node.open("s");
     for name in ["adopted", "purged"] {
         let (tag, _) = ann.request(name, Mode::EX, Flags::PERSISTENT);
@@ -198,7 +198,7 @@ fn a_persistent_lock_outlives_its_program_and_can_be_adopted_or_purged() {
 
 #[test]
 fn a_program_can_let_go_of_all_it_has() {
-    let node = Node::start();
+    let node = TestServer::start();
     let (mut ann, mut bob) = (node.open("s"), node.open("s"));
     ann.lock("r", Mode::EX);
     let pid = std::process::id();
@@ -209,7 +209,7 @@ fn a_program_can_let_go_of_all_it_has() {
 
 #[test]
 fn lockspaces_do_not_share_names_and_are_released_when_empty_or_by_force() {
-    let node = Node::start();
+    let node = TestServer::start();
     let (mut ann, mut bob) = (node.open("one"), node.open("two"));
     ann.lock("r", Mode::EX);
     let (lkid, _) = bob.lock("r", Mode::EX);
@@ -232,7 +232,7 @@ fn one_user_cannot_take_all_connections() {
     // This process holds both ends of each connection, so raise the descriptor limit.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
-    let node = Node::start();
+    let node = TestServer::start();
     let open_to_all = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(node.socket.parent().unwrap(), open_to_all).unwrap();
     let (had, why) = std::thread::scope(|scope| {
@@ -255,7 +255,7 @@ fn one_user_cannot_take_all_connections() {
 
 #[test]
 fn lists_show_holders_and_waiters_and_circles() {
-    let node = Node::start();
+    let node = TestServer::start();
     let (mut ann, mut bob) = (node.open("s"), node.open(OPEN_SPACE));
     ann.lock("a", Mode::EX);
     bob.lock("b", Mode::EX);
@@ -267,13 +267,13 @@ fn lists_show_holders_and_waiters_and_circles() {
     assert_eq!((rows[1].lkid, rows[1].granted, rows[1].wanted), (lkid, None, Some(Mode::PR as u32)));
     let waits = bob.0.calls.call(91, Operation::Waits(())).unwrap().waits;
     assert_eq!(waits.len(), 1);
-    // The process waits for its own lock: a cycle of one.
+    // The process waits for its own lock: a wait-for cycle with one edge.
     assert_eq!((waits[0].circle, waits[0].waiter.as_ref().unwrap().lkid), (1, lkid));
 }
 
 #[test]
 fn one_of_two_transactions_that_wait_for_each_other_is_told() {
-    let node = Node::start();
+    let node = TestServer::start();
     let (mut ann, mut bob) = (node.open("s"), node.open("s"));
     let request = |program: &mut TestClient, name: &str, transaction| {
         let lock = Lock { name: name.into(), mode: 5, transaction, ..Lock::default() };
@@ -295,8 +295,8 @@ proptest! {
     /// After arbitrary bytes, the server closes or refuses that connection and serves the next one.
     #[test]
     fn garbage_harms_nobody_else(bytes in prop::collection::vec(any::<u8>(), 1..300), hello in any::<bool>()) {
-        static NODE: std::sync::OnceLock<Node> = std::sync::OnceLock::new();
-        let node = NODE.get_or_init(Node::start);
+        static NODE: std::sync::OnceLock<TestServer> = std::sync::OnceLock::new();
+        let node = NODE.get_or_init(TestServer::start);
         let mut stream = UnixStream::connect(&node.socket).unwrap();
         if hello {
             let hello = base::codec::ServiceHello { service: wire::SERVICE.into(), version: wire::VERSION };
@@ -311,8 +311,8 @@ proptest! {
     /// Calls that decode but make no sense.
     #[test]
     fn nonsense_is_refused(calls in prop::collection::vec((0u32..9, any::<u32>(), 0u32..8, any::<u32>(), prop::collection::vec(any::<u8>(), 0..70)), 1..20)) {
-        static NODE: std::sync::OnceLock<Node> = std::sync::OnceLock::new();
-        let node = NODE.get_or_init(Node::start);
+        static NODE: std::sync::OnceLock<TestServer> = std::sync::OnceLock::new();
+        let node = NODE.get_or_init(TestServer::start);
         let mut program = node.open(OPEN_SPACE);
         for (kind, lkid, mode, flags, bytes) in calls {
             let what = match kind {

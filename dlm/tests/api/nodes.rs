@@ -10,7 +10,7 @@ use dlm::{
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-struct Nodes {
+struct ScriptedCluster {
     nodes: BTreeMap<NodeId, Node>,
     wire: VecDeque<(NodeId, Envelope)>,
     effects: Vec<(NodeId, UserEffect)>,
@@ -21,8 +21,8 @@ fn owner(node: u32) -> Owner {
     Owner { node: NodeId(node), holder: u64::from(node) }
 }
 
-impl Nodes {
-    fn new(count: u32) -> Nodes {
+impl ScriptedCluster {
+    fn new(count: u32) -> ScriptedCluster {
         let mut nodes = BTreeMap::new();
         for node in (1..=count).map(NodeId) {
             let config = Config {
@@ -37,7 +37,7 @@ impl Nodes {
             };
             nodes.insert(node, Node::new(config).unwrap());
         }
-        let mut cluster = Nodes { nodes, wire: VecDeque::new(), effects: Vec::new(), now: 0 };
+        let mut cluster = ScriptedCluster { nodes, wire: VecDeque::new(), effects: Vec::new(), now: 0 };
         cluster.view(1, &[]);
         cluster
     }
@@ -140,11 +140,15 @@ fn name_of_node_3() -> Name {
 
 /// A name whose directory is `node`.
 fn name_of_node(node: u32) -> Name {
-    let cluster = Nodes::new(3);
+    let cluster = ScriptedCluster::new(3);
     let names = (0..100).map(|number| Name::new(format!("n{number}").as_bytes()).unwrap());
     let mut names = names.filter(|name| {
-        let mut probe =
-            Nodes { nodes: cluster.nodes.clone(), wire: VecDeque::new(), effects: Vec::new(), now: 9 };
+        let mut probe = ScriptedCluster {
+            nodes: cluster.nodes.clone(),
+            wire: VecDeque::new(),
+            effects: Vec::new(),
+            now: 9,
+        };
         probe.request(node, *name, Mode::NL, Scope::Bits(1));
         probe.wire.is_empty()
     });
@@ -154,7 +158,7 @@ fn name_of_node(node: u32) -> Name {
 #[test]
 fn a_conversion_that_a_dead_master_has_granted_is_not_taken_back() {
     let (name, bits) = (name_of_node_3(), Scope::Bits(1));
-    let mut cluster = Nodes::new(3);
+    let mut cluster = ScriptedCluster::new(3);
     cluster.request(3, name, Mode::NL, bits);
     cluster.request(1, name, Mode::PR, bits);
     cluster.deliver(|_, _| true);
@@ -162,14 +166,14 @@ fn a_conversion_that_a_dead_master_has_granted_is_not_taken_back() {
     cluster.request(2, name, Mode::CW, bits);
     cluster.deliver(|_, _| true);
     assert!(cluster.grant(2).is_none(), "PR is in its way");
-    // The master grants both, but its `Granted` to node 1 is lost when it dies.
+    // The master grants node 1's conversion and node 2's request, but dies before its `Granted` reaches node 1.
     cluster.convert(1, lock, Mode::CW);
     cluster.deliver(|to, message| !(to == NodeId(1) && matches!(message, Message::Granted { .. })));
     assert_eq!(cluster.grant(2).map(|grant| grant.mode), Some(Mode::CW));
     assert_eq!(cluster.grant(1).map(|grant| grant.mode), Some(Mode::PR));
     cluster.nodes.remove(&NodeId(3));
     cluster.view(2, &[3]);
-    // The old mode would conflict with node 2's grant, so the conversion must have been granted.
+    // Node 1's old mode would conflict with node 2's grant, so recovery concludes that the conversion was granted.
     let grant = cluster.grant(1).expect("it was told so before");
     assert_eq!((grant.mode, grant.lock), (Mode::CW, lock));
     assert!(grant.token > cluster.grant(2).unwrap().token);
@@ -178,7 +182,7 @@ fn a_conversion_that_a_dead_master_has_granted_is_not_taken_back() {
 #[test]
 fn a_conversion_that_nobody_can_have_granted_is_asked_for_again() {
     let (name, bits) = (name_of_node_3(), Scope::Bits(1));
-    let mut cluster = Nodes::new(3);
+    let mut cluster = ScriptedCluster::new(3);
     cluster.request(3, name, Mode::NL, bits);
     cluster.request(1, name, Mode::PR, bits);
     cluster.request(2, name, Mode::PR, bits);
@@ -195,9 +199,9 @@ fn a_conversion_that_nobody_can_have_granted_is_asked_for_again() {
 }
 
 /// Three nodes. Node 3 holds `name` in EX and is about to go silent; node 2 is the master.
-fn silent_holder() -> (Nodes, Name) {
+fn silent_holder() -> (ScriptedCluster, Name) {
     let name = name_of_node(2);
-    let mut cluster = Nodes::new(3);
+    let mut cluster = ScriptedCluster::new(3);
     cluster.request(2, name, Mode::NL, Scope::Plain);
     cluster.request(3, name, Mode::EX, Scope::Plain);
     cluster.deliver(|_, _| true);
@@ -236,7 +240,7 @@ fn a_try_does_not_wait_for_a_holder_that_is_stalled() {
 #[test]
 fn a_try_does_not_wait_for_a_master_or_directory_that_is_stalled() {
     let name = name_of_node_3();
-    let mut cluster = Nodes::new(3);
+    let mut cluster = ScriptedCluster::new(3);
     cluster.request_with(1, name, Mode::PR, Scope::Plain, Flags::NOQUEUE);
     cluster.deliver(is_delivered);
     assert_eq!(cluster.refusal(1), None);
@@ -253,7 +257,7 @@ fn a_try_ends_by_the_clock_though_no_view_explains_it() {
     let bits = Scope::Bits(1);
     for scope in [Scope::Plain, bits] {
         let (mut cluster, name) = if scope == bits {
-            let mut cluster = Nodes::new(3);
+            let mut cluster = ScriptedCluster::new(3);
             cluster.request(3, name_of_node_3(), Mode::NL, bits);
             (cluster, name_of_node_3())
         } else {
@@ -282,7 +286,7 @@ fn a_try_ends_by_the_clock_though_no_view_explains_it() {
 fn what_the_table_has_not_seen_ends_at_its_deadline() {
     for has_lease in [true, false] {
         let name = name_of_node_3();
-        let mut cluster = Nodes::new(3);
+        let mut cluster = ScriptedCluster::new(3);
         let (owner, lockspace, transaction) = (owner(1), Lockspace(1), Transaction(0));
         let (tag, parent, scope, mode) = (7, None, Scope::Plain, Mode::NL);
         let (flags, deadline) = (Flags::TIMEOUT, Some(Time(cluster.now + 100)));
@@ -302,7 +306,7 @@ fn what_the_table_has_not_seen_ends_at_its_deadline() {
 #[test]
 fn what_a_wait_without_a_lease_had_asked_for_is_taken_back_when_the_lease_is_there() {
     let name = name_of_node(2);
-    let mut cluster = Nodes::new(3);
+    let mut cluster = ScriptedCluster::new(3);
     cluster.request(2, name, Mode::PR, Scope::Plain);
     let (owner, lockspace, transaction) = (owner(1), Lockspace(1), Transaction(0));
     let (tag, parent, scope, mode) = (7, None, Scope::Plain, Mode::EX);

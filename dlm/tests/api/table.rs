@@ -257,7 +257,7 @@ fn a_wait_ends_at_its_deadline_though_nothing_may_be_granted() {
     assert_eq!(bench.table.next_expiry(), Some(Time(100)));
     let expired = bench.apply(Event::Expire);
     assert_eq!((refused(&expired), granted(&expired)), (Some(Refusal::TimedOut), None));
-    // The request behind it is granted by the next tick.
+    // The PR request queued behind the expired one is granted only by the next tick.
     assert_eq!(bench.table.next_expiry(), None);
     assert!(bench.table.next_deadline().is_some_and(|due| due <= Time(bench.now)));
     assert_eq!(granted(&bench.apply(Event::Tick)).map(|grant| grant.mode), Some(Mode::PR));
@@ -343,8 +343,8 @@ fn who_adopts_an_orphan_hears_who_waits_for_it() {
     assert!(adopted.iter().any(is_call), "{adopted:?}");
 }
 
-/// Regression: after a new master restored a valid value block, the resource was still kept for the earlier loss. It outlived its
-/// last lock and later served a stale value.
+/// Regression: after a new master restored a valid value block, the resource was still kept to report the earlier invalidation.
+/// It outlived its last lock and later served a stale value.
 #[test]
 fn a_resource_whose_value_is_known_again_goes_with_its_last_lock() {
     let mut bench = Fixture::new();

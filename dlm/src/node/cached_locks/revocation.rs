@@ -32,7 +32,7 @@ impl Node {
             }
             return;
         }
-        // A trylock's callback adds to the previous one, which may cover other requests too.
+        // A trylock's callback is merged with the previous callback, which may be for other requests too.
         let called = token.callback_mode.filter(|_| tries);
         token.callback_mode = Some(called.map_or(mode, |called| called.join(mode)));
         self.reconcile(key);
@@ -53,8 +53,8 @@ impl Node {
             token.callback_mode = None;
             return;
         }
-        // Release the unused part at once. It may satisfy a waiter, which must not wait for local holders that do not conflict
-        // with it.
+        // Release the unused part of the cached mode at once. That may satisfy a remote waiter, which must not wait for local
+        // holders that do not conflict with it.
         let used = self.users.joined_besides(token.proxy).filter(|used| !used.goes_with(called));
         let mode = match used.filter(|used| *used != mode && mode.covers(*used)) {
             Some(used) if self.downconvert(key, Some(used)) => used,

@@ -39,7 +39,8 @@ impl Node {
         }
     }
 
-    /// Resends the callbacks to all blocking holders of a resource, after they discarded them.
+    /// Resends the blocking callbacks to all holders that block a request on a resource, after the holders discarded the earlier
+    /// ones.
     pub(in crate::node) fn resend_callbacks(&mut self, key: Key) {
         for (node, lock) in self.holders_of(key) {
             if self.master_table.call_anew(lock).is_some() {

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 pub struct SurvivingLock {
     pub node: NodeId,
     pub report: LockReport,
-    /// The node reclaims it after a daemon restart.
+    /// The node is reclaiming this lock after a daemon restart.
     pub is_reclaimed: bool,
 }
 
@@ -47,7 +47,7 @@ impl Node {
         for survivor in copies {
             match self.directory.entries.get(&survivor.report.key.root()) {
                 None => rest.push(survivor),
-                // A live master's claim wins.
+                // A live node claims to master this tree, which overrides reports that its locks have no master.
                 Some(_) if !survivor.is_reclaimed => {}
                 Some(master) => {
                     declared.entry((*master, survivor.node)).or_default().push(survivor.report);

@@ -21,12 +21,12 @@ impl Node {
         self.send(from, Message::Confirmed { key: root });
     }
 
-    /// The directory has recorded this master, so lets the old master forget the tree.
+    /// Handles `Confirmed`: the directory has recorded this node as master, so the old master may forget the tree.
     pub(in crate::node) fn on_confirmed(&mut self, root: Key) {
         let Some(tree) = self.trees.get_mut(&root) else { return };
         match tree.taken_from {
-            // Keep `taken_from` until the old master has forgotten. If the tree were released earlier, it would report this node
-            // as master of a tree that no longer exists.
+            // Keep `taken_from` until the old master has forgotten the tree. If the tree were released earlier, the old master
+            // would report this node as master of a tree that no longer exists.
             Some(former) if self.cluster.is_live(former) => self.send(former, Message::Taken { key: root }),
             _ => {
                 tree.taken_from = None;

@@ -191,8 +191,8 @@ impl Node {
         }
         let Some(wait) = wait else { return };
         match scope {
-            // After a down-conversion without a master, the conversion was never sent, and `mode` is an older mode rather than
-            // its grant.
+            // `mode` is the grant of the pending conversion, unless the lock was down-converted while it had no master: then the
+            // conversion was never sent, and `mode` is an older mode.
             Some(scope) if behind.is_none() && had != Some(mode) && wait.request.mode == mode => {
                 self.scoped_by_tag.remove(&wait.request.tag);
                 let value = self.users.value_of(lock).unwrap_or(ValueBlock::NEW);

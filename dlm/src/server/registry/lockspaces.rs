@@ -84,7 +84,8 @@ impl Registry {
             space: space.name.clone(),
             on_host,
         });
-        // Save the client first. If saving the lockspace then fails, undoing it only deletes a file, which works on a full disk.
+        // Save the client's record first. If saving the lockspace then fails, the rollback only deletes a file, which works on a
+        // full disk.
         self.changes.extend(program.map(StateChange::Program));
         if !is_builtin(&open.name) {
             self.changes.push(StateChange::Space(space.clone()));

@@ -23,7 +23,7 @@ impl Registry {
         let session = self.sessions.get(&holder).ok_or(status::DISCONNECTED)?;
         let (_, space) = session.space.clone().ok_or(status::INVALID)?;
         if purge.pid == session.peer.pid {
-            // The client library would take this for a purge of its own locks.
+            // Given its own pid, the client library would assume that its own locks were purged.
             return Err(status::INVALID);
         }
         let order = PurgeRequest { space, pid: purge.pid, uid: session.peer.uid };

@@ -74,8 +74,8 @@ fn only_root_takes_away_what_others_have_left() {
 
 #[test]
 fn a_list_tells_numbers_of_the_host_from_those_of_the_view() {
-    // (SO_PEERCRED's pid, the client's own) and the listed (pid, on_host). SO_PEERCRED gives 0 outside the daemon's pid
-    // namespace.
+    // Each case has the pids (from SO_PEERCRED, from the client) and the expected (pid, on_host) of the listing. SO_PEERCRED
+    // gives 0 outside the daemon's pid namespace.
     let cases = [
         ((70, 70), (70, true)),
         ((70, 0), (70, true)),

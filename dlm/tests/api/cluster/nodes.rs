@@ -27,19 +27,19 @@ pub fn member(node: u32, incarnation: u64, state: MemberState) -> Member {
     Member { node: NodeId(node), life: Incarnation(incarnation), state, speaks: 0 }
 }
 
-/// Nodes 1 to `n`.
-pub struct Nodes {
+/// The lock managers and fabric endpoints of nodes 1 to `n`.
+pub struct TestCluster {
     pub handles: Vec<Handle>,
     pub endpoints: Vec<Endpoint>,
 }
 
-impl Nodes {
-    pub async fn start(n: u32) -> Nodes {
-        Nodes::with_lease(n, Duration::from_secs(1)).await
+impl TestCluster {
+    pub async fn start(n: u32) -> TestCluster {
+        TestCluster::with_lease(n, Duration::from_secs(1)).await
     }
 
     /// A dead node's guarded locks are regranted after `lease`.
-    pub async fn with_lease(n: u32, lease: Duration) -> Nodes {
+    pub async fn with_lease(n: u32, lease: Duration) -> TestCluster {
         let key = ClusterKey::from_bytes([7; 32]);
         let (mut handles, mut endpoints) = (Vec::new(), Vec::new());
         for node in 1..=n {
@@ -53,7 +53,7 @@ impl Nodes {
             }
             handles.push(Handle::start(config(endpoint.local().node.0, 1, lease), endpoint.clone()).unwrap());
         }
-        let nodes = Nodes { handles, endpoints };
+        let nodes = TestCluster { handles, endpoints };
         nodes.view(1, &(1..=n).map(|node| member(node, 1, MemberState::Alive)).collect::<Vec<_>>());
         nodes
     }

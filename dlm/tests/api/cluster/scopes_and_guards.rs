@@ -1,13 +1,13 @@
 //! Tests of scoped locks, child locks and guarded locks across nodes.
 
-use super::nodes::{Nodes, member};
+use super::nodes::{TestCluster, member};
 use super::{name, space};
 use base::Epoch;
 use dlm::node::MemberState;
 use dlm::{Flags, Handle, Mode, Refusal, Scope, Span};
 use std::time::{Duration, Instant};
 
-fn two(nodes: &Nodes) -> (&Handle, &Handle) {
+fn two(nodes: &TestCluster) -> (&Handle, &Handle) {
     (&nodes.handles[0], &nodes.handles[1])
 }
 
@@ -16,7 +16,7 @@ const LEASE: Duration = Duration::from_millis(500);
 
 #[tokio::test]
 async fn aspects_of_one_resource_are_had_by_two_nodes() {
-    let nodes = Nodes::start(2).await;
+    let nodes = TestCluster::start(2).await;
     let (one, two) = two(&nodes);
     let request = |handle: &Handle, bits, flags| {
         let handle = handle.clone();
@@ -40,7 +40,7 @@ async fn aspects_of_one_resource_are_had_by_two_nodes() {
 
 #[tokio::test]
 async fn ranges_of_one_resource_grow_to_where_another_node_begins() {
-    let nodes = Nodes::start(2).await;
+    let nodes = TestCluster::start(2).await;
     let (one, two) = two(&nodes);
     let range = |first, last| Scope::extent(first, last);
     let theirs =
@@ -58,7 +58,7 @@ async fn ranges_of_one_resource_grow_to_where_another_node_begins() {
 
 #[tokio::test]
 async fn a_resource_below_another_is_one_on_both_nodes_and_not_that_below_a_third() {
-    let nodes = Nodes::start(2).await;
+    let nodes = TestCluster::start(2).await;
     let (one, two) = two(&nodes);
     let root = |handle: &Handle, root: &'static str| {
         let handle = handle.clone();
@@ -79,7 +79,7 @@ async fn a_resource_below_another_is_one_on_both_nodes_and_not_that_below_a_thir
 
 #[tokio::test]
 async fn what_guards_storage_is_given_on_only_when_the_dead_can_touch_nothing() {
-    let nodes = Nodes::with_lease(2, LEASE).await;
+    let nodes = TestCluster::with_lease(2, LEASE).await;
     let (one, two) = two(&nodes);
     let refused = one.lock(space(), name("x"), Mode::EX, Flags::GUARD).await;
     assert!(matches!(refused.unwrap_err(), Refusal::Invalid(_)), "a plain lockspace guards nothing");
@@ -103,7 +103,7 @@ async fn what_guards_storage_is_given_on_only_when_the_dead_can_touch_nothing() 
 
 #[tokio::test]
 async fn what_guards_storage_is_given_on_at_once_when_the_dead_are_fenced() {
-    let nodes = Nodes::with_lease(2, Duration::from_secs(3_600)).await;
+    let nodes = TestCluster::with_lease(2, Duration::from_secs(3_600)).await;
     let (one, two) = two(&nodes);
     let space = space().guarding();
     drop(one.lock(space, name("x"), Mode::CR, Flags::NONE).await.unwrap());
@@ -120,7 +120,7 @@ async fn what_guards_storage_is_given_on_at_once_when_the_dead_are_fenced() {
 /// One victim suffices: once its lock is released, the other conversion is granted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_two_nodes_that_both_convert_what_they_share_one_gives_way() {
-    let nodes = Nodes::start(3).await;
+    let nodes = TestCluster::start(3).await;
     for round in 0..3 {
         let (barrier, mut holders) = (std::sync::Arc::new(tokio::sync::Barrier::new(2)), Vec::new());
         // Vary whether one of the two nodes is the master.

@@ -187,7 +187,7 @@ impl User {
     }
 }
 
-/// A random scope. Ranges are short, and desire more than they require.
+/// A random scope. An extent's required range is short, and its desired range is larger.
 fn some_scope(policy: Policy, prng: &mut Prng) -> Scope {
     if policy == Policy::Bits {
         return Scope::Bits(1 + prng.below(15));

@@ -28,7 +28,7 @@ pub struct ValueHistory {
 }
 
 impl ValueHistory {
-    /// The current expected value. An unseen resource may be new.
+    /// The value block that a reader should get now. A resource with no history may have been newly created.
     pub fn at(&self, key: Key) -> ExpectedValue {
         let unseen = ExpectedValue { may_be_new: true, ..ExpectedValue::default() };
         self.present.get(&key).copied().unwrap_or(unseen)

@@ -20,7 +20,7 @@ const BUSY: u64 = 60_000;
 const STEPS_MAX: usize = 400_000;
 
 #[derive(Clone, Copy)]
-pub struct Plan {
+pub struct SimConfig {
     pub nodes: u32,
     pub faults: u32,
     /// The number of stalls, in which a node pauses without being declared DOWN and resumes in the same incarnation.
@@ -29,9 +29,9 @@ pub struct Plan {
     pub idle_max: usize,
 }
 
-impl Default for Plan {
-    fn default() -> Plan {
-        Plan { nodes: 3, faults: 0, stalls: 0, idle_max: 3 }
+impl Default for SimConfig {
+    fn default() -> SimConfig {
+        SimConfig { nodes: 3, faults: 0, stalls: 0, idle_max: 3 }
     }
 }
 
@@ -70,7 +70,7 @@ enum SimEvent {
     Unstalls(NodeId),
 }
 
-struct Machine {
+struct SimNode {
     node: Node,
     incarnation: Incarnation,
     users: Vec<User>,
@@ -84,12 +84,12 @@ struct Machine {
 }
 
 pub struct World {
-    plan: Plan,
+    plan: SimConfig,
     prng: Prng,
     now: Time,
     order: u64,
     event_queue: BTreeMap<(Time, u64), SimEvent>,
-    machines: BTreeMap<NodeId, Machine>,
+    machines: BTreeMap<NodeId, SimNode>,
     members: BTreeMap<NodeId, Member>,
     epoch: Epoch,
     last_arrival: BTreeMap<(NodeId, NodeId), Time>,
@@ -101,7 +101,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, plan: Plan) -> World {
+    pub fn new(seed: u64, plan: SimConfig) -> World {
         let mut world = World {
             plan,
             prng: Prng::new(seed),

@@ -1,9 +1,10 @@
 //! Random histories, and the runner that applies them to the table and the model.
 //!
-//! Invariant: a step identifies a lock by the tag of the request that created it, so it means the same to both.
+//! Invariant: a step identifies a lock by the tag of the request that created it, so it means the same to the table and the
+//! model.
 
 use crate::model::invariants::Invariants;
-use crate::model::spec::{Completion, Outcome, Spec};
+use crate::model::spec::{Completion, OperationOutcome, ReferenceModel};
 use base::{NodeId, Time};
 use dlm::{
     Config, Convert, Effect, Event, Flags, LockId, Lockspace, Mode, Name, Owner, PurgeCause, Refusal,
@@ -121,9 +122,9 @@ fn scope(name: u8, at: (u8, u8, u8)) -> Scope {
 }
 
 /// Applies each step to the table and the model, and compares the results.
-pub struct Runner {
+pub struct HistoryRunner {
     table: Table,
-    spec: Spec,
+    spec: ReferenceModel,
     invariants: Invariants,
     now: u64,
     tag: u64,
@@ -131,17 +132,17 @@ pub struct Runner {
     ids: BTreeMap<u64, LockId>,
 }
 
-impl Runner {
-    pub fn new() -> Runner {
+impl HistoryRunner {
+    pub fn new() -> HistoryRunner {
         let config = Config {
             loss_kept: Duration::from_nanos(LOSS_KEPT),
             queue_max: 12,
             locks_per_owner: 20,
             ..Config::default()
         };
-        Runner {
+        HistoryRunner {
             table: Table::new(config).unwrap(),
-            spec: Spec::default(),
+            spec: ReferenceModel::default(),
             invariants: Invariants::default(),
             now: 0,
             tag: 0,
@@ -263,14 +264,16 @@ impl Runner {
             Effect::Granted(grant) => {
                 let value = grant.value.map(|(bytes, _)| bytes[0]);
                 let (mode, scope, status) = (grant.mode, grant.scope, grant.status);
-                (grant.tag, Outcome::Granted { mode, scope, status, value })
+                (grant.tag, OperationOutcome::Granted { mode, scope, status, value })
             }
             Effect::Refused { tag, why: Refusal::Invalid(_), mode, .. } => {
-                (*tag, Outcome::Refused { why: Refusal::Invalid(""), mode: *mode })
+                (*tag, OperationOutcome::Refused { why: Refusal::Invalid(""), mode: *mode })
             }
-            Effect::Refused { tag, why, mode, .. } => (*tag, Outcome::Refused { why: *why, mode: *mode }),
-            Effect::Done { tag, .. } => (*tag, Outcome::Done),
-            Effect::Purged { tag, .. } => ((*tag)?, Outcome::Purged),
+            Effect::Refused { tag, why, mode, .. } => {
+                (*tag, OperationOutcome::Refused { why: *why, mode: *mode })
+            }
+            Effect::Done { tag, .. } => (*tag, OperationOutcome::Done),
+            Effect::Purged { tag, .. } => ((*tag)?, OperationOutcome::Purged),
             Effect::Queued { .. } | Effect::Blocking { .. } => return None,
         };
         Some(Completion { tag, outcome })

@@ -9,7 +9,7 @@ use dlm::{Event, Flags, GrantStatus, Mode, Name, Owner, Policy, Refusal, Scope, 
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Outcome {
+pub enum OperationOutcome {
     Granted { mode: Mode, scope: Scope, status: GrantStatus, value: Option<u8> },
     Refused { why: Refusal, mode: Option<Mode> },
     Done,
@@ -19,11 +19,11 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Completion {
     pub tag: u64,
-    pub outcome: Outcome,
+    pub outcome: OperationOutcome,
 }
 
 #[derive(Clone, Debug)]
-pub struct Pending {
+pub struct PendingRequest {
     pub tag: u64,
     pub mode: Mode,
     pub scope: Scope,
@@ -34,13 +34,13 @@ pub struct Pending {
 }
 
 #[derive(Clone, Debug)]
-pub struct SpecLock {
+pub struct ModelLock {
     pub key: u64,
     pub owner: Owner,
     pub name: Name,
     pub scope: Scope,
     pub granted: Option<Mode>,
-    pub pending: Option<Pending>,
+    pub pending: Option<PendingRequest>,
     pub lasting: Flags,
     pub demoted: bool,
     pub orphan: bool,
@@ -49,16 +49,16 @@ pub struct SpecLock {
 }
 
 #[derive(Clone, Debug)]
-struct SpecValue {
+struct ModelValueBlock {
     byte: u8,
     is_valid: bool,
     loss_until: u64,
 }
 
 #[derive(Default)]
-pub struct Spec {
-    pub locks: Vec<SpecLock>,
-    blocks: BTreeMap<Vec<u8>, SpecValue>,
+pub struct ReferenceModel {
+    pub locks: Vec<ModelLock>,
+    blocks: BTreeMap<Vec<u8>, ModelValueBlock>,
     places: i64,
     now: u64,
     completions: Vec<Completion>,
@@ -68,7 +68,7 @@ fn meets(one: Scope, other: Scope) -> bool {
     one.meets(other)
 }
 
-impl Spec {
+impl ReferenceModel {
     pub fn handle(&mut self, now: u64, key: Option<u64>, event: &Event) -> Vec<Completion> {
         self.now = now;
         match event {
@@ -86,18 +86,18 @@ impl Spec {
         self.forget_idle();
         let mut output = std::mem::take(&mut self.completions);
         for output in &mut output {
-            if let Outcome::Refused { why: Refusal::Invalid(text), .. } = &mut output.outcome {
+            if let OperationOutcome::Refused { why: Refusal::Invalid(text), .. } = &mut output.outcome {
                 *text = "";
             }
         }
         output
     }
 
-    pub fn lock(&self, key: u64) -> Option<&SpecLock> {
+    pub fn lock(&self, key: u64) -> Option<&ModelLock> {
         self.locks.iter().find(|lock| lock.key == key)
     }
 
-    fn at(&mut self, key: u64) -> &mut SpecLock {
+    fn at(&mut self, key: u64) -> &mut ModelLock {
         self.locks.iter_mut().find(|lock| lock.key == key).unwrap()
     }
 
@@ -113,22 +113,22 @@ impl Spec {
         });
     }
 
-    fn complete(&mut self, tag: u64, outcome: Outcome) {
+    fn complete(&mut self, tag: u64, outcome: OperationOutcome) {
         self.completions.push(Completion { tag, outcome });
     }
 
     fn refuse(&mut self, tag: u64, key: u64, why: Refusal) {
         let mode = self.lock(key).and_then(|lock| lock.granted);
-        self.complete(tag, Outcome::Refused { why, mode });
+        self.complete(tag, OperationOutcome::Refused { why, mode });
     }
 
-    fn block(&mut self, name: &Name) -> &mut SpecValue {
-        let new = SpecValue { byte: 0, is_valid: true, loss_until: 0 };
+    fn block(&mut self, name: &Name) -> &mut ModelValueBlock {
+        let new = ModelValueBlock { byte: 0, is_valid: true, loss_until: 0 };
         self.blocks.entry(name.as_bytes().to_vec()).or_insert(new)
     }
 
     /// The other locks on the same resource.
-    fn others(&self, key: u64) -> impl Iterator<Item = &SpecLock> {
+    fn others(&self, key: u64) -> impl Iterator<Item = &ModelLock> {
         let name = self.lock(key).unwrap().name;
         self.locks.iter().filter(move |lock| lock.key != key && lock.name == name)
     }
@@ -139,7 +139,7 @@ impl Spec {
         })
     }
 
-    fn fitting_mode(&self, key: u64, requested: &Pending) -> Option<Mode> {
+    fn fitting_mode(&self, key: u64, requested: &PendingRequest) -> Option<Mode> {
         let other = match requested.flags {
             flags if flags.has(Flags::ALTPR) && requested.mode != Mode::PR => Some(Mode::PR),
             flags if flags.has(Flags::ALTCW) && requested.mode != Mode::CW => Some(Mode::CW),
@@ -151,16 +151,16 @@ impl Spec {
         modes.find(|mode| self.is_free(key, *mode, requested.scope))
     }
 
-    fn in_the_way(ahead: &Pending, requested: &Pending) -> bool {
+    fn in_the_way(ahead: &PendingRequest, requested: &PendingRequest) -> bool {
         requested.scope.policy() == Policy::Plain
             || !ahead.mode.goes_with(requested.mode) && meets(ahead.scope, requested.scope)
     }
 
-    fn rank(lock: &SpecLock) -> Option<(bool, i64)> {
+    fn rank(lock: &ModelLock) -> Option<(bool, i64)> {
         Some((lock.granted.is_none(), lock.pending.as_ref()?.place))
     }
 
-    fn mode_at_once(&self, key: u64, requested: &Pending) -> Option<Mode> {
+    fn mode_at_once(&self, key: u64, requested: &PendingRequest) -> Option<Mode> {
         let is_conversion = self.lock(key).unwrap().granted.is_some();
         let behind = |converting_only: bool| {
             self.others(key).any(|other| {
@@ -203,7 +203,7 @@ impl Spec {
         grown
     }
 
-    fn grant(&mut self, key: u64, requested: &Pending, mode: Mode, value: Option<[u8; 32]>) {
+    fn grant(&mut self, key: u64, requested: &PendingRequest, mode: Mode, value: Option<[u8; 32]>) {
         let (old, name) = (self.lock(key).unwrap().granted, self.lock(key).unwrap().name);
         self.at(key).pending = None;
         let scope = match (old, requested.scope) {
@@ -237,7 +237,7 @@ impl Spec {
         };
         self.complete(
             requested.tag,
-            Outcome::Granted { mode, scope, status, value: read.then_some(block.byte) },
+            OperationOutcome::Granted { mode, scope, status, value: read.then_some(block.byte) },
         );
     }
 
@@ -246,7 +246,7 @@ impl Spec {
         if flags.has(Flags::IVVALBLK) {
             block.is_valid = false;
         } else if let (true, Some(bytes)) = (flags.has(Flags::VALBLK), value) {
-            *block = SpecValue { byte: bytes[0], is_valid: true, loss_until: 0 };
+            *block = ModelValueBlock { byte: bytes[0], is_valid: true, loss_until: 0 };
         }
     }
 

@@ -23,7 +23,7 @@ fn a_range_grows_where_nobody_else_is_interested() {
             _ => None,
         })
         .collect();
-    // The first grows up to the second's request, and the second down to the first's grant.
+    // Owner 2's extent grows from 0 up to owner 3's request, and owner 3's from the end of owner 2's grant to the maximum.
     assert_eq!(spans, [Span { first: 0, last: 299 }, Span { first: 300, last: u64::MAX }]);
 }
 

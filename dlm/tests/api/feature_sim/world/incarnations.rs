@@ -2,7 +2,7 @@
 //!
 //! Invariant: a new incarnation starts only after the previous one has ended.
 
-use super::{LEASE, Machine, SimEvent, USERS, World};
+use super::{LEASE, SimEvent, SimNode, USERS, World};
 use crate::feature_sim::users::{GUARDED, User};
 use base::{Incarnation, NodeId, Time};
 use dlm::Node;
@@ -30,7 +30,7 @@ impl World {
         let users = (0..USERS).map(|holder| User::new(node, u64::from(node.0) * 100 + holder)).collect();
         let core = Node::new(config).unwrap();
         let orphans = Vec::new();
-        let machine = Machine {
+        let machine = SimNode {
             node: core,
             incarnation,
             users,

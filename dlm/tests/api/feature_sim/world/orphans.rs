@@ -32,7 +32,7 @@ impl World {
         Ok(())
     }
 
-    /// Purges an unadopted orphan from a random node.
+    /// Purges an unadopted orphan, by a request from a random node.
     pub(super) fn purges(&mut self, owner: Owner) -> Result<(), String> {
         let running = self.machines.iter().filter(|(_, machine)| machine.runs && !machine.is_cut);
         let nodes: Vec<NodeId> = running.map(|(node, _)| *node).collect();

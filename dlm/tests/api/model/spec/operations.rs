@@ -1,11 +1,11 @@
 //! The model's operations: what each event does, one documented rule after another.
 
-use super::{Outcome, Pending, Spec, SpecLock, meets};
+use super::{ModelLock, OperationOutcome, PendingRequest, ReferenceModel, meets};
 use crate::model::history::LOSS_KEPT;
 use dlm::mode::{ValueTransfer, value_transfer};
 use dlm::{Convert, Flags, GrantStatus, Mode, Owner, PurgeCause, Refusal, Request, Scope, Unlock};
 
-impl Spec {
+impl ReferenceModel {
     fn contradicts(flags: Flags, mode: Mode, deadline: bool) -> bool {
         flags.has(Flags::ALTPR | Flags::ALTCW)
             || flags.has(Flags::TIMEOUT) && !deadline
@@ -16,7 +16,7 @@ impl Spec {
     pub(super) fn request(&mut self, request: &Request) {
         if let Err(why) = self.try_request(request) {
             self.locks.retain(|lock| lock.key != request.tag);
-            self.complete(request.tag, Outcome::Refused { why, mode: None });
+            self.complete(request.tag, OperationOutcome::Refused { why, mode: None });
         }
     }
 
@@ -36,7 +36,7 @@ impl Spec {
             return self.adopt(request);
         }
         self.block(&request.name);
-        self.locks.push(SpecLock {
+        self.locks.push(ModelLock {
             key: request.tag,
             owner: request.owner,
             name: request.name,
@@ -65,13 +65,13 @@ impl Spec {
         scope: Scope,
         flags: Flags,
         deadline: Option<u64>,
-    ) -> Pending {
+    ) -> PendingRequest {
         self.places += 1;
         let place = if flags.has(Flags::HEADQUE) { -self.places } else { self.places };
-        Pending { tag, mode, scope, flags, deadline, place }
+        PendingRequest { tag, mode, scope, flags, deadline, place }
     }
 
-    fn wait(&mut self, key: u64, requested: Pending) -> Result<(), Refusal> {
+    fn wait(&mut self, key: u64, requested: PendingRequest) -> Result<(), Refusal> {
         if requested.flags.has(Flags::NOQUEUE) {
             return Err(Refusal::Again);
         }
@@ -105,7 +105,7 @@ impl Spec {
         lock.lasting = request.flags;
         let (mode, scope) = (lock.granted.unwrap(), lock.scope);
         let status = GrantStatus { value_not_valid: !is_valid, ..GrantStatus::default() };
-        self.complete(request.tag, Outcome::Granted { mode, scope, status, value: None });
+        self.complete(request.tag, OperationOutcome::Granted { mode, scope, status, value: None });
         Ok(())
     }
 
@@ -115,7 +115,8 @@ impl Spec {
 
     pub(super) fn convert(&mut self, key: u64, convert: &Convert) {
         if !self.is_owned_by(key, convert.owner) {
-            return self.complete(convert.tag, Outcome::Refused { why: Refusal::NoLock, mode: None });
+            return self
+                .complete(convert.tag, OperationOutcome::Refused { why: Refusal::NoLock, mode: None });
         }
         if let Err(why) = self.try_convert(key, convert) {
             self.refuse(convert.tag, key, why);
@@ -162,16 +163,16 @@ impl Spec {
         Ok(())
     }
 
-    /// True if a conversion ahead is blocked by the grant of one behind, which in turn waits for the first or for its grant.
-    fn would_deadlock(&self, key: u64, requested: &Pending) -> bool {
+    /// True if this conversion and another would wait for each other, through their granted modes or through queue order.
+    fn would_deadlock(&self, key: u64, requested: &PendingRequest) -> bool {
         let me = self.lock(key).unwrap();
         self.others(key).any(|other| {
             let (Some(theirs), true) = (&other.pending, other.granted.is_some()) else { return false };
-            let holds_up = |lock: &SpecLock, requested: &Pending| {
+            let holds_up = |lock: &ModelLock, requested: &PendingRequest| {
                 !lock.granted.unwrap().goes_with(requested.mode) && meets(lock.scope, requested.scope)
             };
             let both = holds_up(me, theirs) && holds_up(other, requested);
-            let behind = |second: &SpecLock, waits: &Pending, ahead: &Pending| {
+            let behind = |second: &ModelLock, waits: &PendingRequest, ahead: &PendingRequest| {
                 holds_up(second, ahead) && Self::in_the_way(ahead, waits) && !waits.flags.has(Flags::NOORDER)
             };
             both || if requested.flags.has(Flags::HEADQUE) {
@@ -185,7 +186,10 @@ impl Spec {
     pub(super) fn unlock(&mut self, key: u64, unlock: &Unlock) {
         let lock = match self.lock(key) {
             Some(lock) if self.is_owned_by(key, unlock.owner) => lock.clone(),
-            _ => return self.complete(unlock.tag, Outcome::Refused { why: Refusal::NoLock, mode: None }),
+            _ => {
+                return self
+                    .complete(unlock.tag, OperationOutcome::Refused { why: Refusal::NoLock, mode: None });
+            }
         };
         let writes = lock.granted.is_some_and(|mode| mode >= Mode::PW);
         let (flags, forced) = (unlock.flags, unlock.flags.has(Flags::FORCEUNLOCK));
@@ -202,18 +206,18 @@ impl Spec {
         if let Some(pending) = &lock.pending {
             self.refuse(pending.tag, key, Refusal::Cancelled);
         }
-        self.complete(unlock.tag, Outcome::Done);
+        self.complete(unlock.tag, OperationOutcome::Done);
         self.locks.retain(|lock| lock.key != key);
         self.serve();
     }
 
     pub(super) fn cancel(&mut self, key: u64, tag: u64, owner: Owner) {
         if !self.is_owned_by(key, owner) {
-            self.complete(tag, Outcome::Refused { why: Refusal::NoLock, mode: None });
+            self.complete(tag, OperationOutcome::Refused { why: Refusal::NoLock, mode: None });
         } else if self.lock(key).unwrap().pending.is_none() {
             self.refuse(tag, key, Refusal::NotPending);
         } else {
-            self.complete(tag, Outcome::Done);
+            self.complete(tag, OperationOutcome::Done);
             self.give_up(key, Refusal::Cancelled);
         }
     }
@@ -227,7 +231,7 @@ impl Spec {
     }
 
     pub(super) fn gone(&mut self, key: Option<u64>, gone: PurgeCause) {
-        let concerned = |lock: &SpecLock| match gone {
+        let concerned = |lock: &ModelLock| match gone {
             PurgeCause::Holder(owner) => lock.owner == owner && !lock.orphan && !lock.held_over,
             PurgeCause::Lock(..) => Some(lock.key) == key && !lock.orphan && !lock.held_over,
             PurgeCause::Down { node, .. } | PurgeCause::Fenced(node) => lock.owner.node == node,
@@ -250,7 +254,7 @@ impl Spec {
                 continue;
             }
             if let Some(pending) = &lock.pending {
-                self.complete(pending.tag, Outcome::Purged);
+                self.complete(pending.tag, OperationOutcome::Purged);
             }
             if !matches!((gone, stays), (PurgeCause::Holder(_), true)) {
                 self.lose(&lock);
@@ -274,7 +278,7 @@ impl Spec {
         self.serve();
     }
 
-    fn lose(&mut self, lock: &SpecLock) {
+    fn lose(&mut self, lock: &ModelLock) {
         if lock.granted.is_some_and(|mode| mode >= Mode::PW) && !lock.held_over {
             let until = self.now + LOSS_KEPT;
             let block = self.block(&lock.name);
