@@ -27,15 +27,15 @@ pub struct Cluster {
 /// Selects a transition relative to a given one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransitionSelector {
-    /// The given one itself.
+    /// The given transition itself.
     This,
-    /// The one after it.
+    /// The transition after the given one.
     Next,
-    /// The one before it.
+    /// The transition before the given one.
     Previous,
-    /// The oldest retained one.
+    /// The oldest retained transition.
     First,
-    /// The newest.
+    /// The newest transition.
     Last,
 }
 
@@ -51,15 +51,15 @@ pub struct Membership {
 /// Information about one node.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeInfo {
-    /// Its row in the table.
+    /// The node's row in the cluster table.
     pub row: Node,
-    /// Its state.
+    /// The node's state.
     pub state: State,
     /// The transition at which this information was read.
     pub transition: TransId,
-    /// It is the CLMS master.
+    /// This node is the master of the cluster membership service (CLMS).
     pub master: bool,
-    /// It is the node that served the request.
+    /// This node is the one that served the request.
     pub local: bool,
 }
 
@@ -72,7 +72,7 @@ impl Cluster {
         SocketPaths::from_environment().map(Cluster::at)
     }
 
-    /// The cluster of a node.
+    /// The cluster of the node whose sockets are at `paths`.
     pub fn at(paths: SocketPaths) -> Cluster {
         Cluster { paths }
     }

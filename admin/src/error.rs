@@ -59,7 +59,7 @@ pub enum Error {
     /// There is no such transition (yet).
     #[error("there is no such transition")]
     NoTransition,
-    /// The transitions after this one were discarded; query the membership again.
+    /// Transitions that follow this position are no longer retained; query the membership again.
     #[error("the transitions after {0} are no longer kept; query the current membership again")]
     TooOld(u64),
 }

@@ -59,7 +59,7 @@ pub enum RequestKind {
     /// Chooses the nodes for a job's ranks.
     #[prost(message, tag = "4")]
     Placement(PlacementRequest),
-    /// End this node: its view, then its daemons. For the owner of the daemon only.
+    /// Stop this node: its process view, then its daemons. For the owner of the daemon only.
     #[prost(message, tag = "5")]
     Stop(()),
     /// To both daemons: links, rates, refused connections of the fabric.
@@ -92,7 +92,7 @@ pub enum RequestKind {
     /// The processes of all nodes.
     #[prost(message, tag = "30")]
     Processes(ProcessesRequest),
-    /// What finished commands have used.
+    /// The resource usage of finished commands.
     #[prost(message, tag = "40")]
     Usage(UsageRequest),
 }
@@ -120,7 +120,7 @@ pub struct TransitionsRequest {
     /// The most to return. 0, or a larger value, means [`TRANSITIONS_MAX`].
     #[prost(uint32, tag = "2")]
     pub max: u32,
-    /// If there is none yet, wait this many milliseconds; at most [`WAIT_MS_MAX`].
+    /// If no such transition exists yet, wait this many milliseconds; at most [`WAIT_MS_MAX`].
     #[prost(uint32, tag = "3")]
     pub wait_ms: u32,
     /// If nonzero, return the latest transitions below this number instead.
@@ -279,13 +279,13 @@ pub struct Response {
     /// `Transitions`: oldest first.
     #[prost(message, repeated, tag = "14")]
     pub transitions: Vec<Transition>,
-    /// `Change`: the token.
+    /// `Change`: the newly created join token.
     #[prost(string, tag = "15")]
     pub token: String,
     /// `Nodes`: milliseconds left of this node's lease, during which it may serve without contact with a majority; 0: no lease.
     #[prost(uint64, tag = "16")]
     pub lease_ms: u64,
-    /// `Tokens`: those that have not expired.
+    /// `Tokens`: the join tokens that have not expired.
     #[prost(message, repeated, tag = "21")]
     pub tokens: Vec<JoinToken>,
     /// `Processes`: one page of the list.
@@ -320,7 +320,7 @@ pub struct Load {
     /// Age of the sample, milliseconds.
     #[prost(uint64, tag = "7")]
     pub age_ms: u64,
-    /// What one more process would cost there; the least is the fastest.
+    /// The estimated cost of running one more process on this node; the node with the lowest cost counts as the fastest.
     #[prost(uint64, tag = "8")]
     pub cost: u64,
     /// Runnable processes in the node view.

@@ -80,9 +80,9 @@ impl FromStr for TransId {
 /// One change within a transition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Its id.
+    /// The id of this change.
     pub id: TransId,
-    /// When the master proposed it, milliseconds since 1970.
+    /// When the membership master proposed the transition, milliseconds since 1970.
     pub at_ms: u64,
     /// The node; 0: the cluster as a whole.
     pub node: u32,

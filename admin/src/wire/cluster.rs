@@ -1,4 +1,5 @@
-//! The cluster table and its transitions in the admin protocol. These messages stay stable when membership's own change.
+//! The cluster table and its transitions in the admin protocol. These messages stay stable when the membership crate's own
+//! messages change.
 
 use base::{NodeId, PidRegions};
 
@@ -34,10 +35,10 @@ pub struct Node {
     /// Instruction set as uname(2) names it.
     #[prost(string, tag = "5")]
     pub arch: String,
-    /// Cores that it offers.
+    /// The number of cores that the node offers.
     #[prost(uint32, tag = "6")]
     pub cpus: u32,
-    /// Bytes of memory that it offers.
+    /// Bytes of memory that the node offers.
     #[prost(uint64, tag = "7")]
     pub memory_bytes: u64,
     /// Relative speed of a core; 100 is the reference.
@@ -49,19 +50,19 @@ pub struct Node {
     /// The node's incarnation; 0 if it has joined but never started.
     #[prost(uint64, tag = "10")]
     pub incarnation: u64,
-    /// It gets no new work.
+    /// The node is drained: it gets no new work.
     #[prost(bool, tag = "11")]
     pub draining: bool,
-    /// It is a Raft voter for the cluster table.
+    /// The node is a Raft voter for the cluster table.
     #[prost(bool, tag = "12")]
     pub voter: bool,
-    /// Its key-value properties.
+    /// The node's key-value properties.
     #[prost(message, repeated, tag = "13")]
     pub info: Vec<Property>,
-    /// The result of its last fencing.
+    /// The result of the node's last fencing.
     #[prost(message, optional, tag = "14")]
     pub fencing: Option<FenceResult>,
-    /// Its watchdog resets it at most this many milliseconds after its lease expires; 0: it has no watchdog.
+    /// The node's watchdog resets it at most this many milliseconds after its lease expires; 0: it has no watchdog.
     #[prost(uint64, tag = "15")]
     pub harmless_ms: u64,
 }
@@ -84,7 +85,7 @@ pub struct FenceResult {
     /// The exit status of the last agent, if it had one.
     #[prost(int32, optional, tag = "5")]
     pub status: Option<i32>,
-    /// The agents' output.
+    /// The output of the fence agents.
     #[prost(string, tag = "6")]
     pub said: String,
 }
@@ -134,19 +135,19 @@ impl Node {
 /// A membership view: the agreed cluster table after one transition.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct View {
-    /// The number of the transition that made it.
+    /// The number of the transition that produced this view.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
     /// The cluster's name.
     #[prost(string, tag = "2")]
     pub cluster: String,
-    /// The CLMS master; 0: none is known.
+    /// The master of the cluster membership service (CLMS); 0: none is known.
     #[prost(uint32, tag = "3")]
     pub master: u32,
     /// All nodes, by number.
     #[prost(message, repeated, tag = "4")]
     pub nodes: Vec<Node>,
-    /// Ids in each home region.
+    /// The number of pids in each node's home region, its own range of the pid space.
     #[prost(uint32, tag = "5")]
     pub pid_region: u32,
     /// The configured number of voters; 0: never set.
@@ -237,13 +238,13 @@ impl View {
 /// One agreed change of the cluster table: every node sees the same ones in the same order.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Transition {
-    /// Its number: the epoch of the view that it made.
+    /// The transition's number, which is the epoch of the view that it produced.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// When the master proposed it, milliseconds since 1970.
     #[prost(uint64, tag = "2")]
     pub at_ms: u64,
-    /// What changed, at once.
+    /// The changes that this transition made atomically.
     #[prost(message, repeated, tag = "3")]
     pub changes: Vec<Change>,
 }
@@ -257,7 +258,7 @@ pub struct Change {
     /// The node's state before.
     #[prost(enumeration = "State", tag = "2")]
     pub from: i32,
-    /// The node's state after; the same where something else changed.
+    /// The node's state after the change; equal to `from` if the change was not one of state.
     #[prost(enumeration = "State", tag = "3")]
     pub to: i32,
     /// What happened.
@@ -278,25 +279,25 @@ pub struct Change {
 pub enum State {
     /// No such node.
     None = 0,
-    /// It has joined, and was never started.
+    /// The node has joined, but was never started.
     NeverUp = 1,
-    /// It is starting, and cannot be used yet.
+    /// The node is starting, and cannot be used yet.
     ComingUp = 2,
-    /// It is running.
+    /// The node is running.
     Up = 3,
-    /// It is drained: running, but given no new work.
+    /// The node is drained: running, but given no new work.
     Shutdown = 4,
-    /// It is shutting down cleanly.
+    /// The node is shutting down cleanly.
     GoingDown = 5,
-    /// It has ended, and the system is cleaning up after it.
+    /// The node is down, and the system is cleaning up after it.
     KernelCleanup = 6,
-    /// It has ended, and services are cleaning up after it.
+    /// The node is down, and services are cleaning up after it.
     UserCleanup = 7,
-    /// It has ended.
+    /// The node has failed or was stopped.
     Down = 8,
-    /// One of its daemons is down or unresponsive; its processes are still alive.
+    /// One of the node's daemons is down or unresponsive; its processes are still alive.
     Stalled = 9,
-    /// It has ended, and is known to be unable to access shared resources.
+    /// The node is down, and is known to be unable to access shared resources.
     Fenced = 10,
 }
 

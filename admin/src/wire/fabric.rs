@@ -11,13 +11,13 @@ pub struct Fabric {
     /// `ssid` or `ssid-data`.
     #[prost(string, tag = "2")]
     pub daemon: String,
-    /// Its primary listening address.
+    /// The daemon's primary listening address.
     #[prost(string, tag = "3")]
     pub address: String,
-    /// Microseconds since it started, by the monotonic clock.
+    /// Microseconds since the endpoint started, by the monotonic clock.
     #[prost(uint64, tag = "4")]
     pub age_us: u64,
-    /// Its outbound peers.
+    /// The endpoint's outbound peers.
     #[prost(message, repeated, tag = "5")]
     pub peers: Vec<FabricPeer>,
     /// Inbound connections that are authenticated.
@@ -29,7 +29,7 @@ pub struct Fabric {
     /// Connections refused since the start, by cause.
     #[prost(message, repeated, tag = "8")]
     pub refused: Vec<Refused>,
-    /// Its use of RDMA; an older daemon sends none.
+    /// The daemon's use of RDMA; an older daemon sends none.
     #[prost(message, optional, tag = "130")]
     pub rdma: Option<Rdma>,
 }
@@ -50,7 +50,7 @@ pub struct Rdma {
     /// Bytes of completed RDMA READs that this daemon posted.
     #[prost(uint64, tag = "4")]
     pub read_bytes: u64,
-    /// The same for RDMA WRITEs.
+    /// Bytes of completed RDMA WRITEs that this daemon posted.
     #[prost(uint64, tag = "5")]
     pub write_bytes: u64,
 }
@@ -61,7 +61,7 @@ pub struct FabricPeer {
     /// The peer, `node 2 (data)`.
     #[prost(string, tag = "1")]
     pub peer: String,
-    /// Its first address.
+    /// The peer's first address.
     #[prost(string, tag = "2")]
     pub address: String,
     /// `up`, `connecting`, `not reached`, `idle` (not in use) or `declared down`.
@@ -79,7 +79,7 @@ pub struct FabricPeer {
     /// Bytes received on links that this daemon opened.
     #[prost(uint64, tag = "7")]
     pub received: u64,
-    /// One entry for each lane of each path to the peer.
+    /// One entry for each traffic lane (urgent or bulk) of each network path to the peer.
     #[prost(message, repeated, tag = "8")]
     pub rails: Vec<FabricRail>,
     /// The flow-control credit currently granted by the peer.
@@ -87,7 +87,7 @@ pub struct FabricPeer {
     pub channels: Vec<FabricChannel>,
 }
 
-/// One lane of one path to a peer.
+/// The status of one traffic lane (urgent or bulk) on one network path to a peer.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FabricRail {
     /// `shm`, `verbs` or `tcp`.

@@ -12,7 +12,7 @@ pub struct SetStripe {
     /// Object servers to stripe over; 0: the default, `u32::MAX`: all.
     #[prost(uint32, tag = "3")]
     pub count: u32,
-    /// Node of the first stripe; 0: chosen.
+    /// The node of the first stripe; 0: the filesystem chooses.
     #[prost(uint32, tag = "4")]
     pub first: u32,
 }
@@ -37,7 +37,7 @@ pub struct Layout {
 /// The space of one object server.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Space {
-    /// Its node.
+    /// The object server's node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
     /// Capacity in bytes.

@@ -8,7 +8,7 @@ pub const COMMAND_BYTES_MAX: usize = 512;
 /// A request for one page of the process list.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct ProcessesRequest {
-    /// Those with larger pids than this.
+    /// List only processes with a pid larger than this.
     #[prost(uint32, tag = "1")]
     pub after: u32,
     /// Also report each process's job, at the cost of reading one more file per process.
@@ -22,7 +22,7 @@ pub struct Processes {
     /// At most [`PROCESSES_MAX`].
     #[prost(message, repeated, tag = "1")]
     pub rows: Vec<Process>,
-    /// There are more with larger pids.
+    /// More processes with larger pids follow this page.
     #[prost(bool, tag = "2")]
     pub more: bool,
     /// Nodes that are alive and did not answer in time: their processes are missing.
@@ -75,7 +75,8 @@ pub struct Process {
     /// Its job, if it was asked for and there is one.
     #[prost(string, tag = "14")]
     pub job: String,
-    /// Used only between nodes: this row is the process's shadow, which has its parent, group and session.
+    /// Used only between nodes: this row describes a shadow, the local stand-in of a remote process, which has its parent, group
+    /// and session.
     #[prost(bool, tag = "15")]
     pub shadow: bool,
     /// The group it runs as.

@@ -38,10 +38,10 @@ pub struct FinishedCommand {
     /// Run time of the longest task, milliseconds.
     #[prost(uint64, tag = "8")]
     pub elapsed_ms: u64,
-    /// User time of all, microseconds.
+    /// User CPU time of all tasks, microseconds.
     #[prost(uint64, tag = "9")]
     pub user_us: u64,
-    /// System time of all, microseconds.
+    /// System CPU time of all tasks, microseconds.
     #[prost(uint64, tag = "10")]
     pub system_us: u64,
     /// Largest resident set of one process, KiB.
