@@ -54,20 +54,20 @@ impl Fixture {
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     }
 
-    fn command(&self, program: &Path, node: &Node) -> Command {
+    fn command(&self, program: &Path, node: &TestServer) -> Command {
         let mut command = Command::new(program);
         command.env("LD_LIBRARY_PATH", self.libraries()).env(SOCKET_VARIABLE, &node.socket);
         command
     }
 
-    fn program(&self, name: &str, what: &str, node: &Node) -> Command {
+    fn program(&self, name: &str, what: &str, node: &TestServer) -> Command {
         let mut command = self.command(&self.dir.path().join(name), node);
         command.arg(what);
         command
     }
 
     fn run(&self, name: &str, what: &str) {
-        let ended = self.program(name, what, &Node::start()).output().unwrap();
+        let ended = self.program(name, what, &TestServer::start()).output().unwrap();
         assert!(ended.status.success(), "{name} {what}: {:?} {}", ended.status, errors(&ended));
     }
 }
@@ -85,14 +85,14 @@ fn built(name: &str) -> PathBuf {
 }
 
 /// A standalone lock manager, on a thread that stops on drop.
-struct Node {
+struct TestServer {
     _dir: tempfile::TempDir,
     socket: PathBuf,
     stop: Arc<tokio::sync::Notify>,
 }
 
-impl Node {
-    fn start() -> Node {
+impl TestServer {
+    fn start() -> TestServer {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("dlm.sock");
         let (ready, is_ready) = std::sync::mpsc::channel();
@@ -111,11 +111,11 @@ impl Node {
             });
         });
         is_ready.recv().unwrap();
-        Node { _dir: dir, socket, stop }
+        TestServer { _dir: dir, socket, stop }
     }
 }
 
-impl Drop for Node {
+impl Drop for TestServer {
     fn drop(&mut self) {
         self.stop.notify_one();
     }
@@ -158,7 +158,7 @@ scenarios! {
 #[test]
 fn the_next_holder_learns_that_the_last_one_died() {
     let Some(bench) = Fixture::get() else { return };
-    let node = Node::start();
+    let node = TestServer::start();
     let mut holder = bench.program("threaded", "hold", &node);
     let mut holder = KillOnDrop(holder.stdout(Stdio::piped()).spawn().unwrap());
     let mut value = BufReader::new(holder.0.stdout.take().unwrap()).lines();
@@ -189,7 +189,7 @@ fn dlm_tool_joins_and_leaves_a_lockspace() {
     let Some((tool, more)) = dlm_tool() else {
         return eprintln!("skipped: dlm_tool is not there (cargo xtask setup gets it)");
     };
-    let node = Node::start();
+    let node = TestServer::start();
     let libraries = std::env::join_paths([bench.libraries(), more]).unwrap();
     let run = |words: &[&str]| {
         bench.command(&tool, &node).env("LD_LIBRARY_PATH", &libraries).args(words).output().unwrap()

@@ -42,7 +42,7 @@ fn call(callback: Option<Callback>, argument: CallbackArg) {
 }
 
 impl OpenLockspace {
-    /// Delivers one notice and gives up the reader role.
+    /// Delivers one notice and lets another thread read the notice socket.
     pub(crate) fn deliver(&self, notice: Notice) {
         match notice.told {
             Some(NoticeKind::Completion(end)) => self.complete(&end),

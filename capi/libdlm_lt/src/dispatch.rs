@@ -38,12 +38,12 @@ impl OpenLockspace {
         }
     }
 
-    /// Takes the reader role. Returns false if another thread has it.
+    /// Makes this thread the only reader of the notice socket. Returns false if another thread is reading.
     fn begin_reading(&self) -> bool {
         !std::mem::replace(&mut self.state.lock().is_reading, true)
     }
 
-    /// Gives up the reader role.
+    /// Lets another thread read the notice socket.
     pub(crate) fn end_reading(&self, mut state: MutexGuard<'_, LockspaceState>) {
         state.is_reading = false;
         drop(state);
@@ -57,7 +57,7 @@ impl OpenLockspace {
     fn dispatch_one(&self, wait: bool) -> Result<bool, c_int> {
         match self.fetch(wait) {
             FetchResult::One(notice) => {
-                // `deliver` gives up the reader role once waiters can see which call completed.
+                // `deliver` lets other threads read the socket again once waiters can see which call completed.
                 self.deliver(notice);
                 Ok(true)
             }
@@ -132,7 +132,7 @@ impl OpenLockspace {
         Ok(())
     }
 
-    /// Waits for the reader role and takes it. Returns false if the connection is gone.
+    /// Waits until this thread is the only reader of the notice socket. Returns false if the connection is gone.
     fn become_reader(&self) -> bool {
         let mut state = self.state.lock();
         while state.is_reading && !state.is_broken {

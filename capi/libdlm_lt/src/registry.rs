@@ -16,12 +16,13 @@ const DEFAULT_NAME: &[u8] = b"default";
 /// The default lockspace's permissions, if this process creates it.
 const DEFAULT_MODE: u32 = 0o600;
 
-struct Registry {
+struct LockspaceRegistry {
     spaces: BTreeMap<usize, Arc<OpenLockspace>>,
     default: Option<usize>,
 }
 
-static REGISTRY: Mutex<Registry> = Mutex::new(Registry { spaces: BTreeMap::new(), default: None });
+static REGISTRY: Mutex<LockspaceRegistry> =
+    Mutex::new(LockspaceRegistry { spaces: BTreeMap::new(), default: None });
 
 /// The open lockspace with this handle.
 ///

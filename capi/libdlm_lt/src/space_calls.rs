@@ -12,7 +12,7 @@ use std::ptr::null_mut;
 
 /// Flag of `dlm_new_lockspace`: fail if the lockspace exists.
 const DLM_LSFL_NEWEXCL: u32 = 0x8;
-/// Replaces mode 0 at creation. It is the mode that udev gives a Linux lockspace's device.
+/// The permissions of a lockspace created with mode 0: those that udev gives a Linux lockspace's device.
 const UDEV_MODE: u32 = 0o660;
 /// The interface version that this library emulates.
 const VERSION: [u32; 3] = [6, 0, 2];

@@ -6,7 +6,7 @@ use dlm::client::status;
 use libc::c_int;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Each of the two libraries has its own copy.
+/// True in `libdlm`, false in `libdlm_lt`. Each library has its own copy of this static.
 static IS_THREADED: AtomicBool = AtomicBool::new(false);
 
 /// Makes this copy of the code behave as `libdlm.so.3`.

@@ -88,7 +88,7 @@ pub fn snapshot_point(registers: &mut Registers, ready: c_int) -> c_int {
     channel as c_int
 }
 
-/// The copy's entry address.
+/// The address at which the copied process resumes.
 #[cfg(target_arch = "x86_64")]
 pub fn entry() -> u64 {
     ssi_image_resume as *const () as u64
@@ -108,11 +108,11 @@ const SIGNALS: usize = 64;
 /// The size of the kernel's `sigset_t`.
 const SET_BYTES: usize = 8;
 /// The kernel's `struct sigaction`: handler, flags, restorer, mask.
-type Action = [u64; 4];
+type KernelSigaction = [u64; 4];
 
 /// The per-process kernel state that is not part of the memory image.
 pub struct KernelState {
-    actions: [Action; SIGNALS],
+    actions: [KernelSigaction; SIGNALS],
     mask: u64,
     stack: libc::stack_t,
     name: [u8; 16],
@@ -140,7 +140,7 @@ impl KernelState {
             let set = libc::SYS_rt_sigprocmask;
             libc::syscall(set, libc::SIG_BLOCK, &raw const all, &raw mut kernel_state.mask, SET_BYTES);
             for (signal, action) in (1..).zip(&mut kernel_state.actions) {
-                libc::syscall(libc::SYS_rt_sigaction, signal, null::<Action>(), action, SET_BYTES);
+                libc::syscall(libc::SYS_rt_sigaction, signal, null::<KernelSigaction>(), action, SET_BYTES);
             }
             libc::sigaltstack(null(), &mut kernel_state.stack);
             libc::prctl(libc::PR_GET_NAME, kernel_state.name.as_mut_ptr());
@@ -155,7 +155,7 @@ impl KernelState {
         kernel_state
     }
 
-    /// Restores the state, in the copy.
+    /// Restores the captured kernel state. Runs in the copied process.
     pub fn restore(&self) {
         // SAFETY: the copy has the same address space as when the addresses were captured; the values are live.
         unsafe {
@@ -165,7 +165,7 @@ impl KernelState {
             libc::prctl(libc::PR_SET_NAME, self.name.as_ptr());
             libc::sigaltstack(&self.stack, null_mut());
             for (signal, action) in (1..).zip(&self.actions) {
-                libc::syscall(libc::SYS_rt_sigaction, signal, action, null::<Action>(), SET_BYTES);
+                libc::syscall(libc::SYS_rt_sigaction, signal, action, null::<KernelSigaction>(), SET_BYTES);
             }
             let set = libc::SYS_rt_sigprocmask;
             libc::syscall(set, libc::SIG_SETMASK, &raw const self.mask, null::<u64>(), SET_BYTES);

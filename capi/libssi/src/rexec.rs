@@ -23,7 +23,7 @@ use rustix::io::Errno;
 use std::ffi::{CStr, CString};
 use std::ptr::null;
 
-/// The shadow program for a task that has already started. An older `ssi-init` does not provide it.
+/// The shadow (local stand-in) program for a remote task that has already started. An older `ssi-init` does not provide it.
 const EAGER_SHADOW: &CStr = c"/run/ssi/bin/ssi-begun";
 /// The kernel's limit on one string, MAX_ARG_STRLEN.
 const STRING_BYTES_MAX: usize = 32 * 4096;
@@ -94,7 +94,7 @@ fn fits<'a>(strings: impl Iterator<Item = &'a &'a CStr>) -> bool {
         && bytes + OWN_BYTES <= usize::try_from(most).unwrap_or(usize::MAX)
 }
 
-/// True if this process can act as the task's shadow before it calls execve(2).
+/// True if this process can act as the remote task's shadow (local stand-in) before it calls execve(2).
 fn can_be_shadow() -> bool {
     let (mut real, mut effective, mut saved) = (0, 0, 0);
     // SAFETY: the calls take integers, pointers to live locals, and a static C string.

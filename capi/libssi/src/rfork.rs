@@ -94,7 +94,7 @@ fn wait_for_copy(child: pid_t, status_read: c_int) -> Result<pid_t, c_int> {
     Err(errno)
 }
 
-/// Turns the child into the shadow. Returns only in its copy on the other node.
+/// Turns the child into the shadow, the local stand-in of the remote process. Returns only in the copy on the other node.
 fn child(node: u32, status_write: c_int) -> Result<pid_t, c_int> {
     let kernel_state = KernelState::capture();
     let mut registers = Registers::default();
@@ -142,7 +142,7 @@ fn clone() -> Result<pid_t, c_int> {
     }
 }
 
-/// Executes the shadow. Returns only on failure, with the errno.
+/// Executes `ssi-shadow`. Returns only on failure, with the errno.
 fn become_shadow(numbers: [u64; 7]) -> c_int {
     let [.., ready, status_write] = numbers;
     for fd in [ready, status_write] {
