@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A connection to one service. A daemon that lacks or refuses it replies with the reason in field 1.
+/// A connection to one service. A daemon that lacks or refuses the service replies with the reason in protobuf field 1.
 #[derive(Debug)]
 pub struct Client {
     stream: UnixStream,
@@ -83,7 +83,7 @@ impl Client {
         }
     }
 
-    /// The same, but a signal ends the wait, which can then be repeated.
+    /// As [`Client::receive`], but a signal interrupts the wait. The call can then be repeated.
     ///
     /// # Errors
     /// As [`Client::receive`], or `Interrupted`.
@@ -100,7 +100,7 @@ impl Client {
         }
     }
 
-    /// A message that has been read already.
+    /// Returns the next message if it is already buffered, without reading the socket.
     ///
     /// # Errors
     /// It is malformed; the error holds a [`crate::FrameError`].

@@ -148,7 +148,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[derive(Clone, PartialEq, Message)]
-    struct Sample {
+    struct SampleMessage {
         #[prost(bytes = "vec", tag = "1")]
         body: Vec<u8>,
     }
@@ -156,7 +156,7 @@ mod tests {
     proptest! {
         #[test]
         fn frames_survive_any_cutting(bodies in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..50), 0..8), cut in 1usize..20) {
-            let sent: Vec<Sample> = bodies.into_iter().map(|body| Sample { body }).collect();
+            let sent: Vec<SampleMessage> = bodies.into_iter().map(|body| SampleMessage { body }).collect();
             let mut frames = Rope::default();
             sent.iter().for_each(|sample| push_frame(&mut frames, sample));
             let stream: Vec<u8> = sent.iter().flat_map(encode_frame).collect();
@@ -168,7 +168,7 @@ mod tests {
                     0 => reader.push(piece),
                     _ => reader.fill(|buffer| buffer.extend_from_slice(piece)),
                 }
-                while let Some(sample) = reader.next::<Sample>().unwrap() {
+                while let Some(sample) = reader.next::<SampleMessage>().unwrap() {
                     received.push(sample);
                 }
             }
@@ -179,7 +179,7 @@ mod tests {
         fn garbage_is_an_error_or_nothing(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut reader = FrameReader::default();
             reader.push(&bytes);
-            while let Ok(Some(_)) = reader.next::<Sample>() {}
+            while let Ok(Some(_)) = reader.next::<SampleMessage>() {}
         }
     }
 }

@@ -14,7 +14,7 @@ pub struct Epoch(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Incarnation(pub u64);
 
-/// A process id as the kernel knows it inside a view. Ids outside region 0 are unique in the cluster.
+/// A process id inside the cluster's pid namespace. Pids outside the node-local range (region 0) are unique in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Pid(pub u32);
 

@@ -85,7 +85,7 @@ impl Rope {
         self.parts.push_back(part);
     }
 
-    /// Turns the open buffer into a part.
+    /// Freezes the growable tail buffer (`open`) and appends it to `parts`.
     fn close(&mut self) {
         if !self.open.is_empty() {
             let open = self.open.split().freeze();
@@ -158,7 +158,7 @@ unsafe impl BufMut for Rope {
 
     fn put<T: Buf>(&mut self, mut source: T) {
         match source.remaining() {
-            // Without a copy if the source is `Bytes`, as long fields of messages are.
+            // `copy_to_bytes` does not copy if the source is `Bytes`, which is the type of large message fields.
             length @ PART_BYTES_MIN.. => self.push(source.copy_to_bytes(length)),
             _ => self.open.put(source),
         }

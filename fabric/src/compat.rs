@@ -16,6 +16,7 @@ pub mod provider {
 
 pub mod reactor {
     pub use crate::reactor::BufferPool as Buffers;
+    pub use crate::reactor::ReadinessEvent as Ready;
 }
 
 pub mod region {
@@ -25,6 +26,7 @@ pub mod region {
 }
 
 pub mod session {
+    pub use crate::session::CompletedCall as Completed;
     pub use crate::session::OutgoingRequest as Outgoing;
     pub use crate::session::ReadyRequest as Start;
     pub use crate::session::RequestHandle as Turn;
@@ -61,6 +63,7 @@ pub mod transfer {
 pub mod verbs {
     pub use crate::verbs::CompletionBuffer as Completions;
     pub use crate::verbs::CompletionError as Failure;
+    pub use crate::verbs::DataSource as Source;
     pub use crate::verbs::DeviceLimits as Limits;
     pub use crate::verbs::EventSummary as News;
     pub use crate::verbs::PendingConnection as Pending;

@@ -16,7 +16,7 @@ pub struct Config {
     pub local: Peer,
     /// The listening address; port 0 lets the kernel choose.
     pub listen: SocketAddr,
-    /// Additional listening addresses, one for each further rail.
+    /// Additional listening addresses, one for each further network (rail).
     pub rails: Vec<SocketAddr>,
     /// Directory of the Unix socket through which local processes set up shared memory links. `None` disables them.
     pub shm: Option<PathBuf>,
@@ -60,7 +60,7 @@ pub struct Limits {
     pub slots: [u16; 4],
     /// KiB of requests buffered for each peer, per channel.
     pub window_kib: [u32; 4],
-    /// Calls queued for a slot, per peer and channel; further callers wait.
+    /// Maximum of calls queued for a free call slot, per peer and channel; further callers wait.
     pub calls_waiting: usize,
     /// Maximum of unauthenticated connections. One more evicts the oldest.
     pub half_open: usize,

@@ -52,7 +52,7 @@ pub enum ConnectionSide {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Expected {
+enum NextElement {
     Opening(ConnectionSide),
     Hello,
     Terms,
@@ -65,7 +65,7 @@ enum Expected {
 /// Decoder for one direction of a connection.
 #[derive(Debug)]
 pub struct StreamDecoder {
-    next: Expected,
+    next: NextElement,
     buffer: Vec<u8>,
     /// Payload bytes of a one-sided frame that are still expected in direct records.
     piece: usize,
@@ -74,13 +74,13 @@ pub struct StreamDecoder {
 impl StreamDecoder {
     /// A decoder that must be fed this side's bytes from the first one on.
     pub fn new(side: ConnectionSide) -> StreamDecoder {
-        StreamDecoder { next: Expected::Opening(side), buffer: Vec::new(), piece: 0 }
+        StreamDecoder { next: NextElement::Opening(side), buffer: Vec::new(), piece: 0 }
     }
 
     /// Consumes more bytes and returns the elements that are now complete.
     pub fn hear(&mut self, bytes: &[u8]) -> Vec<Decoded> {
         let mut seen = Vec::new();
-        if self.next == Expected::Stopped {
+        if self.next == NextElement::Stopped {
             return seen;
         }
         self.buffer.extend_from_slice(bytes);
@@ -90,7 +90,7 @@ impl StreamDecoder {
                 Ok(false) => return seen,
                 Err(error) => {
                     seen.push(Decoded::Broken(error));
-                    (self.next, self.buffer) = (Expected::Stopped, Vec::new());
+                    (self.next, self.buffer) = (NextElement::Stopped, Vec::new());
                     return seen;
                 }
             }
@@ -100,13 +100,13 @@ impl StreamDecoder {
     /// Decodes one element. False if more input is needed.
     fn step(&mut self, seen: &mut Vec<Decoded>) -> Result<bool, WireError> {
         match self.next {
-            Expected::Opening(side) => return self.opening(side, seen),
-            Expected::Hello => {
+            NextElement::Opening(side) => return self.opening(side, seen),
+            NextElement::Hello => {
                 let Some(hello) = self.take(SEALED_HELLO_BYTES) else { return Ok(false) };
                 seen.push(Decoded::Hello(hello.len()));
-                self.next = Expected::Terms;
+                self.next = NextElement::Terms;
             }
-            Expected::Terms => {
+            NextElement::Terms => {
                 let Some(length) = self.buffer.first_chunk::<2>().copied() else { return Ok(false) };
                 let length = usize::from(u16::from_le_bytes(length));
                 if !(TAG_BYTES..=TERMS_BYTES_MAX).contains(&length) {
@@ -116,14 +116,14 @@ impl StreamDecoder {
                     return Ok(false);
                 }
                 seen.push(Decoded::Terms(length - TAG_BYTES));
-                self.next = Expected::FirstRecord;
+                self.next = NextElement::FirstRecord;
             }
-            Expected::FirstRecord => match self.tag_length() {
-                Some(tag) => self.next = Expected::Record(tag),
+            NextElement::FirstRecord => match self.tag_length() {
+                Some(tag) => self.next = NextElement::Record(tag),
                 None => return Ok(false),
             },
-            Expected::Record(tag) => return self.record(tag, seen),
-            Expected::Stopped => return Ok(false),
+            NextElement::Record(tag) => return self.record(tag, seen),
+            NextElement::Stopped => return Ok(false),
         }
         Ok(true)
     }
@@ -154,7 +154,7 @@ impl StreamDecoder {
                 Decoded::Answer(PreambleReply::read_from_bytes(&bytes).map_err(|_| unread())?)
             }
         });
-        self.next = Expected::Hello;
+        self.next = NextElement::Hello;
         Ok(true)
     }
 

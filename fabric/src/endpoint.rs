@@ -15,7 +15,7 @@ use crate::{
 };
 pub use bulk::Region;
 use call::CallFuture;
-use shared::{DriverKind, Shared};
+use shared::{DriverKind, EndpointState};
 pub(crate) use simulated::SimEndpoint;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -40,7 +40,7 @@ pub struct Endpoint {
 }
 
 struct EndpointInner {
-    shared: Arc<Shared>,
+    shared: Arc<EndpointState>,
 }
 
 impl Drop for EndpointInner {
@@ -64,7 +64,7 @@ impl Endpoint {
     /// [`Error::Listen`]. A port that cannot be used is no error: see [`Endpoint::rdma_status`].
     pub async fn bind_with_rdma(config: Config, rdma: &RdmaSettings) -> Result<Endpoint, Error> {
         let runtime = tokio::runtime::Handle::current();
-        let shared = Shared::new(config, rdma, DriverKind::ByTask(runtime.clone()))?;
+        let shared = EndpointState::new(config, rdma, DriverKind::ByTask(runtime.clone()))?;
         runtime.spawn(driver_task::drive(shared.clone()));
         Ok(Endpoint { inner: Arc::new(EndpointInner { shared }) })
     }
@@ -83,7 +83,7 @@ impl Endpoint {
     /// # Errors
     /// [`Error::Listen`].
     pub fn driven_with_rdma(config: Config, rdma: &RdmaSettings) -> Result<Endpoint, Error> {
-        let shared = Shared::new(config, rdma, DriverKind::ByCaller)?;
+        let shared = EndpointState::new(config, rdma, DriverKind::ByCaller)?;
         Ok(Endpoint { inner: Arc::new(EndpointInner { shared }) })
     }
 
@@ -265,13 +265,13 @@ impl Endpoint {
     pub async fn close(&self) {
         self.inner.shared.shut_down();
         self.inner.shared.closed().await;
-        // Only now: while its links were up, a peer must not have been answered with `NoService`.
+        // Remove the services only after the links have closed, so that no peer gets `NoService` during shutdown.
         self.inner.shared.services.clear();
     }
 }
 
 impl Endpoint {
-    fn shared(&self) -> &Arc<Shared> {
+    fn shared(&self) -> &Arc<EndpointState> {
         &self.inner.shared
     }
 }

@@ -37,17 +37,17 @@ mod submit;
 mod timers;
 
 use crate::provider::Provider;
-use crate::reactor::{Reactor, Ready, Token};
+use crate::reactor::{Reactor, ReadinessEvent, Token};
 use crate::region::{Regions, RegistrationCache};
-use crate::services::Outcome;
-use crate::session::{Completed, Grants, ReadyRequest, RequestHandle};
+use crate::services::RequestOutcome;
+use crate::session::{CompletedCall, Grants, ReadyRequest, RequestHandle};
 use crate::setup::{Identity, Security};
 use crate::{Config, Error, Limits, LinkEvent, Message, Peer, RdmaSettings, ServiceId};
 use acceptor::Acceptor;
 use base::time::Time;
 use calls::PendingCalls;
 use devices::Devices;
-use hotplug::Hotplug;
+use hotplug::PortSearch;
 use inbound::InboundPeers;
 use links::Links;
 use memory::ArrivalWaiter;
@@ -89,7 +89,7 @@ pub struct DeferredWork {
     /// Connections to relay.
     pub relayed: Vec<RelayedConnection>,
     /// Immediate replies of services; kept here only to reuse the allocation.
-    pub replies: Vec<((usize, u64, RequestHandle), Outcome)>,
+    pub replies: Vec<((usize, u64, RequestHandle), RequestOutcome)>,
 }
 
 impl DeferredWork {
@@ -121,7 +121,7 @@ pub struct Engine {
     entries: Slab<TokenOwner>,
     acceptor: Acceptor,
     devices: Devices,
-    hotplug: Hotplug,
+    hotplug: PortSearch,
     setups: ConnectionSetups,
     links: Links,
     outbound: Slab<OutboundPeer>,
@@ -134,13 +134,13 @@ pub struct Engine {
     regions: Regions,
     registrations: RegistrationCache,
     arrival_waiters: Vec<ArrivalWaiter>,
-    ready: Vec<Ready>,
-    completed: Vec<Completed>,
+    ready: Vec<ReadinessEvent>,
+    completed: Vec<CompletedCall>,
     starts: Vec<ReadyRequest>,
     /// Work for the endpoint to do after unlocking.
     pub deferred: DeferredWork,
     closed: bool,
-    /// The time of the last full turn.
+    /// The time of the last full event loop iteration.
     now: Time,
 }
 
@@ -182,7 +182,7 @@ impl Engine {
             entries: Slab::new(),
             acceptor: Acceptor::default(),
             devices: Devices::default(),
-            hotplug: Hotplug::default(),
+            hotplug: PortSearch::default(),
             setups: ConnectionSetups::default(),
             links: Links::default(),
             outbound: Slab::new(),
@@ -219,7 +219,7 @@ impl Engine {
         self.simulated.as_ref().map_or_else(|| self.acceptor.address(), |simulated| simulated.address)
     }
 
-    /// A full turn: handles ready descriptors and due timers, then sends. True if more work is ready.
+    /// One full event loop iteration: handles ready descriptors and due timers, then sends. True if more work is ready.
     pub fn turn(&mut self, now: Time) -> bool {
         self.now = now;
         self.links.begin_turn();
@@ -253,7 +253,7 @@ impl Engine {
         seen || self.links.are_busy()
     }
 
-    /// True if a fast poll is not enough: bulk links have used up their quantum, or links outside the poll set may have input.
+    /// True if a fast poll is not enough: bulk links have used up their byte budget, or links outside the poll set may have input.
     pub fn needs_full_turn(&self) -> bool {
         self.links.poll_set.may_miss_some()
             || self.links.may_receive() == 0
@@ -261,7 +261,7 @@ impl Engine {
             || self.links.have_more()
     }
 
-    /// True if the next turn has work to do.
+    /// True if the next event loop iteration has work to do.
     pub fn is_busy(&self) -> bool {
         self.links.are_busy()
     }
@@ -276,7 +276,8 @@ impl Engine {
         [self.calls.earliest(), self.timers.next()].into_iter().flatten().min()
     }
 
-    /// Arms the links and returns how long the driver may sleep (`None`: indefinitely). Zero if work arrived meanwhile.
+    /// Enables the links' wake-ups and returns how long the driver may sleep (`None`: indefinitely). Zero if work arrived
+    /// meanwhile.
     pub fn prepare_sleep(&mut self, now: Time) -> Option<std::time::Duration> {
         if self.closed && self.deferred.is_empty() {
             return None;
@@ -288,7 +289,7 @@ impl Engine {
     }
 
     /// Handles a readiness event. Links are only queued here, and served once all events are known.
-    fn ready(&mut self, ready: Ready, now: Time) {
+    fn ready(&mut self, ready: ReadinessEvent, now: Time) {
         let Some(entry) = self.entries.get(ready.token.0 as usize).copied() else { return };
         match entry {
             TokenOwner::Listener(at) => self.accept(at, now),

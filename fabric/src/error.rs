@@ -28,9 +28,9 @@ impl fmt::Display for Target {
 /// What a call was waiting for when it timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// A connection. The request has not been sent.
+    /// The call was waiting for a connection. The request has not been sent.
     Connecting,
-    /// The reply. The request may have been carried out.
+    /// The call was waiting for the reply. The request may have been carried out.
     Reply,
 }
 
@@ -125,7 +125,7 @@ pub enum Error {
     TooLong {
         /// `head` or `bulk`.
         part: &'static str,
-        /// Its length.
+        /// The part's length in bytes.
         bytes: usize,
         /// The limit.
         max: usize,

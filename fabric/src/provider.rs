@@ -51,7 +51,7 @@ impl fmt::Display for Provider {
 /// Why a link failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum LinkError {
-    /// It broke, or the other end closed it.
+    /// The connection broke, or the other end closed it.
     #[error("{0}")]
     Lost(Arc<io::Error>),
     /// The other end violated the protocol.
@@ -87,12 +87,12 @@ pub struct Frame {
     pub body: Body,
 }
 
-/// Where the bytes of a one-sided piece go.
+/// Where the payload of an incoming one-sided frame is stored.
 #[derive(Debug)]
 pub enum Placement {
     /// Into this memory, which is as long as the piece.
     Span(Span),
-    /// Discard them, because the transfer has ended or was refused. `Sink::placed` is not called.
+    /// Discard the payload, because the transfer has ended or was refused. `Sink::placed` is not called.
     Skip,
 }
 

@@ -25,7 +25,7 @@ pub struct Token(pub u64);
 
 /// A readiness event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ready {
+pub struct ReadinessEvent {
     /// The token under which the descriptor is registered.
     pub token: Token,
     /// Readable, closed or failed.
@@ -148,7 +148,7 @@ impl Reactor {
     ///
     /// # Errors
     /// epoll_wait(2). EINTR is not an error; it yields no events.
-    pub fn wait(&mut self, longest: Option<Duration>, out: &mut Vec<Ready>) -> io::Result<()> {
+    pub fn wait(&mut self, longest: Option<Duration>, out: &mut Vec<ReadinessEvent>) -> io::Result<()> {
         let longest = longest.map(|length| rustix::time::Timespec {
             tv_sec: i64::try_from(length.as_secs()).unwrap_or(i64::MAX),
             tv_nsec: i64::from(length.subsec_nanos()),
@@ -168,7 +168,7 @@ impl Reactor {
             {
                 self.hung_up += usize::from(!std::mem::replace(seen, true));
             }
-            out.push(Ready {
+            out.push(ReadinessEvent {
                 token,
                 readable: flags.intersects(epoll::EventFlags::IN | over),
                 writable: flags.intersects(epoll::EventFlags::OUT | over),
@@ -179,7 +179,7 @@ impl Reactor {
 }
 
 impl AsFd for Reactor {
-    /// Readable while something is ready.
+    /// The epoll descriptor, which is readable while any registered descriptor is ready.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.set.as_fd()
     }

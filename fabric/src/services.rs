@@ -12,20 +12,20 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 /// A request's status and reply.
-pub type Outcome = (Verdict, Message);
+pub type RequestOutcome = (Verdict, Message);
 
 /// A request that was started.
 pub enum StartedRequest {
     /// The handler replied at once.
-    Done(Outcome),
+    Done(RequestOutcome),
     /// The handler is still running.
-    Running(Pin<Box<dyn Future<Output = Outcome> + Send>>),
+    Running(Pin<Box<dyn Future<Output = RequestOutcome> + Send>>),
 }
 
 /// The services that an endpoint offers.
 #[derive(Default)]
 pub struct Services {
-    /// There are few, so a linear search is faster than a hash table.
+    /// There are few services, so a linear search is faster than a hash table.
     handlers: RwLock<Vec<(ServiceId, Arc<dyn Service>)>>,
 }
 
@@ -40,7 +40,7 @@ impl Services {
                 None
             }
         };
-        // A handler may hold the endpoint: it is dropped outside the lock.
+        // Handlers are dropped outside the lock, because a handler may own the endpoint.
         drop(offered);
         drop(former);
     }
@@ -52,7 +52,7 @@ impl Services {
     /// Removes all services.
     pub fn clear(&self) {
         let all = std::mem::take(&mut *self.handlers.write());
-        // A handler may hold the endpoint: it is dropped outside the lock.
+        // Handlers are dropped outside the lock, because a handler may own the endpoint.
         drop(all);
     }
 
@@ -111,7 +111,7 @@ impl ServiceLookup {
     }
 }
 
-fn checked(service: ServiceId, from: Peer, reply: Message) -> Outcome {
+fn checked(service: ServiceId, from: Peer, reply: Message) -> RequestOutcome {
     if reply.head.len() <= HEAD_BYTES_MAX && reply.bulk.len() <= BULK_BYTES_MAX {
         return (Verdict::Answered, reply);
     }
@@ -119,7 +119,7 @@ fn checked(service: ServiceId, from: Peer, reply: Message) -> Outcome {
     (Verdict::Crashed, Message::default())
 }
 
-fn crashed(service: ServiceId, from: Peer) -> Outcome {
+fn crashed(service: ServiceId, from: Peer) -> RequestOutcome {
     tracing::error!(service = service.0, %from, "a service panicked on a request");
     (Verdict::Crashed, Message::default())
 }

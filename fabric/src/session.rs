@@ -6,7 +6,7 @@
 //! ```text
 //!  submit -> waiting -> slot (sequence) -> next() ==link==> received() -> in order -> ReadyRequest -> the service
 //!                        ^ link lost: resend                  ^ duplicate on any link              |
-//!  Completed <- received() <==link== next() <- ready (link lost: ready again) <- answered ---------+
+//!  CompletedCall <- received() <==link== next() <- ready (link lost: ready again) <- answered -----+
 //! ```
 //!
 //! The sender retransmits when a link is lost: the caller its requests, the callee its replies. The receiver takes the first
@@ -24,7 +24,7 @@ mod credit;
 mod tests;
 
 pub use callee::{Callee, ReadyRequest, RequestHandle};
-pub use caller::{Caller, Completed, OutgoingRequest};
+pub use caller::{Caller, CompletedCall, OutgoingRequest};
 
 #[doc(hidden)]
 pub use crate::compat::session::*;
@@ -43,9 +43,9 @@ pub struct Ticket(pub u64);
 /// A group of channels that share links. There are two, so that an urgent frame never waits behind bulk data in a socket buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Control and Lock.
+    /// The channels of [`Priority::Control`] and [`Priority::Lock`].
     Urgent,
-    /// Meta and Data, and one-sided transfers.
+    /// The channels of [`Priority::Meta`] and [`Priority::Data`], and one-sided transfers.
     Bulk,
 }
 
@@ -67,7 +67,7 @@ impl Lane {
     }
 }
 
-/// What the callee grants a session: for each channel, in the order of [`Priority`].
+/// The flow control limits that the callee grants a session: for each channel, in the order of [`Priority`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grants {
     /// Concurrent calls.

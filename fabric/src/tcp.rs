@@ -144,7 +144,7 @@ impl TcpLink {
             self.traffic.bytes_received += filled.bytes as u64;
             left = left.saturating_sub(filled.bytes);
             self.inbox.deliver(sink)?;
-            // The end of the stream raises no second edge, so after a hang-up keep reading until EOF.
+            // Edge-triggered epoll reports a hang-up only once, so after one keep reading until EOF.
             if filled.drained && !reactor.hung_up(self.token) {
                 return Ok(false);
             }
@@ -215,7 +215,7 @@ impl Link for TcpLink {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
-        // Any further input raises an edge: `receive` has drained the socket.
+        // Nothing to arm: `receive` has drained the socket, so further input raises an edge-triggered epoll event.
         Ok(self.early)
     }
 

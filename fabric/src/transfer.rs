@@ -70,7 +70,7 @@ pub struct TransferOp {
     pub offset: u64,
     /// The local scatter/gather list, in the order of the remote bytes.
     pub pieces: Vec<Span>,
-    /// For a write: count an arrival at the remote region when all is placed.
+    /// For a write: increment the remote region's arrival counter once all bytes are stored.
     pub notify: bool,
 }
 

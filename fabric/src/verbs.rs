@@ -52,7 +52,7 @@ pub use pending::PendingConnection;
 pub use port::{AddressKind, Mtu, PortAddress, PortStatus};
 pub use probe::{Capabilities, probe};
 pub use queue_pair::{QueuePair, QueuePairConfig};
-pub use request::{Operation, Source, WorkRequest};
+pub use request::{DataSource, Operation, WorkRequest};
 pub use srq::{REPOST_BATCH, ReceivedMessage, SharedReceiveQueue};
 
 #[doc(hidden)]

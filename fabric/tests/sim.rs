@@ -29,9 +29,9 @@ fn endpoint(network: &Network, node: u32) -> Endpoint {
 }
 
 /// Records each request's number, and echoes the request.
-struct Ledger(Mutex<Vec<u64>>);
+struct RequestRecorder(Mutex<Vec<u64>>);
 
-impl Service for Ledger {
+impl Service for RequestRecorder {
     fn handle(self: Arc<Self>, _: Peer, request: Message) -> Reply {
         let number = u64::from_le_bytes(request.head[..8].try_into().unwrap());
         self.0.lock().push(number);
@@ -39,9 +39,9 @@ impl Service for Ledger {
     }
 }
 
-fn pair(network: &Network) -> (Endpoint, Endpoint, Arc<Ledger>) {
+fn pair(network: &Network) -> (Endpoint, Endpoint, Arc<RequestRecorder>) {
     let (caller, server) = (endpoint(network, 1), endpoint(network, 2));
-    let ledger = Arc::new(Ledger(Mutex::default()));
+    let ledger = Arc::new(RequestRecorder(Mutex::default()));
     server.serve(ECHO, ledger.clone());
     caller.set_address(peer(2), address(2));
     (caller, server, ledger)
@@ -202,13 +202,13 @@ fn a_paused_endpoint_does_all_when_it_goes_on() {
 fn nobody_at_an_address_is_unreachable_and_a_deadline_is_kept() {
     let network = Network::new(4, Faults::default());
     let (caller, server, _) = pair(&network);
-    struct Never;
-    impl Service for Never {
+    struct SilentService;
+    impl Service for SilentService {
         fn handle(self: Arc<Self>, _: Peer, _: Message) -> Reply {
             Reply::later(std::future::pending())
         }
     }
-    server.serve(ServiceId(101), Arc::new(Never));
+    server.serve(ServiceId(101), Arc::new(SilentService));
     caller.set_address(peer(3), address(3));
     let story = async {
         let peer_gone = caller.call(peer(3), ECHO, Priority::Control, request(1, 0), SOON).await;
@@ -224,7 +224,7 @@ fn nobody_at_an_address_is_unreachable_and_a_deadline_is_kept() {
 #[test]
 fn a_broadcast_reaches_hundreds() {
     let network = Network::new(5, Faults::default());
-    let ledger = Arc::new(Ledger(Mutex::default()));
+    let ledger = Arc::new(RequestRecorder(Mutex::default()));
     let crowd: Vec<Endpoint> = (1..=200).map(|node| endpoint(&network, node)).collect();
     for one in &crowd {
         one.serve(ECHO, ledger.clone());
@@ -235,12 +235,12 @@ fn a_broadcast_reaches_hundreds() {
     let outcomes = network.run(asked).expect("it ends");
     assert!(outcomes.len() == 200 && outcomes.iter().all(|(_, outcome)| outcome.is_ok()));
     assert_eq!(ledger.0.lock().len(), 200);
-    // Three hops down and up, not two hundred.
+    // The broadcast takes the time of three tree levels down and up, not of two hundred sequential calls.
     assert!(network.now() < Time(1_000_000), "{:?}", network.now());
 }
 
 /// Three endpoints that know each other; the third records its requests.
-fn three(network: &Network) -> (Vec<Endpoint>, Arc<Ledger>) {
+fn three(network: &Network) -> (Vec<Endpoint>, Arc<RequestRecorder>) {
     let all: Vec<Endpoint> = (1..=3).map(|node| endpoint(network, node)).collect();
     for one in &all {
         all.iter().filter(|other| other.local() != one.local()).for_each(|other| {
@@ -248,7 +248,7 @@ fn three(network: &Network) -> (Vec<Endpoint>, Arc<Ledger>) {
             one.keep_connected(other.local());
         });
     }
-    let ledger = Arc::new(Ledger(Mutex::default()));
+    let ledger = Arc::new(RequestRecorder(Mutex::default()));
     all[2].serve(ECHO, ledger.clone());
     (all, ledger)
 }
@@ -297,7 +297,7 @@ fn calls_go_by_way_of_another_node_while_their_own_way_is_cut() {
     }
 }
 
-/// Messages of an earlier incarnation arrive late, on other links than those of the current one.
+/// A server that restarts repeatedly is reachable afterwards, although messages of its earlier incarnations arrive late.
 #[test]
 fn who_is_started_anew_again_and_again_is_reached_when_the_cuts_are_healed() {
     const PRIORITIES: [Priority; 4] = [Priority::Control, Priority::Lock, Priority::Meta, Priority::Data];

@@ -10,7 +10,7 @@
 //! Invariant: every listed peer has exactly one outcome.
 
 use super::call;
-use super::shared::Shared;
+use super::shared::EndpointState;
 use crate::{
     Error, Message, Peer, Priority, Refusal, Reply, Role, Service, ServiceId, Stage, Target, service,
 };
@@ -32,7 +32,7 @@ pub const FAN_OUT: usize = 8;
 const ENTRY_BYTES: usize = 64;
 
 /// Each peer's result of a broadcast.
-pub type Outcomes = Vec<(Peer, Result<Message, Error>)>;
+pub type BroadcastResults = Vec<(Peer, Result<Message, Error>)>;
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct PeerRecord {
@@ -133,11 +133,11 @@ impl BroadcastRequest {
 
 /// Sends the request to all of `peers` and collects their outcomes.
 pub fn broadcast(
-    shared: Arc<Shared>,
+    shared: Arc<EndpointState>,
     peers: Vec<Peer>,
     ask: BroadcastRequest,
     within: Duration,
-) -> Pin<Box<dyn Future<Output = Outcomes> + Send>> {
+) -> Pin<Box<dyn Future<Output = BroadcastResults> + Send>> {
     Box::pin(async move {
         let part = peers.len().div_ceil(FAN_OUT).max(1);
         let parts =
@@ -148,14 +148,14 @@ pub fn broadcast(
 
 /// Calls the first peer for its whole subtree, then retries the peers that its reply does not cover.
 async fn call_subtree(
-    shared: Arc<Shared>,
+    shared: Arc<EndpointState>,
     part: Vec<Peer>,
     ask: BroadcastRequest,
     within: Duration,
-) -> Outcomes {
+) -> BroadcastResults {
     let Some((first, rest)) = part.split_first() else { return Vec::new() };
     let begun = shared.now();
-    // Reserve time for the retry without the first peer.
+    // Keep a quarter of the timeout for calling the rest of the subtree, in case its first peer fails.
     let trust = if rest.is_empty() { within } else { within * 3 / 4 };
     let mut outcomes = match call_subtree_root(&shared, *first, rest, &ask, trust).await {
         Ok(outcomes) => outcomes,
@@ -170,7 +170,7 @@ async fn call_subtree(
 }
 
 async fn call_subtree_root(
-    shared: &Arc<Shared>,
+    shared: &Arc<EndpointState>,
     first: Peer,
     rest: &[Peer],
     ask: &BroadcastRequest,
@@ -208,7 +208,7 @@ fn decode_outcomes(first: Peer, reply: Message) -> Result<BTreeMap<Peer, Result<
 }
 
 /// The service that forwards a broadcast down the tree.
-pub struct BroadcastService(pub Weak<Shared>);
+pub struct BroadcastService(pub Weak<EndpointState>);
 
 impl Service for BroadcastService {
     fn handle(self: Arc<Self>, _from: Peer, request: Message) -> Reply {
@@ -222,7 +222,12 @@ impl Service for BroadcastService {
 
 const PRIORITIES: [Priority; 4] = [Priority::Control, Priority::Lock, Priority::Meta, Priority::Data];
 
-async fn forward(shared: Arc<Shared>, ask: BroadcastRequest, rest: Vec<Peer>, within: Duration) -> Message {
+async fn forward(
+    shared: Arc<EndpointState>,
+    ask: BroadcastRequest,
+    rest: Vec<Peer>,
+    within: Duration,
+) -> Message {
     let own = call::call_as(&shared, ask.from, ask.service, ask.request.clone(), within);
     let others = broadcast(shared.clone(), rest, ask.clone(), within * 7 / 8);
     let (own, others) = futures_util::future::join(own, others).await;

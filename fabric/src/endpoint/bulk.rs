@@ -2,7 +2,7 @@
 
 use super::Endpoint;
 use super::call::CallFuture;
-use super::shared::Shared;
+use super::shared::EndpointState;
 use crate::engine::Transfer;
 use crate::region::{Memory, RegionId, RemoteKey, Rights, Span};
 use crate::{Error, Peer, Target};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Registered memory to which peers can be granted access. Dropping it revokes its keys and returns the memory to the cache.
 pub struct Region {
-    shared: Arc<Shared>,
+    shared: Arc<EndpointState>,
     id: RegionId,
     memory: Arc<Memory>,
     length: usize,
@@ -24,7 +24,7 @@ impl std::fmt::Debug for Region {
 }
 
 impl Region {
-    pub(super) fn new(shared: Arc<Shared>, length: usize) -> Result<Region, Error> {
+    pub(super) fn new(shared: Arc<EndpointState>, length: usize) -> Result<Region, Error> {
         let (id, memory) = shared
             .with(|engine, _| engine.register(length))
             .map_err(|error| Error::NoMemory(Arc::new(error)))?;
@@ -60,7 +60,7 @@ impl Region {
         self.shared.with(|engine, _| engine.revoke(self.id));
     }
 
-    /// How many notifying writes have arrived.
+    /// How many of the peers' [`Endpoint::write_notify`] calls have completed in this region.
     pub fn arrivals(&self) -> u64 {
         self.shared.with(|engine, _| engine.arrivals(self.id))
     }

@@ -1,6 +1,6 @@
 //! The future of a call in flight, and calls of an endpoint to itself.
 
-use super::shared::Shared;
+use super::shared::EndpointState;
 use crate::engine::verdict_to_result;
 use crate::engine::{Engine, Request};
 use crate::services::StartedRequest;
@@ -34,7 +34,7 @@ pub fn request(
 
 /// A call or transfer in flight. Dropping it before completion cancels it.
 pub struct CallFuture<'a> {
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<EndpointState>,
     ticket: Option<Ticket>,
 }
 
@@ -44,7 +44,7 @@ impl<'a> CallFuture<'a> {
     /// # Errors
     /// The engine rejected it; nothing was sent.
     pub fn begin(
-        shared: &'a Arc<Shared>,
+        shared: &'a Arc<EndpointState>,
         begin: impl FnOnce(&mut Engine, Time) -> Result<Ticket, Error>,
     ) -> Result<CallFuture<'a>, Error> {
         shared.with(begin).map(|ticket| CallFuture { shared, ticket: Some(ticket) })
@@ -74,12 +74,12 @@ impl Drop for CallFuture<'_> {
 
 /// A temporary outbound peer that is known only by its address. Dropping it closes its links.
 pub struct AnonymousPeer<'a> {
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<EndpointState>,
     index: usize,
 }
 
 impl<'a> AnonymousPeer<'a> {
-    pub fn new(shared: &'a Arc<Shared>, address: SocketAddr) -> AnonymousPeer<'a> {
+    pub fn new(shared: &'a Arc<EndpointState>, address: SocketAddr) -> AnonymousPeer<'a> {
         let index = shared.with(|engine, _| engine.add_anonymous(address));
         AnonymousPeer { shared, index }
     }
@@ -101,7 +101,7 @@ impl Drop for AnonymousPeer<'_> {
 /// # Errors
 /// As [`crate::Endpoint::call`].
 pub async fn call(
-    shared: &Arc<Shared>,
+    shared: &Arc<EndpointState>,
     peer: Peer,
     service: ServiceId,
     priority: Priority,
@@ -120,7 +120,7 @@ pub async fn call(
 /// # Errors
 /// As [`crate::Endpoint::call`].
 pub async fn call_as(
-    shared: &Arc<Shared>,
+    shared: &Arc<EndpointState>,
     from: Peer,
     service: ServiceId,
     message: Message,
@@ -130,7 +130,7 @@ pub async fn call_as(
 }
 
 /// Calls a local service without a link. As on a remote node, the handler runs to completion even if the caller cancels.
-async fn call_local(shared: &Arc<Shared>, from: Peer, request: Request) -> Result<Message, Error> {
+async fn call_local(shared: &Arc<EndpointState>, from: Peer, request: Request) -> Result<Message, Error> {
     if shared.is_closed() {
         return Err(Error::Closed);
     }
@@ -155,7 +155,7 @@ async fn call_local(shared: &Arc<Shared>, from: Peer, request: Request) -> Resul
 }
 
 /// Sends a one-way request to a local service.
-pub fn send_local(shared: &Arc<Shared>, request: Request) {
+pub fn send_local(shared: &Arc<EndpointState>, request: Request) {
     if let StartedRequest::Running(running) =
         shared.services.find(request.service).start_alone(shared.local, request.message)
     {

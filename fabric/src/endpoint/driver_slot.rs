@@ -4,7 +4,7 @@
 //! eventfd wakes the driver. Invariant: while any thread waits, one of them holds the slot or is about to take it.
 
 use super::Wait;
-use super::shared::Shared;
+use super::shared::EndpointState;
 use crate::engine::DeferredWork;
 use crate::reactor::Reactor;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -28,7 +28,7 @@ use std::time::Duration;
 const SPIN_TIME: Duration = Duration::from_micros(50);
 /// After this many fruitless spins in a row, a thread sleeps without spinning.
 const FAILED_SPINS_MAX: u32 = 4;
-/// Fast polls between two full turns.
+/// Polls of only the recently active links between two full event loop iterations (turns).
 const FAST_POLLS: u32 = 256;
 
 type BackgroundFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -228,7 +228,7 @@ impl Drop for SlotGuard<'_> {
 }
 
 /// Runs a future on this thread, either driving the endpoint or parked while another thread does.
-pub fn block_on<F: Future>(shared: &Arc<Shared>, wait: Wait, future: F) -> F::Output {
+pub fn block_on<F: Future>(shared: &Arc<EndpointState>, wait: Wait, future: F) -> F::Output {
     let mut future = pin!(future);
     let driver_slot = &shared.driver_slot;
     let sleeper = Waker::from(Arc::new(ThreadWaker(std::thread::current())));
@@ -256,7 +256,7 @@ struct SpinPolicy {
 }
 
 impl SpinPolicy {
-    fn spin(&mut self, shared: &Arc<Shared>, deferred: &mut DeferredWork, bell: &DriverWaker) -> bool {
+    fn spin(&mut self, shared: &Arc<EndpointState>, deferred: &mut DeferredWork, bell: &DriverWaker) -> bool {
         if self.failed_spins >= FAILED_SPINS_MAX {
             return false;
         }
@@ -270,7 +270,7 @@ impl SpinPolicy {
                 self.failed_spins += 1;
                 return false;
             }
-            // The other end may need this very core.
+            // Yield, because the peer process may be waiting for this CPU core.
             rustix::thread::sched_yield();
         }
     }
@@ -284,7 +284,7 @@ impl SpinPolicy {
 }
 
 fn drive<F: Future>(
-    shared: &Arc<Shared>,
+    shared: &Arc<EndpointState>,
     wait: Wait,
     mut future: Pin<&mut F>,
     deferred: &mut DeferredWork,
@@ -302,7 +302,7 @@ fn drive<F: Future>(
                 return output;
             }
         }
-        // A periodic full turn keeps continuously busy links from starving the others.
+        // A periodic full turn, which checks all links, keeps continuously busy links from starving the others.
         fast_polls = (fast_polls + 1) % FAST_POLLS;
         let busy = shared.turn(deferred, fast_polls != 0);
         if wait == Wait::Poll {
@@ -352,7 +352,7 @@ mod tests {
         endpoint
     }
 
-    /// Counts the client's turns until its call completes; `None` if that takes more than `most`.
+    /// Counts the client's event loop iterations until its call completes; `None` if that takes more than `most`.
     fn turns(asking: &Endpoint, asked: &Endpoint, fast_polls: bool, most: usize) -> Option<usize> {
         let message = Message { head: b"are you there".as_slice().into(), ..Message::default() };
         let calling = asking.call(asked.local(), ECHO, Priority::Lock, message, Duration::from_secs(60));

@@ -1,17 +1,17 @@
 //! The tokio task that runs an endpoint's event loop.
 
-use super::shared::Shared;
+use super::shared::EndpointState;
 use crate::engine::DeferredWork;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Consecutive engine turns before the task yields to the runtime.
+/// Consecutive event loop iterations (turns) before the task yields to the runtime.
 const TURNS_MAX: usize = 16;
 
 /// Runs the event loop until the endpoint closes.
-pub async fn drive(shared: Arc<Shared>) {
+pub async fn drive(shared: Arc<EndpointState>) {
     // Held until the task ends: `Endpoint::close` waits until all receivers are dropped.
     let closing = shared.closing();
     #[expect(
@@ -41,7 +41,7 @@ pub async fn drive(shared: Arc<Shared>) {
     drop(closing);
 }
 
-async fn sleep(shared: &Shared, descriptor: &AsyncFd<std::os::fd::OwnedFd>, rest: Option<Duration>) {
+async fn sleep(shared: &EndpointState, descriptor: &AsyncFd<std::os::fd::OwnedFd>, rest: Option<Duration>) {
     let timer = async {
         match rest {
             Some(rest) => tokio::time::sleep(rest).await,

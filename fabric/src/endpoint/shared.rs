@@ -6,7 +6,7 @@ use super::broadcast_tree::BroadcastService;
 use super::driver_slot::DriverSlot;
 use super::relay_forward::RelayForwarder;
 use crate::engine::{DeferredWork, Engine, IncomingRequest};
-use crate::services::{Outcome, Services, StartedRequest};
+use crate::services::{RequestOutcome, Services, StartedRequest};
 use crate::session::{RequestHandle, Ticket};
 use crate::sim::SimWire;
 use crate::{Config, Error, LinkEvent, Message, Peer, RdmaSettings};
@@ -32,7 +32,7 @@ pub enum DriverKind {
 }
 
 /// State shared by all clones of an endpoint.
-pub struct Shared {
+pub struct EndpointState {
     engine: Mutex<Engine>,
     pub services: Services,
     pub events: broadcast::Sender<LinkEvent>,
@@ -65,19 +65,23 @@ pub fn now() -> Time {
     Time(now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64)
 }
 
-impl Shared {
+impl EndpointState {
     /// Creates a listening engine and the state around it.
-    pub fn new(config: Config, rdma: &RdmaSettings, driven: DriverKind) -> Result<Arc<Shared>, Error> {
-        Shared::from_engine(Engine::new(config, rdma)?, driven, Clock::Real)
+    pub fn new(config: Config, rdma: &RdmaSettings, driven: DriverKind) -> Result<Arc<EndpointState>, Error> {
+        EndpointState::from_engine(Engine::new(config, rdma)?, driven, Clock::Real)
     }
 
     /// Wraps an existing engine.
-    pub fn from_engine(engine: Engine, driver_kind: DriverKind, clock: Clock) -> Result<Arc<Shared>, Error> {
+    pub fn from_engine(
+        engine: Engine,
+        driver_kind: DriverKind,
+        clock: Clock,
+    ) -> Result<Arc<EndpointState>, Error> {
         let local = engine.local();
         let address = engine.address();
         let driver_slot = DriverSlot::new(engine.reactor())
             .map_err(|source| Error::Listen { address, source: Arc::new(source) })?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(EndpointState {
             engine: Mutex::new(engine),
             services: Services::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
@@ -104,7 +108,7 @@ impl Shared {
     }
 
     /// Runs `work` under the engine's lock, sends the resulting frames, and runs the deferred work after unlocking.
-    pub fn with<R>(self: &Arc<Shared>, work: impl FnOnce(&mut Engine, Time) -> R) -> R {
+    pub fn with<R>(self: &Arc<EndpointState>, work: impl FnOnce(&mut Engine, Time) -> R) -> R {
         // On the driver's thread, leave sending to the driver. A driving task runs after the other ready tasks of this thread,
         // so their frames go out in one batch.
         let collects = self.driver_slot.is_ours();
@@ -146,8 +150,8 @@ impl Shared {
         }
     }
 
-    /// Runs one engine turn, or a fast poll if allowed, and then its deferred work. True if more work is ready.
-    pub fn turn(self: &Arc<Shared>, deferred: &mut DeferredWork, fast_poll: bool) -> bool {
+    /// Runs one event loop iteration, or a fast poll if allowed, and then its deferred work. True if more work is ready.
+    pub fn turn(self: &Arc<EndpointState>, deferred: &mut DeferredWork, fast_poll: bool) -> bool {
         let mut engine = self.engine.lock();
         let more = if fast_poll && !engine.needs_full_turn() {
             engine.fast_poll()
@@ -173,21 +177,21 @@ impl Shared {
     }
 
     /// How long the driver may sleep; `None`: until a descriptor is ready.
-    pub fn prepare_sleep(self: &Arc<Shared>) -> Option<std::time::Duration> {
+    pub fn prepare_sleep(self: &Arc<EndpointState>) -> Option<std::time::Duration> {
         self.engine.lock().prepare_sleep(self.now())
     }
 
     /// Wakes callers, publishes events and starts requests. Immediate replies are sent in one batch.
-    fn run_deferred(self: &Arc<Shared>, deferred: &mut DeferredWork) {
+    fn run_deferred(self: &Arc<EndpointState>, deferred: &mut DeferredWork) {
         for waker in deferred.wakes.drain(..) {
             waker.wake();
         }
         for event in deferred.events.drain(..) {
-            // There may be no subscriber.
+            // Sending fails only if there is no subscriber, which is harmless.
             let _ = self.events.send(event);
         }
         for relayed in deferred.relayed.drain(..) {
-            // Only an endpoint with a runtime relays.
+            // Only an endpoint that runs on a tokio runtime can relay connections.
             if let (DriverKind::ByTask(_), Some(work)) = (&self.driver_kind, self.forwarder.forward(relayed))
             {
                 self.spawn(work);
@@ -222,9 +226,9 @@ impl Shared {
     }
 
     fn run_later(
-        self: &Arc<Shared>,
+        self: &Arc<EndpointState>,
         turn: (usize, u64, RequestHandle),
-        running: Pin<Box<dyn Future<Output = Outcome> + Send>>,
+        running: Pin<Box<dyn Future<Output = RequestOutcome> + Send>>,
     ) {
         let shared = self.clone();
         self.spawn(async move {
@@ -250,7 +254,7 @@ impl Shared {
     }
 
     /// Closes the engine and cancels all background work.
-    pub fn shut_down(self: &Arc<Shared>) {
+    pub fn shut_down(self: &Arc<EndpointState>) {
         if self.open.swap(false, Relaxed) {
             self.with(|engine, _| engine.close());
             self.closing.send_replace(true);
@@ -291,9 +295,9 @@ mod tests {
     const LONGEST: std::time::Duration = std::time::Duration::from_secs(60);
 
     #[derive(Default)]
-    struct Listener(Mutex<String>);
+    struct BatchRecorder(Mutex<String>);
 
-    impl Service for Listener {
+    impl Service for BatchRecorder {
         fn handle(self: Arc<Self>, _: Peer, _: Message) -> Reply {
             self.0.lock().push('1');
             Reply::Now(Message::default())
@@ -312,7 +316,7 @@ mod tests {
 
     #[test]
     fn a_service_hears_when_it_has_all_that_came_together() {
-        let (asking, asked, listener) = (endpoint(1), endpoint(2), Arc::new(Listener::default()));
+        let (asking, asked, listener) = (endpoint(1), endpoint(2), Arc::new(BatchRecorder::default()));
         asked.serve(LISTENER, listener.clone());
         asking.set_address(asked.local(), asked.address());
         let heard = |requests: usize| {

@@ -1,6 +1,6 @@
 //! Lets a simulated network drive an endpoint.
 
-use super::shared::{Clock, DriverKind, Shared};
+use super::shared::{Clock, DriverKind, EndpointState};
 use super::{Endpoint, EndpointInner};
 use crate::engine::{DeferredWork, Engine};
 use crate::sim::{SimEvent, SimWire};
@@ -12,10 +12,10 @@ use std::sync::{Arc, Weak};
 
 /// The simulated network's handle to one endpoint.
 pub struct SimEndpoint {
-    shared: Weak<Shared>,
+    shared: Weak<EndpointState>,
     address: SocketAddr,
     deferred: DeferredWork,
-    /// The last turn left work undone.
+    /// The last event loop iteration left work undone.
     has_more: bool,
     paused_until: Option<Time>,
 }
@@ -27,7 +27,7 @@ impl Endpoint {
         wire: Arc<Mutex<SimWire>>,
     ) -> Result<(Endpoint, SimEndpoint), Error> {
         let engine = Engine::simulated(config, wire.clone())?;
-        let shared = Shared::from_engine(engine, DriverKind::ByCaller, Clock::Virtual(wire))?;
+        let shared = EndpointState::from_engine(engine, DriverKind::ByCaller, Clock::Virtual(wire))?;
         let simulated = SimEndpoint {
             shared: Arc::downgrade(&shared),
             address: shared.address,
@@ -40,7 +40,7 @@ impl Endpoint {
 }
 
 impl SimEndpoint {
-    fn shared(&self) -> Option<Arc<Shared>> {
+    fn shared(&self) -> Option<Arc<EndpointState>> {
         self.shared.upgrade().filter(|shared| !shared.is_closed())
     }
 
@@ -81,7 +81,7 @@ impl SimEndpoint {
         }
     }
 
-    /// Runs one turn if any work is due. True if more work remains.
+    /// Runs one event loop iteration if any work is due. True if more work remains.
     pub fn turn(&mut self, now: Time) -> bool {
         if self.paused_until.is_some_and(|until| until > now) {
             return false;

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// Maximum of (address, cause) pairs remembered as logged. The set is cleared when it is full.
 const LOGGED_MAX: usize = 1_024;
-/// Connections that one turn accepts.
+/// Maximum of connections accepted in one event loop iteration.
 const ACCEPTS_MAX: usize = 8;
 /// The pause after a full batch of accepts, so that a flood does not starve established links.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(2);
@@ -185,7 +185,7 @@ impl Engine {
     fn pause(&mut self, at: usize, until: Time) {
         let Some(listener) = self.acceptor.listeners.get_mut(at) else { return };
         if !std::mem::replace(&mut listener.paused, true) {
-            // Cannot fail: `add_listener` registered it.
+            // Deregistering cannot fail: `add_listener` registered the socket.
             let _ = self.reactor.forget(&listener.socket);
             self.timers.set(until, TimerEvent::Accept);
         }
@@ -238,7 +238,7 @@ impl Engine {
     pub(super) fn close_listeners(&mut self) {
         for listener in std::mem::take(&mut self.acceptor.listeners) {
             if !listener.paused {
-                // The socket is closed right afterwards anyway.
+                // Ignore a failure to deregister: the socket is closed right afterwards.
                 let _ = self.reactor.forget(&listener.socket);
             }
             self.release(listener.token);

@@ -140,7 +140,7 @@ impl PendingCalls {
             return Vec::new();
         }
         let due = self.waiting().filter(|(_, info)| info.deadline <= now).collect();
-        // The caller of this function completes the expired calls.
+        // The new earliest deadline leaves out the expired calls, because the caller of this function completes them.
         self.earliest =
             self.waiting().map(|(_, info)| info.deadline).filter(|deadline| *deadline > now).min();
         due

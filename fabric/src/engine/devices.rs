@@ -6,7 +6,7 @@
 
 use super::links::{LinkEntry, Links};
 use super::outbound::PathAddress;
-use super::setups::{Authenticated, ConnectionSetup, SetupError, SetupPhase};
+use super::setups::{ConnectionSetup, HandshakeResult, SetupError, SetupPhase};
 use super::{Engine, TimerEvent};
 use crate::RdmaStatus;
 use crate::provider::Provider;
@@ -33,9 +33,9 @@ pub struct Devices {
     removed_bytes: (u64, u64),
     /// Queue pairs being connected, by setup number.
     pending: BTreeMap<u64, PendingConnection>,
-    /// The timer that detects stuck operations is set.
+    /// True while the timer that detects stuck RDMA operations is set.
     watched: bool,
-    /// Why listening addresses have no port.
+    /// The reasons why some listening addresses have no RDMA port.
     pub problems: Vec<String>,
 }
 
@@ -48,7 +48,7 @@ pub struct RdmaRail {
 }
 
 impl Devices {
-    /// The local part of the status.
+    /// The RDMA status of the local adapters, without the per-peer fallbacks.
     pub fn status(&self) -> RdmaStatus {
         let (problems, (read_bytes, write_bytes)) = (self.problems.clone(), self.removed_bytes);
         let mut status = RdmaStatus { problems, read_bytes, write_bytes, ..RdmaStatus::default() };
@@ -71,12 +71,13 @@ impl Devices {
         Some(rail)
     }
 
-    /// True if this address has a port that is up.
+    /// True if this IP address has an RDMA port that is up.
     pub fn is_active(&self, ip: IpAddr) -> bool {
         self.at(ip).is_some_and(|rail| rail.adapter.is_active())
     }
 
-    /// True if the adapter's address has no port yet, or one that is down while this one is up.
+    /// True if `adapter` should be taken into use: its IP address has no adapter yet, or the current one is down and `adapter` is
+    /// up.
     pub fn is_improved_by(&self, adapter: &Adapter) -> bool {
         !self.has(adapter.ip()) || adapter.is_active() && !self.is_active(adapter.ip())
     }
@@ -112,14 +113,14 @@ impl Devices {
     pub fn expose(&self, key: &mut RemoteKey, memory: &Arc<Memory>) {
         for RdmaRail { number, adapter, .. } in &self.rails {
             match adapter.expose(memory, key.length, key.rights) {
-                // Rails that do not fit into the key transfer by frames.
+                // A key holds a limited number of rkeys. On further rails, transfers use frames instead of RDMA operations.
                 Ok(at) => drop(key.add_device(DeviceKey { rail: *number, at })),
                 Err(error) => tracing::debug!(%error, "a region falls back from RDMA to message transfers"),
             }
         }
     }
 
-    /// The error of a setup whose path test timed out.
+    /// The error of a connection setup whose RDMA test packet was not acknowledged in time.
     pub fn path_timed_out(&self, setup: u64) -> io::Error {
         match self.pending.get(&setup) {
             Some(pending) => io::Error::new(io::ErrorKind::TimedOut, pending.unreachable("timed out")),
@@ -130,7 +131,7 @@ impl Devices {
     /// Destroys a setup's pending queue pair.
     pub fn end(&mut self, setup: u64, reactor: &mut Reactor) {
         if let Some(pending) = self.pending.remove(&setup) {
-            // It may never have been registered with the reactor.
+            // Ignore the error: the pending connection may never have been registered with the reactor.
             let _ = reactor.forget(&pending);
         }
     }
@@ -258,11 +259,11 @@ impl Engine {
     pub(super) fn start_rdma_link(
         &mut self,
         mut setup: ConnectionSetup,
-        authenticated: Authenticated,
+        authenticated: HandshakeResult,
         now: Time,
     ) {
         let Some(pending) = self.devices.pending.get_mut(&setup.number) else { return };
-        let Authenticated::Dialled(dialled) = &authenticated else {
+        let HandshakeResult::Dialled(dialled) = &authenticated else {
             return self.finish_rdma_link(setup, authenticated, now);
         };
         let Some(theirs) = &dialled.welcome.queue_pair else {
@@ -290,7 +291,7 @@ impl Engine {
             }
             Ok(false) => self.setups.insert(setup),
             Ok(true) => {
-                // `start_rdma_link` registered it with the reactor. The link registers it again.
+                // `start_rdma_link` registered the connection's descriptor with the reactor. The new link registers it again.
                 let _ = self.reactor.forget(&*pending);
                 if let SetupPhase::PathTest(authenticated) =
                     std::mem::replace(&mut setup.phase, SetupPhase::Connecting)
@@ -302,7 +303,7 @@ impl Engine {
         }
     }
 
-    fn finish_rdma_link(&mut self, mut setup: ConnectionSetup, authenticated: Authenticated, now: Time) {
+    fn finish_rdma_link(&mut self, mut setup: ConnectionSetup, authenticated: HandshakeResult, now: Time) {
         let (Some(stream), Some(pending)) = (setup.stream.take(), self.devices.pending.remove(&setup.number))
         else {
             return;

@@ -155,7 +155,7 @@ impl Engine {
         }
         let Some(remote) = self.outbound.get(at) else { return };
         if remote.is_cut_off(lane) {
-            // No link is left and no path has the peer listening, so the session's other end is gone.
+            // The peer is gone, and its session with it, if no link is left and it listens on none of its addresses.
             let peer_gone = remote.links.is_empty() && remote.has_no_listener();
             self.unreachable(at, lane, &error, peer_gone);
         }
@@ -171,7 +171,7 @@ fn classify_failure(target: Target, error: SetupError) -> (Error, bool) {
             (Error::Unreachable { target, source: Arc::new(error) }, peer_gone)
         }
         SetupError::Refused(why) => {
-            // The other refusals can be transient.
+            // These refusals show that a different endpoint now has the address. Other refusals can be transient.
             let elsewhere = matches!(
                 why,
                 Refusal::WrongKey | Refusal::WrongCluster | Refusal::Version | Refusal::WrongPeer

@@ -3,7 +3,7 @@
 use crate::frame::{ACCESS_BYTES, Access, Header, Kind, WireError};
 use crate::provider::{LinkError, Placement, Sink};
 use crate::region::{RegionId, Regions};
-use crate::session::{Callee, Caller, Completed, LinkId, ReadyRequest};
+use crate::session::{Callee, Caller, CompletedCall, LinkId, ReadyRequest};
 use crate::transfer::{Initiator, Target};
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ pub struct OutboundSink<'a> {
     pub caller: &'a mut Caller,
     pub initiator: &'a mut Initiator,
     /// Collects the completed calls.
-    pub completed: &'a mut Vec<Completed>,
+    pub completed: &'a mut Vec<CompletedCall>,
     /// Set if anything was received.
     pub received: &'a mut bool,
     /// Set if the peer announced that it closes the link.

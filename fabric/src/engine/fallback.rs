@@ -21,7 +21,7 @@ impl OutboundPeer {
             return false;
         };
         let reason = match error {
-            // The peer is restarting, or is being rekeyed.
+            // A refusal is not an RDMA failure: the peer is restarting, or is changing its cluster key.
             SetupError::Io(error) if error.kind() == ErrorKind::ConnectionRefused => return false,
             SetupError::Refused(_) => return false,
             SetupError::Io(error) => error.to_string(),

@@ -1,7 +1,7 @@
 //! Runs the handshake of a connection setup: mutual authentication and negotiation of link parameters.
 
 use super::outbound::PeerPath;
-use super::setups::{Authenticated, ConnectionSetup, SetupError, SetupOrigin, SetupPhase};
+use super::setups::{ConnectionSetup, HandshakeResult, SetupError, SetupOrigin, SetupPhase};
 use super::{Engine, TimerEvent};
 use crate::provider::Provider;
 use crate::setup::{
@@ -36,7 +36,7 @@ impl Engine {
         &mut self,
         setup: &mut ConnectionSetup,
         now: Time,
-    ) -> Result<Option<Authenticated>, SetupError> {
+    ) -> Result<Option<HandshakeResult>, SetupError> {
         if matches!(setup.phase, SetupPhase::Connecting) {
             if !setup.is_connected()? {
                 return Ok(None);
@@ -51,7 +51,8 @@ impl Engine {
         }
         loop {
             let sent = setup.send()?;
-            // Bytes after the welcome belong to the link: on a Unix socket they carry descriptors.
+            // Stop reading once the `Welcome` is being sent: later bytes belong to the link, and on a Unix socket they carry
+            // descriptors.
             if !matches!(setup.phase, SetupPhase::Welcoming(..)) {
                 setup.receive()?;
             }
@@ -91,7 +92,7 @@ impl Engine {
     fn step_dialler(
         &mut self,
         setup: &mut ConnectionSetup,
-    ) -> Result<Option<Option<Authenticated>>, SetupError> {
+    ) -> Result<Option<Option<HandshakeResult>>, SetupError> {
         let SetupOrigin::Outbound { remote } = setup.origin else { return Ok(None) };
         let mut terms = self.open_message(remote, setup.number)?;
         terms.queue_pair = self.offer_queue_pair(setup, &terms)?;
@@ -102,7 +103,7 @@ impl Engine {
                 setup.output.extend(bytes);
                 Some(None)
             }
-            HandshakeStep::Done(dialled) => Some(Some(Authenticated::Dialled(dialled))),
+            HandshakeStep::Done(dialled) => Some(Some(HandshakeResult::Dialled(dialled))),
         })
     }
 
@@ -128,7 +129,7 @@ impl Engine {
     fn step_acceptor(
         &mut self,
         setup: &mut ConnectionSetup,
-    ) -> Result<Option<Option<Authenticated>>, SetupError> {
+    ) -> Result<Option<Option<HandshakeResult>>, SetupError> {
         let SetupPhase::Accepting(accepting) = &mut setup.phase else { return Ok(None) };
         if accepting.is_fresh() && setup.input.starts_with(&RELAY_MAGIC) {
             if let Some(to) =
@@ -148,7 +149,7 @@ impl Engine {
                 let welcome = self.welcome(&opened, setup)?;
                 setup.output.extend(opened.welcome(&welcome));
                 if !welcome.refused.is_empty() {
-                    // Best effort: the reason for the refusal is not worth waiting for the socket.
+                    // Send the reason for the refusal only if the socket takes it at once.
                     let _ = setup.send();
                     return Err(SetupError::Unsupported(welcome.refused));
                 }
@@ -160,7 +161,7 @@ impl Engine {
         }
     }
 
-    /// Builds the welcome for an authenticated peer.
+    /// Builds the `Welcome`, the handshake's last message, for an authenticated peer.
     fn welcome(&mut self, opened: &AcceptResult, setup: &ConnectionSetup) -> Result<Welcome, SetupError> {
         let open = &opened.open;
         if open.lane > 1 {
@@ -185,7 +186,7 @@ impl Engine {
         Ok(Welcome { refused, queue_pair, ..self.grant_session(opened.peer, open) })
     }
 
-    /// Creates or resumes the inbound session, and returns its grants.
+    /// Creates or resumes the inbound session, and returns a `Welcome` with its call slots and credit.
     pub(super) fn grant_session(&mut self, peer: Peer, open: &Open) -> Welcome {
         for former in self.inbound.abandoned(peer, open.session) {
             self.inbound.remove(former);
@@ -274,7 +275,7 @@ impl Engine {
         self.release(setup.token);
         self.devices.end(setup.number, &mut self.reactor);
         if let Some(stream) = &setup.stream {
-            // It may never have been registered with the reactor.
+            // Ignore the error: the socket may never have been registered with the reactor.
             let _ = self.reactor.forget(stream);
         }
         if let SetupPhase::ShmSetup(passing, _) = setup.phase {
@@ -293,10 +294,10 @@ pub(super) fn provider_number(provider: Provider) -> u32 {
     }
 }
 
-/// Ends the handshake once the welcome has been sent.
-fn finish_welcome(setup: &mut ConnectionSetup) -> Option<Authenticated> {
+/// Ends the handshake once the `Welcome` message has been sent.
+fn finish_welcome(setup: &mut ConnectionSetup) -> Option<HandshakeResult> {
     match std::mem::replace(&mut setup.phase, SetupPhase::Connecting) {
-        SetupPhase::Welcoming(opened, inbound) => Some(Authenticated::Accepted(*opened, inbound)),
+        SetupPhase::Welcoming(opened, inbound) => Some(HandshakeResult::Accepted(*opened, inbound)),
         _ => None,
     }
 }

@@ -1,6 +1,6 @@
 //! Opens RDMA ports when the endpoint starts, when they appear later, and again after their adapter was reset.
 //!
-//! While a listening address has no active port, a timer compares the machine's tables with their last state. Opening a device takes
+//! While a listening address has no active port, a timer checks the device and interface lists for changes. Opening a device takes
 //! milliseconds, so that is tried only a few times after each change.
 
 use super::devices::RdmaRail;
@@ -17,21 +17,22 @@ use std::time::Duration;
 
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// Attempts after a change: a new device gets its GIDs and permissions a little later.
+/// Attempts to open the ports after the devices have changed: a new device gets its GIDs and permissions a little later.
 const ATTEMPTS: u32 = 3;
-/// Rail number 255 means none.
+/// The count of usable rail numbers; 255 itself means "no rail" in a remote key.
 const RAIL_NUMBERS: u8 = 255;
 
 /// The state of the search for RDMA ports.
 #[derive(Default)]
-pub struct Hotplug {
+pub struct PortSearch {
     settings: RdmaSettings,
     fingerprint: u64,
     attempts_left: u32,
     interval: Duration,
     /// When the current timer is due; earlier ones are stale.
     due: Option<Time>,
-    /// A new adapter gets a new number, so that the keys of its predecessor never reach it.
+    /// The rail number for the next adapter. Each gets a new one, so that rkeys of a removed adapter are not used on its
+    /// replacement.
     next_rail: u8,
 }
 
@@ -42,7 +43,7 @@ impl Engine {
             return self.devices.problems.push("\"verbs\" is not among the providers".into());
         }
         self.hotplug =
-            Hotplug { settings: settings.clone(), fingerprint: fingerprint(), ..Hotplug::default() };
+            PortSearch { settings: settings.clone(), fingerprint: fingerprint(), ..PortSearch::default() };
         self.open_missing_ports(self.now);
         self.restart_search(self.now);
     }
@@ -61,7 +62,7 @@ impl Engine {
         }
     }
 
-    /// The timer of the search has expired.
+    /// Handles the search timer: retries opening the missing RDMA ports.
     pub(super) fn search_ports(&mut self, now: Time) {
         if self.closed || self.hotplug.due.is_none_or(|due| due > now) {
             return;
@@ -84,7 +85,7 @@ impl Engine {
         self.acceptor.inet_addresses().iter().map(|at| at.ip().to_canonical()).collect()
     }
 
-    /// Returns whether it has added a rail. A problem is logged when it is new.
+    /// Opens an adapter for each address without an active one, and logs new problems. True if a rail was added.
     fn open_missing_ports(&mut self, now: Time) -> bool {
         let (present, settings) = (rdma_devices(), &self.hotplug.settings);
         if present.is_empty() && settings.devices.is_empty() {
@@ -146,14 +147,14 @@ impl Engine {
     /// Stops using an adapter, and ends its links.
     pub(super) fn remove_rail(&mut self, number: u8, now: Time) {
         let Some(RdmaRail { token, adapter, .. }) = self.devices.remove(number) else { return };
-        // The descriptor of a device that is gone may not be watched any more.
+        // Ignore the error: epoll may no longer hold the descriptor of a removed device.
         let _ = self.reactor.forget(&adapter);
         self.release(token);
         adapter.fail_connections();
         self.check_verbs_links(now);
     }
 
-    /// Two endpoints learn of each other's ports only when a link comes up, so the TCP links are made anew. Their sessions resume.
+    /// Reconnects the TCP links, because peers learn of RDMA ports only in the handshake. The sessions resume.
     fn announce_ports(&mut self, now: Time) {
         let reason = io::Error::new(io::ErrorKind::ConnectionAborted, "an RDMA port has appeared").into();
         for id in self.links.carried_by(Provider::Tcp) {

@@ -114,7 +114,7 @@ impl Engine {
             inbound.disconnected_since = Some(now);
             self.timers.set(now + SESSION_TIMEOUT, TimerEvent::SessionExpiry(session));
         }
-        // Its frames continue on the remaining links.
+        // The lost link's frames are resent on the session's remaining links.
         links.into_iter().for_each(|link| self.links.mark_dirty(link));
     }
 

@@ -1,9 +1,9 @@
-//! Turns an authenticated connection into a link, and applies the grants and rails in the peer's welcome.
+//! Turns an authenticated connection into a link, and applies the limits and addresses in the peer's `Welcome` message.
 
 use super::calls::CallKind;
 use super::links::LinkOwner;
 use super::outbound::{LaneState, OutboundPeer, PathAddress, PeerPath};
-use super::setups::{Authenticated, ConnectionSetup, SetupError, SetupOrigin, SetupPhase};
+use super::setups::{ConnectionSetup, HandshakeResult, SetupError, SetupOrigin, SetupPhase};
 use super::submit::target;
 use super::{Engine, TokenOwner};
 use crate::provider::{Link, Provider};
@@ -25,7 +25,12 @@ const PATHS_MAX: usize = 16;
 
 impl Engine {
     /// Starts the link of an authenticated connection.
-    pub(super) fn start_link(&mut self, mut setup: ConnectionSetup, authenticated: Authenticated, now: Time) {
+    pub(super) fn start_link(
+        &mut self,
+        mut setup: ConnectionSetup,
+        authenticated: HandshakeResult,
+        now: Time,
+    ) {
         if let Err(error) = self.check_peer(&setup, &authenticated) {
             return self.setup_failed(setup, error, now);
         }
@@ -40,8 +45,8 @@ impl Engine {
         let lane = lane_of(&mut self.outbound, &setup, &authenticated);
         if is_local(&stream) {
             let end = match &authenticated {
-                Authenticated::Dialled(_) => shm::SetupRole::Dialled { ring_bytes: ring_bytes(lane) },
-                Authenticated::Accepted(..) => shm::SetupRole::Accepted,
+                HandshakeResult::Dialled(_) => shm::SetupRole::Dialled { ring_bytes: ring_bytes(lane) },
+                HandshakeResult::Accepted(..) => shm::SetupRole::Accepted,
             };
             match shm::ShmSetup::start(stream, end, setup.token, &mut self.reactor) {
                 Ok(passing) => setup.phase = SetupPhase::ShmSetup(Box::new(passing), Box::new(authenticated)),
@@ -55,8 +60,8 @@ impl Engine {
             return self.setup_failed(setup, error.into(), now);
         }
         let (keys, encrypted) = match &authenticated {
-            Authenticated::Dialled(dialled) => (&dialled.keys, dialled.welcome.encrypted),
-            Authenticated::Accepted(opened, _) => {
+            HandshakeResult::Dialled(dialled) => (&dialled.keys, dialled.welcome.encrypted),
+            HandshakeResult::Accepted(opened, _) => {
                 (&opened.keys, opened.open.encrypted || self.security == Security::Encrypted)
             }
         };
@@ -89,13 +94,13 @@ impl Engine {
         }
     }
 
-    /// Rejects the wrong peer, missing encryption, or a welcome that refuses the link.
+    /// Rejects the wrong peer, missing encryption, or a `Welcome` message that refuses the link.
     pub(super) fn check_peer(
         &mut self,
         setup: &ConnectionSetup,
-        authenticated: &Authenticated,
+        authenticated: &HandshakeResult,
     ) -> Result<(), SetupError> {
-        let (Authenticated::Dialled(dialled), SetupOrigin::Outbound { remote }) =
+        let (HandshakeResult::Dialled(dialled), SetupOrigin::Outbound { remote }) =
             (authenticated, &setup.origin)
         else {
             return Ok(());
@@ -119,20 +124,20 @@ impl Engine {
         &mut self,
         setup: ConnectionSetup,
         link: Box<dyn Link>,
-        authenticated: Authenticated,
+        authenticated: HandshakeResult,
         lane: Lane,
         now: Time,
     ) {
         let side = match (&authenticated, &setup.origin) {
-            (Authenticated::Accepted(_, inbound), _) => LinkOwner::Inbound(*inbound),
-            (Authenticated::Dialled(_), SetupOrigin::Outbound { remote }) => LinkOwner::Outbound(*remote),
-            (Authenticated::Dialled(_), SetupOrigin::Inbound { .. }) => return,
+            (HandshakeResult::Accepted(_, inbound), _) => LinkOwner::Inbound(*inbound),
+            (HandshakeResult::Dialled(_), SetupOrigin::Outbound { remote }) => LinkOwner::Outbound(*remote),
+            (HandshakeResult::Dialled(_), SetupOrigin::Inbound { .. }) => return,
         };
         let id = self.links.insert(link, side, lane, setup.token);
         self.entries[setup.token.0 as usize] = TokenOwner::Link(id);
         match authenticated {
-            Authenticated::Accepted(_, inbound) => self.add_inbound_link(inbound, id),
-            Authenticated::Dialled(dialled) => {
+            HandshakeResult::Accepted(_, inbound) => self.add_inbound_link(inbound, id),
+            HandshakeResult::Dialled(dialled) => {
                 let LinkOwner::Outbound(at) = side else { return };
                 let remote = &mut self.outbound[at];
                 remote.links.push(id);
@@ -160,7 +165,7 @@ impl Engine {
         }
     }
 
-    /// Applies the welcome of a new outbound link: incarnation, grants and further paths.
+    /// Applies the peer's `Welcome` message on a new outbound link: session incarnation, slots, credit and further paths.
     fn apply_welcome(&mut self, at: usize, id: LinkId, dialled: &DialResult, now: Time) {
         let Welcome { resumed, life: incarnation, slots, window_kib, host, shm, rails, .. } =
             &dialled.welcome;
@@ -207,7 +212,7 @@ impl Engine {
         }
         self.mark_active_links(at, Lane::Bulk);
         self.publish_link_event(at);
-        // A better path may have become known.
+        // Dial again: the peer may have advertised a better path.
         for lane in [Lane::Urgent, Lane::Bulk] {
             let remote = &self.outbound[at];
             if remote.best_up(lane).is_some() || self.needs_lane(at, lane) {
@@ -254,10 +259,10 @@ impl Engine {
 pub(super) fn lane_of(
     remotes: &mut Slab<OutboundPeer>,
     setup: &ConnectionSetup,
-    authenticated: &Authenticated,
+    authenticated: &HandshakeResult,
 ) -> Lane {
     let number = match (authenticated, &setup.origin) {
-        (Authenticated::Accepted(opened, _), _) => opened.open.lane,
+        (HandshakeResult::Accepted(opened, _), _) => opened.open.lane,
         (_, SetupOrigin::Outbound { remote }) => {
             let path = remotes.get_mut(*remote).and_then(|remote| remote.path_of_setup(setup.number));
             path.map_or(0, |(_, lane)| lane as u32)

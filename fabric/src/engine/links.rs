@@ -12,19 +12,19 @@ use base::time::Time;
 use slab::Slab;
 use std::collections::VecDeque;
 
-/// The quantum: bytes that bulk links move in each direction before all links are checked again.
+/// The quantum (byte budget): bytes that bulk links move in each direction before all links are checked again.
 const BULK_BYTES: u64 = 128 << 10;
-/// The quantum while urgent links are active: about 10 µs of copying and encrypting.
+/// The bulk links' byte budget while urgent links are active: about 10 µs of copying and encrypting.
 const BULK_BYTES_BESIDE_URGENT: u64 = 16 << 10;
-/// Turns for which urgent links count as active after their last traffic.
+/// Event loop iterations for which urgent links count as active after their last traffic.
 const URGENT_TURNS: u32 = 64;
 
 /// Which end dialled a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkOwner {
-    /// This end, to the outbound peer with this index.
+    /// This endpoint dialled the outbound peer with this index.
     Outbound(usize),
-    /// The inbound peer with this index.
+    /// The inbound peer with this index dialled this endpoint.
     Inbound(usize),
 }
 
@@ -36,7 +36,7 @@ pub struct LinkEntry {
     token: Token,
     dirty: bool,
     receive_queued: bool,
-    /// The link will not make a descriptor ready until it is armed.
+    /// Input on the link raises no epoll event until `Link::arm` is called.
     disarmed: bool,
     /// The link's sent bytes at the last accounting.
     bytes_sent: u64,
@@ -83,7 +83,7 @@ pub struct Links {
     received: u64,
     /// Bytes that bulk links sent since the last full turn.
     sent: u64,
-    /// Remaining turns for which urgent links count as active.
+    /// Remaining event loop iterations for which urgent links count as active.
     urgent_turns: u32,
     /// The links that most recently received data or sent a request.
     pub poll_set: PollSet,
@@ -135,14 +135,14 @@ impl Links {
         self.quantum().saturating_sub(self.sent)
     }
 
-    /// Resets the quantum at the start of a full turn.
+    /// Resets the bulk links' byte budget at the start of a full event loop iteration.
     pub fn begin_turn(&mut self) {
         (self.received, self.sent) = (0, 0);
         self.poll_set.full_turn();
         self.urgent_turns = self.urgent_turns.saturating_sub(1);
     }
 
-    /// Accounts for the bytes that a checked-out link has moved.
+    /// Accounts for the bytes that a link has moved since `take` removed it from the table.
     pub fn account_traffic(&mut self, id: LinkId, link: &dyn Link) {
         let Some(linked) = self.links.get_mut(id.0 as usize) else { return };
         let Traffic { bytes_sent, bytes_received, .. } = link.traffic();

@@ -70,7 +70,7 @@ impl Engine {
         }
     }
 
-    /// How many notifying writes have arrived.
+    /// How many of the peers' `write_notify` transfers have completed in this region.
     pub fn arrivals(&self, id: RegionId) -> u64 {
         self.regions.arrivals(id).unwrap_or(0)
     }
@@ -96,7 +96,7 @@ impl Engine {
 
     /// Wakes the tasks whose region has new arrivals.
     pub(super) fn wake_arrival_waiters(&mut self) {
-        // A linear scan, as waiters are few. One whose count is not reached yet registers again.
+        // A linear scan, as waiters are few. A waiter that is woken before its count is reached registers again.
         let regions = &self.regions;
         let changed = |awaiting: &mut ArrivalWaiter| {
             regions.arrivals(awaiting.region).is_none_or(|count| count > awaiting.seen)

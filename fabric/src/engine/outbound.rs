@@ -59,7 +59,7 @@ pub struct PeerPath {
     pub provider: Provider,
     pub address: PathAddress,
     pub lanes: [LaneState; 2],
-    /// For each lane that is up, the setup of the link that will replace its link.
+    /// For each lane, the number of the connection setup that will replace its current link after a key change.
     pub renewals: [Option<u64>; 2],
     /// The backoff after the next failure.
     pub backoff: Duration,
@@ -139,7 +139,7 @@ pub struct OutboundPeer {
     pub calls: u64,
     /// Total traffic of the peer's closed links.
     pub closed_traffic: Traffic,
-    /// The session incarnation in the peer's last welcome.
+    /// The session incarnation that the peer reported in the last handshake.
     pub incarnation: u64,
     /// The negotiated protocol version.
     pub version: u16,

@@ -49,7 +49,7 @@ impl Engine {
         remote.initiator.link_lost(id);
         remote.links.retain(|link| *link != id);
         let lane = remote.path_of_link(id).map(|(path, lane)| {
-            // A replacement that is being set up becomes the lane's setup.
+            // If a replacement for the lost link is already being connected, the lane waits for that connection.
             let renewal = remote.paths[path].renewals[lane as usize].take();
             remote.paths[path].lanes[lane as usize] = renewal.map_or(LaneState::Idle, LaneState::Setup);
             lane

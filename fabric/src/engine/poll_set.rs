@@ -11,7 +11,7 @@ use crate::session::LinkId;
 
 /// Fruitless polls after which a link leaves the set.
 const IDLE_POLLS_MAX: u32 = 256;
-/// Full turns without input from outside the set, after which none is expected any more.
+/// After this many event loop iterations without input on links outside the poll set, no such input is expected any more.
 const MISS_TURNS: u32 = 64;
 /// Fast polls between two full turns while input from outside the set is expected.
 const MISS_FAST_POLLS: u32 = 3;
@@ -62,7 +62,7 @@ impl PollSet {
         self.miss_turns > 0 && self.fast_polls >= MISS_FAST_POLLS
     }
 
-    /// Records a full turn.
+    /// Records a full event loop iteration, which has checked all links.
     pub fn full_turn(&mut self) {
         self.fast_polls = 0;
         self.miss_turns = self.miss_turns.saturating_sub(1);

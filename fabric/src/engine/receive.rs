@@ -1,4 +1,4 @@
-//! The receive path: urgent links are read whenever they are ready, bulk links up to a quantum per turn.
+//! The receive path: urgent links are read whenever they are ready, bulk links up to a byte budget per event loop iteration.
 //!
 //! Invariant: a link that was reported ready is either read until it is empty, or stays in the receive queue.
 
@@ -108,7 +108,7 @@ impl Engine {
         self.links.mark_dirty(id);
     }
 
-    /// Reads the queued links: every urgent one once, then bulk ones while the quantum lasts. True if work remains.
+    /// Reads the queued links: every urgent one once, then bulk ones while their byte budget lasts. True if work remains.
     pub(super) fn receive_ready(&mut self, now: Time) -> bool {
         for _ in 0..self.links.receive_queue_len(Lane::Urgent) {
             let Some(id) = self.links.next_to_receive(Lane::Urgent) else { break };
@@ -132,7 +132,7 @@ impl Engine {
             for at in 0..PollSet::MAX {
                 let Some(id) = self.links.poll_set.at(at) else { break };
                 if lane == Lane::Bulk && self.links.may_receive() == 0 {
-                    // The next turn is a full one, which checks all links.
+                    // Stop polling: the next event loop iteration is a full one, which checks all links.
                     return true;
                 }
                 let is_asked = at == 0 || at == beside;

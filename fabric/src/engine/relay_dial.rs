@@ -43,7 +43,7 @@ pub struct RelayedConnection {
     pub silence: Duration,
 }
 
-/// State of the silence check and of the choice of relays.
+/// State of the check for unresponsive links, and of the choice of relay nodes.
 #[derive(Default)]
 pub struct RelayState {
     /// When the next check is due.
@@ -53,7 +53,7 @@ pub struct RelayState {
 }
 
 impl Engine {
-    /// Schedules a silence check for a call that was just submitted.
+    /// Schedules a check for unresponsive links after a call was submitted.
     pub(super) fn start_silence_timer(&mut self, now: Time) {
         self.check_silence_by(now + SILENCE_TIMEOUT);
     }
@@ -71,7 +71,8 @@ impl Engine {
         if self.relay.due.take_if(|due| *due <= now).is_none() {
             return;
         }
-        // No network lies between the daemons of one node, and one of them always has a long poll open at the other.
+        // Skip peers on this node: no network lies between its daemons, and their permanent long poll would keep this timer
+        // running.
         let is_local = |at: usize| {
             let peer = self.outbound.get(at).and_then(|remote| remote.peer);
             peer.is_some_and(|peer| peer.node == self.identity.local.node)
@@ -93,7 +94,7 @@ impl Engine {
                 self.check_silence_by(now + INTERVAL);
                 self.dial_relay(at, lane, now);
             } else {
-                // Another rail still works.
+                // Another rail still works, so close the unresponsive links instead of relaying.
                 unresponsive.into_iter().for_each(|link| self.time_out_link(link, now));
             }
         }
@@ -171,7 +172,7 @@ impl Engine {
         let Some(round) = self.outbound[at].paths.iter_mut().find(|path| path.is_relayed()) else { return };
         let Some(link) = round.link(lane) else { return };
         round.lanes[lane as usize] = LaneState::Idle;
-        // Not redialled until a relay is needed again.
+        // The relayed path is not redialled until a relay is needed again.
         round.unusable = true;
         self.retire(at, link);
     }
@@ -184,7 +185,7 @@ impl Engine {
         let (Some(to), Some(stream)) = (gate, setup.stream.take()) else {
             return self.setup_failed(setup, SetupError::Refused(Refusal::Crowded), now);
         };
-        // Cannot fail: the acceptor registered it.
+        // Deregistering cannot fail: the acceptor registered the socket.
         let _ = self.reactor.forget(&stream);
         self.release(setup.token);
         let Limits { connect, silence, .. } = self.limits;

@@ -24,18 +24,18 @@ pub enum SetupPhase {
     Dialling(Box<DialHandshake>),
     /// The accepting end's handshake.
     Accepting(Box<AcceptHandshake>),
-    /// The welcome is being sent to the inbound peer with this index; then the link starts.
+    /// The `Welcome` message is being sent to the inbound peer with this index; then the link starts.
     Welcoming(Box<AcceptResult>, usize),
     /// The dialling end tests the RDMA path.
-    PathTest(Box<Authenticated>),
+    PathTest(Box<HandshakeResult>),
     /// The connection is to be relayed to this peer.
     Relay(Peer),
     /// The ends exchange shared memory descriptors.
-    ShmSetup(Box<shm::ShmSetup>, Box<Authenticated>),
+    ShmSetup(Box<shm::ShmSetup>, Box<HandshakeResult>),
 }
 
 /// The result of a successful handshake.
-pub enum Authenticated {
+pub enum HandshakeResult {
     /// At the dialling end.
     Dialled(DialResult),
     /// At the accepting end, with the inbound peer's index.
@@ -45,16 +45,16 @@ pub enum Authenticated {
 /// Which end dialled a connection.
 #[derive(Clone, Debug)]
 pub enum SetupOrigin {
-    /// This end.
+    /// This endpoint dialled.
     Outbound {
         /// Index of the outbound peer.
         remote: usize,
     },
-    /// The other end.
+    /// The peer dialled.
     Inbound {
-        /// Its address, for the log.
+        /// The peer's address, for the log.
         from: String,
-        /// It came over the Unix socket.
+        /// The connection came over the Unix socket.
         local: bool,
     },
 }

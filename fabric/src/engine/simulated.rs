@@ -2,7 +2,7 @@
 
 use super::links::LinkOwner;
 use super::outbound::PathAddress;
-use super::setups::{Authenticated, ConnectionSetup, SetupError, SetupOrigin, SetupPhase};
+use super::setups::{ConnectionSetup, HandshakeResult, SetupError, SetupOrigin, SetupPhase};
 use super::{Engine, TimerEvent, TokenOwner};
 use crate::provider::Provider;
 use crate::session::Lane;
@@ -122,7 +122,8 @@ impl Engine {
             ended: false,
         };
         let keys = RecordKeys { send: [0; 32], receive: [0; 32] };
-        let authenticated = Authenticated::Dialled(DialResult { peer, version: VERSION_MAX, welcome, keys });
+        let authenticated =
+            HandshakeResult::Dialled(DialResult { peer, version: VERSION_MAX, welcome, keys });
         match self.check_peer(&setup, &authenticated) {
             Ok(()) => self.add_link(setup, Box::new(link), authenticated, lane, now),
             Err(error) => {

@@ -140,7 +140,7 @@ impl Engine {
         Ok(ticket)
     }
 
-    /// Ensures that a lane to the peer is up or being dialled, and starts the silence timer.
+    /// Ensures that a lane to the peer is up or being dialled, and starts the timer that detects unresponsive links.
     fn ensure_connected(&mut self, at: usize, lane: Lane, now: Time) -> Result<(), Error> {
         let remote = &self.outbound[at];
         if self.closed {

@@ -16,7 +16,7 @@ pub struct Access {
     pub token: u64,
     /// The region epoch in which the token is valid.
     pub epoch: u32,
-    /// True if the region's arrival counter goes up when all is placed.
+    /// True if the region's arrival counter is incremented once the whole write is stored.
     pub notify: bool,
     /// Where in the region the whole transfer begins.
     pub offset: u64,

@@ -32,7 +32,7 @@ pub enum Kind {
     Cancel = 3,
     /// Caller: acknowledges the reply of this slot and sequence, so that the callee can drop it from its cache.
     Taken = 4,
-    /// Callee: `credit` of this channel, when no reply carries it.
+    /// Sent by the callee: a flow control update (`credit`) for this channel, when no reply carries it.
     Credit = 5,
     /// Caller: a piece of a one-sided write. `slot` and `sequence` of the transfer; the head is an [`super::Access`], the bulk goes to the region at
     /// `access.offset + access.at`.
@@ -43,7 +43,7 @@ pub enum Kind {
     ReadData = 8,
     /// Callee: the transfer of this slot and sequence has finished, with the status in `verdict`.
     Done = 9,
-    /// Both: this end closes. No frame follows.
+    /// Sent by either end: the sender closes the link. No frame follows.
     Goodbye = 10,
 }
 
@@ -77,7 +77,7 @@ impl Flags {
     /// In a request: one-way; reply without a body as soon as it has started. In a write or read without bulk: the transfer is
     /// cancelled; place and send no more of it, then reply with `Done`.
     pub const ONE_WAY: u8 = 2;
-    /// In a request, write or read: a retransmission after a link broke. In a done: data of this read was lost with a link;
+    /// In a request, write or read: a retransmission after a link broke. In a `Done`: data of this read was lost with a link;
     /// request it again from the first missing byte.
     pub const AGAIN: u8 = 4;
     const ALL: u8 = 7;
@@ -103,7 +103,7 @@ pub struct Header {
     pub channel: Priority,
     /// The service that is called.
     pub service: ServiceId,
-    /// In a reply or done: the status.
+    /// The status, in a `Reply` or `Done` frame.
     pub verdict: Verdict,
     /// The flag bits.
     pub flags: Flags,
@@ -111,9 +111,9 @@ pub struct Header {
     pub slot: u16,
     /// The request's number in its channel, from 1; the transfer's number in its slot, from 1.
     pub sequence: u64,
-    /// Bytes of the whole head.
+    /// The length of the message's whole `head` part.
     pub head: u32,
-    /// Bytes of the whole bulk. In a chunk, write or read data: of this frame.
+    /// The length of the message's whole `bulk` part. In `Chunk`, `Write` and `ReadData` frames: only the bytes in this frame.
     pub bulk: u32,
     /// In a request: the caller's remaining timeout in milliseconds, at least 1.
     pub deadline_ms: u32,

@@ -41,7 +41,7 @@ impl BufferPool {
         buffer.clear();
         let mut kept = self.receive.lock();
         if kept.len() == KEPT_MAX {
-            // Evict the oldest: if it is still full, its slices are long-lived.
+            // Evict the oldest buffer: if it is still full, long-lived messages reference it and it will not be reusable soon.
             kept.remove(0);
         }
         kept.push(buffer);

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-/// The smallest class.
+/// The smallest size class.
 const CLASS_BYTES_MIN: usize = 4 << 10;
 /// The number of size classes; the largest is 1 GiB. Longer memory is never cached.
 const CLASSES_MAX: usize = 19;
@@ -24,7 +24,7 @@ struct CachedMemory {
 
 /// A cache of unused memory with its registrations.
 pub struct RegistrationCache {
-    /// The oldest of each class first.
+    /// The cached memory of each size class, oldest first.
     classes: [VecDeque<CachedMemory>; CLASSES_MAX],
     bytes: usize,
     bytes_max: usize,

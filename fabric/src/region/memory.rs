@@ -64,7 +64,7 @@ impl Memory {
         Memory::map(file, Some(offset), length)
     }
 
-    /// Where it starts in the file given to [`Memory::in_file`].
+    /// Where the memory starts in the file given to [`Memory::in_file`].
     pub(crate) fn file_offset(&self) -> Option<u64> {
         self.file_offset
     }
@@ -94,7 +94,7 @@ impl Memory {
         self.start.as_ptr()
     }
 
-    /// The registration for this device and use.
+    /// This memory's RDMA registration for the given device and kind of access.
     pub fn attached(&self, which: RegistrationId) -> Option<Arc<dyn Attachment>> {
         self.attachments.find(which)
     }
@@ -221,9 +221,9 @@ mod tests {
         assert_eq!(&out, b"abc");
     }
 
-    struct Registered(AtomicBool, AtomicBool);
+    struct FakeRegistration(AtomicBool, AtomicBool);
 
-    impl Attachment for Registered {
+    impl Attachment for FakeRegistration {
         fn end(&self) -> bool {
             self.0.store(true, Relaxed);
             self.1.load(Relaxed)
@@ -233,8 +233,8 @@ mod tests {
     #[test]
     fn what_peers_reach_ends_with_conceal_and_the_rest_with_the_memory() {
         let memory = Memory::new(1).unwrap();
-        let both: [Arc<Registered>; 2] =
-            std::array::from_fn(|_| Arc::new(Registered(false.into(), true.into())));
+        let both: [Arc<FakeRegistration>; 2] =
+            std::array::from_fn(|_| Arc::new(FakeRegistration(false.into(), true.into())));
         let [own, exposed] = [false, true].map(|exposed| RegistrationId { device: 3, exposed });
         assert!(memory.attach(own, both[0].clone()) && memory.attach(exposed, both[1].clone()));
         assert!(!memory.attach(own, both[1].clone()), "one for each use");

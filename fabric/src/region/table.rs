@@ -57,7 +57,7 @@ struct Region {
 }
 
 #[derive(Debug, Default)]
-struct Slot {
+struct RegionSlot {
     /// The slot's generation: how many regions used it before.
     generation: u64,
     region: Option<Region>,
@@ -67,7 +67,7 @@ struct Slot {
 #[derive(Debug)]
 pub struct Regions {
     owner: Peer,
-    slots: Vec<Slot>,
+    slots: Vec<RegionSlot>,
     free: Vec<usize>,
 }
 
@@ -87,7 +87,7 @@ impl Regions {
         let at = match self.free.pop() {
             Some(at) => at,
             None if self.slots.len() < REGIONS_MAX => {
-                self.slots.push(Slot::default());
+                self.slots.push(RegionSlot::default());
                 self.slots.len() - 1
             }
             None => return None,
@@ -162,7 +162,7 @@ impl Regions {
         if end > region.length as u64 {
             return Err(Verdict::OutOfBounds);
         }
-        // Both fit into `usize`: they are within the region's length.
+        // Offset and length fit into `usize`: they are within the region's length.
         let (offset, length) = (access.offset as usize, access.length as usize);
         Span::of(&region.memory, offset, length).ok_or(Verdict::OutOfBounds)
     }

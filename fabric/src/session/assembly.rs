@@ -19,7 +19,7 @@ pub(super) fn split_message(header: &Header, mut body: Bytes) -> Result<Message,
     Ok(Message { head: body, bulk })
 }
 
-struct Assembly {
+struct PartialMessage {
     link: LinkId,
     /// The header of the first frame.
     header: Header,
@@ -27,11 +27,11 @@ struct Assembly {
     bulk: Vec<u8>,
 }
 
-impl Assembly {
-    fn new(link: LinkId, header: Header) -> Assembly {
+impl PartialMessage {
+    fn new(link: LinkId, header: Header) -> PartialMessage {
         let (head, bulk) = (header.head as usize, header.bulk as usize);
         // The capacity is only reserved: the kernel allocates no pages for bytes that never arrive.
-        Assembly { link, header, head: Vec::with_capacity(head), bulk: Vec::with_capacity(bulk) }
+        PartialMessage { link, header, head: Vec::with_capacity(head), bulk: Vec::with_capacity(bulk) }
     }
 
     fn missing(&self) -> usize {
@@ -51,11 +51,11 @@ impl Assembly {
 
 /// A channel's partly received messages.
 #[derive(Default)]
-pub(super) struct Assemblies {
-    under_way: Vec<Assembly>,
+pub(super) struct PartialMessages {
+    under_way: Vec<PartialMessage>,
 }
 
-impl Assemblies {
+impl PartialMessages {
     /// Starts a chunked message. The sender has abandoned any unfinished one on this link.
     pub(super) fn begin(&mut self, link: LinkId, header: &Header, body: &Bytes) -> Result<(), WireError> {
         let announced = header.head as usize + header.bulk as usize;
@@ -63,7 +63,7 @@ impl Assemblies {
             return Err(WireError("first frame length mismatch"));
         }
         self.under_way.retain(|assembly| assembly.link != link);
-        let mut assembly = Assembly::new(link, *header);
+        let mut assembly = PartialMessage::new(link, *header);
         assembly.push(body);
         self.under_way.push(assembly);
         Ok(())
@@ -80,7 +80,8 @@ impl Assemblies {
         if body.len() != header.carried() || header.head != 0 {
             return Err(WireError("chunk length mismatch"));
         }
-        let mine = |assembly: &Assembly| assembly.link == link && assembly.is(header.slot, header.sequence);
+        let mine =
+            |assembly: &PartialMessage| assembly.link == link && assembly.is(header.slot, header.sequence);
         let Some(at) = self.under_way.iter().position(mine) else {
             return Ok(None);
         };
@@ -94,7 +95,7 @@ impl Assemblies {
         if more {
             return Ok(None);
         }
-        let Assembly { header, head, bulk, .. } = self.under_way.swap_remove(at);
+        let PartialMessage { header, head, bulk, .. } = self.under_way.swap_remove(at);
         Ok(Some((header, Message { head: head.into(), bulk: bulk.into() })))
     }
 
@@ -136,8 +137,8 @@ mod tests {
         (Header { kind: Kind::Chunk, ..header }, vec![0; bytes].into())
     }
 
-    fn begun(bytes: usize) -> Assemblies {
-        let mut assemblies = Assemblies::default();
+    fn begun(bytes: usize) -> PartialMessages {
+        let mut assemblies = PartialMessages::default();
         assemblies.begin(A, &first(1, bytes), &vec![0; CHUNK_BYTES].into()).unwrap();
         assemblies
     }
@@ -164,6 +165,6 @@ mod tests {
         let (first, message) = begun(whole).chunk(A, &header, &body).unwrap().unwrap();
         assert_eq!((first.kind, message.bulk.len()), (Kind::Request, whole));
         let short = first.bulk as usize - 11;
-        assert!(Assemblies::default().begin(A, &first, &vec![0; short].into()).is_err());
+        assert!(PartialMessages::default().begin(A, &first, &vec![0; short].into()).is_err());
     }
 }

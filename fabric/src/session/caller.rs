@@ -13,7 +13,7 @@ use crate::{Message, Priority, ServiceId};
 use bytes::Bytes;
 use channel::Channel;
 
-/// The first version whose callees know `Taken`.
+/// The first protocol version that supports the `Taken` frame, which acknowledges a reply.
 const CONFIRMED_FROM: u16 = 3;
 
 /// A request to send to the peer.
@@ -35,7 +35,7 @@ pub struct OutgoingRequest {
 
 /// A completed call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Completed {
+pub struct CompletedCall {
     /// The engine's id for the call.
     pub ticket: Ticket,
     /// The status; `Unheard` for a one-way request.
@@ -61,7 +61,7 @@ impl Caller {
         Caller { channels: CHANNELS.map(Channel::new), waiting_max, granted: false }
     }
 
-    /// Applies the callee's grants. Only the first call in a session has an effect.
+    /// Applies the slots and credit that the callee grants. Only the first call in a session has an effect.
     pub fn grant(&mut self, grants: &Grants) {
         if !std::mem::replace(&mut self.granted, true) {
             let granted = grants.slots.iter().zip(grants.window_kib);
@@ -141,7 +141,7 @@ impl Caller {
         link: LinkId,
         header: &Header,
         body: Bytes,
-        out: &mut Vec<Completed>,
+        out: &mut Vec<CompletedCall>,
     ) -> Result<(), WireError> {
         self.channels[header.channel as usize].received(link, header, body, out)
     }

@@ -6,7 +6,7 @@
 use crate::Message;
 use crate::frame::{Header, WireError};
 
-/// Above this a difference of two wrapping counts would no longer tell which one is ahead.
+/// The largest credit window. With a larger one, the difference of two wrapping counts would not tell which is ahead.
 const WINDOW_KIB_MAX: u32 = 1 << 30;
 
 fn window(granted_kib: u32) -> u32 {

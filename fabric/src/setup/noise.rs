@@ -13,7 +13,7 @@ use zerocopy::{FromBytes, IntoBytes};
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 const TAG_BYTES: usize = 16;
-/// Bytes of a Noise message: a public key, the hello and a tag.
+/// Bytes of a Noise message: a public key, the sender's identity (`Hello`) and an authentication tag.
 pub const SEALED_HELLO_BYTES: usize = 32 + HELLO_BYTES + TAG_BYTES;
 /// The size limit of an encrypted `Open` or `Welcome`.
 pub const TERMS_BYTES_MAX: usize = 16 << 10;
@@ -117,7 +117,7 @@ impl NoiseSession {
         sealed
     }
 
-    /// Decrypts the other end's only such message, and removes it from `input`. `None` while it is incomplete.
+    /// Decrypts the other end's `Open` or `Welcome`, and removes it from `input`. `None` while it is incomplete.
     fn open<T: Message + Default>(&self, input: &mut Vec<u8>) -> Result<Option<T>, Refusal> {
         let Some((length, rest)) = input.split_first_chunk::<2>() else { return Ok(None) };
         let length = usize::from(u16::from_le_bytes(*length));
@@ -277,7 +277,7 @@ impl AcceptHandshake {
         AcceptHandshake { versions, ..AcceptHandshake::default() }
     }
 
-    /// True once the answer has been produced. Later bytes are encrypted, so a [`refusal`] would not be understood.
+    /// True once this end's plaintext reply has been produced. Later bytes are encrypted, so a [`refusal`] would not be understood.
     pub fn has_answered(&self) -> bool {
         self.session.is_some()
     }

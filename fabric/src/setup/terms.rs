@@ -42,7 +42,7 @@ pub struct QueuePairParams {
     pub reads: u32,
 }
 
-/// The link parameters that the dialling end requests.
+/// The handshake message in which the dialling end requests a link and its parameters.
 #[derive(Clone, PartialEq, Message)]
 pub struct Open {
     /// The link's session id: a random number that the dialling endpoint chose for this peer.
@@ -79,7 +79,7 @@ pub struct Rail {
     pub verbs: bool,
 }
 
-/// The accepting end's grants and link parameters.
+/// The handshake's last message, the reply to [`Open`]: the accepting end's flow control limits and link parameters.
 #[derive(Clone, PartialEq, Message)]
 pub struct Welcome {
     /// True if the accepting end already had the session, with all its state.

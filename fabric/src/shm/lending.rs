@@ -26,7 +26,7 @@ const MESSAGE_BYTES: usize = 16;
 
 /// The sender's table of lent memory.
 #[derive(Default)]
-pub struct Lender {
+pub struct LentMemoryTable {
     /// By number modulo [`LENT_MAX`].
     entries: Vec<(u64, Weak<Memory>)>,
     next: u64,
@@ -34,7 +34,7 @@ pub struct Lender {
     latest: usize,
 }
 
-impl Lender {
+impl LentMemoryTable {
     /// This memory's number; its file is sent first if it has none. `None` if that fails.
     pub fn number(&mut self, memory: &Arc<Memory>, socket: impl AsFd) -> Option<u64> {
         let same = |entry: &(u64, Weak<Memory>)| std::ptr::eq(entry.1.as_ptr(), Arc::as_ptr(memory));
@@ -86,13 +86,13 @@ const FORGOTTEN: u64 = u64::MAX;
 
 /// The receiver's mappings of lent memory.
 #[derive(Default)]
-pub struct Borrower {
+pub struct BorrowedMappings {
     /// By number modulo [`LENT_MAX`].
     entries: Vec<(u64, Option<ReadOnlyMapping>)>,
     next: u64,
 }
 
-impl Borrower {
+impl BorrowedMappings {
     /// The mapping with this number; a new file is read from the socket.
     ///
     /// # Errors

@@ -126,7 +126,7 @@ impl Link for ShmLink {
     }
 
     fn forsake(&mut self, _region: u64) {
-        // A piece is placed entirely within one `receive`, so none is in progress here.
+        // Nothing to stop: a one-sided payload is copied entirely within one `receive`.
     }
 
     fn traffic(&self) -> Traffic {
@@ -140,7 +140,7 @@ impl Link for ShmLink {
     }
 
     fn close(&mut self, reactor: &mut Reactor) {
-        // Closing would not deregister them if a concurrently forked process still holds the descriptors.
+        // Deregister explicitly: closing leaves the descriptors in the epoll set if a concurrently forked process still holds them.
         let _ = reactor.forget(&self.our_doorbell);
         let _ = reactor.forget_stream(&self.socket, self.token);
     }

@@ -7,7 +7,7 @@
 //! inside `take`, between `Sink::place` and `Sink::placed`.
 
 use super::doorbell::Doorbell;
-use super::lending::Borrower;
+use super::lending::BorrowedMappings;
 use super::ring::{Consumer, Record};
 use super::ring_layout::RecordKind;
 use super::sender::LENT_RECORD_BYTES;
@@ -25,7 +25,7 @@ const BLOCK_BYTES: usize = 8 << 10;
 /// The receiving half of a link.
 pub struct ShmReceiver {
     ring: Consumer,
-    borrower: Borrower,
+    borrower: BorrowedMappings,
     /// A partly received frame and its missing bytes. The bytes so far are in `large`.
     partial: Option<(Header, usize)>,
     small: BytesMut,
@@ -38,7 +38,7 @@ impl ShmReceiver {
     pub fn new(ring: Consumer) -> ShmReceiver {
         ShmReceiver {
             ring,
-            borrower: Borrower::default(),
+            borrower: BorrowedMappings::default(),
             partial: None,
             small: BytesMut::new(),
             large: BytesMut::new(),
@@ -96,7 +96,7 @@ impl ShmReceiver {
             RecordKind::Jump => 0,
         };
         self.bytes += bytes as u64;
-        // Publish at once after a lent piece: the sender waits to get its memory back.
+        // Publish the read position at once after copying from the sender's lent memory: the sender waits to release that memory.
         if (self.ring.advance(&record) || record.kind == RecordKind::Lent) && self.ring.publish() {
             theirs.ring();
         }
@@ -139,7 +139,7 @@ impl ShmReceiver {
         Header::decode(&self.ring.read(0))
     }
 
-    /// Copies out what follows the header.
+    /// Copies the frame's body out of the ring.
     #[inline]
     fn body(&mut self, length: usize) -> Bytes {
         if length == 0 {
@@ -176,7 +176,7 @@ impl ShmReceiver {
         Ok(record.length)
     }
 
-    /// Copies a piece straight from the other end's memory.
+    /// Copies a one-sided payload straight from the sender's mapped memory.
     fn lent(
         &mut self,
         record: &Record,

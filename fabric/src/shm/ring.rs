@@ -31,7 +31,7 @@ pub struct Producer {
     tail: u64,
     /// The consumer's head as last read; head <= tail <= head + size.
     head: u64,
-    /// The position at which to consider wrapping early.
+    /// The position at which the producer may wrap to the start of the ring early, to stay in cached lines.
     lap_end: u64,
 }
 
@@ -169,7 +169,7 @@ impl Producer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record {
     pub kind: RecordKind,
-    /// Bytes of its content.
+    /// Bytes of the record's content.
     pub length: usize,
 }
 

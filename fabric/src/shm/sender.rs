@@ -6,7 +6,7 @@
 //! Invariant: frames enter the ring whole, in order and without interleaving; a lent span is held until the other end has read
 //! past its record; at most [`LENT_BYTES_MAX`] plus one piece are lent at a time.
 
-use super::lending::Lender;
+use super::lending::LentMemoryTable;
 use super::ring::Producer;
 use super::ring_layout::{LINE_BYTES, RecordKind};
 use crate::frame::{ACCESS_BYTES, HEADER_BYTES, WireError};
@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
 
-/// A piece of at least this size is lent. For smaller ones, two copies cost less than looking up the memory and reading its cold
+/// A payload of at least this size is lent: the receiver maps it. Below that, two copies cost less than a lookup and reading cold
 /// cache lines.
 const LEND_BYTES_MIN: usize = 4 << 10;
 /// Limit of bytes lent and not yet copied by the other end. It bounds the delay of the frames behind them.
@@ -63,7 +63,7 @@ impl QueuedFrame {
         QueuedFrame { prefix, prefix_bytes, body: frame.body, length, done: 0 }
     }
 
-    /// The span, if it is to be lent.
+    /// The frame's payload, if the receiver is to copy it from the sender's memory instead of through the ring.
     fn lendable(&self) -> Option<&Span> {
         match &self.body {
             Body::Piece(_, span) if span.length() >= LEND_BYTES_MIN && self.done == 0 => Some(span),
@@ -73,7 +73,7 @@ impl QueuedFrame {
 }
 
 /// Why a frame cannot be written now.
-enum Blocked {
+enum BlockReason {
     /// The ring is full.
     RingFull,
     /// The limit of lent bytes is reached.
@@ -83,7 +83,7 @@ enum Blocked {
 /// The sending half of a link.
 pub struct ShmSender {
     ring: Producer,
-    lender: Lender,
+    lender: LentMemoryTable,
     waiting: VecDeque<QueuedFrame>,
     /// Lent spans, each with the ring position after its record.
     lent: VecDeque<(u64, Span)>,
@@ -100,7 +100,7 @@ impl ShmSender {
     pub fn new(ring: Producer) -> ShmSender {
         ShmSender {
             ring,
-            lender: Lender::default(),
+            lender: LentMemoryTable::default(),
             waiting: VecDeque::new(),
             lent: VecDeque::new(),
             lent_bytes: 0,
@@ -146,7 +146,7 @@ impl ShmSender {
             Body::Piece(..) | Body::Access(_) => return false,
         };
         let length = HEADER_BYTES + head.len() + bulk.len();
-        // An error recurs on the slow path, which stores it.
+        // An error of `begin` can be ignored here: it recurs on the slow path, which records it.
         if length > SHORT_BYTES_MAX || self.ring.begin(length) != Ok(length) {
             return false;
         }
@@ -178,8 +178,8 @@ impl ShmSender {
         let position = match stop {
             None => return Ok(true),
             Some(_) if self.published => return Ok(false),
-            Some(Blocked::RingFull) => self.ring.quarter_free(),
-            Some(Blocked::LendLimit) => self.lent.get(self.lent.len() / 2).map_or(0, |lent| lent.0),
+            Some(BlockReason::RingFull) => self.ring.quarter_free(),
+            Some(BlockReason::LendLimit) => self.lent.get(self.lent.len() / 2).map_or(0, |lent| lent.0),
         };
         Ok(!self.ring.await_head(position)?)
     }
@@ -219,7 +219,7 @@ impl ShmSender {
 
     /// Writes a frame, or as much of it as there is room for.
     #[inline]
-    fn write(&mut self, queued: &mut QueuedFrame, socket: BorrowedFd<'_>) -> Option<Blocked> {
+    fn write(&mut self, queued: &mut QueuedFrame, socket: BorrowedFd<'_>) -> Option<BlockReason> {
         if let Some(span) = queued.lendable()
             && let Some(number) = self.lender.number(span.memory().0, socket)
         {
@@ -228,7 +228,7 @@ impl ShmSender {
         }
         while queued.done < queued.length {
             let length = match self.ring.begin(queued.length - queued.done) {
-                Ok(0) => return Some(Blocked::RingFull),
+                Ok(0) => return Some(BlockReason::RingFull),
                 Ok(length) => length,
                 Err(error) => return self.fail(error),
             };
@@ -239,9 +239,9 @@ impl ShmSender {
         None
     }
 
-    fn fail(&mut self, error: WireError) -> Option<Blocked> {
+    fn fail(&mut self, error: WireError) -> Option<BlockReason> {
         self.broken = Some(error);
-        Some(Blocked::RingFull)
+        Some(BlockReason::RingFull)
     }
 
     #[inline]
@@ -281,20 +281,20 @@ impl ShmSender {
         }
     }
 
-    /// Lends the span of a piece.
-    fn lend(&mut self, queued: &mut QueuedFrame, span: Span, number: u64) -> Option<Blocked> {
+    /// Writes a `Lent` record, which tells the receiver where in the sender's memory the payload is.
+    fn lend(&mut self, queued: &mut QueuedFrame, span: Span, number: u64) -> Option<BlockReason> {
         if self.lent_bytes >= LENT_BYTES_MAX {
             if let Err(error) = self.ring.refresh() {
                 return self.fail(error);
             }
             self.release_copied();
             if self.lent_bytes >= LENT_BYTES_MAX {
-                return Some(Blocked::LendLimit);
+                return Some(BlockReason::LendLimit);
             }
         }
         match self.ring.begin(LENT_RECORD_BYTES) {
             Ok(LENT_RECORD_BYTES) => {}
-            Ok(_) => return Some(Blocked::RingFull),
+            Ok(_) => return Some(BlockReason::RingFull),
             Err(error) => return self.fail(error),
         }
         let mut record = [0; LENT_RECORD_BYTES];

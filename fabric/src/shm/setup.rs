@@ -59,11 +59,11 @@ pub struct ShmSetup {
     socket: OwnedFd,
     token: Token,
     /// At the dialling end: the rings and doorbells that it offered.
-    offered: Option<Box<Offered>>,
+    offered: Option<Box<LinkResources>>,
 }
 
-type Halves = (ShmSender, ShmReceiver);
-type Offered = (Halves, (Doorbell, Doorbell));
+type LinkHalves = (ShmSender, ShmReceiver);
+type LinkResources = (LinkHalves, (Doorbell, Doorbell));
 
 impl ShmSetup {
     /// Starts a setup on a connected Unix stream socket that is not registered with the reactor and has no unread input. The
@@ -120,7 +120,7 @@ fn bad(what: &'static str) -> io::Error {
 }
 
 /// Creates the memory and the doorbells, and sends them.
-fn offer(socket: &OwnedFd, ring_bytes: usize) -> io::Result<Offered> {
+fn offer(socket: &OwnedFd, ring_bytes: usize) -> io::Result<LinkResources> {
     let [to, from] = RingLayout::pair(ring_bytes)
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "invalid ring size"))?;
     let file = memfd_create("ssi-link", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
@@ -136,7 +136,7 @@ fn offer(socket: &OwnedFd, ring_bytes: usize) -> io::Result<Offered> {
 }
 
 /// Checks and maps the dialling end's offer; `None` if it has not arrived.
-fn accept(socket: &OwnedFd) -> io::Result<Option<Offered>> {
+fn accept(socket: &OwnedFd) -> io::Result<Option<LinkResources>> {
     let Some((message, descriptors)) = fd_passing::receive::<16>(socket)? else { return Ok(None) };
     let (tag, length) = message.split_at(8);
     if tag != OFFER {
@@ -154,7 +154,7 @@ fn accept(socket: &OwnedFd) -> io::Result<Option<Offered>> {
     Ok(Some((halves, (ours, theirs))))
 }
 
-fn halves(file: &OwnedFd, ring_bytes: usize, to: RingLayout, from: RingLayout) -> io::Result<Halves> {
+fn halves(file: &OwnedFd, ring_bytes: usize, to: RingLayout, from: RingLayout) -> io::Result<LinkHalves> {
     let shared = Arc::new(SharedMapping::map(file, RingLayout::memory_bytes(ring_bytes))?);
     let outgoing = ShmSender::new(Producer::new(shared.clone(), to));
     Ok((outgoing, ShmReceiver::new(Consumer::new(shared, from))))

@@ -282,7 +282,7 @@ fn a_full_ring_takes_no_more_and_rings_when_it_has_been_read() {
             let span = Span::of(&source, 0, CHUNK_BYTES / 2).unwrap();
             dialled.push(if large { piece(Kind::Write, pushed, span) } else { request(pushed, 100) });
         }
-        // 100 bytes are three lines; lent pieces are held back after two MiB.
+        // A 100-byte request takes three cache lines (192 bytes) of the ring. Large writes stop at the 2 MiB limit on lent memory.
         assert_eq!(pushed, if large { 17 } else { RING_BYTES as u64 / 192 + 1 });
         assert!(!dialled.link.arm(&mut dialled.reactor).unwrap());
         let waiter = std::thread::spawn(move || {

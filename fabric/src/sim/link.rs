@@ -138,7 +138,7 @@ impl Link for SimLink {
     }
 
     fn forsake(&mut self, _region: u64) {
-        // A piece is placed whole within one receive.
+        // Nothing to stop: a one-sided payload is copied entirely within one `receive`.
     }
 
     fn traffic(&self) -> Traffic {

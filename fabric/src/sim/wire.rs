@@ -89,7 +89,7 @@ impl ConnectionEnd {
 
 /// One direction of a connection: the frames in flight to one end.
 struct Pipe {
-    /// From the sender to the receiving end.
+    /// The route from the sender to the receiver.
     path: Path,
     /// Arrival time, frame and size.
     frames: VecDeque<(Time, Frame, usize)>,

@@ -33,10 +33,10 @@ struct DetachedRecord {
     prefix: [u8; PREFIX_BYTES],
     record: Record,
     filled: usize,
-    destination: Destination,
+    destination: BodyDestination,
 }
 
-enum Destination {
+enum BodyDestination {
     Span(Span),
     Buffer(BytesMut),
 }
@@ -57,7 +57,7 @@ pub struct Inbox {
     piece: Option<ArrivingPiece>,
     opener: Option<Decryptor>,
     frames: u64,
-    /// The last record was detached, so the next one may be too.
+    /// The last record was read outside the shared buffer, so the next one may be too.
     bulk: bool,
 }
 
@@ -79,7 +79,7 @@ impl Inbox {
         Inbox { buffer, detached: None, piece: None, opener, frames: 0, bulk: false }
     }
 
-    /// The capacity of the buffer that it holds.
+    /// The capacity of the receive buffer.
     #[cfg(test)]
     pub fn held_bytes(&self) -> usize {
         self.buffer.capacity()
@@ -104,10 +104,10 @@ impl Inbox {
         };
         let missing = apart.record.length - apart.filled;
         let (there, behind) = match &mut apart.destination {
-            Destination::Buffer(fresh) => {
+            BodyDestination::Buffer(fresh) => {
                 sys::receive(socket, ReadTarget::Buffer(fresh, missing), &mut self.buffer, more)?
             }
-            Destination::Span(span) => match span.part(apart.filled, missing) {
+            BodyDestination::Span(span) => match span.part(apart.filled, missing) {
                 Some(rest) if missing > 0 => {
                     sys::receive(socket, ReadTarget::Span(&rest), &mut self.buffer, more)?
                 }
@@ -195,7 +195,7 @@ impl Inbox {
                 }
                 match &piece.place {
                     Some(span) if self.opener.is_none() => {
-                        span.part(piece.done, record.length).map(Destination::Span)
+                        span.part(piece.done, record.length).map(BodyDestination::Span)
                     }
                     // Ciphertext must not be read into the region: another link may already have placed the same bytes there.
                     _ => None,
@@ -205,26 +205,28 @@ impl Inbox {
             _ => return Err(WireError("unexpected or missing transfer data")),
         };
         let destination =
-            destination.unwrap_or_else(|| Destination::Buffer(BytesMut::with_capacity(record.length)));
+            destination.unwrap_or_else(|| BodyDestination::Buffer(BytesMut::with_capacity(record.length)));
         self.bulk = true;
         self.buffer.advance(PREFIX_BYTES);
         self.detached = Some(DetachedRecord { prefix, record, filled: 0, destination });
         Ok(())
     }
 
-    /// Processes a complete detached record; its tag is in the shared buffer.
+    /// Processes a record whose body was read outside the shared buffer; its authentication tag is in that buffer.
     fn finish(&mut self, mut apart: DetachedRecord, sink: &mut dyn Sink) -> Result<(), WireError> {
         if let Some(opener) = &mut self.opener {
             let tag = self.buffer.first_chunk().copied().unwrap_or_default();
             self.buffer.advance(TAG_BYTES);
-            if let Destination::Buffer(fresh) = &mut apart.destination {
+            if let BodyDestination::Buffer(fresh) = &mut apart.destination {
                 opener.open(apart.prefix, fresh, tag)?;
             }
         }
         match apart.destination {
-            Destination::Buffer(fresh) if !apart.record.direct => return self.unpack(fresh.freeze(), sink),
-            Destination::Buffer(fresh) => self.fill_piece(&fresh),
-            Destination::Span(_) => {}
+            BodyDestination::Buffer(fresh) if !apart.record.direct => {
+                return self.unpack(fresh.freeze(), sink);
+            }
+            BodyDestination::Buffer(fresh) => self.fill_piece(&fresh),
+            BodyDestination::Span(_) => {}
         }
         self.piece_grown(apart.record.length, sink)
     }
@@ -315,14 +317,14 @@ impl Inbox {
         }
         piece.place = None;
         let Some(apart) = &mut self.detached else { return };
-        if let Destination::Span(span) = &apart.destination {
+        if let BodyDestination::Span(span) = &apart.destination {
             // The record must still be read to its end, so continue in a private buffer.
             let mut fresh = BytesMut::with_capacity(apart.record.length);
             fresh.resize(apart.filled, 0);
             if let Some(came) = span.part(0, apart.filled) {
                 came.copy_to(&mut fresh);
             }
-            apart.destination = Destination::Buffer(fresh);
+            apart.destination = BodyDestination::Buffer(fresh);
         }
     }
 }
@@ -341,8 +343,8 @@ impl DetachedRecord {
             return 0;
         }
         match &mut self.destination {
-            Destination::Buffer(fresh) => fresh.extend_from_slice(&bytes[..took]),
-            Destination::Span(span) => {
+            BodyDestination::Buffer(fresh) => fresh.extend_from_slice(&bytes[..took]),
+            BodyDestination::Span(span) => {
                 if let Some(part) = span.part(self.filled, took) {
                     part.fill(&bytes[..took]);
                 }

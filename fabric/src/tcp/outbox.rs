@@ -14,7 +14,7 @@ use super::cipher::{Encryptor, TAG_BYTES};
 use super::record::{
     DIRECT_BYTES_MIN, PREFIX_BYTES, RECORD_BYTES_MAX, Record, SHARED_BYTES_MAX, SMALL_BYTES_MAX,
 };
-use super::send_buffer::{Part, SendBuffer};
+use super::send_buffer::{SendBuffer, SendPart};
 use super::sys::{self, IoVector};
 use crate::frame::{HEADER_BYTES, Kind};
 use crate::provider::{Body, Frame};
@@ -32,9 +32,9 @@ const SEALED_PIECE_BYTES: usize = 64 << 10;
 
 /// The record to which frames are being appended.
 struct OpenRecord {
-    /// The offset of its prefix in `copied`.
+    /// The offset of the record's length prefix in `SendBuffer::copied`.
     at: usize,
-    /// Bytes of its body so far.
+    /// Bytes of the record's body so far.
     length: usize,
 }
 
@@ -58,7 +58,7 @@ impl Outbox {
         if self.blocked { 0 } else { ROOM_BYTES.saturating_sub(self.queued) }
     }
 
-    /// The capacity of the buffer that it holds.
+    /// The capacity of the send buffer.
     #[cfg(test)]
     pub fn held_bytes(&self) -> usize {
         self.buffer.copied.capacity()
@@ -179,7 +179,7 @@ impl Outbox {
         }
         self.grow(bytes.len());
         self.queued += bytes.len();
-        self.buffer.parts.push_back(Part::Held(bytes));
+        self.buffer.parts.push_back(SendPart::Held(bytes));
     }
 
     fn grow(&mut self, bytes: usize) {
@@ -188,12 +188,12 @@ impl Outbox {
         }
     }
 
-    /// Appends a one-sided payload as direct records.
+    /// Appends a one-sided payload in records of its own (flag DIRECT).
     fn direct(&mut self, span: Span) {
         let Some(sealer) = &mut self.sealer else {
             self.copy(&Record { length: span.length(), direct: true }.encode(0));
             self.queued += span.length();
-            self.buffer.parts.push_back(Part::Piece(span));
+            self.buffer.parts.push_back(SendPart::Piece(span));
             return;
         };
         let before = self.buffer.copied.len();

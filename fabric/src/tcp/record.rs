@@ -17,7 +17,7 @@ use crate::frame::{ACCESS_BYTES, CHUNK_BYTES, HEADER_BYTES, WireError};
 
 /// Bytes in front of a record's body.
 pub const PREFIX_BYTES: usize = 4;
-/// A one-sided payload of at least this size goes in direct records.
+/// A one-sided payload of at least this size goes in records of its own (flag DIRECT).
 pub const DIRECT_BYTES_MIN: usize = 4 << 10;
 /// A larger message gets a record and a buffer of its own.
 pub const SMALL_BYTES_MAX: usize = 16 << 10;

@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use std::collections::VecDeque;
 
 /// A contiguous run of outgoing bytes.
-pub enum Part {
+pub enum SendPart {
     /// This many bytes of `copied`.
     Copied(usize),
     /// A referenced part of a message.
@@ -25,7 +25,7 @@ pub struct SendBuffer {
     /// Bytes at the beginning of `copied` that were sent.
     sent: usize,
     /// The parts in sending order.
-    pub parts: VecDeque<Part>,
+    pub parts: VecDeque<SendPart>,
 }
 
 impl SendBuffer {
@@ -39,8 +39,8 @@ impl SendBuffer {
         match self.parts.back_mut() {
             // An empty part would never be sent, and so never be removed.
             _ if bytes == 0 => {}
-            Some(Part::Copied(length)) => *length += bytes,
-            _ => self.parts.push_back(Part::Copied(bytes)),
+            Some(SendPart::Copied(length)) => *length += bytes,
+            _ => self.parts.push_back(SendPart::Copied(bytes)),
         }
     }
 
@@ -48,13 +48,13 @@ impl SendBuffer {
     fn slices(&self) -> impl Iterator<Item = SendSlice<'_>> {
         let mut copied = &self.copied[self.sent..];
         self.parts.iter().map(move |part| match part {
-            Part::Copied(length) => {
+            SendPart::Copied(length) => {
                 let (bytes, rest) = copied.split_at(*length);
                 copied = rest;
                 SendSlice::Bytes(bytes)
             }
-            Part::Held(bytes) => SendSlice::Bytes(bytes),
-            Part::Piece(span) => SendSlice::Span(span),
+            SendPart::Held(bytes) => SendSlice::Bytes(bytes),
+            SendPart::Piece(span) => SendSlice::Span(span),
         })
     }
 
@@ -73,19 +73,21 @@ impl SendBuffer {
         while left > 0 {
             let Some(part) = self.parts.front_mut() else { break };
             let length = match part {
-                Part::Copied(length) => *length,
-                Part::Held(bytes) => bytes.len(),
-                Part::Piece(span) => span.length(),
+                SendPart::Copied(length) => *length,
+                SendPart::Held(bytes) => bytes.len(),
+                SendPart::Piece(span) => span.length(),
             };
             let took = left.min(length);
             left -= took;
             match part {
-                Part::Copied(length) => {
+                SendPart::Copied(length) => {
                     self.sent += took;
                     *length -= took;
                 }
-                Part::Held(bytes) => bytes.advance(took),
-                Part::Piece(span) => *span = span.part(took, length - took).unwrap_or_else(|| span.clone()),
+                SendPart::Held(bytes) => bytes.advance(took),
+                SendPart::Piece(span) => {
+                    *span = span.part(took, length - took).unwrap_or_else(|| span.clone())
+                }
             }
             if took == length {
                 self.parts.pop_front();

@@ -128,7 +128,7 @@ pub fn receive(
     })?;
     let there = got.min(first.iov_len);
     if let ReadTarget::Buffer(fresh, _) = area {
-        // SAFETY: the kernel has written `there` bytes to its end.
+        // SAFETY: the kernel has written `there` bytes to the end of `fresh`.
         unsafe { fresh.set_len(fresh.len() + there) };
     }
     // SAFETY: the kernel has written the rest to the end of `buffer`.

@@ -27,7 +27,7 @@ fn protection(sealed: bool, first: bool) -> Protection {
 
 /// What a link delivered to its sink.
 #[derive(Clone, Debug, PartialEq)]
-enum Delivered {
+enum SinkDelivery {
     Frame(Header, Vec<u8>),
     Placed(Header, Access),
 }
@@ -35,7 +35,7 @@ enum Delivered {
 /// A sink that records frames, and places pieces into its regions.
 #[derive(Default)]
 struct RecordingSink {
-    delivered: Vec<Delivered>,
+    delivered: Vec<SinkDelivery>,
     regions: BTreeMap<u64, Span>,
     skipped: usize,
 }
@@ -57,7 +57,7 @@ impl RecordingSink {
 
 impl Sink for RecordingSink {
     fn frame(&mut self, header: Header, body: Bytes) -> Result<(), WireError> {
-        self.delivered.push(Delivered::Frame(header, body.to_vec()));
+        self.delivered.push(SinkDelivery::Frame(header, body.to_vec()));
         Ok(())
     }
 
@@ -74,7 +74,7 @@ impl Sink for RecordingSink {
     }
 
     fn placed(&mut self, header: &Header, access: &Access) -> Result<(), WireError> {
-        self.delivered.push(Delivered::Placed(*header, *access));
+        self.delivered.push(SinkDelivery::Placed(*header, *access));
         Ok(())
     }
 
@@ -181,14 +181,14 @@ fn piece(region: u64, at: u64, length: usize, fill: u8) -> Frame {
 }
 
 /// What the sink should get for a frame that is not skipped.
-fn expected_delivery(frame: &Frame) -> Delivered {
+fn expected_delivery(frame: &Frame) -> SinkDelivery {
     match &frame.body {
-        Body::Message(head, bulk) => Delivered::Frame(frame.header, [&head[..], &bulk[..]].concat()),
-        Body::Piece(access, span) if span.length() > 0 => Delivered::Placed(frame.header, *access),
+        Body::Message(head, bulk) => SinkDelivery::Frame(frame.header, [&head[..], &bulk[..]].concat()),
+        Body::Piece(access, span) if span.length() > 0 => SinkDelivery::Placed(frame.header, *access),
         Body::Piece(access, _) | Body::Access(access) => {
-            Delivered::Frame(frame.header, access.encode().to_vec())
+            SinkDelivery::Frame(frame.header, access.encode().to_vec())
         }
-        Body::Empty => Delivered::Frame(frame.header, Vec::new()),
+        Body::Empty => SinkDelivery::Frame(frame.header, Vec::new()),
     }
 }
 

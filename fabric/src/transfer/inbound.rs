@@ -10,7 +10,7 @@ use crate::region::Span;
 use crate::session::LinkId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum TransferState {
     Running,
     /// Ends with this status once no link is placing a piece.
     Ending(Verdict),
@@ -21,9 +21,9 @@ enum State {
 #[derive(Debug)]
 pub(super) struct InboundTransfer {
     pub(super) write: bool,
-    /// The range that it may access; `at` is 0.
+    /// The range that the transfer may access; its `at` field is 0.
     pub(super) access: Access,
-    state: State,
+    state: TransferState,
     /// The source of a running read.
     span: Option<Span>,
     /// The next offset of a read to send.
@@ -46,7 +46,7 @@ impl InboundTransfer {
         InboundTransfer {
             write,
             access: Access { at: 0, ..*access },
-            state: State::Running,
+            state: TransferState::Running,
             span: None,
             cursor: 0,
             links: Vec::new(),
@@ -64,18 +64,18 @@ impl InboundTransfer {
     }
 
     pub(super) fn is_running(&self) -> bool {
-        self.state == State::Running
+        self.state == TransferState::Running
     }
 
     pub(super) fn is_ended(&self) -> bool {
-        matches!(self.state, State::Ended(_))
+        matches!(self.state, TransferState::Ended(_))
     }
 
     /// The final status; `Answered` while the transfer runs.
     pub(super) fn verdict(&self) -> Verdict {
         match self.state {
-            State::Ended(verdict) => verdict,
-            State::Running | State::Ending(_) => Verdict::Answered,
+            TransferState::Ended(verdict) => verdict,
+            TransferState::Running | TransferState::Ending(_) => Verdict::Answered,
         }
     }
 
@@ -120,13 +120,13 @@ impl InboundTransfer {
 
     /// Reopens a finished read.
     pub(super) fn restart(&mut self) {
-        self.state = State::Running;
+        self.state = TransferState::Running;
     }
 
     /// Starts to end the transfer with this status.
     pub(super) fn end(&mut self, verdict: Verdict) {
         if self.is_running() {
-            self.state = State::Ending(verdict);
+            self.state = TransferState::Ending(verdict);
             self.span = None;
         }
     }
@@ -137,20 +137,20 @@ impl InboundTransfer {
             return false;
         }
         match self.state {
-            State::Running if self.write && self.placed.covers(0, self.access.length) => {
+            TransferState::Running if self.write && self.placed.covers(0, self.access.length) => {
                 self.ended(Verdict::Answered);
                 true
             }
-            State::Ending(verdict) => {
+            TransferState::Ending(verdict) => {
                 self.ended(verdict);
                 false
             }
-            State::Running | State::Ended(_) => false,
+            TransferState::Running | TransferState::Ended(_) => false,
         }
     }
 
     fn ended(&mut self, verdict: Verdict) {
-        self.state = State::Ended(verdict);
+        self.state = TransferState::Ended(verdict);
         self.done_pending = true;
         self.data_lost = false;
         self.span = None;
@@ -168,7 +168,7 @@ impl InboundTransfer {
 
     /// Starts to serve a read from `span`, at offset `at`.
     pub(super) fn serve(&mut self, span: Span, at: u64) {
-        self.state = State::Running;
+        self.state = TransferState::Running;
         self.span = Some(span);
         self.cursor = at;
         self.links.clear();
@@ -180,7 +180,7 @@ impl InboundTransfer {
     pub(super) fn next_piece(&mut self, link: LinkId, longest: u64) -> Option<(u64, Span)> {
         let at = self.cursor;
         let length = longest.min(self.access.length - at);
-        // Both fit into `usize`: they are within the span's length.
+        // Offset and length fit into `usize`: they are within the span's length.
         let span = self.span.as_ref()?.part(at as usize, length as usize)?;
         self.cursor += length;
         if !self.links.contains(&link) {

@@ -15,7 +15,7 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 #[derive(Debug, Default)]
-struct Slot {
+struct TransferSlot {
     sequence: u64,
     transfer: Option<OutboundTransfer>,
     is_ready: bool,
@@ -30,7 +30,7 @@ impl Default for Initiator {
 /// The transfers of one session, at the requesting end.
 #[derive(Debug)]
 pub struct Initiator {
-    slots: Vec<Slot>,
+    slots: Vec<TransferSlot>,
     idle: Vec<u16>,
     ops: Vec<Option<SubmittedOp>>,
     free_ops: Vec<usize>,
@@ -355,7 +355,7 @@ impl Initiator {
                 break;
             }
             let (region, offset, end) = (op.request.key.region, op.offset, op.end);
-            let in_the_way = |slot: &Slot| {
+            let in_the_way = |slot: &TransferSlot| {
                 slot.transfer.as_ref().is_some_and(|transfer| transfer.blocks_range(region, offset, end))
             };
             if self.closing > 0 && self.slots.iter().any(in_the_way) {
@@ -377,7 +377,7 @@ impl Initiator {
             self.waiting.remove(from);
         }
         let slot = self.idle.pop().unwrap_or_else(|| {
-            self.slots.push(Slot::default());
+            self.slots.push(TransferSlot::default());
             self.slots.len() as u16 - 1
         });
         let place = &mut self.slots[usize::from(slot)];

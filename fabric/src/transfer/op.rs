@@ -7,7 +7,8 @@ use super::scatter_list::ScatterList;
 use crate::frame::{Access, Verdict};
 use crate::session::Ticket;
 
-/// A ticket's transfers: one write, or one read for each local span (the target splits its data without knowing the spans).
+/// The transfers of one submitted operation: one write, or one read for each local span (the target splits its data without knowing
+/// the spans).
 #[derive(Debug)]
 pub(super) struct SubmittedOp {
     pub(super) ticket: Ticket,

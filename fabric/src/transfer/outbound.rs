@@ -15,8 +15,8 @@ use crate::session::LinkId;
 
 /// How a transfer's bytes travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Route {
-    /// Whichever takes the first piece, frames or RDMA, decides.
+enum TransferMethod {
+    /// Nothing is sent yet. The method of the first piece, frames or RDMA, is used for the rest.
     Undecided,
     /// In frames.
     Framed,
@@ -43,7 +43,7 @@ pub(super) struct OutboundTransfer {
     access: Access,
     key: RemoteKey,
     pieces: ScatterList,
-    route: Route,
+    route: TransferMethod,
     cancelled: bool,
     /// A frame without payload must be sent: a read request, an empty write, or a cancel.
     control_pending: bool,
@@ -74,7 +74,7 @@ impl OutboundTransfer {
             write,
             key,
             pieces,
-            route: if access.length == 0 { Route::Framed } else { Route::Undecided },
+            route: if access.length == 0 { TransferMethod::Framed } else { TransferMethod::Undecided },
             cancelled: false,
             control_pending: !write || access.length == 0,
             access,
@@ -93,7 +93,7 @@ impl OutboundTransfer {
 
     /// True while a frame could be sent.
     pub(super) fn wants_frame(&self) -> bool {
-        let by_frames = matches!(self.route, Route::Undecided | Route::Framed);
+        let by_frames = matches!(self.route, TransferMethod::Undecided | TransferMethod::Framed);
         let bytes = self.write && (self.cursor < self.access.length || self.resend.count() > 0);
         // A `Done` that was already in flight does not cancel a repeated request: the data that it refers to may be lost.
         by_frames && (self.control_pending || bytes && !self.cancelled && self.done.is_none())
@@ -101,7 +101,7 @@ impl OutboundTransfer {
 
     /// True while an RDMA operation could be posted.
     pub(super) fn wants_device(&self) -> bool {
-        let by_device = matches!(self.route, Route::Undecided | Route::Rdma);
+        let by_device = matches!(self.route, TransferMethod::Undecided | TransferMethod::Rdma);
         by_device
             && !self.cancelled
             && self.cursor < self.access.length
@@ -111,7 +111,7 @@ impl OutboundTransfer {
     /// True if the transfer has not begun and can use RDMA on this rail.
     pub(super) fn waits_for_device(&self, rail: Option<u8>) -> bool {
         let known = rail.is_some_and(|rail| self.key.device(rail).is_some());
-        known && self.route == Route::Undecided && self.wants_device()
+        known && self.route == TransferMethod::Undecided && self.wants_device()
     }
 
     /// The next frame for this link, with at most `longest` bytes of payload.
@@ -119,7 +119,7 @@ impl OutboundTransfer {
         if !self.wants_frame() {
             return None;
         }
-        self.route = Route::Framed;
+        self.route = TransferMethod::Framed;
         if self.control_pending {
             return Some(self.control_frame(link));
         }
@@ -173,7 +173,7 @@ impl OutboundTransfer {
         let at = self.cursor;
         let span = self.pieces.at(at, RDMA_OPERATION_BYTES)?;
         let length = span.length() as u64;
-        self.route = Route::Rdma;
+        self.route = TransferMethod::Rdma;
         self.cursor += length;
         self.outstanding.push(PostedOperation { work, link, at, length });
         if !self.native_links.contains(&link) {
@@ -190,8 +190,8 @@ impl OutboundTransfer {
         let PostedOperation { at, length, .. } = self.outstanding.swap_remove(known);
         if good {
             self.placed.insert(at, at + length);
-        } else if self.route == Route::Rdma {
-            self.route = Route::FallingBack;
+        } else if self.route == TransferMethod::Rdma {
+            self.route = TransferMethod::FallingBack;
         }
         self.update_route();
         true
@@ -203,17 +203,17 @@ impl OutboundTransfer {
         if !self.outstanding.is_empty() || self.cancelled {
             return;
         }
-        if self.route == Route::FallingBack {
-            self.route = Route::Framed;
+        if self.route == TransferMethod::FallingBack {
+            self.route = TransferMethod::Framed;
             if self.write {
-                // The target counts only framed bytes, so all of them are resent.
+                // The target counts only bytes that arrive in frames, so the transfer restarts from offset 0.
                 self.cursor = 0;
                 self.placed.clear();
             }
-        } else if self.route == Route::Rdma && self.access.notify && self.is_all_placed() {
+        } else if self.route == TransferMethod::Rdma && self.access.notify && self.is_all_placed() {
             // A repeated RDMA operation would be counted twice. So the notification is a separate empty write, which the target
             // deduplicates by its sequence number.
-            self.route = Route::Framed;
+            self.route = TransferMethod::Framed;
             self.access.length = 0;
             self.control_pending = true;
         }
@@ -288,8 +288,8 @@ impl OutboundTransfer {
             let (_, lost) = self.sent.swap_remove(at);
             self.resend.merge(&lost);
         }
-        if self.route == Route::Rdma && self.native_links.contains(&link) {
-            self.route = Route::FallingBack;
+        if self.route == TransferMethod::Rdma && self.native_links.contains(&link) {
+            self.route = TransferMethod::FallingBack;
         }
         self.native_links.retain(|known| *known != link);
         let asked = !self.write && !self.cancelled && self.control_sent;
@@ -333,7 +333,7 @@ impl OutboundTransfer {
         self.placing.iter().map(|one| one.link).chain(self.outstanding.iter().map(|work| work.link))
     }
 
-    /// The result for the ticket, once nothing writes local memory for this transfer any more.
+    /// The result to report to the caller, once nothing writes local memory for this transfer any more.
     pub(super) fn verdict(&self) -> Option<Verdict> {
         let untouched = self.placing.is_empty() && self.outstanding.is_empty();
         if !self.write && !untouched {
@@ -343,14 +343,14 @@ impl OutboundTransfer {
             return Some(Verdict::Unheard);
         }
         match self.route {
-            Route::Framed => self
+            TransferMethod::Framed => self
                 .done
                 .filter(|verdict| self.write || *verdict != Verdict::Answered || self.is_all_placed()),
-            Route::Rdma => {
+            TransferMethod::Rdma => {
                 let all = self.outstanding.is_empty() && self.is_all_placed() && !self.access.notify;
                 all.then_some(Verdict::Answered)
             }
-            Route::Undecided | Route::FallingBack => None,
+            TransferMethod::Undecided | TransferMethod::FallingBack => None,
         }
     }
 

@@ -33,7 +33,7 @@ impl ScatterList {
         let index = self.ends.partition_point(|end| *end <= at);
         let (span, end) = (self.spans.get(index)?, *self.ends.get(index)?);
         let start = end - span.length() as u64;
-        // Both fit into `usize`: they are within the span's length.
+        // Offset and length fit into `usize`: they are within the span's length.
         span.part((at - start) as usize, longest.min(end - at) as usize)
     }
 }

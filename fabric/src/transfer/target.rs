@@ -14,7 +14,7 @@ use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 #[derive(Debug, Default)]
-struct Slot {
+struct TransferSlot {
     sequence: u64,
     transfer: Option<InboundTransfer>,
     /// The slot is in `done_queue`.
@@ -28,7 +28,7 @@ struct Slot {
 pub struct Target {
     peer: Peer,
     /// Grows up to the highest slot ever used.
-    slots: Vec<Slot>,
+    slots: Vec<TransferSlot>,
     /// Slots whose `Done` must be sent.
     done_queue: VecDeque<u16>,
     /// Slots whose read is being served, round-robin.
@@ -84,7 +84,7 @@ impl Target {
             self.enqueue(header.slot);
             return Ok(Placement::Skip);
         }
-        // Check every piece, so that a revocation ends the transfer even if `forsake` was not called.
+        // Check the key for every frame, so that a revocation ends the transfer even if `Target::forsake` was not called.
         let span = match regions.check(self.peer, access, true) {
             Ok(span) => span,
             Err(verdict) => {
@@ -95,7 +95,7 @@ impl Target {
             }
         };
         let wanted = transfer.take(PlacementInProgress { link, at, length }, again, &mut self.given_up)?;
-        // Both fit into `usize`: they are within the span's length.
+        // Offset and length fit into `usize`: they are within the span's length.
         let part = span.part(at as usize, length as usize).filter(|_| wanted);
         Ok(part.map_or(Placement::Skip, Placement::Span))
     }
@@ -228,7 +228,7 @@ impl Target {
 
     /// True if no transfer is in progress.
     pub fn is_idle(&self) -> bool {
-        let ended = |slot: &Slot| slot.transfer.as_ref().is_none_or(InboundTransfer::is_ended);
+        let ended = |slot: &TransferSlot| slot.transfer.as_ref().is_none_or(InboundTransfer::is_ended);
         !self.has_next() && self.slots.iter().all(ended)
     }
 
@@ -239,7 +239,7 @@ impl Target {
         }
         let index = usize::from(header.slot);
         if index >= self.slots.len() {
-            self.slots.resize_with(index + 1, Slot::default);
+            self.slots.resize_with(index + 1, TransferSlot::default);
         }
         let slot = &mut self.slots[index];
         match header.sequence.cmp(&slot.sequence) {

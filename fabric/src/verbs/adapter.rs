@@ -9,7 +9,7 @@
 
 use super::attached::AttachedRegistration;
 use super::memory::{ProtectionDomain, RemoteAccess};
-use super::pool::{Pools, Reservation};
+use super::pool::{ReceivePools, Reservation};
 use super::port::PortAddress;
 use super::receive_share::{DrainingConnection, QueuePairStatus};
 use super::selection::pkey_index;
@@ -35,18 +35,18 @@ pub struct Adapter {
     gid: PortAddress,
     settings: RdmaSettings,
     number: u32,
-    pub(super) pools: Pools,
+    pub(super) pools: ReceivePools,
     draining: Mutex<Vec<DrainingConnection>>,
-    /// The status of its connections, by queue pair number.
+    /// The status of the adapter's connections, by queue pair number.
     connections: Mutex<Vec<(u32, Weak<QueuePairStatus>)>>,
-    pub(super) counters: Arc<Counters>,
+    pub(super) counters: Arc<RdmaByteCounters>,
     /// The first failure to register a region.
     registration_failure: OnceLock<String>,
 }
 
 /// Bytes of the completed one-sided operations of an adapter's links.
 #[derive(Default)]
-pub(super) struct Counters {
+pub(super) struct RdmaByteCounters {
     pub read: AtomicU64,
     pub written: AtomicU64,
 }
@@ -75,7 +75,7 @@ impl Adapter {
             gid,
             settings,
             number: NEXT.fetch_add(1, Relaxed),
-            pools: Pools::default(),
+            pools: ReceivePools::default(),
             draining: Mutex::default(),
             connections: Mutex::default(),
             counters: Arc::default(),
@@ -83,12 +83,12 @@ impl Adapter {
         }))
     }
 
-    /// Its device and port.
+    /// The adapter's device and port.
     pub(crate) fn port(&self) -> DevicePort {
         DevicePort { device: self.device.name().to_owned(), port: Some(self.gid.port) }
     }
 
-    /// Adds its port, counters and problems to a status.
+    /// Adds the adapter's port, counters and problems to `status`.
     pub(crate) fn report(&self, status: &mut RdmaStatus) {
         status.ports.push((self.ip, self.port()));
         status.problems.extend(self.registration_failure.get().cloned());
@@ -144,12 +144,12 @@ impl Adapter {
         Ok(address)
     }
 
-    /// True if its port is up and has its address.
+    /// True if the adapter's port is up and still has the adapter's GID.
     pub(crate) fn is_active(&self) -> bool {
         self.address().is_ok()
     }
 
-    /// Marks all its connections as failed.
+    /// Marks all of the adapter's connections as failed.
     pub(crate) fn fail_connections(&self) {
         self.fail(|_| true);
     }

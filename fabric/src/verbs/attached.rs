@@ -14,7 +14,7 @@ use std::ffi::c_int;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-enum State {
+enum RegistrationState {
     Registered(NonNull<Mr>),
     /// Deregistered.
     Ended,
@@ -23,11 +23,11 @@ enum State {
 }
 
 // SAFETY: see `Device`: libibverbs may be called from any thread.
-unsafe impl Send for State {}
+unsafe impl Send for RegistrationState {}
 
 /// A registration attached to its memory.
 pub struct AttachedRegistration {
-    state: Mutex<State>,
+    state: Mutex<RegistrationState>,
     start: u64,
     length: usize,
     local_key: u32,
@@ -59,10 +59,10 @@ impl AttachedRegistration {
         // the callers, both in `adapter.rs`, attach it to the memory or end it at once).
         let raw = unsafe { (device.library().reg_mr)(domain.raw(), start.cast(), length, flags) };
         let raw = NonNull::new(raw).ok_or_else(|| device.registration_failed())?;
-        // SAFETY: the library filled it in and does not change it.
+        // SAFETY: libibverbs initialised the `ibv_mr` and does not change it.
         let (local_key, remote_key) = unsafe { ((*raw.as_ptr()).lkey, (*raw.as_ptr()).rkey) };
         Ok(Arc::new(Self {
-            state: Mutex::new(State::Registered(raw)),
+            state: Mutex::new(RegistrationState::Registered(raw)),
             start: start.addr() as u64,
             length,
             local_key,
@@ -73,7 +73,7 @@ impl AttachedRegistration {
 
     /// True until `end` is called.
     pub(super) fn is_registered(&self) -> bool {
-        matches!(*self.state.lock(), State::Registered(_))
+        matches!(*self.state.lock(), RegistrationState::Registered(_))
     }
 
     /// The address and rkey for remote access.
@@ -102,12 +102,14 @@ impl Attachment for AttachedRegistration {
     fn end(&self) -> bool {
         // The lock is held until the kernel has confirmed: a second caller must not return earlier.
         let mut state = self.state.lock();
-        let State::Registered(raw) = *state else { return matches!(*state, State::Ended) };
+        let RegistrationState::Registered(raw) = *state else {
+            return matches!(*state, RegistrationState::Ended);
+        };
         let device = self.domain.device();
         // SAFETY: deregistered only once: the state changes below, whatever the result.
         let status = unsafe { (device.library().dereg_mr)(raw.as_ptr()) };
         let outcome = device.destroyed(status, "deregister memory");
-        *state = if outcome.is_ok() { State::Ended } else { State::Stuck };
+        *state = if outcome.is_ok() { RegistrationState::Ended } else { RegistrationState::Stuck };
         if let Err(error) = &outcome {
             tracing::error!("{error}; its memory is never used again");
         }

@@ -68,11 +68,11 @@ pub enum CompletionError {
     RemoteAccess,
     /// The peer refused the request as malformed.
     RemoteRequest,
-    /// The peer could not carry it out.
+    /// The peer could not carry out the request.
     RemoteOperation,
     /// The local memory is not, or no longer, registered for this operation.
     LocalProtection,
-    /// The local device could not carry it out (some devices report this instead of `LocalProtection`).
+    /// The local device could not carry out the request (some devices report this instead of `LocalProtection`).
     LocalOperation,
     /// A receive buffer was too short for the message.
     LocalLength,
@@ -135,7 +135,7 @@ pub struct Completion {
 }
 
 impl Completion {
-    /// The number of the queue pair that it belongs to.
+    /// The number of the queue pair that the completion belongs to.
     pub fn queue_pair(&self) -> u32 {
         self.raw.qp_num
     }
@@ -314,7 +314,7 @@ impl Drop for CompletionQueue {
         // SAFETY: queue pairs hold an `Arc` of `self`, so none uses it; all events are acknowledged.
         let status = unsafe { (library.destroy_cq)(self.raw.as_ptr()) };
         let queue = self.device.destroyed(status, "destroy a completion queue");
-        // SAFETY: its only queue is gone; if it is not, the library refuses.
+        // SAFETY: the channel's only queue is destroyed; if that failed, libibverbs refuses to destroy the channel.
         let status = unsafe { (library.destroy_comp_channel)(self.channel.as_ptr()) };
         let channel = self.device.destroyed(status, "destroy a completion channel");
         if let Err(error) = queue.and(channel) {

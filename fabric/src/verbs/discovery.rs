@@ -1,7 +1,7 @@
 //! Reads this machine's device and interface tables and opens an adapter for each listening address that has a port.
 
 use super::port::{AddressKind, PortStatus};
-use super::selection::{Candidate, Listener, select};
+use super::selection::{GidCandidate, ListenAddress, select};
 use super::{Adapter, Device, Error};
 use crate::RdmaSettings;
 use std::collections::HashMap;
@@ -34,14 +34,14 @@ pub fn discover(ips: &[IpAddr], settings: &RdmaSettings) -> Result<Vec<Result<Ar
         }
     }
     let interfaces: Vec<Option<Ipoib>> = ips.iter().map(|ip| Ipoib::with_address(*ip)).collect();
-    let listeners: Vec<Listener> = (0..ips.len())
-        .map(|rail| Listener {
+    let listeners: Vec<ListenAddress> = (0..ips.len())
+        .map(|rail| ListenAddress {
             ip: ips[rail],
             guid: interfaces[rail].map(|interface| interface.guid),
             configured: settings.devices.get(rail).cloned(),
         })
         .collect();
-    let open = |(rail, gid): (usize, Option<&Candidate>)| {
+    let open = |(rail, gid): (usize, Option<&GidCandidate>)| {
         let Some(gid) = gid else {
             let why = match &listeners[rail].configured {
                 Some(port) => format!("{port} is no InfiniBand or RoCEv2 port (see `rdma link`)"),
@@ -62,7 +62,7 @@ pub fn discover(ips: &[IpAddr], settings: &RdmaSettings) -> Result<Vec<Result<Ar
     Ok(select(&listeners, &table).into_iter().enumerate().map(open).collect())
 }
 
-/// Changes when a device comes or goes, a port changes its state or an interface its addresses. Opens no device.
+/// A hash that changes when a device comes or goes, a port changes its state or an interface its addresses. Opens no device.
 pub fn fingerprint() -> u64 {
     let entries = |directory: &Path| directory.read_dir().into_iter().flatten().flatten();
     let mut hash = DefaultHasher::new();
@@ -83,7 +83,7 @@ pub fn fingerprint() -> u64 {
     hash.finish()
 }
 
-fn candidates(device: &Device) -> Result<Vec<Candidate>, Error> {
+fn candidates(device: &Device) -> Result<Vec<GidCandidate>, Error> {
     let unsupported = |what| Error::Unsupported { device: device.name().to_owned(), what };
     if device.limits().shared_queues == 0 {
         return Err(unsupported("shared receive queues"));
@@ -92,7 +92,7 @@ fn candidates(device: &Device) -> Result<Vec<Candidate>, Error> {
     for address in device.addresses()? {
         let port = device.port(address.port)?;
         if is_supported(address.kind, &port) {
-            found.push(Candidate { device: device.name().to_owned(), address, active: port.active });
+            found.push(GidCandidate { device: device.name().to_owned(), address, active: port.active });
         }
     }
     if found.is_empty() { Err(unsupported("InfiniBand or RoCEv2 address")) } else { Ok(found) }
@@ -107,14 +107,14 @@ fn is_supported(kind: AddressKind, port: &PortStatus) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Ipoib {
     guid: [u8; 8],
-    /// A bond has none.
+    /// The partition key; a bonding interface has none.
     pkey: Option<u16>,
 }
 
 impl Ipoib {
     fn with_address(ip: IpAddr) -> Option<Ipoib> {
         let interface = if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.ip() == ip)?;
-        // An alias is called `ib0:1`.
+        // Strip the suffix of an interface alias such as `ib0:1`.
         let dir = Path::new("/sys/class/net").join(interface.name.split(':').next()?);
         let read = |name| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
         Ipoib::parse(&read("address"), &read("pkey"))

@@ -73,7 +73,7 @@ impl Device {
                 }
             }
         }
-        // SAFETY: just read, not acknowledged.
+        // SAFETY: the event was just read, and is not acknowledged yet.
         let event = unsafe { event_of(&raw) };
         // SAFETY: an event that was read, acknowledged once.
         unsafe { (self.library().ack_async_event)(&mut raw) };
@@ -85,7 +85,7 @@ impl Device {
 }
 
 impl AsFd for Device {
-    /// Readable when an event waits.
+    /// Readable when an asynchronous event is pending.
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.event_descriptor()
     }

@@ -107,7 +107,7 @@ impl Library {
     /// Before Linux 5.12 a fork may move pinned pages away from their device; `ibv_fork_init` prevents that if it is called
     /// first. On newer kernels it does nothing.
     fn allow_fork(&self, library: &'static libloading::Library) {
-        // SAFETY: the header's type; called before any other function of the library.
+        // SAFETY: the function's type is that in verbs.h, and it is called before any other function of the library.
         let status = unsafe {
             function::<unsafe extern "C" fn() -> c_int>(library, c"ibv_fork_init").map(|init| init())
         };

@@ -6,7 +6,7 @@
 //!
 //! Invariant: memory given to the device is kept until its request completes, or until the queue pair is destroyed.
 
-use super::adapter::{Adapter, Counters};
+use super::adapter::{Adapter, RdmaByteCounters};
 use super::completion::{Completion, CompletionBuffer, CompletionQueue, WorkId};
 use super::memory::RemoteAddress;
 use super::pending::PendingConnection;
@@ -46,7 +46,7 @@ struct LinkState {
     receive: VerbsReceiver,
     receive_share: ReceiveShare,
     operations: OperationCounters,
-    counters: Arc<Counters>,
+    counters: Arc<RdmaByteCounters>,
     /// The peer is ready to receive: the path test has completed (dialling end) or has arrived (accepting end).
     peer_ready: bool,
 }
@@ -180,7 +180,7 @@ impl LinkState {
                 return Err(crate::frame::WireError("a message that does not count").into());
             };
             if !std::mem::replace(&mut self.peer_ready, true) {
-                // The path test.
+                // The first message is the dialling end's test packet, which carries no frames.
                 return Ok(());
             }
             self.send.taken(taken);
@@ -297,14 +297,15 @@ impl Link for VerbsLink {
     }
 
     fn close(&mut self, reactor: &mut Reactor) {
-        // They may never have been registered with the reactor.
+        // Ignore errors: the descriptors may never have been registered with the reactor.
         let _ = reactor.forget(&self.completions);
         let _ = reactor.forget_stream(&self.socket, self.token);
-        // The peer notices through the TCP socket.
+        // Move the queue pair to the error state. The peer learns of the close from the TCP socket.
         let _ = self.state.send.pair().fail();
         self.state.receive_share.backlog.extend(self.polled.drain());
         if self.state.send.has_operations() {
-            // Their buffers will be reused, which is safe only once the queue pair is destroyed.
+            // Do not drain: the buffers of outstanding operations will be reused, which is safe only once the queue pair is
+            // destroyed.
             self.state.receive_share.abort();
         }
     }

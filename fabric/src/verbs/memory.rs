@@ -62,11 +62,11 @@ impl Drop for ProtectionDomain {
 /// The remote access rights of a region. The local device may always read and write it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RemoteAccess {
-    /// Peers may read it.
+    /// Peers may read the region.
     pub read: bool,
-    /// Peers may write it.
+    /// Peers may write the region.
     pub write: bool,
-    /// Peers may change words of it atomically.
+    /// Peers may run atomic operations on the region's words.
     pub atomic: bool,
 }
 
@@ -117,7 +117,7 @@ impl Segment<'_> {
         Self { raw, _region: std::marker::PhantomData }
     }
 
-    /// Its length in bytes.
+    /// The length in bytes.
     pub fn length(&self) -> u32 {
         self.raw.length
     }
@@ -125,7 +125,7 @@ impl Segment<'_> {
 
 /// Registered memory.
 pub struct MemoryRegion {
-    /// None once it is revoked.
+    /// `None` once the region is revoked.
     registration: Mutex<Option<Registration>>,
     local_key: u32,
     remote_key: u32,
@@ -177,7 +177,7 @@ impl MemoryRegion {
         &self.memory
     }
 
-    /// Its length in bytes.
+    /// The length in bytes.
     pub fn length(&self) -> usize {
         self.memory.length()
     }
@@ -278,7 +278,7 @@ impl Registration {
     }
 
     fn keys(&self) -> (u32, u32) {
-        // SAFETY: the library filled it in and does not change it.
+        // SAFETY: libibverbs initialised the `ibv_mr` and does not change it.
         unsafe { ((*self.raw.as_ptr()).lkey, (*self.raw.as_ptr()).rkey) }
     }
 

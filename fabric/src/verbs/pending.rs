@@ -20,7 +20,7 @@ use super::memory::{MemoryRegion, RemoteAccess};
 use super::port::Mtu;
 use super::queue_pair::{QueuePair, QueuePairConfig};
 use super::receive_share::ReceiveShare;
-use super::request::{Operation, Source, WorkRequest};
+use super::request::{DataSource, Operation, WorkRequest};
 use super::send::OPERATIONS_MAX;
 use super::{Error, SLOT_BYTES};
 use crate::session::Lane;
@@ -48,7 +48,7 @@ struct BufferCounts {
     slots: usize,
 }
 
-/// Bulk data moves by one-sided operations, which need no slots, so a small window costs little.
+/// A link's buffer counts. Bulk data moves by one-sided operations, which need no buffers, so a small window costs little.
 fn sizes(lane: Lane, is_crowded: bool) -> BufferCounts {
     match lane {
         _ if is_crowded => BufferCounts { window: 8, slots: 4 },
@@ -85,7 +85,7 @@ impl PendingConnection {
         let BufferCounts { window, slots } = sizes(lane, adapter.pools.are_crowded());
         let own = adapter.address()?;
         let path = adapter.queue_pair_defaults()?;
-        // Only a signalled request frees the slots before it.
+        // Send slots are freed only when a signalled request completes, so signal at least once per `slots` requests.
         let signal_every = path.signal_every.min(slots as u32);
         let reservation = adapter.reserve(window + CONTROL_MESSAGES_MAX)?;
         let completions = CompletionQueue::create(adapter.device(), DEPTH + reservation.slots(), 0)?;
@@ -160,7 +160,7 @@ impl PendingConnection {
     /// Posting failed.
     pub fn try_path(&mut self) -> Result<(), Error> {
         let packet = [self.slots.segment(0, self.path_test_bytes)?];
-        let from = Source::Regions(if self.path_test_bytes == 0 { &[] } else { &packet });
+        let from = DataSource::Regions(if self.path_test_bytes == 0 { &[] } else { &packet });
         let send = Operation::Send { from, immediate: Some(0) };
         self.pair.post(&[WorkRequest::signalled(send)]).map(drop)
     }
@@ -182,7 +182,7 @@ impl PendingConnection {
                     self.pair.completed(sequence);
                     self.path_tested = true;
                 }
-                // The other end may send as soon as it has received the test.
+                // Keep early messages for the link: the other end may send as soon as it has received the test packet.
                 WorkId::Receive { .. } => self.receive_share.backlog.push(completion),
             }
         }

@@ -16,32 +16,32 @@ use std::sync::{Arc, Weak};
 const SLOTS: u32 = 512;
 /// With more pools than this, new links get small windows. It suffices for 38 peers with four links each.
 const GENEROUS_POOLS: usize = 16;
-/// Pools of one address. 1,000 peers need about 110.
+/// Maximum of pools per device address. 1,000 peers need about 110.
 const POOLS_MAX: usize = 256;
 
 /// One shared receive queue and its unreserved slots.
-struct Pool {
+struct ReceivePool {
     queue: Arc<SharedReceiveQueue>,
     free: Mutex<u32>,
 }
 
 /// The pools of one address.
 #[derive(Default)]
-pub struct Pools(Mutex<Vec<Weak<Pool>>>);
+pub struct ReceivePools(Mutex<Vec<Weak<ReceivePool>>>);
 
 /// Slots reserved for one link. They return to the pool on drop.
 pub struct Reservation {
-    pool: Arc<Pool>,
+    pool: Arc<ReceivePool>,
     slots: u32,
 }
 
-impl Pools {
+impl ReceivePools {
     /// The number of live pools.
     pub fn count(&self) -> usize {
         self.0.lock().iter().filter(|pool| pool.strong_count() > 0).count()
     }
 
-    /// Whether new links should reserve little.
+    /// True if there are so many pools that new links should reserve few slots.
     pub fn are_crowded(&self) -> bool {
         self.count() > GENEROUS_POOLS
     }
@@ -62,15 +62,15 @@ impl Pools {
         let all = SLOTS.min(domain.device().limits().shared_queue_depth);
         let queue = SharedReceiveQueue::create(domain, all, SLOT_BYTES as u32)?;
         let free = all.saturating_sub(REPOST_BATCH as u32 - 1);
-        let pool = Arc::new(Pool { queue, free: Mutex::new(free) });
+        let pool = Arc::new(ReceivePool { queue, free: Mutex::new(free) });
         pools.push(Arc::downgrade(&pool));
         let (value, limit) = (slots as usize, free as usize);
         pool.reserve(slots).ok_or(Error::TooMuch { what: "receive buffers of a link", value, limit })
     }
 }
 
-impl Pool {
-    fn reserve(self: Arc<Pool>, slots: u32) -> Option<Reservation> {
+impl ReceivePool {
+    fn reserve(self: Arc<ReceivePool>, slots: u32) -> Option<Reservation> {
         let mut free = self.free.lock();
         *free = free.checked_sub(slots)?;
         drop(free);
@@ -89,7 +89,7 @@ impl Reservation {
         self.slots
     }
 
-    /// Writes off slots that the device may never give back.
+    /// Removes from the reservation slots that the device may never complete, so that they do not return to the pool.
     pub fn forfeit(&mut self, slots: u32) {
         self.slots = self.slots.saturating_sub(slots);
     }

@@ -33,7 +33,7 @@ impl Mtu {
     /// The smallest MTU, which every device supports.
     pub const LEAST: Self = Self(1);
 
-    /// From its code.
+    /// The MTU with this `enum ibv_mtu` value.
     ///
     /// # Errors
     /// None if no such code is defined.
@@ -74,7 +74,7 @@ pub struct PortAddress {
     pub gid: [u8; 16],
     /// The GID's type.
     pub kind: AddressKind,
-    /// Index of the network interface behind it; 0 if there is none.
+    /// Index of the GID's network interface; 0 if there is none.
     pub interface: u32,
 }
 

@@ -6,7 +6,7 @@ use super::completion::{CompletionBuffer, CompletionQueue, WorkId};
 use super::memory::{MemoryRegion, ProtectionDomain, RemoteAccess};
 use super::port::PortAddress;
 use super::queue_pair::{QueuePair, QueuePairConfig};
-use super::request::{Operation, Source, WorkRequest};
+use super::request::{DataSource, Operation, WorkRequest};
 use super::srq::{ReceivedMessage, SharedReceiveQueue};
 use super::{Atomics, Device, Error};
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -65,7 +65,7 @@ struct LoopbackConnection {
 
 /// The completions of a test operation.
 #[derive(Default)]
-struct Outcome {
+struct ProbeCompletions {
     sent: bool,
     received: Option<ReceivedMessage>,
 }
@@ -91,7 +91,7 @@ impl LoopbackConnection {
         let bytes: Vec<u8> = (0..size).map(|at| at as u8 ^ 0x5a).collect();
         let (head, tail) = bytes.split_at(size as usize / 3);
         let parts = [IoSlice::new(head), IoSlice::new(tail)];
-        let send = Operation::Send { from: Source::Inline(&parts), immediate: None };
+        let send = Operation::Send { from: DataSource::Inline(&parts), immediate: None };
         let outcome = self.run(send, true)?;
         Ok(outcome.sent && outcome.received.is_some_and(|received| *received == bytes[..]))
     }
@@ -100,7 +100,7 @@ impl LoopbackConnection {
         self.region.word(0)?.store(u64::from_ne_bytes(*b"written!"), SeqCst);
         let from = [self.region.segment(0, 8)?];
         let to = self.region.place().further(1024);
-        let write = Operation::Write { from: Source::Regions(&from), to, immediate: Some(0x0102_0304) };
+        let write = Operation::Write { from: DataSource::Regions(&from), to, immediate: Some(0x0102_0304) };
         let outcome = Self::run_on(&mut self.near, &self.completions, &self.receives, write, true)?;
         let there = self.region.word(1024)?.load(SeqCst).to_ne_bytes();
         let told = outcome.received.is_some_and(|received| {
@@ -133,7 +133,7 @@ impl LoopbackConnection {
         Ok(true)
     }
 
-    fn run(&mut self, operation: Operation<'_>, receives: bool) -> Result<Outcome, Error> {
+    fn run(&mut self, operation: Operation<'_>, receives: bool) -> Result<ProbeCompletions, Error> {
         Self::run_on(&mut self.near, &self.completions, &self.receives, operation, receives)
     }
 
@@ -144,15 +144,15 @@ impl LoopbackConnection {
         queue: &Arc<SharedReceiveQueue>,
         operation: Operation<'_>,
         receives: bool,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<ProbeCompletions, Error> {
         pair.post(&[WorkRequest::signalled(operation)])?;
-        let (mut outcome, mut events) = (Outcome::default(), CompletionBuffer::new());
+        let (mut outcome, mut events) = (ProbeCompletions::default(), CompletionBuffer::new());
         loop {
             completions.arm()?;
             completions.poll(&mut events)?;
             for completion in events.drain() {
                 if completion.outcome().is_err() {
-                    return Ok(Outcome::default());
+                    return Ok(ProbeCompletions::default());
                 }
                 match completion.work() {
                     WorkId::Send { sequence } => {
@@ -167,7 +167,7 @@ impl LoopbackConnection {
             }
             let mut waiting = [PollFd::from_borrowed_fd(completions.as_fd(), PollFlags::IN)];
             if !matches!(rustix::event::poll(&mut waiting, Some(&TIMEOUT)), Ok(1..)) {
-                return Ok(Outcome::default());
+                return Ok(ProbeCompletions::default());
             }
             completions.acknowledge()?;
         }

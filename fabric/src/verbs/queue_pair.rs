@@ -45,11 +45,11 @@ pub struct QueuePairConfig {
     pub not_ready_retries: u8,
     /// The initial packet sequence number (24 bits). A random one distinguishes this connection's packets from an older one's.
     pub first_packet: u32,
-    /// Index of its partition in the port's pkey table.
+    /// Index of the queue pair's partition key in the port's pkey table.
     pub pkey_index: u16,
-    /// Service level of its packets.
+    /// The InfiniBand service level of outgoing packets.
     pub service_level: u8,
-    /// Traffic class of its packets.
+    /// The traffic class of outgoing packets.
     pub traffic_class: u8,
 }
 
@@ -126,10 +126,10 @@ impl QueuePair {
         let config = checked(config, device)?;
         let port = device.port(own.port)?;
         let mut attr = init_attr(completions, receives, &config);
-        // SAFETY: all of them live, and a structure of the header's size.
+        // SAFETY: the protection domain and the queues are live, and `attr` has the layout of verbs.h.
         let raw = NonNull::new(unsafe { (device.library().create_qp)(domain.raw(), &mut attr) })
             .ok_or_else(|| device.failed("make a queue pair"))?;
-        // SAFETY: the library filled it in and does not change it.
+        // SAFETY: libibverbs initialised the `ibv_qp` and does not change its number.
         let number = unsafe { (*raw.as_ptr()).qp_num };
         let pair = Self {
             raw: Arc::new(RawQueuePair {
@@ -155,7 +155,7 @@ impl QueuePair {
         self.coordinates.number
     }
 
-    /// What the peer must know to connect to it.
+    /// The parameters that the peer needs to connect to this queue pair.
     pub fn coordinates(&self) -> QueuePairAddress {
         self.coordinates
     }
@@ -215,7 +215,7 @@ impl QueuePair {
         let (first, first_segment) = (requests.as_mut_ptr().cast::<SendWr>(), segments.as_mut_ptr());
         let (mut used, quiet_before) = (0, self.unsignalled);
         for (place, request) in chain.iter().enumerate() {
-            // SAFETY: `chain_length` has counted: requests and segments have room. The arrays are reached through these
+            // SAFETY: `chain_length` ensures that the requests and segments fit into the arrays, which are reached through these
             // pointers only from here on.
             unsafe {
                 let list = first_segment.add(used);

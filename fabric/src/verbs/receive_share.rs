@@ -12,14 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// How long to wait for a device that does not report the end, as Soft-RoCE on Linux 6.1.
+/// How long to wait for `IBV_EVENT_QP_LAST_WQE_REACHED`, which some devices never report (Soft-RoCE on Linux 6.1).
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the device has reported about a queue pair.
 #[derive(Default)]
 pub(super) struct QueuePairStatus {
     pub failed: AtomicBool,
-    /// It takes no more receive buffers.
+    /// The failed queue pair takes no more buffers from the shared receive queue.
     pub drained: AtomicBool,
 }
 
@@ -29,14 +29,14 @@ pub(super) struct ReceiveShare {
     queue: Arc<SharedReceiveQueue>,
     status: Arc<QueuePairStatus>,
     /// `None` once closed.
-    open: Option<Resources>,
+    open: Option<ConnectionResources>,
     /// Whether the queue pair was connected, so that messages may have come.
     pub connected: bool,
     /// Receive completions that were polled but not handled yet.
     pub backlog: Vec<Completion>,
 }
 
-struct Resources {
+struct ConnectionResources {
     pair: Arc<RawQueuePair>,
     completions: Arc<CompletionQueue>,
     reservation: Reservation,
@@ -44,7 +44,7 @@ struct Resources {
 
 /// A closed connection that waits for its last completions.
 pub(super) struct DrainingConnection {
-    resources: Resources,
+    resources: ConnectionResources,
     status: Arc<QueuePairStatus>,
     since: Instant,
 }
@@ -60,7 +60,11 @@ impl ReceiveShare {
             adapter: adapter.clone(),
             queue: reservation.queue().clone(),
             status: adapter.register_connection(pair.number()),
-            open: Some(Resources { pair: pair.raw.clone(), completions: completions.clone(), reservation }),
+            open: Some(ConnectionResources {
+                pair: pair.raw.clone(),
+                completions: completions.clone(),
+                reservation,
+            }),
             connected: false,
             backlog: Vec::new(),
         }
@@ -83,10 +87,10 @@ impl ReceiveShare {
         }
     }
 
-    fn close(&mut self) -> Option<Resources> {
+    fn close(&mut self) -> Option<ConnectionResources> {
         self.status.failed.store(true, Relaxed);
         self.backlog.drain(..).for_each(|completion| drop(self.queue.take(completion)));
-        // It fails only if the device is gone.
+        // Moving the queue pair to the error state fails only if the device is gone.
         self.open.take().inspect(|resources| drop(resources.pair.fail()))
     }
 }
@@ -105,7 +109,7 @@ impl Drop for ReceiveShare {
     }
 }
 
-impl Resources {
+impl ConnectionResources {
     /// Returns the slots of all completed receives to the pool.
     fn recycle(&self) {
         let mut polled = CompletionBuffer::new();
@@ -116,14 +120,14 @@ impl Resources {
 }
 
 impl DrainingConnection {
-    /// Returns true, having recycled its slots, if it can be dropped.
+    /// True once the connection has drained or timed out, and so can be dropped. Its slots are then back in the pool.
     pub fn finish(&mut self) -> bool {
         let drained = self.status.drained.load(Relaxed);
         if !drained && self.since.elapsed() < DRAIN_TIMEOUT {
             return false;
         }
         self.resources.recycle();
-        // Such a device does not flush a partly received message either.
+        // A device that never reported the drain does not flush a partly received message either, so count one slot as lost.
         self.resources.reservation.forfeit(u32::from(!drained));
         true
     }

@@ -11,10 +11,10 @@ use std::io::IoSlice;
 
 /// Where the bytes of a request come from.
 #[derive(Clone, Copy)]
-pub enum Source<'a> {
-    /// The device reads them from regions, after the posting.
+pub enum DataSource<'a> {
+    /// The device reads the bytes from registered memory, after the request is posted.
     Regions(&'a [Segment<'a>]),
-    /// The processor copies them into the request. Short ones only; the memory is free again at once.
+    /// The CPU copies the bytes into the request. For short payloads only; their memory can be reused at once.
     Inline(&'a [IoSlice<'a>]),
 }
 
@@ -24,14 +24,14 @@ pub enum Operation<'a> {
     /// Sends a message into one of the peer's receive buffers.
     Send {
         /// The message.
-        from: Source<'a>,
+        from: DataSource<'a>,
         /// Immediate data to send with it.
         immediate: Option<u32>,
     },
     /// Writes into a peer's region. With immediate data it consumes one of the peer's receive buffers and notifies it.
     Write {
         /// The bytes.
-        from: Source<'a>,
+        from: DataSource<'a>,
         /// The remote destination.
         to: RemoteAddress,
         /// Immediate data to send with the write.
@@ -91,8 +91,8 @@ impl<'a> WorkRequest<'a> {
     pub(super) fn segments(&self) -> usize {
         match self.operation {
             Operation::Send { from, .. } | Operation::Write { from, .. } => match from {
-                Source::Regions(segments) => segments.len(),
-                Source::Inline(parts) => parts.len(),
+                DataSource::Regions(segments) => segments.len(),
+                DataSource::Inline(parts) => parts.len(),
             },
             Operation::Read { into, .. } => into.len(),
             Operation::CompareSwap { .. } | Operation::FetchAdd { .. } => 1,
@@ -101,8 +101,8 @@ impl<'a> WorkRequest<'a> {
 
     fn inline_length(&self) -> Option<usize> {
         match self.operation {
-            Operation::Send { from: Source::Inline(parts), .. }
-            | Operation::Write { from: Source::Inline(parts), .. } => {
+            Operation::Send { from: DataSource::Inline(parts), .. }
+            | Operation::Write { from: DataSource::Inline(parts), .. } => {
                 Some(parts.iter().map(|part| part.len()).sum())
             }
             _ => None,
@@ -142,8 +142,8 @@ impl<'a> WorkRequest<'a> {
         };
         match self.operation {
             Operation::Send { from, .. } | Operation::Write { from, .. } => match from {
-                Source::Regions(segments) => registered(segments, into),
-                Source::Inline(parts) => into.iter_mut().zip(parts).for_each(|(to, from)| {
+                DataSource::Regions(segments) => registered(segments, into),
+                DataSource::Inline(parts) => into.iter_mut().zip(parts).for_each(|(to, from)| {
                     // `check` has limited the length to what a queue pair takes inline.
                     *to = Sge { addr: from.as_ptr().addr() as u64, length: from.len() as u32, lkey: 0 };
                 }),

@@ -9,15 +9,15 @@ const FULL_MEMBER: u16 = 0x8000;
 
 /// One entry of a device's GID table.
 #[derive(Clone, Debug)]
-pub struct Candidate {
+pub struct GidCandidate {
     pub device: String,
     pub address: PortAddress,
-    /// Whether its port is up.
+    /// Whether the GID's port is up.
     pub active: bool,
 }
 
 /// What is known about one listening address.
-pub struct Listener {
+pub struct ListenAddress {
     pub ip: IpAddr,
     /// The port GUID, if the address belongs to an IPoIB interface.
     pub guid: Option<[u8; 8]>,
@@ -26,7 +26,7 @@ pub struct Listener {
 
 /// The GID for each listener. If no address leads to a port, as where nodes are addressed by a management network,
 /// the first listener takes an InfiniBand port: InfiniBand needs no IP address.
-pub fn select<'a>(listeners: &[Listener], table: &'a [Candidate]) -> Vec<Option<&'a Candidate>> {
+pub fn select<'a>(listeners: &[ListenAddress], table: &'a [GidCandidate]) -> Vec<Option<&'a GidCandidate>> {
     let mut chosen: Vec<_> = listeners.iter().map(|listener| listener.select(table)).collect();
     let automatic = listeners.iter().all(|listener| listener.configured.is_none() && listener.guid.is_none());
     if automatic
@@ -38,14 +38,14 @@ pub fn select<'a>(listeners: &[Listener], table: &'a [Candidate]) -> Vec<Option<
     chosen
 }
 
-impl Candidate {
+impl GidCandidate {
     fn is_infiniband(&self) -> bool {
         self.address.kind == AddressKind::InfiniBand
     }
 }
 
-impl Listener {
-    fn select<'a>(&self, table: &'a [Candidate]) -> Option<&'a Candidate> {
+impl ListenAddress {
+    fn select<'a>(&self, table: &'a [GidCandidate]) -> Option<&'a GidCandidate> {
         let Some(DevicePort { device, port }) = &self.configured else {
             return table.iter().find(|gid| self.owns(gid));
         };
@@ -61,8 +61,9 @@ impl Listener {
             })
     }
 
-    /// Only the GUID is compared on InfiniBand: the subnet manager may change the prefix.
-    fn owns(&self, gid: &Candidate) -> bool {
+    /// True if this GID belongs to the listening address. On InfiniBand only the GUID is compared: the subnet manager may change
+    /// the prefix.
+    fn owns(&self, gid: &GidCandidate) -> bool {
         gid.address.ip() == Some(self.ip)
             || gid.is_infiniband() && self.guid.is_some_and(|guid| gid.address.gid[8..] == guid)
     }
@@ -91,16 +92,16 @@ mod tests {
     use super::*;
     use std::net::Ipv6Addr;
 
-    fn gid(device: &str, port: u8, index: u8, kind: AddressKind, gid: &str, active: bool) -> Candidate {
+    fn gid(device: &str, port: u8, index: u8, kind: AddressKind, gid: &str, active: bool) -> GidCandidate {
         let gid = gid.parse::<Ipv6Addr>().unwrap().octets();
-        Candidate {
+        GidCandidate {
             device: device.into(),
             address: PortAddress { port, index, gid, kind, interface: 0 },
             active,
         }
     }
 
-    fn roce() -> Vec<Candidate> {
+    fn roce() -> Vec<GidCandidate> {
         vec![
             gid("mlx5_0", 1, 0, RoceV1, "fe80::9", true),
             gid("mlx5_0", 1, 1, RoceV2, "fe80::9", true),
@@ -110,7 +111,7 @@ mod tests {
         ]
     }
 
-    fn infiniband() -> Vec<Candidate> {
+    fn infiniband() -> Vec<GidCandidate> {
         vec![
             gid("mlx4_0", 1, 0, InfiniBand, "fe80::1", false),
             gid("mlx4_0", 2, 0, InfiniBand, "fe80::2", true),
@@ -118,16 +119,16 @@ mod tests {
         ]
     }
 
-    fn at(ip: &str) -> Listener {
-        Listener { ip: ip.parse().unwrap(), guid: None, configured: None }
+    fn at(ip: &str) -> ListenAddress {
+        ListenAddress { ip: ip.parse().unwrap(), guid: None, configured: None }
     }
 
-    fn ipoib(guid: u64) -> Listener {
-        Listener { guid: Some(guid.to_be_bytes()), ..at("10.9.0.1") }
+    fn ipoib(guid: u64) -> ListenAddress {
+        ListenAddress { guid: Some(guid.to_be_bytes()), ..at("10.9.0.1") }
     }
 
-    fn chosen(listeners: &[Listener], table: &[Candidate]) -> Vec<String> {
-        let name = |gid: &Candidate| format!("{}:{}#{}", gid.device, gid.address.port, gid.address.index);
+    fn chosen(listeners: &[ListenAddress], table: &[GidCandidate]) -> Vec<String> {
+        let name = |gid: &GidCandidate| format!("{}:{}#{}", gid.device, gid.address.port, gid.address.index);
         select(listeners, table).into_iter().map(|gid| gid.map_or("-".into(), name)).collect()
     }
 
@@ -163,7 +164,10 @@ mod tests {
             ("10.1.0.1", "mlx5_0:2", "-"),
             ("10.1.0.1", "mlx5_7", "-"),
         ] {
-            assert_eq!(chosen(&[Listener { configured: port.parse().ok(), ..at(ip) }], &table), [wanted]);
+            assert_eq!(
+                chosen(&[ListenAddress { configured: port.parse().ok(), ..at(ip) }], &table),
+                [wanted]
+            );
         }
     }
 

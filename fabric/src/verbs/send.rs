@@ -11,7 +11,7 @@
 use super::attached::AttachedRegistration;
 use super::memory::{MemoryRegion, RemoteAddress};
 use super::queue_pair::QueuePair;
-use super::request::{Operation, Source, WorkRequest};
+use super::request::{DataSource, Operation, WorkRequest};
 use super::{Error, SLOT_BYTES};
 use crate::frame::{ACCESS_BYTES, HEADER_BYTES};
 use crate::provider::{Body, Frame};
@@ -25,11 +25,12 @@ const ROOM_BYTES: usize = 128 << 10;
 const BATCH: usize = 16;
 /// Maximum of outstanding one-sided operations.
 pub const OPERATIONS_MAX: usize = 32;
-/// Limit of their bytes, which the last may exceed: enough to fill any link, and few enough that rails share a long transfer.
+/// Limit of the bytes of outstanding one-sided operations, which the last may exceed: enough to fill any link, and few enough that
+/// rails share a long transfer.
 const OPERATION_BYTES_MAX: usize = 2 << 20;
 
 /// The memory that an outstanding request holds.
-enum InFlight {
+enum InFlightMemory {
     /// The send slot of a message.
     Slot(u16),
     /// The local memory of the operation with this id.
@@ -57,8 +58,8 @@ pub struct VerbsSender {
     /// Unsent bytes of all queued frames.
     waiting: usize,
     short: Vec<u8>,
-    /// With their requests' sequence numbers, in order.
-    in_flight: VecDeque<(u64, InFlight)>,
+    /// The memory held by outstanding requests, with their sequence numbers, in order.
+    in_flight: VecDeque<(u64, InFlightMemory)>,
     operations: usize,
     work_bytes: usize,
     /// The peer's receive window in messages.
@@ -169,7 +170,7 @@ impl VerbsSender {
     /// # Errors
     /// Posting failed.
     pub fn send_credit_update(&mut self, told: u32) -> Result<(), Error> {
-        let send = Operation::Send { from: Source::Regions(&[]), immediate: Some(told) };
+        let send = Operation::Send { from: DataSource::Regions(&[]), immediate: Some(told) };
         self.pair.post(&[WorkRequest::quiet(send)]).map(drop)
     }
 
@@ -178,7 +179,7 @@ impl VerbsSender {
         short.clear();
         self.fill(&mut MessageBuffer::Inline(&mut short, SLOT_BYTES));
         let parts = [IoSlice::new(&short)];
-        let send = Operation::Send { from: Source::Inline(&parts), immediate: Some(told) };
+        let send = Operation::Send { from: DataSource::Inline(&parts), immediate: Some(told) };
         let posted = self.pair.post(&[WorkRequest::quiet(send)]);
         self.sent = self.sent.wrapping_add(1);
         self.bytes += short.len() as u64;
@@ -186,7 +187,7 @@ impl VerbsSender {
         posted.map(drop)
     }
 
-    /// False if there is no free slot.
+    /// Copies queued frames into send slots and posts them. False if there is no free slot.
     fn send_slots(&mut self, told: u32) -> Result<bool, Error> {
         let most = (self.may_send() as usize).min(BATCH);
         let mut filled = [(0, 0); BATCH];
@@ -208,12 +209,12 @@ impl VerbsSender {
             *segment = [self.slots.segment(usize::from(*slot) * SLOT_BYTES, *length)?];
         }
         let requests: [WorkRequest<'_>; BATCH] = std::array::from_fn(|at| {
-            let from = Source::Regions(&segments[at]);
+            let from = DataSource::Regions(&segments[at]);
             WorkRequest::quiet(Operation::Send { from, immediate: Some(told) })
         });
         let first = self.pair.post(&requests[..count])?;
         for ((slot, length), sequence) in filled[..count].iter().zip(first..) {
-            self.in_flight.push_back((sequence, InFlight::Slot(*slot)));
+            self.in_flight.push_back((sequence, InFlightMemory::Slot(*slot)));
             self.bytes += *length as u64;
         }
         self.sent = self.sent.wrapping_add(count as u32);
@@ -268,11 +269,11 @@ impl VerbsSender {
     ) -> Result<(), Error> {
         let segments = [known.segment(span)?];
         let operation = match write {
-            true => Operation::Write { from: Source::Regions(&segments), to: place, immediate: None },
+            true => Operation::Write { from: DataSource::Regions(&segments), to: place, immediate: None },
             false => Operation::Read { into: &segments, from: place },
         };
         let sequence = self.pair.post(&[WorkRequest::signalled(operation)])?;
-        self.in_flight.push_back((sequence, InFlight::Work { work, write, span: span.clone() }));
+        self.in_flight.push_back((sequence, InFlightMemory::Work { work, write, span: span.clone() }));
         self.operations += 1;
         self.work_bytes += span.length();
         Ok(())
@@ -283,8 +284,8 @@ impl VerbsSender {
         self.pair.completed(sequence);
         while self.in_flight.front().is_some_and(|(number, _)| *number <= sequence) {
             match self.in_flight.pop_front() {
-                Some((_, InFlight::Slot(slot))) => self.free.push(slot),
-                Some((_, InFlight::Work { work, write, span })) => {
+                Some((_, InFlightMemory::Slot(slot))) => self.free.push(slot),
+                Some((_, InFlightMemory::Work { work, write, span })) => {
                     self.operations -= 1;
                     self.work_bytes -= span.length();
                     let (read, written) = if write { (0, span.length()) } else { (span.length(), 0) };

@@ -16,7 +16,7 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-/// Slots that are reposted together. Up to one fewer may wait for that.
+/// Slots are reposted in batches of this size, so up to `REPOST_BATCH - 1` free slots may be unposted.
 pub const REPOST_BATCH: usize = 16;
 
 /// The next queue's id, which distinguishes the completions of queues that share a completion queue.
@@ -77,7 +77,7 @@ impl SharedReceiveQueue {
         self.identity
     }
 
-    /// Its number of slots. A credit scheme must not promise the last `REPOST_BATCH - 1` of them.
+    /// The number of slots. A credit scheme must not promise the last `REPOST_BATCH - 1` of them.
     pub fn slots(&self) -> u32 {
         u32::try_from(self.posted.len()).unwrap_or(u32::MAX)
     }
@@ -131,7 +131,7 @@ impl SharedReceiveQueue {
         if idle.len() < REPOST_BATCH.min(self.posted.len()) {
             return;
         }
-        // On failure the slots stay idle, and are retried with the next one.
+        // On failure the slots stay idle, and are retried when the next slot is returned.
         if let Err(error) = self.post_idle(&mut idle) {
             tracing::warn!("{error}");
         }
@@ -164,7 +164,7 @@ impl SharedReceiveQueue {
         for (place, slot) in slots.iter().enumerate().take(REPOST_BATCH) {
             let offset = *slot as usize * self.slot_length as usize;
             let Ok(segment) = self.region.segment(offset, self.slot_length as usize) else { return 0 };
-            // SAFETY: within the two arrays. They are reached through these pointers only from here on.
+            // SAFETY: the index is within both arrays. They are reached through these pointers only from here on.
             unsafe {
                 *first_segment.add(place) = segment.raw;
                 let request = &mut *first.add(place);
@@ -174,7 +174,7 @@ impl SharedReceiveQueue {
                     (*first.add(place - 1)).next = first.add(place);
                 }
             }
-            // Set this first: the completion may arrive before `post` returns.
+            // Mark the slot as posted first: the completion may arrive before `post` returns.
             self.posted[*slot as usize].store(true, Ordering::Release);
         }
         let mut refused = std::ptr::null_mut();
@@ -214,7 +214,7 @@ pub struct ReceivedMessage {
 }
 
 impl ReceivedMessage {
-    /// The number of the local queue pair that received it.
+    /// The number of the local queue pair that received the message.
     pub fn queue_pair(&self) -> u32 {
         self.queue_pair
     }

@@ -40,7 +40,7 @@ async fn everybody_is_asked_once_and_answers() {
         assert_eq!(outcome.unwrap(), message(&[b'x', peer.node.0 as u8]));
     }
     assert_eq!(asked.load(SeqCst), 30);
-    // The root did not call all of them itself.
+    // The root called only a few peers directly; the tree reached the rest.
     assert!(crowd[0].status().peers.iter().filter(|peer| peer.calls > 0).count() <= 10);
 }
 
@@ -49,7 +49,7 @@ async fn the_part_of_a_peer_that_is_gone_is_asked_all_the_same() {
     let asked = Arc::new(AtomicUsize::new(0));
     let crowd = crowd(30, &asked).await;
     let peers: Vec<Peer> = crowd.iter().map(Endpoint::local).collect();
-    // The first peers of the second and third subtree.
+    // Close the inner nodes at the top of the second and third subtree.
     for gone in [4, 8] {
         crowd[gone].close().await;
     }

@@ -88,7 +88,7 @@ async fn a_message_longer_than_any_may_be_is_not_sent(world: Fixture) {
 async fn a_deadline_ends_a_call_and_nothing_else(world: Fixture) {
     let (caller, server) = world.pair().await;
     server.serve(ServiceId(101), service(|_, _| std::future::pending()));
-    // Otherwise the deadline may pass while it is still connecting.
+    // Connect first, so that the short deadline below does not expire during connection setup.
     ask(&caller, b"connect").await.unwrap();
     let started = Instant::now();
     let short = Duration::from_millis(50);

@@ -1,6 +1,6 @@
 //! Calls execute exactly once, in order, and reply to the right caller, over a network that cuts, delays, drops and half-closes.
 
-use crate::ledger::{Ledger, RequestShape};
+use crate::ledger::{RequestLedger, RequestShape};
 use crate::proxy::FaultProxy;
 use crate::world::{ECHO, Fixture, TIMEOUT, ask, eventually, message, on_grounds, peer, service, silent};
 use base::Prng;
@@ -26,9 +26,9 @@ mod round {
 }
 
 /// A caller and a server with a fault-injecting proxy between them, and the ledger of their requests.
-async fn relayed(world: &Fixture, seed: u64) -> (Endpoint, Endpoint, FaultProxy, Arc<Ledger>) {
+async fn relayed(world: &Fixture, seed: u64) -> (Endpoint, Endpoint, FaultProxy, Arc<RequestLedger>) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
-    let ledger: Arc<Ledger> = Arc::default();
+    let ledger: Arc<RequestLedger> = Arc::default();
     server.serve(ECHO, ledger.service());
     let relay = FaultProxy::to(server.address(), seed).await;
     caller.set_address(peer(2), relay.address);
@@ -36,7 +36,7 @@ async fn relayed(world: &Fixture, seed: u64) -> (Endpoint, Endpoint, FaultProxy,
 }
 
 /// One caller's random requests; some are one-way, and some are cancelled.
-async fn work(caller: Endpoint, ledger: Arc<Ledger>, seed: u64, count: usize, bytes_max: u64) {
+async fn work(caller: Endpoint, ledger: Arc<RequestLedger>, seed: u64, count: usize, bytes_max: u64) {
     let mut prng = Prng::new(seed);
     for _ in 0..count {
         let kind = RequestShape::any(&mut prng, bytes_max);
@@ -54,7 +54,13 @@ async fn work(caller: Endpoint, ledger: Arc<Ledger>, seed: u64, count: usize, by
     }
 }
 
-async fn work_of_many(caller: &Endpoint, ledger: &Arc<Ledger>, tasks: u64, count: usize, bytes_max: u64) {
+async fn work_of_many(
+    caller: &Endpoint,
+    ledger: &Arc<RequestLedger>,
+    tasks: u64,
+    count: usize,
+    bytes_max: u64,
+) {
     let tasks =
         (0..tasks).map(|seed| tokio::spawn(work(caller.clone(), ledger.clone(), seed, count, bytes_max)));
     for task in tasks.collect::<Vec<_>>() {
@@ -98,7 +104,7 @@ async fn a_network_that_stands_still_loses_nothing(world: Fixture) {
     let calls = (0..50).map(|_| ledger.call(&caller, peer(2), kind, TIMEOUT));
     let short = Duration::from_millis(20);
     let weather = async {
-        // Others run out of time meanwhile.
+        // While the proxy stalls, a call with a short timeout fails.
         let late = ledger.call(&caller, peer(2), kind, short).await;
         assert!(matches!(late, Err(Error::Deadline { .. } | Error::Busy(_))), "{late:?}");
         relay.hold(false);
@@ -125,10 +131,10 @@ async fn what_was_sent_to_a_former_life_fails_and_the_rest_succeeds(world: Fixtu
         let unsent = futures_util::future::join_all((0..6).map(|_| call(Priority::Lock)));
         let other = futures_util::future::join_all((0..3).map(|_| call(Priority::Data)));
         let weather = async {
-            // A handshake of the bulk lane that ends late would look like one more restart.
+            // Wait for the bulk lane's link: a handshake that finished after the restart would look like a second restart.
             eventually("the other requests run", || asked.load(SeqCst) == 7).await;
             relay.close(true);
-            // Otherwise unsent requests may still reach the server that is about to close.
+            // Wait until the proxy's connections are closed, so that no unsent request reaches the old server.
             relay.ended().await;
             server.close().await;
             let next = world.endpoint(2).await;

@@ -114,7 +114,7 @@ async fn closing_ends_calls_and_leaves_no_socket(world: Fixture) {
 
 async fn a_dropped_endpoint_is_a_closed_one(world: Fixture) {
     if world.variant.is_driven() {
-        // Does not apply: the driving thread holds the endpoint.
+        // Skip: the fixture's driver thread holds a clone of the endpoint, so dropping ours does not close it.
         return;
     }
     let (caller, server) = world.pair().await;

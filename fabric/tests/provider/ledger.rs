@@ -22,7 +22,7 @@ pub enum ExpectedExecution {
 }
 
 #[derive(Default)]
-struct Channel {
+struct ChannelLedger {
     /// Indexed by request number.
     sent: Vec<ExpectedExecution>,
     /// Request numbers in the order in which the service started them.
@@ -31,8 +31,8 @@ struct Channel {
 
 /// The requests between one caller and one server.
 #[derive(Default)]
-pub struct Ledger {
-    channels: [Mutex<Channel>; 4],
+pub struct RequestLedger {
+    channels: [Mutex<ChannelLedger>; 4],
 }
 
 /// A request's priority and sizes.
@@ -67,21 +67,21 @@ impl RequestShape {
 
 /// A service that dispatches to a separate ledger for each caller.
 pub fn by_caller(ledgers: Vec<(Peer, Arc<dyn Service>)>) -> Arc<dyn Service> {
-    Arc::new(ByCaller(ledgers))
+    Arc::new(PerCallerService(ledgers))
 }
 
-struct ByCaller(Vec<(Peer, Arc<dyn Service>)>);
+struct PerCallerService(Vec<(Peer, Arc<dyn Service>)>);
 
-impl Service for ByCaller {
+impl Service for PerCallerService {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
         let book = self.0.iter().find(|(peer, _)| *peer == from);
         book.expect("only those ask that have a book").1.clone().handle(from, request)
     }
 }
 
-impl Ledger {
+impl RequestLedger {
     /// The service that records executions. Some of its replies yield several times first.
-    pub fn service(self: &Arc<Ledger>) -> Arc<dyn Service> {
+    pub fn service(self: &Arc<RequestLedger>) -> Arc<dyn Service> {
         let ledger = self.clone();
         service(move |_: Peer, request: Message| {
             let number = u64::from_le_bytes(request.head[..8].try_into().expect("eight bytes are a number"));

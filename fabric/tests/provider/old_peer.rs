@@ -14,31 +14,31 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 const RECORDED: &str = include_str!("version2.hex");
-/// The timeout in the recorded requests of the new end.
+/// The timeout in the recorded requests that the current version sends to the old peer.
 const RECORDED_DEADLINE: Duration = Duration::from_secs(20);
 const OLD: Versions = Versions { min: 2, max: 2 };
-/// In front of each record: its length and flags.
+/// Bytes of a record's prefix, which holds its length and flags.
 const PREFIX_BYTES: usize = 4;
 
-enum Line {
+enum RecordedStep {
     Sends(Vec<u8>),
     Receives(Vec<u8>),
 }
 
-/// The conversation of this name.
-fn conversation(name: &str) -> Vec<Line> {
+/// Parses the recorded conversation with this name from `version2.hex`.
+fn conversation(name: &str) -> Vec<RecordedStep> {
     let lines = RECORDED.lines().skip_while(|line| *line != format!("= {name}")).skip(1);
     lines
         .take_while(|line| !line.starts_with('='))
         .filter(|line| line.starts_with(['<', '>']))
         .map(|line| {
             let bytes = line[1..].split_whitespace().flat_map(bytes).collect();
-            if line.starts_with('>') { Line::Sends(bytes) } else { Line::Receives(bytes) }
+            if line.starts_with('>') { RecordedStep::Sends(bytes) } else { RecordedStep::Receives(bytes) }
         })
         .collect()
 }
 
-/// `0a1b2c`, or `0a*3`.
+/// Parses hexadecimal bytes such as `0a1b2c`, or a repetition such as `0a*3`.
 fn bytes(word: &str) -> Vec<u8> {
     let (digits, times) = word
         .split_once('*')
@@ -57,12 +57,12 @@ async fn more(stream: &mut TcpStream, input: &mut Vec<u8>) {
     assert!(read > 0, "the new end hung up");
 }
 
-/// Plays the old peer's part.
-async fn play(stream: &mut TcpStream, mut input: Vec<u8>, lines: Vec<Line>) {
+/// Acts as the old peer: sends its recorded bytes, and checks the bytes that it receives.
+async fn play(stream: &mut TcpStream, mut input: Vec<u8>, lines: Vec<RecordedStep>) {
     for (at, line) in lines.into_iter().enumerate() {
         match line {
-            Line::Sends(bytes) => stream.write_all(&bytes).await.unwrap(),
-            Line::Receives(bytes) => {
+            RecordedStep::Sends(bytes) => stream.write_all(&bytes).await.unwrap(),
+            RecordedStep::Receives(bytes) => {
                 while input.len() < bytes.len() {
                     more(stream, &mut input).await;
                 }
@@ -82,7 +82,7 @@ fn describe(told: &[u8]) -> String {
     format!("{digits}\n{header:?}")
 }
 
-/// Test settings with the grants of the recording.
+/// A fixture with the slot and credit limits that the recording was made with.
 fn world() -> Fixture {
     let limits = Limits { window_kib: [16 << 10; 4], ..crate::world::relaxed_limits() };
     Fixture { limits, ..Fixture::on(Variant::TcpAuthenticated) }
@@ -169,7 +169,7 @@ fn no_recorded_frame_is_a_taken() {
         let lines = conversation(name);
         assert!(lines.len() >= 4, "{name} is recorded");
         for line in lines {
-            let (Line::Sends(bytes) | Line::Receives(bytes)) = line;
+            let (RecordedStep::Sends(bytes) | RecordedStep::Receives(bytes)) = line;
             let header = bytes[PREFIX_BYTES..PREFIX_BYTES + HEADER_BYTES].try_into().unwrap();
             assert_ne!(Header::decode(header).unwrap().kind, Kind::Taken);
         }

@@ -23,9 +23,9 @@ enum Fault {
     Cut,
     /// This direction is shut down cleanly; the other stays open.
     Close,
-    /// Nothing passes for a while, then all of it.
+    /// Data is held back for a while, then forwarded.
     Delay,
-    /// Nothing passes any more; after a while the connection ends.
+    /// No more data is forwarded; after a while the connection ends.
     Swallow,
 }
 
@@ -35,9 +35,9 @@ struct ProxyState {
     target: Mutex<SocketAddr>,
     /// A fault comes after this many bytes of a direction, on average; 0: none.
     bytes_mean: Mutex<u64>,
-    /// While true nothing passes.
+    /// While true, the proxy forwards no data.
     held: watch::Sender<bool>,
-    /// Connections end when this changes.
+    /// Changing this value closes all current connections.
     cut: watch::Sender<u64>,
     /// While true new connections are closed at once.
     closed: Mutex<bool>,
@@ -167,11 +167,15 @@ async fn carry(ours: TcpStream, mut cut: watch::Receiver<u64>, state: Arc<ProxyS
     }
 }
 
-/// The whole connection ends.
-struct Cut;
+/// The error with which one direction ends the whole connection.
+struct ConnectionCut;
 
 /// Forwards one direction until it or the whole connection ends.
-async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &ProxyState) -> Result<(), Cut> {
+async fn pass(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    state: &ProxyState,
+) -> Result<(), ConnectionCut> {
     let (mut left, mut fault) = state.next_fault();
     let mut portion = vec![0; PORTION as usize];
     let mut held = state.held.subscribe();
@@ -181,9 +185,9 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &ProxyStat
             let _ = to.shutdown().await;
             return Ok(());
         };
-        held.wait_for(|held| !held).await.map_err(|_| Cut)?;
+        held.wait_for(|held| !held).await.map_err(|_| ConnectionCut)?;
         *state.bytes.lock() += read as u64;
-        to.write_all(&portion[..read]).await.map_err(|_| Cut)?;
+        to.write_all(&portion[..read]).await.map_err(|_| ConnectionCut)?;
         if let Some(heard) = &*state.captured.lock() {
             heard.lock().extend_from_slice(&portion[..read]);
         }
@@ -193,7 +197,7 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &ProxyStat
         }
         // These sleeps are the injected delay, not waits for an event.
         match fault {
-            Fault::Cut => return Err(Cut),
+            Fault::Cut => return Err(ConnectionCut),
             Fault::Close => {
                 let _ = to.shutdown().await;
                 return Ok(());
@@ -201,7 +205,7 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, state: &ProxyStat
             Fault::Delay => tokio::time::sleep(state.random_delay()).await,
             Fault::Swallow => {
                 tokio::time::sleep(state.random_delay()).await;
-                return Err(Cut);
+                return Err(ConnectionCut);
             }
         }
         (left, fault) = state.next_fault();

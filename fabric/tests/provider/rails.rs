@@ -1,6 +1,6 @@
 //! Several rails between two nodes: all carry bulk data, and a failed one loses nothing and is used again when it recovers.
 
-use crate::ledger::{Ledger, RequestShape};
+use crate::ledger::{RequestLedger, RequestShape};
 use crate::proxy::FaultProxy;
 use crate::regions::{bytes_of, patterned};
 use crate::world::{ECHO, Fixture, TIMEOUT, eventually, on_grounds, pattern, peer};
@@ -45,9 +45,9 @@ async fn a_peer_tells_its_rails_and_all_carry_bulk(world: Fixture) {
 }
 
 /// A caller that knows two rails to one server, with a proxy on each.
-async fn two_rails(world: &Fixture) -> (Endpoint, Endpoint, [FaultProxy; 2], Arc<Ledger>) {
+async fn two_rails(world: &Fixture) -> (Endpoint, Endpoint, [FaultProxy; 2], Arc<RequestLedger>) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
-    let ledger: Arc<Ledger> = Arc::default();
+    let ledger: Arc<RequestLedger> = Arc::default();
     server.serve(ECHO, ledger.service());
     let relays = [FaultProxy::to(server.address(), 1).await, FaultProxy::to(server.address(), 2).await];
     caller.set_addresses(peer(2), &[relays[0].address, relays[1].address]);
@@ -109,7 +109,7 @@ async fn calls_of_a_lane_keep_to_one_rail(world: Fixture) {
     let mut carried: Vec<u64> =
         relays.iter().zip(before).map(|(relay, before)| relay.bytes() - before).collect();
     carried.sort_unstable();
-    // The other rail may still have carried its handshake.
+    // One rail carries all calls; the idle rail may have carried a few handshake bytes.
     assert!(carried[0] < 1_000 && carried[1] > 10_000, "{carried:?}");
     ledger.check();
 }

@@ -150,7 +150,7 @@ async fn a_revoked_or_dropped_region_is_reached_by_nobody(world: Fixture) {
     caller.write(&new, 0, &[here.part(0, 5).unwrap()], TIMEOUT).await.unwrap();
     let kept = there.span();
     drop(there);
-    // Its memory serves another region by now, for which the key is not good.
+    // A new region may reuse the dropped region's memory; the old keys must not give access to it.
     let next = patterned(&server, 10_000, 4);
     for key in [old, new] {
         let outcome = caller.write(&key, 0, &[here.span()], TIMEOUT).await;

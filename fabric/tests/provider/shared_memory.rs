@@ -1,7 +1,7 @@
 //! Upgrading to shared memory: the first link is TCP and advertises the Unix socket; calls then switch over, and back if it
 //! fails.
 
-use crate::ledger::{Ledger, RequestShape};
+use crate::ledger::{RequestLedger, RequestShape};
 use crate::variant::Variant;
 use crate::world::{
     ECHO, Fixture, TIMEOUT, ask, carrying, eventually, message, on_grounds, over_shm, peer, run, service,
@@ -56,7 +56,7 @@ async fn what_waits_for_a_slot_goes_when_a_better_way_has_come_up_meanwhile(worl
         }),
     );
     caller.set_address(peer(2), server.address());
-    // More than the channel has slots (256), begun before any link is up.
+    // Start more calls than the channel has slots (256), before any link is up.
     let calls = (0..600).map(|_| {
         let caller = caller.clone();
         tokio::spawn(async move { caller.call(peer(2), ECHO, Priority::Data, message(b"x"), TIMEOUT).await })
@@ -91,7 +91,7 @@ async fn garbage_at_the_local_socket_is_refused(world: Fixture) {
         for socket in sockets {
             let mut stream = UnixStream::connect(socket).unwrap();
             stream.write_all(&[0x5a; 400]).unwrap();
-            // It hangs up, after a refusal or at once.
+            // The endpoint closes the connection, with or without sending a refusal.
             let _ = stream.read_to_end(&mut Vec::new());
         }
     })
@@ -103,7 +103,7 @@ async fn garbage_at_the_local_socket_is_refused(world: Fixture) {
 
 async fn links_that_end_under_calls_lose_nothing(world: Fixture) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
-    let ledger: Arc<Ledger> = Arc::default();
+    let ledger: Arc<RequestLedger> = Arc::default();
     server.serve(ECHO, ledger.service());
     // A second address of the same server: switching between the two closes all links.
     let relay = crate::proxy::FaultProxy::to(server.address(), 5).await;

@@ -3,7 +3,7 @@
 //! Two callers use two servers, over two proxied TCP rails and over shared memory links that are closed repeatedly. No call may
 //! be lost, duplicated or answered to the wrong caller, and memory must stay flat.
 
-use crate::ledger::{Ledger, RequestShape};
+use crate::ledger::{RequestLedger, RequestShape};
 use crate::proxy::FaultProxy;
 use crate::regions::{bytes_of, patterned};
 use crate::world::{ECHO, Fixture, TIMEOUT, eventually, on_grounds, pattern, peer, resident_bytes};
@@ -23,20 +23,20 @@ fn length() -> Duration {
 }
 
 /// State shared by the tasks of a run.
-struct Run {
+struct SoakProgress {
     end: Instant,
     over: AtomicBool,
     done: AtomicU64,
 }
 
-impl Run {
+impl SoakProgress {
     fn goes_on(&self) -> bool {
         Instant::now() < self.end
     }
 }
 
 /// One task's calls and one-way messages. Some are cancelled.
-async fn ask(run: Arc<Run>, caller: Endpoint, ledgers: Arc<Vec<Arc<Ledger>>>, seed: u64) {
+async fn ask(run: Arc<SoakProgress>, caller: Endpoint, ledgers: Arc<Vec<Arc<RequestLedger>>>, seed: u64) {
     let mut prng = Prng::new(seed);
     while run.goes_on() {
         let which = prng.below(ledgers.len() as u64) as usize;
@@ -62,7 +62,7 @@ async fn ask(run: Arc<Run>, caller: Endpoint, ledgers: Arc<Vec<Arc<Ledger>>>, se
 }
 
 /// One task's transfers into and out of a region of its own.
-async fn transfer(run: Arc<Run>, caller: Endpoint, server: Endpoint, seed: u64) {
+async fn transfer(run: Arc<SoakProgress>, caller: Endpoint, server: Endpoint, seed: u64) {
     let mut prng = Prng::new(seed);
     let there = server.register(200_000).unwrap();
     let key = there.grant(caller.local(), Rights::ALL).unwrap();
@@ -93,7 +93,7 @@ async fn transfer(run: Arc<Run>, caller: Endpoint, server: Endpoint, seed: u64) 
 }
 
 /// Injects a fault after each batch of work: cuts, stalls and outages of rails, and address changes.
-async fn inject_faults(run: Arc<Run>, caller: Endpoint, rails: Vec<[FaultProxy; 2]>, seed: u64) {
+async fn inject_faults(run: Arc<SoakProgress>, caller: Endpoint, rails: Vec<[FaultProxy; 2]>, seed: u64) {
     let mut prng = Prng::new(seed);
     while run.goes_on() {
         let (before, pause) = (run.done.load(SeqCst), 20 + prng.below(60));
@@ -132,7 +132,7 @@ async fn inject_faults(run: Arc<Run>, caller: Endpoint, rails: Vec<[FaultProxy; 
 }
 
 async fn nothing_is_lost_doubled_or_led_astray(world: Fixture) {
-    let run = Arc::new(Run {
+    let run = Arc::new(SoakProgress {
         end: Instant::now() + length(),
         over: AtomicBool::new(false),
         done: AtomicU64::new(0),
@@ -141,7 +141,7 @@ async fn nothing_is_lost_doubled_or_led_astray(world: Fixture) {
     let (mut tasks, mut injectors, mut books, mut kept) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (at, node) in [(0u64, 11), (1, 12)] {
         let caller = world.endpoint(node).await;
-        let ledgers: Arc<Vec<Arc<Ledger>>> = Arc::new(vec![Arc::default(), Arc::default()]);
+        let ledgers: Arc<Vec<Arc<RequestLedger>>> = Arc::new(vec![Arc::default(), Arc::default()]);
         let mut rails = Vec::new();
         for (which, server) in servers.iter().enumerate() {
             let seed = at * 10 + which as u64;

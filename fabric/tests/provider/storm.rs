@@ -15,7 +15,7 @@ struct ChildProcess(Child);
 
 impl Drop for ChildProcess {
     fn drop(&mut self) {
-        // It may be dead already.
+        // The child may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -35,7 +35,7 @@ impl ChildProcess {
     }
 }
 
-/// Does nothing, unless it is the other process: then it serves until its standard input closes (its parent is gone).
+/// The child process that `start` runs: serves calls until its standard input closes. Does nothing in a normal test run.
 #[tokio::test]
 async fn the_other_process() {
     if std::env::var_os(CHILD).is_none() {

@@ -25,12 +25,12 @@ pub const ECHO: ServiceId = ServiceId(100);
 pub const PRIORITIES: [Priority; 4] = [Priority::Control, Priority::Lock, Priority::Meta, Priority::Data];
 
 /// A temporary directory, removed with the last fixture that uses it.
-pub struct Directory {
+pub struct TempDirectory {
     path: PathBuf,
     ours: bool,
 }
 
-impl Drop for Directory {
+impl Drop for TempDirectory {
     fn drop(&mut self) {
         if self.ours {
             // Best effort: nothing else uses the directory.
@@ -41,9 +41,9 @@ impl Drop for Directory {
 
 /// Threads that drive endpoints until the fixture is dropped.
 #[derive(Default)]
-pub struct Drivers(Mutex<Vec<(oneshot::Sender<()>, JoinHandle<()>)>>);
+pub struct DriverThreads(Mutex<Vec<(oneshot::Sender<()>, JoinHandle<()>)>>);
 
-impl Drop for Drivers {
+impl Drop for DriverThreads {
     fn drop(&mut self) {
         for (end, thread) in self.0.lock().drain(..) {
             drop(end);
@@ -60,8 +60,8 @@ pub struct Fixture {
     pub key: u8,
     pub cluster: &'static str,
     pub limits: Limits,
-    pub drivers: Arc<Drivers>,
-    pub directory: Arc<Directory>,
+    pub drivers: Arc<DriverThreads>,
+    pub directory: Arc<TempDirectory>,
 }
 
 impl Default for Fixture {
@@ -70,7 +70,7 @@ impl Default for Fixture {
     }
 }
 
-/// The default limits, with time for a starved endpoint to connect.
+/// The default limits, with longer connect and handshake timeouts for a busy machine.
 pub fn relaxed_limits() -> Limits {
     Limits { handshake: TIMEOUT, connect: TIMEOUT, ..Limits::default() }
 }
@@ -114,7 +114,7 @@ impl Fixture {
             cluster: "blue",
             limits: relaxed_limits(),
             drivers: Arc::default(),
-            directory: Arc::new(Directory { path: directory.to_owned(), ours: ours && variant.is_shm() }),
+            directory: Arc::new(TempDirectory { path: directory.to_owned(), ours: ours && variant.is_shm() }),
         }
     }
 
@@ -211,9 +211,9 @@ fn world_number() -> usize {
     LAST.fetch_add(1, SeqCst)
 }
 
-struct Closure<F>(F);
+struct ClosureService<F>(F);
 
-impl<F, A> Service for Closure<F>
+impl<F, A> Service for ClosureService<F>
 where
     F: Fn(Peer, Message) -> A + Send + Sync + 'static,
     A: Future<Output = Message> + Send + 'static,
@@ -229,7 +229,7 @@ where
     F: Fn(Peer, Message) -> A + Send + Sync + 'static,
     A: Future<Output = Message> + Send + 'static,
 {
-    Arc::new(Closure(closure))
+    Arc::new(ClosureService(closure))
 }
 
 /// A service that never replies, and its count of requests.
@@ -312,7 +312,7 @@ macro_rules! on_every_provider {
 
 pub(crate) use {on_every_provider, on_ground, on_grounds};
 
-/// The limit for a promised latency: exact in the long run, and with room for a slow or busy machine otherwise.
+/// The latency bound to assert: `promised` itself with `SSI_TEST_LONG`, otherwise ten times that, for a slow or busy machine.
 pub fn time_limit(promised: Duration) -> Duration {
     if std::env::var_os("SSI_TEST_LONG").is_some() { promised } else { promised * 10 }
 }

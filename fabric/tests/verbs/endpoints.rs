@@ -30,9 +30,9 @@ impl Service for Echo {
 }
 
 /// Never replies.
-pub struct Silent;
+pub struct SilentService;
 
-impl Service for Silent {
+impl Service for SilentService {
     fn handle(self: Arc<Self>, _: Peer, _: Message) -> Reply {
         Reply::later(std::future::pending())
     }

@@ -1,23 +1,23 @@
 //! Failures: revoked memory, wrong keys, vanished peers and ended connections.
 
-use crate::world::{ConnectionEnd, Event, REGION, connected, connected_with, pattern};
+use crate::world::{CompletionEvent, ConnectionEnd, REGION, connected, connected_with, pattern};
 use fabric::verbs::{
-    CompletionError, Error, MemoryRegion, Operation, QueuePairConfig, QueuePairState, RemoteAccess,
-    RemoteAddress, Source, WorkId, WorkRequest,
+    CompletionError, DataSource, Error, MemoryRegion, Operation, QueuePairConfig, QueuePairState,
+    RemoteAccess, RemoteAddress, WorkId, WorkRequest,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-fn write_of<'a>(from: Source<'a>, to: RemoteAddress) -> WorkRequest<'a> {
+fn write_of<'a>(from: DataSource<'a>, to: RemoteAddress) -> WorkRequest<'a> {
     WorkRequest::signalled(Operation::Write { from, to, immediate: None })
 }
 
 /// Writes 1000 bytes of the near region, and returns the completion's status.
 fn write(near: &mut ConnectionEnd, to: RemoteAddress) -> Result<(), CompletionError> {
     let parts = [near.region.segment(0, 1000).unwrap()];
-    near.pair.post(&[write_of(Source::Regions(&parts), to)]).unwrap();
+    near.pair.post(&[write_of(DataSource::Regions(&parts), to)]).unwrap();
     match near.wait().remove(0) {
-        Event::Failed(_, failure) => Err(failure),
+        CompletionEvent::Failed(_, failure) => Err(failure),
         _ => Ok(()),
     }
 }
@@ -90,9 +90,9 @@ fn a_region_that_is_dropped_under_its_requests_ends_them_and_frees_nothing_too_e
         let Some((mut near, far)) = connected() else { return };
         let region = near.region_beside();
         let parts = [region.segment(0, REGION).unwrap()];
-        let request = write_of(Source::Regions(&parts), far.region.place());
+        let request = write_of(DataSource::Regions(&parts), far.region.place());
         near.pair.post(&[request; 4]).unwrap();
-        // Sometimes the device has not begun, sometimes it is in the midst, on either side.
+        // Deregister the local or the remote region, racing with the posted writes: they may or may not have started.
         match turn % 2 {
             0 => drop(region),
             _ => far.region.revoke().unwrap(),
@@ -102,8 +102,8 @@ fn a_region_that_is_dropped_under_its_requests_ends_them_and_frees_nothing_too_e
             for events in near.wait_for_answer_or_end() {
                 ended += 1;
                 match events {
-                    Event::Sent(_) => {}
-                    Event::Failed(WorkId::Send { .. }, failure) => {
+                    CompletionEvent::Sent(_) => {}
+                    CompletionEvent::Failed(WorkId::Send { .. }, failure) => {
                         assert!(known.contains(&failure), "{failure:?}");
                     }
                     _ => panic!("nothing is received here"),
@@ -120,7 +120,7 @@ fn no_byte_changes_after_a_region_is_revoked_in_the_midst_of_a_write() {
         let Some((mut near, far)) = connected() else { return };
         near.fill(0, &vec![0xff; REGION]);
         let parts = [near.region.segment(0, REGION).unwrap()];
-        near.pair.post(&[write_of(Source::Regions(&parts), far.region.place())]).unwrap();
+        near.pair.post(&[write_of(DataSource::Regions(&parts), far.region.place())]).unwrap();
         // Wait until part of the write has arrived, a different part in each round.
         let until = far.region.word(turn * (REGION / 64)).unwrap();
         while until.load(SeqCst) == 0 {
@@ -129,7 +129,8 @@ fn no_byte_changes_after_a_region_is_revoked_in_the_midst_of_a_write() {
         far.region.revoke().unwrap();
         let then = far.bytes(0, REGION);
         caught += usize::from(then.contains(&0));
-        let whole = near.wait_for_answer_or_end().iter().all(|events| matches!(events, Event::Sent(_)));
+        let whole =
+            near.wait_for_answer_or_end().iter().all(|events| matches!(events, CompletionEvent::Sent(_)));
         assert!(!whole || !then.contains(&0), "a write that was cut off was told as done");
         assert!(far.bytes(0, REGION) == then);
     }
@@ -143,7 +144,7 @@ fn a_connection_that_is_ended_flushes_every_request_also_the_quiet_ones() {
     far.pair.fail().unwrap();
     assert_eq!(far.pair.state().unwrap(), QueuePairState::Failed);
     near.pair.fail().unwrap();
-    let quiet = WorkRequest::quiet(Operation::Send { from: Source::Regions(&[]), immediate: None });
+    let quiet = WorkRequest::quiet(Operation::Send { from: DataSource::Regions(&[]), immediate: None });
     near.post(&[quiet; 20]);
     let failed = near.wait_failed(20);
     assert_eq!(failed, (0..20).map(|number| (number, CompletionError::Flushed)).collect::<Vec<_>>());
@@ -155,7 +156,7 @@ fn a_peer_whose_queue_pair_is_gone_is_known_by_its_silence() {
     let config = QueuePairConfig { timeout_power: 12, retries: 2, ..QueuePairConfig::default() };
     let Some((mut near, far)) = connected_with(config, 64) else { return };
     drop(far.pair);
-    let send = WorkRequest::signalled(Operation::Send { from: Source::Regions(&[]), immediate: None });
+    let send = WorkRequest::signalled(Operation::Send { from: DataSource::Regions(&[]), immediate: None });
     near.post(&[send; 2]);
     assert_eq!(near.wait_failed(2), [(0, CompletionError::NoAnswer), (1, CompletionError::Flushed)]);
 }
@@ -164,7 +165,7 @@ fn a_peer_whose_queue_pair_is_gone_is_known_by_its_silence() {
 fn a_message_that_is_too_long_for_a_buffer_ends_the_connection_at_both_ends() {
     let Some((mut near, mut far)) = connected() else { return };
     let parts = [near.region.segment(0, 5000).unwrap()];
-    let send = Operation::Send { from: Source::Regions(&parts), immediate: None };
+    let send = Operation::Send { from: DataSource::Regions(&parts), immediate: None };
     near.pair.post(&[WorkRequest::signalled(send)]).unwrap();
     let failed = near.wait_failed(1);
     assert!(
@@ -172,8 +173,8 @@ fn a_message_that_is_too_long_for_a_buffer_ends_the_connection_at_both_ends() {
         "{failed:?}"
     );
     let events = far.wait();
-    // Soft-RoCE reports it as a failed operation.
-    let [Event::Failed(WorkId::Receive { .. }, failure)] = events[..] else { panic!("{events:?}") };
+    // Soft-RoCE reports the oversized message as a failed operation instead of a length error.
+    let [CompletionEvent::Failed(WorkId::Receive { .. }, failure)] = events[..] else { panic!("{events:?}") };
     assert!(
         [CompletionError::LocalLength, CompletionError::LocalOperation].contains(&failure),
         "{failure:?}"
@@ -187,7 +188,7 @@ fn whatever_is_dropped_first_devices_are_closed_and_memory_is_freed() {
         let devices = [&near, &far].map(|end| Arc::downgrade(end.domain.device()));
         let memories = [&near, &far].map(|end| Arc::downgrade(end.region.memory()));
         let parts = [near.region.segment(0, 5000).unwrap()];
-        near.pair.post(&[write_of(Source::Regions(&parts), far.region.place())]).unwrap();
+        near.pair.post(&[write_of(DataSource::Regions(&parts), far.region.place())]).unwrap();
         let ConnectionEnd { pair, region, receives, completions, domain, polled: _ } = far;
         match turn % 3 {
             0 => drop((domain, completions, receives, region, pair, near)),
@@ -203,7 +204,7 @@ fn whatever_is_dropped_first_devices_are_closed_and_memory_is_freed() {
                 domain,
             )),
         }
-        // In the last case the near queue pair is still there, and holds its device.
+        // All memory is freed. So are the devices, except in the third drop order, where the near queue pair still holds one.
         assert!(memories.iter().all(|memory| memory.upgrade().is_none()), "turn {turn}");
         assert!(turn % 3 == 2 || devices.iter().all(|device| device.upgrade().is_none()), "turn {turn}");
     }
@@ -212,7 +213,7 @@ fn whatever_is_dropped_first_devices_are_closed_and_memory_is_freed() {
 #[test]
 fn completions_of_one_queue_are_refused_by_another() {
     let Some((mut near, mut far)) = connected() else { return };
-    let send = Operation::Send { from: Source::Regions(&[]), immediate: None };
+    let send = Operation::Send { from: DataSource::Regions(&[]), immediate: None };
     let sequence = near.post(&[WorkRequest::signalled(send)]);
     near.wait_sent(sequence);
     far.completions.poll(&mut far.polled).unwrap();

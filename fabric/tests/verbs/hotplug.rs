@@ -8,13 +8,13 @@ fn shell(script: &str) -> bool {
     std::process::Command::new("sh").args(["-ec", script]).status().expect("there is a shell").success()
 }
 
-/// An address on the loopback interface, which can move to an RDMA device's. It is removed from both.
-struct Address {
+/// An IP address that a test moves from loopback to an RDMA device's interface. Dropping this removes it from both.
+struct TemporaryAddress {
     ip: IpAddr,
     interface: String,
 }
 
-impl Drop for Address {
+impl Drop for TemporaryAddress {
     fn drop(&mut self) {
         shell(&format!(
             "for dev in lo {}; do ip address flush dev $dev to {}/32; done",
@@ -33,7 +33,8 @@ fn a_port_that_appears_late_at_either_end_is_used() {
             let IpAddr::V4(own) = rails[0][column] else { unreachable!("rails are IPv4") };
             let interfaces = if_addrs::get_if_addrs().unwrap();
             let interface = interfaces.into_iter().find(|interface| interface.ip() == own).unwrap().name;
-            let late = Address { ip: std::net::Ipv4Addr::from_bits(own.to_bits() + 200).into(), interface };
+            let late =
+                TemporaryAddress { ip: std::net::Ipv4Addr::from_bits(own.to_bits() + 200).into(), interface };
             assert!(shell(&format!("ip address add {}/32 dev lo", late.ip)));
             let mut rails = rails.clone();
             rails[0][column] = late.ip;

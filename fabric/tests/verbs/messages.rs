@@ -1,10 +1,12 @@
 //! Sends into shared receive buffers: inline and not, in batches, and with completion events.
 
 use crate::world::{self, SLOTS, connected, connected_with, pattern};
-use fabric::verbs::{Error, Operation, QueuePairConfig, QueuePairState, REPOST_BATCH, Source, WorkRequest};
+use fabric::verbs::{
+    DataSource, Error, Operation, QueuePairConfig, QueuePairState, REPOST_BATCH, WorkRequest,
+};
 use std::io::IoSlice;
 
-fn send<'a>(from: Source<'a>, immediate: Option<u32>) -> Operation<'a> {
+fn send<'a>(from: DataSource<'a>, immediate: Option<u32>) -> Operation<'a> {
     Operation::Send { from, immediate }
 }
 
@@ -21,7 +23,7 @@ fn messages_arrive_whole_and_in_order_in_more_numbers_than_there_are_buffers() {
         let requests: Vec<WorkRequest> = parts
             .iter()
             .zip(next..)
-            .map(|(part, at)| WorkRequest::quiet(send(Source::Inline(part), Some(at as u32))))
+            .map(|(part, at)| WorkRequest::quiet(send(DataSource::Inline(part), Some(at as u32))))
             .collect();
         if !requests.is_empty() {
             near.post(&requests);
@@ -53,7 +55,7 @@ fn a_message_is_gathered_from_several_places_of_a_region() {
     near.fill(9000, &bytes[1001..]);
     let segment = |offset, length| near.region.segment(offset, length).unwrap();
     let parts = [segment(5, 1000), segment(70_001, 1), segment(9000, 1999)];
-    let request = WorkRequest::signalled(send(Source::Regions(&parts), None));
+    let request = WorkRequest::signalled(send(DataSource::Regions(&parts), None));
     let sequence = near.pair.post(&[request]).unwrap();
     let received = far.wait_received(1).remove(0);
     assert_eq!((&received[..], received.immediate(), received.written()), (&bytes[..], None, None));
@@ -63,7 +65,7 @@ fn a_message_is_gathered_from_several_places_of_a_region() {
 #[test]
 fn an_empty_message_is_a_message() {
     let Some((mut near, mut far)) = connected() else { return };
-    near.post(&[WorkRequest::signalled(send(Source::Regions(&[]), Some(9)))]);
+    near.post(&[WorkRequest::signalled(send(DataSource::Regions(&[]), Some(9)))]);
     let received = far.wait_received(1).remove(0);
     assert_eq!((received.len(), received.immediate()), (0, Some(9)));
 }
@@ -72,12 +74,12 @@ fn an_empty_message_is_a_message() {
 fn a_message_that_is_kept_stays_as_it_is_while_others_come() {
     let Some((mut near, mut far)) = connected() else { return };
     let first = pattern(7, 100);
-    near.post(&[WorkRequest::quiet(send(Source::Inline(&[IoSlice::new(&first)]), None))]);
+    near.post(&[WorkRequest::quiet(send(DataSource::Inline(&[IoSlice::new(&first)]), None))]);
     let kept = far.wait_received(1).remove(0);
     for seed in 0..2 * u64::from(SLOTS) {
         let other = pattern(100 + seed, 100);
         let sequence =
-            near.post(&[WorkRequest::signalled(send(Source::Inline(&[IoSlice::new(&other)]), None))]);
+            near.post(&[WorkRequest::signalled(send(DataSource::Inline(&[IoSlice::new(&other)]), None))]);
         assert_eq!(&far.wait_received(1)[0][..], &other[..]);
         near.wait_sent(sequence);
     }
@@ -88,7 +90,7 @@ fn a_message_that_is_kept_stays_as_it_is_while_others_come() {
 fn a_sender_waits_for_a_receiver_without_buffers_and_goes_on_when_there_are_some() {
     let slots = REPOST_BATCH as u32;
     let Some((mut near, mut far)) = connected_with(QueuePairConfig::default(), slots) else { return };
-    let number = |at: u32| WorkRequest::quiet(send(Source::Regions(&[]), Some(at)));
+    let number = |at: u32| WorkRequest::quiet(send(DataSource::Regions(&[]), Some(at)));
     let requests: Vec<WorkRequest> = (0..slots + 4).map(number).collect();
     near.post(&requests);
     let held = far.wait_received(slots as usize);
@@ -102,7 +104,7 @@ fn a_sender_waits_for_a_receiver_without_buffers_and_goes_on_when_there_are_some
 fn an_armed_queue_wakes_its_sleeper_once_and_a_queue_that_is_not_armed_does_not() {
     let Some((mut near, mut far)) = connected() else { return };
     let mut message = || {
-        let sequence = near.post(&[WorkRequest::signalled(send(Source::Regions(&[]), None))]);
+        let sequence = near.post(&[WorkRequest::signalled(send(DataSource::Regions(&[]), None))]);
         near.wait_sent(sequence);
     };
     message();
@@ -123,7 +125,7 @@ fn an_armed_queue_wakes_its_sleeper_once_and_a_queue_that_is_not_armed_does_not(
 fn a_full_send_queue_takes_nothing_and_has_room_again_after_a_completion() {
     let config = QueuePairConfig { depth: 8, signal_every: 4, ..QueuePairConfig::default() };
     let Some((mut near, mut far)) = connected_with(config, SLOTS) else { return };
-    let request = WorkRequest::quiet(send(Source::Regions(&[]), None));
+    let request = WorkRequest::quiet(send(DataSource::Regions(&[]), None));
     near.post(&[request; 6]);
     assert!(matches!(near.pair.post(&[request; 3]), Err(Error::Full { capacity: 8 })));
     let last = near.post(&[request; 2]);
@@ -137,12 +139,12 @@ fn a_full_send_queue_takes_nothing_and_has_room_again_after_a_completion() {
 fn what_a_queue_pair_cannot_take_is_refused_before_anything_is_posted() {
     let Some((mut near, far)) = connected() else { return };
     let long = vec![0; near.pair.inline_max() + 1];
-    let good = WorkRequest::quiet(send(Source::Regions(&[]), None));
+    let good = WorkRequest::quiet(send(DataSource::Regions(&[]), None));
     let parts = [IoSlice::new(&long)];
-    let inline = WorkRequest::quiet(send(Source::Inline(&parts), None));
+    let inline = WorkRequest::quiet(send(DataSource::Inline(&parts), None));
     assert!(matches!(near.pair.post(&[good, inline]), Err(Error::TooMuch { .. })));
     let many = [near.region.segment(0, 1).unwrap(); 5];
-    let gathered = WorkRequest::quiet(send(Source::Regions(&many), None));
+    let gathered = WorkRequest::quiet(send(DataSource::Regions(&many), None));
     assert!(matches!(near.pair.post(&[good, gathered]), Err(Error::TooMuch { limit: 4, .. })));
     assert!(matches!(near.region.segment(world::REGION - 1, 2), Err(Error::Outside { .. })));
     assert_eq!(near.pair.next_sequence(), 0);

@@ -1,7 +1,7 @@
 //! One-sided operations: writes, writes with immediate data, and reads; scattered, gathered and long.
 
-use crate::world::{ConnectionEnd, Event, REGION, connected, pattern};
-use fabric::verbs::{MemoryRegion, Operation, Segment, Source, WorkRequest};
+use crate::world::{CompletionEvent, ConnectionEnd, REGION, connected, pattern};
+use fabric::verbs::{DataSource, MemoryRegion, Operation, Segment, WorkRequest};
 use std::io::IoSlice;
 
 fn segment(region: &MemoryRegion, offset: usize, length: usize) -> Segment<'_> {
@@ -15,7 +15,7 @@ fn a_write_puts_bytes_where_they_belong_and_nowhere_else() {
     near.fill(17, &bytes);
     far.fill(0, &vec![0xee; REGION]);
     let (parts, to) = ([segment(&near.region, 17, bytes.len())], far.region.place().further(4099));
-    let write = Operation::Write { from: Source::Regions(&parts), to, immediate: None };
+    let write = Operation::Write { from: DataSource::Regions(&parts), to, immediate: None };
     let sequence = near.pair.post(&[WorkRequest::signalled(write)]).unwrap();
     near.wait_sent(sequence);
     assert_eq!(far.bytes(4099, bytes.len()), bytes);
@@ -30,9 +30,10 @@ fn a_whole_region_goes_in_one_write_and_comes_back_in_one_read() {
     let bytes = pattern(2, REGION);
     near.fill(0, &bytes);
     let parts = [segment(&near.region, 0, REGION)];
-    let write = Operation::Write { from: Source::Regions(&parts), to: far.region.place(), immediate: None };
+    let write =
+        Operation::Write { from: DataSource::Regions(&parts), to: far.region.place(), immediate: None };
     near.pair.post(&[WorkRequest::quiet(write)]).unwrap();
-    // Behind the write on the same connection: it reads what was written.
+    // A read posted after the write on the same connection returns the written bytes.
     let back = near.region_beside();
     let into = [back.segment(0, REGION).unwrap()];
     let read = Operation::Read { into: &into, from: far.region.place() };
@@ -51,7 +52,7 @@ fn a_write_with_a_number_tells_the_other_end_when_its_bytes_are_there() {
     near.fill(0, &bytes);
     let parts = [segment(&near.region, 0, bytes.len())];
     let write =
-        Operation::Write { from: Source::Regions(&parts), to: far.region.place(), immediate: Some(42) };
+        Operation::Write { from: DataSource::Regions(&parts), to: far.region.place(), immediate: Some(42) };
     let sequence = near.pair.post(&[WorkRequest::signalled(write)]).unwrap();
     let received = far.wait_received(1).remove(0);
     assert_eq!((received.immediate(), received.written()), (Some(42), Some(10_000)));
@@ -70,7 +71,7 @@ fn a_write_is_gathered_and_a_read_is_scattered() {
     let parts =
         [segment(&near.region, 0, 4096), segment(&near.region, 8000, 3), segment(&near.region, 9001, 1901)];
     let to = far.region.place().further(1);
-    let write = Operation::Write { from: Source::Regions(&parts), to, immediate: None };
+    let write = Operation::Write { from: DataSource::Regions(&parts), to, immediate: None };
     let into = [
         segment(&near.region, 100_000, 1),
         segment(&near.region, 200_001, 5000),
@@ -91,7 +92,7 @@ fn an_inline_write_leaves_its_memory_free_at_once() {
     let mut copy = bytes.clone();
     let parts = [IoSlice::new(&copy[..10]), IoSlice::new(&copy[10..])];
     let to = far.region.place().further(3);
-    let write = Operation::Write { from: Source::Inline(&parts), to, immediate: None };
+    let write = Operation::Write { from: DataSource::Inline(&parts), to, immediate: None };
     let sequence = near.pair.post(&[WorkRequest::signalled(write)]).unwrap();
     copy.fill(0);
     near.wait_sent(sequence);
@@ -110,7 +111,7 @@ fn one_completion_in_many_tells_of_all_before_it() {
         .zip(0..)
         .map(|(part, at)| {
             let to = far.region.place().further(at * 8);
-            WorkRequest::quiet(Operation::Write { from: Source::Regions(part), to, immediate: None })
+            WorkRequest::quiet(Operation::Write { from: DataSource::Regions(part), to, immediate: None })
         })
         .collect();
     near.pair.post(&requests).unwrap();
@@ -119,7 +120,7 @@ fn one_completion_in_many_tells_of_all_before_it() {
     while told.last() != Some(&95) {
         for events in near.wait() {
             match events {
-                Event::Sent(sequence) => told.push(sequence),
+                CompletionEvent::Sent(sequence) => told.push(sequence),
                 _ => panic!("only sends are told here"),
             }
         }
@@ -150,7 +151,7 @@ fn connections_of_one_device_share_its_buffers_and_its_completions() {
         pair.connect(&sender.pair.coordinates()).unwrap();
     }
     for (sender, number) in senders.iter_mut().zip(1..) {
-        let send = Operation::Send { from: Source::Regions(&[]), immediate: Some(number) };
+        let send = Operation::Send { from: DataSource::Regions(&[]), immediate: Some(number) };
         let sequence = sender.post(&[WorkRequest::signalled(send)]);
         sender.wait_sent(sequence);
     }

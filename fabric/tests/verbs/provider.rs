@@ -1,8 +1,8 @@
 //! Endpoints with RDMA links.
 
 use crate::endpoints::{
-    EndpointPair, PRIORITIES, SILENT, Silent, TIMEOUT, ask, carriers, endpoint, eventually, frames, links,
-    message, peer, run, wait_for_rdma,
+    EndpointPair, PRIORITIES, SILENT, SilentService, TIMEOUT, ask, carriers, endpoint, eventually, frames,
+    links, message, peer, run, wait_for_rdma,
 };
 use crate::world::pattern;
 use fabric::session::Lane;
@@ -45,7 +45,7 @@ fn messages_of_every_size_come_whole() {
     });
 }
 
-/// The last of so many peers get the small windows of crowded pools.
+/// With this many peers, the later links exceed `GENEROUS_POOLS` and get small receive windows.
 #[test]
 #[ignore = "long"]
 fn a_hundred_peers_share_one_device() {
@@ -111,7 +111,8 @@ fn writes_and_reads_of_regions_are_the_devices_own() {
             let status = near.rdma_status();
             assert_eq!(status.write_bytes - counted.write_bytes, length as u64);
             assert_eq!(status.read_bytes - counted.read_bytes, length as u64);
-            // Two parts of at most 1 MiB each to write, one to read: each an operation that was posted and is done.
+            // The write has two spans and the read one. Each takes one RDMA operation per MiB, counted when posted and when
+            // complete.
             let operations =
                 [length / 3, length - length / 3, length].map(|part| part.div_ceil(1 << 20) as u64);
             let operations: u64 = operations.iter().sum();
@@ -204,9 +205,9 @@ fn cable(rail: &str, state: &str) -> bool {
 }
 
 /// Sets the network link up again, also when the test fails.
-struct Cable(&'static str);
+struct LinkUpGuard(&'static str);
 
-impl Drop for Cable {
+impl Drop for LinkUpGuard {
     fn drop(&mut self) {
         cable(self.0, "up");
     }
@@ -223,7 +224,7 @@ fn a_rail_that_fails_loses_no_call_and_comes_back() {
             if !cable("a", "down") {
                 return;
             }
-            let _cable = Cable("a");
+            let _cable = LinkUpGuard("a");
             let begun = Instant::now();
             for at in 0..20_u8 {
                 let asked = message(&[round, at], vec![at; 3000]);
@@ -270,7 +271,7 @@ fn two_rails_share_bulk_and_stand_in_for_each_other() {
         if !cable("a", "down") {
             return;
         }
-        let _cable = Cable("a");
+        let _cable = LinkUpGuard("a");
         for at in 0..20_u8 {
             let asked = message(&[at], vec![at; 3000]);
             assert_eq!(ask(&near, PRIORITIES[usize::from(at % 4)], asked.clone()).await.unwrap(), asked);
@@ -289,7 +290,7 @@ fn two_rails_share_bulk_and_stand_in_for_each_other() {
 fn a_peer_that_is_declared_down_fails_calls_at_once() {
     run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
         wait_for_rdma(&near).await;
-        far.serve(SILENT, Arc::new(Silent));
+        far.serve(SILENT, Arc::new(SilentService));
         let call = near.call(peer(2), SILENT, Priority::Meta, message(b"?", Vec::new()), TIMEOUT);
         let down = async {
             tokio::time::sleep(Duration::from_millis(50)).await;

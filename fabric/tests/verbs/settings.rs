@@ -72,16 +72,16 @@ fn wrong_settings_fall_back_to_tcp_with_the_reason() {
 }
 
 /// Sets the MTU of the switch port of node 2, until dropped.
-struct SwitchMtu;
+struct SwitchMtuGuard;
 
-impl SwitchMtu {
+impl SwitchMtuGuard {
     fn set(bytes: &str) {
         let status = std::process::Command::new("ip").args(["link", "set", "p2a", "mtu", bytes]).status();
         assert!(status.unwrap().success());
     }
 }
 
-impl Drop for SwitchMtu {
+impl Drop for SwitchMtuGuard {
     fn drop(&mut self) {
         Self::set("4200");
     }
@@ -94,8 +94,8 @@ fn a_switch_with_a_smaller_mtu_means_tcp() {
         if std::env::var_os("SSI_VERBS_VM").is_none() {
             return println!("skipped: needs the switch of the virtual machine");
         }
-        let _restore = SwitchMtu;
-        SwitchMtu::set("1500");
+        let _restore = SwitchMtuGuard;
+        SwitchMtuGuard::set("1500");
         assert_tcp(&near, &far, "MTU of 4096 bytes").await;
     });
 }
@@ -107,7 +107,7 @@ fn a_small_memlock_limit_is_named() {
         if getrlimit(Resource::Memlock).current == Some(1 << 20) {
             return assert_tcp(&near, &far, "the memlock limit is 1024 KiB").await;
         }
-        // The limit is the whole process's, and root is exempt unless it gives up CAP_IPC_LOCK.
+        // Rerun the test in a child: the memlock limit is process-wide, and root is exempt unless it gives up CAP_IPC_LOCK.
         let mut limited = std::process::Command::new("prlimit");
         limited.arg("--memlock=1048576");
         if rustix::process::geteuid().is_root() {

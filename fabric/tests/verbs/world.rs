@@ -72,7 +72,7 @@ pub struct ConnectionEnd {
 
 /// A decoded completion.
 #[derive(Debug)]
-pub enum Event {
+pub enum CompletionEvent {
     Sent(u64),
     Received(ReceivedMessage),
     Failed(WorkId, CompletionError),
@@ -101,7 +101,7 @@ impl ConnectionEnd {
 
     /// As `wait`, for a request whose target was revoked in flight. Soft-RoCE on a busy machine may then never complete it, so
     /// this fails the queue pair after a timeout, as any user must.
-    pub fn wait_for_answer_or_end(&mut self) -> Vec<Event> {
+    pub fn wait_for_answer_or_end(&mut self) -> Vec<CompletionEvent> {
         self.completions.arm().unwrap();
         if self.completions.poll(&mut self.polled).unwrap() == 0 && !sleep_for(&self.completions, SILENCE) {
             assert_eq!(self.completions.poll(&mut self.polled).unwrap(), 0, "a completion without a wake-up");
@@ -112,7 +112,7 @@ impl ConnectionEnd {
     }
 
     /// Sleeps until there is a completion, and returns all that are there.
-    pub fn wait(&mut self) -> Vec<Event> {
+    pub fn wait(&mut self) -> Vec<CompletionEvent> {
         loop {
             self.completions.arm().unwrap();
             self.completions.poll(&mut self.polled).unwrap();
@@ -125,17 +125,20 @@ impl ConnectionEnd {
         }
     }
 
-    fn decode(&mut self, completion: Completion) -> Event {
+    fn decode(&mut self, completion: Completion) -> CompletionEvent {
         assert_eq!(completion.queue_pair(), self.pair.number());
         let (work, outcome) = (completion.work(), completion.outcome());
         match (work, outcome) {
             (WorkId::Send { sequence }, outcome) => {
                 self.pair.completed(sequence);
-                outcome.map_or_else(|failure| Event::Failed(work, failure), |()| Event::Sent(sequence))
+                outcome.map_or_else(
+                    |failure| CompletionEvent::Failed(work, failure),
+                    |()| CompletionEvent::Sent(sequence),
+                )
             }
             (WorkId::Receive { .. }, _) => match self.receives.take(completion) {
-                Ok(received) => Event::Received(received),
-                Err(failure) => Event::Failed(work, failure),
+                Ok(received) => CompletionEvent::Received(received),
+                Err(failure) => CompletionEvent::Failed(work, failure),
             },
         }
     }
@@ -147,9 +150,9 @@ impl ConnectionEnd {
             let mut done = false;
             for events in self.wait() {
                 match events {
-                    Event::Sent(number) => done |= number >= sequence,
-                    Event::Received(received) => arrived.push(received),
-                    Event::Failed(work, failure) => panic!("{work:?}: {failure}"),
+                    CompletionEvent::Sent(number) => done |= number >= sequence,
+                    CompletionEvent::Received(received) => arrived.push(received),
+                    CompletionEvent::Failed(work, failure) => panic!("{work:?}: {failure}"),
                 }
             }
             if done {
@@ -164,9 +167,9 @@ impl ConnectionEnd {
         while arrived.len() < count {
             for events in self.wait() {
                 match events {
-                    Event::Sent(_) => {}
-                    Event::Received(received) => arrived.push(received),
-                    Event::Failed(work, failure) => panic!("{work:?}: {failure}"),
+                    CompletionEvent::Sent(_) => {}
+                    CompletionEvent::Received(received) => arrived.push(received),
+                    CompletionEvent::Failed(work, failure) => panic!("{work:?}: {failure}"),
                 }
             }
         }
@@ -178,7 +181,7 @@ impl ConnectionEnd {
         let mut failed = Vec::new();
         while failed.len() < count {
             for events in self.wait() {
-                if let Event::Failed(WorkId::Send { sequence }, failure) = events {
+                if let CompletionEvent::Failed(WorkId::Send { sequence }, failure) = events {
                     failed.push((sequence, failure));
                 }
             }
@@ -186,7 +189,7 @@ impl ConnectionEnd {
         failed
     }
 
-    /// Another region like the end's own.
+    /// Allocates a second region like this end's `region`.
     pub fn region_beside(&self) -> MemoryRegion {
         MemoryRegion::allocate(&self.domain, REGION, RemoteAccess::READ_WRITE).unwrap()
     }
@@ -233,7 +236,7 @@ pub fn connected_with(config: QueuePairConfig, slots: u32) -> Option<(Connection
     Some((near, far))
 }
 
-/// Bytes that differ from place to place and from seed to seed.
+/// A test pattern whose bytes depend on their offset and on the seed.
 pub fn pattern(seed: u64, length: usize) -> Vec<u8> {
     let mut prng = base::Prng::new(seed);
     (0..length).map(|_| prng.next_u64() as u8).collect()

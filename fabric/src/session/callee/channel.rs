@@ -3,12 +3,12 @@
 //! Invariant: `next_sequence` is the sequence number to start next; `early` holds complete requests above it, in order; a slot is
 //! in `ready` if and only if its state is `Ready`; a reply that is not in `ready` was sent on a live link.
 
-use super::slot::{Slot, State};
+use super::slot::{RequestSlot, SlotState};
 use super::{ReadyRequest, RequestHandle};
 use crate::frame::{Flags, Header, Kind, Verdict, WireError};
 use crate::provider::{Body, Frame};
 use crate::session::LinkId;
-use crate::session::assembly::{Assemblies, split_message};
+use crate::session::assembly::{PartialMessages, split_message};
 use crate::session::chunking::{self, PartialSends, length};
 use crate::session::credit::ReceiverCredit;
 use crate::{Message, Priority, ServiceId};
@@ -47,11 +47,11 @@ pub(super) struct Channel {
     slots_max: u16,
     credit: ReceiverCredit,
     next_sequence: u64,
-    slots: Vec<Slot>,
+    slots: Vec<RequestSlot>,
     early: VecDeque<Request>,
     ready: VecDeque<u16>,
     partial_sends: PartialSends,
-    assemblies: Assemblies,
+    assemblies: PartialMessages,
 }
 
 impl Channel {
@@ -65,13 +65,13 @@ impl Channel {
             early: VecDeque::new(),
             ready: VecDeque::new(),
             partial_sends: PartialSends::default(),
-            assemblies: Assemblies::default(),
+            assemblies: PartialMessages::default(),
         }
     }
 
     pub(super) fn stored_bytes(&self) -> usize {
         let early: usize = self.early.iter().map(|request| length(&request.message)).sum();
-        let replies: usize = self.slots.iter().map(Slot::bytes).sum();
+        let replies: usize = self.slots.iter().map(RequestSlot::bytes).sum();
         early + replies + self.assemblies.bytes()
     }
 
@@ -113,7 +113,7 @@ impl Channel {
         }
         let at = usize::from(header.slot);
         while self.slots.len() <= at {
-            self.slots.push(Slot::vacant());
+            self.slots.push(RequestSlot::vacant());
         }
         if header.sequence > self.slots[at].sequence {
             self.admit(link, header)?;
@@ -127,7 +127,7 @@ impl Channel {
         self.on_complete(Request::new(header, message), out)
     }
 
-    /// Checks a new request against the grants, and assigns its slot.
+    /// Checks a new request against the granted slots and credit, and assigns its slot.
     #[inline]
     fn admit(&mut self, link: LinkId, header: &Header) -> Result<(), WireError> {
         let slot = &mut self.slots[usize::from(header.slot)];
@@ -141,7 +141,7 @@ impl Channel {
         }
         let price = self.credit.price(header);
         self.credit.charge(price)?;
-        if !matches!(slot.state, State::Vacant | State::Sent(_) | State::Taken) {
+        if !matches!(slot.state, SlotState::Vacant | SlotState::Sent(_) | SlotState::Taken) {
             withdraw(&mut self.ready, &mut self.partial_sends, header.slot);
         }
         slot.begin(header.sequence, price, link);
@@ -161,11 +161,11 @@ impl Channel {
             slot.link = Some(link);
         }
         match slot.state {
-            State::Arriving => return Ok(true),
-            // The caller lost that link, or did not have it when it sent this copy.
-            State::Sending(on) | State::Sent(on) if on != link && header.flags.has(Flags::AGAIN) => {
+            SlotState::Arriving => return Ok(true),
+            // Resend the reply: the caller has lost the link that carried it, or did not have that link when it retransmitted.
+            SlotState::Sending(on) | SlotState::Sent(on) if on != link && header.flags.has(Flags::AGAIN) => {
                 self.partial_sends.abandon(header.slot);
-                slot.state = State::Ready;
+                slot.state = SlotState::Ready;
                 self.ready.push_back(header.slot);
             }
             _ => {}
@@ -195,7 +195,7 @@ impl Channel {
         if twice || request.sequence < self.next_sequence {
             return Err(WireError("a sequence in two slots"));
         }
-        self.slots[usize::from(request.slot)].state = State::Early;
+        self.slots[usize::from(request.slot)].state = SlotState::Early;
         self.early.insert(at, request);
         Ok(())
     }
@@ -206,7 +206,7 @@ impl Channel {
         let Request { slot: at, sequence, service, message, deadline_ms, one_way, cancelled } = request;
         self.next_sequence = sequence + 1;
         let slot = &mut self.slots[usize::from(at)];
-        slot.state = State::Serving;
+        slot.state = SlotState::Serving;
         let price = slot.price;
         if cancelled || one_way {
             slot.answer(Verdict::Unheard, Message::default());
@@ -226,20 +226,20 @@ impl Channel {
             return Ok(());
         };
         match slot.state {
-            State::Arriving => return self.on_complete(Request::new(header, Message::default()), out),
-            State::Early => {
+            SlotState::Arriving => return self.on_complete(Request::new(header, Message::default()), out),
+            SlotState::Early => {
                 let at = self.early.iter_mut().find(|early| early.sequence == header.sequence);
                 if let Some(request) = at {
                     (request.cancelled, request.message) = (true, Message::default());
                 }
             }
-            State::Serving | State::Sending(_) => {
+            SlotState::Serving | SlotState::Sending(_) => {
                 slot.answer(Verdict::Unheard, Message::default());
                 self.partial_sends.abandon(header.slot);
                 self.ready.push_back(header.slot);
             }
-            State::Ready | State::Sent(_) => slot.drop_reply(Verdict::Unheard),
-            State::Taken | State::Vacant => {}
+            SlotState::Ready | SlotState::Sent(_) => slot.drop_reply(Verdict::Unheard),
+            SlotState::Taken | SlotState::Vacant => {}
         }
         Ok(())
     }
@@ -253,8 +253,8 @@ impl Channel {
             return Err(WireError("acknowledgement of an unsent reply"));
         }
         slot.drop_reply(Verdict::Answered);
-        let waits = !matches!(slot.state, State::Sent(_));
-        slot.state = State::Taken;
+        let waits = !matches!(slot.state, SlotState::Sent(_));
+        slot.state = SlotState::Taken;
         if waits {
             withdraw(&mut self.ready, &mut self.partial_sends, header.slot);
         }
@@ -262,7 +262,7 @@ impl Channel {
     }
 
     /// The slot of the request that this frame refers to; `None` if the slot has been reused.
-    fn current_slot(&mut self, header: &Header) -> Result<Option<&mut Slot>, WireError> {
+    fn current_slot(&mut self, header: &Header) -> Result<Option<&mut RequestSlot>, WireError> {
         match self.slots.get_mut(usize::from(header.slot)) {
             Some(slot) if header.sequence == slot.sequence => Ok(Some(slot)),
             Some(slot) if header.sequence < slot.sequence => Ok(None),
@@ -274,7 +274,7 @@ impl Channel {
     pub(super) fn answered(&mut self, turn: RequestHandle, verdict: Verdict, message: Message) {
         self.credit.refund(turn.price);
         let slot = &mut self.slots[usize::from(turn.slot)];
-        if slot.sequence == turn.sequence && slot.state == State::Serving {
+        if slot.sequence == turn.sequence && slot.state == SlotState::Serving {
             slot.answer(verdict, message);
             self.ready.push_back(turn.slot);
         }
@@ -290,7 +290,7 @@ impl Channel {
         if let Some(at) = self.pick(link) {
             return Some(self.first(at, link));
         }
-        // A reply that waits for another link will carry the credit.
+        // Send no separate `Credit` frame while a reply waits for another link: the reply will carry the update.
         if !self.credit.is_due() || !self.ready.is_empty() {
             return None;
         }
@@ -314,9 +314,9 @@ impl Channel {
         let (frame, sent) = chunking::first(header, slot.reply());
         slot.state = if let Some(sent) = sent {
             self.partial_sends.begin(link, at, sent);
-            State::Sending(link)
+            SlotState::Sending(link)
         } else {
-            State::Sent(link)
+            SlotState::Sent(link)
         };
         frame
     }
@@ -327,7 +327,7 @@ impl Channel {
         let header = Header { verdict: Verdict::Answered, ..slot.header(self.name, at, credit) };
         let (frame, last) = self.partial_sends.chunk(link, header, slot.reply())?;
         if last {
-            slot.state = State::Sent(link);
+            slot.state = SlotState::Sent(link);
         }
         Some(frame)
     }
@@ -338,8 +338,8 @@ impl Channel {
         self.credit.readvertise();
         for (at, slot) in (0..).zip(&mut self.slots) {
             slot.link = slot.link.filter(|only| *only != link);
-            if slot.state == State::Sent(link) || slot.state == State::Sending(link) {
-                slot.state = State::Ready;
+            if slot.state == SlotState::Sent(link) || slot.state == SlotState::Sending(link) {
+                slot.state = SlotState::Ready;
                 self.ready.push_back(at);
             }
         }

@@ -15,7 +15,7 @@ use crate::session::chunking::length;
 
 /// The progress of a slot's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum SlotState {
     /// The slot was never used.
     Vacant,
     /// Partly received.
@@ -35,11 +35,11 @@ pub(super) enum State {
 }
 
 /// The last request that used a slot, and its reply.
-pub(super) struct Slot {
+pub(super) struct RequestSlot {
     pub(super) sequence: u64,
     /// The request's cost in KiB of credit.
     pub(super) price: u32,
-    pub(super) state: State,
+    pub(super) state: SlotState,
     /// The link on which the request last arrived, unless it is lost.
     pub(super) link: Option<LinkId>,
     /// The reply's first frame was handed to a link, so the caller may know the outcome.
@@ -48,12 +48,12 @@ pub(super) struct Slot {
     reply: Message,
 }
 
-impl Slot {
-    pub(super) fn vacant() -> Slot {
-        Slot {
+impl RequestSlot {
+    pub(super) fn vacant() -> RequestSlot {
+        RequestSlot {
             sequence: 0,
             price: 0,
-            state: State::Vacant,
+            state: SlotState::Vacant,
             link: None,
             replied: false,
             verdict: Verdict::Answered,
@@ -66,19 +66,19 @@ impl Slot {
     pub(super) fn begin(&mut self, sequence: u64, price: u32, link: LinkId) {
         self.drop_reply(Verdict::Answered);
         (self.sequence, self.price, self.link) = (sequence, price, Some(link));
-        (self.state, self.replied) = (State::Arriving, false);
+        (self.state, self.replied) = (SlotState::Arriving, false);
     }
 
     /// True if the caller may reuse the slot.
     #[inline]
     pub(super) fn is_reusable(&self) -> bool {
-        self.replied || self.state == State::Vacant
+        self.replied || self.state == SlotState::Vacant
     }
 
     #[inline]
     pub(super) fn answer(&mut self, verdict: Verdict, reply: Message) {
         (self.verdict, self.reply) = (verdict, reply);
-        self.state = State::Ready;
+        self.state = SlotState::Ready;
     }
 
     /// Frees the reply's body.

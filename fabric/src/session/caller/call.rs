@@ -14,7 +14,7 @@ use crate::session::{LinkId, Ticket};
 
 /// The progress of a slot's call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum CallState {
     /// Completed. Holds the link on which its `Taken` was sent, if any.
     Free(Option<LinkId>),
     /// Sent, at least in part, on this link.
@@ -26,16 +26,16 @@ pub(super) enum State {
 /// The last call that used a slot.
 pub(super) struct Call {
     pub(super) sequence: u64,
-    pub(super) state: State,
+    pub(super) state: CallState,
     pub(super) cancelled: bool,
-    /// Its message is dropped on completion.
+    /// The request; its payload is dropped when the call completes.
     pub(super) request: OutgoingRequest,
 }
 
 impl Call {
     #[inline]
     pub(super) fn is_free(&self) -> bool {
-        matches!(self.state, State::Free(_))
+        matches!(self.state, CallState::Free(_))
     }
 
     /// True if the slot holds this call, in flight and not cancelled.
@@ -46,7 +46,7 @@ impl Call {
     /// Frees the slot and the request's payload.
     #[inline]
     pub(super) fn end(&mut self) {
-        self.state = State::Free(None);
+        self.state = CallState::Free(None);
         self.request.message = Message::default();
     }
 

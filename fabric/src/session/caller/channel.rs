@@ -3,11 +3,11 @@
 //! Invariant: a slot is in `free`, or in `resend`, or was sent on a live link. A sequence number is assigned when the first byte
 //! is sent, so that cancelling an unsent request leaves no gap.
 
-use super::call::{Call, State};
-use super::{Completed, OutgoingRequest};
+use super::call::{Call, CallState};
+use super::{CompletedCall, OutgoingRequest};
 use crate::frame::{Flags, Header, Kind, WireError};
 use crate::provider::{Body, Frame};
-use crate::session::assembly::{Assemblies, split_message};
+use crate::session::assembly::{PartialMessages, split_message};
 use crate::session::chunking::{self, PartialSends};
 use crate::session::credit::SenderCredit;
 use crate::session::{LinkId, Ticket};
@@ -25,7 +25,7 @@ struct ControlFrame {
     kind: Kind,
     slot: u16,
     sequence: u64,
-    /// The link on which it must go: a cancel must not overtake its request.
+    /// The link on which the frame must be sent: a cancel must not overtake its request.
     link: Option<LinkId>,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Channel {
     resend: VecDeque<u16>,
     control_frames: VecDeque<ControlFrame>,
     partial_sends: PartialSends,
-    assemblies: Assemblies,
+    assemblies: PartialMessages,
     /// The callee's protocol version supports `Taken`.
     confirms: bool,
 }
@@ -59,7 +59,7 @@ impl Channel {
             resend: VecDeque::new(),
             control_frames: VecDeque::new(),
             partial_sends: PartialSends::default(),
-            assemblies: Assemblies::default(),
+            assemblies: PartialMessages::default(),
             confirms: true,
         }
     }
@@ -121,7 +121,7 @@ impl Channel {
         let notice = self.control_frames.remove(at)?;
         let call = &mut self.calls[usize::from(notice.slot)];
         if notice.kind == Kind::Taken && call.sequence == notice.sequence {
-            call.state = State::Free(Some(link));
+            call.state = CallState::Free(Some(link));
         }
         let header =
             Header { slot: notice.slot, sequence: notice.sequence, ..Header::new(notice.kind, self.name) };
@@ -164,7 +164,7 @@ impl Channel {
     /// Assigns a sequence number and the most recently freed slot, which keeps the working set small.
     fn occupy(&mut self, request: OutgoingRequest) -> u16 {
         self.sequence += 1;
-        let call = Call { sequence: self.sequence, state: State::Resend, cancelled: false, request };
+        let call = Call { sequence: self.sequence, state: CallState::Resend, cancelled: false, request };
         if let Some(slot) = self.free.pop() {
             self.calls[usize::from(slot)] = call;
             return slot;
@@ -176,7 +176,7 @@ impl Channel {
     /// The first frame of this slot's request.
     fn first(&mut self, slot: u16, link: LinkId, again: bool) -> Frame {
         let call = &mut self.calls[usize::from(slot)];
-        call.state = State::Sent(link);
+        call.state = CallState::Sent(link);
         let (frame, sent) = chunking::first(call.header(slot, again), &call.request.message);
         if call.cancelled {
             // The callee must see every sequence number. The first frame of a chunked request is enough for that.
@@ -199,7 +199,7 @@ impl Channel {
         link: LinkId,
         header: &Header,
         body: Bytes,
-        out: &mut Vec<Completed>,
+        out: &mut Vec<CompletedCall>,
     ) -> Result<(), WireError> {
         match header.kind {
             Kind::Reply => self.reply(link, header, body, out)?,
@@ -220,7 +220,7 @@ impl Channel {
         link: LinkId,
         header: &Header,
         body: Bytes,
-        out: &mut Vec<Completed>,
+        out: &mut Vec<CompletedCall>,
     ) -> Result<(), WireError> {
         let call = self.calls.get(usize::from(header.slot));
         let call = call.ok_or(WireError("a reply in a slot that was never used"))?;
@@ -243,16 +243,16 @@ impl Channel {
     }
 
     /// Completes a call with its reply, and frees the slot.
-    fn complete(&mut self, header: &Header, message: Message, out: &mut Vec<Completed>) {
+    fn complete(&mut self, header: &Header, message: Message, out: &mut Vec<CompletedCall>) {
         let (slot, sequence) = (header.slot, header.sequence);
         let call = &mut self.calls[usize::from(slot)];
-        if call.state == State::Resend {
+        if call.state == CallState::Resend {
             self.resend.retain(|other| *other != slot);
         }
         if call.cancelled {
             self.control_frames.retain(|notice| (notice.slot, notice.sequence) != (slot, sequence));
         } else {
-            out.push(Completed { ticket: call.request.ticket, verdict: header.verdict, message });
+            out.push(CompletedCall { ticket: call.request.ticket, verdict: header.verdict, message });
         }
         call.end();
         self.free.push(slot);
@@ -268,11 +268,11 @@ impl Channel {
         self.assemblies.link_lost(link);
         self.control_frames.retain(|notice| notice.link != Some(link));
         for (slot, call) in (0..).zip(&mut self.calls) {
-            if call.state == State::Sent(link) {
-                call.state = State::Resend;
+            if call.state == CallState::Sent(link) {
+                call.state = CallState::Resend;
                 self.resend.push_back(slot);
-            } else if call.state == State::Free(Some(link)) {
-                call.state = State::Free(None);
+            } else if call.state == CallState::Free(Some(link)) {
+                call.state = CallState::Free(None);
                 let sequence = call.sequence;
                 self.control_frames.push_back(ControlFrame { kind: Kind::Taken, slot, sequence, link: None });
             }
@@ -292,7 +292,7 @@ impl Channel {
         };
         let (slot, call) = (at as u16, &mut self.calls[at]);
         call.cancelled = true;
-        if let State::Sent(link) = call.state {
+        if let CallState::Sent(link) = call.state {
             let sequence = call.sequence;
             self.control_frames.push_back(ControlFrame {
                 kind: Kind::Cancel,

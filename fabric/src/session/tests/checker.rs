@@ -1,7 +1,7 @@
 //! The simulation's checker: records calls, starts and replies, and verifies the session's guarantees.
 
 use crate::frame::Verdict;
-use crate::session::{CHANNELS, Completed, ReadyRequest};
+use crate::session::{CHANNELS, CompletedCall, ReadyRequest};
 use crate::{Message, Priority};
 use base::Prng;
 use bytes::Bytes;
@@ -30,7 +30,7 @@ pub struct Call {
     started: bool,
     served: bool,
     completed: bool,
-    /// Cancelled, and whether it had been sent then.
+    /// Set if the call was cancelled; true if it had been sent by then.
     cancelled: Option<bool>,
 }
 
@@ -121,7 +121,7 @@ impl Checker {
         self.in_service_kib[channel] -= call.price(self.window_kib[channel]);
     }
 
-    pub fn completed(&mut self, done: &Completed) -> CheckResult {
+    pub fn completed(&mut self, done: &CompletedCall) -> CheckResult {
         let id = done.ticket.0;
         let call = self.calls[id as usize];
         let is_right = if call.one_way {

@@ -3,7 +3,7 @@
 use crate::frame::{Flags, Header, Verdict};
 use crate::provider::{Body, Frame};
 use crate::session::{
-    Callee, Caller, Completed, Grants, Lane, LinkId, OutgoingRequest, ReadyRequest, Ticket,
+    Callee, Caller, CompletedCall, Grants, Lane, LinkId, OutgoingRequest, ReadyRequest, Ticket,
 };
 use crate::{Message, Priority, ServiceId};
 use bytes::Bytes;
@@ -33,7 +33,7 @@ pub fn body(frame: &Frame) -> Bytes {
 pub struct SessionPair {
     pub caller: Caller,
     pub callee: Callee,
-    pub completed: Vec<Completed>,
+    pub completed: Vec<CompletedCall>,
     pub started: Vec<ReadyRequest>,
 }
 

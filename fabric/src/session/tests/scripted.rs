@@ -2,7 +2,7 @@
 
 use super::pair::{A, B, C, SessionPair, describe};
 use crate::frame::{CHUNK_BYTES, Header, Kind, Verdict, WireError};
-use crate::session::{Callee, Caller, Completed, Grants, Lane, OutgoingRequest, Ticket};
+use crate::session::{Callee, Caller, CompletedCall, Grants, Lane, OutgoingRequest, Ticket};
 use crate::{Message, Priority, ServiceId};
 use Priority::{Control, Data, Meta};
 use bytes::Bytes;
@@ -17,7 +17,10 @@ fn a_call_goes_there_and_back() {
     ends.serve(3);
     assert_eq!(ends.deliver_replies(A), ["reply meta 0/1 3"]);
     let reply = Message { bulk: vec![5; 3].into(), ..Message::default() };
-    assert_eq!(ends.completed, [Completed { ticket: Ticket(7), verdict: Verdict::Answered, message: reply }]);
+    assert_eq!(
+        ends.completed,
+        [CompletedCall { ticket: Ticket(7), verdict: Verdict::Answered, message: reply }]
+    );
     assert_eq!((ends.caller.in_flight(), ends.caller.credit_left(Meta)), (0, 64));
     assert!(!ends.callee.has_next(Lane::Bulk));
 }
@@ -98,7 +101,7 @@ fn what_a_lost_link_carried_goes_again_in_order_before_anything_new() {
     let mut ends = SessionPair::new(4, 64);
     (1..=3).for_each(|ticket| ends.submit(ticket, Data, 10));
     let frames = ends.caller_frames(A);
-    // The first two arrive; the reply to the first is lost, the second is in service.
+    // Requests 1 and 2 arrive. The reply to 1 is lost, and the handler of 2 is still running.
     ends.reach_callee(A, &frames[..2]);
     ends.serve(4);
     assert_eq!(ends.callee_frames(A).iter().map(describe).collect::<Vec<_>>(), ["reply data 0/1 4"]);
@@ -107,7 +110,7 @@ fn what_a_lost_link_carried_goes_again_in_order_before_anything_new() {
     let lines = ends.deliver_requests(B);
     let again = ["request data 0/1 10 again", "request data 1/2 10 again", "request data 2/3 10 again"];
     assert_eq!((&lines[..3], &lines[3][..]), (&again.map(str::to_owned)[..], "request data 3/4 1"));
-    // The stored reply comes again; 2 was not started again, 3 and 4 are new.
+    // The cached reply to request 1 is resent. Request 2 is not started twice; 3 and 4 start for the first time.
     assert_eq!(ends.deliver_replies(B), ["reply data 0/1 4"]);
     assert_eq!(ends.started.iter().map(|start| start.turn.sequence()).collect::<Vec<_>>(), [2, 3, 4]);
     (0..3).for_each(|_| ends.serve(1));
@@ -144,7 +147,7 @@ fn a_reply_keeps_to_the_link_of_its_request_while_that_lives() {
     assert_eq!(ends.tickets(), [1]);
 }
 
-/// The caller has lost B and retransmits on C. Its copy on B arrives only afterwards, so the reply goes on B. The caller will not
+/// The caller loses link B and retransmits on link C. The copy on B arrives later, so the reply goes on B. The caller will not
 /// notice that loss, so the callee must resend.
 #[test]
 fn a_reply_that_a_late_copy_drew_to_a_dead_link_goes_again() {
@@ -214,7 +217,7 @@ fn the_first_whole_copy_of_a_long_request_counts_and_late_chunks_of_another_do_n
     let on_b = ends.caller_frames(B);
     assert!(!ends.caller.has_next(Lane::Bulk));
     ends.reach_callee(B, &on_b[..2]);
-    // Still in the socket of the link that the caller has abandoned.
+    // A late chunk arrives on link A, which the caller has already abandoned.
     ends.reach_callee(A, &on_a[1..2]);
     ends.reach_callee(B, &on_b[2..]);
     ends.reach_callee(A, &on_a[2..]);

@@ -107,7 +107,7 @@ fn no_descriptor_and_no_mapping_is_left_when_links_and_memories_are_gone() {
         accepted.sink.memory = Some(Memory::new(CHUNK_BYTES).unwrap());
         let linked = (descriptors(), mappings());
         for sequence in 0..200 {
-            // A new memory each time.
+            // Use a new `Memory` in each round, so that each one is mapped by the other end.
             let span = Span::of(&memory(8192, 1), 0, 8192).unwrap();
             dialled.push(piece(Kind::Write, sequence, span));
             assert_eq!(accepted.next().unwrap().0.sequence, sequence);

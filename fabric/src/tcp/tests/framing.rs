@@ -50,7 +50,7 @@ fn deliver(end: &mut TestEnd, wire: &mut UnixStream, mut bytes: &[u8], cuts: &[u
     }
 }
 
-fn expected(frames: &[Frame], region: &Span) -> Vec<Delivered> {
+fn expected(frames: &[Frame], region: &Span) -> Vec<SinkDelivery> {
     let mut expected = Vec::new();
     for frame in frames {
         if let Body::Piece(access, span) = &frame.body
@@ -139,7 +139,7 @@ fn a_piece_that_was_forsaken_touches_nothing_and_what_follows_comes() {
             end.sink.regions[&REGION].fill(&[1; 20_000]);
             assert_eq!(give(&mut socket, &bytes[cut..]), bytes.len() - cut);
             end.receive().unwrap();
-            // If the frame header has not arrived yet, there is nothing to detach: the sink is asked for a destination later.
+            // If the frame header has not arrived yet, the link has no destination to give up: it asks the sink for one later.
             let asked = cut < if sealed { 100 } else { 84 };
             let meant = if asked { 8 } else { 1 };
             assert!(

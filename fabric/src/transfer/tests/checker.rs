@@ -8,7 +8,7 @@ use std::sync::Arc;
 /// Bytes of the region, and of the guard behind it in the same memory.
 pub const REGION_BYTES: usize = 4096;
 pub const GUARD_BYTES: usize = 512;
-/// One transfer at a time goes to each cell.
+/// The region is divided into cells of this size, each used by one transfer at a time.
 pub const CELL_BYTES: usize = 512;
 /// A byte value that must never reach the target's memory.
 pub const BAD: u8 = 0xee;
@@ -37,7 +37,7 @@ impl ByteSet {
 
 /// The expected result of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expected {
+pub enum ExpectedResult {
     Good,
     Refused(Verdict),
 }
@@ -45,7 +45,7 @@ pub enum Expected {
 pub struct TransferRecord {
     pub write: bool,
     pub notify: bool,
-    pub expected: Expected,
+    pub expected: ExpectedResult,
     /// The offset in the region.
     pub offset: usize,
     pub content: Vec<u8>,
@@ -98,7 +98,7 @@ impl Checker {
 
     /// Records a new transfer, and returns its ticket.
     pub fn begin(&mut self, entry: TransferRecord) -> u64 {
-        if entry.write && entry.expected == Expected::Good {
+        if entry.write && entry.expected == ExpectedResult::Good {
             for (at, byte) in entry.content.iter().enumerate() {
                 self.allowed[entry.offset + at].add(*byte);
             }
@@ -115,10 +115,10 @@ impl Checker {
             return Err(format!("ticket {ticket} finished as {before:?} and as {verdict:?}"));
         }
         let fits = match verdict {
-            Verdict::Answered => entry.expected == Expected::Good,
+            Verdict::Answered => entry.expected == ExpectedResult::Good,
             Verdict::Unheard => entry.is_cancelled,
             Verdict::Revoked => revoked,
-            _ => entry.expected == Expected::Refused(verdict),
+            _ => entry.expected == ExpectedResult::Refused(verdict),
         };
         if !fits {
             return Err(format!("ticket {ticket}, {:?}, finished as {verdict:?}", entry.expected));
@@ -171,7 +171,7 @@ impl Checker {
             match (verdict, entry.write && entry.notify) {
                 (Verdict::Answered, true) => surely += 1,
                 (Verdict::Unheard | Verdict::Revoked, true) => {
-                    perhaps += u64::from(entry.expected == Expected::Good);
+                    perhaps += u64::from(entry.expected == ExpectedResult::Good);
                 }
                 _ => {}
             }
@@ -208,7 +208,7 @@ impl TransferRecord {
         TransferRecord {
             write,
             notify: false,
-            expected: Expected::Good,
+            expected: ExpectedResult::Good,
             offset,
             content,
             local,

@@ -194,7 +194,7 @@ fn a_read_is_over_when_all_is_here_and_a_lost_part_is_asked_for_again() {
     assert_eq!(on_b.len(), 3);
     on_b.iter().for_each(|frame| assert!(ends.come(B, frame)));
     assert!(ends.finished().is_empty(), "a piece is missing");
-    // Only the target has noticed that A broke; on_a is lost.
+    // Only the target has noticed that link A broke; the frame `on_a` is lost.
     ends.target.link_lost(A, &mut ends.regions);
     let hint = ends.answered(B).remove(0);
     assert!(hint.header.kind == Kind::Done && hint.header.flags.has(Flags::AGAIN));

@@ -1,7 +1,7 @@
 //! Deterministic simulation of an initiator and a target, with up to three links and random faults.
 
 use super::checker::{BAD, Checker, GUARD_BYTES, REGION_BYTES};
-use super::wire::{EncodedFrame, Piece, SimLink};
+use super::wire::{ArrivingPiece, EncodedFrame, SimLink};
 use crate::frame::{Kind, Verdict};
 use crate::provider::Placement;
 use crate::region::{Memory, RegionId, Regions, Span};
@@ -60,7 +60,7 @@ pub struct Simulation {
     pub coverage: Coverage,
 }
 
-type Outcome = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 impl Simulation {
     pub fn new(seed: u64, faults: InjectedBugs) -> Simulation {
@@ -88,7 +88,7 @@ impl Simulation {
     }
 
     /// Runs the simulation and its final checks.
-    pub fn run(&mut self) -> Outcome {
+    pub fn run(&mut self) -> CheckResult {
         for _ in 0..400 {
             self.step()?;
             self.gather()?;
@@ -101,7 +101,7 @@ impl Simulation {
         self.checker.check_end(self.coverage.arrivals)
     }
 
-    fn step(&mut self) -> Outcome {
+    fn step(&mut self) -> CheckResult {
         match self.prng.below(100) {
             0..12 => self.submit(),
             12..40 => self.pull(),
@@ -154,7 +154,7 @@ impl Simulation {
         }
     }
 
-    fn deliver(&mut self) -> Outcome {
+    fn deliver(&mut self) -> CheckResult {
         let Some(at) = self.any_link() else { return Ok(()) };
         if self.prng.one_in(2) {
             return self.deliver_to_owner(at);
@@ -163,7 +163,7 @@ impl Simulation {
         Ok(())
     }
 
-    fn deliver_to_owner(&mut self, at: usize) -> Outcome {
+    fn deliver_to_owner(&mut self, at: usize) -> CheckResult {
         let link = &mut self.links[at];
         if let Some(mut piece) = link.owner.placing.take() {
             let name = (piece.header.slot, piece.header.sequence);
@@ -189,7 +189,7 @@ impl Simulation {
             Placement::Skip => self.coverage.skipped += 1,
             Placement::Span(span) => {
                 link.owner.placing =
-                    Some(Piece { header, access, span, bytes: wire.bytes, is_half_done: false });
+                    Some(ArrivingPiece { header, access, span, bytes: wire.bytes, is_half_done: false });
             }
         }
         Ok(())
@@ -214,13 +214,13 @@ impl Simulation {
             Placement::Skip => self.coverage.skipped += 1,
             Placement::Span(span) => {
                 link.initiator.placing =
-                    Some(Piece { header, access, span, bytes: wire.bytes, is_half_done: false });
+                    Some(ArrivingPiece { header, access, span, bytes: wire.bytes, is_half_done: false });
             }
         }
     }
 
     /// Posts or completes an RDMA operation.
-    fn work(&mut self) -> Outcome {
+    fn work(&mut self) -> CheckResult {
         let Some(at) = self.any_link() else { return Ok(()) };
         let link = &mut self.links[at];
         if link.initiator.is_lost || !link.has_device {
@@ -233,7 +233,7 @@ impl Simulation {
         self.finish_work(at)
     }
 
-    fn finish_work(&mut self, at: usize) -> Outcome {
+    fn finish_work(&mut self, at: usize) -> CheckResult {
         let Some(piece) = self.links[at].works.pop_front() else { return Ok(()) };
         let good = self.carry_out(&piece)? && !self.prng.one_in(10);
         self.coverage.native += u64::from(good);
@@ -254,7 +254,7 @@ impl Simulation {
         Ok(known)
     }
 
-    /// One end of a link notices that it is broken.
+    /// Breaks a link; only one of its ends notices.
     fn cut(&mut self) {
         let Some(at) = self.any_link() else { return };
         self.coverage.cut += 1;
@@ -275,7 +275,7 @@ impl Simulation {
         }
     }
 
-    /// The other end of a broken link notices too.
+    /// Reports a broken link to the end that has not noticed it yet.
     fn notice(&mut self) {
         for at in 0..self.links.len() {
             if self.links[at].initiator.is_lost {
@@ -343,7 +343,7 @@ impl Simulation {
     }
 
     /// Processes the outputs of both state machines: dead links and finished transfers.
-    fn gather(&mut self) -> Outcome {
+    fn gather(&mut self) -> CheckResult {
         while let Some(link) = self.target.given_up() {
             self.coverage.given_up += 1;
             if let Some(at) = self.links.iter().position(|known| known.id == link) {
@@ -365,7 +365,7 @@ impl Simulation {
     }
 
     /// Runs without further faults until all transfers have ended.
-    fn heal(&mut self) -> Outcome {
+    fn heal(&mut self) -> CheckResult {
         for _ in 0..20_000 {
             self.notice();
             self.add_link();

@@ -41,7 +41,7 @@ impl EncodedFrame {
 }
 
 /// A piece that is being placed.
-pub struct Piece {
+pub struct ArrivingPiece {
     pub header: Header,
     pub access: Access,
     pub span: Span,
@@ -49,7 +49,7 @@ pub struct Piece {
     pub is_half_done: bool,
 }
 
-impl Piece {
+impl ArrivingPiece {
     /// Places the first half, then the second. True when all is placed.
     pub fn advance(&mut self) -> bool {
         let half = self.bytes.len() / 2;
@@ -66,7 +66,7 @@ pub struct LinkEnd {
     pub is_lost: bool,
     /// The frames in flight to this end.
     pub coming: VecDeque<EncodedFrame>,
-    pub placing: Option<Piece>,
+    pub placing: Option<ArrivingPiece>,
 }
 
 impl LinkEnd {

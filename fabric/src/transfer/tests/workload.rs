@@ -1,6 +1,6 @@
 //! The simulation's workload: transfers at random offsets, with valid and invalid keys.
 
-use super::checker::{BAD, BLANK, CELL_BYTES, Expected, REGION_BYTES, TransferRecord};
+use super::checker::{BAD, BLANK, CELL_BYTES, ExpectedResult, REGION_BYTES, TransferRecord};
 use super::simulation::{DEVICE_START, INITIATOR, LOCAL_BYTES, Simulation, TICKETS_MAX};
 use crate::frame::Verdict;
 use crate::provider::DeviceAddress;
@@ -26,7 +26,7 @@ impl Simulation {
         let (key, expected) = self.key(offset, length);
         let (local, spans) = self.local(length);
         let byte =
-            |prng: &mut Prng| if expected == Expected::Good { 1 + prng.below(0xe0) as u8 } else { BAD };
+            |prng: &mut Prng| if expected == ExpectedResult::Good { 1 + prng.below(0xe0) as u8 } else { BAD };
         let content: Vec<u8> = (0..length).map(|_| byte(&mut self.prng)).collect();
         let mut rest = &content[..];
         for span in spans.iter().filter(|_| write) {
@@ -38,15 +38,16 @@ impl Simulation {
         let mut entry = TransferRecord::new(write, offset, content, local, spans.clone());
         (entry.notify, entry.expected) = (notify, expected);
         let ticket = Ticket(self.checker.begin(entry));
-        let reach = if expected == Expected::Refused(Verdict::OutOfBounds) { REGION_BYTES } else { 0 };
+        let reach = if expected == ExpectedResult::Refused(Verdict::OutOfBounds) { REGION_BYTES } else { 0 };
         let offset = (offset + reach) as u64;
         let op = TransferOp { write, key, offset, pieces: spans, notify };
         self.initiator.submit(ticket, op).expect("there is room for it");
     }
 
     /// A key that is valid, or invalid in one respect, and the expected result.
-    fn key(&mut self, offset: usize, length: usize) -> (RemoteKey, Expected) {
-        let (denied, beyond) = (Expected::Refused(Verdict::Denied), Expected::Refused(Verdict::OutOfBounds));
+    fn key(&mut self, offset: usize, length: usize) -> (RemoteKey, ExpectedResult) {
+        let (denied, beyond) =
+            (ExpectedResult::Refused(Verdict::Denied), ExpectedResult::Refused(Verdict::OutOfBounds));
         let [mine, read_only, other] =
             [(INITIATOR, true, 1), (INITIATOR, false, 2), (OTHER, true, 3)].map(|(peer, write, token)| {
                 self.regions.grant(self.region, peer, Rights { read: write, write }, token).unwrap()
@@ -69,9 +70,9 @@ impl Simulation {
                 key.length = u64::MAX;
                 beyond
             }
-            _ => Expected::Good,
+            _ => ExpectedResult::Good,
         };
-        if expected == Expected::Good && self.prng.one_in(2) {
+        if expected == ExpectedResult::Good && self.prng.one_in(2) {
             let at = DeviceAddress { address: DEVICE_START, rkey: key.epoch };
             key.add_device(DeviceKey { rail: 0, at });
         }
