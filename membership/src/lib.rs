@@ -73,7 +73,5 @@ pub use wire::{FenceResult, Node, NodeState, Property, View};
 pub use crate::compat::root::*;
 
 #[cfg(test)]
-use replog::Disk;
-#[cfg(test)]
 #[path = "../tests/sim/mod.rs"]
 mod sim;

@@ -39,14 +39,14 @@ struct Scenario {
 }
 
 #[derive(Clone)]
-struct Actor {
+struct NodeAndUser {
     node: Rc<Node>,
     fingerprint: u128,
     script: Script,
     waits: bool,
     lock: Option<LockId>,
     mode: Option<Mode>,
-    /// The mode that the user may rely on: during a conversion, the meet of both.
+    /// The mode that the user may rely on: during a conversion, the meet of the held and the requested mode.
     relies_on: Option<Mode>,
     wanted: Option<Mode>,
     tag: u64,
@@ -59,14 +59,14 @@ type Channel = VecDeque<(Rc<Envelope>, u128)>;
 
 #[derive(Clone)]
 struct World {
-    actors: [Actor; 3],
+    actors: [NodeAndUser; 3],
     /// Indexed by sender, then receiver.
     channels: [[Channel; 3]; 3],
     dead: Option<usize>,
     tokens: [u64; 6],
 }
 
-/// An enabled transition.
+/// One transition of the explored state graph.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Acts(usize),
@@ -94,7 +94,7 @@ impl World {
             };
             let node = Rc::new(Node::new(config).unwrap());
             let (script, relies_on, wanted): (Script, _, _) = (&[], None, None);
-            Actor {
+            NodeAndUser {
                 node,
                 fingerprint: 0,
                 script,
@@ -321,7 +321,7 @@ impl World {
     }
 
     fn fingerprint(&self) -> u128 {
-        let actor = |actor: &Actor| {
+        let actor = |actor: &NodeAndUser| {
             (actor.fingerprint, actor.script.len(), actor.waits, actor.relies_on, actor.tag, actor.view)
         };
         let ways = self

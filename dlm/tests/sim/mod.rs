@@ -5,17 +5,22 @@
 //!
 //! A failure prints its seed. `DLM_SEED=N` runs that seed alone, with its history; `DLM_SEEDS=N` runs N seeds per test.
 
-mod cycles;
 mod exhaustive;
-mod oracle;
 mod regressions;
-#[path = "../../../replog/tests/sim/seeds.rs"]
-mod seeds;
-mod users;
 mod world;
 
+mod users {
+    simkit::lock_users!(crate);
+}
+mod oracle {
+    simkit::lock_oracle!(crate);
+}
+mod cycles {
+    simkit::deadlock_oracle!(super::world::REORDER_WINDOW);
+}
+
 use crate::node::Canary;
-use seeds::number;
+use simkit::seeds::{self, number};
 use users::Workload;
 use world::{FaultSet, Plan, World};
 
@@ -43,10 +48,10 @@ fn run_seeds(few: u64, plan: Plan) {
     println!(
         "{count} seeds, {grants} grants, {values} values, {victims} victims, {declared} declared, {plan:?}"
     );
-    // One seed may end early.
+    // A single seed may end early, so coverage is not checked on a few chosen seeds.
     let few = seeds::skips_coverage("DLM", count);
     assert!(few || grants > count * 20, "the storms leave nothing to check");
-    // The mean is close to a half, so a short sweep needs a wider margin.
+    // On average a restart reclaims about half a lock, so a short sweep needs a wider margin.
     let share = if count < 2_000 { 4 } else { 2 };
     assert!(few || declared >= count * u64::from(plan.restarts) / share, "no lock was held over a restart");
     assert!(few || values > count * 5 || plan.workload != Workload::One, "no value was looked at");
@@ -149,7 +154,7 @@ fn canaries_are_heard() {
         (Canary::KeepsCallbacks, several),
         (Canary::ThawsAtOnce, Plan { restarts: 6, ..calm }),
     ] {
-        // This bug is rare: the search begins shortly before the first seed that shows it.
+        // `AcceptsStaleDirectory` shows rarely, so its search begins shortly before the first seed that shows it.
         let first = if canary == Canary::AcceptsStaleDirectory { 500 } else { 0 };
         let (seed, fault) = caught(canary, plan, first);
         println!("{canary:?}: seed {seed}: {fault}");

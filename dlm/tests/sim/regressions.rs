@@ -91,11 +91,11 @@ fn a_master_chosen_in_an_aborted_recovery_is_none() {
     stage.next_epoch();
     stage.view(ONE);
     stage.view(TWO);
-    // Deliver only the last report of the first recovery to the partition owner.
+    // Deliver only the last report of the first recovery to the node that owns the key's directory partition.
     let owner = stage.nodes[&ONE].directory_of(&key).unwrap();
     let other = if owner == ONE { TWO } else { ONE };
     stage.deliver(other, owner);
-    // The owner finishes and sends `Recovered`, but dies before that arrives.
+    // The partition owner finishes recovery and sends `Recovered`, but dies before that arrives.
     stage.dies(owner, true);
     stage.next_epoch();
     stage.view(other);

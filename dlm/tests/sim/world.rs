@@ -21,7 +21,7 @@ use machine::Machine;
 use network::Network;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How long a node may access storage after it was declared DOWN. Nodes allow more, for clock drift.
+/// How long a node may access storage after it was declared DOWN. Lock managers wait a little longer, to allow for clock drift.
 pub const LEASE: u64 = 20_000;
 /// New operations and faults start only before this time.
 const BUSY: u64 = 60_000;
@@ -40,10 +40,11 @@ const HISTORY_LINES: usize = 2000;
 pub enum FaultSet {
     /// Crashes and partitions.
     Deaths,
-    /// Every kind.
+    /// Every kind of `Fault`.
     All,
 }
 
+/// The parameters of a simulation run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub nodes: u32,
@@ -379,7 +380,7 @@ impl World {
 
     fn send(&mut self, from: NodeId, to: NodeId, envelope: Envelope) {
         self.messages += 1;
-        // The fabric addresses the incarnation that the sender knows.
+        // A message is addressed to the receiver's incarnation as the sender knows it, as on the real fabric.
         let Some(to_life) = self.machines.get(&from).and_then(|sender| sender.node.life_of(to)) else {
             return;
         };

@@ -1,21 +1,14 @@
 //! A deterministic simulation of observer mode at scale, with every node's production state machines on one thread, in virtual
 //! time.
 //!
-//! `cargo xtask sim membership --nodes 10000` runs the large one. Every test prints its measurements. A failure names its seed,
-//! which reproduces the run.
-
-mod event_queue;
-mod machine;
-mod run;
-mod traffic;
-mod world;
+//! `cargo xtask sim membership --nodes 10000` runs it with 10,000 nodes. Every test prints its measurements. A failure names its
+//! seed, which reproduces the run.
 
 use base::NodeId;
 use membership::observers::timings::MESSAGES_PER_SECOND_MAX;
-use run::Run;
+use simkit::scale::{MASTER, Run, World};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use world::{MASTER, World};
 
 fn from_env(name: &str, default: u32) -> u32 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
@@ -114,7 +107,8 @@ fn slow_observers_make_nobody_dead() {
         beside.len(),
         run.size as usize - paused.len()
     );
-    // Up to a fifth of the inner nodes hang at a time, changing every half second. Few nodes are hit by several in a row.
+    // Up to a fifth of the tree's inner nodes hang at a time, changing every half second. Few nodes are hit by several hangs in a
+    // row.
     assert!(beside.len() * 20 <= run.size as usize, "seed {}: {beside:?}", seed());
 }
 

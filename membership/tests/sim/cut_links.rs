@@ -10,7 +10,8 @@ fn assert_no_evictions(world: &World, seed: u64) {
     super::check(world, seed);
 }
 
-/// A third node relays the messages between the two, and reports the heartbeats to the master.
+/// The link between the master and one node is cut. A third node relays their messages, and reports that node's heartbeats to the
+/// master.
 #[test]
 fn a_node_that_only_the_master_cannot_hear_stays_up_whoever_is_master() {
     for seed in super::seeds(0, 20) {
@@ -49,7 +50,7 @@ fn nobody_is_lost_when_one_end_of_a_cut_link_becomes_master() {
     }
 }
 
-/// The master is deposed. Its successor has long missed its heartbeats, but a fourth node receives them.
+/// The master is deposed. The new master has long missed the old one's heartbeats, but the non-voting fourth node receives them.
 #[test]
 fn nobody_is_lost_when_the_master_is_cut_from_all_other_voters_but_not_from_all_nodes() {
     for seed in super::seeds(0, 60) {

@@ -55,7 +55,7 @@ pub enum SimEvent {
         to: u32,
         envelope: Envelope,
     },
-    /// The network closed a connection.
+    /// The network closed a connection between two daemons.
     Closed {
         node: u32,
         run: u64,

@@ -1,11 +1,11 @@
 //! Random fault tests: faults are injected for a while, then stop, and the cluster must converge.
 
 use super::check;
-use super::network::NetworkFaults;
 use super::world::World;
 use crate::Operation;
 use crate::core::Canary;
 use base::Prng;
+use simkit::network::NetworkFaults;
 
 /// The time limit for convergence.
 const CONVERGE_MS: u32 = 20_000;
@@ -13,9 +13,9 @@ const CONVERGE_MS: u32 = 20_000;
 /// The kind of cluster under test.
 #[derive(Clone, Copy)]
 pub enum ClusterKind {
-    /// Direct mode.
+    /// Direct mode: the master receives all heartbeats.
     Direct,
-    /// Observer mode.
+    /// Observer mode: nodes watch each other's heartbeats.
     Observers,
     /// Switches between the two modes repeatedly.
     Switching,
@@ -98,7 +98,7 @@ fn inject_fault(world: &mut World, size: u32) {
         7 => world.pause(one, length * 2),
         8 => world.disk_us_max = 1 + world.prng.below(200_000),
         9 => {
-            // Target the master.
+            // Aim this fault at the current master.
             let master = world.master().unwrap_or(one);
             if world.prng.one_in(2) { world.isolate(master, true) } else { world.pause(master, length) }
         }
@@ -127,14 +127,15 @@ fn inject_fault(world: &mut World, size: u32) {
             world.lose_links(master, if spared == 1 { 0 } else { spared });
         }
         13 => {
-            // Only the next master misses one node's messages.
+            // Cut one node's outgoing links to all but the master, then force an election, so that the next master cannot hear
+            // that node.
             let master = world.master().unwrap_or(one);
             for id in (1..=size).filter(|&id| id != one && id != master) {
                 world.set_direction(one, id, true);
             }
             world.run(length);
             if world.prng.one_in(2) {
-                // The old master does not relay them either, and still renews that node's lease.
+                // Isolate the old master with that node, so that it relays nothing but still renews the node's lease.
                 world.isolate_all(&[master, one], true);
             }
             world.lose_links(master, 0);

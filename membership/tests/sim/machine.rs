@@ -1,16 +1,17 @@
 //! A simulated machine: its clock, its `ssi-init`, its daemon with the core, and its disk.
 
-use super::disk::SimDisk;
-use super::fixtures::{DriftingClock, row};
+use super::fixtures::row;
 use crate::core::{Config, StoredState};
 use crate::observers::{HeartbeatSchedule, HeartbeatTargets, ObserverTimings};
 use crate::rpc::{DataDaemonState, RpcReply};
 use crate::{Core, Heartbeat, Node, RequestId, Table, Timings};
 use base::{Incarnation, NodeId, Prng, Time};
 use replog::{DiskId, DiskOp, Member, RecoveredState, Store, Voters};
+use simkit::clock::DriftingClock;
+use simkit::disk::SimDisk;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// Small, so that snapshots occur.
+/// The Raft log size that triggers a snapshot; small, so that snapshots occur.
 const SNAPSHOT_AFTER_BYTES: usize = 3_000;
 
 /// The state of a running daemon.
@@ -18,7 +19,7 @@ pub struct Daemon {
     pub core: Core,
     pub store: Store<SimDisk>,
     pub disk_ops: VecDeque<DiskOp>,
-    /// The pending content of the file `table`.
+    /// The cluster table that is waiting to be written to the file `table`.
     pub saving: Option<Table>,
     pub table: Table,
     pub wake: Time,
@@ -36,15 +37,16 @@ pub struct Machine {
     pub run: u64,
     pub paused_until: Time,
     pub sequence: u64,
-    /// The local send time of each heartbeat of this incarnation. The next field is the expiry from their lease replies.
+    /// The local send time of each heartbeat of this incarnation.
     pub sent: BTreeMap<u64, Time>,
+    /// When the lease that `ssi-init` got from lease replies expires.
     pub init_lease: Time,
     /// The heartbeat targets that the daemon last gave `ssi-init`.
     pub targets: Option<HeartbeatTargets>,
     pub schedule: HeartbeatSchedule,
     /// `ssi-init` hangs and sends no heartbeats.
     pub hangs: bool,
-    /// What each `ssid` of this machine sees of the data daemon at its start.
+    /// The data daemon's state, as reported to each `ssid` that starts on this machine.
     pub data_daemon: DataDaemonState,
     pub inbox: Vec<Heartbeat>,
     pub waiting: BTreeMap<RequestId, (u32, u64)>,
@@ -58,7 +60,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Creates a powered-off machine with `table` on its disk. With `founds`, it is its log's only voter.
+    /// Creates a powered-off machine with `table` on its disk. With `founds`, it founds the cluster as the only Raft voter.
     pub fn new(id: u32, table: &Table, founds: bool, prng: &mut Prng) -> Machine {
         let mut machine = Machine {
             clock: DriftingClock::new(prng),

@@ -1,34 +1,31 @@
 //! A deterministic simulation of membership cores in virtual time. Faults: crashes that lose or tear unsynced data, partitions
 //! (also one-way), connections that the network closes, pauses, clock drift, message loss and duplication, wiped disks, changes
-//! of voters, and snapshots. oracle.rs checks the invariants after every step.
+//! of voters, and snapshots. simkit's membership oracle checks the invariants after every step.
 //!
 //! A failure prints its seed. `MEMBERSHIP_SEED=N` runs that seed alone; `MEMBERSHIP_SEEDS=N` runs N seeds of each test.
 
 mod cut_links;
-#[allow(dead_code, reason = "replog damages it too")]
-#[path = "../../../replog/tests/sim/disk.rs"]
-mod disk;
 mod event;
-mod event_queue;
 mod fault_test;
 mod fencing;
 mod fixtures;
 mod leases;
 mod machine;
-mod network;
 mod observer_mode;
-mod oracle;
 mod restarts;
 mod scenarios;
-#[path = "../../../replog/tests/sim/seeds.rs"]
-mod seeds;
 mod timeouts;
 mod tokens;
 mod unfit;
 mod world;
 
+mod oracle {
+    simkit::membership_oracle!(crate);
+}
+
 use crate::core::Canary;
 use fault_test::{ClusterKind, check_seed, run_with_faults};
+use simkit::seeds;
 use world::World;
 
 fn seeds(first: u64, count: u64) -> seeds::Sweep {

@@ -1,12 +1,12 @@
 //! Scripted scenarios in direct mode: one fault or request each, and its required outcome.
 
 use super::fixtures::row;
-use super::network::NetworkFaults;
 use super::world::World;
 use crate::command::{Drain, NodeIncarnation, Rename};
 use crate::rpc::{ReplaceVoter, ReplyBody, RequestBody};
 use crate::{Event, NodeState, Operation};
 use base::NodeId;
+use simkit::network::NetworkFaults;
 
 /// True if all other nodes see `dead` in `state`.
 pub fn all_see(world: &World, dead: u32, state: NodeState) -> bool {
@@ -65,7 +65,8 @@ fn a_killed_node_is_down_within_a_second_also_the_master() {
     }
 }
 
-/// Nodes get heartbeats only once they are UP, so none may vote, and thus become master, before they arrive.
+/// A node receives the others' heartbeats only once it is UP. It must not become a voter, and so a possible master, before they
+/// arrive.
 #[test]
 fn a_master_that_is_killed_as_soon_as_others_vote_is_down_within_a_second() {
     for seed in super::seeds(0, 60) {
@@ -357,7 +358,7 @@ fn a_master_that_leaves_gives_the_mastership_to_another_first() {
         }
         assert!(world.now.since(left) < super::world::MS * 200, "seed {seed}: {}", world.describe());
         assert!(world.master().is_some_and(|now| now != master), "seed {seed}: {}", world.describe());
-        // The others no longer contact it, so it learns of its end from a hello after the master timeout.
+        // Nobody contacts the node that left. After the master timeout it sends a hello, and so learns that it is DOWN.
         assert!(world.run_until(1_500, |world| world.machines[&master].evictions > 0), "seed {seed}");
         assert!(world.run_until(3_000, World::has_converged), "seed {seed}: {}", world.describe());
         super::check(&world, seed);

@@ -6,7 +6,8 @@ use super::world::World;
 use crate::core::Canary;
 use crate::{NodeState, Operation, Timeouts};
 
-/// Five nodes and a victim; over ten seeds, each node in each mode.
+/// Returns a five-node cluster with these timeouts, and the node to fail. Ten consecutive seeds cover each node in direct and
+/// observer mode.
 fn cluster(seed: u64, timeouts: Timeouts) -> (World, u32) {
     let mut world = World::settled_to(seed, 5, [32, 3][(seed % 2) as usize], Canary::None);
     world.change(world.master().unwrap(), Operation::Timeouts(timeouts));

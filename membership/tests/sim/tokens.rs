@@ -34,7 +34,7 @@ impl JoiningMachine {
         JoiningMachine { machine, row, enter, session: 1_000 + u64::from(number) }
     }
 
-    /// Checks the token as a seed would, against that member's view.
+    /// Checks the token against `member`'s view, as the seed node that a joining machine contacts would.
     fn is_checked_by(&self, world: &World, member: u32) -> bool {
         let (key, enter) = (ClusterKey::from_bytes(KEY), &self.enter);
         let tickets = &world.view(member).tickets;
@@ -71,7 +71,7 @@ impl JoiningMachine {
 }
 
 /// The master fails at a random moment: before either request arrives, before one commits, or after the ticket is spent but
-/// before the reply. A new master that relied only on the seed's check would admit both.
+/// before the reply. A new master that relied only on the seed node's check would admit both machines.
 #[test]
 fn two_machines_with_one_token_and_one_name_are_one_node_though_the_master_is_lost() {
     let mut first = [0, 0];

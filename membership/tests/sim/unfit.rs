@@ -8,7 +8,8 @@ use crate::{DataDaemonState, Event, NodeState, Operation, Timeouts};
 /// Two failure timeouts of `Timeouts::TOLERANT`.
 const DOWN_WITHIN_MS: u32 = 30_000;
 
-/// Over twelve seeds: the master, another voter and the last node, in small and large clusters.
+/// Applies `fault` to one node and expects only that node to go DOWN. The twelve seeds pick the master, another voter and the last
+/// node, in direct and observer mode.
 fn expect_removal(down_within_ms: u32, fault: impl Fn(&mut World, u32)) {
     for seed in super::seeds(0, 12) {
         let (size, direct_max) = [(3, 32), (5, 32), (4, 3), (8, 3)][seed as usize % 4];

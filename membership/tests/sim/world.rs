@@ -6,10 +6,8 @@ mod dispatch;
 mod effects;
 
 use super::event::SimEvent;
-use super::event_queue::EventQueue;
 use super::fixtures::row;
 use super::machine::Machine;
-use super::network::{BlackHoles, CutLinks, NetworkFaults};
 use super::oracle::Oracle;
 use crate::core::Canary;
 use crate::observers::timings::DIRECT_MAX;
@@ -17,6 +15,8 @@ use crate::rpc::{ChangeRequest, Request, RequestBody};
 use crate::table::rules;
 use crate::{Command, Event, NodeState, Operation, RequestId, Table, Timings, View, table};
 use base::{NodeId, Prng, Time};
+use simkit::event_queue::EventQueue;
+use simkit::network::{BlackHoles, CutLinks, NetworkFaults};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub struct World {
     pub black_holes: BlackHoles,
     pub machines: BTreeMap<u32, Machine>,
     pub oracle: Oracle,
-    /// A daemon crashes between two effects one time in this many; 0 for never.
+    /// A daemon crashes between two effects with probability 1/`torn_one_in`; 0 for never.
     pub torn_one_in: u64,
     /// The maximum disk latency in microseconds.
     pub disk_us_max: u64,
@@ -46,7 +46,7 @@ pub struct World {
 }
 
 impl World {
-    /// Starts `size` machines that are already in the table. The first created the cluster.
+    /// Starts `size` machines that are already in the table. Node 1 founded the cluster.
     pub fn new(seed: u64, size: u32) -> World {
         World::set_to(seed, size, DIRECT_MAX)
     }
@@ -72,7 +72,7 @@ impl World {
             canary: Canary::None,
             steps: 0,
             cuts: CutLinks::default(),
-            queue: EventQueue::new(),
+            queue: EventQueue::default(),
             next_request: 0,
             next_incarnation: 10,
             timings: Timings::default(),
@@ -162,7 +162,7 @@ impl World {
         self.machine(node).paused_until = until;
     }
 
-    /// Injects a bug into this run of a node's `ssid`.
+    /// Injects a bug into a node's `ssid`, until it restarts.
     pub fn inject_bug(&mut self, node: u32, canary: Canary) {
         let daemon = self.machine(node).daemon.as_mut();
         daemon.expect("it runs").core.inject_bug(canary);
@@ -199,7 +199,7 @@ impl World {
         }
     }
 
-    /// Closes the connections to a live daemon, which soon reconnect. One in `spared` stays open (0: none).
+    /// Closes the connections to a live daemon, which soon reconnect. Each stays open with probability 1/`spared`; 0 closes all.
     pub fn lose_links(&mut self, node: u32, spared: u64) {
         let others: Vec<u32> = self.machines.keys().copied().filter(|&id| id != node).collect();
         for other in others {
@@ -271,7 +271,7 @@ impl World {
         self.machines.iter().filter(|(_, machine)| is_sure(machine)).map(|(&id, _)| id).collect()
     }
 
-    /// Sends a node a request in its own name. The reply is stored in its machine's `replies`.
+    /// Delivers an RPC request to a node, with that node as the sender. The reply is stored in its machine's `replies`.
     pub fn request(&mut self, node: u32, body: RequestBody) {
         self.next_request += 1;
         let id = RequestId(self.next_request);
@@ -343,7 +343,7 @@ impl World {
         };
         let Some(master) = self.master() else { return false };
         let present = voters(&self.machines[&master]);
-        // Empty means joint consensus, which needs majorities of both sets.
+        // An empty set means joint consensus, which needs majorities of both sets.
         !present.is_empty()
             && present.iter().all(|member| {
                 let machine = &self.machines[&member.node.0];

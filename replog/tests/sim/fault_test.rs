@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 pub enum FaultMix {
     /// Crashes, partitions, pauses and message loss.
     Faults,
-    /// The same, with continual reconfiguration.
+    /// All of `Faults`, with continual changes of the voters.
     Changes,
 }
 
@@ -145,7 +145,7 @@ fn may_lose(world: &World, node: u32) -> bool {
         world.machines.values().filter_map(|machine| machine.core.as_ref()).map(|core| core.status().voters);
     let lost = world.machines[&node].me;
     let running = world.machines.values().all(|machine| machine.core.is_some());
-    // A pending change may bring a removed member back. A set of three or more can spare one.
+    // A pending change may bring a removed member back. A set of three or more voters can lose one disk.
     let mut spare = configurations.map(|voters| {
         let spares = |set: &BTreeSet<Member>| set.is_empty() || set.len() >= 3 || !set.contains(&lost);
         spares(&voters.voters) && spares(&voters.outgoing)

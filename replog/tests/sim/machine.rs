@@ -1,6 +1,6 @@
 //! A simulated machine: its disk and clock and, while it runs, its core and state machine.
 
-use super::state::State;
+use super::state::AppliedState;
 use super::store::SimStore;
 use crate::{Core, DiskId, Index, Member, Voters};
 use base::{NodeId, Time};
@@ -9,7 +9,7 @@ pub struct Machine {
     pub me: Member,
     pub store: SimStore,
     pub core: Option<Core>,
-    pub state: State,
+    pub state: AppliedState,
     pub run: u64,
     /// The clock's drift, in parts per million.
     pub drift_ppm: i64,
@@ -28,7 +28,7 @@ impl Machine {
             me: Member { node: NodeId(node), disk: DiskId(disk) },
             store: SimStore::new(DiskId(disk), first),
             core: None,
-            state: State::default(),
+            state: AppliedState::default(),
             run: 0,
             drift_ppm: 0,
             paused: Time(0),

@@ -13,19 +13,20 @@ mod network;
 mod oracle;
 mod reads;
 mod scenarios;
-mod seeds;
 mod state;
 mod store;
 mod world;
 
 use crate::core::Canary;
 use fault_test::{FaultMix, check_seed, heal_and_converge, run_with_faults};
+use simkit::seeds;
 use world::{World, millis};
 
 fn seeds(count: u64) -> seeds::Sweep {
     seeds::sweep("REPLOG", 0, count)
 }
 
+/// Event counts summed over a test's seeds, which show that the runs exercised enough.
 #[derive(Default, Debug)]
 struct Totals {
     acknowledged: u64,

@@ -2,7 +2,7 @@
 //!
 //! It trusts no member, and keeps its own record of their outputs.
 
-use super::state::{State, hash};
+use super::state::{AppliedState, hash};
 use crate::{ClientRequestId, CommittedEntry, Core, Entry, Index, LogId, Member, Payload, Term};
 use base::Time;
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ impl Oracle {
     }
 
     /// Checks that all members deliver the same entries, in order.
-    pub fn committed(&mut self, now: Time, me: Member, state: &State, committed: &CommittedEntry) {
+    pub fn committed(&mut self, now: Time, me: Member, state: &AppliedState, committed: &CommittedEntry) {
         let entry = &committed.entry;
         let index = entry.stamp.index;
         if index != state.index.next() {
@@ -92,7 +92,7 @@ impl Oracle {
     }
 
     /// Checks that the same entries produce the same state.
-    pub fn applied(&mut self, now: Time, me: Member, state: &State) {
+    pub fn applied(&mut self, now: Time, me: Member, state: &AppliedState) {
         let known = *self.chains.entry(state.index).or_insert(state.chain);
         if known != state.chain {
             self.fault(now, format!("{me} has another state after entry {} than others", state.index));

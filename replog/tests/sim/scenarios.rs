@@ -192,7 +192,7 @@ fn a_voter_with_a_wiped_disk_is_nobody_until_it_is_replaced() {
         let old = world.machines[&wiped].me;
         world.wipe(wiped);
         world.start(wiped);
-        // With the other follower down, the wiped node's vote would be needed, but it has none.
+        // With the other follower down, the wiped node's vote would be needed, but a wiped node is no voter.
         world.crash(other);
         world.run(millis(1_000));
         let status = world.machines[&wiped].core.as_ref().unwrap().status();
@@ -216,7 +216,7 @@ fn a_voter_with_a_wiped_disk_is_nobody_until_it_is_replaced() {
             world.run(millis(100));
         }
         assert_eq!(world.voting(), Some(voters), "seed {seed}: {}", world.describe());
-        // The replacement now votes.
+        // The wiped node votes again under its new disk id, so the group survives the loss of the other follower.
         world.crash(other);
         let before = world.oracle.acknowledgements;
         world.run(millis(1_000));

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 /// A member's applied state.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct State {
+pub struct AppliedState {
     pub index: Index,
     pub chain: u64,
     pub sessions: Sessions,
@@ -24,7 +24,7 @@ pub fn hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(7, |hash, byte| mix(hash, u64::from(*byte)))
 }
 
-impl State {
+impl AppliedState {
     /// Applies an entry. Returns the request's id if it was executed, and not a duplicate.
     pub fn apply(&mut self, committed: &CommittedEntry) -> Option<ClientRequestId> {
         self.index = committed.entry.stamp.index;
@@ -47,9 +47,9 @@ impl State {
         bytes.freeze()
     }
 
-    pub fn decode(mut bytes: Bytes) -> State {
+    pub fn decode(mut bytes: Bytes) -> AppliedState {
         let sessions = bytes.split_off(16);
         let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
-        State { index: Index(word(0)), chain: word(8), sessions: Sessions::decode(sessions).unwrap() }
+        AppliedState { index: Index(word(0)), chain: word(8), sessions: Sessions::decode(sessions).unwrap() }
     }
 }

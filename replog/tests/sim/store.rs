@@ -96,7 +96,7 @@ impl SimStore {
             }
         }
         self.queued.clear();
-        // On a full disk this fails and leaves a partial frame.
+        // On a full disk the flush fails and leaves a partial frame.
         let _ = store.flush();
         self.disk = store.into_disk();
     }

@@ -146,7 +146,7 @@ impl World {
         let config = self.config(me);
         let Some(machine) = self.machines.get_mut(&node) else { return };
         machine.run += 1;
-        machine.state = super::state::State::default();
+        machine.state = super::state::AppliedState::default();
         machine.commit = Index(0);
         machine.next_tick = None;
         let recovered = match machine.store.open() {
@@ -190,7 +190,7 @@ impl World {
         self.note(|| format!("wipe {node}"));
     }
 
-    /// Closes the other machines' connections to `to`. One in `spared` stays open (0: none).
+    /// Closes the other machines' connections to `to`. Each stays open with probability 1/`spared`; 0 closes all.
     pub fn close_links(&mut self, to: u32, spared: u64) {
         for node in (1..=self.nodes()).filter(|&node| node != to) {
             if spared == 0 || !self.prng.one_in(spared) {
@@ -201,13 +201,13 @@ impl World {
         self.note(|| format!("close links to {to}"));
     }
 
-    /// Pauses a machine without its knowledge.
+    /// Pauses a machine for `length`, as by SIGSTOP.
     pub fn pause(&mut self, node: u32, length: Duration) {
         let until = self.now + length;
         if let Some(machine) = self.machines.get_mut(&node) {
             machine.paused = machine.paused.max(until);
         }
-        // Clients send requests at the moment it resumes, before its next tick.
+        // Clients send requests at the moment the machine resumes, before its next tick.
         self.schedule(length, SimEvent::Wake { node });
         self.note(|| format!("pause {node}"));
     }

@@ -1,8 +1,8 @@
 //! Random fault tests: faults are injected for a while, then stop, and the cluster must converge.
 
-use crate::network_faults::NetworkFaults;
 use crate::world::{SimConfig, World};
 use fabric::sim::Faults;
+use simkit::network::NetworkFaults;
 use std::time::Duration;
 
 /// The time limit for convergence.

@@ -16,51 +16,34 @@
 //! The middle layers are the daemons' own code, including their runtimes. Only threads, sockets, clocks and disks are simulated.
 //! It runs on one thread and draws all randomness from the seed, so a seed reproduces a run.
 //!
-//! After every step the lock oracle checks all replies to programs (`dlm/tests/sim/oracle.rs`), and the membership oracle all
-//! views, masters and leases (`membership/tests/sim/oracle.rs`). A lock counts as held until its incarnation is DOWN in a
-//! committed view, and a lock that guards storage until the holder's in-flight I/O has ended. So a lease that lasts too long, or
-//! a master that regrants too early, shows as two holders. When the faults stop, the cluster must converge.
+//! After every step simkit's lock oracle checks all replies to programs, and its membership oracle all views, masters and leases.
+//! A lock counts as held until its incarnation is DOWN in a committed view, and a lock that guards storage until the holder's
+//! in-flight I/O has ended. So a lease that lasts too long, or a master that regrants too early, shows as two holders. When the
+//! faults stop, the cluster must converge.
 //!
 //! A failure prints its seed, the last events, and the command that repeats it. `CLUSTER_SEED=N` runs that seed alone,
 //! `CLUSTER_SEEDS=N` runs N seeds, and `CLUSTER_NODES=N` sets the size.
 #![cfg(test)]
 
-#[allow(dead_code, reason = "here a circle need only be known, not timed")]
-#[path = "../../../dlm/tests/sim/cycles.rs"]
-mod cycles;
-#[allow(dead_code, reason = "replog damages it, too")]
-#[path = "../../../replog/tests/sim/disk.rs"]
-mod disk;
-#[path = "../../../membership/tests/sim/event_queue.rs"]
-mod event_queue;
 mod fault_test;
-#[path = "../../../membership/tests/sim/fixtures.rs"]
-mod fixtures;
-#[path = "../../../dlm/tests/sim/oracle.rs"]
-mod locks;
-#[allow(dead_code, reason = "of delays and cuts this world has those of the fabric")]
-#[path = "../../../membership/tests/sim/network.rs"]
-mod network_faults;
 mod scenarios;
-#[path = "../../../replog/tests/sim/seeds.rs"]
-mod seeds;
-#[allow(dead_code, reason = "here programs have fewer habits")]
-#[path = "../../../dlm/tests/sim/users.rs"]
-mod users;
-#[allow(dead_code, reason = "membership's own world counts more")]
-#[path = "../../../membership/tests/sim/oracle.rs"]
-mod views;
 mod world;
 
-// The shared files import these names from `crate`.
-use dlm::{
-    Convert, Effect, Event, Flags, Grant, Key, LockId, Lockspace, Mode, Name, Owner, Reclaim, Refusal,
-    Request, Scope, Transaction, Unlock, mode,
-};
+mod users {
+    simkit::lock_users!(dlm);
+}
+mod locks {
+    simkit::lock_oracle!(dlm);
+}
+mod cycles {
+    simkit::deadlock_oracle!(super::world::REORDER_WINDOW);
+}
+mod views {
+    simkit::membership_oracle!(membership);
+}
+
 use fault_test::{check_seed, run_with_faults};
-use membership::{Node, Table, TableUpdate, Transition, View};
-use replog::Disk;
-use seeds::number;
+use simkit::seeds::{self, number};
 use world::{InjectedBug, SimConfig};
 
 fn plan() -> SimConfig {

@@ -37,7 +37,7 @@ fn a_death_during_a_recovery_leaves_one_master() {
         world.run(300);
         let first = kill_a_master(world);
         assert!(world.run_until(5_000, |world| !world.lives(first)), "{}", world.describe());
-        // The recovery takes a few messages.
+        // The first recovery takes only a few message delays, so the second node must die within milliseconds.
         let length = world.prng.below(4) as u32;
         world.run(length);
         let second = kill_a_master(world);

@@ -9,18 +9,18 @@ mod machine;
 mod programs;
 mod wake_flag;
 
-use crate::event_queue::EventQueue;
-use crate::fixtures::row;
-use crate::network_faults::{CutLinks, NetworkFaults};
 use crate::users::Workload;
-use crate::{Effect, Key, locks, views};
+use crate::{locks, views};
 use base::{Epoch, Incarnation, NodeId, Prng, Time};
+use dlm::{Effect, Key};
 use event::SimEvent;
 use fabric::sim::{Faults, Network};
 use inspection::Trace;
-use machine::{Machine, address};
+use machine::{Machine, address, row};
 use membership::table::{self, rules};
 use membership::{Heartbeat, Timings};
+use simkit::event_queue::EventQueue;
+use simkit::network::{CutLinks, NetworkFaults};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -31,9 +31,6 @@ pub const MS: Duration = Duration::from_millis(1);
 /// How long a node's in-flight I/O can reach storage after it is declared DOWN, in nanoseconds. Lock managers assume a little
 /// more, because clocks drift.
 pub const IN_FLIGHT_IO: u64 = 960_000_000;
-/// The lease that the deadlock oracle assumes, in nanoseconds.
-pub const LEASE: u64 = IN_FLIGHT_IO;
-pub const DEADLOCK_TIMEOUT: u64 = 1_000_000_000;
 /// A request made up to this much later than another may still be ahead of it in a queue.
 pub const REORDER_WINDOW: u64 = 4_000_000_000;
 /// The delay of a call that is due immediately.
@@ -55,12 +52,12 @@ pub enum InjectedBug {
 }
 
 /// A node, with the era and the lock trees that its lock manager claims to master.
-type Mastered = (NodeId, (Epoch, Vec<Key>));
+type MasterClaims = (NodeId, (Epoch, Vec<Key>));
 
 /// The simulation's parameters.
 #[derive(Clone, Debug)]
 pub struct SimConfig {
-    /// `None` for three to five, chosen by the seed.
+    /// The number of nodes. With `None` the seed chooses three to five.
     pub nodes: Option<u32>,
     /// The number of programs per node.
     pub programs: u64,
@@ -84,6 +81,7 @@ impl Default for SimConfig {
     }
 }
 
+/// The whole simulated cluster.
 pub struct World {
     pub now: Time,
     pub prng: Prng,
@@ -98,7 +96,7 @@ pub struct World {
     pub fault: Option<String>,
     /// The number of locks declared to restarted daemons.
     pub declared: u64,
-    /// Programs start no new work.
+    /// Once set, programs start no new work.
     pub is_over: bool,
     /// When the faults stopped.
     pub faults_ended: Time,
@@ -109,17 +107,18 @@ pub struct World {
     woken: Arc<AtomicBool>,
     reply_sender: UnboundedSender<Effect>,
     replies: UnboundedReceiver<Effect>,
-    /// The newest epoch that any node has published. The next field has its live incarnations.
+    /// The newest epoch that any node has published.
     newest: u64,
+    /// The incarnation of each live node in that epoch.
     lives: BTreeMap<u32, u64>,
-    masters: Vec<Mastered>,
+    masters: Vec<MasterClaims>,
     last_incarnation: u64,
     last_tag: u64,
     history: Option<Trace>,
 }
 
 impl World {
-    /// Starts machines that are already in the table. The first created the cluster.
+    /// Starts machines that are already in the table. Node 1 founded the cluster.
     pub fn new(seed: u64, plan: SimConfig, is_traced: bool) -> World {
         let size = plan.nodes.unwrap_or([3, 3, 4, 5][(seed % 4) as usize]);
         let mut view = table::initial_view("blue", &row(1), 16_384);
@@ -144,7 +143,7 @@ impl World {
             faults_ended: Time(0),
             machines,
             cuts: CutLinks::default(),
-            queue: EventQueue::new(),
+            queue: EventQueue::default(),
             woken: Arc::default(),
             reply_sender,
             replies,
@@ -316,7 +315,7 @@ impl World {
     fn check_lock_masters(&mut self) {
         let daemons =
             self.machines.iter().filter_map(|(&node, machine)| Some((node, machine.daemon.as_ref()?)));
-        let masters: Vec<Mastered> =
+        let masters: Vec<MasterClaims> =
             daemons.map(|(node, daemon)| (NodeId(node), daemon.locks.mastered())).collect();
         if masters != self.masters {
             // A tree may have moved between nodes since the last check.
@@ -386,7 +385,7 @@ impl World {
 }
 
 impl Drop for World {
-    /// Pending calls keep their endpoints and descriptors alive, and a test creates thousands of worlds.
+    /// Stops all daemons, because pending calls keep their endpoints and descriptors alive, and a test creates thousands of worlds.
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.machines.values_mut().for_each(|machine| machine.stop(&self.network, false, &mut self.prng));

@@ -1,7 +1,7 @@
 //! A corosync cluster whose nodes are network namespaces on a bridge, like those of our local cluster.
 //!
 //! Invariant: the host's own corosync is untouched, since each node has a private /run, /dev/shm and state. Every process dies
-//! with us, and the network disappears with the last one.
+//! with the benchmark, and the network disappears with the last one.
 
 use crate::Error;
 use std::io::{BufRead, BufReader, Write};
@@ -9,9 +9,9 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// How long it may take to form a membership.
+/// How long the nodes may take to form a membership.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Looked up in `PATH`.
+/// The corosync program, looked up in `PATH`.
 const DAEMON: &str = "corosync";
 
 /// A node's log line for a new membership: `[QUORUM] Members[2]: 1 2`.
@@ -134,7 +134,7 @@ impl CorosyncCluster {
         let pid = child.id();
         self.last[k - 1].clear();
         self.nodes[k - 1] = Some(child);
-        // Its first line shows that it has entered its namespaces.
+        // The child's first log line shows that it has entered its namespaces.
         let mut line = String::new();
         log.read_line(&mut line)?;
         let plug = format!(
@@ -167,7 +167,7 @@ fn all(nodes: usize) -> Vec<usize> {
     (1..=nodes).collect()
 }
 
-/// A shell script in new namespaces, killed if we die.
+/// A shell script in new namespaces, killed if the benchmark dies.
 fn namespaces(kinds: &[&str], script: &str) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL", "unshare"]).args(kinds).args(["--", "sh", "-c", script]);

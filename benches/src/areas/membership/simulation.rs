@@ -1,22 +1,9 @@
-//! Cuts off 100 of 10,000 simulated nodes at once. It runs the production failure detector in virtual time, with the simulator of
-//! the membership crate's tests, so a seed gives the same results on any machine.
-
-#[path = "../../../../membership/tests/scale/event_queue.rs"]
-mod event_queue;
-#[path = "../../../../membership/tests/scale/machine.rs"]
-mod machine;
-#[allow(dead_code, reason = "the tests do more with it")]
-#[path = "../../../../membership/tests/scale/run.rs"]
-mod run;
-#[allow(dead_code, reason = "the tests do more with it")]
-#[path = "../../../../membership/tests/scale/traffic.rs"]
-mod traffic;
-#[allow(dead_code, reason = "the tests do more with it")]
-#[path = "../../../../membership/tests/scale/world.rs"]
-mod world;
+//! Cuts off 100 of 10,000 simulated nodes at once. It runs the production failure detector in virtual time, with simkit's `scale`
+//! simulator, so a seed gives the same results on any machine.
 
 use crate::Error;
 use membership::observers::timings::MESSAGES_PER_SECOND_MAX;
+use simkit::scale::Run;
 use ssi_benches::{Figure, Target, Unit};
 
 const NODES: u32 = 10_000;
@@ -37,7 +24,7 @@ pub fn run(part: &str) -> Result<(), Error> {
         "# {NODES} simulated nodes, {LOST} of them cut off at once: transitions, virtual time until all others know, and the most messages \
          that one node sent and received in a second"
     );
-    let mut run = run::Run::new("cut", 1, NODES);
+    let mut run = Run::new("cut", 1, NODES);
     run.cut(LOST);
     run.world.run(LENGTH_MS);
     if run.down() != run.victims || !run.world.faults.is_empty() {

@@ -130,7 +130,7 @@ impl SsiCluster {
         let used = || pids.iter().map(|pid| ran_ns(*pid)).sum::<f64>();
         let before = used();
         let begin = Instant::now();
-        // Parking returns early if a channel has left a wake-up behind.
+        // Loop, because parking returns early if an earlier channel operation has already unparked this thread.
         while let Some(left) = span.checked_sub(begin.elapsed()) {
             std::thread::park_timeout(left);
         }

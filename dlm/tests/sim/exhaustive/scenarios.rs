@@ -1,6 +1,6 @@
 //! The scenarios of the exhaustive explorer.
 //!
-//! Invariant: without the death, each ends with no user waiting.
+//! Invariant: if no node dies, each scenario ends with no user waiting.
 
 use super::Scenario;
 use crate::Mode;
@@ -36,7 +36,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// Run only with SSI_TEST_LONG, as they take minutes.
+/// Scenarios that take minutes, and so run only with SSI_TEST_LONG.
 pub const LONG_SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "PR to CW and CW to PR in turn; the master dies",

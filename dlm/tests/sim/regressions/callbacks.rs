@@ -10,7 +10,7 @@ fn second(node: NodeId) -> Owner {
     Owner { node, holder: 100 + u64::from(node.0) }
 }
 
-/// How a waiting user leaves.
+/// The way in which a waiting user abandons its request.
 #[derive(Clone, Copy, Debug)]
 enum Departure {
     Cancels,

@@ -249,14 +249,14 @@ impl ManualCluster {
         self.grant(tag).expect("nothing is in its way")
     }
 
-    /// Creates a tree with the given master and directory node.
+    /// Creates a lock tree with the given master and directory node.
     pub fn tree(&mut self, master: NodeId, directory: NodeId) -> (Key, Grant) {
         self.tree_in(Lockspace(1), master, |stage, key| {
             stage.nodes[&ONE].directory_of(key) == Some(directory)
         })
     }
 
-    /// Creates a tree mastered by `master`, with a key that satisfies `is_it`.
+    /// Creates a lock tree mastered by `master`, with a key that satisfies `is_it`.
     pub fn tree_in(
         &mut self,
         lockspace: Lockspace,

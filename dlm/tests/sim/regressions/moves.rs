@@ -53,7 +53,7 @@ fn what_was_written_before_a_broken_move_is_read_after_it() {
     stage.unlock(THREE, first.lock, 0);
     let writer = stage.lock(ONE, key, Mode::PW);
     begin_to_move(&mut stage, key);
-    // Write 7 in a down-conversion, then request EX.
+    // Write 7 to the value block in a down-conversion, then request EX.
     stage.convert(ONE, writer.lock, Mode::CR, 7);
     let wants_all = stage.convert(ONE, writer.lock, Mode::EX, 0);
     stage.settle_but(&[(THREE, ONE)]);

@@ -54,7 +54,7 @@ fn crossed(scope: Scope) {
     for _ in 0..3 {
         stage.advance_time(crate::Config::default().patience);
     }
-    // The victim is the youngest: the one with the largest owner id.
+    // The deadlock victim is the youngest user: the one with the largest owner id.
     assert_eq!(waits.map(|tag| stage.refusal(tag)), [None, Some(Refusal::Deadlock)]);
     let lock = stage.grant(second).unwrap().lock;
     stage.unlock(THREE, lock, 0);

@@ -3,7 +3,7 @@
 //! Invariant: each completion matches the user's pending operation or its cancel.
 
 use super::machine::DRIFT_MAX;
-use super::{SimEvent, World, cycles};
+use super::{DEADLOCK_TIMEOUT, LEASE, REORDER_WINDOW, SimEvent, World, cycles};
 use crate::node::Event;
 use crate::sim::users::{User, UserOutcome};
 use crate::{Effect as UserEffect, Key, Refusal};
@@ -11,6 +11,9 @@ use base::NodeId;
 
 /// A trylock must complete within this time.
 pub const TRY_WITHIN: u64 = 4_000;
+/// The time within which a deadlock must be broken, without further faults. It covers a dead holder's lease, the deadlock
+/// timeouts of the waiter and of a search that started too early, and retransmissions.
+const DEADLOCK_BOUND: u64 = LEASE + LEASE / 10 + 3 * DEADLOCK_TIMEOUT + REORDER_WINDOW;
 
 impl World {
     pub(super) fn user_cancels(&mut self, node: NodeId, tag: u64) -> Result<(), String> {
@@ -86,7 +89,7 @@ impl World {
             self.oldest_cycle = users.iter().filter_map(|user| user.in_cycle).min();
         }
         match self.oldest_cycle {
-            Some(since) if self.now.0 > since.max(self.disturbed).0 + cycles::BOUND => {
+            Some(since) if self.now.0 > since.max(self.disturbed).0 + DEADLOCK_BOUND => {
                 Err(format!("a circle of waits has lasted since {since:?}"))
             }
             _ => Ok(()),

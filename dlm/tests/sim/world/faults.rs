@@ -111,7 +111,7 @@ impl World {
         self.later(declared, SimEvent::DeclaredDown(node));
     }
 
-    /// Stops the node's current incarnation. The others do not know yet.
+    /// Stops the node's current incarnation. The other nodes learn of it only from a later view.
     pub(super) fn ends(&mut self, node: NodeId) {
         let machine = self.machines.get_mut(&node).unwrap();
         machine.runs = false;

@@ -43,8 +43,9 @@ pub struct Machine {
     pub clock: Clock,
     pub users: Vec<User>,
     pub runs: bool,
-    /// The two directions of a partition.
+    /// A partition drops the messages to this machine.
     pub drops_incoming: bool,
+    /// A partition drops the messages from this machine.
     pub drops_outgoing: bool,
     pub is_paused: bool,
     pub held: VecDeque<SimEvent>,

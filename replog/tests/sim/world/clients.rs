@@ -111,7 +111,7 @@ impl World {
             return;
         }
         let one = &mut self.clients[client_of(request)];
-        // The next write reuses the sequence number.
+        // The client's next write reuses the rejected write's sequence number.
         if one.waiting.take_if(|(waiting, _)| *waiting == request).is_some() {
             one.sequence -= 1;
         }

@@ -1,7 +1,7 @@
 //! Executes a core's effects in the simulated world.
 
 use super::{CHUNK_BYTES, Machine, SimEvent, World};
-use crate::sim::state::State;
+use crate::sim::state::AppliedState;
 use crate::sim::store::SimStore;
 use crate::{CommittedEntry, DiskOp, DiskOutcome, Effect, Envelope, Error, Event, SnapshotMeta, WriteId};
 use std::time::Duration;
@@ -104,7 +104,7 @@ impl World {
 
     fn restore(&mut self, node: u32) {
         let (meta, bytes) = self.store(node).snapshot();
-        let state = State::decode(bytes);
+        let state = AppliedState::decode(bytes);
         let (me, stamp) = (self.machines[&node].me, meta.stamp);
         if state.index != stamp.index {
             self.oracle.fault(self.now, format!("{me} restores a snapshot of {} as {stamp:?}", state.index));

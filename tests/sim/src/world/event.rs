@@ -4,9 +4,9 @@ use membership::Heartbeat;
 
 /// A scheduled simulation event.
 pub enum SimEvent {
-    /// A daemon's membership is due.
+    /// A daemon's membership runtime is due to be called.
     Turn { node: u32, run: u64 },
-    /// A daemon's lock manager is due.
+    /// A daemon's lock manager is due to be called.
     Tick { node: u32, run: u64 },
     /// A daemon receives the heartbeats that have arrived.
     Listen { node: u32, run: u64 },
@@ -18,13 +18,13 @@ pub enum SimEvent {
     Datagram { to: u32, beat: Heartbeat },
     /// A program takes its next step.
     ProgramStep { node: u32, life: u64, holder: u64 },
-    /// A program cancels this request.
+    /// A program cancels its request with this tag.
     Cancels { node: u32, life: u64, tag: u64 },
     /// A program declares its locks to a restarted daemon.
     Declares { node: u32, run: u64, holder: u64 },
-    /// The time for declaring locks is over.
+    /// The grace period in which programs declare their locks to a restarted daemon ends.
     AllDeclared { node: u32, run: u64 },
-    /// A node's power is off, as the master requested.
+    /// Fencing has powered off `node`, as the master `by` requested.
     Fenced { by: u32, run: u64, node: u32, life: u64 },
     /// A node's pause ends.
     Resume { node: u32 },

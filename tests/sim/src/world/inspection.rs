@@ -55,7 +55,7 @@ impl World {
                 .all(|(&id, machine)| is_up(machine, id) && machine.is_leased() && view(machine) == first)
     }
 
-    /// True if the cluster is whole, and no program holds or awaits a lock.
+    /// True if `is_whole` holds, and no program holds or awaits a lock.
     pub fn has_converged(&self) -> bool {
         let programs = self.machines.values().flat_map(|machine| &machine.programs);
         let mut users = programs.map(|program| &program.user);

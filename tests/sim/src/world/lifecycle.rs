@@ -6,13 +6,13 @@
 use super::event::SimEvent;
 use super::machine::address;
 use super::{AT_ONCE, IN_FLIGHT_IO, MS, World};
-use crate::{Table, View};
 use base::{NodeId, Time};
 use membership::command::{FenceReport, NodeIncarnation};
 use membership::{ExitReason, NodeState};
+use membership::{Table, View};
 use std::time::Duration;
 
-/// Programs declare their locks within this many milliseconds, or never.
+/// The milliseconds that programs have to declare their locks to a restarted daemon.
 const GRACE_MS: u64 = 300;
 
 impl World {

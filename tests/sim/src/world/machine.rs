@@ -5,16 +5,16 @@
 use super::event::SimEvent;
 use super::wake_flag::{SpinDetector, WakeFlag};
 use super::{InjectedBug, SimConfig};
-use crate::disk::SimDisk;
-use crate::fixtures::{DriftingClock, row};
 use crate::users::{GUARDED, User};
-use crate::{Effect, Owner, Table, View};
 use base::{Incarnation, NodeId, Prng, Time};
+use dlm::{Effect, Owner};
 use fabric::sim::Network;
 use fabric::{ClusterKey, Endpoint, Peer, Role};
 use membership::observers::{HeartbeatSchedule, HeartbeatTargets, ObserverTimings};
-use membership::{Clock, DrivenMembership, DrivenSetup, Heartbeat, Timings};
+use membership::{Clock, DrivenMembership, DrivenSetup, Heartbeat, Node, Table, Timings, View};
 use replog::{DiskId, Member, Store, Voters};
+use simkit::clock::DriftingClock;
+use simkit::disk::SimDisk;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 
-/// Small, so that snapshots occur.
+/// The Raft log size that triggers a snapshot; small, so that snapshots occur.
 const SNAPSHOT_AFTER_BYTES: usize = 3_000;
 /// The lease that the lock managers assume; see `IN_FLIGHT_IO`.
 const LEASE: Duration = Duration::from_millis(1_000);
@@ -30,7 +30,7 @@ const LEASE: Duration = Duration::from_millis(1_000);
 /// A program that uses locks.
 pub struct Program {
     pub user: User,
-    /// The daemon run that knows this program.
+    /// The start of the daemon (`Machine::run`) that this program is connected to.
     pub run: u64,
 }
 
@@ -121,7 +121,7 @@ impl Machine {
         self.programs = (0..plan.programs).map(|_| self.program(plan)).collect();
     }
 
-    /// A program that no daemon knows yet.
+    /// Creates a program that is not yet connected to a daemon.
     pub fn program(&mut self, plan: &SimConfig) -> Program {
         self.last_holder += 1;
         let mut user = User::new(NodeId(self.id), self.last_holder, plan.habit, plan.keys);
@@ -194,7 +194,7 @@ impl Machine {
             timings.lease = timings.down_after * 5;
         }
         membership::core::Config {
-            row: crate::Node { incarnation: self.incarnation, ..row(self.id) },
+            row: Node { incarnation: self.incarnation, ..row(self.id) },
             daemon: prng.next_u64(),
             timings,
             member: Member { node: NodeId(self.id), disk: self.disk_id },
@@ -283,5 +283,17 @@ fn lock_config(plan: &SimConfig, membership: &membership::Handle) -> dlm::node::
             watched: Duration::from_millis(20),
             rests: Duration::from_millis(100),
         },
+    }
+}
+
+/// The row of machine `id` in the cluster table.
+pub fn row(id: u32) -> Node {
+    Node {
+        id,
+        name: format!("node{id}"),
+        control_address: format!("10.0.0.{id}:7100"),
+        data_address: format!("10.0.0.{id}:7101"),
+        cpus: 2,
+        ..Node::default()
     }
 }

@@ -4,12 +4,13 @@
 
 use super::event::SimEvent;
 use super::{MS, World};
+use crate::cycles;
 use crate::users::{User, UserOutcome};
-use crate::{Effect, Event, Refusal, cycles};
 use base::NodeId;
+use dlm::{Effect, Event, Refusal};
 
 impl World {
-    /// Runs a program's next step, or defers it until a daemon knows the program.
+    /// Runs a program's next step, or defers it until the program is connected to a running daemon.
     pub(super) fn step_program(&mut self, node: u32, incarnation: u64, holder: u64) {
         self.last_tag += 1;
         let (tag, now, is_over) = (self.last_tag, self.now, self.is_over);

@@ -40,7 +40,7 @@ impl Wake for WakeFlag {
 pub struct SpinDetector(u32);
 
 impl SpinDetector {
-    /// The maximum number of such calls in a row.
+    /// The maximum number of immediate calls in a row.
     const MOST: u32 = 100;
 
     /// Records a call, and whether the next is due `at_once`. Returns true beyond the limit.

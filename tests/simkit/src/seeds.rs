@@ -1,8 +1,8 @@
-//! Chooses the seeds of a simulation. Shared by the simulations of all crates.
+//! Chooses the seeds of a simulation.
 
 use std::ops::Range;
 
-/// The long run sweeps this many times the seeds of the default one.
+/// A long test run (`SSI_TEST_LONG`) multiplies the number of seeds by this.
 const LONG_FACTOR: u64 = 100;
 
 /// Parses an environment variable as a number.
@@ -23,7 +23,8 @@ pub fn sweep(prefix: &str, first: u64, count: u64) -> Sweep {
     Sweep { rest: range, current: None }
 }
 
-/// Coverage checks are statistical. They hold for the default seeds and for large sweeps, but not for any few seeds.
+/// True if the caller should skip its coverage checks, which are statistical. They hold for the default seeds and for large
+/// sweeps, but not for any few seeds.
 pub fn skips_coverage(prefix: &str, count: u64) -> bool {
     let choices = [&format!("{prefix}_SEED"), &format!("{prefix}_SEEDS"), "SSI_TEST_FIRST_SEED"];
     count < 2_000 && choices.into_iter().any(|name| number(name).is_some())

@@ -1,4 +1,4 @@
-//! One simulation run: cuts nodes off, and measures how soon all others know.
+//! One simulation run: cuts nodes off, and measures how soon all other nodes have the view that declares them DOWN.
 
 use super::world::World;
 use base::{NodeId, Time};
@@ -9,14 +9,19 @@ use std::time::{Duration, Instant};
 pub struct Run {
     name: &'static str,
     seed: u64,
+    /// The cluster, already past its start-up.
     pub world: World,
+    /// The number of nodes, including the master.
     pub size: u32,
     began: Instant,
+    /// When nodes were last cut off.
     pub cut_at: Time,
+    /// The nodes that are expected to be declared DOWN.
     pub victims: BTreeSet<NodeId>,
 }
 
 impl Run {
+    /// Starts a cluster of `size` nodes. `name` labels the printed measurements.
     pub fn new(name: &'static str, seed: u64, size: u32) -> Run {
         let began = Instant::now();
         let world = World::new(seed, size);
@@ -62,6 +67,7 @@ impl Run {
         live.filter(|id| self.world.machines[*id as usize].lapsed > 0).count()
     }
 
+    /// Prints the measurements in one line.
     pub fn print(&self) {
         let worst = self.world.traffic.worst(2);
         println!(
@@ -87,6 +93,7 @@ impl Run {
         );
     }
 
+    /// Prints the measurements, and asserts that no invariant was violated and that only `victims` were declared DOWN.
     pub fn check(&self) {
         self.print();
         assert!(self.world.faults.is_empty(), "seed {}: {:?}", self.seed, self.world.faults);

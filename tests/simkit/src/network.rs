@@ -56,6 +56,7 @@ impl CutLinks {
         self.0.clear();
     }
 
+    /// Whether packets pass in this direction.
     pub fn connects(&self, from: u32, to: u32) -> bool {
         !self.0.contains_key(&(from, to))
     }
@@ -69,8 +70,9 @@ impl CutLinks {
 /// The directed links that drop large packets. A connection that has lost one delivers nothing until TCP times out.
 #[derive(Default)]
 pub struct BlackHoles {
+    /// The affected links, as (sender, receiver).
     pub links: BTreeSet<(u32, u32)>,
-    /// When each stall ends, by the node that opened the connection, its peer, and the sending end.
+    /// When each stalled connection times out, keyed by the node that opened the connection, its peer, and the sending end.
     blocked: BTreeMap<(u32, u32, u32), Time>,
 }
 

@@ -3,16 +3,20 @@
 use base::Time;
 use std::collections::BTreeMap;
 
+/// Scheduled events of type `W`.
 pub struct EventQueue<W> {
     planned: BTreeMap<(Time, u64), W>,
     order: u64,
 }
 
-impl<W> EventQueue<W> {
-    pub fn new() -> EventQueue<W> {
+impl<W> Default for EventQueue<W> {
+    fn default() -> EventQueue<W> {
         EventQueue { planned: BTreeMap::new(), order: 0 }
     }
+}
 
+impl<W> EventQueue<W> {
+    /// Adds an event, after all others that are due at the same time.
     pub fn schedule(&mut self, at: Time, what: W) {
         self.order += 1;
         self.planned.insert((at, self.order), what);

@@ -14,25 +14,32 @@ use membership::observers::{CutDetector, MasterTerm, ObserverTimings, Roster};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub const MS: Duration = Duration::from_millis(1);
+const MS: Duration = Duration::from_millis(1);
+/// The node that is master throughout a run.
 pub const MASTER: NodeId = NodeId(1);
 /// The time for the voters to store and acknowledge a transition.
 const COMMIT_TIME: Duration = Duration::from_millis(20);
 const START: Time = Time(1_000_000_000);
 
+/// The simulated cluster.
 pub struct World {
+    /// The virtual time.
     pub now: Time,
-    pub timings: ObserverTimings,
+    timings: ObserverTimings,
+    /// The only source of randomness.
     pub prng: Prng,
+    /// The messages lost, per thousand.
     pub lost_per_mille: u64,
-    pub delay_us_max: u64,
+    delay_us_max: u64,
     /// Indexed by node id; index 0 is unused.
     pub machines: Vec<Machine>,
+    /// The messages sent and received so far.
     pub traffic: Traffic,
     /// The master's DOWN decisions, with their times.
     pub decisions: Vec<(Time, Vec<NodeId>)>,
     /// Invariant violations.
     pub faults: Vec<String>,
+    /// The live nodes of the newest committed view.
     pub roster: Arc<Roster>,
     rosters: Vec<Arc<Roster>>,
     queue: EventQueue,
@@ -78,6 +85,7 @@ impl World {
         world
     }
 
+    /// The machine that runs node `id`.
     pub fn machine(&mut self, id: NodeId) -> &mut Machine {
         &mut self.machines[id.0 as usize]
     }
@@ -94,10 +102,12 @@ impl World {
         members
     }
 
+    /// The number of events scheduled so far.
     pub fn events(&self) -> u64 {
         self.queue.count()
     }
 
+    /// Advances the virtual time by `ms` milliseconds.
     pub fn run(&mut self, ms: u32) {
         let end = self.now + MS * ms;
         while let Some((at, what)) = self.queue.take_before(end) {

@@ -11,12 +11,14 @@ const SOCKET_MAX: usize = 512;
 
 pub const INCARNATION: Incarnation = Incarnation(5);
 
+/// One simulated node, and the faults that currently affect it.
 pub struct Machine {
     timings: ObserverTimings,
-    pub schedule: HeartbeatSchedule,
+    pub(super) schedule: HeartbeatSchedule,
     /// The heartbeat targets.
-    pub targets: Vec<NodeId>,
-    pub sequence: u64,
+    pub(super) targets: Vec<NodeId>,
+    pub(super) sequence: u64,
+    /// The daemon's failure detector.
     pub observer_node: ObserverNode,
     /// All outgoing messages are dropped.
     pub mute: bool,
@@ -24,18 +26,19 @@ pub struct Machine {
     pub deaf: bool,
     /// The daemon is paused.
     pub paused: bool,
-    /// `ssi-init` is paused too.
+    /// `ssi-init` is paused, so the node sends no heartbeats.
     pub frozen: bool,
-    pub inbox: Vec<(NodeId, Message)>,
-    /// The epoch of this node's newest view; `since` is when it arrived.
+    pub(super) inbox: Vec<(NodeId, Message)>,
+    /// The epoch of this node's newest view.
     pub epoch: u64,
+    /// When the newest view arrived.
     pub since: Time,
     /// The number of ticks at which the lease had expired.
     pub lapsed: u32,
 }
 
 impl Machine {
-    pub fn new(id: NodeId, timings: ObserverTimings, start: Time, phase: Time) -> Machine {
+    pub(super) fn new(id: NodeId, timings: ObserverTimings, start: Time, phase: Time) -> Machine {
         Machine {
             timings,
             targets: Vec::new(),
@@ -53,14 +56,14 @@ impl Machine {
         }
     }
 
-    pub fn follow(&mut self, roster: &Arc<Roster>, id: NodeId, now: Time) {
+    pub(super) fn follow(&mut self, roster: &Arc<Roster>, id: NodeId, now: Time) {
         self.targets = roster.watchers(id).collect();
         self.schedule.serve(self.targets.len(), self.timings.heartbeat, true);
         (self.epoch, self.since) = (roster.epoch.0, now);
     }
 
     /// Buffers a message that arrives while the daemon is paused.
-    pub fn keep(&mut self, from: NodeId, message: Message) {
+    pub(super) fn keep(&mut self, from: NodeId, message: Message) {
         let stream = matches!(&message, Message::Note(body) if matches!(**body, MessageBody::Beat(_) | MessageBody::Ack(_)));
         if stream || self.inbox.len() < SOCKET_MAX {
             self.inbox.push((from, message));

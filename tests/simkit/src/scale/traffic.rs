@@ -23,18 +23,19 @@ pub struct TrafficSample {
     pub master: u32,
 }
 
+/// The message counts of all nodes, sampled once per simulated second.
 pub struct Traffic {
     counts: Vec<Counts>,
     master: NodeId,
     members: usize,
     ends: Time,
-    pub seconds: Vec<TrafficSample>,
+    seconds: Vec<TrafficSample>,
 }
 
 const SECOND: std::time::Duration = std::time::Duration::from_secs(1);
 
 impl Traffic {
-    pub fn new(members: usize, master: NodeId, start: Time) -> Traffic {
+    pub(super) fn new(members: usize, master: NodeId, start: Time) -> Traffic {
         Traffic {
             counts: vec![Counts::default(); members + 2],
             master,
@@ -45,7 +46,7 @@ impl Traffic {
     }
 
     /// Counts one sent or received message.
-    pub fn count(&mut self, node: NodeId, kind: MessageKind, now: Time) {
+    pub(super) fn count(&mut self, node: NodeId, kind: MessageKind, now: Time) {
         while now >= self.ends {
             self.close();
         }
