@@ -1,7 +1,7 @@
 //! What replication costs: two copies of the data and three of the metadata, beside MooseFS with two copies of the data.
 
 use super::client::{Client, per_second, run_workers};
-use super::{FILE_MIB, Row, clients, compare_on, moosefs, small, stream};
+use super::{ComparedWorkload, FILE_MIB, clients, compare_on, moosefs, small, stream};
 use crate::Error;
 use crate::areas::cluster::cluster;
 use ssi_benches::Target::{self, AtLeast};
@@ -12,20 +12,20 @@ use std::time::Duration;
 /// The default failure timeout of a local cluster.
 const FAILURE_TIMEOUT: Duration = Duration::from_millis(600);
 
-const ROWS: [Row; 3] = [
-    Row {
+const ROWS: [ComparedWorkload; 3] = [
+    ComparedWorkload {
         name: "stream",
         workload: |clients| stream(clients, FILE_MIB),
         unit: Unit::MibPerSecond,
         results: &[("copies.write1m", AtLeast(1.5)), ("copies.read1m", Target::None)],
     },
-    Row {
+    ComparedWorkload {
         name: "fsync",
         workload: commits,
         unit: Unit::PerSecond,
         results: &[("copies.fsync4k", AtLeast(1.0))],
     },
-    Row {
+    ComparedWorkload {
         name: "metadata",
         workload: small::metadata,
         unit: Unit::PerSecond,
