@@ -102,6 +102,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("script", "bsdutils", Prerequisites::Tests),
     ("newuidmap", "uidmap", Prerequisites::Tests),
     ("/usr/include/libdlm.h", "libdlm-dev", Prerequisites::Tests),
+    ("/usr/include/infiniband/verbs.h", "libibverbs-dev", Prerequisites::Tests),
     ("/usr/lib/python3/dist-packages/mpi4py", "python3-mpi4py", Prerequisites::Tests),
     ("mpirun.openmpi", "openmpi-bin", Prerequisites::Tests),
     ("/usr/share/doc/libpmix-dev", "libpmix-dev", Prerequisites::Tests),

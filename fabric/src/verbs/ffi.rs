@@ -1,7 +1,7 @@
 //! The structures and constants of libibverbs.so.1 that the fabric uses.
 //!
 //! Written after rdma-core's `infiniband/verbs.h` (BSD licence); the names are the header's.
-//! Invariant: sizes and offsets are those of the header; the tests below check them against fixed numbers. Structures that the
+//! Invariant: sizes, offsets and constants are those of the header; a test has the C compiler check them. Structures that the
 //! library allocates (`Context`, `Qp`, ...) are declared only up to the last field used, and are used only behind pointers.
 
 use std::ffi::{c_char, c_int, c_void};
@@ -400,86 +400,4 @@ pub const ACCESS_REMOTE_ATOMIC: u32 = 1 << 3;
 pub const ACCESS_RELAXED_ORDERING: u32 = 1 << 20;
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use std::mem::{offset_of, size_of};
-
-    #[test]
-    fn what_we_allocate_has_the_headers_size() {
-        let sizes = [
-            (size_of::<DeviceAttr>(), 232),
-            (size_of::<PortAttr>(), 52),
-            (size_of::<GidEntry>(), 32),
-            (size_of::<QpInitAttr>(), 64),
-            (size_of::<QpAttr>(), 144),
-            (size_of::<AhAttr>(), 32),
-            (size_of::<SrqInitAttr>(), 24),
-            (size_of::<SendWr>(), 128),
-            (size_of::<RecvWr>(), 32),
-            (size_of::<Sge>(), 16),
-            (size_of::<Wc>(), 48),
-            (size_of::<AsyncEvent>(), 16),
-            (size_of::<ContextOps>(), 256),
-        ];
-        for (row, (ours, header)) in sizes.into_iter().enumerate() {
-            assert_eq!(ours, header, "row {row}");
-        }
-    }
-
-    #[test]
-    fn members_stand_where_the_header_has_them() {
-        let ops = offset_of!(Context, ops);
-        let offsets = [
-            (offset_of!(DeviceEntry, name), 24),
-            (offset_of!(DeviceAttr, max_mr_size), 80),
-            (offset_of!(DeviceAttr, max_qp), 108),
-            (offset_of!(DeviceAttr, device_cap_flags), 116),
-            (offset_of!(DeviceAttr, atomic_cap), 164),
-            (offset_of!(DeviceAttr, max_srq), 212),
-            (offset_of!(DeviceAttr, phys_port_cnt), 227),
-            (offset_of!(PortAttr, lid), 34),
-            (offset_of!(PortAttr, link_layer), 46),
-            (offset_of!(PortAttr, port_cap_flags2), 48),
-            (offset_of!(QpInitAttr, cap), 32),
-            (offset_of!(QpInitAttr, qp_type), 52),
-            (offset_of!(QpAttr, cap), 36),
-            (offset_of!(QpAttr, ah_attr), 56),
-            (offset_of!(QpAttr, alt_ah_attr), 88),
-            (offset_of!(QpAttr, pkey_index), 120),
-            (offset_of!(QpAttr, port_num), 129),
-            (offset_of!(QpAttr, rate_limit), 136),
-            (offset_of!(SendWr, opcode), 28),
-            (offset_of!(SendWr, imm_data), 36),
-            (offset_of!(SendWr, target), 40),
-            (offset_of!(SendWr, xrc_srqn), 72),
-            (offset_of!(SendWr, _bind_mw), 80),
-            (offset_of!(Wc, imm_data), 24),
-            (offset_of!(Wc, wc_flags), 36),
-            (offset_of!(AsyncEvent, event_type), 8),
-            (ops + offset_of!(ContextOps, poll_cq), 96),
-            (ops + offset_of!(ContextOps, req_notify_cq), 104),
-            (ops + offset_of!(ContextOps, post_srq_recv), 168),
-            (ops + offset_of!(ContextOps, post_send), 208),
-            (ops + offset_of!(ContextOps, post_recv), 216),
-            (offset_of!(Context, async_fd), 268),
-            (offset_of!(Context, num_comp_vectors), 272),
-            (offset_of!(Qp, qp_num), 52),
-            (offset_of!(Mr, lkey), 36),
-            (offset_of!(Mr, rkey), 40),
-            (offset_of!(CompChannel, fd), 8),
-        ];
-        for (row, (ours, header)) in offsets.into_iter().enumerate() {
-            assert_eq!(ours, header, "row {row}");
-        }
-    }
-
-    #[test]
-    fn the_two_kinds_of_target_lie_over_each_other() {
-        assert_eq!(offset_of!(Target, second), 8, "rdma.rkey, atomic.compare_add");
-        assert_eq!(offset_of!(Target, swap), 16);
-        assert_eq!(offset_of!(Target, rkey), 24);
-        let target = Target::atomic(1, 2, 0x0123_4567_89ab_cdef, 3);
-        let both = [target.second[0].to_ne_bytes(), target.second[1].to_ne_bytes()].concat();
-        assert_eq!(both, 0x0123_4567_89ab_cdef_u64.to_ne_bytes());
-    }
-}
+mod tests;
