@@ -32,6 +32,7 @@ mod pipelines;
 mod proc;
 mod processes;
 mod released_api;
+mod released_wire;
 mod remote;
 mod restarts;
 mod shadows;
