@@ -34,7 +34,7 @@ mod runtime;
 pub use core::event::{ClientId, CoreConfig, Effect, Event};
 pub use migration::{Migration, MigrationConfig};
 pub use outbox::Outbox;
-pub(crate) use runtime::Shared;
+pub(crate) use runtime::RuntimeState;
 pub use runtime::{Config, Error, Handle, Pm};
 pub(crate) use syscalls::forward::UNKNOWN;
 

@@ -29,7 +29,7 @@ impl IoSetup {
     /// Derives the setup from this process, and records it in `spec`.
     pub fn here(spec: &mut TaskSpec, shadow: bool) -> IoSetup {
         let pty = spec.stdio() == Stdio::Pty;
-        // A task with a shadow sends terminal output on a separate stream, so its stdout may use the wide window.
+        // A task with a shadow has a separate stream for terminal output, so its other streams may use the wide window.
         spec.may_widen = !pty && (shadow || !isatty(stdout()));
         spec.keep_pid = if shadow { std::process::id() } else { 0 };
         spec.may_return = shadow;

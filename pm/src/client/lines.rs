@@ -14,7 +14,7 @@ pub const HELD_BYTES_MAX: usize = 1 << 20;
 /// Collects the output of many sources (the ranks of a job, the nodes of `onall`) line by line. Pure.
 #[derive(Debug, Default)]
 pub struct LineMux {
-    sources: BTreeMap<u32, Source>,
+    sources: BTreeMap<u32, LineSource>,
     /// The source whose unfinished line ends the output.
     open: Option<u32>,
     /// The sources waiting for that line to end.
@@ -23,7 +23,7 @@ pub struct LineMux {
 
 /// The prefix and held-back output of one source.
 #[derive(Debug, Default)]
-struct Source {
+struct LineSource {
     prefix: Vec<u8>,
     held: Vec<u8>,
     has_ended: bool,

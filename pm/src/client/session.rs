@@ -23,14 +23,14 @@ use std::collections::BTreeMap;
 pub struct Session {
     id: u64,
     next_index: u32,
-    tasks: BTreeMap<u32, Task>,
+    tasks: BTreeMap<u32, SessionTask>,
     /// Exits that became reportable when the caller refused output.
     due: Vec<TaskEvent>,
 }
 
 /// The client's state for one task.
 #[derive(Debug)]
-struct Task {
+struct SessionTask {
     node: NodeId,
     /// Kept until the task is known to run: an `ssid` that died may never have read it.
     spec: Option<TaskSpec>,
@@ -45,13 +45,13 @@ struct Task {
     change: Option<StatusChange>,
     /// The exit status, held until all output has arrived.
     ending: Option<StatusChange>,
-    outputs: BTreeMap<u32, Output>,
-    inputs: BTreeMap<u32, Input>,
+    outputs: BTreeMap<u32, OutputOffsets>,
+    inputs: BTreeMap<u32, RetainedInput>,
 }
 
 /// How much of one output stream has been received, written and acknowledged.
 #[derive(Debug, Default)]
-struct Output {
+struct OutputOffsets {
     /// Bytes received.
     received: u64,
     /// Bytes that the caller has written.
@@ -61,7 +61,7 @@ struct Output {
     ended: bool,
 }
 
-impl Output {
+impl OutputOffsets {
     /// The received offset, in which end of stream counts as one more byte.
     fn received(&self, stream: u32) -> StreamOffset {
         StreamOffset { stream, offset: self.received + u64::from(self.ended) }
@@ -70,7 +70,7 @@ impl Output {
 
 /// One input stream's bytes, retained until the runner accepts them.
 #[derive(Debug, Default)]
-struct Input {
+struct RetainedInput {
     accepted: u64,
     kept: Rope,
     ended: bool,
@@ -86,7 +86,7 @@ impl Session {
     pub fn taken_over(id: u64, node: NodeId) -> Session {
         Session {
             next_index: 1,
-            tasks: BTreeMap::from([(0, Task::new(node, None, true))]),
+            tasks: BTreeMap::from([(0, SessionTask::new(node, None, true))]),
             ..Session::new(id)
         }
     }
@@ -122,7 +122,7 @@ impl Session {
         }
         self.next_index += 1;
         let shadow = spec.keep_pid != 0;
-        let task = Task::new(node, Some(spec), shadow);
+        let task = SessionTask::new(node, Some(spec), shadow);
         let message = task.spawn(index);
         self.tasks.insert(index, task);
         Ok((index, message))
@@ -246,7 +246,7 @@ impl Session {
             }
             None => return Err(format!("an event of an unknown kind for task {index}")),
         };
-        event.extend(self.tasks.get_mut(&index).and_then(Task::take_ending));
+        event.extend(self.tasks.get_mut(&index).and_then(SessionTask::take_ending));
         Ok(event.into_iter().map(|event| TaskEvent { index, news: event }).collect())
     }
 }
@@ -255,9 +255,9 @@ fn to_daemon(index: u32, request: Request) -> ToDaemon {
     ToDaemon { index, request: Some(request) }
 }
 
-impl Task {
-    fn new(node: NodeId, spec: Option<TaskSpec>, shadow: bool) -> Task {
-        Task {
+impl SessionTask {
+    fn new(node: NodeId, spec: Option<TaskSpec>, shadow: bool) -> SessionTask {
+        SessionTask {
             node,
             spec,
             runs: false,
@@ -369,7 +369,7 @@ impl Task {
     }
 }
 
-impl Input {
+impl RetainedInput {
     /// The chunks that carry the retained input from offset `from` on, including end of stream.
     fn chunks(&self, index: u32, stream: u32, wide: bool, from: u64) -> Vec<ToDaemon> {
         let window = Window::of(wide, stream, self.accepted);

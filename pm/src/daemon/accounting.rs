@@ -6,7 +6,7 @@
 //! Invariant: only the newest `RECORDS_MAX` records are kept, and no caller waits for the disk.
 
 use super::limits::TABLE_TIMEOUT;
-use super::runtime::Shared;
+use super::runtime::RuntimeState;
 use crate::wire::peer::{PeerReply, RequestBody};
 use crate::wire::usage::{RECORDS_MAX, UsageRecord, UsageRequest};
 use base::{FrameReader, encode_frame};
@@ -129,7 +129,7 @@ fn store(file: &Path, batch: &[UsageRecord], anew: bool) -> std::io::Result<usiz
     Ok(records.len())
 }
 
-impl Shared {
+impl RuntimeState {
     /// The newest records of all responsive nodes, oldest first.
     pub(super) async fn usage(self: &Arc<Self>, wanted: UsageRequest) -> Vec<UsageRecord> {
         let routes = self.routes();

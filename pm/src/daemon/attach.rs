@@ -1,7 +1,7 @@
 //! Client connections: identifies the client, and passes its messages to the core in batches.
 
 use super::outbox::Outbox;
-use super::runtime::{Error, Shared, machine};
+use super::runtime::{Error, RuntimeState, machine};
 use super::syscalls::caller::{CallerStatus, credentials};
 use super::{ClientId, Event};
 use crate::cgroup::{self, limits_in};
@@ -31,13 +31,13 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 static CLIENTS: AtomicU64 = AtomicU64::new(1);
 
 /// Takes over a client's connection, or drops it if the kernel cannot identify the peer.
-pub(super) fn attach(shared: &Arc<Shared>, stream: UnixStream, read: FrameReader) {
+pub(super) fn attach(shared: &Arc<RuntimeState>, stream: UnixStream, read: FrameReader) {
     if let Err(error) = identify(shared, stream, read) {
         tracing::warn!("client rejected: {error}");
     }
 }
 
-fn identify(shared: &Arc<Shared>, stream: UnixStream, read: FrameReader) -> Result<(), Error> {
+fn identify(shared: &Arc<RuntimeState>, stream: UnixStream, read: FrameReader) -> Result<(), Error> {
     let peer = stream.peer_cred().map_err(machine("a client's credentials"))?;
     let stream = stream.into_std().and_then(LocalStream::new).map_err(machine("the socket of a client"))?;
     let groups = peer_groups(&stream).map_err(machine("a client's groups"))?;
@@ -82,7 +82,7 @@ fn gone() -> Error {
 
 /// The daemon's end of one client's connection.
 struct ClientConnection {
-    shared: Arc<Shared>,
+    shared: Arc<RuntimeState>,
     client: ClientId,
     stream: Arc<LocalStream>,
     reader: FrameReader,

@@ -1,7 +1,7 @@
 //! Batches frames for clients and `ssi-init`, so that one event costs each of them one write and one wake-up.
 
 use super::ClientId;
-use super::runtime::Shared;
+use super::runtime::RuntimeState;
 use base::{Rope, push_frame};
 use prost::Message;
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ impl PendingFrames {
     }
 }
 
-impl Shared {
+impl RuntimeState {
     /// Sends all batched frames to the clients and `ssi-init`.
     pub(super) fn send_frames(&self) {
         // Hold the lock while sending, so that later frames cannot overtake these.

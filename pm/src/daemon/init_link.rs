@@ -6,7 +6,7 @@
 use super::Event;
 use super::limits::INIT_TIMEOUT;
 use super::rpc::raw;
-use super::runtime::Shared;
+use super::runtime::RuntimeState;
 use super::syscalls::forward::UNKNOWN;
 use crate::sys::stream::LocalStream;
 use crate::wire::call::CallResult;
@@ -26,7 +26,7 @@ pub(super) fn process(stream: &LocalStream) -> std::io::Result<OwnedFd> {
     Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
-impl Shared {
+impl RuntimeState {
     /// Has `ssi-init` deliver a signal or make a call. `UNKNOWN` on timeout; a retry is deduplicated by its `CallId`.
     pub(super) async fn call_init(&self, request: Request) -> CallResult {
         let request_id = self.next_request_id.fetch_add(1, Ordering::Relaxed);
@@ -85,13 +85,13 @@ impl Shared {
     }
 }
 
-pub(super) async fn write(shared: Arc<Shared>) {
+pub(super) async fn write(shared: Arc<RuntimeState>) {
     if let Err(error) = shared.init.run(|_| {}).await {
         shared.init_is_gone(&error.to_string());
     }
 }
 
-pub(super) async fn read(shared: Arc<Shared>, stream: Arc<LocalStream>, mut reader: FrameReader) {
+pub(super) async fn read(shared: Arc<RuntimeState>, stream: Arc<LocalStream>, mut reader: FrameReader) {
     let why = loop {
         match reader.next::<FromInit>() {
             Ok(Some(report)) => {

@@ -4,7 +4,7 @@ mod driver;
 pub(super) mod movers;
 mod pages;
 
-use super::{Event, Handle, Shared};
+use super::{Event, Handle, RuntimeState};
 use crate::migrate::api::{MigrationCall, MigrationCallKind, MigrationReply, Move, MoveRequest, MoveState};
 use crate::wire::migration::{Hop, Step, StepReply, StepRequest};
 use base::NodeId;
@@ -44,7 +44,7 @@ pub trait MigrationConfig: Send + Sync + 'static {
 }
 
 /// The observable state of one outgoing move, and who requested it.
-struct Progress {
+struct MoveProgress {
     state: watch::Sender<Move>,
     requester: Option<u32>,
 }
@@ -56,10 +56,10 @@ struct IncomingMove {
 }
 
 struct MigrationService {
-    shared: Arc<Shared>,
+    shared: Arc<RuntimeState>,
     config: Box<dyn MigrationConfig>,
     /// Moves from this node, oldest first, with whether each is only a check.
-    moves: Mutex<VecDeque<(Arc<Progress>, bool)>>,
+    moves: Mutex<VecDeque<(Arc<MoveProgress>, bool)>>,
     arriving: Mutex<HashMap<u64, IncomingMove>>,
 }
 
@@ -117,7 +117,7 @@ impl Migration {
     }
 }
 
-impl Shared {
+impl RuntimeState {
     /// A write to `/proc/PID/goto` by the thread `writer`, whose user is `uid`.
     pub(crate) async fn goto(&self, pid: u32, word: &str, uid: u32, writer: u32) -> Result<(), Errno> {
         let service =
@@ -277,7 +277,8 @@ impl MigrationService {
 
     async fn handle_call(self: &Arc<Self>, call: MigrationCall, bulk: Bytes) -> MigrationReply {
         self.shared.until_known().await;
-        let may_see = |progress: &Progress| call.requester.is_none_or(|uid| progress.requester == Some(uid));
+        let may_see =
+            |progress: &MoveProgress| call.requester.is_none_or(|uid| progress.requester == Some(uid));
         match call.kind() {
             MigrationCallKind::Start => {
                 self.start(MoveRequest { requester: call.requester, ..call.request.unwrap_or_default() })
@@ -362,7 +363,7 @@ impl MigrationService {
         MigrationReply { moves: vec![progress.state.borrow().clone()], ..MigrationReply::default() }
     }
 
-    fn register(&self, id: u64, request: &MoveRequest) -> Arc<Progress> {
+    fn register(&self, id: u64, request: &MoveRequest) -> Arc<MoveProgress> {
         let state = Move {
             id,
             pid: request.pid,
@@ -377,7 +378,8 @@ impl MigrationService {
             began_ms: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
             ..Move::default()
         };
-        let progress = Arc::new(Progress { state: watch::Sender::new(state), requester: request.requester });
+        let progress =
+            Arc::new(MoveProgress { state: watch::Sender::new(state), requester: request.requester });
         let mut moves = self.moves.lock();
         if moves.len() >= HISTORY_MAX
             && let Some(oldest) =

@@ -14,14 +14,14 @@ use tokio::sync::Notify;
 const REPORT_EVERY_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
-struct Queue {
+struct WriteQueue {
     waiting: Rope,
     unreported: usize,
     closing: bool,
     broken: bool,
 }
 
-impl Queue {
+impl WriteQueue {
     /// Writes queued bytes once. True if something was written, false if the queue is empty.
     fn write(&mut self, stream: &LocalStream) -> io::Result<bool> {
         if self.waiting.is_empty() {
@@ -38,7 +38,7 @@ impl Queue {
 #[derive(Debug)]
 pub struct Outbox {
     stream: Arc<LocalStream>,
-    queue: Mutex<Queue>,
+    queue: Mutex<WriteQueue>,
     work: Notify,
     closed: Notify,
 }

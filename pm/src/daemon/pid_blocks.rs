@@ -11,7 +11,7 @@
 //! another range and no local task, group or session has an id in it. A process that runs on another node counts, through its
 //! shadow.
 
-use crate::daemon::Shared;
+use crate::daemon::RuntimeState;
 use crate::procfs::ids_in_use;
 use crate::wire::init::{PidInterval, Request};
 use base::PidBlock;
@@ -88,7 +88,7 @@ fn next(ranges: &[PidRange], present: &Range<u32>, may_take: bool) -> RangeActio
 }
 
 /// Manages the pid ranges until the runtime stops.
-pub(crate) async fn run(shared: Arc<Shared>, membership: membership::Handle) {
+pub(crate) async fn run(shared: Arc<RuntimeState>, membership: membership::Handle) {
     let mut told = shared.pids();
     loop {
         let has_spare = membership.view().ranges.pids_of(shared.node()).next().is_some();
@@ -102,7 +102,7 @@ pub(crate) async fn run(shared: Arc<Shared>, membership: membership::Handle) {
 }
 
 /// Takes steps until no change is needed, or `ssi-init` must switch ranges and report back.
-async fn rebalance(shared: &Arc<Shared>, membership: &membership::Handle, present: Range<u32>) {
+async fn rebalance(shared: &Arc<RuntimeState>, membership: &membership::Handle, present: Range<u32>) {
     let mut may_take = true;
     for _ in 0..STEPS_MAX {
         match next(&range_usage(shared, membership).await, &present, may_take) {
@@ -149,7 +149,7 @@ async fn rebalance(shared: &Arc<Shared>, membership: &membership::Handle, presen
 }
 
 /// The ranges of this node, and what is in use of each.
-async fn range_usage(shared: &Arc<Shared>, membership: &membership::Handle) -> Vec<PidRange> {
+async fn range_usage(shared: &Arc<RuntimeState>, membership: &membership::Handle) -> Vec<PidRange> {
     let view = membership.view();
     let home = view.regions().home(shared.node());
     let blocks = view.ranges.pids_of(shared.node()).map(PidBlock::ids);

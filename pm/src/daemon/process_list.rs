@@ -5,9 +5,9 @@
 //!
 //! Invariant: a page holds every process from the requested pid to its last, each once.
 
-use crate::daemon::Shared;
+use crate::daemon::RuntimeState;
 use crate::daemon::limits::TABLE_TIMEOUT;
-use crate::procfs::{HidePid, Reader, groups_in, pids, read_summary};
+use crate::procfs::{HidePid, ReaderIds, groups_in, pids, read_summary};
 use crate::wire::peer::{PeerReply, RequestBody};
 use admin::wire::{PROCESSES_MAX, Process, Processes, ProcessesRequest};
 use base::NodeId;
@@ -21,12 +21,12 @@ use std::time::{Duration, Instant};
 const READ_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// Handles a peer's `Census` request.
-pub(crate) async fn local(shared: &Arc<Shared>, wanted: ProcessesRequest) -> PeerReply {
+pub(crate) async fn local(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) -> PeerReply {
     PeerReply { census: Some(own(shared, wanted).await), ..PeerReply::default() }
 }
 
 /// A page of this node's processes.
-async fn own(shared: &Arc<Shared>, wanted: ProcessesRequest) -> Processes {
+async fn own(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) -> Processes {
     let Some(procfs) = shared.procfs.clone() else { return Processes::default() };
     let routes = shared.routes();
     let (node, first) = (shared.node().0, routes.regions().node_local().end);
@@ -80,13 +80,13 @@ pub struct Requester {
 
 /// A page of all nodes' processes, without those that this node's /proc hides from the requester.
 pub(crate) async fn cluster_page(
-    shared: &Arc<Shared>,
+    shared: &Arc<RuntimeState>,
     mut wanted: ProcessesRequest,
     requester: Requester,
 ) -> Processes {
     let hiding = shared.procfs.as_ref().map(|procfs| HidePid::of_view(procfs.as_fd())).unwrap_or_default();
     let status = std::fs::read(format!("/proc/{}/status", requester.pid)).unwrap_or_default();
-    let (reader, groups) = (Reader { uid: requester.uid, gid: requester.gid }, groups_in(&status));
+    let (reader, groups) = (ReaderIds { uid: requester.uid, gid: requester.gid }, groups_in(&status));
     loop {
         let mut page = all(shared, wanted).await;
         let last = page.rows.last().map_or(u32::MAX, |row| row.pid);
@@ -99,7 +99,7 @@ pub(crate) async fn cluster_page(
     }
 }
 
-async fn all(shared: &Arc<Shared>, wanted: ProcessesRequest) -> Processes {
+async fn all(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) -> Processes {
     let routes = shared.routes();
     let ask = async |node: NodeId| {
         let page = if node == shared.node() {

@@ -4,10 +4,10 @@
 //! (`exit_watch`), through which local signals also reach it.
 //!
 //! Process groups and sessions outlive their leaders. Each node lists their ids in its location reports, and the origin's
-//! `ssi-init` reserves them (`init::reserved_pids`).
+//! `ssi-init` reserves them (`init::placeholders::reserved_pids`).
 
 use super::Event;
-use super::runtime::Shared;
+use super::runtime::RuntimeState;
 use super::syscalls::exit_watch::REVIEW_INTERVAL;
 use super::syscalls::forward::Backoff;
 use crate::wire::init::Request;
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const SHARE: u32 = 20;
 
 /// Reports to the core which remote groups have local members, after tasks start or exit and periodically.
-pub(super) async fn find_groups(shared: Arc<Shared>) {
+pub(super) async fn find_groups(shared: Arc<RuntimeState>) {
     loop {
         let _ = tokio::time::timeout(REVIEW_INTERVAL, shared.regrouped.notified()).await;
         let begun = Instant::now();
@@ -36,7 +36,7 @@ pub(super) async fn find_groups(shared: Arc<Shared>) {
     }
 }
 
-impl Shared {
+impl RuntimeState {
     /// The remote ids that local process groups and sessions use.
     pub(super) fn foreign_groups(&self) -> BTreeSet<u32> {
         let (routes, Some(procfs)) = (self.routes(), self.view_procfs()) else { return BTreeSet::new() };

@@ -4,7 +4,7 @@ use super::Event;
 use super::core::ordered_channel::{SendAttempt, TrafficClass};
 use super::core::routes::Route;
 use super::limits::{ATTEMPT_TIMEOUT, TABLE_TIMEOUT};
-use super::runtime::Shared;
+use super::runtime::RuntimeState;
 use super::syscalls::forward::{Backoff, UNKNOWN};
 use crate::sys::memory::keep_for_streams;
 use crate::wire::Window;
@@ -52,7 +52,7 @@ pub(super) struct ChannelSenders {
 impl ChannelSenders {
     pub(super) fn post(
         &self,
-        shared: &Arc<Shared>,
+        shared: &Arc<RuntimeState>,
         to: NodeId,
         class: TrafficClass,
         outgoing: OutgoingRequest,
@@ -69,7 +69,7 @@ impl ChannelSenders {
 }
 
 async fn post_in_order(
-    shared: Arc<Shared>,
+    shared: Arc<RuntimeState>,
     to: NodeId,
     class: TrafficClass,
     mut posted: UnboundedReceiver<OutgoingRequest>,
@@ -91,7 +91,7 @@ async fn post_in_order(
     }
 }
 
-impl Shared {
+impl RuntimeState {
     /// One request to the `ssid` of `node`.
     pub(crate) async fn call(
         &self,
@@ -206,7 +206,7 @@ impl Shared {
 }
 
 /// The service that other nodes call.
-pub(super) struct ProcessService(pub(super) Arc<Shared>);
+pub(super) struct ProcessService(pub(super) Arc<RuntimeState>);
 
 impl Service for ProcessService {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {

@@ -8,7 +8,7 @@ use super::core::ordered_channel::SendAttempt;
 use super::core::routes::Routes;
 use super::frames::PendingFrames;
 use super::init_link;
-use super::migration::movers::Movers;
+use super::migration::movers::MoverRequests;
 use super::outbox::Outbox;
 use super::reserve::find_groups;
 use super::rpc::{ChannelSenders, OutgoingRequest};
@@ -81,7 +81,7 @@ pub(super) fn machine(what: &'static str) -> impl Fn(std::io::Error) -> Error {
 }
 
 /// The state that the runtime's tasks and threads share.
-pub(crate) struct Shared {
+pub(crate) struct RuntimeState {
     pub(super) node: NodeId,
     pub(super) endpoint: Endpoint,
     pub(crate) procfs: Option<Arc<OwnedFd>>,
@@ -93,7 +93,7 @@ pub(crate) struct Shared {
     pub(super) init: Outbox,
     pub(super) init_process: OwnedFd,
     pub(super) watches: ExitWatches,
-    pub(crate) movers: Movers,
+    pub(crate) movers: MoverRequests,
     pub(super) accounts: AccountingLog,
     pub(crate) open_dirs: OpenProcDirs,
     pub(super) frames: Mutex<PendingFrames>,
@@ -135,7 +135,7 @@ impl Pm {
             CoreConfig { node: config.node, regions: config.regions, life: nanoseconds_since_epoch() };
         let (accounts, writer) = AccountingLog::open(config.accounts);
         let (core, first) = Core::start(core_config, Time(0));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(RuntimeState {
             node: config.node,
             endpoint: endpoint.clone(),
             procfs: config.procfs.map(Arc::new),
@@ -146,7 +146,7 @@ impl Pm {
             init: Outbox::new(stream.clone()),
             init_process,
             watches: ExitWatches::default(),
-            movers: Movers::default(),
+            movers: MoverRequests::default(),
             accounts,
             open_dirs: OpenProcDirs::default(),
             frames: Mutex::default(),
@@ -185,7 +185,7 @@ fn nanoseconds_since_epoch() -> u64 {
     u64::try_from(now.as_nanos()).unwrap_or(u64::MAX >> 1)
 }
 
-impl Shared {
+impl RuntimeState {
     pub(crate) fn node(&self) -> NodeId {
         self.node
     }
@@ -305,7 +305,7 @@ impl Shared {
     }
 }
 
-async fn follow_view(shared: Arc<Shared>, mut view: watch::Receiver<Arc<View>>) {
+async fn follow_view(shared: Arc<RuntimeState>, mut view: watch::Receiver<Arc<View>>) {
     while view.changed().await.is_ok() {
         let newest = view.borrow_and_update().clone();
         shared.drive(Event::View(newest));
@@ -315,7 +315,7 @@ async fn follow_view(shared: Arc<Shared>, mut view: watch::Receiver<Arc<View>>) 
     std::future::pending().await
 }
 
-async fn wait_for_deadlines(shared: Arc<Shared>) {
+async fn wait_for_deadlines(shared: Arc<RuntimeState>) {
     loop {
         let deadline = {
             let core = shared.core.lock();
@@ -335,7 +335,7 @@ async fn wait_for_deadlines(shared: Arc<Shared>) {
 /// The daemon's shared handle to process control.
 #[derive(Clone)]
 pub struct Handle {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<RuntimeState>,
 }
 
 impl std::fmt::Debug for Handle {

@@ -10,7 +10,7 @@
 //! shown for `TABLE_KEPT`, and requests to it get a short timeout until it replies, so that a reader does not wait for each of
 //! its processes.
 
-use crate::daemon::Shared;
+use crate::daemon::RuntimeState;
 use crate::daemon::core::routes::Routes;
 use crate::daemon::limits::{
     DAEMON_RESTART_MAX, RETRY_MIN, SCAN_BYTES_MAX, SHORT_TIMEOUT, SHORT_TIMEOUT_PERIOD, TABLE_KEPT,
@@ -36,8 +36,8 @@ use tokio::sync::Semaphore;
 /// A node's rows and when they were fetched.
 type CachedRows = (Instant, Arc<Vec<ProcessRow>>);
 
-struct TableState {
-    shared: Arc<Shared>,
+struct RemoteTableCache {
+    shared: Arc<RuntimeState>,
     /// Each node's latest rows.
     last: Mutex<BTreeMap<NodeId, CachedRows>>,
     /// The unresponsive nodes, and since when.
@@ -46,17 +46,17 @@ struct TableState {
 
 /// The other nodes' processes.
 pub struct ForeignProcesses {
-    inner: Arc<TableState>,
+    inner: Arc<RemoteTableCache>,
 }
 
 impl ForeignProcesses {
-    pub(crate) fn new(shared: Arc<Shared>) -> ForeignProcesses {
+    pub(crate) fn new(shared: Arc<RuntimeState>) -> ForeignProcesses {
         let (last, silent) = Default::default();
-        ForeignProcesses { inner: Arc::new(TableState { shared, last, silent }) }
+        ForeignProcesses { inner: Arc::new(RemoteTableCache { shared, last, silent }) }
     }
 }
 
-impl TableState {
+impl RemoteTableCache {
     async fn scan(self: Arc<Self>, uid: u32, gid: u32) -> Vec<NodeRows> {
         let routes = self.shared.routes();
         let others: Vec<NodeId> = routes.nodes().alive().filter(|node| *node != self.shared.node()).collect();
@@ -217,7 +217,7 @@ fn has_ended(routes: &Routes, own: NodeId, pid: u32) -> bool {
 }
 
 /// Expires the cached rows, which are large. Runs until the cache is empty.
-async fn expire_cache(inner: Arc<TableState>) {
+async fn expire_cache(inner: Arc<RemoteTableCache>) {
     loop {
         tokio::time::sleep(TABLE_KEPT).await;
         let mut last = inner.last.lock();
@@ -294,12 +294,12 @@ impl ProcessTable for ForeignProcesses {
 static READERS: Semaphore = Semaphore::const_new(TABLE_READERS_MAX);
 
 /// The runner to forward a request to, according to this node's location directory.
-fn remote_runner(shared: &Shared, pid: u32) -> Option<NodeId> {
+fn remote_runner(shared: &RuntimeState, pid: u32) -> Option<NodeId> {
     shared.routes().place(pid).filter(|node| *node != shared.node())
 }
 
 /// Handles a peer's `TableFrom` request: local processes with cluster-wide pids, except shadows.
-pub(crate) async fn local_part(shared: &Arc<Shared>, part: TableRequest) -> PeerReply {
+pub(crate) async fn local_part(shared: &Arc<RuntimeState>, part: TableRequest) -> PeerReply {
     let of_one = if part.process > 0 { part.process } else { part.from };
     if let Some(node) = remote_runner(shared, of_one).filter(|_| part.process > 0 || part.is_one()) {
         return forward_request(shared, node, RequestBody::TableFrom(part)).await;
@@ -330,12 +330,12 @@ pub(crate) async fn local_part(shared: &Arc<Shared>, part: TableRequest) -> Peer
 }
 
 /// Handles the previous version's `Table` request: as many rows as fit.
-pub(crate) async fn local_rows(shared: &Arc<Shared>) -> PeerReply {
+pub(crate) async fn local_rows(shared: &Arc<RuntimeState>) -> PeerReply {
     local_part(shared, TableRequest { bytes: PART_BYTES_MAX as u32, ..TableRequest::default() }).await
 }
 
 /// Handles a peer's `File` request.
-pub(crate) async fn local_file(shared: &Arc<Shared>, file: FileRequest) -> PeerReply {
+pub(crate) async fn local_file(shared: &Arc<RuntimeState>, file: FileRequest) -> PeerReply {
     if let Some(node) = remote_runner(shared, file.pid).filter(|_| file.pid > 0) {
         return forward_request(shared, node, RequestBody::File(file)).await;
     }
@@ -346,7 +346,7 @@ pub(crate) async fn local_file(shared: &Arc<Shared>, file: FileRequest) -> PeerR
 }
 
 /// Handles a `File` request inline if it cannot block: the kernel generates these files without waiting for the process.
-pub(crate) fn quick_file(shared: &Shared, file: &FileRequest) -> Option<PeerReply> {
+pub(crate) fn quick_file(shared: &RuntimeState, file: &FileRequest) -> Option<PeerReply> {
     let quick = ["stat", "statm", "status", "comm"].contains(&file.name.as_str());
     if !quick || !shared.knows_processes() || file.pid == 0 || remote_runner(shared, file.pid).is_some() {
         return None;
@@ -356,7 +356,7 @@ pub(crate) fn quick_file(shared: &Shared, file: &FileRequest) -> Option<PeerRepl
 }
 
 /// The procfs from which to read the requested file; `None` if the pid is node-local.
-fn readable(shared: &Shared, file: &FileRequest) -> Option<Arc<OwnedFd>> {
+fn readable(shared: &RuntimeState, file: &FileRequest) -> Option<Arc<OwnedFd>> {
     let node_local = shared.routes().regions().node_local().contains(&file.pid);
     shared.procfs.clone().filter(|_| file.pid == 0 || !node_local)
 }
@@ -370,7 +370,7 @@ fn read(procfs: &OwnedFd, file: &FileRequest, node: NodeId, launcher: Option<u32
     Ok(remote_files::file(procfs.as_fd(), &file.name, content, node, file.booted_ms))
 }
 
-async fn forward_request(shared: &Shared, node: NodeId, body: RequestBody) -> PeerReply {
+async fn forward_request(shared: &RuntimeState, node: NodeId, body: RequestBody) -> PeerReply {
     shared.request(node, body, TABLE_TIMEOUT).await.unwrap_or_else(|_| refusal(Errno::IO))
 }
 

@@ -16,7 +16,7 @@
 mod group;
 
 use crate::cgroup::CgroupTree;
-use crate::daemon::Shared;
+use crate::daemon::RuntimeState;
 use base::NodeId;
 use group::UserCgroup;
 use membership::View;
@@ -87,12 +87,12 @@ struct LimitedUser {
 }
 
 /// Users with a limit; `None` if this node cannot enforce it.
-type Users = BTreeMap<u32, Option<LimitedUser>>;
+type LimitedUsers = BTreeMap<u32, Option<LimitedUser>>;
 
 /// Manages this node's shares until the runtime stops.
-pub(crate) async fn run(shared: Arc<Shared>, membership: membership::Handle, tree: CgroupTree) {
+pub(crate) async fn run(shared: Arc<RuntimeState>, membership: membership::Handle, tree: CgroupTree) {
     let mut views = membership.watch();
-    let mut users = Users::new();
+    let mut users = LimitedUsers::new();
     for look in 0u32.. {
         let view = views.borrow_and_update().clone();
         let more = follow(&mut users, &view, &tree);
@@ -115,7 +115,7 @@ pub(crate) async fn run(shared: Arc<Shared>, membership: membership::Handle, tre
 }
 
 /// Creates cgroups for newly limited users, and releases those no longer limited. True if the set grew.
-fn follow(users: &mut Users, view: &View, tree: &CgroupTree) -> bool {
+fn follow(users: &mut LimitedUsers, view: &View, tree: &CgroupTree) -> bool {
     users.retain(|uid, user| {
         view.quotas.limit(*uid).is_some() || user.as_mut().is_some_and(|user| !user.group.release())
     });
@@ -133,7 +133,7 @@ fn follow(users: &mut Users, view: &View, tree: &CgroupTree) -> bool {
 }
 
 /// Moves the users' stray processes into their cgroups.
-async fn gather(shared: &Arc<Shared>, users: &Users) {
+async fn gather(shared: &Arc<RuntimeState>, users: &LimitedUsers) {
     let groups: Vec<UserCgroup> = users.values().flatten().map(|user| user.group.clone()).collect();
     let Some(procfs) = shared.procfs.clone().filter(|_| !groups.is_empty()) else { return };
     // Processes that this pass misses are moved by the next.

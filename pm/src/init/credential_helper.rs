@@ -9,7 +9,7 @@
 //!
 //! Invariant: every call gets one reply, on the connection that it came from, and no helper outlives `HELPER_TIMEOUT`.
 
-use super::poller::{PollKey, Ready, Registration};
+use super::poller::{PollKey, Readiness, Registration};
 use super::server::{EventSource, Server};
 use crate::sys::{credential_helper, native, signal};
 use crate::wire::call::{Call, CallResult};
@@ -94,7 +94,7 @@ impl Server {
     fn start_helper(&mut self, call: &Call) -> io::Result<(OwnedFd, OwnedFd, Registration)> {
         let (report, reply) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
         let mut registration = self.poller.register();
-        self.poller.watch(&mut registration, &report, Ready::READ)?;
+        self.poller.watch(&mut registration, &report, Readiness::READ)?;
         self.cursor.rewind_if_needed();
         let pid = credential_helper::start(call, reply.as_fd())?;
         // The helper is our unreaped child, so its pid cannot have been reused.
@@ -105,7 +105,7 @@ impl Server {
     pub(super) fn read_helper_report(&mut self, key: PollKey) {
         let Some(mut helper) = self.helpers.remove(&key) else { return };
         self.sources.remove(&key);
-        let _ = self.poller.watch(&mut helper.registration, &helper.report, Ready::default());
+        let _ = self.poller.watch(&mut helper.registration, &helper.report, Readiness::default());
         let mut report = [0; REPORT_BYTES];
         // The helper's single write is smaller than the pipe, so one read gets it all.
         let length = rustix::io::read(&helper.report, &mut report[..]).unwrap_or(0);

@@ -1,6 +1,6 @@
 //! kill(2) and related calls on behalf of a remote sender, with the kernel's checks and errors.
 
-use super::process::{Owner, Procfs};
+use super::process::{Procfs, ThreadOwner};
 use super::server::Server;
 use crate::sys::{native, signal};
 use crate::wire::Signal;
@@ -102,7 +102,12 @@ fn to_process(procfs: &Procfs, order: &Signal, pid: u32, start_time: u64) -> Res
 ///
 /// # Errors
 /// ESRCH, EPERM.
-pub fn check_permission(procfs: &Procfs, order: &Signal, pid: u32, start_time: u64) -> Result<Owner, i32> {
+pub fn check_permission(
+    procfs: &Procfs,
+    order: &Signal,
+    pid: u32,
+    start_time: u64,
+) -> Result<ThreadOwner, i32> {
     if start_time != 0 && procfs.stat(pid).is_none_or(|stat| stat.start_time != start_time) {
         return Err(libc::ESRCH);
     }

@@ -12,16 +12,16 @@ pub struct PollKey(u64);
 
 /// What a descriptor is watched for, or is ready for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ready {
+pub struct Readiness {
     /// Readable, at end of file, or in error.
     pub read: bool,
     /// Writable, or in error.
     pub write: bool,
 }
 
-impl Ready {
+impl Readiness {
     /// Reading only.
-    pub const READ: Ready = Ready { read: true, write: false };
+    pub const READ: Readiness = Readiness { read: true, write: false };
 
     fn flags(self) -> EventFlags {
         let mut flags = EventFlags::empty();
@@ -35,7 +35,7 @@ impl Ready {
 #[derive(Debug)]
 pub struct Registration {
     key: PollKey,
-    interest: Option<Ready>,
+    interest: Option<Readiness>,
 }
 
 impl Registration {
@@ -70,8 +70,8 @@ impl Poller {
     ///
     /// # Errors
     /// epoll_ctl(2) failed.
-    pub fn watch(&self, place: &mut Registration, fd: impl AsFd, wanted: Ready) -> io::Result<()> {
-        let wanted = (wanted != Ready::default()).then_some(wanted);
+    pub fn watch(&self, place: &mut Registration, fd: impl AsFd, wanted: Readiness) -> io::Result<()> {
+        let wanted = (wanted != Readiness::default()).then_some(wanted);
         let data = EventData::new_u64(place.key.0);
         match (place.interest, wanted) {
             (None, None) => {}
@@ -88,7 +88,7 @@ impl Poller {
     ///
     /// # Errors
     /// epoll_wait(2) failed for another reason than a signal.
-    pub fn wait(&self, limit: Duration) -> io::Result<Vec<(PollKey, Ready)>> {
+    pub fn wait(&self, limit: Duration) -> io::Result<Vec<(PollKey, Readiness)>> {
         let limit = Timespec { tv_sec: limit.as_secs() as i64, tv_nsec: limit.subsec_nanos().into() };
         let mut events = Vec::with_capacity(64);
         match epoll::wait(&self.epoll, rustix::buffer::spare_capacity(&mut events), Some(&limit)) {
@@ -96,7 +96,7 @@ impl Poller {
             Err(errno) => return Err(errno.into()),
         }
         let broken = EventFlags::ERR | EventFlags::HUP;
-        let ready = |flags: EventFlags| Ready {
+        let ready = |flags: EventFlags| Readiness {
             read: flags.intersects(EventFlags::IN | broken),
             write: flags.intersects(EventFlags::OUT | broken),
         };

@@ -31,7 +31,7 @@ pub struct Stat {
 
 /// A thread's process and user ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Owner {
+pub struct ThreadOwner {
     /// The process that the thread belongs to.
     pub process: u32,
     /// Real user id.
@@ -75,7 +75,7 @@ impl Procfs {
     }
 
     /// `None` if there is no such process or thread.
-    pub fn owner(&self, pid: u32) -> Option<Owner> {
+    pub fn owner(&self, pid: u32) -> Option<ThreadOwner> {
         parse_owner(&self.read(pid, "status").ok()?)
     }
 
@@ -169,13 +169,13 @@ fn parse_stat(text: &[u8]) -> Option<Stat> {
     })
 }
 
-fn parse_owner(text: &[u8]) -> Option<Owner> {
+fn parse_owner(text: &[u8]) -> Option<ThreadOwner> {
     let text = String::from_utf8_lossy(text);
     let line = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
     let mut ids = line("Uid:")?.split_ascii_whitespace().map(str::parse);
     let process = line("Tgid:")?.trim().parse().ok()?;
     let (uid, _effective, saved_uid) = (ids.next()?.ok()?, ids.next()?.ok()?, ids.next()?.ok()?);
-    Some(Owner { process, uid, saved_uid })
+    Some(ThreadOwner { process, uid, saved_uid })
 }
 
 /// True if the masks in a status file show that `signal` is neither blocked, ignored nor caught.
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn the_owner_is_real_and_saved() {
         let text = b"Name:\tsh\nTgid:\t77\nUid:\t1000\t0\t1001\t0\n";
-        assert_eq!(parse_owner(text), Some(Owner { process: 77, uid: 1000, saved_uid: 1001 }));
+        assert_eq!(parse_owner(text), Some(ThreadOwner { process: 77, uid: 1000, saved_uid: 1001 }));
     }
 
     #[test]

@@ -4,12 +4,12 @@ use super::connection::{Connection, ConnectionError};
 use super::credential_helper::CredentialHelpers;
 use super::freezer::Freezer;
 use super::heartbeat::HeartbeatSender;
-use super::migration::moves::Moves;
+use super::migration::moves::MoveTable;
 use super::pid_cursor::PidCursor;
 use super::placeholders::pidfd_proxies::PidfdProxies;
 use super::placeholders::reserved_pids::ReservedPids;
 use super::placeholders::table::Placeholders;
-use super::poller::{PollKey, Poller, Ready, Registration};
+use super::poller::{PollKey, Poller, Readiness, Registration};
 use super::process::Procfs;
 use super::reply_cache::ReplyCache;
 use super::shadows::tracer::Tracer;
@@ -65,7 +65,7 @@ pub(super) enum EventSource {
 
 /// The connection to one daemon.
 #[derive(Debug)]
-pub(super) struct Daemon {
+pub(super) struct DaemonConnection {
     pub(super) role: DaemonRole,
     pub(super) connection: Connection,
     pub(super) registration: Registration,
@@ -98,13 +98,13 @@ pub(super) struct Server {
     pub(super) freezer: Freezer,
     pub(super) tracer: Tracer,
     pub(super) retained: RetainedFds,
-    pub(super) daemons: BTreeMap<PollKey, Daemon>,
+    pub(super) daemons: BTreeMap<PollKey, DaemonConnection>,
     pub(super) helpers: CredentialHelpers,
     pub(super) reply_cache: ReplyCache,
     pub(super) proxies: PidfdProxies,
     pub(super) placeholders: Placeholders,
     pub(super) reserved_pids: ReservedPids,
-    pub(super) moves: Moves,
+    pub(super) moves: MoveTable,
     /// The terminals of sessions that span nodes, by session id.
     pub(super) terminals: BTreeMap<u32, Terminal>,
     pub(super) tasks: BTreeMap<TaskId, Task>,
@@ -151,8 +151,8 @@ impl Server {
         let mut poller = Poller::new().map_err(failed)?;
         let mut sources = BTreeMap::new();
         let (mut listening, mut signalled) = (poller.register(), poller.register());
-        poller.watch(&mut listening, &socket, Ready::READ).map_err(failed)?;
-        poller.watch(&mut signalled, &signals, Ready::READ).map_err(failed)?;
+        poller.watch(&mut listening, &socket, Readiness::READ).map_err(failed)?;
+        poller.watch(&mut signalled, &signals, Readiness::READ).map_err(failed)?;
         sources.insert(listening.key(), EventSource::Listener);
         sources.insert(signalled.key(), EventSource::Signals);
         Ok(Server {
@@ -173,7 +173,7 @@ impl Server {
             proxies: PidfdProxies::default(),
             placeholders: Placeholders::default(),
             reserved_pids: ReservedPids::default(),
-            moves: Moves::default(),
+            moves: MoveTable::default(),
             terminals: BTreeMap::new(),
             tasks: BTreeMap::new(),
             pids: BTreeMap::new(),
@@ -259,7 +259,7 @@ impl Server {
         }
     }
 
-    fn dispatch(&mut self, key: PollKey, ready: Ready) {
+    fn dispatch(&mut self, key: PollKey, ready: Readiness) {
         match self.sources.get(&key).copied() {
             Some(EventSource::Listener) => self.accept(),
             Some(EventSource::Signals) => self.signalled(),
@@ -290,12 +290,13 @@ impl Server {
             }
             let Ok(connection) = Connection::new(stream) else { continue };
             let mut registration = self.poller.register();
-            if self.poller.watch(&mut registration, &connection, Ready::READ).is_err() {
+            if self.poller.watch(&mut registration, &connection, Readiness::READ).is_err() {
                 continue;
             }
             let key = registration.key();
             self.sources.insert(key, EventSource::Daemon);
-            self.daemons.insert(key, Daemon { role: DaemonRole::Stranger, connection, registration });
+            self.daemons
+                .insert(key, DaemonConnection { role: DaemonRole::Stranger, connection, registration });
         }
     }
 
@@ -316,7 +317,7 @@ impl Server {
         self.sources.remove(&key);
         self.proxies.forget(key);
         if let Some(mut daemon) = self.daemons.remove(&key) {
-            let _ = self.poller.watch(&mut daemon.registration, &daemon.connection, Ready::default());
+            let _ = self.poller.watch(&mut daemon.registration, &daemon.connection, Readiness::default());
             tracing::info!("{:?} connection ends: {why}", daemon.role);
             if daemon.role == DaemonRole::Control {
                 self.abandon_moves();
@@ -356,7 +357,7 @@ impl Server {
         let mut broken = Vec::new();
         for (key, daemon) in &mut self.daemons {
             let flushed = daemon.connection.flush();
-            let wanted = Ready { read: true, write: daemon.connection.is_waiting() };
+            let wanted = Readiness { read: true, write: daemon.connection.is_waiting() };
             let _ = self.poller.watch(&mut daemon.registration, &daemon.connection, wanted);
             if let Err(why) = flushed {
                 broken.push((*key, why));

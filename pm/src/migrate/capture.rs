@@ -3,7 +3,7 @@
 use super::cpu_clocks::ClockQuery;
 use super::hooks::{self, KernelValues};
 use super::image::{CallSite, CpuTime, Image, Thread, Timer};
-use super::process::{Process, Status};
+use super::process::{Process, StatusFile};
 use super::tracee::Tracee;
 use super::{Context, Error, arch, memory};
 use crate::sys::inject;
@@ -197,7 +197,7 @@ pub fn timers(process: Process) -> Result<Vec<Timer>, Error> {
     let text = process.text("timers")?;
     let entries = text.split("ID: ").collect::<Vec<_>>();
     // "ID: " also ends "ClockID: ", so each timer takes two entries.
-    let parse = |pair: &[&str]| parse_timer(&Status(format!("ID: {}ID: {}", pair[0], pair[1])));
+    let parse = |pair: &[&str]| parse_timer(&StatusFile(format!("ID: {}ID: {}", pair[0], pair[1])));
     let timers: Option<Vec<Timer>> = entries[1..].chunks_exact(2).map(parse).collect();
     let mut timers = timers
         .ok_or_else(|| Error::refused("it has a timer on another process's or a thread's CPU clock"))?;
@@ -205,7 +205,7 @@ pub fn timers(process: Process) -> Result<Vec<Timer>, Error> {
     Ok(timers)
 }
 
-fn parse_timer(entry: &Status) -> Option<Timer> {
+fn parse_timer(entry: &StatusFile) -> Option<Timer> {
     /// CLOCK_PROCESS_CPUTIME_ID, as the kernel stores it.
     const OWN_CPU_CLOCK: i32 = -6;
     let (signal, value) = entry.field("signal").split_once('/')?;

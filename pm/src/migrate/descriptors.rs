@@ -2,7 +2,7 @@
 
 use super::files::{self, FileResolver, NoPath};
 use super::image::{DescriptionKind, Descriptor, FileDescription, FileId, Image, Pipe};
-use super::process::{Process, Status, shown};
+use super::process::{Process, StatusFile, shown};
 use super::{Context, Error};
 use crate::procfs::stat::TERMINAL;
 use crate::sys::inject;
@@ -23,7 +23,7 @@ pub const NO_STREAM: u32 = 3;
 
 /// The standard streams of the process.
 #[derive(Clone, Debug)]
-pub enum Streams {
+pub enum StandardStreams {
     /// The process's own descriptors 0 to 2, which its shadow will keep.
     Own,
     /// The process is a task: its stream pipes, and the bit set of the streams that are on its terminal.
@@ -43,7 +43,7 @@ struct OpenDescriptor {
 impl OpenDescriptor {
     fn read(process: Process, number: u32) -> Result<OpenDescriptor, Error> {
         let name = format!("fd/{number}");
-        let info = Status(process.text(&format!("fdinfo/{number}"))?);
+        let info = StatusFile(process.text(&format!("fdinfo/{number}"))?);
         Ok(OpenDescriptor {
             number,
             path: process.link(&name)?,
@@ -66,18 +66,18 @@ impl OpenDescriptor {
 
 /// Finds what each descriptor of one process is.
 #[derive(Debug)]
-pub struct Classifier {
+pub struct DescriptorClassifier {
     process: Process,
-    streams: Streams,
+    streams: StandardStreams,
     /// The connection over which the process requested its own move.
     caller: Option<u32>,
     /// Another process that has the same pipe or open file, by descriptor and path. A process without children gains no such sharer.
     sharers: BTreeMap<(u32, Vec<u8>), Option<u32>>,
 }
 
-impl Classifier {
-    pub fn new(process: Process, streams: Streams, caller: Option<u32>) -> Classifier {
-        Classifier { process, streams, caller, sharers: BTreeMap::new() }
+impl DescriptorClassifier {
+    pub fn new(process: Process, streams: StandardStreams, caller: Option<u32>) -> DescriptorClassifier {
+        DescriptorClassifier { process, streams, caller, sharers: BTreeMap::new() }
     }
 
     /// Fills in the descriptors of `image`; pipes get their content only if `is_frozen`.
@@ -139,7 +139,7 @@ impl Classifier {
                     && open.metadata.file_type().is_fifo()
             };
             let input = image.descriptions.iter().zip(&first_of).find(is_input);
-            let input = input.filter(|_| matches!(self.streams, Streams::OfTask { .. }));
+            let input = input.filter(|_| matches!(self.streams, StandardStreams::OfTask { .. }));
             image.input = input.map(|(_, open)| self.content(open)).transpose()?;
         }
         Ok(())
@@ -184,20 +184,20 @@ impl Classifier {
         let is_terminal =
             terminal != 0 && open.device().is_some_and(|own| own == terminal || own == makedev(5, 0));
         let sharer = self.sharers.get(&(open.number, open.path.clone())).copied().flatten();
-        let is_own_stream = matches!(self.streams, Streams::Own) && open.number <= 2;
+        let is_own_stream = matches!(self.streams, StandardStreams::Own) && open.number <= 2;
         if is_terminal {
             let index = match self.streams {
-                Streams::Own => open.number.min(NO_STREAM),
-                Streams::OfTask { on_terminal, .. }
+                StandardStreams::Own => open.number.min(NO_STREAM),
+                StandardStreams::OfTask { on_terminal, .. }
                     if open.number <= 2 && on_terminal >> open.number & 1 == 1 =>
                 {
                     open.number
                 }
-                Streams::OfTask { on_terminal, .. } => on_terminal.trailing_zeros().min(NO_STREAM),
+                StandardStreams::OfTask { on_terminal, .. } => on_terminal.trailing_zeros().min(NO_STREAM),
             };
             return Ok(of_kind(DescriptionKind::Terminal, index));
         }
-        if let Streams::OfTask { pipes, .. } = &self.streams
+        if let StandardStreams::OfTask { pipes, .. } = &self.streams
             && let Some(pipe) = pipes
                 .iter()
                 .find(|pipe| open.metadata.file_type().is_fifo() && pipe.inode == open.metadata.ino())
@@ -222,7 +222,7 @@ impl Classifier {
         if open.path.starts_with(b"pipe:") {
             let ends = || all.iter().filter(|other| other.path == open.path).map(OpenDescriptor::access);
             let has_both = ends().any(|end| end != OFlags::WRONLY) && ends().any(|end| end != OFlags::RDONLY);
-            let is_relayed = matches!(self.streams, Streams::Own)
+            let is_relayed = matches!(self.streams, StandardStreams::Own)
                 && all.iter().any(|other| other.number <= 2 && other.path == open.path);
             if !has_both || sharer.is_some() || is_relayed || open.flags.contains(OFlags::DIRECT) {
                 return Err("a pipe to another process".into());
@@ -257,7 +257,8 @@ impl Classifier {
 
     /// Searches the node's other processes, once for each pipe and file.
     fn find_sharers(&mut self, all: &[OpenDescriptor]) {
-        let is_relayed = |open: &OpenDescriptor| open.number <= 2 && matches!(self.streams, Streams::Own);
+        let is_relayed =
+            |open: &OpenDescriptor| open.number <= 2 && matches!(self.streams, StandardStreams::Own);
         let matters = |open: &&OpenDescriptor| {
             open.metadata.is_file() || open.metadata.file_type().is_fifo() && !is_relayed(open)
         };

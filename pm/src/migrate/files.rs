@@ -17,7 +17,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Files below these paths describe the node that reads them, so their contents are not compared.
+/// Kernel filesystems, whose files describe whichever node reads them.
 const KERNEL_FILESYSTEMS: [&str; 3] = ["/proc", "/sys", crate::procfs::LOCAL_PROC];
 
 pub fn as_path(bytes: &[u8]) -> &Path {

@@ -215,7 +215,7 @@ pub fn free_address(areas: &[MemoryArea]) -> Result<u64, Error> {
 
 /// The pages that the target cannot get from a file.
 #[derive(Debug, Default)]
-pub struct Pages {
+pub struct PrivatePages {
     pub all: Vec<Range>,
     /// The pages not written since they were last write-protected.
     pub clean: Vec<Range>,
@@ -224,14 +224,14 @@ pub struct Pages {
 }
 
 /// Finds the pages of a stopped process. `mappings` correspond to `areas`.
-pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Result<Pages, Error> {
+pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Result<PrivatePages, Error> {
     const PRESENT_OR_SWAPPED: u64 = 0b11 << 62;
     const OF_FILE: u64 = 1 << 61;
     const GUARD: u64 = 1 << 58;
     const PROTECTED: u64 = 1 << 57;
     let pagemap = File::open(process.path("pagemap")).context("open the page map")?;
     let memory = File::open(process.path("mem")).context("open the process's memory")?;
-    let (mut pages, mut entries) = (Pages::default(), vec![0; 128 << 10]);
+    let (mut pages, mut entries) = (PrivatePages::default(), vec![0; 128 << 10]);
     for (area, mapping) in areas.iter().zip(mappings).filter(|(area, _)| !area.is_special()) {
         if area.inode != 0 && mapping.file.is_none() {
             // Pages beyond the end of the file cannot be read.

@@ -15,7 +15,7 @@ pub struct Process(pub u32);
 
 /// The text of `/proc/PID/status`, or of another file of `name: value` lines.
 #[derive(Debug)]
-pub struct Status(pub String);
+pub struct StatusFile(pub String);
 
 impl Process {
     pub fn own() -> Process {
@@ -49,8 +49,8 @@ impl Process {
         self.outcome(name, numbers_in(self.path(name)))
     }
 
-    pub fn status(self) -> Result<Status, Error> {
-        self.text("status").map(Status)
+    pub fn status(self) -> Result<StatusFile, Error> {
+        self.text("status").map(StatusFile)
     }
 
     /// Fields of `stat`, numbered as in proc_pid_stat(5).
@@ -81,7 +81,7 @@ fn numbers_in(directory: PathBuf) -> std::io::Result<Vec<u32>> {
     Ok(numbers)
 }
 
-impl Status {
+impl StatusFile {
     pub fn field(&self, name: &str) -> &str {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().trim()
     }

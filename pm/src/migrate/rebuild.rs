@@ -17,7 +17,7 @@ const MADV_GUARD_INSTALL: u64 = 102;
 
 /// A traced stub process whose address space is being rebuilt.
 #[derive(Debug)]
-pub struct Stub {
+pub struct TracedStub {
     pub tracee: Tracee,
     scratch: Range,
     special: Vec<Mapping>,
@@ -25,9 +25,9 @@ pub struct Stub {
     staged: Vec<Range>,
 }
 
-impl Stub {
+impl TracedStub {
     /// Stops the stub, empties its address space and moves the kernel's mappings to where `special` has them.
-    pub fn clear(process: Process, scratch: u64, special: &[Mapping]) -> Result<Stub, Error> {
+    pub fn clear(process: Process, scratch: u64, special: &[Mapping]) -> Result<TracedStub, Error> {
         let mut tracee = Tracee::stop(process, false)?;
         let own = memory::special(process)?;
         tracee.take_control(memory::vdso(&own)?)?;
@@ -60,7 +60,7 @@ impl Stub {
             return Err(Error::refused("the stub lacks a standard stream"));
         }
         tracee.vdso_moved(memory::vdso(special)?.start.wrapping_sub(memory::vdso(&own)?.start));
-        Ok(Stub { tracee, scratch, special: special.to_vec(), staged: Vec::new() })
+        Ok(TracedStub { tracee, scratch, special: special.to_vec(), staged: Vec::new() })
     }
 
     /// Maps anonymous memory for pre-copy.
@@ -140,7 +140,7 @@ impl Stub {
     }
 
     /// Moves all pages from `other`, which has the same layout, a few at a time.
-    pub fn take_pages(&mut self, other: &mut Stub, mappings: &[Mapping]) -> Result<(), Error> {
+    pub fn take_pages(&mut self, other: &mut TracedStub, mappings: &[Mapping]) -> Result<(), Error> {
         let areas = memory::areas(other.tracee.process)?;
         let found: Vec<Mapping> =
             areas.iter().map(|area| Mapping { file: Some(Default::default()), ..area.mapping() }).collect();

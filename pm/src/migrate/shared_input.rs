@@ -2,7 +2,7 @@
 //!
 //! The shadow relays that input, and reads ahead of the process unless other processes need the rest.
 
-use super::process::{Process, Status};
+use super::process::{Process, StatusFile};
 use crate::procfs::stat::PARENT;
 use crate::sys::pipe;
 use rustix::fs::{FileType, OFlags, fstat};
@@ -60,7 +60,8 @@ fn standard_input(process: Process) -> Option<OwnedFd> {
 
 fn can_read(process: Process, path: &[u8]) -> bool {
     let is_reader = |number: u32| {
-        let flags = || process.text(&format!("fdinfo/{number}")).map(|info| Status(info).number("flags", 8));
+        let flags =
+            || process.text(&format!("fdinfo/{number}")).map(|info| StatusFile(info).number("flags", 8));
         process.link(&format!("fd/{number}")).is_ok_and(|other| other == path)
             && flags()
                 .is_ok_and(|flags| OFlags::from_bits_retain(flags as u32) & OFlags::RWMODE != OFlags::WRONLY)

@@ -1,6 +1,6 @@
 //! The mover on the node that a process leaves.
 
-use super::descriptors::{Classifier, Streams};
+use super::descriptors::{DescriptorClassifier, StandardStreams};
 use super::directory::LocalDirectory;
 use super::files::FileResolver;
 use super::image::{CallSite, DescriptionKind, Image};
@@ -8,9 +8,9 @@ use super::memory::{self, MemoryArea};
 use super::process::Process;
 use super::ranges::{self, Range};
 use super::shared_input::{self, InputSharing};
-use super::survey::{self, Survey};
+use super::survey::{self, ProcessSurvey};
 use super::tracee::Tracee;
-use super::tracking::Tracker;
+use super::tracking::DirtyPageTracker;
 use super::{Context, Error, SHADOW_FLAG, call_sites, capture, clock, device, hooks, refuse_if_any};
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{inject, native};
@@ -36,7 +36,7 @@ pub struct SourceMover {
     process: Process,
     start_time: i64,
     files: FileResolver,
-    classifier: Classifier,
+    classifier: DescriptorClassifier,
     /// The task's specification, if the process is a task.
     spec: Option<TaskSpec>,
     /// The streams and ancestry that were offered to the target.
@@ -48,7 +48,7 @@ pub struct SourceMover {
     input: InputSharing,
     areas: Vec<MemoryArea>,
     sites: Vec<CallSite>,
-    tracker: Option<Tracker>,
+    tracker: Option<DirtyPageTracker>,
     /// Pages that no reply has named yet.
     unlisted: Vec<Range>,
     frozen: Option<(Tracee, Image)>,
@@ -58,7 +58,7 @@ impl SourceMover {
     pub fn new(begin: &StepRequest, files: FileResolver) -> SourceMover {
         let plan = begin.plan.unwrap_or_default();
         let process = Process(plan.pid);
-        let streams = begin.spec.as_ref().map_or(Streams::Own, |spec| Streams::OfTask {
+        let streams = begin.spec.as_ref().map_or(StandardStreams::Own, |spec| StandardStreams::OfTask {
             pipes: begin.pipes.clone(),
             on_terminal: if spec.stdio() == Stdio::Pty { 0b111 } else { spec.on_terminal() },
         });
@@ -67,7 +67,7 @@ impl SourceMover {
             process,
             start_time: process.stat([START_TIME]).map_or(0, |fields| fields[0]),
             files,
-            classifier: Classifier::new(process, streams, begin.caller),
+            classifier: DescriptorClassifier::new(process, streams, begin.caller),
             spec: begin.spec.clone(),
             offered: None,
             user: Credentials::default(),
@@ -93,12 +93,12 @@ impl SourceMover {
             }
             Step::Track => {
                 self.check_identity()?;
-                self.tracker = Tracker::start(self.process, &self.areas)?;
+                self.tracker = DirtyPageTracker::start(self.process, &self.areas)?;
                 let mappings = self.tracker.as_ref().map(|tracker| tracker.mappings.clone());
                 Ok(StepReply { mappings: mappings.unwrap_or_default(), ..StepReply::default() })
             }
             Step::Scan => {
-                self.unlisted = self.tracker.as_mut().map_or(Ok(Vec::new()), Tracker::scan)?;
+                self.unlisted = self.tracker.as_mut().map_or(Ok(Vec::new()), DirtyPageTracker::scan)?;
                 Ok(self.next_pages())
             }
             Step::More => Ok(self.next_pages()),
@@ -120,7 +120,7 @@ impl SourceMover {
         if self.process.stat([START_TIME])? == [self.start_time] { Ok(()) } else { Err(Error::Ended) }
     }
 
-    fn survey(&mut self, missing: &[Vec<u8>], is_frozen: bool) -> Result<Survey, Error> {
+    fn survey(&mut self, missing: &[Vec<u8>], is_frozen: bool) -> Result<ProcessSurvey, Error> {
         let mut survey =
             survey::survey(self.process, &mut self.files, &mut self.classifier, missing, is_frozen)?;
         self.check_identity()?;
@@ -318,7 +318,7 @@ impl SourceMover {
         if tracee.is_stopped {
             return Err(Error::refused("it is stopped; continue it first"));
         }
-        let Survey { mut image, areas, mut reasons, .. } = self.survey(missing, true)?;
+        let ProcessSurvey { mut image, areas, mut reasons, .. } = self.survey(missing, true)?;
         if self.spec.is_none() && self.offered != Some(streams_of(&self.first(&image)?)) {
             reasons.push("its standard streams or its relatives changed during the move".into());
         }

@@ -1,10 +1,10 @@
 //! Inspects a process through procfs alone: what it consists of, and everything that prevents a move.
 
-use super::descriptors::Classifier;
+use super::descriptors::DescriptorClassifier;
 use super::files::{FileResolver, NoPath};
 use super::image::{DescriptionKind, FileId, Image, Machine};
 use super::memory::{self, MemoryArea};
-use super::process::{Process, Status, shown};
+use super::process::{Process, StatusFile, shown};
 use super::{Context, Error, arch, clock};
 use crate::rights::{Placement, Right, Rights};
 use crate::sys::{inject, signal};
@@ -15,10 +15,10 @@ const NAMESPACES: [&str; 8] = ["mnt", "pid", "pid_for_children", "net", "user", 
 
 /// The part of an image that procfs shows.
 #[derive(Debug)]
-pub struct Survey {
+pub struct ProcessSurvey {
     pub image: Image,
     pub areas: Vec<MemoryArea>,
-    pub status: Status,
+    pub status: StatusFile,
     pub threads: Vec<u32>,
     pub reasons: Vec<String>,
 }
@@ -27,10 +27,10 @@ pub struct Survey {
 pub fn survey(
     process: Process,
     files: &mut FileResolver,
-    classifier: &mut Classifier,
+    classifier: &mut DescriptorClassifier,
     missing: &[Vec<u8>],
     is_frozen: bool,
-) -> Result<Survey, Error> {
+) -> Result<ProcessSurvey, Error> {
     let (status, threads) = (process.status()?, process.list("task")?);
     if status.field("State").starts_with('Z') {
         return Err(Error::refused("its main thread has exited"));
@@ -58,12 +58,12 @@ pub fn survey(
     let program = process.link("exe").ok().and_then(|path| files.identify(&path));
     image.program =
         program.filter(|program| Some(program.inode) == inode && !missing.contains(&program.path));
-    Ok(Survey { image, areas, status, threads, reasons })
+    Ok(ProcessSurvey { image, areas, status, threads, reasons })
 }
 
 fn check_process(
     process: Process,
-    status: &Status,
+    status: &StatusFile,
     image: &Image,
     is_frozen: bool,
     reasons: &mut Vec<String>,
@@ -131,7 +131,7 @@ fn check_threads(
     Ok(())
 }
 
-impl Survey {
+impl ProcessSurvey {
     /// Files that the target must have, and privately mapped ones that it may lack.
     pub fn files(&self) -> (Vec<FileId>, Vec<FileId>) {
         let open = self.image.descriptions.iter().filter(|open| open.kind() == DescriptionKind::File);

@@ -7,7 +7,7 @@ use super::capture::TIMER_ID_MAX;
 use super::files::{self, FileResolver};
 use super::image::{DescriptionKind, FileDescription, FileId, Image, Pipe};
 use super::process::{Process, shown};
-use super::rebuild::Stub;
+use super::rebuild::TracedStub;
 use super::restore::{self, OpenedFiles, SPARE_DESCRIPTORS};
 use super::{Context, Error, STUB, clock, refuse_if_any, survey};
 use crate::procfs::LOCAL_PROC;
@@ -34,7 +34,7 @@ pub struct TargetMover {
     offer: Offer,
     /// The shadow, for a return home.
     shadow: Option<OwnedFd>,
-    stub: Option<Stub>,
+    stub: Option<TracedStub>,
     image: Image,
     mapped: BTreeMap<Vec<u8>, OwnedFd>,
     opened: Option<OpenedFiles>,
@@ -65,7 +65,8 @@ impl TargetMover {
                 let process = Process(order.stub);
                 let pidfd = native::pidfd_open(process.0).context("open the stub")?;
                 await_stub(process, &pidfd, Some(Instant::now() + STUB_WITHIN))?;
-                let stub = self.stub.insert(Stub::clear(process, self.offer.scratch, &self.offer.special)?);
+                let stub =
+                    self.stub.insert(TracedStub::clear(process, self.offer.scratch, &self.offer.special)?);
                 stub.stage(&order.mappings)?;
                 return Ok(StepReply { stub: process.0, ..StepReply::default() });
             }
@@ -98,7 +99,7 @@ impl TargetMover {
             return Ok(StepReply { wants_digests: true, ..StepReply::default() });
         }
         let meminfo = std::fs::read_to_string(format!("{LOCAL_PROC}/meminfo")).unwrap_or_default();
-        let available = super::process::Status(meminfo).number("MemAvailable", 10) << 10;
+        let available = super::process::StatusFile(meminfo).number("MemAvailable", 10) << 10;
         if offer.memory_bytes > available {
             reasons.push(format!(
                 "it needs {} MiB of memory, and {} MiB are available",
@@ -266,7 +267,7 @@ impl TargetMover {
         let process = Process(self.plan.pid);
         // The shadow first writes all output, which takes as long as its reader likes.
         let replaced = await_stub(process, &shadow, None).and_then(|()| {
-            let mut stub = Stub::clear(process, self.offer.scratch, &self.offer.special)?;
+            let mut stub = TracedStub::clear(process, self.offer.scratch, &self.offer.special)?;
             stub.lay_out(&self.image.mappings, &[], &self.mapped)?;
             stub.take_pages(&mut holder, &self.image.mappings)?;
             clock::advance(&mut clocks, read_at.elapsed());

@@ -39,7 +39,7 @@ thread_local! {
 
 /// The kind of ptrace stop that a thread is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stop {
+enum PtraceStop {
     Interrupted,
     Group,
     Syscall,
@@ -47,7 +47,7 @@ enum Stop {
     Signal(i32),
 }
 
-fn next_stop(tid: u32, limit: Duration) -> Result<Stop, Error> {
+fn next_stop(tid: u32, limit: Duration) -> Result<PtraceStop, Error> {
     let until = Instant::now() + limit;
     let status = loop {
         let status = STATUSES.with_borrow_mut(|statuses| {
@@ -68,11 +68,11 @@ fn next_stop(tid: u32, limit: Duration) -> Result<Stop, Error> {
         }
     };
     Ok(match (status & 0xff, (status >> 8 & 0xff) as i32, status >> 16) {
-        (0x7f, libc::SIGTRAP, EVENT_STOP) => Stop::Interrupted,
-        (0x7f, _, EVENT_STOP) => Stop::Group,
-        (0x7f, SYSCALL_STOP, _) => Stop::Syscall,
-        (0x7f, number, 0) => Stop::Signal(number),
-        (0x7f, _, event) => Stop::Event(event),
+        (0x7f, libc::SIGTRAP, EVENT_STOP) => PtraceStop::Interrupted,
+        (0x7f, _, EVENT_STOP) => PtraceStop::Group,
+        (0x7f, SYSCALL_STOP, _) => PtraceStop::Syscall,
+        (0x7f, number, 0) => PtraceStop::Signal(number),
+        (0x7f, _, event) => PtraceStop::Event(event),
         _ => return Err(Error::Ended),
     })
 }
@@ -165,7 +165,7 @@ impl Tracee {
             }
             for (tid, outcome) in new.drain(..).zip(outcomes) {
                 let stopped = outcome.and_then(|()| await_interrupt(tid)).and_then(|stop| {
-                    is_stopped |= stop == Stop::Group;
+                    is_stopped |= stop == PtraceStop::Group;
                     let blocked = traced("read a signal mask", inject::get_mask(tid))?;
                     Ok(SavedThread { registers: registers(tid)?, blocked })
                 });
@@ -285,17 +285,17 @@ impl Tracee {
     pub fn call(&mut self, what: &str, number: libc::c_long, arguments: [u64; 6]) -> Result<u64, Error> {
         let tid = self.leader();
         self.enter_call(tid, number, arguments)?;
-        self.run_until(tid, libc::PTRACE_SYSCALL as _, Stop::Syscall)?;
+        self.run_until(tid, libc::PTRACE_SYSCALL as _, PtraceStop::Syscall)?;
         check(what, registers(tid)?.result())
     }
 
     fn enter_call(&mut self, tid: u32, number: libc::c_long, arguments: [u64; 6]) -> Result<(), Error> {
         set_registers(tid, &registers(tid)?.calling(self.instruction, number, arguments))?;
-        self.run_until(tid, libc::PTRACE_SYSCALL as _, Stop::Syscall)
+        self.run_until(tid, libc::PTRACE_SYSCALL as _, PtraceStop::Syscall)
     }
 
     /// Starts a sleep and interrupts it at once, which leaves the thread with a restart block. False if the sleep is already over.
-    pub fn begin_sleep(&mut self, tid: u32, sleep: arch::Sleep) -> Result<bool, Error> {
+    pub fn begin_sleep(&mut self, tid: u32, sleep: arch::InterruptedSleep) -> Result<bool, Error> {
         self.enter_call(
             tid,
             libc::SYS_clock_nanosleep,
@@ -317,7 +317,7 @@ impl Tracee {
     /// Continues a thread until the trap instruction that ends at `end`.
     fn run_to_trap(&mut self, tid: u32, end: u64) -> Result<Registers, Error> {
         loop {
-            self.run_until(tid, libc::PTRACE_CONT as _, Stop::Signal(libc::SIGTRAP))?;
+            self.run_until(tid, libc::PTRACE_CONT as _, PtraceStop::Signal(libc::SIGTRAP))?;
             let registers = registers(tid)?;
             if registers.instruction() == end {
                 return Ok(registers);
@@ -352,24 +352,24 @@ impl Tracee {
         Ok(results)
     }
 
-    fn run_until(&mut self, tid: u32, request: libc::c_uint, wanted: Stop) -> Result<(), Error> {
+    fn run_until(&mut self, tid: u32, request: libc::c_uint, wanted: PtraceStop) -> Result<(), Error> {
         loop {
             traced("continue the process", native::ptrace(request, tid, 0))?;
             match next_stop(tid, CALLS_WITHIN)? {
                 stop if stop == wanted => return Ok(()),
-                Stop::Group if wanted == Stop::Interrupted => return Ok(()),
-                Stop::Signal(number @ (libc::SIGSTOP | libc::SIGTRAP)) => self.deferred.push(number),
-                Stop::Signal(number) => {
+                PtraceStop::Group if wanted == PtraceStop::Interrupted => return Ok(()),
+                PtraceStop::Signal(number @ (libc::SIGSTOP | libc::SIGTRAP)) => self.deferred.push(number),
+                PtraceStop::Signal(number) => {
                     return Err(Error::refused(format!("an injected call raised signal {number}")));
                 }
-                Stop::Event(event) if event == libc::PTRACE_EVENT_EXEC as u32 => {
+                PtraceStop::Event(event) if event == libc::PTRACE_EVENT_EXEC as u32 => {
                     self.memory = open_memory(self.process)?;
                     self.threads.retain(|other, _| *other == tid);
                     self.scratch = 0;
                 }
                 _ => {}
             }
-            if wanted == Stop::Interrupted {
+            if wanted == PtraceStop::Interrupted {
                 // Any other stop consumes the pending PTRACE_INTERRUPT, so request it again.
                 traced("stop the process", ptrace::interrupt(tid))?;
             }
@@ -378,7 +378,7 @@ impl Tracee {
 
     fn interrupt(&mut self, tid: u32) -> Result<(), Error> {
         traced("stop the process", ptrace::interrupt(tid))?;
-        self.run_until(tid, libc::PTRACE_CONT as _, Stop::Interrupted)
+        self.run_until(tid, libc::PTRACE_CONT as _, PtraceStop::Interrupted)
     }
 
     /// Takes over a thread that an injected call has created.
@@ -436,12 +436,12 @@ pub fn await_call_end(tid: u32) -> Result<(), Error> {
 }
 
 /// Waits for the stop that was requested, letting signals through that come first.
-fn await_interrupt(tid: u32) -> Result<Stop, Error> {
+fn await_interrupt(tid: u32) -> Result<PtraceStop, Error> {
     loop {
         let number = match next_stop(tid, STOP_WITHIN)? {
-            stop @ (Stop::Interrupted | Stop::Group) => return Ok(stop),
-            Stop::Signal(number) => number,
-            Stop::Syscall | Stop::Event(_) => 0,
+            stop @ (PtraceStop::Interrupted | PtraceStop::Group) => return Ok(stop),
+            PtraceStop::Signal(number) => number,
+            PtraceStop::Syscall | PtraceStop::Event(_) => 0,
         };
         traced("stop the process", ptrace::interrupt(tid).and_then(|()| ptrace::proceed(tid, number)))?;
     }

@@ -19,7 +19,7 @@ const USER_MODE_ONLY: u64 = 1;
 
 /// Tracks which pages a running process has written since they were last sent.
 #[derive(Debug)]
-pub struct Tracker {
+pub struct DirtyPageTracker {
     process: Process,
     /// Closing this descriptor ends the write protection.
     _userfaultfd: OwnedFd,
@@ -31,9 +31,9 @@ pub struct Tracker {
     valid: Vec<Range>,
 }
 
-impl Tracker {
+impl DirtyPageTracker {
     /// Stops the leader for two system calls. `None` if the kernel cannot track writes.
-    pub fn start(process: Process, areas: &[MemoryArea]) -> Result<Option<Tracker>, Error> {
+    pub fn start(process: Process, areas: &[MemoryArea]) -> Result<Option<DirtyPageTracker>, Error> {
         let vdso = memory::vdso(&areas.iter().map(MemoryArea::mapping).collect::<Vec<_>>())?;
         let wait_channel = process.text("wchan")?;
         let mut tracee = Tracee::stop(process, false)?;
@@ -63,7 +63,7 @@ impl Tracker {
         };
         let mappings = areas.iter().filter(registered).map(MemoryArea::mapping).collect();
         let pagemap = File::open(process.path("pagemap")).context("open the page map")?;
-        Ok(Some(Tracker {
+        Ok(Some(DirtyPageTracker {
             process,
             _userfaultfd: userfaultfd,
             pagemap,
@@ -96,7 +96,7 @@ impl Tracker {
     }
 
     /// For the frozen process: the pages to send, and those that the target has and the process no longer does.
-    pub fn remainder(&self, pages: &memory::Pages) -> (Vec<Range>, Vec<Range>) {
+    pub fn remainder(&self, pages: &memory::PrivatePages) -> (Vec<Range>, Vec<Range>) {
         let current = ranges::intersect(&pages.clean, &self.valid);
         (ranges::subtract(&pages.all, &current), ranges::subtract(&self.touched, &pages.all))
     }

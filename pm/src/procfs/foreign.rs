@@ -3,8 +3,8 @@
 use super::REQUEST_DEADLINE;
 use super::files::FILES;
 use super::inode::{FD_LIMIT, Fd, ProcInode};
-use super::scan::{ProcessOrThread, Scan};
-use super::snapshot::{Reader, parse_fd, parse_pid};
+use super::scan::{ProcScan, ProcessOrThread};
+use super::snapshot::{ReaderIds, parse_fd, parse_pid};
 use super::table::{NodeRows, ProcessTable};
 use base::NodeId;
 use bytes::Bytes;
@@ -24,7 +24,7 @@ const LOOKUP_KEPT: Duration = Duration::from_millis(20);
 const SCANS_MAX: usize = 256;
 
 struct CachedScan {
-    scan: Arc<Scan>,
+    scan: Arc<ProcScan>,
     until: Instant,
 }
 
@@ -97,14 +97,14 @@ impl RemoteCache {
     }
 
     /// Lists all foreign processes, and caches their files for this reader.
-    pub(crate) async fn scan(self: &Arc<Self>, header: &Header) -> Arc<Scan> {
+    pub(crate) async fn scan(self: &Arc<Self>, header: &Header) -> Arc<ProcScan> {
         let told = self.with_deadline(self.table.scan(header.uid, header.gid)).await;
-        let scan = Arc::new(Scan::new(reader(header), told.unwrap_or_default(), true));
+        let scan = Arc::new(ProcScan::new(reader(header), told.unwrap_or_default(), true));
         self.keep(header.pid, scan.clone(), SCAN_KEPT);
         scan
     }
 
-    fn keep(self: &Arc<Self>, thread: u32, scan: Arc<Scan>, timeout: Duration) {
+    fn keep(self: &Arc<Self>, thread: u32, scan: Arc<ProcScan>, timeout: Duration) {
         let mut scans = self.scans.lock();
         if thread == 0 || scans.len() >= SCANS_MAX && !scans.contains_key(&thread) {
             return;
@@ -116,7 +116,7 @@ impl RemoteCache {
     }
 
     /// This reader's current scan, whose lifetime is extended.
-    fn scan_of(&self, header: &Header) -> Option<Arc<Scan>> {
+    fn scan_of(&self, header: &Header) -> Option<Arc<ProcScan>> {
         let mut scans = self.scans.lock();
         let kept = scans.get_mut(&header.pid)?;
         let now = Instant::now();
@@ -156,7 +156,7 @@ impl RemoteCache {
         if scan.is_none_or(|scan| !scan.is_wide()) {
             // The node id is unused: only a full scan fetches more rows.
             let told = vec![NodeRows { node: NodeId(0), rows: Arc::new(vec![row]) }];
-            self.keep(header.pid, Arc::new(Scan::new(reader(header), told, false)), LOOKUP_KEPT);
+            self.keep(header.pid, Arc::new(ProcScan::new(reader(header), told, false)), LOOKUP_KEPT);
         }
         Ok(owner)
     }
@@ -215,12 +215,12 @@ impl RemoteCache {
     }
 }
 
-fn reader(header: &Header) -> Reader {
-    Reader { uid: header.uid, gid: header.gid }
+fn reader(header: &Header) -> ReaderIds {
+    ReaderIds { uid: header.uid, gid: header.gid }
 }
 
 /// Drops the scan when it expires, unless another has replaced it.
-async fn expire_scan(foreign: Arc<RemoteCache>, thread: u32, scan: std::sync::Weak<Scan>) {
+async fn expire_scan(foreign: Arc<RemoteCache>, thread: u32, scan: std::sync::Weak<ProcScan>) {
     loop {
         let until = match foreign.scans.lock().get(&thread) {
             Some(kept) if Arc::as_ptr(&kept.scan) == scan.as_ptr() => kept.until,

@@ -25,7 +25,7 @@ pub(crate) const NAME_VALID: Duration = Duration::from_secs(86_400);
 
 /// One entry of a directory listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub(crate) struct ListingEntry {
     cookie: u64,
     name: Vec<u8>,
     node: ProcInode,
@@ -35,7 +35,7 @@ pub(crate) struct Entry {
 
 /// A directory's entries, ascending by cookie.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Listing(Vec<Entry>);
+pub(crate) struct Listing(Vec<ListingEntry>);
 
 impl Listing {
     /// The listing of /proc: the names in the real procfs root, and the foreign processes. `entry` gives a local pid's inode, uid
@@ -56,7 +56,7 @@ impl Listing {
                 }
                 None => {
                     let (cookie, node) = (entries.len() as u64 + 1, ProcInode::of_entry(name));
-                    entries.push(Entry { cookie, name: name.clone(), node, uid: 0, gid: 0 });
+                    entries.push(ListingEntry { cookie, name: name.clone(), node, uid: 0, gid: 0 });
                 }
             }
         }
@@ -64,7 +64,7 @@ impl Listing {
             // A local process overrides another node's stale row.
             pids.entry(*pid).or_insert((ProcInode::Process { pid: *pid }, *uid, *gid));
         }
-        let named = |(pid, (node, uid, gid)): (u32, (ProcInode, u32, u32))| Entry {
+        let named = |(pid, (node, uid, gid)): (u32, (ProcInode, u32, u32))| ListingEntry {
             cookie: PID_COOKIES + u64::from(pid),
             name: pid.to_string().into_bytes(),
             node,
@@ -100,7 +100,7 @@ impl Listing {
 
     /// A directory of entries with numbers for names.
     pub(crate) fn numbers(entries: impl Iterator<Item = (u32, ProcInode)>, uid: u32, gid: u32) -> Listing {
-        let entry = |(number, node): (u32, ProcInode)| Entry {
+        let entry = |(number, node): (u32, ProcInode)| ListingEntry {
             cookie: PID_COOKIES + u64::from(number),
             name: number.to_string().into_bytes(),
             node,
@@ -139,7 +139,7 @@ impl Listing {
 
     /// Entries that are always the same, in the same order.
     fn named<'a>(entries: impl Iterator<Item = (&'a [u8], ProcInode)>, uid: u32, gid: u32) -> Listing {
-        let entry = |((name, node), cookie): ((&[u8], ProcInode), u64)| Entry {
+        let entry = |((name, node), cookie): ((&[u8], ProcInode), u64)| ListingEntry {
             cookie,
             name: name.to_vec(),
             node,
@@ -151,14 +151,20 @@ impl Listing {
 
     fn add(&mut self, name: &str, node: ProcInode, uid: u32, gid: u32) {
         let cookie = self.0.last().map_or(0, |entry| entry.cookie) + 1;
-        self.0.push(Entry { cookie, name: name.into(), node, uid, gid });
+        self.0.push(ListingEntry { cookie, name: name.into(), node, uid, gid });
     }
 
     fn files(uid: u32, gid: u32, task: bool, node: impl Fn(u8) -> ProcInode) -> Listing {
         let offered = FILES.iter().filter(|file| file.is_in(task));
         let entry = |name: &str| {
             let index = file_index(name)?;
-            Some(Entry { cookie: u64::from(index) + 1, name: name.into(), node: node(index), uid, gid })
+            Some(ListingEntry {
+                cookie: u64::from(index) + 1,
+                name: name.into(),
+                node: node(index),
+                uid,
+                gid,
+            })
         };
         Listing(offered.filter_map(|file| entry(file.name)).collect())
     }
@@ -168,7 +174,7 @@ impl Listing {
     pub(crate) fn fill(&self, offset: u64, size: u32, valid: Option<Duration>) -> DirBuffer {
         let mut buffer = DirBuffer::new(size);
         let start = self.0.partition_point(|entry| entry.cookie <= offset);
-        for Entry { cookie, name, node, uid, gid } in &self.0[start..] {
+        for ListingEntry { cookie, name, node, uid, gid } in &self.0[start..] {
             let name = OsStr::from_bytes(name);
             let fits = if let Some(valid) = valid {
                 let entry = entry(*node, *uid, *gid);
@@ -281,8 +287,8 @@ pub(crate) fn entry(node: ProcInode, uid: u32, gid: u32) -> EntryOut {
 #[cfg(test)]
 mod tests {
     use super::super::inode::hash;
-    use super::super::scan::Scan;
-    use super::super::snapshot::Reader;
+    use super::super::scan::ProcScan;
+    use super::super::snapshot::ReaderIds;
     use super::super::table::NodeRows;
     use super::*;
     use crate::wire::peer::ProcessRow;
@@ -291,8 +297,8 @@ mod tests {
     fn root() -> Listing {
         let row = |pid| ProcessRow { pid, ..Default::default() };
         let rows = Arc::new(vec![row(40), row(50), row(300)]);
-        let reader = Reader { uid: 0, gid: 0 };
-        let scan = Scan::new(reader, vec![NodeRows { node: base::NodeId(2), rows }], true);
+        let reader = ReaderIds { uid: 0, gid: 0 };
+        let scan = ProcScan::new(reader, vec![NodeRows { node: base::NodeId(2), rows }], true);
         let names = ["meminfo", "self", "7", "40", "300"].map(|name| name.as_bytes().to_vec());
         Listing::root(
             &names,

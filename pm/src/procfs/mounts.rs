@@ -3,7 +3,7 @@
 //! procfs-core is not used: it allocates two maps for each mount, and the file is parsed for each link that a peer reads.
 
 use super::LOCAL_PROC;
-use super::snapshot::{Reader, read_at};
+use super::snapshot::{ReaderIds, read_at};
 use rustix::fd::BorrowedFd;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -102,7 +102,7 @@ impl HidePid {
         self,
         level: u8,
         owner: (u32, u32),
-        reader: Reader,
+        reader: ReaderIds,
         groups: impl FnOnce() -> Vec<u32>,
     ) -> bool {
         let in_group = |group| reader.gid == group || groups().contains(&group);
@@ -155,9 +155,9 @@ mod tests {
     fn others_are_hidden_from_who_is_not_in_the_group() {
         let hiding = HidePid { level: 2, group: Some(77) };
         let hides =
-            |uid, gid, groups: &[u32]| hiding.hides(1, (5, 5), Reader { uid, gid }, || groups.to_vec());
+            |uid, gid, groups: &[u32]| hiding.hides(1, (5, 5), ReaderIds { uid, gid }, || groups.to_vec());
         assert!(hides(6, 6, &[5]) && hides(5, 6, &[]));
         assert!(!hides(0, 0, &[]) && !hides(5, 5, &[]) && !hides(6, 77, &[]) && !hides(6, 6, &[5, 77]));
-        assert!(!hiding.hides(3, (5, 5), Reader { uid: 6, gid: 6 }, Vec::new));
+        assert!(!hiding.hides(3, (5, 5), ReaderIds { uid: 6, gid: 6 }, Vec::new));
     }
 }

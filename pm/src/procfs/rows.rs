@@ -1,7 +1,9 @@
 //! Tables of the processes of this node, for its peers.
 
 use super::files::{BASIC, FileScope};
-use super::snapshot::{Reader, entry_names, gone, mask_stat, numbers, open_dir, parse_pid, read_at, read_of};
+use super::snapshot::{
+    ReaderIds, entry_names, gone, mask_stat, numbers, open_dir, parse_pid, read_at, read_of,
+};
 use super::stat::{GROUP, SESSION, START_TIME, StatFields};
 use crate::wire::peer::{ProcessRow, TableRequest};
 use prost::Message;
@@ -67,11 +69,11 @@ pub fn read_rows(procfs: BorrowedFd<'_>, first_cluster_pid: u32) -> Vec<ProcessR
 
 /// The process `pid` of `procfs`; `None` if there is none (any more).
 pub fn read_row(procfs: BorrowedFd<'_>, pid: u32) -> Option<ProcessRow> {
-    basic(procfs, pid, Reader { uid: 0, gid: 0 })
+    basic(procfs, pid, ReaderIds { uid: 0, gid: 0 })
 }
 
 fn read_with_content(dir: BorrowedFd<'_>, id: u32, of: FileScope, part: &TableRequest) -> Option<ProcessRow> {
-    let reader = Reader { uid: part.uid, gid: part.gid };
+    let reader = ReaderIds { uid: part.uid, gid: part.gid };
     if part.file.is_empty() {
         return basic(dir, id, reader);
     }
@@ -85,7 +87,7 @@ fn read_with_content(dir: BorrowedFd<'_>, id: u32, of: FileScope, part: &TableRe
     }
 }
 
-fn basic(dir: BorrowedFd<'_>, id: u32, reader: Reader) -> Option<ProcessRow> {
+fn basic(dir: BorrowedFd<'_>, id: u32, reader: ReaderIds) -> Option<ProcessRow> {
     let own = open_dir(dir, &id.to_string()).ok()?;
     let owner = rustix::fs::fstat(&own).ok()?;
     let [stat, statm, status, cmdline] = BASIC.map(|name| read_at(own.as_fd(), name));

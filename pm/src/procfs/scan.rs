@@ -5,7 +5,7 @@
 
 use super::files::{BASIC, FILES};
 use super::rows::PART_BYTES_MAX;
-use super::snapshot::Reader;
+use super::snapshot::ReaderIds;
 use super::table::{NodeRows, ProcessTable};
 use crate::wire::peer::{ProcessRow, TableRequest};
 use base::NodeId;
@@ -70,8 +70,8 @@ impl ScanPart {
 type PartKey = (NodeId, bool, &'static str);
 
 /// A reader's snapshot, with read-ahead.
-pub(crate) struct Scan {
-    reader: Reader,
+pub(crate) struct ProcScan {
+    reader: ReaderIds,
     known: Vec<ScannedProcess>,
     parts: Mutex<BTreeMap<PartKey, ScanPart>>,
     given: Mutex<BTreeSet<(ProcessOrThread, u8)>>,
@@ -80,9 +80,9 @@ pub(crate) struct Scan {
     may_trace: OnceLock<bool>,
 }
 
-impl Scan {
+impl ProcScan {
     /// A snapshot of the rows just fetched for this reader.
-    pub(crate) fn new(reader: Reader, told: Vec<NodeRows>, wide: bool) -> Scan {
+    pub(crate) fn new(reader: ReaderIds, told: Vec<NodeRows>, wide: bool) -> ProcScan {
         let known = |rows: &NodeRows| {
             let node = rows.node;
             let known = move |row: &ProcessRow| ScannedProcess {
@@ -101,11 +101,11 @@ impl Scan {
             ((node, false, ""), ScanPart { process: 0, from: 0, rows, at: Instant::now() })
         };
         let parts = Mutex::new(told.into_iter().map(part).collect());
-        Scan { reader, known: all, parts, given: Mutex::default(), wide, may_trace: OnceLock::new() }
+        ProcScan { reader, known: all, parts, given: Mutex::default(), wide, may_trace: OnceLock::new() }
     }
 
     /// The reader for whom the contents were fetched.
-    pub(crate) fn reader(&self) -> Reader {
+    pub(crate) fn reader(&self) -> ReaderIds {
         self.reader
     }
 
@@ -194,7 +194,7 @@ impl Scan {
         id: u32,
     ) -> Result<Option<ProcessRow>, Errno> {
         let (node, _, file) = place;
-        let Reader { uid, gid } = self.reader;
+        let ReaderIds { uid, gid } = self.reader;
         let bytes = PART_BYTES_MAX as u32;
         let part = TableRequest {
             from: id,

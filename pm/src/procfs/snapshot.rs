@@ -16,7 +16,7 @@ use rustix::io::Errno;
 /// EFBIG above `FILE_BYTES_MAX`, or the kernel's error.
 pub fn read_file(procfs: BorrowedFd<'_>, pid: u32, name: &str, uid: u32, gid: u32) -> Result<Vec<u8>, Errno> {
     let dir = open_dir(procfs, &pid.to_string()).map_err(gone)?;
-    let reader = Reader { uid, gid };
+    let reader = ReaderIds { uid, gid };
     match name.split_once('/') {
         None if name == "task" => numbers(dir.as_fd(), "task").map(|tids| lines(tids.iter())),
         None if name == "fd" => descriptors(dir.as_fd(), reader),
@@ -43,12 +43,12 @@ pub fn read_file(procfs: BorrowedFd<'_>, pid: u32, name: &str, uid: u32, gid: u3
 
 /// The ids of a reader of /proc.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Reader {
+pub(crate) struct ReaderIds {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
 }
 
-impl Reader {
+impl ReaderIds {
     /// True if this reader is root, or this owner.
     pub(crate) fn may_look(self, owner: (u32, u32)) -> bool {
         self.uid == 0 || (self.uid, self.gid) == owner
@@ -77,7 +77,7 @@ pub(crate) fn read_of(
     dir: BorrowedFd<'_>,
     name: &str,
     of: FileScope,
-    reader: Reader,
+    reader: ReaderIds,
 ) -> Result<Vec<u8>, Errno> {
     let file = FILES[usize::from(file_index(name).ok_or(Errno::NOENT)?)];
     if !file.is_in(of == FileScope::Thread) {
@@ -117,7 +117,7 @@ pub(crate) fn mask_stat(stat: &[u8]) -> Vec<u8> {
 }
 
 /// The descriptors of the process with this directory.
-fn descriptors(dir: BorrowedFd<'_>, reader: Reader) -> Result<Vec<u8>, Errno> {
+fn descriptors(dir: BorrowedFd<'_>, reader: ReaderIds) -> Result<Vec<u8>, Errno> {
     reader.check_ptrace_access(dir)?;
     let access = |fd: &u32| {
         let link = rustix::fs::statat(dir, format!("fd/{fd}"), AtFlags::SYMLINK_NOFOLLOW).ok()?;

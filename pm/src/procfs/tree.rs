@@ -9,7 +9,7 @@ use super::local::{LocalProc, SYS, absent};
 use super::mounts::HidePid;
 use super::parent;
 use super::resources::{NAMES, merge_file, source};
-use super::snapshot::{Reader, parse_fd, parse_pid};
+use super::snapshot::{ReaderIds, parse_fd, parse_pid};
 use bytes::Bytes;
 use fuse::{EntryOut, Errno, Header, Operation, Reply, Request, StatFs, open_flags};
 use std::ffi::OsStr;
@@ -39,7 +39,7 @@ impl ProcTree {
         }
         match operation {
             Operation::Lookup { name } => match self.look_up(node, &name, &header).await.map_err(absent) {
-                // The kernel need not ask again for what no process has.
+                // Let the kernel cache the absence of a name that no process directory ever has.
                 Err(Errno::NOENT) if self.is_never_in(node, &name) => {
                     reply.entry(&negative_entry());
                 }
@@ -274,7 +274,7 @@ impl ProcTree {
 
     /// True if processes of this owner are hidden from the reader by `hidepid` of at least `level`.
     fn hides(&self, level: u8, owner: (u32, u32), header: &Header) -> bool {
-        let reader = Reader { uid: header.uid, gid: header.gid };
+        let reader = ReaderIds { uid: header.uid, gid: header.gid };
         self.hiding.hides(level, owner, reader, || self.local.groups(header.pid))
     }
 

@@ -137,14 +137,14 @@ fn report_failure(error_pipe: RawFd, step: LaunchStep, errno: i32) {
 }
 
 /// The launch step that failed, and its errno.
-type Failure = (LaunchStep, i32);
+type LaunchFailure = (LaunchStep, i32);
 
-fn checked(step: LaunchStep, result: libc::c_long) -> Result<RawFd, Failure> {
+fn checked(step: LaunchStep, result: libc::c_long) -> Result<RawFd, LaunchFailure> {
     let errno = || io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO);
     if result < 0 { Err((step, errno())) } else { Ok(result as RawFd) }
 }
 
-fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> Failure {
+fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> LaunchFailure {
     let params = &plan.recipe;
     // Allocate first: the task's resource limits may prevent it later.
     let mut vectors = ExecVectors::new(params);
@@ -178,13 +178,13 @@ fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> Failure {
     }
 }
 
-fn park(fd: &OwnedFd) -> Result<RawFd, Failure> {
+fn park(fd: &OwnedFd) -> Result<RawFd, LaunchFailure> {
     // SAFETY: fcntl on a number; the copy is never closed before the child execs or exits.
     let parked = unsafe { libc::fcntl(fd.as_raw_fd(), libc::F_DUPFD_CLOEXEC, FD_PARKED_MIN) };
     checked(LaunchStep::Streams, parked.into())
 }
 
-fn place_streams(plan: &LaunchPlan, error_pipe: RawFd) -> Result<(), Failure> {
+fn place_streams(plan: &LaunchPlan, error_pipe: RawFd) -> Result<(), LaunchFailure> {
     let mut parked = Vec::with_capacity(plan.streams.len());
     for fd in &plan.streams {
         parked.push(park(fd)?);
@@ -207,7 +207,7 @@ fn place_streams(plan: &LaunchPlan, error_pipe: RawFd) -> Result<(), Failure> {
 
 /// Sets the session and process group. A task without a terminal or a parent shell gets its own group in init's session, so that
 /// the group is not orphaned and SIGTSTP stops it as under a shell.
-fn set_session(plan: &LaunchPlan) -> Result<(), Failure> {
+fn set_session(plan: &LaunchPlan) -> Result<(), LaunchFailure> {
     // SAFETY: all take plain numbers.
     unsafe {
         match &plan.seat {
@@ -235,7 +235,7 @@ fn set_session(plan: &LaunchPlan) -> Result<(), Failure> {
     Ok(())
 }
 
-fn enter_groups(plan: &LaunchPlan) -> Result<(), Failure> {
+fn enter_groups(plan: &LaunchPlan) -> Result<(), LaunchFailure> {
     for cgroup_file in &plan.doors {
         // SAFETY: one byte is read from a live string.
         let entered = unsafe { libc::write(cgroup_file.as_raw_fd(), c"0".as_ptr().cast(), 1) };
@@ -255,7 +255,7 @@ const RESOURCES: [(&CStr, &CStr); 5] = [
 /// The sysfs files from which the C library counts processors. They may be missing.
 const PROCESSORS: [&CStr; 2] = [c"/sys/devices/system/cpu/online", c"/sys/devices/system/cpu/possible"];
 
-fn mount_cluster_resources() -> Result<(), Failure> {
+fn mount_cluster_resources() -> Result<(), LaunchFailure> {
     // SAFETY: takes flags.
     checked(LaunchStep::Resources, unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())?;
     for (from, to) in RESOURCES {
@@ -267,7 +267,7 @@ fn mount_cluster_resources() -> Result<(), Failure> {
     Ok(())
 }
 
-fn mount_local_view() -> Result<(), Failure> {
+fn mount_local_view() -> Result<(), LaunchFailure> {
     // SAFETY: takes flags.
     checked(LaunchStep::LocalView, unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())?;
     checked(LaunchStep::LocalView, bind(LOCAL_PROC, c"/proc").into()).map(drop)
@@ -293,7 +293,7 @@ fn set_limits(params: &ExecParams) {
 }
 
 /// Group ids, then the user id. Plain system calls: glibc's wrappers would look for other threads.
-fn set_user(params: &ExecParams) -> Result<(), Failure> {
+fn set_user(params: &ExecParams) -> Result<(), LaunchFailure> {
     let &ExecParams { uid, gid, ref groups, .. } = params;
     // SAFETY: setgroups reads `len` ids from a live slice; the others take plain numbers.
     unsafe {
@@ -314,7 +314,7 @@ fn set_user(params: &ExecParams) -> Result<(), Failure> {
 }
 
 /// Sets the real and effective id. If the user namespace does not map the real one, both become the effective id.
-fn set_ids(call: libc::c_long, real: u32, id: u32) -> Result<(), Failure> {
+fn set_ids(call: libc::c_long, real: u32, id: u32) -> Result<(), LaunchFailure> {
     // SAFETY: plain numbers.
     unsafe {
         if real != id && libc::syscall(call, real, id, id) == 0 {
@@ -326,7 +326,7 @@ fn set_ids(call: libc::c_long, real: u32, id: u32) -> Result<(), Failure> {
 
 /// A client in an inaccessible directory gets an inaccessible one here too. Anywhere else, relative paths could affect the wrong
 /// files.
-fn leave_directory(params: &ExecParams) -> Result<(), Failure> {
+fn leave_directory(params: &ExecParams) -> Result<(), LaunchFailure> {
     if strings(&params.cwd).next().is_some_and(|directory| !directory.is_empty()) {
         return Ok(());
     }
@@ -334,7 +334,7 @@ fn leave_directory(params: &ExecParams) -> Result<(), Failure> {
     checked(LaunchStep::Chdir, unsafe { libc::chdir(CLOSED.as_ptr()) }.into()).map(drop)
 }
 
-fn enter_directory(params: &ExecParams) -> Result<(), Failure> {
+fn enter_directory(params: &ExecParams) -> Result<(), LaunchFailure> {
     // SAFETY: umask takes a number, chdir a live string.
     unsafe {
         libc::umask(params.umask as libc::mode_t);
@@ -350,7 +350,7 @@ fn needed(params: &ExecParams) -> Option<&CStr> {
 }
 
 /// Checks the required file, so that the start can be reported before execve(2).
-fn find_needed(params: &ExecParams, error_pipe: RawFd) -> Result<(), Failure> {
+fn find_needed(params: &ExecParams, error_pipe: RawFd) -> Result<(), LaunchFailure> {
     let Some(needed) = needed(params) else { return Ok(()) };
     // SAFETY: a live string, and a live struct that is filled in.
     let is_directory = unsafe {

@@ -1,6 +1,6 @@
 //! The home's client side: sessions, and clients' requests about their tasks.
 
-use super::session::{Session, SessionId, Task};
+use super::session::{HomeTask, Session, SessionId};
 use super::streams::InputError;
 use crate::daemon::limits::{CLIENT_QUEUE_BYTES_MAX, SPAWN_BYTES_MAX, SPAWN_TIMEOUT};
 use crate::daemon::{ClientId, Core, Effect, TimerKind};
@@ -35,7 +35,7 @@ impl Core {
         TaskId { home: self.config.node.0, session: session.number, index, uid: session.uid }
     }
 
-    pub(in crate::daemon) fn task(&mut self, id: TaskId) -> Option<&mut Task> {
+    pub(in crate::daemon) fn task(&mut self, id: TaskId) -> Option<&mut HomeTask> {
         self.sessions.get_mut(&id.into())?.tasks.get_mut(&id.index)
     }
 
@@ -114,7 +114,7 @@ impl Core {
                     // The shadow holds the pid on this node, so the task gets a new one.
                     (spec.keep_pid, spec.family) = (0, None);
                 }
-                self.add_task(id, Task::spawning(node, spec.clone(), until));
+                self.add_task(id, HomeTask::spawning(node, spec.clone(), until));
                 self.due.insert((until, TimerKind::Spawn(id)));
                 if bearer != 0 {
                     self.seize_with_barrier(id, bearer, node);
@@ -131,7 +131,7 @@ impl Core {
         }
     }
 
-    fn add_task(&mut self, id: TaskId, task: Task) {
+    fn add_task(&mut self, id: TaskId, task: HomeTask) {
         if let Some(session) = self.sessions.get_mut(&id.into()) {
             if let Some(spec) = &task.spec {
                 session.usage.starts(if spec.agent.is_some() { &spec.accounted_as } else { &spec.argv });
@@ -246,7 +246,7 @@ impl Core {
             if full {
                 return;
             }
-            self.add_task(id, Task::resumed(node));
+            self.add_task(id, HomeTask::resumed(node));
             if resume.shadow {
                 self.seize_again(id, resume.pid, node);
             }

@@ -1,7 +1,7 @@
 //! The home's runner side: events from the nodes on which its tasks run, and the loss of such a node.
 
 use super::home::{GRACE, failed};
-use super::session::Task;
+use super::session::HomeTask;
 use crate::daemon::{Core, Effect, TimerKind, UnclaimedTask};
 use crate::wire::client::{Event as ClientEvent, Resume};
 use crate::wire::init::Request;
@@ -23,7 +23,7 @@ impl Core {
         match self.task(id) {
             // Ignore a stale event from a node on which the task does not run.
             Some(task) if task.node != from => {}
-            Some(Task { withheld: Some(withheld), .. }) => withheld.push(event),
+            Some(HomeTask { withheld: Some(withheld), .. }) => withheld.push(event),
             Some(_) => self.handle_known_task(id, event),
             None => self.handle_unknown_task(from, id, &event),
         }

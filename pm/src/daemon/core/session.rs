@@ -12,7 +12,7 @@
 //! Invariant: a task is kept until its client sends `Forget`, or the session ends.
 
 use super::streams::{Input, Output};
-use super::usage::Usage;
+use super::usage::SessionUsage;
 use crate::daemon::ClientId;
 use crate::wire::client::Event;
 use crate::wire::peer::RunnerEvent;
@@ -54,9 +54,9 @@ pub(in crate::daemon) struct Session {
     /// Bytes on their way into the client's socket.
     pub queued: usize,
     /// The tasks by the client's index.
-    pub tasks: BTreeMap<u32, Task>,
+    pub tasks: BTreeMap<u32, HomeTask>,
     /// The resource usage of the session's tasks.
-    pub usage: Usage,
+    pub usage: SessionUsage,
 }
 
 impl Session {
@@ -71,14 +71,14 @@ impl Session {
             confined: false,
             queued: 0,
             tasks: BTreeMap::new(),
-            usage: Usage::default(),
+            usage: SessionUsage::default(),
         }
     }
 }
 
 /// The home node's state for one task of a session.
 #[derive(Debug)]
-pub(in crate::daemon) struct Task {
+pub(in crate::daemon) struct HomeTask {
     /// The node on which the task runs.
     pub node: NodeId,
     /// The specification, kept until the runner replies.
@@ -105,15 +105,15 @@ pub(in crate::daemon) struct Task {
     pub withheld: Option<Vec<RunnerEvent>>,
 }
 
-impl Task {
+impl HomeTask {
     /// A task that is being started.
-    pub fn spawning(node: NodeId, spec: TaskSpec, spawn_until: Time) -> Task {
-        Task { spec: Some(spec), spawn_until, ..Task::resumed(node) }
+    pub fn spawning(node: NodeId, spec: TaskSpec, spawn_until: Time) -> HomeTask {
+        HomeTask { spec: Some(spec), spawn_until, ..HomeTask::resumed(node) }
     }
 
     /// A task started under a previous daemon.
-    pub fn resumed(node: NodeId) -> Task {
-        Task {
+    pub fn resumed(node: NodeId) -> HomeTask {
+        HomeTask {
             node,
             spec: None,
             spawn_until: Time(0),

@@ -9,11 +9,11 @@ use bytes::Bytes;
 
 /// The accumulated resource usage of one session's tasks.
 #[derive(Clone, Debug, Default)]
-pub(in crate::daemon) struct Usage {
+pub(in crate::daemon) struct SessionUsage {
     sum: UsageRecord,
 }
 
-impl Usage {
+impl SessionUsage {
     /// A task is being started; the first one names the command.
     pub fn starts(&mut self, argv: &[Bytes]) {
         if self.sum.command.is_empty() {
@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn tasks_are_summed_up_and_the_first_failure_is_told() {
-        let mut usage = Usage::default();
+        let mut usage = SessionUsage::default();
         usage.starts(&["sleep".into(), "9".into()]);
         usage.starts(&["other".into()]);
         usage.ended(NodeId(2), 1, &end(0, 30, 5));
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn what_never_ran_leaves_no_record() {
-        let mut usage = Usage::default();
+        let mut usage = SessionUsage::default();
         usage.starts(&["nothing".into()]);
         assert_eq!(usage.finish(NodeId(1), 0), None);
     }

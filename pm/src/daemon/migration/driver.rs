@@ -4,7 +4,7 @@
 //! driver repeats `Activate` until the target reports whether the copy runs, and the next daemon continues if this one dies.
 
 use super::pages::ProcessMemory;
-use super::{MigrationService, Progress};
+use super::{MigrationService, MoveProgress};
 use crate::cgroup::{self, limits_in};
 use crate::daemon::UNKNOWN;
 use crate::migrate::api::{MigrationCall, MigrationCallKind, Move, MoveRequest, MoveState, Phase};
@@ -37,11 +37,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_millis(50);
 
 /// The reasons why a move is refused or has failed.
-type Reasons = Vec<String>;
+type FailureReasons = Vec<String>;
 
 pub struct MoveDriver {
     service: Arc<MigrationService>,
-    progress: Arc<Progress>,
+    progress: Arc<MoveProgress>,
     request: MoveRequest,
     id: u64,
     plan: MovePlan,
@@ -50,7 +50,11 @@ pub struct MoveDriver {
 }
 
 impl MoveDriver {
-    pub fn new(service: Arc<MigrationService>, progress: Arc<Progress>, request: MoveRequest) -> MoveDriver {
+    pub fn new(
+        service: Arc<MigrationService>,
+        progress: Arc<MoveProgress>,
+        request: MoveRequest,
+    ) -> MoveDriver {
         let Move { id, pid, source, target, .. } = *progress.state.borrow();
         let plan = MovePlan { pid, source, target, ..MovePlan::default() };
         MoveDriver { service, progress, request, id, plan, is_offered: false, frozen_at: None }
@@ -85,7 +89,7 @@ impl MoveDriver {
         self.conclude(outcome, began);
     }
 
-    fn conclude(&self, (state, reasons): (MoveState, Reasons), began: Instant) {
+    fn conclude(&self, (state, reasons): (MoveState, FailureReasons), began: Instant) {
         self.progress.state.send_modify(|done| {
             done.set_state(state);
             (done.reasons, done.elapsed_us) = (reasons, began.elapsed().as_micros() as u64);
@@ -112,7 +116,7 @@ impl MoveDriver {
         }
     }
 
-    async fn at_source(&self, order: StepRequest) -> Result<StepReply, Reasons> {
+    async fn at_source(&self, order: StepRequest) -> Result<StepReply, FailureReasons> {
         let reply = self.service.shared.step(&order).await;
         if reply.reasons.is_empty() { Ok(reply) } else { Err(reply.reasons) }
     }
@@ -128,7 +132,7 @@ impl MoveDriver {
             .map_err(|_| format!("node {} sent a malformed reply", self.target()))
     }
 
-    async fn at_target(&self, order: StepRequest) -> Result<StepReply, Reasons> {
+    async fn at_target(&self, order: StepRequest) -> Result<StepReply, FailureReasons> {
         let compares = order
             .offer
             .iter()
@@ -139,12 +143,12 @@ impl MoveDriver {
         if reply.reasons.is_empty() { Ok(reply) } else { Err(self.of_target(reply.reasons)) }
     }
 
-    fn of_target(&self, reasons: Reasons) -> Reasons {
+    fn of_target(&self, reasons: FailureReasons) -> FailureReasons {
         reasons.iter().map(|reason| format!("on node {}: {reason}", self.target())).collect()
     }
 
     /// Everything up to and including the commit point.
-    async fn prepare(&mut self) -> Result<(), Reasons> {
+    async fn prepare(&mut self) -> Result<(), FailureReasons> {
         let MoveRequest { requester, caller, .. } = self.request;
         let begin = StepRequest { plan: Some(self.plan), requester, caller, ..self.order(Step::Begin) };
         let mut found = self.service.shared.step(&begin).await;
@@ -193,7 +197,7 @@ impl MoveDriver {
         self.at_source(StepRequest { plan: Some(self.plan), ..self.order(Step::Commit) }).await.map(drop)
     }
 
-    async fn offer(&mut self, found: StepReply, memory: &ProcessMemory) -> Result<StepReply, Reasons> {
+    async fn offer(&mut self, found: StepReply, memory: &ProcessMemory) -> Result<StepReply, FailureReasons> {
         self.enter(Phase::Offer).await;
         if self.plan.hop() != Hop::First && !self.plan.orphan {
             // The home must have settled the previous move, or it could apply the two in the wrong order.
@@ -242,7 +246,7 @@ impl MoveDriver {
     }
 
     /// Returns the pages of the last round that could not be read.
-    async fn precopy(&self, memory: &Arc<ProcessMemory>) -> Result<Vec<Range>, Reasons> {
+    async fn precopy(&self, memory: &Arc<ProcessMemory>) -> Result<Vec<Range>, FailureReasons> {
         self.enter(Phase::Precopy).await;
         let (mut unsent, mut previous) = (Vec::new(), u64::MAX);
         for _ in 0..ROUNDS_MAX {
@@ -262,7 +266,7 @@ impl MoveDriver {
         memory: &Arc<ProcessMemory>,
         missing: Vec<Vec<u8>>,
         unsent: Vec<Range>,
-    ) -> Result<(), Reasons> {
+    ) -> Result<(), FailureReasons> {
         self.enter(Phase::Freeze).await;
         self.frozen_at = Some(Instant::now());
         let mut frozen =
@@ -294,7 +298,7 @@ impl MoveDriver {
         &self,
         memory: &Arc<ProcessMemory>,
         mut reply: StepReply,
-    ) -> Result<(u64, Vec<Range>), Reasons> {
+    ) -> Result<(u64, Vec<Range>), FailureReasons> {
         let (mut bytes, mut unsent) = (0, Vec::new());
         loop {
             bytes += ranges::bytes(&reply.pages);
@@ -318,7 +322,7 @@ impl MoveDriver {
         &self,
         memory: Arc<ProcessMemory>,
         pages: Vec<Range>,
-    ) -> Result<Option<Range>, Reasons> {
+    ) -> Result<Option<Range>, FailureReasons> {
         let span = Range { start: pages[0].start, end: pages[pages.len() - 1].end };
         let read =
             tokio::task::spawn_blocking(move || memory.read(&pages).map(|content| (pages, content))).await;
@@ -366,7 +370,7 @@ impl MoveDriver {
     }
 
     /// Everything after the commit point.
-    async fn complete(&self) -> (MoveState, Reasons) {
+    async fn complete(&self) -> (MoveState, FailureReasons) {
         self.enter(Phase::Activate).await;
         let hop = self.plan.hop();
         let went_down = vec![format!("node {} went down", self.target())];

@@ -1,6 +1,6 @@
 //! The daemon's requests to its node's movers, through `ssi-init`.
 
-use crate::daemon::Shared;
+use crate::daemon::RuntimeState;
 use crate::wire::init::{FromInit, Report, Request, ToInit};
 use crate::wire::migration::{StepReply, StepRequest};
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ use tokio::sync::{Notify, oneshot};
 
 /// The daemon's outstanding requests to movers, and the interrupted moves that `ssi-init` has reported.
 #[derive(Default)]
-pub struct Movers {
+pub struct MoverRequests {
     waiting: Mutex<HashMap<u64, oneshot::Sender<StepReply>>>,
     /// Moves that the previous daemon left unfinished.
     interrupted: Mutex<Vec<StepReply>>,
@@ -21,7 +21,7 @@ pub struct Movers {
     pub(super) service: OnceLock<Weak<super::MigrationService>>,
 }
 
-impl Movers {
+impl MoverRequests {
     /// Consumes a report about a migration, and returns any other.
     pub fn take_reply(&self, message: FromInit) -> Option<FromInit> {
         let waiting =
@@ -53,7 +53,7 @@ impl Movers {
     }
 }
 
-impl Shared {
+impl RuntimeState {
     /// Executes a step on this node. `ssi-init` always replies, or this daemon exits.
     pub(super) async fn step(&self, order: &StepRequest) -> StepReply {
         let request_id = self.next_request_id.fetch_add(1, Ordering::Relaxed);

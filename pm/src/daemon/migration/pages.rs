@@ -1,6 +1,6 @@
 //! The daemon's direct access to the memory of a moving process, so that pages do not pass through `ssi-init`.
 
-use crate::daemon::Shared;
+use crate::daemon::RuntimeState;
 use crate::migrate::ranges::{self, Range};
 use crate::sys::inject;
 use crate::sys::kernel_file::read_text;
@@ -22,7 +22,7 @@ pub struct ProcessMemory {
 
 impl ProcessMemory {
     /// The memory of the process `pid` of the node view.
-    pub async fn open(shared: &Shared, pid: u32) -> io::Result<ProcessMemory> {
+    pub async fn open(shared: &RuntimeState, pid: u32) -> io::Result<ProcessMemory> {
         let pidfd = shared.request_pidfd(PlaceholderOp::Hold(pid)).await?;
         let info = read_text(format!("/proc/self/fdinfo/{}", pidfd.as_raw_fd()))?;
         let pid = info.lines().find_map(|line| line.strip_prefix("Pid:")?.trim().parse().ok());

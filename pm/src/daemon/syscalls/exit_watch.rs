@@ -21,7 +21,7 @@ use crate::daemon::Event;
 use crate::daemon::core::routes::Route;
 use crate::daemon::limits::RETRY_MAX;
 use crate::daemon::rpc::{peer_errno, raw};
-use crate::daemon::runtime::Shared;
+use crate::daemon::runtime::RuntimeState;
 use crate::init::Procfs;
 use crate::procfs::held_pidfds;
 use crate::sys::pidfd;
@@ -83,7 +83,7 @@ enum WatchEvent {
     Unwanted,
 }
 
-impl Shared {
+impl RuntimeState {
     /// A new pidfd for a remote process.
     ///
     /// # Errors
@@ -391,7 +391,7 @@ impl Shared {
 }
 
 /// Periodically checks that each watch still has a pidfd holder and a live process.
-pub(in crate::daemon) async fn review_watches(shared: Arc<Shared>) {
+pub(in crate::daemon) async fn review_watches(shared: Arc<RuntimeState>) {
     let mut reviews = tokio::time::interval(REVIEW_INTERVAL);
     loop {
         reviews.tick().await;

@@ -14,7 +14,7 @@
 use crate::daemon::core::routes::Route;
 use crate::daemon::limits::{KILL_TIMEOUT, RETRY_MAX, RETRY_MIN};
 use crate::daemon::rpc::raw;
-use crate::daemon::runtime::Shared;
+use crate::daemon::runtime::RuntimeState;
 use crate::init::check_permission;
 use crate::wire::Signal;
 use crate::wire::call::{Call, CallId, CallKind, CallResult, Caller};
@@ -92,7 +92,7 @@ fn outcome(reply: PeerReply) -> CallResult {
     reply.called.unwrap_or_else(|| CallResult::failed(reply.errno))
 }
 
-impl Shared {
+impl RuntimeState {
     /// The caller's cluster-wide session id; 0 if the session is node-local.
     pub(crate) fn session_of(&self, caller: &Caller) -> u32 {
         self.routes().origin(caller.session).map_or(0, |_| caller.session)

@@ -12,7 +12,7 @@
 
 use super::forward::{Backoff, ForwardedCall, UNKNOWN};
 use crate::daemon::rpc::raw;
-use crate::daemon::runtime::Shared;
+use crate::daemon::runtime::RuntimeState;
 use crate::init::Procfs;
 use crate::wire::Signal;
 use crate::wire::call::{Call, CallId, CallKind, CallResult};
@@ -29,7 +29,7 @@ const ALL_PROCESSES: u32 = 1;
 /// A process group on one node.
 type NodeGroup = (NodeId, u32);
 
-impl Shared {
+impl RuntimeState {
     /// True if the local kernel alone can handle a kill(2) of this group (negative) or of all processes (-1).
     pub(crate) fn is_local_only(&self, target: i32) -> bool {
         let (routes, group) = (self.routes(), target.unsigned_abs());

@@ -3,13 +3,13 @@
 //! Invariant: until activation the copy has not run, and may be discarded at any time. The source then learns that it was not
 //! activated.
 
-use super::moves::NextAction;
+use super::moves::StepDisposition;
 use crate::init::placeholders::ancestry::LocalAncestry;
 use crate::init::server::Server;
 use crate::init::shadows::signals::SignalInput;
 use crate::init::streams::terminal::set_modes;
 use crate::init::tasks::children::TASKS_MAX;
-use crate::init::tasks::launch::{Launch, LaunchError, window_size};
+use crate::init::tasks::launch::{LaunchError, PreparedLaunch, window_size};
 use crate::init::tasks::task::Task;
 use crate::migrate::STUB;
 use crate::sys::{native, signal};
@@ -27,7 +27,7 @@ const RESUME_WITHIN: Duration = Duration::from_secs(1);
 const ACTIVATED_MAX: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ArrivalState {
+enum IncomingMoveState {
     Building,
     Restored,
     Aborting,
@@ -37,29 +37,29 @@ enum ArrivalState {
 
 /// The idle process into which an arriving process is restored.
 #[derive(Debug)]
-struct Stub {
+struct StubProcess {
     pid: u32,
     pidfd: OwnedFd,
-    launch: Launch,
+    launch: PreparedLaunch,
     ancestry: Option<LocalAncestry>,
 }
 
 /// The state of one migration to this node.
 #[derive(Debug)]
-pub(in crate::init) struct Arrival {
+pub(in crate::init) struct IncomingMove {
     pub plan: MovePlan,
     /// The ids of the process's threads besides the leader, once a stub exists.
     pub threads: Vec<u32>,
-    state: ArrivalState,
+    state: IncomingMoveState,
     due: Instant,
     spec: TaskSpec,
-    stub: Option<Stub>,
+    stub: Option<StubProcess>,
     task: Option<TaskState>,
     output: Vec<Chunk>,
 }
 
 impl Server {
-    pub(in crate::init) fn arrival_step(&mut self, request: u64, mut order: StepRequest) -> NextAction {
+    pub(in crate::init) fn arrival_step(&mut self, request: u64, mut order: StepRequest) -> StepDisposition {
         let (id, step) = (order.id, order.step());
         if self.moves.activated.contains(&id) {
             return self.step_after_activation(request, order);
@@ -68,19 +68,19 @@ impl Server {
             return self.begin_arrival(order);
         }
         let Some(arrival) =
-            self.moves.arrivals.get_mut(&id).filter(|arrival| arrival.state != ArrivalState::Aborting)
+            self.moves.arrivals.get_mut(&id).filter(|arrival| arrival.state != IncomingMoveState::Aborting)
         else {
-            return NextAction::refuse("the move was abandoned");
+            return StepDisposition::refuse("the move was abandoned");
         };
         arrival.due = Instant::now() + SILENCE_MAX;
         arrival.output.append(&mut order.output);
         match step {
-            Step::Abort => arrival.state = ArrivalState::Aborting,
-            Step::Output => return NextAction::answer(StepReply::default()),
+            Step::Abort => arrival.state = IncomingMoveState::Aborting,
+            Step::Output => return StepDisposition::answer(StepReply::default()),
             Step::Stage => match self.start_stub(id) {
                 Ok(pid) => order.stub = pid,
                 Err(LaunchError { errno, what }) => {
-                    return NextAction::refuse(format!(
+                    return StepDisposition::refuse(format!(
                         "cannot {what}: {}",
                         std::io::Error::from_raw_os_error(errno)
                     ));
@@ -94,7 +94,7 @@ impl Server {
                         .streams()
                         .eq(task.streams.iter().map(|stream| (stream.input, stream.output)))
                 {
-                    return NextAction::refuse("it has left the terminal that its streams go through");
+                    return StepDisposition::refuse("it has left the terminal that its streams go through");
                 }
                 arrival.threads = order
                     .image
@@ -108,23 +108,23 @@ impl Server {
             }
             Step::Activate => return self.activate(id),
             Step::Offer | Step::Restore | Step::KeepAlive => {}
-            _ => return NextAction::refuse("the step is out of order"),
+            _ => return StepDisposition::refuse("the step is out of order"),
         }
-        NextAction::Forward(Box::new(order))
+        StepDisposition::Forward(Box::new(order))
     }
 
-    fn begin_arrival(&mut self, order: StepRequest) -> NextAction {
+    fn begin_arrival(&mut self, order: StepRequest) -> StepDisposition {
         let plan = order.plan.unwrap_or_default();
         let shadow_of = self.tracer.shadows().find(|(pid, _)| *pid == plan.pid).map(|(_, task)| task);
         match plan.hop() {
-            Hop::Home if shadow_of != plan.task => return NextAction::refuse("its shadow is gone"),
+            Hop::Home if shadow_of != plan.task => return StepDisposition::refuse("its shadow is gone"),
             Hop::First | Hop::Onward if shadow_of.is_some() => {
-                return NextAction::refuse(
+                return StepDisposition::refuse(
                     "its pid is held by a command that started it through another node",
                 );
             }
             _ if self.tasks.len() >= TASKS_MAX => {
-                return NextAction::refuse(format!("{TASKS_MAX} tasks run there already"));
+                return StepDisposition::refuse(format!("{TASKS_MAX} tasks run there already"));
             }
             _ => {}
         }
@@ -135,10 +135,10 @@ impl Server {
             .collect::<Vec<_>>()
             .into_iter()
             .for_each(|id| self.take_step(0, StepRequest::new(id, Step::Abort)));
-        let arrival = Arrival {
+        let arrival = IncomingMove {
             plan,
             threads: Vec::new(),
-            state: ArrivalState::Building,
+            state: IncomingMoveState::Building,
             due: Instant::now() + SILENCE_MAX,
             spec: order.spec.clone().unwrap_or_default(),
             stub: None,
@@ -146,7 +146,7 @@ impl Server {
             output: Vec::new(),
         };
         self.moves.arrivals.insert(order.id, arrival);
-        NextAction::Start(Box::new(order))
+        StepDisposition::Start(Box::new(order))
     }
 
     fn start_stub(&mut self, id: u64) -> Result<u32, LaunchError> {
@@ -173,7 +173,7 @@ impl Server {
         })?;
         self.hide(pid);
         if let Some(arrival) = self.moves.arrivals.get_mut(&id) {
-            arrival.stub = Some(Stub { pid, pidfd, launch, ancestry });
+            arrival.stub = Some(StubProcess { pid, pidfd, launch, ancestry });
         }
         Ok(pid)
     }
@@ -187,8 +187,8 @@ impl Server {
         let Some(arrival) = self.moves.arrivals.get_mut(&id) else { return };
         arrival.due = Instant::now() + SILENCE_MAX;
         match step {
-            Step::Restore if reply.reasons.is_empty() && arrival.state == ArrivalState::Building => {
-                arrival.state = ArrivalState::Restored
+            Step::Restore if reply.reasons.is_empty() && arrival.state == IncomingMoveState::Building => {
+                arrival.state = IncomingMoveState::Restored
             }
             Step::Resume | Step::Abort => {
                 if step == Step::Resume && !reply.reasons.is_empty() {
@@ -204,25 +204,26 @@ impl Server {
         }
     }
 
-    fn activate(&mut self, id: u64) -> NextAction {
+    fn activate(&mut self, id: u64) -> StepDisposition {
         let Some(arrival) = self.moves.arrivals.get_mut(&id) else {
-            return NextAction::refuse("the move was abandoned");
+            return StepDisposition::refuse("the move was abandoned");
         };
-        let lives = |stub: &Stub| self.procfs.stat(stub.pid).is_some_and(|stat| !stat.ended);
-        let is_ready = arrival.state == ArrivalState::Restored && arrival.stub.as_ref().is_some_and(lives);
+        let lives = |stub: &StubProcess| self.procfs.stat(stub.pid).is_some_and(|stat| !stat.ended);
+        let is_ready =
+            arrival.state == IncomingMoveState::Restored && arrival.stub.as_ref().is_some_and(lives);
         let is_home = arrival.plan.hop() == Hop::Home;
         if !(is_ready && (is_home || self.make_task(id).is_some())) {
             self.take_step(0, StepRequest::new(id, Step::Abort));
-            return NextAction::refuse("the copy has died");
+            return StepDisposition::refuse("the copy has died");
         }
         if let Some(arrival) = self.moves.arrivals.get_mut(&id) {
-            (arrival.state, arrival.due) = (ArrivalState::Activated, Instant::now() + RESUME_WITHIN);
+            (arrival.state, arrival.due) = (IncomingMoveState::Activated, Instant::now() + RESUME_WITHIN);
         }
         if self.moves.activated.len() == ACTIVATED_MAX {
             self.moves.activated.pop_front();
         }
         self.moves.activated.push_back(id);
-        NextAction::answer(StepReply { activated: true, ..StepReply::default() })
+        StepDisposition::answer(StepReply { activated: true, ..StepReply::default() })
     }
 
     fn make_task(&mut self, id: u64) -> Option<()> {
@@ -230,7 +231,7 @@ impl Server {
         let (plan, threads, saved) = (arrival.plan, arrival.threads.clone(), arrival.task.take());
         let (mut spec, output, task_id) =
             (arrival.spec.clone(), std::mem::take(&mut arrival.output), plan.task?);
-        let Stub { pid, launch, ancestry, .. } = arrival.stub.take()?;
+        let StubProcess { pid, launch, ancestry, .. } = arrival.stub.take()?;
         if let Some(saved) = &saved {
             let size = saved.size.clone().unwrap_or_default();
             (spec.modes, spec.rows, spec.columns) = (saved.modes.clone(), size.rows, size.columns);
@@ -277,17 +278,17 @@ impl Server {
         }
     }
 
-    fn step_after_activation(&mut self, request: u64, order: StepRequest) -> NextAction {
+    fn step_after_activation(&mut self, request: u64, order: StepRequest) -> StepDisposition {
         match (order.step(), self.moves.arrivals.get(&order.id).map(|arrival| arrival.state)) {
-            (Step::Resume, Some(ArrivalState::Activated)) => {
+            (Step::Resume, Some(IncomingMoveState::Activated)) => {
                 self.moves
                     .arrivals
                     .entry(order.id)
-                    .and_modify(|arrival| arrival.state = ArrivalState::Resumed);
-                return NextAction::Forward(Box::new(order));
+                    .and_modify(|arrival| arrival.state = IncomingMoveState::Resumed);
+                return StepDisposition::Forward(Box::new(order));
             }
             (Step::Resume, Some(_)) if self.moves.join(order.id, request).is_some() => {
-                return NextAction::Wait;
+                return StepDisposition::Wait;
             }
             // The task's home may have missed the first report.
             (Step::Activate, _) => {
@@ -295,7 +296,7 @@ impl Server {
             }
             _ => {}
         }
-        NextAction::answer(StepReply { activated: true, ..StepReply::default() })
+        StepDisposition::answer(StepReply { activated: true, ..StepReply::default() })
     }
 
     pub(in crate::init) fn drop_arrival(&mut self, id: u64) {
@@ -312,16 +313,16 @@ impl Server {
             self.moves.arrivals.iter().map(|(id, arrival)| (*id, arrival.plan, arrival.state, arrival.due));
         for (id, plan, state, due) in all.collect::<Vec<_>>() {
             match (state, plan.task) {
-                (ArrivalState::Activated, _) if now >= due => {
+                (IncomingMoveState::Activated, _) if now >= due => {
                     self.take_step(0, StepRequest::new(id, Step::Resume))
                 }
-                (ArrivalState::Building | ArrivalState::Restored, _)
+                (IncomingMoveState::Building | IncomingMoveState::Restored, _)
                     if now >= due && !self.moves.is_busy(id) =>
                 {
                     self.take_step(0, StepRequest::new(id, Step::Abort));
                 }
                 // The shadow has executed the stub, but the daemon that it notified has died.
-                (ArrivalState::Resumed, Some(task))
+                (IncomingMoveState::Resumed, Some(task))
                     if self.tracer.has_shadow(plan.pid) && self.procfs.is_named(plan.pid, "ssi-stub") =>
                 {
                     let reports = self.tracer.release(task);

@@ -1,6 +1,6 @@
 //! The source node's part of a migration in `ssi-init`: the commit record, and a task's streams.
 
-use super::moves::NextAction;
+use super::moves::StepDisposition;
 use crate::init::server::Server;
 use crate::init::streams::endpoint::StreamEndpoint;
 use crate::wire::init::{Report, ShadowUpdate};
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 const CHUNKS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DepartureState {
+enum OutgoingMoveState {
     Undecided,
     Aborting,
     Committed,
@@ -22,22 +22,22 @@ enum DepartureState {
 
 /// The state of one migration from this node.
 #[derive(Debug)]
-pub(in crate::init) struct Departure {
+pub(in crate::init) struct OutgoingMove {
     pub plan: MovePlan,
-    state: DepartureState,
+    state: OutgoingMoveState,
     /// Output that the target has not been sent.
     output: VecDeque<Chunk>,
     /// Input that the frozen task has not read.
     unread: Vec<u8>,
 }
 
-impl Departure {
+impl OutgoingMove {
     pub fn is_committed(&self) -> bool {
-        matches!(self.state, DepartureState::Committed | DepartureState::Finishing)
+        matches!(self.state, OutgoingMoveState::Committed | OutgoingMoveState::Finishing)
     }
 
     pub fn is_ending(&self) -> bool {
-        self.state == DepartureState::Finishing && self.plan.hop() != Hop::First
+        self.state == OutgoingMoveState::Finishing && self.plan.hop() != Hop::First
     }
 
     /// The id of the migrating process's task, if it runs as a task on this node.
@@ -47,29 +47,31 @@ impl Departure {
 }
 
 impl Server {
-    pub(in crate::init) fn begin_departure(&mut self, mut order: StepRequest) -> NextAction {
+    pub(in crate::init) fn begin_departure(&mut self, mut order: StepRequest) -> StepDisposition {
         let mut plan = order.plan.unwrap_or_default();
         let pid = plan.pid;
         let Some(uid) = self.procfs.user(pid).filter(|_| !self.placeholders.contains(pid)) else {
-            return NextAction::refuse("no such process");
+            return StepDisposition::refuse("no such process");
         };
         if pid == 1 || self.procfs.owner(pid).is_some_and(|owner| owner.process != pid) {
-            return NextAction::refuse("it is a thread, or the node's init");
+            return StepDisposition::refuse("it is a thread, or the node's init");
         }
         let is_moving = self.moves.departures.values().any(|other| other.plan.pid == pid)
             || self.moves.arrivals.values().any(|other| other.plan.pid == pid);
         if is_moving {
-            return NextAction::refuse("it is moving already");
+            return StepDisposition::refuse("it is moving already");
         }
         let task = self.pids.get(&pid).and_then(|id| Some((*id, self.tasks.get(id)?)));
         match task.and_then(|(id, task)| Some((id, task, task.spec.as_ref()?))) {
             Some((_, task, _)) if task.launching.is_some() => {
-                return NextAction::refuse("it is still starting");
+                return StepDisposition::refuse("it is still starting");
             }
             Some((id, task, spec)) => {
                 let is_return = id.home == plan.target && !task.orphan;
                 if is_return && !spec.may_return {
-                    return NextAction::refuse("its shadow is of an older release and cannot take it back");
+                    return StepDisposition::refuse(
+                        "its shadow is of an older release and cannot take it back",
+                    );
                 }
                 plan.set_hop(if is_return { Hop::Home } else { Hop::Onward });
                 (plan.task, plan.orphan) = (Some(id), task.orphan);
@@ -79,33 +81,37 @@ impl Server {
             None => plan.task = Some(TaskId { home: self.config.node.0, session: order.id, index: 0, uid }),
         }
         order.plan = Some(plan);
-        let departure =
-            Departure { plan, state: DepartureState::Undecided, output: VecDeque::new(), unread: Vec::new() };
+        let departure = OutgoingMove {
+            plan,
+            state: OutgoingMoveState::Undecided,
+            output: VecDeque::new(),
+            unread: Vec::new(),
+        };
         self.moves.departures.insert(order.id, departure);
-        NextAction::Start(Box::new(order))
+        StepDisposition::Start(Box::new(order))
     }
 
-    pub(in crate::init) fn departure_step(&mut self, order: StepRequest) -> NextAction {
+    pub(in crate::init) fn departure_step(&mut self, order: StepRequest) -> StepDisposition {
         let Some(departure) = self.moves.departures.get_mut(&order.id) else {
-            return NextAction::refuse("no such move");
+            return StepDisposition::refuse("no such move");
         };
         match (order.step(), departure.state) {
-            (Step::Abort | Step::Finish, DepartureState::Finishing) => {
-                return NextAction::answer(StepReply::default());
+            (Step::Abort | Step::Finish, OutgoingMoveState::Finishing) => {
+                return StepDisposition::answer(StepReply::default());
             }
-            (Step::Abort, _) => departure.state = DepartureState::Aborting,
-            (Step::Freeze, DepartureState::Undecided) => {
+            (Step::Abort, _) => departure.state = OutgoingMoveState::Aborting,
+            (Step::Freeze, OutgoingMoveState::Undecided) => {
                 let task = departure.task().and_then(|id| self.tasks.get_mut(&id));
                 task.into_iter().for_each(|task| task.pause(true, &self.poller));
             }
-            (Step::Commit, DepartureState::Undecided) => {
-                departure.state = DepartureState::Committed;
+            (Step::Commit, OutgoingMoveState::Undecided) => {
+                departure.state = OutgoingMoveState::Committed;
                 departure.plan.incarnation = order.plan.map_or(0, |plan| plan.incarnation);
                 let plan = departure.plan;
                 self.announce_shadow(&plan);
             }
-            (Step::Finish, DepartureState::Committed) => {
-                departure.state = DepartureState::Finishing;
+            (Step::Finish, OutgoingMoveState::Committed) => {
+                departure.state = OutgoingMoveState::Finishing;
                 let (hop, unread) = (departure.plan.hop(), std::mem::take(&mut departure.unread));
                 match departure.task() {
                     // The target was lost, so the original dies like any task, and its exit is reported to its home.
@@ -114,10 +120,10 @@ impl Server {
                     None => {}
                 }
             }
-            (Step::Digest | Step::Track | Step::Scan | Step::More, DepartureState::Undecided) => {}
-            _ => return NextAction::refuse("the move was abandoned"),
+            (Step::Digest | Step::Track | Step::Scan | Step::More, OutgoingMoveState::Undecided) => {}
+            _ => return StepDisposition::refuse("the move was abandoned"),
         }
-        NextAction::Forward(Box::new(order))
+        StepDisposition::Forward(Box::new(order))
     }
 
     pub(in crate::init) fn departure_reply(&mut self, id: u64, step: Step, reply: &mut StepReply) {
@@ -162,7 +168,7 @@ impl Server {
         let keys: Vec<_> = task.endpoints.iter().map(|endpoint| endpoint.registration().key()).collect();
         // End of input may have arrived while the task was paused, and no poll event would announce it.
         keys.into_iter().for_each(|key| {
-            self.endpoint_ready(id, key, crate::init::poller::Ready { read: false, write: true })
+            self.endpoint_ready(id, key, crate::init::poller::Readiness { read: false, write: true })
         });
         self.deliver_signals(id);
     }

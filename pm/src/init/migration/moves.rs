@@ -2,10 +2,10 @@
 //!
 //! Invariant: when the control daemon goes, every move is undone that is neither committed nor activated.
 
-use super::arrival::Arrival;
-use super::departure::Departure;
+use super::arrival::IncomingMove;
+use super::departure::OutgoingMove;
 use crate::init::connection::Connection;
-use crate::init::poller::{Ready, Registration};
+use crate::init::poller::{Readiness, Registration};
 use crate::init::server::{EventSource, Server};
 use crate::migrate::mover;
 use crate::sys::placeholder;
@@ -24,7 +24,7 @@ const MOVERS_MAX: usize = 32;
 
 /// The connection to one mover process.
 #[derive(Debug)]
-struct Mover {
+struct MoverConnection {
     connection: Connection,
     registration: Registration,
     /// Outstanding steps and the ids of the daemon's requests for them; 0 if no reply is expected.
@@ -33,17 +33,17 @@ struct Mover {
 
 /// The migrations in progress to and from this node.
 #[derive(Debug, Default)]
-pub(in crate::init) struct Moves {
-    movers: BTreeMap<u64, Mover>,
-    pub departures: BTreeMap<u64, Departure>,
-    pub arrivals: BTreeMap<u64, Arrival>,
+pub(in crate::init) struct MoveTable {
+    movers: BTreeMap<u64, MoverConnection>,
+    pub departures: BTreeMap<u64, OutgoingMove>,
+    pub arrivals: BTreeMap<u64, IncomingMove>,
     /// The latest moves whose copies were activated here.
     pub activated: VecDeque<u64>,
     /// Departures that were undone when a daemon went; the next one tells their targets.
     abandoned: Vec<(u64, MovePlan)>,
 }
 
-impl Moves {
+impl MoveTable {
     pub fn arriving_tasks(&self) -> impl Iterator<Item = TaskId> + '_ {
         self.arrivals.values().filter_map(|arrival| arrival.plan.task)
     }
@@ -74,7 +74,7 @@ impl Moves {
 }
 
 /// What `ssi-init` does with a migration step after doing its own part.
-pub(in crate::init) enum NextAction {
+pub(in crate::init) enum StepDisposition {
     /// Start a mover for the step.
     Start(Box<StepRequest>),
     Forward(Box<StepRequest>),
@@ -83,13 +83,13 @@ pub(in crate::init) enum NextAction {
     Wait,
 }
 
-impl NextAction {
-    pub fn refuse(reason: impl Into<String>) -> NextAction {
-        NextAction::answer(StepReply::refusal(reason))
+impl StepDisposition {
+    pub fn refuse(reason: impl Into<String>) -> StepDisposition {
+        StepDisposition::answer(StepReply::refusal(reason))
     }
 
-    pub fn answer(reply: StepReply) -> NextAction {
-        NextAction::Reply(Box::new(reply))
+    pub fn answer(reply: StepReply) -> StepDisposition {
+        StepDisposition::Reply(Box::new(reply))
     }
 }
 
@@ -109,14 +109,14 @@ impl Server {
             Step::Begin => self.begin_departure(order),
             _ if self.moves.departures.contains_key(&id) => self.departure_step(order),
             // The previous daemon has already finished this move.
-            Step::Finish => NextAction::answer(StepReply::default()),
+            Step::Finish => StepDisposition::answer(StepReply::default()),
             _ => self.arrival_step(request, order),
         };
         let sent = match next {
-            NextAction::Reply(reply) => return self.reply_to_step(request, *reply),
-            NextAction::Wait => return,
-            NextAction::Start(order) => self.start_mover(*order),
-            NextAction::Forward(order) => {
+            StepDisposition::Reply(reply) => return self.reply_to_step(request, *reply),
+            StepDisposition::Wait => return,
+            StepDisposition::Start(order) => self.start_mover(*order),
+            StepDisposition::Forward(order) => {
                 let mover = self.moves.movers.get_mut(&id);
                 mover
                     .map(|mover| mover.connection.send(&*order))
@@ -141,8 +141,11 @@ impl Server {
             let (ours, theirs) = UnixStream::pair()?;
             let (connection, mut registration) = (Connection::new(ours)?, self.poller.register());
             let pid = placeholder::start(None, &[theirs.as_fd()], || mover::serve(&theirs, first, mount))?;
-            self.poller.watch(&mut registration, &connection, Ready::READ)?;
-            Ok::<_, std::io::Error>((pid, Mover { connection, registration, waiting: VecDeque::new() }))
+            self.poller.watch(&mut registration, &connection, Readiness::READ)?;
+            Ok::<_, std::io::Error>((
+                pid,
+                MoverConnection { connection, registration, waiting: VecDeque::new() },
+            ))
         };
         let (pid, mover) = start().map_err(|error| format!("cannot start a mover: {error}"))?;
         self.hide(pid);
@@ -176,7 +179,7 @@ impl Server {
     fn mover_gone(&mut self, id: u64) {
         if let Some(mut mover) = self.moves.movers.remove(&id) {
             self.sources.remove(&mover.registration.key());
-            let _ = self.poller.watch(&mut mover.registration, &mover.connection, Ready::default());
+            let _ = self.poller.watch(&mut mover.registration, &mover.connection, Readiness::default());
             for (step, request) in mover.waiting {
                 self.take_reply(id, step, request, StepReply::refusal("its mover has died"));
             }
@@ -202,7 +205,7 @@ impl Server {
         for mover in self.moves.movers.values_mut() {
             // A broken connection is noticed by reading.
             let _ = mover.connection.flush();
-            let wanted = Ready { read: true, write: mover.connection.is_waiting() };
+            let wanted = Readiness { read: true, write: mover.connection.is_waiting() };
             let _ = self.poller.watch(&mut mover.registration, &mover.connection, wanted);
         }
     }

@@ -11,7 +11,7 @@ use super::table::{INIT, errno};
 use crate::init::poller::PollKey;
 use crate::init::server::Server;
 use crate::init::streams::terminal::Terminal;
-use crate::init::tasks::launch::{self, Launch, LaunchError};
+use crate::init::tasks::launch::{self, LaunchError, PreparedLaunch};
 use crate::sys::task::SessionRole;
 use crate::wire::placeholder::{Ancestry, PlaceholderEvent};
 use crate::wire::{Stdio, TaskSpec};
@@ -58,7 +58,7 @@ impl Server {
         &mut self,
         spec: &TaskSpec,
         cgroup_files: Vec<OwnedFd>,
-    ) -> Result<(u32, Launch, Option<LocalAncestry>), LaunchError> {
+    ) -> Result<(u32, PreparedLaunch, Option<LocalAncestry>), LaunchError> {
         let ancestry = spec.family.filter(|_| spec.keep_pid > INIT);
         let Some(ancestry) = ancestry else {
             let role = match spec.stdio() {
@@ -66,7 +66,7 @@ impl Server {
                 _ if spec.agent.is_some() => SessionRole::Leader { terminal: false },
                 _ => SessionRole::Member { group: 0, terminal: None },
             };
-            let launch = Launch::prepare(spec, &self.limits, cgroup_files, role, None)?;
+            let launch = PreparedLaunch::prepare(spec, &self.limits, cgroup_files, role, None)?;
             let pid = self.fork_from_init(spec, &launch)?;
             return Ok((pid, launch, None));
         };
@@ -77,8 +77,13 @@ impl Server {
             Some(group) => SessionRole::Member { group, terminal: None },
             None => SessionRole::Leader { terminal: spec.stdio() == Stdio::Pty },
         };
-        let launch =
-            Launch::prepare(spec, &self.limits, cgroup_files, role, terminal.filter(|_| group.is_some()))?;
+        let launch = PreparedLaunch::prepare(
+            spec,
+            &self.limits,
+            cgroup_files,
+            role,
+            terminal.filter(|_| group.is_some()),
+        )?;
         let pid = if place.parent == INIT {
             self.fork_from_init(spec, &launch)?
         } else {
@@ -158,7 +163,7 @@ impl Server {
         Ok(())
     }
 
-    fn fork_from_init(&mut self, spec: &TaskSpec, launch: &Launch) -> Result<u32, LaunchError> {
+    fn fork_from_init(&mut self, spec: &TaskSpec, launch: &PreparedLaunch) -> Result<u32, LaunchError> {
         let start = |pid| crate::sys::task::start(pid, &launch.child_error_pipe, || Ok(&launch.plan));
         let born = match spec.keep_pid {
             0 => start(None),
@@ -186,7 +191,7 @@ impl Server {
 
     fn fork_from_placeholder(
         &mut self,
-        launch: &Launch,
+        launch: &PreparedLaunch,
         place: &LocalAncestry,
         params: ForkParams,
     ) -> io::Result<u32> {

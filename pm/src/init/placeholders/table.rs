@@ -9,7 +9,7 @@
 use super::placeholder::{
     self, ForkParams, Placeholder, PlaceholderAction, PlaceholderCommand, PlaceholderMessage,
 };
-use crate::init::poller::{PollKey, Ready, Registration};
+use crate::init::poller::{PollKey, Readiness, Registration};
 use crate::init::server::{EventSource, Server};
 use crate::init::tasks::launch;
 use crate::wire::placeholder::PlaceholderEvent;
@@ -193,7 +193,7 @@ impl Server {
 
     fn enter(&mut self, remote_pid: u32, pid: u32, parent: u32, socket: OwnedFd) -> io::Result<u32> {
         let mut registration = self.poller.register();
-        self.poller.watch(&mut registration, &socket, Ready::READ)?;
+        self.poller.watch(&mut registration, &socket, Readiness::READ)?;
         let (key, remote_pid) = (registration.key(), if remote_pid == 0 { pid } else { remote_pid });
         self.sources.insert(key, EventSource::Placeholder);
         self.placeholders.by_remote_pid.insert(remote_pid, key);
@@ -280,7 +280,7 @@ impl Server {
         self.dismiss(key);
         let Some(mut member) = self.placeholders.members.remove(&key) else { return };
         self.sources.remove(&key);
-        let _ = self.poller.watch(&mut member.registration, &member.socket, Ready::default());
+        let _ = self.poller.watch(&mut member.registration, &member.socket, Readiness::default());
         member.parent.1.into_iter().for_each(|parent| self.placeholders.release(parent));
     }
 

@@ -1,7 +1,7 @@
 //! Our end of one of a task's descriptors: a pipe, a terminal's master, or a channel's socket.
 
 use super::stream::{Input, Output};
-use crate::init::poller::{Poller, Ready, Registration};
+use crate::init::poller::{Poller, Readiness, Registration};
 use crate::init::process::Procfs;
 use crate::sys::pipe;
 use crate::wire::migration::{StreamPipe, StreamState};
@@ -166,7 +166,7 @@ impl StreamEndpoint {
         let Some(fd) = &self.fd else { return Ok(()) };
         if self.closing {
             // Deregister before closing: a child that has not executed yet may hold a copy, and epoll would keep reporting it.
-            poller.watch(&mut self.registration, fd, Ready::default())?;
+            poller.watch(&mut self.registration, fd, Readiness::default())?;
             self.fd = None;
             return Ok(());
         }
@@ -177,7 +177,7 @@ impl StreamEndpoint {
         poller.watch(
             &mut self.registration,
             fd,
-            Ready { read: read && !self.paused, write: write && !self.paused },
+            Readiness { read: read && !self.paused, write: write && !self.paused },
         )
     }
 

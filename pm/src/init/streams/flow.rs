@@ -2,7 +2,7 @@
 
 use super::endpoint::StreamEndpoint;
 use super::stream::Output;
-use crate::init::poller::{PollKey, Ready};
+use crate::init::poller::{PollKey, Readiness};
 use crate::init::server::{DaemonRole, Server};
 use crate::wire::TaskId;
 use crate::wire::init::{FromInit, Report};
@@ -41,7 +41,7 @@ impl DeferredTasks {
 
 impl Server {
     /// Handles a poll event on one of a task's descriptors.
-    pub(in crate::init) fn endpoint_ready(&mut self, id: TaskId, key: PollKey, ready: Ready) {
+    pub(in crate::init) fn endpoint_ready(&mut self, id: TaskId, key: PollKey, ready: Readiness) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let has_ended = task.has_ended();
         let found = task.endpoints.iter_mut().find(|end| end.registration().key() == key);

@@ -1,6 +1,6 @@
 //! The children of `ssi-init`: spawning tasks, collecting their status changes, and reaping orphans.
 
-use super::launch::{Launch, LaunchError};
+use super::launch::{LaunchError, PreparedLaunch};
 use super::task::{LaunchOutcome, PendingLaunch, Task};
 use crate::init::placeholders::ancestry::LocalAncestry;
 use crate::init::server::{EventSource, Server};
@@ -58,7 +58,7 @@ impl Server {
         id: TaskId,
         spec: TaskSpec,
         pid: u32,
-        launch: Launch,
+        launch: PreparedLaunch,
         place: Option<LocalAncestry>,
     ) -> Result<Task, LaunchError> {
         let refused = |errno: i32, what: String| LaunchError { errno, what };

@@ -40,7 +40,7 @@ fn making<T>(what: &str, result: Result<T, Errno>) -> Result<T, LaunchError> {
 
 /// A task about to be started.
 #[derive(Debug)]
-pub struct Launch {
+pub struct PreparedLaunch {
     /// The setup that the child performs before its exec.
     pub plan: LaunchPlan,
     /// Our ends of the task's streams, not yet registered with the poller.
@@ -60,7 +60,7 @@ struct StreamEnd {
     output: Option<u32>,
 }
 
-impl Launch {
+impl PreparedLaunch {
     /// Prepares everything that can precede the fork. `limits` are defaults for those that `spec` lacks, and `cgroup_files` the
     /// `cgroup.procs` files. `terminal` is the pty master of the session that the task joins, if it has one.
     ///
@@ -72,7 +72,7 @@ impl Launch {
         cgroup_files: Vec<OwnedFd>,
         role: SessionRole,
         terminal: Option<&OwnedFd>,
-    ) -> Result<Launch, LaunchError> {
+    ) -> Result<PreparedLaunch, LaunchError> {
         let (mut streams, mut ends) = standard_streams(spec, terminal)?;
         if !spec.channel_env.is_empty() {
             let (ours, theirs) = channel()?;
@@ -93,7 +93,7 @@ impl Launch {
             seat: role,
             doors: cgroup_files,
         };
-        Ok(Launch { plan, ends, error_pipe, child_error_pipe })
+        Ok(PreparedLaunch { plan, ends, error_pipe, child_error_pipe })
     }
 
     /// True if the task has the terminal of its session, though not for all of its streams.
@@ -348,7 +348,7 @@ mod tests {
         let spec = TaskSpec { credentials: Some(crate::wire::Credentials::default()), ..TaskSpec::default() };
         let refused = |spec: &TaskSpec| {
             let role = SessionRole::Leader { terminal: false };
-            Launch::prepare(spec, &[], Vec::new(), role, None).unwrap_err().errno
+            PreparedLaunch::prepare(spec, &[], Vec::new(), role, None).unwrap_err().errno
         };
         assert_eq!(refused(&spec), libc::ENOENT);
         let spec = TaskSpec { argv: vec!["a\0b".into()], ..spec };

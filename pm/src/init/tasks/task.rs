@@ -7,7 +7,7 @@
 
 use super::launch;
 use crate::init::placeholders::ancestry::LocalAncestry;
-use crate::init::poller::{PollKey, Poller, Ready, Registration};
+use crate::init::poller::{PollKey, Poller, Readiness, Registration};
 use crate::init::shadows::signals::SignalInput;
 use crate::init::streams::endpoint::StreamEndpoint;
 use crate::sys::task::{LaunchStep, REPORT_BYTES};
@@ -86,7 +86,7 @@ impl Task {
         endpoints: Vec<StreamEndpoint>,
         poller: &Poller,
     ) -> std::io::Result<Task> {
-        poller.watch(&mut launching.registration, &launching.error_pipe, Ready::READ)?;
+        poller.watch(&mut launching.registration, &launching.error_pipe, Readiness::READ)?;
         let (detached, has_keys) = (launching.spec.detached, launching.spec.has_keys());
         Ok(Task {
             may_widen: launching.spec.may_widen,
@@ -117,7 +117,7 @@ impl Task {
     /// Ends the launch phase, and returns the error pipe's poller key.
     pub fn finish_launch(&mut self, poller: &Poller) -> Option<PollKey> {
         let mut launching = self.launching.take()?;
-        let _ = poller.watch(&mut launching.registration, &launching.error_pipe, Ready::default());
+        let _ = poller.watch(&mut launching.registration, &launching.error_pipe, Readiness::default());
         Some(launching.registration.key())
     }
 

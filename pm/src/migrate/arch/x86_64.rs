@@ -81,7 +81,7 @@ pub struct Registers(pub [u64; 27]);
 
 /// A relative sleep that was interrupted after the kernel stored its remaining time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sleep {
+pub struct InterruptedSleep {
     pub clock: u64,
     pub remaining: u64,
 }
@@ -142,8 +142,8 @@ impl Registers {
         }
     }
 
-    /// Prepares an interrupted call to continue without the kernel's restart block, which cannot be read. Only a `Sleep` still
-    /// needs one.
+    /// Prepares an interrupted call to continue without the kernel's restart block, which cannot be read. Only an
+    /// `InterruptedSleep` still needs one.
     ///
     /// A call that was restarted before has lost its number, which is inferred from `wait_channel`, the kernel function it slept
     /// in. False if that fails.
@@ -181,11 +181,11 @@ impl Registers {
     }
 
     /// The sleep to continue, if the thread is in one.
-    pub fn sleep(&self) -> Option<Sleep> {
+    pub fn sleep(&self) -> Option<InterruptedSleep> {
         let [first, second, _, fourth, ..] = ARGUMENTS.map(|place| self.0[place]);
         let sleep = match self.0[ORIG_RAX] {
-            NANOSLEEP => Sleep { clock: libc::CLOCK_MONOTONIC as u64, remaining: second },
-            CLOCK_NANOSLEEP => Sleep { clock: first, remaining: fourth },
+            NANOSLEEP => InterruptedSleep { clock: libc::CLOCK_MONOTONIC as u64, remaining: second },
+            CLOCK_NANOSLEEP => InterruptedSleep { clock: first, remaining: fourth },
             _ => return None,
         };
         (self.0[RAX] == RESTART_BLOCK && sleep.remaining != 0).then_some(sleep)
@@ -241,7 +241,7 @@ mod tests {
         let stack = 0x7ffe_0000_0000;
         let mut sleep = interrupted(RESTART_SYSCALL, [1, 0, stack, stack + 16, 0, 0]);
         assert!(sleep.detach_from_restart_block("0"));
-        assert_eq!(sleep.sleep(), Some(Sleep { clock: 1, remaining: stack + 16 }));
+        assert_eq!(sleep.sleep(), Some(InterruptedSleep { clock: 1, remaining: stack + 16 }));
 
         let mut poll = interrupted(RESTART_SYSCALL, [stack, 1, 500, 0, 0, 0]);
         assert!(!poll.clone().detach_from_restart_block("0"));

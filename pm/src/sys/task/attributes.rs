@@ -2,11 +2,11 @@
 //!
 //! Invariant: if a restriction cannot be applied, the task does not start.
 
-use super::{ExecParams, Failure, LaunchStep, checked};
+use super::{ExecParams, LaunchFailure, LaunchStep, checked};
 use crate::wire::Schedule;
 
 /// Sets the nice value, scheduling attributes and bounding set, which need privilege.
-pub(super) fn apply(params: &ExecParams) -> Result<(), Failure> {
+pub(super) fn apply(params: &ExecParams) -> Result<(), LaunchFailure> {
     let Some(attributes) = params.standing else { return Ok(()) };
     attributes.schedule.iter().for_each(Schedule::take);
     // SAFETY: plain numbers.
@@ -31,7 +31,7 @@ pub(super) fn apply(params: &ExecParams) -> Result<(), Failure> {
 }
 
 /// Sets the attributes that a change of user would reset, or that would obstruct it.
-pub(super) fn apply_after_setuid(params: &ExecParams) -> Result<(), Failure> {
+pub(super) fn apply_after_setuid(params: &ExecParams) -> Result<(), LaunchFailure> {
     // SAFETY: plain numbers.
     unsafe {
         if params.personality != 0 {

@@ -1,6 +1,6 @@
 //! A node's death and return, and the fate of its pids that run elsewhere.
 
-use super::model::Process;
+use super::model::ModelTask;
 use super::world::{SimEvent, World};
 use super::{NODES, REGION};
 use crate::daemon::Event;
@@ -55,7 +55,7 @@ impl World {
             pid += 1;
         }
         self.pids.insert(node, pid);
-        let lives = |process: &Process| process.pid == pid && process.change.is_none();
+        let lives = |process: &ModelTask| process.pid == pid && process.change.is_none();
         let elsewhere = self.processes.iter().find(|(_, processes)| processes.values().any(lives));
         assert!(
             elsewhere.is_none(),

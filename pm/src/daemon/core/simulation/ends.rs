@@ -1,6 +1,6 @@
 //! Models of the two ends that own a task's state: `ssi-init` and the client.
 
-use super::model::Process;
+use super::model::ModelTask;
 use super::world::{SimEvent, World};
 use crate::daemon::{ClientId, Event, FENCE};
 use crate::wire::client::{
@@ -29,7 +29,7 @@ impl World {
                 if !processes.contains_key(&id) {
                     let pid = if spec.keep_pid == 0 { self.take_pid(node) } else { spec.keep_pid };
                     let process =
-                        Process { pid, to_print: self.scripts[&id].0.clone(), ..Process::default() };
+                        ModelTask { pid, to_print: self.scripts[&id].0.clone(), ..ModelTask::default() };
                     self.processes.get_mut(&node).unwrap().insert(id, process);
                 }
                 let process = &self.processes[&node][&id];

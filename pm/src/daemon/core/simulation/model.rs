@@ -5,7 +5,7 @@ use crate::wire::{Chunk, STDIN, STDOUT, StatusChange};
 
 /// A task as the model of `ssi-init` has it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Process {
+pub(super) struct ModelTask {
     pub(super) pid: u32,
     pub(super) printed: Vec<u8>,
     pub(super) to_print: Vec<u8>,
@@ -18,7 +18,7 @@ pub(super) struct Process {
     pub(super) orphan: bool,
 }
 
-impl Process {
+impl ModelTask {
     /// Prints more if the window allows, ends when all is printed and all input was read.
     pub(super) fn live(&mut self, status: u32) -> bool {
         let room = WINDOW - (self.printed.len() - self.acknowledged.min(self.printed.len() as u64) as usize);

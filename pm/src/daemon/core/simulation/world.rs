@@ -1,7 +1,7 @@
 //! The network, the daemons and the faults, in virtual time.
 
 use super::exists::CheckedState;
-use super::model::{ClientTask, Process};
+use super::model::{ClientTask, ModelTask};
 use super::{MILLISECOND, NODES, REGION};
 use crate::daemon::core::ordered_channel::{SendAttempt, TrafficClass};
 use crate::daemon::{ClientId, Core, CoreConfig, Effect, Event};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 /// A simulated client and its session.
 #[derive(Debug)]
-pub(super) struct Client {
+pub(super) struct ModelClient {
     pub(super) node: u32,
     pub(super) session: u64,
     pub(super) connection: Option<ClientId>,
@@ -88,10 +88,10 @@ pub(super) struct World {
     pub(super) streams: BTreeMap<String, u64>,
     pub(super) cores: BTreeMap<u32, (u64, Core)>,
     pub(super) incarnations: u64,
-    pub(super) processes: BTreeMap<u32, BTreeMap<TaskId, Process>>,
+    pub(super) processes: BTreeMap<u32, BTreeMap<TaskId, ModelTask>>,
     pub(super) scripts: BTreeMap<TaskId, (Vec<u8>, u32)>,
     pub(super) read: BTreeMap<TaskId, Vec<u8>>,
-    pub(super) clients: Vec<Client>,
+    pub(super) clients: Vec<ModelClient>,
     pub(super) connections: u64,
     pub(super) pids: BTreeMap<u32, u32>,
     /// By node: the pids that it may not allocate because they run elsewhere.
@@ -161,7 +161,7 @@ impl World {
         }
         let pid = if outside { 0 } else { self.take_pid(node) };
         let (connection, before, dead, gone) = (None, false, false, false);
-        self.clients.push(Client { node, session, connection, before, dead, gone, pid, tasks });
+        self.clients.push(ModelClient { node, session, connection, before, dead, gone, pid, tasks });
         self.after(self.prng.clone().below(50), SimEvent::Connect(number));
     }
 

@@ -1,7 +1,7 @@
 //! Signals sent through a descriptor: a pidfd, or an open `/proc/PID`.
 
 use super::call::SignalArgs;
-use super::handler::{Decision, TrapHandler};
+use super::handler::{TrapHandler, TrapOutcome};
 use super::open_dirs::StartTime;
 use crate::daemon::syscalls::caller::CallerStatus;
 use crate::sys::kernel_file::read_text;
@@ -19,7 +19,7 @@ impl TrapHandler {
         entry: &PendingCall,
         descriptor: u32,
         sending: SignalArgs,
-    ) -> Decision {
+    ) -> TrapOutcome {
         let held = std::fs::read_link(format!("/proc/{}/fd/{descriptor}", entry.pid)).unwrap_or_default();
         let held = held.to_str().unwrap_or_default();
         let pid = match held.strip_prefix("/proc/") {

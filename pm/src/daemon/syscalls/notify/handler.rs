@@ -9,7 +9,7 @@ use super::memory::{CallerMemory, QueuedInfo, has_pointers};
 use crate::daemon::core::routes::Route;
 use crate::daemon::limits::KILLS_MAX;
 use crate::daemon::syscalls::caller::CallerStatus;
-use crate::daemon::{Shared, UNKNOWN};
+use crate::daemon::{RuntimeState, UNKNOWN};
 use crate::eager::spawn_eagerly;
 use crate::sys::notify::{Listener, Notification, Response};
 use crate::sys::pending_calls::{PendingCall, PendingCalls};
@@ -25,7 +25,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 /// How a call is completed.
-pub(super) enum Decision {
+pub(super) enum TrapOutcome {
     /// Respond at once.
     Respond(Response),
     /// The caller no longer waits, so no response is needed.
@@ -34,15 +34,15 @@ pub(super) enum Decision {
     Later,
 }
 
-impl From<Response> for Decision {
-    fn from(response: Response) -> Decision {
-        Decision::Respond(response)
+impl From<Response> for TrapOutcome {
+    fn from(response: Response) -> TrapOutcome {
+        TrapOutcome::Respond(response)
     }
 }
 
-impl From<Errno> for Decision {
-    fn from(errno: Errno) -> Decision {
-        Decision::Respond(Response::Errno(errno.raw_os_error()))
+impl From<Errno> for TrapOutcome {
+    fn from(errno: Errno) -> TrapOutcome {
+        TrapOutcome::Respond(Response::Errno(errno.raw_os_error()))
     }
 }
 
@@ -53,14 +53,14 @@ fn failure(errno: u32) -> Response {
 pub(super) struct TrapHandler {
     listener: Listener,
     ledger: Mutex<PendingCalls>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<RuntimeState>,
 }
 
 /// Starts the thread that serves trapped calls, beginning with those that the previous daemon left pending.
 ///
 /// # Errors
 /// The table of pending calls cannot be read, or the thread cannot be started.
-pub(crate) fn serve(listener: OwnedFd, pending_calls: OwnedFd, shared: Arc<Shared>) -> io::Result<()> {
+pub(crate) fn serve(listener: OwnedFd, pending_calls: OwnedFd, shared: Arc<RuntimeState>) -> io::Result<()> {
     let receive_slot = ReceiveSlot::open(&pending_calls)?;
     let pending_calls = PendingCalls::open(pending_calls)?;
     let pending = pending_calls.pending()?;
@@ -129,14 +129,14 @@ impl TrapHandler {
             });
         }
         let response = match self.dispatch(entry) {
-            Decision::Respond(response) => response,
-            Decision::Gone => return self.clear_pending(entry.id),
-            Decision::Later => return,
+            TrapOutcome::Respond(response) => response,
+            TrapOutcome::Gone => return self.clear_pending(entry.id),
+            TrapOutcome::Later => return,
         };
         self.respond(entry.id, response);
     }
 
-    fn dispatch(self: &Arc<Self>, entry: &PendingCall) -> Decision {
+    fn dispatch(self: &Arc<Self>, entry: &PendingCall) -> TrapOutcome {
         let asked = match decode_call(entry.nr, &entry.args) {
             Some(DecodedCall::SignalByFd { descriptor, sending }) => {
                 return self.signal_by_descriptor(entry, descriptor, sending);
@@ -174,7 +174,7 @@ impl TrapHandler {
     }
 
     /// Handles a call on a process group (0: the caller's own), or a signal to all processes.
-    fn dispatch_group(self: &Arc<Self>, entry: &PendingCall, asked: DecodedCall, target: i32) -> Decision {
+    fn dispatch_group(self: &Arc<Self>, entry: &PendingCall, asked: DecodedCall, target: i32) -> TrapOutcome {
         let Some(caller) = CallerStatus::read(entry.pid) else { return Errno::SRCH.into() };
         // A shell that waits for its terminal signals its own group. The local kernel knows which group is in the foreground.
         let waits =
@@ -231,13 +231,13 @@ impl TrapHandler {
         entry: &PendingCall,
         sending: SignalArgs,
         caller: &CallerStatus,
-    ) -> Decision {
+    ) -> TrapOutcome {
         let queued = sending.info.map(|info| QueuedInfo::read(&CallerMemory::open(entry.pid).ok()?, info));
         if queued.is_some_and(|queued| queued.is_none_or(|queued| !queued.may_be_claimed())) {
             return Errno::PERM.into();
         }
         if !self.still_waits(entry.id) {
-            return Decision::Gone;
+            return TrapOutcome::Gone;
         }
         let exists = sending.names_a_signal();
         let signal = Signal {
@@ -282,11 +282,16 @@ impl TrapHandler {
     }
 
     /// Forwards a call for the target's node to make on the caller's behalf.
-    fn forward_call(self: &Arc<Self>, entry: &PendingCall, mut call: Call, caller: CallerStatus) -> Decision {
+    fn forward_call(
+        self: &Arc<Self>,
+        entry: &PendingCall,
+        mut call: Call,
+        caller: CallerStatus,
+    ) -> TrapOutcome {
         let memory = has_pointers(&call).then(|| CallerMemory::open(entry.pid).ok()).flatten();
         let filled = CallerMemory::take_pointers(memory.as_ref(), &mut call);
         if !self.still_waits(entry.id) {
-            return Decision::Gone;
+            return TrapOutcome::Gone;
         }
         (call.caller, call.id) = (Some(caller.who), Some(self.call_id(entry)));
         let memory = Arc::new(memory);
@@ -307,7 +312,7 @@ impl TrapHandler {
     }
 
     /// Returns a pidfd of the local proxy of a remote process.
-    fn open_pidfd(self: &Arc<Self>, entry: &PendingCall, target: i32, flags: u32) -> Decision {
+    fn open_pidfd(self: &Arc<Self>, entry: &PendingCall, target: i32, flags: u32) -> TrapOutcome {
         self.complete_async(entry, move |handler| async move {
             match handler.shared.open_pidfd(target.unsigned_abs(), flags).await {
                 Ok(process) => Response::Descriptor(process),
@@ -317,7 +322,7 @@ impl TrapHandler {
     }
 
     /// Fails a call that needs both processes on one node: EREMOTE if the target exists.
-    fn refuse(self: &Arc<Self>, entry: &PendingCall, target: i32, caller: &CallerStatus) -> Decision {
+    fn refuse(self: &Arc<Self>, entry: &PendingCall, target: i32, caller: &CallerStatus) -> TrapOutcome {
         let (nr, pid) = (entry.nr, caller.who.pid);
         // Debuggers and profilers get a hint. The descriptor is the caller's only if it is still blocked.
         let looks_in = [libc::SYS_ptrace, libc::SYS_perf_event_open].contains(&nr.into());
@@ -347,7 +352,7 @@ impl TrapHandler {
     }
 
     /// Completes the call from an async task, retrying while the result is unknown and the caller still waits.
-    fn complete_async<F, A>(self: &Arc<Self>, entry: &PendingCall, ask: F) -> Decision
+    fn complete_async<F, A>(self: &Arc<Self>, entry: &PendingCall, ask: F) -> TrapOutcome
     where
         F: Fn(Arc<Self>) -> A + Send + Sync + 'static,
         A: Future<Output = Response> + Send + 'static,
@@ -366,7 +371,7 @@ impl TrapHandler {
         let shared = self.shared.clone();
         let _timers = self.shared.runtime.enter();
         spawn_eagerly(work, move |rest| shared.spawn(rest));
-        Decision::Later
+        TrapOutcome::Later
     }
 
     fn respond(&self, id: u64, response: Response) {
