@@ -28,11 +28,11 @@ use crate::ids::{DiskId, Index, LogId, Member, Term};
 use crate::session::Sessions;
 use crate::store::{Directory, Store};
 use crate::voters::Voters;
-use applier::{Applier, BusySince, Query, Waiter};
+use applier::{Applier, BusySince, ReadCallback, ReplySender};
 use base::NodeId;
 use bytes::Bytes;
 use event_loop::{EventLoop, Threads};
-use handle::Watches;
+use handle::StateWatchers;
 use log_writer::LogWriter;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -103,10 +103,10 @@ pub(crate) enum Input {
 
 /// A request from a handle.
 pub(crate) enum Request {
-    Propose { origin: Option<ClientRequestId>, bytes: Bytes, waiter: Waiter },
-    ChangeVoters { voters: BTreeSet<Member>, learners: BTreeSet<Member>, waiter: Waiter },
-    Read(Query),
-    LocalRead(Query),
+    Propose { origin: Option<ClientRequestId>, bytes: Bytes, waiter: ReplySender },
+    ChangeVoters { voters: BTreeSet<Member>, learners: BTreeSet<Member>, waiter: ReplySender },
+    Read(ReadCallback),
+    LocalRead(ReadCallback),
     Status(oneshot::Sender<Status>),
 }
 
@@ -192,7 +192,7 @@ pub fn start<S: StateMachine>(
     threads.spawn("replog-disk", on_thread_start, move || writer.run(&ordered))?;
     threads.spawn("replog-apply", on_thread_start, move || applier.run(&tasked))?;
     transport.attach(log, inbox.clone());
-    let watches = Watches { leadership, voters, ended };
+    let watches = StateWatchers { leadership, voters, ended };
     let stopping = Arc::new(AtomicBool::new(false));
     let handle = Handle::new(me, inbox, watches, stopping.clone());
     let event_loop = EventLoop {

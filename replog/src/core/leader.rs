@@ -220,7 +220,7 @@ impl Core {
         hint: LogId,
         mark: AckContext,
     ) {
-        // Every log matches at index 0, so this rejects a message of an earlier term. Its mark is from that term too,
+        // Every log matches at index 0, so this rejects a message of an earlier term. Its `mark` is from that term too,
         // and must confirm neither reads nor the lease.
         if prev == Index(0) {
             return;

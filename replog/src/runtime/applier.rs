@@ -20,17 +20,17 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender};
 use tokio::sync::oneshot;
 
 /// A callback that receives the state machine, or the error that prevents the read.
-pub(super) type Query = Box<dyn FnOnce(Result<&dyn Any, Error>) + Send>;
+pub(super) type ReadCallback = Box<dyn FnOnce(Result<&dyn Any, Error>) + Send>;
 
 /// The reply channel of a proposal.
-pub(super) type Waiter = oneshot::Sender<Result<ApplyResult, Error>>;
+pub(super) type ReplySender = oneshot::Sender<Result<ApplyResult, Error>>;
 
 /// A unit of work for the apply thread.
 pub(super) enum ApplyTask {
     Restore(Receiver<Result<Bytes, Error>>),
-    Apply(Vec<(CommittedEntry, Option<Waiter>)>),
+    Apply(Vec<(CommittedEntry, Option<ReplySender>)>),
     Snapshot(SnapshotMeta),
-    Read(Query),
+    Read(ReadCallback),
 }
 
 /// The state of the apply thread.
@@ -89,7 +89,7 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    fn apply(&mut self, committed: &CommittedEntry, waiter: Option<Waiter>) -> Result<(), String> {
+    fn apply(&mut self, committed: &CommittedEntry, waiter: Option<ReplySender>) -> Result<(), String> {
         self.busy.set(Some(clock::now()));
         let index = committed.entry.stamp.index;
         let bytes = match &committed.entry.payload {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: every request gets exactly one reply, also at shutdown.
 
-use super::applier::{ApplyTask, BusySince, Query, Waiter};
+use super::applier::{ApplyTask, BusySince, ReadCallback, ReplySender};
 use super::handle::Leadership;
 use super::log_writer::{self, DiskJob};
 use super::transport::Transport;
@@ -66,8 +66,8 @@ pub(super) struct EventLoop {
     pub(super) threads: Threads,
     pub(super) busy: BusySince,
     pub(super) leads_since: Option<Time>,
-    pub(super) waiters: BTreeMap<RequestId, Waiter>,
-    pub(super) queries: BTreeMap<RequestId, Query>,
+    pub(super) waiters: BTreeMap<RequestId, ReplySender>,
+    pub(super) queries: BTreeMap<RequestId, ReadCallback>,
     pub(super) proposals: Vec<Proposal>,
     pub(super) next: u64,
     pub(super) stopping: Arc<AtomicBool>,
@@ -126,7 +126,7 @@ impl EventLoop {
         "it was stopped".into()
     }
 
-    /// A leader whose state machine hangs on its own disk serves no request, although the log works.
+    /// Transfers leadership if the state machine hangs on its own disk: the log still works, but no request is served.
     fn transfer_if_stuck(&mut self) {
         let Some((busy, leads)) = self.busy.since().zip(self.leads_since) else { return };
         let now = clock::now();

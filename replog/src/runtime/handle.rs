@@ -1,6 +1,6 @@
 //! The API of a running member.
 
-use super::applier::{Query, Waiter};
+use super::applier::{ReadCallback, ReplySender};
 use super::{Input, Request};
 use crate::core::Status;
 use crate::entry::ClientRequestId;
@@ -36,7 +36,7 @@ pub struct Leadership {
 
 /// Watch channels for the state that a running member publishes.
 #[derive(Clone)]
-pub(super) struct Watches {
+pub(super) struct StateWatchers {
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) voters: watch::Receiver<Voters>,
     pub(super) ended: watch::Receiver<Option<String>>,
@@ -46,7 +46,7 @@ pub(super) struct Watches {
 pub struct Handle<S> {
     me: Member,
     inbox: SyncSender<Input>,
-    watches: Watches,
+    watches: StateWatchers,
     stopping: Arc<AtomicBool>,
     machine: PhantomData<fn() -> S>,
 }
@@ -67,7 +67,7 @@ impl<S: 'static> Handle<S> {
     pub(super) fn new(
         me: Member,
         inbox: SyncSender<Input>,
-        watches: Watches,
+        watches: StateWatchers,
         stopping: Arc<AtomicBool>,
     ) -> Handle<S> {
         Handle { me, inbox, watches, stopping, machine: PhantomData }
@@ -153,7 +153,8 @@ impl<S: 'static> Handle<S> {
         self.watches.voters.clone()
     }
 
-    /// Becomes the reason once this member has exited, after a stop or a disk failure. Its directory is then unlocked.
+    /// Watches why this member has exited, after a stop or a disk failure. Once there is a reason, its directory is
+    /// unlocked.
     pub fn ended(&self) -> watch::Receiver<Option<String>> {
         self.watches.ended.clone()
     }
@@ -165,7 +166,7 @@ impl<S: 'static> Handle<S> {
         let _ = self.inbox.try_send(Input::Wake);
     }
 
-    async fn request(&self, request: impl FnOnce(Waiter) -> Request) -> Result<ApplyResult, Error> {
+    async fn request(&self, request: impl FnOnce(ReplySender) -> Request) -> Result<ApplyResult, Error> {
         let (waiter, outcome) = oneshot::channel();
         self.put(Input::Request(request(waiter)))?;
         outcome.await.unwrap_or_else(|_| Err(self.stopped_error()))
@@ -174,10 +175,10 @@ impl<S: 'static> Handle<S> {
     async fn query<R: Send + 'static>(
         &self,
         look: impl FnOnce(&S) -> R + Send + 'static,
-        request: fn(Query) -> Request,
+        request: fn(ReadCallback) -> Request,
     ) -> Result<R, Error> {
         let (reply, seen) = oneshot::channel();
-        let query: Query = Box::new(move |state| {
+        let query: ReadCallback = Box::new(move |state| {
             let state = state.map(|state| state.downcast_ref::<S>());
             let seen = match state {
                 Ok(Some(state)) => Ok(look(state)),

@@ -146,8 +146,8 @@ impl Disk for Directory {
     }
 
     fn overwrite(&mut self, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        // Linux ignores the offset on a descriptor with O_APPEND, such as the one that syncs. That is opened first, so that
-        // it sees write-back errors.
+        // Linux ignores the offset on a descriptor with O_APPEND, such as the one used for syncing. Open that
+        // descriptor before writing through another, so that it sees write-back errors.
         self.file(name)?;
         OpenOptions::new().write(true).open(self.path.join(name))?.write_all_at(bytes, offset)
     }

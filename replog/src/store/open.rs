@@ -47,14 +47,14 @@ pub(super) fn segment_header(disk: DiskId, number: u64) -> Vec<u8> {
 
 /// The state rebuilt from the frames read so far.
 #[derive(Default)]
-struct Replay {
+struct ReplayState {
     hard: HardState,
     entries: Vec<Entry>,
     next: Option<Index>,
     frame: Option<u64>,
 }
 
-impl Replay {
+impl ReplayState {
     fn take(&mut self, record: Record) -> Result<Index, String> {
         match record {
             Record::Hard(hard) => self.hard = hard,
@@ -100,7 +100,7 @@ impl<D: Disk> Store<D> {
         // A snapshot or segment whose name is not durable yet must not replace older ones.
         disk.sync_dir().map_err(|source| failed("sync", "the directory", source))?;
         let snapshot = newest_snapshot(&mut disk, &names)?;
-        let mut replay = Replay::default();
+        let mut replay = ReplayState::default();
         let (segments, length) = read_segments(&mut disk, &names, id, &mut replay)?;
         let (frame, was_empty) = (replay.frame.map_or(1, |last| last + 1), replay.entries.is_empty());
         let (entries, fits) = entries_after_snapshot(&snapshot.meta, replay.entries, segments.front())?;
@@ -156,7 +156,7 @@ fn read_segments<D: Disk>(
     disk: &mut D,
     names: &[String],
     id: DiskId,
-    replay: &mut Replay,
+    replay: &mut ReplayState,
 ) -> Result<(VecDeque<Segment>, u64), Error> {
     let numbers: Vec<u64> = names.iter().filter_map(|name| Segment::number_of(name)).collect();
     let mut segments = VecDeque::new();
@@ -202,7 +202,7 @@ fn read_frames(
     mut segment: Segment,
     bytes: &Bytes,
     is_last: bool,
-    replay: &mut Replay,
+    replay: &mut ReplayState,
 ) -> Result<(Segment, Range<usize>), Error> {
     let name = Segment::name_of(segment.number);
     let (mut last_at, mut at) = (0, SEGMENT_HEADER_BYTES);

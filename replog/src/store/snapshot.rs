@@ -110,6 +110,6 @@ pub struct PartialSnapshot {
     pub size: u64,
     /// The bytes received so far.
     pub length: u64,
-    /// The CRC-32C of those bytes.
+    /// The CRC-32C of the bytes received so far.
     pub sum: u32,
 }
