@@ -12,7 +12,7 @@
 use crate::command::{Command, Operation, TokenJoin};
 use crate::handle::{ATTEMPT_INTERVAL, CHANGE_DEADLINE, Handle};
 use crate::rpc::{ChangeReply, ChangeRequest, ReplyBody, Request, RequestBody, RpcReply};
-use crate::runtime::{Shared, random_number};
+use crate::runtime::{RuntimeState, random_number};
 use crate::token::{MachineId, SEEDS_MAX, Ticket, TicketId, Token, TokenError, wrap_for};
 use crate::wire::{Node, View};
 use crate::{Error, clock};
@@ -28,7 +28,8 @@ use tokio::time::Instant;
 
 /// How long a joining machine waits for one seed before it tries the next.
 const SEED_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a joining key that every seed rejects is retried, because its ticket may not have reached them yet.
+/// How long a join is retried although every seed rejects its key, because the ticket may not have reached the seeds
+/// yet.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// The result of joining with a token.
@@ -94,7 +95,7 @@ fn seeds(view: &View, local: &Node) -> Vec<SocketAddr> {
 }
 
 /// The cluster key, unless a rekey is in progress.
-fn stable_key(shared: &Shared) -> Result<ClusterKey, String> {
+fn stable_key(shared: &RuntimeState) -> Result<ClusterKey, String> {
     match shared.keys.lock().unwrap_or_else(PoisonError::into_inner).as_slice() {
         [key] => Ok(ClusterKey::from_bytes(*key)),
         _ => {
@@ -104,7 +105,7 @@ fn stable_key(shared: &Shared) -> Result<ClusterKey, String> {
 }
 
 /// Handles the request of a machine that has proved a joining key.
-pub(crate) async fn handle_request(shared: &Arc<Shared>, request: Request) -> RpcReply {
+pub(crate) async fn handle_request(shared: &Arc<RuntimeState>, request: Request) -> RpcReply {
     let admitted = match request.ask {
         Some(RequestBody::Change(ChangeRequest {
             command: Some(Command { act: Some(Operation::Enter(enter)), .. }),
@@ -120,7 +121,7 @@ pub(crate) async fn handle_request(shared: &Arc<Shared>, request: Request) -> Rp
     }
 }
 
-async fn admit(shared: &Arc<Shared>, enter: TokenJoin, session: u64) -> Result<ChangeReply, Error> {
+async fn admit(shared: &Arc<RuntimeState>, enter: TokenJoin, session: u64) -> Result<ChangeReply, Error> {
     let key = stable_key(shared).map_err(Error::Refused)?;
     let (Some(id), Ok(machine)) =
         (TicketId::read(&enter.ticket), MachineId::try_from(enter.machine.as_slice()))

@@ -114,7 +114,7 @@ pub async fn join(
     }
 }
 
-/// Removes the Raft log. Without a table it is left over from another cluster, or from a failed attempt.
+/// Removes the Raft log. A log without a table is left over from another cluster, or from a failed attempt.
 pub(crate) fn remove_leftover(state_dir: &Path) -> Result<(), Error> {
     let path = log_dir(state_dir);
     match std::fs::remove_dir_all(&path) {

@@ -11,7 +11,7 @@ pub use crate::compat::command::*;
 /// One entry of the log.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Command {
-    /// When it was proposed, by the proposer's wall clock: milliseconds since 1970.
+    /// When the command was proposed, by the proposer's wall clock: milliseconds since 1970.
     #[prost(uint64, tag = "1")]
     pub at_ms: u64,
     /// The operation; `None` if a later version wrote one that this version does not know.
@@ -258,7 +258,7 @@ pub struct SetProperty {
 /// The current voters.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct VoterList {
-    /// Their node ids, ascending.
+    /// The voters' node ids, ascending.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
 }

@@ -51,7 +51,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug)]
 pub struct Core {
     config: Config,
-    /// As configured; `config.timings` follows the view.
+    /// The timings as configured; `config.timings` is adapted to the current view.
     base_timings: Timings,
     condition: NodeCondition,
     log: replog::Core,
@@ -68,7 +68,7 @@ pub struct Core {
     observer_timings: ObserverTimings,
     /// The first epoch known to record this run of `ssid`.
     recorded_in: Option<u64>,
-    /// The term in which this node is the root of the tree.
+    /// The term in which this node is the root of the observer tree.
     root_term: Option<u64>,
     /// Leases that any master granted through the tree may last until this time.
     tree_leases: Time,

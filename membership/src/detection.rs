@@ -59,7 +59,7 @@ struct PeerState {
     /// No heartbeat has arrived since this node became a candidate, so the peer may not be sending here yet.
     not_yet_targeted: bool,
     hello: Option<Node>,
-    /// The incarnation in the view, which `probe` is about.
+    /// The node's incarnation in the view, to which `probe` applies.
     incarnation: u64,
     probe: PathProbe,
     /// The node's data daemon has failed, and has not worked since in any incarnation.

@@ -98,7 +98,8 @@ fn a_lost_link_or_an_absent_data_daemon_is_stalled_until_it_reports_again() {
     assert_eq!(detector.opinion(&row(NodeState::Stalled), Time(4 * MS)), NodeState::Up);
 }
 
-/// The node's locks block all others, so it must go. The first step is to stop granting it leases.
+/// A node whose `ssid` is absent blocks other nodes with its locks, so it must be evicted. First its lease is not
+/// renewed.
 #[test]
 fn a_node_whose_ssid_stays_away_is_unfit_though_its_supervisor_beats() {
     let mut detector = detector();

@@ -9,7 +9,7 @@ use crate::history::{History, Transitions};
 use crate::lease::Lease;
 use crate::rpc::{ChangeReply, ChangeRequest, DataDaemonState, ReplaceVoter, ReplyBody, RequestBody};
 use crate::runtime::random_number;
-use crate::runtime::{ExitReason, Input, Shared};
+use crate::runtime::{ExitReason, Input, RuntimeState};
 use crate::wire::{Node, Property, View};
 use base::{Epoch, NodeId, PidBlock};
 use std::sync::atomic::Ordering;
@@ -26,15 +26,15 @@ pub(crate) const ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
 /// A handle to this node's running membership. Clones share it.
 #[derive(Clone)]
 pub struct Handle {
-    shared: Arc<Shared>,
+    shared: Arc<RuntimeState>,
 }
 
 impl Handle {
-    pub(crate) fn new(shared: Arc<Shared>) -> Handle {
+    pub(crate) fn new(shared: Arc<RuntimeState>) -> Handle {
         Handle { shared }
     }
 
-    pub(crate) fn shared(&self) -> &Shared {
+    pub(crate) fn shared(&self) -> &RuntimeState {
         &self.shared
     }
 
@@ -78,7 +78,7 @@ impl Handle {
     /// Reports whether this node's `ssid --data` is available. Without it the node is STALLED.
     pub fn set_data_up(&self, up: bool) {
         self.shared.data_up.store(up, Ordering::Relaxed);
-        // Only speeds things up: the next tick would notice the flag too.
+        // The wake-up only saves time: the core's next tick would notice the flag too.
         let _ = self.shared.inbox.try_send(Input::Wake);
     }
 
@@ -98,7 +98,7 @@ impl Handle {
     /// [`Error::Undecided`] if there is no master with a majority in time.
     pub async fn leave(&self) -> Result<(), Error> {
         self.shared.leaving.store(true, Ordering::Release);
-        // Only speeds things up: the next tick would notice the flag too.
+        // The wake-up only saves time: the core's next tick would notice the flag too.
         let _ = self.shared.inbox.try_send(Input::Wake);
         let mut lease = self.lease();
         while lease.is_held() && lease.changed().await.is_some() {}

@@ -30,10 +30,10 @@ pub enum HistoryError {
 /// The newest view and its recent transitions. Clones share them.
 #[derive(Clone)]
 pub struct History {
-    shared: Arc<Shared>,
+    shared: Arc<HistoryState>,
 }
 
-struct Shared {
+struct HistoryState {
     table: Mutex<Table>,
     out: watch::Sender<Arc<View>>,
     views: watch::Receiver<Arc<View>>,
@@ -43,7 +43,7 @@ impl History {
     /// A history that begins with `table`.
     pub fn new(table: Table) -> History {
         let (out, views) = watch::channel(Arc::new(table.view().clone()));
-        History { shared: Arc::new(Shared { table: Mutex::new(table), out, views }) }
+        History { shared: Arc::new(HistoryState { table: Mutex::new(table), out, views }) }
     }
 
     fn table_locked(&self) -> MutexGuard<'_, Table> {

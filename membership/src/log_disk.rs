@@ -79,7 +79,7 @@ impl Disk for LogDisk {
         self.with_room(|directory| directory.truncate(name, length))
     }
 
-    /// Never retried: a second sync would succeed without writing anything.
+    /// A failed sync is never retried, because a second one would succeed without writing anything.
     fn sync(&mut self, name: &str) -> io::Result<()> {
         self.directory.sync(name)
     }

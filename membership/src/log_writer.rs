@@ -6,7 +6,7 @@
 
 use crate::core::Event;
 use crate::log_disk::LogDisk;
-use crate::runtime::{Input, Shared};
+use crate::runtime::{Input, RuntimeState};
 use crate::table::Table;
 use replog::{CHUNK_BYTES, Disk, DiskOp, DiskOutcome, Error, Member, Store, WriteId};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ pub(crate) struct LogWriter<D> {
     pub(crate) store: Store<D>,
     pub(crate) me: Member,
     pub(crate) save: SaveTable,
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<RuntimeState>,
 }
 
 impl LogWriter<LogDisk> {
@@ -76,7 +76,8 @@ impl LogWriter<LogDisk> {
 }
 
 impl<D: Disk> LogWriter<D> {
-    /// The file is only a cache for the next start, so a failure is logged and the next transition retries.
+    /// Saves the table file. It is only a cache for the next start, so a failure is logged and the next transition
+    /// retries.
     pub(crate) fn save(&mut self, table: &Table) {
         if let Err(error) = (self.save)(table) {
             tracing::warn!("{error}");

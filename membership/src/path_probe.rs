@@ -8,7 +8,7 @@ use base::Time;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// Larger than a jumbo frame.
+/// The padding of a probe, which is larger than a jumbo frame.
 pub(crate) const PADDING: Bytes = Bytes::from_static(&[0; 10_000]);
 /// The retry interval for a node that gets no other message from the master.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ impl PathProbe {
         self.sent.is_some_and(|sent| now.since(sent) >= RETRY_INTERVAL)
     }
 
-    /// A long pause between two attempts is the master's fault, and does not count in full.
+    /// Records an attempt to probe. A long pause since the last one is the master's fault, and does not count in full.
     pub fn send(&mut self, now: Time) {
         let pause = self.sent.replace(now).map_or(Duration::ZERO, |last| now.since(last));
         self.failing_for += pause.min(RETRY_INTERVAL * 3 / 2);

@@ -18,7 +18,7 @@ use std::time::SystemTime;
 
 /// The requested size of the socket buffer; the kernel doubles it.
 const BUFFER_BYTES: usize = 256 << 10;
-/// The minimum that the kernel charges to that buffer for a datagram.
+/// The minimum bytes that the kernel charges to the socket buffer for a datagram.
 const DATAGRAM_COST_MIN: usize = 512;
 /// The maximum datagrams read per report: as many as the buffer can hold. So everything that arrived before the read began is in
 /// the batch, even while a flood keeps the socket from ever being empty.
@@ -58,7 +58,7 @@ impl HeartbeatReceiver {
             let read = self.drain(&mut heartbeats);
             let heard = Event::Heard { beats: std::mem::take(&mut heartbeats), at };
             let told = self.inbox.try_send(Input::Event(heard));
-            // The core's inbox is full, so report these with the next batch.
+            // The core's inbox is full, so report these heartbeats with the next batch.
             if let Err(TrySendError::Full(Input::Event(Event::Heard { beats: unheard, .. }))) = told {
                 heartbeats = unheard;
             }
@@ -85,7 +85,7 @@ impl HeartbeatReceiver {
                         self.sources.note(&heartbeat, from);
                         heartbeats.push(heartbeat);
                     }
-                    // Any host can send datagrams, so log these only at debug level.
+                    // Any host can send datagrams, so log invalid ones only at debug level.
                     Err(error) => tracing::debug!("{error}"),
                 },
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return read,

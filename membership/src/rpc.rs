@@ -84,27 +84,28 @@ pub struct MasterHeartbeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
 pub enum DataDaemonState {
-    /// It sends heartbeats, or has not missed them for long. An older `ssid` always reports this.
+    /// The data daemon sends heartbeats, or has not missed them for long. An older `ssid` always reports this.
     Working = 0,
-    /// It has sent no heartbeat yet.
+    /// The data daemon has sent no heartbeat yet.
     Starting = 1,
-    /// It hangs or is absent, and restarting it has not helped. Other nodes wait for it until this one is DOWN.
+    /// The data daemon hangs or is absent, and restarting it has not helped. Other nodes wait for it until its node is
+    /// DOWN.
     Failed = 2,
 }
 
 /// A node's report of its own condition.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct NodeCondition {
-    /// Its `ssid --data` is available.
+    /// True if the node's `ssid --data` is available.
     #[prost(bool, tag = "1")]
     pub data_up: bool,
-    /// The id of this run of its `ssid`.
+    /// The id of this run of the node's `ssid`.
     #[prost(fixed64, tag = "2")]
     pub daemon: u64,
     /// See [`Node::lock_version`].
     #[prost(uint32, tag = "3")]
     pub lock_version: u32,
-    /// The state of its data daemon.
+    /// The state of the node's data daemon.
     #[prost(enumeration = "DataDaemonState", tag = "4")]
     pub data_daemon: i32,
 }
@@ -237,7 +238,7 @@ pub struct RelayedHeartbeat {
     /// The heartbeat's sequence number.
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
-    /// The time since it arrived, in microseconds.
+    /// The time since the heartbeat arrived, in microseconds.
     #[prost(uint64, tag = "4")]
     pub ago_us: u64,
 }

@@ -79,7 +79,7 @@ pub enum ExitReason {
 }
 
 /// The state shared by membership's threads, tasks and handles.
-pub(crate) struct Shared {
+pub(crate) struct RuntimeState {
     pub(crate) local: Node,
     pub(crate) endpoint: Endpoint,
     pub(crate) inbox: Inbox,
@@ -96,7 +96,7 @@ pub(crate) struct Shared {
     pub(crate) keys: Arc<Mutex<Vec<[u8; 32]>>>,
 }
 
-impl Shared {
+impl RuntimeState {
     /// Creates the shared state, its publishers and the inbox's receiver. A simulation passes its own clock, and a waker for new
     /// inputs.
     pub(crate) fn new(
@@ -106,13 +106,13 @@ impl Shared {
         key: [u8; 32],
         stopping: Arc<AtomicBool>,
         by_hand: Option<(Clock, Waker)>,
-    ) -> (Arc<Shared>, Publishers, mpsc::Receiver<Input>) {
+    ) -> (Arc<RuntimeState>, Publishers, mpsc::Receiver<Input>) {
         let (clock, waker) = by_hand.unzip();
         let (inbox, events) = Inbox::new(waker);
         let (ended_out, ended) = watch::channel(None);
         let (over_out, over) = watch::channel(false);
         let (lease_writer, lease) = Lease::on(clock.unwrap_or_default());
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(RuntimeState {
             local,
             endpoint,
             inbox,
@@ -156,7 +156,7 @@ impl Membership {
         let (store, log) = open_log(&log_dir(&state_dir), id, &stopping)?;
         let member = Member { node: id, disk: store.id() };
         let (shared, publishers, events) =
-            Shared::new(local.clone(), endpoint.clone(), &table, key, stopping, None);
+            RuntimeState::new(local.clone(), endpoint.clone(), &table, key, stopping, None);
         let inbox = shared.inbox.clone();
         let start_error = |what| move |source| Error::Start { what, source };
         let save = Box::new(move |table: &Table| table_file::save(&state_dir, table));

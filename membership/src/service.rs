@@ -2,7 +2,7 @@
 
 use crate::core::Event;
 use crate::rpc::{ChangeRequest, ReplyBody, Request, RequestBody, RpcReply};
-use crate::runtime::{Input, Shared};
+use crate::runtime::{Input, RuntimeState};
 use crate::table::TableUpdate;
 use base::NodeId;
 use bytes::Bytes;
@@ -25,11 +25,11 @@ const LOG: u64 = 0;
 
 /// The handler of the MEMBERSHIP service.
 pub(crate) struct RequestHandler {
-    shared: Arc<Shared>,
+    shared: Arc<RuntimeState>,
 }
 
 impl RequestHandler {
-    pub(crate) fn new(shared: Arc<Shared>) -> RequestHandler {
+    pub(crate) fn new(shared: Arc<RuntimeState>) -> RequestHandler {
         RequestHandler { shared }
     }
 
@@ -99,7 +99,7 @@ impl Service for RequestHandler {
     }
 }
 
-impl Shared {
+impl RuntimeState {
     /// Sends a request to this node's core, and waits for the reply.
     pub(crate) async fn call_core(&self, from: NodeId, request: Request) -> RpcReply {
         let (reply, answer) = oneshot::channel();

@@ -55,15 +55,15 @@ impl Timeouts {
     /// For real machines: rides out an outage of 10 s and the reconnection after it.
     pub const TOLERANT: Timeouts = Timeouts::new(3_000, 15_000, 0);
 
-    /// Unchecked settings.
+    /// Creates the settings without checking them.
     pub const fn new(lease_ms: u32, failure_ms: u32, io_ms: u32) -> Timeouts {
         Timeouts { lease_ms, failure_ms, io_ms, former_lease_ms: 0 }
     }
 
-    /// Checks the relations.
+    /// Checks the required relations between the timeouts.
     ///
     /// # Errors
-    /// The first that does not hold.
+    /// The first relation that does not hold.
     pub fn check(&self) -> Result<(), TimeoutsError> {
         let (failure, least) = (ms(self.failure_ms), ms(self.lease_ms) * 3 / 2);
         if self.lease_ms < LEASE_MIN_MS {
@@ -89,7 +89,7 @@ impl Timeouts {
         Timeouts { former_lease_ms: old.former_lease_ms.max(old.lease_ms), ..self }
     }
 
-    /// Eight heartbeats fit into the lease, and so at least twelve into the failure timeout.
+    /// The interval at which eight heartbeats fit into the lease, and so at least twelve into the failure timeout.
     pub(crate) fn heartbeat_interval(&self) -> Duration {
         ms(self.lease_ms) / 8
     }

@@ -21,7 +21,7 @@ pub struct Transition {
     /// The transition's number, from 1: the epoch of the resulting view.
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// When the master proposed it: milliseconds since 1970, never less than the one before.
+    /// When the master proposed the transition: milliseconds since 1970, never less than in the previous one.
     #[prost(uint64, tag = "2")]
     pub at_ms: u64,
     /// What changed, by node.

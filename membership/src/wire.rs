@@ -89,7 +89,7 @@ pub struct FenceResult {
     /// The incarnation concerned.
     #[prost(uint64, tag = "1")]
     pub life: u64,
-    /// When it was proposed, by the master's wall clock: milliseconds since 1970.
+    /// When the result was proposed, by the master's wall clock: milliseconds since 1970.
     #[prost(uint64, tag = "2")]
     pub at_ms: u64,
     /// True if the incarnation is fenced; false if fencing has failed so far.

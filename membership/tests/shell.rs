@@ -25,16 +25,16 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const TIMEOUTS: Timeouts = Timeouts::new(2_000, 3_000, 0);
 
 /// The heartbeat targets: every receiver in the test.
-type Watchers = Arc<Mutex<Vec<SocketAddr>>>;
+type HeartbeatAddresses = Arc<Mutex<Vec<SocketAddr>>>;
 
 /// One running node. A task that only sends heartbeats stands in for `ssi-init`.
-struct Running {
+struct RunningNode {
     handle: Handle,
     endpoint: Endpoint,
     supervisor: JoinHandle<()>,
 }
 
-impl Running {
+impl RunningNode {
     /// Stops the whole node at once.
     async fn kill(self) {
         self.supervisor.abort();
@@ -66,7 +66,7 @@ fn row(id: u32, incarnation: u64, control: SocketAddr, data: SocketAddr) -> Node
     }
 }
 
-async fn beat(heartbeat: Heartbeat, observers: Watchers) {
+async fn beat(heartbeat: Heartbeat, observers: HeartbeatAddresses) {
     let socket = UdpSocket::bind(LOCALHOST).unwrap();
     let mut timings = tokio::time::interval(Duration::from_millis(50));
     for sequence in 0.. {
@@ -85,8 +85,8 @@ async fn start(
     incarnation: u64,
     dir: &Path,
     seed: Option<SocketAddr>,
-    observers: &Watchers,
-) -> Running {
+    observers: &HeartbeatAddresses,
+) -> RunningNode {
     start_with(FencePlan::new(), id, incarnation, dir, seed, observers).await
 }
 
@@ -97,8 +97,8 @@ async fn start_with(
     incarnation: u64,
     dir: &Path,
     seed: Option<SocketAddr>,
-    observers: &Watchers,
-) -> Running {
+    observers: &HeartbeatAddresses,
+) -> RunningNode {
     let endpoint = endpoint(id, Role::Control).await;
     let heartbeats = UdpSocket::bind(LOCALHOST).unwrap();
     let local = row(id, incarnation, endpoint.address(), heartbeats.local_addr().unwrap());
@@ -125,7 +125,7 @@ async fn start_with(
         on_thread_start: || {},
     };
     let handle = Membership::start(config, endpoint.clone(), heartbeats).unwrap();
-    Running { handle, endpoint, supervisor: heartbeat_task }
+    RunningNode { handle, endpoint, supervisor: heartbeat_task }
 }
 
 async fn join(seed: SocketAddr, wanted: Node) -> Result<(NodeId, View), Error> {
@@ -149,7 +149,7 @@ fn states(view: &View) -> Vec<NodeState> {
 async fn three_nodes_join_lose_one_and_get_it_back() {
     use NodeState::{Down, Stalled, Up};
     let dirs: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-    let observers = Watchers::default();
+    let observers = HeartbeatAddresses::default();
     let one = start(1, 10, dirs[0].path(), None, &observers).await;
     wait_for(&one.handle, "up alone", |view| states(view) == [Up]).await;
     let seed = one.endpoint.address();
@@ -219,13 +219,13 @@ async fn three_nodes_join_lose_one_and_get_it_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_life_that_was_declared_down_is_told() {
     let dirs: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-    let observers = Watchers::default();
+    let observers = HeartbeatAddresses::default();
     let one = start(1, 10, dirs[0].path(), None, &observers).await;
     let seed = one.endpoint.address();
     let two = start(2, 10, dirs[1].path(), Some(seed), &observers).await;
     let three = start(3, 10, dirs[2].path(), Some(seed), &observers).await;
     wait_for(&one.handle, "all up", |view| states(view) == [NodeState::Up; 3]).await;
-    // Its heartbeats stop while its ssid keeps running.
+    // Node 3's heartbeats stop while its ssid keeps running.
     three.supervisor.abort();
     let ended = tokio::time::timeout(PATIENCE, three.handle.ended()).await.expect("it is told");
     assert!(matches!(ended, ExitReason::Evicted(view) if !view.node(NodeId(3)).unwrap().is_alive()));
@@ -237,7 +237,7 @@ async fn a_life_that_was_declared_down_is_told() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_daemon_follows_its_ssid() {
     let dirs: Vec<TempDir> = (0..2).map(|_| tempfile::tempdir().unwrap()).collect();
-    let observers = Watchers::default();
+    let observers = HeartbeatAddresses::default();
     let one = start(1, 10, dirs[0].path(), None, &observers).await;
     let data = endpoint(1, Role::Data).await;
     data.set_address(one.endpoint.local(), one.endpoint.address());
@@ -280,7 +280,7 @@ async fn starting_without_a_table_or_twice_is_a_clear_error() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_waits_for_transitions_sees_each_once_and_the_lease_ends_with_the_quorum() {
     let dirs: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
-    let observers = Watchers::default();
+    let observers = HeartbeatAddresses::default();
     let one = start(1, 10, dirs[0].path(), None, &observers).await;
     let seed = one.endpoint.address();
     let mut early = one.handle.transitions(one.handle.view().epoch());
@@ -304,7 +304,7 @@ async fn whoever_waits_for_transitions_sees_each_once_and_the_lease_ends_with_th
         assert_eq!((step.0.number, step.1.epoch), (number + 1, number + 1));
         number += 1;
     }
-    // Another node, and a reader that starts far back, see the same transitions.
+    // Another node, and a reader that starts at an old epoch, see the same transitions.
     wait_for(&two.handle, "as far", |view| view.epoch >= last.epoch).await;
     let (mut here, mut there) =
         (one.handle.transitions(base::Epoch(1)), two.handle.transitions(base::Epoch(last.epoch - 1)));
@@ -331,7 +331,7 @@ async fn a_whole_cluster_comes_back_from_its_disks() {
     let dirs: Vec<TempDir> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     let mut epoch = 0;
     for incarnation in [10, 11] {
-        let observers = Watchers::default();
+        let observers = HeartbeatAddresses::default();
         let one = start(1, incarnation, dirs[0].path(), None, &observers).await;
         let seed = (incarnation == 10).then(|| one.endpoint.address());
         let two = start(2, incarnation, dirs[1].path(), seed, &observers).await;
@@ -372,7 +372,7 @@ async fn a_node_that_is_down_is_fenced_by_its_agent() {
         retries: 1,
         parameters: Default::default(),
     };
-    let observers = Watchers::default();
+    let observers = HeartbeatAddresses::default();
     let plan: FencePlan = [(ANY.into(), vec![vec![device]])].into();
     let one = start_with(plan, 1, 10, dirs[0].path(), None, &observers).await;
     let two = start(2, 10, dirs[1].path(), Some(one.endpoint.address()), &observers).await;

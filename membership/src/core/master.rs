@@ -117,7 +117,7 @@ impl Core {
             // The previous master may be alive despite its closed connections, and may have granted leases until now.
             let early = self.log.reigns_early() && !self.canary.skips_early_election_wait();
             let wait = if early { self.config.timings.election_min } else { Duration::ZERO };
-            // Leases that it granted through the tree last longer than an election.
+            // Leases that the previous master granted through the tree last longer than an election.
             let judges_from = if now < self.tree_leases { self.tree_leases + wait } else { now + wait };
             self.master_state = Some(MasterState::new(now, now + wait, judges_from));
             self.detector.ask_again(now);
@@ -142,7 +142,8 @@ impl Core {
         self.send_lease_replies(now);
     }
 
-    /// The master's node gets the same extension as the others, and keeps it when it loses its quorum.
+    /// Extends the master's own lease as it does the other nodes' leases. The extension outlasts the loss of its
+    /// quorum.
     fn extend_own_lease(&mut self, now: Time) {
         let extension = self.timeouts.lease_extension();
         if let Some(until) = self.log.followed_until().filter(|_| !extension.is_zero()) {

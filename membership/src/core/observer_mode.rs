@@ -77,8 +77,8 @@ impl Core {
         }
     }
 
-    /// When all extended leases have ended of which this master has no record: those granted by an earlier master, under an
-    /// earlier setting, or through the tree before the cluster left observer mode.
+    /// The time by which all extended leases that this master has no record of have ended: those granted by an earlier
+    /// master, under an earlier setting, or through the tree before the cluster left observer mode.
     pub(super) fn extended_leases_end(&self) -> Time {
         let extension = self.timeouts.longest_extension();
         let Some(master_state) = self.master_state.as_ref().filter(|_| !extension.is_zero()) else {
@@ -107,7 +107,7 @@ impl Core {
         self.drive_observers(now, observer_node::Event::Note { from, say: body });
     }
 
-    /// Adapts to the new view that `feed` produced. `watched` is true if an earlier view was in observer mode.
+    /// Adapts to the new view that `update` produced. `watched` is true if an earlier view was in observer mode.
     pub(super) fn on_view_change(&mut self, now: Time, update: &TableUpdate, watched: bool) {
         if self.view().node(self.me()).is_some_and(|row| row.daemon == self.config.daemon) {
             self.recorded_in = self.recorded_in.or(Some(self.view().epoch));
@@ -161,7 +161,7 @@ impl Core {
         }
         self.drive_observers(now, observer_node::Event::Lead(master_term));
         if let Some(master_state) = &mut self.master_state {
-            // Discard verdicts from an earlier term. Pending proposals may still commit, so those stay.
+            // Discard failure verdicts from an earlier term. Pending proposals may still commit, so those stay.
             master_state.failed.clear();
             let doomed = master_state
                 .proposed_down

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 
 impl Core {
-    /// All messages are padded until one is answered: small ones would get through after each reconnection.
+    /// The padding of the next message to `node`. Once a probe starts, all messages are padded until one is answered,
+    /// because small ones would get through after each reconnection.
     pub(super) fn padding_for(&mut self, now: Time, node: NodeId) -> Bytes {
         let interval = self.timeouts.probe_interval();
         let probe =
@@ -56,7 +57,7 @@ impl Core {
         self.master_state.iter_mut().for_each(|master_state| master_state.next_heartbeat = now);
     }
 
-    /// An older `ssid` pads nothing, so each of its replies counts.
+    /// Records the reply to a path probe. An older `ssid` pads nothing, so each of its replies counts.
     pub(super) fn note_probe_reply(&mut self, now: Time, from: NodeId, reply: &HeartbeatReply) {
         let counts = reply.padding.as_ref().is_none_or(|padding| !padding.is_empty());
         if let Some(probe) = self.detector.probe_mut(from).filter(|probe| counts && probe.is_pending()) {
@@ -68,7 +69,7 @@ impl Core {
         self.log.voters().is_quorum(|member| !self.detector.is_unreachable(member.node))
     }
 
-    /// Only another master can remove this one if it is unfit.
+    /// Transfers mastership if this node is unfit, because only another master can declare it DOWN.
     pub(super) fn transfer_if_unfit(&mut self, now: Time) {
         if !self.probes_reach_quorum() {
             return self.drive(now, replog::Event::Transfer(None));

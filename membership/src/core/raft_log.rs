@@ -43,7 +43,7 @@ impl Core {
             Log::Commit(entries) => return self.apply_committed(entries),
             Log::Rejected { request, refusal } => return self.rejected(now, request.0, &refusal),
             Log::Accepted { .. } | Log::ReadReady { .. } | Log::Leadership { .. } | Log::Voters(_) => return,
-            // `Core::finish_event` reports this once, from the Raft core's state.
+            // `Core::finish_event` reports a halt once, from the Raft core's state.
             Log::Halted(_) => return,
         };
         self.out.push(Effect::Store(op));

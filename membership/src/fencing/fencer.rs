@@ -95,7 +95,7 @@ pub enum Effect {
         node: NodeId,
         /// The fenced incarnation.
         life: Incarnation,
-        /// What fenced it: the agents of the level, `watchdog` or `operator`.
+        /// What fenced the node: the agents of the level, `watchdog` or `operator`.
         by: String,
         /// The exit status of the last agent, if agents fenced it.
         status: Option<i32>,
@@ -116,20 +116,20 @@ pub enum Effect {
 }
 
 #[derive(Clone, Debug)]
-struct Running {
+struct AgentRun {
     run: RunId,
     deadline: Time,
 }
 
 #[derive(Clone, Debug)]
-struct Job {
+struct FenceJob {
     name: String,
     life: Incarnation,
     level: usize,
     /// Index into the level's [`device::steps`].
     device: usize,
     tries: u32,
-    running: Option<Running>,
+    running: Option<AgentRun>,
     not_before: Time,
     backoff: Duration,
     errors: Vec<String>,
@@ -141,7 +141,7 @@ struct Job {
 #[derive(Clone, Debug)]
 pub struct Fencer {
     plan: FencePlan,
-    jobs: BTreeMap<NodeId, Job>,
+    jobs: BTreeMap<NodeId, FenceJob>,
     runs: u64,
 }
 
@@ -198,7 +198,7 @@ impl Fencer {
                 why,
             });
         }
-        let job = Job {
+        let job = FenceJob {
             harmless_at: harmless.map(|harmless| now + harmless),
             level: first_level(device::levels(&self.plan, &name)),
             name,
@@ -225,12 +225,12 @@ impl Fencer {
     /// Reports as fenced the nodes whose watchdog must have reset them by now, regardless of their agents.
     fn check_watchdogs(&mut self, now: Time, effects: &mut Vec<Effect>) {
         // A power cycle in several steps is finished first, or the machine would stay off.
-        let is_cycling = |job: &Job| {
+        let is_cycling = |job: &FenceJob| {
             let level = device::levels(&self.plan, &job.name).get(job.level);
             (job.running.is_some() || job.device > 0)
                 && level.is_some_and(|level| device::steps(level).len() > level.len())
         };
-        let reset = |job: &Job| job.harmless_at.is_some_and(|at| now >= at) && !is_cycling(job);
+        let reset = |job: &FenceJob| job.harmless_at.is_some_and(|at| now >= at) && !is_cycling(job);
         let nodes: Vec<NodeId> =
             self.jobs.iter().filter(|(_, job)| reset(job)).map(|(&node, _)| node).collect();
         for node in nodes {
@@ -266,7 +266,7 @@ impl Fencer {
             };
             self.runs += 1;
             let run = RunId(self.runs);
-            job.running = Some(Running { run, deadline: now + device.timeout + SLACK });
+            job.running = Some(AgentRun { run, deadline: now + device.timeout + SLACK });
             effects.push(Effect::Run { run, name: job.name.clone(), device });
             free -= 1;
         }
@@ -280,7 +280,7 @@ impl Fencer {
         status: Option<i32>,
         effects: &mut Vec<Effect>,
     ) {
-        let mine = |job: &Job| job.running.as_ref().is_some_and(|running| running.run == run);
+        let mine = |job: &FenceJob| job.running.as_ref().is_some_and(|running| running.run == run);
         let Some((&node, job)) = self.jobs.iter_mut().find(|(_, job)| mine(job)) else { return };
         job.running = None;
         let levels = device::levels(&self.plan, &job.name);
@@ -315,7 +315,7 @@ impl Fencer {
     }
 }
 
-impl Job {
+impl FenceJob {
     /// Schedules a retry after all levels have failed, and returns their errors.
     fn schedule_retry(&mut self, now: Time, levels: &[Vec<Device>]) -> String {
         self.level = first_level(levels);

@@ -68,9 +68,9 @@ struct ObserverReport {
 pub struct Suspicion {
     /// When the node reached the low watermark.
     pub since: Time,
-    /// The number of observers that suspect it, including implicit alerts.
+    /// The number of observers that suspect the node, including implicit alerts.
     pub voices: usize,
-    /// True if it has reached the high watermark.
+    /// True if the node has reached the high watermark.
     pub sure: bool,
 }
 

@@ -203,7 +203,7 @@ fn watchers_that_are_cut_off_with_their_subject_count_for_it() {
     let mut harness = Harness::new();
     let node = harness.unrelated_nodes(1)[0];
     let observers = harness.observers(node);
-    // Six of its observers fail with it; the other four send alerts.
+    // Six of the node's observers fail with it; the other four send alerts.
     let gone: Vec<_> = observers[..6].to_vec();
     harness.mute = gone.iter().copied().chain([node]).collect();
     harness.run(1_500);

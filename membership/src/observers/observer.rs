@@ -26,7 +26,7 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use crate::compat::observers_observer::*;
 
-/// The rule about more than half of the subjects applies only with at least this many.
+/// The minimum number of subjects at which an observer holds back an alert about more than half of them.
 const MAJORITY_RULE_SUBJECTS_MIN: usize = 4;
 
 /// An input to an observer.
@@ -59,6 +59,7 @@ pub enum Effect {
     },
 }
 
+/// The state of one node that this observer monitors.
 #[derive(Clone, Debug)]
 struct Subject {
     node: NodeId,
@@ -177,7 +178,7 @@ impl Observer {
         self.ticked = now;
         self.health.pass(now);
         if late || now.since(self.drained_at) > self.timings.late {
-            // The gap is credited at the next read of the socket. Until then nothing is known.
+            // This observer was paused. It suspects no node until the next read of the socket has credited the pause.
             if late {
                 self.health.trouble(now);
             }

@@ -11,7 +11,7 @@ use base::{Epoch, Incarnation, NodeId};
 #[doc(hidden)]
 pub use crate::compat::observers_roster::*;
 
-/// The tree divides a line of hashed positions, which come from a ring number that observation does not use.
+/// The ring number whose hashes order the nodes for the tree (the tree's "line"). No observer ring uses it.
 const LINE: u32 = u32::MAX;
 /// The number of nodes that batch alerts for the master.
 const RELAYS: u64 = 32;
@@ -62,7 +62,7 @@ impl Roster {
         Roster::new(view.epoch(), NodeId(view.master), alive, &timings)
     }
 
-    /// The observers of `node`; none if it is not alive. The master is spared that work.
+    /// The observers of `node`; none if it is not alive. The master observes no node.
     pub fn watchers(&self, node: NodeId) -> impl Iterator<Item = NodeId> + Clone + '_ {
         self.rings.watchers(node).filter(|observer| *observer != self.master)
     }
@@ -113,7 +113,7 @@ impl Roster {
     }
 }
 
-/// A node's position on the tree's line.
+/// A node's hashed position in the order that the tree divides into spans (the tree's "line").
 pub fn line_position(node: NodeId) -> u64 {
     ring_position(LINE, node)
 }

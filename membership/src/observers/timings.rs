@@ -10,7 +10,8 @@ pub use crate::compat::observers_timings::*;
 
 /// The default for the largest cluster that uses direct mode. Larger ones use the rings and the tree.
 pub const DIRECT_MAX: u32 = 32;
-/// The allowed range of that setting: fewer nodes could not observe one another, and direct mode costs too much for more.
+/// The allowed range of the `direct_max` setting: fewer nodes could not observe one another, and direct mode costs too
+/// much for more.
 pub const DIRECT_MAX_RANGE: std::ops::RangeInclusive<u32> = 3..=256;
 /// The maximum messages that a node sends and receives per second, without packet loss.
 pub const MESSAGES_PER_SECOND_MAX: u64 = 150;

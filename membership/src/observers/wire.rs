@@ -64,7 +64,7 @@ pub struct AlertBatch {
 /// A transition of the table, which is opaque to the tree.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct EncodedTransition {
-    /// The epoch that it applies to.
+    /// The epoch that the transition applies to.
     #[prost(uint64, tag = "1")]
     pub after: u64,
     /// The resulting epoch.
@@ -75,13 +75,13 @@ pub struct EncodedTransition {
     pub body: TransitionBody,
 }
 
-/// An interval of the tree's line.
+/// An interval of hashed node positions: the nodes that one subtree covers.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Span {
     /// The first position.
     #[prost(fixed64, tag = "1")]
     pub low: u64,
-    /// The exclusive end; `None` for the end of the line.
+    /// The exclusive end; `None` if the span has no upper bound.
     #[prost(fixed64, optional, tag = "2")]
     pub high: Option<u64>,
 }
@@ -155,10 +155,10 @@ pub enum MessageBody {
     /// From a relay to the master.
     #[prost(message, tag = "2")]
     Alarms(AlertBatch),
-    /// Down the tree.
+    /// A heartbeat from a parent in the tree to its child.
     #[prost(message, tag = "3")]
     Beat(TreeHeartbeat),
-    /// Up the tree.
+    /// An acknowledgement from a child in the tree to its parent.
     #[prost(message, tag = "4")]
     Ack(TreeAck),
 }

@@ -7,7 +7,7 @@
 //! Invariant: it runs the same code as the daemon's threads.
 
 use super::event_loop::{EffectSinks, EventLoop};
-use super::{ExitReason, Input, Shared};
+use super::{ExitReason, Input, RuntimeState};
 use crate::clock::Clock;
 use crate::command::{FenceReport, NodeIncarnation};
 use crate::core::{Config, Core, Event, StoredState};
@@ -50,7 +50,7 @@ pub struct DrivenMembership<D> {
     disk_jobs: VecDeque<DiskJob>,
     fence_requests: UnboundedReceiver<FenceRequest>,
     clock: Clock,
-    shared: Arc<Shared>,
+    shared: Arc<RuntimeState>,
 }
 
 impl<D: Disk> DrivenMembership<D> {
@@ -68,7 +68,7 @@ impl<D: Disk> DrivenMembership<D> {
         local.daemon = config.daemon;
         let by_hand = Some((clock.clone(), waker));
         let (shared, publishers, events) =
-            Shared::new(local, endpoint.clone(), &table, [0; 32], Arc::default(), by_hand);
+            RuntimeState::new(local, endpoint.clone(), &table, [0; 32], Arc::default(), by_hand);
         let writer = LogWriter { store, me: config.member, save, shared: shared.clone() };
         let (disk_jobs, disk_job_receiver) = channel();
         let (fence_requests, wanted) = unbounded_channel();

@@ -2,7 +2,7 @@
 //!
 //! Invariant: effects are executed in order; only `EventLoop::serve` blocks, on the inbox.
 
-use super::{ExitReason, Input, Shared};
+use super::{ExitReason, Input, RuntimeState};
 use crate::clock::Clock;
 use crate::core::{Config, Core, Effect, Event, RequestId, StoredState};
 use crate::fencing::FenceRequest;
@@ -51,7 +51,7 @@ pub(crate) struct EffectSinks {
 pub(crate) struct EventLoop {
     core: Core,
     next_tick: Time,
-    shared: Arc<Shared>,
+    shared: Arc<RuntimeState>,
     waiting: HashMap<RequestId, oneshot::Sender<RpcReply>>,
     next_id: u64,
     data_up: bool,
@@ -65,7 +65,7 @@ impl EventLoop {
         config: Config,
         disk: StoredState,
         seed: u64,
-        shared: &Arc<Shared>,
+        shared: &Arc<RuntimeState>,
         sinks: EffectSinks,
     ) -> EventLoop {
         peers::apply(&shared.endpoint, config.row.node_id(), None, disk.table.view());

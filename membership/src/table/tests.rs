@@ -86,7 +86,7 @@ fn a_ticket_that_has_expired_lets_nobody_in_and_is_forgotten() {
     assert_eq!(table.view().tickets.tickets.len(), 2);
     assert_eq!(table.apply(&at_second(200, entering(2, 2))).node, 2);
     assert_eq!(table.view().tickets.tickets.len(), 1, "the expired one is gone");
-    // A refused row spends no use.
+    // A join that is refused does not spend a use of the ticket.
     let mut taken = machine(1);
     taken.control_address = "nowhere".into();
     let row = taken.encode_to_vec();

@@ -66,7 +66,7 @@ impl Token {
         if checksum(fields) != *sum {
             return Err(TokenError::Checksum);
         }
-        let mut fields = Fields(fields);
+        let mut fields = TokenReader(fields);
         let version = fields.byte("version")?;
         if version != VERSION {
             return Err(TokenError::Version(version));
@@ -84,9 +84,9 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 /// The unread bytes of a token.
-struct Fields<'a>(&'a [u8]);
+struct TokenReader<'a>(&'a [u8]);
 
-impl Fields<'_> {
+impl TokenReader<'_> {
     fn take(&mut self, length: usize, what: &'static str) -> Result<&[u8], TokenError> {
         let (taken, rest) = self.0.split_at_checked(length).ok_or(TokenError::Field(what))?;
         self.0 = rest;

@@ -23,7 +23,7 @@ pub struct TicketUse {
     /// The random id that the machine chose.
     #[prost(bytes = "vec", tag = "1")]
     pub machine: Vec<u8>,
-    /// The node id that it got.
+    /// The node id that the machine got.
     #[prost(uint32, tag = "2")]
     pub node: u32,
 }
@@ -37,7 +37,7 @@ pub struct Ticket {
     /// The expiry, in seconds since 1970.
     #[prost(uint64, tag = "2")]
     pub expires: u64,
-    /// The total number of machines that it admits.
+    /// The total number of machines that the ticket admits.
     #[prost(uint32, tag = "3")]
     pub uses: u32,
     /// The machines admitted so far.

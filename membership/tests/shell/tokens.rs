@@ -18,7 +18,7 @@ async fn who_has_a_token_joins_once_and_can_do_nothing_else() {
     use membership::rpc::{
         ChangeRequest, ReplaceVoter, ReplyBody, Request, RequestBody, RpcReply, UpdateRequest,
     };
-    let (dir, observers) = (tempfile::tempdir().unwrap(), Watchers::default());
+    let (dir, observers) = (tempfile::tempdir().unwrap(), HeartbeatAddresses::default());
     let one = start(1, 10, dir.path(), None, &observers).await;
     wait_for(&one.handle, "up alone", |view| states(view) == [NodeState::Up]).await;
     let token = one.handle.token_create(Duration::from_secs(600), 1).await.unwrap();

@@ -39,15 +39,15 @@ pub enum ChildReply {
 pub struct Child {
     /// The child's node.
     pub node: NodeId,
-    /// The span delegated to it.
+    /// The span delegated to the child.
     pub span: Span,
-    /// When it was last contacted, or last replied.
+    /// When the child was last contacted, or last replied.
     pub touched: Time,
     /// The number of attempts so far.
     pub asked: u32,
-    /// It was sent the transitions that it lacked.
+    /// The child was sent the transitions that it lacked.
     pub helped: bool,
-    /// The state of its acknowledgement.
+    /// The state of the child's acknowledgement.
     pub answer: ChildReply,
 }
 
@@ -73,7 +73,7 @@ pub struct Branch {
     pub news: bool,
 }
 
-/// The whole line.
+/// The span that covers all nodes.
 pub const WHOLE: Span = Span { low: 0, high: None };
 
 /// The span that holds exactly one position.
@@ -115,7 +115,7 @@ impl Child {
             ChildReply::Waiting if quiet < hop => RetryAction::Leave,
             ChildReply::Waiting if self.asked < ATTEMPTS_BEFORE_BYPASS => RetryAction::AskAgain,
             ChildReply::Waiting => RetryAction::TakeOver,
-            // Its heartbeat or acknowledgement was lost twice, or its next acknowledgement was lost.
+            // The child's heartbeat or acknowledgement was lost twice, or its next acknowledgement was lost.
             ChildReply::PassedOver if self.asked < ATTEMPTS_MAX && quiet >= hop * self.asked => {
                 RetryAction::AskAgain
             }
