@@ -14,32 +14,32 @@ use tokio::sync::watch;
 /// Two services of one daemon want the same identifier.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Duplicate {
-    /// On the daemon's socket.
+    /// A service name on the daemon's socket.
     #[error("two services are named {0:?}")]
     Name(&'static str),
-    /// On the fabric.
+    /// A service number on the fabric.
     #[error("two services have the number {0}")]
     Number(u16),
-    /// In the state directory.
+    /// A directory name in the node's state directory.
     #[error("two replicated services are stored in {0}/")]
     Directory(&'static str),
-    /// Of a Raft group.
+    /// The log id of a Raft group.
     #[error("two replicated services have the log id {0}; one's directory is a copy of the other's")]
     Log(u64),
 }
 
-/// A daemon has one. Clones share its registrations.
+/// The resources that a daemon shares with its services. A daemon has one; clones share its registrations.
 #[derive(Clone)]
 pub struct Context {
     /// This node.
     pub node: NodeId,
-    /// Its present incarnation.
+    /// This node's current incarnation.
     pub incarnation: Incarnation,
     /// The daemon's end of the fabric.
     pub endpoint: Endpoint,
     /// The membership views.
     pub views: watch::Receiver<Arc<View>>,
-    /// While it holds, the cluster has not declared this node DOWN.
+    /// This node's lease. While it is held, the cluster has not declared this node DOWN.
     pub lease: Lease,
     /// The node's state directory.
     pub state_dir: PathBuf,
@@ -47,7 +47,7 @@ pub struct Context {
     pub local: Registry,
     /// Carries the Raft messages of all groups.
     pub(crate) transport: Arc<Transport>,
-    /// Each as the error that a second claim gets.
+    /// The identifiers in use, each stored as the error that a second claim of it gets.
     claims: Arc<Mutex<BTreeSet<Duplicate>>>,
 }
 

@@ -23,19 +23,19 @@ use tokio::sync::{Mutex, Notify, SetOnce};
 
 /// A replicated service. Its commands are encoded requests, and their results encoded replies.
 pub trait Replicated: replog::StateMachine + Default {
-    /// Its directory in a member's state directory.
+    /// The name of the service's directory in a member's state directory.
     const NAME: &'static str;
-    /// From [`crate::numbers`].
+    /// The service's number on the fabric, from [`crate::numbers`].
     const NUMBER: ServiceId;
-    /// What this build understands.
+    /// The version of the service's protocol that this build supports.
     const VERSION: u32 = 0;
     /// Requests and replies share one protobuf message with the group's own fields. Only for the batch queue, whose released
     /// protocol is like that.
     const IS_FLAT: bool = false;
 
-    /// What callers send.
+    /// The request message that callers send.
     type Request: Message + Default + 'static;
-    /// What they get.
+    /// The reply message that callers get.
     type Reply: Message + Default + 'static;
 
     /// Runs a request on the leader. By default every request goes through the log.
@@ -63,33 +63,33 @@ pub trait Replicated: replog::StateMachine + Default {
     }
 }
 
-/// The same for every attempt at one request, so that the log applies it once.
+/// A request's id. It is the same for every retry, so that the log applies the request once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestId(u64);
 
 impl RequestId {
-    /// A new one.
+    /// Generates a new id.
     pub fn random() -> RequestId {
         RequestId(getrandom::u64().expect("the kernel has randomness"))
     }
 }
 
-/// A call has no reply.
+/// Why a call to a group got no reply.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There was no leader for ten seconds. A change may have been applied.
     #[error("most of the cluster's voters must be UP")]
     NoLeader,
-    /// The membership master's reason.
+    /// The membership master could not create the group, for the given reason.
     #[error("{0}")]
     CannotCreate(String),
-    /// See [`Replicated::required_version`].
+    /// The node with this id is too old for the request; see [`Replicated::required_version`].
     #[error("node {0} runs an older release")]
     Outdated(NodeId),
 }
 
 /// One node's part of a replicated service: always a client, and a member if the node is a voter. Clones share it.
-pub struct Group<M: Replicated>(Arc<Shared<M>>);
+pub struct Group<M: Replicated>(Arc<GroupState<M>>);
 
 impl<M: Replicated> Clone for Group<M> {
     fn clone(&self) -> Self {
@@ -105,7 +105,7 @@ type Interceptor<M> = Box<
         + Sync,
 >;
 
-struct Shared<M: Replicated> {
+struct GroupState<M: Replicated> {
     context: Context,
     search: LeaderSearch,
     /// The group's id and this node's log, once its store is open.
@@ -118,13 +118,13 @@ struct Shared<M: Replicated> {
 }
 
 impl<M: Replicated> Group<M> {
-    /// Starts it for the daemon's lifetime. Needs a tokio runtime.
+    /// Starts this node's part of the service, which runs as long as the daemon. Needs a tokio runtime.
     ///
     /// # Errors
-    /// Its name or number is in use.
+    /// The service's name or number is in use.
     pub fn start(context: &Context) -> Result<Group<M>, Duplicate> {
         context.claim(Duplicate::Directory(M::NAME))?;
-        let group = Group(Arc::new(Shared {
+        let group = Group(Arc::new(GroupState {
             context: context.clone(),
             search: LeaderSearch::default(),
             member: SetOnce::new(),
@@ -141,12 +141,13 @@ impl<M: Replicated> Group<M> {
         Ok(group)
     }
 
-    /// The context that it was started with.
+    /// The daemon's context.
     pub fn context(&self) -> &Context {
         &self.0.context
     }
 
-    /// Lets a flat service handle requests on the node that gets them. The `interceptor` returns those that are for the leader.
+    /// Lets a service with [`Replicated::IS_FLAT`] handle requests on the node that receives them. The `interceptor`
+    /// gives back the requests that are for the leader.
     pub fn intercept(
         &self,
         interceptor: impl Fn(M::Request) -> Result<BoxFuture<'static, M::Reply>, M::Request>

@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// After so many searches in vain, one asks all nodes.
+/// After this many failed searches among the likely members, the next search asks all nodes.
 const NARROW_SEARCHES: u32 = 15;
 
-/// What one node knows of a group. The default stands for no reply.
+/// One node's reply to a leader search. The default value stands for no reply.
 #[derive(Debug, Default)]
 pub struct Location {
-    /// That node leads.
+    /// True if the replying node is the leader.
     pub is_leader: bool,
-    /// The members, if that node is one.
+    /// The group's members, if the replying node is one of them.
     pub members: Vec<NodeId>,
 }
 
@@ -26,11 +26,11 @@ pub struct Location {
 #[derive(Default)]
 pub struct LeaderSearch {
     known: Mutex<Option<NodeId>>,
-    search: tokio::sync::Mutex<Search>,
+    search: tokio::sync::Mutex<SearchState>,
 }
 
 #[derive(Default)]
-struct Search {
+struct SearchState {
     ended: Option<Instant>,
     members: BTreeSet<NodeId>,
     narrow_left: u32,
@@ -49,7 +49,7 @@ impl LeaderSearch {
         *self.known.lock() = Some(leader);
     }
 
-    /// Updates the guess, unless a search has ended within `age`. Concurrent callers share one.
+    /// Searches for the leader, unless a search has ended within `age`. Concurrent callers share one search.
     pub async fn run<Locating: Future<Output = Location>>(
         &self,
         age: Duration,

@@ -17,9 +17,9 @@ use tokio::net::unix::UCred;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
-/// Connections whose hello is awaited at once; more wait in the listener's backlog.
+/// The maximum number of connections that have not sent their hello yet; more wait in the listener's backlog.
 const HELLOS_MAX: usize = 4_096;
-/// A silent client must not keep its place.
+/// A client that sends no hello within this time is dropped, so that it stops counting against [`HELLOS_MAX`].
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
@@ -30,7 +30,7 @@ pub enum Access {
     Anyone,
     /// A process that has not given up its right to see the cluster (`ssi cap`).
     Cluster,
-    /// Root, or the user who started the node, with the same right.
+    /// Root, or the user who started the node, if the process also has the right to see the cluster.
     Administrator,
 }
 

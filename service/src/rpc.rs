@@ -9,10 +9,10 @@ use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A call has no reply. Unless the node is DOWN, it may have been executed.
+/// Why a call got no reply. Unless the node is DOWN, the request may have been executed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Nothing was sent.
+    /// The node is DOWN, so nothing was sent.
     #[error("node {0} is DOWN")]
     Down(NodeId),
     /// The call timed out, the link broke, or the node lacks the service.

@@ -36,7 +36,7 @@ fn view(master: u32, voters: &[u32]) -> Arc<View> {
     Arc::new(View { master, voters: voters.into(), nodes: (1..=3).map(node).collect(), ..View::default() })
 }
 
-/// Dropping it is a crash.
+/// One node's daemon. Dropping it simulates a crash.
 struct Daemon {
     context: Context,
     views: watch::Sender<Arc<View>>,
@@ -49,7 +49,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Each node takes one of the `masters` for the membership master.
+    /// Starts three nodes. `masters` has the node that each believes to be the membership master.
     fn start(masters: [u32; 3]) -> Cluster {
         let mut cluster = Cluster { daemons: [None, None, None], root: tempfile::tempdir().unwrap() };
         (1..).zip(masters).for_each(|(node, master)| cluster.start_node(node, view(master, &[1, 2, 3])));
@@ -85,7 +85,7 @@ impl Cluster {
         self.daemons[node as usize - 1] = Some(Daemon { context, views, _runtime: runtime });
     }
 
-    /// Returns when its log has stopped too.
+    /// Kills a node's daemon, and waits until its Raft log has stopped too.
     fn kill(&mut self, node: u32) {
         self.daemons[node as usize - 1] = None;
         let store = self.dir(node).join("counter");

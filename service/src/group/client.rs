@@ -80,7 +80,7 @@ impl<M: Replicated> Group<M> {
         }
     }
 
-    /// `None` if the node does not reply.
+    /// Sends a control message to `node`; `None` if the node does not reply.
     pub(super) async fn control(&self, node: NodeId, control: Control, group: u64) -> Option<wire::Reply> {
         let request = wire::Request { control: Some(control), group, ..Default::default() };
         self.context().call(node, M::NUMBER, &request, CALL_TIMEOUT).await.ok()

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
-/// How often the leader repeats what may have been lost.
+/// How often the leader checks the group's voters, and wakes its task to repeat what may have been lost.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// This node does not lead, or not yet. A change may still be applied.
@@ -66,7 +66,8 @@ impl<M: Replicated> Leader<M> {
         self.log.read(read).await.map_err(|_| NotLeader)
     }
 
-    /// Returns after a change of the state or of the membership view, and every two seconds. For one task.
+    /// Returns after a change of the state or of the membership view, and every two seconds. Only one task may wait
+    /// here.
     pub async fn changed(&self) {
         self.group.0.changed.notified().await;
     }
@@ -86,14 +87,14 @@ impl<M: Replicated> Leader<M> {
         self.log.voters().borrow().voters.clone()
     }
 
-    /// Most of the cluster's voters must be the group's.
+    /// Fails unless a majority of the cluster's voters are voters of this group.
     fn require_replicas(&self) -> Result<(), NotLeader> {
         let view = self.context().view();
         let replicas = self.voters().iter().filter(|member| view.voters.contains(&member.node.0)).count();
         if replicas > view.voters.len() / 2 { Ok(()) } else { Err(NotLeader) }
     }
 
-    /// Makes the cluster's voters the group's.
+    /// Reconfigures the group so that its voters are the cluster's voters.
     async fn follow_voters(&self) {
         let _guard = self.group.0.reconfiguring.lock().await;
         // A read succeeds once a leader has committed in its term, which a change of voters needs too.
@@ -117,7 +118,8 @@ impl<M: Replicated> Leader<M> {
         self.group.0.changed.notify_one();
     }
 
-    /// A node that does not reply stays the member that it is `known` as.
+    /// Asks `node` to join the group, and returns its Raft identity. If it does not reply, its `known` identity is
+    /// kept.
     async fn invite(&self, node: NodeId, known: Option<Member>, version: u32) -> Option<Member> {
         if known.is_none() && self.version_of(node).await? < version {
             tracing::warn!("node {node} must be upgraded before it can hold a replica of {}", M::NAME);
@@ -129,7 +131,7 @@ impl<M: Replicated> Leader<M> {
     }
 }
 
-/// Stops the log's threads with the runtime.
+/// Stops the log's threads when dropped, as happens when the tokio runtime shuts down.
 struct StopOnDrop<M: 'static>(Handle<M>);
 
 impl<M> Drop for StopOnDrop<M> {
@@ -163,7 +165,7 @@ impl<M: Replicated> Group<M> {
         Some(Leader { group: self.clone(), id, log })
     }
 
-    /// Runs for as long as this node's member.
+    /// Keeps the group's voters up to date, for as long as this node's Raft member runs.
     pub(super) async fn maintain(self, log: Handle<M>) {
         let Some(leader) = self.as_leader() else { return };
         let (mut views, mut leadership, _stop) =

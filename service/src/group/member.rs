@@ -15,7 +15,8 @@ pub(super) struct NewStore {
     is_founder: bool,
 }
 
-/// Few heartbeats, for the sake of idle nodes. The lease keeps its default: members of release 0.1 elect after 400 ms.
+/// Lengthens the Raft heartbeat interval, to spare idle nodes. The lease keeps its default, because members of release
+/// 0.1 elect after 400 ms.
 fn tune(config: &mut replog::Config) {
     config.heartbeat = Duration::from_millis(400);
     config.election_min = Duration::from_millis(1_500);
@@ -56,7 +57,7 @@ impl<M: Replicated> Group<M> {
         reply.encode_to_vec().into()
     }
 
-    /// `None` if this node cannot execute it.
+    /// Executes a request; `None` if this node cannot, as when it is not the leader.
     async fn execute(&self, id: RequestId, request: Option<M::Request>) -> Option<M::Reply> {
         let request = match self.0.interceptor.get() {
             Some(interceptor) => match interceptor(request?) {
@@ -78,7 +79,7 @@ impl<M: Replicated> Group<M> {
         Ok(disk)
     }
 
-    /// `None` if it is not for this node to do, or not now.
+    /// Creates the group. `None` if this node is not the membership master, a group exists, or too few voters reply.
     async fn create(&self, group: u64) -> Option<Result<replog::DiskId, StoreError>> {
         let view = self.context().view();
         let probes = view.nodes.iter().map(|node| self.control(node.node_id(), Control::Probe(()), 0));
@@ -96,12 +97,12 @@ impl<M: Replicated> Group<M> {
         Some(self.open_in_task(NewStore { group, is_founder: true }).await)
     }
 
-    /// So that a caller's timeout cannot drop a log that has started.
+    /// Opens the store in a task of its own, so that a caller's timeout cannot drop a log that has started.
     async fn open_in_task(&self, new: NewStore) -> Result<replog::DiskId, StoreError> {
         tokio::spawn(self.clone().open(Some(new))).await.unwrap_or(Err(StoreError::Stopping))
     }
 
-    /// Starts this node's member, unless it runs.
+    /// Starts this node's Raft member, unless it runs already.
     pub(super) async fn open(self, new: Option<NewStore>) -> Result<replog::DiskId, StoreError> {
         let _alone = self.0.opening.lock().await;
         if let Some((_, log)) = self.0.member.get() {
@@ -118,7 +119,7 @@ impl<M: Replicated> Group<M> {
         Ok(disk)
     }
 
-    /// Blocks.
+    /// Creates the store if asked to, and starts the Raft log. Blocks on disk I/O.
     fn start_log(&self, new: Option<NewStore>) -> Result<(u64, replog::Handle<M>), StoreError> {
         let (store, context) = (self.store(), self.context());
         if let Some(NewStore { group, is_founder }) = new.filter(|_| !store.exists()) {

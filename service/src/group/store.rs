@@ -8,22 +8,22 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Added to the name of a replica from before a recovery.
+/// The suffix with which a replica's directory is renamed when the cluster is recovered from another node.
 const SET_ASIDE: &str = "before-recovery";
 
 /// A replica cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// In this directory.
+    /// An I/O error in this directory.
     #[error("{}: {}", .0.display(), .1)]
     Io(PathBuf, #[source] io::Error),
-    /// Of the log in this directory.
+    /// An error of the Raft log in this directory.
     #[error("{}: {}", .0.display(), .1)]
     Log(PathBuf, #[source] replog::Error),
-    /// A node joins only one group of a service.
+    /// This directory holds a replica of another group; a node joins only one group of a service.
     #[error("{} belongs to another group than the one that asks this node to join", .0.display())]
     OtherGroup(PathBuf),
-    /// Its log id is in use.
+    /// The group's log id is in use.
     #[error(transparent)]
     Duplicate(#[from] Duplicate),
     /// The runtime is shutting down.
@@ -45,7 +45,7 @@ impl Store {
 
     pub fn create(&self, group: u64, node: NodeId, is_founder: bool) -> Result<(), StoreError> {
         let write_group = || {
-            // It may hold users' data.
+            // The directory is private, because the log may hold users' data.
             DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
             let mut file = File::create(self.0.join("group"))?;
             writeln!(file, "{group}")?;

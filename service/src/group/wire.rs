@@ -8,7 +8,7 @@ use prost::{Message, Oneof};
 pub struct Request {
     #[prost(oneof = "Control", tags = "10, 11, 13")]
     pub control: Option<Control>,
-    /// For `Join` and `Create`.
+    /// The group's id, for `Join` and `Create`.
     #[prost(uint64, tag = "20")]
     pub group: u64,
     /// See [`super::RequestId`].
@@ -18,12 +18,13 @@ pub struct Request {
     pub body: Option<Bytes>,
 }
 
+/// A request that the group handles itself, instead of its service.
 #[derive(Clone, Copy, PartialEq, Oneof)]
 pub enum Control {
     /// To any node: does it know of a group?
     #[prost(message, tag = "10")]
     Probe(()),
-    /// To any node: start a member, and name its disk.
+    /// To any node: start a Raft member, and reply with its disk id.
     #[prost(message, tag = "11")]
     Join(()),
     /// To the membership master: create the group if there is none.
@@ -46,7 +47,7 @@ pub struct Reply {
     /// The node's [`Replicated::VERSION`].
     #[prost(uint32, tag = "115")]
     pub version: u32,
-    /// After `Probe`, as is the next.
+    /// In the reply to `Probe`, like `members`: true if the node is the group's leader.
     #[prost(bool, tag = "200")]
     pub is_leader: bool,
     #[prost(uint32, repeated, tag = "201")]
