@@ -18,19 +18,19 @@ mod wireup;
 use crate::KILL_GRACE;
 use crate::protocol::{Decoder, Mpi, Order, OrderFrame, Plan, Report, ReportFrame};
 use affinity::Affinity;
-use io::Sender;
+use io::FrameWriter;
 use pm::sys::signal;
 use pmix::Pmix;
-use ranks::{Ranks, Starter};
+use ranks::{RankStarter, Ranks};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{self, Resource, Rlimit, Signal, WaitOptions};
-use spawn::{Failure, Inherited, Program};
+use spawn::{InheritedAttributes, Program, StartFailure};
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
-use stdio::Collector;
+use stdio::OutputCollector;
 use wireup::Wireup;
 
 /// The name under which the `ssi` binary acts as a job agent.
@@ -38,7 +38,7 @@ pub const NAME: &str = "ssi-job-agent";
 
 /// Ranks started between two rounds of the event loop.
 const START_BATCH: usize = 24;
-/// Between rounds of SIGKILL: a process may fork while the list is read.
+/// The interval between rounds of SIGKILL, which repeat because a process may fork while the process list is read.
 const KILL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long idle processes may keep the output of a finished job open.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -56,7 +56,7 @@ enum Error {
     #[error("hwloc cannot read the topology; check the HWLOC_* variables")]
     Topology,
     #[error(transparent)]
-    TooWide(#[from] crate::binding::TooWide),
+    TooWide(#[from] crate::binding::NotEnoughCpus),
     #[error(transparent)]
     Attach(#[from] crate::allocation::CommandError),
     #[error(transparent)]
@@ -75,7 +75,7 @@ fn detail(error: &dyn std::error::Error) -> String {
     error.source().unwrap_or(error).to_string()
 }
 
-/// Runs the agent: `ssi-job-agent JOB NODE-INDEX`. It ends as its first failed rank did, for the usage record.
+/// Runs the agent: `ssi-job-agent JOB NODE-INDEX`. It exits the way its first failed rank did, for the usage record.
 pub fn main(arguments: &[OsString]) -> u8 {
     let Some(node) = arguments.get(2).and_then(|word| word.to_str()?.parse().ok()) else {
         eprintln!("{NAME}: only ssirun starts this program");
@@ -94,7 +94,7 @@ pub fn main(arguments: &[OsString]) -> u8 {
     }
 }
 
-/// Raises a soft limit to the hard one, and returns what it was.
+/// Raises a soft resource limit to the hard limit, and returns the old limits.
 fn raise(resource: Resource) -> Rlimit {
     let before = process::getrlimit(resource);
     let _ = process::setrlimit(resource, Rlimit { current: before.maximum, ..before });
@@ -112,7 +112,7 @@ fn receive(channel: &OwnedFd, decoder: &mut Decoder) -> Result<(), Error> {
 }
 
 /// The timers of an aborted job.
-struct Abort {
+struct AbortTimers {
     next_kill: Instant,
     /// A process that has become another user's, or hangs in the kernel, is not waited for beyond this.
     give_up: Instant,
@@ -121,17 +121,17 @@ struct Abort {
 struct Agent {
     plan: Plan,
     node: u32,
-    channel: Sender,
+    channel: FrameWriter,
     orders: Decoder,
     signals: OwnedFd,
     ranks: Ranks,
     /// Local ranks that have not been started.
     unstarted: std::ops::Range<usize>,
-    output: Collector,
+    output: OutputCollector,
     wireup: Wireup,
     /// When queued reports must be sent.
     report_due: Option<Instant>,
-    abort: Option<Abort>,
+    abort: Option<AbortTimers>,
     is_finishing: bool,
     has_children: bool,
     first_failure: i32,
@@ -150,14 +150,14 @@ impl Agent {
         // A batch system signals the whole session; what is meant for the ranks must not end the agent.
         signal::block_all();
         process::set_child_subreaper(Some(process::getpid()))?;
-        let output = Collector::new(rustix::stdio::stdout().try_clone_to_owned()?)?;
+        let output = OutputCollector::new(rustix::stdio::stdout().try_clone_to_owned()?)?;
         // Whatever a library prints must stay out of the frames.
         rustix::stdio::dup2_stdout(rustix::stdio::stderr())?;
         let ranks = Ranks::new(plan.ranks_of(node));
         Ok(Agent {
             wireup: Wireup::new(&plan, &ranks)?,
             unstarted: 0..ranks.numbers.len(),
-            channel: Sender::new(channel)?,
+            channel: FrameWriter::new(channel)?,
             signals: signal::listen()?,
             plan,
             node,
@@ -173,7 +173,7 @@ impl Agent {
     }
 
     fn run(mut self) -> Result<i32, Error> {
-        // Kept to the end: it holds the claims on the cores.
+        // `starter` lives until the agent ends, because it holds the reservations of the cores.
         let mut starter = self.prepare().map_err(|error| self.cancel_starts(255, &error.to_string())).ok();
         let served = self.serve(&mut starter);
         let give_up = Instant::now() + KILL_GRACE;
@@ -185,10 +185,11 @@ impl Agent {
         served.map(|()| self.first_failure)
     }
 
-    fn prepare(&mut self) -> Result<Starter, Error> {
+    fn prepare(&mut self) -> Result<RankStarter, Error> {
         raise(Resource::Memlock);
         let Plan { ignored_signals, blocked_signals, .. } = self.plan;
-        let inherited = Inherited { ignored_signals, blocked_signals, open_files: raise(Resource::Nofile) };
+        let inherited =
+            InheritedAttributes { ignored_signals, blocked_signals, open_files: raise(Resource::Nofile) };
         self.join_batch_job()?;
         let count = self.ranks.numbers.len();
         let affinity = Affinity::choose(&self.plan, self.node, count)?;
@@ -213,7 +214,7 @@ impl Agent {
                 )
             });
         }
-        Ok(Starter {
+        Ok(RankStarter {
             affinity,
             programs,
             inherited,
@@ -240,7 +241,7 @@ impl Agent {
         Ok(())
     }
 
-    fn serve(&mut self, starter: &mut Option<Starter>) -> Result<(), Error> {
+    fn serve(&mut self, starter: &mut Option<RankStarter>) -> Result<(), Error> {
         loop {
             while let Some(OrderFrame { order }) = self.orders.pop()? {
                 order.into_iter().for_each(|order| self.obey(order));
@@ -334,7 +335,7 @@ impl Agent {
         self.output.sender.flush()
     }
 
-    fn start_some(&mut self, starter: &mut Starter) -> Result<(), Error> {
+    fn start_some(&mut self, starter: &mut RankStarter) -> Result<(), Error> {
         for local in self.unstarted.clone().take(START_BATCH) {
             if self.plan.dry_run {
                 self.unstarted.next();
@@ -344,7 +345,7 @@ impl Agent {
             let rank = self.ranks.numbers[local];
             let socket = environment::has_pmi1(&self.plan).then(|| self.wireup.socket(local)).transpose();
             match socket
-                .map_err(Failure::Fork)
+                .map_err(StartFailure::Fork)
                 .and_then(|socket| starter.start(&self.plan, rank, local, &mut self.output, socket))
             {
                 Ok(pid) => {
@@ -383,7 +384,7 @@ impl Agent {
             && let Err(error) = action(pmix, &self.plan)
         {
             self.report(Report::Failed(self.ranks.event(0, 255, error.to_string())));
-            // Before the ranks bury the cause under messages of their own.
+            // Abort the ranks now, before their own error messages hide the cause.
             self.obey(Order::Abort(libc::SIGTERM));
             self.wireup.pmix = None;
         }
@@ -403,7 +404,7 @@ impl Agent {
                     descendants::signal(&[Signal::TERM, Signal::CONT]);
                     next_kill += self.plan.kill_grace();
                 }
-                self.abort = Some(Abort { next_kill, give_up: next_kill + KILL_GRACE });
+                self.abort = Some(AbortTimers { next_kill, give_up: next_kill + KILL_GRACE });
             }
             Order::Finish(()) => {
                 self.is_finishing = true;
@@ -475,7 +476,7 @@ impl Agent {
                 other => return self.has_children = other.is_ok(),
             };
             let Some(local) = self.ranks.ended(pid) else { continue };
-            // What it said before it ended comes first.
+            // Handle the rank's last PMI messages before reporting its exit.
             self.wireup.read(local, &mut self.ranks);
             self.wireup.serve_pmix(&mut self.ranks);
             self.report_wireup();

@@ -7,7 +7,7 @@ mod slurm;
 mod step;
 mod threads;
 
-pub(crate) use attachment::{Attachment, Notice};
+pub(crate) use attachment::{BatchAttachment, BatchNotice};
 
 use crate::hosts::{Error, Host, Resolver};
 use base::NodeId;
@@ -15,9 +15,11 @@ use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Beside the node file of the cluster's own queue: a host file with the job's cores on each node.
+/// The name of a file that the cluster's own queue puts beside the node file: a host file with the job's cores on each
+/// node.
 pub const CORES_FILE: &str = "cores";
-/// Beside it too, if the job's chunks differ in `ompthreads`: its lines, each followed by that number.
+/// The name of a file beside the node file, if the job's chunks differ in `ompthreads`. It has the node file's lines,
+/// each followed by that rank's thread count.
 pub const THREADS_FILE: &str = "threads";
 /// Set by the cluster's own queue: the seconds between SIGTERM and SIGKILL.
 pub const KILL_DELAY_VARIABLE: &str = "SSI_KILL_DELAY";
@@ -37,11 +39,11 @@ pub enum System {
 /// What a batch job may use.
 #[derive(Clone, Debug)]
 pub struct Allocation {
-    /// Whose job it is.
+    /// The batch system that runs the job.
     pub system: System,
-    /// Its id there.
+    /// The job's id in the batch system.
     pub job: String,
-    /// The slots in order. `max_slots` is the number of CPUs that it has on the node.
+    /// The job's slots, in order. `max_slots` is the number of CPUs that the job has on the node.
     pub hosts: Vec<Host>,
 }
 
@@ -50,7 +52,7 @@ fn variable(name: &str) -> Option<String> {
 }
 
 impl Allocation {
-    /// True if the environment describes one.
+    /// True if the environment variables describe a batch allocation.
     pub fn is_present() -> bool {
         variable("PBS_NODEFILE").or_else(slurm::node_list).is_some()
     }
@@ -100,7 +102,7 @@ impl Allocation {
     }
 }
 
-/// One of the site's commands failed.
+/// A command of the batch system failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{program} failed: {reason}")]
 pub(crate) struct CommandError {
@@ -108,7 +110,7 @@ pub(crate) struct CommandError {
     reason: String,
 }
 
-/// Runs one of the site's commands and returns what it prints.
+/// Runs a command of the batch system and returns its output.
 pub(crate) fn output_of(command: &mut Command) -> Result<String, CommandError> {
     let reason = match command.stdin(Stdio::null()).output() {
         Ok(output) if output.status.success() => {

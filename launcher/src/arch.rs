@@ -29,7 +29,7 @@ pub enum Error {
     OtherNode { node: String, arch: String, wanted: String },
 }
 
-/// Accepts Debian's names too.
+/// Parses an architecture's name. Accepts Debian's names too.
 pub fn parse(text: &str) -> Result<String, String> {
     let lower = text.to_ascii_lowercase();
     let name = match lower.as_str() {
@@ -42,7 +42,7 @@ pub fn parse(text: &str) -> Result<String, String> {
     if known.contains(&name) { Ok(name.into()) } else { Err(format!("expected one of {}", known.join(", "))) }
 }
 
-/// The architecture of an ELF file with this start.
+/// The architecture that this ELF header names.
 fn of_header(header: &[u8; 20]) -> Option<&'static str> {
     let machine = [header[18], header[19]];
     let machine = if header[5] == 2 { u16::from_be_bytes(machine) } else { u16::from_le_bytes(machine) };
@@ -72,7 +72,7 @@ pub(crate) fn is_foreign(path: &Path) -> bool {
 #[derive(Debug)]
 pub struct Builds {
     program: PathBuf,
-    /// The same, seen from our working directory.
+    /// The program's path, relative to our working directory.
     path: PathBuf,
     /// What the file itself is built for; `None` if it does not exist.
     own: Option<&'static str>,

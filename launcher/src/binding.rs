@@ -24,7 +24,7 @@ pub enum Level {
 /// How ranks are laid out on a node.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Binding {
-    /// Consecutive ranks go round the objects of this level.
+    /// Consecutive ranks are placed round-robin on the topology objects of this [`Level`].
     #[prost(enumeration = "Level", tag = "1")]
     pub map_by: i32,
     /// A rank may use all of the objects of this level that hold its cores.
@@ -48,17 +48,17 @@ pub(crate) const L1_CACHES: usize = 7;
 /// Where a bound rank runs, in the notation of PMIx.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Locality {
-    /// The logical indices of the objects that it touches: `SK0:L30:CR2-3`.
+    /// The logical indices of the topology objects that the rank is bound to: `SK0:L30:CR2-3`.
     pub objects: String,
-    /// `hwloc:4-7`.
+    /// The rank's CPU set, such as `hwloc:4-7`.
     pub cpus: String,
-    /// How many earlier ranks of the node are in its socket. Open MPI chooses a network adapter by it.
+    /// The number of lower ranks on the same socket. Open MPI chooses a network adapter by it.
     pub package_rank: u16,
 }
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("a rank needs {needed} CPUs but only {available} are available; lower --cpus-per-task")]
-pub(crate) struct TooWide {
+pub(crate) struct NotEnoughCpus {
     needed: usize,
     available: usize,
 }
@@ -93,12 +93,12 @@ impl Topology {
         allowed: &Cpus,
         ranks: usize,
         mut claim: impl FnMut(&Cpus) -> bool,
-    ) -> Result<Vec<Cpus>, TooWide> {
+    ) -> Result<Vec<Cpus>, NotEnoughCpus> {
         let by_thread = [binding.map_by(), binding.bind_to()].contains(&Level::Thread);
         let units = self.objects(if by_thread { Level::Thread } else { Level::Core }, allowed);
         let width = binding.width.max(1) as usize;
         if width > units.len() {
-            return Err(TooWide { needed: width, available: units.len() });
+            return Err(NotEnoughCpus { needed: width, available: units.len() });
         }
         let domains = match binding.map_by() {
             Level::Core if by_thread => self.objects(Level::Core, allowed),
@@ -116,7 +116,7 @@ impl Topology {
                 else {
                     break;
                 };
-                // A failed claim counts the other job as the first user.
+                // If the claim fails, another job has this core, and counts as its first user.
                 users[unit] += 1;
                 if users[unit] > 1 || claim(&units[unit]) {
                     chosen.push(unit);
@@ -162,7 +162,7 @@ impl Topology {
         ranks.iter().map(locality).collect()
     }
 
-    /// `socket 1 core 4-5 cpu 8-11`.
+    /// Describes a CPU set for the user: `socket 1 core 4-5 cpu 8-11`.
     pub fn describe(&self, cpus: &Cpus) -> String {
         let list = |numbers: Vec<u32>| ranges(&numbers).replace(' ', "");
         let touched = |level: Level| {
@@ -183,7 +183,7 @@ mod tests {
     use super::Level::{Core, Numa, Package, Thread};
     use super::*;
 
-    /// Two sockets of two cores; core n has the threads n and n + 4.
+    /// Binds ranks on a machine with two sockets of two cores; core n has the threads n and n + 4.
     fn assign(map_by: Level, bind_to: Level, width: u32, ranks: usize, taken: &[u32]) -> Vec<Vec<u32>> {
         let mut topology = Topology::default();
         topology.0[Package as usize] = vec![[0, 1, 4, 5].into(), [2, 3, 6, 7].into()];

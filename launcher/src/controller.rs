@@ -9,19 +9,19 @@ mod requests;
 mod spawn;
 mod worlds;
 
-use crate::allocation::{Attachment, Notice};
+use crate::allocation::{BatchAttachment, BatchNotice};
 use crate::job::{Config, Effect, Event, Job, Severity, ranges};
 use crate::pmi::{Names, Phase};
-use crate::protocol::{Chunk, Modex, Order, Plan, RankEvent, Report, ReportFrame};
+use crate::protocol::{Modex, Order, OutputChunk, Plan, RankEvent, Report, ReportFrame};
 use crate::registry::{self, Control, JobInfo, Registration, Share};
 use crate::{Error, KILL_GRACE, Launch};
-use agents::{Agents, Link};
+use agents::{AgentLink, Agents};
 use base::{NodeId, Time};
 use directory::Directory;
 use fences::Fences;
-use input::Forwarder;
+use input::StdinForwarder;
 use libc::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
-use output::{FileError, Merger};
+use output::{FileError, OutputMerger};
 use pm::client::{Credit, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome};
 use pm::wire::{CHANNEL, STDERR, STDOUT, StatusChange, TaskSpec};
 use requests::WaitingSpawn;
@@ -42,7 +42,7 @@ const TIMED_OUT: u8 = 124;
 pub(crate) struct Controller<'a> {
     launch: &'a Launch,
     socket: &'a Path,
-    /// That of the first world.
+    /// The plan of the job's first world, which is the ranks that `ssirun` itself starts.
     plan: Plan,
     worlds: Worlds,
     job: Job,
@@ -53,31 +53,31 @@ pub(crate) struct Controller<'a> {
     spawns: Vec<WaitingSpawn>,
     /// A rank has ended since the waiting spawns were tried.
     has_new_slots: bool,
-    input: Forwarder,
-    output: Merger,
+    input: StdinForwarder,
+    output: OutputMerger,
     signals: Signals,
     registration: Registration,
-    attachment: Option<Attachment<'a>>,
+    attachment: Option<BatchAttachment<'a>>,
     start: Instant,
     wake: Option<Instant>,
     timeout: Option<Instant>,
     last_progress: Instant,
-    /// What the agents were last told of an abort.
+    /// The severity of the last abort order that was sent to the agents.
     aborted: Option<Severity>,
     was_interrupted: bool,
-    /// Set once all ranks are over.
+    /// The job's exit code, set once all ranks have ended.
     code: Option<u8>,
     /// Why the job failed. Printed last, behind the ranks' output.
     verdict: Option<String>,
     has_lost_output: bool,
     bindings: BTreeMap<u32, String>,
     warnings: BTreeSet<String>,
-    /// Reports received, except that of each rank's exit.
+    /// The number of reports received from agents, not counting rank exits.
     messages: u64,
 }
 
 /// What the ranks of these agents occupy on each node.
-fn shares<'a>(launch: &Launch, links: impl IntoIterator<Item = &'a Link>) -> Vec<Share> {
+fn shares<'a>(launch: &Launch, links: impl IntoIterator<Item = &'a AgentLink>) -> Vec<Share> {
     let mut by_node: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
     links.into_iter().for_each(|link| by_node.entry(link.node).or_default().extend(&link.ranks));
     let mut by_node = Vec::from_iter(by_node);
@@ -99,7 +99,7 @@ impl<'a> Controller<'a> {
     ) -> Result<Self, Error> {
         let here = TaskSpec::from_here(Vec::new())?;
         let (plan, nodes) = launch.plan(&here)?;
-        let attachment = launch.allocation.as_ref().map(Attachment::new);
+        let attachment = launch.allocation.as_ref().map(BatchAttachment::new);
         // Caught before the first rank starts, so that ^C always ends the job in order.
         let signals =
             Signals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
@@ -127,8 +127,8 @@ impl<'a> Controller<'a> {
             directory: Directory::default(),
             spawns: Vec::new(),
             has_new_slots: false,
-            input: Forwarder::new(&plan),
-            output: Merger::new(launch, &plan),
+            input: StdinForwarder::new(&plan),
+            output: OutputMerger::new(launch, &plan),
             registration: Registration::new(socket, reservation, info),
             wake: None,
             timeout: launch.timeout.and_then(|timeout| start.checked_add(timeout)),
@@ -153,7 +153,7 @@ impl<'a> Controller<'a> {
         Ok(controller)
     }
 
-    /// Starts the agents of the world whose links were added last.
+    /// Starts the agents of the newest world, whose links have been added already.
     fn start_world(&mut self, mut plan: Plan, nodes: &[NodeId]) -> Result<(), Error> {
         self.attachment.iter().for_each(|attachment| attachment.extend(&mut plan, nodes));
         self.worlds.add(&plan, (self.agents.links.len() - nodes.len()) as u32);
@@ -194,7 +194,7 @@ impl<'a> Controller<'a> {
     /// Waits for one round of events and handles them.
     fn step(&mut self) -> Result<(), Error> {
         self.agents.flush(!self.output.outputs.is_waiting());
-        let batch = self.attachment.as_ref().and_then(Attachment::deadline);
+        let batch = self.attachment.as_ref().and_then(BatchAttachment::deadline);
         let deadlines = [
             self.wake,
             self.timeout,
@@ -255,15 +255,15 @@ impl<'a> Controller<'a> {
         }
         for notice in self.attachment.as_mut().map(|attachment| attachment.check(now)).unwrap_or_default() {
             match notice {
-                Notice::Abort(why) => self.fail(128 + SIGTERM as u8, why),
-                Notice::Signal(number) => self.forward(number),
+                BatchNotice::Abort(why) => self.fail(128 + SIGTERM as u8, why),
+                BatchNotice::Signal(number) => self.forward(number),
             }
         }
         self.tick_requests(now);
         let written = self.output.tick(now);
         self.check_written(written);
         if self.give_up_at().is_some_and(|at| at <= now) {
-            // After a signal, a reader that has stopped reading does not hold us either.
+            // After a signal, stop waiting for a blocked reader of our output too.
             self.output.outputs = pm::client::Outputs::here();
             self.last_progress = now;
             self.agents.alive.clone().into_iter().for_each(|node| self.drop_agent(node));
@@ -281,7 +281,7 @@ impl<'a> Controller<'a> {
 
     fn fail(&mut self, code: u8, why: String) {
         if self.code.is_some() && self.aborted.is_none() {
-            // Only what the ranks left behind is still running.
+            // All ranks have ended; only processes that they left behind still run.
             (self.code, self.verdict) = (Some(code), Some(format!("ssirun: {why}")));
             return self.abort(Severity::Terminate);
         }
@@ -331,7 +331,7 @@ impl<'a> Controller<'a> {
             SIGCONT | SIGUSR1 | SIGUSR2 => self.forward(number),
             SIGTSTP => {
                 self.forward(SIGSTOP);
-                // Should this fail, SIGCONT still wakes the job.
+                // If this fails, SIGCONT still resumes the job.
                 let _ =
                     rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::STOP);
             }
@@ -350,7 +350,7 @@ impl<'a> Controller<'a> {
     fn forward(&mut self, number: i32) {
         self.agents.broadcast(Order::Signal(number));
         if matches!(number, SIGSTOP | SIGCONT) {
-            // We may be stopped ourselves next.
+            // Flush now, because this process may be stopped next.
             self.agents.flush(false);
             self.agents.tasks.flush(FLUSH_TIMEOUT);
             self.registration.set_stopped(number == SIGSTOP);
@@ -410,7 +410,7 @@ impl<'a> Controller<'a> {
             link.chunks.push(data);
             link.unacknowledged += data.len();
         }
-        while let Some(mut chunk) = self.agents.links[node as usize].chunks.pop::<Chunk>()? {
+        while let Some(mut chunk) = self.agents.links[node as usize].chunks.pop::<OutputChunk>()? {
             chunk.rank += self.agents.links[node as usize].first_rank;
             let written = self.output.push(chunk);
             self.check_written(written);
@@ -428,18 +428,19 @@ impl<'a> Controller<'a> {
         }
     }
 
-    /// Forgets an agent that has not ended in order, and writes its ranks' partial lines.
+    /// Drops an agent that has not exited cleanly, and writes its ranks' partial lines.
     fn drop_agent(&mut self, node: u32) {
         self.agents.forget(node);
         for rank in self.agents.links[node as usize].ranks.clone() {
             for stderr in [false, true] {
-                let written = self.output.push(Chunk { rank, stderr, end: true, ..Chunk::default() });
+                let written =
+                    self.output.push(OutputChunk { rank, stderr, end: true, ..OutputChunk::default() });
                 self.check_written(written);
             }
         }
     }
 
-    /// Prints a warning, unless that has been done for any node.
+    /// Prints a warning, unless the same text was already printed for another node.
     fn warn(&mut self, agent: u32, text: String) {
         if self.warnings.insert(text.clone()) {
             self.output.outputs.say(&format!("ssirun: {}: {text}", self.agents.links[agent as usize].name));
@@ -447,7 +448,7 @@ impl<'a> Controller<'a> {
     }
 
     fn on_report(&mut self, node: u32, mut report: Report) {
-        let Link { world, first_rank, .. } = self.agents.links[node as usize];
+        let AgentLink { world, first_rank, .. } = self.agents.links[node as usize];
         if let Report::Exited(event)
         | Report::NotStarted(event)
         | Report::Aborted(event)

@@ -1,18 +1,18 @@
 //! Why a job cannot be run.
 
-/// What is wrong with a job before its first rank starts, or with the machinery under it.
+/// An error in a job's description, or in starting it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The program's name is missing.
     #[error("no program to run")]
     NoProgram,
-    /// No place for any rank.
+    /// The job has no ranks.
     #[error("a job needs at least one rank")]
     NoRanks,
     /// More ranks than one job may have.
     #[error("{asked} ranks are asked for; one job has at most {max}")]
     TooManyRanks {
-        /// How many were asked for.
+        /// The number of ranks requested.
         asked: usize,
         /// [`crate::RANKS_MAX`].
         max: usize,

@@ -20,11 +20,12 @@ const NAME_BYTES_MAX: usize = 255;
 #[derive(Debug, thiserror::Error)]
 #[error("{place}: {problem}")]
 pub struct Error {
-    /// The option or variable, or the file and line.
+    /// Where the list came from: the option or variable, or the file and line.
     place: String,
     problem: Problem,
 }
 
+/// What is wrong with a host list.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Problem {
     #[error("cannot read this host file: {0}")]
@@ -64,9 +65,9 @@ fn excerpt(text: &str) -> String {
 pub struct Host {
     /// The node.
     pub node: NodeId,
-    /// Its name as the list spells it.
+    /// The node's name as the host list spells it.
     pub spelling: String,
-    /// Consecutive ranks that it takes, if stated.
+    /// The number of consecutive ranks that this entry takes, if stated.
     pub slots: Option<u32>,
     /// The most ranks that the node may get, if stated.
     pub max_slots: Option<u32>,
@@ -189,7 +190,7 @@ pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
     list.split(separates).filter(|word| !word.is_empty())
 }
 
-/// Text as editors save it: UTF-8 or UTF-16, with or without a byte order mark, with any line ends.
+/// Decodes text as editors save it: UTF-8 or UTF-16, with or without a byte order mark, with any line ends.
 pub fn decode_text(bytes: &[u8]) -> String {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         String::from_utf16_lossy(&bytes.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())

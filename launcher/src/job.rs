@@ -1,4 +1,4 @@
-//! The life of a job: which ranks live, when it is over, and with which exit code. Pure.
+//! A job's state machine: which ranks are alive, when the job ends, and with which exit code. Does no I/O.
 //!
 //! ```text
 //!              first trouble                     every rank is over
@@ -14,43 +14,43 @@
 //! | a rank exits with c in an MPI job, not finalized         | SIGTERM, SIGKILL     | c, or 1 if c is 0    |
 //! | a rank is killed by signal s                             | SIGKILL at once      | 128 + s              |
 //! | a rank calls MPI_Abort(c)                                | SIGTERM, SIGKILL     | c, or 1 if c is 0    |
-//! | a rank sends what is no PMI                              | SIGTERM, SIGKILL     | 1                    |
+//! | a rank violates PMI                                      | SIGTERM, SIGKILL     | 1                    |
 //! | a rank cannot be started                                 | SIGKILL at once      | 127, 126 or 255      |
 //! | a node goes DOWN                                         | SIGKILL at once      | 255                  |
 //! | ^C, SIGTERM, SIGHUP to ssirun (a second one: SIGKILL)    | SIGTERM, SIGKILL     | 128 + s              |
 //!
-//! The ranks of a killed rank or of a dead node often abort before the news of that death has come: so a cause that
-//! begins with SIGTERM is told when the job is over or SIGKILL is due, and until then a death by another signal, or a
-//! node that goes DOWN, takes its place.
+//! Other ranks often abort before the death of a killed rank or of a node is reported. So the cause of an abort that
+//! begins with SIGTERM is printed only when the job has ended or SIGKILL is due. Until then a rank's death by another
+//! signal, or a node that goes DOWN, replaces it as the cause.
 //!
-//! Invariant: one cause decides the code and is the only one told; [`Effect::Done`] comes exactly once.
+//! Invariant: one cause decides the exit code and is the only one printed; [`Effect::Done`] comes exactly once.
 
 use crate::pmi::Phase;
 use base::{NodeId, Time};
 use pm::client::{TaskOutcome, signal_text};
 use std::time::Duration;
 
-/// What a job is from the start.
+/// A job's initial settings.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Where each rank runs, and that node's name.
     pub placement: Vec<(NodeId, String)>,
-    /// Between SIGTERM and SIGKILL, and between SIGKILL and giving up.
+    /// The time between SIGTERM and SIGKILL, and between SIGKILL and giving up on a rank.
     pub grace: Duration,
 }
 
-/// What happened.
+/// An input to the [`Job`] state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The rank runs, under this pid.
     Started(u32, u32),
-    /// The rank has ended, and how far it had come with PMI.
+    /// The rank has ended, with this outcome and in this PMI phase.
     Ended(u32, TaskOutcome, Phase),
-    /// The rank has said `init` to PMI: this is an MPI job.
+    /// The rank has sent PMI's `init`, so this is an MPI job.
     Joined(u32),
     /// The rank called MPI_Abort with this code and message.
     Abort(u32, u8, String),
-    /// The rank sent what is no PMI.
+    /// The rank violated the PMI protocol.
     Broken(u32, String),
     /// `ssirun` was sent this signal to end the job.
     Interrupted(u8),
@@ -58,68 +58,69 @@ pub enum Event {
     Tick,
 }
 
-/// What to do.
+/// An output of the [`Job`] state machine, which the caller must execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Send the rank a signal.
     Signal(u32, u8),
-    /// The rank does not end: drop it, which has it killed.
+    /// The rank has not exited after SIGKILL: stop waiting and drop it, which has it killed.
     Forget(u32),
-    /// Tell the user this line.
+    /// Print this message for the user.
     Say(String),
     /// Call with [`Event::Tick`] at this time.
     Wake(Time),
-    /// Every rank is over: end with this exit code.
+    /// Every rank has ended: exit with this code.
     Done(u8),
 }
 
-/// How a job that goes wrong is brought to its end.
+/// How the ranks of an aborted job are killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Severity {
-    /// SIGTERM first: whoever listens may clean up.
+    /// SIGTERM first, so that ranks with a handler can clean up.
     Terminate,
     /// SIGKILL at once.
     Kill,
 }
 
+/// How far the job's termination has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Running,
     /// SIGTERM was sent; SIGKILL at this time.
     Terminating(Time),
-    /// SIGKILL was sent; given up at this time.
+    /// SIGKILL was sent; at this time the job stops waiting for its ranks.
     Killing(Time),
     Done,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Rank {
+struct RankState {
     pid: u32,
     over: bool,
-    /// It ended without ever having used PMI.
+    /// The rank ended without ever having used PMI.
     ended_fresh: bool,
 }
 
-/// A job that runs.
+/// The state machine of a running job.
 #[derive(Debug)]
 pub struct Job {
     config: Config,
-    ranks: Vec<Rank>,
+    ranks: Vec<RankState>,
     state: State,
     is_mpi: bool,
-    /// All ranks before this one are over.
+    /// All ranks below this number have ended.
     first_alive: usize,
     severity: Option<Severity>,
     /// The exit code as far as it is decided.
     code: Option<u8>,
-    /// The cause, while a death may yet turn out to be the reason for it.
+    /// The abort message, held back because a rank's death or a lost node may still turn out to be the real cause.
     untold: Option<String>,
 }
 
 impl Job {
     /// A job whose ranks are being started.
     pub fn new(config: Config) -> Job {
-        let ranks = vec![Rank::default(); config.placement.len()];
+        let ranks = vec![RankState::default(); config.placement.len()];
         Job {
             config,
             ranks,
@@ -132,7 +133,7 @@ impl Job {
         }
     }
 
-    /// One event at time `now`.
+    /// Handles one event and returns its effects.
     pub fn handle(&mut self, now: Time, event: Event) -> Vec<Effect> {
         let mut effects = match event {
             Event::Started(rank, pid) => self.started(rank, pid),
@@ -158,7 +159,7 @@ impl Job {
     /// Adds spawned ranks, which are numbered on from the last.
     pub(crate) fn extend(&mut self, placement: impl IntoIterator<Item = (NodeId, String)>) {
         self.config.placement.extend(placement);
-        self.ranks.resize(self.config.placement.len(), Rank::default());
+        self.ranks.resize(self.config.placement.len(), RankState::default());
     }
 
     /// Aborts the job for a cause outside its ranks, unless it is ending already.
@@ -166,7 +167,7 @@ impl Job {
         self.end(now, Severity::Terminate, code, Some(why))
     }
 
-    /// How far the abort of the job has gone, if there is one.
+    /// The severity that the job's abort has reached; `None` if it is not being aborted.
     pub(crate) fn severity(&self) -> Option<Severity> {
         self.severity
     }
@@ -184,7 +185,7 @@ impl Job {
     fn started(&mut self, rank: u32, pid: u32) -> Vec<Effect> {
         let Some(entry) = self.ranks.get_mut(rank as usize) else { return Vec::new() };
         entry.pid = pid;
-        // A signal that was sent before it ran may have met nobody.
+        // A signal that was sent before this rank started may have missed it, so send it again.
         match self.state {
             State::Terminating(_) => vec![Effect::Signal(rank, libc::SIGTERM as u8)],
             State::Killing(_) => vec![Effect::Signal(rank, libc::SIGKILL as u8)],
@@ -230,7 +231,8 @@ impl Job {
         Vec::new()
     }
 
-    /// A rank counts on all others from now on; one that has ended already will never come.
+    /// Marks the job as an MPI job. Aborts it if a rank has already exited without MPI_Init, since the others would
+    /// wait for it.
     fn joined(&mut self, now: Time) -> Vec<Effect> {
         if std::mem::replace(&mut self.is_mpi, true) {
             return Vec::new();
@@ -249,7 +251,7 @@ impl Job {
         self.end(now, Severity::Terminate, code.max(1), Some(text))
     }
 
-    /// The node of `rank` is DOWN: with it go all its ranks, told in one line.
+    /// Ends all ranks on the node of `rank`, which is DOWN, and reports them in one message.
     fn lost(&mut self, now: Time, rank: u32, message: &str) -> Vec<Effect> {
         let node = self.config.placement[rank as usize].0;
         let mut gone = Vec::new();
@@ -268,7 +270,7 @@ impl Job {
     fn interrupted(&mut self, now: Time, signal: u8) -> Vec<Effect> {
         match self.state {
             State::Running => {
-                // The user has said it: what failed before does not matter any more.
+                // The user's signal decides the exit code, whatever failed before.
                 self.code = None;
                 self.end(now, Severity::Terminate, 128 + signal, None)
             }
@@ -289,10 +291,10 @@ impl Job {
         }
     }
 
-    /// Begins the end, unless it has begun.
+    /// Starts aborting the job, unless it is ending already.
     fn end(&mut self, now: Time, severity: Severity, code: u8, why: Option<String>) -> Vec<Effect> {
         if self.state != State::Running {
-            // Whoever dies now dies because we said so.
+            // Ranks that die from now on were killed by the abort, so they change nothing.
             return Vec::new();
         }
         self.code = Some(code);
@@ -306,7 +308,8 @@ impl Job {
         self.signal_all(libc::SIGTERM, at)
     }
 
-    /// A death that we have not caused: if the job ends for what may be its consequence, it ends for this instead.
+    /// Discards an abort cause that is not reported yet, because it may only be a consequence of the death being
+    /// handled.
     fn doubt(&mut self) {
         if self.untold.take().is_some() {
             self.state = State::Running;
@@ -330,7 +333,7 @@ impl Job {
         signals.chain([Effect::Wake(wake)]).collect()
     }
 
-    /// `rank 3 on node1 (pid 16399)`.
+    /// Names a rank in messages: `rank 3 on node1 (pid 16399)`.
     fn who(&self, rank: u32) -> String {
         let Some((_, node)) = self.config.placement.get(rank as usize) else { return format!("rank {rank}") };
         match self.ranks[rank as usize].pid {
@@ -340,7 +343,7 @@ impl Job {
     }
 }
 
-/// `0-2, 5`: ascending numbers in short.
+/// Formats ascending numbers as ranges: `0-2, 5`.
 pub(crate) fn ranges(numbers: &[u32]) -> String {
     let mut parts: Vec<(u32, u32)> = Vec::new();
     for &number in numbers {

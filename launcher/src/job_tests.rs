@@ -1,4 +1,4 @@
-//! The job as a pure core: what it does when ranks end, fail, are lost, or the user wants it to end.
+//! Tests of the job state machine: ranks that exit, fail or are lost, and interrupts from the user.
 
 use super::*;
 use proptest::prelude::*;
@@ -41,7 +41,7 @@ fn said(effects: &[Effect]) -> Vec<&str> {
         .collect()
 }
 
-/// Lets every rank that lives die of `signal`; gives back what was said then, and the exit code.
+/// Kills every live rank with `signal`. Returns the resulting messages and the job's exit code.
 fn farewell(job: &mut Job, signal: u8) -> (Vec<String>, u8) {
     let mut last = Vec::new();
     for rank in job.alive() {
@@ -54,7 +54,7 @@ fn farewell(job: &mut Job, signal: u8) -> (Vec<String>, u8) {
     }
 }
 
-/// As [`farewell`], with nothing said.
+/// As [`farewell`], for when no message is expected.
 fn finish(job: &mut Job, signal: u8) -> u8 {
     let (said, code) = farewell(job, signal);
     assert_eq!(said, [""; 0]);

@@ -18,9 +18,9 @@ use std::time::{Duration, SystemTime};
 pub struct App {
     /// The program and its arguments.
     pub command: Vec<OsString>,
-    /// Its whole environment.
+    /// The program's whole environment.
     pub env: BTreeMap<OsString, OsString>,
-    /// Its working directory, relative to ours.
+    /// The program's working directory, relative to ours.
     pub wdir: Option<PathBuf>,
     /// The node of each of its ranks, with that node's name.
     pub placement: Vec<(NodeId, String)>,
@@ -33,7 +33,7 @@ pub enum Stdin {
     Rank(u32),
     /// Every rank gets a copy.
     All,
-    /// Nobody.
+    /// No rank gets the input.
     None,
 }
 
@@ -43,23 +43,23 @@ impl Default for Stdin {
     }
 }
 
-/// A job. Start from [`Launch::default`].
+/// The description of a parallel job, with all its options. Start from [`Launch::default`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Launch {
     /// The programs, in the order of their ranks.
     pub apps: Vec<App>,
-    /// Where the ranks go that those spawn.
+    /// Where ranks that are started by MPI_Comm_spawn may run.
     pub universe: Universe,
-    /// Which PMI the ranks are offered.
+    /// Which process management interfaces (PMI-1, PMIx) the ranks are offered.
     pub mpi: Mpi,
-    /// `None` leaves the ranks unbound.
+    /// How ranks are bound to processors; `None` leaves them unbound.
     pub binding: Option<Binding>,
     /// Print each rank's node and processors to stderr.
     pub report_bindings: bool,
-    /// Print them to stdout, and start no rank.
+    /// Print each rank's node and processors to stdout, and start no rank.
     pub dry_run: bool,
-    /// Who gets the input.
+    /// Which ranks get the standard input.
     pub stdin: Stdin,
     /// Put `[rank] ` in front of each line of output.
     pub label: bool,
@@ -77,7 +77,7 @@ pub struct Launch {
     pub allowance: Option<CgroupLimits>,
     /// The batch job that this one is a part of.
     pub allocation: Option<Allocation>,
-    /// The batch job's name, if this is its script. What a script leaves running is killed.
+    /// The batch job's name, if this launch runs its script. Processes that a script leaves running are killed.
     pub batch_script: Option<String>,
 }
 
@@ -188,7 +188,7 @@ impl App {
     }
 }
 
-/// Our pid and the time of the start.
+/// Makes a job id from our pid and the start time.
 fn job_id() -> JobId {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     JobId((now.as_secs() & 0xffff_ffff) << 22 | u64::from(std::process::id() & 0x3f_ffff))

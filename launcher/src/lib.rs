@@ -40,5 +40,5 @@ pub use protocol::Mpi;
 pub use run::{Options, run};
 pub use universe::Universe;
 
-/// Between SIGTERM and SIGKILL when a job is aborted.
+/// The time between SIGTERM and SIGKILL when a job is aborted.
 const KILL_GRACE: std::time::Duration = std::time::Duration::from_secs(2);

@@ -1,6 +1,6 @@
 //! The PMIx namespaces of a job's worlds, and the numbers that Open MPI derives from them.
 
-/// Open MPI 5 takes the part before `@` as the job and the rest as the number of the world.
+/// A world's PMIx namespace. Open MPI 5 takes the part before `@` as the job and the rest as the number of the world.
 pub fn namespace(job: u64, world: u32) -> String {
     if world == 0 { format!("ssi-{job}") } else { format!("ssi-{job}@{world}") }
 }

@@ -27,19 +27,19 @@ pub enum Error {
     TooFewSlots { node: String, wanted: u64, limit: u32, origin: String },
 }
 
-/// What one program of the job asks for.
+/// The rank count and the hosts that one program of the job asks for.
 #[derive(Clone, Debug, Default)]
 pub struct Part {
-    /// `None`: as many as there are slots left, and at least one.
+    /// The number of ranks. `None`: as many as there are slots left, and at least one.
     pub ranks: Option<u32>,
-    /// Empty: it goes on in the list of the first program.
+    /// The program's host list. If empty, its ranks continue in the first program's list.
     pub hosts: Vec<Host>,
 }
 
 /// The options that hold for all programs.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy<'a> {
-    /// The cluster.
+    /// The cluster's membership view.
     pub view: &'a View,
     /// The batch job that we run in.
     pub allocation: Option<&'a Allocation>,
@@ -205,7 +205,7 @@ impl Policy<'_> {
         }
     }
 
-    /// The rank count that the options imply.
+    /// The number of ranks that the options imply for these hosts.
     fn slots(&self, hosts: &[Host]) -> u32 {
         match (self.per_node, self.nodes) {
             (None, None) => total(hosts.iter().map(|host| host.slots.unwrap_or(1))),
@@ -248,7 +248,7 @@ impl Policy<'_> {
         Ok(if is_even && !self.cyclic { in_blocks(tally(nodes)) } else { nodes })
     }
 
-    /// Goes through the slots again and again. Nodes at their limit are skipped while others have room.
+    /// Cycles through the slots until all ranks are placed. Nodes at their limit are skipped while others have room.
     fn repeat(&self, round: &[NodeId], hosts: &[Host], ranks: usize) -> Vec<NodeId> {
         let limits = self.allocation.iter().flat_map(|allocation| &allocation.hosts).chain(hosts);
         let mut room: BTreeMap<NodeId, u32> =
@@ -272,7 +272,7 @@ impl Policy<'_> {
             }
             .into());
         }
-        // A batch job that has the node may finish its work there.
+        // A batch job that was allocated a draining node may finish its work there.
         if node.draining && self.allocation.is_none() {
             return Err(loadlevel::Error::HostDrained(node.name.clone()).into());
         }
@@ -295,7 +295,7 @@ mod tests {
     use super::*;
     use crate::hosts::{Resolver, tests::view};
 
-    /// The nodes as digits, with a colon between programs.
+    /// Places the programs, and returns each rank's node as a digit, with a colon between programs.
     fn place(parts: &[(Option<u32>, &str)], change: fn(&mut Policy<'_>)) -> String {
         let view = view();
         let part = |&(ranks, hosts): &(_, &str)| Part {

@@ -26,13 +26,13 @@ pub(crate) use names::Names;
 pub use server::{LINGER, Phase};
 pub(crate) use server::{Output, Server};
 
-/// Bytes of a key-value space's name.
+/// The maximum length of a key-value space's name, in bytes.
 pub const KVSNAME_MAX: usize = 256;
-/// Bytes of a key.
+/// The maximum length of a key, in bytes.
 pub const KEY_BYTES_MAX: usize = 64;
-/// Bytes of a value.
+/// The maximum length of a value, in bytes.
 pub const VALUE_BYTES_MAX: usize = 1024;
-/// Bytes of a line: a put with everything at its largest fits.
+/// The maximum length of a line, in bytes. A put with the longest name, key and value fits.
 pub const LINE_BYTES_MAX: usize = 2048;
 /// Pairs that one rank may put on average. Open MPI needs six.
 pub const PAIRS_PER_RANK_MAX: usize = 64;

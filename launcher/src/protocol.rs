@@ -1,12 +1,13 @@
 //! Messages between `ssirun` and its job agents.
 //!
-//! [`Order`]s and [`Report`]s use the agent's channel. [`Chunk`]s use its stdout, so that a flood of output never delays
-//! them. A frame is a 32-bit little-endian length and a protobuf message; a fence can exceed the 4 MiB of `base`'s frames.
+//! [`Order`]s and [`Report`]s use the agent's channel. [`OutputChunk`]s use its stdout, so that a flood of output
+//! never delays them. A frame is a 32-bit little-endian length and a protobuf message;
+//! a fence can exceed the 4 MiB of `base`'s frames.
 
 mod requests;
 
 pub use requests::{
-    Entry, Lookup, Operation, Outcome, Pair, Publish, Reply, Request, Spawn, SpawnApp, Unpublish,
+    Lookup, Operation, Outcome, Pair, Publish, PublishedValue, Reply, Request, Spawn, SpawnApp, Unpublish,
 };
 
 use crate::binding::Binding;
@@ -20,17 +21,18 @@ pub const FENCE_BYTES_MAX: usize = 1 << 30;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum Mpi {
-    /// Both; the PMIx server starts when a rank connects to it.
+    /// Both PMI-1 and PMIx; the PMIx server starts when a rank connects to it.
     Auto = 0,
     /// PMI-1 only.
     Pmi1 = 1,
     /// PMIx only.
     Pmix = 2,
-    /// Neither.
+    /// Neither PMI-1 nor PMIx.
     None = 3,
 }
 
-/// One world of a job: the ranks that `ssirun` starts, or those of one spawn. Each of its agents gets the same.
+/// The launch plan of one world of a job: the ranks that `ssirun` starts, or those of one spawn. All its agents get the
+/// same plan.
 #[derive(Clone, PartialEq, Message)]
 pub struct Plan {
     #[prost(uint64, tag = "1")]
@@ -72,7 +74,7 @@ pub struct Plan {
     /// Every rank's stdout is a terminal.
     #[prost(bool, tag = "16")]
     pub unbuffered: bool,
-    /// 0 for the first.
+    /// The world's number within the job; 0 for the ranks that `ssirun` starts.
     #[prost(uint32, tag = "17")]
     pub world: u32,
     /// The job's other worlds.
@@ -96,24 +98,24 @@ pub struct WorldSize {
 
 /// A rank of one of the job's worlds.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Member {
+pub struct WorldRank {
     #[prost(uint32, tag = "1")]
     pub world: u32,
     #[prost(uint32, tag = "2")]
     pub rank: u32,
 }
 
-impl Member {
+impl WorldRank {
     /// In place of a rank: the whole world.
     pub const ALL: u32 = u32::MAX;
 
-    /// For world 0 this is the rank, which is what older agents send.
+    /// Packs the world and the rank into one number. For world 0 that is the rank, which is what older agents send.
     pub fn pack(self) -> u64 {
         u64::from(self.world) << 32 | u64::from(self.rank)
     }
 
-    pub fn unpack(packed: u64) -> Member {
-        Member { world: (packed >> 32) as u32, rank: packed as u32 }
+    pub fn unpack(packed: u64) -> WorldRank {
+        WorldRank { world: (packed >> 32) as u32, rank: packed as u32 }
     }
 }
 
@@ -137,6 +139,7 @@ impl Plan {
     }
 }
 
+/// One node of a [`Plan`].
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanNode {
     #[prost(string, tag = "1")]
@@ -152,6 +155,7 @@ pub struct PlanNode {
     pub threads: Vec<u32>,
 }
 
+/// One program of a [`Plan`], and the ranks that run it.
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanApp {
     #[prost(uint32, tag = "1")]
@@ -162,12 +166,12 @@ pub struct PlanApp {
     pub argv: Vec<Bytes>,
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub env: Vec<Bytes>,
-    /// Empty: the agent's.
+    /// The program's working directory; if empty, the agent's.
     #[prost(bytes = "vec", tag = "5")]
     pub cwd: Vec<u8>,
 }
 
-/// From `ssirun` to an agent, after the [`Plan`].
+/// A command from `ssirun` to an agent, sent after the [`Plan`].
 #[derive(Clone, PartialEq, Oneof)]
 pub enum Order {
     /// Forward this signal to the ranks.
@@ -203,10 +207,10 @@ pub struct OrderFrame {
     pub order: Option<Order>,
 }
 
-/// From an agent to `ssirun`.
+/// A message from an agent to `ssirun`.
 #[derive(Clone, PartialEq, Oneof)]
 pub enum Report {
-    /// `code` is the wait status.
+    /// A rank has exited; `code` is its wait status.
     #[prost(message, tag = "1")]
     Exited(RankEvent),
     /// The rank could not be started; `code` is the job's exit code.
@@ -251,6 +255,7 @@ pub struct ReportFrame {
     pub report: Option<Report>,
 }
 
+/// The details of an event that concerns one rank. Each message says what `code` and `text` mean.
 #[derive(Clone, PartialEq, Message)]
 pub struct RankEvent {
     #[prost(uint32, tag = "1")]
@@ -276,11 +281,12 @@ pub enum Collective {
     GroupDestruct = 4,
 }
 
+/// A barrier that also exchanges data: one agent's contribution, or the combined result.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Fence {
     #[prost(bool, tag = "1")]
     pub pmix: bool,
-    /// The participants as packed [`Member`]s, ascending; empty: all ranks of the agent's world.
+    /// The participants as packed [`WorldRank`]s, ascending; empty: all ranks of the agent's world.
     #[prost(uint64, repeated, tag = "2")]
     pub members: Vec<u64>,
     #[prost(bytes = "bytes", tag = "3")]
@@ -295,7 +301,7 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// What the parts and the whole of one fence have in common.
+    /// The fence without its data, which is the same for all contributions to one fence.
     pub fn identity(&self) -> Fence {
         Fence { data: Bytes::new(), context: 0, ..self.clone() }
     }
@@ -322,14 +328,14 @@ impl Modex {
     /// PMIx's status for data that does not exist.
     pub const NOT_FOUND: i32 = -46;
 
-    pub fn member(&self) -> Member {
-        Member { world: self.world, rank: self.rank }
+    pub fn member(&self) -> WorldRank {
+        WorldRank { world: self.world, rank: self.rank }
     }
 }
 
-/// Output of a rank. Without data and `end` it means: the rank has paused within a line.
+/// A piece of a rank's output. One with neither data nor `end` means that the rank has paused within a line.
 #[derive(Clone, PartialEq, Message)]
-pub struct Chunk {
+pub struct OutputChunk {
     #[prost(uint32, tag = "1")]
     pub rank: u32,
     #[prost(bool, tag = "2")]

@@ -11,7 +11,7 @@ pub enum Error {
     /// The daemon is not there, or went away.
     #[error("no reply from this node's ssid: {0}")]
     Connection(#[from] io::Error),
-    /// The daemon's reason.
+    /// The daemon refused the request, for the given reason.
     #[error("{0}")]
     Refused(String),
 }

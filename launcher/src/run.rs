@@ -6,7 +6,7 @@ use pm::wire::CgroupLimits;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// A job of one program, except where its ranks run. [`Launch`] has every option.
+/// The options of a job of one program, without its placement. [`Launch`] has every option.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// Variables set in every rank's environment, over what `ssirun` itself has.

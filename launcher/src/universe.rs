@@ -16,20 +16,20 @@ pub struct Universe {
     pub oversubscribe: bool,
 }
 
-/// Ranks by node.
-pub(crate) type Counts = BTreeMap<NodeId, u32>;
+/// Rank counts by node.
+pub(crate) type RanksByNode = BTreeMap<NodeId, u32>;
 
 /// The nodes of `ranks` more ranks, which are added to `running`. They take the free slots of `hosts` in order, and then
 /// go where the fewest ranks share a slot. `None` if that would exceed `limits`. `others` are the slots that other launches
 /// use; they do not count against the limits.
 pub(crate) fn fill(
     hosts: &[Host],
-    limits: &Counts,
-    others: &Counts,
-    running: &mut Counts,
+    limits: &RanksByNode,
+    others: &RanksByNode,
+    running: &mut RanksByNode,
     ranks: u32,
 ) -> Option<Vec<NodeId>> {
-    let (mut order, mut slots) = (Vec::new(), Counts::new());
+    let (mut order, mut slots) = (Vec::new(), RanksByNode::new());
     for host in hosts {
         let sum = slots.entry(host.node).or_insert_with(|| {
             order.push(host.node);
@@ -59,7 +59,7 @@ mod tests {
         let hosts = [host(1, Some(2)), host(2, None), host(3, None), host(2, None)];
         let place = |limits: &[u32], ranks| {
             let limits = (1..).map(NodeId).zip(limits.iter().copied()).collect();
-            let nodes = fill(&hosts, &limits, &Counts::new(), &mut [(NodeId(1), 1)].into(), ranks)?;
+            let nodes = fill(&hosts, &limits, &RanksByNode::new(), &mut [(NodeId(1), 1)].into(), ranks)?;
             Some(nodes.iter().map(|node| node.0).collect::<Vec<_>>())
         };
         assert_eq!(place(&[], 7), Some(vec![1, 2, 2, 3, 1, 1, 2]));

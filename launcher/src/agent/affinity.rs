@@ -7,17 +7,19 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+/// The CPU bindings of this node's ranks.
 #[derive(Default)]
 pub struct Affinity {
     topology: Topology,
-    /// By local rank; empty if the job is not bound.
+    /// The processors of each local rank; empty if the job is not bound.
     cpus: Vec<Cpus>,
     /// False for a synthetic topology, whose bindings are only reported.
     is_real: bool,
     _claims: Vec<UnixDatagram>,
 }
 
-/// A claim is a name in the abstract socket namespace: atomic, open to every user, and released however the agent ends.
+/// Reserves a CPU by binding a name in the abstract socket namespace. That is atomic, open to every user, and released
+/// however the agent ends.
 fn claim(cpu: u32) -> Option<UnixDatagram> {
     UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("ssi/cpu/{cpu}")).ok()?).ok()
 }
@@ -54,7 +56,7 @@ impl Affinity {
         Some(mask)
     }
 
-    /// By local rank; empty if the job is not bound.
+    /// The PMIx locality of each local rank; empty if the job is not bound.
     pub fn localities(&self) -> Vec<Locality> {
         self.topology.localities(&self.cpus)
     }

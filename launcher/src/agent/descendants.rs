@@ -32,18 +32,19 @@ fn list() -> Vec<(i32, char)> {
 pub fn signal(signals: &[Signal]) {
     for pid in list().into_iter().filter_map(|(pid, _)| Pid::from_raw(pid)) {
         for signal in signals {
-            // It may have ended since.
+            // The process may have exited since it was listed.
             let _ = kill_process(pid, *signal);
         }
     }
 }
 
-/// True if one of them computes or waits for a disk.
+/// True if any descendant is running or waits for a disk.
 pub fn any_busy() -> bool {
     list().iter().any(|(_, state)| matches!(state, 'R' | 'D'))
 }
 
-/// The first file with a wanted name that one of them has mapped. Those in a container are skipped: their paths are not ours.
+/// The first file with a wanted name that any descendant has mapped. Processes in a container are skipped, because
+/// their paths are not valid here.
 pub fn mapped_file(is_wanted: impl Fn(&str) -> bool) -> Option<String> {
     let mounts = |pid: u32| std::fs::read_link(format!("{PROC}/{pid}/ns/mnt")).ok();
     let ours = mounts(std::process::id());

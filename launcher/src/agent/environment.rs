@@ -5,7 +5,7 @@ use crate::protocol::{Mpi, Plan, PlanNode};
 use std::ffi::CString;
 use std::path::Path;
 
-/// Prefixes of what an enclosing job may have set for its own ranks.
+/// Prefixes of the variables that an enclosing job may have set for its own ranks.
 const STALE: [&str; 19] = [
     "PMI_FD=",
     "PMI_PORT=",
@@ -28,7 +28,7 @@ const STALE: [&str; 19] = [
     "OMPI_MCA_btl_sm_backing_directory=/dev/shm/ssi-job-",
 ];
 
-/// What tells a rank that it was spawned.
+/// The variables that tell a rank that it was started by MPI_Comm_spawn.
 const OF_SPAWNED: [&str; 2] = ["PMI_SPAWNED=", "OMPI_PARENT_PORT="];
 
 const THREADS: &str = "OMP_NUM_THREADS=";
@@ -88,15 +88,17 @@ pub fn of_rank(plan: &Plan, rank: u32, local: usize, has_pmix: bool) -> Vec<CStr
         .collect()
 }
 
-/// What Open MPI's own launcher would tell it.
+/// The variables that Open MPI's own launcher would set for a rank.
 pub fn for_open_mpi(directory: &Path, local_size: usize) -> Vec<String> {
     let cpus = rustix::thread::sched_getaffinity(None).map_or(usize::MAX, |cpus| cpus.count() as usize);
     vec![
-        // Version 4 runs as a singleton unless it recognises the launcher. This is the mark of a plain PMIx one.
+        // Open MPI 4 runs as a singleton unless it recognises the launcher. This variable indicates a plain PMIx
+        // launcher.
         "JSM_JSRUN_PORT=1".into(),
-        // It must not bind itself.
+        // Keeps Open MPI from binding the rank itself.
         "OMPI_MCA_orte_bound_at_launch=1".into(),
-        // Its mpirun gives ranks a terminal, so that stdout is line-buffered. These do that for versions 4 and 5 on a pipe.
+        // Open MPI's mpirun gives ranks a terminal, so stdout is line-buffered. These variables make versions 4 and 5
+        // line-buffer a pipe.
         "OMPI_MCA_ess_base_stream_buffering=1".into(),
         "OMPI_MCA_ompi_stream_buffering=1".into(),
         format!("OMPI_MCA_mpi_oversubscribe={}", u8::from(local_size > cpus)),

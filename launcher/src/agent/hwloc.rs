@@ -6,32 +6,32 @@ use crate::binding::{Cpus, L1_CACHES, L2_CACHES, Level, Topology};
 use libloading::Library;
 use std::ffi::{c_int, c_uint, c_void};
 
-type Handle = *mut c_void;
+type HwlocPointer = *mut c_void;
 
 /// `struct hwloc_obj` up to its `cpuset`.
 #[repr(C)]
-struct Object {
+struct HwlocObject {
     kind: c_int,
-    subtype: Handle,
+    subtype: HwlocPointer,
     os_index: c_uint,
-    name: Handle,
+    name: HwlocPointer,
     total_memory: u64,
-    attributes: Handle,
+    attributes: HwlocPointer,
     depth: c_int,
     logical_index: c_uint,
-    cousins_and_parent: [Handle; 3],
+    cousins_and_parent: [HwlocPointer; 3],
     sibling_rank: c_uint,
-    siblings: [Handle; 2],
+    siblings: [HwlocPointer; 2],
     arity: c_uint,
-    children: [Handle; 3],
+    children: [HwlocPointer; 3],
     symmetric_subtree: c_int,
     memory_arity: c_uint,
-    memory_child: Handle,
+    memory_child: HwlocPointer,
     io_arity: c_uint,
-    io_child: Handle,
+    io_child: HwlocPointer,
     misc_arity: c_uint,
-    misc_child: Handle,
-    cpuset: Handle,
+    misc_child: HwlocPointer,
+    cpuset: HwlocPointer,
 }
 
 /// The `hwloc_obj_type_t` of each level.
@@ -51,23 +51,28 @@ pub fn load() -> Result<(Topology, bool), Error> {
 }
 
 fn read() -> Result<Option<(Topology, bool)>, libloading::Error> {
-    // SAFETY: the signatures and the layout of `Object` are those of the ABI with soname 15. Objects are read only while
-    // the topology lives, and the library outlives all its symbols.
+    // SAFETY: the signatures and the layout of `HwlocObject` are those of the ABI with soname 15. Objects are read
+    // only while the topology lives, and the library outlives all its symbols.
     unsafe {
         let library = Library::new("libhwloc.so.15")?;
-        let init = library.get::<unsafe extern "C" fn(*mut Handle) -> c_int>("hwloc_topology_init")?;
-        let load = library.get::<unsafe extern "C" fn(Handle) -> c_int>("hwloc_topology_load")?;
-        let destroy = library.get::<unsafe extern "C" fn(Handle)>("hwloc_topology_destroy")?;
-        let is_real = library.get::<unsafe extern "C" fn(Handle) -> c_int>("hwloc_topology_is_thissystem")?;
-        let depth_of = library.get::<unsafe extern "C" fn(Handle, c_int) -> c_int>("hwloc_get_type_depth")?;
+        let init = library.get::<unsafe extern "C" fn(*mut HwlocPointer) -> c_int>("hwloc_topology_init")?;
+        let load = library.get::<unsafe extern "C" fn(HwlocPointer) -> c_int>("hwloc_topology_load")?;
+        let destroy = library.get::<unsafe extern "C" fn(HwlocPointer)>("hwloc_topology_destroy")?;
+        let is_real =
+            library.get::<unsafe extern "C" fn(HwlocPointer) -> c_int>("hwloc_topology_is_thissystem")?;
+        let depth_of =
+            library.get::<unsafe extern "C" fn(HwlocPointer, c_int) -> c_int>("hwloc_get_type_depth")?;
         let object_at = library
-            .get::<unsafe extern "C" fn(Handle, c_int, c_uint) -> *const Object>("hwloc_get_obj_by_depth")?;
-        let next_bit = library.get::<unsafe extern "C" fn(Handle, c_int) -> c_int>("hwloc_bitmap_next")?;
+            .get::<unsafe extern "C" fn(HwlocPointer, c_int, c_uint) -> *const HwlocObject>(
+                "hwloc_get_obj_by_depth",
+            )?;
+        let next_bit =
+            library.get::<unsafe extern "C" fn(HwlocPointer, c_int) -> c_int>("hwloc_bitmap_next")?;
         let mut handle = std::ptr::null_mut();
         if init(&raw mut handle) != 0 || load(handle) != 0 {
             return Ok(None);
         }
-        let cpus = |object: &Object| -> Cpus {
+        let cpus = |object: &HwlocObject| -> Cpus {
             let bits = std::iter::successors(Some(-1), |bit| Some(next_bit(object.cpuset, *bit)));
             bits.skip(1).map_while(|bit| u32::try_from(bit).ok()).collect()
         };

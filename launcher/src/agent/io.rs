@@ -7,16 +7,16 @@ use rustix::event::{Timespec, epoll};
 use rustix::io::{Errno, Result, ioctl_fionbio, writev};
 use std::os::fd::{AsFd, OwnedFd};
 
-/// A descriptor and the frames that wait for it.
-pub struct Sender {
+/// A non-blocking descriptor and the frames that are queued for writing to it.
+pub struct FrameWriter {
     pub fd: OwnedFd,
     pub queue: Rope,
 }
 
-impl Sender {
-    pub fn new(fd: OwnedFd) -> Result<Sender> {
+impl FrameWriter {
+    pub fn new(fd: OwnedFd) -> Result<FrameWriter> {
         ioctl_fionbio(&fd, true)?;
-        Ok(Sender { fd, queue: Rope::default() })
+        Ok(FrameWriter { fd, queue: Rope::default() })
     }
 
     pub fn send(&mut self, message: &impl prost::Message) {

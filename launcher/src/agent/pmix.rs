@@ -19,7 +19,7 @@ use crate::binding::Locality;
 use crate::naming;
 use crate::peer::tcp_peer_uid;
 use crate::protocol::{Modex, Plan, WorldSize};
-use exchanges::Exchanges;
+use exchanges::PendingOperations;
 use ffi::Library;
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -29,21 +29,22 @@ use std::path::Path;
 use tempfile::TempDir;
 use types::{Proc, Value};
 
+/// The node's PMIx server, and the loopback port that starts it on demand.
 pub struct Pmix {
     listener: TcpListener,
     /// The connection that waits for the server to start.
     first: Option<TcpStream>,
-    /// For the files of the server and of the MPI library. Removed when the agent ends.
+    /// The directory for the files of the PMIx server and the MPI library. Removed when the agent ends.
     directory: TempDir,
     namespace: String,
     node: u32,
     localities: Vec<Locality>,
     library: Option<Library>,
-    /// The job's other worlds, until the server starts.
+    /// The sizes of the job's other worlds, kept until the server starts.
     others: Vec<WorldSize>,
-    /// Requests for the data of our ranks, until the server starts.
+    /// Other nodes' requests for the data of local ranks, queued until the server starts.
     early_fetches: Vec<Modex>,
-    pub exchanges: Exchanges,
+    pub exchanges: PendingOperations,
 }
 
 impl Pmix {
@@ -65,7 +66,7 @@ impl Pmix {
             library: None,
             others: plan.others.clone(),
             early_fetches: Vec::new(),
-            exchanges: Exchanges::new(plan.job, plan.world, node),
+            exchanges: PendingOperations::new(plan.job, plan.world, node),
         })
     }
 

@@ -17,7 +17,7 @@ fn contains(text: &[u8], word: &str) -> bool {
     text.windows(word.len()).any(|window| window == word.as_bytes())
 }
 
-/// The start of a regular file. A pipe is not opened: its data is the program's.
+/// Reads the start of a regular file. A pipe is not opened, because reading it would consume the program's data.
 fn head(path: &Path) -> Vec<u8> {
     let mut head = Vec::new();
     if path.is_file() {

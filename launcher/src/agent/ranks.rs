@@ -2,8 +2,8 @@
 
 use super::affinity::Affinity;
 use super::environment;
-use super::spawn::{Failure, Inherited, Program};
-use super::stdio::Collector;
+use super::spawn::{InheritedAttributes, Program, StartFailure};
+use super::stdio::OutputCollector;
 use crate::pmi::Phase;
 use crate::protocol::{Plan, RankEvent};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
 
-/// Methods take a local rank: an index into `numbers`.
+/// The processes of this node's ranks. Methods take a local rank, which is an index into `numbers`.
 pub struct Ranks {
     pub numbers: Vec<u32>,
     pub phases: Vec<Phase>,
@@ -68,31 +68,31 @@ impl Ranks {
 }
 
 /// What it takes to start the ranks.
-pub struct Starter {
+pub struct RankStarter {
     pub affinity: Affinity,
     pub programs: HashMap<usize, Program>,
-    pub inherited: Inherited,
+    pub inherited: InheritedAttributes,
     pub has_pmix: bool,
     pub null: File,
     /// The writing ends of the ranks' stdin, if all of them get the input.
     pub inputs: Vec<File>,
 }
 
-impl Starter {
+impl RankStarter {
     pub fn start(
         &mut self,
         plan: &Plan,
         rank: u32,
         local: usize,
-        output: &mut Collector,
+        output: &mut OutputCollector,
         pmi: Option<OwnedFd>,
-    ) -> Result<Pid, Failure> {
-        let stdin = self.stdin(plan, rank).map_err(Failure::Fork)?;
+    ) -> Result<Pid, StartFailure> {
+        let stdin = self.stdin(plan, rank).map_err(StartFailure::Fork)?;
         let program = &self.programs[&plan.app_of(rank)];
         let stdout =
-            output.pipe(rank, false, plan.unbuffered || program.uses_mpi4py).map_err(Failure::Fork)?;
+            output.pipe(rank, false, plan.unbuffered || program.uses_mpi4py).map_err(StartFailure::Fork)?;
         let stderr =
-            (!plan.merged).then(|| output.pipe(rank, true, false)).transpose().map_err(Failure::Fork)?;
+            (!plan.merged).then(|| output.pipe(rank, true, false)).transpose().map_err(StartFailure::Fork)?;
         let streams = [
             stdin.as_ref().map_or(self.null.as_fd(), AsFd::as_fd),
             stdout.as_fd(),
@@ -115,17 +115,17 @@ impl Starter {
 }
 
 /// The job's exit code and the message for a rank that could not be started.
-pub fn explain(failure: Failure, plan: &Plan, rank: u32) -> (u32, String) {
+pub fn explain(failure: StartFailure, plan: &Plan, rank: u32) -> (u32, String) {
     let app = &plan.apps[plan.app_of(rank)];
     let (code, step, errno) = match failure {
-        Failure::Exec(errno) => (
+        StartFailure::Exec(errno) => (
             if errno == Errno::NOENT { 127 } else { 126 },
             format!("exec {}", String::from_utf8_lossy(&app.argv[0])),
             errno,
         ),
-        Failure::Chdir(errno) => (255, format!("chdir {}", String::from_utf8_lossy(&app.cwd)), errno),
-        Failure::Bind(errno) => (255, "bind to its CPUs".into(), errno),
-        Failure::Fork(errno) => (255, "start a process".into(), errno),
+        StartFailure::Chdir(errno) => (255, format!("chdir {}", String::from_utf8_lossy(&app.cwd)), errno),
+        StartFailure::Bind(errno) => (255, "bind to its CPUs".into(), errno),
+        StartFailure::Fork(errno) => (255, "start a process".into(), errno),
     };
     let reason = errno.to_string();
     (code, format!("{step}: {}", reason.split(" (os error").next().unwrap_or_default()))

@@ -16,12 +16,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 const STACK_BYTES: usize = 64 << 10;
-/// A rank's PMI-1 socket. Scripts use 3 to 9 and round numbers; shells take their own from 10 up and from 63 down.
+/// The descriptor of a rank's PMI-1 socket. Scripts use 3 to 9 and round numbers; shells take their own from 10 up and
+/// from 63 down.
 pub const PMI_FD: c_int = 47;
 
 /// The step at which a start failed.
 #[derive(Clone, Copy, Debug)]
-pub enum Failure {
+pub enum StartFailure {
     Fork(Errno),
     Bind(Errno),
     Chdir(Errno),
@@ -31,7 +32,7 @@ pub enum Failure {
 /// One program of the job, ready for execve(2).
 pub struct Program {
     path: CString,
-    /// It is built for another architecture, so it is no script for /bin/sh either.
+    /// The program is built for another architecture, so a failed exec must not be retried with /bin/sh.
     is_foreign: bool,
     pub uses_mpi4py: bool,
     argv: Vec<CString>,
@@ -39,15 +40,15 @@ pub struct Program {
     cwd: CString,
 }
 
-/// What a rank inherits from `ssirun` and the agent has changed for itself.
+/// Process attributes of `ssirun` that a rank must inherit, although the agent has changed its own.
 #[derive(Clone, Copy)]
-pub struct Inherited {
+pub struct InheritedAttributes {
     pub ignored_signals: u64,
     pub blocked_signals: u64,
     pub open_files: Rlimit,
 }
 
-/// `ssirun` refuses strings with a zero byte.
+/// Converts to a C string. `ssirun` has already refused strings with a zero byte.
 pub fn c_string(bytes: impl AsRef<[u8]>) -> CString {
     CString::new(bytes.as_ref()).unwrap_or_default()
 }
@@ -69,8 +70,8 @@ fn find(app: &PlanApp) -> CString {
     found.map_or_else(|| c_string(name), |file| c_string(file.as_os_str().as_bytes()))
 }
 
-/// What the child reads, and where it leaves its failure.
-struct Child<'a> {
+/// The arguments of the vfork child, and the field in which it reports a failure.
+struct ChildArguments<'a> {
     program: &'a Program,
     /// `/bin/sh`, then the arguments.
     argv: Vec<*const c_char>,
@@ -78,8 +79,8 @@ struct Child<'a> {
     streams: [BorrowedFd<'a>; 3],
     pmi: Option<BorrowedFd<'a>>,
     cpus: Option<CpuSet>,
-    inherited: Inherited,
-    failure: Option<Failure>,
+    inherited: InheritedAttributes,
+    failure: Option<StartFailure>,
 }
 
 impl Program {
@@ -96,15 +97,16 @@ impl Program {
         }
     }
 
-    /// Starts it in a process group of its own. `streams` become its descriptors 0 to 2, and must all be above those.
+    /// Starts the program in a process group of its own. `streams` become its descriptors 0 to 2, and must all be above
+    /// those.
     pub fn spawn(
         &self,
         more_env: &[CString],
         streams: [BorrowedFd<'_>; 3],
         pmi: Option<BorrowedFd<'_>>,
         cpus: Option<CpuSet>,
-        inherited: Inherited,
-    ) -> Result<Pid, Failure> {
+        inherited: InheritedAttributes,
+    ) -> Result<Pid, StartFailure> {
         let end = [std::ptr::null()];
         let argv = [c"/bin/sh".as_ptr()]
             .into_iter()
@@ -112,7 +114,8 @@ impl Program {
             .chain(end)
             .collect();
         let env = self.env.iter().chain(more_env).map(|pair| pair.as_ptr()).chain(end).collect();
-        let mut child = Child { program: self, argv, env, streams, pmi, cpus, inherited, failure: None };
+        let mut child =
+            ChildArguments { program: self, argv, env, streams, pmi, cpus, inherited, failure: None };
         let mut stack = Vec::<u128>::with_capacity(STACK_BYTES / size_of::<u128>());
         let top = stack.spare_capacity_mut().as_mut_ptr_range().end;
         let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
@@ -121,7 +124,7 @@ impl Program {
         let pid = unsafe { libc::clone(enter, top.cast(), flags, (&raw mut child).cast()) };
         match child.failure {
             Some(failure) => Err(failure),
-            None => Pid::from_raw(pid.max(0)).ok_or_else(|| Failure::Fork(errno())),
+            None => Pid::from_raw(pid.max(0)).ok_or_else(|| StartFailure::Fork(errno())),
         }
     }
 }
@@ -131,22 +134,22 @@ fn errno() -> Errno {
 }
 
 extern "C" fn enter(child: *mut c_void) -> c_int {
-    // SAFETY: `spawn` passes its `Child` and does not run meanwhile.
-    let child = unsafe { &mut *child.cast::<Child<'_>>() };
+    // SAFETY: `spawn` passes its `ChildArguments` and does not run meanwhile.
+    let child = unsafe { &mut *child.cast::<ChildArguments<'_>>() };
     child.failure = child.exec().err();
     127
 }
 
-impl Child<'_> {
-    fn exec(&mut self) -> Result<(), Failure> {
-        process::setpgid(None, None).map_err(Failure::Fork)?;
-        process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(Failure::Fork)?;
+impl ChildArguments<'_> {
+    fn exec(&mut self) -> Result<(), StartFailure> {
+        process::setpgid(None, None).map_err(StartFailure::Fork)?;
+        process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(StartFailure::Fork)?;
         for (number, fd) in (0..).zip(self.streams).chain(self.pmi.map(|fd| (PMI_FD, fd))) {
             // SAFETY: the child has its own descriptor table and never uses what this replaces. dup2 leaves the flags alone
             // if the descriptor has that number already.
             if unsafe { libc::dup2(fd.as_raw_fd(), number) < 0 || libc::fcntl(number, libc::F_SETFD, 0) < 0 }
             {
-                return Err(Failure::Fork(errno()));
+                return Err(StartFailure::Fork(errno()));
             }
         }
         // SAFETY: as above. libpmix opens descriptors without O_CLOEXEC.
@@ -154,12 +157,12 @@ impl Child<'_> {
             libc::syscall(libc::SYS_close_range, 3, PMI_FD - c_int::from(self.pmi.is_some()), 0);
             libc::syscall(libc::SYS_close_range, PMI_FD + 1, u32::MAX, 0);
         }
-        process::setrlimit(Resource::Nofile, self.inherited.open_files).map_err(Failure::Fork)?;
+        process::setrlimit(Resource::Nofile, self.inherited.open_files).map_err(StartFailure::Fork)?;
         if let Some(cpus) = &self.cpus {
-            sched_setaffinity(None, cpus).map_err(Failure::Bind)?;
+            sched_setaffinity(None, cpus).map_err(StartFailure::Bind)?;
         }
         if !self.program.cwd.is_empty() {
-            process::chdir(self.program.cwd.as_c_str()).map_err(Failure::Chdir)?;
+            process::chdir(self.program.cwd.as_c_str()).map_err(StartFailure::Chdir)?;
         }
         signal::ignore_only(self.inherited.ignored_signals);
         signal::block_only(self.inherited.blocked_signals);
@@ -172,7 +175,7 @@ impl Child<'_> {
                 libc::execve(self.argv[0], self.argv.as_ptr(), self.env.as_ptr());
             }
         }
-        Err(Failure::Exec(errno()))
+        Err(StartFailure::Exec(errno()))
     }
 }
 

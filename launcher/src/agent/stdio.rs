@@ -1,7 +1,7 @@
 //! The ranks' standard streams on their node.
 
-use super::io::{ReadSet, Sender};
-use crate::protocol::Chunk;
+use super::io::{FrameWriter, ReadSet};
+use crate::protocol::OutputChunk;
 use bytes::Bytes;
 use rustix::io::{Errno, Result, read};
 use rustix::pipe::{PipeFlags, pipe_with};
@@ -13,19 +13,19 @@ use std::io::Write;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-/// With this much waiting for `ssirun`, the ranks' pipes are not read, so that their writes block.
+/// While this much output is queued for `ssirun`, the ranks' pipes are not read, so that their writes block.
 const QUEUE_BYTES_MAX: usize = 256 << 10;
 /// A partial line is shown after this much silence.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The C library writes to a pipe in blocks of this size. A line that such a block cuts is no prompt.
+/// The C library writes to a pipe in blocks of this size. A partial line at the end of such a block is not a prompt.
 const STDIO_BLOCK: usize = 4_096;
 const LOADER_ERROR: &str = "error while loading shared libraries";
 
-/// Reads the ranks' output pipes and sends [`Chunk`]s.
-pub struct Collector {
-    pub sender: Sender,
+/// Reads the ranks' output pipes and sends [`OutputChunk`]s.
+pub struct OutputCollector {
+    pub sender: FrameWriter,
     pub pipes: ReadSet,
-    /// By twice the rank, plus one for stderr: the pipe, and whether anything came through it.
+    /// Each open pipe, and whether it has carried any data. The key is twice the rank, plus one for stderr.
     open: HashMap<usize, (OwnedFd, bool)>,
     /// When to announce the partial line of a pipe.
     partial: HashMap<usize, Instant>,
@@ -34,8 +34,8 @@ pub struct Collector {
     buffer: Vec<u8>,
 }
 
-fn chunk(key: usize) -> Chunk {
-    Chunk { rank: (key / 2) as u32, stderr: key % 2 == 1, ..Chunk::default() }
+fn chunk(key: usize) -> OutputChunk {
+    OutputChunk { rank: (key / 2) as u32, stderr: key % 2 == 1, ..OutputChunk::default() }
 }
 
 /// Both ends of a pseudo-terminal that passes every byte unchanged.
@@ -50,11 +50,11 @@ fn raw_terminal() -> Result<(OwnedFd, OwnedFd)> {
     Ok((ours, theirs))
 }
 
-impl Collector {
-    pub fn new(to_launcher: OwnedFd) -> Result<Collector> {
+impl OutputCollector {
+    pub fn new(to_launcher: OwnedFd) -> Result<OutputCollector> {
         let (open, partial, loader_errors) = Default::default();
-        Ok(Collector {
-            sender: Sender::new(to_launcher)?,
+        Ok(OutputCollector {
+            sender: FrameWriter::new(to_launcher)?,
             pipes: ReadSet::new()?,
             open,
             partial,
@@ -128,13 +128,13 @@ impl Collector {
         if !is_block && !data.ends_with(b"\n") {
             self.partial.entry(key).or_insert(self.last_activity + PAUSE);
         }
-        self.sender.send(&Chunk { data: Bytes::copy_from_slice(data), ..chunk(key) });
+        self.sender.send(&OutputChunk { data: Bytes::copy_from_slice(data), ..chunk(key) });
     }
 
     fn close(&mut self, key: usize) {
         self.partial.remove(&key);
         if let Some((_, true)) = self.open.remove(&key) {
-            self.sender.send(&Chunk { end: true, ..chunk(key) });
+            self.sender.send(&OutputChunk { end: true, ..chunk(key) });
         }
     }
 

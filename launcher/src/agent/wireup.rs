@@ -12,15 +12,16 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use std::os::fd::OwnedFd;
 use std::time::Instant;
 
+/// The PMI-1 and PMIx servers through which this node's ranks find the other ranks.
 pub struct Wireup {
     pub sockets: ReadSet,
     pub pmix: Option<Pmix>,
-    /// For `ssirun`.
+    /// The reports that are queued for `ssirun`.
     pub reports: Vec<Report>,
     server: Server,
     open: Vec<Option<OwnedFd>>,
     has_joined: bool,
-    /// False under an older `ssirun`, which would ignore a request or a group.
+    /// False under an older `ssirun`, which would ignore spawn, publish and group requests.
     is_dynamic: bool,
     epoch: Instant,
 }
@@ -150,7 +151,7 @@ impl Wireup {
         }
     }
 
-    /// Takes what the PMIx server has to report.
+    /// Handles the PMIx server's queued upcalls.
     pub fn serve_pmix(&mut self, ranks: &mut Ranks) {
         for upcall in self.pmix.as_ref().map(Pmix::upcalls).unwrap_or_default() {
             let Some(pmix) = &mut self.pmix else { return };

@@ -13,27 +13,28 @@ use std::process::Command;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-/// Between looks at what the helper threads have found. A job that is shorter needs no Slurm step.
+/// The interval between polls for the helper threads' notices. A job that is shorter needs no Slurm step.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the batch system wants of the job.
-pub(crate) enum Notice {
-    /// With the reason.
+pub(crate) enum BatchNotice {
+    /// Abort the job, for the given reason.
     Abort(String),
     Signal(i32),
 }
 
-pub(crate) struct Attachment<'a> {
+/// The link between this launch and the PBS or Slurm job that it runs in.
+pub(crate) struct BatchAttachment<'a> {
     allocation: &'a Allocation,
     /// See [`Plan::attach`].
     attach: Vec<String>,
-    /// What Slurm has allocated, by its name for each node.
+    /// The job's Slurm allocation on each node, by Slurm's name for the node.
     resources: HashMap<String, slurm::Resources>,
-    /// `pbsdsh` and `pbs_track`.
+    /// The paths of Torque's `pbsdsh` and `pbs_track`.
     torque: Option<(PathBuf, PathBuf)>,
     needs_step: bool,
     next_check: Option<Instant>,
-    notices: (Sender<Notice>, Receiver<Notice>),
+    notices: (Sender<BatchNotice>, Receiver<BatchNotice>),
 }
 
 /// Looks in PATH, then in the installation that pbs.conf names.
@@ -53,9 +54,9 @@ pub(super) fn find_pbs_command(name: &str) -> Option<PathBuf> {
     std::path::absolute(found?).ok()
 }
 
-impl<'a> Attachment<'a> {
-    /// Warns if the site's commands are missing.
-    pub fn new(allocation: &'a Allocation) -> Attachment<'a> {
+impl<'a> BatchAttachment<'a> {
+    /// Finds the batch system's commands, and warns if they are missing.
+    pub fn new(allocation: &'a Allocation) -> BatchAttachment<'a> {
         let (job, mut torque, mut needs_step) = (&allocation.job, None, false);
         let (mut attach, mut resources) = Default::default();
         match allocation.system {
@@ -67,7 +68,7 @@ impl<'a> Attachment<'a> {
                 }
                 None => {
                     torque = find_pbs_command("pbsdsh").zip(find_pbs_command("pbs_track"));
-                    // Every real MoM sets the cookie; without one there is nothing to attach to.
+                    // PBS's node daemon (MoM) always sets the job cookie; without one there is no PBS job to attach to.
                     if torque.is_none() && variable("PBS_JOBCOOKIE").is_some() {
                         eprintln!(
                             "ssirun: warning: found neither pbs_attach nor pbsdsh and pbs_track; PBS will not account for the ranks"
@@ -88,7 +89,7 @@ impl<'a> Attachment<'a> {
             },
         }
         let next_check = (needs_step || torque.is_some()).then(|| Instant::now() + CHECK_INTERVAL);
-        Attachment { allocation, attach, resources, torque, needs_step, next_check, notices: channel() }
+        BatchAttachment { allocation, attach, resources, torque, needs_step, next_check, notices: channel() }
     }
 
     /// The batch system's name for a node.
@@ -125,7 +126,8 @@ impl<'a> Attachment<'a> {
             &host_pid.to_string(),
         ]);
         std::thread::spawn(move || {
-            output_of(&mut command).map_err(|error| notices.send(Notice::Abort(format!("{name}: {error}"))))
+            output_of(&mut command)
+                .map_err(|error| notices.send(BatchNotice::Abort(format!("{name}: {error}"))))
         });
     }
 
@@ -133,8 +135,8 @@ impl<'a> Attachment<'a> {
         self.next_check
     }
 
-    /// What has happened since the last call, if it is time to look.
-    pub fn check(&mut self, now: Instant) -> Vec<Notice> {
+    /// Returns the batch system's notices since the last call, if a poll is due.
+    pub fn check(&mut self, now: Instant) -> Vec<BatchNotice> {
         let Some(next_check) = self.next_check.as_mut().filter(|at| **at <= now) else { return Vec::new() };
         *next_check = now + CHECK_INTERVAL;
         if std::mem::take(&mut self.needs_step) {

@@ -39,7 +39,7 @@ fn slots_by_node(hosts: &[Host]) -> BTreeMap<NodeId, u32> {
     slots
 }
 
-/// The output of `qstat -f`, if a MoM of OpenPBS has started us and its server replies.
+/// The output of `qstat -f`, if OpenPBS's node daemon (MoM) has started us and its server replies.
 fn ask_server(job: &str) -> Option<String> {
     variable("PBS_JOBCOOKIE").and(variable("NCPUS"))?;
     let mut command = Command::new(find_pbs_command("qstat")?);

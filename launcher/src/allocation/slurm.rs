@@ -54,7 +54,7 @@ pub fn has_ended(shown: &str, job: &str) -> bool {
 /// What a job has on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
-    /// Slurm counts by socket, core and thread, as hwloc's logical indices do.
+    /// The allocated CPUs. Slurm numbers them by socket, core and thread, like hwloc's logical indices.
     pub cpus: Vec<u32>,
     /// Indices among all GPUs of the node.
     pub gpus: Vec<u32>,

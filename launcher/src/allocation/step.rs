@@ -1,7 +1,7 @@
 //! An idle Slurm job step, by which `ssirun` learns of the signals that Slurm sends to steps only: the warning of
 //! `sbatch --signal`, those of `scancel --signal`, and the end of an allocation under `salloc`.
 
-use super::{Notice, slurm};
+use super::{BatchNotice, slurm};
 use libc::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGURG, SIGUSR1, SIGUSR2, SIGXCPU};
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
@@ -9,23 +9,24 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-/// Before a step is started again that ended while the allocation lives.
+/// The delay before restarting a Slurm step that has ended while the allocation lives.
 const RETRY: Duration = Duration::from_secs(30);
 const SIGNALS: [i32; 9] = [SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGTERM, SIGURG, SIGXCPU];
-/// Prints each signal in its arguments when it arrives. It ends with its input, a pipe of ours, and so when we do.
+/// A script that prints each of the signals named in its arguments when it arrives. Its stdin is a pipe from `ssirun`,
+/// so it exits when `ssirun` does.
 const SCRIPT: &str = r#"trap '' "$@"; exec 3<&0; cat <&3 & reader=$!
 for number; do trap "echo $number" $number; done
 while kill -0 $reader; do wait $reader; done"#;
 
 /// Keeps a step running and reports its signals, until the job has ended.
-pub fn watch(job: &str, notices: &Sender<Notice>) {
+pub fn watch(job: &str, notices: &Sender<BatchNotice>) {
     let has_ended = || slurm::show_job(job).is_ok_and(|shown| slurm::has_ended(&shown, job));
     'job: loop {
         let mut step = Command::new("srun");
         step.args(["--jobid", job, "--overlap", "--nodes=1", "--ntasks=1", "--mem=0", "--mpi=none"]);
         step.args(["--job-name=ssirun", "/bin/sh", "-c", SCRIPT, "ssirun"]);
         step.args(SIGNALS.map(|number| number.to_string()));
-        // These would put the rank in front of the lines, or send them elsewhere.
+        // These variables would make srun prefix the step's output lines with the rank, or redirect them.
         step.env_remove("SLURM_LABELIO").env_remove("SLURM_STDOUTMODE").env_remove("SLURM_STDINMODE");
         if let Ok(mut step) =
             step.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).process_group(0).spawn()
@@ -41,7 +42,7 @@ pub fn watch(job: &str, notices: &Sender<Notice>) {
                 if number == SIGTERM && has_ended() {
                     break 'job;
                 }
-                let _ = notices.send(Notice::Signal(number));
+                let _ = notices.send(BatchNotice::Signal(number));
             }
             let _ = step.wait();
         }
@@ -50,5 +51,5 @@ pub fn watch(job: &str, notices: &Sender<Notice>) {
         }
         std::thread::park_timeout(RETRY);
     }
-    let _ = notices.send(Notice::Abort(format!("Slurm job {job} has ended")));
+    let _ = notices.send(BatchNotice::Abort(format!("Slurm job {job} has ended")));
 }

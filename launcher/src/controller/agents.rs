@@ -1,6 +1,6 @@
 //! The launcher's connections to its job agents. Agent n is task n; those of the first world are in the order of its nodes.
 
-use super::input::Forwarder;
+use super::input::StdinForwarder;
 use crate::protocol::{Decoder, Order, OrderFrame, Plan, frame};
 use crate::{Error, Launch, agent};
 use base::{NodeId, Rope};
@@ -13,17 +13,18 @@ use std::path::Path;
 /// Prefixes of the job's variables that the agent's libraries and commands need too.
 const SHARED_VARIABLES: [&str; 7] =
     ["HOME=", "PATH=", "LD_LIBRARY_PATH=", "HWLOC_", "PMIX_MCA_", "SSI_PMIX_LIBRARY=", "PBS_CONF_FILE="];
-/// The ranks are told to expect this store; hwloc's plugins would only load GPU and X11 libraries.
+/// Variables for the agent itself. The ranks are told to expect PMIx's hash store, and hwloc's plugins would only load
+/// GPU and X11 libraries.
 const OWN_VARIABLES: [&str; 2] = ["PMIX_MCA_gds=hash", "HWLOC_PLUGINS_PATH="];
 
 #[derive(Default)]
-pub struct Link {
+pub struct AgentLink {
     pub node: NodeId,
     pub name: String,
     pub world: u32,
-    /// The job's number for rank 0 of that world.
+    /// The job-wide number of rank 0 of the agent's world.
     pub first_rank: u32,
-    /// By the job's numbers.
+    /// The agent's ranks, by their job-wide numbers.
     pub ranks: Vec<u32>,
     pub reports: Decoder,
     pub chunks: Decoder,
@@ -34,7 +35,7 @@ pub struct Link {
 
 pub struct Agents {
     pub tasks: Tasks,
-    pub links: Vec<Link>,
+    pub links: Vec<AgentLink>,
     pub alive: BTreeSet<u32>,
     /// What a child of this process would inherit.
     here: TaskSpec,
@@ -48,12 +49,12 @@ impl Agents {
     /// Adds a link for each node of a world.
     pub fn add_world(&mut self, plan: &Plan, nodes: &[NodeId], first_rank: u32) {
         let first = self.links.len();
-        self.links.extend(nodes.iter().zip(&plan.nodes).map(|(node, entry)| Link {
+        self.links.extend(nodes.iter().zip(&plan.nodes).map(|(node, entry)| AgentLink {
             node: *node,
             name: entry.name.clone(),
             world: plan.world,
             first_rank,
-            ..Link::default()
+            ..AgentLink::default()
         }));
         (first_rank..)
             .zip(&plan.placement)
@@ -61,7 +62,7 @@ impl Agents {
     }
 
     /// Starts the agents of the world that was added last.
-    pub fn spawn(&mut self, launch: &Launch, plan: &Plan, input: &Forwarder) -> Result<(), Error> {
+    pub fn spawn(&mut self, launch: &Launch, plan: &Plan, input: &StdinForwarder) -> Result<(), Error> {
         let here = self.here.clone();
         let is_shared =
             |pair: &&Bytes| SHARED_VARIABLES.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
@@ -114,7 +115,7 @@ impl Agents {
         self.send(self.alive.clone(), order);
     }
 
-    /// Sends queued orders as far as the windows allow. With `wants_output`, lets the agents send more of that.
+    /// Sends queued orders as far as flow control allows. With `wants_output`, lets the agents send more output.
     pub fn flush(&mut self, wants_output: bool) {
         for &node in &self.alive {
             let link = &mut self.links[node as usize];

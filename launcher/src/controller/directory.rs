@@ -3,58 +3,60 @@
 //! Open MPI keeps its service names here. It also connects two groups of ranks this way: each publishes a value that is
 //! read once, and waits for that of the other.
 
-use crate::protocol::{Entry, Lookup, Member, Outcome, Publish, Reply};
+use crate::protocol::{Lookup, Outcome, Publish, PublishedValue, Reply, WorldRank};
 use base::Time;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 const BYTES_MAX: usize = 256 << 20;
-/// Counted for each entry, beside its key and data.
+/// The bytes that each entry counts against the size limit, besides its key and data.
 const ENTRY_OVERHEAD: usize = 256;
 
 #[derive(Debug, thiserror::Error)]
 #[error("the published names and values exceed {} MiB; unpublish some", BYTES_MAX >> 20)]
-pub struct Full;
+pub struct DirectoryFull;
 
 /// Where a reply goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Caller {
     pub agent: u32,
     pub id: u64,
-    pub member: Member,
+    pub member: WorldRank,
 }
 
-struct Stored {
-    entry: Entry,
+struct StoredValue {
+    entry: PublishedValue,
     read_once: bool,
 }
 
-struct Waiter {
+struct PendingLookup {
     caller: Caller,
     keys: Vec<String>,
     deadline: Option<Time>,
 }
 
+/// The job's published values, and the lookups that wait for them.
 #[derive(Default)]
 pub struct Directory {
-    /// Never empty. Only values that are read once queue up: several clients may be connecting to one port.
-    values: HashMap<String, VecDeque<Stored>>,
+    /// The published values by key. No queue is empty, and only read-once values queue up: several clients may be
+    /// connecting to one port.
+    values: HashMap<String, VecDeque<StoredValue>>,
     bytes: usize,
-    /// Oldest first.
-    waiters: Vec<Waiter>,
+    /// The lookups that wait for values, oldest first.
+    waiters: Vec<PendingLookup>,
 }
 
-fn cost(entry: &Entry) -> usize {
+fn cost(entry: &PublishedValue) -> usize {
     ENTRY_OVERHEAD + entry.key.len() + entry.data.len()
 }
 
 impl Directory {
     pub fn publish(
         &mut self,
-        publisher: Member,
+        publisher: WorldRank,
         Publish { entries, read_once }: Publish,
-    ) -> Result<Outcome, Full> {
-        let is_taken = |entry: &Entry| {
+    ) -> Result<Outcome, DirectoryFull> {
+        let is_taken = |entry: &PublishedValue| {
             self.values.get(&entry.key).is_some_and(|queue| !(read_once && queue[0].read_once))
         };
         if entries.iter().any(is_taken) {
@@ -62,18 +64,18 @@ impl Directory {
         }
         self.bytes = Some(self.bytes + entries.iter().map(cost).sum::<usize>())
             .filter(|bytes| *bytes <= BYTES_MAX)
-            .ok_or(Full)?;
+            .ok_or(DirectoryFull)?;
         for entry in entries {
-            let entry = Entry { publisher: Some(publisher), ..entry };
-            self.values.entry(entry.key.clone()).or_default().push_back(Stored { entry, read_once });
+            let entry = PublishedValue { publisher: Some(publisher), ..entry };
+            self.values.entry(entry.key.clone()).or_default().push_back(StoredValue { entry, read_once });
         }
         Ok(Outcome::Done)
     }
 
     /// Without keys, removes all that `rank` has published.
-    pub fn unpublish(&mut self, rank: Member, keys: &[String]) -> Outcome {
+    pub fn unpublish(&mut self, rank: WorldRank, keys: &[String]) -> Outcome {
         let is_known = keys.iter().all(|key| self.values.contains_key(key));
-        let is_named = |entry: &Entry| {
+        let is_named = |entry: &PublishedValue| {
             if keys.is_empty() { entry.publisher == Some(rank) } else { keys.contains(&entry.key) }
         };
         self.values.retain(|_, queue| {
@@ -89,14 +91,14 @@ impl Directory {
         if is_known { Outcome::Done } else { Outcome::NotFound }
     }
 
-    /// `None` if the reply will come from [`Directory::due`].
+    /// Looks published values up. `None` if the reply will come later, from [`Directory::due`].
     pub fn lookup(&mut self, now: Time, caller: Caller, lookup: Lookup) -> Option<Reply> {
         if !lookup.wait {
             return Some(self.read(&lookup.keys));
         }
         let timeout =
             Some(Duration::from_secs(lookup.timeout_seconds.into())).filter(|timeout| !timeout.is_zero());
-        self.waiters.push(Waiter {
+        self.waiters.push(PendingLookup {
             caller,
             keys: lookup.keys,
             deadline: timeout.map(|timeout| now + timeout),
@@ -145,13 +147,14 @@ mod tests {
     use super::*;
 
     fn publish(directory: &mut Directory, data: &'static str, read_once: bool) -> Outcome {
-        let entries = vec![Entry { key: "key".into(), data: data.into(), ..Entry::default() }];
-        directory.publish(Member::default(), Publish { entries, read_once }).unwrap()
+        let entries =
+            vec![PublishedValue { key: "key".into(), data: data.into(), ..PublishedValue::default() }];
+        directory.publish(WorldRank::default(), Publish { entries, read_once }).unwrap()
     }
 
     fn lookup(directory: &mut Directory, id: u64, wait: bool) -> Option<Reply> {
         let lookup = Lookup { keys: vec!["key".into()], wait, timeout_seconds: 5 };
-        directory.lookup(Time(0), Caller { agent: 0, id, member: Member::default() }, lookup)
+        directory.lookup(Time(0), Caller { agent: 0, id, member: WorldRank::default() }, lookup)
     }
 
     #[test]
@@ -166,7 +169,7 @@ mod tests {
             [0, 1].map(|id| lookup(&mut directory, id, false).unwrap().entries.remove(0).data),
             ["a"; 2]
         );
-        let outcomes = [0, 1].map(|_| directory.unpublish(Member::default(), &["key".into()]));
+        let outcomes = [0, 1].map(|_| directory.unpublish(WorldRank::default(), &["key".into()]));
         assert_eq!((outcomes, directory.bytes), ([Outcome::Done, Outcome::NotFound], 0));
     }
 

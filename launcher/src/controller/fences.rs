@@ -1,7 +1,7 @@
 //! Gathers the agents' contributions to fences. Pure.
 
 use super::worlds::{NoSuchRank, Worlds};
-use crate::protocol::{Collective, FENCE_BYTES_MAX, Fence, Member};
+use crate::protocol::{Collective, FENCE_BYTES_MAX, Fence, WorldRank};
 use bytes::Bytes;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -19,14 +19,15 @@ type Contributions = BTreeMap<u32, VecDeque<Bytes>>;
 
 #[derive(Default)]
 pub struct Fences {
-    /// By [`Fence::identity`], with the members filled in.
+    /// The incomplete fences, keyed by [`Fence::identity`] with the members filled in.
     open: HashMap<Fence, Contributions>,
     pub completed: u64,
     groups: u64,
 }
 
 impl Fences {
-    /// Takes the part of an agent of `world`. With the last one, returns the whole and the agents that wait for it.
+    /// Records an agent's contribution to a fence. After the last one, returns the completed fence and the agents that
+    /// wait for it.
     pub fn contribute(
         &mut self,
         agent: u32,
@@ -36,12 +37,12 @@ impl Fences {
     ) -> Result<Option<(Fence, Vec<u32>)>, Error> {
         let mut key = part.identity();
         if key.members.is_empty() {
-            key.members.push(Member { world, rank: Member::ALL }.pack());
+            key.members.push(WorldRank { world, rank: WorldRank::ALL }.pack());
         }
         let agents = match self.open.entry(key.clone()) {
             Entry::Occupied(open) => open.into_mut(),
             Entry::Vacant(new) => {
-                let agents = worlds.agents_of(key.members.iter().copied().map(Member::unpack))?;
+                let agents = worlds.agents_of(key.members.iter().copied().map(WorldRank::unpack))?;
                 new.insert(agents.into_iter().map(|agent| (agent, VecDeque::new())).collect())
             }
         };
@@ -60,7 +61,8 @@ impl Fences {
         self.completed += 1;
         let mut whole = Fence { data: parts.concat().into(), ..part };
         if whole.kind() == Collective::GroupConstruct {
-            // From the top, as Open MPI's own launcher counts: the library uses small ids itself.
+            // Group context ids count down from the maximum, as in Open MPI's own launcher, because the library uses
+            // small ids itself.
             whole.context = u64::from(u32::MAX) - self.groups;
             self.groups += 1;
         }
@@ -107,7 +109,7 @@ mod tests {
         );
         assert_eq!(send(0, &[1, 3], "x"), Some(("xy".into(), vec![0, 2])));
         assert_eq!(send(1, &[], "b"), Some(("abc".into(), vec![0, 1, 2])));
-        let both = [2, Member { world: 1, rank: Member::ALL }.pack()];
+        let both = [2, WorldRank { world: 1, rank: WorldRank::ALL }.pack()];
         assert_eq!([send(1, &both, "p"), send(3, &both, "q")], [None, None]);
         assert_eq!(send(4, &both, "r"), Some(("pqr".into(), vec![1, 3, 4])));
         assert_eq!(send(4, &[], "l"), Some(("kl".into(), vec![3, 4])));

@@ -6,24 +6,24 @@ use pm::client::{InputSource, PollEntry, Tasks};
 use pm::wire::{STDIN, StartedTask};
 use std::time::Duration;
 
-pub struct Forwarder {
+pub struct StdinForwarder {
     input: InputSource,
     /// The agent that `input` feeds.
     first: Option<u32>,
-    /// Agents that get a copy, and what they have not taken yet.
+    /// The other agents that get a copy of the input, each with the bytes that it has not accepted yet.
     others: Vec<(u32, Bytes)>,
 }
 
-impl Forwarder {
-    pub fn new(plan: &Plan) -> Forwarder {
+impl StdinForwarder {
+    pub fn new(plan: &Plan) -> StdinForwarder {
         let others =
             (1..plan.nodes.len() as u32).filter(|_| plan.stdin_to_all).map(|node| (node, Bytes::new()));
         let first =
             plan.stdin_rank.map(|rank| plan.placement[rank as usize]).or(plan.stdin_to_all.then_some(0));
-        Forwarder { input: InputSource::here(false), first, others: others.collect() }
+        StdinForwarder { input: InputSource::here(false), first, others: others.collect() }
     }
 
-    /// See [`pm::wire::TaskSpec::sips`].
+    /// True if this agent's input is only peeked at until its rank has read it; see [`pm::wire::TaskSpec::sips`].
     pub fn sips(&self, node: u32) -> bool {
         self.first == Some(node) && self.others.is_empty() && self.input.sips()
     }

@@ -1,7 +1,7 @@
 //! Merges the ranks' output line by line into our stdout and stderr, or into files.
 
 use crate::Launch;
-use crate::protocol::{Chunk, Plan};
+use crate::protocol::{OutputChunk, Plan};
 use pm::client::{LineMux, Outputs};
 use pm::wire::{STDERR, STDOUT};
 use std::collections::HashMap;
@@ -21,21 +21,22 @@ pub struct FileError {
     source: io::Error,
 }
 
+/// One destination of the ranks' output: a file, or our stdout or stderr.
 #[derive(Default)]
 struct Sink {
-    /// `None` for the first two, our own streams.
+    /// The output file; `None` for the first two sinks, which are our own stdout and stderr.
     path: Option<PathBuf>,
     lines: LineMux,
     sources: u32,
 }
 
-pub struct Merger {
+pub struct OutputMerger {
     pub outputs: Outputs,
     sinks: Vec<Sink>,
-    /// The sink of each source: twice the rank, plus one for stderr.
+    /// The index of each stream's sink. A stream's number is twice its rank, plus one for stderr.
     routes: Vec<usize>,
     label: bool,
-    /// For `%j`.
+    /// The job id, which replaces `%j` in file name patterns.
     job: String,
     by_path: HashMap<PathBuf, usize>,
     files: HashMap<usize, File>,
@@ -67,11 +68,11 @@ fn create(path: &Path) -> io::Result<File> {
     File::create(path)
 }
 
-impl Merger {
-    pub fn new(launch: &Launch, plan: &Plan) -> Merger {
+impl OutputMerger {
+    pub fn new(launch: &Launch, plan: &Plan) -> OutputMerger {
         let job =
             launch.allocation.as_ref().map_or(plan.job.to_string(), |allocation| allocation.job.clone());
-        Merger {
+        OutputMerger {
             outputs: Outputs::here(),
             sinks: vec![Sink::default(), Sink::default()],
             routes: Vec::new(),
@@ -85,7 +86,7 @@ impl Merger {
 
     /// Adds the ranks of the next world, and creates or empties the output files that are new with them.
     pub fn add_world(&mut self, launch: &Launch, plan: &Plan) -> Result<(), FileError> {
-        let Merger { sinks, routes, by_path, job, .. } = self;
+        let OutputMerger { sinks, routes, by_path, job, .. } = self;
         let known = sinks.len();
         for (rank, node) in (routes.len() as u32 / 2..).zip(&plan.placement) {
             let node = &plan.nodes[*node as usize].name;
@@ -107,14 +108,14 @@ impl Merger {
         paths.try_for_each(|path| create(&path).map(drop).map_err(|source| FileError { path, source }))
     }
 
-    pub fn push(&mut self, chunk: Chunk) -> Result<(), FileError> {
+    pub fn push(&mut self, chunk: OutputChunk) -> Result<(), FileError> {
         let source = chunk.rank * 2 + u32::from(chunk.stderr);
         let index = self.routes[source as usize];
         let sink = &mut self.sinks[index];
         let blocker = sink.lines.blocker();
         let ready = match chunk {
             _ if sink.sources == 1 && !self.label => chunk.data,
-            Chunk { end: true, .. } => sink.lines.finish(source).into(),
+            OutputChunk { end: true, .. } => sink.lines.finish(source).into(),
             _ if chunk.data.is_empty() => sink.lines.flush(source).into(),
             _ => sink.lines.push(source, &chunk.data).into(),
         };
@@ -132,7 +133,7 @@ impl Merger {
 
     pub fn tick(&mut self, now: Instant) -> Result<(), FileError> {
         if self.outputs.is_waiting() {
-            // The rest of the line may only be held up by our reader.
+            // While our own output is blocked, the rest of a partial line may only be delayed, so restart the timeouts.
             self.blocked.values_mut().for_each(|at| *at = now + PARTIAL_LINE_TIMEOUT);
         }
         for (index, _) in self.blocked.extract_if(|_, at| *at <= now).collect::<Vec<_>>() {

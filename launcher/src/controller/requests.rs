@@ -4,8 +4,8 @@ use super::Controller;
 use super::directory::Caller;
 use super::spawn::{self, HINTS, Placer};
 use crate::naming::foreign_port;
-use crate::protocol::{Member, Operation, Order, Outcome, Plan, Reply, Request, Spawn, WorldSize};
-use crate::universe::Counts;
+use crate::protocol::{Operation, Order, Outcome, Plan, Reply, Request, Spawn, WorldRank, WorldSize};
+use crate::universe::RanksByNode;
 use base::limits::TASKS_PER_CLIENT_MAX;
 use base::{NodeId, Time};
 use std::fmt::Display;
@@ -24,7 +24,7 @@ pub struct WaitingSpawn {
 impl Controller<'_> {
     pub(super) fn on_request(&mut self, agent: u32, Request { id, rank, operation }: Request) {
         let caller =
-            Caller { agent, id, member: Member { world: self.agents.links[agent as usize].world, rank } };
+            Caller { agent, id, member: WorldRank { world: self.agents.links[agent as usize].world, rank } };
         match operation {
             Some(Operation::Publish(publish)) => match self.directory.publish(caller.member, publish) {
                 Ok(outcome) => self.reply(caller, outcome.into()),
@@ -63,7 +63,7 @@ impl Controller<'_> {
         self.spawns.iter().map(|spawn| spawn.deadline).chain(lookups).min()
     }
 
-    /// Goes on with the requests that have waited.
+    /// Retries the lookups and spawns that are waiting.
     pub(super) fn tick_requests(&mut self, now: Instant) {
         for (caller, reply) in self.directory.due(self.now()) {
             self.reply(caller, reply);
@@ -74,10 +74,10 @@ impl Controller<'_> {
         due.into_iter().for_each(|spawn| self.try_spawn(spawn));
     }
 
-    /// After the exit of a rank. The agents of a spawned world end with its last one.
+    /// Frees the slot of a rank that has exited. The agents of a spawned world end with its last rank.
     pub(super) fn release_slot(&mut self, number: u32) {
         self.has_new_slots = true;
-        // In an aborted job the agents still have descendants to end.
+        // In an aborted job the agents stay, because they still have to kill the ranks' descendants.
         if let Some(world) =
             self.worlds.rank_ended(number).filter(|_| self.aborted.is_none() && self.code.is_none())
         {
@@ -91,7 +91,7 @@ impl Controller<'_> {
         self.agents.send([caller.agent], Order::Reply(Reply { id: caller.id, ..reply }));
     }
 
-    /// The libraries show only an error class, so the reason is printed here.
+    /// Refuses a rank's request, and prints the reason, because MPI libraries show only an error class.
     fn refuse(&mut self, caller: Caller, what: &str, why: impl Display) {
         let rank = self.agents.links[caller.agent as usize].first_rank + caller.member.rank;
         self.warn(caller.agent, format!("rank {rank} {what}: {why}"));
@@ -113,8 +113,8 @@ impl Controller<'_> {
         }
     }
 
-    fn running_ranks(&self) -> Counts {
-        let mut running = Counts::new();
+    fn running_ranks(&self) -> RanksByNode {
+        let mut running = RanksByNode::new();
         for link in self.agents.alive.iter().map(|agent| &self.agents.links[*agent as usize]) {
             *running.entry(link.node).or_default() +=
                 link.ranks.iter().filter(|rank| self.job.is_alive(**rank)).count() as u32;

@@ -4,7 +4,7 @@ use crate::arch::{self, Builds};
 use crate::hosts::{self, Host, Resolver};
 use crate::placement::{self, Part, Policy};
 use crate::protocol::{PlanApp, SpawnApp};
-use crate::universe::{self, Counts};
+use crate::universe::{self, RanksByNode};
 use crate::{App, Launch, RANKS_MAX, registry, rpc};
 use admin::wire::{NodeState, RequestKind, View};
 use base::NodeId;
@@ -51,8 +51,8 @@ pub struct Placer<'a> {
     launch: &'a Launch,
     /// The program and the node of the rank that asks.
     parent: (&'a PlanApp, NodeId),
-    running: Counts,
-    /// The cores of the batch job's other launches, by node.
+    running: RanksByNode,
+    /// The cores that the batch job's other launches occupy, by node.
     others: BTreeMap<u32, u64>,
     view: View,
     registry: registry::Client,
@@ -69,7 +69,7 @@ impl<'a> Placer<'a> {
         job: u64,
         socket: &Path,
         parent: (&'a PlanApp, NodeId),
-        running: Counts,
+        running: RanksByNode,
     ) -> Result<Self, Error> {
         let view = admin::Client::connect(socket)?.ask(RequestKind::Nodes(()))?.view.ok_or(Error::NoView)?;
         let mut registry = registry::Client::connect(socket)?;
@@ -170,7 +170,7 @@ impl<'a> Placer<'a> {
         if hosts.is_empty() {
             return Err(Error::NoNode);
         }
-        let mut limits = Counts::new();
+        let mut limits = RanksByNode::new();
         for host in
             allocation.iter().flat_map(|allocation| &allocation.hosts).chain(&universe.hosts).chain(&hosts)
         {

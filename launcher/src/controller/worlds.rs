@@ -2,10 +2,11 @@
 //!
 //! Agents number the ranks within their world. The job numbers those of a new world on from the last.
 
-use crate::protocol::{Member, Plan, PlanApp, WorldSize};
+use crate::protocol::{Plan, PlanApp, WorldRank, WorldSize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+/// One MPI_COMM_WORLD of the job.
 pub struct World {
     pub agents: Range<u32>,
     /// For each rank, its index into `agents`.
@@ -15,7 +16,7 @@ pub struct World {
 }
 
 impl World {
-    /// The program of one of its ranks.
+    /// The program that a rank of this world runs.
     pub fn app_of(&self, rank: u32) -> Option<&PlanApp> {
         self.apps.iter().rfind(|app| app.first_rank <= rank)
     }
@@ -23,15 +24,15 @@ impl World {
 
 #[derive(Debug, thiserror::Error)]
 #[error("rank {} of world {} does not exist, or has ended", .0.rank, .0.world)]
-pub struct NoSuchRank(Member);
+pub struct NoSuchRank(WorldRank);
 
 #[derive(Default)]
 pub struct Worlds {
-    /// The first, and the spawned ones that still run.
+    /// The first world, and the spawned worlds that still run.
     live: BTreeMap<u32, World>,
-    /// How many there have been.
+    /// The number of worlds ever started.
     pub count: u32,
-    /// How many ranks those have had.
+    /// The total number of ranks in all worlds ever started.
     pub ranks: u32,
 }
 
@@ -66,17 +67,17 @@ impl Worlds {
         if world.running == 0 && number != 0 { self.live.remove(&number) } else { None }
     }
 
-    pub fn agent_of(&self, member: Member) -> Result<u32, NoSuchRank> {
+    pub fn agent_of(&self, member: WorldRank) -> Result<u32, NoSuchRank> {
         let agent = |world: &World| Some(world.agents.start + world.placement.get(member.rank as usize)?);
         self.get(member.world).and_then(agent).ok_or(NoSuchRank(member))
     }
 
-    pub fn agents_of(&self, members: impl Iterator<Item = Member>) -> Result<BTreeSet<u32>, NoSuchRank> {
+    pub fn agents_of(&self, members: impl Iterator<Item = WorldRank>) -> Result<BTreeSet<u32>, NoSuchRank> {
         let mut agents = BTreeSet::new();
         for member in members {
-            if member.rank == Member::ALL {
+            if member.rank == WorldRank::ALL {
                 agents.extend(
-                    self.get(member.world).ok_or(NoSuchRank(Member { rank: 0, ..member }))?.agents.clone(),
+                    self.get(member.world).ok_or(NoSuchRank(WorldRank { rank: 0, ..member }))?.agents.clone(),
                 );
             } else {
                 agents.insert(self.agent_of(member)?);

@@ -10,9 +10,9 @@
 pub(crate) struct Barrier {
     entered: Vec<u32>,
     passed: Vec<u32>,
-    /// Barriers that all ranks of the job have entered.
+    /// The number of barriers that all ranks of the job have entered.
     complete: u32,
-    /// Local ranks that have entered the next one.
+    /// The number of local ranks that have entered the next barrier.
     arrived: usize,
     in_fence: bool,
 }
@@ -22,7 +22,7 @@ impl Barrier {
         Barrier { entered: vec![0; ranks], passed: vec![0; ranks], complete: 0, arrived: 0, in_fence: false }
     }
 
-    /// False if the rank is waiting already.
+    /// Records that a rank has entered the barrier. Returns false if it is waiting already.
     pub fn enter(&mut self, rank: usize) -> bool {
         if self.entered[rank] > self.passed[rank] {
             return false;
@@ -37,7 +37,7 @@ impl Barrier {
         self.arrived == self.entered.len() && !std::mem::replace(&mut self.in_fence, true)
     }
 
-    /// Returns the ranks that may go on.
+    /// Completes the barrier after its fence, and returns the ranks to release.
     pub fn complete_fence(&mut self) -> Vec<u32> {
         self.complete += 1;
         self.in_fence = false;

@@ -53,13 +53,13 @@ pub(crate) fn excerpt(text: &str) -> &str {
     &text[..end]
 }
 
-/// Cuts one rank's bytes into lines.
+/// Splits the byte stream from one rank into lines.
 #[derive(Debug, Default)]
-pub(crate) struct Lines {
+pub(crate) struct LineSplitter {
     buffer: Vec<u8>,
 }
 
-impl Lines {
+impl LineSplitter {
     /// Adds bytes and gives back the whole lines, without their newlines.
     ///
     /// # Errors
@@ -96,7 +96,7 @@ mod tests {
 
     #[test]
     fn lines_come_out_whole_however_they_were_cut() {
-        let mut lines = Lines::default();
+        let mut lines = LineSplitter::default();
         assert!(lines.push(b"cmd=a").unwrap().is_empty());
         assert_eq!(lines.push(b"b\ncmd=c\nd").unwrap(), [b"cmd=ab".to_vec(), b"cmd=c".to_vec()]);
         assert!(lines.push(&[b'x'; LINE_BYTES_MAX]).is_err());

@@ -6,10 +6,9 @@ use std::collections::BTreeMap;
 /// MPICH 4.0 crashes in MPI_Init on a longer mapping, whatever value length the server announces.
 const MAPPING_BYTES_MAX: usize = 673;
 
-/// The placement as MPICH reads it: `(vector,(first node,nodes,ranks a node),...)`, nodes numbered from 0 in the order
-/// of their first rank. It tells the physical truth, uneven placements included: ranks of one node share /dev/shm.
-/// `None` if it would not fit into a value; an MPI library then finds out by itself (slower), which a wrong or cut
-/// mapping would not let it.
+/// The placement as MPICH reads it: `(vector,(first node,nodes,ranks a node),...)`, with nodes numbered from 0 in the
+/// order of their first rank. It is exact even for uneven placements, because ranks of one node share /dev/shm. `None`
+/// if it would not fit into a value: the MPI library then works the mapping out itself, which is slower but correct.
 pub fn process_mapping(placement: &[NodeId]) -> Option<String> {
     let mut numbers: BTreeMap<NodeId, usize> = BTreeMap::new();
     let mut blocks: Vec<Block> = Vec::new();
@@ -59,7 +58,7 @@ mod tests {
         process_mapping(&nodes.iter().map(|&node| NodeId(node)).collect::<Vec<_>>()).unwrap()
     }
 
-    /// What MPICH makes of it: the node of each rank.
+    /// Decodes a mapping as MPICH does, into the node of each rank.
     fn read_back(text: &str, ranks: usize) -> Vec<usize> {
         let mut nodes = Vec::new();
         for block in text.trim_start_matches("(vector,(").trim_end_matches("))").split("),(") {

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 
 const NAMES_MAX: usize = 65_536;
 
+/// The published port of each service name.
 #[derive(Debug, Default)]
 pub(crate) struct Names(HashMap<String, String>);
 

@@ -1,7 +1,7 @@
 //! The PMI-1 server of one node. Ranks are numbered within the node here.
 
 use super::barrier::Barrier;
-use super::line::{Line, Lines, excerpt};
+use super::line::{Line, LineSplitter, excerpt};
 use super::spawn::Parser;
 use super::{KEY_BYTES_MAX, KVSNAME_MAX, PAIRS_PER_RANK_MAX, VALUE_BYTES_MAX, process_mapping};
 use crate::protocol::{Pair, Spawn};
@@ -11,10 +11,10 @@ use std::time::Duration;
 
 /// How long a rank of MPICH over UCX waits in the barrier of MPI_Finalize.
 pub const LINGER: Duration = Duration::from_millis(300);
-/// How the keys begin under which MPICH exchanges network addresses: from version 3.4, and before.
+/// The prefixes of the keys under which MPICH exchanges network addresses: from version 3.4 on, and before it.
 const ADDRESS_KEYS: [&str; 2] = ["-allgather-shm-", "bc-"];
 
-/// What the server wants done.
+/// An action that the PMI-1 server asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// All local ranks are in the barrier: send what they have put, as lines of key, space and value.
@@ -36,16 +36,16 @@ pub enum Output {
     Abort {
         /// The rank.
         rank: u32,
-        /// The exit code it gave, 0 to 255.
+        /// The exit code that the rank gave, 0 to 255.
         code: u8,
-        /// Why, if it said so.
+        /// The rank's abort message; empty if it gave none.
         message: String,
     },
-    /// The rank sent what is no PMI: the job cannot go on.
+    /// The rank violated the PMI protocol, so the job cannot go on.
     Broken {
         /// The rank.
         rank: u32,
-        /// What was wrong.
+        /// A description of the violation.
         why: String,
     },
 }
@@ -53,17 +53,17 @@ pub enum Output {
 /// How far a rank's use of PMI has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub enum Phase {
-    /// It has said nothing: perhaps no MPI program.
+    /// The rank has sent no PMI message; it may not be an MPI program.
     Fresh = 0,
-    /// It has said `init` and not yet `finalize`: the others count on it.
+    /// The rank has sent `init` but not yet `finalize`, so the other ranks depend on it.
     Joined = 1,
-    /// It has said `finalize`: it may end as it likes.
+    /// The rank has sent `finalize`, so its exit no longer aborts the job.
     Finalized = 2,
 }
 
 #[derive(Debug, Default)]
-struct Rank {
-    lines: Lines,
+struct RankConnection {
+    lines: LineSplitter,
     app: usize,
     spawn: Parser,
     broken: bool,
@@ -72,12 +72,12 @@ struct Rank {
 /// The key-value space and the barrier of one job.
 #[derive(Debug)]
 pub struct Server {
-    ranks: Vec<Rank>,
+    ranks: Vec<RankConnection>,
     kvsname: String,
     pairs: HashMap<String, String>,
     size: usize,
     universe: usize,
-    /// What was put here since the last fence.
+    /// The pairs that local ranks have put since the last fence.
     unsent: String,
     /// MPICH has exchanged its addresses.
     is_wired_up: bool,
@@ -93,7 +93,7 @@ impl Server {
         let mapping = process_mapping(placement);
         let pairs = mapping.map(|mapping| ("PMI_process_mapping".to_owned(), mapping)).into_iter().collect();
         Server {
-            ranks: apps.iter().map(|&app| Rank { app, ..Rank::default() }).collect(),
+            ranks: apps.iter().map(|&app| RankConnection { app, ..RankConnection::default() }).collect(),
             kvsname: format!("kvs_{job}"),
             pairs,
             size: placement.len(),
@@ -106,7 +106,7 @@ impl Server {
         }
     }
 
-    /// Makes it the server of this world of the job. The key-value space starts with `pairs`.
+    /// Sets which of the job's worlds this server belongs to. The key-value space starts with `pairs`.
     pub fn in_world(mut self, world: u32, universe: u32, pairs: &[Pair]) -> Server {
         if world != 0 {
             self.kvsname += &format!("_{world}");
@@ -157,7 +157,7 @@ impl Server {
         })
     }
 
-    /// Bytes from `rank`, cut anyhow. After [`Output::Broken`] the rank is not listened to any more.
+    /// Handles bytes from `rank`, which need not be whole lines. After [`Output::Broken`] the rank's input is ignored.
     pub fn receive(&mut self, now: Time, rank: u32, bytes: &[u8]) -> Vec<Output> {
         let Some(from) = self.ranks.get_mut(rank as usize).filter(|from| !from.broken) else {
             return Vec::new();
@@ -262,7 +262,7 @@ fn barrier_out(ranks: Vec<u32>) -> impl Iterator<Item = Output> {
 
 fn abort(rank: u32, line: &Line<'_>) -> Output {
     let code: i64 = line.field("exitcode").and_then(|code| code.trim().parse().ok()).unwrap_or(1);
-    // As exit(3) would pass it on.
+    // Keep the low 8 bits, as exit(3) does.
     let code = (code & 0xff) as u8;
     let message = line.field("message").or(line.field("error_msg")).unwrap_or_default().to_owned();
     Output::Abort { rank, code, message }

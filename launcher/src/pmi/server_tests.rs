@@ -1,4 +1,4 @@
-//! The PMI-1 server as a pure core: what each line is answered with, and that no line of a rank can harm it.
+//! Tests of the PMI-1 server: the reply to each command, and that no input from a rank can crash it.
 
 use super::*;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ fn server(ranks: u32) -> Server {
     )
 }
 
-/// The one line that the server answers.
+/// Sends a line from `rank`, and returns the server's one-line reply.
 fn ask(server: &mut Server, rank: u32, line: &str) -> String {
     match &server.receive(Time(0), rank, format!("{line}\n").as_bytes())[..] {
         [Output::Reply { rank: to, bytes }] | [Output::Phase { .. }, Output::Reply { rank: to, bytes }]

@@ -67,6 +67,7 @@ fn ambiguous(key: &str) -> String {
     format!("a spawn argument with a line that starts with {key}=, which PMI-1 cannot carry")
 }
 
+/// The lines of one program in a spawn request, from `mcmd=spawn` to `endcmd`.
 #[derive(Debug, Default)]
 struct Block {
     fields: HashMap<String, Vec<u8>>,
@@ -99,7 +100,7 @@ impl Block {
         Ok(false)
     }
 
-    /// An entry beyond the count of its list was a line of another value.
+    /// Refuses a list entry beyond the list's count: it must really be a line within another value.
     fn check_lists(&self) -> Result<(), String> {
         for (prefix, count, first) in LISTS {
             let indices = first..self.number(count)?.saturating_add(first);
@@ -120,7 +121,7 @@ impl Block {
         Ok(String::from_utf8_lossy(&self.field(name)?).into())
     }
 
-    /// 0 if it is missing.
+    /// Parses a numeric field; 0 if it is missing.
     fn number(&self, name: &str) -> Result<u32, String> {
         self.text(name)
             .map_or(Ok(0), |text| text.trim().parse().map_err(|_| format!("{name}= is not a number")))

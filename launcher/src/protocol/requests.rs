@@ -1,13 +1,13 @@
 //! What ranks ask of `ssirun` while they run: published names, and new ranks.
 
-use super::Member;
+use super::WorldRank;
 use bytes::Bytes;
 use prost::{Enumeration, Message, Oneof};
 
-/// Gets one [`Reply`].
+/// A rank's request to `ssirun`, which gets one [`Reply`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
-    /// Chosen by the agent.
+    /// The request id, chosen by the agent.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(uint32, tag = "2")]
@@ -28,26 +28,26 @@ pub enum Operation {
     Spawn(Spawn),
 }
 
-/// A published value.
+/// A key and value that a rank has published through PMIx.
 #[derive(Clone, PartialEq, Message)]
-pub struct Entry {
+pub struct PublishedValue {
     #[prost(string, tag = "1")]
     pub key: String,
-    /// Its PMIx data type.
+    /// The value's PMIx data type.
     #[prost(uint32, tag = "2")]
     pub kind: u32,
     #[prost(bytes = "bytes", tag = "3")]
     pub data: Bytes,
-    /// Set by `ssirun`.
+    /// The rank that published the value. Set by `ssirun`.
     #[prost(message, optional, tag = "4")]
-    pub publisher: Option<Member>,
+    pub publisher: Option<WorldRank>,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Publish {
     #[prost(message, repeated, tag = "1")]
-    pub entries: Vec<Entry>,
-    /// The first lookup removes them.
+    pub entries: Vec<PublishedValue>,
+    /// The first lookup that finds these values removes them.
     #[prost(bool, tag = "2")]
     pub read_once: bool,
 }
@@ -56,17 +56,17 @@ pub struct Publish {
 pub struct Lookup {
     #[prost(string, repeated, tag = "1")]
     pub keys: Vec<String>,
-    /// Reply only when all of them are published.
+    /// Reply only when all the keys are published.
     #[prost(bool, tag = "2")]
     pub wait: bool,
-    /// 0: none.
+    /// How long the lookup may wait; 0 for no limit.
     #[prost(uint32, tag = "3")]
     pub timeout_seconds: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Unpublish {
-    /// Empty: all that the rank has published.
+    /// The keys to remove; if empty, all that the rank has published.
     #[prost(string, repeated, tag = "1")]
     pub keys: Vec<String>,
 }
@@ -100,6 +100,7 @@ impl SpawnApp {
     }
 }
 
+/// A key and its value.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Pair {
     #[prost(string, tag = "1")]
@@ -108,6 +109,7 @@ pub struct Pair {
     pub value: String,
 }
 
+/// The result code of a [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum Outcome {
@@ -115,7 +117,7 @@ pub enum Outcome {
     NotFound = 1,
     Duplicate = 2,
     TimedOut = 3,
-    /// `ssirun` has printed the reason.
+    /// The request was refused, and `ssirun` has printed the reason.
     Refused = 4,
 }
 
@@ -127,7 +129,7 @@ pub struct Reply {
     pub outcome: i32,
     /// What a lookup has found.
     #[prost(message, repeated, tag = "3")]
-    pub entries: Vec<Entry>,
+    pub entries: Vec<PublishedValue>,
     /// The world that a spawn has started.
     #[prost(uint32, tag = "4")]
     pub world: u32,

@@ -1,7 +1,7 @@
-//! A command's end of the job registry.
+//! The client through which commands call the job registry.
 
 use super::SERVICE;
-use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request, Turn};
+use super::wire::{Control, JobInfo, LaunchLockRequest, Listing, Operation, Query, Reply, Request};
 use crate::allocation::Allocation;
 use crate::rpc::Error;
 use base::NodeId;
@@ -50,11 +50,12 @@ impl Client {
             return Ok(BTreeMap::new());
         }
         let nodes: BTreeSet<u32> = allocation.hosts.iter().map(|host| host.node.0).collect();
-        let turn = Turn { batch_job: allocation.job.clone(), nodes: Vec::from_iter(nodes), launch };
+        let turn =
+            LaunchLockRequest { batch_job: allocation.job.clone(), nodes: Vec::from_iter(nodes), launch };
         if let Ok(reply) = self.call(Operation::TakeTurn(turn)) {
             return Ok(reply.cores);
         }
-        // A daemon of an older release hangs up.
+        // A daemon of an older release closes the connection on this request, so reconnect.
         *self = Client::connect(socket)?;
         Ok(BTreeMap::new())
     }

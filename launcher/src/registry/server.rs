@@ -1,6 +1,8 @@
 //! The job registry in `ssid`.
 
-use super::wire::{Control, JobInfo, Listing, Operation, Query, Reply, Request, Reserve, Turn};
+use super::wire::{
+    Control, CoreReservation, JobInfo, LaunchLockRequest, Listing, Operation, Query, Reply, Request,
+};
 use base::NodeId;
 use base::limits::NODES_MAX;
 use futures_util::future::join_all;
@@ -22,16 +24,16 @@ const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Reservations are repeated this often, and expire after three times as long.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a launch waits for another of its batch job, which may have been stopped, to register.
+/// How long a launch waits for an earlier launch of the same batch job to register. That launch may have been stopped.
 const TURN_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_MAX: usize = 512 << 10;
 const LISTING_BYTES_MAX: usize = 3 << 20;
 const CONNECTIONS_PER_USER_MAX: usize = 1_024;
 
-/// Cores by node.
-type Cores = BTreeMap<u32, u64>;
+/// Core counts by node id.
+type CoresByNode = BTreeMap<u32, u64>;
 
-fn add(sum: &mut Cores, cores: impl IntoIterator<Item = (u32, u64)>) {
+fn add(sum: &mut CoresByNode, cores: impl IntoIterator<Item = (u32, u64)>) {
     cores.into_iter().for_each(|(node, count)| *sum.entry(node).or_default() += count);
 }
 
@@ -40,33 +42,33 @@ fn placed<'a>(demand: &PlacementDemand, reply: &'a Reply) -> impl Iterator<Item 
     reply.nodes.iter().map(move |node| (*node, width))
 }
 
-/// One connected command.
-struct Entry {
+/// The state of one client connection.
+struct ClientState {
     uid: u32,
     job: Option<JobInfo>,
-    cores: Cores,
+    cores: CoresByNode,
     controls: mpsc::Sender<Control>,
     turn: Option<OwnedMutexGuard<()>>,
 }
 
-/// By user and batch job.
-type Turns = BTreeMap<(u32, String), Weak<tokio::sync::Mutex<()>>>;
+/// The locks that serialize the launches of each batch job, by user and batch job id.
+type LaunchLocks = BTreeMap<(u32, String), Weak<tokio::sync::Mutex<()>>>;
 
 /// One node's part of the registry.
 pub struct Registry {
     context: Context,
     load: loadlevel::Handle,
-    entries: Mutex<Slab<Entry>>,
+    entries: Mutex<Slab<ClientState>>,
     changed: Notify,
     /// Held during a call to the coordinator, so that our reports reach it in order. Holds the time of the last failure.
     reporting: tokio::sync::Mutex<Option<Instant>>,
-    /// As coordinator: what the jobs of each node occupy, and when it said so.
-    reservations: Mutex<BTreeMap<NodeId, (Cores, Instant)>>,
-    turns: Mutex<Turns>,
+    /// On the coordinator: the cores that each node's jobs occupy, and when that node reported them.
+    reservations: Mutex<BTreeMap<NodeId, (CoresByNode, Instant)>>,
+    turns: Mutex<LaunchLocks>,
 }
 
 impl Registry {
-    /// Starts it for the life of the daemon. Needs a tokio runtime.
+    /// Starts the registry, which runs as long as the daemon. Needs a tokio runtime.
     pub fn start(context: &Context, load: loadlevel::Handle) -> Result<Arc<Registry>, Duplicate> {
         let (entries, changed, reporting, reservations, turns) = Default::default();
         let registry = Arc::new(Registry {
@@ -112,8 +114,13 @@ impl Registry {
         let launcher =
             peer.pid().and_then(Pid::from_raw).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
         let (controls, mut pending) = mpsc::channel(64);
-        let key =
-            self.entries.lock().insert(Entry { uid, job: None, cores: Cores::new(), controls, turn: None });
+        let key = self.entries.lock().insert(ClientState {
+            uid,
+            job: None,
+            cores: CoresByNode::new(),
+            controls,
+            turn: None,
+        });
         loop {
             let reply = tokio::select! {
                 request = connection.receive::<Request>() => {
@@ -144,7 +151,7 @@ impl Registry {
         match operation {
             Operation::Place(demand) => Some(self.report(Some((key, demand))).await),
             Operation::Register(job) => {
-                let cores: Cores =
+                let cores: CoresByNode =
                     job.shares.iter().take(NODES_MAX).map(|share| (share.node, share.cores.into())).collect();
                 let entry = &mut self.entries.lock()[key];
                 if entry.cores != cores {
@@ -169,7 +176,12 @@ impl Registry {
         }
     }
 
-    async fn take_turn(&self, key: usize, uid: u32, Turn { batch_job, nodes, launch: own }: Turn) -> Cores {
+    async fn take_turn(
+        &self,
+        key: usize,
+        uid: u32,
+        LaunchLockRequest { batch_job, nodes, launch: own }: LaunchLockRequest,
+    ) -> CoresByNode {
         let lock = {
             let (mut turns, name) = (self.turns.lock(), (uid, batch_job.clone()));
             turns.retain(|_, lock| lock.strong_count() > 0);
@@ -186,7 +198,7 @@ impl Registry {
             .iter()
             .filter(|launch| !launch.is_batch_script && Some(launch.id) != own)
             .flat_map(|launch| &launch.shares);
-        let mut cores = Cores::new();
+        let mut cores = CoresByNode::new();
         add(&mut cores, shares.map(|share| (share.node, share.cores.into())));
         cores
     }
@@ -202,10 +214,10 @@ impl Registry {
     async fn report(&self, wanted: Option<(usize, PlacementDemand)>) -> Reply {
         let mut last_failure = self.reporting.lock().await;
         let view = self.context.view();
-        let mut cores = Cores::new();
+        let mut cores = CoresByNode::new();
         self.entries.lock().iter().for_each(|(_, entry)| add(&mut cores, entry.cores.clone()));
         cores.retain(|node, _| view.node(NodeId(*node)).is_some());
-        let request = Reserve { cores, demand: wanted.as_ref().map(|(_, demand)| demand.clone()) };
+        let request = CoreReservation { cores, demand: wanted.as_ref().map(|(_, demand)| demand.clone()) };
         let coordinator =
             view.nodes.iter().filter(|node| node.state() == NodeState::Up).map(|node| node.node_id()).min();
         let coordinator =
@@ -227,7 +239,7 @@ impl Registry {
         reply
     }
 
-    fn coordinate(&self, from: NodeId, Reserve { mut cores, demand }: Reserve) -> Reply {
+    fn coordinate(&self, from: NodeId, CoreReservation { mut cores, demand }: CoreReservation) -> Reply {
         let mut reservations = self.reservations.lock();
         reservations.retain(|node, (_, at)| *node != from && at.elapsed() < 3 * REFRESH_INTERVAL);
         let mut reply = Reply::default();

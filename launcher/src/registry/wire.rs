@@ -6,48 +6,48 @@ use prost::{Message, Oneof};
 /// A running job.
 #[derive(Clone, PartialEq, Message)]
 pub struct JobInfo {
-    /// Its `SSI_JOB_ID`.
+    /// The job's `SSI_JOB_ID`.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Its owner. Filled in by `ssid`.
+    /// The job's owner. Filled in by `ssid`.
     #[prost(uint32, tag = "2")]
     pub uid: u32,
-    /// The node of its launcher. Filled in by `ssid`.
+    /// The node on which the job's launcher runs. Filled in by `ssid`.
     #[prost(uint32, tag = "3")]
     pub home: u32,
-    /// How many ranks it has.
+    /// The job's number of ranks.
     #[prost(uint32, tag = "4")]
     pub ranks: u32,
-    /// Where they run.
+    /// The job's ranks and cores on each node.
     #[prost(message, repeated, tag = "5")]
     pub shares: Vec<Share>,
-    /// The start of its command line.
+    /// The beginning of the job's command line.
     #[prost(string, tag = "6")]
     pub command: String,
-    /// The batch job that it is a part of.
+    /// The id of the batch job that this job is a part of.
     #[prost(string, optional, tag = "7")]
     pub batch_job: Option<String>,
-    /// Seconds since 1970.
+    /// When the job started, in seconds since 1970.
     #[prost(uint64, tag = "8")]
     pub started: u64,
-    /// Its ranks have been sent SIGSTOP.
+    /// The job's ranks have been sent SIGSTOP.
     #[prost(bool, tag = "9")]
     pub stopped: bool,
-    /// It is the script of a job in the cluster's own queue.
+    /// This job is the script of a batch job in the cluster's own queue.
     #[prost(bool, tag = "10")]
     pub is_batch_script: bool,
 }
 
-/// What a job has on one node.
+/// A job's ranks and cores on one node.
 #[derive(Clone, PartialEq, Message)]
 pub struct Share {
     /// The node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Cores that it occupies.
+    /// The number of cores that the job occupies on the node.
     #[prost(uint32, tag = "2")]
     pub cores: u32,
-    /// Its ranks there: `0-3,8`.
+    /// The job's ranks on the node: `0-3,8`.
     #[prost(string, tag = "3")]
     pub ranks: String,
 }
@@ -55,10 +55,10 @@ pub struct Share {
 /// What can be done to a job.
 #[derive(Clone, Copy, PartialEq, Oneof)]
 pub enum Control {
-    /// Abort it.
+    /// Abort the job.
     #[prost(message, tag = "110")]
     Kill(()),
-    /// Send its ranks this signal.
+    /// Send this signal to the job's ranks.
     #[prost(int32, tag = "111")]
     Signal(i32),
 }
@@ -72,7 +72,7 @@ pub struct Query {
     /// Only the job with this id, or the jobs of the batch job with this id.
     #[prost(string, optional, tag = "2")]
     pub id: Option<String>,
-    /// What to do to them.
+    /// The action to apply to the selected jobs.
     #[prost(oneof = "Control", tags = "110, 111")]
     pub control: Option<Control>,
 }
@@ -93,7 +93,8 @@ pub enum Operation {
     /// Place ranks, and reserve their cores for this connection.
     #[prost(message, tag = "1")]
     Place(PlacementDemand),
-    /// Has no reply. From now on the daemon sends a [`Reply`] for each [`Control`].
+    /// Registers a running job. There is no direct reply; from now on the daemon sends a [`Reply`] for each
+    /// [`Control`].
     #[prost(message, tag = "2")]
     Register(JobInfo),
     #[prost(message, tag = "3")]
@@ -101,12 +102,12 @@ pub enum Operation {
     /// The caller's pid outside the node view.
     #[prost(message, tag = "4")]
     HostPid(()),
-    /// Between daemons only.
+    /// Reports a node's occupied cores to the coordinator. Sent only between daemons.
     #[prost(message, tag = "5")]
-    Reserve(Reserve),
-    /// What a batch job's launches occupy. Its next launch on this node waits until this one is registered.
+    Reserve(CoreReservation),
+    /// Asks which cores a batch job's launches occupy. Its next launch on this node waits until this one is registered.
     #[prost(message, tag = "20")]
-    TakeTurn(Turn),
+    TakeTurn(LaunchLockRequest),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -115,11 +116,12 @@ pub struct Request {
     pub operation: Option<Operation>,
 }
 
+/// Asks for the lock that serializes the launches of one batch job.
 #[derive(Clone, PartialEq, Message)]
-pub struct Turn {
+pub struct LaunchLockRequest {
     #[prost(string, tag = "1")]
     pub batch_job: String,
-    /// The nodes of its allocation.
+    /// The nodes of the batch job's allocation.
     #[prost(uint32, repeated, tag = "2")]
     pub nodes: Vec<u32>,
     /// The launch that asks, if it runs already. Its own cores are left out.
@@ -129,7 +131,7 @@ pub struct Turn {
 
 /// To the coordinator: all that the sender's jobs occupy, and perhaps more ranks to place.
 #[derive(Clone, PartialEq, Message)]
-pub struct Reserve {
+pub struct CoreReservation {
     #[prost(btree_map = "uint32, uint64", tag = "1")]
     pub cores: std::collections::BTreeMap<u32, u64>,
     #[prost(message, optional, tag = "2")]
@@ -148,7 +150,7 @@ pub struct Reply {
     pub listing: Option<Listing>,
     #[prost(uint32, tag = "114")]
     pub pid: u32,
-    /// By node.
+    /// The cores that the batch job's other launches occupy, by node.
     #[prost(btree_map = "uint32, uint64", tag = "130")]
     pub cores: std::collections::BTreeMap<u32, u64>,
 }

@@ -1,47 +1,47 @@
 //! Operations of the PMIx server that wait for `ssirun`: fences, fetches, and the requests of ranks.
 
 use super::types::{DUPLICATE_KEY, FAILED, NOT_FOUND, Proc, RANK_WILDCARD, SUCCESS, TIMEOUT};
-use super::upcalls::{Answer, Completion};
+use super::upcalls::{Completion, UpcallResult};
 use crate::naming;
-use crate::protocol::{Entry, Fence, Member, Modex, Operation, Outcome, Reply, Report, Request};
+use crate::protocol::{Fence, Modex, Operation, Outcome, PublishedValue, Reply, Report, Request, WorldRank};
 use std::collections::HashMap;
 
-/// The ids of PMI-1's requests, which are local ranks, lie below it.
+/// The first id of a PMIx request. Lower ids belong to PMI-1 requests, whose id is the local rank.
 const FIRST_REQUEST: u64 = 1 << 32;
 
-pub struct Exchanges {
+pub struct PendingOperations {
     job: u64,
     world: u32,
     node: u32,
-    /// Oldest first, without their data.
+    /// The pending fences, oldest first, without their data.
     fences: Vec<(Fence, Completion)>,
-    fetches: Vec<(Member, Completion)>,
+    fetches: Vec<(WorldRank, Completion)>,
     requests: HashMap<u64, Completion>,
     next_request: u64,
 }
 
-impl Exchanges {
-    pub fn new(job: u64, world: u32, node: u32) -> Exchanges {
+impl PendingOperations {
+    pub fn new(job: u64, world: u32, node: u32) -> PendingOperations {
         let (fences, fetches, requests) = Default::default();
-        Exchanges { job, world, node, fences, fetches, requests, next_request: FIRST_REQUEST }
+        PendingOperations { job, world, node, fences, fetches, requests, next_request: FIRST_REQUEST }
     }
 
-    fn member(&self, proc: &Proc) -> Option<Member> {
-        let rank = if proc.rank == RANK_WILDCARD { Member::ALL } else { proc.rank };
-        Some(Member { world: naming::world_of(self.job, &proc.name())?, rank })
+    fn member(&self, proc: &Proc) -> Option<WorldRank> {
+        let rank = if proc.rank == RANK_WILDCARD { WorldRank::ALL } else { proc.rank };
+        Some(WorldRank { world: naming::world_of(self.job, &proc.name())?, rank })
     }
 
-    /// `None` if it has failed at once.
+    /// Records a fence and returns the report for `ssirun`; `None` if the fence has failed at once.
     pub fn begin_fence(&mut self, procs: &[Proc], fence: Fence, completion: Completion) -> Option<Report> {
         let Some(mut members) =
-            procs.iter().map(|proc| self.member(proc).map(Member::pack)).collect::<Option<Vec<_>>>()
+            procs.iter().map(|proc| self.member(proc).map(WorldRank::pack)).collect::<Option<Vec<_>>>()
         else {
             completion.fail(NOT_FOUND);
             return None;
         };
         members.sort_unstable();
         members.dedup();
-        if members == [Member { world: self.world, rank: Member::ALL }.pack()] {
+        if members == [WorldRank { world: self.world, rank: WorldRank::ALL }.pack()] {
             members.clear();
         }
         let fence = Fence { pmix: true, members, ..fence };
@@ -52,15 +52,16 @@ impl Exchanges {
     pub fn complete_fence(&mut self, fence: Fence) {
         let identity = fence.identity();
         if let Some(at) = self.fences.iter().position(|(open, _)| *open == identity) {
-            self.fences.remove(at).1.finish(Answer {
+            self.fences.remove(at).1.finish(UpcallResult {
                 data: fence.data,
                 context: fence.context,
-                ..Answer::default()
+                ..UpcallResult::default()
             });
         }
     }
 
-    /// `None` if it has failed at once.
+    /// Records a fetch of a remote rank's data and returns the report for `ssirun`; `None` if the fetch has failed at
+    /// once.
     pub fn begin_fetch(&mut self, proc: &Proc, completion: Completion) -> Option<Report> {
         // Every server has all job-level data already.
         let Some(member) = self.member(proc).filter(|member| member.rank < crate::RANKS_MAX) else {
@@ -78,10 +79,10 @@ impl Exchanges {
 
     pub fn complete_fetch(&mut self, modex: Modex) {
         if let Some(at) = self.fetches.iter().position(|(member, _)| *member == modex.member()) {
-            self.fetches.remove(at).1.finish(Answer {
+            self.fetches.remove(at).1.finish(UpcallResult {
                 status: modex.status,
                 data: modex.data,
-                ..Answer::default()
+                ..UpcallResult::default()
             });
         }
     }
@@ -92,7 +93,7 @@ impl Exchanges {
         Report::Request(Request { id: self.next_request, rank, operation: Some(operation) })
     }
 
-    /// Gives back a reply that is not for PMIx.
+    /// Completes the PMIx request that `reply` is for. Returns the reply if there is no such request.
     pub fn complete_request(&mut self, reply: Reply) -> Option<Reply> {
         let Some(completion) = self.requests.remove(&reply.id) else { return Some(reply) };
         let status = match reply.outcome() {
@@ -102,11 +103,11 @@ impl Exchanges {
             Outcome::TimedOut => TIMEOUT,
             Outcome::Refused => FAILED,
         };
-        let with_publisher = |entry: Entry| {
-            let Member { world, rank } = entry.publisher.unwrap_or_default();
+        let with_publisher = |entry: PublishedValue| {
+            let WorldRank { world, rank } = entry.publisher.unwrap_or_default();
             (Proc::new(&naming::namespace(self.job, world), rank), entry)
         };
-        completion.finish(Answer {
+        completion.finish(UpcallResult {
             status,
             entries: reply.entries.into_iter().map(with_publisher).collect(),
             namespace: if status == SUCCESS {
@@ -114,7 +115,7 @@ impl Exchanges {
             } else {
                 String::new()
             },
-            ..Answer::default()
+            ..UpcallResult::default()
         });
         None
     }

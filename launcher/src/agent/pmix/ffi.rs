@@ -36,7 +36,7 @@ pub struct Library {
 
 impl Library {
     pub fn start(name: &OsStr, settings: &[Info]) -> Result<Library, Error> {
-        // SAFETY: its initialisers have no preconditions. Its plugins need its symbols to be global.
+        // SAFETY: the library's initialisers have no preconditions. Its plugins need its symbols to be global.
         let library =
             unsafe { libloading::os::unix::Library::open(Some(name), libc::RTLD_LAZY | libc::RTLD_GLOBAL) };
         let this = Library {

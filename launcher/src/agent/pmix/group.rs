@@ -3,40 +3,40 @@
 //! OpenPMIx 4 and 5 pack it into a blob for each node. Version 6 hands over an attribute list for each rank.
 
 use super::types::{Info, Proc, RawInfo, Value, find};
-use crate::protocol::Entry;
+use crate::protocol::PublishedValue;
 use bytes::Bytes;
 use prost::Message;
 
-/// Encodings of several of these, joined, decode as one.
+/// The group data of several ranks. Concatenated encodings of this message decode as one.
 #[derive(Message)]
-struct Lists {
+struct GroupData {
     #[prost(message, repeated, tag = "1")]
-    lists: Vec<List>,
+    lists: Vec<RankValues>,
 }
 
 #[derive(Message)]
-struct List {
+struct RankValues {
     #[prost(string, tag = "1")]
     namespace: String,
     #[prost(uint32, tag = "2")]
     rank: u32,
     #[prost(message, repeated, tag = "3")]
-    entries: Vec<Entry>,
+    entries: Vec<PublishedValue>,
 }
 
-/// What it takes to turn the data of all nodes into the results of one group operation.
-pub struct Group {
+/// The state needed to turn the data of all nodes into the results of one PMIx group operation.
+pub struct GroupOperation {
     members: Vec<Proc>,
     has_blob: bool,
 }
 
-impl Group {
-    /// Also returns this node's data.
-    pub fn new(members: &[Proc], directives: &[RawInfo]) -> (Group, Bytes) {
+impl GroupOperation {
+    /// Creates the state of a group operation, and also returns this node's data for it.
+    pub fn new(members: &[Proc], directives: &[RawInfo]) -> (GroupOperation, Bytes) {
         let list = |info: &RawInfo| {
             let (first, rest) = info.list().split_first()?;
             let owner = first.proc()?;
-            Some(List {
+            Some(RankValues {
                 namespace: owner.name().into(),
                 rank: owner.rank,
                 entries: rest.iter().filter_map(RawInfo::entry).collect(),
@@ -44,8 +44,8 @@ impl Group {
         };
         let lists = directives.iter().filter(|info| info.key() == "pmix.grp.info").filter_map(list);
         let blob = find(directives, "pmix.grp.endpt").and_then(RawInfo::bytes);
-        let group = Group { members: members.into(), has_blob: blob.is_some() };
-        (group, blob.unwrap_or_else(|| Lists { lists: lists.collect() }.encode_to_vec().into()))
+        let group = GroupOperation { members: members.into(), has_blob: blob.is_some() };
+        (group, blob.unwrap_or_else(|| GroupData { lists: lists.collect() }.encode_to_vec().into()))
     }
 
     pub fn results(self, context: u64, data: Bytes) -> Vec<Info> {
@@ -54,8 +54,8 @@ impl Group {
         if self.has_blob {
             results.push((c"pmix.grp.endpt", Value::Blob(data)));
         } else {
-            let list = |list: List| Value::Entries(Proc::new(&list.namespace, list.rank), list.entries);
-            let lists = Lists::decode(data).unwrap_or_default().lists;
+            let list = |list: RankValues| Value::Entries(Proc::new(&list.namespace, list.rank), list.entries);
+            let lists = GroupData::decode(data).unwrap_or_default().lists;
             results.extend(lists.into_iter().map(|one| (c"pmix.grp.info", list(one))));
         }
         results

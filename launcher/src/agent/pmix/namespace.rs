@@ -5,8 +5,8 @@ use super::types::Value::{Flag, List, Rank, Text, U16, U32};
 use crate::binding::Locality;
 use crate::protocol::{Plan, WorldSize};
 
-/// Another world of the job. Its ranks have their own servers, so even on this node they count as remote: Open MPI needs
-/// all ranks to agree on who is local, and uses shared memory only within a world.
+/// Describes another world of the job. Its ranks have their own servers, so even on this node they count as remote:
+/// Open MPI needs all ranks to agree on who is local, and uses shared memory only within a world.
 pub fn describe_other(world: WorldSize) -> Vec<Info> {
     vec![(c"pmix.job.size", U32(world.ranks))]
 }

@@ -2,7 +2,7 @@
 #![allow(unsafe_code)]
 
 use crate::agent::spawn::c_string;
-use crate::protocol::{Entry, Modex};
+use crate::protocol::{Modex, PublishedValue};
 use bytes::Bytes;
 use std::any::Any;
 use std::borrow::Cow;
@@ -17,7 +17,7 @@ pub const TIMEOUT: Status = -24;
 pub const NOT_FOUND: Status = Modex::NOT_FOUND;
 pub const NOT_SUPPORTED: Status = -47;
 pub const DUPLICATE_KEY: Status = -53;
-/// Done at once: the callback will not be called.
+/// The status of an operation that finished at once, so that its callback will not be called.
 pub const OPERATION_SUCCEEDED: Status = -157;
 pub const RANK_WILDCARD: u32 = u32::MAX - 1;
 
@@ -87,7 +87,8 @@ struct Blob {
 }
 
 impl Blob {
-    /// From malloc, because the library takes over the blob in a group's results and frees it.
+    /// Copies `bytes` into memory from malloc, because the library takes over the blob in a group's results and frees
+    /// it.
     fn copy_of(bytes: &[u8]) -> Blob {
         // SAFETY: the new memory has room for the bytes.
         unsafe {
@@ -101,7 +102,7 @@ impl Blob {
 
 /// The union in `pmix_value_t`.
 #[repr(C)]
-union Data {
+union ValueUnion {
     byte: u8,
     u16: u16,
     u32: u32,
@@ -117,7 +118,7 @@ union Data {
 #[repr(C)]
 pub struct RawValue {
     kind: u16,
-    data: Data,
+    data: ValueUnion,
 }
 
 impl Drop for RawValue {
@@ -145,7 +146,7 @@ impl RawInfo {
     /// The value, if it is one of the types that attributes have for a number. Negative is `None`.
     pub fn number(&self) -> Option<u64> {
         let RawValue { kind, data } = &self.value;
-        // SAFETY: the field that `kind` names.
+        // SAFETY: reads the union field that `kind` names.
         unsafe {
             match *kind {
                 kind::BOOL | kind::PERSISTENCE => Some(data.byte.into()),
@@ -163,7 +164,7 @@ impl RawInfo {
     /// The value, if it is a string or a byte object.
     pub fn bytes(&self) -> Option<Bytes> {
         let RawValue { kind, data } = &self.value;
-        // SAFETY: the field that `kind` names.
+        // SAFETY: reads the union field that `kind` names.
         unsafe {
             match *kind {
                 kind::STRING => Some(string(data.text)),
@@ -177,16 +178,16 @@ impl RawInfo {
         if self.value.kind != kind::PROC {
             return None;
         }
-        // SAFETY: the field that `kind` names.
+        // SAFETY: reads the union field that `kind` names.
         unsafe { self.value.data.proc.as_ref() }
     }
 
-    /// Empty unless the value is an array of attributes.
+    /// The nested attributes; empty unless the value is an array of attributes.
     pub fn list(&self) -> &[RawInfo] {
         if self.value.kind != kind::DATA_ARRAY {
             return &[];
         }
-        // SAFETY: the field that `kind` names, and items of the type that the array names.
+        // SAFETY: reads the union field that `kind` names, and items of the type that the array names.
         unsafe {
             self.value
                 .data
@@ -198,7 +199,7 @@ impl RawInfo {
     }
 
     /// A copy for publishing, if the value is a string, a byte object or a number.
-    pub fn entry(&self) -> Option<Entry> {
+    pub fn entry(&self) -> Option<PublishedValue> {
         let data = self.bytes().or_else(|| {
             if !(kind::BOOL..=kind::DOUBLE).contains(&self.value.kind) {
                 return None;
@@ -207,7 +208,7 @@ impl RawInfo {
             let bits = unsafe { self.value.data.u64 };
             Some(Bytes::copy_from_slice(&bits.to_le_bytes()))
         })?;
-        Some(Entry { key: self.key().into(), kind: self.value.kind.into(), data, publisher: None })
+        Some(PublishedValue { key: self.key().into(), kind: self.value.kind.into(), data, publisher: None })
     }
 }
 
@@ -217,7 +218,7 @@ pub fn find<'a>(infos: &'a [RawInfo], key: &str) -> Option<&'a RawInfo> {
 
 /// `pmix_pdata_t`.
 #[repr(C)]
-pub struct Published {
+pub struct RawPublishedValue {
     publisher: Proc,
     key: [u8; 512],
     value: RawValue,
@@ -235,6 +236,7 @@ pub struct App {
     pub info_count: usize,
 }
 
+/// A PMIx attribute value that owns its data.
 #[expect(clippy::large_enum_variant, reason = "a value lives only until it is passed to the library")]
 pub enum Value {
     Flag(bool),
@@ -246,18 +248,19 @@ pub enum Value {
     Blob(Bytes),
     Procs(Vec<Proc>),
     /// A list of a rank's name and then its values.
-    Entries(Proc, Vec<Entry>),
+    Entries(Proc, Vec<PublishedValue>),
     List(Vec<Info>),
 }
 
+/// A PMIx attribute: its key and its value.
 pub type Info = (&'static CStr, Value);
 
-/// Owns what the raw values that it has made point to.
+/// Builds raw PMIx values, and owns the memory that they point to.
 #[derive(Default)]
 pub struct Arena(Vec<Box<dyn Any>>);
 
 impl Arena {
-    /// Null if there are no items.
+    /// Takes ownership of `items` and returns a pointer to them; null if there are none.
     pub fn keep<T: 'static>(&mut self, items: Vec<T>) -> *const T {
         let start = if items.is_empty() { std::ptr::null() } else { items.as_ptr() };
         self.0.push(Box::new(items));
@@ -265,7 +268,7 @@ impl Arena {
     }
 
     fn value(&mut self, value: &Value) -> RawValue {
-        let mut data = Data { whole: [0; 3] };
+        let mut data = ValueUnion { whole: [0; 3] };
         let kind;
         match value {
             Value::Flag(flag) => (kind, data.byte) = (kind::BOOL, u8::from(*flag)),
@@ -292,7 +295,10 @@ impl Arena {
                     value: self.published_value(entry),
                 }));
                 let array = DataArray { kind: kind::INFO, size: raw.len(), array: self.keep(raw).cast() };
-                return RawValue { kind: kind::DATA_ARRAY, data: Data { array: self.keep(vec![array]) } };
+                return RawValue {
+                    kind: kind::DATA_ARRAY,
+                    data: ValueUnion { array: self.keep(vec![array]) },
+                };
             }
             Value::List(infos) => {
                 let array =
@@ -304,20 +310,20 @@ impl Arena {
     }
 
     /// The inverse of [`RawInfo::entry`].
-    fn published_value(&mut self, entry: &Entry) -> RawValue {
+    fn published_value(&mut self, entry: &PublishedValue) -> RawValue {
         match entry.kind as u16 {
             kind::STRING => self.value(&Value::Text(String::from_utf8_lossy(&entry.data).into())),
             kind @ kind::BOOL..=kind::DOUBLE => {
                 let bits = entry.data.first_chunk().copied().map_or(0, u64::from_le_bytes);
-                RawValue { kind, data: Data { whole: [bits, 0, 0] } }
+                RawValue { kind, data: ValueUnion { whole: [bits, 0, 0] } }
             }
             _ => self.value(&Value::Blob(entry.data.clone())),
         }
     }
 
-    /// An array of as many `pmix_pdata_t`.
-    pub fn published(&mut self, entries: &[(Proc, Entry)]) -> *const Published {
-        let raw = |(publisher, entry): &(Proc, Entry)| Published {
+    /// Builds a `pmix_pdata_t` array with one item for each entry.
+    pub fn published(&mut self, entries: &[(Proc, PublishedValue)]) -> *const RawPublishedValue {
+        let raw = |(publisher, entry): &(Proc, PublishedValue)| RawPublishedValue {
             publisher: publisher.clone(),
             key: padded(entry.key.as_bytes()),
             value: self.published_value(entry),
@@ -326,7 +332,7 @@ impl Arena {
         self.keep(raw)
     }
 
-    /// An array of as many `pmix_info_t`.
+    /// Builds a `pmix_info_t` array with one item for each attribute.
     pub fn infos(&mut self, infos: &[Info]) -> *const RawInfo {
         let raw =
             |(key, value): &Info| RawInfo { key: padded(key.to_bytes()), flags: 0, value: self.value(value) };
@@ -339,7 +345,7 @@ impl Arena {
 /// # Safety
 /// `start` is null or points to `length` items that outlive the result.
 pub unsafe fn slice<'a, T>(start: *const T, length: usize) -> &'a [T] {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that a non-null `start` points to `length` items.
     if start.is_null() { &[] } else { unsafe { std::slice::from_raw_parts(start, length) } }
 }
 
@@ -349,7 +355,7 @@ pub unsafe fn string(start: *const c_char) -> Bytes {
     if start.is_null() {
         Bytes::new()
     } else {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that a non-null `start` is a C string.
         Bytes::copy_from_slice(unsafe { CStr::from_ptr(start) }.to_bytes())
     }
 }
@@ -357,7 +363,7 @@ pub unsafe fn string(start: *const c_char) -> Bytes {
 /// # Safety
 /// `list` is null, or an array of C strings that ends with null.
 pub unsafe fn strings(list: *const *const c_char) -> Vec<Bytes> {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that a non-null `list` ends with a null pointer.
     let item = |at| unsafe { (!list.is_null() && !(*list.add(at)).is_null()).then(|| string(*list.add(at))) };
     (0..).map_while(item).collect()
 }

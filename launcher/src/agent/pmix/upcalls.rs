@@ -4,14 +4,14 @@
 //! loop. For what has no function here, the library answers "not supported" at once.
 #![allow(unsafe_code)]
 
-use super::group::Group;
+use super::group::GroupOperation;
 use super::types::{
-    App, Arena, NOT_SUPPORTED, OPERATION_SUCCEEDED, Opaque, Proc, Published, RawInfo, SUCCESS, Status, find,
-    slice, string, strings,
+    App, Arena, NOT_SUPPORTED, OPERATION_SUCCEEDED, Opaque, Proc, RawInfo, RawPublishedValue, SUCCESS,
+    Status, find, slice, string, strings,
 };
 use crate::pmi::Phase;
 use crate::protocol::{
-    Collective, Entry, Fence, Lookup, Modex, Operation, Pair, Publish, Spawn, SpawnApp, Unpublish,
+    Collective, Fence, Lookup, Modex, Operation, Pair, Publish, PublishedValue, Spawn, SpawnApp, Unpublish,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,11 +21,11 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::ptr::null_mut;
 use std::sync::OnceLock;
 
-type Release = unsafe extern "C" fn(Opaque);
+type ReleaseCallback = unsafe extern "C" fn(Opaque);
 type StatusCallback = unsafe extern "C" fn(Status, Opaque);
-type DataCallback = unsafe extern "C" fn(Status, *const u8, usize, Opaque, Release, Opaque);
-type InfoCallback = unsafe extern "C" fn(Status, *const RawInfo, usize, Opaque, Release, Opaque);
-type LookupCallback = unsafe extern "C" fn(Status, *const Published, usize, Opaque);
+type DataCallback = unsafe extern "C" fn(Status, *const u8, usize, Opaque, ReleaseCallback, Opaque);
+type InfoCallback = unsafe extern "C" fn(Status, *const RawInfo, usize, Opaque, ReleaseCallback, Opaque);
+type LookupCallback = unsafe extern "C" fn(Status, *const RawPublishedValue, usize, Opaque);
 type SpawnCallback = unsafe extern "C" fn(Status, *const u8, Opaque);
 
 const PERSIST_FIRST_READ: u64 = 1;
@@ -44,11 +44,11 @@ const HINTS: [(&str, &str); 11] = [
     ("pmix.preloadfiles", "ompi_preload_files"),
 ];
 
-/// What the server wants from the agent. Plain ranks are those of the agent's world.
+/// A call from the PMIx server library to the agent. Bare rank numbers refer to the agent's world.
 pub enum Upcall {
     Phase(u32, Phase),
     Abort(u32, u8, String),
-    /// The participants are not in the fence yet.
+    /// A fence and its participants, which are not yet filled into [`Fence::members`].
     Fence(Vec<Proc>, Fence, Completion),
     Fetch(Proc, Completion),
     Fetched(Modex),
@@ -58,23 +58,23 @@ pub enum Upcall {
 enum Callback {
     Status(StatusCallback),
     Data(DataCallback),
-    Group(InfoCallback, Group),
+    Group(InfoCallback, GroupOperation),
     Lookup(LookupCallback),
     Spawn(SpawnCallback),
 }
 
 /// The results of an operation. Each kind of callback takes what it needs.
 #[derive(Default)]
-pub struct Answer {
+pub struct UpcallResult {
     pub status: Status,
     pub data: Bytes,
     pub context: u64,
-    /// With their publishers.
-    pub entries: Vec<(Proc, Entry)>,
+    /// The values that a lookup has found, each with the rank that published it.
+    pub entries: Vec<(Proc, PublishedValue)>,
     pub namespace: String,
 }
 
-/// The way to answer an upcall, once.
+/// The library's callback for one upcall, with its argument. It is called once.
 pub struct Completion(Callback, Opaque);
 
 // SAFETY: the library's callbacks may be called from any thread; they pass the work to its own.
@@ -87,10 +87,10 @@ unsafe extern "C" fn release(arena: Opaque) {
 
 impl Completion {
     pub fn fail(self, status: Status) {
-        self.finish(Answer { status, ..Answer::default() });
+        self.finish(UpcallResult { status, ..UpcallResult::default() });
     }
 
-    pub fn finish(self, Answer { status, data, context, entries, namespace }: Answer) {
+    pub fn finish(self, UpcallResult { status, data, context, entries, namespace }: UpcallResult) {
         let (Completion(callback, argument), mut arena) = (self, Box::<Arena>::default());
         // SAFETY: each callback gets the argument that came with it. Those without a release function copy their data; for
         // the others it lives in the arena until `release`.
@@ -128,7 +128,7 @@ fn queue(upcall: Upcall) -> Status {
     SUCCESS
 }
 
-/// The agent's end of the upcalls. Readable when there are some.
+/// The agent's end of the upcall queue. Its descriptor is readable while upcalls are queued.
 pub struct Inbox(&'static OwnedFd);
 
 impl Inbox {
@@ -177,7 +177,7 @@ extern "C" fn finalized(proc: &Proc, _: Opaque, _: Opaque, _: Opaque) -> Status 
     OPERATION_SUCCEEDED
 }
 
-/// Never completed: the rank waits until the job is ended.
+/// The upcall for PMIx_Abort. It is never completed, so the rank waits until the job is ended.
 unsafe extern "C" fn abort(
     proc: &Proc,
     _: Opaque,
@@ -250,7 +250,7 @@ unsafe extern "C" fn group(
         1 if !is_open => Collective::GroupDestruct,
         _ => return NOT_SUPPORTED,
     };
-    let (group, data) = Group::new(procs, infos);
+    let (group, data) = GroupOperation::new(procs, infos);
     let fence = Fence { kind: kind.into(), group: text(&name), data, ..Fence::default() };
     queue(Upcall::Fence(procs.into(), fence, Completion(Callback::Group(callback, group), argument)))
 }
@@ -270,7 +270,7 @@ extern "C" fn direct_modex(
 /// # Safety
 /// `request` is a boxed [`Modex`] that is passed once, and `data` is null or has this length.
 pub unsafe extern "C" fn fetched(status: Status, data: *const u8, length: usize, request: Opaque) {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that `request` is a box that is passed once, and that `data` has this length.
     let (request, data) = unsafe { (Box::from_raw(request.cast::<Modex>()), slice(data, length)) };
     queue(Upcall::Fetched(Modex { status, data: Bytes::copy_from_slice(data), ..*request }));
 }
