@@ -7,8 +7,9 @@ use std::fmt;
 pub const SUBJOBS_MAX: u64 = 50_000;
 const RANGES_MAX: usize = 1_000;
 
+/// Subjob indices from `first` to `last`, inclusive.
 #[derive(Clone, Copy, PartialEq, Message)]
-struct Range {
+struct IndexRange {
     #[prost(uint32, tag = "1")]
     first: u32,
     #[prost(uint32, tag = "2")]
@@ -21,20 +22,20 @@ struct Range {
 #[derive(Clone, PartialEq, Message)]
 pub struct Array {
     #[prost(message, repeated, tag = "1")]
-    ranges: Vec<Range>,
+    ranges: Vec<IndexRange>,
     /// The most subjobs that may run at once.
     #[prost(uint32, optional, tag = "2")]
     pub limit: Option<u32>,
-    /// Subjobs that have nodes.
+    /// The number of subjobs that have been allocated nodes.
     #[prost(uint32, tag = "3")]
     pub running: u32,
-    /// Subjobs that have ended.
+    /// The number of subjobs that have ended.
     #[prost(uint32, tag = "4")]
     pub ended: u32,
-    /// Those of them that did not complete with exit code 0.
+    /// The number of ended subjobs that did not complete with exit code 0.
     #[prost(uint32, tag = "5")]
     pub unsuccessful: u32,
-    /// The subjobs append to one file, and none has emptied it yet. Until one has, they start one at a time.
+    /// The subjobs append to one output file, which none has truncated yet. Until one has, they start one at a time.
     #[prost(bool, tag = "6")]
     pub has_stale_output: bool,
 }
@@ -50,7 +51,11 @@ impl Array {
         let range = |text: &str| {
             let (span, step) = text.trim().split_once(':').unwrap_or((text.trim(), "1"));
             let (first, last) = span.split_once('-').unwrap_or((span, span));
-            Some(Range { first: first.parse().ok()?, last: last.parse().ok()?, step: step.parse().ok()? })
+            Some(IndexRange {
+                first: first.parse().ok()?,
+                last: last.parse().ok()?,
+                step: step.parse().ok()?,
+            })
         };
         let ranges = list.split(',').map(range).collect::<Option<_>>()?;
         Some(Array { ranges, limit, ..Array::default() }).filter(Array::is_valid)
@@ -64,7 +69,7 @@ impl Array {
             && self.indices().collect::<BTreeSet<_>>().len() as u64 == self.count()
     }
 
-    /// How many subjobs it has.
+    /// The number of subjobs in the array.
     pub fn count(&self) -> u64 {
         self.ranges
             .iter()
@@ -72,12 +77,12 @@ impl Array {
             .sum()
     }
 
-    /// Subjobs that have neither started nor ended.
+    /// The number of subjobs that have neither started nor ended.
     pub fn queued(&self) -> u64 {
         self.count() - u64::from(self.running + self.ended)
     }
 
-    /// Its indices, in the order in which they start.
+    /// The subjobs' indices, in the order in which they start.
     pub fn indices(&self) -> impl Iterator<Item = u32> {
         self.ranges.iter().flat_map(|range| (range.first..=range.last).step_by(range.step.max(1) as usize))
     }
@@ -86,10 +91,10 @@ impl Array {
 /// The indices as [`Array::parse`] reads them.
 impl fmt::Display for Array {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let text = |range: &Range| match *range {
-            Range { first, last, .. } if first == last => first.to_string(),
-            Range { first, last, step: 1 } => format!("{first}-{last}"),
-            Range { first, last, step } => format!("{first}-{last}:{step}"),
+        let text = |range: &IndexRange| match *range {
+            IndexRange { first, last, .. } if first == last => first.to_string(),
+            IndexRange { first, last, step: 1 } => format!("{first}-{last}"),
+            IndexRange { first, last, step } => format!("{first}-{last}:{step}"),
         };
         f.write_str(&self.ranges.iter().map(text).collect::<Vec<_>>().join(","))
     }

@@ -1,4 +1,4 @@
-//! A command's end of the queue.
+//! The client through which commands call the batch queue.
 
 use crate::array::Array;
 use crate::job::{Id, Job, Number, Submission};
@@ -71,7 +71,7 @@ impl Client {
             };
             let page = self.request(&request)?.jobs;
             numbers.start = page.last().map_or(numbers.end, |job| job.number + 1);
-            // A leader of version 0 does not filter.
+            // A leader with protocol version 0 ignores the filter, so apply it here too.
             jobs.extend(
                 page.into_iter()
                     .filter(|job| job.number < numbers.end && (filter.ended || !job.state().is_final())),
@@ -90,8 +90,8 @@ impl Client {
         }
     }
 
-    /// The jobs that a user means by `text`: an [`Id`], or subjobs such as `7[3-9:2]`. They come last first,
-    /// so that cancelling one starts none of the others.
+    /// The jobs that a user means by `text`: an [`Id`], or subjobs such as `7[3-9:2]`. They are returned in reverse
+    /// order, so that cancelling one starts none of the others.
     pub fn select(&mut self, text: &str) -> Result<Vec<Job>, Error> {
         if let Ok(id) = text.parse() {
             return Ok(Vec::from_iter(self.find(id)?));
@@ -108,7 +108,7 @@ impl Client {
         Ok(jobs)
     }
 
-    /// One job.
+    /// Looks a job up by its number.
     pub fn job(&mut self, id: Number) -> Result<Option<Job>, Error> {
         Ok(self.call(id.0, Operation::List(1))?.jobs.pop().filter(|job| job.id() == id))
     }
@@ -128,7 +128,7 @@ impl Client {
         Ok(self.call(0, Operation::Settings(()))?.settings.unwrap_or_default())
     }
 
-    /// Changes them.
+    /// Changes the queue's settings.
     pub fn configure(&mut self, setting: Setting) -> Result<(), Error> {
         self.call(0, Operation::Configure(setting)).map(drop)
     }

@@ -18,7 +18,7 @@ fn local(seconds: u64) -> libc::tm {
     }
 }
 
-/// `None` if there is no such date.
+/// Converts a local time to seconds since 1970; `None` if there is no such date.
 fn seconds(mut time: libc::tm) -> Option<u64> {
     let day = (time.tm_mon, time.tm_mday);
     time.tm_isdst = -1;
@@ -59,7 +59,7 @@ pub(crate) fn parse(text: &str, now: u64) -> Option<u64> {
         (_, _, Some(day)) => (today.tm_mon..today.tm_mon + 3)
             .filter_map(|month| at(today.tm_year + month / 12, month % 12, day))
             .find(is_ahead),
-        // Half days, since a day may have 23 or 25 hours.
+        // Step by half days, since a day may have 23 or 25 hours.
         _ => (0..4)
             .map(|halves| local(now + halves * 43_200))
             .filter_map(|day| at(day.tm_year, day.tm_mon, day.tm_mday))

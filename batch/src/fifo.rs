@@ -1,37 +1,40 @@
-//! The policy without a scheduler: jobs start in order as cores come free. One that may not or cannot run is passed over. Pure.
+//! The built-in FIFO scheduler: jobs start in order as cores come free. A job that may not or cannot run is skipped.
+//! Does no I/O.
 
 use crate::job::{Job, Reason, Slot};
-use crate::queue::{Load, Queue};
-use crate::wire::{Operation, Request, Start};
+use crate::queue::{Queue, RunningTotals};
+use crate::wire::{JobStart, Operation, Request};
 use base::NodeId;
 use membership::{Node, NodeState, View};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// What is free on a node.
+/// The unallocated cores and memory of one node.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Room {
+pub struct FreeResources {
     cores: u32,
     memory: u64,
     is_shared: bool,
 }
 
-/// By node.
-pub type Rooms = BTreeMap<u32, Room>;
+/// Free resources by node id.
+pub type FreeByNode = BTreeMap<u32, FreeResources>;
 
-/// These nodes when they are idle.
-pub fn capacity<'a>(nodes: impl Iterator<Item = &'a Node>) -> Rooms {
+/// The free resources that these nodes have when they are idle.
+pub fn capacity<'a>(nodes: impl Iterator<Item = &'a Node>) -> FreeByNode {
     nodes
-        .map(|node| (node.id, Room { cores: node.cpus, memory: node.memory_bytes, is_shared: false }))
+        .map(|node| {
+            (node.id, FreeResources { cores: node.cpus, memory: node.memory_bytes, is_shared: false })
+        })
         .collect()
 }
 
-/// The capacity of the nodes that take work.
-pub fn usable(view: &View) -> Rooms {
+/// The capacity of the nodes that are UP and not drained.
+pub fn usable(view: &View) -> FreeByNode {
     capacity(view.nodes.iter().filter(|node| node.state() == NodeState::Up && !node.drained))
 }
 
-fn occupy(free: &mut Rooms, job: &Job, slots: &[Slot]) {
+fn occupy(free: &mut FreeByNode, job: &Job, slots: &[Slot]) {
     for slot in slots {
         free.entry(slot.node).and_modify(|room| {
             room.cores = if job.exclusive { 0 } else { room.cores.saturating_sub(slot.cores) };
@@ -41,8 +44,8 @@ fn occupy(free: &mut Rooms, job: &Job, slots: &[Slot]) {
     }
 }
 
-/// Slots for all of a job's chunks, if they fit.
-pub fn allocate(job: &Job, free: &Rooms) -> Option<Vec<Slot>> {
+/// Allocates cores and memory for all of a job's chunks; `None` if they do not fit.
+pub fn allocate(job: &Job, free: &FreeByNode) -> Option<Vec<Slot>> {
     let mut open = free
         .iter()
         .filter(|(_, room)| room.cores > 0 && !(job.exclusive && room.is_shared))
@@ -50,11 +53,11 @@ pub fn allocate(job: &Job, free: &Rooms) -> Option<Vec<Slot>> {
     if job.pack { open.find_map(|node| spread(job, vec![node])) } else { spread(job, open.collect()) }
 }
 
-fn spread(job: &Job, mut free: Vec<(u32, Room)>) -> Option<Vec<Slot>> {
+fn spread(job: &Job, mut free: Vec<(u32, FreeResources)>) -> Option<Vec<Slot>> {
     let memory_of = |index: usize| job.chunk_memory.get(index).copied().unwrap_or(0);
     let mut chunks: Vec<_> = job.chunks.iter().enumerate().collect();
     chunks.sort_by_key(|(index, chunk)| (chunk.node.is_none(), Reverse((chunk.cores, memory_of(*index)))));
-    // With the node's ranks by chunk: the node file follows the order of the request.
+    // Each node's ranks are counted per chunk, because the node file lists them in the order of the job's chunks.
     let mut slots: BTreeMap<u32, (BTreeMap<usize, u32>, Slot)> = BTreeMap::new();
     for (index, chunk) in chunks {
         let (mut left, memory) = (chunk.count, memory_of(index));
@@ -89,17 +92,18 @@ fn spread(job: &Job, mut free: Vec<(u32, Room)>) -> Option<Vec<Slot>> {
     Some(slots.into_iter().map(with_threads).collect())
 }
 
+/// The result of one scheduling pass.
 #[derive(Default)]
-pub struct Plan {
-    /// The requests that start the jobs whose turn it is.
+pub struct StartPlan {
+    /// A start request for each job that can start now.
     pub starts: Vec<Request>,
-    /// The job that waits for room, and holds up those behind it.
+    /// The first job that waits for free resources, and so blocks the jobs behind it.
     pub next: Option<u64>,
 }
 
 /// Plans at most `most` starts. The cost does not depend on the size of an array.
-pub fn plan(queue: &Queue, view: &View, now: u64, most: usize) -> Plan {
-    let (mut plan, mut started, idle) = (Plan::default(), Load::default(), usable(view));
+pub fn plan(queue: &Queue, view: &View, now: u64, most: usize) -> StartPlan {
+    let (mut plan, mut started, idle) = (StartPlan::default(), RunningTotals::default(), usable(view));
     let mut free = idle.clone();
     queue.active().for_each(|job| occupy(&mut free, job, &job.slots));
     let mut from = 0;
@@ -112,13 +116,13 @@ pub fn plan(queue: &Queue, view: &View, now: u64, most: usize) -> Plan {
         {
             occupy(&mut free, job, &slots);
             started.add(job);
-            let start = Start { slots, incarnation: first.incarnation, external: false };
+            let start = JobStart { slots, incarnation: first.incarnation, external: false };
             plan.starts.push(Request::new(job.number, Operation::Start(start)));
         } else if obstacle.is_none() && allocate(job, &idle).is_some() {
             plan.next = Some(job.number);
             break;
         } else if let Some(array) = queue.array_of(job) {
-            // Only a hold can concern a single subjob.
+            // Only a hold can apply to a single subjob; any other obstacle applies to the whole array.
             let is_hold = matches!(obstacle, Some(Reason::UserHold | Reason::OperatorHold));
             if !is_hold || array.user_hold || array.operator_hold {
                 from = array.subjobs().end;
@@ -133,11 +137,11 @@ mod tests {
     use super::*;
     use crate::Chunk;
 
-    /// Node 1 has four cores and a job, node 2 two cores and more memory.
+    /// Allocates `job` on two nodes: node 1 has four cores and a running job, node 2 two cores and more memory.
     fn place(job: &Job) -> Option<Vec<(u32, u32)>> {
         let free = [
-            (1, Room { cores: 4, memory: 10, is_shared: true }),
-            (2, Room { cores: 2, memory: 20, is_shared: false }),
+            (1, FreeResources { cores: 4, memory: 10, is_shared: true }),
+            (2, FreeResources { cores: 2, memory: 20, is_shared: false }),
         ];
         Some(allocate(job, &free.into())?.iter().map(|slot| (slot.node, slot.cores)).collect())
     }
@@ -163,7 +167,7 @@ mod tests {
 
     #[test]
     fn nodes_and_threads_are_in_the_order_of_the_chunks() {
-        let free = [1, 2].map(|node| (node, Room { cores: 3, ..Room::default() }));
+        let free = [1, 2].map(|node| (node, FreeResources { cores: 3, ..FreeResources::default() }));
         let job = Job { chunk_threads: vec![7, 8, 9], ..job(&[(1, 1, None), (1, 3, None), (1, 2, None)]) };
         let slots = allocate(&job, &free.into()).unwrap();
         let found: Vec<_> = slots.into_iter().map(|slot| (slot.node, slot.threads)).collect();

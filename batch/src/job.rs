@@ -4,9 +4,9 @@ use crate::array::Array;
 use prost::{Enumeration, Message};
 use std::fmt;
 
-/// Encoded bytes of a [`Submission`]: script and environment together.
+/// The maximum encoded size of a [`Submission`]: script and environment together.
 pub const SUBMISSION_BYTES_MAX: usize = 512 << 10;
-/// With the suffix of an output file, it must fit into a file name.
+/// The maximum length of a job's name, which must fit into a file name along with an output file's suffix.
 pub const NAME_BYTES_MAX: usize = 230;
 pub const CHUNKS_MAX: usize = 64;
 pub const DEPENDENCIES_MAX: usize = 1_000;
@@ -45,7 +45,7 @@ pub enum Subscript {
 pub struct Id {
     /// The job's number; for a subjob, that of its array.
     pub number: Number,
-    /// What follows it in brackets.
+    /// The array subscript that follows the number in brackets.
     pub subscript: Subscript,
 }
 
@@ -80,17 +80,17 @@ impl std::str::FromStr for Id {
     }
 }
 
-/// What a dependency needs of the other job.
+/// The state that another job must reach for a dependency to be met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum Condition {
-    /// It has started.
+    /// The other job has started.
     Started = 0,
-    /// It has completed with exit code 0.
+    /// The other job has completed with exit code 0.
     Succeeded = 1,
-    /// It has ended in any other way.
+    /// The other job has ended in any way but with exit code 0.
     NotSucceeded = 2,
-    /// It has ended.
+    /// The other job has ended.
     Ended = 3,
 }
 
@@ -98,7 +98,7 @@ impl Condition {
     pub(crate) const ALL: [Condition; 4] =
         [Condition::Started, Condition::Succeeded, Condition::NotSucceeded, Condition::Ended];
 
-    /// As in `-W depend`.
+    /// The condition's name in `qsub -W depend`.
     pub fn name(self) -> &'static str {
         ["after", "afterok", "afternotok", "afterany"][self as usize]
     }
@@ -110,7 +110,7 @@ pub struct Dependency {
     /// See [`Condition`].
     #[prost(enumeration = "Condition", tag = "1")]
     pub condition: i32,
-    /// The job or array.
+    /// The number of the job or array that is waited for.
     #[prost(uint64, tag = "2")]
     pub job: u64,
     /// The subjob of that array, if only one is meant.
@@ -135,29 +135,29 @@ impl fmt::Display for Dependency {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum Reason {
-    /// It is next, once enough cores and memory are free.
+    /// The job is first in line, and waits for free cores and memory.
     Resources = 0,
-    /// An earlier job is next.
+    /// An earlier job is first in line.
     Order = 1,
     /// An external scheduler decides.
     Scheduler = 2,
-    /// The nodes that take work could not hold it even if they were idle.
+    /// The job would not fit on the usable nodes even if they were idle.
     Nodes = 3,
-    /// Its owner holds it.
+    /// The job's owner has put it on hold.
     UserHold = 4,
-    /// The operator holds it.
+    /// The operator has put the job on hold.
     OperatorHold = 5,
     /// See [`Job::dependencies`].
     Dependency = 6,
     /// See [`Job::begin`].
     BeginTime = 7,
-    /// Its owner runs as many jobs as allowed.
+    /// The job's owner already runs as many jobs as allowed.
     JobLimit = 8,
-    /// Its owner would have more cores than allowed.
+    /// The job's owner would have more cores than allowed.
     CoreLimit = 9,
-    /// Its array runs as many subjobs as allowed.
+    /// The job's array already runs as many subjobs as allowed.
     ArrayLimit = 10,
-    /// The first subjob of its array has yet to empty their common output file.
+    /// The array's first subjob has yet to truncate the output file that all its subjobs share.
     Output = 11,
 }
 
@@ -174,12 +174,12 @@ pub struct Subjob {
     /// The array's number.
     #[prost(uint64, tag = "1")]
     pub array: u64,
-    /// Its `PBS_ARRAY_INDEX`.
+    /// The subjob's `PBS_ARRAY_INDEX`.
     #[prost(uint32, tag = "2")]
     pub index: u32,
 }
 
-/// Where a job is in its life.
+/// A job's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum State {
@@ -191,64 +191,64 @@ pub enum State {
     Suspended = 2,
     /// Being killed.
     Cancelling = 3,
-    /// Its script has ended, with any exit code.
+    /// The job's script has ended, with any exit code.
     Completed = 4,
     /// Removed or killed on request.
     Cancelled = 5,
-    /// It could not be started, or its node was lost.
+    /// The job could not be started, or its node was lost.
     Failed = 6,
 }
 
 impl State {
-    /// True while it has nodes.
+    /// True in the states in which a job occupies nodes.
     pub fn is_active(self) -> bool {
         matches!(self, State::Running | State::Suspended | State::Cancelling)
     }
 
-    /// True once it will not change again.
+    /// True in the states that a job never leaves.
     pub fn is_final(self) -> bool {
         self != State::Queued && !self.is_active()
     }
 
-    /// As commands print it.
+    /// The state's name as commands print it.
     pub fn name(self) -> &'static str {
         ["queued", "running", "suspended", "cancelling", "completed", "cancelled", "failed"][self as usize]
     }
 }
 
-/// Equal sets of cores, each within one node.
+/// A resource request, as in PBS's `select`: `count` equal sets of cores, each within one node.
 #[derive(Clone, PartialEq, Message)]
 pub struct Chunk {
-    /// How many sets.
+    /// The number of sets of cores.
     #[prost(uint32, tag = "1")]
     pub count: u32,
-    /// Cores in each.
+    /// The number of cores in each set.
     #[prost(uint32, tag = "2")]
     pub cores: u32,
-    /// Lines of the node file for each.
+    /// The number of MPI ranks, and so of lines in the node file, for each set.
     #[prost(uint32, tag = "3")]
     pub ranks: u32,
-    /// The node that they must be on.
+    /// The node that all sets must be on, if the job names one.
     #[prost(uint32, optional, tag = "4")]
     pub node: Option<u32>,
 }
 
-/// What a job was given on one node.
+/// The resources allocated to a job on one node.
 #[derive(Clone, PartialEq, Message)]
 pub struct Slot {
-    /// The node.
+    /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Its cores.
+    /// The number of cores allocated on the node.
     #[prost(uint32, tag = "2")]
     pub cores: u32,
-    /// Its lines of the node file.
+    /// The number of MPI ranks on the node, and so of its lines in the node file.
     #[prost(uint32, tag = "3")]
     pub ranks: u32,
-    /// Its memory in bytes; 0 if it asked for none.
+    /// The bytes of memory allocated on the node; 0 if the job asked for none.
     #[prost(uint64, tag = "4")]
     pub memory: u64,
-    /// The OpenMP threads of each of those ranks; empty unless the job has [`Job::chunk_threads`].
+    /// The OpenMP thread count of each rank on the node; empty unless the job has [`Job::chunk_threads`].
     #[prost(uint32, repeated, tag = "5")]
     pub threads: Vec<u32>,
 }
@@ -259,7 +259,7 @@ pub struct Job {
     /// See [`Job::id`].
     #[prost(uint64, tag = "1")]
     pub number: u64,
-    /// `-N`.
+    /// The job's name, from `qsub -N`.
     #[prost(string, tag = "2")]
     pub name: String,
     /// The submitter.
@@ -268,87 +268,87 @@ pub struct Job {
     /// The submitter's group.
     #[prost(uint32, tag = "4")]
     pub gid: u32,
-    /// What it asks for.
+    /// The cores that the job requests.
     #[prost(message, repeated, tag = "5")]
     pub chunks: Vec<Chunk>,
     /// No two chunks may share a node.
     #[prost(bool, tag = "6")]
     pub scatter: bool,
-    /// Its time limit in seconds.
+    /// The job's time limit in seconds.
     #[prost(uint64, optional, tag = "7")]
     pub walltime: Option<u64>,
     /// See [`State`].
     #[prost(enumeration = "State", tag = "8")]
     pub state: i32,
-    /// What it was given. The script runs on the first node.
+    /// The resources allocated on each node. The script runs on the first node.
     #[prost(message, repeated, tag = "9")]
     pub slots: Vec<Slot>,
-    /// The incarnation of that node that may start it.
+    /// The incarnation of the first node; only that incarnation may start the script.
     #[prost(uint64, tag = "10")]
     pub incarnation: u64,
-    /// When it was submitted.
+    /// When the job was submitted.
     #[prost(uint64, tag = "11")]
     pub submitted: u64,
-    /// When it was started.
+    /// When the job was started.
     #[prost(uint64, optional, tag = "12")]
     pub started: Option<u64>,
-    /// When its state last changed.
+    /// When the job's state last changed.
     #[prost(uint64, tag = "13")]
     pub updated: u64,
     /// The script's exit code.
     #[prost(uint32, optional, tag = "14")]
     pub exit_code: Option<u32>,
-    /// Why it ended, if not by itself.
+    /// Why the job ended, unless its script exited by itself.
     #[prost(string, tag = "15")]
     pub message: String,
-    /// An external scheduler started it, and enforces its time limit.
+    /// An external scheduler started the job, and enforces its time limit.
     #[prost(bool, tag = "16")]
     pub external: bool,
-    /// Set if it is an array. It then has no slots, and its subjobs have the numbers that follow.
+    /// Set if the job is an array. It then has no slots, and its subjobs have the numbers that follow its own.
     #[prost(message, optional, tag = "17")]
     pub array: Option<Array>,
-    /// Set if it is a part of an array.
+    /// Set if the job is a subjob of an array.
     #[prost(message, optional, tag = "18")]
     pub subjob: Option<Subjob>,
-    /// Those that are not met yet.
+    /// The dependencies that are not met yet.
     #[prost(message, repeated, tag = "19")]
     pub dependencies: Vec<Dependency>,
-    /// Its owner holds it.
+    /// The job's owner has put it on hold.
     #[prost(bool, tag = "20")]
     pub user_hold: bool,
-    /// The operator holds it; its owner cannot release that.
+    /// The operator has put the job on hold, which its owner cannot release.
     #[prost(bool, tag = "21")]
     pub operator_hold: bool,
-    /// It does not start before this time.
+    /// The job does not start before this time.
     #[prost(uint64, optional, tag = "22")]
     pub begin: Option<u64>,
-    /// Bytes of memory for each set of the chunk with the same index; empty if it asks for none.
+    /// The bytes of memory per set of cores, indexed like `chunks`; empty if the job asks for no memory.
     #[prost(uint64, repeated, tag = "23")]
     pub chunk_memory: Vec<u64>,
-    /// It shares its nodes with no other job.
+    /// The job shares its nodes with no other job.
     #[prost(bool, tag = "24")]
     pub exclusive: bool,
     /// All chunks must be on one node.
     #[prost(bool, tag = "25")]
     pub pack: bool,
-    /// See [`Reason`]. Only in listings.
+    /// Why a queued job has not started: a [`Reason`]. Set only in listings.
     #[prost(enumeration = "Reason", optional, tag = "26")]
     pub reason: Option<i32>,
-    /// `ompthreads` of the chunk with the same index; empty unless they differ.
+    /// The `ompthreads` of each chunk, indexed like `chunks`; empty unless the chunks differ in it.
     #[prost(uint32, repeated, tag = "27")]
     pub chunk_threads: Vec<u32>,
-    /// It is the subjob that is to empty its array's common output file, and has not reported that yet.
+    /// This subjob must truncate its array's shared output file, and has not yet reported doing so.
     #[prost(bool, tag = "28")]
     pub truncates: bool,
 }
 
 impl Job {
-    /// Its id.
+    /// The job's number in the queue.
     pub fn id(&self) -> Number {
         Number(self.number)
     }
 
-    /// Its id as users see it, which differs from [`Job::id`] for arrays and subjobs.
+    /// The job's id as users see it, which differs from [`Job::id`] for arrays and subjobs.
     pub fn full_id(&self) -> Id {
         match (self.subjob, &self.array) {
             (Some(subjob), _) => {
@@ -359,7 +359,7 @@ impl Job {
         }
     }
 
-    /// The numbers of its subjobs.
+    /// The job numbers of an array's subjobs.
     pub fn subjobs(&self) -> std::ops::Range<u64> {
         self.number + 1..self.number + 1 + self.array.as_ref().map_or(0, Array::count)
     }
@@ -370,12 +370,12 @@ impl Job {
         Some(Number(self.number + 1 + position as u64))
     }
 
-    /// True if its script has ended by itself with exit code 0.
+    /// True if the job's script has exited by itself with code 0.
     pub fn has_succeeded(&self) -> bool {
         self.state() == State::Completed && self.exit_code == Some(0)
     }
 
-    /// Why it has not started, in words.
+    /// Why the job has not started, as a message for the user.
     pub fn reason_text(&self) -> Option<String> {
         Some(match self.reason.map(|_| self.reason())? {
             Reason::Resources => "waiting for free cores or memory".into(),
@@ -396,7 +396,7 @@ impl Job {
         })
     }
 
-    /// The bytes of memory that it asks for.
+    /// The total bytes of memory that the job requests.
     pub fn memory(&self) -> u64 {
         let sizes = self.chunks.iter().zip(&self.chunk_memory);
         sizes.map(|(chunk, bytes)| bytes.saturating_mul(chunk.count.into())).fold(0, u64::saturating_add)
@@ -406,30 +406,30 @@ impl Job {
         self.chunks.iter().map(|chunk| chunk.count.saturating_mul(each(chunk))).fold(0, u32::saturating_add)
     }
 
-    /// The cores that it asks for.
+    /// The total number of cores that the job requests.
     pub fn cores(&self) -> u32 {
         self.total(|chunk| chunk.cores)
     }
 
-    /// The lines that its node file will have.
+    /// The job's total number of MPI ranks, and so of lines in its node file.
     pub fn ranks(&self) -> u32 {
         self.total(|chunk| chunk.ranks)
     }
 }
 
-/// What only the node that runs a job gets to see.
+/// A job's private part, such as its script and environment. Only the nodes that run the job see it.
 #[derive(Clone, PartialEq, Message)]
 pub struct Payload {
     /// The script as it was at submission.
     #[prost(bytes = "vec", tag = "1")]
     pub script: Vec<u8>,
-    /// `NAME=value`; a later entry wins.
+    /// The environment, as `NAME=value` entries; a later entry wins.
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub env: Vec<Vec<u8>>,
     /// The absolute path for stdout; a directory if it ends with a slash. Empty: joined with stderr.
     #[prost(bytes = "vec", tag = "3")]
     pub stdout: Vec<u8>,
-    /// The same for stderr.
+    /// The path for stderr, in the same form as `stdout`.
     #[prost(bytes = "vec", tag = "4")]
     pub stderr: Vec<u8>,
     /// The submitter's umask.
@@ -444,7 +444,7 @@ pub struct Payload {
     /// `-d`: the absolute path of the directory to start in, if not the home directory.
     #[prost(bytes = "vec", tag = "8")]
     pub directory: Vec<u8>,
-    /// `-W group_list`: the one of the submitter's groups that the job is to have as its own.
+    /// `-W group_list`: which of the submitter's groups becomes the job's primary group.
     #[prost(uint32, optional, tag = "9")]
     pub group: Option<u32>,
 }
@@ -452,16 +452,16 @@ pub struct Payload {
 /// A whole job. `ssid` fills in the credentials.
 #[derive(Clone, PartialEq, Message)]
 pub struct Submission {
-    /// The public part.
+    /// The part of the job that listings and schedulers see.
     #[prost(message, required, tag = "1")]
     pub job: Job,
-    /// The private part; empty once the job has ended.
+    /// The script and its environment; empty once the job has ended.
     #[prost(message, required, tag = "2")]
     pub payload: Payload,
 }
 
 impl Submission {
-    /// True if a node with version 0 of the protocol would misread it.
+    /// True if a node with version 0 of the protocol would misread this submission.
     pub(crate) fn is_extended(&self) -> bool {
         let Submission { job, payload } = self;
         job.array.is_some()

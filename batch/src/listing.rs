@@ -1,4 +1,4 @@
-//! Pages of jobs as commands see them, with the reason why each waits. Pure.
+//! Builds the pages of a job listing, with the reason why each queued job waits. Does no I/O.
 
 use crate::fifo;
 use crate::job::{Job, Reason, State};

@@ -7,15 +7,15 @@
 use rustix::process::{Resource, Rlimit, setrlimit};
 use std::sync::LazyLock;
 
-/// Group ids above the default ranges of SSSD and FreeIPA, and below 2^31.
+/// The lowest mark. Marks are group ids above the default ranges of SSSD and FreeIPA, and below 2^31.
 const FIRST: u64 = 0x7800_0000;
 const COUNT: u64 = 1 << 26;
-/// Added to a mark in the limit: over 100,000 years.
+/// Added to a mark that is stored in RLIMIT_RTTIME, so that the limit is over 100,000 years.
 const LIMIT_TAG: u64 = 1 << 62;
 
-/// Where this node keeps marks.
+/// Where this node stores a process's job mark: in a supplementary group, or in RLIMIT_RTTIME.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Carrier {
+pub enum MarkStorage {
     Group,
     Limit,
 }
@@ -35,35 +35,35 @@ pub fn jobs(queue: u64, mark: u64, last: u64) -> impl Iterator<Item = u64> {
     (first..=last).step_by(COUNT as usize).filter(move |_| is_mark(mark))
 }
 
-/// Marks this process and all that it will start, for [`Carrier::Limit`].
+/// Marks this process and all that it will start, for [`MarkStorage::Limit`].
 pub fn set_limit(mark: u64) -> rustix::io::Result<()> {
     setrlimit(Resource::Rttime, Rlimit { current: Some(LIMIT_TAG | mark), maximum: Some(LIMIT_TAG | mark) })
 }
 
-impl Carrier {
-    pub fn here() -> Carrier {
-        static HERE: LazyLock<Carrier> = LazyLock::new(|| {
-            // A kernel without user namespaces has neither file.
+impl MarkStorage {
+    pub fn here() -> MarkStorage {
+        static HERE: LazyLock<MarkStorage> = LazyLock::new(|| {
+            // A kernel without user namespaces lacks these files.
             let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).ok();
             let has_all_ids =
                 read("gid_map").is_none_or(|map| map.split_whitespace().eq(["0", "0", "4294967295"]));
             let may_set = rustix::process::geteuid().is_root()
                 && read("setgroups").is_none_or(|rule| rule.trim() == "allow");
-            if has_all_ids && may_set { Carrier::Group } else { Carrier::Limit }
+            if has_all_ids && may_set { MarkStorage::Group } else { MarkStorage::Limit }
         });
         *HERE
     }
 
     /// The file of /proc/PID that shows the marks.
     pub fn file(self) -> &'static str {
-        if self == Carrier::Group { "status" } else { "limits" }
+        if self == MarkStorage::Group { "status" } else { "limits" }
     }
 
-    /// The marks in the text of that file.
+    /// Parses the job marks from the text of the /proc/PID file that shows them.
     pub fn marks_in(self, text: &str) -> Vec<u64> {
         let (label, skipped, tag) = match self {
-            Carrier::Group => ("Groups:", 0, 0),
-            Carrier::Limit => ("Max realtime timeout", 1, LIMIT_TAG),
+            MarkStorage::Group => ("Groups:", 0, 0),
+            MarkStorage::Limit => ("Max realtime timeout", 1, LIMIT_TAG),
         };
         let words =
             text.lines().find_map(|line| line.strip_prefix(label)).unwrap_or_default().split_whitespace();
@@ -88,9 +88,9 @@ mod tests {
     #[test]
     fn marks_are_read_from_groups_or_from_the_hard_limit() {
         let mark = of(1, 7);
-        assert_eq!(Carrier::Group.marks_in(&format!("Gid:\t{mark}\nGroups:\t4 {mark} \n")), [mark]);
+        assert_eq!(MarkStorage::Group.marks_in(&format!("Gid:\t{mark}\nGroups:\t4 {mark} \n")), [mark]);
         let limits = |hard: &str| {
-            Carrier::Limit.marks_in(&format!("Limit\nMax realtime timeout      5   {hard}   us\n"))
+            MarkStorage::Limit.marks_in(&format!("Limit\nMax realtime timeout      5   {hard}   us\n"))
         };
         assert_eq!(limits(&(LIMIT_TAG | mark).to_string()), [mark]);
         assert_eq!((limits("unlimited"), limits(&mark.to_string())), (vec![], vec![]));

@@ -8,14 +8,14 @@ mod load;
 #[cfg(test)]
 mod tests;
 
-pub use load::Load;
+pub use load::RunningTotals;
 
 use crate::job::{Condition, Dependency, Id, Job, Number, Payload, Reason, State, Subjob, Submission};
 use crate::runner::is_common_file;
 use crate::settings::Settings;
-use crate::wire::{NodeUsage, Operation, Reply, Request, Start};
+use crate::wire::{JobStart, NodeUsage, Operation, Reply, Request};
 use bytes::Bytes;
-use history::Outcome;
+use history::JobOutcome;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,7 @@ const JOBS_MAX: usize = 100_000;
 const BYTES_MAX: usize = 256 << 20;
 const BYTES_PER_USER_MAX: usize = 64 << 20;
 
+/// Why the queue refuses a change.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
     #[error("you have no job {0}")]
@@ -37,9 +38,9 @@ enum Refusal {
     OtherScheduler,
 }
 
-/// What a snapshot holds.
+/// The queue's state as it is stored in a Raft snapshot.
 #[derive(Clone, PartialEq, Message)]
-struct Stored {
+struct PersistentState {
     #[prost(btree_map = "uint64, message", tag = "1")]
     jobs: BTreeMap<u64, Submission>,
     #[prost(uint64, tag = "2")]
@@ -49,25 +50,25 @@ struct Stored {
     /// Jobs and arrays in the order in which they ended.
     #[prost(uint64, repeated, tag = "4")]
     finished: Vec<u64>,
-    /// What all voters understand. While it is 0, the fields below stay empty.
+    /// The protocol version that all voters support. While it is 0, the fields below stay empty.
     #[prost(uint32, tag = "5")]
     version: u32,
     #[prost(message, required, tag = "6")]
     settings: Settings,
-    /// Of jobs that have left `finished`.
+    /// The outcomes of old jobs that were dropped from `finished`, for later dependencies on them.
     #[prost(btree_map = "uint64, message", tag = "7")]
-    outcomes: BTreeMap<u64, Outcome>,
+    outcomes: BTreeMap<u64, JobOutcome>,
 }
 
-/// All fields but `stored` are derived from it.
+/// The queue's state machine. The fields other than `stored` are indexes that are derived from it.
 #[derive(Debug, Default, PartialEq)]
 pub struct Queue {
-    stored: Stored,
-    /// Jobs and subjobs, but no arrays.
+    stored: PersistentState,
+    /// The jobs and subjobs that occupy nodes; never an array itself.
     active: BTreeSet<u64>,
     queued: BTreeSet<u64>,
-    load: Load,
-    /// A job or array, and a job that waits for it or for one of its subjobs.
+    load: RunningTotals,
+    /// Pairs of a job or array, and a job that depends on it or on one of its subjobs.
     dependents: BTreeSet<(u64, u64)>,
     /// Payload bytes by user.
     bytes: BTreeMap<u32, usize>,
@@ -138,8 +139,8 @@ impl Queue {
         nodes
     }
 
-    /// Why a queued job may not start, if the jobs in `starting` do.
-    pub fn obstacle(&self, job: &Job, now: u64, starting: &Load) -> Option<Reason> {
+    /// Why a queued job may not start, assuming that the jobs counted in `starting` have started.
+    pub fn obstacle(&self, job: &Job, now: u64, starting: &RunningTotals) -> Option<Reason> {
         let whole = self.array_of(job).unwrap_or(job);
         let limits = self.stored.settings.limits(Some(job.uid));
         let (jobs, cores, subjobs) = self.load.with(starting, job);
@@ -236,9 +237,9 @@ impl Queue {
         Ok(())
     }
 
-    /// A start was planned on an earlier state, or by Maui.
-    fn check_start(&self, job: &Job, start: &Start, time: u64) -> Result<(), Refusal> {
-        if self.obstacle(job, time, &Load::default()).is_some() {
+    /// Checks a start again, because it was planned on an earlier state of the queue, or by Maui.
+    fn check_start(&self, job: &Job, start: &JobStart, time: u64) -> Result<(), Refusal> {
+        if self.obstacle(job, time, &RunningTotals::default()).is_some() {
             return Err(Refusal::WrongState(job.full_id(), "held"));
         }
         let shares_node = |other: &Job| {
@@ -265,7 +266,7 @@ impl Queue {
         subjobs.for_each(|subjob| self.cancel(subjob, reason, time));
     }
 
-    /// An administrator's hold on another user's job is the operator's.
+    /// Sets or releases a hold. An administrator's hold on another user's job is an operator hold.
     fn set_held(
         &mut self,
         number: u64,
@@ -346,16 +347,16 @@ impl Queue {
     }
 
     /// The outcome so far of the job that a dependency names.
-    fn outcome(&self, dependency: &Dependency) -> Option<Outcome> {
+    fn outcome(&self, dependency: &Dependency) -> Option<JobOutcome> {
         match (self.job(dependency.job), dependency.index) {
-            (Some(array), Some(index)) => self.job(array.subjob_number(index)?.0).map(Outcome::of),
-            (Some(job), None) => job.subjob.is_none().then(|| Outcome::of(job)),
+            (Some(array), Some(index)) => self.job(array.subjob_number(index)?.0).map(JobOutcome::of),
+            (Some(job), None) => job.subjob.is_none().then(|| JobOutcome::of(job)),
             (None, None) => self.stored.outcomes.get(&dependency.job).copied(),
             (None, Some(_)) => None,
         }
     }
 
-    /// Whether a dependency is met; `None` while that is open.
+    /// Whether a dependency is met; `None` while that is undecided.
     fn is_met(&self, dependency: &Dependency) -> Option<bool> {
         let Some(outcome) = self.outcome(dependency) else { return Some(false) };
         match dependency.condition() {
@@ -368,7 +369,8 @@ impl Queue {
         }
     }
 
-    /// Drops those of a job's dependencies on `target` that are met. Cancels it and returns true if one never can be.
+    /// Removes the job's dependencies on `target` that are met. If one can never be met, cancels the job and returns
+    /// true.
     fn settle(&mut self, number: u64, target: u64, time: u64) -> bool {
         let mut open = self.job_mut(number).dependencies.clone();
         let verdict =
@@ -400,7 +402,7 @@ impl Queue {
         }
     }
 
-    /// `viewer` is the user whose jobs it may depend on; `None` for all.
+    /// Adds a job to the queue. It may depend only on jobs of the user `viewer`, or on any job if that is `None`.
     fn submit(
         &mut self,
         Submission { job, payload }: Submission,
@@ -502,7 +504,7 @@ impl replog::StateMachine for Queue {
     }
 
     fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
-        let mut stored = Stored::decode(snapshot).map_err(|error| error.to_string())?;
+        let mut stored = PersistentState::decode(snapshot).map_err(|error| error.to_string())?;
         let jobs = std::mem::take(&mut stored.jobs);
         *self = Queue { stored, ..Queue::default() };
         for entry in jobs.into_values() {

@@ -4,7 +4,7 @@
 //! job from stdin and writes the exit code to stdout.
 
 use crate::job::{Job, Number, Payload, Submission};
-use crate::wire::Assignment;
+use crate::wire::JobAssignment;
 use base::NodeId;
 use launcher::allocation::{Allocation, KILL_DELAY_VARIABLE, System};
 use launcher::{App, Launch, Mpi, Stdin};
@@ -18,15 +18,15 @@ use std::time::{Duration, Instant};
 
 /// The name under which the `ssi` binary acts as a runner.
 pub const NAME: &str = "ssi-job-runner";
-/// In the spool, once the job is being cancelled: why.
+/// A file in the job's spool directory that holds the reason once the job is being cancelled.
 pub(crate) const REASON_FILE: &str = "reason";
-/// In the spool of a job that [`Job::truncates`]: not empty once it has.
+/// A file in the spool directory of a subjob that [`Job::truncates`]. It is not empty once the output is truncated.
 pub(crate) const TRUNCATED_FILE: &str = "truncated";
-/// In an output path: the subjob's index.
+/// The placeholder for the subjob's index in an output path.
 pub(crate) const INDEX_PATTERN: &str = "^array_index^";
 const TIMED_OUT: u8 = 124;
 const KILLED: u8 = 128 + libc::SIGKILL as u8;
-/// For the note in the error file, whose filesystem may hang.
+/// The timeout for writing a message to the job's error file, whose filesystem may hang.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens the output files inside the node view and runs the script, which is no rank of an MPI job. The arguments are
@@ -56,7 +56,7 @@ pub fn main() -> u8 {
     let _ = rustix::thread::set_name(c"ssi-job-runner");
     let mut bytes = Vec::new();
     let assignment =
-        std::io::stdin().read_to_end(&mut bytes).ok().and_then(|_| Assignment::decode(&bytes[..]).ok());
+        std::io::stdin().read_to_end(&mut bytes).ok().and_then(|_| JobAssignment::decode(&bytes[..]).ok());
     let Some(assignment) = assignment.filter(|assignment| !assignment.submission.job.slots.is_empty()) else {
         eprintln!("{NAME}: only ssid starts this program");
         return 2;
@@ -129,7 +129,7 @@ fn carry_past_shell(env: &mut BTreeMap<OsString, OsString>) -> Vec<OsString> {
     vec!["/usr/bin/env".into(), "-S".into(), OsStr::from_bytes(&[&unset[..], b"--", &set].concat()).into()]
 }
 
-/// A shell script in the view of the job's first node.
+/// Builds a launch that runs a shell script in the node view of the job's first node.
 fn shell_launch(
     job: &Job,
     script: &str,

@@ -7,7 +7,7 @@ use crate::job::{Chunk, Dependency, Job, Payload, SUBMISSION_BYTES_MAX, Submissi
 use crate::runner::{INDEX_PATTERN, is_common_file};
 use launcher::hosts::{self, Resolver};
 use prost::Message;
-use resources::Memory;
+use resources::MemoryRequest;
 use std::ffi::OsString;
 use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -24,6 +24,7 @@ pub struct Error {
     problem: Problem,
 }
 
+/// What is wrong with a script or one of its options.
 #[derive(Debug, thiserror::Error)]
 enum Problem {
     #[error(transparent)]
@@ -56,7 +57,7 @@ fn expected(found: &str, what: &'static str) -> Problem {
     Problem::Expected(found.chars().take(64).collect(), what)
 }
 
-/// Undoes what editors of other systems do. A script with Unix line ends keeps its bytes.
+/// Converts a script that an editor of another system has saved. A script with Unix line ends keeps its bytes.
 fn normalize(bytes: &[u8]) -> Vec<u8> {
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
@@ -76,7 +77,7 @@ fn normalize(bytes: &[u8]) -> Vec<u8> {
 
 /// A job being put together from directives and command-line options; later ones win.
 pub struct Script<'a> {
-    /// What was ignored, and where.
+    /// A message for each ignored option, with its location.
     pub warnings: Vec<String>,
     /// `-W block=true`: the submitter wants to wait for the job's end.
     pub blocks: bool,
@@ -87,17 +88,17 @@ pub struct Script<'a> {
     place: String,
     text: Vec<u8>,
     job: Job,
-    /// Those of the directives, which hold unless the command line has its own.
+    /// The dependencies from `#PBS` directives, which apply unless the command line has its own.
     dependencies: Vec<Dependency>,
-    memory: Memory,
+    memory: MemoryRequest,
     /// `ompthreads` of each chunk.
     threads: Vec<Option<u32>>,
-    /// What `-l place` says.
+    /// Whether `-l place` asks for a separate node for each chunk.
     scatter: Option<bool>,
     is_torque_array: bool,
     subjob_limit: Option<u32>,
     outputs: [String; 2],
-    /// The index of the output that is joined to the other.
+    /// The index in `outputs` of the stream that `-j` merges into the other stream.
     joined: Option<usize>,
     exports_all: bool,
     variables: Vec<String>,
@@ -124,7 +125,7 @@ impl<'a> Script<'a> {
                 ..Job::default()
             },
             dependencies: Vec::new(),
-            memory: Memory::default(),
+            memory: MemoryRequest::default(),
             threads: Vec::new(),
             scatter: None,
             is_torque_array: false,
@@ -239,7 +240,7 @@ impl<'a> Script<'a> {
         pairs.extend(
             self.chunk_threads().first().map(|first| format!("OMP_NUM_THREADS={first}").into_bytes()),
         );
-        // The variables of a batch job that we are in would describe the wrong allocation.
+        // If this command runs inside a batch job, that job's variables would describe the wrong allocation.
         for (name, value) in env.iter().filter(|(name, _)| {
             !["PBS_", "SLURM_"].iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
         }) {

@@ -1,4 +1,4 @@
-//! The queue in `ssid`: checks who asks, and passes requests to the leader.
+//! The queue's server in `ssid`: checks the caller's permissions, and passes requests to the leader.
 
 mod executor;
 mod leader;
@@ -31,7 +31,7 @@ use tokio::net::UnixStream;
 pub struct Config {
     /// The directory of the admin socket, which the node view sees too.
     pub run_dir: PathBuf,
-    /// The running jobs.
+    /// The registry of running jobs.
     pub registry: Arc<Registry>,
     /// The node view's own procfs.
     pub procfs: Arc<OwnedFd>,
@@ -39,6 +39,7 @@ pub struct Config {
     pub cgroups: pm::cgroup::CgroupTree,
 }
 
+/// Why a node refuses a request before it reaches the leader.
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
     #[error("only root, or who started the node, may schedule jobs or change the queue's settings")]
@@ -65,7 +66,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts it for the life of the daemon. Needs a tokio runtime.
+    /// Starts the server, which runs as long as the daemon. Needs a tokio runtime.
     pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
         let group = Group::start(context)?;
         let router = Arc::new(Router(group.clone()));

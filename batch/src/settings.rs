@@ -10,10 +10,10 @@ const PATH_BYTES_MAX: usize = 1_024;
 /// What one user may run at once. `None` takes the default of all users, and 0 is no limit.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Limits {
-    /// Jobs and subjobs.
+    /// The maximum number of running jobs and subjobs.
     #[prost(uint32, optional, tag = "1")]
     pub jobs: Option<u32>,
-    /// Their cores.
+    /// The maximum number of cores of all those jobs together.
     #[prost(uint32, optional, tag = "2")]
     pub cores: Option<u32>,
 }
@@ -58,16 +58,16 @@ pub struct Settings {
     kill_delay: Option<u32>,
     #[prost(string, optional, tag = "2")]
     tmpdir: Option<String>,
-    /// For each user without own limits.
+    /// The limits of users who have no entry in `user_limits`.
     #[prost(message, required, tag = "3")]
     pub default_limits: Limits,
-    /// By uid.
+    /// The limits of individual users, by uid.
     #[prost(btree_map = "uint32, message", tag = "4")]
     pub user_limits: BTreeMap<u32, Limits>,
 }
 
 impl Settings {
-    /// Between SIGTERM and SIGKILL.
+    /// The seconds between SIGTERM and SIGKILL when a job is killed.
     pub fn kill_delay_seconds(&self) -> u32 {
         self.kill_delay.unwrap_or(KILL_DELAY_SECONDS)
     }

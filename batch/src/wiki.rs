@@ -14,9 +14,9 @@ use std::time::Duration;
 const THREADS: usize = 4;
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who may schedule, and for which cluster.
+/// The WIKI server's settings: who may connect as the scheduler, and to which cluster.
 pub struct Server {
-    /// The node to ask.
+    /// The sockets of the node through which the queue is reached.
     pub place: admin::SocketPaths,
     /// The key that Maui was built with. With one, every request needs a checksum.
     pub key: Option<u32>,

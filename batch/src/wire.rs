@@ -7,7 +7,7 @@ use crate::job::{Job, Slot, Submission};
 use crate::settings::{Setting, Settings};
 use prost::{Message, Oneof};
 
-/// What this node understands. Version 0 has the operations up to `Wake`, and drops the fields that it does not know.
+/// This node's protocol version. Version 0 has the operations up to `Wake`, and drops the fields that it does not know.
 pub const VERSION: u32 = 1;
 
 #[derive(Clone, PartialEq, Message)]
@@ -17,10 +17,10 @@ pub struct Request {
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 12, 14, 15, 16, 17, 18, 30, 31, 32, 33, 34, 35"
     )]
     pub operation: Option<Operation>,
-    /// The job that it concerns; for a listing, the first.
+    /// The number of the job concerned; for a listing, the number to start from.
     #[prost(uint64, tag = "20")]
     pub job: u64,
-    /// It may concern this user's jobs only. Set by `ssid`, as are the following.
+    /// Restricts the request to this user's jobs. `ssid` sets this field and the following ones.
     #[prost(uint32, optional, tag = "21")]
     pub uid: Option<u32>,
     #[prost(uint64, tag = "22")]
@@ -47,26 +47,26 @@ pub enum Operation {
     #[prost(message, tag = "1")]
     Submit(Box<Submission>),
     #[prost(message, tag = "2")]
-    Start(Start),
-    /// With the reason.
+    Start(JobStart),
+    /// Cancels the job, for the given reason.
     #[prost(string, tag = "3")]
     Cancel(String),
     #[prost(bool, tag = "4")]
     SetSuspended(bool),
     #[prost(message, tag = "5")]
-    Finish(Finish),
+    Finish(JobExit),
     /// Whether an external scheduler starts the jobs.
     #[prost(bool, tag = "6")]
     SetExternal(bool),
-    /// At most so many jobs.
+    /// Lists at most this many jobs.
     #[prost(uint32, tag = "7")]
     List(u32),
-    /// The active jobs on this node.
+    /// Lists the active jobs on the node with this id.
     #[prost(uint32, tag = "8")]
     ActiveOn(u32),
     #[prost(message, tag = "9")]
     Fetch(()),
-    /// To any node: it has jobs to look after.
+    /// To any node: wakes its executor, because the node has jobs to look after.
     #[prost(message, tag = "12")]
     Wake(()),
     /// A `Submit` that version 0 must refuse rather than misread.
@@ -76,27 +76,27 @@ pub enum Operation {
     SetHeld(bool),
     #[prost(message, tag = "16")]
     Configure(Setting),
-    /// All voters understand this version.
+    /// Records that all voters support this protocol version.
     #[prost(uint32, tag = "17")]
     Upgrade(u32),
-    /// See [`Job::truncates`].
+    /// The subjob has truncated its array's shared output file; see [`Job::truncates`].
     #[prost(message, tag = "18")]
     Truncated(()),
     #[prost(message, tag = "30")]
     Settings(()),
-    /// What all users' jobs occupy.
+    /// Asks which resources the jobs of all users occupy.
     #[prost(message, tag = "31")]
     Usage(()),
-    /// Which of these marks belong to jobs that have ended.
+    /// Asks which of these job marks belong to jobs that have ended.
     #[prost(message, tag = "32")]
     Ended(Marks),
     /// To a job's other nodes, before its script starts: create its files.
     #[prost(message, tag = "33")]
-    Prepare(Box<Assignment>),
+    Prepare(Box<JobAssignment>),
     /// To a job's nodes, once its script has ended: kill the processes with these marks.
     #[prost(message, tag = "34")]
     Kill(Marks),
-    /// To any node: jobs have ended; look for what they have left.
+    /// To any node: jobs have ended, so kill their leftover processes.
     #[prost(message, tag = "35")]
     Sweep(()),
 }
@@ -114,7 +114,7 @@ impl Operation {
         )
     }
 
-    /// True if the node that gets it handles it, and not the leader.
+    /// True if the receiving node handles this operation itself, instead of the leader.
     pub fn is_for_node(&self) -> bool {
         matches!(
             self,
@@ -122,7 +122,7 @@ impl Operation {
         )
     }
 
-    /// True if version 0 does not understand it.
+    /// True if protocol version 0 does not support this operation.
     pub fn is_extended(&self) -> bool {
         match self {
             Operation::Submit(submission) => submission.is_extended(),
@@ -139,7 +139,7 @@ impl Operation {
     }
 }
 
-/// See [`crate::mark`].
+/// A list of job marks, the ids by which a job's processes are found; see [`crate::mark`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Marks {
     #[prost(fixed64, repeated, tag = "1")]
@@ -148,24 +148,24 @@ pub struct Marks {
 
 /// All that a node needs to run a job.
 #[derive(Clone, PartialEq, Message)]
-pub struct Assignment {
+pub struct JobAssignment {
     #[prost(message, required, tag = "1")]
     pub submission: Submission,
-    /// None under a leader of version 0.
+    /// The job's [`crate::mark`]; `None` if the leader has protocol version 0.
     #[prost(fixed64, optional, tag = "2")]
     pub mark: Option<u64>,
     #[prost(string, tag = "3")]
     pub tmpdir: String,
-    /// Bytes on each node; 0: no limit.
+    /// The job's memory limit in bytes on each node; 0 for no limit.
     #[prost(uint64, tag = "4")]
     pub memory_limit: u64,
-    /// The mark is among the runner's groups.
+    /// True if the job's mark is one of the runner's supplementary groups.
     #[prost(bool, tag = "5")]
     pub has_mark_group: bool,
 }
 
-impl Assignment {
-    /// The mark, if the runner must put it into its limit.
+impl JobAssignment {
+    /// The job's mark, if the runner must store it in RLIMIT_RTTIME.
     pub fn limit_mark(&self) -> Option<u64> {
         self.mark.filter(|_| !self.has_mark_group)
     }
@@ -174,22 +174,23 @@ impl Assignment {
 /// What the queue's jobs occupy on one node.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct NodeUsage {
-    /// How many have a slot there.
+    /// The number of jobs on the node.
     #[prost(uint32, tag = "1")]
     pub jobs: u32,
-    /// Their cores.
+    /// The number of cores allocated to those jobs.
     #[prost(uint32, tag = "2")]
     pub cores: u32,
-    /// The bytes of memory that they asked for.
+    /// The bytes of memory that the node's jobs have requested.
     #[prost(uint64, tag = "3")]
     pub memory: u64,
-    /// One of them shares the node with no other.
+    /// True if a job has the node exclusively.
     #[prost(bool, tag = "4")]
     pub exclusive: bool,
 }
 
+/// The resources with which a scheduler starts a job.
 #[derive(Clone, PartialEq, Message)]
-pub struct Start {
+pub struct JobStart {
     #[prost(message, repeated, tag = "1")]
     pub slots: Vec<Slot>,
     #[prost(uint64, tag = "2")]
@@ -199,7 +200,7 @@ pub struct Start {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct Finish {
+pub struct JobExit {
     #[prost(uint32, optional, tag = "1")]
     pub exit_code: Option<u32>,
     #[prost(string, tag = "2")]
@@ -224,7 +225,7 @@ pub struct Reply {
     pub settings: Option<Settings>,
     #[prost(btree_map = "uint32, message", tag = "117")]
     pub usage: std::collections::BTreeMap<u32, NodeUsage>,
-    /// For `Fetch`, the job's; for `Ended`, the result.
+    /// For `Fetch`, the job's mark; for `Ended`, the marks of the jobs that have ended.
     #[prost(fixed64, repeated, tag = "118")]
     pub marks: Vec<u64>,
 }

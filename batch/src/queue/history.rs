@@ -1,19 +1,19 @@
 //! What the queue remembers of jobs that have ended.
 
-use super::Stored;
+use super::PersistentState;
 use crate::job::Job;
 use prost::Message;
 
-/// Jobs and arrays that can still be shown.
+/// The maximum number of ended jobs and arrays that are kept for listings.
 pub const HISTORY_MAX: usize = 1_000;
-/// Subjobs of ended arrays that can still be shown.
+/// The maximum number of subjobs of ended arrays that are kept for listings.
 const SUBJOBS_MAX: u64 = crate::array::SUBJOBS_MAX;
-/// Older jobs and arrays that a new job can still depend on.
+/// The maximum number of older jobs and arrays whose outcome is kept, so that a new job can depend on them.
 const OUTCOMES_MAX: usize = 1_000_000;
 
 /// What a dependency needs to know of a job.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct Outcome {
+pub struct JobOutcome {
     #[prost(uint32, tag = "1")]
     pub uid: u32,
     #[prost(bool, tag = "2")]
@@ -24,9 +24,9 @@ pub struct Outcome {
     pub has_succeeded: bool,
 }
 
-impl Outcome {
-    pub fn of(job: &Job) -> Outcome {
-        Outcome {
+impl JobOutcome {
+    pub fn of(job: &Job) -> JobOutcome {
+        JobOutcome {
             uid: job.uid,
             has_started: job.started.is_some(),
             has_ended: job.state().is_final(),
@@ -35,7 +35,7 @@ impl Outcome {
     }
 }
 
-impl Stored {
+impl PersistentState {
     /// Forgets the oldest jobs. The history had `before` entries when this was last called.
     pub(super) fn trim_history(&mut self, before: usize) {
         if self.finished[before..].iter().any(|number| self.jobs[number].job.array.is_some()) {
@@ -46,7 +46,7 @@ impl Stored {
             let Some(entry) = self.jobs.remove(&number) else { continue };
             entry.job.subjobs().for_each(|subjob| drop(self.jobs.remove(&subjob)));
             if self.version > 0 {
-                self.outcomes.insert(number, Outcome::of(&entry.job));
+                self.outcomes.insert(number, JobOutcome::of(&entry.job));
             }
             if self.outcomes.len() > OUTCOMES_MAX {
                 self.outcomes.pop_first();

@@ -1,17 +1,17 @@
-//! What running jobs count against the limits of their users and arrays.
+//! Counts running jobs, to enforce the limits of users and arrays.
 
 use crate::job::Job;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default, PartialEq)]
-pub struct Load {
-    /// Jobs and cores by uid.
+pub struct RunningTotals {
+    /// The number of running jobs and their cores, by uid.
     users: BTreeMap<u32, (u64, u64)>,
-    /// Subjobs by array.
+    /// The number of running subjobs, by array.
     arrays: BTreeMap<u64, u64>,
 }
 
-impl Load {
+impl RunningTotals {
     pub fn add(&mut self, job: &Job) {
         let (jobs, cores) = self.users.entry(job.uid).or_default();
         *jobs += 1;
@@ -28,8 +28,9 @@ impl Load {
         self.arrays.retain(|_, subjobs| *subjobs > 0);
     }
 
-    /// The jobs and cores of `job`'s user and the subjobs of its array, if it ran beside both loads.
-    pub fn with(&self, other: &Load, job: &Job) -> (u64, u64, u64) {
+    /// Adds up `self`, `other` and `job`. Returns the job and core counts of the job's user, and its array's subjob
+    /// count.
+    pub fn with(&self, other: &RunningTotals, job: &Job) -> (u64, u64, u64) {
         [self, other].iter().fold((1, job.cores().into(), 1), |sum, load| {
             let (jobs, cores) = load.users.get(&job.uid).copied().unwrap_or_default();
             let subjobs = job.subjob.and_then(|subjob| load.arrays.get(&subjob.array)).copied().unwrap_or(0);

@@ -1,5 +1,5 @@
 use super::*;
-use crate::wire::{Finish, VERSION};
+use crate::wire::{JobExit, VERSION};
 use crate::{Array, Chunk, Limits, Setting, fifo, listing};
 use membership::{Node, NodeState, View};
 use proptest::prelude::*;
@@ -39,18 +39,18 @@ fn submit(queue: &mut Queue, job: Job) -> u64 {
 }
 
 fn start() -> Operation {
-    Operation::Start(Start { slots: vec![Default::default()], ..Start::default() })
+    Operation::Start(JobStart { slots: vec![Default::default()], ..JobStart::default() })
 }
 
 fn finish(code: u32) -> Operation {
-    Operation::Finish(Finish { exit_code: Some(code), message: String::new() })
+    Operation::Finish(JobExit { exit_code: Some(code), message: String::new() })
 }
 
 fn complete(queue: &mut Queue, job: u64, code: u32) {
     assert_eq!(run(queue, job, start()).error + &run(queue, job, finish(code)).error, "");
 }
 
-/// One node with four cores.
+/// A membership view of one node with four cores.
 fn view() -> View {
     View {
         nodes: vec![Node { id: 1, cpus: 4, state: NodeState::Up.into(), ..Node::default() }],
@@ -58,14 +58,14 @@ fn view() -> View {
     }
 }
 
-/// Starts what is due, and returns the numbers.
+/// Starts the jobs that can start, and returns their numbers.
 fn schedule(queue: &mut Queue) -> Vec<u64> {
     fifo::plan(queue, &view(), 0, usize::MAX).starts.iter().map(|request| apply(queue, request).job).collect()
 }
 
 #[test]
 fn each_condition_is_settled_by_each_outcome() {
-    // For after, afterok, afternotok and afterany: whether the dependent may start.
+    // `wanted` is whether a dependent job may start under after, afterok, afternotok and afterany.
     for (code, wanted) in [
         (Some(0), [true, true, false, true]),
         (Some(1), [true, false, true, true]),
@@ -150,7 +150,7 @@ proptest! {
                 Operation::SetHeld(true),
                 Operation::SetHeld(false),
                 finish(0),
-                Operation::Finish(Finish::default()),
+                Operation::Finish(JobExit::default()),
             ][kind].clone();
             let reply = run(&mut queue, job, operation);
             if reply.error.is_empty() && kind == 0 {

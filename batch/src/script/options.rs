@@ -48,7 +48,7 @@ fn variables(list: &str) -> Result<Vec<String>, Problem> {
     Ok(entries.iter().map(|entry| entry.replace(QUOTED_COMMA, ",")).collect())
 }
 
-/// `afterok:1:2`. Torque's conditions for arrays mean the same.
+/// Parses a dependency such as `afterok:1:2`. Torque's array conditions are synonyms of the plain ones.
 fn dependencies(text: &str) -> Result<Vec<Dependency>, Problem> {
     let (kind, ids) =
         text.split_once(':').ok_or_else(|| expected(text, "a dependency such as afterok:12"))?;

@@ -1,4 +1,4 @@
-//! The resources of `-l`.
+//! Parses the resource requests of `qsub -l`.
 
 use super::{Problem, Script, expected};
 use crate::job::{CHUNKS_MAX, Chunk};
@@ -10,15 +10,15 @@ const IGNORED: [&str; 9] =
 
 /// Requests for memory, in bytes; 0 is none.
 #[derive(Default)]
-pub struct Memory {
-    /// For each set of each chunk.
+pub struct MemoryRequest {
+    /// The bytes per set of cores, for each chunk.
     chunks: Vec<u64>,
     whole_job: u64,
     per_rank: u64,
 }
 
-impl Memory {
-    /// For each set of each chunk. That of the whole job is shared out by cores.
+impl MemoryRequest {
+    /// The bytes per set of cores, for each chunk. A request for the whole job is divided in proportion to cores.
     pub fn by_chunk(&self, chunks: &[Chunk], cores: u32) -> Vec<u64> {
         let bytes = |(index, chunk): (usize, &Chunk)| match self.chunks.get(index) {
             Some(&own @ 1..) => own,
@@ -46,7 +46,7 @@ fn walltime(text: &str) -> Result<u64, Problem> {
     seconds.filter(|seconds| *seconds > 0).ok_or_else(|| expected(text, "a time such as 1:30:00"))
 }
 
-/// Bytes or words of eight, with a binary prefix.
+/// Parses a memory size: bytes or 8-byte words, with a binary prefix.
 fn size(text: &str) -> Result<u64, Problem> {
     let lower = text.to_ascii_lowercase();
     let (digits, unit) =
@@ -134,7 +134,8 @@ impl Script<'_> {
         Ok(())
     }
 
-    /// `2:ppn=4` or `node1:ppn=4` of `nodes`; `2:ncpus=4:mpiprocs=2` of `select`. With the memory and the `ompthreads` of each set.
+    /// Parses one chunk: `2:ppn=4` or `node1:ppn=4` of `nodes`, or `2:ncpus=4:mpiprocs=2` of `select`. Also returns the
+    /// memory and the `ompthreads` of each of its sets of cores.
     fn chunk(&mut self, text: &str, may_name_host: bool) -> Result<(Chunk, (u64, Option<u32>)), Problem> {
         let (mut chunk, mut memory, mut threads) =
             (Chunk { count: 1, cores: 1, ranks: 1, node: None }, 0, None);

@@ -3,11 +3,11 @@
 
 use super::Config;
 use super::router::Router;
-use super::spool::{self, Entry, HostFiles};
+use super::spool::{self, HostFiles, SpoolDirectory};
 use super::sweeper::Sweeper;
 use crate::job::{Job, Number, State};
-use crate::mark::Carrier;
-use crate::wire::{Assignment, Finish, Marks, Operation, Request};
+use crate::mark::MarkStorage;
+use crate::wire::{JobAssignment, JobExit, Marks, Operation, Request};
 use base::NodeId;
 use futures_util::future::join_all;
 use launcher::registry::{Control, JobInfo, Query};
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
-/// Between rounds while the node has jobs.
+/// The interval between the executor's rounds while the node has jobs.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a job waits for a node that is alive but does not reply, as during a restart of its daemon.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,12 +27,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Added to a memory limit for the job agent and the shell.
 const MEMORY_OVERHEAD: u64 = 16 << 20;
 
+/// Starts, signals and cleans up after the batch jobs on this node.
 pub struct Executor {
     config: Config,
     router: Arc<Router>,
     sweeper: Arc<Sweeper>,
     wake: Notify,
-    /// The jobs with a step under way, and whether a round has passed them over since.
+    /// The jobs with a step in progress, and whether a round has skipped the job since that step began.
     busy: Mutex<BTreeMap<Number, bool>>,
 }
 
@@ -62,20 +63,21 @@ impl Executor {
     async fn round(self: &Arc<Self>) {
         let (context, run_dir) = (self.router.0.context(), &self.config.run_dir);
         let (node, incarnation) = (context.node, context.incarnation.0);
-        // Listed first: a directory that appears later may belong to a job that the reply does not have yet.
+        // List the spool before asking the leader: a directory that appears later may belong to a job that the reply
+        // lacks.
         let spooled = spool::numbers(run_dir);
         let active = self.router.to_leader(Request::new(0, Operation::ActiveOn(node.0))).await;
         if !active.error.is_empty() {
             return;
         }
         for number in spooled.into_iter().filter(|number| active.jobs.iter().all(|job| job.id() != *number)) {
-            let entry = Entry::of(run_dir, number);
+            let entry = SpoolDirectory::of(run_dir, number);
             self.step(number, async move { drop(spawn_blocking(move || entry.remove()).await) });
         }
         for job in active.jobs {
-            let entry = Entry::of(run_dir, job.id());
+            let entry = SpoolDirectory::of(run_dir, job.id());
             if job.slots[0].node != node.0 {
-                // A first node of version 0 sends no `Prepare`.
+                // A job's first node sends no `Prepare` if it has protocol version 0.
                 if !entry.exists()
                     && let Err(error) =
                         entry.create(&job, &self.host_files(&job)).or_else(spool::allow_existing)
@@ -121,8 +123,8 @@ impl Executor {
         files
     }
 
-    /// Takes one step with a job whose script belongs here. Returns how it ended, once it has.
-    async fn supervise(self: &Arc<Self>, job: &Job, entry: Entry) -> Option<Finish> {
+    /// Advances a job whose script runs on this node by one step. Returns the job's result once it has ended.
+    async fn supervise(self: &Arc<Self>, job: &Job, entry: SpoolDirectory) -> Option<JobExit> {
         let (id, is_running) = (job.full_id(), entry.is_running());
         match job.state() {
             State::Running if !entry.exists() => {
@@ -131,13 +133,13 @@ impl Executor {
                     self.wake();
                 }
                 let error = launched.err()?;
-                return Some(Finish {
+                return Some(JobExit {
                     exit_code: None,
                     message: format!("node {} cannot start it: {error}", self.router.0.context().node),
                 });
             }
             State::Suspended if !entry.exists() => {}
-            // Before its end, or the next subjob would empty the file again.
+            // Report the truncation before the job's end, or the next subjob would truncate the file again.
             _ if job.truncates && entry.has_truncated() => {
                 self.router.to_leader(Request::new(job.number, Operation::Truncated(()))).await;
                 self.wake();
@@ -168,7 +170,7 @@ impl Executor {
     }
 
     /// Starts the runner, unless the job is no longer due or the queue does not reply.
-    async fn launch(self: &Arc<Self>, job: &Job, entry: Entry) -> io::Result<()> {
+    async fn launch(self: &Arc<Self>, job: &Job, entry: SpoolDirectory) -> io::Result<()> {
         let fetched = self.router.to_leader(Request::new(job.number, Operation::Fetch(()))).await;
         let Some(submission) =
             fetched.submission.filter(|submission| submission.job.state() == State::Running)
@@ -176,17 +178,17 @@ impl Executor {
             return Ok(());
         };
         let settings = fetched.settings.unwrap_or_default();
-        let assignment = Assignment {
+        let assignment = JobAssignment {
             submission,
             mark: fetched.marks.first().copied(),
-            // Random, so that no other user can take the name first.
+            // The name is random, so that no other user can create the directory first.
             tmpdir: format!(
                 "{}/pbs.{}.{:08x}",
                 settings.tmpdir_root().trim_end_matches('/'),
                 job.number,
                 getrandom::u32().expect("the kernel has randomness")
             ),
-            has_mark_group: Carrier::here() == Carrier::Group,
+            has_mark_group: MarkStorage::here() == MarkStorage::Group,
             memory_limit: self.memory_limit(job),
         };
         let hosts = self.host_files(job);
@@ -206,7 +208,8 @@ impl Executor {
         Ok(())
     }
 
-    /// A limit is the same on all nodes of a command, so it is that of the largest slot. 0 without control groups.
+    /// The job's memory limit per node; 0 without control groups. A launch has one limit for all its nodes, so this is
+    /// the largest amount allocated on any node.
     fn memory_limit(&self, job: &Job) -> u64 {
         let can_limit = || {
             let Ok(groups) = self.config.cgroups.users("memory") else { return false };
@@ -219,7 +222,7 @@ impl Executor {
     }
 
     async fn prepare_on(&self, node: NodeId, job: &Job, tmpdir: &str) -> io::Result<()> {
-        let mut assignment = Assignment { tmpdir: tmpdir.into(), ..Assignment::default() };
+        let mut assignment = JobAssignment { tmpdir: tmpdir.into(), ..JobAssignment::default() };
         assignment.submission.job = job.clone();
         let (request, start) =
             (Request::new(job.number, Operation::Prepare(Box::new(assignment))), Instant::now());
@@ -241,9 +244,9 @@ impl Executor {
     }
 
     /// Creates the files of a job whose script runs on another node.
-    pub async fn prepare(&self, Assignment { submission, tmpdir, .. }: Assignment) -> io::Result<()> {
+    pub async fn prepare(&self, JobAssignment { submission, tmpdir, .. }: JobAssignment) -> io::Result<()> {
         let job = submission.job;
-        let (entry, hosts) = (Entry::of(&self.config.run_dir, job.id()), self.host_files(&job));
+        let (entry, hosts) = (SpoolDirectory::of(&self.config.run_dir, job.id()), self.host_files(&job));
         let create = move || {
             entry.create(&job, &hosts).or_else(spool::allow_existing)?;
             entry.create_tmpdir(&job, &tmpdir)
@@ -253,7 +256,8 @@ impl Executor {
         created
     }
 
-    /// Clears the job's nodes before its cores are free and its dependents start. The sweepers see to all other nodes.
+    /// Kills leftover processes on the job's nodes, before its cores are freed and its dependents start. The sweepers
+    /// cover all other nodes.
     async fn kill_leftovers(&self, job: &Job, mark: Option<u64>) {
         let Some(mark) = mark else {
             self.control(job, job.full_id(), Some(Control::Kill(()))).await;

@@ -6,7 +6,7 @@ use super::router::{Router, stamp};
 use crate::fifo;
 use crate::job::{Job, State};
 use crate::queue::Queue;
-use crate::wire::{Finish, Operation, Request};
+use crate::wire::{JobExit, Operation, Request};
 use base::NodeId;
 use futures_util::future::join_all;
 use membership::View;
@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// How often the leader repeats what may have been lost.
+/// How often the leader resends notifications that may have been lost.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest time between two requests to sweep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
-/// Changes that are proposed at once.
+/// The maximum number of changes that are proposed at once.
 const REQUESTS_MAX: usize = 64;
 
 /// Runs for as long as this node leads.
@@ -42,7 +42,7 @@ fn fail_if_lost(job: &Job, view: &View) -> Option<Request> {
         node.incarnation > job.incarnation || node.incarnation == job.incarnation && !node.is_alive()
     });
     let finish =
-        Finish { exit_code: None, message: format!("node {first}, which ran the script, went down") };
+        JobExit { exit_code: None, message: format!("node {first}, which ran the script, went down") };
     is_lost.then(|| Request::new(job.number, Operation::Finish(finish)))
 }
 
@@ -66,11 +66,11 @@ async fn request_sweeps(router: &Arc<Router>, ended: &Notify) {
     }
 }
 
-/// An active job as the executors are told of it.
-type Announcement = (State, Vec<NodeId>);
+/// The state and the nodes of an active job, as last announced to the executors.
+type ActiveJobState = (State, Vec<NodeId>);
 
 async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) {
-    let (mut announced, mut since) = (None::<BTreeMap<u64, Announcement>>, Instant::now());
+    let (mut announced, mut since) = (None::<BTreeMap<u64, ActiveJobState>>, Instant::now());
     loop {
         leader.changed().await;
         let view = router.view();
@@ -80,7 +80,7 @@ async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) 
             requests.extend(fifo::plan(queue, &view, crate::now(), REQUESTS_MAX).starts);
             requests.truncate(REQUESTS_MAX);
             let nodes = |job: &Job| job.slots.iter().map(|slot| NodeId(slot.node)).collect();
-            let active: BTreeMap<u64, Announcement> =
+            let active: BTreeMap<u64, ActiveJobState> =
                 queue.active().map(|job| (job.number, (job.state(), nodes(job)))).collect();
             (requests, active)
         };
@@ -88,7 +88,7 @@ async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) 
             announced = None;
             continue;
         };
-        // A new leader cannot know what has just ended.
+        // A new leader cannot know which jobs have just ended, so it requests a sweep in any case.
         if announced.as_ref().is_none_or(|before| before.keys().any(|number| !active.contains_key(number))) {
             ended.notify_one();
         }

@@ -5,7 +5,7 @@
 
 use super::router::stamp;
 use crate::queue::Queue;
-use crate::wire::{Finish, Marks, NotUpgraded, Operation, Reply, Request, VERSION};
+use crate::wire::{JobExit, Marks, NotUpgraded, Operation, Reply, Request, VERSION};
 use crate::{listing, mark};
 use fabric::ServiceId;
 use futures_util::future::join_all;
@@ -34,7 +34,8 @@ impl Replicated for Queue {
         leader.propose(id, &request).await
     }
 
-    /// An executor must not take a queue that it cannot find for an empty one.
+    /// `ActiveOn` creates the group although it is a read: an executor must not mistake a missing queue for an empty
+    /// one.
     fn creates_group(request: &Request) -> bool {
         request
             .operation
@@ -51,7 +52,7 @@ impl Replicated for Queue {
     }
 }
 
-/// Proposes a request of the leader's own.
+/// Proposes a request that the leader itself has made.
 pub async fn propose(leader: &Leader<Queue>, request: Request) -> Result<Reply, NotLeader> {
     leader.propose(RequestId::random(), &stamp(request)).await
 }
@@ -107,7 +108,7 @@ async fn read(leader: &Leader<Queue>, request: Request) -> Result<Reply, NotLead
     let reply = leader.read(read).await?;
     // A node that was down during the upgrade would run the script without its options.
     if version == 0 && reply.submission.as_ref().is_some_and(|submission| submission.is_extended()) {
-        let finish = Finish {
+        let finish = JobExit {
             exit_code: None,
             message: "its first node runs an older release; upgrade that node".into(),
         };

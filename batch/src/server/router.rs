@@ -12,7 +12,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub struct Router(pub Group<Queue>);
 
-/// Gives a request its time and our version.
+/// Sets a request's timestamp and this node's protocol version.
 pub fn stamp(request: Request) -> Request {
     Request { time: crate::now(), version: VERSION, ..request }
 }
@@ -22,7 +22,7 @@ impl Router {
         self.0.context().view()
     }
 
-    /// `None` if the node is DOWN or does not reply.
+    /// Sends a request to `node`; `None` if the node is DOWN or does not reply.
     pub async fn to_node(&self, node: NodeId, request: &Request) -> Option<Reply> {
         self.0.context().call(node, numbers::QUEUE, request, CALL_TIMEOUT).await.ok()
     }

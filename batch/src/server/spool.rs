@@ -6,7 +6,7 @@
 #![allow(unsafe_code)]
 
 use crate::job::{Job, Number, Submission};
-use crate::wire::{Assignment, Finish};
+use crate::wire::{JobAssignment, JobExit};
 use crate::{mark, runner};
 use launcher::allocation::{CORES_FILE, KILL_DELAY_VARIABLE, THREADS_FILE};
 use prost::Message;
@@ -22,7 +22,7 @@ use tokio::process::{Child, Command};
 
 const MESSAGE_BYTES_MAX: u64 = 512;
 
-/// The jobs that have a directory.
+/// The numbers of the jobs that have a spool directory.
 pub fn numbers(run_dir: &Path) -> Vec<Number> {
     let entries = fs::read_dir(run_dir.join("spool")).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
@@ -30,7 +30,7 @@ pub fn numbers(run_dir: &Path) -> Vec<Number> {
 
 /// Removes the files of all jobs of a node that has ended for good, with their temporary directories.
 pub fn remove_spool(run_dir: &Path) {
-    numbers(run_dir).into_iter().for_each(|number| Entry::of(run_dir, number).remove());
+    numbers(run_dir).into_iter().for_each(|number| SpoolDirectory::of(run_dir, number).remove());
 }
 
 pub fn allow_existing(error: io::Error) -> io::Result<()> {
@@ -42,18 +42,19 @@ pub fn allow_existing(error: io::Error) -> io::Result<()> {
 pub struct HostFiles {
     pub nodes: String,
     pub cores: String,
-    /// Empty if all ranks have the same number.
+    /// The OpenMP thread count of each rank; empty if all ranks have the same.
     pub threads: String,
 }
 
-pub struct Entry {
+/// The spool directory of one job.
+pub struct SpoolDirectory {
     run_dir: PathBuf,
     path: PathBuf,
 }
 
-impl Entry {
-    pub fn of(run_dir: &Path, number: Number) -> Entry {
-        Entry { run_dir: run_dir.into(), path: run_dir.join(runner::spool_path(number)) }
+impl SpoolDirectory {
+    pub fn of(run_dir: &Path, number: Number) -> SpoolDirectory {
+        SpoolDirectory { run_dir: run_dir.into(), path: run_dir.join(runner::spool_path(number)) }
     }
 
     pub fn exists(&self) -> bool {
@@ -78,7 +79,7 @@ impl Entry {
         Ok(file)
     }
 
-    /// Fails if the job has a node file here already.
+    /// Creates the job's directory and host files. Fails if the job has a node file here already.
     pub fn create(&self, job: &Job, hosts: &HostFiles) -> io::Result<()> {
         fs::create_dir_all(&self.path)?;
         self.path
@@ -117,7 +118,7 @@ impl Entry {
         }
     }
 
-    pub fn spawn_runner(&self, assignment: &Assignment, kill_delay: u32) -> io::Result<Child> {
+    pub fn spawn_runner(&self, assignment: &JobAssignment, kill_delay: u32) -> io::Result<Child> {
         let Submission { job, payload } = &assignment.submission;
         self.write("script", &payload.script, Some(job.uid))?;
         if job.truncates {
@@ -137,13 +138,14 @@ impl Entry {
             .stdout(status)
             .stderr(self.write("log", b"", None)?);
         let (uid, gid) = (Uid::from_raw(job.uid), Gid::from_raw(job.gid));
-        // A job that another job has submitted does not end with that one.
+        // Drop job marks from the groups, so that a job that another job has submitted is not killed along with that
+        // job.
         let groups = payload.groups.iter().copied().filter(|gid| !mark::is_mark((*gid).into()));
         let own = assignment.mark.filter(|_| assignment.has_mark_group).and_then(|mark| mark.try_into().ok());
         let groups: Vec<Gid> = groups.chain(own).map(Gid::from_raw).collect();
         let become_submitter = move || {
             rustix::process::setsid()?;
-            // Neither the daemon's priority, nor its blocked signals, nor its descriptors are for the job.
+            // The job must not inherit the daemon's priority, blocked signals or descriptors.
             rustix::process::setpriority_process(None, rustix::process::getpriority_process(None)?.max(0))?;
             pm::sys::signal::block_only(0);
             // SAFETY: only sets a flag on descriptors.
@@ -168,8 +170,8 @@ impl Entry {
         }
     }
 
-    /// What the runner has left.
-    pub fn outcome(&self) -> Finish {
+    /// The exit code and the message that the runner has left in the spool directory.
+    pub fn outcome(&self) -> JobExit {
         let read = |name: &str| {
             let mut bytes = Vec::new();
             let _ = File::open(self.path.join(name))
@@ -178,15 +180,15 @@ impl Entry {
         };
         match (read("status").parse().ok(), read("log")) {
             (None, log) if log.is_empty() => {
-                Finish { exit_code: None, message: "its runner was killed".into() }
+                JobExit { exit_code: None, message: "its runner was killed".into() }
             }
-            (exit_code, message) => Finish { exit_code, message },
+            (exit_code, message) => JobExit { exit_code, message },
         }
     }
 
     /// The mark of the job's processes.
     pub fn mark(&self) -> Option<u64> {
-        Assignment::decode(&fs::read(self.path.join("job")).ok()?[..]).ok()?.mark
+        JobAssignment::decode(&fs::read(self.path.join("job")).ok()?[..]).ok()?.mark
     }
 
     pub fn has_truncated(&self) -> bool {

@@ -1,7 +1,7 @@
-//! Kills what ended jobs have left in this node's view. It finds their processes by their [`crate::mark`].
+//! Kills the processes that ended jobs have left in this node's view, which it finds by their [`crate::mark`].
 
 use super::router::Router;
-use crate::mark::Carrier;
+use crate::mark::MarkStorage;
 use crate::wire::{Marks, Operation, Request};
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::process::{Signal, pidfd_send_signal};
@@ -14,10 +14,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 
-/// A process may fork during a pass, so passes repeat until one finds nothing. One that hangs in the kernel never goes.
+/// A process may fork during a pass, so passes repeat until one finds nothing. The limit is for a process that hangs in
+/// the kernel.
 const PASSES_MAX: usize = 100;
 const PASS_INTERVAL: Duration = Duration::from_millis(10);
-/// Between attempts while the queue is unavailable.
+/// The retry interval while the queue is unavailable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Sweeper {
@@ -28,8 +29,8 @@ pub struct Sweeper {
 /// Calls `visit` with the directory and each mark of each live process.
 fn scan(procfs: &OwnedFd, mut visit: impl FnMut(&OwnedFd, u64)) {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-    let carrier = Carrier::here();
-    // A cluster that runs inside a job of another one has that job's mark.
+    let carrier = MarkStorage::here();
+    // If this cluster runs inside a job of another cluster, its processes have inherited that job's mark.
     let inherited = carrier
         .marks_in(&std::fs::read_to_string(format!("/proc/self/{}", carrier.file())).unwrap_or_default());
     let marked = |entry: rustix::fs::DirEntry| {
@@ -58,7 +59,7 @@ impl Sweeper {
     pub fn start(procfs: Arc<OwnedFd>, router: Arc<Router>) -> Arc<Sweeper> {
         let sweeper = Arc::new(Sweeper { procfs, wake: Notify::new() });
         let this = sweeper.clone();
-        // It begins with a sweep, since jobs may have ended while the daemon was away.
+        // The task begins with a sweep, since jobs may have ended while the daemon was not running.
         tokio::spawn(async move {
             loop {
                 while !this.sweep(&router).await {
@@ -74,7 +75,7 @@ impl Sweeper {
         self.wake.notify_one();
     }
 
-    /// False if the queue could not say which jobs have ended.
+    /// Kills the processes of ended jobs. Returns false if the queue could not say which jobs have ended.
     async fn sweep(&self, router: &Router) -> bool {
         let procfs = self.procfs.clone();
         let find = move || {
@@ -93,13 +94,13 @@ impl Sweeper {
         reply.error.is_empty()
     }
 
-    /// Kills the processes with these marks, and waits a little for them to go.
+    /// Kills the processes with these marks, and waits briefly for them to exit.
     pub async fn kill(&self, marks: Vec<u64>) {
         let procfs = self.procfs.clone();
         let kill = move || {
             for _ in 0..PASSES_MAX {
                 let mut has_found = false;
-                // The directory stands for the process, so a reused pid is never hit.
+                // The signal is sent through the open /proc/PID directory, so a reused pid is never hit.
                 scan(&procfs, |process, mark| {
                     has_found |= marks.contains(&mark) && pidfd_send_signal(process, Signal::KILL).is_ok()
                 });

@@ -2,7 +2,7 @@
 
 use super::{Server, frame, records};
 use crate::job::{Job, Number, Slot, State};
-use crate::wire::{Operation, Start};
+use crate::wire::{JobStart, Operation};
 use crate::{Client, now};
 use admin::wire::{NodeState, RequestKind, View};
 use std::collections::HashMap;
@@ -42,8 +42,10 @@ pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
     let view = server.place.ask(RequestKind::Nodes(()))?.view.unwrap_or_default();
     let id = || argument.parse::<Number>().map_err(|_| Error::Field("ARG"));
     let (operation, done) = match command {
-        "GETNODES" => return Ok(listing(nodes(&Selection::parse(argument)?, &queue.jobs()?, &view))),
-        "GETJOBS" => return Ok(listing(jobs(server, &Selection::parse(argument)?, &queue.jobs()?, &view))),
+        "GETNODES" => return Ok(listing(nodes(&RecordFilter::parse(argument)?, &queue.jobs()?, &view))),
+        "GETJOBS" => {
+            return Ok(listing(jobs(server, &RecordFilter::parse(argument)?, &queue.jobs()?, &view)));
+        }
         "STARTJOB" => {
             let job = queue.job(id()?)?.ok_or(Error::NoSuchJob(id()?))?;
             (Operation::Start(start(&job, field("TASKLIST")?, &view)?), "started")
@@ -65,17 +67,17 @@ pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
     Ok(format!("SC=0 RESPONSE=job {} {done}", queue.call(id()?.0, operation)?.job))
 }
 
-/// `TIME:ALL` or `TIME:id:id`.
-struct Selection<'a> {
+/// The records that a query asks for: `TIME:ALL` or `TIME:id:id`.
+struct RecordFilter<'a> {
     since: u64,
     ids: &'a str,
 }
 
-impl Selection<'_> {
-    fn parse(argument: &str) -> Result<Selection<'_>, Error> {
+impl RecordFilter<'_> {
+    fn parse(argument: &str) -> Result<RecordFilter<'_>, Error> {
         argument
             .split_once(':')
-            .and_then(|(since, ids)| Some(Selection { since: since.parse().ok()?, ids }))
+            .and_then(|(since, ids)| Some(RecordFilter { since: since.parse().ok()?, ids }))
             .ok_or(Error::Field("ARG"))
     }
 
@@ -88,7 +90,7 @@ fn listing(records: Vec<String>) -> String {
     format!("SC=0 ARG={}{}", records.len(), if records.is_empty() { "#".into() } else { records.concat() })
 }
 
-fn nodes(selection: &Selection<'_>, jobs: &[Job], view: &View) -> Vec<String> {
+fn nodes(selection: &RecordFilter<'_>, jobs: &[Job], view: &View) -> Vec<String> {
     let mut used: HashMap<u32, u32> = HashMap::new();
     for job in jobs.iter().filter(|job| matches!(job.state(), State::Running | State::Cancelling)) {
         for slot in &job.slots {
@@ -100,7 +102,7 @@ fn nodes(selection: &Selection<'_>, jobs: &[Job], view: &View) -> Vec<String> {
     nodes.map(|node| records::node(node, used.get(&node.id).copied().unwrap_or(0), now())).collect()
 }
 
-fn jobs(server: &Server, selection: &Selection<'_>, jobs: &[Job], view: &View) -> Vec<String> {
+fn jobs(server: &Server, selection: &RecordFilter<'_>, jobs: &[Job], view: &View) -> Vec<String> {
     let since = selection.since.max(now().saturating_sub(FINISHED_SECONDS));
     let (mut users, mut groups) = (HashMap::new(), HashMap::new());
     let name = |id: u32, look_up: fn(u32) -> Option<String>| {
@@ -118,12 +120,12 @@ fn jobs(server: &Server, selection: &Selection<'_>, jobs: &[Job], view: &View) -
         .collect()
 }
 
-fn start(job: &Job, tasks: &str, view: &View) -> Result<Start, Error> {
+fn start(job: &Job, tasks: &str, view: &View) -> Result<JobStart, Error> {
     let (needed, given) = (job.cores(), tasks.split(':').count());
     if needed as usize != given {
         return Err(Error::TaskCount { needed, given });
     }
-    let mut start = Start { external: true, ..Start::default() };
+    let mut start = JobStart { external: true, ..JobStart::default() };
     for name in tasks.split(':') {
         let node = view
             .nodes

@@ -6,7 +6,7 @@ use admin::wire::{Node, NodeState, View};
 /// The limit reported for a job without one: Maui needs a number to plan with.
 const NO_LIMIT_SECONDS: u64 = 99 * 86_400;
 
-/// Percent-encodes all that could be syntax. Maui splits at `;` even behind a backslash.
+/// Percent-encodes every character that could be WIKI syntax. Maui splits at `;` even behind a backslash.
 pub fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -37,7 +37,7 @@ pub fn node(node: &Node, used: u32, now: u64) -> String {
     )
 }
 
-/// A task is one core. The name travels as EXEC, because Maui takes NAME for the job id.
+/// A job's record, in which a Maui task is one core. The name is sent as EXEC, because Maui takes NAME for the job id.
 pub fn job(job: &Job, user: &str, group: &str, view: &View) -> String {
     let state = match job.state() {
         State::Queued if job.reason().forbids_start() => "Hold",
