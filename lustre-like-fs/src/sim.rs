@@ -37,10 +37,17 @@ pub enum Canary {
     IgnoresRollback,
     /// A change is acknowledged before the other copies have it.
     AcknowledgesEarly,
+    /// An object is recorded as durable when only one copy has it.
+    TrustsOneCopy,
 }
 
-const CANARIES: [Canary; 4] =
-    [Canary::IgnoresLostWrites, Canary::EmptiesTarget, Canary::IgnoresRollback, Canary::AcknowledgesEarly];
+const CANARIES: [Canary; 5] = [
+    Canary::IgnoresLostWrites,
+    Canary::EmptiesTarget,
+    Canary::IgnoresRollback,
+    Canary::AcknowledgesEarly,
+    Canary::TrustsOneCopy,
+];
 
 thread_local! {
     static CANARY: Cell<Option<Canary>> = const { Cell::new(None) };
@@ -190,6 +197,13 @@ fn an_old_disk_that_serves_is_caught() {
 #[test]
 fn acknowledging_before_the_second_copy_is_caught() {
     assert_caught(Canary::AcknowledgesEarly, "wrong data");
+}
+
+/// The power fails during an object's first write, which is too rare for a short sweep.
+#[test]
+fn requiring_an_object_that_only_one_copy_has_is_caught() {
+    assert!(run(3_668, Some(Canary::TrustsOneCopy)).is_err_and(|output| output.contains("does not heal")));
+    run(3_668, None).unwrap_or_else(|output| panic!("{output}"));
 }
 
 /// 47 and 111: a disk dies with the only good copy of a block. 2737: a read meets a disk that has just failed a sync.

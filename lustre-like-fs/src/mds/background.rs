@@ -248,8 +248,14 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
         let (stats, differing): (Vec<_>, Vec<_>) = verdicts.into_iter().unzip();
         let (is_final, mut agrees) = (sync && inode.writers == 0, true);
         for (object, differing) in copies.iter().map(|copies| ObjectId::from(copies.object)).zip(differing) {
-            // From here on nothing tells that the file was written, so its current copies must be the same.
-            agrees &= !is_final || differing.is_empty() || server.mark_stale(object, &differing).await?;
+            // An object that is recorded as durable must exist in every current copy. While the file is open, the first write
+            // may have reached only one of them. Once it is closed, a copy that differs is out of date.
+            let may_differ = !sync;
+            #[cfg(test)]
+            let may_differ = may_differ || (!is_final && crate::sim::has(crate::sim::Canary::TrustsOneCopy));
+            agrees &= may_differ
+                || differing.is_empty()
+                || (is_final && server.mark_stale(object, &differing).await?);
             agrees &= new_version == 0
                 || record_version(server, object, &answers, new_version, is_final)?
                 || !is_final;
