@@ -192,7 +192,13 @@ impl Client {
 
     pub(crate) async fn call(&self, call: MetadataCall) -> Result<MetadataResponse, Error> {
         let response = match self.cache().filter(|_| call.is_cacheable()) {
-            Some(cache) => cache.call(&call, false).await?,
+            Some(cache) => {
+                let response = cache.call(&call, false).await?;
+                if call.may_free_quota() {
+                    self.report_freed().await;
+                }
+                response
+            }
             None => Box::pin(self.peers.metadata(call)).await?,
         };
         if response.objects.is_some() && !response.is_local {

@@ -6,7 +6,8 @@ use crate::file_mutex::FileMutex;
 use crate::mds::record::SETGID;
 use crate::quota::{Limits, Quota, Subject, Usage};
 use crate::rpc::{
-    CREDIT_VALID, MetadataResponse, Owner, QuotaCall, QuotaResponse, Reserve, Round, SetQuota, Subjects,
+    CREDIT_VALID, MetadataResponse, Owner, QuotaCall, QuotaResponse, Reserve, Round, SETTLED_VALID, SetQuota,
+    Subjects,
 };
 use crate::wire::MetaVerb;
 use parking_lot::Mutex;
@@ -37,6 +38,8 @@ struct Held {
     /// There were no limits at all then.
     unlimited_at: Option<Instant>,
     round: Round,
+    /// When that settlement reached this client; `None` once [`QuotaCall::Freed`] has been sent since.
+    settled_at: Option<Instant>,
     uses: watch::Sender<()>,
 }
 
@@ -72,7 +75,8 @@ impl Credits {
 
     /// Returns when all that has been charged has happened.
     pub async fn revoke(&self, round: Round) {
-        let old = std::mem::replace(&mut *self.held.lock(), Held { round, ..Held::default() });
+        let new = Held { round, settled_at: Some(Instant::now()), ..Held::default() };
+        let old = std::mem::replace(&mut *self.held.lock(), new);
         old.uses.closed().await;
     }
 }
@@ -80,6 +84,21 @@ impl Credits {
 impl Client {
     async fn call_quota(&self, call: QuotaCall) -> Result<QuotaResponse, Error> {
         Ok(*self.peers.metadata(call.into()).await?.quota.unwrap_or_default())
+    }
+
+    /// Follows a cached change that may lower the usage. Just after a settlement, the leader would otherwise go on refusing
+    /// other nodes without asking for it.
+    pub(super) async fn report_freed(&self) {
+        let (round, settled_at) = {
+            let held = self.credits.held.lock();
+            (held.round, held.settled_at)
+        };
+        if settled_at.is_some_and(|at| at.elapsed() < SETTLED_VALID) {
+            // The change itself has succeeded. A new leader settles before it refuses.
+            let _ = Box::pin(self.call_quota(QuotaCall::Freed(()))).await;
+            let mut held = self.credits.held.lock();
+            held.settled_at = held.settled_at.filter(|_| held.round != round);
+        }
     }
 
     /// Whether there are no quotas at all. A call back may have been missed, so that is checked now and then; but in the

@@ -11,14 +11,14 @@ use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
 use crate::quota::{Kind, Limits, Quota, Subject, Usage};
 use crate::rpc::{
-    Callback, ClientId, FORMAT, ObjectCall, QuotaCall, QuotaResponse, Reserve, Round, SetQuota,
+    Callback, ClientId, FORMAT, ObjectCall, QuotaCall, QuotaResponse, Reserve, Round, SETTLED_VALID, SetQuota,
 };
 use futures_util::future::join_all;
 use ledger::{Ledger, Totals};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{sleep, timeout};
@@ -27,8 +27,6 @@ use tokio::time::{sleep, timeout};
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
 /// Between two settlements, since each has all clients send what they buffer.
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);
-/// For so long after one, the recorded usage alone may refuse.
-const SETTLED_VALID: Duration = Duration::from_secs(1);
 const FILES_PER_PAGE: usize = 256;
 
 #[derive(Default)]
@@ -36,6 +34,8 @@ pub struct Quotas {
     /// Locked throughout a settlement.
     ledger: Mutex<Ledger>,
     round: AtomicU64,
+    /// A client has reported [`QuotaCall::Freed`] since the last settlement began.
+    may_have_freed: AtomicBool,
     tree_changing: Notify,
     tree_finished: Notify,
 }
@@ -54,6 +54,10 @@ impl MetadataServer {
             QuotaCall::Reserve(reserve) => return self.reserve(client, reserve).await,
             QuotaCall::Set(set) => self.set_quota(set).await.map(|()| Vec::new())?,
             QuotaCall::List(wanted) => self.list_quotas(wanted.subjects).await?,
+            QuotaCall::Freed(()) => {
+                self.quotas.may_have_freed.store(true, SeqCst);
+                Vec::new()
+            }
             QuotaCall::Above(tree) => {
                 let trees: Vec<Subject> =
                     self.namespace(|namespace| Ok(namespace.trees_from(tree).collect()))?;
@@ -91,7 +95,8 @@ impl MetadataServer {
                 let is_unused =
                     subjects.iter().all(|subject| ledger.pending(*subject) == ledger.unrecorded(*subject));
                 let is_exact = has_settled || (settled_at >= arrived && is_unused);
-                if is_exact || (!at_most.covers(reserve.needed) && now < settled_at + SETTLED_VALID) {
+                let is_recent = now < settled_at + SETTLED_VALID && !self.quotas.may_have_freed.load(SeqCst);
+                if is_exact || (is_recent && !at_most.covers(reserve.needed)) {
                     return Err(Errno::DQUOT.into());
                 }
             }
@@ -126,6 +131,7 @@ impl MetadataServer {
         }
         let (began, round): (_, Round) = (steady_now(), now_ns().unsigned_abs());
         self.quotas.round.store(round, SeqCst);
+        self.quotas.may_have_freed.store(false, SeqCst);
         let mut clients: BTreeSet<ClientId> = self.live_clients()?.into_iter().collect();
         clients.extend(ledger.clients());
         let ask = |client| async move {

@@ -174,6 +174,16 @@ impl MetadataCall {
         self.subject() != 0
     }
 
+    /// Whether it may lower the usage of a user, group or directory.
+    pub fn may_free_quota(&self) -> bool {
+        use MetaVerb::{Removexattr, Rename, Rmdir, Setattr, Setxattr, Unlink};
+        matches!(self, MetadataCall::Close(_) | MetadataCall::SetTimes(_) | MetadataCall::ResizeInline(_))
+            || matches!(
+                self.verb(),
+                Some(Unlink(_) | Rmdir(_) | Rename(_) | Setattr(_) | Setxattr(_) | Removexattr(_))
+            )
+    }
+
     /// Whether it takes an inode number.
     pub fn creates(&self) -> bool {
         match self.verb() {

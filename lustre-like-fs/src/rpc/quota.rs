@@ -6,6 +6,10 @@ use std::time::Duration;
 /// For how long a client uses credit, from when it asked for it.
 pub const CREDIT_VALID: Duration = Duration::from_secs(10);
 
+/// For so long after a settlement has begun, the leader refuses by the recorded usage alone, unless it hears of
+/// [`QuotaCall::Freed`].
+pub const SETTLED_VALID: Duration = Duration::from_secs(1);
+
 /// Names one calling back of all credit.
 pub type Round = u64;
 
@@ -23,7 +27,7 @@ pub struct Owner {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct QuotaRequest {
-    #[prost(oneof = "QuotaCall", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "QuotaCall", tags = "1, 2, 3, 4, 5")]
     pub call: Option<QuotaCall>,
 }
 
@@ -40,6 +44,9 @@ pub enum QuotaCall {
     /// Returns this tree and those that contain it, innermost first, without what is being written.
     #[prost(uint64, tag = "4")]
     Above(u64),
+    /// Since the last settlement, the sender has cached a change that may lower the usage.
+    #[prost(message, tag = "5")]
+    Freed(()),
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -102,6 +102,20 @@ fn users_and_groups_are_limited_and_see_only_their_own_usage() {
 }
 
 #[test]
+fn what_one_node_frees_right_after_a_refusal_is_available_to_another() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "mkdir -p /ssi/d/2 /ssi/d/3; ssi fs quota set --dir /ssi/d --inodes 4");
+    let [mut freeing, mut creating] = [2, 3].map(|node| Python::on(&cluster, node, "outside"));
+    for _ in 0..5 {
+        freeing.ok("os.mkdir('/ssi/d/2/x')");
+        assert_eq!(creating.eval("os.mkdir('/ssi/d/3/x')"), "EDQUOT");
+        freeing.ok("os.rmdir('/ssi/d/2/x')");
+        creating.ok("os.mkdir('/ssi/d/3/x')");
+        creating.ok("os.rmdir('/ssi/d/3/x')");
+    }
+}
+
+#[test]
 fn usage_is_never_reported_from_an_unfinished_walk() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; cd /ssi/d; seq 1000 | xargs touch");
