@@ -39,14 +39,17 @@ pub enum Canary {
     AcknowledgesEarly,
     /// An object is recorded as durable when only one copy has it.
     TrustsOneCopy,
+    /// A stale copy serves again although its file has been written since.
+    ReinstatesChanged,
 }
 
-const CANARIES: [Canary; 5] = [
+const CANARIES: [Canary; 6] = [
     Canary::IgnoresLostWrites,
     Canary::EmptiesTarget,
     Canary::IgnoresRollback,
     Canary::AcknowledgesEarly,
     Canary::TrustsOneCopy,
+    Canary::ReinstatesChanged,
 ];
 
 thread_local! {

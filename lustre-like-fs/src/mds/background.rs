@@ -303,6 +303,7 @@ fn record_version(
     is_final: bool,
 ) -> Result<bool, Error> {
     server.namespace(|namespace| {
+        namespace.update_history(object, |history| history.unchanged_on = None)?;
         let current = namespace.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
         let seen: Option<Vec<Seen>> = current.iter().map(|node| answers.get(object, *node)?.ok()).collect();
         let Some(seen) = seen else { return Ok(false) };

@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, HashMap};
+use tokio::sync::OwnedMutexGuard;
 
 #[derive(Default)]
 pub struct Placements {
@@ -142,6 +143,12 @@ impl MetadataServer {
         self.namespace(|namespace| namespace.mark_stale(object, nodes))
     }
 
+    /// Invalidates the object's placement, and gives out no new one until the guard is dropped.
+    pub(super) async fn lock_placement(&self, object: ObjectId) -> Result<OwnedMutexGuard<()>, Error> {
+        let file = self.placements.files.lock(object.ino).await;
+        self.invalidate(object).await.map(|()| file)
+    }
+
     async fn invalidate(&self, object: ObjectId) -> Result<(), Error> {
         let call = || ObjectCall::Invalidate(ObjectList::of([object.into()]));
         let placement = self.placement(object)?;
@@ -160,8 +167,7 @@ impl MetadataServer {
         object: ObjectId,
         target: NodeId,
     ) -> Result<(Placement, Rebuild), Error> {
-        let _file = self.placements.files.lock(object.ino).await;
-        self.invalidate(object).await?;
+        let _file = self.lock_placement(object).await?;
         let rebuild = Rebuild { target: target.0, started: now_ns() };
         self.placements.rebuilds.lock().insert(object, rebuild);
         Ok((self.placement(object)?, rebuild))

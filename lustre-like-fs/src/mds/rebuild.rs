@@ -4,6 +4,7 @@
 mod balance;
 mod moves;
 pub mod plan;
+mod reinstate;
 
 use super::background::logged;
 use super::namespace::Copies;
@@ -145,6 +146,12 @@ impl MetadataServer {
     }
 
     async fn rebuild_files(&self, inodes: Vec<Inode>) -> Result<(), Error> {
+        let stale: Vec<ObjectId> = self.namespace(|namespace| {
+            let marked = inodes.iter().filter(|inode| namespace.has_stale_copies(inode.ino));
+            Ok(marked.flat_map(Inode::placed_objects).map(|(object, _)| object.into()).collect())
+        })?;
+        let reinstate = |object| async move { logged(self.reinstate(object).await) };
+        futures_util::stream::iter(stale).for_each_concurrent(OBJECTS_AT_ONCE, reinstate).await;
         let (stores, mut objects) = (self.stores()?, Vec::new());
         self.namespace(|namespace| {
             for inode in &inodes {

@@ -226,6 +226,9 @@ pub(crate) struct ObjectHistory {
     /// The version before it was raised to keep a rolled-back copy from serving.
     #[prost(uint64, optional, tag = "5")]
     pub former_version: Option<u64>,
+    /// A node whose copy was marked stale while the file was closed. Until the file is written, it has missed no change.
+    #[prost(uint32, optional, tag = "6")]
+    pub unchanged_on: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -3,6 +3,8 @@
 //! Faults that destroy synced data strike only while every block has another good copy, so nothing may be lost for good. The
 //! exception is a rollback of a filesystem with one copy, which may give errors, and never old data.
 
+mod disasters;
+
 use super::Canary;
 use super::disk::{Condition, Image, PAGE};
 use super::workload::{File, Habit, Model, Phase, Program, UNITS};
@@ -125,6 +127,10 @@ pub async fn run(seed: u64) -> u64 {
     world.model.phase.send_replace(Phase::Stopping);
     within("the writers", until(async || world.model.is_idle())).await;
     run.check_the_end().await;
+    if seed % 16 == 2 {
+        within("a mistaken rollback", run.roll_back_by_mistake()).await;
+    }
+    run.remove_files().await;
     world.network.trace()
 }
 
@@ -487,6 +493,12 @@ impl Run {
                 let result = within("a read", self.program(index).read(half, true)).await;
                 assert!(may_have_lost || result.is_ok(), "file {index} is left damaged: {result:?}");
             }
+        }
+    }
+
+    async fn remove_files(&self) {
+        let files = self.world.model.files.lock().len();
+        for index in 0..files {
             let unlink = MetaVerb::Unlink(Place { parent: record::ROOT, name: index.to_string().into() });
             self.client.change(self.client.caller(0, 0), unlink).await.unwrap();
         }

@@ -56,6 +56,10 @@ impl<S: Store> Namespace<S> {
         if is_orphaned && self.index.unsynced.contains(object.ino) {
             self.update_history(object, |history| history.may_differ = true)?;
         }
+        if let Some(node) = nodes.iter().find(|node| current.contains(node)) {
+            let unchanged_on = (!self.index.unsynced.contains(object.ino)).then_some(node.0);
+            self.update_history(object, |history| history.unchanged_on = unchanged_on)?;
+        }
         let new = nodes.iter().filter(|node| !self.index.stale.contains(&(object, **node)));
         self.commit(new.map(|node| (record::stale_key(object, *node), Some(Vec::new()))).collect())
             .map(|()| true)

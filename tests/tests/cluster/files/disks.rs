@@ -52,6 +52,29 @@ fn a_store_that_returns_with_older_contents_serves_none_of_them() {
 }
 
 #[test]
+#[ignore = "long"]
+fn a_store_that_is_put_back_after_a_mistaken_rollback_serves_when_no_other_copy_can() {
+    let cluster = cluster!(3);
+    let fill = |count: u32| {
+        cluster.ok(1, &format!("seq {count} | dd of=/ssi/f conv=notrunc,fsync status=none"));
+        wait_until("the objects are confirmed", PATIENCE, || {
+            [2, 3].iter().all(|node| is_confirmed(&cluster, *node))
+        });
+        cluster.ok(1, "ssi fs sync; ssi fs status --wait");
+    };
+    cluster.ok(1, "ssi fs status --wait; ssi fs setstripe -c 1 -i 2 /ssi/f");
+    fill(50_000);
+    reboot(&cluster, &[2], "cp -a node2/ost earlier");
+    fill(60_000);
+    reboot(&cluster, &[2, 3], "mv node3/ost dead; mv node2/ost later; mv earlier node2/ost");
+    wait_until("the old copy is stale", PATIENCE, || status(&cluster, 1)["nodes"][1]["stale_copies"] == 1);
+    assert!(cluster.sh(1, "cat /ssi/f").err.contains("Input/output error"));
+
+    reboot(&cluster, &[2], "rm -r node2/ost; mv later node2/ost");
+    wait_until("the file is read", PATIENCE, || cluster.sh(1, "seq 60000 | cmp - /ssi/f").code == 0);
+}
+
+#[test]
 fn a_rebuild_sends_only_what_differs_and_mends_its_source() {
     let cluster = cluster!(3);
     cluster.ok(3, "cd /ssi; ssi fs status --wait; ssi fs setstripe -c 1 -i 1 .; seq 1000000 > f; sync f");

@@ -1,0 +1,48 @@
+//! Makes a stale copy current again when no current copy can be read and the stale one has missed no change. That happens when
+//! a store was started from a snapshot by mistake, and its newer contents are put back.
+
+use crate::admin::StoreState;
+use crate::error::Error;
+use crate::mds::namespace::Copies;
+use crate::mds::server::MetadataServer;
+use crate::rpc::{ObjectCall, ObjectId};
+use base::NodeId;
+
+impl MetadataServer {
+    /// Does nothing unless the object needs it and has such a copy.
+    pub(super) async fn reinstate(&self, object: ObjectId) -> Result<(), Error> {
+        let _turn = self.backlog.lock(object).await;
+        let Some((copies, node, version)) = self.unchanged_copy(object)? else { return Ok(()) };
+        let serving =
+            copies.current.iter().chain([&node]).filter(|node| self.store_state(**node) == StoreState::Up);
+        let asked = serving.map(|node| (*node, copies.object)).collect();
+        // A copy opens only if it has the object's version.
+        let answers = self.ask_stores(asked, None, ObjectCall::Stat).await?;
+        if !answers.has(object, node) || copies.current.iter().any(|current| answers.has(object, *current)) {
+            return Ok(());
+        }
+        let _file = self.lock_placement(object).await?;
+        if self.unchanged_copy(object)?.is_some_and(|(_, now, since)| (now, since) == (node, version)) {
+            tracing::info!(object.ino, object.stripe, %node, "a stale copy has missed no change, and serves again");
+            self.namespace(|namespace| namespace.unmark(object, node))?;
+            self.scrubs.suspect(object);
+        }
+        Ok(())
+    }
+
+    /// The object's copies, the node of a stale one that has missed no change, and the object's version.
+    fn unchanged_copy(&self, object: ObjectId) -> Result<Option<(Copies, NodeId, u64)>, Error> {
+        self.namespace(|namespace| {
+            let history = namespace.history(object)?;
+            // Without a version, nothing tells a copy that is still rolled back.
+            let is_known = history.version != 0 && !namespace.index.unsynced.contains(object.ino);
+            #[cfg(test)]
+            let is_known = is_known || crate::sim::has(crate::sim::Canary::ReinstatesChanged);
+            let node = history.unchanged_on.map(NodeId).filter(|_| is_known);
+            let found = namespace.copies_of(object)?.zip(node);
+            let stale =
+                found.filter(|(copies, node)| copies.listed.contains(node) && !copies.current.contains(node));
+            Ok(stale.map(|(copies, node)| (copies, node, history.version)))
+        })
+    }
+}

@@ -1,0 +1,99 @@
+//! Faults that leave files without a readable copy for a while. They strike at the end of a run, when all files are closed.
+
+use super::{Run, until};
+use crate::health::CauseKind;
+use crate::rpc::MetadataCall;
+use crate::sim::disk::{Condition, Image};
+use crate::sim::world::STORES;
+use base::NodeId;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// Enough for a store to go out of service, and for a closed file to get its last version.
+const SETTLE: Duration = Duration::from_secs(40);
+
+impl Run {
+    /// While all other disks are dead, a store is started from an old snapshot, and then with its newer contents again. Those
+    /// must serve, except for a file that was written in between.
+    pub(super) async fn roll_back_by_mistake(&self) {
+        let (world, objects) = (&self.world, self.objects());
+        let node = objects[world.below(objects.len() as u64) as usize].2[0];
+        let Some((older, _)) = self.snapshots.lock().get(&node).cloned() else { return };
+        let files = world.model.files.lock().len();
+        let written = (world.below(2) == 0).then(|| world.below(files as u64) as usize);
+        tracing::info!(?written, "fault: node {node} is rolled back by mistake");
+
+        self.set_other_disks(node, Condition::Dead).await;
+        let newer = self.switch_off(node);
+        self.switch_on(node, &older).await;
+        self.switch_off(node);
+        if let Some(index) = written {
+            self.set_other_disks(node, Condition::Good).await;
+            self.overwrite(index).await;
+            self.set_other_disks(node, Condition::Dead).await;
+        }
+        self.switch_on(node, &newer).await;
+
+        let objects = self.objects_listed_on(node);
+        for index in 0..files {
+            let program = self.program(index);
+            let is_whole = written != Some(index)
+                && objects.iter().all(|(ino, is_listed)| *ino != program.ino || *is_listed);
+            for half in 0..2 {
+                let result = program.read(half, true).await;
+                assert!(
+                    result.is_ok() || !is_whole,
+                    "file {index} is not served by its only good copy: {result:?}"
+                );
+            }
+        }
+        self.set_other_disks(node, Condition::Good).await;
+        self.check_the_end().await;
+    }
+
+    /// For each object, its inode number and whether `node` has a copy, stale or not.
+    fn objects_listed_on(&self, node: NodeId) -> Vec<(u64, bool)> {
+        let namespace = crate::mds::Namespace::open(self.world.group.clone(), 0).unwrap();
+        let is_listed = |object| namespace.copies_of(object).unwrap().unwrap().listed.contains(&node);
+        self.objects().into_iter().map(|(_, object, _)| (object.ino, is_listed(object))).collect()
+    }
+
+    async fn set_other_disks(&self, node: NodeId, condition: Condition) {
+        for other in (1..=STORES).map(NodeId).filter(|other| *other != node) {
+            self.world.machine(other).disk.0.lock().condition = condition;
+        }
+        sleep(SETTLE).await;
+        if condition == Condition::Good {
+            let is_out =
+                |cause: &crate::health::Cause| cause.kind() == CauseKind::StoreOut && cause.node != node.0;
+            until(async || !self.health().await.causes.iter().any(is_out)).await;
+        }
+    }
+
+    /// Returns what the node's disk has.
+    fn switch_off(&self, node: NodeId) -> Image {
+        self.world.kill_daemon(node);
+        self.world.silence(node);
+        self.world.declare_down(node);
+        self.world.machine(node).disk.snapshot()
+    }
+
+    async fn switch_on(&self, node: NodeId, image: &Image) {
+        self.world.machine(node).disk.restore(image);
+        self.world.boot(node);
+        sleep(SETTLE).await;
+    }
+
+    async fn overwrite(&self, index: usize) {
+        let program = self.program(index);
+        let handle = self.client.handle(program.ino, 3);
+        self.client.call(MetadataCall::OpenForWriting(handle.clone())).await.unwrap();
+        program.write(0..2).await;
+        program.sync().await;
+        self.client.call(MetadataCall::Close(handle)).await.unwrap();
+        // With a short wait the file is still unsynced, and has its old version.
+        if self.world.below(2) == 0 {
+            sleep(SETTLE).await;
+        }
+    }
+}
