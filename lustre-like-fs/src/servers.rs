@@ -111,8 +111,15 @@ impl Servers {
         let objects =
             Arc::new(ObjectServer::new(store.as_ref().cloned(), registration, hooks, peers, &options));
         endpoint.serve(service::OBJECTS, objects.clone());
-        let served = objects.clone();
-        tasks.push(tokio::spawn(async move { served.run().await }));
+        let (served, member) = (objects.clone(), metadata.clone());
+        tasks.push(tokio::spawn(async move {
+            // Its objects then belong to the lost history too.
+            let why = tokio::select! {
+                () = served.run() => return,
+                why = member.diverged() => why,
+            };
+            served.withdraw(why).await;
+        }));
         let refused = store.err().inspect(|error| tracing::error!("{error}"));
         let metadata_task = tokio::spawn(metadata.clone().run());
         if is_first_start && refused.is_none() && opened.is_ok() {

@@ -67,6 +67,8 @@ pub struct Replica {
     member: watch::Sender<Result<Option<Arc<Member>>, String>>,
     server: Mutex<Option<Arc<MetadataServer>>>,
     is_stopping: watch::Sender<bool>,
+    /// The store has applied entries that the group has lost. It is not opened again.
+    has_diverged: watch::Sender<bool>,
     /// The first attempt to open the store, if it outlasted [`Replica::start`].
     opening: Mutex<Option<JoinHandle<Result<(), Error>>>>,
 }
@@ -107,6 +109,7 @@ impl Replica {
             member: watch::Sender::new(Ok(None)),
             server: Mutex::default(),
             is_stopping: watch::Sender::new(false),
+            has_diverged: watch::Sender::new(false),
             opening: Mutex::default(),
         });
         let this = replica.clone();
@@ -127,6 +130,12 @@ impl Replica {
     /// Why the store is out of service.
     pub fn problem(&self) -> Option<String> {
         self.member.borrow().clone().err()
+    }
+
+    /// Returns, with a message for the operator, once this store is known to have changes that the group has lost.
+    pub async fn diverged(&self) -> &'static str {
+        let _ = self.has_diverged.subscribe().wait_for(|has_diverged| *has_diverged).await;
+        machine::DIVERGED
     }
 
     /// Asks another member to lead, if this one does.
@@ -150,7 +159,7 @@ impl Replica {
             let member = self.member.borrow().clone();
             let generation = member.iter().flatten().map(|member| member.generation).max().unwrap_or(0);
             // A member with another history would count as a copy again after each opening.
-            let may_heal = member.as_ref().is_err_and(|why| !why.contains(machine::DIVERGED));
+            let may_heal = member.is_err() && !*self.has_diverged.borrow();
             let failure = tokio::select! {
                 _ = stopping.wait_for(|stopping| *stopping) => None,
                 _ = invited.wait_for(|invited| *invited > generation), if member.is_ok() => None,
@@ -280,8 +289,13 @@ impl Replica {
             never = keep_witness(member) => match never {},
             why = ended.wait_for(Option::is_some) => {
                 let why = why.ok().and_then(|why| why.clone()).unwrap_or_default();
-                if why.contains(replog::CONTRADICTED) { machine::DIVERGED.into() } else { why }
+                if ![replog::CONTRADICTED, machine::DIVERGED].iter().any(|sign| why.contains(sign)) {
+                    return why;
+                }
+                self.has_diverged.send_replace(true);
+                machine::DIVERGED.into()
             }
+            why = self.diverged() => why.into(),
         }
     }
 
@@ -330,6 +344,11 @@ impl Replica {
                 Ok(GroupResponse { is_leader: self.server.lock().is_some(), members, ..Default::default() })
             }
             GroupCall::Join(generation) => self.join(generation).await,
+            GroupCall::Diverged(generation) => {
+                current().filter(|member| member.generation == generation).ok_or(Errno::STALE)?;
+                self.has_diverged.send_replace(true);
+                Ok(GroupResponse::default())
+            }
             GroupCall::ReadSnapshot(cursor) => {
                 let member = current().ok_or(Errno::STALE)?;
                 let page = spawn_blocking(move || member.exports.page(&member.disk, from, &cursor));

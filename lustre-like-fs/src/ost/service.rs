@@ -116,6 +116,18 @@ impl ObjectServer {
         }
     }
 
+    /// Takes the place of [`ObjectServer::run`], and keeps the store out of service until it is dropped.
+    pub async fn withdraw(&self, why: &str) {
+        let Ok(copies) = &self.copies else { return self.run().await };
+        tracing::error!("the object store is out of service: {why}");
+        {
+            let mut registration = self.registration.lock();
+            (registration.has_failed, registration.is_stalled) = (true, false);
+        }
+        self.state.send_replace(State::Out(why.into()));
+        self.report_trouble(&copies.store).await;
+    }
+
     async fn watch(&self, store: Option<&Store>) -> Trouble {
         let Some(store) = store else { return pending().await };
         store.disk.watchdog.trouble(|| self.peers.hang_limit(), || store.volume.completed_writes()).await

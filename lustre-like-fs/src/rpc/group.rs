@@ -9,7 +9,7 @@ pub const GROUP: ServiceId = service::numbers::METADATA_GROUP;
 pub struct GroupRequest {
     #[prost(message, required, tag = "32")]
     pub sender: Sender,
-    #[prost(oneof = "GroupCall", tags = "33, 34, 35")]
+    #[prost(oneof = "GroupCall", tags = "33, 34, 35, 36")]
     pub call: Option<GroupCall>,
 }
 
@@ -23,6 +23,9 @@ pub enum GroupCall {
     Join(u64),
     #[prost(message, tag = "35")]
     ReadSnapshot(SnapshotCursor),
+    /// The receiver has applied entries that the log of this generation has lost.
+    #[prost(uint64, tag = "36")]
+    Diverged(u64),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

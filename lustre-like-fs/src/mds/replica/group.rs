@@ -1,7 +1,7 @@
 //! The leader keeps the group at its size. It prefers the cluster's voters, so that both have a quorum or lack it together.
 
 use super::Member;
-use super::machine::Applied;
+use super::machine::{Applied, Machine};
 use super::reserve::{self, Budget, Reserve};
 use crate::admin::MetadataRole;
 use crate::error::Error;
@@ -98,6 +98,10 @@ async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) ->
             break;
         }
         match server.peers.group(node, GroupCall::Join(member.generation), JOIN_TIMEOUT).await {
+            Ok(reply) if is_beyond_log(member, reply.index).await? => {
+                tracing::error!(%node, "its metadata has changes that the group has lost");
+                let _ = server.peers.group(node, GroupCall::Diverged(member.generation), JOIN_TIMEOUT).await;
+            }
             Ok(reply) => {
                 spare_bytes.extend(reply.index.and(reply.spare_bytes).map(|spare| (node, spare)));
                 chosen.extend(reply.disk.try_into().ok().map(|disk| Chosen {
@@ -133,6 +137,15 @@ async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) ->
     tracing::info!(voters = ?wanted.voters, learners = ?wanted.learners, "changing the metadata's group");
     member.log.change_voters(wanted.voters, wanted.learners).await.map_err(|_| Error::Stopped)?;
     Ok(true)
+}
+
+/// Whether another member has `applied` entries that this leader's log lacks. A leader has all committed entries, unless a voter
+/// was rolled back before its election.
+async fn is_beyond_log(leader: &Member, applied: Option<u64>) -> Result<bool, Error> {
+    let is_ahead = |own: Option<u64>| applied > own;
+    // The read confirms that this node still leads, and waits for all committed entries.
+    Ok(is_ahead(Applied::of(&leader.disk)?.map(|own| own.index))
+        && is_ahead(leader.log.read(Machine::index).await.map_err(|_| Error::Stopped)?))
 }
 
 /// An odd number of the `chosen` vote, the first ones. A new voter is a learner until it has its copy.

@@ -15,9 +15,9 @@ use replog::{Index, StateMachine};
 
 /// The outcome of an entry that was applied.
 pub const ACCEPTED: &[u8] = b"y";
-pub const DIVERGED: &str = "this copy has synced changes that the other members lack, because one of them has returned with older contents. \
+pub const DIVERGED: &str = "this node has synced changes that the other members of the metadata lack, because one of them has returned with older contents. \
     To keep these changes and drop the later ones, stop all nodes and run `ssi cluster recover --metadata` on this one; \
-    to drop these, move the store away and run `ssi fs replace NODE`";
+    to drop these, stop this node, move its metadata and object stores away, start it and run `ssi fs replace NODE`";
 
 /// A log entry.
 #[derive(Clone, PartialEq, Message)]

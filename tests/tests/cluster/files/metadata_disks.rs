@@ -135,3 +135,34 @@ fn a_metadata_store_that_returns_with_older_contents_does_not_vote() {
     reboot(&cluster, &[3], "rm -r node3/mdt; mv later node3/mdt");
     cluster.ok(3, "ssi fs status --wait");
 }
+
+#[test]
+#[ignore = "long"]
+fn a_node_with_changes_that_the_others_have_lost_serves_none_of_them() {
+    let cluster = cluster!(3);
+    cluster.ok(
+        1,
+        "ssi fs status --wait; ssi fs setstripe -c 1 -i 3 --copies 3 /ssi/f; seq 50000 > /ssi/f; ssi fs sync",
+    );
+    reboot(&cluster, &[1], "mkdir earlier; cp -a node1/mdt node1/mdt-count node1/ost earlier");
+    cluster.ok(1, "ssi fs status --wait");
+    let lagging = halt(&cluster, &[2]);
+    cluster.ok(1, "cd /ssi; seq 2 50000 1<> f; for i in $(seq 300); do mkdir d$i; sync .; done; sync f");
+    let others = halt(&cluster, &[1, 3]);
+    on_host(&cluster, "rm -r node1/mdt node1/ost; mv earlier/* node1");
+    [&others[0], &lagging[0]].into_iter().for_each(|network| cluster.start_node(network));
+    wait_until("the older metadata is served", 2 * PATIENCE, || {
+        cluster.sh(1, "test -e /ssi/f -a ! -e /ssi/d1").code == 0
+    });
+
+    cluster.start_node(&others[1]);
+    wait_until("the status says so", 2 * PATIENCE, || {
+        let status = cluster.sh(1, "ssi fs status");
+        status.code == 1 && status.out.contains("has synced changes that the other members")
+    });
+    wait_until("node 3 is up", PATIENCE, || cluster.sh(3, "test -e /ssi/f").code == 0);
+    for node in 1..=3 {
+        cluster.ok(node, "seq 50000 | cmp - /ssi/f");
+    }
+    on_host(&cluster, "test $(head -n 1 node3/ost/objects/*/*.0) = 2");
+}
