@@ -3,15 +3,17 @@
 use super::status::Report;
 use crate::cli::commands::{CommandResult, find_node, print_json};
 use crate::client::files::survey::{administer, overview, survey, wait};
-use crate::client::files::{call, overview_within};
+use crate::client::files::{call, health, overview_within};
 use crate::client::view;
 use crate::error::FilesError;
-use crate::{Error, say};
+use crate::{Error, note, say};
 use admin::SocketPaths;
 use admin::wire::View;
 use clap::Args;
 use lustre_like_fs::admin::{Call, Depth, MetadataRole, NodeStatus, Overview, Request, StoreState};
+use lustre_like_fs::health::CauseKind;
 use lustre_like_fs::local::{self as files, CallError};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// For an election, and for a leader's first look at the group.
@@ -132,7 +134,14 @@ fn drain(sockets: &SocketPaths, node: u32) -> Result<u64, Error> {
         }
         drained => drained?,
     };
+    let mut warned = BTreeSet::new();
     wait(|| {
+        // The drain waits for as long as the other stores are full.
+        for cause in health(sockets, LEADER_TIMEOUT)?.causes {
+            if cause.kind() == CauseKind::LowSpace && cause.node != node && warned.insert(cause.node) {
+                note!("warning: {}, so the drain may wait: {}", cause.what, cause.remedy);
+            }
+        }
         // Clients learn where new objects may go when they next call the server.
         let _ = call(sockets, files::Call::SyncCluster(()), "waiting for the disks");
         let (findings, status) = (survey(sockets, Depth::Count, node)?, status_of(&overview(sockets)?, node));
