@@ -202,6 +202,12 @@ fn acknowledging_before_the_second_copy_is_caught() {
     assert_caught(Canary::AcknowledgesEarly, "wrong data");
 }
 
+#[test]
+fn reinstating_a_copy_that_has_missed_a_write_is_caught() {
+    let is_caught = |seed| run(seed, Some(Canary::ReinstatesChanged)).is_err_and(|output| output.contains("wrong data"));
+    assert!((2..1_600).step_by(16).any(is_caught));
+}
+
 /// The power fails during an object's first write, which is too rare for a short sweep.
 #[test]
 fn requiring_an_object_that_only_one_copy_has_is_caught() {
