@@ -449,7 +449,10 @@ impl Run {
             else {
                 continue;
             };
-            if !self.rotten.lock().insert((object, block)) {
+            // Another current copy may have lost power before it had synced this block.
+            let page = self.durable_block(node, object, block);
+            let is_shared = current.iter().any(|other| *other != node && self.durable_block(*other, object, block) == page);
+            if !is_shared || !self.rotten.lock().insert((object, block)) {
                 continue;
             }
             // A lost checksum can be restored only from a copy that is current.
@@ -470,6 +473,13 @@ impl Run {
             }
         }
         intact
+    }
+
+    /// What a node's copy of a block would have after a power cut.
+    fn durable_block(&self, node: NodeId, object: ObjectId, block: u64) -> Option<Vec<u8>> {
+        let ([_, data], disk) = (crate::ost::file_names(object), self.world.machine(node).disk.clone());
+        let file = disk.0.lock().files.get(&data).cloned()?;
+        file.lock().durable.pages.get(&block).map(|page| page.to_vec())
     }
 
     async fn check_the_end(&self) {
