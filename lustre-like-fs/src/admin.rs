@@ -8,15 +8,15 @@ pub const COPIES_MAX: u32 = 3;
 /// A request to the metadata server.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
-    /// What to do.
+    /// The requested operation.
     #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5")]
     pub call: Option<Call>,
 }
 
-/// What to do. All but `Survey` return an [`Overview`].
+/// An administrative operation. All but `Survey` return an [`Overview`].
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Call {
-    /// Nothing.
+    /// Only return the overview.
     #[prost(message, tag = "1")]
     Overview(()),
     /// Change the settings that are present.
@@ -36,10 +36,10 @@ pub enum Call {
 /// The answer to a [`Request`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Response {
-    /// Unless it was a survey.
+    /// Filled in for every call but `Survey`.
     #[prost(message, required, tag = "1")]
     pub overview: Overview,
-    /// Of a survey.
+    /// Filled in for `Survey`.
     #[prost(message, required, tag = "2")]
     pub findings: Findings,
 }
@@ -62,7 +62,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// These with the `changes` and all defaults filled in; `None` if a value is out of range.
+    /// These settings with `changes` applied and defaults filled in; `None` if a value is out of range.
     pub(crate) fn with(&self, changes: &Settings) -> Option<Settings> {
         let new = Settings {
             copies: changes.copies.or(Some(self.copies())),
@@ -77,7 +77,7 @@ impl Settings {
     }
 }
 
-/// The servers.
+/// The filesystem's settings, and the state of each node's servers.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Overview {
     /// With the defaults filled in.
@@ -100,19 +100,19 @@ pub struct Overview {
 /// What a node does for the filesystem.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct NodeStatus {
-    /// Its number.
+    /// The node's id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// Its part in the metadata's group.
+    /// The node's role in the metadata's Raft group.
     #[prost(enumeration = "MetadataRole", tag = "2")]
     pub metadata: i32,
-    /// Its object store.
+    /// The state of the node's object store.
     #[prost(enumeration = "StoreState", tag = "3")]
     pub store: i32,
     /// See [`Call::Drain`].
     #[prost(bool, tag = "4")]
     pub draining: bool,
-    /// Its copies that are out of date.
+    /// How many copies on this node are out of date.
     #[prost(uint64, tag = "5")]
     pub stale_copies: u64,
 }
@@ -152,7 +152,7 @@ pub enum StoreState {
 /// One step of a survey of all files, in the order of their inode numbers.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Survey {
-    /// The default, then [`Findings::next`].
+    /// Where to start: the default cursor at first, then [`Findings::next`].
     #[prost(message, required, tag = "1")]
     pub from: Cursor,
     /// How closely to look.
@@ -169,7 +169,7 @@ pub struct Survey {
 /// How closely a survey looks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub enum Depth {
-    /// At the metadata only.
+    /// Read only the metadata.
     Count = 0,
     /// It reads and compares all copies.
     Check = 1,
@@ -183,10 +183,10 @@ pub struct Cursor {
     /// The file.
     #[prost(uint64, tag = "1")]
     pub ino: u64,
-    /// Its object.
+    /// The stripe index of the file's object.
     #[prost(uint32, tag = "2")]
     pub stripe: u32,
-    /// In that object.
+    /// The offset in the object.
     #[prost(uint64, tag = "3")]
     pub offset: u64,
 }
@@ -194,7 +194,7 @@ pub struct Cursor {
 /// What a survey found.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Findings {
-    /// Where it goes on; absent at the end.
+    /// Where the next step of the survey starts; absent at the end.
     #[prost(message, optional, tag = "1")]
     pub next: Option<Cursor>,
     /// Inodes looked at.
@@ -224,7 +224,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Adds the next step.
+    /// Adds the findings of the survey's next step.
     pub fn add(&mut self, step: Findings) {
         self.next = step.next;
         self.inodes += step.inodes;
@@ -241,13 +241,13 @@ impl Findings {
 /// Something that is wrong with a file.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Problem {
-    /// Below the root of the filesystem; of several names, the latest.
+    /// The file's path below the root of the filesystem; the latest one if it has several.
     #[prost(bytes = "vec", tag = "1")]
     pub path: Vec<u8>,
     /// Its inode number.
     #[prost(uint64, tag = "2")]
     pub ino: u64,
-    /// What and where.
+    /// A description of the problem and its location.
     #[prost(string, tag = "3")]
     pub what: String,
     /// The bad copy was rewritten, or is being rebuilt.

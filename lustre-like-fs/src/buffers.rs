@@ -17,11 +17,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Smaller payloads always travel inside the RPC.
 pub const ONE_SIDED_BYTES_MIN: usize = 16 << 10;
-/// The same without an RDMA device, where a one-sided transfer costs both CPUs another round trip.
+/// The same limit without an RDMA device, where a one-sided transfer costs both CPUs another round trip.
 const EMULATED_BYTES_MIN: usize = 128 << 10;
 /// The largest transfer, rounded out to whole blocks.
 const BUFFER_BYTES: usize = TRANSFER_BYTES_MAX + BLOCK as usize;
-/// After this the payload is sent inside the RPC instead.
+/// After this timeout of a one-sided transfer, the payload is sent inside the RPC instead.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A region that can be dropped anywhere. The fabric drops sent messages under the lock that unregistering takes.
@@ -64,7 +64,7 @@ impl Pool {
         Pool { endpoint, idle: Arc::default(), permits: Arc::new(Semaphore::new(buffers)) }
     }
 
-    /// Waits for a buffer. It holds the bytes of its last use.
+    /// Waits for a free buffer, which still holds the bytes of its last use.
     pub async fn take(&self) -> Buffer {
         let permit = self.permits.clone().acquire_owned().await.expect("never closed");
         self.buffer(permit).unwrap_or_else(|| Buffer::heap(BUFFER_BYTES))
@@ -120,7 +120,7 @@ impl Buffer {
         Buffer::Heap(vec![0; length])
     }
 
-    /// Lets object servers write into it until the result is dropped.
+    /// Lets object servers write into the buffer until the result is dropped.
     pub fn expose(&mut self) -> Exposure<'_> {
         let memory = match self {
             Buffer::Heap(_) => None,
@@ -212,7 +212,7 @@ impl Payload {
         self.memory.is_some()
     }
 
-    /// Lets object servers read it until the result is dropped.
+    /// Lets object servers read the payload until the result is dropped.
     pub fn expose(&self) -> Exposure<'_> {
         let memory = self.memory.as_ref().map(|(memory, offset)| (&**memory, *offset));
         Exposure { memory, rights: Rights { read: true, write: false }, unanswered: AtomicU32::new(0) }

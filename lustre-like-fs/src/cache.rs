@@ -42,7 +42,7 @@ use writeback::WriteBack;
 
 /// With so many bytes of changes a flush starts at once.
 const FLUSH_BYTES: usize = 128 << 10;
-/// After so many delegations that were lost before their use, the server executes the change.
+/// After this many delegations were revoked before their use, the server executes the change.
 const DELEGATIONS_MAX: u32 = 2;
 
 /// What a node's cache has done since its daemon started, and what it holds.
@@ -51,7 +51,7 @@ const DELEGATIONS_MAX: u32 = 2;
 pub struct CacheStats {
     /// Metadata operations that needed no server. Those that the kernel answered by itself are not counted.
     pub hits: u64,
-    /// Those that did.
+    /// Metadata operations that needed the server.
     pub misses: u64,
     /// Locks that the server has called back.
     pub revocations: u64,
@@ -59,7 +59,7 @@ pub struct CacheStats {
     pub flushes: u64,
     /// Inodes locked now.
     pub locks: u64,
-    /// Their memory.
+    /// Memory used by the locked inodes' records.
     pub bytes: u64,
     /// Metadata and file data that the servers do not have yet.
     pub dirty_bytes: u64,
@@ -79,20 +79,20 @@ pub struct Cache {
     notifier: fuse::Notifier,
     writeback: WriteBack,
     bytes_max: usize,
-    /// Set when the last daemon's changes and locks have been taken over.
+    /// Set when the previous daemon's changes and locks have been taken over.
     resumed: SetOnce<()>,
-    /// The kernel may use what the last daemon told it until then.
+    /// Until this time the kernel may still use what the previous daemon let it cache.
     inherited_until: Duration,
     started: Duration,
     /// The requests that the last daemon may have executed.
     unanswered: HashSet<u64>,
     /// The node is stopping, so no lock is requested any more.
     is_leaving: AtomicBool,
-    /// A request, a use of a lock that is being revoked, or a step of a revocation has ended.
+    /// Notified when a request, a use of a lock that is being revoked, or a step of a revocation has ended.
     changed: Notify,
     acquiring: FileMutex,
     flush_turn: tokio::sync::Mutex<()>,
-    /// There is work for the background: soon, or at once.
+    /// Wake the background task: to work soon, or at once.
     work_due: Notify,
     work_urgent: Notify,
     too_large: Notify,
@@ -106,7 +106,7 @@ pub fn now() -> Now {
     Now { wall: now_ns(), steady: steady_now() }
 }
 
-/// A request whose reply has not been taken.
+/// A request to the server whose reply has not been processed.
 struct UnderWay<'a> {
     cache: &'a Cache,
     number: RequestNumber,
@@ -203,7 +203,7 @@ impl Cache {
         !self.inherited_until.is_zero() && then < self.started + rpc::KERNEL_VALID
     }
 
-    /// Whether the last daemon had taken this request.
+    /// Whether the previous daemon had already read this FUSE request.
     pub fn is_repeated(&self, sequence: u64) -> bool {
         self.unanswered.contains(&sequence)
     }
@@ -213,7 +213,7 @@ impl Cache {
         self.is_repeated(sequence) && self.state().stored_reply(sequence).is_some()
     }
 
-    /// Executes a cacheable call, here if possible. `plus`: see [`CacheRequest::plus`].
+    /// Executes a cacheable call, in the cache if possible. `plus`: see [`CacheRequest::plus`].
     pub async fn call(&self, call: &MetadataCall, plus: bool) -> Result<MetadataResponse, Error> {
         self.resumed.wait().await;
         let repeated =
@@ -284,7 +284,7 @@ impl Cache {
         }
     }
 
-    /// One request. `finish` runs before a revocation can take its grants away.
+    /// Sends one request to the server. `finish` runs before a revocation can take the reply's grants away.
     async fn exchange<T>(
         &self,
         call: &MetadataCall,

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 /// Bytes that one checksum covers.
 pub const BLOCK: u64 = 4_096;
-/// A hole.
+/// The contents of a block that is a hole.
 pub static ZEROS: [u8; BLOCK as usize] = [0; BLOCK as usize];
 const CRC_OF_ZEROS: u32 = 0x98f9_4189;
 

@@ -43,14 +43,14 @@ use unsynced::Unsynced;
 /// The pause between attempts at a release or an unlock, which must not be lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Who asks, and under which name of change.
+/// The credentials of a request, and the id by which the server recognises a repeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     /// User.
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// The name of the change that the request makes, if it makes one.
+    /// The id of the change that the request makes, if it makes one.
     pub operation: Operation,
 }
 
@@ -109,7 +109,7 @@ impl Client {
         }
     }
 
-    /// The same client, sending nothing while its node has no lease, not even to its own servers. Requests wait meanwhile.
+    /// This client, made to send nothing while its node has no lease, not even to its own servers. Requests wait meanwhile.
     pub fn under(mut self, lease: membership::Lease) -> Client {
         Arc::make_mut(&mut self.peers).lease = Some(lease);
         self
@@ -144,7 +144,7 @@ impl Client {
         }
     }
 
-    /// After a change of the objects that did not go through the write-back buffers.
+    /// Drops the cached size, after a change of the objects that did not go through the write-back buffers.
     fn forget_size(&self, ino: u64) {
         self.cache().inspect(|cache| cache.state().set_extent(ino, None));
     }
@@ -154,22 +154,22 @@ impl Client {
         caller.operation.sequence | if self.cache().is_some() { CACHING_HANDLE } else { 0 }
     }
 
-    /// The caller of a request of the mount: the kernel's number of the request names the change, so a request that is
-    /// delivered again after a restart of this daemon is known again.
+    /// The caller of a FUSE request. The kernel's request number identifies the change, so a request that is delivered
+    /// again after a restart of this daemon is recognised.
     pub(crate) fn mounted(&self, header: &fuse::Header) -> Caller {
         let sequence = header.unique & !fuse::abi::UNIQUE_RESEND;
         let operation = Operation { node: self.peers.local().0, source: self.peers.incarnation(), sequence };
         Caller { uid: header.uid, gid: header.gid, operation }
     }
 
-    /// A caller of the daemon's own.
+    /// The caller for a request that the daemon makes itself, with a new operation id.
     pub fn caller(&self, uid: u32, gid: u32) -> Caller {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         let operation = Operation { node: self.peers.local().0, source: !self.peers.incarnation(), sequence };
         Caller { uid, gid, operation }
     }
 
-    /// The name of an open file at the metadata server.
+    /// The metadata server's identifier of an open file.
     pub fn handle(&self, ino: u64, handle: u64) -> Handle {
         Handle { ino, node: self.peers.local().0, incarnation: self.peers.incarnation(), handle }
     }
@@ -275,7 +275,7 @@ impl Drop for ReleaseOnDrop<'_> {
     }
 }
 
-/// Whether the metadata server did not execute a request. If so, it returns after a pause.
+/// Whether a request must be sent again because the metadata server did not execute it. Pauses before it returns true.
 pub(crate) async fn must_retry<T>(result: &Result<T, Error>) -> bool {
     let failed =
         matches!(result, Err(Error::Down { .. } | Error::Unreachable { .. } | Error::Errno(Errno::IO)));

@@ -1,4 +1,4 @@
-//! The clocks, for the shells: cores are told what time it is.
+//! Clock readings for the runtime code. The pure state machines get the time as an argument.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

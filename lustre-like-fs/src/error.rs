@@ -25,7 +25,7 @@ pub enum Error {
     Directory {
         /// The directory.
         path: String,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// No answer from a server until the deadline.
@@ -63,7 +63,7 @@ pub enum Error {
     #[doc(hidden)]
     #[error("the record is not cached")]
     Uncached,
-    /// This daemon, or the server that was asked, is being stopped: its successor is to be asked.
+    /// This daemon, or the server that was called, is being stopped: retry with its successor.
     #[error("the daemon is being stopped")]
     Stopped,
 }
@@ -79,7 +79,7 @@ impl Error {
         match self {
             Error::Errno(errno) => *errno,
             Error::Down { .. } => Errno::NOTCONN,
-            // Never reaches a program: whoever asked asks the successor.
+            // Never reaches a program: the request is retried with the next daemon.
             Error::Stopped => Errno::RESTART,
             Error::Store(fjall::Error::Io(source)) => Errno::from_io_error(source).unwrap_or(Errno::IO),
             _ => Errno::IO,

@@ -22,7 +22,7 @@ impl FileMutex {
         mutex.lock_owned().await
     }
 
-    /// Whether it is held or waited for.
+    /// Whether the inode's mutex is held or waited for.
     pub fn is_locked(&self, ino: u64) -> bool {
         self.0.lock().get(&ino).is_some_and(|mutex| mutex.strong_count() > 0)
     }

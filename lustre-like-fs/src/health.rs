@@ -3,7 +3,7 @@
 use crate::admin::{Findings, Problem};
 use serde::Serialize;
 
-/// One verdict with its causes. It costs the same however many files there are.
+/// The filesystem's health: one verdict with its causes. Its cost does not depend on the number of files.
 #[derive(Clone, PartialEq, prost::Message)]
 #[non_exhaustive]
 pub struct Health {
@@ -43,7 +43,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// What a survey tells, for a daemon that is too old to give a verdict.
+    /// Derives the health from a survey, for a daemon that is too old to give a verdict.
     pub fn of_older_build(
         Findings { files, degraded, unavailable, problems, .. }: Findings,
         has_metadata_copies: bool,
@@ -113,7 +113,7 @@ impl Health {
     }
 }
 
-/// How bad it is.
+/// The severity of a health problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
@@ -125,17 +125,17 @@ pub enum Verdict {
     Error,
 }
 
-/// Something that is wrong.
+/// One problem that lowers the health verdict.
 #[derive(Clone, PartialEq, prost::Message)]
 #[non_exhaustive]
 pub struct Cause {
-    /// What kind of thing.
+    /// The kind of problem.
     #[prost(enumeration = "CauseKind", tag = "1")]
     pub kind: i32,
     /// The node that it is about, or 0.
     #[prost(uint32, tag = "2")]
     pub node: u32,
-    /// In words.
+    /// A description for the operator.
     #[prost(string, tag = "3")]
     pub what: String,
     /// What an operator can do.
@@ -171,12 +171,12 @@ pub enum CauseKind {
 }
 
 impl CauseKind {
-    /// All of them.
+    /// All kinds.
     pub fn all() -> impl Iterator<Item = CauseKind> {
         (0..).map_while(|number| CauseKind::try_from(number).ok())
     }
 
-    /// What it makes of the whole.
+    /// The verdict that a cause of this kind leads to.
     pub fn verdict(self) -> Verdict {
         match self {
             CauseKind::StoreOut | CauseKind::LowSpace | CauseKind::OldFormat => Verdict::Warning,
@@ -185,11 +185,11 @@ impl CauseKind {
     }
 }
 
-/// A node that data depends on.
+/// A node that has the only copy in service of some files.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 #[non_exhaustive]
 pub struct SoleCopies {
-    /// Its number.
+    /// The node's id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
     /// The files that would be unavailable without it.
@@ -201,13 +201,13 @@ pub struct SoleCopies {
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 #[non_exhaustive]
 pub struct ScrubStatus {
-    /// From the start of one to that of the next; 0: never.
+    /// Seconds from the start of one scrub to the start of the next; 0: never.
     #[prost(uint64, tag = "1")]
     pub interval_s: u64,
-    /// One is under way.
+    /// A scrub is under way.
     #[prost(bool, tag = "2")]
     pub is_running: bool,
-    /// When the last one ended, in seconds since 1970; 0 if none has.
+    /// When the last scrub ended, in seconds since 1970; 0 if none has.
     #[prost(uint64, tag = "3")]
     pub finished_s: u64,
 }
@@ -216,7 +216,7 @@ pub struct ScrubStatus {
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 #[non_exhaustive]
 pub struct Rebalanced {
-    /// The inode at which it goes on; absent at the end.
+    /// The inode at which the next step starts; absent at the end.
     #[prost(uint64, optional, tag = "1")]
     pub next: Option<u64>,
     /// Inodes looked at.
@@ -225,7 +225,7 @@ pub struct Rebalanced {
     /// Copies that were moved.
     #[prost(uint64, tag = "3")]
     pub moved: u64,
-    /// Their size.
+    /// The size of the moved copies.
     #[prost(uint64, tag = "4")]
     pub bytes: u64,
     /// Copies that could not be moved. The leader's log says why.

@@ -38,7 +38,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     Create,
-    /// An empty member of the metadata's group, never a new namespace.
+    /// Create an empty member of the existing metadata group, never a new namespace.
     Join,
     Upgrade,
     Ready,

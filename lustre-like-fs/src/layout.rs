@@ -57,12 +57,12 @@ pub struct Piece {
     pub object_offset: u64,
     /// Where it begins in the file.
     pub file_offset: u64,
-    /// Its bytes.
+    /// The run's length in bytes.
     pub length: u64,
 }
 
 impl Pattern {
-    /// Whether files can be laid out so.
+    /// Whether files can be laid out with this pattern.
     pub fn is_valid(&self) -> bool {
         self.stripe_size == 0
             || (self.stripe_size.is_multiple_of(STRIPE_BYTES_MIN) && self.stripe_size <= STRIPE_BYTES_MAX)
@@ -123,7 +123,7 @@ impl Layout {
         self.joined(pieces)
     }
 
-    /// With one object neighbouring runs are one run.
+    /// Merges neighbouring runs if the layout has only one object.
     fn joined(&self, pieces: Vec<Piece>) -> Vec<Piece> {
         if self.count() > 1 || pieces.len() < 2 {
             return pieces;

@@ -10,7 +10,7 @@ use std::time::Duration;
 pub struct Leader(LeaderSearch);
 
 impl Leader {
-    /// The best guess.
+    /// The node that most likely leads.
     pub fn node(&self, peers: &Peers) -> NodeId {
         self.0.known().unwrap_or_else(|| NodeId(peers.view().mds))
     }

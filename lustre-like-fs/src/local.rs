@@ -34,7 +34,7 @@ pub enum Call {
     /// The node is about to stop.
     #[prost(message, tag = "5")]
     Leave(()),
-    /// Of the file at this path below the mount.
+    /// The copies of the file at this path below the mount.
     #[prost(string, tag = "6")]
     Copies(String),
     #[prost(message, tag = "7")]
@@ -46,13 +46,13 @@ pub enum Call {
     /// With the milliseconds that the metadata server has to answer.
     #[prost(uint64, tag = "10")]
     Health(u64),
-    /// One step, from this inode on.
+    /// One step of rebalancing, from this inode on.
     #[prost(uint64, tag = "11")]
     Rebalance(u64),
     /// In seconds.
     #[prost(uint64, tag = "12")]
     SetScrubInterval(u64),
-    /// Without a subject: all that the caller may see.
+    /// Usage and limits of one subject, or of all that the caller may see.
     #[prost(message, tag = "13")]
     Quotas(QuotaOf),
     #[prost(message, tag = "14")]
@@ -64,7 +64,7 @@ pub struct QuotaOf {
     /// A user or a group.
     #[prost(message, optional, tag = "1")]
     pub subject: Option<Subject>,
-    /// Or a directory below the mount.
+    /// Instead of `subject`: a directory below the mount.
     #[prost(string, optional, tag = "2")]
     pub path: Option<String>,
     /// See [`crate::Client::set_quota`].
@@ -74,7 +74,7 @@ pub struct QuotaOf {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SetCopies {
-    /// Below the mount.
+    /// The file or directory, below the mount.
     #[prost(string, tag = "1")]
     pub path: String,
     #[prost(uint32, tag = "2")]
@@ -111,10 +111,10 @@ pub struct Response {
     pub stats: Stats,
     #[prost(message, required, tag = "101")]
     pub admin: filesystem::Response,
-    /// How many a file should have.
+    /// How many copies a file should have.
     #[prost(uint32, tag = "102")]
     pub copies: u32,
-    /// By stripe.
+    /// The nodes with a current copy, by stripe.
     #[prost(message, repeated, tag = "103")]
     pub stripes: Vec<Nodes>,
     #[prost(bool, tag = "104")]

@@ -47,7 +47,7 @@ const KILL_CHECK: Duration = Duration::from_millis(200);
 const UNSEEN_CALLER_WAIT: Duration = Duration::from_secs(3);
 /// A revocation waits for read-ahead and write-back, so these must not queue behind requests that wait for locks.
 const BACKGROUND_MAX: u16 = 4_096;
-/// What reads and writes best have: one stripe.
+/// The preferred I/O size: one stripe.
 const BLOCK_BYTES: u32 = 1 << 20;
 const NANOS: i64 = 1_000_000_000;
 
@@ -75,7 +75,8 @@ pub fn mount_options() -> fuse::MountOptions {
     fuse::MountOptions { allow_other: true, default_permissions: true, ..fuse::MountOptions::default() }
 }
 
-/// Whether a mount with this agreement can be served. One from format 1 keeps its file locks in the kernel.
+/// Whether a mount with these negotiated FUSE parameters can be served. One from format 1 keeps its file locks in the
+/// kernel.
 pub fn can_serve(agreed: &fuse::Agreed) -> bool {
     agreed.flags & LOCK_FLAGS == LOCK_FLAGS
 }
@@ -107,7 +108,7 @@ impl Mount {
         Mount::with_processes(client, runtime, Arc::new(processes::SameNamespace))
     }
 
-    /// The same for a mount that was made in another pid namespace.
+    /// Like [`Mount::new`], for a mount that was made in another pid namespace.
     pub fn with_processes(client: Client, runtime: Handle, processes: Arc<dyn Processes>) -> Mount {
         let client = client.for_mount();
         let (locks, requests) =
@@ -254,8 +255,8 @@ impl Filesystem for Mount {
     }
 }
 
-/// The answer to a request that this daemon may not live to give: unless the task panics it is left to the next daemon,
-/// which the kernel asks again.
+/// The reply to a request that this daemon may not live to send. Unless the task panics, it is left to the next daemon,
+/// which gets the request again.
 struct Owed(Option<Reply>);
 
 impl Owed {
@@ -280,11 +281,11 @@ struct Task {
     slot: fuse::Slot,
     pending: Pending,
     clears_set_id: bool,
-    /// The inode and number of the handle that it has opened.
+    /// The inode and number of the handle that the request has opened.
     opened: OnceLock<(u64, u64)>,
 }
 
-/// What an operation ends with: the answer is sent, or an error is to be.
+/// The result of an operation: a function that sends the reply, or an error.
 type Answer = Result<Box<dyn FnOnce(Reply) + Send>, Error>;
 
 impl Task {
@@ -293,7 +294,7 @@ impl Task {
     }
 
     async fn run(self, operation: Operation, owed: Owed) {
-        // Nobody waits for these, or they end by themselves.
+        // No process waits for these requests, or they end by themselves.
         let has_no_caller = matches!(
             operation,
             Operation::Release { .. } | Operation::Flush { .. } | Operation::Write { cached: true, .. }
@@ -361,7 +362,7 @@ impl Task {
         }
     }
 
-    /// The same for a request that can outlive its caller: a read-ahead, or the close at its exit.
+    /// Ends when the caller exits, for a request that can outlive it: a read-ahead, or the close at its exit.
     async fn caller_exits(&self) {
         let (processes, pid, started) = (&*self.mount.processes, self.header.pid, Instant::now());
         loop {
@@ -412,7 +413,7 @@ impl Task {
     }
 }
 
-/// What a slow request is called; `None` if it may wait for as long as it likes.
+/// The operation's name in reports of slow requests; `None` if it may wait without limit.
 fn name_of(operation: &Operation) -> Option<&'static str> {
     Some(match operation {
         Operation::SetLock { wait: true, .. } => return None,

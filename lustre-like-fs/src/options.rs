@@ -23,7 +23,7 @@ pub struct Options {
     pub store_registry: Option<PathBuf>,
     /// The incarnation of the servers' node. `None`: the one in the membership view.
     pub incarnation: Option<Incarnation>,
-    /// That node's lease. Without it the object server serves nothing, because its copies may be out of date.
+    /// The lease of the servers' node. Without it the object server serves nothing, because its copies may be out of date.
     pub lease: Option<membership::Lease>,
     /// The clients and servers that are made from clones of one value report their slow requests together.
     pub(crate) waits: Arc<Waits>,

@@ -53,7 +53,7 @@ pub enum Fault {
     CorruptInTransit,
     #[error("the object has been rolled back: it is older than what was synced")]
     Outdated,
-    /// With the reason.
+    /// The store is out of service, for this reason.
     #[error("{0}")]
     OutOfService(String),
     #[error("{0}")]

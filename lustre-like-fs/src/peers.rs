@@ -137,7 +137,7 @@ impl Peers {
         checked(self.send_metadata(call, None).await?)
     }
 
-    /// The same for a caching client, which checks the errno.
+    /// Calls the metadata server for a caching client, which checks the errno itself.
     pub async fn metadata_for_cache(
         &self,
         call: MetadataCall,
@@ -249,7 +249,7 @@ impl Peers {
         self.copy(node, ObjectRef::default(), call).await
     }
 
-    /// The same about its copy of one object.
+    /// Calls an object server about its copy of one object. An errno in the response is an error.
     pub async fn copy(
         &self,
         node: NodeId,
@@ -290,7 +290,7 @@ impl Peers {
         request.sender = self.sender;
         let message = Message { head: request.encode_to_vec().into(), bulk };
         let call = Call { node: Some(node), service: service::OBJECTS, priority, message, slow };
-        // Nothing may go on without an invalidation.
+        // Nothing may go on without an invalidation, so control requests never give up on a slow path.
         let may_give_up = priority != Priority::Control && node != self.local();
         tokio::select! {
             biased;
@@ -357,7 +357,7 @@ impl Peers {
         Box::pin(self.leader.moves_from(self, node)).await;
     }
 
-    /// The outer error is final.
+    /// One attempt at a call. The outer error is final; the inner one can be retried.
     async fn attempt<R: Response>(
         &self,
         node: NodeId,

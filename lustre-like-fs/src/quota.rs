@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-/// What a [`Subject`] is.
+/// The kind of a quota's [`Subject`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -14,10 +14,10 @@ pub enum Kind {
     Directory = 2,
 }
 
-/// Whose usage is counted.
+/// The user, group or directory whose usage is counted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
 pub struct Subject {
-    /// What `id` is.
+    /// Whether `id` is a user, a group or a directory.
     #[prost(enumeration = "Kind", tag = "1")]
     pub kind: i32,
     /// A uid, a gid, or the directory's inode number.
@@ -91,7 +91,7 @@ impl Limits {
 /// The usage and the limits of one subject.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Quota {
-    /// Whose they are.
+    /// The user, group or directory.
     #[prost(message, required, tag = "1")]
     pub subject: Subject,
     /// A directory's includes the directories with quotas below it.
@@ -100,7 +100,7 @@ pub struct Quota {
     /// Its limits.
     #[prost(message, required, tag = "3")]
     pub limits: Limits,
-    /// Of a directory, below the root of the filesystem.
+    /// For a directory: its path below the root of the filesystem.
     #[prost(bytes = "vec", tag = "4")]
     pub path: Vec<u8>,
 }

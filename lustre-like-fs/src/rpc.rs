@@ -27,12 +27,12 @@ use rustix::io::Errno;
 /// The protocol of this build. It goes with on-disk formats 2 and 3, whose new calls and fields an older daemon refuses or ignores.
 pub const PROTOCOL: u32 = 2;
 
-/// In every request.
+/// The sender's protocol and incarnation, sent with every request.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Sender {
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
-    /// Of the sender's node.
+    /// The incarnation of the sender's node.
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
 }
@@ -48,7 +48,7 @@ pub trait Response: prost::Message + Default {
     }
 }
 
-/// The errno as it travels.
+/// The errno of an error, as it is sent in a response.
 pub fn code(error: &Error) -> u32 {
     error.errno().raw_os_error().unsigned_abs()
 }

@@ -61,7 +61,7 @@ impl Servers {
         Err(error)
     }
 
-    /// The same with options. A store that cannot be opened is no error here: it is logged and listed in
+    /// Like [`Servers::start`], with options. A store that cannot be opened is no error here: it is logged and listed in
     /// [`Servers::problems`], and other copies serve in its place.
     ///
     /// # Errors
@@ -113,7 +113,7 @@ impl Servers {
         endpoint.serve(service::OBJECTS, objects.clone());
         let (served, member) = (objects.clone(), metadata.clone());
         tasks.push(tokio::spawn(async move {
-            // Its objects then belong to the lost history too.
+            // If the metadata store has diverged, this node's objects belong to the lost history too.
             let why = tokio::select! {
                 () = served.run() => return,
                 why = member.diverged() => why,
@@ -186,7 +186,7 @@ async fn blocking<T: Send + 'static>(
     spawn_blocking(work).await.map_err(|_| Error::Stopped)?
 }
 
-/// Blocks.
+/// Loads the node's registry of stores. Blocks.
 fn load_registry(config: &Config, options: &Options) -> Result<Registry, Error> {
     let Config { mdt_dir, ost_dir, .. } = config;
     let wanted = [

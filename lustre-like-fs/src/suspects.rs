@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Several packets on any network.
+/// The test message, large enough to take several packets on any network.
 static PING: [u8; 128 << 10] = [0; 128 << 10];
 /// A disk or a path that stands still for less is never blamed, however short the failure timeout is.
 const HANG_LIMIT_MIN: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const PING_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub struct Suspects {
-    /// A task is testing the path to these.
+    /// The nodes to which a task is testing the path.
     tested: Mutex<BTreeSet<NodeId>>,
     unreachable: watch::Sender<BTreeSet<NodeId>>,
 }
@@ -54,7 +54,7 @@ impl Peers {
         self.suspects.unreachable.borrow().contains(&node)
     }
 
-    /// Returns when a test has ended.
+    /// Has the path to `node` tested, and returns when a test has ended.
     async fn suspect(&self, node: NodeId) {
         let mut results = self.suspects.unreachable.subscribe();
         if self.suspects.tested.lock().insert(node) {
@@ -70,7 +70,7 @@ impl Peers {
     fn test_path(self, node: NodeId) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             while !self.ping(node, self.hang_limit() / 2).await && self.is_alive(node) {
-                // A metadata server of format 2 cannot act on it, so then the requests go on waiting.
+                // A metadata server of format 2 cannot act on an accusation, so then the requests go on waiting.
                 if self.is_still_unreachable(node).await
                     && timeout(self.hang_limit(), self.metadata(MetadataCall::Accuse(node.0)))
                         .await

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 pub const SLOW: Duration = Duration::from_secs(30);
-/// The most that a report lists.
+/// The most slow requests that a report lists.
 const REPORTED_MAX: usize = 32;
 const PATH_TIMEOUT: Duration = Duration::from_secs(2);
 

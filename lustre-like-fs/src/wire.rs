@@ -6,7 +6,7 @@ mod metadata;
 
 pub use metadata::*;
 
-/// The name of one change: the same for every attempt at it, also after a restart of the daemon that asks.
+/// The id of one change: the same for every attempt at it, also after a restart of the daemon that sends it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Message)]
 pub struct Operation {
     /// The asking node.

@@ -35,7 +35,7 @@ impl Cache {
             if has_predecessor {
                 self.outlive_predecessor().await;
                 let request = CacheRequest { number: started - 1, ..CacheRequest::default() };
-                // Otherwise they are revoked one by one.
+                // If this call fails, the server revokes the previous daemon's locks one by one.
                 let _ = self.peers.metadata_for_cache(MetadataCall::ReleaseAll(()), request).await;
             }
         };
@@ -62,7 +62,7 @@ impl Cache {
                 break result?;
             }
         }
-        // The last one gives the file its mtime.
+        // Resend in time order: the last write gives the file its mtime.
         writes.sort_by_key(RetainedWrite::time);
         for mut write in writes {
             let last = write.last_unique();
@@ -117,7 +117,7 @@ impl Cache {
 
     /// Sends everything to the servers and gives up all locks for good, so that nobody waits for this node after its end.
     pub async fn leave(self: &Arc<Self>, client: &Client) -> Result<(), Error> {
-        // After the first attempt the node may be DOWN already.
+        // Only the first call does the work: after it the node may be DOWN already.
         if self.is_leaving.swap(true, Relaxed) {
             return Ok(());
         }

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 
 #[derive(Clone, Copy, Default)]
 struct KernelInode {
-    /// How often the kernel has been given it and not forgotten it.
+    /// The FUSE lookup count: replies with this inode that the kernel has not forgotten.
     lookups: u64,
     mode: u32,
     uid: u32,
@@ -46,7 +46,7 @@ impl KernelInodes {
         self.0.contains_key(&ino)
     }
 
-    /// The attributes of one that has been removed.
+    /// The last attributes of an inode that has been removed.
     pub fn removed(&self, ino: u64) -> Option<Attr> {
         let &KernelInode { mode, uid, gid, rdev, size, atime, mtime, .. } = self.0.get(&ino)?;
         Some(Attr { ino, mode, nlink: 0, uid, gid, rdev, size, atime, mtime, ctime: mtime, blocks: 0 })

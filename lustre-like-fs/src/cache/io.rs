@@ -12,12 +12,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Keeps the lock on a file from being given up.
+/// Keeps the cache lock on a file from being given up during I/O.
 pub struct Io {
     cache: Arc<Cache>,
     ino: u64,
     mode: Mode,
-    /// When it got the lock from the server, if that was for pages.
+    /// When the lock was fetched from the server, if it was fetched to fill pages.
     turn: Option<Duration>,
     is_reserved: bool,
 }
@@ -60,7 +60,7 @@ impl Drop for Io {
 }
 
 impl Cache {
-    /// For a use that has begun.
+    /// Makes the guard for a use of the lock that the state has already counted.
     fn used(self: &Arc<Self>, ino: u64, mode: Mode) -> Io {
         Io { cache: self.clone(), ino, mode, turn: None, is_reserved: false }
     }
@@ -78,7 +78,7 @@ impl Cache {
         self.admit(Need { ino, access, is_urgent, since: now().steady }).ok()
     }
 
-    /// Waits for it.
+    /// Waits for the lock on a file for I/O.
     pub async fn io(self: &Arc<Self>, ino: u64, access: Access, is_urgent: bool) -> Result<Io, Error> {
         self.resumed.wait().await;
         let need = Need { ino, access, is_urgent, since: now().steady };
@@ -96,7 +96,7 @@ impl Cache {
         }
     }
 
-    /// Waits until the lock that is here can be used. `None` once the server is needed, if that `may_end` the wait.
+    /// Waits until the cached lock can be used. With `may_end`, returns `None` once the server has to be asked.
     async fn admitted(self: &Arc<Self>, need: Need, may_end: bool) -> Option<Io> {
         loop {
             self.peers.lease().await;

@@ -16,7 +16,7 @@ use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
 const HEADER_BYTES: usize = 16;
-/// Far more than the changes that a daemon has made and not answered.
+/// Stored replies to keep. Far more than the changes that a daemon has made and not answered.
 const REPLIES_MAX: usize = 1_024;
 const FAILURES_MAX: usize = 4_096;
 
@@ -39,17 +39,17 @@ pub struct Record {
     /// Error numbers by inode number; 0 removes one.
     #[prost(btree_map = "uint64, uint32", tag = "7")]
     pub failures: BTreeMap<u64, u32>,
-    /// By inode number. A change of its failure removes one.
+    /// By inode number. An entry is removed when the file's write error changes.
     #[prost(btree_map = "uint64, message", tag = "8")]
     pub reported: BTreeMap<u64, Reported>,
     #[prost(message, repeated, tag = "9")]
     pub unsynced: Vec<UnsyncedObject>,
 }
 
-/// Who has been told of a file's failure by fsync.
+/// The descriptors to which fsync has reported a file's write error.
 #[derive(Clone, PartialEq, Message)]
 pub struct Reported {
-    /// The number of the FUSE request that was told first. Files that were opened later have nothing to do with it.
+    /// The number of the FUSE request that first reported the error. Descriptors opened later do not see the error.
     #[prost(uint64, tag = "1")]
     pub first: u64,
     #[prost(uint64, repeated, tag = "2")]
@@ -62,7 +62,7 @@ pub struct UnsyncedObject {
     pub ino: u64,
     #[prost(uint32, tag = "2")]
     pub stripe: u32,
-    /// Of its verifier; `None` removes it.
+    /// The loss count in the object's verifier; `None` removes the object from the table.
     #[prost(uint64, optional, tag = "3")]
     pub losses: Option<u64>,
 }
@@ -76,7 +76,7 @@ pub struct StoredReply {
     pub reply: MetaReply,
 }
 
-/// The sum of all records.
+/// The state that results from replaying all records.
 #[derive(Default)]
 pub struct Contents {
     /// Changes that no flush has taken, and those that one has taken but not confirmed.
@@ -175,7 +175,7 @@ impl Log {
         Log { contents, ..log }
     }
 
-    /// Whether no daemon has written to it.
+    /// Whether no daemon has written to the log.
     pub fn is_unused(&mut self) -> bool {
         self.word(0) == 0
     }
@@ -222,7 +222,7 @@ impl Log {
         (*self.area).as_mut()[at..at + 8].copy_from_slice(&word.to_le_bytes());
     }
 
-    /// What a killed daemon leaves.
+    /// Copies the log's memory, as a killed daemon would leave it.
     #[cfg(test)]
     pub fn copy_area(&mut self) -> Area {
         Box::new((*self.area).as_mut().to_vec())

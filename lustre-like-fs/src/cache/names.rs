@@ -11,12 +11,12 @@ use std::time::Duration;
 /// How long a directory stays contended after other nodes were last seen to change its names.
 const CONTENDED_FOR: Duration = Duration::from_secs(10);
 
-/// A name that the kernel was given.
+/// A directory entry that the kernel has been allowed to cache.
 #[derive(Clone, Copy)]
 pub struct Given {
     /// 0: there is no such name.
     pub ino: u64,
-    /// After this the kernel asks again.
+    /// After this time the kernel looks the name up again.
     pub until: Duration,
 }
 
@@ -27,7 +27,7 @@ struct Directory {
     missed: HashMap<Vec<u8>, Duration>,
     /// Set when the lock is lost: the latest version at which the names are known to be right.
     right_at: Option<NamesVersion>,
-    /// Until then no name is given: other nodes keep changing them.
+    /// Until this time the kernel may cache no name here, because other nodes keep changing the directory.
     contended_until: Duration,
 }
 
@@ -46,7 +46,7 @@ impl Names {
         self.0.entry(directory).or_default().missed.insert(name.to_vec(), until).is_some()
     }
 
-    /// The kernel no longer takes the name for missing.
+    /// Forgets that the name was missing, because it exists now.
     pub fn found(&mut self, directory: u64, name: &[u8]) {
         self.take_if(directory, name, |given| given.ino == 0);
     }
@@ -67,7 +67,8 @@ impl Names {
         self.take_if(directory, name, |given| given.until == until);
     }
 
-    /// The kernel has moved a name here, with its validity. Unless it `is_right` it is checked before its next use.
+    /// Records that the kernel has moved a name here, with its validity. Unless `is_right`, the name is checked before its
+    /// next use.
     pub fn put(&mut self, directory: u64, name: &[u8], given: Given, is_right: bool) {
         let directory = self.0.entry(directory).or_default();
         directory.names.insert(name.to_vec(), given);
@@ -103,7 +104,8 @@ impl Names {
         }
     }
 
-    /// Another node has changed a name that the kernel has. Dropping it may take until it expires, so none are given for a while.
+    /// Records that another node has changed a name that the kernel has. Dropping a name may take until it expires, so for
+    /// a while the kernel may cache none in this directory.
     pub fn set_contended(&mut self, directory: u64, now: Duration) {
         self.0.entry(directory).or_default().contended_until = now + CONTENDED_FOR;
     }
@@ -112,7 +114,7 @@ impl Names {
         self.0.get(&directory).is_some_and(|directory| now < directory.contended_until)
     }
 
-    /// The directory is held at this version. True if the kernel's names agree with it.
+    /// Records that the directory is locked at this version. True if the kernel's names agree with that version.
     pub fn confirm(&mut self, directory: u64, version: NamesVersion) -> bool {
         let Some(directory) = self.0.get_mut(&directory) else { return true };
         directory.right_at.take_if(|right_at| *right_at == version);

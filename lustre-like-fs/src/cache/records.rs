@@ -23,12 +23,12 @@ pub struct Extent {
     pub mtime: i64,
 }
 
-/// One lock and what is cached under it.
+/// The cache lock on one inode, and the records cached under it.
 pub struct Entry {
     pub mode: Mode,
     /// `None`: known to be absent.
     rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-    /// All names up to this cookie are here.
+    /// The directory's names are all cached up to this cookie.
     pub listed: u64,
     all_xattrs: bool,
     pub bytes: usize,
@@ -40,7 +40,7 @@ pub struct Entry {
     pub pages: Option<Range<u64>>,
     /// Invalidations of pages that are under way, and how many this lock has seen.
     pub invalidations: (u32, u32),
-    /// Until then a revocation leaves the pages alone, so that the program that has waited for them can use them.
+    /// Until this time a revocation leaves the pages alone, so that the program that has waited for them can use them.
     pub held_until: Duration,
     /// When the latest write-back of a page began.
     pub written_back_at: Duration,
@@ -78,7 +78,7 @@ impl Entry {
         }
     }
 
-    /// For an inode that this client has created.
+    /// Marks all of the inode's records as cached, for an inode that this client has created.
     pub fn complete(self) -> Entry {
         Entry { listed: END_OF_LISTING, all_xattrs: true, ..self }
     }
@@ -97,7 +97,7 @@ impl Entry {
         }
     }
 
-    /// `None` if it is not known.
+    /// The cached record or its known absence; `None` if the cache cannot tell.
     pub fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         self.rows.get(key).map(Option::as_deref).or(self.has_all(key).then_some(None))
     }

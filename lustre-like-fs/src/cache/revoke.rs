@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// How long a revocation waits for the reply that it has overtaken, so that the lock is used once.
 const REPLY_WAIT: Duration = Duration::from_millis(20);
-/// An object server that hangs does not hold up a revocation for longer.
+/// The longest that a revocation waits for a file's size, in case an object server hangs.
 const SIZE_WAIT: Duration = Duration::from_secs(1);
 /// A new leader serves no request until all caches have answered, so it is told of the locks whose I/O takes longer.
 const IO_WAIT: Duration = Duration::from_secs(1);
@@ -136,7 +136,7 @@ impl Cache {
         self.give_up_by(client, inos, tell, None).await.map(drop)
     }
 
-    /// The same, except for the locks that are still in use at the `deadline`, which it returns.
+    /// Like `give_up`, but keeps and returns the locks that are still in use at `deadline`.
     async fn give_up_by(
         self: &Arc<Self>,
         client: &Client,
@@ -174,7 +174,7 @@ impl Cache {
                     }
                     Step::InvalidatePages { range, read_only } => {
                         self.changed.notify_waiters();
-                        // The invalidation voids the replies that would have told the kernel.
+                        // The invalidation makes the kernel ignore the replies that would have given it the file's size.
                         if read_only {
                             self.push_size(client, ino).await;
                         }
@@ -255,7 +255,8 @@ impl Cache {
             if current != ino {
                 self.state().names.set_contended(parent, now().steady);
                 let dropped = name.clone();
-                // The caller may hold the directory's kernel lock. Then the name has to expire.
+                // The caller may hold the directory's kernel lock, which blocks the invalidation. The name then has to
+                // expire.
                 let _ = timeout(
                     rest,
                     self.notify_blocking(move |notifier| notifier.invalidate_name(parent, &dropped)),

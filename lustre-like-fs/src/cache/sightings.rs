@@ -7,7 +7,8 @@ use std::time::Duration;
 struct Sighting {
     place: Place,
     until: Duration,
-    /// The only thread that can use it; `None` if it is cached, or the thread cannot be told from others.
+    /// The only thread that can use the lookup's result; `None` if the kernel caches it, or the thread cannot be
+    /// identified.
     thread: Option<u32>,
 }
 
@@ -45,7 +46,7 @@ impl Sightings {
         Some(sighting)
     }
 
-    /// The thread has gone on from its latest lookup. Returns what that had found.
+    /// Forgets the thread's latest lookup, which it no longer relies on. Returns the inode that the lookup found.
     pub fn thread_went_on(&mut self, thread: u32) -> Option<u64> {
         self.by_thread.remove(&thread)
     }
@@ -57,7 +58,7 @@ impl Sightings {
         (follows_own || (sighting.thread.is_none() && time < sighting.until)).then(|| sighting.place.clone())
     }
 
-    /// True if a system call may have reached it by a name at `time`.
+    /// Forgets the inode's lookup. True if a system call may have reached the inode by a name at `time`.
     pub fn remove(&mut self, time: Duration, ino: u64) -> bool {
         self.take(ino).is_some_and(|sighting| time < sighting.until)
     }

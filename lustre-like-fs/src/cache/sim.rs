@@ -44,7 +44,7 @@ enum Packet {
 /// A program's call.
 struct Call {
     call: MetadataCall,
-    /// The model's position when it began.
+    /// The length of the model's history when the call began.
     since: usize,
     began: Duration,
     request: Option<CacheRequest>,
@@ -429,7 +429,7 @@ impl World {
                 self.callbacks.clear();
                 self.waiting.clear();
             }
-            // What it held back is lost. Nobody else has seen that, so the model may forget it.
+            // The changes that the client held back are lost. No other node has seen them, so the model may forget them.
             5 => {
                 *client = new_client(client.id.node.0, client.id.incarnation + 1);
                 self.history.push(self.files());

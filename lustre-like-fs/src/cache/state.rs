@@ -45,9 +45,9 @@ pub enum Attempt {
     Done(Result<Box<MetadataResponse>, Error>),
     /// The server is needed.
     Miss,
-    /// A lock that it needs is being given up.
+    /// A lock that the operation needs is being given up.
     Blocked,
-    /// Flush first.
+    /// The credit for held-back changes is used up: flush first.
     NoCredit,
 }
 
@@ -67,7 +67,7 @@ pub struct State {
     pub sightings: Sightings,
     /// The sum of the entries' sizes.
     pub bytes: usize,
-    /// Logged since the last flush began, and in the flush under way. Repeated changes of a record count once.
+    /// Bytes logged since the last flush began, and bytes in the flush under way. Repeated changes of a record count once.
     pub dirty_bytes: usize,
     flushing_bytes: usize,
     /// Dirty records that the server does not have, so that removing them leaves nothing to flush.
@@ -143,7 +143,7 @@ impl State {
             match self.records.entries.get(&ino).filter(|entry| entry.mode.covers(needed)) {
                 None if created.contains(&ino) => {}
                 None => return Attempt::Miss,
-                // Running I/O and the write-back of pages need to change it.
+                // Running I/O and the write-back of pages may still change an inode whose lock is being revoked.
                 Some(entry) if entry.is_being_revoked && entry.users == 0 && entry.invalidations.0 == 0 => {
                     return Attempt::Blocked;
                 }
@@ -295,7 +295,7 @@ impl State {
     fn install(&mut self, now: Duration, grant: Grant) -> bool {
         let ino = grant.ino;
         if !self.records.entries.contains_key(&ino) {
-            // It was destroyed here.
+            // The inode was destroyed by a cached change that is not flushed yet.
             if self.is_dirty(ino) {
                 return false;
             }
@@ -324,7 +324,7 @@ impl State {
         Flush { rows: rows_of(&self.log.contents.flushing) }
     }
 
-    /// The server has the changes.
+    /// Ends a flush that the server has confirmed.
     pub fn end_flush(&mut self) {
         self.log.append(Record { flush_ended: true, ..Record::default() });
         self.flushing_bytes = 0;

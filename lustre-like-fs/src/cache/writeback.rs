@@ -27,9 +27,9 @@ pub struct Write<'a> {
     pub slot: &'a fuse::Slot,
     pub offset: u64,
     pub data: &'a [u8],
-    /// It must not be repeated after a restart.
+    /// An append must not be repeated after a restart.
     pub is_append: bool,
-    /// Wait until the servers have it.
+    /// Write-through: reply only once the servers have the data.
     pub through: bool,
 }
 
@@ -50,7 +50,7 @@ impl Buffer {
 #[derive(Default)]
 struct FileBuffers {
     gathering: Vec<Buffer>,
-    /// With their numbers in the order of sending.
+    /// The ranges being sent, each with its sequence number.
     sending: Vec<(u64, Range<u64>)>,
 }
 
@@ -235,7 +235,7 @@ impl Cache {
             let result =
                 client.write_at_time(ino, range.start, &payload, buffer.write.time(), Some(grant)).await;
             let errno = match &result {
-                // The next daemon sends it.
+                // This daemon is stopping. The write stays in the journal for the next one.
                 Err(Error::Stopped) => return result,
                 Err(error) => Some(error.errno()),
                 Ok(written) => (range.start + written < range.end).then_some(Errno::NOSPC),

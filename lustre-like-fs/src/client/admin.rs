@@ -1,4 +1,4 @@
-//! What an administrator does. The caller checks who may.
+//! Administrative operations. The caller checks permissions.
 
 use super::{Client, ReleaseOnDrop, once};
 use crate::admin::{Call, Findings, Request, Response, Survey};
@@ -126,7 +126,7 @@ impl Client {
             .map(drop)
     }
 
-    /// Holes stay holes.
+    /// Copies a file's data to another inode, keeping its holes.
     async fn copy_data(&self, from: u64, to: u64, size: u64) -> Result<(), Error> {
         let mut offset = 0;
         loop {

@@ -102,7 +102,7 @@ impl Client {
         }
     }
 
-    /// Under the `lock` of [`Client::io_alone`].
+    /// Truncates or extends a file, under the `lock` from [`Client::io_alone`].
     pub(crate) async fn resize(
         &self,
         caller: Caller,

@@ -55,7 +55,7 @@ impl File {
         })
     }
 
-    /// `None` if it is a hole.
+    /// The object of this stripe; `None` if it is a hole.
     pub fn object(&self, stripe: u32) -> Option<ObjectRef> {
         self.map.get(stripe).map(|object| object.reference(self.attr.ino))
     }
@@ -70,7 +70,7 @@ impl File {
 #[derive(Default)]
 pub struct FileCache {
     files: Mutex<HashMap<u64, Arc<File>>>,
-    /// The current copies of the objects for which the inode's list has failed.
+    /// Where objects are now, for those that were not found on the nodes that the inode lists.
     moved: Mutex<HashMap<ObjectId, Vec<NodeId>>>,
 }
 
@@ -103,7 +103,7 @@ pub(super) struct ObjectIo<'a> {
     /// The part of the exposed buffer that a remote server may use for the data.
     pub buffer: Option<Range<usize>>,
     pub exposure: &'a Exposure<'a>,
-    /// Start with a later copy.
+    /// How many copies to skip before the first attempt.
     pub skip: usize,
 }
 
@@ -196,14 +196,15 @@ impl Client {
         Ok(Err(round))
     }
 
-    /// After a round in vain: follows the copies, has damage repaired, and waits for stores that are expected back.
+    /// Retries after every known copy has failed: follows moved copies, has damage repaired, and waits for stores that are
+    /// expected back.
     async fn call_again(&self, file: &File, io: &ObjectIo<'_>, mut round: Round) -> Result<Served, Error> {
         let (object, mut backoff, started, mut has_repaired) =
             (io.request.object, BACKOFF[0], Instant::now(), false);
         loop {
             let placement = self.locate(object).await?;
             if placement.current.is_empty() {
-                // It was never written, and has been dropped.
+                // The object was never written and has been dropped, so it reads as a hole.
                 let is_hole = io
                     .request
                     .call
@@ -256,7 +257,7 @@ impl Client {
     async fn locate(&self, object: ObjectRef) -> Result<Placement, Error> {
         let ask = || self.peers.placement(PlacementRequest { object, ..PlacementRequest::default() });
         let mut placement = ask().await?;
-        // Another request of this node may have assigned it a moment ago.
+        // Another request of this node may have assigned the object a moment ago.
         if let Some(cache) = self.cache().filter(|_| placement.current.is_empty()) {
             cache.flush().await?;
             placement = ask().await?;

@@ -22,11 +22,11 @@ const CLOSING_ATTEMPTS: u32 = 10;
 
 pub struct Locks {
     client: Client,
-    /// By inode number; `None` until the server has sent them.
+    /// This node's locks by inode number; `None` until the server has sent them.
     held: Mutex<Option<HashMap<u64, Vec<FileLock>>>>,
     /// Keeps the changes on one file in order.
     files: FileMutex,
-    /// No change is under way while they are fetched.
+    /// Keeps lock changes out while this node's locks are fetched from the server.
     fetching: RwLock<()>,
 }
 

@@ -1,4 +1,4 @@
-//! What a write takes from a program: its file capabilities, and its set-id bits.
+//! Clears a file's capabilities and set-id bits when it is written.
 
 use super::Client;
 use crate::error::Error;
@@ -13,12 +13,12 @@ const MODE_VALID: Duration = Duration::from_secs(1);
 const CAPABILITIES: &[u8] = b"security.capability";
 const CHECKED_MAX: usize = 4_096;
 
-/// The files with extended attributes that had no capabilities at a ctime.
+/// The files with extended attributes that were found to have no capabilities, each with its ctime at that check.
 #[derive(Default)]
 pub struct Checked(Mutex<HashMap<u64, i64>>);
 
 impl Client {
-    /// Also clears the `bits` of its mode.
+    /// Removes the file's capabilities, and clears `bits` in its mode.
     pub(crate) async fn drop_privileges(&self, ino: u64, bits: impl Fn(&Attr) -> u32) -> Result<(), Error> {
         let mut file = self.file(ino).await?;
         if bits(&file.attr) != 0 || file.fetched.elapsed() >= MODE_VALID {
@@ -45,7 +45,7 @@ impl Client {
         Ok(())
     }
 
-    /// After a change on this node that the server's reply does not show.
+    /// Drops the cached file, after a change on this node that the server's reply does not show.
     pub(crate) fn forget_file(&self, ino: u64) {
         self.files.remove(ino);
     }

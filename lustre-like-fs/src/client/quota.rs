@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 const BLOCK: u64 = 4_096;
-/// No file has it, so no quota.
+/// A uid that owns no file, and so has no quota.
 const NO_USER: u32 = u32::MAX;
 
 /// Credit that has been taken. A settlement waits until it is dropped, when its create or write has happened.
@@ -28,17 +28,17 @@ pub struct Charge {
 #[derive(Default)]
 pub struct Credits {
     held: Mutex<Held>,
-    /// By uid.
+    /// Allows one request for credit at a time for each uid.
     asking: FileMutex,
 }
 
 #[derive(Default)]
 struct Held {
     by_owner: HashMap<Owner, (Usage, Instant)>,
-    /// There were no limits at all then.
+    /// When the leader last replied that there are no limits at all.
     unlimited_at: Option<Instant>,
     round: Round,
-    /// When that settlement reached this client; `None` once [`QuotaCall::Freed`] has been sent since.
+    /// When the settlement of `round` reached this client; `None` once [`QuotaCall::Freed`] has been sent since.
     settled_at: Option<Instant>,
     uses: watch::Sender<()>,
 }
@@ -73,7 +73,7 @@ impl Credits {
         Some(Charge { _use: held.uses.subscribe() })
     }
 
-    /// Returns when all that has been charged has happened.
+    /// Gives up all credit, and returns when the creates and writes already charged have ended.
     pub async fn revoke(&self, round: Round) {
         let new = Held { round, settled_at: Some(Instant::now()), ..Held::default() };
         let old = std::mem::replace(&mut *self.held.lock(), new);
@@ -101,8 +101,8 @@ impl Client {
         }
     }
 
-    /// Whether there are no quotas at all. A call back may have been missed, so that is checked now and then; but in the
-    /// background, since work under a delegation waits for no server.
+    /// Whether there are no quotas at all. A callback may have been missed, so the answer is refreshed now and then; but in
+    /// the background, since work under a delegation waits for no server.
     fn is_unlimited(&self) -> bool {
         let mut held = self.credits.held.lock();
         let Some(asked) = &mut held.unlimited_at else { return false };
@@ -156,7 +156,7 @@ impl Client {
         Box::pin(self.call(idempotent(MetaVerb::Getattr(ino)))).await
     }
 
-    /// For a new inode in `directory`.
+    /// Charges a new inode in `directory`.
     pub(crate) async fn charge_create(
         &self,
         directory: u64,
@@ -170,7 +170,7 @@ impl Client {
         self.charge(Owner { uid: caller.uid, gid, tree }, Usage { bytes: 0, inodes: 1 }).await
     }
 
-    /// For a write at `offset`, or else at the end. One within a file without holes is free.
+    /// Charges a write at `offset`, or else at the end. Overwriting a file without holes is free.
     pub(crate) async fn charge_write(
         &self,
         ino: u64,
@@ -192,7 +192,7 @@ impl Client {
         self.charge(Owner { uid: attr.uid, gid: attr.gid, tree: file.tree }, Usage { bytes, inodes: 0 }).await
     }
 
-    /// For an extended attribute of this size.
+    /// Charges an extended attribute of this size.
     pub(crate) async fn charge_xattr(&self, ino: u64, bytes: u64) -> Result<Option<Charge>, Error> {
         if self.is_unlimited() {
             return Ok(None);
@@ -202,7 +202,7 @@ impl Client {
         self.charge(Owner { uid: attr.uid, gid: attr.gid, tree }, Usage { bytes, inodes: 0 }).await
     }
 
-    /// For giving a file to the group `gid`.
+    /// Charges a file to its new group `gid`.
     pub(crate) async fn charge_group(&self, ino: u64, gid: u32) -> Result<Option<Charge>, Error> {
         if self.is_unlimited() {
             return Ok(None);
@@ -216,7 +216,7 @@ impl Client {
         self.charge(Owner { uid: NO_USER, gid, tree: 0 }, Usage { bytes, inodes: 1 }).await
     }
 
-    /// Those of the directories that contain `ino`, innermost first.
+    /// The quotas of the directories that contain `ino`, innermost first.
     pub(crate) async fn quotas_above(&self, ino: u64) -> Result<Vec<Quota>, Error> {
         match self.inode_of(ino).await {
             Ok(MetadataResponse { tree: 0, .. }) | Err(Error::Errno(Errno::NOENT)) => Ok(Vec::new()),

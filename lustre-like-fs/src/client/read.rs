@@ -28,7 +28,7 @@ impl Client {
     /// # Errors
     /// EIO for corrupt or missing data; a server's errno, or it cannot be reached.
     pub async fn read(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
-        // Makes a mount that buffers writes to the file send them.
+        // The fetch makes a mount that buffers writes to the file send them.
         self.fetch(ino).await?;
         let mut all = Vec::new();
         for start in (0..size).step_by(TRANSFER_BYTES_MAX) {
@@ -43,7 +43,7 @@ impl Client {
         Ok(all)
     }
 
-    /// The same for one transfer, without a copy. The result holds pooled buffers, so it must be dropped soon.
+    /// Like [`Client::read`] for one transfer, without a copy. The result holds pooled buffers, so it must be dropped soon.
     pub(crate) async fn read_pooled(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
         let file = self.file(ino).await?;
         if !file.map.inline.growable && offset >= file.map.inline.length {
@@ -86,7 +86,7 @@ impl Client {
                         .report_damage(&before, stripe, self.copies_of(&before, stripe)[0], cause)
                         .await);
                 }
-                // It was truncated meanwhile.
+                // The file was truncated meanwhile.
                 Some(_) if round == ROUNDS_MAX => {
                     parts.truncate(short + 1);
                     return Ok(parts);
@@ -178,7 +178,7 @@ impl Client {
         }
         let offset = offset.max(file.map.inline.length);
         let call = if hole { ObjectCall::SeekHole } else { ObjectCall::SeekData };
-        // Past its end an object is all hole.
+        // Everything past an object's end is a hole.
         let mut found: Vec<Option<u64>> =
             (0..layout.count()).map(|stripe| hole.then(|| layout.object_length(stripe, offset))).collect();
         for (stripe, response) in
@@ -201,7 +201,7 @@ fn seek_inline(data: &[u8], offset: u64, hole: bool) -> Option<u64> {
     Some(offset.max(index * checksum::BLOCK))
 }
 
-/// `None` for a hole.
+/// The request that reads `piece`; `None` for a hole.
 fn read_request(file: &File, piece: &Piece) -> Option<ObjectRequest> {
     let extent = Extent { offset: piece.object_offset, length: piece.length };
     Some(ObjectRequest::new(file.object(piece.stripe)?, ObjectCall::Read(extent)))

@@ -1,4 +1,4 @@
-//! What `ssi fs` asks: layouts by path, room on the servers.
+//! Queries and settings for `ssi fs`: layouts and copies by path, and free space on the servers.
 
 use super::{Client, idempotent};
 use crate::admin::{Call, Request};
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// `df` reports a server that does not respond instead of waiting for it.
 const STATFS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How something is striped.
+/// How a file or directory is striped.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Striping {
     /// A regular file's layout.
@@ -28,7 +28,7 @@ pub enum Striping {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Copies {
-    /// How many it should have, or new files in a directory.
+    /// How many copies the file should have, or new files in a directory get.
     pub wanted: u32,
     /// By stripe, the nodes with a current copy, its primary first. None for an object that does not exist.
     pub current: Vec<Vec<NodeId>>,
@@ -39,11 +39,11 @@ pub struct Copies {
 pub struct ServerSpace {
     /// The server's node.
     pub node: NodeId,
-    /// Its room, or why it is not known.
+    /// The server's space, or why it is not known.
     pub space: Result<Space, Error>,
 }
 
-/// The filesystem's figures.
+/// Space and inodes of the whole filesystem, for statfs(2).
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Figures {
     /// Room on all object servers that answer, together.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// Beyond this the object that was written longest ago is forgotten.
 const OBJECTS_MAX: usize = 8_192;
-/// No store fails and returns within this time, so a close need not ask again.
+/// No store fails and returns within this time, so a close this soon after a reply need not check the verifiers again.
 const FRESH: Duration = Duration::from_secs(1);
 
 /// Orders the replies to writes.
@@ -20,7 +20,7 @@ pub struct Ticket(u64);
 
 struct Entry {
     losses: u64,
-    /// Of the latest write.
+    /// The sequence number of the latest write.
     ticket: Ticket,
     heard: Option<Instant>,
 }
@@ -61,7 +61,7 @@ impl Client {
         objects.into_iter().for_each(|(object, losses)| _ = unsynced.insert(object, losses, None));
     }
 
-    /// After any reply about a file's objects.
+    /// Checks the verifiers in a reply about a file's objects for lost writes.
     pub(super) fn verify(&self, ino: u64, verifiers: &[Verifier], is_change: bool) {
         let unsynced = &mut *self.unsynced.lock();
         for &Verifier { stripe, losses } in verifiers {
@@ -70,7 +70,7 @@ impl Client {
             let has_lost = known.is_some_and(|known| known < losses);
             #[cfg(test)]
             let has_lost = has_lost && !crate::sim::has(crate::sim::Canary::IgnoresLostWrites);
-            // A reply that was overtaken has a number that is too small already.
+            // A reply that was overtaken has too small a loss count already.
             if has_lost || (is_change && known > Some(losses)) {
                 self.report_loss(unsynced, ino);
             }
@@ -92,13 +92,14 @@ impl Client {
         self.unsynced.lock().last
     }
 
-    /// After a sync of all objects of a file that began at `ticket`. Fails once for a loss, unless a mount has to tell that.
+    /// Ends a sync of all objects of a file that began at `ticket`. Fails once for a lost write, unless a mount reports the
+    /// loss.
     pub(super) fn conclude_sync(&self, ino: u64, ticket: Ticket, synced: &[u32]) -> Result<(), Error> {
         let unsynced = &mut *self.unsynced.lock();
         let covered: Vec<ObjectId> =
             unsynced.of(ino).filter(|(_, entry)| entry.ticket <= ticket).map(|(object, _)| object).collect();
         for object in covered {
-            // After a power cut it was found never to have been written.
+            // An object that was not synced was found, after a power cut, never to have been written.
             if !synced.contains(&object.stripe) {
                 self.report_loss(unsynced, ino);
             }
@@ -107,7 +108,7 @@ impl Client {
         if unsynced.lost.remove(&ino) { Err(Errno::IO.into()) } else { Ok(()) }
     }
 
-    /// Whether a close has anything to wait for or to ask.
+    /// Whether a close has to wait for writes, or to check that none was lost.
     pub(crate) fn has_unsettled_writes(&self, ino: u64) -> bool {
         self.cache().is_some_and(|cache| cache.has_buffers(ino)) || !self.unheard_of(ino).is_empty()
     }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// For how long a grant of room is trusted.
+/// How long a server's grant of space for buffered writes is trusted.
 const ROOM_VALID: Duration = Duration::from_secs(5);
 const MOVES_MAX: usize = 2;
 /// How long a writer waits for a reader's node to take note of a new size.
@@ -62,7 +62,7 @@ impl Client {
         self.write_at_time(ino, offset, payload, 0, None).await
     }
 
-    /// The same, one stripe after the other. So the size that other nodes see never covers bytes that are not stored yet.
+    /// Writes one stripe after the other, so that the size that other nodes see never covers bytes that are not stored yet.
     pub(crate) async fn write_in_order(
         &self,
         ino: u64,
@@ -91,7 +91,7 @@ impl Client {
         .await
     }
 
-    /// Sends a `request` for each piece, so many `at_once`.
+    /// Sends a `request` for each piece, with at most `at_once` in flight.
     async fn write_pieces(
         &self,
         ino: u64,
@@ -349,7 +349,7 @@ impl Client {
         synced.extend(
             self.call_objects(&current, |object| is_new(object).then_some(ObjectCall::Sync(()))).await?,
         );
-        // No server answers for a hole.
+        // Holes have no server to sync.
         let stripes: Vec<u32> =
             synced.iter().filter(|(_, response)| response.protocol != 0).map(|(stripe, _)| *stripe).collect();
         self.conclude_sync(ino, ticket, &stripes)

@@ -52,7 +52,7 @@ impl Files {
             Call::Admin(request) if is_owner => response.admin = self.client.administer(request).await?,
             Call::Admin(request) if is_public(&request) => {
                 response.admin = self.client.administer(request).await?;
-                // They name other users' files.
+                // The problems name other users' files.
                 response.admin.findings.problems.clear();
             }
             Call::Copies(path) => {
@@ -166,7 +166,7 @@ fn supplementary_groups(pid: i32) -> BTreeSet<u32> {
     groups.split_whitespace().filter_map(|gid| gid.parse().ok()).collect()
 }
 
-/// Whether any user may send it.
+/// Whether any user may send this request.
 fn is_public(request: &admin::Request) -> bool {
     match &request.call {
         Some(admin::Call::Survey(survey)) => survey.depth() == Depth::Count,

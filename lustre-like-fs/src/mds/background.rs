@@ -18,7 +18,7 @@ const FILES_PER_ROUND: usize = 256;
 const FILES_PER_BATCH: usize = 32;
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
-/// For work that failed. A new membership view retries at once.
+/// The pause before failed work is retried. A new membership view retries at once.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Pauses in which work gathers into batches. A purge costs a sync.
 const PURGE_PAUSE: Duration = Duration::from_millis(100);
@@ -73,7 +73,7 @@ async fn expire_clients(server: &MetadataServer) {
     }
 }
 
-/// Closes the files of nodes that have ended, and lets replaced files go.
+/// Closes the handles of nodes that have ended, and those that keep files replaced by a rename.
 async fn close_handles(server: &MetadataServer) {
     let (mut views, mut view_changed) = (server.peers.watch(), true);
     loop {
@@ -170,8 +170,8 @@ async fn record_sizes(server: &MetadataServer) {
     }
 }
 
-/// The same after the objects were synced and given a new version. From then on their absence is an error, and not the result
-/// of a power cut, and so is an older copy. Files that stay open come up again at every retry.
+/// Like `record_sizes`, after syncing the objects and giving them a new version. From then on a missing object or an older
+/// copy is an error, and not the result of a power cut. Files that stay open come up again at every retry.
 async fn confirm_objects(server: &MetadataServer) {
     loop {
         let due = logged(server.namespace(|namespace| Ok(namespace.index.unsynced.len())));
@@ -205,7 +205,7 @@ pub(super) async fn ask(
     server.ask_stores(asked, None, call).await
 }
 
-/// Of files that are open and were seen on disk, those that have changed since their versions.
+/// Filters open files that were seen on disk down to those that have changed since they got their versions.
 async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Result<Vec<Inode>, Error> {
     let answers = ask(server, &inodes, ObjectCall::Stat).await?;
     let is_changed = |copies: &Copies| {
@@ -319,7 +319,7 @@ fn record_version(
     })
 }
 
-/// The stat of the best current copy, and the nodes whose copies differ or were not seen. `None`: it has to wait.
+/// The stat of the best current copy, and the nodes whose copies differ or were not seen. `None`: decide later.
 fn judge(copies: &Copies, answers: &Answers) -> Option<(ObjectStat, Vec<NodeId>)> {
     let result =
         |node: &NodeId| answers.get(copies.object.into(), *node).map(|seen| seen.map(|seen| seen.stat));
@@ -328,7 +328,7 @@ fn judge(copies: &Copies, answers: &Answers) -> Option<(ObjectStat, Vec<NodeId>)
     let differs =
         |node: &NodeId| !result(node).is_some_and(|stat| stat.is_ok_and(|stat| stat.state == best.state));
     let differing: Vec<NodeId> = copies.current.iter().copied().filter(differs).collect();
-    // A copy that was not seen is better than a lost one.
+    // A copy whose store did not answer may be better than a lost one, so wait for it.
     let must_wait =
         |node: &NodeId| best.state() == ObjectState::Lost || result(node) == Some(Err(Failure::NoAnswer));
     (!differing.iter().any(must_wait)).then_some((best, differing))

@@ -17,9 +17,9 @@ pub const NAME_BYTES_MAX: usize = 255;
 /// What a request has read from the store.
 #[derive(Default)]
 pub struct Reads {
-    /// The inodes whose cache locks cover it.
+    /// The inodes whose cache locks cover what was read.
     pub inos: Vec<u64>,
-    /// The single records.
+    /// The keys that were read one by one.
     pub keys: Vec<Vec<u8>>,
 }
 
@@ -27,7 +27,7 @@ pub struct Reads {
 pub struct Change<'a, S> {
     store: &'a S,
     writes: Batch,
-    /// Recorded if it is set.
+    /// What the request reads, if that is being recorded.
     pub(super) reads: Option<RefCell<Reads>>,
     /// The time that the request is stamped with, nanoseconds since 1970.
     pub now: i64,
@@ -38,7 +38,7 @@ pub struct Change<'a, S> {
     /// Where objects of new files may go.
     pub servers: &'a [NodeId],
     pub(crate) racks: &'a Racks,
-    /// The default number of their copies.
+    /// The default number of copies of new files.
     pub(crate) copies: u32,
     /// See [`super::Namespace::keep_replaced_files`].
     pub keeps_replaced: bool,
@@ -166,7 +166,7 @@ impl<'a, S: Store> Change<'a, S> {
         self.erase(record::listing_key(directory.ino, link.cookie));
     }
 
-    /// Lets an existing name stand for another inode; its place in the order stays.
+    /// Points an existing name at another inode. The name keeps its place in listings.
     pub(super) fn turn_name(&mut self, directory: &mut Inode, name: &[u8], link: &Link, ino: u64, kind: u32) {
         // `next_cookie - entries` counts the names that were removed or replaced.
         directory.next_cookie += 1;
@@ -182,7 +182,7 @@ impl<'a, S: Store> Change<'a, S> {
         directory.ctime = self.now;
     }
 
-    /// One name of `inode` is gone: with the last name, and if nobody has it open, it goes too.
+    /// Drops one link to `inode`. With the last link the inode is destroyed, unless it is open.
     pub(super) fn drop_link(&mut self, mut inode: Inode) -> Result<(), Error> {
         inode.nlink = inode.nlink.saturating_sub(1);
         inode.ctime = self.now;
@@ -193,7 +193,7 @@ impl<'a, S: Store> Change<'a, S> {
         self.destroy(&inode)
     }
 
-    /// Removes the inode with all that hangs on it; its objects are noted for the purge.
+    /// Removes the inode with all its records, and queues its objects for the purge.
     pub(super) fn destroy(&mut self, inode: &Inode) -> Result<(), Error> {
         self.erase(record::inode_key(inode.ino));
         for (key, _) in self.xattrs(inode)? {
@@ -232,7 +232,7 @@ impl<'a, S: Store> Change<'a, S> {
     }
 }
 
-/// The place in a request, its name checked.
+/// The entry name in a request, once it is checked.
 pub(super) fn named(place: Option<&Place>) -> Result<&Place, Error> {
     let place = place.ok_or(Error::Errno(Errno::INVAL))?;
     check_name(&place.name)?;
@@ -242,7 +242,7 @@ pub(super) fn named(place: Option<&Place>) -> Result<&Place, Error> {
     Ok(place)
 }
 
-/// Whether `name` can be one.
+/// Fails unless `name` is a valid name of a directory entry.
 pub(super) fn check_name(name: &[u8]) -> Result<(), Error> {
     if name.len() > NAME_BYTES_MAX {
         return Err(Errno::NAMETOOLONG.into());

@@ -28,7 +28,7 @@ pub struct Placements {
     pub(super) registering: tokio::sync::Mutex<()>,
 }
 
-/// What a store has said of its copy.
+/// What a store has reported about its copy of an object.
 #[derive(Clone, Copy)]
 pub struct Seen {
     pub stat: ObjectStat,
@@ -45,7 +45,7 @@ pub enum Failure {
 pub struct Answers(HashMap<(ObjectId, NodeId), Result<Seen, Failure>>);
 
 impl Answers {
-    /// `None` if it was not asked.
+    /// The node's reply about the object; `None` if it was not asked.
     pub fn get(&self, object: ObjectId, node: NodeId) -> Option<Result<Seen, Failure>> {
         self.0.get(&(object, node)).copied()
     }
@@ -119,7 +119,7 @@ impl MetadataServer {
         if failed.is_empty() || !placement.has(from.node) {
             return Ok(placement);
         }
-        // A store that is out of service is not believed against one that is in it.
+        // A node whose store is out of service cannot have a copy on a working store marked stale.
         let is_up = |node: &NodeId| self.store_state(*node) == StoreState::Up;
         if !is_up(&from.node) && failed.iter().any(|node| placement.has(*node) && is_up(node)) {
             failed = vec![from.node];
@@ -128,7 +128,7 @@ impl MetadataServer {
         self.placement(object)
     }
 
-    /// False if that would leave no current copy.
+    /// Marks the copies on `nodes` stale. False if that would leave no current copy.
     pub(super) async fn mark_stale(&self, object: ObjectId, nodes: &[NodeId]) -> Result<bool, Error> {
         let _file = self.placements.files.lock(object.ino).await;
         self.mark_locked(object, nodes).await
@@ -173,7 +173,7 @@ impl MetadataServer {
         Ok((self.placement(object)?, rebuild))
     }
 
-    /// Makes the copy current if it `is_complete` and nothing has come between.
+    /// Makes the rebuilt copy current if it `is_complete` and the placement has not changed meanwhile.
     pub(super) async fn end_rebuild(
         &self,
         object: ObjectId,

@@ -15,7 +15,7 @@ const KEPT: Duration = Duration::from_secs(60);
 pub struct Departures(Mutex<HashMap<ClientId, Duration>>);
 
 impl Departures {
-    /// `None` if it was not seen.
+    /// When the client's node ended; `None` if this node did not see that.
     pub fn time_of(&self, client: ClientId) -> Option<Duration> {
         self.0.lock().get(&client).copied()
     }

@@ -12,10 +12,10 @@ use base::NodeId;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A request helps with the count for so long.
+/// How long a health request spends on counting files.
 const COUNT_TIME: Duration = Duration::from_secs(1);
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
-/// Of each kind.
+/// The most problems of each kind that are listed.
 const PROBLEMS_MAX: usize = 100;
 /// A store with less than a tenth left is nearly full, unless that is more than this.
 const AMPLE_BYTES: u64 = 20 << 30;
@@ -31,7 +31,7 @@ pub async fn count_files(server: &MetadataServer) {
 }
 
 impl MetadataServer {
-    /// True if the numbers are final.
+    /// Counts files for up to `time`. True if the numbers are final.
     async fn count(&self, time: Duration) -> Result<bool, Error> {
         let started = Instant::now();
         loop {

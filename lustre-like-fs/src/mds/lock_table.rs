@@ -15,16 +15,16 @@ use std::time::Duration;
 /// An inode is contended after so many revocations within the window.
 const REVOCATIONS_MAX: u32 = 4;
 const WINDOW: Duration = Duration::from_millis(500);
-/// It stays so for this long after the last change that followed another client's access.
+/// An inode stays contended for this long after the last change that followed another client's access.
 const CONTENDED_FOR: Duration = Duration::from_millis(100);
-/// Beyond this only the locks that I/O needs are granted.
+/// With more locked inodes, only the locks that I/O needs are granted.
 const INODES_MAX: usize = 2_000_000;
 
 #[derive(Clone, Copy)]
 pub struct Holder {
     pub client: ClientId,
     pub mode: Mode,
-    /// The latest request that relies on it.
+    /// The latest request that relies on the lock.
     number: RequestNumber,
     pub is_being_revoked: bool,
 }
@@ -101,7 +101,7 @@ impl LockTable {
         }
     }
 
-    /// The caller has cleared the way.
+    /// Records a lock. The caller has revoked all conflicting ones.
     pub fn grant(&mut self, ino: u64, client: ClientId, mode: Mode, number: RequestNumber) {
         let holders = self.holders.entry(ino).or_insert_with(|| Vec::with_capacity(1));
         match holders.iter_mut().find(|holder| holder.client == client) {

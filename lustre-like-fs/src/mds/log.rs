@@ -20,7 +20,7 @@ pub struct Term {
     pub log: Box<dyn Log>,
     /// The records that the log has applied.
     pub applied: Box<dyn Store>,
-    /// The index of the log at the start.
+    /// The log's index at the start of the term.
     pub base: u64,
     pub directory: PathBuf,
 }

@@ -27,7 +27,7 @@ use std::collections::{HashMap, VecDeque};
 /// Replies kept for each source of changes. A mount has far fewer requests under way.
 pub const REPLIES_PER_SOURCE_MAX: usize = 4_096;
 const INOS_RESERVED: u64 = 1 << 16;
-/// A client gets so many at a time.
+/// How many inode numbers a client gets at a time.
 const INOS_PER_CLIENT: u64 = 4_096;
 const REPLACED_KEPT_NS: u64 = 3_000_000_000;
 
@@ -36,13 +36,13 @@ pub struct Namespace<S> {
     store: S,
     servers: Vec<NodeId>,
     pub(super) racks: Racks,
-    /// From the first [`Namespace::count`] on.
+    /// Counts of degraded files, kept from the first [`Namespace::count`] on.
     pub(super) census: Option<census::Census>,
     /// The kept replies of each source, oldest first.
     kept: HashMap<(u32, u64), VecDeque<u64>>,
     pub(super) index: Index,
     keeps_replaced: bool,
-    /// If it is set, the directories that batches have renamed.
+    /// The directories that batches have renamed, if those are being recorded.
     pub(super) moved: Option<Vec<MovedDirectory>>,
 }
 
@@ -156,7 +156,7 @@ impl<S: Store> Namespace<S> {
         &self.store
     }
 
-    /// Not for commits, which the index has to follow.
+    /// Do not commit through this: the index would miss the batch.
     pub(super) fn store_mut(&mut self) -> &mut S {
         &mut self.store
     }
@@ -246,7 +246,7 @@ impl<S: Store> Namespace<S> {
         self.store.read(&key)?.map(|value| super::change::decode(&key, &value)).transpose()
     }
 
-    /// Those of them that exist.
+    /// The inodes with these numbers, skipping those that do not exist.
     pub(super) fn inodes(&self, inos: &[u64]) -> Result<Vec<Inode>, Error> {
         inos.iter().filter_map(|&ino| self.inode(ino).transpose()).collect()
     }
@@ -411,7 +411,7 @@ impl<S: Store> Namespace<S> {
         self.index.unsynced.retry();
     }
 
-    /// The objects of these files are gone.
+    /// Removes files whose objects have been destroyed from the purge queue.
     ///
     /// # Errors
     /// The store cannot be written.

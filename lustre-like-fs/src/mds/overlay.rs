@@ -18,7 +18,7 @@ pub type BatchNumber = u64;
 
 pub struct Overlay<S> {
     applied: S,
-    /// Oldest first.
+    /// The uncommitted batches, merged into log entries, oldest first.
     groups: VecDeque<Group>,
     last: BatchNumber,
 }
@@ -51,7 +51,7 @@ impl<S> Overlay<S> {
         Some((&group.rows, group.last))
     }
 
-    /// That entry has been applied.
+    /// Drops the proposed entry, which the log has applied.
     pub fn applied(&mut self) {
         self.groups.pop_front();
     }

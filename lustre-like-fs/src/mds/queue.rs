@@ -29,12 +29,12 @@ impl Queue {
         self.due.contains(&ino) || self.taken.contains(&ino)
     }
 
-    /// Taken or not.
+    /// All queued files, including those that are handed out.
     pub fn all(&self) -> Vec<u64> {
         self.due.union(&self.taken).copied().collect()
     }
 
-    /// They are not handed out again before [`Queue::retry`] or [`Queue::set`].
+    /// Hands out up to `limit` files. They are not handed out again before [`Queue::retry`] or [`Queue::set`].
     pub fn take(&mut self, limit: usize) -> Vec<u64> {
         let inos: Vec<u64> = std::iter::from_fn(|| self.due.pop_first()).take(limit).collect();
         self.taken.extend(&inos);

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 /// A client that takes longer to give its credit back keeps it.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// Between two settlements, since each has all clients send what they buffer.
+/// The least time between two settlements, since each makes all clients send what they buffer.
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 const FILES_PER_PAGE: usize = 256;
 
@@ -40,10 +40,10 @@ pub struct Quotas {
     tree_finished: Notify,
 }
 
-/// What the limits on an owner leave.
+/// How much more an owner may use within its limits.
 struct Room {
     subjects: Vec<Subject>,
-    /// By the recorded usage.
+    /// The upper bound, from the recorded usage alone.
     at_most: Usage,
     at_least: Usage,
 }
@@ -232,7 +232,7 @@ impl MetadataServer {
             })? {
                 return Ok(());
             }
-            // This leader may have stopped.
+            // Wait with a timeout: this leader may have stopped.
             let _ = timeout(ANSWER_WAIT, finished).await;
         }
     }

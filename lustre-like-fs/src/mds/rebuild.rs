@@ -36,7 +36,7 @@ const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
 const IDLE_CHECK: Duration = Duration::from_secs(1);
 const MARKS_PER_PAGE: usize = 256;
 
-/// The files that may need a step.
+/// The files whose copies may have to be added, moved or removed.
 #[derive(Default)]
 pub struct Backlog {
     due: Mutex<Files>,
@@ -100,7 +100,7 @@ impl MetadataServer {
         Ok(stores)
     }
 
-    /// With the time for which it has been out of service.
+    /// The store's state, and for how long it has been out of service.
     fn store_health(&self, node: NodeId) -> Result<(Health, Duration), Error> {
         let (record, delay) = self
             .namespace(|namespace| Ok((namespace.node(node), namespace.index.settings.rebuild_delay_s())))?;
@@ -223,7 +223,7 @@ impl MetadataServer {
         self.run(|change| change.move_stale_copy(object, node, false)).await
     }
 
-    /// Returns the damage that no copy could repair.
+    /// Copies an object to `target`. Returns the damage that no copy could repair.
     async fn copy(&self, copies: &Copies, target: NodeId, is_throttled: bool) -> Result<Vec<Damage>, Error> {
         let (object, stores) = (ObjectId::from(copies.object), self.stores()?);
         let (lost, rest) =
@@ -261,7 +261,7 @@ impl MetadataServer {
         };
         let copied = copied.await;
         let ended = self.end_rebuild(object, rebuild, copied.is_ok()).await;
-        // The source may be what is wrong.
+        // The source copy may be the one at fault.
         if let Err(Error::Directory { .. }) = copied {
             self.scrubs.suspect(object);
         }

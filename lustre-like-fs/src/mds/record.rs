@@ -102,16 +102,16 @@ pub struct Inode {
     /// Open handles that may write.
     #[prost(uint32, tag = "18")]
     pub writers: u32,
-    /// The name that it was given last, for messages.
+    /// The inode's most recent name, for messages.
     #[prost(message, optional, tag = "19")]
     pub last_name: Option<Place>,
-    /// Spares the search for them.
+    /// Lets readers skip the search for extended attributes.
     #[prost(bool, tag = "20")]
     pub never_had_xattrs: bool,
     /// Made with O_TMPFILE and not linked yet.
     #[prost(bool, tag = "21")]
     pub awaits_name: bool,
-    /// Of a file's data, or of new files in a directory; 0: as the filesystem's settings say.
+    /// The number of copies of a file's data, or of new files in a directory; 0: as the filesystem's settings say.
     #[prost(uint32, tag = "22")]
     pub copies: u32,
     /// The nearest directory with a quota that contains it, or is it; 0: none.
@@ -126,13 +126,13 @@ pub struct Inode {
 pub(crate) struct QuotaRecord {
     #[prost(message, required, tag = "1")]
     pub limits: Limits,
-    /// Of a directory: the [`Inode::tree`] of its parent.
+    /// For a directory quota: the [`Inode::tree`] of the directory's parent.
     #[prost(uint64, tag = "2")]
     pub outer: u64,
-    /// The inodes below that directory do not all have their tree yet.
+    /// The inodes below the directory are still being assigned to their tree.
     #[prost(bool, tag = "3")]
     pub is_changing: bool,
-    /// They get the outer one, and then this record goes.
+    /// The quota is being removed: the inodes get the `outer` tree, and then this record is deleted.
     #[prost(bool, tag = "4")]
     pub is_removed: bool,
 }
@@ -170,10 +170,10 @@ pub(crate) struct Locks {
 pub(crate) struct NodeRecord {
     #[prost(bool, tag = "1")]
     pub accepts_objects: bool,
-    /// Its incarnation, if that may hold cache locks.
+    /// The node's incarnation, if that may hold cache locks.
     #[prost(uint64, optional, tag = "4")]
     pub cache_user: Option<u64>,
-    /// The number of that client's latest flush.
+    /// The request number of the node's latest flush.
     #[prost(uint64, tag = "5")]
     pub flushed: u64,
     /// The incarnation in which its object server last registered.
@@ -182,12 +182,12 @@ pub(crate) struct NodeRecord {
     /// The identity of its object store; 0 if it never had one.
     #[prost(fixed64, tag = "7")]
     pub store: u64,
-    /// That store is out of service.
+    /// The node's object store is out of service.
     #[prost(bool, tag = "8")]
     pub has_failed: bool,
     #[prost(bool, tag = "9")]
     pub draining: bool,
-    /// These four as in its [`crate::rpc::Registration`].
+    /// This field and the next three are copied from the node's [`crate::rpc::Registration`].
     #[prost(uint32, tag = "10")]
     pub format: u32,
     #[prost(uint64, tag = "11")]
@@ -196,13 +196,14 @@ pub(crate) struct NodeRecord {
     pub has_lost_writes: bool,
     #[prost(bool, tag = "13")]
     pub is_stalled: bool,
-    /// The greatest that the store has reported.
+    /// The greatest generation that the store has reported.
     #[prost(uint64, tag = "14")]
     pub generation: u64,
-    /// It has been rolled back, and its old copies are not all marked yet.
+    /// The store has been rolled back, and its old copies are not all marked stale yet.
     #[prost(bool, tag = "15")]
     pub is_unverified: bool,
-    /// The generation that it had before, and the time. A generation in between is that of the original.
+    /// The store's generation before the rollback; the next field has the time. A generation in between belongs to the
+    /// original store.
     #[prost(uint64, tag = "16")]
     pub rolled_back_from: u64,
     #[prost(uint64, tag = "17")]
@@ -212,7 +213,7 @@ pub(crate) struct NodeRecord {
 /// What is known of an object besides its inode. No cache lock covers it, so it can change while the file is written.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct ObjectHistory {
-    /// These two as in [`crate::rpc::Placement`].
+    /// This field and the next are as in [`crate::rpc::Placement`].
     #[prost(uint64, tag = "1")]
     pub version: u64,
     #[prost(uint64, tag = "2")]
@@ -233,7 +234,7 @@ pub(crate) struct ObjectHistory {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct DamageRecord {
-    /// Where the step of the scrub began that found it.
+    /// The start of the scrub step that found the damage.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     #[prost(string, tag = "2")]
@@ -243,19 +244,19 @@ pub(crate) struct DamageRecord {
 /// The background scrub. Times are seconds since 1970.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub(crate) struct ScrubRecord {
-    /// 0: never.
+    /// Seconds between the starts of two scrubs; 0: never.
     #[prost(uint64, optional, tag = "1", default = "604800")]
     pub interval_s: Option<u64>,
     #[prost(uint64, tag = "2")]
     pub started_s: u64,
     #[prost(uint64, tag = "3")]
     pub finished_s: u64,
-    /// Where the one under way goes on.
+    /// Where the running scrub continues.
     #[prost(message, optional, tag = "4")]
     pub next: Option<crate::admin::Cursor>,
 }
 
-/// What a name stands for.
+/// The inode that a directory entry refers to.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Link {
     /// The inode.
@@ -269,7 +270,7 @@ pub struct Link {
     pub cookie: u64,
 }
 
-/// A name in the order of its directory.
+/// A directory entry, stored under its cookie for listings.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Listed {
     /// The inode.
@@ -283,7 +284,7 @@ pub struct Listed {
     pub name: Vec<u8>,
 }
 
-/// Numbers of the whole filesystem.
+/// The inode counters of the whole filesystem.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Counters {
     /// The inode number to be given out next.

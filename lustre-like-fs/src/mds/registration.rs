@@ -23,13 +23,13 @@ const FILES_PER_PAGE: usize = 256;
 #[derive(Clone, Copy)]
 struct Absence {
     node: NodeId,
-    /// Under which it answers now.
+    /// The `run` of the store's new registration.
     run: u64,
     /// Synced writes may be gone.
     is_rolled_back: bool,
     /// Unsynced writes may be gone.
     has_lost_writes: bool,
-    /// It had synced everything when it stopped.
+    /// The store had synced everything when it stopped.
     is_clean: bool,
 }
 
@@ -45,7 +45,7 @@ impl MetadataServer {
         // Of two servers that have crashed, the second must see the first as running.
         let turn = if is_quick { None } else { Some(self.placements.registering.lock().await) };
         let old = record()?;
-        // It may have been overtaken, or the node's clock was set back.
+        // A smaller run means that this request was overtaken, or that the node's clock was set back.
         if new.run < old.run
             && new.run != 0
             && self.identify(from.node).await?.is_none_or(|now| now.run != new.run)
@@ -63,7 +63,7 @@ impl MetadataServer {
         self.namespace(|namespace| {
             let old = namespace.node(from.node);
             if old.registered != from.incarnation || old.has_failed || is_rolled_back {
-                // Its copies of these may have become shorter than their recorded sizes.
+                // The store's copies of unsynced files may have become shorter than their recorded sizes.
                 namespace.index.closed.extend(namespace.index.unsynced.all());
             }
             namespace.put_node(from.node, registered(old, &new, from, is_rolled_back))
@@ -106,7 +106,7 @@ impl MetadataServer {
     ) -> Result<(), Error> {
         let (node, has_restarted) = (from.node, old.registered != from.incarnation);
         let is_replaced = ![0, old.store].contains(&new.store);
-        // A server that tells nothing may have lost anything.
+        // A server that reports no format or no store may have lost anything.
         let was_dirty = new.was_dirty || new.format == 0 || new.store == 0;
         let has_lost_writes = (has_restarted && was_dirty)
             || new.has_lost_writes
@@ -120,7 +120,7 @@ impl MetadataServer {
         if is_rolled_back {
             tracing::error!(%node, "its object store has returned with older contents; the copies that are out of date serve nothing");
         }
-        // What format 2 has left has no versions that could tell.
+        // Copies from format 2 have no versions that could show a rollback.
         if is_replaced || (is_rolled_back && new.generation == 0) {
             self.mark_all_on(node).await?;
         }
@@ -162,7 +162,8 @@ impl MetadataServer {
         self.ask_stores(asked, Some((absence.node, absence.run)), ObjectCall::Stat).await
     }
 
-    /// Every copy has all synced data. So the returning one stays if no other runs, and that is looked at when it returns.
+    /// Decides whether a returning store's copy stays current. Every copy has all synced data, so it stays if no other
+    /// copy's server runs; those are checked when they return.
     async fn review_object(&self, copies: &Copies, absence: Absence, answers: &Answers) -> Result<(), Error> {
         let (object, node) = (ObjectId::from(copies.object), absence.node);
         let history = self.namespace(|namespace| namespace.history(object))?;
@@ -201,7 +202,8 @@ impl MetadataServer {
             namespace.update_history(object, |history| {
                 history.losses += u64::from(absence.has_lost_writes);
                 history.is_contested = is_shared;
-                // Nothing tells whether the last copy has what was synced since its version. So it gets one that it has not.
+                // The last copy may lack what was synced since its version. So the object gets a version that this copy
+                // does not have.
                 if absence.is_rolled_back {
                     history.former_version = history.former_version.or(Some(history.version));
                     history.version = (history.version + 1).max(now_ns().unsigned_abs());
@@ -215,7 +217,7 @@ impl MetadataServer {
         })
     }
 
-    /// The store that a rolled-back one had replaced is back.
+    /// Undoes a rollback's effects when the original store, which an older snapshot had replaced, is back.
     fn trust_again(&self, node: NodeId) -> Result<(), Error> {
         self.namespace(|namespace| {
             for object in namespace.index.damaged.keys().copied().collect::<Vec<_>>() {
@@ -250,7 +252,8 @@ impl MetadataServer {
         })
     }
 
-    /// The node has no placement yet, and one that names too many copies does the others no harm.
+    /// Marks all copies on `node` stale, without invalidating placements: the node has none yet, and one that names too
+    /// many copies does the other nodes no harm.
     async fn mark_all_on(&self, node: NodeId) -> Result<(), Error> {
         let mut next = 0;
         while let Some(inodes) = self.next_inodes(&mut next).await? {
@@ -262,7 +265,8 @@ impl MetadataServer {
         Ok(())
     }
 
-    /// It asks, because after a power cut the view shows nodes as UP that are not.
+    /// Whether the node still runs the store that it registered. Asks the node, because after a power cut the view shows
+    /// nodes as UP that are not.
     async fn runs_as_registered(&self, node: NodeId) -> Result<bool, Error> {
         let Some(found) = self.identify(node).await? else { return Ok(false) };
         let record = self.namespace(|namespace| Ok(namespace.node(node)))?;

@@ -42,7 +42,7 @@ const WITNESS_INTERVAL: Duration = Duration::from_secs(10);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// A store that takes longer to open does not hold up the node's other servers and its client.
 const OPEN_WAIT: Duration = Duration::from_secs(10);
-/// Between two looks at the disk's space while the store does not grow: if space is tight, and otherwise.
+/// The interval between checks of free space while the store does not grow: if space is tight, and otherwise.
 const SPACE_INTERVALS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)];
 const SPACE_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
@@ -82,7 +82,7 @@ pub struct Member {
     witness: Witness,
     generation: u64,
     exports: Exports,
-    /// Sending ends a fetch.
+    /// A send on this channel cancels a running snapshot fetch.
     closing: watch::Sender<()>,
 }
 
@@ -192,7 +192,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Blocks.
+    /// Opens the store and starts its Raft log. Blocks.
     fn open_member(&self, runtime: tokio::runtime::Handle) -> Result<Option<Member>, Error> {
         let (directory, node, invited) = (self.directory.clone(), self.peers.local(), *self.invited.borrow());
         let has_failed = self.problem().is_some();
@@ -299,7 +299,7 @@ impl Replica {
         }
     }
 
-    /// Returns why it could not go on.
+    /// Serves as leader for one term. Returns why it could not go on.
     async fn lead(&self, member: &Arc<Member>, term: replog::Term) -> Error {
         if term.0 > 1 {
             sleep(server::TAKEOVER_DELAY).await;

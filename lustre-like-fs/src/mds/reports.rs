@@ -26,7 +26,7 @@ struct Heard {
     report: Option<(Instant, Report)>,
     /// The stores that this node has accused, and when.
     accused: BTreeMap<NodeId, Instant>,
-    /// Its store was taken out of service because of its paths to these.
+    /// The nodes that this node could not reach, for which its store was taken out of service.
     must_reach: BTreeSet<NodeId>,
 }
 
@@ -50,7 +50,7 @@ impl Reports {
             .map(|(_, report)| report.clone())
     }
 
-    /// As last heard.
+    /// The store's space, as last reported.
     pub fn space(&self, node: NodeId) -> Option<Space> {
         self.0.lock().get(&node)?.report.as_ref()?.1.space
     }
@@ -63,7 +63,7 @@ impl Reports {
         self.0.lock().get(&node).map(|heard| heard.must_reach.iter().copied().collect()).unwrap_or_default()
     }
 
-    /// True if that makes the store full, or no longer.
+    /// Records the store's space. True if it has become full, or is full no longer.
     pub fn set_space(&self, node: NodeId, space: Space) -> bool {
         let was_full = self.is_full(node);
         let mut heard = self.0.lock();

@@ -209,7 +209,7 @@ impl MetadataServer {
         Ok(damage)
     }
 
-    /// Some megabytes of it. `None` if the object is gone, or no copy is in service.
+    /// Scrubs some megabytes of an object. `None` if the object is gone, or no copy is in service.
     pub(super) async fn scrub_step(
         &self,
         object: ObjectId,
@@ -236,7 +236,7 @@ impl MetadataServer {
         Ok(Some(response))
     }
 
-    /// After a step from `offset` on that has repaired what it could.
+    /// Records the damage that a scrub step from `offset` on could not repair.
     pub(super) fn note_damage(
         &self,
         object: ObjectId,

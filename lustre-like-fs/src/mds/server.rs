@@ -38,14 +38,14 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 
-/// After this a waiter asks again.
+/// After this time a request that waits for a file lock returns, and its client asks again.
 const LOCK_WAIT: Duration = Duration::from_secs(2);
 /// The kernel releases a file in the background, at most so long after close(2) has returned.
 const CLOSING: Duration = Duration::from_millis(200);
-/// The most that a client holds back before it has to flush.
+/// The most bytes of changes that a client holds back before it has to flush.
 const CREDIT_MAX: u64 = 1 << 20;
 const CALLBACK_RETRY: Duration = Duration::from_millis(100);
-/// The log's word that this node leads is trusted for so long, and a new leader waits for longer.
+/// A confirmation that this node leads is trusted for this long, and a new leader waits for longer.
 const LEADERSHIP_VALID: Duration = Duration::from_millis(150);
 pub const TAKEOVER_DELAY: Duration = Duration::from_millis(200);
 
@@ -57,10 +57,10 @@ pub struct MetadataServer {
     /// `None` once stopped.
     core: Mutex<Option<Core>>,
     log: Box<dyn Log>,
-    /// The index of the log at the start.
+    /// The log's index at the start of the term.
     base: u64,
     commit_due: Notify,
-    /// `None` once stopped.
+    /// The latest committed batch; `None` once stopped.
     committed: watch::Sender<Option<BatchNumber>>,
     leads_until: Mutex<Duration>,
     pub(super) peers: Peers,
@@ -96,7 +96,7 @@ impl Core {
     }
 }
 
-/// Leaves the queue when it is dropped.
+/// A request's place in the wait queue, which it leaves on drop.
 struct Queued<'a> {
     server: &'a MetadataServer,
     ticket: Option<Ticket>,
@@ -111,7 +111,7 @@ impl Drop for Queued<'_> {
 }
 
 impl MetadataServer {
-    /// Blocks.
+    /// Opens the namespace for one term as leader. Blocks.
     pub fn open(term: Term, peers: Peers, departures: Arc<Departures>) -> Result<Arc<MetadataServer>, Error> {
         let Term { log, applied, base, directory } = term;
         let mut namespace = Namespace::open(Overlay::new(applied), now_ns())?;
@@ -223,7 +223,7 @@ impl MetadataServer {
         Ok(clients)
     }
 
-    /// For work that no cache lock concerns.
+    /// Runs work on the namespace that no cache lock concerns.
     pub(super) fn namespace<T>(
         &self,
         work: impl FnOnce(&mut Namespace<LeaderStore>) -> Result<T, Error>,
@@ -279,7 +279,7 @@ impl MetadataServer {
         }
     }
 
-    /// An idempotent change of the server's own.
+    /// Runs an idempotent change that the server makes on its own behalf.
     pub(super) async fn run<T>(
         &self,
         work: impl Fn(&mut Change<'_, LeaderStore>) -> Result<T, Error>,
@@ -449,7 +449,7 @@ impl MetadataServer {
         Ok(response)
     }
 
-    /// The requests that never wait for a lock.
+    /// Handles the cache protocol's requests that never wait for a lock.
     fn manage_cache(
         &self,
         client: ClientId,

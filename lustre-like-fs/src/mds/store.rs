@@ -1,4 +1,4 @@
-//! Where metadata rests: an ordered map of small records, changed by atomic batches.
+//! The metadata store: an ordered map of small records, changed by atomic batches.
 //!
 //! Two of them: [`Memory`] for tests of the core, [`Disk`] (fjall) for the server. A batch is in the operating system's
 //! hands when `commit` returns (it survives SIGKILL of the daemon) and on disk after `persist`.
@@ -41,7 +41,7 @@ pub trait Store: Send + 'static {
     fn commit(&mut self, batch: Batch) -> Result<(), Error>;
 }
 
-/// A store that forgets.
+/// A store in memory, for tests.
 #[derive(Debug, Default)]
 pub struct Memory {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
@@ -76,7 +76,7 @@ pub struct Disk {
     activity: Arc<Activity>,
 }
 
-/// The right to make a [`Disk`]'s commits durable from another thread.
+/// A handle that makes a [`Disk`]'s commits durable from another thread.
 #[derive(Clone)]
 pub struct Persist {
     database: fjall::Database,

@@ -135,7 +135,7 @@ impl MetadataServer {
         self.ask_stores(asked, None, ObjectCall::Stat).await
     }
 
-    /// `None` if every object has a copy in service.
+    /// Why a file is unavailable; `None` if every object has a copy in service.
     pub(super) fn why_unavailable(&self, inode: &Inode, stores: &Stores) -> Result<Option<String>, Error> {
         let lacks = |copies: &Copies| !copies.current.iter().any(|node| stores.serves(*node));
         Ok(self.namespace(|namespace| Ok(namespace.copies_in(inode).find(lacks)))?.map(|copies| {
@@ -144,7 +144,7 @@ impl MetadataServer {
         }))
     }
 
-    /// Returns where to go on.
+    /// Surveys one file. Returns the cursor at which to continue.
     async fn survey_file(
         &self,
         inode: &Inode,
@@ -202,7 +202,7 @@ impl MetadataServer {
                 next =
                     response.offset.map_or(next, |offset| Cursor { stripe: object.stripe, offset, ..next });
             }
-            // It has been removed or moved since.
+            // The object has been removed or moved meanwhile.
             Ok(None) | Err(Error::Errno(crate::rpc::MISDIRECTED)) => {}
             Err(Error::Stopped) => return Err(Error::Stopped),
             Err(error) => self.note(
@@ -215,7 +215,7 @@ impl MetadataServer {
         Ok(next)
     }
 
-    /// A file that is gone has no problem.
+    /// Adds a problem to the findings, unless the file is gone.
     pub(super) fn note(&self, findings: &mut Findings, ino: u64, what: String, repaired: bool) {
         let path = self.namespace(|namespace| {
             let exists = namespace.inode(ino)?.is_some();

@@ -11,9 +11,9 @@ pub struct Ticket(u64);
 pub struct WaitQueue {
     last: u64,
     wakers: BTreeMap<Ticket, Arc<Notify>>,
-    /// Those that are to try again.
+    /// The requests that are to try again.
     due: VecDeque<Ticket>,
-    /// The others.
+    /// The requests that wait for locks to be given up.
     blocked: BTreeSet<Ticket>,
 }
 
@@ -23,7 +23,7 @@ impl WaitQueue {
         self.due.front().copied() == ticket
     }
 
-    /// For a new request that `has_tried`, or whose turn it was not. It is notified when its turn may have come.
+    /// Queues a new request that `has_tried`, or whose turn it was not. `waker` is notified when its turn may have come.
     pub fn join(&mut self, has_tried: bool, waker: Arc<Notify>) -> Ticket {
         self.last += 1;
         let ticket = Ticket(self.last);
@@ -35,7 +35,7 @@ impl WaitQueue {
         ticket
     }
 
-    /// The request whose turn it was has tried.
+    /// Passes the turn on, after the first request has tried.
     pub fn pass(&mut self) {
         self.blocked.extend(self.due.pop_front());
         self.wake_next();
@@ -49,7 +49,7 @@ impl WaitQueue {
         }
     }
 
-    /// Locks have been given up.
+    /// Lets all requests try again, because locks have been given up.
     pub fn retry_all(&mut self) {
         self.due.extend(std::mem::take(&mut self.blocked));
         self.wake_next();

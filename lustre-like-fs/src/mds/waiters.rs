@@ -14,7 +14,7 @@ struct Waiter {
     wake: oneshot::Sender<()>,
 }
 
-/// By inode number, oldest first.
+/// The processes that wait for file locks, by inode number, oldest first.
 #[derive(Default)]
 pub struct Waiters(HashMap<u64, Vec<Waiter>>);
 
@@ -51,7 +51,7 @@ impl Waiters {
                 waiter.blocked_by = held.owner;
                 return true;
             }
-            // Nobody holds anything against it yet, so it is part of no cycle.
+            // No lock blocks the woken waiter yet, so it is part of no cycle.
             waiter.blocked_by = waiter.wanted.owner;
             let stays = woken.iter().any(|earlier| conflict(earlier, &waiter.wanted));
             woken.extend((!stays).then_some(waiter.wanted));

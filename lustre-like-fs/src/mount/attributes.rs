@@ -135,7 +135,7 @@ impl Task {
         })
     }
 
-    /// Below a directory with a quota, no more than that leaves.
+    /// statfs(2). Below a directory with a quota, reports no more free space than the quota leaves.
     pub(super) async fn statfs(&self) -> Answer {
         const BLOCK: u64 = 4_096;
         let (figures, quotas) =

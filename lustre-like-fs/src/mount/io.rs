@@ -99,7 +99,7 @@ impl Task {
     ) -> Result<(Option<Io>, Range<u64>), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
         let lock = self.lock(Access::Write, urgent).await?;
-        // A store into a mapping takes no privileges away.
+        // Writing back a mapping does not clear set-id bits or capabilities.
         if !urgent {
             self.drop_privileges(self.clears_set_id).await?;
         }
@@ -134,7 +134,7 @@ impl Task {
         }
     }
 
-    /// Returns where the data went.
+    /// Writes under the exclusive lock. Returns where the data went.
     async fn write_exclusively(
         &self,
         cache: &Arc<Cache>,
@@ -146,7 +146,7 @@ impl Task {
         let (client, ino, is_append) = (self.client(), self.header.nodeid, flags & libc::O_APPEND != 0);
         let operation = self.caller.operation;
         if is_append {
-            // The last daemon may have sent it to the server that orders appends, which alone can tell.
+            // The previous daemon may have sent this append already. Only the server that orders appends can tell.
             if cache.is_repeated(operation.sequence)
                 && let Some(offset) = Box::pin(client.recorded_append(self.caller, ino)).await?
             {
@@ -190,12 +190,13 @@ impl Task {
     }
 }
 
-/// After a write.
+/// Records or invalidates the kernel's pages after a write.
 async fn update_pages(cache: &Cache, lock: Io, written: Range<u64>, is_paged: bool) {
     let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
     let stale = match is_paged {
         true if lock.is_exclusive() => return lock.add_pages(written),
-        // No lock covers them. Of the partial ones, the kernel keeps none, and has the last one locked.
+        // No lock covers the written pages, so drop the whole ones. Of the partial ones, the kernel keeps none, and has the
+        // last one locked.
         true => written.start.next_multiple_of(page)..written.end / page * page,
         false
             if cache

@@ -29,7 +29,7 @@ impl Listings {
         self.0.lock().remove(&handle);
     }
 
-    /// `next_cookie` is the directory's; 0 from a leader of format 2.
+    /// The cookie at which a listing ends. `next_cookie` is the directory's; 0 from a leader of format 2.
     fn limit(&self, handle: u64, offset: u64, next_cookie: u64) -> u64 {
         let (mut limits, limit) = (self.0.lock(), if next_cookie == 0 { u64::MAX } else { next_cookie });
         // An earlier build opened all directories as handle 0.
@@ -64,7 +64,7 @@ impl Task {
             (response.reply, self.mount.listings.limit(handle, offset, response.names.added));
         if offset >= PARENT_COOKIE && listing.entries.first().is_none_or(|first| first.cookie >= end) {
             self.mount.listings.end(handle);
-            // The kernel is about to take what it has cached for complete.
+            // At the end of the listing the kernel treats its cached listing as complete.
             if let Some(cache) = self.client().cache().filter(|_| !listing.entries.is_empty()) {
                 let _ = cache.notifier().invalidate_listing(ino);
             }
@@ -89,7 +89,8 @@ impl Task {
         Ok(Box::new(move |reply| reply.directory(&buffer)))
     }
 
-    /// With node id 0, which tells the kernel nothing, unless both the name and the attributes are cached.
+    /// An entry for READDIRPLUS. It has node id 0, which the kernel ignores, unless both the name and the attributes are
+    /// cached.
     fn listed_entry(&self, entry: &Entry) -> EntryOut {
         let cached = || {
             let mut state =

@@ -96,7 +96,7 @@ impl Task {
     }
 
     async fn charge_create(&self, place: &Place) -> Result<Option<Charge>, Error> {
-        // The last daemon has charged it, and may have executed it.
+        // The previous daemon has charged a repeated request to the quota, and may have executed it.
         match self.client().cache().is_some_and(|cache| cache.is_repeated(self.caller.operation.sequence)) {
             true => Ok(None),
             false => self.client().charge_create(place.parent, self.caller).await,
@@ -134,10 +134,10 @@ impl Task {
                 opened => return opened,
             }
         };
-        // Nobody has written to it: what the metadata server says is all there is.
+        // The file is new and unwritten, so the metadata server's attributes are complete.
         let attr = reply.attr.ok_or(Errno::IO)?;
         let entry = match unnamed {
-            // The kernel takes the link away itself.
+            // The kernel itself decrements the link count of an O_TMPFILE file.
             true => self.uncached_entry(&Attr { nlink: 1, ..attr }),
             false => self.entry(&place, &attr),
         };
@@ -152,7 +152,7 @@ impl Task {
         let Attr { ino, mode, uid, gid, .. } = found.reply.attr.ok_or(Errno::IO)?;
         let bits = match uid == self.caller.uid {
             true => mode >> 6,
-            // It may have an ACL, or be protected by a sticky directory.
+            // The existing file may have an ACL, or be protected by a sticky directory.
             false
                 if found.may_have_xattrs || client.getattr(place.parent).await?.mode & libc::S_ISVTX != 0 =>
             {
@@ -186,7 +186,7 @@ impl Task {
         let ino = self.header.nodeid;
         let (value, size) = match operation {
             Operation::SetXattr { name, value, flags } => {
-                // Permissions can be changed beyond a limit too.
+                // ACLs are not charged, so that permissions can be changed beyond a quota's limit.
                 let _charge = match name.as_encoded_bytes().starts_with(b"system.") {
                     true => None,
                     false => self.client().charge_xattr(ino, (name.len() + value.len()) as u64).await?,
@@ -195,7 +195,8 @@ impl Task {
                 if self.clears_set_id {
                     Box::pin(self.clear_set_group_id()).await?;
                 }
-                // Otherwise the server judges by the caller's first group.
+                // Unless the kernel decides whether set-group-id is cleared, the server does so by the caller's first
+                // group.
                 let uid = if self.mount.judges_acls.load(Relaxed) { 0 } else { self.caller.uid };
                 self.client().change(Caller { uid, ..self.caller }, MetaVerb::Setxattr(set)).await?;
                 self.client().forget_file(ino);
@@ -206,7 +207,7 @@ impl Task {
             }
             Operation::GetXattr { name, size } => {
                 match self.client().ask(MetaVerb::Getxattr(self.place(name))).await {
-                    // An inode that has been removed has none.
+                    // An inode that has been removed has no extended attributes.
                     Err(Error::Errno(Errno::NOENT)) => return Err(Errno::NODATA.into()),
                     reply => (reply?.data, size),
                 }

@@ -16,7 +16,8 @@ use std::time::Duration;
 const BUFFERED: u64 = 1 << 62;
 /// The kernel's flag for the open of execve(2).
 const OPEN_FOR_EXEC: i32 = 0x20;
-/// A kernel releases a file only after close(2) or the exit has returned, so ETXTBSY has to last for this long.
+/// A kernel releases a file only after close(2) or the exit has returned, so ETXTBSY is returned only if it persists for
+/// this long.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 
 impl Shared {
@@ -26,7 +27,7 @@ impl Shared {
         cache.and_then(|cache| cache.state().failure(ino, opened_by(handle))).map_or(Ok(()), Err)
     }
 
-    /// Whether a close has to wait before it can tell that.
+    /// Whether a close has to wait before it knows if a write was lost.
     pub(super) fn must_settle(&self, ino: u64, handle: u64) -> bool {
         handle & WRITING_HANDLE != 0 && self.client.has_unsettled_writes(ino)
     }
@@ -65,7 +66,7 @@ impl Task {
         empty_answer()
     }
 
-    /// Reports the loss of a write to this handle for the last time.
+    /// fsync(2). Reports the loss of a write to this handle once.
     pub(super) async fn sync(&self, handle: u64) -> Result<(), Error> {
         let ino = self.header.nodeid;
         self.client().sync(ino).await?;

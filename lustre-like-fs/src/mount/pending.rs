@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use tokio::sync::{Notify, SetOnce};
 
-/// Fewer than the journal has slots.
+/// The most unanswered requests. Fewer than the journal has slots.
 const REQUESTS_MAX: usize = 16_000;
 const EARLY_MAX: usize = 64;
 
@@ -29,7 +29,7 @@ pub struct Pending {
     requests: Arc<Requests>,
     unique: u64,
     signal: Arc<SetOnce<()>>,
-    /// It uses its journal slot as an I/O buffer.
+    /// The request uses its journal slot as an I/O buffer.
     is_large: bool,
 }
 
@@ -80,7 +80,7 @@ impl Drop for Parked<'_> {
 }
 
 impl Pending {
-    /// For a wait that may depend on further requests being read.
+    /// Exempts the request from the bound on buffers, during a wait that may depend on further requests being read.
     pub fn park(&self) -> Parked<'_> {
         self.requests.table.lock().large -= usize::from(self.is_large);
         self.requests.ended.notify_one();

@@ -20,13 +20,14 @@ impl Task {
         attr.mode & libc::S_ISUID | if loses_group { libc::S_ISGID } else { 0 }
     }
 
-    /// Before a write or an allocation, under its lock.
+    /// Clears capabilities and set-id bits before a write or an allocation, under its lock.
     pub(super) async fn drop_privileges(&self, clears_set_id: bool) -> Result<(), Error> {
         let bits = |attr: &Attr| if clears_set_id { self.set_id_bits(attr) } else { 0 };
         self.client().drop_privileges(self.header.nodeid, bits).await
     }
 
-    /// For a truncation or a change of owner, where the kernel clears only the bits that grant something.
+    /// Clears set-group-id on a truncation or a change of owner, where the kernel clears only the bits that grant
+    /// something.
     pub(super) async fn drop_set_group_id(&self, change: &mut Setattr) -> Result<(), Error> {
         if self.caller.uid != 0 {
             let attr = self.stored_attributes().await?;
@@ -37,7 +38,7 @@ impl Task {
         Ok(())
     }
 
-    /// Before an ACL is set by a process that the kernel has found not to be in the file's group.
+    /// Clears set-group-id before an ACL is set by a process that the kernel has found not to be in the file's group.
     pub(super) async fn clear_set_group_id(&self) -> Result<(), Error> {
         let Attr { ino, mode, .. } = self.stored_attributes().await?;
         if mode & libc::S_ISGID != 0 {
@@ -47,7 +48,7 @@ impl Task {
         Ok(())
     }
 
-    /// Without the size of a file that is being written.
+    /// The attributes that the metadata server has, which lack the size of a file that is being written.
     async fn stored_attributes(&self) -> Result<Attr, Error> {
         let response = self.client().call(idempotent(MetaVerb::Getattr(self.header.nodeid))).await?;
         Ok(response.reply.attr.ok_or(Errno::IO)?)

@@ -17,7 +17,7 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct Retries {
     threads: Mutex<HashMap<u32, Retry>>,
-    /// Those that have looked a name up just after this daemon's start.
+    /// The threads that have looked a name up just after this daemon's start.
     early: Mutex<HashSet<u32>>,
 }
 
@@ -35,7 +35,7 @@ enum Cause {
 }
 
 impl Retries {
-    /// Returns the cause of an earlier retry.
+    /// Records that the thread's system call starts over. Returns the cause of an earlier retry.
     fn begin(&self, thread: u32, cause: Cause) -> Option<Cause> {
         let (mut retries, now) = (self.threads.lock(), now().steady);
         retries.retain(|_, retry| now < retry.until);
@@ -62,7 +62,8 @@ impl Retries {
 }
 
 impl Task {
-    /// The error for an inode that was removed after the kernel looked it up. One that comes again was reached by no path.
+    /// The error for an inode that was removed after the kernel looked it up: ESTALE, or ENOENT if the retry names the same
+    /// inode, which was then not reached by a path.
     pub(super) fn retry_if_gone(&self, error: Error) -> Error {
         let (thread, ino) = (self.header.pid, self.header.nodeid);
         if error.errno() != Errno::NOENT {
@@ -101,14 +102,14 @@ impl Task {
         if (other.is_some() || is_unknown) && Box::pin(self.would_rename_in_vain(other, &attr)).await {
             cache.state().sightings.remove(began, attr.ino);
             retries.begin(thread, Cause::Renamed(place.clone()));
-            // So a call that starts over shows by asking for them.
+            // Drop the directory's attributes: a call that starts over then reveals itself by asking for them.
             let _ = cache.notifier().invalidate_attributes(place.parent);
             return Err(Errno::STALE.into());
         }
         Ok(attr)
     }
 
-    /// The servers keep a regular file that this finds for a few seconds, even if it is removed.
+    /// A lookup after which the servers keep a regular file for a few seconds, even if it is removed.
     async fn find_and_keep(&self, place: &Place) -> Result<Attr, Error> {
         loop {
             let attr = self.client().lookup(place.clone()).await?;

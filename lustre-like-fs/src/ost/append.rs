@@ -18,7 +18,7 @@ use rustix::io::Errno;
 
 /// A node's kernel sends one append to a file at a time, so other nodes' appends must not push its record out.
 const RECORDS_PER_NODE: usize = 2;
-/// So many fit into the 4 KiB that ext4 has for attributes.
+/// This many records fit into the 4 KiB that ext4 has for extended attributes.
 const RECORDS_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Message)]

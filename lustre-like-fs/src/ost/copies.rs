@@ -27,7 +27,7 @@ pub struct Copies {
     pub store: Arc<Store>,
     pub peers: Peers,
     pub placements: Placements,
-    /// Those of the server.
+    /// The object server's buffer pool.
     pub buffers: Arc<Pool>,
 }
 
@@ -52,7 +52,7 @@ impl Copies {
         if is_primary(&known.placement) { Ok(known) } else { Err(MISDIRECTED.into()) }
     }
 
-    /// A change or a sync of all copies, as their primary.
+    /// Applies a change or a sync to all copies, as their primary.
     pub async fn change(
         &self,
         mut request: ObjectRequest,
@@ -103,12 +103,13 @@ impl Copies {
         let rest = others.iter().copied().skip(outcomes.len()).chain([local]).chain(known.placement.target());
         outcomes.extend(join_all(rest.map(on)).await);
         let response = Box::pin(self.conclude(object, &known.placement, outcomes)).await?;
-        // A new copy may have missed it, or another primary may have ordered it differently.
+        // Fail if the placement has changed: a new copy may have missed the change, or another primary may have ordered it
+        // differently.
         entry.is_valid(&known).then_some(()).ok_or(MISDIRECTED)?;
         Ok(ObjectResponse { verifiers: placement.verifiers(object), ..response })
     }
 
-    /// A change of this copy alone, if it comes from the primary. One that is late must not overwrite its successor's.
+    /// Applies a change from the primary to this copy. A former primary's late change must not overwrite its successor's.
     pub async fn follow(
         &self,
         from: NodeId,
@@ -162,7 +163,7 @@ impl Copies {
         Err(if is_left { MISDIRECTED.into() } else { fault.clone() })
     }
 
-    /// False if one of them is still current.
+    /// Has the copies on `nodes` marked stale. False if one of them is still current.
     pub async fn mark_stale(&self, object: ObjectRef, nodes: &[NodeId]) -> Result<bool, Fault> {
         let failed = nodes.iter().map(|node| node.0).collect();
         let placement =
@@ -170,7 +171,7 @@ impl Copies {
         Ok(!placement.has(self.peers.local()) || !nodes.iter().any(|node| placement.has(*node)))
     }
 
-    /// A change of the copy on `node` alone.
+    /// Applies a change to the copy on `node` alone.
     pub async fn apply_on(
         &self,
         node: NodeId,
@@ -192,7 +193,7 @@ impl Copies {
         }
     }
 
-    /// A change of this server's copy alone.
+    /// Applies a change to this server's copy alone.
     async fn apply(&self, request: ObjectRequest, bytes: Bytes) -> Result<ObjectResponse, Fault> {
         let ObjectRequest { object, checksums, time, sequence, grant, is_repair, call, .. } = request;
         let (store, grant, mut response) =
@@ -275,7 +276,7 @@ fn affected(request: &ObjectRequest, payload: &Payload) -> Result<(Range<u64>, b
     })
 }
 
-/// Another server's response, as if it were this one's.
+/// Turns an error in another server's response into a local fault.
 pub fn checked(response: ObjectResponse) -> Result<ObjectResponse, Fault> {
     match response.errno {
         0 => Ok(response),

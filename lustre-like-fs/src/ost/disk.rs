@@ -1,4 +1,4 @@
-//! File I/O that does not make a thread of the runtime wait for a disk, under the eye of a [`Watchdog`].
+//! File I/O that does not make a thread of the runtime wait for a disk, monitored by a [`Watchdog`].
 
 use super::Fault;
 use super::ring::Ring;
@@ -23,7 +23,7 @@ pub enum Engine {
 }
 
 impl Engine {
-    /// The best for the filesystem of `directory`.
+    /// The best engine for the filesystem of `directory`.
     pub fn for_directory(directory: &Path) -> Engine {
         if super::space::is_in_memory(directory) {
             return Engine::Memory;

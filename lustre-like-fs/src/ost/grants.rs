@@ -8,12 +8,12 @@ use std::time::Duration;
 
 /// With less space than this nothing is granted. It leaves time to notice other programs that fill the disk.
 const ROOM_BYTES: u64 = 1 << 30;
-/// Longer than a client trusts its grant, by the time that its last writes may take.
+/// How long granted space is kept: longer than a client trusts its grant, by the time that its last writes may take.
 const HELD: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub struct Grants {
-    /// By changes that are under way.
+    /// Bytes claimed by changes that are under way.
     pub claimed: u64,
     /// Bytes and expiry, by node.
     held: BTreeMap<u32, (u64, Duration)>,

@@ -23,7 +23,7 @@ const FIRST_CHECKSUM: u64 = 64;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Header {
-    /// So many bytes were synced with their checksums.
+    /// This many bytes were synced with their checksums.
     pub stable_length: u64,
     /// Block numbers below the stable length that may be overwritten.
     pub intent: Range<u64>,
@@ -58,7 +58,7 @@ impl Header {
         Some(Header { intent, ..*self })
     }
 
-    /// The same with only the whole blocks below `length` stable.
+    /// This header with only the whole blocks below `length` stable.
     pub fn stable_below(&self, length: u64) -> Header {
         Header { stable_length: length / BLOCK * BLOCK, intent: self.intent.clone(), tail: 0 }
     }

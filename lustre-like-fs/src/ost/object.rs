@@ -31,7 +31,7 @@ pub struct Object {
     stamp: Mutex<Stamp>,
 }
 
-/// What the primary says of a change.
+/// The time and sequence number that the primary gives a change.
 #[derive(Clone, Copy, Default)]
 pub struct Mark {
     /// 0: now.
@@ -55,9 +55,9 @@ struct State {
     intents: u32,
     /// The exact time of the last change, until it is stored. The filesystem's own stamps have the length of a clock tick.
     changed_at: Option<i64>,
-    /// The same once it is stored.
+    /// The time of the last change, once it is stored.
     mtime: i64,
-    /// What the checksum file has, and what it has durably.
+    /// The stamp in the checksum file; the next field has the one that is durable.
     written_stamp: TimedStamp,
     synced_stamp: TimedStamp,
     /// Counts the [`Mark`]s with a sequence number.
@@ -89,7 +89,7 @@ impl Object {
     /// Finds out what a crash may have left inconsistent. Blocks.
     pub fn load(data: SharedFile, checksums: SharedFile, disk: Arc<Disk>) -> Result<Object, Fault> {
         let (stat, cached) = (data.stat()?, read_header(&*checksums)?);
-        // It may have been open when a sync failed.
+        // The object may have been open when a sync failed.
         if !cached.intent.is_empty() || stat.length > cached.stable_length {
             [&data, &checksums].into_iter().for_each(|file| file.drop_cache());
         }
@@ -197,7 +197,7 @@ impl Object {
             self.store_checksums(blocks.start, &checksums)
         );
         if let Err(fault) = data.and(stored) {
-            // What was added is taken back. What was overwritten is in an unknown state.
+            // Bytes that the failed write appended are cut off. Bytes that it overwrote are in an unknown state.
             state.unverified.push(blocks.start..blocks.end.min(state.length.div_ceil(BLOCK)));
             self.set_lengths(state.length).await?;
             return Err(fault);
@@ -291,7 +291,7 @@ impl Object {
         })
     }
 
-    /// Follows a change other than a write.
+    /// Records the time and sequence number of a change other than a write.
     pub async fn mark(&self, mark: Mark) {
         self.note(&mut *self.state.write().await, mark);
     }
@@ -407,7 +407,7 @@ impl Object {
     }
 }
 
-/// Blocks.
+/// Reads the header of a checksum file. Blocks.
 pub fn read_header(checksums: &dyn StoredFile) -> Result<Header, Fault> {
     let mut bytes = [0; HEADER_BYTES];
     checksums.read_fully(0, &mut bytes)?;

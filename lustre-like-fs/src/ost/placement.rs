@@ -107,7 +107,7 @@ impl Entry {
             let placement = Arc::new(peers.placement(request).await?);
             let mut state = self.state.lock();
             if state.invalidations == invalidations {
-                // Only these are told of a change.
+                // The metadata server sends invalidations only to the nodes with a copy or a rebuild.
                 let is_told = placement.has(peers.local()) || placement.target() == Some(peers.local());
                 state.placement = is_told.then(|| placement.clone());
                 return Ok(Known { placement, invalidations });
@@ -141,8 +141,8 @@ impl Entry {
         self.lock_unless(range, || false).await
     }
 
-    /// The same for a change from the primary of a `known` placement. It gives up when that is invalidated: this server may
-    /// be the primary by then, and hold the lock while it waits for the sender's.
+    /// Like `lock`, for a change from the primary of a `known` placement. It gives up when that is invalidated: this server
+    /// may be the primary by then, and hold the lock while it waits for the sender's.
     pub async fn lock_under(&self, known: &Known, range: Range<u64>) -> Result<RangeLock<'_>, Errno> {
         let lock = self.lock_unless(range, || !self.is_valid(known)).await;
         if self.is_valid(known) { Ok(lock) } else { Err(MISDIRECTED) }

@@ -67,7 +67,7 @@ impl Copies {
         let (length, nothing) = (source.length().await, Bytes::new().into());
         let send = |call| self.apply_on(target, ObjectRequest::new(copy, call), &nothing);
         match send(ObjectCall::Prepare(length)).await {
-            // A server of format 2.
+            // The target runs format 2, which lacks this call.
             Err(Fault::System(Errno::NOSYS)) => {
                 destroy().await?;
                 send(ObjectCall::Truncate(length)).await.map(|_| true)

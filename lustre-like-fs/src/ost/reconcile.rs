@@ -20,7 +20,7 @@ use std::ops::Range;
 
 pub const PIECE_BYTES: u64 = TRANSFER_BYTES_MAX as u64;
 
-/// What to do with a piece. The caller holds its range lock.
+/// A request to reconcile one piece of an object. The caller holds the piece's range lock.
 pub struct Task<'a> {
     pub object: ObjectRef,
     pub placement: &'a Placement,
@@ -51,11 +51,11 @@ struct Copy {
     summary: Summary,
 }
 
-/// What one copy's block needs.
+/// How one copy's block has to be repaired.
 #[derive(Clone, Copy, PartialEq)]
 enum Need {
     Nothing,
-    /// The block of the copy with this index.
+    /// Take the block from the copy with this index.
     From(usize),
     Conflict,
     Lost,
@@ -122,7 +122,7 @@ impl Copies {
                 Err(fault) => outcome.broken.push((node, fault)),
             }
         }
-        // Without a version, that is how a copy looks whose files were emptied.
+        // A copy without a version whose files were emptied looks like one of length 0.
         if copies.iter().any(|copy| copy.summary.length > Some(0)) && !task.primary_wins {
             let emptied = copies
                 .extract_if(.., |copy| copy.summary.length == Some(0) && copy.summary.stamp.sequence == 0);
@@ -143,7 +143,7 @@ impl Copies {
     async fn compare_lengths(&self, task: &Task<'_>, first: &Copy, other: &mut Copy, outcome: &mut Outcome) {
         let lengths =
             first.summary.length.zip(other.summary.length).filter(|(wanted, found)| wanted != found);
-        // Before the last piece a write may be under way that makes both longer.
+        // Before the last piece, a write may be under way that makes both copies longer.
         let is_last = |length: u64| length < task.extent.offset + task.extent.length;
         let Some((wanted, found)) = lengths.filter(|(wanted, found)| is_last(*wanted) && is_last(*found))
         else {
@@ -160,7 +160,7 @@ impl Copies {
         outcome.damage.push(Damage { node: other.node.0, what, repaired, is_conflict: !repaired });
     }
 
-    /// `None` if its store is out of service.
+    /// The summary of one node's copy; `None` if its store is out of service.
     async fn summary_of(
         &self,
         node: NodeId,
@@ -171,7 +171,7 @@ impl Copies {
         let summarize = Summarize { extent, digest: own.map(Summary::digest).unwrap_or_default() };
         let summary = match self.read_from(node, object, ObjectCall::Summarize(summarize)).await {
             Err(Fault::OutOfService(_)) => return Ok(None),
-            // A server of format 2.
+            // That server runs format 2, which lacks this call.
             Err(Fault::System(Errno::NOSYS)) => {
                 let (response, bytes) = self.read_from(node, object, ObjectCall::Read(extent)).await?;
                 let blocks = bytes.chunks(BLOCK as usize).map(summary::describe).zip(response.checksums);
@@ -282,7 +282,7 @@ impl Copies {
         }
     }
 
-    /// A repair leaves the object's time as it is.
+    /// The mtime of the copy on `node`, which a repair has to preserve.
     async fn time_of(&self, node: NodeId, object: ObjectRef) -> Result<i64, Fault> {
         let (response, _) = self.read_from(node, object, ObjectCall::Stat(ObjectList::of([object]))).await?;
         Ok(response.stats.first().map_or(0, |stat| stat.mtime))

@@ -17,7 +17,7 @@ impl Copies {
             let extent = Extent { offset, length: left.min(PIECE_BYTES) };
             let _lock = entry.lock(offset..offset + extent.length).await;
             let placement = &self.require_current(object).await?;
-            // Another copy does not have the lock that orders writes.
+            // Only the primary repairs: no other copy has the lock that orders writes.
             let repairs = scrub.repairs && placement.primary() == Some(self.peers.local());
             let task =
                 Task { object, placement, extent, repairs, primary_wins: scrub.primary_wins, target: None };

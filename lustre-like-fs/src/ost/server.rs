@@ -46,13 +46,13 @@ pub struct Traffic {
 pub struct ObjectServer {
     pub(super) copies: Result<Copies, Fault>,
     pub(super) peers: Peers,
-    /// What it registers next, or has registered.
+    /// The registration that the server sends next, or has sent.
     pub(super) registration: Mutex<Registration>,
-    /// Every change of it ends the requests that are under way.
+    /// Every change of the state cancels the requests that are under way.
     pub(super) state: watch::Sender<State>,
     pub(super) hooks: Hooks,
     buffers: Arc<Pool>,
-    /// Separate, because an append holds its buffer while its writes wait for one on their primaries, and those hold
+    /// A separate pool, because an append holds its buffer while its writes wait for one on their primaries, and those hold
     /// theirs while they wait for one on the other copies.
     append_buffers: Pool,
     copy_buffers: Pool,

@@ -21,14 +21,14 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(1);
 /// A store that fails again stays out for a time that doubles from the first to the second.
 const FLAP_PAUSE: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(120)];
-/// After so long in service it has not failed again.
+/// After this long in service, a store's next failure no longer counts as a repeated one.
 const STABLE: Duration = Duration::from_secs(600);
 
-/// What the server cannot do by itself.
+/// Callbacks for what the object server cannot do by itself.
 pub struct Hooks {
     /// Lets the node's missing stores be created anew. False if none is missing.
     pub replace_stores: Box<dyn Fn() -> Result<bool, Error> + Send + Sync>,
-    /// Keeps builds away that know only the last format, in the background.
+    /// Records the new format in the background, so that builds that know only the previous one refuse the store.
     pub adopt_format: Box<dyn Fn() + Send + Sync>,
 }
 
@@ -37,9 +37,9 @@ pub enum State {
     /// Requests wait: the metadata server may not know yet that copies here are stale.
     Registering,
     Serving,
-    /// With the reason.
+    /// Out of service, for this reason.
     Out(String),
-    /// The same, but what is on the disk can be read: it may be the last copy.
+    /// Out of service, but what is on the disk can be read: it may be the last copy.
     ReadOnly(String),
 }
 
@@ -133,7 +133,7 @@ impl ObjectServer {
         store.disk.watchdog.trouble(|| self.peers.hang_limit(), || store.volume.completed_writes()).await
     }
 
-    /// Returns when the metadata server wants it to register again.
+    /// Serves until the metadata server wants the store to register again.
     async fn serve_until_recalled(&self, store: Option<&Store>) {
         let mut standing = self.register(store).await;
         // With the new generation on record, a snapshot from before this start can never pass for the present.

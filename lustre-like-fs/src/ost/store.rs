@@ -32,7 +32,7 @@ const OPEN_MAX: u64 = 16_384;
 pub struct Open {
     name: ObjectId,
     object: Object,
-    /// Since the last periodic sync.
+    /// The object has been used since the last periodic sync.
     used: AtomicBool,
 }
 
@@ -64,7 +64,7 @@ pub struct Store {
 pub struct Claim<'a> {
     store: &'a Store,
     bytes: u64,
-    /// What objects could take before it.
+    /// The space that objects could take before this claim.
     usable: u64,
 }
 
@@ -100,7 +100,7 @@ impl Store {
             .map_err(|errno| failed(directory)(errno.into()))
     }
 
-    /// `is_new`: it has no unsynced writes. Blocks.
+    /// Opens the store on a volume. `is_new`: it has no unsynced writes. Blocks.
     pub fn on(volume: Arc<dyn Volume>, engine: Engine, is_new: bool) -> Result<Store, Errno> {
         let (disk, descriptors) =
             (Disk::new(engine), rustix::process::getrlimit(rustix::process::Resource::Nofile));
@@ -119,7 +119,7 @@ impl Store {
         })
     }
 
-    /// `None` if it was never written.
+    /// Opens an object; `None` if it was never written.
     pub(super) async fn get(&self, object: ObjectRef) -> Result<Option<Arc<Open>>, Fault> {
         self.find(object, false).await
     }
@@ -211,7 +211,8 @@ impl Store {
             .await
     }
 
-    /// Its `available` is what objects may still take: a metadata store on the same disk must never find it full.
+    /// The disk's space, where `available` is what objects may still take: a metadata store on the same disk must never
+    /// find it full.
     fn usable_space(&self) -> Result<Space, Errno> {
         let disk = self.volume.space()?;
         let available = if disk.total == 0 {
@@ -222,7 +223,7 @@ impl Store {
         Ok(Space { available, ..disk })
     }
 
-    /// The same without what is spoken for.
+    /// The usable space, less what is claimed or granted.
     pub(super) fn room(&self) -> Result<Space, Errno> {
         let usable = self.usable_space()?;
         Ok(Space { available: self.grants.lock().room(steady_now(), usable.available, false), ..usable })
@@ -249,7 +250,7 @@ impl Store {
     }
 }
 
-/// Of the checksum file and the data file.
+/// The names of an object's checksum file and data file.
 pub(crate) fn file_names(ObjectId { ino, stripe }: ObjectId) -> [String; 2] {
     TREES.map(|tree| format!("{tree}/{:02x}/{ino:016x}.{stripe}", ino as u8))
 }

@@ -4,7 +4,7 @@ use crate::checksum::{self, ZEROS};
 use crate::rpc::{Block, Summary};
 use ring::digest::{Context, SHA256, digest};
 
-/// A readable block, as if it had the right checksum. A short one is padded with zeros.
+/// The summary of a readable block, as if it had the right checksum. A short block is padded with zeros.
 pub fn describe(bytes: &[u8]) -> Block {
     if *bytes == ZEROS[..bytes.len()] {
         return Block::default();
@@ -43,7 +43,7 @@ impl Summary {
     }
 }
 
-/// What a copy's word counts for.
+/// How far a copy's blocks can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Trust {
     Current,
@@ -57,7 +57,7 @@ pub enum Trust {
 pub enum Verdict {
     /// The copy with this index has the right bytes.
     Right(usize),
-    /// Current copies differ, and their checksums fit. This is the first.
+    /// Current copies differ although each matches its checksum. The index is that of the first.
     Conflict(usize),
     Lost,
 }

@@ -21,7 +21,8 @@ use tokio::sync::Notify;
 
 const NAME: &str = "superblock";
 const BYTES: usize = 16;
-/// It only has to outlast the daemon, so the page cache will do: after a reboot `dirty` tells as much.
+/// The offset of the flag for a failed sync. The flag only has to outlast the daemon, so it is not synced: after a reboot
+/// `dirty` tells as much.
 const FAILED_AT: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -147,12 +148,12 @@ impl Superblock {
         self.write(self.contents()).await
     }
 
-    /// The metadata server knows of the failed sync.
+    /// Clears the flag for a failed sync, once the metadata server knows of it.
     pub async fn forget_failure(&self) -> Result<(), Fault> {
         self.disk.write(&self.file, FAILED_AT as u64, vec![0].into()).await
     }
 
-    /// With the time in it, a store that goes on from a rollback soon overtakes what it was before.
+    /// The generation includes the time, so a store that goes on from a rollback soon overtakes its former generation.
     fn next_generation(&self) -> u64 {
         self.contents().generation.saturating_add(1).max(now_ns().unsigned_abs())
     }

@@ -21,9 +21,9 @@ pub type SharedFile = Arc<dyn StoredFile>;
 
 /// A store's directory. Names are relative to it.
 pub trait Volume: Send + Sync {
-    /// `None` if it is absent and not to be created.
+    /// Opens a file; `None` if it is absent and not to be created.
     fn open(&self, name: &str, create: bool) -> Result<Option<SharedFile>, Errno>;
-    /// Succeeds if it is absent.
+    /// Removes a file. Succeeds if it is absent.
     fn remove(&self, name: &str) -> Result<(), Errno>;
     /// Makes the file's directory entry durable.
     fn sync_entry(&self, name: &str) -> Result<(), Errno>;
@@ -36,7 +36,7 @@ pub trait Volume: Send + Sync {
 
 pub struct FileStat {
     pub length: u64,
-    /// Of 512 bytes.
+    /// Allocated blocks of 512 bytes.
     pub blocks: u64,
     /// Nanoseconds since 1970.
     pub mtime: i64,
@@ -60,9 +60,9 @@ pub trait StoredFile: Send + Sync {
     fn attribute(&self) -> Result<Vec<u8>, Errno>;
     /// On a filesystem without extended attributes nothing is saved.
     fn set_attribute(&self, value: &[u8]) -> Result<(), Errno>;
-    /// Forgets the clean pages. After a failed write-back they have what the disk has not.
+    /// Drops the file's clean pages. After a failed write-back they hold data that the disk lacks.
     fn drop_cache(&self);
-    /// For io_uring.
+    /// The file descriptor, for io_uring.
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 }
 

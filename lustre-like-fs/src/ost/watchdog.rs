@@ -24,17 +24,17 @@ pub enum Trouble {
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Kind {
-    /// It may only reach the page cache, so its end proves nothing.
+    /// A read or write. It may only reach the page cache, so its end does not prove that the disk works.
     Transfer,
-    /// It may take as long as there is data to write back, or to free.
+    /// A call that may take as long as there is data to write back, or to free.
     Long,
-    /// The same, and its end proves that the disk works.
+    /// Like `Long`, but its end proves that the disk works.
     Sync,
 }
 
 #[derive(Default)]
 struct Calls {
-    /// With the tick of their start.
+    /// Each call's kind, and the tick at which it started.
     running: Slab<(Kind, u64)>,
     tick: u64,
     last_progress: u64,
@@ -70,7 +70,7 @@ impl Watchdog {
         Running { watchdog: self.clone(), key: calls.running.insert((kind, calls.tick)) }
     }
 
-    /// Blocks.
+    /// Records a failed sync. Blocks.
     pub fn fail(&self, errno: Errno) {
         self.failure.send_modify(|failure| *failure = failure.or(Some(errno)));
         self.on_failure.get().inspect(|record| record());

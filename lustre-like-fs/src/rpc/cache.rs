@@ -17,7 +17,7 @@ pub const WRITING_HANDLE: u64 = 1;
 pub const EXECUTING_HANDLE: u64 = 1 << 61;
 /// How long the kernel may use a name or attributes without asking.
 pub const KERNEL_VALID: Duration = Duration::from_secs(2);
-/// The kernel starts that time when the calling thread next runs. This is allowed for the delay.
+/// The kernel starts [`KERNEL_VALID`] only when the calling thread next runs. This much is allowed for that delay.
 pub const KERNEL_DELAY: Duration = Duration::from_millis(500);
 /// A listing's last cookie when nothing follows.
 pub const END_OF_LISTING: u64 = u64::MAX;
@@ -42,7 +42,7 @@ pub struct CacheRequest {
     /// The server must execute a change itself.
     #[prost(bool, tag = "3")]
     pub execute: bool,
-    /// The client has the request's directory up to this cookie.
+    /// The client has cached the names of the request's directory up to this cookie.
     #[prost(uint64, tag = "4")]
     pub listed: u64,
     #[prost(bool, tag = "5")]
@@ -65,7 +65,7 @@ pub struct LockRef {
 pub struct CacheResponse {
     #[prost(message, repeated, tag = "1")]
     pub grants: Vec<Grant>,
-    /// Nothing was executed: the client can do that now.
+    /// The server executed nothing, and granted the locks with which the client can execute the request.
     #[prost(bool, tag = "2")]
     pub delegated: bool,
     /// The default number of copies; 0 in a reply that does not list the `servers` either.
@@ -80,7 +80,7 @@ pub struct CacheResponse {
     /// Inode numbers for the client's new files.
     #[prost(message, optional, tag = "6")]
     pub inos: Option<Extent>,
-    /// Of the `servers`.
+    /// The racks of the `servers`.
     #[prost(message, optional, tag = "7")]
     pub racks: Option<crate::racks::Racks>,
 }
@@ -173,7 +173,7 @@ pub struct InlineIo {
     pub ino: u64,
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    /// Of a read, or the new size.
+    /// The length of a read, or the new size.
     #[prost(uint64, tag = "3")]
     pub length: u64,
     #[prost(bytes = "vec", tag = "4")]
@@ -181,7 +181,7 @@ pub struct InlineIo {
     /// When a buffered write happened; 0: now.
     #[prost(sint64, tag = "5")]
     pub time: i64,
-    /// Of an append, which must not be repeated.
+    /// The id of an append, which must not be repeated.
     #[prost(message, optional, tag = "6")]
     pub operation: Option<Operation>,
 }
@@ -190,7 +190,7 @@ pub struct InlineIo {
 pub struct CallbackRequest {
     #[prost(message, required, tag = "32")]
     pub sender: Sender,
-    /// Of the client that is meant.
+    /// The incarnation of the client that the callback is for.
     #[prost(uint64, tag = "33")]
     pub incarnation: u64,
     #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38, 39, 40")]

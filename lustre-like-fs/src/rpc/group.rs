@@ -57,7 +57,7 @@ pub struct GroupResponse {
     /// The log index of its records, or of the snapshot. Absent while it has no complete copy.
     #[prost(uint64, optional, tag = "36")]
     pub index: Option<u64>,
-    /// Of the snapshot; none at its end.
+    /// The next records of the snapshot; empty at its end.
     #[prost(message, repeated, tag = "37")]
     pub rows: Vec<Row>,
     /// How many bytes of records its store may still take. Absent from an older daemon.

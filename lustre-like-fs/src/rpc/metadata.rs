@@ -10,7 +10,7 @@ use crate::layout::Layout;
 use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation, Place, Setattr};
 use base::NodeId;
 
-/// The most that is stored with an inode.
+/// The most bytes of file data that are stored with an inode.
 pub const INLINE_BYTES_MAX: u64 = 32 << 10;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -125,7 +125,7 @@ impl MetadataCall {
         self.request()?.verb.as_ref()
     }
 
-    /// Of a change that must happen once.
+    /// The operation id, for a change that must happen once.
     pub fn operation(&self) -> Option<&Operation> {
         match self {
             MetadataCall::WriteInline(write) => write.operation.as_ref(),
@@ -133,7 +133,7 @@ impl MetadataCall {
         }
     }
 
-    /// The inode, or the directory of the name, that it is about; 0 unless it is an operation on cached records.
+    /// The inode that the call is about, or the directory of its name; 0 unless it is an operation on cached records.
     pub fn subject(&self) -> u64 {
         use MetaVerb::*;
         match (self, self.verb()) {
@@ -184,7 +184,7 @@ impl MetadataCall {
             )
     }
 
-    /// Whether it takes an inode number.
+    /// Whether the call uses up an inode number.
     pub fn creates(&self) -> bool {
         match self.verb() {
             Some(MetaVerb::Rename(rename)) => rename.flags & crate::mds::ops::rename::WHITEOUT != 0,
@@ -209,7 +209,7 @@ impl MetadataCall {
             )
     }
 
-    /// Whether it adds something that stays. Removing must go on when the disk is full.
+    /// Whether the call adds lasting metadata. Removing must go on when the disk is full.
     pub fn grows(&self) -> bool {
         use MetaVerb::{Create, Link, Rename, Setxattr};
         matches!(self, MetadataCall::WriteInline(_))
@@ -235,10 +235,10 @@ pub struct PlacementRequest {
     /// The nodes whose copies have missed a change, or are damaged.
     #[prost(uint32, repeated, tag = "2")]
     pub failed: Vec<u32>,
-    /// Also those that are out of service, so that the sender becomes the primary.
+    /// Also mark the copies on stores that are out of service, so that the sender becomes the primary.
     #[prost(bool, tag = "3")]
     pub takes_over: bool,
-    /// A client has found it damaged.
+    /// A client has found the object damaged.
     #[prost(bool, tag = "4")]
     pub is_suspect: bool,
 }
@@ -309,7 +309,7 @@ pub struct Rebuild {
 pub struct SetCopies {
     #[prost(uint64, tag = "1")]
     pub ino: u64,
-    /// 0: as the filesystem's settings say.
+    /// The number of copies; 0: as the filesystem's settings say.
     #[prost(uint32, tag = "2")]
     pub copies: u32,
     #[prost(uint32, tag = "3")]
@@ -323,12 +323,12 @@ pub struct Substitute {
     pub place: Place,
     #[prost(uint64, tag = "2")]
     pub old: u64,
-    /// Of the old file's [`ObjectMap`] before its data was read.
+    /// The version of the old file's [`ObjectMap`] before its data was read.
     #[prost(uint64, tag = "3")]
     pub version: u64,
     #[prost(uint64, tag = "4")]
     pub new: u64,
-    /// The old file's, if its inode does not have it yet.
+    /// The old file's mtime, if its inode does not have it yet.
     #[prost(sint64, tag = "5")]
     pub mtime: i64,
 }
@@ -350,13 +350,13 @@ pub struct MetadataResponse {
     pub protocol: u32,
     #[prost(message, required, tag = "33")]
     pub reply: MetaReply,
-    /// Of the regular file in `reply`.
+    /// The objects of the regular file in `reply`.
     #[prost(message, optional, tag = "34")]
     pub objects: Option<ObjectMap>,
     /// The lock that prevents the requested one.
     #[prost(message, optional, tag = "35")]
     pub conflict: Option<FileLock>,
-    /// Its holder has just closed a descriptor, so its release may be on the way.
+    /// The conflicting lock's holder has just closed a descriptor, so its release may be on the way.
     #[prost(bool, tag = "36")]
     pub closing: bool,
     /// What the sender's node holds now: on this file, or after `HeldLocks` on all.
@@ -373,7 +373,7 @@ pub struct MetadataResponse {
     /// After `Getattr` or `Readdir` of a directory.
     #[prost(message, required, tag = "41")]
     pub names: NamesVersion,
-    /// It comes from the client's own cache.
+    /// The response comes from the client's own cache.
     #[prost(bool, tag = "42")]
     pub is_local: bool,
     #[prost(message, optional, tag = "43")]
@@ -389,7 +389,7 @@ pub struct MetadataResponse {
     pub health: Option<Box<Health>>,
     #[prost(message, optional, tag = "48")]
     pub rebalanced: Option<Rebalanced>,
-    /// These two are of the inode after `Getattr`, and of a regular file in `reply`.
+    /// This field and the next describe the inode after `Getattr`, and a regular file in `reply`.
     #[prost(uint64, tag = "49")]
     pub tree: u64,
     #[prost(bool, tag = "50")]
@@ -426,7 +426,7 @@ impl Response for MetadataResponse {
 /// The objects of a file that may exist. All others are holes. Stored in the inode.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ObjectMap {
-    /// Of map and layout. Grows when an object is assigned, a writer comes or goes, or mtime is set.
+    /// The version of map and layout. Grows when an object is assigned, a writer comes or goes, or mtime is set.
     #[prost(uint64, tag = "1")]
     pub version: u64,
     #[prost(message, repeated, tag = "2")]
@@ -446,7 +446,7 @@ pub struct Inline {
     /// The file has never had an object.
     #[prost(bool, tag = "2")]
     pub growable: bool,
-    /// When they were last written, unless mtime was set since.
+    /// When the inline bytes were last written, unless mtime was set since.
     #[prost(sint64, tag = "3")]
     pub written: i64,
 }
@@ -460,10 +460,10 @@ impl Inline {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ObjectRecord {
-    /// As last seen.
+    /// The object's length and times, as last recorded.
     #[prost(message, required, tag = "1")]
     pub stat: ObjectStat,
-    /// It was seen on disk, so its absence is an error. Otherwise it may not have been written yet.
+    /// The object was seen on disk, so its absence is an error. Otherwise it may not have been written yet.
     #[prost(bool, tag = "2")]
     pub durable: bool,
     /// Nodes with a copy besides the one in the layout. The metadata server knows which of them all are stale.
@@ -505,7 +505,7 @@ impl ObjectMap {
         self.objects.iter_mut().find(|object| object.stat.stripe == stripe)
     }
 
-    /// Gives it a new version. With the time in it, one that a power cut has lost is not used again.
+    /// Gives the map a new version. It includes the time, so a version that a power cut has lost is not used again.
     pub fn advance(&mut self, now: i64) {
         self.version = (self.version + 1).max(now.unsigned_abs());
     }

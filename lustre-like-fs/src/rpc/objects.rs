@@ -21,13 +21,13 @@ pub struct ObjectRequest {
     /// Where the payload is, or is to be placed. Without it the payload is the bulk of the message.
     #[prost(message, optional, tag = "34")]
     pub buffer: Option<RemoteBuffer>,
-    /// Of the payload: see [`crate::checksum::of_range`].
+    /// The checksums of the payload: see [`crate::checksum::of_range`].
     #[prost(fixed32, repeated, tag = "35")]
     pub checksums: Vec<u32>,
     /// When a buffered write happened, in nanoseconds since 1970; 0: now.
     #[prost(sint64, tag = "64")]
     pub time: i64,
-    /// From the primary or the metadata server: it is about this copy alone, current or not.
+    /// Sent by the primary or the metadata server: the request is about this copy alone, current or not.
     #[prost(bool, tag = "65")]
     pub is_direct: bool,
     /// From the primary: the number of this change.
@@ -56,7 +56,7 @@ pub enum ObjectCall {
     /// Returns fewer bytes where the object ends.
     #[prost(message, tag = "36")]
     Read(Extent),
-    /// At this offset.
+    /// Write the payload at this offset.
     #[prost(uint64, tag = "37")]
     Write(u64),
     /// At the end of the file. Sent to the primary of object 0, which orders all appends.
@@ -74,7 +74,7 @@ pub enum ObjectCall {
     Sync(()),
     #[prost(message, tag = "44")]
     Stat(ObjectList),
-    /// Make them durable, then as `Stat`.
+    /// Sync the objects, then reply as to `Stat`.
     #[prost(message, tag = "45")]
     SyncAndStat(ObjectList),
     #[prost(message, tag = "46")]
@@ -90,10 +90,10 @@ pub enum ObjectCall {
     /// Replaces the record of the latest appends.
     #[prost(bytes, tag = "50")]
     RecordAppends(Vec<u8>),
-    /// Their placements are about to change.
+    /// Drop the cached placements of these objects, which are about to change.
     #[prost(message, tag = "51")]
     Invalidate(ObjectList),
-    /// What the server registers. It sends the bulk back, which tests the path for large messages.
+    /// Returns the server's registration. It also echoes the bulk, which tests the path for large messages.
     #[prost(message, tag = "52")]
     Identify(()),
     /// To the primary: copy some data to the stale copy. Returns the next offset, unless it is complete.
@@ -133,7 +133,7 @@ pub struct RebuildStep {
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Scrub {
-    /// Holes do not count towards its length.
+    /// The range to compare. Holes do not count towards its length.
     #[prost(message, required, tag = "1")]
     pub extent: Extent,
     #[prost(bool, tag = "2")]
@@ -152,7 +152,7 @@ pub struct Damage {
     pub what: String,
     #[prost(bool, tag = "3")]
     pub repaired: bool,
-    /// It differs from another copy, and either may be right.
+    /// The copy differs from another one, and either may be right.
     #[prost(bool, tag = "4")]
     pub is_conflict: bool,
 }
@@ -182,7 +182,7 @@ pub struct ObjectRef {
     pub ino: u64,
     #[prost(uint32, tag = "2")]
     pub stripe: u32,
-    /// If it is absent, fail instead of creating it or reading a hole.
+    /// If the object is absent, fail instead of creating it or reading a hole.
     #[prost(bool, tag = "3")]
     pub must_exist: bool,
     /// See [`super::ObjectRecord::assigned`].
@@ -282,7 +282,7 @@ pub struct ObjectResponse {
     /// The `cause` is about the whole store, which may return.
     #[prost(bool, tag = "43")]
     pub is_out_of_service: bool,
-    /// Of the object; after an append, of those that it wrote.
+    /// The object's verifier; after an append, those of all objects that it wrote.
     #[prost(message, repeated, tag = "44")]
     pub verifiers: Vec<Verifier>,
     #[prost(message, optional, tag = "45")]
@@ -290,7 +290,7 @@ pub struct ObjectResponse {
     /// After `Stat`, in the same order. Unlike the stats they are not stored in the inode.
     #[prost(message, repeated, tag = "46")]
     pub stamps: Vec<Stamp>,
-    /// Of the store, after it has given out a version.
+    /// The store's generation, after it has given out a version.
     #[prost(uint64, tag = "47")]
     pub generation: u64,
     /// After `Statfs`: what objects may still take.
@@ -320,7 +320,7 @@ pub struct ObjectStat {
     pub state: i32,
     #[prost(uint64, tag = "3")]
     pub length: u64,
-    /// Of 512 bytes.
+    /// Allocated blocks of 512 bytes.
     #[prost(uint64, tag = "4")]
     pub blocks: u64,
     /// Nanoseconds since 1970.
@@ -333,6 +333,6 @@ pub enum ObjectState {
     /// Never written.
     Absent = 0,
     Present = 1,
-    /// It should exist and cannot be opened, or has been rolled back.
+    /// The object should exist and cannot be opened, or has been rolled back.
     Lost = 2,
 }

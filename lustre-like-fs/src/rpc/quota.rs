@@ -10,10 +10,10 @@ pub const CREDIT_VALID: Duration = Duration::from_secs(10);
 /// [`QuotaCall::Freed`].
 pub const SETTLED_VALID: Duration = Duration::from_secs(1);
 
-/// Names one calling back of all credit.
+/// The id of one settlement, in which the leader calls all credit back.
 pub type Round = u64;
 
-/// What a file counts for.
+/// The user, group and directory tree that a file is charged to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
 pub struct Owner {
     #[prost(uint32, tag = "1")]
@@ -33,12 +33,12 @@ pub struct QuotaRequest {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum QuotaCall {
-    /// Returns credit for at least that, or EDQUOT.
+    /// Returns credit for at least the needed amount, or EDQUOT.
     #[prost(message, tag = "1")]
     Reserve(Reserve),
     #[prost(message, tag = "2")]
     Set(SetQuota),
-    /// Returns their exact usage.
+    /// Returns the exact usage of these subjects.
     #[prost(message, tag = "3")]
     List(Subjects),
     /// Returns this tree and those that contain it, innermost first, without what is being written.
@@ -66,7 +66,7 @@ pub struct SetQuota {
     pub change: Option<Limits>,
 }
 
-/// None: all that have files or limits.
+/// A list of quota subjects. Empty: all that have files or limits.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Subjects {
     #[prost(message, repeated, tag = "1")]
@@ -78,7 +78,7 @@ pub struct QuotaResponse {
     /// Absent after `Reserve`: there are no limits at all.
     #[prost(message, optional, tag = "1")]
     pub credit: Option<Usage>,
-    /// The latest when the credit was given.
+    /// The latest settlement at the time when the credit was given.
     #[prost(uint64, tag = "2")]
     pub round: Round,
     #[prost(message, repeated, tag = "3")]

@@ -7,7 +7,7 @@ use super::Extent;
 pub struct Summarize {
     #[prost(message, required, tag = "1")]
     pub extent: Extent,
-    /// Of the sender's own blocks. If the copy has the same, they are left out of the reply.
+    /// A digest of the sender's own blocks. If the copy has the same, they are left out of the reply.
     #[prost(bytes = "vec", tag = "2")]
     pub digest: Vec<u8>,
 }
@@ -15,7 +15,7 @@ pub struct Summarize {
 /// A piece of one copy, without its data.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Summary {
-    /// Of the whole copy. A server of format 2 does not tell.
+    /// The length of the whole copy. A server of format 2 does not send it.
     #[prost(uint64, optional, tag = "1")]
     pub length: Option<u64>,
     /// Where its next data is, after the piece.
@@ -23,18 +23,18 @@ pub struct Summary {
     pub next_data: Option<u64>,
     #[prost(message, required, tag = "3")]
     pub stamp: Stamp,
-    /// The blocks are those of the sender.
+    /// The copy's blocks equal the requester's, and are left out.
     #[prost(bool, tag = "4")]
     pub is_same: bool,
-    /// Up to the end of the copy.
+    /// The piece's blocks, up to the end of the copy.
     #[prost(message, repeated, tag = "5")]
     pub blocks: Vec<Block>,
 }
 
-/// The default is a hole.
+/// The checksums and hash of one block. The default describes a hole.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Block {
-    /// The checksum that it should have, and the one that it has.
+    /// The block's stored checksum; the next field has that of its actual contents.
     #[prost(fixed32, tag = "1")]
     pub stored: u32,
     #[prost(fixed32, tag = "2")]

@@ -13,10 +13,10 @@ pub struct Registration {
     pub store: u64,
     #[prost(bool, tag = "2")]
     pub accepts_objects: bool,
-    /// The node should have a store in service.
+    /// The node should have a store in service, and has none.
     #[prost(bool, tag = "3")]
     pub has_failed: bool,
-    /// Of the node.
+    /// The node's incarnation.
     #[prost(uint64, tag = "4")]
     pub incarnation: u64,
     /// 0 from a server of format 2, which sends none of the following.
@@ -34,12 +34,12 @@ pub struct Registration {
     /// A sync has failed since the last registration.
     #[prost(bool, tag = "9")]
     pub has_lost_writes: bool,
-    /// It `has_failed` because it hangs or cannot be reached, so it is worth waiting for.
+    /// The store `has_failed` because it hangs or cannot be reached, so it is worth waiting for.
     #[prost(bool, tag = "10")]
     pub is_stalled: bool,
 }
 
-/// Sent by every node every few seconds.
+/// A store's status, sent by every node every few seconds.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Report {
     #[prost(uint64, tag = "1")]
@@ -59,7 +59,7 @@ pub struct Report {
 /// A request that has waited for too long.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SlowRequest {
-    /// 0 if it is about no file.
+    /// The file; 0 if the request is about none.
     #[prost(uint64, tag = "1")]
     pub ino: u64,
     #[prost(uint64, tag = "2")]
@@ -74,23 +74,23 @@ pub struct Standing {
     /// The format that is in effect.
     #[prost(uint32, tag = "1")]
     pub format: u32,
-    /// The greatest that the store has ever reported.
+    /// The greatest generation that the store has ever reported.
     #[prost(uint64, tag = "2")]
     pub generation: u64,
     /// The store is not in service under this run.
     #[prost(bool, tag = "3")]
     pub must_register: bool,
-    /// But not before it can exchange large messages with these nodes.
+    /// The store may register only once it can exchange large messages with these nodes.
     #[prost(uint32, repeated, tag = "4")]
     pub must_reach: Vec<u32>,
 }
 
-/// What a client says with a write that comes from its write-back cache.
+/// A client's request for space, sent with a write from its write-back cache.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct GrantRequest {
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// The most that it buffers.
+    /// The most bytes that the client buffers.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
     /// This write has been answered already.

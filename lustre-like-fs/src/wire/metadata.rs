@@ -6,7 +6,7 @@ use crate::layout::{Layout, Pattern};
 /// A request to the metadata server.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MetaRequest {
-    /// Which change this is; unset for questions.
+    /// The id of the change; unset for read-only requests.
     #[prost(message, optional, tag = "1")]
     pub operation: Option<Operation>,
     /// The caller's user.
@@ -15,7 +15,7 @@ pub struct MetaRequest {
     /// The caller's group.
     #[prost(uint32, tag = "3")]
     pub gid: u32,
-    /// What is asked.
+    /// The requested operation.
     #[prost(
         oneof = "MetaVerb",
         tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
@@ -23,7 +23,7 @@ pub struct MetaRequest {
     pub verb: Option<MetaVerb>,
 }
 
-/// What can be asked of the metadata server.
+/// An operation on names, attributes or handles.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum MetaVerb {
     /// The inode behind a name.
@@ -99,7 +99,7 @@ pub struct Place {
 /// A time to be set.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct SetTime {
-    /// The server's now; `at` does not count.
+    /// Use the server's current time, and ignore `at`.
     #[prost(bool, tag = "1")]
     pub now: bool,
     /// Nanoseconds since 1970.
@@ -133,19 +133,19 @@ pub struct Setattr {
     pub mtime: Option<SetTime>,
 }
 
-/// What to make.
+/// The arguments of create, mkdir, mknod and symlink.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Create {
-    /// Where.
+    /// The new name.
     #[prost(message, optional, tag = "1")]
     pub place: Option<Place>,
     /// Kind and permission bits, the umask already taken off.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
-    /// Of a device.
+    /// The device number of a device node.
     #[prost(uint32, tag = "3")]
     pub rdev: u32,
-    /// Of a symbolic link.
+    /// The target of a symbolic link.
     #[prost(bytes = "vec", tag = "4")]
     pub target: Vec<u8>,
     /// Open it under this handle as well.
@@ -165,15 +165,15 @@ pub struct Handle {
     /// The node where it is open.
     #[prost(uint32, tag = "2")]
     pub node: u32,
-    /// The life of that node: the handle ends with it.
+    /// The incarnation of that node: the handle ends with it.
     #[prost(fixed64, tag = "3")]
     pub incarnation: u64,
-    /// The handle's number, unique in that life.
+    /// The handle's number, unique within that incarnation.
     #[prost(fixed64, tag = "4")]
     pub handle: u64,
 }
 
-/// From where to where.
+/// The arguments of a rename.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Rename {
     /// The old name.
@@ -198,7 +198,7 @@ pub struct Link {
     pub to: Option<Place>,
 }
 
-/// Which names.
+/// A request for part of a directory's listing.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Readdir {
     /// The directory.
@@ -207,7 +207,7 @@ pub struct Readdir {
     /// Names after this cookie.
     #[prost(uint64, tag = "2")]
     pub after: u64,
-    /// At most so many.
+    /// The most names to return.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
 }
@@ -246,7 +246,7 @@ pub struct Attr {
     /// Kind and permission bits.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
-    /// Names.
+    /// The number of hard links.
     #[prost(uint32, tag = "3")]
     pub nlink: u32,
     /// Owner.
@@ -295,7 +295,7 @@ pub struct Entry {
 /// The metadata server's answer.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MetaReply {
-    /// 0, or why not.
+    /// 0 on success, or else the error number.
     #[prost(uint32, tag = "1")]
     pub errno: u32,
     /// The inode in question.

@@ -470,7 +470,7 @@ async fn a_member_that_has_missed_a_compacted_log_streams_the_metadata_and_can_l
     }
 }
 
-/// Answers as a server of protocol 1 does to a request in which it finds no verb.
+/// Replies as a server of protocol 1 does to a request in which it finds no operation.
 struct OldServer;
 
 impl fabric::Service for OldServer {

@@ -54,7 +54,8 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start(nodes: u32) -> Cluster {
-        // Every change is synced, which is slow on a disk that other tests share. The cluster tests use one.
+        // Prefer tmpfs: every change is synced, which is slow on a disk that other tests share. The cluster tests use a
+        // disk.
         let has_room = rustix::fs::statvfs("/dev/shm").is_ok_and(|shm| shm.f_bavail * shm.f_frsize > 2 << 30);
         let own = if has_room { tempfile::tempdir_in("/dev/shm") } else { tempfile::tempdir() }.unwrap();
         let mut cluster = Cluster::start_in(nodes, own.path()).await;

@@ -37,7 +37,7 @@ fn in_a_namespace(name: &str) {
     assert!(output.status.success() && text.contains(DONE), "{name}: {}\n{text}", output.status);
 }
 
-/// An ordinary user needs a user namespace for a mount namespace.
+/// The options of unshare(1). An ordinary user needs a user namespace for a mount namespace.
 fn flags() -> &'static [&'static str] {
     if rustix::process::geteuid().is_root() { &["-m"] } else { &["-Urm"] }
 }
@@ -264,7 +264,7 @@ fn a_program_does_not_see_the_daemon_being_replaced() {
             let next = cluster.client(3);
             session = Session::adopt(&device, *agreed.lock(), &next, config.clone());
             lives += 1;
-            // A request that takes longer than every daemon lives would never end.
+            // Each daemon lives longer than the last: a request that outlasts every daemon would never end.
             mounted.sh(&format!("sleep {}", 0.01 * f64::from(lives)));
         };
         assert!(status.success(), "{status} after {lives} lives");
@@ -377,7 +377,7 @@ async fn fill_and_empty(client: &Client) {
     assert_eq!(error.errno(), rustix::io::Errno::NOSPC);
     assert_eq!(read(client, kept, 0, 3_000_000).await.unwrap(), bytes);
     assert_eq!(read(client, ino, at - 10, 10).await.unwrap(), [1; 10]);
-    // Names until they are refused, or until there are so many that they would have been.
+    // Create names until the disk is full, or until it should have been.
     for number in 0..if std::env::var_os("SSI_TEST_LONG").is_some() { 3_000 } else { 200 } {
         match create(client, &format!("name{number}"), REGULAR).await {
             Ok(_) => {}

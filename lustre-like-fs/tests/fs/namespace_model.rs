@@ -1,4 +1,4 @@
-//! The namespace against a model that is too simple to be wrong: trees of maps, one function a verb.
+//! Compares the namespace with a simple model: trees of maps, and one function for each operation.
 
 use base::NodeId;
 use lustre_like_fs::mds::Namespace;
@@ -183,7 +183,7 @@ fn place(parent: u64, name: u8) -> Place {
     Place { parent, name: vec![b'a' + name] }
 }
 
-/// The same verb for the server; `inos` are the inode numbers of the model's nodes.
+/// The server's request for a model operation; `inos` are the inode numbers of the model's nodes.
 fn verb(op: &Op, inos: &[u64]) -> MetaVerb {
     let handle = |node: usize, handle| Handle { ino: inos[node], node: 1, incarnation: 1, handle };
     match *op {
@@ -206,7 +206,7 @@ fn verb(op: &Op, inos: &[u64]) -> MetaVerb {
     }
 }
 
-/// Node indices beyond those that exist mean one that does.
+/// Maps node indices that are out of range to nodes that exist.
 fn clamp(op: Op, nodes: usize) -> Op {
     let fit = |index: usize| index % nodes;
     match op {

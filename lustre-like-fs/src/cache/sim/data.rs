@@ -26,7 +26,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Canary {
-    /// A request that has asked the server does not look at the lock that is here again.
+    /// The injected bug: a request that waits for the server does not check the cached lock again.
     WaitsForTheServer,
     TruncatesUnderSharedLock,
 }
@@ -54,7 +54,7 @@ enum Operation {
 enum Kind {
     Fill(usize),
     WriteBack(usize, u64),
-    /// Of a truncation: with the page that goes next.
+    /// Direct I/O or a truncation; for a truncation, with the next page to drop.
     Direct(Operation, usize),
 }
 
@@ -62,7 +62,7 @@ struct Request {
     kind: Kind,
     need: Need,
     acquiring: Option<RequestNumber>,
-    /// Since when it uses the lock, and whether it has fetched it for pages.
+    /// Since when the request uses the lock, and whether it fetched the lock to fill pages.
     using: Option<(Duration, bool)>,
 }
 
@@ -70,7 +70,7 @@ struct Node {
     id: ClientId,
     state: State,
     pages: [Page; PAGES],
-    /// With their starts, and whether their requests have been sent.
+    /// Each thread's operation, its start time, and whether its request has been sent.
     threads: Vec<(Operation, Duration, bool)>,
     requests: Vec<Request>,
     /// The pages that the invalidation under way has yet to drop.
@@ -388,7 +388,7 @@ impl World {
             }
             Packet::Revoke(callback) => {
                 let Callback::Revoke(revoke) = &callback else { panic!("no leader has changed") };
-                // It mostly waits for the reply that it has overtaken.
+                // Usually a revocation waits for the reply that it has overtaken.
                 if state.is_under_way(revoke.locks[0].number) && !self.random.one_in(20) {
                     return self.network.push((at, Packet::Revoke(callback)));
                 }

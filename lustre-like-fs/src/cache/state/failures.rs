@@ -15,7 +15,7 @@ impl State {
         }
     }
 
-    /// What has yet to be reported to the descriptor that the FUSE request with the number `opened` has opened.
+    /// The write error yet to be reported to the descriptor that FUSE request number `opened` opened.
     pub fn failure(&self, ino: u64, opened: u64) -> Option<Errno> {
         let reported = self.log.contents.reported.get(&ino);
         let is_due =
@@ -23,7 +23,7 @@ impl State {
         self.log.contents.failures.get(&ino).copied().filter(|_| is_due).map(rpc::errno_of)
     }
 
-    /// The same, for the last time. `request` is the number of the one that reports it.
+    /// Like [`State::failure`], and marks the error as reported to that descriptor by FUSE request number `request`.
     pub fn take_failure(&mut self, ino: u64, opened: u64, request: u64) -> Option<Errno> {
         let errno = self.failure(ino, opened)?;
         let mut reported = self.log.contents.reported.get(&ino).cloned().unwrap_or_default();

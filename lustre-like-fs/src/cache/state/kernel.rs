@@ -21,9 +21,9 @@ const PAGE_LOCKS_MAX: usize = 65_536;
 /// How a file or directory that is being opened may use the page cache.
 #[derive(Clone, Copy, Default)]
 pub struct Cacheable {
-    /// It is locked, has no writer and is not large.
+    /// The page cache may be used now: the file is locked, has no writer and is not large.
     pub now: bool,
-    /// It is mapped here. Mapping a file that is open for direct I/O would drop its pages.
+    /// The file is mapped on this node. Mapping a file that is open for direct I/O would drop its pages.
     pub is_mapped: bool,
     /// The pages from earlier opens are valid.
     pub keep: bool,
@@ -48,7 +48,7 @@ impl State {
         self.records.entries.get_mut(&ino).filter(|entry| entry.caches() && !entry.is_being_revoked)
     }
 
-    /// `None` unless all are known here.
+    /// The inode's attributes; `None` unless all of them are cached.
     pub fn attributes(&self, ino: u64) -> Option<Attr> {
         let entry = self.records.cached(ino)?;
         attributes_of(entry, &entry.inode(ino)?)
@@ -99,14 +99,14 @@ impl State {
         valid
     }
 
-    /// The kernel is about to remove a name. What it stands for keeps the attributes that it has now.
+    /// Called before the kernel removes a name. The name's inode keeps the attributes that it has now.
     pub fn before_removal(&mut self, place: &Place) {
         if let Some(attr) = self.sightings.at(place).and_then(|ino| self.attributes(ino)) {
             self.inodes.update(&attr);
         }
     }
 
-    /// The kernel has removed it.
+    /// Records that the kernel has removed the name.
     pub fn remove_name(&mut self, now: Duration, place: &Place) {
         self.names.take(place.parent, &place.name);
         self.sightings.at(place).inspect(|ino| _ = self.sightings.remove(now, *ino));
@@ -132,7 +132,7 @@ impl State {
 
     /// Forgets what has expired. True if something is left.
     pub fn sweep(&mut self, now: Duration) -> bool {
-        // A lookup that waits for the server needs the sightings of its start.
+        // A lookup that waits for the server needs the recent lookups as they were at its start.
         let oldest = self.requests.keys().next().map_or(now, |number| Duration::from_nanos(*number));
         self.names.sweep(now) | self.sightings.sweep(oldest.min(now))
     }
@@ -164,7 +164,8 @@ impl State {
         }
     }
 
-    /// The last daemon had this lock. If it was not granted again the file is closed.
+    /// Takes over the pages that the previous daemon had under this lock. If the lock was not granted again, the file is
+    /// closed.
     pub fn resume_pages(&mut self, ino: u64) {
         self.records.entries.entry(ino).and_modify(|entry| entry.pages = Some(0..u64::MAX));
         self.log_page_lock(ino);
@@ -217,7 +218,7 @@ impl State {
         }
     }
 
-    /// This node has written up to `end` at `time`.
+    /// Records that this node has written `range` at `time`.
     pub fn note_write(&mut self, ino: u64, range: &Range<u64>, time: i64) {
         let extent = self.attributes(ino).map(|attr| {
             let size = attr.size.max(range.end);

@@ -11,9 +11,9 @@ use std::time::Duration;
 /// What has to happen next before a lock is gone.
 #[derive(Debug, PartialEq)]
 pub enum Step {
-    /// Wait for its I/O.
+    /// Wait for the I/O under the lock.
     Wait,
-    /// Wait until then, for the program that has just been given pages.
+    /// Wait until this time, so that the program that has just been given pages can use them.
     Hold(Duration),
     /// Drop these pages, then call [`State::pages_invalidated`]. `read_only`: this is the first pass under a shared lock.
     InvalidatePages {
@@ -55,7 +55,7 @@ impl State {
         entries.map(begin).collect()
     }
 
-    /// How the server may know the lock on `ino`, until a later release.
+    /// The lock on `ino` as it is reported to a new leader, if this client keeps it for now.
     pub fn kept(&self, ino: u64) -> Option<KeptLock> {
         let mode = self.records.entries.get(&ino)?.mode as u32;
         Some(KeptLock { lock: LockRef { ino, number: self.last_number }, mode })

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// further pass that this causes.
 const GRACE: Duration = Duration::from_millis(1);
 const GRACE_DOUBLINGS_MAX: u32 = 4;
-/// Others write pages back too, so that puts it off by so many times the grace at most.
+/// Unrelated write-back also restarts the grace period, so a request waits for at most this many periods.
 const GRACES_MAX: u32 = 500;
 /// Pages stay for as long as it took to fill them, within these bounds.
 const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(20)];
@@ -23,7 +23,7 @@ const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(2
 pub struct Need {
     pub ino: u64,
     pub access: Access,
-    /// The write-back of pages, which a revocation waits for.
+    /// The request writes pages back, which a revocation waits for.
     pub is_urgent: bool,
     pub since: Duration,
 }
@@ -34,7 +34,8 @@ pub enum Admission {
     Now,
     /// Ask again after a change, and after this time at the latest.
     Wait(Duration),
-    /// The server is needed. Go on asking while it is: the lock may come by another request, and be revoked first.
+    /// Get the lock from the server, and keep checking meanwhile: another request may bring the lock, and it may be revoked
+    /// first.
     Acquire,
 }
 
@@ -92,7 +93,7 @@ impl State {
         })
     }
 
-    /// True if a revocation or a reservation waits for this.
+    /// Ends a use of the lock. True if a revocation or a reservation was waiting for that.
     pub fn end_use(&mut self, ino: u64) -> bool {
         self.records.entries.get_mut(&ino).is_some_and(|entry| {
             entry.users = entry.users.saturating_sub(1);
@@ -100,7 +101,7 @@ impl State {
         })
     }
 
-    /// A user has fetched the lock in order to fill pages. Its turn lasts until after [`State::end_turn`].
+    /// Keeps a lock that was fetched to fill pages from being revoked until shortly after [`State::end_turn`].
     pub fn begin_turn(&mut self, ino: u64) {
         self.records.entries.entry(ino).and_modify(|entry| entry.held_until = Duration::MAX);
     }

@@ -20,7 +20,7 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct Session {
     recovery: Recovery,
-    /// The callback for this step has been sent.
+    /// The callback for the current step of the recovery has been sent.
     is_requested: bool,
     /// When the kernel of a dead node has forgotten what it cached.
     ends_at: Option<Duration>,
@@ -98,7 +98,7 @@ impl<S: Store> Coordinator<S> {
         Ok(())
     }
 
-    /// The client holds nothing that was granted to requests up to `number`.
+    /// Releases the locks that were granted to the client's requests up to `number`.
     pub fn release_all(&mut self, client: ClientId, number: RequestNumber) {
         self.table.release_all(client, number);
     }
@@ -121,7 +121,7 @@ impl<S: Store> Coordinator<S> {
         Ok(self.sessions.values().filter_map(|session| session.ends_at).min())
     }
 
-    /// For a client that caches nothing and never will again.
+    /// Removes a client that caches nothing and never will again.
     pub fn remove(&mut self, client: ClientId) -> Result<(), Error> {
         let record = self.namespace.node(client.node);
         if record.cache_user == Some(client.incarnation) {
@@ -145,7 +145,7 @@ impl<S: Store> Coordinator<S> {
             let record = NodeRecord { flushed: request.number, ..record };
             for (ino, exists) in self.namespace.commit_flush(rows, client.node, record)? {
                 match exists {
-                    // During recovery the client is about to give it up.
+                    // No lock on the new inode during recovery: the client is about to give all locks up.
                     true if self
                         .sessions
                         .get(&client)

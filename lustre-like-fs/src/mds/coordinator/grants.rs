@@ -34,7 +34,7 @@ pub type Plan = BTreeMap<u64, Mode>;
 
 /// A client, a directory, and whether the client removes files there.
 type Walker = (ClientId, u64, bool);
-/// The cookies that continue a walker's last access, and how many files it got ahead.
+/// The cookies at which a scan would continue in order, and how many files were prefetched for it.
 type Position = (std::ops::RangeInclusive<u64>, usize);
 pub type Sequences = HashMap<Walker, Position>;
 
@@ -128,7 +128,7 @@ impl<S: Store> Coordinator<S> {
             Access::Write => Mode::CW,
             Access::Read => Mode::CR,
             Access::Exclusive => Mode::EX,
-            // No lock would keep its pages valid.
+            // No lock would keep the client's pages valid.
             Access::Pages if users.unlocked_writer && users.own_writer => Mode::CW,
             Access::Pages if users.unlocked_writer => Mode::CR,
             Access::Pages if users.own_writer || inode.nlink == 0 => Mode::EX,
@@ -331,7 +331,7 @@ impl<S: Store> Coordinator<S> {
         };
         for (_, Listed { ino, .. }) in names {
             let held = self.table.holder(ino, client).map(|held| held.mode);
-            // Its inline data may be missing although it is held.
+            // A file's inline data may be missing although the client holds its lock.
             let is_wanted = match held {
                 Some(Mode::PR) => writes || matches!(call, MetadataCall::Acquire(_)),
                 Some(_) => false,

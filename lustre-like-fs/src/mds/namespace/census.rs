@@ -8,7 +8,7 @@ use base::NodeId;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// What the numbers depend on besides the files.
+/// What the counts depend on besides the files.
 #[derive(Clone, Default, PartialEq)]
 pub struct Basis {
     pub serving: BTreeSet<NodeId>,
@@ -28,11 +28,11 @@ struct Condition {
 #[derive(Default)]
 pub struct Census {
     basis: Basis,
-    /// Where the count goes on.
+    /// The inode at which counting continues.
     next: Option<u64>,
     /// A bit for each regular file.
     regular: HashMap<u64, u64>,
-    /// Of the files that have not the default.
+    /// Only for the files whose redundancy differs from the default value.
     conditions: HashMap<u64, Condition>,
     pub files: u64,
     pub degraded: u64,
@@ -93,7 +93,7 @@ impl<S: Store> Namespace<S> {
         rows.filter_map(file).collect()
     }
 
-    /// After that batch has been committed.
+    /// Updates the counts after the batch that changed `files` has been committed.
     pub(super) fn recount(&mut self, files: Vec<(u64, Option<Option<Inode>>)>) {
         for (ino, inode) in files {
             let inode = inode.unwrap_or_else(|| self.inode(ino).ok().flatten());

@@ -65,7 +65,7 @@ impl<S: Store> Namespace<S> {
             .map(|()| true)
     }
 
-    /// The copy is current, or gone.
+    /// Removes the stale mark of a copy that is current again, or gone.
     pub(crate) fn unmark(&mut self, object: ObjectId, node: NodeId) -> Result<(), Error> {
         self.commit(Batch::from([(record::stale_key(object, node), None)]))
     }
@@ -77,7 +77,7 @@ impl<S: Store> Namespace<S> {
             .map_or(Ok(ObjectHistory::default()), |value| crate::mds::change::decode(&key, &value))
     }
 
-    /// Does nothing if the object is gone.
+    /// Changes the object's history record. Does nothing if the object is gone.
     pub(crate) fn update_history(
         &mut self,
         object: ObjectId,
@@ -100,7 +100,8 @@ impl<S: Store> Namespace<S> {
         self.commit(Batch::from([(record::object_key(record::DAMAGE, object), Some(damage.encode_to_vec()))]))
     }
 
-    /// These bytes are whole. The record has the last damage that a scrub found, so any other has replaced it by now.
+    /// Forgets recorded damage within the intact range `whole`. The record has the last damage that a scrub found, so any
+    /// other has replaced it by now.
     pub(crate) fn clear_damage(&mut self, object: ObjectId, whole: Range<u64>) -> Result<(), Error> {
         let is_gone = self.index.damaged.get(&object).is_some_and(|damage| whole.contains(&damage.offset));
         self.commit(is_gone.then(|| (record::object_key(record::DAMAGE, object), None)).into_iter().collect())

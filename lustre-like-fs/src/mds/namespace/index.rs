@@ -16,7 +16,7 @@ pub struct Index {
     pub purges: Queue,
     /// Files whose objects have not been seen on disk since they were last written.
     pub unsynced: Queue,
-    /// Of those, the ones whose last writer has just gone.
+    /// The `unsynced` files whose last writer has just gone.
     pub closed: BTreeSet<u64>,
     /// Files with locks.
     pub locked: BTreeSet<u64>,
@@ -63,7 +63,7 @@ impl Index {
         handles.filter_map(|(key, writes)| Some((record::open_of_key(key)?, *writes)))
     }
 
-    /// Those of clients.
+    /// The handles that clients have on a file.
     pub fn handles_of(&self, ino: u64) -> impl Iterator<Item = (Handle, bool)> {
         self.all_handles_of(ino).filter(|(handle, _)| handle.node != 0)
     }

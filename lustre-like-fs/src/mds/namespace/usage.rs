@@ -30,7 +30,7 @@ fn own_subjects(Owner { uid, gid, tree }: Owner) -> impl Iterator<Item = Subject
 }
 
 impl<S: Store> Namespace<S> {
-    /// Adds to a batch what follows from its changes of inodes, each from the first state to the second.
+    /// Adds to a batch the changes of usage that follow from its inodes, each given before and after.
     pub(super) fn account<'a>(
         &self,
         changes: impl Iterator<Item = [Option<&'a Inode>; 2]>,
@@ -80,7 +80,7 @@ impl<S: Store> Namespace<S> {
         self.index.usage.get(&subject).copied().unwrap_or_default()
     }
 
-    /// As the inodes have it, so without what is being written.
+    /// The usage according to the inodes, which lack the writes to open files.
     pub(crate) fn recorded_usage(&self, subject: Subject) -> Usage {
         if subject.kind() != Kind::Directory {
             return self.own_usage(subject);
@@ -99,7 +99,7 @@ impl<S: Store> Namespace<S> {
             .take(self.index.quotas.len())
     }
 
-    /// All that a file of this owner counts for.
+    /// The quota subjects that a file of this owner is charged to.
     pub(crate) fn subjects_of(&self, owner: Owner) -> Vec<Subject> {
         own_subjects(Owner { tree: 0, ..owner }).chain(self.trees_from(owner.tree)).collect()
     }

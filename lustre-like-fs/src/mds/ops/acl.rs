@@ -18,7 +18,7 @@ const OTHERS: u16 = 0x20;
 /// An attribute's value: the version, then for each entry tag:2 permissions:2 id:4.
 struct Acl {
     value: Vec<u8>,
-    /// Where the permissions are that the mode's three digits stand for.
+    /// The offsets of the entries that correspond to the mode's owner, group and other bits.
     places: [usize; 3],
 }
 
@@ -45,7 +45,7 @@ impl Acl {
         }
     }
 
-    /// Whether it says more than the mode does.
+    /// Whether the ACL says more than a mode can.
     fn is_extended(&self) -> bool {
         self.value.len() > VERSION.len() + 3 * 8
     }
@@ -56,7 +56,7 @@ impl<S: Store> Change<'_, S> {
         Ok(self.xattr(inode, name)?.map(Acl::parse).transpose()?)
     }
 
-    /// The caller puts the inode.
+    /// Stores an ACL. The caller stores the inode.
     pub(crate) fn set_acl(&mut self, inode: &mut Inode, name: &[u8], value: Vec<u8>) -> Result<(), Error> {
         let acl = Acl::parse(value)?;
         if name == ACCESS {
@@ -76,7 +76,7 @@ impl<S: Store> Change<'_, S> {
         Ok(())
     }
 
-    /// After chmod. The caller puts the inode.
+    /// Updates the ACL after chmod. The caller stores the inode.
     pub(crate) fn follow_mode(&mut self, inode: &mut Inode) -> Result<(), Error> {
         if let Some(mut acl) = self.acl(inode, ACCESS)? {
             acl.set_mode(inode.mode);

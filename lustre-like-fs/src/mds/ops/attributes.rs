@@ -39,7 +39,7 @@ impl<S: Store> Change<'_, S> {
         Ok(Self::reply(&inode))
     }
 
-    /// Gives a directory its pattern: the owner's and root's to do.
+    /// Sets a directory's striping pattern. Only its owner and root may.
     pub(crate) fn set_pattern(&mut self, set: &SetPattern) -> Result<MetaReply, Error> {
         let mut inode = self.directory(set.ino)?;
         if self.uid != 0 && self.uid != inode.uid {

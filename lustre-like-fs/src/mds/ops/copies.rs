@@ -46,7 +46,8 @@ impl<S: Store> Change<'_, S> {
         Ok(())
     }
 
-    /// EBUSY if the old file is open or has changed, EMLINK if it has several names. Idempotent.
+    /// Replaces a file by its restriped copy. EBUSY if the old file is open or has changed, EMLINK if it has several names.
+    /// Idempotent.
     pub(crate) fn substitute(&mut self, substitute: &Substitute) -> Result<MetaReply, Error> {
         let Substitute { place, version, .. } = substitute;
         let link = self.link_at(place.parent, &place.name)?.ok_or(Errno::NOENT)?;

@@ -21,7 +21,7 @@ impl<S: Store> Change<'_, S> {
         self.create_with(create, None)
     }
 
-    /// The same for a mount: with a umask, inline data, and perhaps no name.
+    /// Creates an inode for a mount: with a umask, inline data, and perhaps no name.
     pub(crate) fn make(&mut self, make: &Make) -> Result<MetaReply, Error> {
         let Some(MetaVerb::Create(create)) = &make.request.verb else { return Err(Errno::INVAL.into()) };
         self.create_with(create, Some(make))
@@ -45,11 +45,12 @@ impl<S: Store> Change<'_, S> {
             self.put(&directory);
         }
         if let Some(map) = &mut inode.objects {
-            // A chosen pattern places all of the data.
+            // A file with an explicit pattern keeps no data inline.
             map.inline.growable = make.is_some() && create.pattern.is_none() && directory.pattern.is_none();
             if let Some(handle) = &create.handle {
                 let handle = wire::Handle { ino: inode.ino, ..*handle };
-                // Saves the first write an RPC. A mount would have to flush it first.
+                // Assigning an object now saves the first write an RPC. Not for a mount, which would have to flush the
+                // assignment first.
                 if make.is_none() {
                     self.add_object(&mut inode, 0)?;
                 }

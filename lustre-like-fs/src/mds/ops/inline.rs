@@ -52,7 +52,7 @@ impl<S: Store> Change<'_, S> {
         Ok(response)
     }
 
-    /// Takes the bytes that belong here, and returns how many those are. Idempotent.
+    /// Stores the bytes that fall into the inline data, and returns how many those are. Idempotent.
     pub(crate) fn write_inline(&mut self, write: &InlineIo) -> Result<MetadataResponse, Error> {
         let mut inode = self.inode(write.ino)?;
         let inline = inode.inline();

@@ -23,7 +23,7 @@ fn from_dlm(lock: &Lock) -> FileLock {
     FileLock { first: lock.first, last: lock.last, ..lock.data }
 }
 
-/// Of two locks on the same file.
+/// Whether two locks on the same file conflict.
 pub fn conflict(one: &FileLock, other: &FileLock) -> bool {
     one.flock == other.flock && to_dlm(one).conflicts_with(&to_dlm(other))
 }
@@ -40,7 +40,7 @@ impl<S: Store> Change<'_, S> {
         }
     }
 
-    /// Idempotent.
+    /// Executes a file lock request. Idempotent.
     pub(crate) fn lock(&mut self, request: &LockRequest) -> Result<MetadataResponse, Error> {
         let wanted = request.lock;
         if wanted.first > wanted.last {

@@ -1,4 +1,4 @@
-//! Questions about names: lookup, readdir, readlink, statfs.
+//! Read-only operations: lookup, readdir, readlink, statfs.
 
 use crate::error::Error;
 use crate::mds::change::{Change, check_name, decode};

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 const GROWTH: u32 = 4;
 
 impl<S: Store> Change<'_, S> {
-    /// Size and mtime have to be fetched from the objects. The caller puts the inode.
+    /// Notes that size and mtime have to be fetched from the objects. The caller stores the inode.
     pub(crate) fn mark_stale(&mut self, inode: &mut Inode) {
         let Some(map) = inode.objects.as_mut().filter(|map| !map.inline.growable) else { return };
         map.stale = true;
@@ -24,7 +24,7 @@ impl<S: Store> Change<'_, S> {
         );
     }
 
-    /// Lets object `stripe` exist, and the next ones.
+    /// Assigns servers to object `stripe` and the next ones, so that they may be written.
     pub(crate) fn assign(&mut self, ino: u64, stripe: u32) -> Result<MetaReply, Error> {
         let mut inode = self.inode(ino)?;
         let count =
@@ -38,8 +38,8 @@ impl<S: Store> Change<'_, S> {
         Ok(Self::reply(&inode))
     }
 
-    /// If its server has gone since the layout was chosen, it gets another. Further copies go to the servers that follow,
-    /// in other racks if there are any.
+    /// Adds an object to the map. If its server has gone since the layout was chosen, it gets another. Further copies go to
+    /// the servers that follow, in other racks if there are any.
     pub(crate) fn add_object(&self, inode: &mut Inode, stripe: u32) -> Result<(), Error> {
         let copies = if inode.copies == 0 { self.copies } else { inode.copies } as usize;
         let (layout, map) = inode.layout.as_mut().zip(inode.objects.as_mut()).ok_or(Errno::INVAL)?;
@@ -112,7 +112,7 @@ impl<S: Store> Change<'_, S> {
                 self.erase(record::refresh_key(ino));
             }
         }
-        // Any write revokes the readers' caches.
+        // Store the inode only if it has changed: any write revokes the readers' caches.
         if inode != before {
             self.put(&inode);
         }

@@ -40,7 +40,7 @@ impl<S: Store> Change<'_, S> {
         Ok(self.scan(&prefix, &prefix, usize::MAX)?.iter().any(conflicts))
     }
 
-    /// The caller puts the inode if it `writes`.
+    /// Records a handle. If it `writes`, the caller stores the inode.
     pub(crate) fn add_handle(&mut self, inode: &mut Inode, handle: &Handle, writes: bool) {
         self.write(record::open_key(handle), record::handle_value(writes));
         if writes {

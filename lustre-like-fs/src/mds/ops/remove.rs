@@ -1,4 +1,4 @@
-//! Names that go: unlink, rmdir.
+//! Removing names: unlink, rmdir.
 
 use crate::error::Error;
 use crate::mds::change::{Change, named};

@@ -14,7 +14,7 @@ pub(crate) const EXCHANGE: u32 = 2;
 /// `renameat2` flag: leave a whiteout, which is the character device 0, under the old name.
 pub(crate) const WHITEOUT: u32 = 4;
 
-/// A name, and what it stands for.
+/// A directory entry and the inode that it refers to.
 struct Named<'a> {
     place: &'a Place,
     link: Link,
@@ -119,14 +119,15 @@ impl<S: Store> Change<'_, S> {
         self.turn(&other, &one.inode)
     }
 
-    /// Lets the name of `old` stand for `inode` from now on.
+    /// Points the name of `old` at `inode`.
     fn turn(&mut self, old: &Named<'_>, inode: &Inode) -> Result<(), Error> {
         let mut parent = self.directory(old.place.parent)?;
         self.turn_name(&mut parent, &old.place.name, &old.link, inode.ino, inode.kind());
         parent.nlink += u32::from(inode.is_directory());
         parent.nlink = parent.nlink.saturating_sub(u32::from(old.inode.is_directory()));
         self.put(&parent);
-        // Read again: the other turn, or this directory's own change as a parent, may have put it already.
+        // Read again: the other half of an exchange, or this directory's own change as a parent, may have stored the inode
+        // already.
         let mut inode = self.inode(inode.ino)?;
         inode.ctime = self.now;
         inode.last_name = Some(old.place.clone());

@@ -12,13 +12,13 @@ use rustix::io::Errno;
 const VALUE_BYTES_MAX: usize = 65_536;
 /// The largest list of names (XATTR_LIST_MAX).
 const LIST_BYTES_MAX: usize = 65_536;
-/// `setxattr` flag: it must be new.
+/// `setxattr` flag: the attribute must not exist.
 const CREATE: u32 = 1;
-/// `setxattr` flag: it must be there.
+/// `setxattr` flag: the attribute must exist.
 const REPLACE: u32 = 2;
 
 impl<S: Store> Change<'_, S> {
-    /// Sets one.
+    /// setxattr(2).
     pub(crate) fn setxattr(&mut self, set: &Setxattr) -> Result<MetaReply, Error> {
         let place = set.place.as_ref().ok_or(Errno::INVAL)?;
         check_name(&place.name)?;
@@ -52,7 +52,7 @@ impl<S: Store> Change<'_, S> {
         Ok(MetaReply::default())
     }
 
-    /// Reads one.
+    /// getxattr(2).
     pub(crate) fn getxattr(&mut self, place: &Place) -> Result<MetaReply, Error> {
         check_name(&place.name)?;
         let inode = self.inode(place.parent)?;
@@ -60,13 +60,13 @@ impl<S: Store> Change<'_, S> {
         Ok(MetaReply { data: value, ..MetaReply::default() })
     }
 
-    /// Lists the names.
+    /// listxattr(2).
     pub(crate) fn listxattr(&mut self, ino: u64) -> Result<MetaReply, Error> {
         let inode = self.inode(ino)?;
         Ok(MetaReply { data: self.names(&inode)?, ..MetaReply::default() })
     }
 
-    /// Removes one.
+    /// removexattr(2).
     pub(crate) fn removexattr(&mut self, place: &Place) -> Result<MetaReply, Error> {
         check_name(&place.name)?;
         let mut inode = self.inode(place.parent)?;
@@ -94,7 +94,7 @@ impl<S: Store> Change<'_, S> {
         if inode.never_had_xattrs { Ok(Vec::new()) } else { self.scan(&prefix, &prefix, usize::MAX) }
     }
 
-    /// The caller puts the inode.
+    /// Stores an attribute. The caller stores the inode.
     pub(crate) fn put_xattr(&mut self, inode: &mut Inode, name: &[u8], value: Vec<u8>) {
         inode.never_had_xattrs = false;
         self.write(record::xattr_key(inode.ino, name), value);
@@ -113,7 +113,7 @@ impl<S: Store> Change<'_, S> {
     }
 }
 
-/// Unlike the name of a file, it may contain a slash.
+/// Checks an attribute's name. Unlike a file name, it may contain a slash.
 fn check_name(name: &[u8]) -> Result<(), Errno> {
     match name.len() {
         1..=NAME_BYTES_MAX if !name.contains(&0) => Ok(()),

@@ -23,7 +23,7 @@ pub struct Ledger {
     holders: BTreeMap<ClientId, Holder>,
     /// What the open files had at the last settlement beyond their recorded sizes.
     unrecorded: Totals,
-    /// When that began.
+    /// When the last settlement began.
     pub settled_at: Option<Duration>,
 }
 
@@ -36,7 +36,7 @@ impl Ledger {
         self.unrecorded.get(&subject).copied().unwrap_or_default()
     }
 
-    /// All that counts.
+    /// The usage that the inodes do not show yet: outstanding credit and unrecorded writes.
     pub fn pending(&self, subject: Subject) -> Usage {
         let granted = self.holders.values().filter_map(|holder| holder.granted.get(&subject));
         granted.fold(self.unrecorded(subject), |sum, granted| sum.plus(*granted))
@@ -63,8 +63,8 @@ impl Ledger {
         Some(credit)
     }
 
-    /// Ends a settlement that `began` then. The clients that have `answered` have no credit left, and all that they wrote is
-    /// recorded or `unrecorded`. So it is with those whose credit had expired long before.
+    /// Ends a settlement that started at `began`. The clients that have `answered` have no credit left, and all that they
+    /// wrote is recorded or `unrecorded`. The same holds for clients whose credit expired long before.
     pub fn settle(&mut self, began: Duration, answered: &[ClientId], unrecorded: Totals) {
         self.holders.retain(|_, holder| began < holder.last_asked + 2 * CREDIT_VALID);
         for client in answered {

@@ -49,7 +49,8 @@ async fn finish(server: &MetadataServer, tree: Subject, quota: QuotaRecord) -> R
     })
 }
 
-/// True if it has changed an inode. A directory comes before its names, so that new files inherit the tree.
+/// Assigns the inodes below `root` to `tree`. True if it has changed one. A directory comes before its entries, so that new
+/// files inherit the tree.
 async fn walk(server: &MetadataServer, root: u64, tree: u64) -> Result<bool, Error> {
     let (mut has_changed, mut directories) =
         (server.run(|change| change.set_tree(&[root], tree)).await?, vec![root]);
@@ -97,7 +98,7 @@ fn skip_inner_trees(server: &MetadataServer, entries: &mut Vec<Entry>, outer: u6
 }
 
 impl<S: Store> Change<'_, S> {
-    /// True if one of them had another.
+    /// Assigns the inodes to `tree`. True if one of them was in another tree.
     fn set_tree(&mut self, inos: &[u64], tree: u64) -> Result<bool, Error> {
         let mut has_changed = false;
         for &ino in inos {

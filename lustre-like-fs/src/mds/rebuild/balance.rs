@@ -6,13 +6,13 @@ use crate::wire::Space;
 use base::NodeId;
 use std::collections::BTreeMap;
 
-/// Stores whose shares in use differ by less are even.
+/// Stores whose used fractions differ by less than this count as balanced.
 const EVEN: f64 = 0.05;
 
 pub struct Spaces {
-    /// Of the stores in service. `available` is what objects may take.
+    /// The space of the stores in service. `available` is what objects may take.
     pub rooms: BTreeMap<NodeId, Space>,
-    /// Those that take new copies.
+    /// The stores that take new copies.
     pub targets: Vec<NodeId>,
     pub racks: Racks,
 }

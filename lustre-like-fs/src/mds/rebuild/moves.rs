@@ -58,7 +58,7 @@ impl MetadataServer {
                     is_stuck = true;
                     continue;
                 };
-                // A program is waiting.
+                // Not throttled: a program is waiting for the space.
                 self.move_copy(copies.object.into(), from, to, false).await?;
                 spaces.record_move(&mut nodes, from, to, bytes);
                 has_moved = true;
@@ -115,7 +115,7 @@ impl MetadataServer {
         Ok(())
     }
 
-    /// With their sizes as last recorded.
+    /// The copies of a file's objects, with their sizes as last recorded.
     fn sized_copies(&self, inode: &Inode) -> Result<Vec<(Copies, u64)>, Error> {
         let sizes = inode.objects.iter().flat_map(|map| &map.objects).map(|object| object.stat.blocks * 512);
         self.namespace(|namespace| Ok(namespace.copies_in(inode).zip(sizes).collect()))
@@ -130,13 +130,13 @@ impl MetadataServer {
     ) -> Result<(), Error> {
         let turn = self.backlog.lock(object).await;
         let copies = self.namespace(|namespace| namespace.copies_of(object))?;
-        // Another request may have moved it meanwhile.
+        // Another request may have moved the copy meanwhile.
         let Some(copies) =
             copies.filter(|copies| copies.current.contains(&from) && !copies.current.contains(&to))
         else {
             return Ok(());
         };
-        // Whatever a failure leaves is tidied up.
+        // The backlog cleans up whatever a failed move leaves.
         self.backlog.add(object.ino);
         let damage = self.copy(&copies, to, is_throttled).await?;
         self.unlist(object, from, Some(damage)).await?;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
     Good,
-    /// It serves, but its copies have to move.
+    /// The store serves, but its copies have to move.
     Draining,
     /// Out of service, and expected back.
     Away,
@@ -19,9 +19,9 @@ pub enum Health {
 pub struct Stores {
     /// A node that is not here has been removed.
     pub health: BTreeMap<NodeId, Health>,
-    /// Those that take new copies, or will when they are back.
+    /// The stores that take new copies, or will when they are back.
     pub eligible: Vec<NodeId>,
-    /// Those of them that have no room.
+    /// The eligible stores that have no room.
     pub full: Vec<NodeId>,
     pub racks: Racks,
 }

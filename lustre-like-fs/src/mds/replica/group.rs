@@ -29,12 +29,12 @@ pub struct GroupStatus {
     pub is_complete: bool,
     /// No change is due, although members may be unreachable.
     pub is_settled: bool,
-    /// Of the membership view.
+    /// The epoch of the membership view.
     pub epoch: u64,
     /// How many bytes of records each member's store may still take. Members without a complete copy, those that did not
     /// answer and older daemons are left out.
     pub spare_bytes: BTreeMap<NodeId, u64>,
-    /// Of the fullest member, against the writes of the leader's store.
+    /// The space budget of the fullest member, charged with the writes of the leader's store.
     budget: Option<Budget>,
     leader: Weak<Reserve>,
 }
@@ -52,7 +52,7 @@ impl GroupStatus {
 #[derive(Clone, Copy, Debug)]
 struct Chosen {
     member: replog::Member,
-    /// `None`: it did not answer.
+    /// Whether the node has a complete copy of the metadata; `None` if it did not answer.
     has_copy: Option<bool>,
 }
 
@@ -109,7 +109,7 @@ async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) ->
                     has_copy: Some(reply.index.is_some() && reply.index >= index),
                 }));
             }
-            // Its store is out of service.
+            // The node's store is out of service.
             Err(Error::Errno(_)) => {}
             Err(_) => chosen.extend(known(node).map(|member| Chosen { member, has_copy: None })),
         }

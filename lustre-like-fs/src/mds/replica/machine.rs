@@ -29,15 +29,15 @@ pub struct Entry {
     pub rows: Vec<Row>,
 }
 
-/// How far a complete database has come.
+/// The last log entry that a complete database has applied.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Applied {
-    /// Of the group. Forced recovery starts a new one, with a new log.
+    /// The generation of the Raft group. Forced recovery starts a new one, with a new log.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// Of the entry at that index.
+    /// The checksum of the entry at `index`.
     #[prost(fixed32, optional, tag = "3")]
     pub checksum: Option<u32>,
 }
@@ -47,7 +47,7 @@ impl Applied {
         store.read(APPLIED)?.map(|value| decode(APPLIED, &value)).transpose()
     }
 
-    /// Commits it together with `rows`.
+    /// Commits this position together with `rows`.
     pub fn commit(self, store: &mut impl Store, mut rows: Batch) -> Result<(), Error> {
         rows.insert(APPLIED.to_vec(), Some(self.encode_to_vec()));
         store.commit(rows)

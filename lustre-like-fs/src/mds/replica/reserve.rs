@@ -14,7 +14,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Its length stays 0, so backups do not copy it.
+/// The preallocated file. Its length stays 0, so backups do not copy it.
 const FILE: &str = "reserve";
 const BASE_BYTES_MAX: u64 = 8 << 20;
 /// More than fjall's largest compaction, of 26 tables of 64 MiB.
@@ -44,18 +44,18 @@ impl Budget {
 pub struct Reserve {
     directory: PathBuf,
     disk: Disk,
-    /// Holds while a flush or compaction borrows space.
+    /// Stands in for a measurement while a flush or compaction borrows space.
     budget: Mutex<Option<Budget>>,
     /// The database's removals before the last compaction, and the earliest time for the next.
     compacted: Mutex<Option<(u64, Instant)>>,
 }
 
-/// In bytes.
+/// The disk's space, in bytes.
 #[derive(Clone, Copy)]
 struct Usage {
     total: u64,
     available: u64,
-    /// By the file.
+    /// Allocated to the reserve file.
     held: u64,
     /// What a flush and a compaction may need.
     work: u64,
@@ -70,7 +70,7 @@ impl Usage {
         (self.total / 32).min(BASE_BYTES_MAX) + self.work
     }
 
-    /// The most that the file can hold.
+    /// The most that the reserve file can hold.
     fn room(self) -> u64 {
         (self.available + self.held).saturating_sub(self.floor())
     }
@@ -137,7 +137,7 @@ impl Reserve {
         self.budget.lock().get_or_insert(Budget::new(usage.spare(), self.disk.written_bytes()));
     }
 
-    /// Returns the usage afterwards.
+    /// Flushes and compacts if that is due. Returns the usage afterwards.
     fn work_if_due(&self, usage: Usage) -> Result<Usage, Error> {
         let (began, removals) = (Instant::now(), self.disk.removals());
         let has_garbage =

@@ -66,7 +66,7 @@ fn set_aside(directory: &Path) -> io::Result<()> {
     sync(&damaged)
 }
 
-/// For a member that has a complete database.
+/// Deletes the damaged database, once the member has a complete one.
 pub fn discard_damaged(directory: &Path) {
     let _ = fs::remove_dir_all(directory.join(DAMAGED));
 }

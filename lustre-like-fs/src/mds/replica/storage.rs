@@ -22,7 +22,7 @@ pub fn log_dir(directory: &Path, generation: u64) -> PathBuf {
     directory.join(format!("raft-{generation}"))
 }
 
-/// Those that have a log, in order.
+/// The generations that have a log, in order.
 fn generations(directory: &Path) -> Result<Vec<u64>, Error> {
     let entries = fs::read_dir(directory).map_err(failed(directory))?.flatten();
     let mut all: Vec<u64> =
@@ -93,7 +93,7 @@ pub fn recover_metadata(directory: &Path, node: NodeId) -> Result<(), Error> {
     let (mut disk, log) = (Disk::open(directory)?, log_dir(directory, generation));
     let mut applied =
         Applied::of(&disk)?.filter(|applied| applied.generation >= generation).ok_or_else(no_copy)?;
-    // Otherwise an earlier attempt has applied the log.
+    // If the generations differ, an earlier attempt has applied the log already.
     if applied.generation == generation {
         let files = replog::Directory::at(&log).map_err(failed(&log))?;
         let (_, recovered) = replog::Store::open(files).map_err(Error::log(&log))?;

@@ -101,7 +101,7 @@ impl Fetcher {
         self.runtime.block_on(task).ok().flatten().ok_or(Error::Stopped)
     }
 
-    /// `None` if `source` cannot serve it to the end.
+    /// Fetches a snapshot from one member; `None` if `source` cannot serve it to the end.
     fn fetch_from(&self, source: NodeId, disk: &mut Disk, least: u64) -> Result<Option<Applied>, Error> {
         let mut cursor = SnapshotCursor { generation: self.generation, index: least, from: Vec::new() };
         loop {

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 const ROLLED_BACK: &str = "this store has returned with older contents, and does not serve. Put the newer one back; or move \
     it away and run `ssi fs replace NODE`; or, if no other node has the metadata, run `ssi cluster recover --metadata`";
 
-/// All methods block.
+/// The pair of files that reveals a rollback. All methods block.
 pub struct Witness {
     in_store: PathBuf,
     outside: PathBuf,
-    /// The start of the line.
+    /// The `STORE GENERATION` part of the files' line.
     name: String,
 }
 

@@ -33,12 +33,12 @@ pub fn prepare(directory: &Path) -> Result<(), fjall::Error> {
     let lock = File::open(directory.join("lock"))?;
     take(&lock)?;
     let prepared = prepare_locked(directory);
-    // Closing would not do while a forked child has a copy of the descriptor.
+    // Unlock explicitly: closing would keep the lock while a forked child has a copy of the descriptor.
     flock(&lock, FlockOperation::Unlock).map_err(io::Error::from)?;
     prepared
 }
 
-/// Waits briefly, as fjall does, for a process that is about to end.
+/// Takes the database's file lock. Waits briefly, as fjall does, for a process that is about to end.
 fn take(lock: &File) -> Result<(), fjall::Error> {
     for _ in 0..30 {
         match flock(lock, FlockOperation::NonBlockingLockExclusive) {
@@ -56,7 +56,7 @@ fn prepare_locked(directory: &Path) -> Result<(), fjall::Error> {
         let file = File::options().read(true).write(true).open(&path)?;
         let length = good_length(&file)?;
         if has_data_from(&file, length)? {
-            // fjall would cut it, and go on with the later ones as if nothing were missing.
+            // fjall would cut this journal, and replay the later ones as if nothing were missing.
             if has_later_batches {
                 return Err(fjall::Error::JournalRecovery(fjall::JournalRecoveryError::ChecksumMismatch));
             }
@@ -72,7 +72,7 @@ fn prepare_locked(directory: &Path) -> Result<(), fjall::Error> {
     Ok(())
 }
 
-/// The oldest first.
+/// The journal files, oldest first.
 pub fn journals(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut numbered = Vec::new();
     for entry in fs::read_dir(directory)? {
@@ -122,7 +122,7 @@ fn read_more<'a>(reader: &mut impl Read, batch: &'a mut Vec<u8>, length: u64) ->
     if read as u64 == length { Ok(&batch[start..]) } else { Err(ErrorKind::UnexpectedEof.into()) }
 }
 
-/// A new journal is a large hole.
+/// Whether the file has data after `offset`. A new journal is a large hole.
 fn has_data_from(file: &File, mut offset: u64) -> io::Result<bool> {
     let (mut chunk, zeros) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     loop {

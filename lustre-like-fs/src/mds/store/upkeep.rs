@@ -11,10 +11,10 @@ use tokio::sync::Notify;
 /// [`Disk::grown`] returns after so many bytes.
 const GROWTH_STEP: u64 = 256 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// No record has it.
+/// A key that no record has.
 const UNUSED_KEY: &[u8] = b"\0unused";
 
-/// Since the database was opened.
+/// What the database has done since it was opened.
 #[derive(Default)]
 pub(super) struct Activity {
     written: AtomicU64,

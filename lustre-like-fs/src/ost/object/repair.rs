@@ -20,7 +20,7 @@ impl Object {
         let state = self.state.read().await;
         let blocks = checksum::blocks(&(wanted.start..wanted.end.min(state.length).max(wanted.start)));
         let mut found = self.describe(&state, &blocks).await.unwrap_or_default();
-        // A bad sector must not take its neighbours with it.
+        // Read block by block, so that a bad sector does not make its neighbours unreadable.
         for block in blocks.clone().skip(found.len()) {
             let unreadable = |_| vec![Block { is_unreadable: true, ..Block::default() }];
             found.extend(self.describe(&state, &(block..block + 1)).await.unwrap_or_else(unreadable));
@@ -104,7 +104,7 @@ impl Object {
         Ok(())
     }
 
-    /// Gives blocks checksums that they do not match.
+    /// Gives blocks checksums that they do not match, so that reading them fails.
     pub async fn mark_lost(&self, first: u64, checksums: &[u32]) -> Result<(), Fault> {
         let mut state = self.state.write().await;
         state.version += 1;

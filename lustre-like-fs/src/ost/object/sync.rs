@@ -16,7 +16,7 @@ pub struct Snapshot {
     /// The header that holds once the sync has ended; `None` while checksums are being recomputed.
     header: Option<Header>,
     stamp: TimedStamp,
-    /// Both files have to be synced, or the checksum file.
+    /// Both files have to be synced; the next field is for the checksum file alone.
     pub is_dirty: bool,
     pub has_new_stamp: bool,
     /// Its directory entries may not be durable.
@@ -117,14 +117,14 @@ impl Object {
         Changes(self.state.read().await.marks)
     }
 
-    /// Takes a version, after a sync that began when it had had these `changes`. The next sync stores it.
+    /// Sets the copy's version, after a sync that began at the change count `changes`. The next sync stores it.
     pub async fn set_version(&self, version: u64, changes: Changes) {
         let state = self.state.write().await;
         let mut stamp = self.stamp.lock();
         (stamp.version, stamp.is_changed) = (stamp.version.max(version), Changes(state.marks) != changes);
     }
 
-    /// Whether closing it loses nothing.
+    /// Whether closing the object loses nothing.
     pub fn can_close(&self) -> bool {
         self.state.try_read().is_ok_and(|state| {
             let is_synced =

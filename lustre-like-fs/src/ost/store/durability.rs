@@ -32,7 +32,7 @@ impl Store {
         let due =
             snapshots.iter().filter(|(_, snapshot)| snapshot.is_dirty || snapshot.has_new_stamp).count();
         let volume = self.volume.clone();
-        // Its error may be that of another program's file. The sync of each object then tells.
+        // An error of syncfs(2) may be that of another program's file. The sync of each object then tells.
         let all_synced = due > SINGLE_SYNCS_MAX
             && self.disk.run_as(Kind::Sync, move || Ok(volume.sync_all()?)).await.is_ok();
         let each = snapshots.into_iter().map(|(open, snapshot)| {
@@ -44,7 +44,7 @@ impl Store {
             }
         });
         let outcome = join_all(each).await.into_iter().fold(outcome, Result::and);
-        // Linux tells only one of two concurrent syncs.
+        // Linux reports a failed write-back to only one of two concurrent syncs.
         if self.disk.watchdog.has_failed() {
             Err(Fault::OutOfService("a sync has failed".into()))
         } else {
@@ -52,7 +52,7 @@ impl Store {
         }
     }
 
-    /// Syncs so many of the checksum file and the data file.
+    /// Syncs the first `count` of the object's files: the checksum file, then the data file.
     async fn sync_files(&self, open: &Open, count: usize, is_new: bool) -> Result<(), Fault> {
         if count == 0 {
             return Ok(());

@@ -97,7 +97,7 @@ fn a_rebuild_sends_only_what_differs_and_mends_its_source() {
     cluster.start_node(&networks[0]);
     await_up(&cluster);
     cluster.ok(3, "ssi fs status --wait; ssi node ok-to-stop 1");
-    // The appended block, and the one that node 1 had lost.
+    // The repair moves only the appended block and the block that node 1 had lost.
     assert!(counter(&cluster, 2, "inline_bytes") + counter(&cluster, 2, "one_sided_bytes") <= 3 * 4_096);
     for node in [1, 2] {
         on_host(&cluster, &format!("seq 1000001 | cmp - {}", object(&cluster, node, "f")));
@@ -141,7 +141,7 @@ fn every_descriptor_hears_that_a_write_was_lost_but_not_after_an_orderly_stop() 
     cluster.start_node(&network);
     assert_eq!(writer.result(), "ok", "it waits for the node, and nothing is lost");
 
-    // Writes go on until the crash, or the store would have synced them and know that.
+    // Keep writing until the crash: an idle store would sync the writes and record a clean state.
     writer.start("[os.pwrite(f, b'C' * 4096, 0) + os.fstat(f).st_size + len(os.pread(f, 1, 0)) for _ in iter(lambda: os.path.exists('/ssi/stop'), True)] and None");
     wait_until("it writes", PATIENCE, || {
         on_host(&cluster, &format!("head -c 1 {}", object(&cluster, 3, "f"))) == "C"

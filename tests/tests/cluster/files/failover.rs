@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 const WORKLOADS: &str = include_str!("failover.py");
 
-/// Runs an MPI-IO job, a build and a database on `nodes`. `faults` gets a function that waits until all have gone on.
+/// Runs an MPI-IO job, a build and a database on two nodes. `faults` gets a function that waits until all three have made
+/// progress.
 fn under_load(cluster: &Cluster, [one, other]: [u32; 2], faults: impl FnOnce(&dyn Fn())) {
     let dir = cluster.ok(one, "mktemp -d -p /ssi");
     let program = cluster.dir.join("failover.py");
@@ -87,12 +88,12 @@ fn damaged_copies_are_named_and_repaired() {
     };
     let damage = [flip(1, "read"), flip(2, "flipped"), flip(1, "both"), flip(2, "both")].concat();
     let (time, gone) = (cluster.ok(1, "stat -c %y /ssi/*"), object(2, "gone"));
-    // Then the objects are known to be on disk, and their checksums are trusted.
+    // Once confirmed, the objects are known to be on disk, and their checksums are trusted.
     wait_until("the objects are confirmed", PATIENCE, || {
         on_host(&cluster, "for f in node?/ost/checksums/*/*; do od -An -tu8 -N8 $f; done | sort -u | xargs")
             == "288894\n"
     });
-    // A server that saw the time of the damage would take it for a write.
+    // A running server that saw the new mtime of a damaged file would take the damage for a write.
     let servers = [1, 2].map(|node| cluster.process(node, "ssid-data")).concat();
     signal(&servers, Signal::STOP);
     on_host(&cluster, &format!("{damage} rm {gone}"));
@@ -203,7 +204,7 @@ fn a_cluster_is_recovered_from_one_node_and_at_new_addresses() {
     wait_until("it serves alone", PATIENCE, || cluster.sh(survivor, read).out == "small\n");
     cluster.ok(survivor, "seq 9 > /ssi/new");
     assert_eq!(cluster.ok(survivor, &format!("ssi pbs qstat {job} | grep -c ' H '")), "1");
-    // Here the others are not lost, which shows that their old logs do no harm.
+    // The other nodes were not really lost. Restarting them shows that their old logs do no harm.
     (1..=3)
         .filter(|node| *node != survivor)
         .for_each(|node| recover(node, &format!("--from 10.78.0.{survivor}:7100")));

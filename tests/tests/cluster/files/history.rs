@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 const PROGRAM: &str = include_str!("history.py");
 const NODES: u32 = 3;
-/// Of all nodes together, between two faults.
+/// Operations between two faults, summed over all nodes.
 const OPERATIONS: usize = 300;
 
 fn first_seed() -> u64 {

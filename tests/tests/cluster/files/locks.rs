@@ -21,7 +21,7 @@ fn locks_follow_the_posix_rules_across_nodes() {
         "any close releases; the interrupted wait got nothing"
     );
 
-    // Whichever closes the cycle gets EDEADLK, and then lets the other go on.
+    // The process that closes the cycle gets EDEADLK, and then lets the other go on.
     a.ok("lock(f, F_SETLK, F_WRLCK, 0, 1)");
     for (python, byte) in [(&mut a, 40), (&mut b, 0)] {
         python.start(&format!("lock(f, F_SETLKW, F_WRLCK, {byte}, 1)\nlock(f, F_SETLK, F_UNLCK, 0, 0)"));

@@ -215,7 +215,7 @@ fn a_truncation_waits_for_the_append_of_a_killed_daemon() {
     wait_until("the append has arrived", PATIENCE, || super::counter(&cluster, 1, "requests") > requests);
     restart_daemon(&cluster, 2, "ssid-data");
     truncator.start("os.ftruncate(f, 0)");
-    // Until the new daemon has given its predecessor's lock up.
+    // Wait until the new daemon has given its predecessor's lock up.
     ssi_tests::sleep_for(std::time::Duration::from_secs(4));
     signal(&third, Signal::CONT);
     assert_eq!([truncator.result(), appender.result()], ["ok", "200000"]);

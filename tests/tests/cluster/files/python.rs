@@ -28,7 +28,7 @@ pub struct Python {
 }
 
 impl Python {
-    /// With `name` open as `f`.
+    /// Starts Python on `node`, with the file `name` open as `f`.
     pub fn on(cluster: &Cluster, node: u32, name: &str) -> Python {
         let mut command = cluster.command(node, &["python3", "-c", PROGRAM]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

@@ -6,14 +6,14 @@ use ssi_tests::{Cluster, cluster};
 
 const MIB: u64 = 1 << 20;
 
-/// Bytes and inodes.
+/// The bytes and inodes that the quota accounting reports.
 fn usage(cluster: &Cluster, node: u32, arguments: &str) -> (u64, u64) {
     let rows: serde_json::Value =
         serde_json::from_str(&cluster.ok(node, &format!("ssi fs {arguments} --json"))).unwrap();
     (rows[0]["bytes"].as_u64().unwrap(), rows[0]["inodes"].as_u64().unwrap())
 }
 
-/// The same by a walk.
+/// The bytes and inodes below `path`, counted by walking the tree.
 fn walked(cluster: &Cluster, path: &str) -> (u64, u64) {
     let sums = cluster.ok(
         1,
@@ -155,7 +155,7 @@ fn mapped_stores_beyond_a_limit_fail_the_close_and_never_read_back_as_zeros() {
     cluster.ok(1, "cat /ssi/d/f > /dev/null");
     let reader = "os.waitstatus_to_exitcode(os.waitpid(os.fork() or os._exit(m[:].count(0) > 0), 0)[1])";
     assert_eq!(python.eval(reader), format!("-{}", libc::SIGBUS));
-    // The kernel may report it first, with its own code.
+    // The kernel may report the failed write first, with its own error code.
     assert!(["EDQUOT", "EIO"].contains(&&*python.eval("os.close(os.dup(f))")));
     assert_eq!(python.eval("os.close(f)"), "EDQUOT");
 }

@@ -160,7 +160,7 @@ fn state_of_format_1_opens_whole_also_if_the_upgrade_is_killed() {
     wait_until("node 1 is upgraded", PATIENCE, || {
         on_host(&cluster, "grep -sc ready node1/stores || true") == "2\n"
     });
-    // Node 1 as if it was killed just before its last step.
+    // Make node 1 look as if it was killed just before the last step of its upgrade.
     reboot(&cluster, &[1, 2], "rm node2/ost/objects/ff/pipe; sed -i s/ready/upgrade/ node1/stores");
 
     let expected = cluster.dir.join("expected").display().to_string();
