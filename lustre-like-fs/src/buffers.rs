@@ -25,11 +25,11 @@ const BUFFER_BYTES: usize = TRANSFER_BYTES_MAX + BLOCK as usize;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A region that can be dropped anywhere. The fabric drops sent messages under the lock that unregistering takes.
-pub struct Registered(Option<Region>);
+pub struct RegisteredRegion(Option<Region>);
 
-impl Registered {
-    fn new(endpoint: &Endpoint, memory: Arc<Memory>) -> Option<Registered> {
-        endpoint.register_memory(memory).ok().map(|region| Registered(Some(region)))
+impl RegisteredRegion {
+    fn new(endpoint: &Endpoint, memory: Arc<Memory>) -> Option<RegisteredRegion> {
+        endpoint.register_memory(memory).ok().map(|region| RegisteredRegion(Some(region)))
     }
 
     fn region(&self) -> &Region {
@@ -37,7 +37,7 @@ impl Registered {
     }
 }
 
-impl Drop for Registered {
+impl Drop for RegisteredRegion {
     fn drop(&mut self) {
         static UNREGISTER: LazyLock<mpsc::Sender<Option<Region>>> = LazyLock::new(|| {
             let (sender, regions) = mpsc::channel();
@@ -55,7 +55,7 @@ impl Drop for Registered {
 /// A bounded set of buffers, registered on first use if there is a fabric.
 pub struct Pool {
     endpoint: Option<Endpoint>,
-    idle: Arc<Mutex<Vec<Arc<Registered>>>>,
+    idle: Arc<Mutex<Vec<Arc<RegisteredRegion>>>>,
     permits: Arc<Semaphore>,
 }
 
@@ -87,27 +87,32 @@ impl Pool {
     fn buffer(&self, permit: OwnedSemaphorePermit) -> Option<Buffer> {
         let reused = self.idle.lock().pop();
         let memory = reused.or_else(|| {
-            Registered::new(self.endpoint.as_ref()?, Memory::new(BUFFER_BYTES).ok()?).map(Arc::new)
+            RegisteredRegion::new(self.endpoint.as_ref()?, Memory::new(BUFFER_BYTES).ok()?).map(Arc::new)
         })?;
-        Some(Buffer::Pooled(Pooled { memory, idle: self.idle.clone(), reusable: true, _permit: permit }))
+        Some(Buffer::Pooled(PooledBuffer {
+            memory,
+            idle: self.idle.clone(),
+            reusable: true,
+            _permit: permit,
+        }))
     }
 }
 
 /// Memory with one owner and an address that stays when the value moves.
 pub enum Buffer {
     Heap(Vec<u8>),
-    Pooled(Pooled),
+    Pooled(PooledBuffer),
 }
 
-pub struct Pooled {
-    memory: Arc<Registered>,
-    idle: Arc<Mutex<Vec<Arc<Registered>>>>,
+pub struct PooledBuffer {
+    memory: Arc<RegisteredRegion>,
+    idle: Arc<Mutex<Vec<Arc<RegisteredRegion>>>>,
     /// False while the fabric may still write into it.
     reusable: bool,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for Pooled {
+impl Drop for PooledBuffer {
     fn drop(&mut self) {
         if self.reusable {
             self.idle.lock().push(self.memory.clone());
@@ -192,7 +197,7 @@ impl AsRef<[u8]> for Buffer {
 /// Data to be written, and its offset in registered memory if it lies there.
 pub struct Payload {
     pub bytes: Bytes,
-    memory: Option<(Arc<Registered>, u64)>,
+    memory: Option<(Arc<RegisteredRegion>, u64)>,
 }
 
 impl Payload {
@@ -202,7 +207,10 @@ impl Payload {
             return bytes.into();
         }
         let registered = slot.attachment(|file, offset, length| {
-            Registered::new(endpoint, Memory::in_file(file.try_clone_to_owned().ok()?, offset, length).ok()?)
+            RegisteredRegion::new(
+                endpoint,
+                Memory::in_file(file.try_clone_to_owned().ok()?, offset, length).ok()?,
+            )
         });
         let offset = (slot.as_ref().len() - bytes.len()) as u64;
         Payload { bytes, memory: registered.map(|memory| (memory, offset)) }
@@ -229,7 +237,7 @@ impl From<Bytes> for Payload {
 /// so the keys are revoked before the buffer is used again. Otherwise they stay: registering is slow.
 #[derive(Default)]
 pub struct Exposure<'a> {
-    memory: Option<(&'a Registered, u64)>,
+    memory: Option<(&'a RegisteredRegion, u64)>,
     rights: Rights,
     unanswered: AtomicU32,
 }

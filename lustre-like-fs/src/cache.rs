@@ -17,7 +17,7 @@ mod sim;
 mod state;
 mod writeback;
 
-pub use io::Io;
+pub use io::IoGuard;
 pub use writeback::Write;
 
 use crate::clock::{now_ns, steady_now};
@@ -29,7 +29,7 @@ use crate::peers::Peers;
 use crate::rpc::{
     self, CacheRequest, LockRef, MetadataCall, MetadataResponse, MovedDirectory, RequestNumber,
 };
-use crate::wire::MetaVerb;
+use crate::wire::NamespaceOp;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 use state::{Attempt, State};
@@ -107,12 +107,12 @@ pub fn now() -> Now {
 }
 
 /// A request to the server whose reply has not been processed.
-struct UnderWay<'a> {
+struct InFlightRequest<'a> {
     cache: &'a Cache,
     number: RequestNumber,
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlightRequest<'_> {
     fn drop(&mut self) {
         self.cache.state().end_request(Duration::ZERO, self.number, None);
         self.cache.changed.notify_waiters();
@@ -120,7 +120,7 @@ impl Drop for UnderWay<'_> {
 }
 
 /// A reply whose grants have been installed.
-struct Exchanged {
+struct InstalledReply {
     response: MetadataResponse,
     delegated: bool,
     ignored: Vec<LockRef>,
@@ -290,7 +290,7 @@ impl Cache {
         call: &MetadataCall,
         execute: bool,
         plus: bool,
-        finish: impl FnOnce(&mut State, Exchanged) -> T,
+        finish: impl FnOnce(&mut State, InstalledReply) -> T,
     ) -> Result<T, Error> {
         if call.is_cacheable() && self.is_leaving.load(Relaxed) {
             return Err(Error::Stopped);
@@ -299,12 +299,12 @@ impl Cache {
             Box::pin(self.flush()).await?;
         }
         let request = CacheRequest { execute, plus, ..self.state().begin_request(now().steady, call) };
-        let under_way = UnderWay { cache: self, number: request.number };
+        let under_way = InFlightRequest { cache: self, number: request.number };
         let mut response = self.peers.metadata_for_cache(call.clone(), request).await?;
         let delegated = response.cache.as_ref().is_some_and(|cache| cache.delegated);
         let mut state = self.state();
         let ignored = state.end_request(now().steady, under_way.number, response.cache.take());
-        let result = finish(&mut state, Exchanged { response, delegated, ignored });
+        let result = finish(&mut state, InstalledReply { response, delegated, ignored });
         self.check_bounds(&state);
         drop(state);
         Ok(result)
@@ -332,7 +332,7 @@ impl Cache {
         }
         self.counters.flushes.fetch_add(1, Relaxed);
         let finish =
-            |state: &mut State, Exchanged { response, .. }| checked(response).map(|_| state.end_flush());
+            |state: &mut State, InstalledReply { response, .. }| checked(response).map(|_| state.end_flush());
         self.exchange(&MetadataCall::Flush(flush), false, false, finish).await?
     }
 }
@@ -347,16 +347,20 @@ impl State {
         &mut self,
         now: Now,
         call: &MetadataCall,
-        reply: Exchanged,
+        reply: InstalledReply,
     ) -> Option<Result<MetadataResponse, Error>> {
         if reply.delegated {
             return None;
         }
-        let found =
-            reply.response.reply.attr.as_ref().filter(|_| matches!(call.verb(), Some(MetaVerb::Lookup(_))));
+        let found = reply
+            .response
+            .reply
+            .attr
+            .as_ref()
+            .filter(|_| matches!(call.verb(), Some(NamespaceOp::Lookup(_))));
         // The server does not have this node's latest changes to the inode that it found.
         if let Some(ino) = found.map(|attr| attr.ino) {
-            match self.execute(now, &crate::client::idempotent(MetaVerb::Getattr(ino))) {
+            match self.execute(now, &crate::client::idempotent(NamespaceOp::Getattr(ino))) {
                 Attempt::Done(result) => return Some(result.map(|response| *response)),
                 _ if reply.ignored.iter().any(|lock| lock.ino == ino) => return None,
                 _ => {}

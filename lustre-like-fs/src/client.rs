@@ -17,7 +17,7 @@ mod write;
 pub(crate) use quota::Charge;
 
 use crate::buffers::Pool;
-use crate::cache::{Cache, Io};
+use crate::cache::{Cache, IoGuard};
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::layout::Layout;
@@ -25,7 +25,7 @@ use crate::options::Options;
 use crate::peers::Peers;
 use crate::rpc::{Access, CACHING_HANDLE, MetadataCall, MetadataResponse};
 use crate::transport::Transport;
-use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation};
+use crate::wire::{Handle, MetaReply, MetaRequest, NamespaceOp, Operation};
 use base::{Incarnation, NodeId};
 use fabric::Endpoint;
 use file::{File, FileCache};
@@ -64,7 +64,7 @@ pub struct Client {
     /// When the servers of these copies were last granted room for buffered writes.
     has_room: Arc<Mutex<HashMap<Vec<NodeId>, Instant>>>,
     unsynced: Arc<Mutex<Unsynced>>,
-    checked: Arc<privileges::Checked>,
+    checked: Arc<privileges::FilesWithoutCapabilities>,
     pub(crate) credits: Arc<quota::Credits>,
     /// Whether requests wait for a store that is expected back.
     waits_for_stores: bool,
@@ -130,7 +130,7 @@ impl Client {
     }
 
     /// The lock for I/O on a file; `None` without a cache.
-    pub(crate) async fn io(&self, ino: u64, access: Access) -> Result<Option<Io>, Error> {
+    pub(crate) async fn io(&self, ino: u64, access: Access) -> Result<Option<IoGuard>, Error> {
         match self.cache() {
             Some(cache) => cache.io(ino, access, false).await.map(Some),
             None => Ok(None),
@@ -178,7 +178,7 @@ impl Client {
     ///
     /// # Errors
     /// The server's errno, or it cannot be reached.
-    pub async fn ask(&self, verb: MetaVerb) -> Result<MetaReply, Error> {
+    pub async fn ask(&self, verb: NamespaceOp) -> Result<MetaReply, Error> {
         Ok(self.call(idempotent(verb)).await?.reply)
     }
 
@@ -186,7 +186,7 @@ impl Client {
     ///
     /// # Errors
     /// The server's errno, or it cannot be reached.
-    pub async fn change(&self, caller: Caller, verb: MetaVerb) -> Result<MetaReply, Error> {
+    pub async fn change(&self, caller: Caller, verb: NamespaceOp) -> Result<MetaReply, Error> {
         Ok(self.call(once(caller, verb)).await?.reply)
     }
 
@@ -218,7 +218,7 @@ impl Client {
 
     /// The regular file `ino` as the metadata server has it now.
     async fn fetch(&self, ino: u64) -> Result<File, Error> {
-        File::of(&self.call(idempotent(MetaVerb::Getattr(ino))).await?)
+        File::of(&self.call(idempotent(NamespaceOp::Getattr(ino))).await?)
     }
 
     /// Where the bytes of the regular file `ino` lie.
@@ -231,7 +231,7 @@ impl Client {
 
     /// The lock for a truncation. It is taken before any other call, so that none of them needs the server: the kernel writes
     /// back no page meanwhile, and a revocation may be waiting for one.
-    pub(crate) async fn io_alone(&self, ino: u64) -> Result<Option<Io>, Error> {
+    pub(crate) async fn io_alone(&self, ino: u64) -> Result<Option<IoGuard>, Error> {
         match self.cache() {
             Some(cache) => Box::pin(cache.io_alone(self, ino)).await,
             None => Ok(None),
@@ -243,7 +243,7 @@ impl Client {
         &self,
         caller: Caller,
         ino: u64,
-        held: Option<&Io>,
+        held: Option<&IoGuard>,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let handle = self.handle(ino, self.handle_number(caller));
@@ -285,10 +285,10 @@ pub(crate) async fn must_retry<T>(result: &Result<T, Error>) -> bool {
     failed
 }
 
-pub(crate) fn idempotent(verb: MetaVerb) -> MetadataCall {
+pub(crate) fn idempotent(verb: NamespaceOp) -> MetadataCall {
     MetadataCall::Namespace(MetaRequest { verb: Some(verb), ..MetaRequest::default() })
 }
 
-pub(crate) fn once(Caller { uid, gid, operation }: Caller, verb: MetaVerb) -> MetadataCall {
+pub(crate) fn once(Caller { uid, gid, operation }: Caller, verb: NamespaceOp) -> MetadataCall {
     MetadataCall::Namespace(MetaRequest { operation: Some(operation), uid, gid, verb: Some(verb) })
 }

@@ -16,6 +16,7 @@ mod cache;
 mod checksum;
 pub mod client;
 mod clock;
+mod compat;
 pub mod error;
 mod file_mutex;
 pub mod health;

@@ -88,7 +88,7 @@ pub struct Migrate {
     pub ino: u64,
     /// The directory and name of a regular file.
     #[prost(message, optional, tag = "2")]
-    pub place: Option<crate::wire::Place>,
+    pub place: Option<crate::wire::EntryName>,
     #[prost(uint32, optional, tag = "3")]
     pub copies: Option<u32>,
     #[prost(message, optional, tag = "4")]

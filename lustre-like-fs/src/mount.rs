@@ -83,13 +83,13 @@ pub fn can_serve(agreed: &fuse::Agreed) -> bool {
 
 /// What a FUSE session serves. A node has one.
 pub struct Mount {
-    shared: Arc<Shared>,
+    shared: Arc<MountState>,
     runtime: Handle,
     in_use: SetOnce<()>,
     tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
 }
 
-struct Shared {
+struct MountState {
     client: Client,
     locks: Arc<Locks>,
     requests: Arc<Requests>,
@@ -114,7 +114,7 @@ impl Mount {
         let (locks, requests) =
             (Arc::new(Locks::new(client.clone())), Requests::new(client.options.buffers_per_pool()));
         let tasks = vec![runtime.spawn(locks.clone().take_over())].into();
-        let shared = Shared {
+        let shared = MountState {
             client,
             locks,
             requests,
@@ -246,7 +246,7 @@ impl Filesystem for Mount {
                 let is_quick = !is_large
                     && !matches!(operation, Operation::Read { size, .. } if size as usize > 8 * ONE_SIDED_BYTES_MIN);
                 let (mut work, _inside) =
-                    (Box::pin(task.run(operation, Owed(Some(reply)))), self.runtime.enter());
+                    (Box::pin(task.run(operation, PendingReply(Some(reply)))), self.runtime.enter());
                 if !is_quick || work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
                     self.runtime.spawn(work);
                 }
@@ -257,15 +257,15 @@ impl Filesystem for Mount {
 
 /// The reply to a request that this daemon may not live to send. Unless the task panics, it is left to the next daemon,
 /// which gets the request again.
-struct Owed(Option<Reply>);
+struct PendingReply(Option<Reply>);
 
-impl Owed {
+impl PendingReply {
     fn take(mut self) -> Option<Reply> {
         self.0.take()
     }
 }
 
-impl Drop for Owed {
+impl Drop for PendingReply {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             std::mem::forget(self.0.take());
@@ -275,7 +275,7 @@ impl Drop for Owed {
 
 /// One request being answered.
 struct Task {
-    mount: Arc<Shared>,
+    mount: Arc<MountState>,
     caller: Caller,
     header: Header,
     slot: fuse::Slot,
@@ -293,7 +293,7 @@ impl Task {
         &self.mount.client
     }
 
-    async fn run(self, operation: Operation, owed: Owed) {
+    async fn run(self, operation: Operation, owed: PendingReply) {
         // No process waits for these requests, or they end by themselves.
         let has_no_caller = matches!(
             operation,

@@ -204,7 +204,8 @@ fn acknowledging_before_the_second_copy_is_caught() {
 
 #[test]
 fn reinstating_a_copy_that_has_missed_a_write_is_caught() {
-    let is_caught = |seed| run(seed, Some(Canary::ReinstatesChanged)).is_err_and(|output| output.contains("wrong data"));
+    let is_caught =
+        |seed| run(seed, Some(Canary::ReinstatesChanged)).is_err_and(|output| output.contains("wrong data"));
     assert!((2..1_600).step_by(16).any(is_caught));
 }
 

@@ -22,9 +22,9 @@ struct Wait {
     since: Instant,
 }
 
-struct Listed<'a>(&'a Waits, usize);
+struct SlowWaitGuard<'a>(&'a Waits, usize);
 
-impl Drop for Listed<'_> {
+impl Drop for SlowWaitGuard<'_> {
     fn drop(&mut self) {
         self.0.0.lock().remove(self.1);
     }
@@ -56,7 +56,7 @@ impl Peers {
             let mut waits = self.waits.0.lock();
             let is_first = waits.len() < REPORTED_MAX
                 && !waits.iter().any(|(_, wait)| (wait.ino, &wait.what) == (ino, &what));
-            (Listed(&self.waits, waits.insert(Wait { ino, what: what.clone(), since })), is_first)
+            (SlowWaitGuard(&self.waits, waits.insert(Wait { ino, what: what.clone(), since })), is_first)
         };
         if is_first {
             self.transport.spawn(self.clone().log_wait(ino, what));

@@ -6,6 +6,9 @@ mod metadata;
 
 pub use metadata::*;
 
+#[doc(hidden)]
+pub use crate::compat::wire::*;
+
 /// The id of one change: the same for every attempt at it, also after a restart of the daemon that sends it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Message)]
 pub struct Operation {

@@ -2,7 +2,7 @@
 
 use super::revoke::Callbacks;
 use super::state::State;
-use super::{Cache, Exchanged, checked, now};
+use super::{Cache, InstalledReply, checked, now};
 use crate::client::{Client, must_retry};
 use crate::error::Error;
 use crate::rpc::{Access, CALLBACKS, CacheRequest, Grant, MetadataCall, RequestNumber, Resume};
@@ -47,7 +47,7 @@ impl Cache {
         modes.extend(writes.iter().map(|write| (write.ino(), Mode::EX as u32)));
         let locks = modes.iter().map(|(&ino, &mode)| Grant { ino, mode, ..Grant::default() }).collect();
         let call = MetadataCall::Resume(Resume { locks });
-        let take_over = |state: &mut State, Exchanged { response, .. }| {
+        let take_over = |state: &mut State, InstalledReply { response, .. }| {
             checked(response)?;
             modes.keys().for_each(|&ino| state.resume_pages(ino));
             Ok(())

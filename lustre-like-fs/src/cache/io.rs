@@ -1,7 +1,7 @@
 //! Holding a file's lock for the duration of a read, a write or a truncation.
 
-use super::state::{Admission, Need, State};
-use super::{Cache, Exchanged, checked, now};
+use super::state::{Admission, LockDemand, State};
+use super::{Cache, InstalledReply, checked, now};
 use crate::client::Client;
 use crate::error::Error;
 use crate::rpc::{Access, Acquire, MetadataCall};
@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Keeps the cache lock on a file from being given up during I/O.
-pub struct Io {
+pub struct IoGuard {
     cache: Arc<Cache>,
     ino: u64,
     mode: Mode,
@@ -22,7 +22,7 @@ pub struct Io {
     is_reserved: bool,
 }
 
-impl Io {
+impl IoGuard {
     pub fn is_exclusive(&self) -> bool {
         self.mode == Mode::EX
     }
@@ -37,14 +37,14 @@ impl Io {
     }
 }
 
-impl Clone for Io {
-    fn clone(&self) -> Io {
+impl Clone for IoGuard {
+    fn clone(&self) -> IoGuard {
         let mode = self.cache.state().begin_use(now().steady, self.ino);
         self.cache.used(self.ino, mode)
     }
 }
 
-impl Drop for Io {
+impl Drop for IoGuard {
     fn drop(&mut self) {
         let mut state = self.cache.state();
         self.turn.inspect(|began| state.end_turn(now().steady, self.ino, *began));
@@ -61,11 +61,11 @@ impl Drop for Io {
 
 impl Cache {
     /// Makes the guard for a use of the lock that the state has already counted.
-    fn used(self: &Arc<Self>, ino: u64, mode: Mode) -> Io {
-        Io { cache: self.clone(), ino, mode, turn: None, is_reserved: false }
+    fn used(self: &Arc<Self>, ino: u64, mode: Mode) -> IoGuard {
+        IoGuard { cache: self.clone(), ino, mode, turn: None, is_reserved: false }
     }
 
-    fn admit(self: &Arc<Self>, need: Need) -> Result<Io, Admission> {
+    fn admit(self: &Arc<Self>, need: LockDemand) -> Result<IoGuard, Admission> {
         let mut state = self.state();
         match state.admission(now().steady, need) {
             Admission::Now => Ok(self.used(need.ino, state.admit(now().steady, need))),
@@ -73,15 +73,15 @@ impl Cache {
         }
     }
 
-    /// The lock on a file for I/O, if it can be had at once. See [`Need::is_urgent`].
-    pub fn try_io(self: &Arc<Self>, ino: u64, access: Access, is_urgent: bool) -> Option<Io> {
-        self.admit(Need { ino, access, is_urgent, since: now().steady }).ok()
+    /// The lock on a file for I/O, if it can be had at once. See [`LockDemand::is_urgent`].
+    pub fn try_io(self: &Arc<Self>, ino: u64, access: Access, is_urgent: bool) -> Option<IoGuard> {
+        self.admit(LockDemand { ino, access, is_urgent, since: now().steady }).ok()
     }
 
     /// Waits for the lock on a file for I/O.
-    pub async fn io(self: &Arc<Self>, ino: u64, access: Access, is_urgent: bool) -> Result<Io, Error> {
+    pub async fn io(self: &Arc<Self>, ino: u64, access: Access, is_urgent: bool) -> Result<IoGuard, Error> {
         self.resumed.wait().await;
-        let need = Need { ino, access, is_urgent, since: now().steady };
+        let need = LockDemand { ino, access, is_urgent, since: now().steady };
         loop {
             if let Some(io) = self.admitted(need, true).await {
                 return Ok(io);
@@ -97,7 +97,7 @@ impl Cache {
     }
 
     /// Waits until the cached lock can be used. With `may_end`, returns `None` once the server has to be asked.
-    async fn admitted(self: &Arc<Self>, need: Need, may_end: bool) -> Option<Io> {
+    async fn admitted(self: &Arc<Self>, need: LockDemand, may_end: bool) -> Option<IoGuard> {
         loop {
             self.peers.lease().await;
             let mut changed = pin!(self.changed.notified());
@@ -112,8 +112,8 @@ impl Cache {
     }
 
     /// Gets a lock from the server and begins to use it; `None` if it has to be tried again.
-    async fn acquire(self: &Arc<Self>, need: Need) -> Result<Option<Io>, Error> {
-        let Need { ino, access, .. } = need;
+    async fn acquire(self: &Arc<Self>, need: LockDemand) -> Result<Option<IoGuard>, Error> {
+        let LockDemand { ino, access, .. } = need;
         // A read-ahead is several requests, which take one place in the server's queue.
         let _first = self.acquiring.lock(ino).await;
         if self.state().admission(now().steady, need) != Admission::Acquire {
@@ -121,7 +121,7 @@ impl Cache {
         }
         self.counters.misses.fetch_add(1, Relaxed);
         let call = MetadataCall::Acquire(Acquire { ino, access: access.into() });
-        let finish = |state: &mut State, Exchanged { response, ignored, .. }| {
+        let finish = |state: &mut State, InstalledReply { response, ignored, .. }| {
             checked(response)?;
             if ignored.iter().any(|lock| lock.ino == ino) || state.is_reserved(ino) {
                 return Ok(None);
@@ -138,7 +138,7 @@ impl Cache {
 
     /// Waits until no other read or write of the file is under way on any node, and keeps it so. `None` if the leader runs
     /// a build that cannot grant that.
-    pub async fn io_alone(self: &Arc<Self>, client: &Client, ino: u64) -> Result<Option<Io>, Error> {
+    pub async fn io_alone(self: &Arc<Self>, client: &Client, ino: u64) -> Result<Option<IoGuard>, Error> {
         let mut io = self.io(ino, Access::Exclusive, false).await?;
         if !io.is_exclusive() {
             return Ok(None);

@@ -41,14 +41,14 @@ pub struct Record {
     pub failures: BTreeMap<u64, u32>,
     /// By inode number. An entry is removed when the file's write error changes.
     #[prost(btree_map = "uint64, message", tag = "8")]
-    pub reported: BTreeMap<u64, Reported>,
+    pub reported: BTreeMap<u64, FailureReports>,
     #[prost(message, repeated, tag = "9")]
     pub unsynced: Vec<UnsyncedObject>,
 }
 
 /// The descriptors to which fsync has reported a file's write error.
 #[derive(Clone, PartialEq, Message)]
-pub struct Reported {
+pub struct FailureReports {
     /// The number of the FUSE request that first reported the error. Descriptors opened later do not see the error.
     #[prost(uint64, tag = "1")]
     pub first: u64,
@@ -85,7 +85,7 @@ pub struct Contents {
     pub replies: VecDeque<StoredReply>,
     pub page_locks: BTreeMap<u64, u32>,
     pub failures: BTreeMap<u64, u32>,
-    pub reported: BTreeMap<u64, Reported>,
+    pub reported: BTreeMap<u64, FailureReports>,
     pub unsynced: BTreeMap<ObjectId, u64>,
 }
 

@@ -13,7 +13,7 @@ const CONTENDED_FOR: Duration = Duration::from_secs(10);
 
 /// A directory entry that the kernel has been allowed to cache.
 #[derive(Clone, Copy)]
-pub struct Given {
+pub struct KernelDentry {
     /// 0: there is no such name.
     pub ino: u64,
     /// After this time the kernel looks the name up again.
@@ -21,8 +21,8 @@ pub struct Given {
 }
 
 #[derive(Default)]
-struct Directory {
-    names: HashMap<Vec<u8>, Given>,
+struct DirectoryDentries {
+    names: HashMap<Vec<u8>, KernelDentry>,
     /// Names that were found missing once. Caching those would only serve the create that follows.
     missed: HashMap<Vec<u8>, Duration>,
     /// Set when the lock is lost: the latest version at which the names are known to be right.
@@ -32,12 +32,12 @@ struct Directory {
 }
 
 #[derive(Default)]
-pub struct Names(HashMap<u64, Directory>);
+pub struct Names(HashMap<u64, DirectoryDentries>);
 
 impl Names {
     /// Records a name that is valid for `valid` from `now`.
     pub fn give(&mut self, directory: u64, name: &[u8], ino: u64, now: Duration, valid: Duration) {
-        let given = Given { ino, until: now + valid + KERNEL_DELAY };
+        let given = KernelDentry { ino, until: now + valid + KERNEL_DELAY };
         self.0.entry(directory).or_default().names.insert(name.to_vec(), given);
     }
 
@@ -51,14 +51,14 @@ impl Names {
         self.take_if(directory, name, |given| given.ino == 0);
     }
 
-    fn take_if(&mut self, directory: u64, name: &[u8], ends: impl Fn(&Given) -> bool) {
+    fn take_if(&mut self, directory: u64, name: &[u8], ends: impl Fn(&KernelDentry) -> bool) {
         if self.0.get(&directory).and_then(|directory| directory.names.get(name)).is_some_and(ends) {
             self.take(directory, name);
         }
     }
 
     /// The kernel has dropped or replaced the name.
-    pub fn take(&mut self, directory: u64, name: &[u8]) -> Option<Given> {
+    pub fn take(&mut self, directory: u64, name: &[u8]) -> Option<KernelDentry> {
         self.0.get_mut(&directory)?.names.remove(name)
     }
 
@@ -69,7 +69,7 @@ impl Names {
 
     /// Records that the kernel has moved a name here, with its validity. Unless `is_right`, the name is checked before its
     /// next use.
-    pub fn put(&mut self, directory: u64, name: &[u8], given: Given, is_right: bool) {
+    pub fn put(&mut self, directory: u64, name: &[u8], given: KernelDentry, is_right: bool) {
         let directory = self.0.entry(directory).or_default();
         directory.names.insert(name.to_vec(), given);
         if !is_right {
@@ -82,11 +82,16 @@ impl Names {
     }
 
     /// The names that may be wrong now that the directory has this version.
-    pub fn doubtful(&self, directory: u64, version: NamesVersion, now: Duration) -> Vec<(Vec<u8>, Given)> {
-        let Some(Directory { names, right_at: Some(old), .. }) = self.0.get(&directory) else {
+    pub fn doubtful(
+        &self,
+        directory: u64,
+        version: NamesVersion,
+        now: Duration,
+    ) -> Vec<(Vec<u8>, KernelDentry)> {
+        let Some(DirectoryDentries { names, right_at: Some(old), .. }) = self.0.get(&directory) else {
             return Vec::new();
         };
-        let may_differ = |given: &Given| match given.ino {
+        let may_differ = |given: &KernelDentry| match given.ino {
             0 => old.added != version.added,
             _ => old.removed != version.removed,
         };
@@ -95,7 +100,8 @@ impl Names {
     }
 
     pub fn checked(&mut self, directory: u64, version: NamesVersion, now: Duration) {
-        if let Some(Directory { right_at: Some(right_at), contended_until, .. }) = self.0.get_mut(&directory)
+        if let Some(DirectoryDentries { right_at: Some(right_at), contended_until, .. }) =
+            self.0.get_mut(&directory)
         {
             if now < *contended_until && right_at.removed != version.removed {
                 *contended_until = now + CONTENDED_FOR;
@@ -123,7 +129,7 @@ impl Names {
 
     /// Forgets what has expired. True if something is left.
     pub fn sweep(&mut self, now: Duration) -> bool {
-        self.0.retain(|_, Directory { names, missed, contended_until, .. }| {
+        self.0.retain(|_, DirectoryDentries { names, missed, contended_until, .. }| {
             names.retain(|_, given| given.until > now);
             missed.retain(|_, until| *until > now);
             !(names.is_empty() && missed.is_empty()) || now < *contended_until

@@ -24,7 +24,7 @@ pub struct Extent {
 }
 
 /// The cache lock on one inode, and the records cached under it.
-pub struct Entry {
+pub struct CachedInode {
     pub mode: Mode,
     /// `None`: known to be absent.
     rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
@@ -55,9 +55,9 @@ pub struct Entry {
     pub extent_version: u64,
 }
 
-impl Entry {
-    pub fn new(mode: Mode, now: Duration, extent_version: u64) -> Entry {
-        Entry {
+impl CachedInode {
+    pub fn new(mode: Mode, now: Duration, extent_version: u64) -> CachedInode {
+        CachedInode {
             mode,
             rows: BTreeMap::new(),
             listed: 0,
@@ -79,8 +79,8 @@ impl Entry {
     }
 
     /// Marks all of the inode's records as cached, for an inode that this client has created.
-    pub fn complete(self) -> Entry {
-        Entry { listed: END_OF_LISTING, all_xattrs: true, ..self }
+    pub fn complete(self) -> CachedInode {
+        CachedInode { listed: END_OF_LISTING, all_xattrs: true, ..self }
     }
 
     pub fn caches(&self) -> bool {
@@ -168,17 +168,17 @@ impl Entry {
 
 #[derive(Default)]
 pub struct Records {
-    pub entries: HashMap<u64, Entry>,
+    pub entries: HashMap<u64, CachedInode>,
     /// The numbers for new inodes.
     pub inos: Range<u64>,
 }
 
 impl Records {
-    pub fn cached(&self, ino: u64) -> Option<&Entry> {
+    pub fn cached(&self, ino: u64) -> Option<&CachedInode> {
         self.entries.get(&ino).filter(|entry| entry.caches())
     }
 
-    fn covering(&self, key: &[u8]) -> Result<&Entry, Error> {
+    fn covering(&self, key: &[u8]) -> Result<&CachedInode, Error> {
         record::lock_of(key).and_then(|ino| self.cached(ino)).ok_or(Error::Uncached)
     }
 }

@@ -1,6 +1,6 @@
 //! The server's callbacks, and dropping what the kernel has cached.
 
-use super::names::Given;
+use super::names::KernelDentry;
 use super::state::Step;
 use super::{Cache, now};
 use crate::client::{Client, idempotent, must_retry};
@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::rpc::{
     self, Callback, CallbackRequest, CallbackResponse, KeptLock, LockRef, NamesVersion, PROTOCOL,
 };
-use crate::wire::{MetaVerb, Place};
+use crate::wire::{EntryName, NamespaceOp};
 use fabric::{Message, Peer, Reply, Service};
 use prost::Message as _;
 use rustix::io::Errno;
@@ -245,9 +245,9 @@ impl Cache {
     /// Drops those of the kernel's names in a directory that have changed since its lock was lost.
     pub async fn check_names(&self, parent: u64, version: NamesVersion) -> Result<(), Error> {
         let doubtful = self.state().names.doubtful(parent, version, now().steady);
-        for (name, Given { ino, until }) in doubtful {
+        for (name, KernelDentry { ino, until }) in doubtful {
             let Some(rest) = until.checked_sub(now().steady) else { continue };
-            let lookup = idempotent(MetaVerb::Lookup(Place { parent, name: name.clone() }));
+            let lookup = idempotent(NamespaceOp::Lookup(EntryName { parent, name: name.clone() }));
             let current = match Box::pin(self.call(&lookup, false)).await {
                 Err(Error::Errno(Errno::NOENT)) => 0,
                 found => found?.reply.attr.map_or(0, |attr| attr.ino),

@@ -1,11 +1,11 @@
 //! The name under which the kernel has lately found each inode, for as long as a system call may be relying on it. Pure.
 
-use crate::wire::Place;
+use crate::wire::EntryName;
 use std::collections::HashMap;
 use std::time::Duration;
 
-struct Sighting {
-    place: Place,
+struct RecentLookup {
+    place: EntryName,
     until: Duration,
     /// The only thread that can use the lookup's result; `None` if the kernel caches it, or the thread cannot be
     /// identified.
@@ -13,16 +13,16 @@ struct Sighting {
 }
 
 #[derive(Default)]
-pub struct Sightings {
-    by_ino: HashMap<u64, Sighting>,
-    by_place: HashMap<Place, u64>,
+pub struct RecentLookups {
+    by_ino: HashMap<u64, RecentLookup>,
+    by_place: HashMap<EntryName, u64>,
     /// What each thread's latest lookup has found.
     by_thread: HashMap<u32, u64>,
 }
 
-impl Sightings {
-    pub fn add(&mut self, ino: u64, place: &Place, until: Duration, thread: Option<u32>) {
-        let mut new = Sighting { place: place.clone(), until, thread };
+impl RecentLookups {
+    pub fn add(&mut self, ino: u64, place: &EntryName, until: Duration, thread: Option<u32>) {
+        let mut new = RecentLookup { place: place.clone(), until, thread };
         match self.take(ino) {
             Some(old) if old.place == *place && old.thread != thread && self.is_usable(ino, &old) => {
                 (new.until, new.thread) = (until.max(old.until), None)
@@ -34,11 +34,11 @@ impl Sightings {
         self.by_ino.insert(ino, new);
     }
 
-    fn is_usable(&self, ino: u64, sighting: &Sighting) -> bool {
+    fn is_usable(&self, ino: u64, sighting: &RecentLookup) -> bool {
         sighting.thread.is_none_or(|thread| self.by_thread.get(&thread) == Some(&ino))
     }
 
-    fn take(&mut self, ino: u64) -> Option<Sighting> {
+    fn take(&mut self, ino: u64) -> Option<RecentLookup> {
         let sighting = self.by_ino.remove(&ino)?;
         if self.by_place.get(&sighting.place) == Some(&ino) {
             self.by_place.remove(&sighting.place);
@@ -53,7 +53,13 @@ impl Sightings {
 
     /// Another name than `place` by which a system call may have reached `ino` at `time`. `follows_own`: the caller's previous
     /// lookup has found it.
-    pub fn other_name(&self, time: Duration, ino: u64, place: &Place, follows_own: bool) -> Option<Place> {
+    pub fn other_name(
+        &self,
+        time: Duration,
+        ino: u64,
+        place: &EntryName,
+        follows_own: bool,
+    ) -> Option<EntryName> {
         let sighting = self.by_ino.get(&ino).filter(|sighting| sighting.place != *place)?;
         (follows_own || (sighting.thread.is_none() && time < sighting.until)).then(|| sighting.place.clone())
     }
@@ -63,16 +69,16 @@ impl Sightings {
         self.take(ino).is_some_and(|sighting| time < sighting.until)
     }
 
-    pub fn is_at(&self, ino: u64, place: &Place) -> bool {
+    pub fn is_at(&self, ino: u64, place: &EntryName) -> bool {
         self.at(place) == Some(ino)
     }
 
-    pub fn at(&self, place: &Place) -> Option<u64> {
+    pub fn at(&self, place: &EntryName) -> Option<u64> {
         self.by_place.get(place).copied()
     }
 
     /// The kernel has moved a name, or swapped two.
-    pub fn moved(&mut self, moves: &[(&Place, &Place)]) {
+    pub fn moved(&mut self, moves: &[(&EntryName, &EntryName)]) {
         let taken: Vec<_> = moves
             .iter()
             .map(|(from, _)| self.at(from).and_then(|ino| Some((ino, self.take(ino)?))))

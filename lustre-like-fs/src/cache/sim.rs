@@ -6,7 +6,7 @@
 
 mod data;
 
-use super::Exchanged;
+use super::InstalledReply;
 use super::state::{Attempt, State, Step};
 use crate::client::idempotent;
 use crate::mds::Namespace;
@@ -14,9 +14,9 @@ use crate::mds::coordinator::{Coordinator, Now};
 use crate::mds::record::{self, Inode, Link, REGULAR, ROOT};
 use crate::mds::store::{Batch, Memory, Store};
 use crate::rpc::{
-    self, CacheRequest, Callback, ClientId, KERNEL_VALID, Make, MetadataCall, MetadataResponse,
+    self, CacheRequest, Callback, ClientId, KERNEL_VALID, MetadataCall, MetadataResponse, MountCreate,
 };
-use crate::wire::{Create, MetaRequest, MetaVerb, Operation, Place, Rename, Setattr};
+use crate::wire::{Create, EntryName, MetaRequest, NamespaceOp, Operation, Rename, Setattr};
 use base::{NodeId, Prng};
 use prost::Message;
 use std::collections::{BTreeMap, HashMap};
@@ -44,7 +44,7 @@ enum Packet {
 /// A program's call.
 struct Call {
     call: MetadataCall,
-    /// The length of the model's history when the call began.
+    /// The index of the model's latest state when the call began.
     since: usize,
     began: Duration,
     request: Option<CacheRequest>,
@@ -82,8 +82,8 @@ struct World {
     skips_a_revocation: bool,
 }
 
-fn place(name: u64) -> Place {
-    Place { parent: ROOT, name: vec![b'a' + name as u8] }
+fn place(name: u64) -> EntryName {
+    EntryName { parent: ROOT, name: vec![b'a' + name as u8] }
 }
 
 fn new_client(node: u32, incarnation: u64) -> Client {
@@ -130,17 +130,17 @@ impl World {
     /// Applies a change that has just succeeded.
     fn apply(&mut self, call: &MetadataCall, response: &MetadataResponse) -> Result<(), String> {
         let mut files = self.history.last().unwrap().clone();
-        let name = |place: &Option<Place>| place.as_ref().unwrap().name[0];
+        let name = |place: &Option<EntryName>| place.as_ref().unwrap().name[0];
         let is_possible = match call.verb().unwrap() {
-            MetaVerb::Create(create) => {
+            NamespaceOp::Create(create) => {
                 let attr = response.reply.attr.as_ref().unwrap();
                 files.insert(name(&create.place), (attr.ino, attr.uid)).is_none()
             }
-            MetaVerb::Unlink(place) => files.remove(&place.name[0]).is_some(),
-            MetaVerb::Rename(rename) => {
+            NamespaceOp::Unlink(place) => files.remove(&place.name[0]).is_some(),
+            NamespaceOp::Rename(rename) => {
                 files.remove(&name(&rename.from)).map(|file| files.insert(name(&rename.to), file)).is_some()
             }
-            MetaVerb::Setattr(set) => {
+            NamespaceOp::Setattr(set) => {
                 files
                     .values_mut()
                     .filter(|file| file.0 == set.ino)
@@ -157,19 +157,19 @@ impl World {
         let found =
             result.ok().and_then(|response| response.reply.attr.as_ref()).map(|attr| (attr.ino, attr.uid));
         let was = |holds: &dyn Fn(&Files) -> bool| self.history[call.since..].iter().any(holds);
-        let has = |place: &Place| was(&|files| files.contains_key(&place.name[0]));
-        let lacks = |place: &Place| was(&|files| !files.contains_key(&place.name[0]));
+        let has = |place: &EntryName| was(&|files| files.contains_key(&place.name[0]));
+        let lacks = |place: &EntryName| was(&|files| !files.contains_key(&place.name[0]));
         let is_right = match (call.call.verb().unwrap(), found) {
-            (MetaVerb::Lookup(place), None) => lacks(place),
+            (NamespaceOp::Lookup(place), None) => lacks(place),
             // The name and the attributes are two reads. The file may have lost its name in between.
-            (MetaVerb::Lookup(place), Some((ino, owner))) => {
+            (NamespaceOp::Lookup(place), Some((ino, owner))) => {
                 was(&|files| files.get(&place.name[0]).is_some_and(|file| file.0 == ino))
                     && was(&|files| files.values().all(|file| file.0 != ino || file.1 == owner))
             }
             _ if result.is_ok() => true,
-            (MetaVerb::Create(create), _) => has(create.place.as_ref().unwrap()),
-            (MetaVerb::Unlink(place), _) => lacks(place),
-            (MetaVerb::Rename(rename), _) => lacks(rename.from.as_ref().unwrap()),
+            (NamespaceOp::Create(create), _) => has(create.place.as_ref().unwrap()),
+            (NamespaceOp::Unlink(place), _) => lacks(place),
+            (NamespaceOp::Rename(rename), _) => lacks(rename.from.as_ref().unwrap()),
             _ => true,
         };
         if is_right { Ok(()) } else { Err(format!("stale result {result:?} of {:?}", call.call)) }
@@ -186,18 +186,21 @@ impl World {
         let call = match (self.random.below(10), file) {
             (0 | 1, _) => {
                 let create = Create { place: Some(place(name)), mode: REGULAR, ..Create::default() };
-                MetadataCall::Make(Make { request: request(MetaVerb::Create(create)), ..Make::default() })
+                MetadataCall::Make(MountCreate {
+                    request: request(NamespaceOp::Create(create)),
+                    ..MountCreate::default()
+                })
             }
-            (2, _) => MetadataCall::Namespace(request(MetaVerb::Unlink(place(name)))),
+            (2, _) => MetadataCall::Namespace(request(NamespaceOp::Unlink(place(name)))),
             (3, _) if name != other => {
                 let rename = Rename { from: Some(place(name)), to: Some(place(other)), flags: 0 };
-                MetadataCall::Namespace(request(MetaVerb::Rename(rename)))
+                MetadataCall::Namespace(request(NamespaceOp::Rename(rename)))
             }
             (4, Some(&(ino, _))) => {
                 let set = Setattr { ino, uid: Some(self.serial), ..Setattr::default() };
-                MetadataCall::Namespace(request(MetaVerb::Setattr(set)))
+                MetadataCall::Namespace(request(NamespaceOp::Setattr(set)))
             }
-            _ => idempotent(MetaVerb::Lookup(place(name))),
+            _ => idempotent(NamespaceOp::Lookup(place(name))),
         };
         Call {
             call,
@@ -360,7 +363,7 @@ impl World {
         let Some(mut call) = calls.iter().position(is_answered).map(|index| calls.remove(index)) else {
             return Ok(());
         };
-        match state.conclude(self.now, &call.call, Exchanged { response, delegated, ignored }) {
+        match state.conclude(self.now, &call.call, InstalledReply { response, delegated, ignored }) {
             Some(result) => return self.answer(at, &call, result.as_ref().map_err(rpc::code)),
             None => (call.request, call.delegations) = (None, call.delegations + 1),
         }

@@ -9,13 +9,13 @@ mod revocation;
 mod usage;
 
 pub use revocation::Step;
-pub use usage::{Admission, Need};
+pub use usage::{Admission, LockDemand};
 
 use super::inodes::KernelInodes;
 use super::log::{Area, Log, Record, StoredReply, rows_of};
 use super::names::Names;
-use super::records::{Entry, Records};
-use super::sightings::Sightings;
+use super::records::{CachedInode, Records};
+use super::sightings::RecentLookups;
 use crate::error::Error;
 use crate::mds::change::Change;
 use crate::mds::coordinator::Now;
@@ -26,7 +26,7 @@ use crate::rpc::{
     self, CacheRequest, CacheResponse, Flush, Grant, LockRef, MetadataCall, MetadataResponse, RequestNumber,
     Row,
 };
-use crate::wire::{MetaReply, MetaVerb};
+use crate::wire::{MetaReply, NamespaceOp};
 use base::NodeId;
 use dlm::Mode;
 use prost::Message;
@@ -53,7 +53,7 @@ pub enum Attempt {
 
 /// The grants in a reply that must be ignored.
 #[derive(Default)]
-struct Voided {
+struct VoidedGrants {
     all: bool,
     inos: HashSet<u64>,
 }
@@ -64,7 +64,7 @@ pub struct State {
     pub log: Log,
     pub names: Names,
     pub inodes: KernelInodes,
-    pub sightings: Sightings,
+    pub sightings: RecentLookups,
     /// The sum of the entries' sizes.
     pub bytes: usize,
     /// Bytes logged since the last flush began, and bytes in the flush under way. Repeated changes of a record count once.
@@ -77,7 +77,7 @@ pub struct State {
     racks: Racks,
     /// The default number of copies.
     copies: u32,
-    requests: BTreeMap<RequestNumber, Voided>,
+    requests: BTreeMap<RequestNumber, VoidedGrants>,
     last_number: RequestNumber,
     released: Vec<LockRef>,
     spare_inos: Option<rpc::Extent>,
@@ -95,7 +95,7 @@ impl State {
             log,
             names: Names::default(),
             inodes: KernelInodes::default(),
-            sightings: Sightings::default(),
+            sightings: RecentLookups::default(),
             bytes: 0,
             dirty_bytes: 0,
             flushing_bytes: 0,
@@ -156,7 +156,7 @@ impl State {
         }
         for ino in created {
             self.records.inos.start += 1;
-            self.insert(ino, Mode::EX, now.steady, Entry::complete);
+            self.insert(ino, Mode::EX, now.steady, CachedInode::complete);
         }
         let stored = |operation: &crate::wire::Operation| StoredReply {
             sequence: operation.sequence,
@@ -166,9 +166,9 @@ impl State {
         Attempt::Done(Ok(response.into()))
     }
 
-    fn insert(&mut self, ino: u64, mode: Mode, now: Duration, prepare: fn(Entry) -> Entry) {
+    fn insert(&mut self, ino: u64, mode: Mode, now: Duration, prepare: fn(CachedInode) -> CachedInode) {
         self.extent_versions += 1;
-        let entry = prepare(Entry::new(mode, now, self.extent_versions));
+        let entry = prepare(CachedInode::new(mode, now, self.extent_versions));
         self.bytes += entry.bytes;
         self.records.entries.insert(ino, entry);
     }
@@ -242,7 +242,12 @@ impl State {
     pub fn must_flush_before(&self, call: &MetadataCall) -> bool {
         let involves_others = matches!(
             call.verb(),
-            Some(MetaVerb::Unlink(_) | MetaVerb::Rmdir(_) | MetaVerb::Rename(_) | MetaVerb::Link(_))
+            Some(
+                NamespaceOp::Unlink(_)
+                    | NamespaceOp::Rmdir(_)
+                    | NamespaceOp::Rename(_)
+                    | NamespaceOp::Link(_)
+            )
         );
         if involves_others { self.has_changes() } else { self.is_dirty(call.subject()) }
     }
@@ -250,7 +255,7 @@ impl State {
     /// Starts a request, which must be ended by [`State::end_request`].
     pub fn begin_request(&mut self, now: Duration, call: &MetadataCall) -> CacheRequest {
         self.last_number = (self.last_number + 1).max(now.as_nanos() as u64);
-        self.requests.insert(self.last_number, Voided::default());
+        self.requests.insert(self.last_number, VoidedGrants::default());
         let inos = &self.records.inos;
         let creates = call.creates() || (matches!(call, MetadataCall::Flush(_)) && inos.end > 0);
         CacheRequest {

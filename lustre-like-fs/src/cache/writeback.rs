@@ -1,7 +1,7 @@
 //! Write-back for a file's only writer. A write is answered once it is retained in the FUSE journal; small consecutive
 //! writes are gathered there. The buffers of a file never overlap, so they can be sent in any order.
 
-use super::{Cache, Io, now};
+use super::{Cache, IoGuard, now};
 use crate::buffers::Payload;
 use crate::client::Client;
 use crate::error::Error;
@@ -35,7 +35,7 @@ pub struct Write<'a> {
 
 struct Buffer {
     write: RetainedWrite,
-    _lock: Io,
+    _lock: IoGuard,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -64,19 +64,19 @@ impl FileBuffers {
 }
 
 #[derive(Default)]
-struct Files {
+struct BuffersByFile {
     by_ino: HashMap<u64, FileBuffers>,
     sent: u64,
 }
 
 pub struct WriteBack {
-    files: Mutex<Files>,
+    files: Mutex<BuffersByFile>,
     permits: Arc<Semaphore>,
     finished: Notify,
 }
 
 /// What became of a write.
-enum Added {
+enum WriteOutcome {
     Buffered,
     Sending(JoinHandle<Result<u64, Error>>),
     Overlaps,
@@ -116,7 +116,7 @@ impl Cache {
     pub async fn write(
         self: &Arc<Self>,
         client: &Client,
-        lock: &Io,
+        lock: &IoGuard,
         mut write: Write<'_>,
     ) -> Result<u64, Error> {
         let mut permit = self.writeback.permits.clone().try_acquire_owned().ok();
@@ -128,10 +128,10 @@ impl Cache {
                 write.through |= !self.has_buffers(lock.ino());
             }
             match self.add(client, lock, &write, &mut permit) {
-                Added::Buffered => return Ok(write.data.len() as u64),
-                Added::Sending(task) => return task.await.map_err(|_| Error::Stopped)?,
-                Added::Overlaps => self.drain(client, lock.ino()).await,
-                Added::NeedsPermit => {
+                WriteOutcome::Buffered => return Ok(write.data.len() as u64),
+                WriteOutcome::Sending(task) => return task.await.map_err(|_| Error::Stopped)?,
+                WriteOutcome::Overlaps => self.drain(client, lock.ino()).await,
+                WriteOutcome::NeedsPermit => {
                     self.start_all_writes(client);
                     permit = tokio::select! {
                         biased;
@@ -146,10 +146,10 @@ impl Cache {
     fn add(
         self: &Arc<Self>,
         client: &Client,
-        lock: &Io,
+        lock: &IoGuard,
         write: &Write<'_>,
         permit: &mut Option<OwnedSemaphorePermit>,
-    ) -> Added {
+    ) -> WriteOutcome {
         let (ino, range, time) =
             (lock.ino(), write.offset..write.offset + write.data.len() as u64, now().wall);
         let files = &mut *self.writeback.files.lock();
@@ -157,7 +157,7 @@ impl Cache {
         if file
             .is_some_and(|file| file.ranges().any(|other| other.start < range.end && range.start < other.end))
         {
-            return Added::Overlaps;
+            return WriteOutcome::Overlaps;
         }
         // A large write is not copied.
         let continues = |buffer: &Buffer| {
@@ -166,7 +166,7 @@ impl Cache {
         let gathers = !write.through && range.end - range.start < FULL_BYTES / 2;
         let continued = file.filter(|_| gathers).and_then(|file| file.gathering.iter().position(continues));
         if continued.is_none() && permit.is_none() && (file.is_some() || !write.through) {
-            return Added::NeedsPermit;
+            return WriteOutcome::NeedsPermit;
         }
         let file = files.by_ino.entry(ino).or_default();
         let mut buffer = match continued.map(|at| file.gathering.remove(at)) {
@@ -189,11 +189,11 @@ impl Cache {
             state.awaits_writes(ino)
         };
         if write.through {
-            return Added::Sending(self.send(client, files, buffer, true));
+            return WriteOutcome::Sending(self.send(client, files, buffer, true));
         }
         if !gathers || is_awaited || buffer.write.range().count() as u64 >= FULL_BYTES {
             self.send(client, files, buffer, false);
-            return Added::Buffered;
+            return WriteOutcome::Buffered;
         }
         file.gathering.push(buffer);
         if file.gathering.len() > GATHERING_MAX {
@@ -201,11 +201,11 @@ impl Cache {
             self.send(client, files, oldest, false);
         }
         self.work_due.notify_one();
-        Added::Buffered
+        WriteOutcome::Buffered
     }
 
     /// Sends a write that the last daemon had retained.
-    pub(super) fn resend(self: &Arc<Self>, client: &Client, lock: Io, write: RetainedWrite) {
+    pub(super) fn resend(self: &Arc<Self>, client: &Client, lock: IoGuard, write: RetainedWrite) {
         self.state().note_write(write.ino(), &write.range(), write.time());
         self.send(
             client,
@@ -219,7 +219,7 @@ impl Cache {
     fn send(
         self: &Arc<Self>,
         client: &Client,
-        files: &mut Files,
+        files: &mut BuffersByFile,
         buffer: Buffer,
         waits: bool,
     ) -> JoinHandle<Result<u64, Error>> {

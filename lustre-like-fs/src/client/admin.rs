@@ -6,8 +6,8 @@ use crate::error::Error;
 use crate::health::{CauseKind, Health, Rebalanced};
 use crate::layout::Pattern;
 use crate::mds::record::REGULAR;
-use crate::rpc::{Make, MetadataCall, ObjectCall, SetCopies, Substitute, TRANSFER_BYTES_MAX};
-use crate::wire::{Create, MetaVerb, Place};
+use crate::rpc::{MetadataCall, MountCreate, ObjectCall, SetCopies, Substitute, TRANSFER_BYTES_MAX};
+use crate::wire::{Create, EntryName, NamespaceOp};
 use base::NodeId;
 use bytes::Bytes;
 use rustix::io::Errno;
@@ -91,8 +91,8 @@ impl Client {
     ///
     /// # Errors
     /// EBUSY if it is open or changes meanwhile, EMLINK if it has several names, EINVAL if it is no regular file; ENOSPC.
-    pub async fn restripe(&self, place: Place, pattern: Pattern) -> Result<(), Error> {
-        let found = self.call(super::idempotent(MetaVerb::Lookup(place.clone()))).await?;
+    pub async fn restripe(&self, place: EntryName, pattern: Pattern) -> Result<(), Error> {
+        let found = self.call(super::idempotent(NamespaceOp::Lookup(place.clone()))).await?;
         let old = self.current(super::File::of(&found)?.attr.ino).await?;
         if old.attr.nlink > 1 {
             return Err(Errno::MLINK.into());
@@ -106,10 +106,10 @@ impl Client {
             handle,
             ..Create::default()
         };
-        let MetadataCall::Namespace(request) = once(caller, MetaVerb::Create(create)) else {
+        let MetadataCall::Namespace(request) = once(caller, NamespaceOp::Create(create)) else {
             return Err(Errno::IO.into());
         };
-        let made = self.call(MetadataCall::Make(Make { request, umask: 0, unnamed: true })).await?;
+        let made = self.call(MetadataCall::Make(MountCreate { request, umask: 0, unnamed: true })).await?;
         let new = made.reply.attr.ok_or(Errno::IO)?.ino;
         let _open =
             ReleaseOnDrop { client: self, handle: Some(self.handle(new, self.handle_number(caller))) };

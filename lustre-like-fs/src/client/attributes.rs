@@ -2,10 +2,10 @@
 
 use super::file::File;
 use super::{Caller, Client, idempotent};
-use crate::cache::Io;
+use crate::cache::IoGuard;
 use crate::error::Error;
 use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes};
-use crate::wire::{Attr, MetaVerb, Place, Setattr};
+use crate::wire::{Attr, EntryName, NamespaceOp, Setattr};
 use rustix::io::Errno;
 
 impl Client {
@@ -14,15 +14,15 @@ impl Client {
     /// # Errors
     /// ENOENT; a server's errno, or it cannot be reached.
     pub async fn getattr(&self, ino: u64) -> Result<Attr, Error> {
-        self.attributes(&self.call(idempotent(MetaVerb::Getattr(ino))).await?).await
+        self.attributes(&self.call(idempotent(NamespaceOp::Getattr(ino))).await?).await
     }
 
     /// All attributes of the inode with this name.
     ///
     /// # Errors
     /// ENOENT; the metadata server's errno, or it cannot be reached. A file whose objects cannot be reached is still found.
-    pub async fn lookup(&self, place: Place) -> Result<Attr, Error> {
-        self.entry(idempotent(MetaVerb::Lookup(place))).await
+    pub async fn lookup(&self, place: EntryName) -> Result<Attr, Error> {
+        self.entry(idempotent(NamespaceOp::Lookup(place))).await
     }
 
     /// The attributes after `call`. A file on a lost server has its last known size, so that it can be renamed and removed.
@@ -106,14 +106,14 @@ impl Client {
     pub(crate) async fn resize(
         &self,
         caller: Caller,
-        lock: Option<&Io>,
+        lock: Option<&IoGuard>,
         mut set: Setattr,
         size: u64,
     ) -> Result<Attr, Error> {
         set.resized = true;
         let resize = self.while_open(caller, set.ino, lock, async {
             self.drain(set.ino).await;
-            let before = self.call(idempotent(MetaVerb::Getattr(set.ino))).await?;
+            let before = self.call(idempotent(NamespaceOp::Getattr(set.ino))).await?;
             // For other kinds of file the metadata server chooses the errno.
             if before.objects.is_some() {
                 let truncated = self.truncate(File::of(&before)?, size).await;
@@ -127,7 +127,7 @@ impl Client {
 
     async fn set_attributes(&self, set: Setattr) -> Result<Attr, Error> {
         if set.mtime.is_none() && !set.resized {
-            return self.attributes(&self.call(idempotent(MetaVerb::Setattr(set))).await?).await;
+            return self.attributes(&self.call(idempotent(NamespaceOp::Setattr(set))).await?).await;
         }
         let stats = match self.current(set.ino).await {
             Err(Error::Errno(Errno::INVAL)) => Vec::new(),

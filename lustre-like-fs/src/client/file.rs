@@ -108,15 +108,15 @@ pub(super) struct ObjectIo<'a> {
 }
 
 /// The node that has served a request, and its reply.
-pub(super) type Served = (NodeId, ObjectResponse, Bytes);
+pub(super) type ServedReply = (NodeId, ObjectResponse, Bytes);
 
 /// One attempt at each of the `known` copies.
-struct Round {
+struct CopyAttempts {
     known: Vec<NodeId>,
     failures: Vec<Failure>,
 }
 
-impl Round {
+impl CopyAttempts {
     fn has_damage(&self) -> bool {
         self.failures.iter().any(|failure| matches!(failure, Failure::Damage(..)))
     }
@@ -139,7 +139,7 @@ impl Client {
     }
 
     /// Calls the servers of one object until one serves. An errno in the response is an error.
-    pub(super) async fn call_object(&self, file: &File, io: ObjectIo<'_>) -> Result<Served, Error> {
+    pub(super) async fn call_object(&self, file: &File, io: ObjectIo<'_>) -> Result<ServedReply, Error> {
         match self.call_copies(file, &io).await? {
             Ok(reply) => Ok(reply),
             Err(round) => tokio::select! {
@@ -151,9 +151,13 @@ impl Client {
     }
 
     /// Tries the copies that are known. The outer error is final.
-    async fn call_copies(&self, file: &File, io: &ObjectIo<'_>) -> Result<Result<Served, Round>, Error> {
+    async fn call_copies(
+        &self,
+        file: &File,
+        io: &ObjectIo<'_>,
+    ) -> Result<Result<ServedReply, CopyAttempts>, Error> {
         let (object, call) = (io.request.object, io.request.call.as_ref().ok_or(Errno::INVAL)?);
-        let mut round = Round { known: self.copies_of(file, object.stripe), failures: Vec::new() };
+        let mut round = CopyAttempts { known: self.copies_of(file, object.stripe), failures: Vec::new() };
         let mut nodes = round.known.clone();
         // While the file is written, only the primary shows the writes in order.
         if call.is_read_only() && !file.map.stale {
@@ -198,7 +202,12 @@ impl Client {
 
     /// Retries after every known copy has failed: follows moved copies, has damage repaired, and waits for stores that are
     /// expected back.
-    async fn call_again(&self, file: &File, io: &ObjectIo<'_>, mut round: Round) -> Result<Served, Error> {
+    async fn call_again(
+        &self,
+        file: &File,
+        io: &ObjectIo<'_>,
+        mut round: CopyAttempts,
+    ) -> Result<ServedReply, Error> {
         let (object, mut backoff, started, mut has_repaired) =
             (io.request.object, BACKOFF[0], Instant::now(), false);
         loop {

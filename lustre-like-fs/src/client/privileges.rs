@@ -2,7 +2,7 @@
 
 use super::Client;
 use crate::error::Error;
-use crate::wire::{Attr, MetaVerb, Place, Setattr};
+use crate::wire::{Attr, EntryName, NamespaceOp, Setattr};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
@@ -15,7 +15,7 @@ const CHECKED_MAX: usize = 4_096;
 
 /// The files with extended attributes that were found to have no capabilities, each with its ctime at that check.
 #[derive(Default)]
-pub struct Checked(Mutex<HashMap<u64, i64>>);
+pub struct FilesWithoutCapabilities(Mutex<HashMap<u64, i64>>);
 
 impl Client {
     /// Removes the file's capabilities, and clears `bits` in its mode.
@@ -25,8 +25,8 @@ impl Client {
             file = Box::pin(self.fetch(ino)).await?.into();
         }
         if file.may_have_xattrs && self.checked.0.lock().get(&ino) != Some(&file.attr.ctime) {
-            let place = Place { parent: ino, name: CAPABILITIES.into() };
-            match Box::pin(self.ask(MetaVerb::Removexattr(place))).await {
+            let place = EntryName { parent: ino, name: CAPABILITIES.into() };
+            match Box::pin(self.ask(NamespaceOp::Removexattr(place))).await {
                 Ok(_) | Err(Error::Errno(Errno::NODATA)) => {}
                 Err(error) => return Err(error),
             }
@@ -39,7 +39,7 @@ impl Client {
         let mode = file.attr.mode & !bits(&file.attr);
         if mode != file.attr.mode {
             let set = Setattr { ino, mode: Some(mode), ..Setattr::default() };
-            Box::pin(self.ask(MetaVerb::Setattr(set))).await?;
+            Box::pin(self.ask(NamespaceOp::Setattr(set))).await?;
             self.cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(ino));
         }
         Ok(())

@@ -9,7 +9,7 @@ use crate::rpc::{
     CREDIT_VALID, MetadataResponse, Owner, QuotaCall, QuotaResponse, Reserve, Round, SETTLED_VALID, SetQuota,
     Subjects,
 };
-use crate::wire::MetaVerb;
+use crate::wire::NamespaceOp;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
@@ -27,13 +27,13 @@ pub struct Charge {
 
 #[derive(Default)]
 pub struct Credits {
-    held: Mutex<Held>,
+    held: Mutex<HeldCredit>,
     /// Allows one request for credit at a time for each uid.
     asking: FileMutex,
 }
 
 #[derive(Default)]
-struct Held {
+struct HeldCredit {
     by_owner: HashMap<Owner, (Usage, Instant)>,
     /// When the leader last replied that there are no limits at all.
     unlimited_at: Option<Instant>,
@@ -75,7 +75,7 @@ impl Credits {
 
     /// Gives up all credit, and returns when the creates and writes already charged have ended.
     pub async fn revoke(&self, round: Round) {
-        let new = Held { round, settled_at: Some(Instant::now()), ..Held::default() };
+        let new = HeldCredit { round, settled_at: Some(Instant::now()), ..HeldCredit::default() };
         let old = std::mem::replace(&mut *self.held.lock(), new);
         old.uses.closed().await;
     }
@@ -153,7 +153,7 @@ impl Client {
     }
 
     async fn inode_of(&self, ino: u64) -> Result<MetadataResponse, Error> {
-        Box::pin(self.call(idempotent(MetaVerb::Getattr(ino)))).await
+        Box::pin(self.call(idempotent(NamespaceOp::Getattr(ino)))).await
     }
 
     /// Charges a new inode in `directory`.

@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::layout::{Layout, Pattern};
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
 use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest};
-use crate::wire::{Attr, Create, MetaReply, MetaVerb, Place, SetPattern, Space};
+use crate::wire::{Attr, Create, EntryName, MetaReply, NamespaceOp, SetPattern, Space};
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -59,14 +59,14 @@ impl Client {
     /// # Errors
     /// ENOENT, ENOTDIR, EACCES; what the server says, or that it does not.
     pub async fn resolve(&self, path: &str, uid: u32, gid: u32) -> Result<MetaReply, Error> {
-        let mut reply = self.ask(MetaVerb::Getattr(ROOT)).await?;
+        let mut reply = self.ask(NamespaceOp::Getattr(ROOT)).await?;
         for name in path.split('/').filter(|name| !name.is_empty()) {
             let above = reply.attr.ok_or(Errno::IO)?;
             if above.mode & KIND_MASK == DIRECTORY && !may(SEARCH, &above, uid, gid) {
                 return Err(Errno::ACCESS.into());
             }
-            let place = Place { parent: above.ino, name: name.as_bytes().to_vec() };
-            reply = self.ask(MetaVerb::Lookup(place)).await?;
+            let place = EntryName { parent: above.ino, name: name.as_bytes().to_vec() };
+            reply = self.ask(NamespaceOp::Lookup(place)).await?;
         }
         Ok(reply)
     }
@@ -99,7 +99,7 @@ impl Client {
                     return Err(Errno::EXIST.into());
                 }
                 let set = SetPattern { ino: attr.ino, pattern: Some(pattern) };
-                self.change(self.caller(uid, gid), MetaVerb::SetPattern(set)).await.map(|_| ())
+                self.change(self.caller(uid, gid), NamespaceOp::SetPattern(set)).await.map(|_| ())
             }
             Err(Error::Errno(Errno::NOENT)) => self.create_striped(path, pattern, uid, gid).await,
             Err(error) => Err(error),
@@ -112,7 +112,7 @@ impl Client {
     /// As [`Client::resolve`].
     pub async fn copies(&self, path: &str, uid: u32, gid: u32) -> Result<Copies, Error> {
         let ino = self.resolve(path, uid, gid).await?.attr.ok_or(Errno::IO)?.ino;
-        let response = self.call(idempotent(MetaVerb::Getattr(ino))).await?;
+        let response = self.call(idempotent(NamespaceOp::Getattr(ino))).await?;
         let mut current = vec![Vec::new(); response.reply.layout.map_or(0, |layout| layout.osts.len())];
         for object in response.objects.iter().flat_map(|map| &map.objects).map(|object| object.reference(ino))
         {
@@ -149,9 +149,9 @@ impl Client {
             return Err(Errno::ACCESS.into());
         }
         let _charge = self.charge_create(parent.ino, self.caller(uid, gid)).await?;
-        let place = Some(Place { parent: parent.ino, name: name.as_bytes().to_vec() });
+        let place = Some(EntryName { parent: parent.ino, name: name.as_bytes().to_vec() });
         let create = Create { place, mode: REGULAR | 0o644, pattern: Some(pattern), ..Create::default() };
-        self.change(self.caller(uid, gid), MetaVerb::Create(create)).await.map(|_| ())
+        self.change(self.caller(uid, gid), NamespaceOp::Create(create)).await.map(|_| ())
     }
 
     /// Space on the object server of `node`.
@@ -206,7 +206,7 @@ impl Client {
     /// # Errors
     /// What the metadata server says, or that it does not.
     pub async fn statfs(&self) -> Result<Figures, Error> {
-        let (spaces, inodes) = tokio::join!(self.df(), self.ask(MetaVerb::Statfs(())));
+        let (spaces, inodes) = tokio::join!(self.df(), self.ask(NamespaceOp::Statfs(())));
         let mut figures = Figures { inodes: inodes?.inodes, ..Figures::default() };
         for space in spaces.into_iter().flat_map(|server| server.space) {
             figures.space.total += space.total;

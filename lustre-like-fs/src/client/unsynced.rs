@@ -16,26 +16,26 @@ const FRESH: Duration = Duration::from_secs(1);
 
 /// Orders the replies to writes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(u64);
+pub struct WriteSequence(u64);
 
-struct Entry {
+struct UnsyncedWrite {
     losses: u64,
     /// The sequence number of the latest write.
-    ticket: Ticket,
+    ticket: WriteSequence,
     heard: Option<Instant>,
 }
 
 #[derive(Default)]
 pub struct Unsynced {
-    objects: BTreeMap<ObjectId, Entry>,
-    by_age: BTreeMap<Ticket, ObjectId>,
-    last: Ticket,
+    objects: BTreeMap<ObjectId, UnsyncedWrite>,
+    by_age: BTreeMap<WriteSequence, ObjectId>,
+    last: WriteSequence,
     /// The files whose loss a client without a cache has yet to report.
     lost: BTreeSet<u64>,
 }
 
 impl Unsynced {
-    fn of(&self, ino: u64) -> impl Iterator<Item = (ObjectId, &Entry)> {
+    fn of(&self, ino: u64) -> impl Iterator<Item = (ObjectId, &UnsyncedWrite)> {
         self.objects
             .range(ObjectId { ino, stripe: 0 }..=ObjectId { ino, stripe: u32::MAX })
             .map(|(object, entry)| (*object, entry))
@@ -44,7 +44,7 @@ impl Unsynced {
     fn insert(&mut self, object: ObjectId, losses: u64, heard: Option<Instant>) -> Option<u64> {
         self.last.0 += 1;
         self.by_age.insert(self.last, object);
-        let old = self.objects.insert(object, Entry { losses, ticket: self.last, heard })?;
+        let old = self.objects.insert(object, UnsyncedWrite { losses, ticket: self.last, heard })?;
         self.by_age.remove(&old.ticket);
         Some(old.losses)
     }
@@ -88,13 +88,13 @@ impl Client {
         }
     }
 
-    pub(super) fn unsynced_ticket(&self) -> Ticket {
+    pub(super) fn unsynced_ticket(&self) -> WriteSequence {
         self.unsynced.lock().last
     }
 
     /// Ends a sync of all objects of a file that began at `ticket`. Fails once for a lost write, unless a mount reports the
     /// loss.
-    pub(super) fn conclude_sync(&self, ino: u64, ticket: Ticket, synced: &[u32]) -> Result<(), Error> {
+    pub(super) fn conclude_sync(&self, ino: u64, ticket: WriteSequence, synced: &[u32]) -> Result<(), Error> {
         let unsynced = &mut *self.unsynced.lock();
         let covered: Vec<ObjectId> =
             unsynced.of(ino).filter(|(_, entry)| entry.ticket <= ticket).map(|(object, _)| object).collect();

@@ -12,7 +12,7 @@ use crate::rpc::{
     Allocate, AllocateMode, Callback, ClientId, Extent, GrantRequest, InlineIo, MetadataCall, ObjectCall,
     ObjectRef, ObjectRequest, TRANSFER_BYTES_MAX,
 };
-use crate::wire::MetaVerb;
+use crate::wire::NamespaceOp;
 use base::NodeId;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -371,7 +371,7 @@ impl Client {
     pub async fn sync_metadata(&self) -> Result<(), Error> {
         match self.cache() {
             Some(cache) => cache.flush().await,
-            None => self.ask(MetaVerb::Sync(())).await.map(drop),
+            None => self.ask(NamespaceOp::Sync(())).await.map(drop),
         }
     }
 }

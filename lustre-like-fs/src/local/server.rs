@@ -4,7 +4,7 @@ use super::{Call, Migrate, Nodes, QuotaOf, Request, Response, Stats};
 use crate::admin::{self, Depth};
 use crate::mount::Mount;
 use crate::quota::{Kind, Quota, Subject};
-use crate::wire::{MetaVerb, SetPattern};
+use crate::wire::{NamespaceOp, SetPattern};
 use crate::{Client, Error, Servers};
 use base::NodeId;
 use rustix::io::Errno;
@@ -153,7 +153,7 @@ impl Files {
             (None, _) => Ok(()),
             (Some(pattern), Some(place)) => client.restripe(place, pattern).await,
             (pattern, None) => client
-                .change(client.caller(0, 0), MetaVerb::SetPattern(SetPattern { ino, pattern }))
+                .change(client.caller(0, 0), NamespaceOp::SetPattern(SetPattern { ino, pattern }))
                 .await
                 .map(drop),
         }

@@ -1,6 +1,6 @@
 //! The metadata server's background work. Its queues are in the store, so a new leader forgets nothing.
 
-use super::copies::{Answers, Failure, Seen};
+use super::copies::{CopyObservation, Failure, StoreReplies};
 use super::namespace::Copies;
 use super::record::Inode;
 use super::server::MetadataServer;
@@ -194,7 +194,7 @@ pub(super) async fn ask(
     server: &MetadataServer,
     inodes: &[Inode],
     call: impl Fn(ObjectList) -> ObjectCall,
-) -> Result<Answers, Error> {
+) -> Result<StoreReplies, Error> {
     let mut asked = Vec::new();
     for inode in inodes {
         for Copies { object, current, .. } in copies_in(server, inode)? {
@@ -298,14 +298,15 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
 fn record_version(
     server: &MetadataServer,
     object: ObjectId,
-    answers: &Answers,
+    answers: &StoreReplies,
     version: u64,
     is_final: bool,
 ) -> Result<bool, Error> {
     server.namespace(|namespace| {
         namespace.update_history(object, |history| history.unchanged_on = None)?;
         let current = namespace.copies_of(object)?.map(|copies| copies.current).unwrap_or_default();
-        let seen: Option<Vec<Seen>> = current.iter().map(|node| answers.get(object, *node)?.ok()).collect();
+        let seen: Option<Vec<CopyObservation>> =
+            current.iter().map(|node| answers.get(object, *node)?.ok()).collect();
         let Some(seen) = seen else { return Ok(false) };
         if seen.iter().all(|seen| seen.stamp.version >= version) {
             namespace.update_history(object, |history| {
@@ -320,7 +321,7 @@ fn record_version(
 }
 
 /// The stat of the best current copy, and the nodes whose copies differ or were not seen. `None`: decide later.
-fn judge(copies: &Copies, answers: &Answers) -> Option<(ObjectStat, Vec<NodeId>)> {
+fn judge(copies: &Copies, answers: &StoreReplies) -> Option<(ObjectStat, Vec<NodeId>)> {
     let result =
         |node: &NodeId| answers.get(copies.object.into(), *node).map(|seen| seen.map(|seen| seen.stat));
     let stats = || copies.current.iter().filter_map(|node| result(node)?.ok());

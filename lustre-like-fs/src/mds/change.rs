@@ -5,7 +5,7 @@ use super::store::{Batch, Row, Store};
 use crate::error::Error;
 use crate::layout::Layout;
 use crate::racks::Racks;
-use crate::wire::{MetaReply, Place};
+use crate::wire::{EntryName, MetaReply};
 use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;
@@ -233,7 +233,7 @@ impl<'a, S: Store> Change<'a, S> {
 }
 
 /// The entry name in a request, once it is checked.
-pub(super) fn named(place: Option<&Place>) -> Result<&Place, Error> {
+pub(super) fn named(place: Option<&EntryName>) -> Result<&EntryName, Error> {
     let place = place.ok_or(Error::Errno(Errno::INVAL))?;
     check_name(&place.name)?;
     if matches!(&place.name[..], b"." | b"..") {

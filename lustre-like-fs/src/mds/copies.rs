@@ -30,7 +30,7 @@ pub struct Placements {
 
 /// What a store has reported about its copy of an object.
 #[derive(Clone, Copy)]
-pub struct Seen {
+pub struct CopyObservation {
     pub stat: ObjectStat,
     pub stamp: Stamp,
 }
@@ -42,11 +42,11 @@ pub enum Failure {
 }
 
 #[derive(Default)]
-pub struct Answers(HashMap<(ObjectId, NodeId), Result<Seen, Failure>>);
+pub struct StoreReplies(HashMap<(ObjectId, NodeId), Result<CopyObservation, Failure>>);
 
-impl Answers {
+impl StoreReplies {
     /// The node's reply about the object; `None` if it was not asked.
-    pub fn get(&self, object: ObjectId, node: NodeId) -> Option<Result<Seen, Failure>> {
+    pub fn get(&self, object: ObjectId, node: NodeId) -> Option<Result<CopyObservation, Failure>> {
         self.0.get(&(object, node)).copied()
     }
 
@@ -215,7 +215,7 @@ impl MetadataServer {
         copies: Vec<(NodeId, ObjectRef)>,
         registering: Option<(NodeId, u64)>,
         call: impl Fn(ObjectList) -> ObjectCall,
-    ) -> Result<Answers, Error> {
+    ) -> Result<StoreReplies, Error> {
         let mut lists: BTreeMap<NodeId, ObjectList> = BTreeMap::new();
         self.namespace(|namespace| {
             for (node, object) in copies {
@@ -229,16 +229,22 @@ impl MetadataServer {
         })?;
         let calls: Vec<_> =
             lists.iter().map(|(node, list)| self.peers.store(*node, call(list.clone()))).collect();
-        let mut answers = Answers::default();
+        let mut answers = StoreReplies::default();
         for (response, (node, list)) in join_all(calls).await.into_iter().zip(lists) {
             let copies = list.objects.into_iter().map(|object| (object.into(), node));
             match response {
                 Ok(response) => {
                     self.note_generation(node, list.run, response.generation)?;
                     let stamps = response.stamps.into_iter().chain(std::iter::repeat(Stamp::default()));
-                    answers.0.extend(copies.zip(
-                        response.stats.into_iter().zip(stamps).map(|(stat, stamp)| Ok(Seen { stat, stamp })),
-                    ));
+                    answers.0.extend(
+                        copies.zip(
+                            response
+                                .stats
+                                .into_iter()
+                                .zip(stamps)
+                                .map(|(stat, stamp)| Ok(CopyObservation { stat, stamp })),
+                        ),
+                    );
                 }
                 Err(error) => {
                     tracing::debug!(%node, %error, "background work on objects failed");

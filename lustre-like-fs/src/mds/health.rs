@@ -1,7 +1,7 @@
 //! The server's side of [`crate::health`].
 
 use super::background::logged;
-use super::namespace::Basis;
+use super::namespace::CensusInputs;
 use super::reports::is_full;
 use super::server::MetadataServer;
 use crate::admin::{Findings, NodeStatus, StoreState};
@@ -39,7 +39,11 @@ impl MetadataServer {
             let serving = stores.health.keys().copied().filter(|node| stores.serves(*node)).collect();
             let is_final = self.namespace(|namespace| {
                 let default_copies = namespace.index.settings.copies();
-                namespace.count(Basis { serving, possible: stores.possible(usize::MAX), default_copies })
+                namespace.count(CensusInputs {
+                    serving,
+                    possible: stores.possible(usize::MAX),
+                    default_copies,
+                })
             })?;
             if is_final || started.elapsed() >= time {
                 return Ok(is_final);

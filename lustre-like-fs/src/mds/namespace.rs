@@ -8,7 +8,7 @@ mod copies;
 mod index;
 mod usage;
 
-pub(crate) use census::Basis;
+pub(crate) use census::CensusInputs;
 pub(crate) use copies::Copies;
 
 use super::change::{Change, Reads};

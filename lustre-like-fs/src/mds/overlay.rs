@@ -19,12 +19,12 @@ pub type BatchNumber = u64;
 pub struct Overlay<S> {
     applied: S,
     /// The uncommitted batches, merged into log entries, oldest first.
-    groups: VecDeque<Group>,
+    groups: VecDeque<PendingEntry>,
     last: BatchNumber,
 }
 
 #[derive(Default)]
-struct Group {
+struct PendingEntry {
     rows: Batch,
     bytes: usize,
     last: BatchNumber,

@@ -41,7 +41,7 @@ pub struct Quotas {
 }
 
 /// How much more an owner may use within its limits.
-struct Room {
+struct QuotaHeadroom {
     subjects: Vec<Subject>,
     /// The upper bound, from the recorded usage alone.
     at_most: Usage,
@@ -86,7 +86,7 @@ impl MetadataServer {
         let (mut ledger, mut has_settled) = (self.quotas.ledger.lock().await, false);
         loop {
             if let Some(settled_at) = ledger.settled_at {
-                let (now, Room { subjects, at_most, at_least }) =
+                let (now, QuotaHeadroom { subjects, at_most, at_least }) =
                     (steady_now(), self.room(&ledger, reserve)?);
                 if let Some(credit) = ledger.grant(now, client, &subjects, at_least, reserve.needed) {
                     let round = self.quotas.round.load(SeqCst);
@@ -105,10 +105,10 @@ impl MetadataServer {
         }
     }
 
-    fn room(&self, ledger: &Ledger, reserve: Reserve) -> Result<Room, Error> {
+    fn room(&self, ledger: &Ledger, reserve: Reserve) -> Result<QuotaHeadroom, Error> {
         self.namespace(|namespace| {
             let mut room =
-                Room { subjects: Vec::new(), at_most: Usage::UNLIMITED, at_least: Usage::UNLIMITED };
+                QuotaHeadroom { subjects: Vec::new(), at_most: Usage::UNLIMITED, at_least: Usage::UNLIMITED };
             for subject in namespace.subjects_of(reserve.owner) {
                 let Some(QuotaRecord { limits, .. }) = namespace.index.quotas.get(&subject) else { continue };
                 let mut recorded = namespace.recorded_usage(subject);

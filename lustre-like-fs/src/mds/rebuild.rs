@@ -39,23 +39,23 @@ const MARKS_PER_PAGE: usize = 256;
 /// The files whose copies may have to be added, moved or removed.
 #[derive(Default)]
 pub struct Backlog {
-    due: Mutex<Files>,
+    due: Mutex<InodeSet>,
     changed: Notify,
     /// Since when stores have been out of service, as far as this leader knows.
     away: Mutex<HashMap<NodeId, Instant>>,
     /// The files that wait for the next retry.
-    failed: Mutex<Files>,
+    failed: Mutex<InodeSet>,
     next_transfer: Mutex<Option<Instant>>,
     busy: FileMutex,
 }
 
 #[derive(Default)]
-struct Files {
+struct InodeSet {
     all: bool,
     inos: BTreeSet<u64>,
 }
 
-impl Files {
+impl InodeSet {
     fn add(&mut self, ino: u64) {
         self.all |= self.inos.len() == BACKLOG_MAX;
         self.inos.extend((!self.all).then_some(ino));
@@ -127,7 +127,7 @@ impl MetadataServer {
         }
     }
 
-    async fn pass(&self, due: Files) -> Result<(), Error> {
+    async fn pass(&self, due: InodeSet) -> Result<(), Error> {
         if !due.all {
             let inos: Vec<u64> = due.inos.into_iter().collect();
             for inos in inos.chunks(MARKS_PER_PAGE) {

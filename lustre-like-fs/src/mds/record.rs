@@ -28,7 +28,7 @@
 use crate::layout::{Layout, Pattern};
 use crate::quota::{Limits, Subject};
 use crate::rpc::{FileLock, Inline, NamesVersion, ObjectId, ObjectMap, ObjectRef};
-use crate::wire::{Attr, Operation, Place};
+use crate::wire::{Attr, EntryName, Operation};
 use base::NodeId;
 
 /// The inode number of the root directory.
@@ -104,7 +104,7 @@ pub struct Inode {
     pub writers: u32,
     /// The inode's most recent name, for messages.
     #[prost(message, optional, tag = "19")]
-    pub last_name: Option<Place>,
+    pub last_name: Option<EntryName>,
     /// Lets readers skip the search for extended attributes.
     #[prost(bool, tag = "20")]
     pub never_had_xattrs: bool,

@@ -3,14 +3,16 @@
 //! A closed file's copies are synced and have their versions. So only the files that were being written need a look, unless
 //! the store is new or has been rolled back.
 
-use super::copies::Answers;
+use super::copies::StoreReplies;
 use super::namespace::Copies;
 use super::record::{self, Inode, NodeRecord, ObjectHistory};
 use super::server::MetadataServer;
 use super::store::Batch;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{ClientId, FORMAT, ObjectCall, ObjectId, ObjectState, Registration, Stamp, Standing};
+use crate::rpc::{
+    ClientId, FORMAT, ObjectCall, ObjectId, ObjectState, Registration, RegistrationStatus, Stamp,
+};
 use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;
@@ -21,7 +23,7 @@ const FILES_PER_PAGE: usize = 256;
 
 /// What has happened to a store since it last served.
 #[derive(Clone, Copy)]
-struct Absence {
+struct StoreRestart {
     node: NodeId,
     /// The `run` of the store's new registration.
     run: u64,
@@ -34,7 +36,11 @@ struct Absence {
 }
 
 impl MetadataServer {
-    pub(super) async fn register(&self, from: ClientId, new: Registration) -> Result<Standing, Error> {
+    pub(super) async fn register(
+        &self,
+        from: ClientId,
+        new: Registration,
+    ) -> Result<RegistrationStatus, Error> {
         self.require_alive(from)?;
         if new.store != 0 && new.format.max(2) < self.format()? {
             tracing::error!(node = %from.node, "its object store is refused: the filesystem has format {FORMAT}; upgrade that node");
@@ -128,7 +134,7 @@ impl MetadataServer {
             self.trust_again(node)?;
         }
         let is_clean = !has_lost_writes && !old.has_failed;
-        let absence = Absence { node, run: new.run, is_rolled_back, has_lost_writes, is_clean };
+        let absence = StoreRestart { node, run: new.run, is_rolled_back, has_lost_writes, is_clean };
         let (inos, mut running) =
             (self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?, BTreeMap::new());
         running.insert(node, new.run != 0 && !new.has_failed);
@@ -147,9 +153,9 @@ impl MetadataServer {
     async fn look_at(
         &self,
         objects: &[Copies],
-        absence: Absence,
+        absence: StoreRestart,
         running: &mut BTreeMap<NodeId, bool>,
-    ) -> Result<Answers, Error> {
+    ) -> Result<StoreReplies, Error> {
         let mut asked = Vec::new();
         for copies in objects {
             for &node in &copies.current {
@@ -164,7 +170,12 @@ impl MetadataServer {
 
     /// Decides whether a returning store's copy stays current. Every copy has all synced data, so it stays if no other
     /// copy's server runs; those are checked when they return.
-    async fn review_object(&self, copies: &Copies, absence: Absence, answers: &Answers) -> Result<(), Error> {
+    async fn review_object(
+        &self,
+        copies: &Copies,
+        absence: StoreRestart,
+        answers: &StoreReplies,
+    ) -> Result<(), Error> {
         let (object, node) = (ObjectId::from(copies.object), absence.node);
         let history = self.namespace(|namespace| namespace.history(object))?;
         let stamp = |node: NodeId| -> Option<Stamp> {

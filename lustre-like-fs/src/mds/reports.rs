@@ -4,7 +4,7 @@ use super::record::NodeRecord;
 use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::error::Error;
-use crate::rpc::{ClientId, Report, Standing};
+use crate::rpc::{ClientId, RegistrationStatus, Report};
 use crate::wire::Space;
 use base::NodeId;
 use parking_lot::Mutex;
@@ -19,10 +19,10 @@ const VALID: Duration = Duration::from_secs(30);
 const FULL_BYTES: [u64; 2] = [16 << 20, 1 << 30];
 
 #[derive(Default)]
-pub struct Reports(Mutex<BTreeMap<NodeId, Heard>>);
+pub struct Reports(Mutex<BTreeMap<NodeId, NodeReports>>);
 
 #[derive(Default)]
-struct Heard {
+struct NodeReports {
     report: Option<(Instant, Report)>,
     /// The stores that this node has accused, and when.
     accused: BTreeMap<NodeId, Instant>,
@@ -79,7 +79,7 @@ impl Reports {
 }
 
 impl MetadataServer {
-    pub(super) fn report(&self, from: ClientId, report: Report) -> Result<Standing, Error> {
+    pub(super) fn report(&self, from: ClientId, report: Report) -> Result<RegistrationStatus, Error> {
         self.require_alive(from)?;
         let (run, was_full) = (report.run, self.reports.is_full(from.node));
         self.note_generation(from.node, run, report.generation)?;
@@ -99,12 +99,12 @@ impl MetadataServer {
         })
     }
 
-    pub(super) fn standing(&self, from: ClientId, run: u64) -> Result<Standing, Error> {
+    pub(super) fn standing(&self, from: ClientId, run: u64) -> Result<RegistrationStatus, Error> {
         let record = self.namespace(|namespace| Ok(namespace.node(from.node)))?;
         if !record.has_failed {
             self.reports.0.lock().entry(from.node).and_modify(|heard| heard.must_reach.clear());
         }
-        Ok(Standing {
+        Ok(RegistrationStatus {
             format: self.format()?,
             generation: record.generation,
             must_register: (record.run, record.registered) != (run, from.incarnation)

@@ -26,7 +26,7 @@ use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, LockAction, LockRequest, MetadataCall,
     MetadataRequest, MetadataResponse, Row,
 };
-use crate::wire::MetaVerb;
+use crate::wire::NamespaceOp;
 use base::NodeId;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -97,12 +97,12 @@ impl Core {
 }
 
 /// A request's place in the wait queue, which it leaves on drop.
-struct Queued<'a> {
+struct WaitQueueGuard<'a> {
     server: &'a MetadataServer,
     ticket: Option<Ticket>,
 }
 
-impl Drop for Queued<'_> {
+impl Drop for WaitQueueGuard<'_> {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket {
             self.server.core.lock().iter_mut().for_each(|core| core.queue.leave(ticket));
@@ -249,7 +249,7 @@ impl MetadataServer {
         &self,
         mut work: impl FnMut(&mut Coordinator<LeaderStore>, Now) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
-        let (mut queued, waker) = (Queued { server: self, ticket: None }, Arc::new(Notify::new()));
+        let (mut queued, waker) = (WaitQueueGuard { server: self, ticket: None }, Arc::new(Notify::new()));
         loop {
             let attempt = self.with(|core| {
                 let has_turn = core.queue.is_turn_of(queued.ticket);
@@ -371,7 +371,7 @@ impl MetadataServer {
         let client = ClientId { node: from, incarnation: sender.incarnation };
         let mut response = MetadataResponse::default();
         match call.ok_or(Errno::NOSYS)? {
-            call if call.verb() == Some(&MetaVerb::Sync(())) => {}
+            call if call.verb() == Some(&NamespaceOp::Sync(())) => {}
             call @ (MetadataCall::Flush(_)
             | MetadataCall::Resume(_)
             | MetadataCall::ReleaseAll(())
@@ -441,7 +441,7 @@ impl MetadataServer {
             Ok(response)
         });
         let response = served.await?;
-        if let Some(MetaVerb::Release(handle)) = call.verb() {
+        if let Some(NamespaceOp::Release(handle)) = call.verb() {
             self.with(|core| core.wake_waiters(handle.ino))?;
         } else if let MetadataCall::SetCopies(set) = call {
             self.backlog.add(set.ino);

@@ -1,6 +1,6 @@
 //! The server's side of [`crate::admin`].
 
-use super::copies::Answers;
+use super::copies::StoreReplies;
 use super::namespace::Copies;
 use super::rebuild::plan::Stores;
 use super::record::{self, Inode, NodeRecord};
@@ -126,7 +126,12 @@ impl MetadataServer {
     }
 
     /// Asks the other stores whether they can really open their copies of what `node` has.
-    async fn copies_beside(&self, node: NodeId, inodes: &[Inode], stores: &Stores) -> Result<Answers, Error> {
+    async fn copies_beside(
+        &self,
+        node: NodeId,
+        inodes: &[Inode],
+        stores: &Stores,
+    ) -> Result<StoreReplies, Error> {
         let mut asked = Vec::new();
         for copies in self.copies_on(node, inodes)? {
             let others = copies.current.into_iter().filter(|other| *other != node && stores.serves(*other));
@@ -150,7 +155,7 @@ impl MetadataServer {
         inode: &Inode,
         at: Cursor,
         survey: &Survey,
-        (stores, others): (&Stores, &Answers),
+        (stores, others): (&Stores, &StoreReplies),
         findings: &mut Findings,
     ) -> Result<Cursor, Error> {
         let (objects, wanted): (Vec<Copies>, _) = self.namespace(|namespace| {

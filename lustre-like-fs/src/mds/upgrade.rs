@@ -8,7 +8,7 @@ use super::record::{self, Inode, Link};
 use super::store::{Row, Store};
 use crate::error::Error;
 use crate::rpc::{ObjectMap, ObjectRecord};
-use crate::wire::Place;
+use crate::wire::EntryName;
 
 const ROWS_PER_BATCH: usize = 1_024;
 
@@ -40,7 +40,7 @@ pub fn from_format_1<S: Store>(store: &mut S, now: i64) -> Result<(), Error> {
         let inode = change.inode(decode::<Link>(&key, &value)?.ino)?;
         let place = key[1..]
             .split_first_chunk()
-            .map(|(parent, name)| Place { parent: u64::from_be_bytes(*parent), name: name.to_vec() });
+            .map(|(parent, name)| EntryName { parent: u64::from_be_bytes(*parent), name: name.to_vec() });
         change.put(&Inode { last_name: place, ..inode });
         Ok(())
     })

@@ -6,7 +6,7 @@ use crate::client::idempotent;
 use crate::error::Error;
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR};
 use crate::rpc::KERNEL_VALID;
-use crate::wire::{Attr, MetaVerb, SetTime, Setattr};
+use crate::wire::{Attr, NamespaceOp, SetTime, Setattr};
 use rustix::io::Errno;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl Task {
 
     async fn fetch_attributes(&self) -> Result<Attr, Error> {
         let (client, ino) = (self.client(), self.header.nodeid);
-        let response = client.call(idempotent(MetaVerb::Getattr(ino))).await?;
+        let response = client.call(idempotent(NamespaceOp::Getattr(ino))).await?;
         let attr = client.attributes(&response).await?;
         if let Some(cache) = client.cache().filter(|_| attr.mode & KIND_MASK == DIRECTORY) {
             cache.check_names(ino, response.names).await?;

@@ -4,7 +4,7 @@ use super::{Answer, Task, fuse_attr};
 use crate::cache::now;
 use crate::error::Error;
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
-use crate::wire::{Attr, Place};
+use crate::wire::{Attr, EntryName};
 use fuse::EntryOut;
 use rustix::io::Errno;
 use std::ffi::OsString;
@@ -17,7 +17,7 @@ impl Task {
     }
 
     /// The reply for a name that was found to have `attr`. What the cache has by now takes precedence.
-    pub(super) fn entry(&self, place: &Place, attr: &Attr) -> EntryOut {
+    pub(super) fn entry(&self, place: &EntryName, attr: &Attr) -> EntryOut {
         let mut entry = self.uncached_entry(attr);
         if let Some(mut state) = self.client().cache().and_then(|cache| cache.state_for_kernel()) {
             let now = now();

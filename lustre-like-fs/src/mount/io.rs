@@ -3,7 +3,7 @@
 use super::open::opened_by;
 use super::{Answer, Task};
 use crate::buffers::Payload;
-use crate::cache::{Cache, Io, Write, now};
+use crate::cache::{Cache, IoGuard, Write, now};
 use crate::error::Error;
 use crate::layout::FILE_BYTES_MAX;
 use crate::rpc::{Access, InlineIo, MetadataCall, TRANSFER_BYTES_MAX};
@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 impl Task {
-    async fn lock(&self, access: Access, urgent: bool) -> Result<Option<Io>, Error> {
+    async fn lock(&self, access: Access, urgent: bool) -> Result<Option<IoGuard>, Error> {
         let Some(cache) = self.client().cache() else { return Ok(None) };
         if cache.is_serving()
             && let Some(lock) = cache.try_io(self.header.nodeid, access, urgent)
@@ -96,7 +96,7 @@ impl Task {
         data: &Bytes,
         flags: i32,
         urgent: bool,
-    ) -> Result<(Option<Io>, Range<u64>), Error> {
+    ) -> Result<(Option<IoGuard>, Range<u64>), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
         let lock = self.lock(Access::Write, urgent).await?;
         // Writing back a mapping does not clear set-id bits or capabilities.
@@ -138,7 +138,7 @@ impl Task {
     async fn write_exclusively(
         &self,
         cache: &Arc<Cache>,
-        lock: &Io,
+        lock: &IoGuard,
         mut offset: u64,
         data: &Bytes,
         flags: i32,
@@ -177,7 +177,7 @@ impl Task {
     async fn buffer(
         &self,
         cache: &Arc<Cache>,
-        lock: &Io,
+        lock: &IoGuard,
         offset: u64,
         data: &[u8],
         flags: i32,
@@ -191,7 +191,7 @@ impl Task {
 }
 
 /// Records or invalidates the kernel's pages after a write.
-async fn update_pages(cache: &Cache, lock: Io, written: Range<u64>, is_paged: bool) {
+async fn update_pages(cache: &Cache, lock: IoGuard, written: Range<u64>, is_paged: bool) {
     let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
     let stale = match is_paged {
         true if lock.is_exclusive() => return lock.add_pages(written),

@@ -1,11 +1,11 @@
 //! Listing a directory. A listing leaves out the names that came after its start, so it ends whatever is created meanwhile.
 
-use super::{Answer, Shared, Task, fuse_attr};
+use super::{Answer, MountState, Task, fuse_attr};
 use crate::cache::now;
 use crate::client::idempotent;
 use crate::mds::record::DIRECTORY;
 use crate::rpc::KERNEL_VALID;
-use crate::wire::{Entry, MetaVerb, Place, Readdir};
+use crate::wire::{Entry, EntryName, NamespaceOp, Readdir};
 use fuse::{DirBuffer, EntryOut, FileType, open_flags};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -41,7 +41,7 @@ impl Listings {
     }
 }
 
-impl Shared {
+impl MountState {
     pub(super) fn directory_flags(&self, ino: u64) -> u32 {
         let state = self.client.cache().and_then(|cache| cache.state_for_kernel());
         let cacheable = state.map(|mut state| state.open(ino)).unwrap_or_default();
@@ -55,7 +55,7 @@ impl Task {
         let ino = self.header.nodeid;
         let after = if offset < PARENT_COOKIE { 0 } else { offset };
         let limit = (size / ENTRY_BYTES_MIN[usize::from(plus)]).clamp(1, NAMES_MAX);
-        let call = idempotent(MetaVerb::Readdir(Readdir { ino, after, limit }));
+        let call = idempotent(NamespaceOp::Readdir(Readdir { ino, after, limit }));
         let response = match self.client().cache() {
             Some(cache) => cache.call(&call, plus).await?,
             None => self.client().call(call).await?,
@@ -95,7 +95,7 @@ impl Task {
         let cached = || {
             let mut state =
                 self.client().cache().filter(|_| entry.cookie > PARENT_COOKIE)?.state_for_kernel()?;
-            let (now, place) = (now(), Place { parent: self.header.nodeid, name: entry.name.clone() });
+            let (now, place) = (now(), EntryName { parent: self.header.nodeid, name: entry.name.clone() });
             let attr = state.give_attributes(now.steady, entry.ino)?;
             let entry_valid =
                 Some(state.give_name(now, &place, entry.ino)).filter(|valid| !valid.is_zero())?;

@@ -6,8 +6,8 @@ use crate::client::{Caller, Charge, idempotent, once};
 use crate::error::Error;
 use crate::mds::ops::rename::{EXCHANGE, WHITEOUT};
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, SYMLINK};
-use crate::rpc::{Make, MetadataCall, WRITING_HANDLE};
-use crate::wire::{Attr, Create, Link, MetaRequest, MetaVerb, Place, Rename, Setattr, Setxattr};
+use crate::rpc::{MetadataCall, MountCreate, WRITING_HANDLE};
+use crate::wire::{Attr, Create, EntryName, Link, MetaRequest, NamespaceOp, Rename, Setattr, Setxattr};
 use fuse::Operation;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
@@ -19,7 +19,7 @@ impl Task {
     pub(super) async fn name(&self, operation: Operation) -> Answer {
         match operation {
             Operation::ReadLink => {
-                let reply = self.client().ask(MetaVerb::Readlink(self.header.nodeid)).await?;
+                let reply = self.client().ask(NamespaceOp::Readlink(self.header.nodeid)).await?;
                 Ok(Box::new(move |to| to.data(&reply.data)))
             }
             Operation::SymLink { name, target } => {
@@ -36,15 +36,19 @@ impl Task {
                 self.create(Some(name), mode, umask, flags).await
             }
             Operation::TmpFile { mode, umask, flags } => self.create(None, mode, umask, flags).await,
-            Operation::Unlink { name } => self.remove(name, MetaVerb::Unlink).await,
-            Operation::RmDir { name } => self.remove(name, MetaVerb::Rmdir).await,
+            Operation::Unlink { name } => self.remove(name, NamespaceOp::Unlink).await,
+            Operation::RmDir { name } => self.remove(name, NamespaceOp::Rmdir).await,
             Operation::Rename { name, new_parent, new_name, flags } => {
-                self.rename(self.place(name), Place { parent: new_parent, name: new_name.into_vec() }, flags)
-                    .await
+                self.rename(
+                    self.place(name),
+                    EntryName { parent: new_parent, name: new_name.into_vec() },
+                    flags,
+                )
+                .await
             }
             Operation::Link { existing, new_name } => {
                 let link = Link { ino: existing, to: Some(self.place(new_name)) };
-                let attr = self.client().entry(once(self.caller, MetaVerb::Link(link))).await?;
+                let attr = self.client().entry(once(self.caller, NamespaceOp::Link(link))).await?;
                 // The kernel would take these attributes even after an invalidation.
                 let entry = self.uncached_entry(&attr);
                 Ok(Box::new(move |reply| reply.entry(&entry)))
@@ -55,16 +59,16 @@ impl Task {
         }
     }
 
-    pub(super) fn place(&self, name: OsString) -> Place {
-        Place { parent: self.header.nodeid, name: name.into_vec() }
+    pub(super) fn place(&self, name: OsString) -> EntryName {
+        EntryName { parent: self.header.nodeid, name: name.into_vec() }
     }
 
-    async fn done(&self, verb: MetaVerb) -> Answer {
+    async fn done(&self, verb: NamespaceOp) -> Answer {
         self.client().change(self.caller, verb).await?;
         empty_answer()
     }
 
-    async fn remove(&self, name: OsString, verb: fn(Place) -> MetaVerb) -> Answer {
+    async fn remove(&self, name: OsString, verb: fn(EntryName) -> NamespaceOp) -> Answer {
         let place = self.place(name);
         self.client().cache().inspect(|cache| cache.state().before_removal(&place));
         let answer = self.done(verb(place.clone())).await?;
@@ -72,14 +76,14 @@ impl Task {
         Ok(answer)
     }
 
-    async fn rename(&self, from: Place, to: Place, flags: u32) -> Answer {
+    async fn rename(&self, from: EntryName, to: EntryName, flags: u32) -> Answer {
         self.client().cache().inspect(|cache| _ = cache.state().sightings.thread_went_on(self.header.pid));
         let mut _charge = None;
         if flags & WHITEOUT != 0 {
             _charge = self.charge_create(&from).await?;
         }
         let answer = self
-            .done(MetaVerb::Rename(Rename { from: Some(from.clone()), to: Some(to.clone()), flags }))
+            .done(NamespaceOp::Rename(Rename { from: Some(from.clone()), to: Some(to.clone()), flags }))
             .await?;
         if let Some(cache) = self.client().cache() {
             let moves = [(&from, &to), (&to, &from)];
@@ -91,11 +95,11 @@ impl Task {
 
     fn make_call(&self, create: Create, umask: u32, unnamed: bool) -> MetadataCall {
         let (uid, gid, operation) = (self.caller.uid, self.caller.gid, Some(self.caller.operation));
-        let request = MetaRequest { operation, uid, gid, verb: Some(MetaVerb::Create(create)) };
-        MetadataCall::Make(Make { request, umask, unnamed })
+        let request = MetaRequest { operation, uid, gid, verb: Some(NamespaceOp::Create(create)) };
+        MetadataCall::Make(MountCreate { request, umask, unnamed })
     }
 
-    async fn charge_create(&self, place: &Place) -> Result<Option<Charge>, Error> {
+    async fn charge_create(&self, place: &EntryName) -> Result<Option<Charge>, Error> {
         // The previous daemon has charged a repeated request to the quota, and may have executed it.
         match self.client().cache().is_some_and(|cache| cache.is_repeated(self.caller.operation.sequence)) {
             true => Ok(None),
@@ -146,9 +150,9 @@ impl Task {
         Ok(Box::new(move |reply| reply.created(&entry, number, flags)))
     }
 
-    async fn open_existing(&self, place: &Place, number: u64, flags: i32) -> Answer {
+    async fn open_existing(&self, place: &EntryName, number: u64, flags: i32) -> Answer {
         let client = self.client();
-        let found = client.call(idempotent(MetaVerb::Lookup(place.clone()))).await?;
+        let found = client.call(idempotent(NamespaceOp::Lookup(place.clone()))).await?;
         let Attr { ino, mode, uid, gid, .. } = found.reply.attr.ok_or(Errno::IO)?;
         let bits = match uid == self.caller.uid {
             true => mode >> 6,
@@ -198,21 +202,21 @@ impl Task {
                 // Unless the kernel decides whether set-group-id is cleared, the server does so by the caller's first
                 // group.
                 let uid = if self.mount.judges_acls.load(Relaxed) { 0 } else { self.caller.uid };
-                self.client().change(Caller { uid, ..self.caller }, MetaVerb::Setxattr(set)).await?;
+                self.client().change(Caller { uid, ..self.caller }, NamespaceOp::Setxattr(set)).await?;
                 self.client().forget_file(ino);
                 return empty_answer();
             }
             Operation::RemoveXattr { name } => {
-                return self.done(MetaVerb::Removexattr(self.place(name))).await;
+                return self.done(NamespaceOp::Removexattr(self.place(name))).await;
             }
             Operation::GetXattr { name, size } => {
-                match self.client().ask(MetaVerb::Getxattr(self.place(name))).await {
+                match self.client().ask(NamespaceOp::Getxattr(self.place(name))).await {
                     // An inode that has been removed has no extended attributes.
                     Err(Error::Errno(Errno::NOENT)) => return Err(Errno::NODATA.into()),
                     reply => (reply?.data, size),
                 }
             }
-            Operation::ListXattr { size } => match self.client().ask(MetaVerb::Listxattr(ino)).await {
+            Operation::ListXattr { size } => match self.client().ask(NamespaceOp::Listxattr(ino)).await {
                 Err(Error::Errno(Errno::NOENT)) => (Vec::new(), size),
                 reply => (reply?.data, size),
             },

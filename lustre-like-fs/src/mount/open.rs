@@ -1,11 +1,11 @@
 //! Open files: open, release, fsync, fallocate, lseek.
 
-use super::{Answer, Shared, Task, empty_answer, unknown};
+use super::{Answer, MountState, Task, empty_answer, unknown};
 use crate::cache::Cache;
 use crate::client::idempotent;
 use crate::error::Error;
 use crate::rpc::{Access, CACHING_HANDLE, EXECUTING_HANDLE, MetadataCall, WRITING_HANDLE};
-use crate::wire::MetaVerb;
+use crate::wire::NamespaceOp;
 use fuse::{Operation, open_flags};
 use rustix::io::Errno;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const OPEN_FOR_EXEC: i32 = 0x20;
 /// this long.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 
-impl Shared {
+impl MountState {
     /// What close(2) reports: the loss of a write, if one is known.
     pub(super) fn write_error(&self, ino: u64, handle: u64) -> Result<(), Errno> {
         let cache = self.client.cache().filter(|_| handle & WRITING_HANDLE != 0);
@@ -130,7 +130,7 @@ impl Task {
         let (ino, number) = (self.header.nodeid, self.handle_number(flags));
         let handle = self.client().handle(ino, number);
         let call = match number & WRITING_HANDLE {
-            0 => idempotent(MetaVerb::Open(handle)),
+            0 => idempotent(NamespaceOp::Open(handle)),
             _ => MetadataCall::OpenForWriting(handle),
         };
         self.unless_busy(|| self.client().call(call.clone()))

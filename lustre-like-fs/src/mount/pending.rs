@@ -10,7 +10,7 @@ const REQUESTS_MAX: usize = 16_000;
 const EARLY_MAX: usize = 64;
 
 #[derive(Default)]
-struct Table {
+struct RequestTable {
     /// By the kernel's request number. Set when the caller has received a signal.
     requests: HashMap<u64, Arc<SetOnce<()>>>,
     /// Interrupts that another thread may have read before their requests were added.
@@ -19,7 +19,7 @@ struct Table {
 }
 
 pub struct Requests {
-    table: Mutex<Table>,
+    table: Mutex<RequestTable>,
     large_max: usize,
     ended: Notify,
 }
@@ -71,9 +71,9 @@ impl Requests {
 }
 
 /// While it exists, its request does not count against the bound on buffers.
-pub struct Parked<'a>(&'a Pending);
+pub struct ParkGuard<'a>(&'a Pending);
 
-impl Drop for Parked<'_> {
+impl Drop for ParkGuard<'_> {
     fn drop(&mut self) {
         self.0.requests.table.lock().large += usize::from(self.0.is_large);
     }
@@ -81,10 +81,10 @@ impl Drop for Parked<'_> {
 
 impl Pending {
     /// Exempts the request from the bound on buffers, during a wait that may depend on further requests being read.
-    pub fn park(&self) -> Parked<'_> {
+    pub fn park(&self) -> ParkGuard<'_> {
         self.requests.table.lock().large -= usize::from(self.is_large);
         self.requests.ended.notify_one();
-        Parked(self)
+        ParkGuard(self)
     }
 
     pub fn is_interrupted(&self) -> bool {

@@ -4,7 +4,7 @@ use super::{Task, processes};
 use crate::client::idempotent;
 use crate::error::Error;
 use crate::mds::record::{DIRECTORY, KIND_MASK};
-use crate::wire::{Attr, MetaVerb, Setattr};
+use crate::wire::{Attr, NamespaceOp, Setattr};
 use rustix::io::Errno;
 
 impl Task {
@@ -43,14 +43,14 @@ impl Task {
         let Attr { ino, mode, .. } = self.stored_attributes().await?;
         if mode & libc::S_ISGID != 0 {
             let mode = Some(mode & !libc::S_ISGID);
-            self.client().ask(MetaVerb::Setattr(Setattr { ino, mode, ..Setattr::default() })).await?;
+            self.client().ask(NamespaceOp::Setattr(Setattr { ino, mode, ..Setattr::default() })).await?;
         }
         Ok(())
     }
 
     /// The attributes that the metadata server has, which lack the size of a file that is being written.
     async fn stored_attributes(&self) -> Result<Attr, Error> {
-        let response = self.client().call(idempotent(MetaVerb::Getattr(self.header.nodeid))).await?;
+        let response = self.client().call(idempotent(NamespaceOp::Getattr(self.header.nodeid))).await?;
         Ok(response.reply.attr.ok_or(Errno::IO)?)
     }
 }

@@ -7,7 +7,7 @@ use crate::client::idempotent;
 use crate::error::Error;
 use crate::mds::record::{self, KIND_MASK, REGULAR};
 use crate::rpc::KERNEL_VALID;
-use crate::wire::{Attr, MetaVerb, Place};
+use crate::wire::{Attr, EntryName, NamespaceOp};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::{HashMap, HashSet};
@@ -23,26 +23,26 @@ pub struct Retries {
 
 struct Retry {
     until: Duration,
-    cause: Cause,
+    cause: RetryCause,
 }
 
 #[derive(PartialEq)]
-enum Cause {
+enum RetryCause {
     /// This inode was gone; 0: a name was taken.
     Gone(u64),
     /// The lookup of this name was refused.
-    Renamed(Place),
+    Renamed(EntryName),
 }
 
 impl Retries {
     /// Records that the thread's system call starts over. Returns the cause of an earlier retry.
-    fn begin(&self, thread: u32, cause: Cause) -> Option<Cause> {
+    fn begin(&self, thread: u32, cause: RetryCause) -> Option<RetryCause> {
         let (mut retries, now) = (self.threads.lock(), now().steady);
         retries.retain(|_, retry| now < retry.until);
         retries.insert(thread, Retry { until: now + KERNEL_VALID, cause }).map(|old| old.cause)
     }
 
-    fn has(&self, thread: u32, is_meant: impl Fn(&Cause) -> bool) -> bool {
+    fn has(&self, thread: u32, is_meant: impl Fn(&RetryCause) -> bool) -> bool {
         self.threads
             .lock()
             .get(&thread)
@@ -55,9 +55,9 @@ impl Retries {
 
     /// A path walk is about to enter the directory: it has looked it up, or asked for its attributes.
     pub fn entered(&self, directory: u64) {
-        self.threads
-            .lock()
-            .retain(|_, retry| !matches!(&retry.cause, Cause::Renamed(place) if place.parent == directory));
+        self.threads.lock().retain(
+            |_, retry| !matches!(&retry.cause, RetryCause::Renamed(place) if place.parent == directory),
+        );
     }
 }
 
@@ -69,31 +69,31 @@ impl Task {
         if error.errno() != Errno::NOENT {
             return error;
         }
-        match self.mount.retries.begin(thread, Cause::Gone(ino)) {
-            Some(cause) if cause == Cause::Gone(ino) && thread != 0 => error,
+        match self.mount.retries.begin(thread, RetryCause::Gone(ino)) {
+            Some(cause) if cause == RetryCause::Gone(ino) && thread != 0 => error,
             _ => Errno::STALE.into(),
         }
     }
 
     /// The error for a name that was created after the kernel found it missing.
     pub(super) fn retry_create(&self) -> Error {
-        self.mount.retries.begin(self.header.pid, Cause::Gone(0));
+        self.mount.retries.begin(self.header.pid, RetryCause::Gone(0));
         Errno::STALE.into()
     }
 
     /// A lookup that the rest of its system call can rely on.
-    pub(super) async fn find(&self, place: &Place) -> Result<Attr, Error> {
+    pub(super) async fn find(&self, place: &EntryName) -> Result<Attr, Error> {
         let (client, retries, thread, began) =
             (self.client(), &self.mount.retries, self.header.pid, now().steady);
         let Some(cache) = client.cache() else { return client.lookup(place.clone()).await };
         let previous = cache.state().sightings.thread_went_on(thread);
         let is_unknown = cache.may_continue_predecessor(began) && retries.early.lock().insert(thread);
         // The refused lookup only revalidated a name, and the kernel asks again without starting over.
-        if retries.has(thread, |cause| matches!(cause, Cause::Renamed(refused) if refused == place)) {
+        if retries.has(thread, |cause| matches!(cause, RetryCause::Renamed(refused) if refused == place)) {
             retries.end(thread);
             return Err(Errno::STALE.into());
         }
-        let attr = match retries.has(thread, |cause| matches!(cause, Cause::Gone(_))) {
+        let attr = match retries.has(thread, |cause| matches!(cause, RetryCause::Gone(_))) {
             true => Box::pin(self.find_and_keep(place)).await?,
             false => client.lookup(place.clone()).await?,
         };
@@ -101,7 +101,7 @@ impl Task {
         let other = cache.state().sightings.other_name(began, attr.ino, place, previous == Some(attr.ino));
         if (other.is_some() || is_unknown) && Box::pin(self.would_rename_in_vain(other, &attr)).await {
             cache.state().sightings.remove(began, attr.ino);
-            retries.begin(thread, Cause::Renamed(place.clone()));
+            retries.begin(thread, RetryCause::Renamed(place.clone()));
             // Drop the directory's attributes: a call that starts over then reveals itself by asking for them.
             let _ = cache.notifier().invalidate_attributes(place.parent);
             return Err(Errno::STALE.into());
@@ -110,13 +110,13 @@ impl Task {
     }
 
     /// A lookup after which the servers keep a regular file for a few seconds, even if it is removed.
-    async fn find_and_keep(&self, place: &Place) -> Result<Attr, Error> {
+    async fn find_and_keep(&self, place: &EntryName) -> Result<Attr, Error> {
         loop {
             let attr = self.client().lookup(place.clone()).await?;
             if attr.mode & KIND_MASK != REGULAR {
                 return Ok(attr);
             }
-            let keep = MetaVerb::Open(record::passing_handle(attr.ino, now().wall));
+            let keep = NamespaceOp::Open(record::passing_handle(attr.ino, now().wall));
             match self.client().peers.metadata(idempotent(keep)).await {
                 Err(Error::Errno(Errno::NOENT)) => {}
                 kept => {
@@ -131,7 +131,7 @@ impl Task {
 
     /// If rename(2) finds one inode under both its names, the kernel reports success without asking. That is wrong when
     /// another node has made that very move in between, so that the `source` is gone. `None`: only the last daemon knew that.
-    async fn would_rename_in_vain(&self, source: Option<Place>, target: &Attr) -> bool {
+    async fn would_rename_in_vain(&self, source: Option<EntryName>, target: &Attr) -> bool {
         match source {
             _ if !processes::may_be_renaming(&*self.mount.processes, self.header.pid) => false,
             Some(source) => !self.client().lookup(source).await.is_ok_and(|attr| attr.ino == target.ino),

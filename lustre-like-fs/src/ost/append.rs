@@ -5,7 +5,7 @@
 
 use super::Fault;
 use super::copies::Copies;
-use super::store::{Open, Store};
+use super::store::{OpenObject, Store};
 use crate::buffers::Payload;
 use crate::client::Client;
 use crate::error::Error;
@@ -22,7 +22,7 @@ const RECORDS_PER_NODE: usize = 2;
 const RECORDS_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Message)]
-struct Record {
+struct AppendRecord {
     #[prost(message, required, tag = "1")]
     operation: Operation,
     #[prost(uint64, tag = "2")]
@@ -33,12 +33,12 @@ struct Record {
 
 /// The latest appends to a file, oldest first.
 #[derive(Clone, PartialEq, Message)]
-struct History {
+struct AppendHistory {
     #[prost(message, repeated, tag = "1")]
-    records: Vec<Record>,
+    records: Vec<AppendRecord>,
 }
 
-impl History {
+impl AppendHistory {
     fn offset_of(&self, operation: Operation) -> Option<u64> {
         self.records.iter().find(|record| record.operation == operation).map(|record| record.offset)
     }
@@ -49,7 +49,7 @@ impl History {
 
     fn record(&mut self, operation: Operation, offset: u64, length: u64) {
         self.records.retain(|record| record.operation != operation);
-        self.records.push(Record { operation, offset, length });
+        self.records.push(AppendRecord { operation, offset, length });
         let own: Vec<usize> =
             (0..self.records.len()).filter(|&at| self.records[at].operation.node == operation.node).collect();
         if own.len() > RECORDS_PER_NODE {
@@ -59,8 +59,8 @@ impl History {
         }
     }
 
-    async fn load(store: &Store, first: &Open) -> Result<History, Fault> {
-        Ok(History::decode(&load_history(store, first).await?[..]).map_err(|_| Errno::IO)?)
+    async fn load(store: &Store, first: &OpenObject) -> Result<AppendHistory, Fault> {
+        Ok(AppendHistory::decode(&load_history(store, first).await?[..]).map_err(|_| Errno::IO)?)
     }
 
     async fn save(&self, copies: &Copies, object: ObjectRef) -> Result<(), Fault> {
@@ -69,23 +69,23 @@ impl History {
     }
 }
 
-pub async fn load_history(store: &Store, first: &Open) -> Result<Vec<u8>, Fault> {
+pub async fn load_history(store: &Store, first: &OpenObject) -> Result<Vec<u8>, Fault> {
     let file = first.data.clone();
     store.disk.run(move || Ok(file.attribute()?)).await
 }
 
 /// On a filesystem without extended attributes nothing is saved, and a resent append is written twice.
-pub async fn save_history(store: &Store, first: &Open, value: Vec<u8>) -> Result<(), Fault> {
+pub async fn save_history(store: &Store, first: &OpenObject, value: Vec<u8>) -> Result<(), Fault> {
     let file = first.data.clone();
     store.disk.run(move || Ok(file.set_attribute(&value)?)).await
 }
 
 pub async fn recorded_offset(
     store: &Store,
-    first: &Open,
+    first: &OpenObject,
     operation: Operation,
 ) -> Result<Option<u64>, Fault> {
-    Ok(History::load(store, first).await?.offset_of(operation))
+    Ok(AppendHistory::load(store, first).await?.offset_of(operation))
 }
 
 pub struct Appends {
@@ -108,8 +108,8 @@ impl Appends {
         let _turn = self.files.lock(object.ino).await;
         let known = copies.require_primary(&copies.placements.entry(object.into()), object).await?;
         let mut history = match copies.store.get(known.placement.reference(object)).await {
-            Ok(Some(first)) => History::load(&copies.store, &first).await?,
-            Ok(None) => History::default(),
+            Ok(Some(first)) => AppendHistory::load(&copies.store, &first).await?,
+            Ok(None) => AppendHistory::default(),
             // Another copy has the history, and takes over.
             Err(_) if copies.mark_stale(object, &[copies.peers.local()]).await? => {
                 return Err(MISDIRECTED.into());
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn a_busy_node_does_not_push_out_the_record_of_another() {
         let operation = |node, sequence| Operation { node, source: 2, sequence };
-        let mut history = History::default();
+        let mut history = AppendHistory::default();
         history.record(operation(1, 0), 0, 10);
         for sequence in 1..=100 {
             history.record(operation(2, sequence), sequence * 10, 10);

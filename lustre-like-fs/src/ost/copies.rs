@@ -1,8 +1,8 @@
 //! Keeps the copies of an object the same. Its primary orders each change, applies it to all current copies, and has those
 //! that missed it marked stale before the client hears of success.
 
-use super::object::Mark;
-use super::placement::{Entry, Known, Placements};
+use super::object::ChangeOrder;
+use super::placement::{CachedPlacement, PlacementEntry, Placements};
 use super::store::Store;
 use super::{Fault, append};
 use crate::buffers::{Payload, Pool};
@@ -41,7 +41,11 @@ impl Copies {
     }
 
     /// Fails unless this server is the primary. It takes over from those that are out of service, if its copy opens.
-    pub async fn require_primary(&self, entry: &Entry, object: ObjectRef) -> Result<Known, Fault> {
+    pub async fn require_primary(
+        &self,
+        entry: &PlacementEntry,
+        object: ObjectRef,
+    ) -> Result<CachedPlacement, Fault> {
         let is_primary = |placement: &Placement| placement.primary() == Some(self.peers.local());
         let mut known = entry.placement(&self.peers, object, false, is_primary).await?;
         if !is_primary(&known.placement) && known.placement.has(self.peers.local()) {
@@ -210,16 +214,16 @@ impl Copies {
                 let claim = store.claim(&open, range, grant.is_buffered).await?;
                 match is_repair {
                     true => Box::pin(open.restore(offset, bytes, checksums, time)).await?,
-                    false => open.write(offset, bytes, checksums, Mark { time, sequence }).await?,
+                    false => open.write(offset, bytes, checksums, ChangeOrder { time, sequence }).await?,
                 }
                 response.has_room = claim.renew(grant);
             }
-            call => Box::pin(self.apply_rare(object, call, Mark { time, sequence })).await?,
+            call => Box::pin(self.apply_rare(object, call, ChangeOrder { time, sequence })).await?,
         }
         Ok(response)
     }
 
-    async fn apply_rare(&self, object: ObjectRef, call: ObjectCall, mark: Mark) -> Result<(), Fault> {
+    async fn apply_rare(&self, object: ObjectRef, call: ObjectCall, mark: ChangeOrder) -> Result<(), Fault> {
         let store = &*self.store;
         let _changing = store.superblock.begin_change().await?;
         let changed = match call {

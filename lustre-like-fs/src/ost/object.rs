@@ -33,7 +33,7 @@ pub struct Object {
 
 /// The time and sequence number that the primary gives a change.
 #[derive(Clone, Copy, Default)]
-pub struct Mark {
+pub struct ChangeOrder {
     /// 0: now.
     pub time: i64,
     /// 0 for a repair, which makes the copy no newer, and from a primary of format 2.
@@ -60,7 +60,7 @@ struct State {
     /// The stamp in the checksum file; the next field has the one that is durable.
     written_stamp: TimedStamp,
     synced_stamp: TimedStamp,
-    /// Counts the [`Mark`]s with a sequence number.
+    /// Counts the [`ChangeOrder`]s with a sequence number.
     marks: u64,
     /// A sync has failed and data may be lost. The kernel reports that only once.
     sync_error: Option<Fault>,
@@ -79,7 +79,7 @@ impl State {
 }
 
 /// The result of a read.
-pub struct Data {
+pub struct ReadResult {
     pub buffer: Buffer,
     pub range: Range<usize>,
     pub checksums: Vec<u32>,
@@ -135,11 +135,11 @@ impl Object {
 
     /// Reads `wanted`, as far as the object reaches, into a buffer with room for all blocks that it touches. Whole blocks
     /// come with their stored checksums, for the client to verify. Partial ones are verified here.
-    pub async fn read(&self, wanted: Range<u64>, buffer: Buffer) -> Result<Data, Fault> {
+    pub async fn read(&self, wanted: Range<u64>, buffer: Buffer) -> Result<ReadResult, Fault> {
         let state = self.state.read().await;
         let wanted = wanted.start..wanted.end.min(state.length);
         if wanted.is_empty() {
-            return Ok(Data { buffer, range: 0..0, checksums: Vec::new() });
+            return Ok(ReadResult { buffer, range: 0..0, checksums: Vec::new() });
         }
         let blocks = checksum::blocks(&wanted);
         let (buffer, length) = self.read_blocks(&state, &blocks, buffer).await?;
@@ -153,7 +153,7 @@ impl Object {
                 checksums[index] = checksum::of_block(part);
             }
         }
-        Ok(Data { buffer, range, checksums })
+        Ok(ReadResult { buffer, range, checksums })
     }
 
     /// Writes `bytes`, which are not empty and have these `checksums` (see [`checksum::of_range`]).
@@ -162,13 +162,13 @@ impl Object {
         offset: u64,
         bytes: Bytes,
         checksums: Vec<u32>,
-        mark: Mark,
+        mark: ChangeOrder,
     ) -> Result<(), Fault> {
         let mut state = self.state.write().await;
         let earlier = state.changed_at;
         self.write_locked(&mut state, offset, bytes, checksums).await?;
         let time = if mark.time == 0 { 0 } else { mark.time.max(earlier.unwrap_or(i64::MIN)) };
-        self.note(&mut state, Mark { time, ..mark });
+        self.note(&mut state, ChangeOrder { time, ..mark });
         Ok(())
     }
 
@@ -292,11 +292,11 @@ impl Object {
     }
 
     /// Records the time and sequence number of a change other than a write.
-    pub async fn mark(&self, mark: Mark) {
+    pub async fn mark(&self, mark: ChangeOrder) {
         self.note(&mut *self.state.write().await, mark);
     }
 
-    fn note(&self, state: &mut State, Mark { time, sequence }: Mark) {
+    fn note(&self, state: &mut State, ChangeOrder { time, sequence }: ChangeOrder) {
         if time != 0 {
             state.changed_at = Some(time);
         }

@@ -17,10 +17,10 @@ use tokio::sync::Notify;
 const ENTRIES_MAX: usize = 1 << 16;
 
 #[derive(Default)]
-pub struct Placements(Mutex<HashMap<ObjectId, Arc<Entry>>>);
+pub struct Placements(Mutex<HashMap<ObjectId, Arc<PlacementEntry>>>);
 
 impl Placements {
-    pub fn entry(&self, object: ObjectId) -> Arc<Entry> {
+    pub fn entry(&self, object: ObjectId) -> Arc<PlacementEntry> {
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX {
             entries.retain(|_, entry| Arc::strong_count(entry) > 1);
@@ -54,7 +54,7 @@ impl Placements {
 }
 
 #[derive(Default)]
-pub struct Entry {
+pub struct PlacementEntry {
     state: Mutex<State>,
     loading: tokio::sync::Mutex<()>,
     unlocked: Notify,
@@ -72,12 +72,12 @@ struct State {
 }
 
 /// A placement, and how often the entry had been invalidated before it.
-pub struct Known {
+pub struct CachedPlacement {
     pub placement: Arc<Placement>,
     invalidations: u64,
 }
 
-impl Entry {
+impl PlacementEntry {
     /// The placement, from the metadata server unless a cached one `will_do`.
     pub async fn placement(
         &self,
@@ -85,13 +85,13 @@ impl Entry {
         object: ObjectRef,
         takes_over: bool,
         will_do: impl Fn(&Placement) -> bool,
-    ) -> Result<Known, Fault> {
+    ) -> Result<CachedPlacement, Fault> {
         let cached = || {
             let state = self.state.lock();
             let placement =
                 state.placement.clone().filter(|known| known.assigned >= object.assigned && will_do(known));
             placement
-                .map(|placement| Known { placement, invalidations: state.invalidations })
+                .map(|placement| CachedPlacement { placement, invalidations: state.invalidations })
                 .ok_or(state.invalidations)
         };
         if let Ok(known) = cached() {
@@ -110,12 +110,12 @@ impl Entry {
                 // The metadata server sends invalidations only to the nodes with a copy or a rebuild.
                 let is_told = placement.has(peers.local()) || placement.target() == Some(peers.local());
                 state.placement = is_told.then(|| placement.clone());
-                return Ok(Known { placement, invalidations });
+                return Ok(CachedPlacement { placement, invalidations });
             }
         }
     }
 
-    pub fn is_valid(&self, known: &Known) -> bool {
+    pub fn is_valid(&self, known: &CachedPlacement) -> bool {
         self.state.lock().invalidations == known.invalidations
     }
 
@@ -143,7 +143,11 @@ impl Entry {
 
     /// Like `lock`, for a change from the primary of a `known` placement. It gives up when that is invalidated: this server
     /// may be the primary by then, and hold the lock while it waits for the sender's.
-    pub async fn lock_under(&self, known: &Known, range: Range<u64>) -> Result<RangeLock<'_>, Errno> {
+    pub async fn lock_under(
+        &self,
+        known: &CachedPlacement,
+        range: Range<u64>,
+    ) -> Result<RangeLock<'_>, Errno> {
         let lock = self.lock_unless(range, || !self.is_valid(known)).await;
         if self.is_valid(known) { Ok(lock) } else { Err(MISDIRECTED) }
     }
@@ -170,7 +174,7 @@ impl Entry {
 }
 
 pub struct RangeLock<'a> {
-    entry: &'a Entry,
+    entry: &'a PlacementEntry,
     number: u64,
 }
 

@@ -2,8 +2,8 @@
 //! piece by piece under the range lock. So the object stays in use, and the work ends however busy it is.
 
 use super::copies::{Copies, WHOLE};
-use super::placement::{Entry, Known};
-use super::reconcile::{PIECE_BYTES, Task};
+use super::placement::{CachedPlacement, PlacementEntry};
+use super::reconcile::{PIECE_BYTES, ReconcileTask};
 use super::{Fault, append};
 use crate::rpc::{
     Extent, MISDIRECTED, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest, ObjectResponse, Rebuild,
@@ -33,8 +33,14 @@ impl Copies {
             let _lock = entry.lock(offset..offset + PIECE_BYTES).await;
             let placement = &self.require_rebuild(&entry, object, step.rebuild).await?.placement;
             let extent = Extent { offset, length: PIECE_BYTES };
-            let task =
-                Task { object, placement, extent, repairs: true, primary_wins: false, target: Some(target) };
+            let task = ReconcileTask {
+                object,
+                placement,
+                extent,
+                repairs: true,
+                primary_wins: false,
+                target: Some(target),
+            };
             let outcome = self.reconcile(&task).await?;
             let failure = outcome.broken.first().map(|(_, fault)| fault.clone());
             (response.offset, response.length) = (outcome.next, response.length + outcome.compared);
@@ -77,7 +83,7 @@ impl Copies {
     }
 
     /// Sends what is not data, and makes the target durable.
-    async fn finish(&self, entry: &Entry, object: ObjectRef, rebuild: Rebuild) -> Result<(), Fault> {
+    async fn finish(&self, entry: &PlacementEntry, object: ObjectRef, rebuild: Rebuild) -> Result<(), Fault> {
         let (nothing, lock) = (Bytes::new().into(), entry.lock(WHOLE).await);
         let known = self.require_rebuild(entry, object, rebuild).await?;
         let source = self.store.get(known.placement.reference(object)).await?.ok_or(Fault::Missing)?;
@@ -96,10 +102,10 @@ impl Copies {
 
     async fn require_rebuild(
         &self,
-        entry: &Entry,
+        entry: &PlacementEntry,
         object: ObjectRef,
         rebuild: Rebuild,
-    ) -> Result<Known, Fault> {
+    ) -> Result<CachedPlacement, Fault> {
         let known = self.require_primary(entry, object).await?;
         if known.placement.rebuild == Some(rebuild) { Ok(known) } else { Err(MISDIRECTED.into()) }
     }

@@ -21,7 +21,7 @@ use std::ops::Range;
 pub const PIECE_BYTES: u64 = TRANSFER_BYTES_MAX as u64;
 
 /// A request to reconcile one piece of an object. The caller holds the piece's range lock.
-pub struct Task<'a> {
+pub struct ReconcileTask<'a> {
     pub object: ObjectRef,
     pub placement: &'a Placement,
     pub extent: Extent,
@@ -45,7 +45,7 @@ pub struct Outcome {
     pub has_source: bool,
 }
 
-struct Copy {
+struct CopySummary {
     node: NodeId,
     trust: Trust,
     summary: Summary,
@@ -53,7 +53,7 @@ struct Copy {
 
 /// How one copy's block has to be repaired.
 #[derive(Clone, Copy, PartialEq)]
-enum Need {
+enum BlockRepair {
     Nothing,
     /// Take the block from the copy with this index.
     From(usize),
@@ -63,7 +63,7 @@ enum Need {
 
 impl Copies {
     /// Fails if the target cannot be brought up to date.
-    pub async fn reconcile(&self, task: &Task<'_>) -> Result<Outcome, Fault> {
+    pub async fn reconcile(&self, task: &ReconcileTask<'_>) -> Result<Outcome, Fault> {
         let (mut outcome, Extent { offset, length }) = (Outcome::default(), task.extent);
         let mut copies = self.gather(task, &mut outcome).await?;
         let Some(first) = copies.first().filter(|first| first.trust == Trust::Current) else {
@@ -90,7 +90,8 @@ impl Copies {
             verdicts = judge_all(&copies, count);
         }
         for copy in &copies[..compared] {
-            let needs: Vec<Need> = (0..count).map(|at| need(task, &copies, copy, at, verdicts[at])).collect();
+            let needs: Vec<BlockRepair> =
+                (0..count).map(|at| need(task, &copies, copy, at, verdicts[at])).collect();
             let result =
                 if task.repairs { self.restore(task, &copies, copy, &needs, end).await } else { Ok(false) };
             match result {
@@ -103,7 +104,11 @@ impl Copies {
     }
 
     /// The summaries of the current copies that answer, and then the target's.
-    async fn gather(&self, task: &Task<'_>, outcome: &mut Outcome) -> Result<Vec<Copy>, Fault> {
+    async fn gather(
+        &self,
+        task: &ReconcileTask<'_>,
+        outcome: &mut Outcome,
+    ) -> Result<Vec<CopySummary>, Fault> {
         let (object, local) = (task.placement.reference(task.object), self.peers.local());
         let own =
             summarize(&self.store, object, &Summarize { extent: task.extent, digest: Vec::new() }).await;
@@ -111,18 +116,18 @@ impl Copies {
             true => own.clone().map(Some),
             false => self.summary_of(node, object, task.extent, own.as_ref().ok()).await,
         };
-        let mut copies: Vec<Copy> = Vec::new();
+        let mut copies: Vec<CopySummary> = Vec::new();
         for (node, summary) in
             task.placement.nodes().zip(join_all(task.placement.nodes().map(|node| ask(node, object))).await)
         {
             match summary {
                 Ok(summary) => {
-                    copies.extend(summary.map(|summary| Copy { node, trust: Trust::Current, summary }))
+                    copies.extend(summary.map(|summary| CopySummary { node, trust: Trust::Current, summary }))
                 }
                 Err(fault) => outcome.broken.push((node, fault)),
             }
         }
-        // A copy without a version whose files were emptied looks like one of length 0.
+        // Without a version, a copy whose files were emptied shows only as length 0 and sequence 0.
         if copies.iter().any(|copy| copy.summary.length > Some(0)) && !task.primary_wins {
             let emptied = copies
                 .extract_if(.., |copy| copy.summary.length == Some(0) && copy.summary.stamp.sequence == 0);
@@ -140,7 +145,13 @@ impl Copies {
         Ok(copies)
     }
 
-    async fn compare_lengths(&self, task: &Task<'_>, first: &Copy, other: &mut Copy, outcome: &mut Outcome) {
+    async fn compare_lengths(
+        &self,
+        task: &ReconcileTask<'_>,
+        first: &CopySummary,
+        other: &mut CopySummary,
+        outcome: &mut Outcome,
+    ) {
         let lengths =
             first.summary.length.zip(other.summary.length).filter(|(wanted, found)| wanted != found);
         // Before the last piece, a write may be under way that makes both copies longer.
@@ -207,19 +218,19 @@ impl Copies {
     /// Gives a copy what it `needs`, up to the offset `end`. False if some source has failed.
     async fn restore(
         &self,
-        task: &Task<'_>,
-        copies: &[Copy],
-        copy: &Copy,
-        needs: &[Need],
+        task: &ReconcileTask<'_>,
+        copies: &[CopySummary],
+        copy: &CopySummary,
+        needs: &[BlockRepair],
         end: u64,
     ) -> Result<bool, Fault> {
         let (nothing, is_target) = (Bytes::new().into(), copy.trust != Trust::Current);
         let (mut at, mut time, mut is_complete) = (0, None, true);
-        for run in needs.chunk_by(Need::eq) {
+        for run in needs.chunk_by(BlockRepair::eq) {
             let (blocks, offset) = (at..at + run.len(), task.extent.offset + at as u64 * BLOCK);
             at = blocks.end;
             match run[0] {
-                Need::From(source) if offset < end => {
+                BlockRepair::From(source) if offset < end => {
                     let mut bytes = match self.fetch(task, &copies[source], blocks).await {
                         Err(_) if !is_target => {
                             is_complete = false;
@@ -240,7 +251,7 @@ impl Copies {
                     };
                     self.apply_on(copy.node, write, &self.buffers.share(bytes)).await?;
                 }
-                Need::Lost if is_target => {
+                BlockRepair::Lost if is_target => {
                     let unfit = |at| match copies[0].summary.block(at).stored {
                         stored if stored == copy.summary.block(at).actual => !stored,
                         stored => stored,
@@ -264,7 +275,12 @@ impl Copies {
     }
 
     /// Whole blocks of the piece, which must be what the summary says.
-    async fn fetch(&self, task: &Task<'_>, source: &Copy, blocks: Range<usize>) -> Result<Bytes, Fault> {
+    async fn fetch(
+        &self,
+        task: &ReconcileTask<'_>,
+        source: &CopySummary,
+        blocks: Range<usize>,
+    ) -> Result<Bytes, Fault> {
         let extent = Extent {
             offset: task.extent.offset + blocks.start as u64 * BLOCK,
             length: blocks.len() as u64 * BLOCK,
@@ -306,37 +322,43 @@ pub async fn summarize(
     Ok(if is_same { Summary { is_same, blocks: Vec::new(), ..summary } } else { summary })
 }
 
-fn stale_copy(node: NodeId, summary: Summary, current: &Copy) -> Copy {
+fn stale_copy(node: NodeId, summary: Summary, current: &CopySummary) -> CopySummary {
     let stamp = summary.stamp;
     let is_complete = stamp == current.summary.stamp && stamp.version != 0 && !stamp.is_changed;
-    Copy { node, trust: if is_complete { Trust::Complete } else { Trust::Stale }, summary }
+    CopySummary { node, trust: if is_complete { Trust::Complete } else { Trust::Stale }, summary }
 }
 
-fn judge_all(copies: &[Copy], count: usize) -> Vec<Verdict> {
+fn judge_all(copies: &[CopySummary], count: usize) -> Vec<Verdict> {
     let block = |at| copies.iter().map(|copy| (copy.trust, copy.summary.block(at))).collect::<Vec<_>>();
     (0..count).map(|at| summary::judge(&block(at))).collect()
 }
 
-fn need(task: &Task<'_>, copies: &[Copy], copy: &Copy, at: usize, verdict: Verdict) -> Need {
-    let (Verdict::Right(source) | Verdict::Conflict(source)) = verdict else { return Need::Lost };
+fn need(
+    task: &ReconcileTask<'_>,
+    copies: &[CopySummary],
+    copy: &CopySummary,
+    at: usize,
+    verdict: Verdict,
+) -> BlockRepair {
+    let (Verdict::Right(source) | Verdict::Conflict(source)) = verdict else { return BlockRepair::Lost };
     let own = copy.summary.block(at);
     match own.is_valid() {
-        true if own.has_bytes_of(&copies[source].summary.block(at)) => Need::Nothing,
-        true if copy.trust == Trust::Current && !task.primary_wins => Need::Conflict,
-        _ => Need::From(source),
+        true if own.has_bytes_of(&copies[source].summary.block(at)) => BlockRepair::Nothing,
+        true if copy.trust == Trust::Current && !task.primary_wins => BlockRepair::Conflict,
+        _ => BlockRepair::From(source),
     }
 }
 
 /// The worst that is wrong with a current copy.
-fn describe(copy: &Copy, needs: &[Need], offset: u64, is_rewritten: bool) -> Option<Damage> {
-    let find = |wanted: fn(&Need) -> bool| needs.iter().position(wanted);
-    let at = find(|need| *need == Need::Conflict)
-        .or(find(|need| *need == Need::Lost))
-        .or(find(|need| *need != Need::Nothing))?;
+fn describe(copy: &CopySummary, needs: &[BlockRepair], offset: u64, is_rewritten: bool) -> Option<Damage> {
+    let find = |wanted: fn(&BlockRepair) -> bool| needs.iter().position(wanted);
+    let at = find(|need| *need == BlockRepair::Conflict)
+        .or(find(|need| *need == BlockRepair::Lost))
+        .or(find(|need| *need != BlockRepair::Nothing))?;
     let (block, place) =
         (copy.summary.block(at), format!("at offset {} of the object", offset + at as u64 * BLOCK));
     let what = match needs[at] {
-        Need::Conflict => {
+        BlockRepair::Conflict => {
             format!("differs from the first copy {place}, and nothing tells which is newer, so both are kept")
         }
         _ if block.is_valid() => {
@@ -345,6 +367,6 @@ fn describe(copy: &Copy, needs: &[Need], offset: u64, is_rewritten: bool) -> Opt
         _ if block.is_unreadable => format!("cannot be read {place}"),
         _ => format!("checksum mismatch {place}"),
     };
-    let repaired = is_rewritten && matches!(needs[at], Need::From(_));
-    Some(Damage { node: copy.node.0, what, repaired, is_conflict: needs[at] == Need::Conflict })
+    let repaired = is_rewritten && matches!(needs[at], BlockRepair::From(_));
+    Some(Damage { node: copy.node.0, what, repaired, is_conflict: needs[at] == BlockRepair::Conflict })
 }

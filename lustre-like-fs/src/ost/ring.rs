@@ -5,7 +5,7 @@
 #![allow(unsafe_code)]
 
 use super::volume::SharedFile;
-use super::watchdog::Running;
+use super::watchdog::SyscallGuard;
 use crate::buffers::Buffer;
 use bytes::Bytes;
 use io_uring::{IoUring, opcode, squeue, types::Fd};
@@ -23,22 +23,22 @@ use tokio::task::JoinHandle;
 const ENTRIES: u32 = 256;
 
 /// What the kernel uses during an operation.
-enum Memory {
+enum IoBuffer {
     Target(Buffer),
     Source { _bytes: Bytes },
 }
 
-struct Pending {
-    memory: Memory,
-    done: oneshot::Sender<(Memory, i32)>,
+struct PendingIo {
+    memory: IoBuffer,
+    done: oneshot::Sender<(IoBuffer, i32)>,
     _file: SharedFile,
-    _running: Running,
+    _running: SyscallGuard,
     _permit: OwnedSemaphorePermit,
 }
 
 struct Queues {
     ring: IoUring,
-    pending: Slab<Pending>,
+    pending: Slab<PendingIo>,
 }
 
 impl Queues {
@@ -97,14 +97,14 @@ impl Ring {
         offset: u64,
         mut buffer: Buffer,
         length: usize,
-        running: Running,
+        running: SyscallGuard,
     ) -> (Buffer, Result<usize, Errno>) {
         let entry = opcode::Read::new(descriptor(file), buffer[..length].as_mut_ptr(), length as u32)
             .offset(offset)
             .build();
-        match self.run(entry, file, Memory::Target(buffer), running).await {
-            (Memory::Target(buffer), result) => (buffer, result),
-            (Memory::Source { .. }, _) => unreachable!("an operation gets its own memory back"),
+        match self.run(entry, file, IoBuffer::Target(buffer), running).await {
+            (IoBuffer::Target(buffer), result) => (buffer, result),
+            (IoBuffer::Source { .. }, _) => unreachable!("an operation gets its own memory back"),
         }
     }
 
@@ -114,25 +114,25 @@ impl Ring {
         file: &SharedFile,
         offset: u64,
         bytes: Bytes,
-        running: Running,
+        running: SyscallGuard,
     ) -> Result<usize, Errno> {
         let entry =
             opcode::Write::new(descriptor(file), bytes.as_ptr(), bytes.len() as u32).offset(offset).build();
-        self.run(entry, file, Memory::Source { _bytes: bytes }, running).await.1
+        self.run(entry, file, IoBuffer::Source { _bytes: bytes }, running).await.1
     }
 
     async fn run(
         &self,
         entry: squeue::Entry,
         file: &SharedFile,
-        memory: Memory,
-        running: Running,
-    ) -> (Memory, Result<usize, Errno>) {
+        memory: IoBuffer,
+        running: SyscallGuard,
+    ) -> (IoBuffer, Result<usize, Errno>) {
         let permit = self.permits.clone().acquire_owned().await.expect("never closed");
         let (done, completed) = oneshot::channel();
         {
             let mut queues = self.queues.lock();
-            let key = queues.pending.insert(Pending {
+            let key = queues.pending.insert(PendingIo {
                 memory,
                 done,
                 _file: file.clone(),

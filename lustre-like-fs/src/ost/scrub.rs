@@ -3,7 +3,7 @@
 
 use super::Fault;
 use super::copies::Copies;
-use super::reconcile::{Outcome, PIECE_BYTES, Task};
+use super::reconcile::{Outcome, PIECE_BYTES, ReconcileTask};
 use crate::checksum::BLOCK;
 use crate::rpc::{Damage, Extent, ObjectRef, ObjectResponse, Scrub};
 use base::NodeId;
@@ -19,8 +19,14 @@ impl Copies {
             let placement = &self.require_current(object).await?;
             // Only the primary repairs: no other copy has the lock that orders writes.
             let repairs = scrub.repairs && placement.primary() == Some(self.peers.local());
-            let task =
-                Task { object, placement, extent, repairs, primary_wins: scrub.primary_wins, target: None };
+            let task = ReconcileTask {
+                object,
+                placement,
+                extent,
+                repairs,
+                primary_wins: scrub.primary_wins,
+                target: None,
+            };
             let outcome = self.reconcile(&task).await?;
             (response.offset, left) = (outcome.next, left - extent.length);
             response.length += outcome.compared;
@@ -32,7 +38,7 @@ impl Copies {
     /// Has the broken copies marked stale, and adds what is new to the `damage`.
     pub(super) async fn conclude_piece(
         &self,
-        task: &Task<'_>,
+        task: &ReconcileTask<'_>,
         outcome: Outcome,
         damage: &mut Vec<Damage>,
     ) -> Result<(), Fault> {

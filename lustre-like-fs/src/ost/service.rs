@@ -7,7 +7,7 @@ use super::store::Store;
 use super::watchdog::Trouble;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{FORMAT, MetadataCall, Registration, Report, Standing};
+use crate::rpc::{FORMAT, MetadataCall, Registration, RegistrationStatus, Report};
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -163,7 +163,7 @@ impl ObjectServer {
         }
     }
 
-    async fn register(&self, store: Option<&Store>) -> Standing {
+    async fn register(&self, store: Option<&Store>) -> RegistrationStatus {
         let registration = {
             let mut registration = self.registration.lock();
             registration.run = (registration.run + 1).max(now_ns().unsigned_abs());
@@ -196,7 +196,7 @@ impl ObjectServer {
         }
     }
 
-    async fn report(&self, store: Option<&Store>) -> Result<Standing, Error> {
+    async fn report(&self, store: Option<&Store>) -> Result<RegistrationStatus, Error> {
         let refused =
             self.copies.as_ref().err().filter(|_| self.registration.lock().has_failed).map(Fault::to_string);
         let report = Report {

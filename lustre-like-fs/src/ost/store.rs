@@ -29,14 +29,14 @@ const TREES: [&str; 2] = ["checksums", "objects"];
 const OPEN_MAX: u64 = 16_384;
 
 /// An object in the table of open ones.
-pub struct Open {
+pub struct OpenObject {
     name: ObjectId,
     object: Object,
     /// The object has been used since the last periodic sync.
     used: AtomicBool,
 }
 
-impl std::ops::Deref for Open {
+impl std::ops::Deref for OpenObject {
     type Target = Object;
 
     fn deref(&self) -> &Object {
@@ -51,7 +51,7 @@ pub struct Store {
     /// An earlier daemon has seen a sync fail, and the metadata server may not know.
     pub(super) has_inherited_failure: bool,
     grants: Mutex<Grants>,
-    open: Mutex<HashMap<ObjectId, Arc<Open>>>,
+    open: Mutex<HashMap<ObjectId, Arc<OpenObject>>>,
     open_max: usize,
     /// Held while an object is opened or destroyed, by the low bits of its inode number.
     name_locks: [tokio::sync::Mutex<()>; 64],
@@ -61,21 +61,21 @@ pub struct Store {
 }
 
 /// Space for a change that is under way.
-pub struct Claim<'a> {
+pub struct SpaceClaim<'a> {
     store: &'a Store,
     bytes: u64,
     /// The space that objects could take before this claim.
     usable: u64,
 }
 
-impl Claim<'_> {
+impl SpaceClaim<'_> {
     /// Whether the writer may buffer further writes.
     pub fn renew(&self, request: GrantRequest) -> bool {
         self.store.grants.lock().renew(steady_now(), self.usable, request)
     }
 }
 
-impl Drop for Claim<'_> {
+impl Drop for SpaceClaim<'_> {
     fn drop(&mut self) {
         self.store.grants.lock().claimed -= self.bytes;
     }
@@ -120,15 +120,15 @@ impl Store {
     }
 
     /// Opens an object; `None` if it was never written.
-    pub(super) async fn get(&self, object: ObjectRef) -> Result<Option<Arc<Open>>, Fault> {
+    pub(super) async fn get(&self, object: ObjectRef) -> Result<Option<Arc<OpenObject>>, Fault> {
         self.find(object, false).await
     }
 
-    pub(super) async fn get_or_create(&self, object: ObjectRef) -> Result<Arc<Open>, Fault> {
+    pub(super) async fn get_or_create(&self, object: ObjectRef) -> Result<Arc<OpenObject>, Fault> {
         self.find(object, true).await?.ok_or(Fault::Missing)
     }
 
-    async fn find(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<Open>>, Fault> {
+    async fn find(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<OpenObject>>, Fault> {
         let open = match self.cached(object.into())? {
             None => Box::pin(self.load(object, create)).await?,
             open => open,
@@ -139,7 +139,7 @@ impl Store {
         if is_outdated { Err(Fault::Outdated) } else { Ok(open) }
     }
 
-    async fn load(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<Open>>, Fault> {
+    async fn load(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<OpenObject>>, Fault> {
         let name = ObjectId::from(object);
         if self.is_full() {
             self.checkpoint(true).await;
@@ -154,12 +154,12 @@ impl Store {
         else {
             return Ok(None);
         };
-        let open = Arc::new(Open { name, object, used: AtomicBool::new(true) });
+        let open = Arc::new(OpenObject { name, object, used: AtomicBool::new(true) });
         self.open.lock().insert(name, open.clone());
         Ok(Some(open))
     }
 
-    fn cached(&self, name: ObjectId) -> Result<Option<Arc<Open>>, Fault> {
+    fn cached(&self, name: ObjectId) -> Result<Option<Arc<OpenObject>>, Fault> {
         let Some(open) = self.open.lock().get(&name).cloned() else { return Ok(None) };
         // Writes to a file that was removed behind our back would vanish.
         if !open.data.stat()?.is_linked {
@@ -184,7 +184,7 @@ impl Store {
     }
 
     /// Opens an object that is about to be repaired, whatever is left of it. Its data stays.
-    pub(super) async fn salvage(&self, name: ObjectId) -> Result<Arc<Open>, Fault> {
+    pub(super) async fn salvage(&self, name: ObjectId) -> Result<Arc<OpenObject>, Fault> {
         if let Ok(open) = self.get_or_create(name.into()).await {
             return Ok(open);
         }
@@ -232,16 +232,16 @@ impl Store {
     /// ENOSPC unless there is room to fill `range` of an object.
     pub(super) async fn claim(
         &self,
-        open: &Open,
+        open: &OpenObject,
         range: Range<u64>,
         is_buffered: bool,
-    ) -> Result<Claim<'_>, Fault> {
+    ) -> Result<SpaceClaim<'_>, Fault> {
         let claim = |bytes: u64| {
             let mut grants = self.grants.lock();
             let usable = self.usable_space()?.available;
             (bytes <= grants.room(steady_now(), usable, is_buffered)).then_some(()).ok_or(Errno::NOSPC)?;
             grants.claimed += bytes;
-            Ok(Claim { store: self, bytes, usable })
+            Ok(SpaceClaim { store: self, bytes, usable })
         };
         match claim(range.end - range.start) {
             Err(Errno::NOSPC) => Ok(claim(Box::pin(open.space_for(range)).await?)?),

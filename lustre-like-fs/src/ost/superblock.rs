@@ -66,9 +66,9 @@ pub struct Superblock {
 }
 
 /// A change of an object that is under way.
-pub struct Changing<'a>(&'a Superblock);
+pub struct ChangeGuard<'a>(&'a Superblock);
 
-impl Drop for Changing<'_> {
+impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
         self.0.state.lock().changes_running -= 1;
     }
@@ -76,7 +76,7 @@ impl Drop for Changing<'_> {
 
 /// The number of changes at a moment when none was under way.
 #[derive(Clone, Copy, PartialEq)]
-pub struct Quiet(u64);
+pub struct IdleChangeCount(u64);
 
 impl Superblock {
     /// Also returns whether an earlier daemon has seen a sync fail. A store of format 2 gets the file. Blocks.
@@ -103,12 +103,12 @@ impl Superblock {
     }
 
     /// To be held during every change of an object.
-    pub async fn begin_change(&self) -> Result<Changing<'_>, Fault> {
+    pub async fn begin_change(&self) -> Result<ChangeGuard<'_>, Fault> {
         let (changing, is_dirty) = {
             let mut state = self.state.lock();
             state.changes_begun += 1;
             state.changes_running += 1;
-            (Changing(self), state.contents.is_dirty)
+            (ChangeGuard(self), state.contents.is_dirty)
         };
         if !is_dirty {
             let _alone = self.writing.lock().await;
@@ -120,13 +120,13 @@ impl Superblock {
         Ok(changing)
     }
 
-    pub fn quiet(&self) -> Option<Quiet> {
+    pub fn quiet(&self) -> Option<IdleChangeCount> {
         let state = self.state.lock();
-        (state.changes_running == 0).then_some(Quiet(state.changes_begun))
+        (state.changes_running == 0).then_some(IdleChangeCount(state.changes_begun))
     }
 
     /// All objects have been synced after `since`. Unless one has changed again, a crash now loses nothing.
-    pub async fn mark_clean(&self, since: Quiet) -> Result<(), Fault> {
+    pub async fn mark_clean(&self, since: IdleChangeCount) -> Result<(), Fault> {
         let _alone = self.writing.lock().await;
         let was_dirty = {
             let mut state = self.state.lock();

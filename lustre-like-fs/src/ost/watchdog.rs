@@ -33,7 +33,7 @@ pub enum Kind {
 }
 
 #[derive(Default)]
-struct Calls {
+struct RunningSyscalls {
     /// Each call's kind, and the tick at which it started.
     running: Slab<(Kind, u64)>,
     tick: u64,
@@ -42,7 +42,7 @@ struct Calls {
 
 #[derive(Default)]
 pub struct Watchdog {
-    calls: Mutex<Calls>,
+    calls: Mutex<RunningSyscalls>,
     /// The first failed sync since [`Watchdog::take_failure`].
     failure: watch::Sender<Option<Errno>>,
     /// Records a failure for the next daemon. Blocks.
@@ -50,12 +50,12 @@ pub struct Watchdog {
 }
 
 /// A call that is under way. It must live until the call has ended, also if no future waits for it any more.
-pub struct Running {
+pub struct SyscallGuard {
     watchdog: Arc<Watchdog>,
     key: usize,
 }
 
-impl Drop for Running {
+impl Drop for SyscallGuard {
     fn drop(&mut self) {
         let mut calls = self.watchdog.calls.lock();
         if calls.running.remove(self.key).0 == Kind::Sync {
@@ -65,9 +65,9 @@ impl Drop for Running {
 }
 
 impl Watchdog {
-    pub fn begin(self: &Arc<Self>, kind: Kind) -> Running {
+    pub fn begin(self: &Arc<Self>, kind: Kind) -> SyscallGuard {
         let calls = &mut *self.calls.lock();
-        Running { watchdog: self.clone(), key: calls.running.insert((kind, calls.tick)) }
+        SyscallGuard { watchdog: self.clone(), key: calls.running.insert((kind, calls.tick)) }
     }
 
     /// Records a failed sync. Blocks.

@@ -1,7 +1,7 @@
 //! The cache protocol: what a caching client adds to its metadata requests, the locks it gets, and the server's callbacks.
 
 use super::{Extent, Response, Sender};
-use crate::wire::{MetaRequest, Operation, Place};
+use crate::wire::{EntryName, MetaRequest, Operation};
 use base::NodeId;
 use dlm::Mode;
 use fabric::ServiceId;
@@ -155,7 +155,7 @@ pub struct Resume {
 
 /// A create from a mount.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Make {
+pub struct MountCreate {
     #[prost(message, required, tag = "1")]
     pub request: MetaRequest,
     /// Applies unless the directory has a default ACL.
@@ -236,7 +236,7 @@ pub struct MovedDirectory {
     #[prost(uint64, tag = "1")]
     pub ino: u64,
     #[prost(message, required, tag = "2")]
-    pub place: Place,
+    pub place: EntryName,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

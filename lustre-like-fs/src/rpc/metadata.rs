@@ -1,13 +1,13 @@
 //! To and from the metadata server.
 
 use super::{
-    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, Make, ObjectRef, ObjectStat, QuotaRequest,
-    QuotaResponse, Registration, Report, Response, Resume, Sender, Standing, Verifier,
+    Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MountCreate, ObjectRef, ObjectStat, QuotaRequest,
+    QuotaResponse, Registration, RegistrationStatus, Report, Response, Resume, Sender, Verifier,
 };
 use crate::admin;
 use crate::health::{Health, Rebalanced};
 use crate::layout::Layout;
-use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation, Place, Setattr};
+use crate::wire::{EntryName, Handle, MetaReply, MetaRequest, NamespaceOp, Operation, Setattr};
 use base::NodeId;
 
 /// The most bytes of file data that are stored with an inode.
@@ -60,7 +60,7 @@ pub enum MetadataCall {
     #[prost(uint64, tag = "43")]
     Path(u64),
     #[prost(message, tag = "44")]
-    Make(Make),
+    Make(MountCreate),
     /// `Release` without the file locks.
     #[prost(message, tag = "45")]
     Close(Handle),
@@ -116,12 +116,14 @@ pub enum MetadataCall {
 impl MetadataCall {
     pub fn request(&self) -> Option<&MetaRequest> {
         match self {
-            MetadataCall::Namespace(request) | MetadataCall::Make(Make { request, .. }) => Some(request),
+            MetadataCall::Namespace(request) | MetadataCall::Make(MountCreate { request, .. }) => {
+                Some(request)
+            }
             _ => None,
         }
     }
 
-    pub fn verb(&self) -> Option<&MetaVerb> {
+    pub fn verb(&self) -> Option<&NamespaceOp> {
         self.request()?.verb.as_ref()
     }
 
@@ -135,7 +137,7 @@ impl MetadataCall {
 
     /// The inode that the call is about, or the directory of its name; 0 unless it is an operation on cached records.
     pub fn subject(&self) -> u64 {
-        use MetaVerb::*;
+        use NamespaceOp::*;
         match (self, self.verb()) {
             (MetadataCall::OpenForWriting(handle) | MetadataCall::Close(handle), _)
             | (_, Some(Open(handle))) => handle.ino,
@@ -176,7 +178,7 @@ impl MetadataCall {
 
     /// Whether it may lower the usage of a user, group or directory.
     pub fn may_free_quota(&self) -> bool {
-        use MetaVerb::{Removexattr, Rename, Rmdir, Setattr, Setxattr, Unlink};
+        use NamespaceOp::{Removexattr, Rename, Rmdir, Setattr, Setxattr, Unlink};
         matches!(self, MetadataCall::Close(_) | MetadataCall::SetTimes(_) | MetadataCall::ResizeInline(_))
             || matches!(
                 self.verb(),
@@ -187,13 +189,13 @@ impl MetadataCall {
     /// Whether the call uses up an inode number.
     pub fn creates(&self) -> bool {
         match self.verb() {
-            Some(MetaVerb::Rename(rename)) => rename.flags & crate::mds::ops::rename::WHITEOUT != 0,
-            verb => matches!(verb, Some(MetaVerb::Create(_))),
+            Some(NamespaceOp::Rename(rename)) => rename.flags & crate::mds::ops::rename::WHITEOUT != 0,
+            verb => matches!(verb, Some(NamespaceOp::Create(_))),
         }
     }
 
     pub fn is_read_only(&self) -> bool {
-        use MetaVerb::{Getattr, Getxattr, Listxattr, Lookup, Readdir, Readlink, Statfs};
+        use NamespaceOp::{Getattr, Getxattr, Listxattr, Lookup, Readdir, Readlink, Statfs};
         matches!(self, MetadataCall::ReadInline(_) | MetadataCall::Acquire(_))
             || matches!(
                 self.verb(),
@@ -211,7 +213,7 @@ impl MetadataCall {
 
     /// Whether the call adds lasting metadata. Removing must go on when the disk is full.
     pub fn grows(&self) -> bool {
-        use MetaVerb::{Create, Link, Rename, Setxattr};
+        use NamespaceOp::{Create, Link, Rename, Setxattr};
         matches!(self, MetadataCall::WriteInline(_))
             || matches!(self.verb(), Some(Create(_) | Link(_) | Setxattr(_) | Rename(_)))
     }
@@ -320,7 +322,7 @@ pub struct SetCopies {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Substitute {
     #[prost(message, required, tag = "1")]
-    pub place: Place,
+    pub place: EntryName,
     #[prost(uint64, tag = "2")]
     pub old: u64,
     /// The version of the old file's [`ObjectMap`] before its data was read.
@@ -384,7 +386,7 @@ pub struct MetadataResponse {
     #[prost(uint32, tag = "45")]
     pub copies: u32,
     #[prost(message, optional, tag = "46")]
-    pub standing: Option<Standing>,
+    pub standing: Option<RegistrationStatus>,
     #[prost(message, optional, boxed, tag = "47")]
     pub health: Option<Box<Health>>,
     #[prost(message, optional, tag = "48")]

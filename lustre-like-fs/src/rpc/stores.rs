@@ -70,7 +70,7 @@ pub struct SlowRequest {
 
 /// The reply to a [`Registration`] or a [`Report`].
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Standing {
+pub struct RegistrationStatus {
     /// The format that is in effect.
     #[prost(uint32, tag = "1")]
     pub format: u32,

@@ -15,7 +15,7 @@ use crate::mds::store::Store;
 use crate::mds::{Namespace, record};
 use crate::ost::header::{self, Header};
 use crate::rpc::{MetadataCall, ObjectId};
-use crate::wire::{MetaVerb, Place};
+use crate::wire::{EntryName, NamespaceOp};
 use crate::{Client, Pattern};
 use base::NodeId;
 use parking_lot::Mutex;
@@ -499,7 +499,8 @@ impl Run {
     async fn remove_files(&self) {
         let files = self.world.model.files.lock().len();
         for index in 0..files {
-            let unlink = MetaVerb::Unlink(Place { parent: record::ROOT, name: index.to_string().into() });
+            let unlink =
+                NamespaceOp::Unlink(EntryName { parent: record::ROOT, name: index.to_string().into() });
             self.client.change(self.client.caller(0, 0), unlink).await.unwrap();
         }
         let is_gone = |prefix: &[u8]| self.world.group.scan(prefix, prefix, 1).unwrap().is_empty();

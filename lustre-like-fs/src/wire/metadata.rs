@@ -17,18 +17,18 @@ pub struct MetaRequest {
     pub gid: u32,
     /// The requested operation.
     #[prost(
-        oneof = "MetaVerb",
+        oneof = "NamespaceOp",
         tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
-    pub verb: Option<MetaVerb>,
+    pub verb: Option<NamespaceOp>,
 }
 
 /// An operation on names, attributes or handles.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum MetaVerb {
+pub enum NamespaceOp {
     /// The inode behind a name.
     #[prost(message, tag = "4")]
-    Lookup(Place),
+    Lookup(EntryName),
     /// The attributes (and layout) of an inode.
     #[prost(uint64, tag = "5")]
     Getattr(u64),
@@ -43,10 +43,10 @@ pub enum MetaVerb {
     Create(Create),
     /// Remove a name that is no directory.
     #[prost(message, tag = "9")]
-    Unlink(Place),
+    Unlink(EntryName),
     /// Remove an empty directory.
     #[prost(message, tag = "10")]
-    Rmdir(Place),
+    Rmdir(EntryName),
     /// Move a name.
     #[prost(message, tag = "11")]
     Rename(Rename),
@@ -67,13 +67,13 @@ pub enum MetaVerb {
     Setxattr(Setxattr),
     /// The value of an extended attribute.
     #[prost(message, tag = "17")]
-    Getxattr(Place),
+    Getxattr(EntryName),
     /// The names of extended attributes, each ended by a zero byte.
     #[prost(uint64, tag = "18")]
     Listxattr(u64),
     /// Remove an extended attribute.
     #[prost(message, tag = "19")]
-    Removexattr(Place),
+    Removexattr(EntryName),
     /// Reply when everything answered so far is on disk.
     #[prost(message, tag = "20")]
     Sync(()),
@@ -87,7 +87,7 @@ pub enum MetaVerb {
 
 /// A name in a directory (or of an extended attribute of an inode).
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
-pub struct Place {
+pub struct EntryName {
     /// The directory (or inode).
     #[prost(uint64, tag = "1")]
     pub parent: u64,
@@ -138,7 +138,7 @@ pub struct Setattr {
 pub struct Create {
     /// The new name.
     #[prost(message, optional, tag = "1")]
-    pub place: Option<Place>,
+    pub place: Option<EntryName>,
     /// Kind and permission bits, the umask already taken off.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
@@ -178,10 +178,10 @@ pub struct Handle {
 pub struct Rename {
     /// The old name.
     #[prost(message, optional, tag = "1")]
-    pub from: Option<Place>,
+    pub from: Option<EntryName>,
     /// The new name.
     #[prost(message, optional, tag = "2")]
-    pub to: Option<Place>,
+    pub to: Option<EntryName>,
     /// RENAME_NOREPLACE (1) or RENAME_EXCHANGE (2), as in renameat2(2).
     #[prost(uint32, tag = "3")]
     pub flags: u32,
@@ -195,7 +195,7 @@ pub struct Link {
     pub ino: u64,
     /// Its new name.
     #[prost(message, optional, tag = "2")]
-    pub to: Option<Place>,
+    pub to: Option<EntryName>,
 }
 
 /// A request for part of a directory's listing.
@@ -217,7 +217,7 @@ pub struct Readdir {
 pub struct Setxattr {
     /// The inode and the attribute's name.
     #[prost(message, optional, tag = "1")]
-    pub place: Option<Place>,
+    pub place: Option<EntryName>,
     /// Its value.
     #[prost(bytes = "vec", tag = "2")]
     pub value: Vec<u8>,

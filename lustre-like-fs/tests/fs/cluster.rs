@@ -2,7 +2,9 @@
 
 use crate::common::*;
 use lustre_like_fs::admin::{Call, MetadataRole, Settings};
-use lustre_like_fs::wire::{MetaReply, MetaRequest, MetaVerb, Place, Rename, SetTime, Setattr, Setxattr};
+use lustre_like_fs::wire::{
+    EntryName, MetaReply, MetaRequest, NamespaceOp, Rename, SetTime, Setattr, Setxattr,
+};
 use lustre_like_fs::{Error, Layout, Pattern, Striping};
 use membership::NodeState;
 use proptest::prelude::*;
@@ -190,14 +192,14 @@ async fn an_unlinked_file_lives_until_its_release_then_its_objects_go() {
     let (one, two) = (cluster.client(1), cluster.client(2));
     let ino = create(&one, "file", REGULAR).await.unwrap();
     let handle = two.handle(ino, 1);
-    two.ask(MetaVerb::Open(handle.clone())).await.unwrap();
+    two.ask(NamespaceOp::Open(handle.clone())).await.unwrap();
     two.write(ino, 0, pattern(3 * MIB).into()).await.unwrap();
-    let place = Place { parent: 1, name: "file".into() };
-    one.change(one.caller(0, 0), MetaVerb::Unlink(place.clone())).await.unwrap();
-    assert_eq!(errno(one.ask(MetaVerb::Lookup(place)).await), Errno::NOENT);
+    let place = EntryName { parent: 1, name: "file".into() };
+    one.change(one.caller(0, 0), NamespaceOp::Unlink(place.clone())).await.unwrap();
+    assert_eq!(errno(one.ask(NamespaceOp::Lookup(place)).await), Errno::NOENT);
     assert_eq!(read(&two, ino, MIB, 10).await.unwrap().len(), 10);
     assert_eq!(two.getattr(ino).await.unwrap().nlink, 0);
-    two.ask(MetaVerb::Release(handle)).await.unwrap();
+    two.ask(NamespaceOp::Release(handle)).await.unwrap();
     assert_eq!(errno(two.getattr(ino).await), Errno::NOENT);
     let gone = async || cluster.objects(1).is_empty() && cluster.objects(2).is_empty();
     until("the objects are destroyed", gone).await;
@@ -211,9 +213,9 @@ async fn a_node_that_goes_down_closes_its_files() {
     one.setstripe("file", on_first, 0, 0).await.unwrap();
     let ino = one.resolve("file", 0, 0).await.unwrap().attr.unwrap().ino;
     one.write(ino, 0, "x".into()).await.unwrap();
-    three.ask(MetaVerb::Open(three.handle(ino, 5))).await.unwrap();
-    let place = Place { parent: 1, name: "file".into() };
-    one.change(one.caller(0, 0), MetaVerb::Unlink(place)).await.unwrap();
+    three.ask(NamespaceOp::Open(three.handle(ino, 5))).await.unwrap();
+    let place = EntryName { parent: 1, name: "file".into() };
+    one.change(one.caller(0, 0), NamespaceOp::Unlink(place)).await.unwrap();
     one.getattr(ino).await.unwrap();
     cluster.set_state(3, NodeState::Down);
     until("the file is gone with its last handle", async || one.getattr(ino).await.is_err()).await;
@@ -247,7 +249,7 @@ async fn a_server_that_is_not_expected_back_is_an_error_at_once_and_new_files_av
     client.set_copies_of(ino, 1, 0).await.unwrap();
     client.write(ino, 0, pattern(3 * MIB).into()).await.unwrap();
     until("the size is recorded", async || {
-        client.ask(MetaVerb::Getattr(ino)).await.unwrap().attr.unwrap().size == 3 * MIB
+        client.ask(NamespaceOp::Getattr(ino)).await.unwrap().attr.unwrap().size == 3 * MIB
     })
     .await;
     cluster.stop(3).await;
@@ -267,8 +269,8 @@ async fn a_server_that_is_not_expected_back_is_an_error_at_once_and_new_files_av
             Striping::File(layout) => layout,
             other => panic!("{other:?}"),
         };
-        let place = Place { parent: 1, name: "new".into() };
-        client.change(client.caller(0, 0), MetaVerb::Unlink(place)).await.unwrap();
+        let place = EntryName { parent: 1, name: "new".into() };
+        client.change(client.caller(0, 0), NamespaceOp::Unlink(place)).await.unwrap();
         assert!(ino > 0);
         !layout.osts.contains(&3)
     };
@@ -336,10 +338,10 @@ async fn extended_attributes_are_kept() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client(1);
     let ino = create(&client, "file", REGULAR).await.unwrap();
-    let place = |name: &str| Place { parent: ino, name: name.into() };
+    let place = |name: &str| EntryName { parent: ino, name: name.into() };
     let set = |name: &str, value: &[u8], flags| {
         let set = Setxattr { place: Some(place(name)), value: value.to_vec(), flags };
-        client.change(client.caller(0, 0), MetaVerb::Setxattr(set))
+        client.change(client.caller(0, 0), NamespaceOp::Setxattr(set))
     };
     set("user.a", b"1", 0).await.unwrap();
     assert_eq!(errno(set("user.a", b"2", 1).await), Errno::EXIST);
@@ -347,17 +349,17 @@ async fn extended_attributes_are_kept() {
     assert_eq!(errno(set("system.nfs4_acl", b"2", 0).await), Errno::OPNOTSUPP);
     assert_eq!(errno(set("system.posix_acl_access", b"2", 0).await), Errno::INVAL);
     set("security.x", b"", 0).await.unwrap();
-    assert_eq!(client.ask(MetaVerb::Getxattr(place("user.a"))).await.unwrap().data, b"1");
-    assert_eq!(client.ask(MetaVerb::Listxattr(ino)).await.unwrap().data, b"security.x\0user.a\0");
-    client.change(client.caller(0, 0), MetaVerb::Removexattr(place("user.a"))).await.unwrap();
-    assert_eq!(errno(client.ask(MetaVerb::Getxattr(place("user.a"))).await), Errno::NODATA);
+    assert_eq!(client.ask(NamespaceOp::Getxattr(place("user.a"))).await.unwrap().data, b"1");
+    assert_eq!(client.ask(NamespaceOp::Listxattr(ino)).await.unwrap().data, b"security.x\0user.a\0");
+    client.change(client.caller(0, 0), NamespaceOp::Removexattr(place("user.a"))).await.unwrap();
+    assert_eq!(errno(client.ask(NamespaceOp::Getxattr(place("user.a"))).await), Errno::NODATA);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_another_node_turned_has_the_size_of_what_it_means_now() {
     let cluster = Cluster::start(3).await;
     let (here, there) = (cluster.client(1), cluster.client(2));
-    let place = |name: &str| Place { parent: 1, name: name.into() };
+    let place = |name: &str| EntryName { parent: 1, name: name.into() };
     for (name, length) in [("old", 100_000), ("new", 7)] {
         here.setstripe(name, Pattern::default(), 0, 0).await.unwrap();
         let ino = here.lookup(place(name)).await.unwrap().ino;
@@ -367,7 +369,7 @@ async fn a_name_that_another_node_turned_has_the_size_of_what_it_means_now() {
         assert_eq!(here.lookup(place("old")).await.unwrap().size, 100_000);
     }
     let rename = Rename { from: Some(place("new")), to: Some(place("old")), flags: 0 };
-    there.change(there.caller(0, 0), MetaVerb::Rename(rename)).await.unwrap();
+    there.change(there.caller(0, 0), NamespaceOp::Rename(rename)).await.unwrap();
     assert_eq!(here.lookup(place("old")).await.unwrap().size, 7);
     assert_eq!(errno(here.lookup(place("new")).await), Errno::NOENT);
     let ino = there.lookup(place("old")).await.unwrap().ino;
@@ -419,7 +421,7 @@ async fn a_lost_object_is_an_error_and_not_a_hole() {
     client.set_copies_of(ino, 1, 0).await.unwrap();
     client.write(ino, 0, pattern(3 * MIB).into()).await.unwrap();
     until("the size is recorded", async || {
-        client.ask(MetaVerb::Getattr(ino)).await.unwrap().attr.unwrap().size == 3 * MIB
+        client.ask(NamespaceOp::Getattr(ino)).await.unwrap().attr.unwrap().size == 3 * MIB
     })
     .await;
     cluster.stop(2).await;
@@ -440,14 +442,14 @@ async fn a_member_that_has_missed_a_compacted_log_streams_the_metadata_and_can_l
     until("all three have the metadata", is_replicated).await;
     cluster.stop(3).await;
     client
-        .change(client.caller(0, 0), MetaVerb::Unlink(Place { parent: 1, name: "removed".into() }))
+        .change(client.caller(0, 0), NamespaceOp::Unlink(EntryName { parent: 1, name: "removed".into() }))
         .await
         .unwrap();
     // More than the 16 MiB after which the log is compacted.
-    let place = |number: u32| Place { parent: 1, name: format!("user.{number}").into() };
+    let place = |number: u32| EntryName { parent: 1, name: format!("user.{number}").into() };
     let set = |number: u32| {
         let set = Setxattr { place: Some(place(number % 30)), value: vec![number as u8; 60_000], flags: 0 };
-        client.change(client.caller(0, 0), MetaVerb::Setxattr(set))
+        client.change(client.caller(0, 0), NamespaceOp::Setxattr(set))
     };
     for round in 0..12 {
         futures_util::future::try_join_all((30 * round..30 * round + 30).map(set)).await.unwrap();
@@ -465,7 +467,8 @@ async fn a_member_that_has_missed_a_compacted_log_streams_the_metadata_and_can_l
     assert_eq!(errno(client.getattr(removed).await), Errno::NOENT);
     for number in 330..360u32 {
         assert!(
-            client.ask(MetaVerb::Getxattr(place(number % 30))).await.unwrap().data == [number as u8; 60_000]
+            client.ask(NamespaceOp::Getxattr(place(number % 30))).await.unwrap().data
+                == [number as u8; 60_000]
         );
     }
 }
@@ -484,9 +487,9 @@ impl fabric::Service for OldServer {
 #[tokio::test(flavor = "multi_thread")]
 async fn daemons_of_different_protocols_execute_nothing_for_each_other() {
     let cluster = Cluster::start(2).await;
-    let (client, place) = (cluster.client(2), Place { parent: 1, name: "file".into() });
+    let (client, place) = (cluster.client(2), EntryName { parent: 1, name: "file".into() });
     create(&client, "file", REGULAR).await.unwrap();
-    let head = MetaRequest { verb: Some(MetaVerb::Unlink(place.clone())), ..MetaRequest::default() }
+    let head = MetaRequest { verb: Some(NamespaceOp::Unlink(place.clone())), ..MetaRequest::default() }
         .encode_to_vec()
         .into();
     let (server, old) = (cluster.endpoints[0].local(), fabric::Message { head, ..Default::default() });

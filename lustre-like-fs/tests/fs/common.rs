@@ -3,7 +3,7 @@
 use base::{Incarnation, NodeId};
 use fabric::{ClusterKey, Endpoint, Peer, Role};
 use lustre_like_fs::admin::{Call, Overview, Request};
-use lustre_like_fs::wire::{Create, MetaVerb, Place};
+use lustre_like_fs::wire::{Create, EntryName, NamespaceOp};
 use lustre_like_fs::{Client, Config, Error, Servers};
 use membership::{Node, NodeState, View};
 use std::net::SocketAddr;
@@ -134,8 +134,8 @@ impl Cluster {
 
 /// Makes `name` in the root and returns its inode number.
 pub async fn create(client: &Client, name: &str, mode: u32) -> Result<u64, Error> {
-    let place = Some(Place { parent: 1, name: name.into() });
-    let create = MetaVerb::Create(Create { place, mode, ..Create::default() });
+    let place = Some(EntryName { parent: 1, name: name.into() });
+    let create = NamespaceOp::Create(Create { place, mode, ..Create::default() });
     Ok(client.change(client.caller(0, 0), create).await?.attr.unwrap().ino)
 }
 

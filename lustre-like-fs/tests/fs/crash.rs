@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use lustre_like_fs::Client;
-use lustre_like_fs::wire::{MetaVerb, Place};
+use lustre_like_fs::wire::{EntryName, NamespaceOp};
 use membership::{Node, View};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::SocketAddr;
@@ -107,8 +107,8 @@ async fn every_synced_file_is_whole_after_sigkill_of_all_servers() {
             assert!(read == chunk, "{name} differs in its MiB {index}");
         }
     }
-    let gone = Place { parent: 1, name: "file0".into() };
-    reader.change(reader.caller(0, 0), MetaVerb::Unlink(gone)).await.unwrap();
+    let gone = EntryName { parent: 1, name: "file0".into() };
+    reader.change(reader.caller(0, 0), NamespaceOp::Unlink(gone)).await.unwrap();
     create(&reader, "after", REGULAR).await.unwrap();
     servers.kill();
 }

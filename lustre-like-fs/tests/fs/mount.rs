@@ -387,8 +387,8 @@ async fn fill_and_empty(client: &Client) {
             }
         }
     }
-    let name = lustre_like_fs::wire::Place { parent: 1, name: "filler".into() };
-    client.change(client.caller(0, 0), lustre_like_fs::wire::MetaVerb::Unlink(name)).await.unwrap();
+    let name = lustre_like_fs::wire::EntryName { parent: 1, name: "filler".into() };
+    client.change(client.caller(0, 0), lustre_like_fs::wire::NamespaceOp::Unlink(name)).await.unwrap();
     let room =
         async || client.write(kept, 3_000_000, vec![2u8; 6 << 20].into()).await.is_ok_and(|n| n == 6 << 20);
     until("there is room again", room).await;

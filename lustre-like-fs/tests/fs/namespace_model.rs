@@ -179,30 +179,30 @@ impl Model {
     }
 }
 
-fn place(parent: u64, name: u8) -> Place {
-    Place { parent, name: vec![b'a' + name] }
+fn place(parent: u64, name: u8) -> EntryName {
+    EntryName { parent, name: vec![b'a' + name] }
 }
 
 /// The server's request for a model operation; `inos` are the inode numbers of the model's nodes.
-fn verb(op: &Op, inos: &[u64]) -> MetaVerb {
+fn verb(op: &Op, inos: &[u64]) -> NamespaceOp {
     let handle = |node: usize, handle| Handle { ino: inos[node], node: 1, incarnation: 1, handle };
     match *op {
         Op::Make { dir, name, directory } => {
             let mode = if directory { DIRECTORY | 0o755 } else { REGULAR | 0o644 };
-            MetaVerb::Create(Create { place: Some(place(inos[dir], name)), mode, ..Create::default() })
+            NamespaceOp::Create(Create { place: Some(place(inos[dir], name)), mode, ..Create::default() })
         }
-        Op::Unlink { dir, name } => MetaVerb::Unlink(place(inos[dir], name)),
-        Op::Rmdir { dir, name } => MetaVerb::Rmdir(place(inos[dir], name)),
+        Op::Unlink { dir, name } => NamespaceOp::Unlink(place(inos[dir], name)),
+        Op::Rmdir { dir, name } => NamespaceOp::Rmdir(place(inos[dir], name)),
         Op::Link { node, dir, name } => {
-            MetaVerb::Link(Link { ino: inos[node], to: Some(place(inos[dir], name)) })
+            NamespaceOp::Link(Link { ino: inos[node], to: Some(place(inos[dir], name)) })
         }
-        Op::Rename { from, to, flags } => MetaVerb::Rename(Rename {
+        Op::Rename { from, to, flags } => NamespaceOp::Rename(Rename {
             from: Some(place(inos[from.0], from.1)),
             to: Some(place(inos[to.0], to.1)),
             flags,
         }),
-        Op::Open { node, handle: number } => MetaVerb::Open(handle(node, number)),
-        Op::Release { node, handle: number } => MetaVerb::Release(handle(node, number)),
+        Op::Open { node, handle: number } => NamespaceOp::Open(handle(node, number)),
+        Op::Release { node, handle: number } => NamespaceOp::Release(handle(node, number)),
     }
 }
 
@@ -222,14 +222,14 @@ fn clamp(op: Op, nodes: usize) -> Op {
     }
 }
 
-fn ask<S: Store>(namespace: &mut Namespace<S>, verb: MetaVerb) -> MetaReply {
+fn ask<S: Store>(namespace: &mut Namespace<S>, verb: NamespaceOp) -> MetaReply {
     namespace.handle(7, MetaRequest { verb: Some(verb), ..MetaRequest::default() })
 }
 
 fn check<S: Store>(namespace: &mut Namespace<S>, model: &Model, inos: &[u64]) {
     let mut alive = 0;
     for (index, node) in model.nodes.iter().enumerate() {
-        let reply = ask(namespace, MetaVerb::Getattr(inos[index]));
+        let reply = ask(namespace, NamespaceOp::Getattr(inos[index]));
         if !model.alive(index) {
             assert_eq!(reply.errno, Errno::NOENT.raw_os_error() as u32, "node {index} is gone");
             continue;
@@ -242,18 +242,19 @@ fn check<S: Store>(namespace: &mut Namespace<S>, model: &Model, inos: &[u64]) {
         };
         let directories = children.values().filter(|&&child| model.nodes[child].children.is_some());
         assert_eq!(attr.nlink, 2 + directories.clone().count() as u32, "nlink of directory {index}");
-        let listing = ask(namespace, MetaVerb::Readdir(Readdir { ino: inos[index], after: 0, limit: 100 }));
+        let listing =
+            ask(namespace, NamespaceOp::Readdir(Readdir { ino: inos[index], after: 0, limit: 100 }));
         let mut names: Vec<(u8, u64)> =
             listing.entries.iter().map(|entry| (entry.name[0] - b'a', entry.ino)).collect();
         names.sort_unstable();
         let expected: Vec<(u8, u64)> = children.iter().map(|(&name, &child)| (name, inos[child])).collect();
         assert_eq!(names, expected, "names in directory {index}");
         for &child in directories {
-            let above = ask(namespace, MetaVerb::Getattr(inos[child])).parent;
+            let above = ask(namespace, NamespaceOp::Getattr(inos[child])).parent;
             assert_eq!(above, inos[index], "the parent of directory {child}");
         }
     }
-    assert_eq!(ask(namespace, MetaVerb::Statfs(())).inodes, alive);
+    assert_eq!(ask(namespace, NamespaceOp::Statfs(())).inodes, alive);
 }
 
 fn agrees<S: Store>(store: S, ops: Vec<Op>) {
@@ -271,7 +272,7 @@ fn agrees<S: Store>(store: S, ops: Vec<Op>) {
         }
     }
     check(&mut namespace, &model, &inos);
-    let files = inos.len() as u64 - ask(&mut namespace, MetaVerb::Statfs(())).inodes;
+    let files = inos.len() as u64 - ask(&mut namespace, NamespaceOp::Statfs(())).inodes;
     assert!(namespace.take_purges(1_000).unwrap().len() as u64 <= files, "only what is gone is destroyed");
 }
 
@@ -292,8 +293,8 @@ proptest! {
     }
 }
 
-fn create(name: u8) -> MetaVerb {
-    MetaVerb::Create(Create { place: Some(place(1, name)), mode: REGULAR, ..Create::default() })
+fn create(name: u8) -> NamespaceOp {
+    NamespaceOp::Create(Create { place: Some(place(1, name)), mode: REGULAR, ..Create::default() })
 }
 
 #[test]
@@ -312,7 +313,7 @@ fn a_change_asked_twice_happens_once_also_after_a_restart() {
     assert_eq!(namespace.handle(2, request.clone()), first);
     let unlink = MetaRequest {
         operation: Some(Operation { node: 1, source: 5, sequence: 10 }),
-        verb: Some(MetaVerb::Unlink(place(1, 0))),
+        verb: Some(NamespaceOp::Unlink(place(1, 0))),
         ..MetaRequest::default()
     };
     assert_eq!(namespace.handle(3, unlink.clone()).errno, 0);
@@ -320,7 +321,10 @@ fn a_change_asked_twice_happens_once_also_after_a_restart() {
     let mut namespace = open();
     assert_eq!(namespace.handle(4, unlink).errno, 0, "the repeated unlink is still known");
     assert_eq!(namespace.handle(5, request), first, "and so is the create before it");
-    assert_eq!(ask(&mut namespace, MetaVerb::Lookup(place(1, 0))).errno, Errno::NOENT.raw_os_error() as u32);
+    assert_eq!(
+        ask(&mut namespace, NamespaceOp::Lookup(place(1, 0))).errno,
+        Errno::NOENT.raw_os_error() as u32
+    );
 }
 
 #[test]
@@ -329,17 +333,17 @@ fn a_node_that_is_gone_has_nothing_open() {
     namespace.set_servers(vec![NodeId(1)]);
     let handle = Some(Handle { ino: 0, node: 1, incarnation: 3, handle: 7 });
     let written = Create { place: Some(place(1, 0)), mode: REGULAR, handle, ..Create::default() };
-    let ino = ask(&mut namespace, MetaVerb::Create(written)).attr.unwrap().ino;
+    let ino = ask(&mut namespace, NamespaceOp::Create(written)).attr.unwrap().ino;
     for (node, incarnation) in [(1, 3), (2, 4)] {
         let handle = Handle { ino, node, incarnation, handle: 8 };
-        assert_eq!(ask(&mut namespace, MetaVerb::Open(handle)).errno, 0);
+        assert_eq!(ask(&mut namespace, NamespaceOp::Open(handle)).errno, 0);
     }
-    assert_eq!(ask(&mut namespace, MetaVerb::Unlink(place(1, 0))).errno, 0);
+    assert_eq!(ask(&mut namespace, NamespaceOp::Unlink(place(1, 0))).errno, 0);
     namespace.drop_lives(2, |node, life| (node, life) == (NodeId(1), 3)).unwrap();
-    assert_eq!(ask(&mut namespace, MetaVerb::Getattr(ino)).errno, 0, "node 2 has it open");
+    assert_eq!(ask(&mut namespace, NamespaceOp::Getattr(ino)).errno, 0, "node 2 has it open");
     assert_eq!(namespace.take_purges(10).unwrap(), vec![]);
     namespace.drop_lives(3, |_, _| true).unwrap();
-    assert_eq!(ask(&mut namespace, MetaVerb::Getattr(ino)).errno, Errno::NOENT.raw_os_error() as u32);
+    assert_eq!(ask(&mut namespace, NamespaceOp::Getattr(ino)).errno, Errno::NOENT.raw_os_error() as u32);
     assert_eq!(namespace.take_purges(10).unwrap().len(), 1);
     assert_eq!(namespace.take_purges(10).unwrap(), vec![], "its servers are not asked again at once");
     namespace.retry_background_work();
@@ -354,14 +358,14 @@ fn a_setgid_directory_hands_down_its_group_and_pattern() {
     let mut namespace = Namespace::open(Memory::default(), 1).unwrap();
     namespace.set_servers(vec![NodeId(1), NodeId(2), NodeId(3)]);
     let make = |parent, name, mode| {
-        MetaVerb::Create(Create { place: Some(place(parent, name)), mode, ..Create::default() })
+        NamespaceOp::Create(Create { place: Some(place(parent, name)), mode, ..Create::default() })
     };
     let top = ask(&mut namespace, make(1, 0, DIRECTORY | 0o755)).attr.unwrap().ino;
     let set = Setattr { ino: top, mode: Some(0o2775), gid: Some(77), ..Setattr::default() };
-    assert_eq!(ask(&mut namespace, MetaVerb::Setattr(set)).errno, 0);
+    assert_eq!(ask(&mut namespace, NamespaceOp::Setattr(set)).errno, 0);
     let pattern = lustre_like_fs::Pattern { stripe_size: 65_536, stripe_count: 1, start: 2 };
     let set = SetPattern { ino: top, pattern: Some(pattern) };
-    assert_eq!(ask(&mut namespace, MetaVerb::SetPattern(set)).errno, 0);
+    assert_eq!(ask(&mut namespace, NamespaceOp::SetPattern(set)).errno, 0);
     let below = ask(&mut namespace, make(top, 1, DIRECTORY | 0o755)).attr.unwrap();
     assert_eq!((below.gid, below.mode), (77, DIRECTORY | 0o2755));
     let file = ask(&mut namespace, make(below.ino, 2, REGULAR | 0o644));
@@ -374,8 +378,8 @@ fn names_that_cannot_be_are_refused() {
     let mut namespace = Namespace::open(Memory::default(), 1).unwrap();
     namespace.set_servers(vec![NodeId(1)]);
     let named = |name: &[u8]| {
-        let place = Some(Place { parent: 1, name: name.to_vec() });
-        MetaVerb::Create(Create { place, mode: DIRECTORY, ..Create::default() })
+        let place = Some(EntryName { parent: 1, name: name.to_vec() });
+        NamespaceOp::Create(Create { place, mode: DIRECTORY, ..Create::default() })
     };
     for (name, errno) in [
         (vec![b'x'; 256], Errno::NAMETOOLONG),

@@ -5,7 +5,7 @@
 //! must end soon.
 
 use super::{CLIENTS, start_server};
-use crate::cache::state::{Admission, Need, State, Step};
+use crate::cache::state::{Admission, LockDemand, State, Step};
 use crate::mds::coordinator::{Coordinator, Now};
 use crate::mds::record::{REGULAR, ROOT};
 use crate::mds::store::Memory;
@@ -13,7 +13,7 @@ use crate::rpc::{
     Access, Acquire, CACHING_HANDLE, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall,
     RequestNumber,
 };
-use crate::wire::{Create, Handle, MetaVerb, Place};
+use crate::wire::{Create, EntryName, Handle, NamespaceOp};
 use base::{NodeId, Prng};
 use std::ops::Range;
 use std::time::Duration;
@@ -60,7 +60,7 @@ enum Kind {
 
 struct Request {
     kind: Kind,
-    need: Need,
+    need: LockDemand,
     acquiring: Option<RequestNumber>,
     /// Since when the request uses the lock, and whether it fetched the lock to fill pages.
     using: Option<(Duration, bool)>,
@@ -120,11 +120,11 @@ impl World {
         let mut serve =
             |id, call| server.serve(now, id, None, &call).unwrap().unwrap().reply.attr.unwrap().ino;
         let create = Create {
-            place: Some(Place { parent: ROOT, name: b"f".into() }),
+            place: Some(EntryName { parent: ROOT, name: b"f".into() }),
             mode: REGULAR,
             ..Create::default()
         };
-        let ino = serve(ids.clone().next().unwrap(), crate::client::idempotent(MetaVerb::Create(create)));
+        let ino = serve(ids.clone().next().unwrap(), crate::client::idempotent(NamespaceOp::Create(create)));
         let node = |id: ClientId| {
             serve(
                 id,
@@ -174,7 +174,7 @@ impl World {
         if let Kind::Fill(page) | Kind::WriteBack(page, _) = kind {
             self.nodes[at].pages[page] = Page::Locked;
         }
-        let need = Need {
+        let need = LockDemand {
             ino: self.ino,
             access,
             is_urgent: matches!(kind, Kind::WriteBack(..)),

@@ -2,11 +2,11 @@
 
 use super::State;
 use crate::cache::log::Record;
-use crate::cache::records::{Entry, Extent};
+use crate::cache::records::{CachedInode, Extent};
 use crate::mds::coordinator::Now;
 use crate::mds::record::{self, Inode, Link};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
-use crate::wire::{Attr, Place};
+use crate::wire::{Attr, EntryName};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const PAGE_LOCKS_MAX: usize = 65_536;
 
 /// How a file or directory that is being opened may use the page cache.
 #[derive(Clone, Copy, Default)]
-pub struct Cacheable {
+pub struct PageCachePolicy {
     /// The page cache may be used now: the file is locked, has no writer and is not large.
     pub now: bool,
     /// The file is mapped on this node. Mapping a file that is open for direct I/O would drop its pages.
@@ -29,7 +29,7 @@ pub struct Cacheable {
     pub keep: bool,
 }
 
-fn attributes_of(entry: &Entry, inode: &Inode) -> Option<Attr> {
+fn attributes_of(entry: &CachedInode, inode: &Inode) -> Option<Attr> {
     let attr = inode.attr();
     match entry.extent {
         Some(Extent { size, blocks, mtime }) => {
@@ -44,7 +44,7 @@ fn is_read_through_pages(inode: &Inode) -> bool {
 }
 
 impl State {
-    fn lasting(&mut self, ino: u64) -> Option<&mut Entry> {
+    fn lasting(&mut self, ino: u64) -> Option<&mut CachedInode> {
         self.records.entries.get_mut(&ino).filter(|entry| entry.caches() && !entry.is_being_revoked)
     }
 
@@ -69,8 +69,8 @@ impl State {
     }
 
     /// For how long the kernel may take a name for `ino`, or for missing if that is 0.
-    pub fn give_name(&mut self, now: Now, place: &Place, ino: u64) -> Duration {
-        let Place { parent, name } = place;
+    pub fn give_name(&mut self, now: Now, place: &EntryName, ino: u64) -> Duration {
+        let EntryName { parent, name } = place;
         let key = record::name_key(*parent, name);
         let is_contended = self.names.is_contended(*parent, now.steady);
         let valid = match self.lasting(*parent).filter(|_| !is_contended) {
@@ -100,24 +100,24 @@ impl State {
     }
 
     /// Called before the kernel removes a name. The name's inode keeps the attributes that it has now.
-    pub fn before_removal(&mut self, place: &Place) {
+    pub fn before_removal(&mut self, place: &EntryName) {
         if let Some(attr) = self.sightings.at(place).and_then(|ino| self.attributes(ino)) {
             self.inodes.update(&attr);
         }
     }
 
     /// Records that the kernel has removed the name.
-    pub fn remove_name(&mut self, now: Duration, place: &Place) {
+    pub fn remove_name(&mut self, now: Duration, place: &EntryName) {
         self.names.take(place.parent, &place.name);
         self.sightings.at(place).inspect(|ino| _ = self.sightings.remove(now, *ino));
     }
 
     /// The kernel is about to move a name, or swap two. Returns the directories whose attributes must be dropped for that.
-    pub fn move_names(&mut self, moves: &[(&Place, &Place)]) -> Vec<u64> {
+    pub fn move_names(&mut self, moves: &[(&EntryName, &EntryName)]) -> Vec<u64> {
         self.sightings.moved(moves);
         let given: Vec<_> = moves.iter().map(|(from, _)| self.names.take(from.parent, &from.name)).collect();
         let mut doubtful = Vec::new();
-        for (given, (_, Place { parent, name })) in given.into_iter().zip(moves) {
+        for (given, (_, EntryName { parent, name })) in given.into_iter().zip(moves) {
             self.names.take(*parent, name);
             let Some(given) = given else { continue };
             let link = self
@@ -137,10 +137,10 @@ impl State {
         self.names.sweep(now) | self.sightings.sweep(oldest.min(now))
     }
 
-    pub fn open(&mut self, ino: u64) -> Cacheable {
-        let Some(entry) = self.lasting(ino) else { return Cacheable::default() };
+    pub fn open(&mut self, ino: u64) -> PageCachePolicy {
+        let Some(entry) = self.lasting(ino) else { return PageCachePolicy::default() };
         let inode = entry.inode(ino).unwrap_or_default();
-        let cacheable = Cacheable {
+        let cacheable = PageCachePolicy {
             now: is_read_through_pages(&inode),
             is_mapped: entry.is_mapped,
             keep: entry.pages.is_some(),

@@ -2,7 +2,7 @@
 
 use super::State;
 use crate::cache::log::Record;
-use crate::cache::records::Entry;
+use crate::cache::records::CachedInode;
 use crate::rpc::{KeptLock, LockRef, RequestNumber};
 use dlm::Mode;
 use std::ops::Range;
@@ -48,7 +48,7 @@ impl State {
     pub fn begin_revoking_all(&mut self, only_caching: bool) -> Vec<u64> {
         self.requests.values_mut().for_each(|voided| voided.all = true);
         let entries = self.records.entries.iter_mut().filter(|(_, entry)| !only_caching || entry.caches());
-        let begin = |(ino, entry): (&u64, &mut Entry)| {
+        let begin = |(ino, entry): (&u64, &mut CachedInode)| {
             entry.is_being_revoked = true;
             *ino
         };

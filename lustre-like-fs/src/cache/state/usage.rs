@@ -20,7 +20,7 @@ const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(2
 
 /// A request that needs a file's lock.
 #[derive(Clone, Copy)]
-pub struct Need {
+pub struct LockDemand {
     pub ino: u64,
     pub access: Access,
     /// The request writes pages back, which a revocation waits for.
@@ -59,7 +59,11 @@ impl State {
         entry.mode.covers(least) && (!entry.caches() || has_data())
     }
 
-    pub fn admission(&self, now: Duration, Need { ino, access, is_urgent, since }: Need) -> Admission {
+    pub fn admission(
+        &self,
+        now: Duration,
+        LockDemand { ino, access, is_urgent, since }: LockDemand,
+    ) -> Admission {
         let Some(entry) = self.records.entries.get(&ino) else { return Admission::Acquire };
         let (is_allowed, (running, passes)) = (self.allows(ino, access), entry.invalidations);
         let grace = GRACE * (1 << passes.min(GRACE_DOUBLINGS_MAX));
@@ -78,7 +82,7 @@ impl State {
     }
 
     /// [`State::begin_use`] for a request that is admitted.
-    pub fn admit(&mut self, now: Duration, need: Need) -> Mode {
+    pub fn admit(&mut self, now: Duration, need: LockDemand) -> Mode {
         if let Some(entry) = self.records.entries.get_mut(&need.ino).filter(|_| need.is_urgent) {
             entry.written_back_at = now;
         }

@@ -11,7 +11,7 @@ use crate::rpc::{
     Access, Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, Grant, MetadataCall,
     MetadataResponse, Row,
 };
-use crate::wire::{Handle, MetaVerb};
+use crate::wire::{Handle, NamespaceOp};
 use dlm::Mode;
 use prost::Message;
 use rustix::io::Errno;
@@ -33,14 +33,14 @@ const SEQUENCES_MAX: usize = 4_096;
 pub type Plan = BTreeMap<u64, Mode>;
 
 /// A client, a directory, and whether the client removes files there.
-type Walker = (ClientId, u64, bool);
+type DirectoryScanner = (ClientId, u64, bool);
 /// The cookies at which a scan would continue in order, and how many files were prefetched for it.
-type Position = (std::ops::RangeInclusive<u64>, usize);
-pub type Sequences = HashMap<Walker, Position>;
+type ScanPosition = (std::ops::RangeInclusive<u64>, usize);
+pub type Sequences = HashMap<DirectoryScanner, ScanPosition>;
 
 /// Who has a file open.
 #[derive(Default)]
-struct Users {
+struct FileOpeners {
     own: bool,
     own_writer: bool,
     others: bool,
@@ -55,8 +55,8 @@ fn is_own(client: ClientId, handle: &Handle) -> bool {
 }
 
 impl<S: Store> Coordinator<S> {
-    fn users(&self, client: ClientId, ino: u64) -> Users {
-        let mut users = Users::default();
+    fn users(&self, client: ClientId, ino: u64) -> FileOpeners {
+        let mut users = FileOpeners::default();
         for (handle, writes) in self.namespace.index.handles_of(ino) {
             let own = is_own(client, &handle);
             users.own |= own;
@@ -195,7 +195,7 @@ impl<S: Store> Coordinator<S> {
             let mut keys: Vec<_> =
                 reads.keys.iter().filter(|key| record::lock_of(key) == Some(ino)).cloned().collect();
             // A read that began under CR must not have to ask for the inline data while the new lock is being revoked.
-            let with_data = matches!(call.verb(), Some(MetaVerb::Lookup(_) | MetaVerb::Open(_)))
+            let with_data = matches!(call.verb(), Some(NamespaceOp::Lookup(_) | NamespaceOp::Open(_)))
                 || self.table.holder(ino, client).is_some_and(|held| held.mode == Mode::CR);
             keys.extend(with_data.then(|| record::inline_key(ino)));
             // A directory fills up with each miss, so that its missing names need no more requests. Prefetched
@@ -204,7 +204,7 @@ impl<S: Store> Coordinator<S> {
             let lists = misses
                 || !prefetch.plan.is_empty()
                 || matches!(call, MetadataCall::Make(_))
-                || matches!(call.verb(), Some(MetaVerb::Readdir(_)));
+                || matches!(call.verb(), Some(NamespaceOp::Readdir(_)));
             let is_small = self.namespace.inode(ino)?.is_some_and(|inode| inode.entries <= SMALL_DIRECTORY);
             let after = match call.subject() == ino {
                 true => Some(if lists || is_small { request.listed } else { END_OF_LISTING }),
@@ -302,17 +302,17 @@ impl<S: Store> Coordinator<S> {
         reads: &Reads,
     ) -> Result<Prefetch, Error> {
         let mut prefetch = Prefetch::default();
-        let writes = matches!(call.verb(), Some(MetaVerb::Unlink(_)));
+        let writes = matches!(call.verb(), Some(NamespaceOp::Unlink(_)));
         let names = match (call, call.verb()) {
-            (_, Some(MetaVerb::Readdir(readdir))) if plus => {
+            (_, Some(NamespaceOp::Readdir(readdir))) if plus => {
                 self.names_after(readdir.ino, readdir.after, LISTED_INODES_MAX)?
             }
             (MetadataCall::Acquire(_), _)
-            | (_, Some(MetaVerb::Lookup(_) | MetaVerb::Getattr(_) | MetaVerb::Unlink(_))) => {
+            | (_, Some(NamespaceOp::Lookup(_) | NamespaceOp::Getattr(_) | NamespaceOp::Unlink(_))) => {
                 // In a contended directory every lookup comes here, also those of cached files.
                 let target = reads.inos.last().copied();
                 let is_held = target.is_some_and(|ino| self.table.holder(ino, client).is_some());
-                if is_held && matches!(call.verb(), Some(MetaVerb::Lookup(_))) {
+                if is_held && matches!(call.verb(), Some(NamespaceOp::Lookup(_))) {
                     return Ok(prefetch);
                 }
                 let Some((directory, cookie)) = self.position(target)? else {
@@ -362,5 +362,5 @@ impl<S: Store> Coordinator<S> {
 struct Prefetch {
     plan: Plan,
     with_data: bool,
-    sequence: Option<(Walker, Position)>,
+    sequence: Option<(DirectoryScanner, ScanPosition)>,
 }

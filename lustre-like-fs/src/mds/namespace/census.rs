@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 /// What the counts depend on besides the files.
 #[derive(Clone, Default, PartialEq)]
-pub struct Basis {
+pub struct CensusInputs {
     pub serving: BTreeSet<NodeId>,
     /// The most copies that an object can have.
     pub possible: usize,
@@ -18,7 +18,7 @@ pub struct Basis {
 }
 
 #[derive(Clone, Default, PartialEq)]
-struct Condition {
+struct FileRedundancy {
     is_degraded: bool,
     is_unavailable: bool,
     /// The nodes with the only copy in service of an object.
@@ -27,13 +27,13 @@ struct Condition {
 
 #[derive(Default)]
 pub struct Census {
-    basis: Basis,
+    basis: CensusInputs,
     /// The inode at which counting continues.
     next: Option<u64>,
     /// A bit for each regular file.
     regular: HashMap<u64, u64>,
     /// Only for the files whose redundancy differs from the default value.
-    conditions: HashMap<u64, Condition>,
+    conditions: HashMap<u64, FileRedundancy>,
     pub files: u64,
     pub degraded: u64,
     pub unavailable: BTreeSet<u64>,
@@ -41,7 +41,7 @@ pub struct Census {
 }
 
 impl Census {
-    fn set(&mut self, ino: u64, is_regular: bool, new: Condition) {
+    fn set(&mut self, ino: u64, is_regular: bool, new: FileRedundancy) {
         let (word, bit) = (self.regular.get(&(ino / 64)).copied().unwrap_or(0), 1 << (ino % 64));
         if is_regular != (word & bit != 0) {
             self.files = if is_regular { self.files + 1 } else { self.files - 1 };
@@ -60,7 +60,7 @@ impl Census {
         };
         old.sole.iter().for_each(|node| *self.sole.entry(*node).or_default() -= 1);
         new.sole.iter().for_each(|node| *self.sole.entry(*node).or_default() += 1);
-        if new != Condition::default() {
+        if new != FileRedundancy::default() {
             self.conditions.insert(ino, new);
         }
     }
@@ -68,7 +68,7 @@ impl Census {
 
 impl<S: Store> Namespace<S> {
     /// Counts some more files. True if the numbers are final.
-    pub(crate) fn count(&mut self, basis: Basis) -> Result<bool, Error> {
+    pub(crate) fn count(&mut self, basis: CensusInputs) -> Result<bool, Error> {
         let census = self.census.get_or_insert_with(|| Census { next: Some(0), ..Census::default() });
         if census.basis != basis {
             (census.basis, census.next) = (basis, Some(0));
@@ -103,7 +103,7 @@ impl<S: Store> Namespace<S> {
 
     fn assess(&mut self, ino: u64, inode: Option<&Inode>) {
         let Some(Census { basis, .. }) = &self.census else { return };
-        let mut condition = Condition::default();
+        let mut condition = FileRedundancy::default();
         for (inode, copies) in
             inode.iter().flat_map(|inode| self.copies_in(inode).map(move |copies| (inode, copies)))
         {

@@ -4,8 +4,8 @@ use crate::error::Error;
 use crate::mds::change::{Change, named};
 use crate::mds::record::{self, DIRECTORY, Inode, KIND_MASK, REGULAR, SETGID, SYMLINK};
 use crate::mds::store::Store;
-use crate::rpc::{Make, ObjectMap};
-use crate::wire::{self, Create, MetaReply, MetaVerb};
+use crate::rpc::{MountCreate, ObjectMap};
+use crate::wire::{self, Create, MetaReply, NamespaceOp};
 use rustix::io::Errno;
 
 /// The longest target of a symbolic link (PATH_MAX without its end).
@@ -22,12 +22,12 @@ impl<S: Store> Change<'_, S> {
     }
 
     /// Creates an inode for a mount: with a umask, inline data, and perhaps no name.
-    pub(crate) fn make(&mut self, make: &Make) -> Result<MetaReply, Error> {
-        let Some(MetaVerb::Create(create)) = &make.request.verb else { return Err(Errno::INVAL.into()) };
+    pub(crate) fn make(&mut self, make: &MountCreate) -> Result<MetaReply, Error> {
+        let Some(NamespaceOp::Create(create)) = &make.request.verb else { return Err(Errno::INVAL.into()) };
         self.create_with(create, Some(make))
     }
 
-    fn create_with(&mut self, create: &Create, make: Option<&Make>) -> Result<MetaReply, Error> {
+    fn create_with(&mut self, create: &Create, make: Option<&MountCreate>) -> Result<MetaReply, Error> {
         let (place, unnamed) = (named(create.place.as_ref())?, make.is_some_and(|make| make.unnamed));
         let mut directory = self.directory(place.parent)?;
         if !unnamed && self.link_at(directory.ino, &place.name)?.is_some() {

@@ -5,7 +5,7 @@ use crate::mds::change::Change;
 use crate::mds::record::{self, Inode};
 use crate::mds::store::Store;
 use crate::rpc::{MetadataCall, MetadataResponse};
-use crate::wire::{MetaReply, MetaRequest, MetaVerb};
+use crate::wire::{MetaReply, MetaRequest, NamespaceOp};
 use rustix::io::Errno;
 
 impl<S: Store> Change<'_, S> {
@@ -14,10 +14,10 @@ impl<S: Store> Change<'_, S> {
             (self.uid, self.gid) = (request.uid, request.gid);
         }
         let reply = match call {
-            MetadataCall::Namespace(MetaRequest { verb: Some(MetaVerb::Getattr(ino)), .. }) => {
+            MetadataCall::Namespace(MetaRequest { verb: Some(NamespaceOp::Getattr(ino)), .. }) => {
                 return self.inode(*ino).map(Self::response);
             }
-            MetadataCall::Namespace(MetaRequest { verb: Some(MetaVerb::Readdir(readdir)), .. }) => {
+            MetadataCall::Namespace(MetaRequest { verb: Some(NamespaceOp::Readdir(readdir)), .. }) => {
                 let names = self.directory(readdir.ino)?.names_version();
                 return Ok(MetadataResponse { names, ..self.readdir(readdir)?.into() });
             }
@@ -38,27 +38,27 @@ impl<S: Store> Change<'_, S> {
         self.respond(reply?)
     }
 
-    fn execute_verb(&mut self, verb: &MetaVerb) -> Result<MetaReply, Error> {
+    fn execute_verb(&mut self, verb: &NamespaceOp) -> Result<MetaReply, Error> {
         match verb {
-            MetaVerb::Lookup(place) => self.lookup(place),
-            MetaVerb::Getattr(ino) => self.getattr(*ino),
-            MetaVerb::Setattr(setattr) => self.setattr(setattr),
-            MetaVerb::Readlink(ino) => self.readlink(*ino),
-            MetaVerb::Create(create) => self.create(create),
-            MetaVerb::Unlink(place) => self.unlink(place),
-            MetaVerb::Rmdir(place) => self.rmdir(place),
-            MetaVerb::Rename(rename) => self.rename(rename),
-            MetaVerb::Link(link) => self.link(link),
-            MetaVerb::Open(handle) => self.open(handle, false),
-            MetaVerb::Release(handle) => self.release(handle),
-            MetaVerb::Readdir(readdir) => self.readdir(readdir),
-            MetaVerb::Setxattr(setxattr) => self.setxattr(setxattr),
-            MetaVerb::Getxattr(place) => self.getxattr(place),
-            MetaVerb::Listxattr(ino) => self.listxattr(*ino),
-            MetaVerb::Removexattr(place) => self.removexattr(place),
-            MetaVerb::Sync(()) => Ok(MetaReply::default()),
-            MetaVerb::SetPattern(set) => self.set_pattern(set),
-            MetaVerb::Statfs(()) => self.statfs(),
+            NamespaceOp::Lookup(place) => self.lookup(place),
+            NamespaceOp::Getattr(ino) => self.getattr(*ino),
+            NamespaceOp::Setattr(setattr) => self.setattr(setattr),
+            NamespaceOp::Readlink(ino) => self.readlink(*ino),
+            NamespaceOp::Create(create) => self.create(create),
+            NamespaceOp::Unlink(place) => self.unlink(place),
+            NamespaceOp::Rmdir(place) => self.rmdir(place),
+            NamespaceOp::Rename(rename) => self.rename(rename),
+            NamespaceOp::Link(link) => self.link(link),
+            NamespaceOp::Open(handle) => self.open(handle, false),
+            NamespaceOp::Release(handle) => self.release(handle),
+            NamespaceOp::Readdir(readdir) => self.readdir(readdir),
+            NamespaceOp::Setxattr(setxattr) => self.setxattr(setxattr),
+            NamespaceOp::Getxattr(place) => self.getxattr(place),
+            NamespaceOp::Listxattr(ino) => self.listxattr(*ino),
+            NamespaceOp::Removexattr(place) => self.removexattr(place),
+            NamespaceOp::Sync(()) => Ok(MetaReply::default()),
+            NamespaceOp::SetPattern(set) => self.set_pattern(set),
+            NamespaceOp::Statfs(()) => self.statfs(),
         }
     }
 

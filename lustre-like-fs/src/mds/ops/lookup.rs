@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::mds::change::{Change, check_name, decode};
 use crate::mds::record::{self, Listed, SYMLINK};
 use crate::mds::store::Store;
-use crate::wire::{Entry, MetaReply, Place, Readdir};
+use crate::wire::{Entry, EntryName, MetaReply, Readdir};
 use rustix::io::Errno;
 
 /// Names in one reply, at most.
@@ -12,7 +12,7 @@ const NAMES_PER_REPLY_MAX: u32 = 4_096;
 
 impl<S: Store> Change<'_, S> {
     /// The inode behind a name; `.` and `..` mean what they say.
-    pub(crate) fn lookup(&mut self, place: &Place) -> Result<MetaReply, Error> {
+    pub(crate) fn lookup(&mut self, place: &EntryName) -> Result<MetaReply, Error> {
         let directory = self.directory(place.parent)?;
         check_name(&place.name)?;
         let ino = match &place.name[..] {

@@ -3,12 +3,12 @@
 use crate::error::Error;
 use crate::mds::change::{Change, named};
 use crate::mds::store::Store;
-use crate::wire::{MetaReply, Place};
+use crate::wire::{EntryName, MetaReply};
 use rustix::io::Errno;
 
 impl<S: Store> Change<'_, S> {
     /// Removes a name of something that is no directory.
-    pub(crate) fn unlink(&mut self, place: &Place) -> Result<MetaReply, Error> {
+    pub(crate) fn unlink(&mut self, place: &EntryName) -> Result<MetaReply, Error> {
         let place = named(Some(place))?;
         let mut directory = self.directory(place.parent)?;
         let link = self.link_at(directory.ino, &place.name)?.ok_or(Errno::NOENT)?;
@@ -23,7 +23,7 @@ impl<S: Store> Change<'_, S> {
     }
 
     /// Removes an empty directory.
-    pub(crate) fn rmdir(&mut self, place: &Place) -> Result<MetaReply, Error> {
+    pub(crate) fn rmdir(&mut self, place: &EntryName) -> Result<MetaReply, Error> {
         let place = named(Some(place))?;
         let mut directory = self.directory(place.parent)?;
         let link = self.link_at(directory.ino, &place.name)?.ok_or(Errno::NOENT)?;

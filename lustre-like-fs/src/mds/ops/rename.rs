@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::mds::change::{Change, named};
 use crate::mds::record::{self, Inode, Link, ROOT};
 use crate::mds::store::Store;
-use crate::wire::{Create, MetaReply, Place, Rename};
+use crate::wire::{Create, EntryName, MetaReply, Rename};
 use rustix::io::Errno;
 
 /// `renameat2` flag: fail if the new name is there.
@@ -15,8 +15,8 @@ pub(crate) const EXCHANGE: u32 = 2;
 pub(crate) const WHITEOUT: u32 = 4;
 
 /// A directory entry and the inode that it refers to.
-struct Named<'a> {
-    place: &'a Place,
+struct ResolvedName<'a> {
+    place: &'a EntryName,
     link: Link,
     inode: Inode,
 }
@@ -55,10 +55,10 @@ impl<S: Store> Change<'_, S> {
         Ok(MetaReply::default())
     }
 
-    fn resolve<'a>(&self, place: &'a Place) -> Result<Option<Named<'a>>, Error> {
+    fn resolve<'a>(&self, place: &'a EntryName) -> Result<Option<ResolvedName<'a>>, Error> {
         let Some(link) = self.link_at(place.parent, &place.name)? else { return Ok(None) };
         let inode = self.inode(link.ino)?;
-        Ok(Some(Named { place, link, inode }))
+        Ok(Some(ResolvedName { place, link, inode }))
     }
 
     /// A directory must not come to lie below itself.
@@ -76,8 +76,13 @@ impl<S: Store> Change<'_, S> {
         Ok(())
     }
 
-    fn replace(&mut self, source: Named<'_>, to: &Place, target: Option<Named<'_>>) -> Result<(), Error> {
-        let Named { place: from, link, mut inode } = source;
+    fn replace(
+        &mut self,
+        source: ResolvedName<'_>,
+        to: &EntryName,
+        target: Option<ResolvedName<'_>>,
+    ) -> Result<(), Error> {
+        let ResolvedName { place: from, link, mut inode } = source;
         target.iter().try_for_each(|target| check_replaceable(&inode, &target.inode))?;
         let mut old_parent = self.directory(from.parent)?;
         self.remove_name(&mut old_parent, &from.name, &link);
@@ -114,13 +119,13 @@ impl<S: Store> Change<'_, S> {
         self.drop_link(inode)
     }
 
-    fn exchange(&mut self, one: Named<'_>, other: Named<'_>) -> Result<(), Error> {
+    fn exchange(&mut self, one: ResolvedName<'_>, other: ResolvedName<'_>) -> Result<(), Error> {
         self.turn(&one, &other.inode)?;
         self.turn(&other, &one.inode)
     }
 
     /// Points the name of `old` at `inode`.
-    fn turn(&mut self, old: &Named<'_>, inode: &Inode) -> Result<(), Error> {
+    fn turn(&mut self, old: &ResolvedName<'_>, inode: &Inode) -> Result<(), Error> {
         let mut parent = self.directory(old.place.parent)?;
         self.turn_name(&mut parent, &old.place.name, &old.link, inode.ino, inode.kind());
         parent.nlink += u32::from(inode.is_directory());

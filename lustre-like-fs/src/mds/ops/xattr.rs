@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::mds::change::{Change, NAME_BYTES_MAX};
 use crate::mds::record::{self, Inode};
 use crate::mds::store::{Row, Store};
-use crate::wire::{MetaReply, Place, Setxattr};
+use crate::wire::{EntryName, MetaReply, Setxattr};
 use rustix::io::Errno;
 
 /// The largest value (XATTR_SIZE_MAX).
@@ -53,7 +53,7 @@ impl<S: Store> Change<'_, S> {
     }
 
     /// getxattr(2).
-    pub(crate) fn getxattr(&mut self, place: &Place) -> Result<MetaReply, Error> {
+    pub(crate) fn getxattr(&mut self, place: &EntryName) -> Result<MetaReply, Error> {
         check_name(&place.name)?;
         let inode = self.inode(place.parent)?;
         let value = self.xattr(&inode, &place.name)?.ok_or(Errno::NODATA)?;
@@ -67,7 +67,7 @@ impl<S: Store> Change<'_, S> {
     }
 
     /// removexattr(2).
-    pub(crate) fn removexattr(&mut self, place: &Place) -> Result<MetaReply, Error> {
+    pub(crate) fn removexattr(&mut self, place: &EntryName) -> Result<MetaReply, Error> {
         check_name(&place.name)?;
         let mut inode = self.inode(place.parent)?;
         // Removing an ACL that is not there is no error.

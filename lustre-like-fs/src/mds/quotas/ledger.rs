@@ -13,14 +13,14 @@ const CREDIT_MAX: Usage = Usage { bytes: 256 << 20, inodes: 4_096 };
 pub type Totals = BTreeMap<Subject, Usage>;
 
 #[derive(Default)]
-struct Holder {
+struct CreditHolder {
     granted: Totals,
     last_asked: Duration,
 }
 
 #[derive(Default)]
 pub struct Ledger {
-    holders: BTreeMap<ClientId, Holder>,
+    holders: BTreeMap<ClientId, CreditHolder>,
     /// What the open files had at the last settlement beyond their recorded sizes.
     unrecorded: Totals,
     /// When the last settlement began.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 /// Stores whose used fractions differ by less than this count as balanced.
 const EVEN: f64 = 0.05;
 
-pub struct Spaces {
+pub struct StoreCapacities {
     /// The space of the stores in service. `available` is what objects may take.
     pub rooms: BTreeMap<NodeId, Space>,
     /// The stores that take new copies.
@@ -17,7 +17,7 @@ pub struct Spaces {
     pub racks: Racks,
 }
 
-impl Spaces {
+impl StoreCapacities {
     /// The share of a store that would be in use with so many more bytes.
     fn usage(&self, node: NodeId, added: i64) -> f64 {
         self.rooms
@@ -69,10 +69,10 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    fn spaces(available_gib: &[u64], racks: &[(u32, u32)]) -> Spaces {
+    fn spaces(available_gib: &[u64], racks: &[(u32, u32)]) -> StoreCapacities {
         let room = |gib: &u64| Space { total: 100 * GIB, free: gib * GIB, available: gib * GIB };
         let rooms: BTreeMap<_, _> = (1..).map(NodeId).zip(available_gib.iter().map(room)).collect();
-        Spaces {
+        StoreCapacities {
             targets: rooms.keys().copied().collect(),
             rooms,
             racks: Racks { first: racks.iter().copied().collect() },

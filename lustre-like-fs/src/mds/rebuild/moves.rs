@@ -1,6 +1,6 @@
 //! Moves copies for the sake of space: off a full store when a write needs that, and all of them for `ssi fs rebalance`.
 
-use super::balance::Spaces;
+use super::balance::StoreCapacities;
 use super::plan::Health;
 use crate::admin::StoreState;
 use crate::error::Error;
@@ -22,7 +22,7 @@ const STATFS_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl MetadataServer {
     /// The room on the stores that are in service, now.
-    async fn spaces(&self) -> Result<Spaces, Error> {
+    async fn spaces(&self) -> Result<StoreCapacities, Error> {
         let stores = self.stores()?;
         let serving = stores.health.keys().copied().filter(|node| self.store_state(*node) == StoreState::Up);
         let ask = async |node| {
@@ -37,7 +37,7 @@ impl MetadataServer {
         }
         let targets =
             stores.eligible.iter().copied().filter(|node| stores.health(*node) == Health::Good).collect();
-        Ok(Spaces { rooms: rooms.into_iter().collect(), targets, racks: stores.racks })
+        Ok(StoreCapacities { rooms: rooms.into_iter().collect(), targets, racks: stores.racks })
     }
 
     /// ENOSPC if a copy of the file has to stay on a full store, and none could be moved.

@@ -50,7 +50,7 @@ impl GroupStatus {
 
 /// A node that should be a member.
 #[derive(Clone, Copy, Debug)]
-struct Chosen {
+struct MemberCandidate {
     member: replog::Member,
     /// Whether the node has a complete copy of the metadata; `None` if it did not answer.
     has_copy: Option<bool>,
@@ -104,20 +104,20 @@ async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) ->
             }
             Ok(reply) => {
                 spare_bytes.extend(reply.index.and(reply.spare_bytes).map(|spare| (node, spare)));
-                chosen.extend(reply.disk.try_into().ok().map(|disk| Chosen {
+                chosen.extend(reply.disk.try_into().ok().map(|disk| MemberCandidate {
                     member: replog::Member { node, disk: DiskId(u128::from_le_bytes(disk)) },
                     has_copy: Some(reply.index.is_some() && reply.index >= index),
                 }));
             }
             // The node's store is out of service.
             Err(Error::Errno(_)) => {}
-            Err(_) => chosen.extend(known(node).map(|member| Chosen { member, has_copy: None })),
+            Err(_) => chosen.extend(known(node).map(|member| MemberCandidate { member, has_copy: None })),
         }
     }
     // A voter is replaced by another node, never by none.
     for &member in present.voters.iter().filter(|member| nodes.iter().any(|row| row.id == member.node.0)) {
         if chosen.len() < size && chosen.iter().all(|other| other.member.node != member.node) {
-            chosen.push(Chosen { member, has_copy: None });
+            chosen.push(MemberCandidate { member, has_copy: None });
         }
     }
     let wanted = next_voters(&present, &chosen);
@@ -149,9 +149,10 @@ async fn is_beyond_log(leader: &Member, applied: Option<u64>) -> Result<bool, Er
 }
 
 /// An odd number of the `chosen` vote, the first ones. A new voter is a learner until it has its copy.
-fn next_voters(present: &Voters, chosen: &[Chosen]) -> Voters {
+fn next_voters(present: &Voters, chosen: &[MemberCandidate]) -> Voters {
     let voting = &chosen[..chosen.len() - usize::from(!chosen.is_empty() && chosen.len().is_multiple_of(2))];
-    let is_ready = |chosen: &Chosen| chosen.has_copy == Some(true) || present.is_voter(chosen.member);
+    let is_ready =
+        |chosen: &MemberCandidate| chosen.has_copy == Some(true) || present.is_voter(chosen.member);
     let copies = voting.iter().filter(|chosen| chosen.has_copy == Some(true)).count();
     let voters: BTreeSet<_> = match voting.iter().all(is_ready) && 2 * copies > voting.len() {
         true => voting.iter().map(|chosen| chosen.member).collect(),
@@ -162,10 +163,10 @@ fn next_voters(present: &Voters, chosen: &[Chosen]) -> Voters {
     Voters { voters, learners, ..Voters::default() }
 }
 
-fn roles(present: &Voters, chosen: &[Chosen], leader: NodeId) -> BTreeMap<NodeId, MetadataRole> {
+fn roles(present: &Voters, chosen: &[MemberCandidate], leader: NodeId) -> BTreeMap<NodeId, MetadataRole> {
     let mut roles: BTreeMap<_, _> =
         present.members().into_iter().map(|member| (member.node, MetadataRole::Unreachable)).collect();
-    for Chosen { member, has_copy } in chosen {
+    for MemberCandidate { member, has_copy } in chosen {
         let role = match has_copy {
             None => MetadataRole::Unreachable,
             Some(false) => MetadataRole::Copying,
@@ -186,8 +187,10 @@ mod tests {
     fn a_member_votes_only_with_a_copy_and_in_an_odd_group_that_has_a_quorum() {
         let member = |node| replog::Member { node: NodeId(node), disk: DiskId(1) };
         let next = |present: &[u32], chosen: &[(u32, Option<bool>)]| {
-            let chosen: Vec<_> =
-                chosen.iter().map(|&(node, has_copy)| Chosen { member: member(node), has_copy }).collect();
+            let chosen: Vec<_> = chosen
+                .iter()
+                .map(|&(node, has_copy)| MemberCandidate { member: member(node), has_copy })
+                .collect();
             let next = next_voters(&Voters::of(present.iter().copied().map(member)), &chosen);
             [next.voters, next.learners].map(|set| set.iter().map(|member| member.node.0).collect::<Vec<_>>())
         };

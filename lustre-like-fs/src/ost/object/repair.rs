@@ -1,6 +1,6 @@
 //! What an object does when its copies are compared and repaired. Nothing here trusts its checksums.
 
-use super::{Mark, Object, State};
+use super::{ChangeOrder, Object, State};
 use crate::buffers::Buffer;
 use crate::checksum::{self, BLOCK};
 use crate::ost::{Fault, summary};
@@ -78,7 +78,7 @@ impl Object {
             return Err(Errno::INVAL.into());
         }
         state.version += 1;
-        self.note(&mut state, Mark { time, sequence: 0 });
+        self.note(&mut state, ChangeOrder { time, sequence: 0 });
         // The holes of a file that was cut short become holes again. Its checksums tell them from what is lost.
         let has_checksums =
             self.checksums.stat()?.length >= crate::ost::header::position(state.length.div_ceil(BLOCK));

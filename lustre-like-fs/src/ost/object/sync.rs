@@ -25,7 +25,7 @@ pub struct Snapshot {
 
 /// How many changes an object has had.
 #[derive(Clone, Copy, PartialEq)]
-pub struct Changes(u64);
+pub struct ChangeCount(u64);
 
 impl Object {
     /// Recomputes some of the checksums that a crash left in doubt. Returns how many differed; `None` if none are left.
@@ -113,15 +113,15 @@ impl Object {
         Ok(())
     }
 
-    pub async fn changes(&self) -> Changes {
-        Changes(self.state.read().await.marks)
+    pub async fn changes(&self) -> ChangeCount {
+        ChangeCount(self.state.read().await.marks)
     }
 
     /// Sets the copy's version, after a sync that began at the change count `changes`. The next sync stores it.
-    pub async fn set_version(&self, version: u64, changes: Changes) {
+    pub async fn set_version(&self, version: u64, changes: ChangeCount) {
         let state = self.state.write().await;
         let mut stamp = self.stamp.lock();
-        (stamp.version, stamp.is_changed) = (stamp.version.max(version), Changes(state.marks) != changes);
+        (stamp.version, stamp.is_changed) = (stamp.version.max(version), ChangeCount(state.marks) != changes);
     }
 
     /// Whether closing the object loses nothing.

@@ -30,7 +30,9 @@ async fn read(object: &Object, range: Range<u64>) -> Option<Vec<u8>> {
 }
 
 async fn write(object: &Object, offset: u64, bytes: Vec<u8>) -> Result<(), Fault> {
-    object.write(offset, bytes.clone().into(), checksum::of_range(offset, &bytes), Mark::default()).await
+    object
+        .write(offset, bytes.clone().into(), checksum::of_range(offset, &bytes), ChangeOrder::default())
+        .await
 }
 
 /// A file after a power cut: its length and each unit come from any state since its last sync.
@@ -152,7 +154,7 @@ async fn a_sync_makes_the_time_of_an_overwrite_durable() {
     let (disk, time) = (Disk::new(Engine::Memory), now_ns() + 86_400_000_000_000);
     let object = load(b"old", &[], &disk);
     object
-        .write(0, b"new"[..].into(), checksum::of_range(0, b"new"), Mark { time, sequence: 7 })
+        .write(0, b"new"[..].into(), checksum::of_range(0, b"new"), ChangeOrder { time, sequence: 7 })
         .await
         .unwrap();
     object.end_sync(object.begin_sync().await.unwrap(), Ok(()), true).await.unwrap();

@@ -1,8 +1,8 @@
 //! Syncing a store's objects: on request, periodically, and after its disk has hung or failed.
 
-use super::{Open, Store, file_names};
+use super::{OpenObject, Store, file_names};
 use crate::ost::Fault;
-use crate::ost::superblock::Quiet;
+use crate::ost::superblock::IdleChangeCount;
 use crate::ost::watchdog::Kind;
 use crate::rpc::ObjectId;
 use futures_util::future::{join_all, try_join_all};
@@ -19,8 +19,8 @@ impl Store {
     /// Makes data, checksums and directory entries durable. `idle` tells which objects expect no more overwrites.
     pub(in crate::ost) async fn sync(
         &self,
-        objects: &[Arc<Open>],
-        idle: impl Fn(&Open) -> bool,
+        objects: &[Arc<OpenObject>],
+        idle: impl Fn(&OpenObject) -> bool,
     ) -> Result<(), Fault> {
         let (mut snapshots, mut outcome) = (Vec::new(), Ok(()));
         for open in objects {
@@ -53,7 +53,7 @@ impl Store {
     }
 
     /// Syncs the first `count` of the object's files: the checksum file, then the data file.
-    async fn sync_files(&self, open: &Open, count: usize, is_new: bool) -> Result<(), Fault> {
+    async fn sync_files(&self, open: &OpenObject, count: usize, is_new: bool) -> Result<(), Fault> {
         if count == 0 {
             return Ok(());
         }
@@ -68,7 +68,11 @@ impl Store {
     }
 
     /// Syncs the objects, and then gives them a version durably. In one step a crash could keep the version without the data.
-    pub(in crate::ost) async fn confirm(&self, objects: &[Arc<Open>], version: u64) -> Result<(), Fault> {
+    pub(in crate::ost) async fn confirm(
+        &self,
+        objects: &[Arc<OpenObject>],
+        version: u64,
+    ) -> Result<(), Fault> {
         let changes = join_all(objects.iter().map(|open| open.changes())).await;
         self.sync(objects, |_| true).await?;
         if version == 0 || objects.is_empty() {
@@ -96,7 +100,10 @@ impl Store {
     }
 
     /// Makes everything durable, and records that, unless changes go on. Only for a store that is registered.
-    pub(in crate::ost) async fn sync_and_mark_clean(&self, since: Option<Quiet>) -> Result<(), Fault> {
+    pub(in crate::ost) async fn sync_and_mark_clean(
+        &self,
+        since: Option<IdleChangeCount>,
+    ) -> Result<(), Fault> {
         self.sync_open().await?;
         match since.filter(|_| self.inherited.initialized()) {
             Some(since) => self.superblock.mark_clean(since).await,
@@ -104,7 +111,7 @@ impl Store {
         }
     }
 
-    fn all_open(&self) -> Vec<Arc<Open>> {
+    fn all_open(&self) -> Vec<Arc<OpenObject>> {
         self.open.lock().values().cloned().collect()
     }
 
@@ -152,7 +159,7 @@ impl Store {
 }
 
 /// Recomputes the checksums that a crash left in doubt, as far as there is time.
-async fn recover(open: &Open, deadline: Instant) {
+async fn recover(open: &OpenObject, deadline: Instant) {
     let ObjectId { ino, stripe } = open.name;
     while Instant::now() < deadline {
         match open.recover_step().await {
