@@ -17,7 +17,7 @@ mod write;
 pub(crate) use quota::Charge;
 
 use crate::buffers::Pool;
-use crate::cache::{Cache, Io};
+use crate::cache::{Cache, IoGuard};
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::layout::Layout;
@@ -25,7 +25,7 @@ use crate::options::Options;
 use crate::peers::Peers;
 use crate::rpc::{Access, CACHING_HANDLE, MetadataCall, MetadataResponse};
 use crate::transport::Transport;
-use crate::wire::{Handle, MetaReply, MetaRequest, MetaVerb, Operation};
+use crate::wire::{Handle, MetaReply, MetaRequest, NamespaceOp, Operation};
 use base::{Incarnation, NodeId};
 use fabric::Endpoint;
 use file::{File, FileCache};
@@ -43,14 +43,14 @@ use unsynced::Unsynced;
 /// The pause between attempts at a release or an unlock, which must not be lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Who asks, and under which name of change.
+/// The credentials of a request, and the id by which the server recognises a repeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
     /// User.
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// The name of the change that the request makes, if it makes one.
+    /// The id of the change that the request makes, if it makes one.
     pub operation: Operation,
 }
 
@@ -64,7 +64,7 @@ pub struct Client {
     /// When the servers of these copies were last granted room for buffered writes.
     has_room: Arc<Mutex<HashMap<Vec<NodeId>, Instant>>>,
     unsynced: Arc<Mutex<Unsynced>>,
-    checked: Arc<privileges::Checked>,
+    checked: Arc<privileges::FilesWithoutCapabilities>,
     pub(crate) credits: Arc<quota::Credits>,
     /// Whether requests wait for a store that is expected back.
     waits_for_stores: bool,
@@ -109,7 +109,7 @@ impl Client {
         }
     }
 
-    /// The same client, sending nothing while its node has no lease, not even to its own servers. Requests wait meanwhile.
+    /// This client, made to send nothing while its node has no lease, not even to its own servers. Requests wait meanwhile.
     pub fn under(mut self, lease: membership::Lease) -> Client {
         Arc::make_mut(&mut self.peers).lease = Some(lease);
         self
@@ -130,7 +130,7 @@ impl Client {
     }
 
     /// The lock for I/O on a file; `None` without a cache.
-    pub(crate) async fn io(&self, ino: u64, access: Access) -> Result<Option<Io>, Error> {
+    pub(crate) async fn io(&self, ino: u64, access: Access) -> Result<Option<IoGuard>, Error> {
         match self.cache() {
             Some(cache) => cache.io(ino, access, false).await.map(Some),
             None => Ok(None),
@@ -144,7 +144,7 @@ impl Client {
         }
     }
 
-    /// After a change of the objects that did not go through the write-back buffers.
+    /// Drops the cached size, after a change of the objects that did not go through the write-back buffers.
     fn forget_size(&self, ino: u64) {
         self.cache().inspect(|cache| cache.state().set_extent(ino, None));
     }
@@ -154,22 +154,22 @@ impl Client {
         caller.operation.sequence | if self.cache().is_some() { CACHING_HANDLE } else { 0 }
     }
 
-    /// The caller of a request of the mount: the kernel's number of the request names the change, so a request that is
-    /// delivered again after a restart of this daemon is known again.
+    /// The caller of a FUSE request. The kernel's request number identifies the change, so a request that is delivered
+    /// again after a restart of this daemon is recognised.
     pub(crate) fn mounted(&self, header: &fuse::Header) -> Caller {
         let sequence = header.unique & !fuse::abi::UNIQUE_RESEND;
         let operation = Operation { node: self.peers.local().0, source: self.peers.incarnation(), sequence };
         Caller { uid: header.uid, gid: header.gid, operation }
     }
 
-    /// A caller of the daemon's own.
+    /// The caller for a request that the daemon makes itself, with a new operation id.
     pub fn caller(&self, uid: u32, gid: u32) -> Caller {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         let operation = Operation { node: self.peers.local().0, source: !self.peers.incarnation(), sequence };
         Caller { uid, gid, operation }
     }
 
-    /// The name of an open file at the metadata server.
+    /// The metadata server's identifier of an open file.
     pub fn handle(&self, ino: u64, handle: u64) -> Handle {
         Handle { ino, node: self.peers.local().0, incarnation: self.peers.incarnation(), handle }
     }
@@ -178,7 +178,7 @@ impl Client {
     ///
     /// # Errors
     /// The server's errno, or it cannot be reached.
-    pub async fn ask(&self, verb: MetaVerb) -> Result<MetaReply, Error> {
+    pub async fn ask(&self, verb: NamespaceOp) -> Result<MetaReply, Error> {
         Ok(self.call(idempotent(verb)).await?.reply)
     }
 
@@ -186,7 +186,7 @@ impl Client {
     ///
     /// # Errors
     /// The server's errno, or it cannot be reached.
-    pub async fn change(&self, caller: Caller, verb: MetaVerb) -> Result<MetaReply, Error> {
+    pub async fn change(&self, caller: Caller, verb: NamespaceOp) -> Result<MetaReply, Error> {
         Ok(self.call(once(caller, verb)).await?.reply)
     }
 
@@ -218,7 +218,7 @@ impl Client {
 
     /// The regular file `ino` as the metadata server has it now.
     async fn fetch(&self, ino: u64) -> Result<File, Error> {
-        File::of(&self.call(idempotent(MetaVerb::Getattr(ino))).await?)
+        File::of(&self.call(idempotent(NamespaceOp::Getattr(ino))).await?)
     }
 
     /// Where the bytes of the regular file `ino` lie.
@@ -231,7 +231,7 @@ impl Client {
 
     /// The lock for a truncation. It is taken before any other call, so that none of them needs the server: the kernel writes
     /// back no page meanwhile, and a revocation may be waiting for one.
-    pub(crate) async fn io_alone(&self, ino: u64) -> Result<Option<Io>, Error> {
+    pub(crate) async fn io_alone(&self, ino: u64) -> Result<Option<IoGuard>, Error> {
         match self.cache() {
             Some(cache) => Box::pin(cache.io_alone(self, ino)).await,
             None => Ok(None),
@@ -243,7 +243,7 @@ impl Client {
         &self,
         caller: Caller,
         ino: u64,
-        held: Option<&Io>,
+        held: Option<&IoGuard>,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         let handle = self.handle(ino, self.handle_number(caller));
@@ -275,7 +275,7 @@ impl Drop for ReleaseOnDrop<'_> {
     }
 }
 
-/// Whether the metadata server did not execute a request. If so, it returns after a pause.
+/// Whether a request must be sent again because the metadata server did not execute it. Pauses before it returns true.
 pub(crate) async fn must_retry<T>(result: &Result<T, Error>) -> bool {
     let failed =
         matches!(result, Err(Error::Down { .. } | Error::Unreachable { .. } | Error::Errno(Errno::IO)));
@@ -285,10 +285,10 @@ pub(crate) async fn must_retry<T>(result: &Result<T, Error>) -> bool {
     failed
 }
 
-pub(crate) fn idempotent(verb: MetaVerb) -> MetadataCall {
+pub(crate) fn idempotent(verb: NamespaceOp) -> MetadataCall {
     MetadataCall::Namespace(MetaRequest { verb: Some(verb), ..MetaRequest::default() })
 }
 
-pub(crate) fn once(Caller { uid, gid, operation }: Caller, verb: MetaVerb) -> MetadataCall {
+pub(crate) fn once(Caller { uid, gid, operation }: Caller, verb: NamespaceOp) -> MetadataCall {
     MetadataCall::Namespace(MetaRequest { operation: Some(operation), uid, gid, verb: Some(verb) })
 }

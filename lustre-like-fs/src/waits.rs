@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 pub const SLOW: Duration = Duration::from_secs(30);
-/// The most that a report lists.
+/// The most slow requests that a report lists.
 const REPORTED_MAX: usize = 32;
 const PATH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -22,9 +22,9 @@ struct Wait {
     since: Instant,
 }
 
-struct Listed<'a>(&'a Waits, usize);
+struct SlowWaitGuard<'a>(&'a Waits, usize);
 
-impl Drop for Listed<'_> {
+impl Drop for SlowWaitGuard<'_> {
     fn drop(&mut self) {
         self.0.0.lock().remove(self.1);
     }
@@ -56,7 +56,7 @@ impl Peers {
             let mut waits = self.waits.0.lock();
             let is_first = waits.len() < REPORTED_MAX
                 && !waits.iter().any(|(_, wait)| (wait.ino, &wait.what) == (ino, &what));
-            (Listed(&self.waits, waits.insert(Wait { ino, what: what.clone(), since })), is_first)
+            (SlowWaitGuard(&self.waits, waits.insert(Wait { ino, what: what.clone(), since })), is_first)
         };
         if is_first {
             self.transport.spawn(self.clone().log_wait(ino, what));

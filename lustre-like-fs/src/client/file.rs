@@ -55,7 +55,7 @@ impl File {
         })
     }
 
-    /// `None` if it is a hole.
+    /// The object of this stripe; `None` if it is a hole.
     pub fn object(&self, stripe: u32) -> Option<ObjectRef> {
         self.map.get(stripe).map(|object| object.reference(self.attr.ino))
     }
@@ -70,7 +70,7 @@ impl File {
 #[derive(Default)]
 pub struct FileCache {
     files: Mutex<HashMap<u64, Arc<File>>>,
-    /// The current copies of the objects for which the inode's list has failed.
+    /// Where objects are now, for those that were not found on the nodes that the inode lists.
     moved: Mutex<HashMap<ObjectId, Vec<NodeId>>>,
 }
 
@@ -103,20 +103,20 @@ pub(super) struct ObjectIo<'a> {
     /// The part of the exposed buffer that a remote server may use for the data.
     pub buffer: Option<Range<usize>>,
     pub exposure: &'a Exposure<'a>,
-    /// Start with a later copy.
+    /// How many copies to skip before the first attempt.
     pub skip: usize,
 }
 
 /// The node that has served a request, and its reply.
-pub(super) type Served = (NodeId, ObjectResponse, Bytes);
+pub(super) type ServedReply = (NodeId, ObjectResponse, Bytes);
 
 /// One attempt at each of the `known` copies.
-struct Round {
+struct CopyAttempts {
     known: Vec<NodeId>,
     failures: Vec<Failure>,
 }
 
-impl Round {
+impl CopyAttempts {
     fn has_damage(&self) -> bool {
         self.failures.iter().any(|failure| matches!(failure, Failure::Damage(..)))
     }
@@ -139,7 +139,7 @@ impl Client {
     }
 
     /// Calls the servers of one object until one serves. An errno in the response is an error.
-    pub(super) async fn call_object(&self, file: &File, io: ObjectIo<'_>) -> Result<Served, Error> {
+    pub(super) async fn call_object(&self, file: &File, io: ObjectIo<'_>) -> Result<ServedReply, Error> {
         match self.call_copies(file, &io).await? {
             Ok(reply) => Ok(reply),
             Err(round) => tokio::select! {
@@ -151,9 +151,13 @@ impl Client {
     }
 
     /// Tries the copies that are known. The outer error is final.
-    async fn call_copies(&self, file: &File, io: &ObjectIo<'_>) -> Result<Result<Served, Round>, Error> {
+    async fn call_copies(
+        &self,
+        file: &File,
+        io: &ObjectIo<'_>,
+    ) -> Result<Result<ServedReply, CopyAttempts>, Error> {
         let (object, call) = (io.request.object, io.request.call.as_ref().ok_or(Errno::INVAL)?);
-        let mut round = Round { known: self.copies_of(file, object.stripe), failures: Vec::new() };
+        let mut round = CopyAttempts { known: self.copies_of(file, object.stripe), failures: Vec::new() };
         let mut nodes = round.known.clone();
         // While the file is written, only the primary shows the writes in order.
         if call.is_read_only() && !file.map.stale {
@@ -196,14 +200,20 @@ impl Client {
         Ok(Err(round))
     }
 
-    /// After a round in vain: follows the copies, has damage repaired, and waits for stores that are expected back.
-    async fn call_again(&self, file: &File, io: &ObjectIo<'_>, mut round: Round) -> Result<Served, Error> {
+    /// Retries after every known copy has failed: follows moved copies, has damage repaired, and waits for stores that are
+    /// expected back.
+    async fn call_again(
+        &self,
+        file: &File,
+        io: &ObjectIo<'_>,
+        mut round: CopyAttempts,
+    ) -> Result<ServedReply, Error> {
         let (object, mut backoff, started, mut has_repaired) =
             (io.request.object, BACKOFF[0], Instant::now(), false);
         loop {
             let placement = self.locate(object).await?;
             if placement.current.is_empty() {
-                // It was never written, and has been dropped.
+                // The object was never written and has been dropped, so it reads as a hole.
                 let is_hole = io
                     .request
                     .call
@@ -256,7 +266,7 @@ impl Client {
     async fn locate(&self, object: ObjectRef) -> Result<Placement, Error> {
         let ask = || self.peers.placement(PlacementRequest { object, ..PlacementRequest::default() });
         let mut placement = ask().await?;
-        // Another request of this node may have assigned it a moment ago.
+        // Another request of this node may have assigned the object a moment ago.
         if let Some(cache) = self.cache().filter(|_| placement.current.is_empty()) {
             cache.flush().await?;
             placement = ask().await?;

@@ -4,7 +4,7 @@ use super::{Call, Migrate, Nodes, QuotaOf, Request, Response, Stats};
 use crate::admin::{self, Depth};
 use crate::mount::Mount;
 use crate::quota::{Kind, Quota, Subject};
-use crate::wire::{MetaVerb, SetPattern};
+use crate::wire::{NamespaceOp, SetPattern};
 use crate::{Client, Error, Servers};
 use base::NodeId;
 use rustix::io::Errno;
@@ -52,7 +52,7 @@ impl Files {
             Call::Admin(request) if is_owner => response.admin = self.client.administer(request).await?,
             Call::Admin(request) if is_public(&request) => {
                 response.admin = self.client.administer(request).await?;
-                // They name other users' files.
+                // The problems name other users' files.
                 response.admin.findings.problems.clear();
             }
             Call::Copies(path) => {
@@ -153,7 +153,7 @@ impl Files {
             (None, _) => Ok(()),
             (Some(pattern), Some(place)) => client.restripe(place, pattern).await,
             (pattern, None) => client
-                .change(client.caller(0, 0), MetaVerb::SetPattern(SetPattern { ino, pattern }))
+                .change(client.caller(0, 0), NamespaceOp::SetPattern(SetPattern { ino, pattern }))
                 .await
                 .map(drop),
         }
@@ -166,7 +166,7 @@ fn supplementary_groups(pid: i32) -> BTreeSet<u32> {
     groups.split_whitespace().filter_map(|gid| gid.parse().ok()).collect()
 }
 
-/// Whether any user may send it.
+/// Whether any user may send this request.
 fn is_public(request: &admin::Request) -> bool {
     match &request.call {
         Some(admin::Call::Survey(survey)) => survey.depth() == Depth::Count,

@@ -18,13 +18,13 @@ pub type BatchNumber = u64;
 
 pub struct Overlay<S> {
     applied: S,
-    /// Oldest first.
-    groups: VecDeque<Group>,
+    /// The uncommitted batches, merged into log entries, oldest first.
+    groups: VecDeque<PendingEntry>,
     last: BatchNumber,
 }
 
 #[derive(Default)]
-struct Group {
+struct PendingEntry {
     rows: Batch,
     bytes: usize,
     last: BatchNumber,
@@ -51,7 +51,7 @@ impl<S> Overlay<S> {
         Some((&group.rows, group.last))
     }
 
-    /// That entry has been applied.
+    /// Drops the proposed entry, which the log has applied.
     pub fn applied(&mut self) {
         self.groups.pop_front();
     }

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 /// A client that takes longer to give its credit back keeps it.
 const ANSWER_WAIT: Duration = Duration::from_secs(5);
-/// Between two settlements, since each has all clients send what they buffer.
+/// The least time between two settlements, since each makes all clients send what they buffer.
 const SETTLE_PAUSE: Duration = Duration::from_millis(100);
 const FILES_PER_PAGE: usize = 256;
 
@@ -40,10 +40,10 @@ pub struct Quotas {
     tree_finished: Notify,
 }
 
-/// What the limits on an owner leave.
-struct Room {
+/// How much more an owner may use within its limits.
+struct QuotaHeadroom {
     subjects: Vec<Subject>,
-    /// By the recorded usage.
+    /// The upper bound, from the recorded usage alone.
     at_most: Usage,
     at_least: Usage,
 }
@@ -86,7 +86,7 @@ impl MetadataServer {
         let (mut ledger, mut has_settled) = (self.quotas.ledger.lock().await, false);
         loop {
             if let Some(settled_at) = ledger.settled_at {
-                let (now, Room { subjects, at_most, at_least }) =
+                let (now, QuotaHeadroom { subjects, at_most, at_least }) =
                     (steady_now(), self.room(&ledger, reserve)?);
                 if let Some(credit) = ledger.grant(now, client, &subjects, at_least, reserve.needed) {
                     let round = self.quotas.round.load(SeqCst);
@@ -105,10 +105,10 @@ impl MetadataServer {
         }
     }
 
-    fn room(&self, ledger: &Ledger, reserve: Reserve) -> Result<Room, Error> {
+    fn room(&self, ledger: &Ledger, reserve: Reserve) -> Result<QuotaHeadroom, Error> {
         self.namespace(|namespace| {
             let mut room =
-                Room { subjects: Vec::new(), at_most: Usage::UNLIMITED, at_least: Usage::UNLIMITED };
+                QuotaHeadroom { subjects: Vec::new(), at_most: Usage::UNLIMITED, at_least: Usage::UNLIMITED };
             for subject in namespace.subjects_of(reserve.owner) {
                 let Some(QuotaRecord { limits, .. }) = namespace.index.quotas.get(&subject) else { continue };
                 let mut recorded = namespace.recorded_usage(subject);
@@ -232,7 +232,7 @@ impl MetadataServer {
             })? {
                 return Ok(());
             }
-            // This leader may have stopped.
+            // Wait with a timeout: this leader may have stopped.
             let _ = timeout(ANSWER_WAIT, finished).await;
         }
     }

@@ -3,14 +3,16 @@
 //! A closed file's copies are synced and have their versions. So only the files that were being written need a look, unless
 //! the store is new or has been rolled back.
 
-use super::copies::Answers;
+use super::copies::StoreReplies;
 use super::namespace::Copies;
 use super::record::{self, Inode, NodeRecord, ObjectHistory};
 use super::server::MetadataServer;
 use super::store::Batch;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{ClientId, FORMAT, ObjectCall, ObjectId, ObjectState, Registration, Stamp, Standing};
+use crate::rpc::{
+    ClientId, FORMAT, ObjectCall, ObjectId, ObjectState, Registration, RegistrationStatus, Stamp,
+};
 use base::NodeId;
 use prost::Message;
 use rustix::io::Errno;
@@ -21,20 +23,24 @@ const FILES_PER_PAGE: usize = 256;
 
 /// What has happened to a store since it last served.
 #[derive(Clone, Copy)]
-struct Absence {
+struct StoreRestart {
     node: NodeId,
-    /// Under which it answers now.
+    /// The `run` of the store's new registration.
     run: u64,
     /// Synced writes may be gone.
     is_rolled_back: bool,
     /// Unsynced writes may be gone.
     has_lost_writes: bool,
-    /// It had synced everything when it stopped.
+    /// The store had synced everything when it stopped.
     is_clean: bool,
 }
 
 impl MetadataServer {
-    pub(super) async fn register(&self, from: ClientId, new: Registration) -> Result<Standing, Error> {
+    pub(super) async fn register(
+        &self,
+        from: ClientId,
+        new: Registration,
+    ) -> Result<RegistrationStatus, Error> {
         self.require_alive(from)?;
         if new.store != 0 && new.format.max(2) < self.format()? {
             tracing::error!(node = %from.node, "its object store is refused: the filesystem has format {FORMAT}; upgrade that node");
@@ -45,7 +51,7 @@ impl MetadataServer {
         // Of two servers that have crashed, the second must see the first as running.
         let turn = if is_quick { None } else { Some(self.placements.registering.lock().await) };
         let old = record()?;
-        // It may have been overtaken, or the node's clock was set back.
+        // A smaller run means that this request was overtaken, or that the node's clock was set back.
         if new.run < old.run
             && new.run != 0
             && self.identify(from.node).await?.is_none_or(|now| now.run != new.run)
@@ -63,7 +69,7 @@ impl MetadataServer {
         self.namespace(|namespace| {
             let old = namespace.node(from.node);
             if old.registered != from.incarnation || old.has_failed || is_rolled_back {
-                // Its copies of these may have become shorter than their recorded sizes.
+                // The store's copies of unsynced files may have become shorter than their recorded sizes.
                 namespace.index.closed.extend(namespace.index.unsynced.all());
             }
             namespace.put_node(from.node, registered(old, &new, from, is_rolled_back))
@@ -106,7 +112,7 @@ impl MetadataServer {
     ) -> Result<(), Error> {
         let (node, has_restarted) = (from.node, old.registered != from.incarnation);
         let is_replaced = ![0, old.store].contains(&new.store);
-        // A server that tells nothing may have lost anything.
+        // A server that reports no format or no store may have lost anything.
         let was_dirty = new.was_dirty || new.format == 0 || new.store == 0;
         let has_lost_writes = (has_restarted && was_dirty)
             || new.has_lost_writes
@@ -120,7 +126,7 @@ impl MetadataServer {
         if is_rolled_back {
             tracing::error!(%node, "its object store has returned with older contents; the copies that are out of date serve nothing");
         }
-        // What format 2 has left has no versions that could tell.
+        // Copies from format 2 have no versions that could show a rollback.
         if is_replaced || (is_rolled_back && new.generation == 0) {
             self.mark_all_on(node).await?;
         }
@@ -128,7 +134,7 @@ impl MetadataServer {
             self.trust_again(node)?;
         }
         let is_clean = !has_lost_writes && !old.has_failed;
-        let absence = Absence { node, run: new.run, is_rolled_back, has_lost_writes, is_clean };
+        let absence = StoreRestart { node, run: new.run, is_rolled_back, has_lost_writes, is_clean };
         let (inos, mut running) =
             (self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?, BTreeMap::new());
         running.insert(node, new.run != 0 && !new.has_failed);
@@ -147,9 +153,9 @@ impl MetadataServer {
     async fn look_at(
         &self,
         objects: &[Copies],
-        absence: Absence,
+        absence: StoreRestart,
         running: &mut BTreeMap<NodeId, bool>,
-    ) -> Result<Answers, Error> {
+    ) -> Result<StoreReplies, Error> {
         let mut asked = Vec::new();
         for copies in objects {
             for &node in &copies.current {
@@ -162,8 +168,14 @@ impl MetadataServer {
         self.ask_stores(asked, Some((absence.node, absence.run)), ObjectCall::Stat).await
     }
 
-    /// Every copy has all synced data. So the returning one stays if no other runs, and that is looked at when it returns.
-    async fn review_object(&self, copies: &Copies, absence: Absence, answers: &Answers) -> Result<(), Error> {
+    /// Decides whether a returning store's copy stays current. Every copy has all synced data, so it stays if no other
+    /// copy's server runs; those are checked when they return.
+    async fn review_object(
+        &self,
+        copies: &Copies,
+        absence: StoreRestart,
+        answers: &StoreReplies,
+    ) -> Result<(), Error> {
         let (object, node) = (ObjectId::from(copies.object), absence.node);
         let history = self.namespace(|namespace| namespace.history(object))?;
         let stamp = |node: NodeId| -> Option<Stamp> {
@@ -201,7 +213,8 @@ impl MetadataServer {
             namespace.update_history(object, |history| {
                 history.losses += u64::from(absence.has_lost_writes);
                 history.is_contested = is_shared;
-                // Nothing tells whether the last copy has what was synced since its version. So it gets one that it has not.
+                // The last copy may lack what was synced since its version. So the object gets a version that this copy
+                // does not have.
                 if absence.is_rolled_back {
                     history.former_version = history.former_version.or(Some(history.version));
                     history.version = (history.version + 1).max(now_ns().unsigned_abs());
@@ -215,7 +228,7 @@ impl MetadataServer {
         })
     }
 
-    /// The store that a rolled-back one had replaced is back.
+    /// Undoes a rollback's effects when the original store, which an older snapshot had replaced, is back.
     fn trust_again(&self, node: NodeId) -> Result<(), Error> {
         self.namespace(|namespace| {
             for object in namespace.index.damaged.keys().copied().collect::<Vec<_>>() {
@@ -250,7 +263,8 @@ impl MetadataServer {
         })
     }
 
-    /// The node has no placement yet, and one that names too many copies does the others no harm.
+    /// Marks all copies on `node` stale, without invalidating placements: the node has none yet, and one that names too
+    /// many copies does the other nodes no harm.
     async fn mark_all_on(&self, node: NodeId) -> Result<(), Error> {
         let mut next = 0;
         while let Some(inodes) = self.next_inodes(&mut next).await? {
@@ -262,7 +276,8 @@ impl MetadataServer {
         Ok(())
     }
 
-    /// It asks, because after a power cut the view shows nodes as UP that are not.
+    /// Whether the node still runs the store that it registered. Asks the node, because after a power cut the view shows
+    /// nodes as UP that are not.
     async fn runs_as_registered(&self, node: NodeId) -> Result<bool, Error> {
         let Some(found) = self.identify(node).await? else { return Ok(false) };
         let record = self.namespace(|namespace| Ok(namespace.node(node)))?;

@@ -4,7 +4,7 @@ use super::record::NodeRecord;
 use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::error::Error;
-use crate::rpc::{ClientId, Report, Standing};
+use crate::rpc::{ClientId, RegistrationStatus, Report};
 use crate::wire::Space;
 use base::NodeId;
 use parking_lot::Mutex;
@@ -19,14 +19,14 @@ const VALID: Duration = Duration::from_secs(30);
 const FULL_BYTES: [u64; 2] = [16 << 20, 1 << 30];
 
 #[derive(Default)]
-pub struct Reports(Mutex<BTreeMap<NodeId, Heard>>);
+pub struct Reports(Mutex<BTreeMap<NodeId, NodeReports>>);
 
 #[derive(Default)]
-struct Heard {
+struct NodeReports {
     report: Option<(Instant, Report)>,
     /// The stores that this node has accused, and when.
     accused: BTreeMap<NodeId, Instant>,
-    /// Its store was taken out of service because of its paths to these.
+    /// The nodes that this node could not reach, for which its store was taken out of service.
     must_reach: BTreeSet<NodeId>,
 }
 
@@ -50,7 +50,7 @@ impl Reports {
             .map(|(_, report)| report.clone())
     }
 
-    /// As last heard.
+    /// The store's space, as last reported.
     pub fn space(&self, node: NodeId) -> Option<Space> {
         self.0.lock().get(&node)?.report.as_ref()?.1.space
     }
@@ -63,7 +63,7 @@ impl Reports {
         self.0.lock().get(&node).map(|heard| heard.must_reach.iter().copied().collect()).unwrap_or_default()
     }
 
-    /// True if that makes the store full, or no longer.
+    /// Records the store's space. True if it has become full, or is full no longer.
     pub fn set_space(&self, node: NodeId, space: Space) -> bool {
         let was_full = self.is_full(node);
         let mut heard = self.0.lock();
@@ -79,7 +79,7 @@ impl Reports {
 }
 
 impl MetadataServer {
-    pub(super) fn report(&self, from: ClientId, report: Report) -> Result<Standing, Error> {
+    pub(super) fn report(&self, from: ClientId, report: Report) -> Result<RegistrationStatus, Error> {
         self.require_alive(from)?;
         let (run, was_full) = (report.run, self.reports.is_full(from.node));
         self.note_generation(from.node, run, report.generation)?;
@@ -99,12 +99,12 @@ impl MetadataServer {
         })
     }
 
-    pub(super) fn standing(&self, from: ClientId, run: u64) -> Result<Standing, Error> {
+    pub(super) fn standing(&self, from: ClientId, run: u64) -> Result<RegistrationStatus, Error> {
         let record = self.namespace(|namespace| Ok(namespace.node(from.node)))?;
         if !record.has_failed {
             self.reports.0.lock().entry(from.node).and_modify(|heard| heard.must_reach.clear());
         }
-        Ok(Standing {
+        Ok(RegistrationStatus {
             format: self.format()?,
             generation: record.generation,
             must_register: (record.run, record.registered) != (run, from.incarnation)

@@ -1,11 +1,11 @@
 //! Listing a directory. A listing leaves out the names that came after its start, so it ends whatever is created meanwhile.
 
-use super::{Answer, Shared, Task, fuse_attr};
+use super::{Answer, MountState, Task, fuse_attr};
 use crate::cache::now;
 use crate::client::idempotent;
 use crate::mds::record::DIRECTORY;
 use crate::rpc::KERNEL_VALID;
-use crate::wire::{Entry, MetaVerb, Place, Readdir};
+use crate::wire::{Entry, EntryName, NamespaceOp, Readdir};
 use fuse::{DirBuffer, EntryOut, FileType, open_flags};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -29,7 +29,7 @@ impl Listings {
         self.0.lock().remove(&handle);
     }
 
-    /// `next_cookie` is the directory's; 0 from a leader of format 2.
+    /// The cookie at which a listing ends. `next_cookie` is the directory's; 0 from a leader of format 2.
     fn limit(&self, handle: u64, offset: u64, next_cookie: u64) -> u64 {
         let (mut limits, limit) = (self.0.lock(), if next_cookie == 0 { u64::MAX } else { next_cookie });
         // An earlier build opened all directories as handle 0.
@@ -41,7 +41,7 @@ impl Listings {
     }
 }
 
-impl Shared {
+impl MountState {
     pub(super) fn directory_flags(&self, ino: u64) -> u32 {
         let state = self.client.cache().and_then(|cache| cache.state_for_kernel());
         let cacheable = state.map(|mut state| state.open(ino)).unwrap_or_default();
@@ -55,7 +55,7 @@ impl Task {
         let ino = self.header.nodeid;
         let after = if offset < PARENT_COOKIE { 0 } else { offset };
         let limit = (size / ENTRY_BYTES_MIN[usize::from(plus)]).clamp(1, NAMES_MAX);
-        let call = idempotent(MetaVerb::Readdir(Readdir { ino, after, limit }));
+        let call = idempotent(NamespaceOp::Readdir(Readdir { ino, after, limit }));
         let response = match self.client().cache() {
             Some(cache) => cache.call(&call, plus).await?,
             None => self.client().call(call).await?,
@@ -64,7 +64,7 @@ impl Task {
             (response.reply, self.mount.listings.limit(handle, offset, response.names.added));
         if offset >= PARENT_COOKIE && listing.entries.first().is_none_or(|first| first.cookie >= end) {
             self.mount.listings.end(handle);
-            // The kernel is about to take what it has cached for complete.
+            // At the end of the listing the kernel treats its cached listing as complete.
             if let Some(cache) = self.client().cache().filter(|_| !listing.entries.is_empty()) {
                 let _ = cache.notifier().invalidate_listing(ino);
             }
@@ -89,12 +89,13 @@ impl Task {
         Ok(Box::new(move |reply| reply.directory(&buffer)))
     }
 
-    /// With node id 0, which tells the kernel nothing, unless both the name and the attributes are cached.
+    /// An entry for READDIRPLUS. It has node id 0, which the kernel ignores, unless both the name and the attributes are
+    /// cached.
     fn listed_entry(&self, entry: &Entry) -> EntryOut {
         let cached = || {
             let mut state =
                 self.client().cache().filter(|_| entry.cookie > PARENT_COOKIE)?.state_for_kernel()?;
-            let (now, place) = (now(), Place { parent: self.header.nodeid, name: entry.name.clone() });
+            let (now, place) = (now(), EntryName { parent: self.header.nodeid, name: entry.name.clone() });
             let attr = state.give_attributes(now.steady, entry.ino)?;
             let entry_valid =
                 Some(state.give_name(now, &place, entry.ino)).filter(|valid| !valid.is_zero())?;

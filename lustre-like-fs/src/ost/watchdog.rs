@@ -24,17 +24,17 @@ pub enum Trouble {
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Kind {
-    /// It may only reach the page cache, so its end proves nothing.
+    /// A read or write. It may only reach the page cache, so its end does not prove that the disk works.
     Transfer,
-    /// It may take as long as there is data to write back, or to free.
+    /// A call that may take as long as there is data to write back, or to free.
     Long,
-    /// The same, and its end proves that the disk works.
+    /// Like `Long`, but its end proves that the disk works.
     Sync,
 }
 
 #[derive(Default)]
-struct Calls {
-    /// With the tick of their start.
+struct RunningSyscalls {
+    /// Each call's kind, and the tick at which it started.
     running: Slab<(Kind, u64)>,
     tick: u64,
     last_progress: u64,
@@ -42,7 +42,7 @@ struct Calls {
 
 #[derive(Default)]
 pub struct Watchdog {
-    calls: Mutex<Calls>,
+    calls: Mutex<RunningSyscalls>,
     /// The first failed sync since [`Watchdog::take_failure`].
     failure: watch::Sender<Option<Errno>>,
     /// Records a failure for the next daemon. Blocks.
@@ -50,12 +50,12 @@ pub struct Watchdog {
 }
 
 /// A call that is under way. It must live until the call has ended, also if no future waits for it any more.
-pub struct Running {
+pub struct SyscallGuard {
     watchdog: Arc<Watchdog>,
     key: usize,
 }
 
-impl Drop for Running {
+impl Drop for SyscallGuard {
     fn drop(&mut self) {
         let mut calls = self.watchdog.calls.lock();
         if calls.running.remove(self.key).0 == Kind::Sync {
@@ -65,12 +65,12 @@ impl Drop for Running {
 }
 
 impl Watchdog {
-    pub fn begin(self: &Arc<Self>, kind: Kind) -> Running {
+    pub fn begin(self: &Arc<Self>, kind: Kind) -> SyscallGuard {
         let calls = &mut *self.calls.lock();
-        Running { watchdog: self.clone(), key: calls.running.insert((kind, calls.tick)) }
+        SyscallGuard { watchdog: self.clone(), key: calls.running.insert((kind, calls.tick)) }
     }
 
-    /// Blocks.
+    /// Records a failed sync. Blocks.
     pub fn fail(&self, errno: Errno) {
         self.failure.send_modify(|failure| *failure = failure.or(Some(errno)));
         self.on_failure.get().inspect(|record| record());

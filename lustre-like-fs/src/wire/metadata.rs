@@ -6,7 +6,7 @@ use crate::layout::{Layout, Pattern};
 /// A request to the metadata server.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MetaRequest {
-    /// Which change this is; unset for questions.
+    /// The id of the change; unset for read-only requests.
     #[prost(message, optional, tag = "1")]
     pub operation: Option<Operation>,
     /// The caller's user.
@@ -15,20 +15,20 @@ pub struct MetaRequest {
     /// The caller's group.
     #[prost(uint32, tag = "3")]
     pub gid: u32,
-    /// What is asked.
+    /// The requested operation.
     #[prost(
-        oneof = "MetaVerb",
+        oneof = "NamespaceOp",
         tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
     )]
-    pub verb: Option<MetaVerb>,
+    pub verb: Option<NamespaceOp>,
 }
 
-/// What can be asked of the metadata server.
+/// An operation on names, attributes or handles.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum MetaVerb {
+pub enum NamespaceOp {
     /// The inode behind a name.
     #[prost(message, tag = "4")]
-    Lookup(Place),
+    Lookup(EntryName),
     /// The attributes (and layout) of an inode.
     #[prost(uint64, tag = "5")]
     Getattr(u64),
@@ -43,10 +43,10 @@ pub enum MetaVerb {
     Create(Create),
     /// Remove a name that is no directory.
     #[prost(message, tag = "9")]
-    Unlink(Place),
+    Unlink(EntryName),
     /// Remove an empty directory.
     #[prost(message, tag = "10")]
-    Rmdir(Place),
+    Rmdir(EntryName),
     /// Move a name.
     #[prost(message, tag = "11")]
     Rename(Rename),
@@ -67,13 +67,13 @@ pub enum MetaVerb {
     Setxattr(Setxattr),
     /// The value of an extended attribute.
     #[prost(message, tag = "17")]
-    Getxattr(Place),
+    Getxattr(EntryName),
     /// The names of extended attributes, each ended by a zero byte.
     #[prost(uint64, tag = "18")]
     Listxattr(u64),
     /// Remove an extended attribute.
     #[prost(message, tag = "19")]
-    Removexattr(Place),
+    Removexattr(EntryName),
     /// Reply when everything answered so far is on disk.
     #[prost(message, tag = "20")]
     Sync(()),
@@ -87,7 +87,7 @@ pub enum MetaVerb {
 
 /// A name in a directory (or of an extended attribute of an inode).
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
-pub struct Place {
+pub struct EntryName {
     /// The directory (or inode).
     #[prost(uint64, tag = "1")]
     pub parent: u64,
@@ -99,7 +99,7 @@ pub struct Place {
 /// A time to be set.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct SetTime {
-    /// The server's now; `at` does not count.
+    /// Use the server's current time, and ignore `at`.
     #[prost(bool, tag = "1")]
     pub now: bool,
     /// Nanoseconds since 1970.
@@ -133,19 +133,19 @@ pub struct Setattr {
     pub mtime: Option<SetTime>,
 }
 
-/// What to make.
+/// The arguments of create, mkdir, mknod and symlink.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Create {
-    /// Where.
+    /// The new name.
     #[prost(message, optional, tag = "1")]
-    pub place: Option<Place>,
+    pub place: Option<EntryName>,
     /// Kind and permission bits, the umask already taken off.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
-    /// Of a device.
+    /// The device number of a device node.
     #[prost(uint32, tag = "3")]
     pub rdev: u32,
-    /// Of a symbolic link.
+    /// The target of a symbolic link.
     #[prost(bytes = "vec", tag = "4")]
     pub target: Vec<u8>,
     /// Open it under this handle as well.
@@ -165,23 +165,23 @@ pub struct Handle {
     /// The node where it is open.
     #[prost(uint32, tag = "2")]
     pub node: u32,
-    /// The life of that node: the handle ends with it.
+    /// The incarnation of that node: the handle ends with it.
     #[prost(fixed64, tag = "3")]
     pub incarnation: u64,
-    /// The handle's number, unique in that life.
+    /// The handle's number, unique within that incarnation.
     #[prost(fixed64, tag = "4")]
     pub handle: u64,
 }
 
-/// From where to where.
+/// The arguments of a rename.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Rename {
     /// The old name.
     #[prost(message, optional, tag = "1")]
-    pub from: Option<Place>,
+    pub from: Option<EntryName>,
     /// The new name.
     #[prost(message, optional, tag = "2")]
-    pub to: Option<Place>,
+    pub to: Option<EntryName>,
     /// RENAME_NOREPLACE (1) or RENAME_EXCHANGE (2), as in renameat2(2).
     #[prost(uint32, tag = "3")]
     pub flags: u32,
@@ -195,10 +195,10 @@ pub struct Link {
     pub ino: u64,
     /// Its new name.
     #[prost(message, optional, tag = "2")]
-    pub to: Option<Place>,
+    pub to: Option<EntryName>,
 }
 
-/// Which names.
+/// A request for part of a directory's listing.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Readdir {
     /// The directory.
@@ -207,7 +207,7 @@ pub struct Readdir {
     /// Names after this cookie.
     #[prost(uint64, tag = "2")]
     pub after: u64,
-    /// At most so many.
+    /// The most names to return.
     #[prost(uint32, tag = "3")]
     pub limit: u32,
 }
@@ -217,7 +217,7 @@ pub struct Readdir {
 pub struct Setxattr {
     /// The inode and the attribute's name.
     #[prost(message, optional, tag = "1")]
-    pub place: Option<Place>,
+    pub place: Option<EntryName>,
     /// Its value.
     #[prost(bytes = "vec", tag = "2")]
     pub value: Vec<u8>,
@@ -246,7 +246,7 @@ pub struct Attr {
     /// Kind and permission bits.
     #[prost(uint32, tag = "2")]
     pub mode: u32,
-    /// Names.
+    /// The number of hard links.
     #[prost(uint32, tag = "3")]
     pub nlink: u32,
     /// Owner.
@@ -295,7 +295,7 @@ pub struct Entry {
 /// The metadata server's answer.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MetaReply {
-    /// 0, or why not.
+    /// 0 on success, or else the error number.
     #[prost(uint32, tag = "1")]
     pub errno: u32,
     /// The inode in question.

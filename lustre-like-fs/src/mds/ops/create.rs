@@ -4,8 +4,8 @@ use crate::error::Error;
 use crate::mds::change::{Change, named};
 use crate::mds::record::{self, DIRECTORY, Inode, KIND_MASK, REGULAR, SETGID, SYMLINK};
 use crate::mds::store::Store;
-use crate::rpc::{Make, ObjectMap};
-use crate::wire::{self, Create, MetaReply, MetaVerb};
+use crate::rpc::{MountCreate, ObjectMap};
+use crate::wire::{self, Create, MetaReply, NamespaceOp};
 use rustix::io::Errno;
 
 /// The longest target of a symbolic link (PATH_MAX without its end).
@@ -21,13 +21,13 @@ impl<S: Store> Change<'_, S> {
         self.create_with(create, None)
     }
 
-    /// The same for a mount: with a umask, inline data, and perhaps no name.
-    pub(crate) fn make(&mut self, make: &Make) -> Result<MetaReply, Error> {
-        let Some(MetaVerb::Create(create)) = &make.request.verb else { return Err(Errno::INVAL.into()) };
+    /// Creates an inode for a mount: with a umask, inline data, and perhaps no name.
+    pub(crate) fn make(&mut self, make: &MountCreate) -> Result<MetaReply, Error> {
+        let Some(NamespaceOp::Create(create)) = &make.request.verb else { return Err(Errno::INVAL.into()) };
         self.create_with(create, Some(make))
     }
 
-    fn create_with(&mut self, create: &Create, make: Option<&Make>) -> Result<MetaReply, Error> {
+    fn create_with(&mut self, create: &Create, make: Option<&MountCreate>) -> Result<MetaReply, Error> {
         let (place, unnamed) = (named(create.place.as_ref())?, make.is_some_and(|make| make.unnamed));
         let mut directory = self.directory(place.parent)?;
         if !unnamed && self.link_at(directory.ino, &place.name)?.is_some() {
@@ -45,11 +45,12 @@ impl<S: Store> Change<'_, S> {
             self.put(&directory);
         }
         if let Some(map) = &mut inode.objects {
-            // A chosen pattern places all of the data.
+            // A file with an explicit pattern keeps no data inline.
             map.inline.growable = make.is_some() && create.pattern.is_none() && directory.pattern.is_none();
             if let Some(handle) = &create.handle {
                 let handle = wire::Handle { ino: inode.ino, ..*handle };
-                // Saves the first write an RPC. A mount would have to flush it first.
+                // Assigning an object now saves the first write an RPC. Not for a mount, which would have to flush the
+                // assignment first.
                 if make.is_none() {
                     self.add_object(&mut inode, 0)?;
                 }
