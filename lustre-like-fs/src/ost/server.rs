@@ -2,7 +2,7 @@
 
 use super::append::Appends;
 use super::copies::{Copies, range_of};
-use super::object::Data;
+use super::object::ReadResult;
 use super::service::{Hooks, State};
 use super::store::Store;
 use super::{Fault, reconcile};
@@ -241,7 +241,7 @@ impl ObjectServer {
             None if room >= ONE_SIDED_BYTES_MIN && from == self.peers.local() => self.buffers.try_take(),
             None => None,
         };
-        let Data { buffer, range, checksums } =
+        let ReadResult { buffer, range, checksums } =
             object.read(wanted, buffer.unwrap_or_else(|| Buffer::heap(room))).await?;
         let mut response =
             ObjectResponse { length: range.len() as u64, checksums, ..ObjectResponse::default() };

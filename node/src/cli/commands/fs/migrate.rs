@@ -110,7 +110,7 @@ impl Walk<'_> {
                     path.parent().and_then(|parent| parent.metadata().ok()).zip(path.file_name())
             {
                 let entry =
-                    lustre_like_fs::wire::Place { parent: parent.ino(), name: name.as_bytes().into() };
+                    lustre_like_fs::wire::EntryName { parent: parent.ino(), name: name.as_bytes().into() };
                 if self.change(&path, stat.ino(), Some(entry))? {
                     self.done.push(path.symlink_metadata().map_or(stat.ino(), |now| now.ino()));
                 }
@@ -125,7 +125,7 @@ impl Walk<'_> {
         &mut self,
         path: &Path,
         ino: u64,
-        entry: Option<lustre_like_fs::wire::Place>,
+        entry: Option<lustre_like_fs::wire::EntryName>,
     ) -> Result<bool, Error> {
         let call = files::Call::Migrate(files::Migrate { ino, place: entry, ..self.change.clone() });
         let why = match try_call(self.sockets, call, &format!("migrating {path:?}"))? {
