@@ -209,11 +209,12 @@ fn reinstating_a_copy_that_has_missed_a_write_is_caught() {
     assert!((2..1_600).step_by(16).any(is_caught));
 }
 
-/// The power fails during an object's first write, which is too rare for a short sweep.
 #[test]
 fn requiring_an_object_that_only_one_copy_has_is_caught() {
-    assert!(run(3_668, Some(Canary::TrustsOneCopy)).is_err_and(|output| output.contains("does not heal")));
-    run(3_668, None).unwrap_or_else(|output| panic!("{output}"));
+    let is_caught = |seed| {
+        run(seed, Some(Canary::TrustsOneCopy)).is_err_and(|output| output.contains("first write fails"))
+    };
+    assert!((4..1_600).step_by(16).any(is_caught));
 }
 
 /// 47 and 111: a disk dies with the only good copy of a block. 2737: a read meets a disk that has just failed a sync.

@@ -126,9 +126,13 @@ pub async fn run(seed: u64) -> u64 {
     sleep(Duration::from_millis(world.below(20_000))).await;
     world.model.phase.send_replace(Phase::Stopping);
     within("the writers", until(async || world.model.is_idle())).await;
+    world.model.phase.send_replace(Phase::Stopped);
     run.check_the_end().await;
     if seed % 16 == 2 {
         within("a mistaken rollback", run.roll_back_by_mistake()).await;
+    }
+    if seed % 16 == 4 {
+        within("a first write", run.cut_power_during_first_write()).await;
     }
     run.remove_files().await;
     world.network.trace()
@@ -451,7 +455,9 @@ impl Run {
             };
             // Another current copy may have lost power before it had synced this block.
             let page = self.durable_block(node, object, block);
-            let is_shared = current.iter().any(|other| *other != node && self.durable_block(*other, object, block) == page);
+            let is_shared = current
+                .iter()
+                .any(|other| *other != node && self.durable_block(*other, object, block) == page);
             if !is_shared || !self.rotten.lock().insert((object, block)) {
                 continue;
             }

@@ -60,6 +60,8 @@ pub enum Phase {
     Setup,
     Running,
     Stopping,
+    /// A daemon that starts now runs no program.
+    Stopped,
 }
 
 pub struct Model {
@@ -108,7 +110,8 @@ fn bytes_of(value: Value, unit: u64) -> Vec<u8> {
 pub fn start(world: &Arc<World>, link: &Link, client: &Client) {
     let (world, client, link) = (world.clone(), client.clone(), link.clone());
     link.clone().spawn(async move {
-        world.model.phase.subscribe().wait_for(|phase| *phase != Phase::Setup).await.unwrap();
+        let is_due = |phase: &Phase| matches!(phase, Phase::Running | Phase::Stopping);
+        world.model.phase.subscribe().wait_for(is_due).await.unwrap();
         for (index, file) in
             world.model.files.lock().iter_mut().enumerate().filter(|(_, file)| file.node == link.node())
         {
