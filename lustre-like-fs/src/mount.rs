@@ -47,7 +47,7 @@ const KILL_CHECK: Duration = Duration::from_millis(200);
 const UNSEEN_CALLER_WAIT: Duration = Duration::from_secs(3);
 /// A revocation waits for read-ahead and write-back, so these must not queue behind requests that wait for locks.
 const BACKGROUND_MAX: u16 = 4_096;
-/// What reads and writes best have: one stripe.
+/// The preferred I/O size: one stripe.
 const BLOCK_BYTES: u32 = 1 << 20;
 const NANOS: i64 = 1_000_000_000;
 
@@ -75,20 +75,21 @@ pub fn mount_options() -> fuse::MountOptions {
     fuse::MountOptions { allow_other: true, default_permissions: true, ..fuse::MountOptions::default() }
 }
 
-/// Whether a mount with this agreement can be served. One from format 1 keeps its file locks in the kernel.
+/// Whether a mount with these negotiated FUSE parameters can be served. One from format 1 keeps its file locks in the
+/// kernel.
 pub fn can_serve(agreed: &fuse::Agreed) -> bool {
     agreed.flags & LOCK_FLAGS == LOCK_FLAGS
 }
 
 /// What a FUSE session serves. A node has one.
 pub struct Mount {
-    shared: Arc<Shared>,
+    shared: Arc<MountState>,
     runtime: Handle,
     in_use: SetOnce<()>,
     tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
 }
 
-struct Shared {
+struct MountState {
     client: Client,
     locks: Arc<Locks>,
     requests: Arc<Requests>,
@@ -107,13 +108,13 @@ impl Mount {
         Mount::with_processes(client, runtime, Arc::new(processes::SameNamespace))
     }
 
-    /// The same for a mount that was made in another pid namespace.
+    /// Like [`Mount::new`], for a mount that was made in another pid namespace.
     pub fn with_processes(client: Client, runtime: Handle, processes: Arc<dyn Processes>) -> Mount {
         let client = client.for_mount();
         let (locks, requests) =
             (Arc::new(Locks::new(client.clone())), Requests::new(client.options.buffers_per_pool()));
         let tasks = vec![runtime.spawn(locks.clone().take_over())].into();
-        let shared = Shared {
+        let shared = MountState {
             client,
             locks,
             requests,
@@ -245,7 +246,7 @@ impl Filesystem for Mount {
                 let is_quick = !is_large
                     && !matches!(operation, Operation::Read { size, .. } if size as usize > 8 * ONE_SIDED_BYTES_MIN);
                 let (mut work, _inside) =
-                    (Box::pin(task.run(operation, Owed(Some(reply)))), self.runtime.enter());
+                    (Box::pin(task.run(operation, PendingReply(Some(reply)))), self.runtime.enter());
                 if !is_quick || work.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
                     self.runtime.spawn(work);
                 }
@@ -254,17 +255,17 @@ impl Filesystem for Mount {
     }
 }
 
-/// The answer to a request that this daemon may not live to give: unless the task panics it is left to the next daemon,
-/// which the kernel asks again.
-struct Owed(Option<Reply>);
+/// The reply to a request that this daemon may not live to send. Unless the task panics, it is left to the next daemon,
+/// which gets the request again.
+struct PendingReply(Option<Reply>);
 
-impl Owed {
+impl PendingReply {
     fn take(mut self) -> Option<Reply> {
         self.0.take()
     }
 }
 
-impl Drop for Owed {
+impl Drop for PendingReply {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             std::mem::forget(self.0.take());
@@ -274,17 +275,17 @@ impl Drop for Owed {
 
 /// One request being answered.
 struct Task {
-    mount: Arc<Shared>,
+    mount: Arc<MountState>,
     caller: Caller,
     header: Header,
     slot: fuse::Slot,
     pending: Pending,
     clears_set_id: bool,
-    /// The inode and number of the handle that it has opened.
+    /// The inode and number of the handle that the request has opened.
     opened: OnceLock<(u64, u64)>,
 }
 
-/// What an operation ends with: the answer is sent, or an error is to be.
+/// The result of an operation: a function that sends the reply, or an error.
 type Answer = Result<Box<dyn FnOnce(Reply) + Send>, Error>;
 
 impl Task {
@@ -292,8 +293,8 @@ impl Task {
         &self.mount.client
     }
 
-    async fn run(self, operation: Operation, owed: Owed) {
-        // Nobody waits for these, or they end by themselves.
+    async fn run(self, operation: Operation, owed: PendingReply) {
+        // No process waits for these requests, or they end by themselves.
         let has_no_caller = matches!(
             operation,
             Operation::Release { .. } | Operation::Flush { .. } | Operation::Write { cached: true, .. }
@@ -361,7 +362,7 @@ impl Task {
         }
     }
 
-    /// The same for a request that can outlive its caller: a read-ahead, or the close at its exit.
+    /// Ends when the caller exits, for a request that can outlive it: a read-ahead, or the close at its exit.
     async fn caller_exits(&self) {
         let (processes, pid, started) = (&*self.mount.processes, self.header.pid, Instant::now());
         loop {
@@ -412,7 +413,7 @@ impl Task {
     }
 }
 
-/// What a slow request is called; `None` if it may wait for as long as it likes.
+/// The operation's name in reports of slow requests; `None` if it may wait without limit.
 fn name_of(operation: &Operation) -> Option<&'static str> {
     Some(match operation {
         Operation::SetLock { wait: true, .. } => return None,

@@ -61,7 +61,7 @@ impl Servers {
         Err(error)
     }
 
-    /// The same with options. A store that cannot be opened is no error here: it is logged and listed in
+    /// Like [`Servers::start`], with options. A store that cannot be opened is no error here: it is logged and listed in
     /// [`Servers::problems`], and other copies serve in its place.
     ///
     /// # Errors
@@ -111,8 +111,15 @@ impl Servers {
         let objects =
             Arc::new(ObjectServer::new(store.as_ref().cloned(), registration, hooks, peers, &options));
         endpoint.serve(service::OBJECTS, objects.clone());
-        let served = objects.clone();
-        tasks.push(tokio::spawn(async move { served.run().await }));
+        let (served, member) = (objects.clone(), metadata.clone());
+        tasks.push(tokio::spawn(async move {
+            // If the metadata store has diverged, this node's objects belong to the lost history too.
+            let why = tokio::select! {
+                () = served.run() => return,
+                why = member.diverged() => why,
+            };
+            served.withdraw(why).await;
+        }));
         let refused = store.err().inspect(|error| tracing::error!("{error}"));
         let metadata_task = tokio::spawn(metadata.clone().run());
         if is_first_start && refused.is_none() && opened.is_ok() {
@@ -179,7 +186,7 @@ async fn blocking<T: Send + 'static>(
     spawn_blocking(work).await.map_err(|_| Error::Stopped)?
 }
 
-/// Blocks.
+/// Loads the node's registry of stores. Blocks.
 fn load_registry(config: &Config, options: &Options) -> Result<Registry, Error> {
     let Config { mdt_dir, ost_dir, .. } = config;
     let wanted = [

@@ -37,10 +37,20 @@ pub enum Canary {
     IgnoresRollback,
     /// A change is acknowledged before the other copies have it.
     AcknowledgesEarly,
+    /// An object is recorded as durable when only one copy has it.
+    TrustsOneCopy,
+    /// A stale copy serves again although its file has been written since.
+    ReinstatesChanged,
 }
 
-const CANARIES: [Canary; 4] =
-    [Canary::IgnoresLostWrites, Canary::EmptiesTarget, Canary::IgnoresRollback, Canary::AcknowledgesEarly];
+const CANARIES: [Canary; 6] = [
+    Canary::IgnoresLostWrites,
+    Canary::EmptiesTarget,
+    Canary::IgnoresRollback,
+    Canary::AcknowledgesEarly,
+    Canary::TrustsOneCopy,
+    Canary::ReinstatesChanged,
+];
 
 thread_local! {
     static CANARY: Cell<Option<Canary>> = const { Cell::new(None) };
@@ -190,6 +200,21 @@ fn an_old_disk_that_serves_is_caught() {
 #[test]
 fn acknowledging_before_the_second_copy_is_caught() {
     assert_caught(Canary::AcknowledgesEarly, "wrong data");
+}
+
+#[test]
+fn reinstating_a_copy_that_has_missed_a_write_is_caught() {
+    let is_caught =
+        |seed| run(seed, Some(Canary::ReinstatesChanged)).is_err_and(|output| output.contains("wrong data"));
+    assert!((2..1_600).step_by(16).any(is_caught));
+}
+
+#[test]
+fn requiring_an_object_that_only_one_copy_has_is_caught() {
+    let is_caught = |seed| {
+        run(seed, Some(Canary::TrustsOneCopy)).is_err_and(|output| output.contains("first write fails"))
+    };
+    assert!((4..1_600).step_by(16).any(is_caught));
 }
 
 /// 47 and 111: a disk dies with the only good copy of a block. 2737: a read meets a disk that has just failed a sync.

@@ -6,7 +6,10 @@ mod metadata;
 
 pub use metadata::*;
 
-/// The name of one change: the same for every attempt at it, also after a restart of the daemon that asks.
+#[doc(hidden)]
+pub use crate::compat::wire::*;
+
+/// The id of one change: the same for every attempt at it, also after a restart of the daemon that sends it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Message)]
 pub struct Operation {
     /// The asking node.

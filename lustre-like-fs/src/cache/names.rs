@@ -11,33 +11,33 @@ use std::time::Duration;
 /// How long a directory stays contended after other nodes were last seen to change its names.
 const CONTENDED_FOR: Duration = Duration::from_secs(10);
 
-/// A name that the kernel was given.
+/// A directory entry that the kernel has been allowed to cache.
 #[derive(Clone, Copy)]
-pub struct Given {
+pub struct KernelDentry {
     /// 0: there is no such name.
     pub ino: u64,
-    /// After this the kernel asks again.
+    /// After this time the kernel looks the name up again.
     pub until: Duration,
 }
 
 #[derive(Default)]
-struct Directory {
-    names: HashMap<Vec<u8>, Given>,
+struct DirectoryDentries {
+    names: HashMap<Vec<u8>, KernelDentry>,
     /// Names that were found missing once. Caching those would only serve the create that follows.
     missed: HashMap<Vec<u8>, Duration>,
     /// Set when the lock is lost: the latest version at which the names are known to be right.
     right_at: Option<NamesVersion>,
-    /// Until then no name is given: other nodes keep changing them.
+    /// Until this time the kernel may cache no name here, because other nodes keep changing the directory.
     contended_until: Duration,
 }
 
 #[derive(Default)]
-pub struct Names(HashMap<u64, Directory>);
+pub struct Names(HashMap<u64, DirectoryDentries>);
 
 impl Names {
     /// Records a name that is valid for `valid` from `now`.
     pub fn give(&mut self, directory: u64, name: &[u8], ino: u64, now: Duration, valid: Duration) {
-        let given = Given { ino, until: now + valid + KERNEL_DELAY };
+        let given = KernelDentry { ino, until: now + valid + KERNEL_DELAY };
         self.0.entry(directory).or_default().names.insert(name.to_vec(), given);
     }
 
@@ -46,19 +46,19 @@ impl Names {
         self.0.entry(directory).or_default().missed.insert(name.to_vec(), until).is_some()
     }
 
-    /// The kernel no longer takes the name for missing.
+    /// Forgets that the name was missing, because it exists now.
     pub fn found(&mut self, directory: u64, name: &[u8]) {
         self.take_if(directory, name, |given| given.ino == 0);
     }
 
-    fn take_if(&mut self, directory: u64, name: &[u8], ends: impl Fn(&Given) -> bool) {
+    fn take_if(&mut self, directory: u64, name: &[u8], ends: impl Fn(&KernelDentry) -> bool) {
         if self.0.get(&directory).and_then(|directory| directory.names.get(name)).is_some_and(ends) {
             self.take(directory, name);
         }
     }
 
     /// The kernel has dropped or replaced the name.
-    pub fn take(&mut self, directory: u64, name: &[u8]) -> Option<Given> {
+    pub fn take(&mut self, directory: u64, name: &[u8]) -> Option<KernelDentry> {
         self.0.get_mut(&directory)?.names.remove(name)
     }
 
@@ -67,8 +67,9 @@ impl Names {
         self.take_if(directory, name, |given| given.until == until);
     }
 
-    /// The kernel has moved a name here, with its validity. Unless it `is_right` it is checked before its next use.
-    pub fn put(&mut self, directory: u64, name: &[u8], given: Given, is_right: bool) {
+    /// Records that the kernel has moved a name here, with its validity. Unless `is_right`, the name is checked before its
+    /// next use.
+    pub fn put(&mut self, directory: u64, name: &[u8], given: KernelDentry, is_right: bool) {
         let directory = self.0.entry(directory).or_default();
         directory.names.insert(name.to_vec(), given);
         if !is_right {
@@ -81,11 +82,16 @@ impl Names {
     }
 
     /// The names that may be wrong now that the directory has this version.
-    pub fn doubtful(&self, directory: u64, version: NamesVersion, now: Duration) -> Vec<(Vec<u8>, Given)> {
-        let Some(Directory { names, right_at: Some(old), .. }) = self.0.get(&directory) else {
+    pub fn doubtful(
+        &self,
+        directory: u64,
+        version: NamesVersion,
+        now: Duration,
+    ) -> Vec<(Vec<u8>, KernelDentry)> {
+        let Some(DirectoryDentries { names, right_at: Some(old), .. }) = self.0.get(&directory) else {
             return Vec::new();
         };
-        let may_differ = |given: &Given| match given.ino {
+        let may_differ = |given: &KernelDentry| match given.ino {
             0 => old.added != version.added,
             _ => old.removed != version.removed,
         };
@@ -94,7 +100,8 @@ impl Names {
     }
 
     pub fn checked(&mut self, directory: u64, version: NamesVersion, now: Duration) {
-        if let Some(Directory { right_at: Some(right_at), contended_until, .. }) = self.0.get_mut(&directory)
+        if let Some(DirectoryDentries { right_at: Some(right_at), contended_until, .. }) =
+            self.0.get_mut(&directory)
         {
             if now < *contended_until && right_at.removed != version.removed {
                 *contended_until = now + CONTENDED_FOR;
@@ -103,7 +110,8 @@ impl Names {
         }
     }
 
-    /// Another node has changed a name that the kernel has. Dropping it may take until it expires, so none are given for a while.
+    /// Records that another node has changed a name that the kernel has. Dropping a name may take until it expires, so for
+    /// a while the kernel may cache none in this directory.
     pub fn set_contended(&mut self, directory: u64, now: Duration) {
         self.0.entry(directory).or_default().contended_until = now + CONTENDED_FOR;
     }
@@ -112,7 +120,7 @@ impl Names {
         self.0.get(&directory).is_some_and(|directory| now < directory.contended_until)
     }
 
-    /// The directory is held at this version. True if the kernel's names agree with it.
+    /// Records that the directory is locked at this version. True if the kernel's names agree with that version.
     pub fn confirm(&mut self, directory: u64, version: NamesVersion) -> bool {
         let Some(directory) = self.0.get_mut(&directory) else { return true };
         directory.right_at.take_if(|right_at| *right_at == version);
@@ -121,7 +129,7 @@ impl Names {
 
     /// Forgets what has expired. True if something is left.
     pub fn sweep(&mut self, now: Duration) -> bool {
-        self.0.retain(|_, Directory { names, missed, contended_until, .. }| {
+        self.0.retain(|_, DirectoryDentries { names, missed, contended_until, .. }| {
             names.retain(|_, given| given.until > now);
             missed.retain(|_, until| *until > now);
             !(names.is_empty() && missed.is_empty()) || now < *contended_until

@@ -1,8 +1,8 @@
-//! What a write takes from a program: its file capabilities, and its set-id bits.
+//! Clears a file's capabilities and set-id bits when it is written.
 
 use super::Client;
 use crate::error::Error;
-use crate::wire::{Attr, MetaVerb, Place, Setattr};
+use crate::wire::{Attr, EntryName, NamespaceOp, Setattr};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
@@ -13,20 +13,20 @@ const MODE_VALID: Duration = Duration::from_secs(1);
 const CAPABILITIES: &[u8] = b"security.capability";
 const CHECKED_MAX: usize = 4_096;
 
-/// The files with extended attributes that had no capabilities at a ctime.
+/// The files with extended attributes that were found to have no capabilities, each with its ctime at that check.
 #[derive(Default)]
-pub struct Checked(Mutex<HashMap<u64, i64>>);
+pub struct FilesWithoutCapabilities(Mutex<HashMap<u64, i64>>);
 
 impl Client {
-    /// Also clears the `bits` of its mode.
+    /// Removes the file's capabilities, and clears `bits` in its mode.
     pub(crate) async fn drop_privileges(&self, ino: u64, bits: impl Fn(&Attr) -> u32) -> Result<(), Error> {
         let mut file = self.file(ino).await?;
         if bits(&file.attr) != 0 || file.fetched.elapsed() >= MODE_VALID {
             file = Box::pin(self.fetch(ino)).await?.into();
         }
         if file.may_have_xattrs && self.checked.0.lock().get(&ino) != Some(&file.attr.ctime) {
-            let place = Place { parent: ino, name: CAPABILITIES.into() };
-            match Box::pin(self.ask(MetaVerb::Removexattr(place))).await {
+            let place = EntryName { parent: ino, name: CAPABILITIES.into() };
+            match Box::pin(self.ask(NamespaceOp::Removexattr(place))).await {
                 Ok(_) | Err(Error::Errno(Errno::NODATA)) => {}
                 Err(error) => return Err(error),
             }
@@ -39,13 +39,13 @@ impl Client {
         let mode = file.attr.mode & !bits(&file.attr);
         if mode != file.attr.mode {
             let set = Setattr { ino, mode: Some(mode), ..Setattr::default() };
-            Box::pin(self.ask(MetaVerb::Setattr(set))).await?;
+            Box::pin(self.ask(NamespaceOp::Setattr(set))).await?;
             self.cache().inspect(|cache| _ = cache.notifier().invalidate_attributes(ino));
         }
         Ok(())
     }
 
-    /// After a change on this node that the server's reply does not show.
+    /// Drops the cached file, after a change on this node that the server's reply does not show.
     pub(crate) fn forget_file(&self, ino: u64) {
         self.files.remove(ino);
     }

@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, HashMap};
+use tokio::sync::OwnedMutexGuard;
 
 #[derive(Default)]
 pub struct Placements {
@@ -27,9 +28,9 @@ pub struct Placements {
     pub(super) registering: tokio::sync::Mutex<()>,
 }
 
-/// What a store has said of its copy.
+/// What a store has reported about its copy of an object.
 #[derive(Clone, Copy)]
-pub struct Seen {
+pub struct CopyObservation {
     pub stat: ObjectStat,
     pub stamp: Stamp,
 }
@@ -41,11 +42,11 @@ pub enum Failure {
 }
 
 #[derive(Default)]
-pub struct Answers(HashMap<(ObjectId, NodeId), Result<Seen, Failure>>);
+pub struct StoreReplies(HashMap<(ObjectId, NodeId), Result<CopyObservation, Failure>>);
 
-impl Answers {
-    /// `None` if it was not asked.
-    pub fn get(&self, object: ObjectId, node: NodeId) -> Option<Result<Seen, Failure>> {
+impl StoreReplies {
+    /// The node's reply about the object; `None` if it was not asked.
+    pub fn get(&self, object: ObjectId, node: NodeId) -> Option<Result<CopyObservation, Failure>> {
         self.0.get(&(object, node)).copied()
     }
 
@@ -118,7 +119,7 @@ impl MetadataServer {
         if failed.is_empty() || !placement.has(from.node) {
             return Ok(placement);
         }
-        // A store that is out of service is not believed against one that is in it.
+        // A node whose store is out of service cannot have a copy on a working store marked stale.
         let is_up = |node: &NodeId| self.store_state(*node) == StoreState::Up;
         if !is_up(&from.node) && failed.iter().any(|node| placement.has(*node) && is_up(node)) {
             failed = vec![from.node];
@@ -127,7 +128,7 @@ impl MetadataServer {
         self.placement(object)
     }
 
-    /// False if that would leave no current copy.
+    /// Marks the copies on `nodes` stale. False if that would leave no current copy.
     pub(super) async fn mark_stale(&self, object: ObjectId, nodes: &[NodeId]) -> Result<bool, Error> {
         let _file = self.placements.files.lock(object.ino).await;
         self.mark_locked(object, nodes).await
@@ -140,6 +141,12 @@ impl MetadataServer {
             self.backlog.add(object.ino);
         }
         self.namespace(|namespace| namespace.mark_stale(object, nodes))
+    }
+
+    /// Invalidates the object's placement, and gives out no new one until the guard is dropped.
+    pub(super) async fn lock_placement(&self, object: ObjectId) -> Result<OwnedMutexGuard<()>, Error> {
+        let file = self.placements.files.lock(object.ino).await;
+        self.invalidate(object).await.map(|()| file)
     }
 
     async fn invalidate(&self, object: ObjectId) -> Result<(), Error> {
@@ -160,14 +167,13 @@ impl MetadataServer {
         object: ObjectId,
         target: NodeId,
     ) -> Result<(Placement, Rebuild), Error> {
-        let _file = self.placements.files.lock(object.ino).await;
-        self.invalidate(object).await?;
+        let _file = self.lock_placement(object).await?;
         let rebuild = Rebuild { target: target.0, started: now_ns() };
         self.placements.rebuilds.lock().insert(object, rebuild);
         Ok((self.placement(object)?, rebuild))
     }
 
-    /// Makes the copy current if it `is_complete` and nothing has come between.
+    /// Makes the rebuilt copy current if it `is_complete` and the placement has not changed meanwhile.
     pub(super) async fn end_rebuild(
         &self,
         object: ObjectId,
@@ -209,7 +215,7 @@ impl MetadataServer {
         copies: Vec<(NodeId, ObjectRef)>,
         registering: Option<(NodeId, u64)>,
         call: impl Fn(ObjectList) -> ObjectCall,
-    ) -> Result<Answers, Error> {
+    ) -> Result<StoreReplies, Error> {
         let mut lists: BTreeMap<NodeId, ObjectList> = BTreeMap::new();
         self.namespace(|namespace| {
             for (node, object) in copies {
@@ -223,16 +229,22 @@ impl MetadataServer {
         })?;
         let calls: Vec<_> =
             lists.iter().map(|(node, list)| self.peers.store(*node, call(list.clone()))).collect();
-        let mut answers = Answers::default();
+        let mut answers = StoreReplies::default();
         for (response, (node, list)) in join_all(calls).await.into_iter().zip(lists) {
             let copies = list.objects.into_iter().map(|object| (object.into(), node));
             match response {
                 Ok(response) => {
                     self.note_generation(node, list.run, response.generation)?;
                     let stamps = response.stamps.into_iter().chain(std::iter::repeat(Stamp::default()));
-                    answers.0.extend(copies.zip(
-                        response.stats.into_iter().zip(stamps).map(|(stat, stamp)| Ok(Seen { stat, stamp })),
-                    ));
+                    answers.0.extend(
+                        copies.zip(
+                            response
+                                .stats
+                                .into_iter()
+                                .zip(stamps)
+                                .map(|(stat, stamp)| Ok(CopyObservation { stat, stamp })),
+                        ),
+                    );
                 }
                 Err(error) => {
                     tracing::debug!(%node, %error, "background work on objects failed");

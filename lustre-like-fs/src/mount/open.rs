@@ -1,11 +1,11 @@
 //! Open files: open, release, fsync, fallocate, lseek.
 
-use super::{Answer, Shared, Task, empty_answer, unknown};
+use super::{Answer, MountState, Task, empty_answer, unknown};
 use crate::cache::Cache;
 use crate::client::idempotent;
 use crate::error::Error;
 use crate::rpc::{Access, CACHING_HANDLE, EXECUTING_HANDLE, MetadataCall, WRITING_HANDLE};
-use crate::wire::MetaVerb;
+use crate::wire::NamespaceOp;
 use fuse::{Operation, open_flags};
 use rustix::io::Errno;
 use std::sync::Arc;
@@ -16,17 +16,18 @@ use std::time::Duration;
 const BUFFERED: u64 = 1 << 62;
 /// The kernel's flag for the open of execve(2).
 const OPEN_FOR_EXEC: i32 = 0x20;
-/// A kernel releases a file only after close(2) or the exit has returned, so ETXTBSY has to last for this long.
+/// A kernel releases a file only after close(2) or the exit has returned, so ETXTBSY is returned only if it persists for
+/// this long.
 const RELEASE_WAIT: Duration = Duration::from_secs(2);
 
-impl Shared {
+impl MountState {
     /// What close(2) reports: the loss of a write, if one is known.
     pub(super) fn write_error(&self, ino: u64, handle: u64) -> Result<(), Errno> {
         let cache = self.client.cache().filter(|_| handle & WRITING_HANDLE != 0);
         cache.and_then(|cache| cache.state().failure(ino, opened_by(handle))).map_or(Ok(()), Err)
     }
 
-    /// Whether a close has to wait before it can tell that.
+    /// Whether a close has to wait before it knows if a write was lost.
     pub(super) fn must_settle(&self, ino: u64, handle: u64) -> bool {
         handle & WRITING_HANDLE != 0 && self.client.has_unsettled_writes(ino)
     }
@@ -65,7 +66,7 @@ impl Task {
         empty_answer()
     }
 
-    /// Reports the loss of a write to this handle for the last time.
+    /// fsync(2). Reports the loss of a write to this handle once.
     pub(super) async fn sync(&self, handle: u64) -> Result<(), Error> {
         let ino = self.header.nodeid;
         self.client().sync(ino).await?;
@@ -129,7 +130,7 @@ impl Task {
         let (ino, number) = (self.header.nodeid, self.handle_number(flags));
         let handle = self.client().handle(ino, number);
         let call = match number & WRITING_HANDLE {
-            0 => idempotent(MetaVerb::Open(handle)),
+            0 => idempotent(NamespaceOp::Open(handle)),
             _ => MetadataCall::OpenForWriting(handle),
         };
         self.unless_busy(|| self.client().call(call.clone()))

@@ -1,8 +1,8 @@
 //! Keeps the copies of an object the same. Its primary orders each change, applies it to all current copies, and has those
 //! that missed it marked stale before the client hears of success.
 
-use super::object::Mark;
-use super::placement::{Entry, Known, Placements};
+use super::object::ChangeOrder;
+use super::placement::{CachedPlacement, PlacementEntry, Placements};
 use super::store::Store;
 use super::{Fault, append};
 use crate::buffers::{Payload, Pool};
@@ -27,7 +27,7 @@ pub struct Copies {
     pub store: Arc<Store>,
     pub peers: Peers,
     pub placements: Placements,
-    /// Those of the server.
+    /// The object server's buffer pool.
     pub buffers: Arc<Pool>,
 }
 
@@ -41,7 +41,11 @@ impl Copies {
     }
 
     /// Fails unless this server is the primary. It takes over from those that are out of service, if its copy opens.
-    pub async fn require_primary(&self, entry: &Entry, object: ObjectRef) -> Result<Known, Fault> {
+    pub async fn require_primary(
+        &self,
+        entry: &PlacementEntry,
+        object: ObjectRef,
+    ) -> Result<CachedPlacement, Fault> {
         let is_primary = |placement: &Placement| placement.primary() == Some(self.peers.local());
         let mut known = entry.placement(&self.peers, object, false, is_primary).await?;
         if !is_primary(&known.placement) && known.placement.has(self.peers.local()) {
@@ -52,7 +56,7 @@ impl Copies {
         if is_primary(&known.placement) { Ok(known) } else { Err(MISDIRECTED.into()) }
     }
 
-    /// A change or a sync of all copies, as their primary.
+    /// Applies a change or a sync to all copies, as their primary.
     pub async fn change(
         &self,
         mut request: ObjectRequest,
@@ -103,12 +107,13 @@ impl Copies {
         let rest = others.iter().copied().skip(outcomes.len()).chain([local]).chain(known.placement.target());
         outcomes.extend(join_all(rest.map(on)).await);
         let response = Box::pin(self.conclude(object, &known.placement, outcomes)).await?;
-        // A new copy may have missed it, or another primary may have ordered it differently.
+        // Fail if the placement has changed: a new copy may have missed the change, or another primary may have ordered it
+        // differently.
         entry.is_valid(&known).then_some(()).ok_or(MISDIRECTED)?;
         Ok(ObjectResponse { verifiers: placement.verifiers(object), ..response })
     }
 
-    /// A change of this copy alone, if it comes from the primary. One that is late must not overwrite its successor's.
+    /// Applies a change from the primary to this copy. A former primary's late change must not overwrite its successor's.
     pub async fn follow(
         &self,
         from: NodeId,
@@ -162,7 +167,7 @@ impl Copies {
         Err(if is_left { MISDIRECTED.into() } else { fault.clone() })
     }
 
-    /// False if one of them is still current.
+    /// Has the copies on `nodes` marked stale. False if one of them is still current.
     pub async fn mark_stale(&self, object: ObjectRef, nodes: &[NodeId]) -> Result<bool, Fault> {
         let failed = nodes.iter().map(|node| node.0).collect();
         let placement =
@@ -170,7 +175,7 @@ impl Copies {
         Ok(!placement.has(self.peers.local()) || !nodes.iter().any(|node| placement.has(*node)))
     }
 
-    /// A change of the copy on `node` alone.
+    /// Applies a change to the copy on `node` alone.
     pub async fn apply_on(
         &self,
         node: NodeId,
@@ -192,7 +197,7 @@ impl Copies {
         }
     }
 
-    /// A change of this server's copy alone.
+    /// Applies a change to this server's copy alone.
     async fn apply(&self, request: ObjectRequest, bytes: Bytes) -> Result<ObjectResponse, Fault> {
         let ObjectRequest { object, checksums, time, sequence, grant, is_repair, call, .. } = request;
         let (store, grant, mut response) =
@@ -209,16 +214,16 @@ impl Copies {
                 let claim = store.claim(&open, range, grant.is_buffered).await?;
                 match is_repair {
                     true => Box::pin(open.restore(offset, bytes, checksums, time)).await?,
-                    false => open.write(offset, bytes, checksums, Mark { time, sequence }).await?,
+                    false => open.write(offset, bytes, checksums, ChangeOrder { time, sequence }).await?,
                 }
                 response.has_room = claim.renew(grant);
             }
-            call => Box::pin(self.apply_rare(object, call, Mark { time, sequence })).await?,
+            call => Box::pin(self.apply_rare(object, call, ChangeOrder { time, sequence })).await?,
         }
         Ok(response)
     }
 
-    async fn apply_rare(&self, object: ObjectRef, call: ObjectCall, mark: Mark) -> Result<(), Fault> {
+    async fn apply_rare(&self, object: ObjectRef, call: ObjectCall, mark: ChangeOrder) -> Result<(), Fault> {
         let store = &*self.store;
         let _changing = store.superblock.begin_change().await?;
         let changed = match call {
@@ -275,7 +280,7 @@ fn affected(request: &ObjectRequest, payload: &Payload) -> Result<(Range<u64>, b
     })
 }
 
-/// Another server's response, as if it were this one's.
+/// Turns an error in another server's response into a local fault.
 pub fn checked(response: ObjectResponse) -> Result<ObjectResponse, Fault> {
     match response.errno {
         0 => Ok(response),

@@ -2,7 +2,7 @@
 
 use super::append::Appends;
 use super::copies::{Copies, range_of};
-use super::object::Data;
+use super::object::ReadResult;
 use super::service::{Hooks, State};
 use super::store::Store;
 use super::{Fault, reconcile};
@@ -46,13 +46,13 @@ pub struct Traffic {
 pub struct ObjectServer {
     pub(super) copies: Result<Copies, Fault>,
     pub(super) peers: Peers,
-    /// What it registers next, or has registered.
+    /// The registration that the server sends next, or has sent.
     pub(super) registration: Mutex<Registration>,
-    /// Every change of it ends the requests that are under way.
+    /// Every change of the state cancels the requests that are under way.
     pub(super) state: watch::Sender<State>,
     pub(super) hooks: Hooks,
     buffers: Arc<Pool>,
-    /// Separate, because an append holds its buffer while its writes wait for one on their primaries, and those hold
+    /// A separate pool, because an append holds its buffer while its writes wait for one on their primaries, and those hold
     /// theirs while they wait for one on the other copies.
     append_buffers: Pool,
     copy_buffers: Pool,
@@ -241,7 +241,7 @@ impl ObjectServer {
             None if room >= ONE_SIDED_BYTES_MIN && from == self.peers.local() => self.buffers.try_take(),
             None => None,
         };
-        let Data { buffer, range, checksums } =
+        let ReadResult { buffer, range, checksums } =
             object.read(wanted, buffer.unwrap_or_else(|| Buffer::heap(room))).await?;
         let mut response =
             ObjectResponse { length: range.len() as u64, checksums, ..ObjectResponse::default() };

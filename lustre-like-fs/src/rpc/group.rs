@@ -9,7 +9,7 @@ pub const GROUP: ServiceId = service::numbers::METADATA_GROUP;
 pub struct GroupRequest {
     #[prost(message, required, tag = "32")]
     pub sender: Sender,
-    #[prost(oneof = "GroupCall", tags = "33, 34, 35")]
+    #[prost(oneof = "GroupCall", tags = "33, 34, 35, 36")]
     pub call: Option<GroupCall>,
 }
 
@@ -23,6 +23,9 @@ pub enum GroupCall {
     Join(u64),
     #[prost(message, tag = "35")]
     ReadSnapshot(SnapshotCursor),
+    /// The receiver has applied entries that the log of this generation has lost.
+    #[prost(uint64, tag = "36")]
+    Diverged(u64),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -54,7 +57,7 @@ pub struct GroupResponse {
     /// The log index of its records, or of the snapshot. Absent while it has no complete copy.
     #[prost(uint64, optional, tag = "36")]
     pub index: Option<u64>,
-    /// Of the snapshot; none at its end.
+    /// The next records of the snapshot; empty at its end.
     #[prost(message, repeated, tag = "37")]
     pub rows: Vec<Row>,
     /// How many bytes of records its store may still take. Absent from an older daemon.

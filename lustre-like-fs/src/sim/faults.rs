@@ -3,6 +3,8 @@
 //! Faults that destroy synced data strike only while every block has another good copy, so nothing may be lost for good. The
 //! exception is a rollback of a filesystem with one copy, which may give errors, and never old data.
 
+mod disasters;
+
 use super::Canary;
 use super::disk::{Condition, Image, PAGE};
 use super::workload::{File, Habit, Model, Phase, Program, UNITS};
@@ -13,7 +15,7 @@ use crate::mds::store::Store;
 use crate::mds::{Namespace, record};
 use crate::ost::header::{self, Header};
 use crate::rpc::{MetadataCall, ObjectId};
-use crate::wire::{MetaVerb, Place};
+use crate::wire::{EntryName, NamespaceOp};
 use crate::{Client, Pattern};
 use base::NodeId;
 use parking_lot::Mutex;
@@ -124,7 +126,15 @@ pub async fn run(seed: u64) -> u64 {
     sleep(Duration::from_millis(world.below(20_000))).await;
     world.model.phase.send_replace(Phase::Stopping);
     within("the writers", until(async || world.model.is_idle())).await;
+    world.model.phase.send_replace(Phase::Stopped);
     run.check_the_end().await;
+    if seed % 16 == 2 {
+        within("a mistaken rollback", run.roll_back_by_mistake()).await;
+    }
+    if seed % 16 == 4 {
+        within("a first write", run.cut_power_during_first_write()).await;
+    }
+    run.remove_files().await;
     world.network.trace()
 }
 
@@ -443,7 +453,12 @@ impl Run {
             else {
                 continue;
             };
-            if !self.rotten.lock().insert((object, block)) {
+            // Another current copy may have lost power before it had synced this block.
+            let page = self.durable_block(node, object, block);
+            let is_shared = current
+                .iter()
+                .any(|other| *other != node && self.durable_block(*other, object, block) == page);
+            if !is_shared || !self.rotten.lock().insert((object, block)) {
                 continue;
             }
             // A lost checksum can be restored only from a copy that is current.
@@ -464,6 +479,13 @@ impl Run {
             }
         }
         intact
+    }
+
+    /// What a node's copy of a block would have after a power cut.
+    fn durable_block(&self, node: NodeId, object: ObjectId, block: u64) -> Option<Vec<u8>> {
+        let ([_, data], disk) = (crate::ost::file_names(object), self.world.machine(node).disk.clone());
+        let file = disk.0.lock().files.get(&data).cloned()?;
+        file.lock().durable.pages.get(&block).map(|page| page.to_vec())
     }
 
     async fn check_the_end(&self) {
@@ -487,7 +509,14 @@ impl Run {
                 let result = within("a read", self.program(index).read(half, true)).await;
                 assert!(may_have_lost || result.is_ok(), "file {index} is left damaged: {result:?}");
             }
-            let unlink = MetaVerb::Unlink(Place { parent: record::ROOT, name: index.to_string().into() });
+        }
+    }
+
+    async fn remove_files(&self) {
+        let files = self.world.model.files.lock().len();
+        for index in 0..files {
+            let unlink =
+                NamespaceOp::Unlink(EntryName { parent: record::ROOT, name: index.to_string().into() });
             self.client.change(self.client.caller(0, 0), unlink).await.unwrap();
         }
         let is_gone = |prefix: &[u8]| self.world.group.scan(prefix, prefix, 1).unwrap().is_empty();

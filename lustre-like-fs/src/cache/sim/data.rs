@@ -5,7 +5,7 @@
 //! must end soon.
 
 use super::{CLIENTS, start_server};
-use crate::cache::state::{Admission, Need, State, Step};
+use crate::cache::state::{Admission, LockDemand, State, Step};
 use crate::mds::coordinator::{Coordinator, Now};
 use crate::mds::record::{REGULAR, ROOT};
 use crate::mds::store::Memory;
@@ -13,7 +13,7 @@ use crate::rpc::{
     Access, Acquire, CACHING_HANDLE, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall,
     RequestNumber,
 };
-use crate::wire::{Create, Handle, MetaVerb, Place};
+use crate::wire::{Create, EntryName, Handle, NamespaceOp};
 use base::{NodeId, Prng};
 use std::ops::Range;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Canary {
-    /// A request that has asked the server does not look at the lock that is here again.
+    /// The injected bug: a request that waits for the server does not check the cached lock again.
     WaitsForTheServer,
     TruncatesUnderSharedLock,
 }
@@ -54,15 +54,15 @@ enum Operation {
 enum Kind {
     Fill(usize),
     WriteBack(usize, u64),
-    /// Of a truncation: with the page that goes next.
+    /// Direct I/O or a truncation; for a truncation, with the next page to drop.
     Direct(Operation, usize),
 }
 
 struct Request {
     kind: Kind,
-    need: Need,
+    need: LockDemand,
     acquiring: Option<RequestNumber>,
-    /// Since when it uses the lock, and whether it has fetched it for pages.
+    /// Since when the request uses the lock, and whether it fetched the lock to fill pages.
     using: Option<(Duration, bool)>,
 }
 
@@ -70,7 +70,7 @@ struct Node {
     id: ClientId,
     state: State,
     pages: [Page; PAGES],
-    /// With their starts, and whether their requests have been sent.
+    /// Each thread's operation, its start time, and whether its request has been sent.
     threads: Vec<(Operation, Duration, bool)>,
     requests: Vec<Request>,
     /// The pages that the invalidation under way has yet to drop.
@@ -120,11 +120,11 @@ impl World {
         let mut serve =
             |id, call| server.serve(now, id, None, &call).unwrap().unwrap().reply.attr.unwrap().ino;
         let create = Create {
-            place: Some(Place { parent: ROOT, name: b"f".into() }),
+            place: Some(EntryName { parent: ROOT, name: b"f".into() }),
             mode: REGULAR,
             ..Create::default()
         };
-        let ino = serve(ids.clone().next().unwrap(), crate::client::idempotent(MetaVerb::Create(create)));
+        let ino = serve(ids.clone().next().unwrap(), crate::client::idempotent(NamespaceOp::Create(create)));
         let node = |id: ClientId| {
             serve(
                 id,
@@ -174,7 +174,7 @@ impl World {
         if let Kind::Fill(page) | Kind::WriteBack(page, _) = kind {
             self.nodes[at].pages[page] = Page::Locked;
         }
-        let need = Need {
+        let need = LockDemand {
             ino: self.ino,
             access,
             is_urgent: matches!(kind, Kind::WriteBack(..)),
@@ -388,7 +388,7 @@ impl World {
             }
             Packet::Revoke(callback) => {
                 let Callback::Revoke(revoke) = &callback else { panic!("no leader has changed") };
-                // It mostly waits for the reply that it has overtaken.
+                // Usually a revocation waits for the reply that it has overtaken.
                 if state.is_under_way(revoke.locks[0].number) && !self.random.one_in(20) {
                     return self.network.push((at, Packet::Revoke(callback)));
                 }

@@ -56,12 +56,16 @@ impl<S: Store> Namespace<S> {
         if is_orphaned && self.index.unsynced.contains(object.ino) {
             self.update_history(object, |history| history.may_differ = true)?;
         }
+        if let Some(node) = nodes.iter().find(|node| current.contains(node)) {
+            let unchanged_on = (!self.index.unsynced.contains(object.ino)).then_some(node.0);
+            self.update_history(object, |history| history.unchanged_on = unchanged_on)?;
+        }
         let new = nodes.iter().filter(|node| !self.index.stale.contains(&(object, **node)));
         self.commit(new.map(|node| (record::stale_key(object, *node), Some(Vec::new()))).collect())
             .map(|()| true)
     }
 
-    /// The copy is current, or gone.
+    /// Removes the stale mark of a copy that is current again, or gone.
     pub(crate) fn unmark(&mut self, object: ObjectId, node: NodeId) -> Result<(), Error> {
         self.commit(Batch::from([(record::stale_key(object, node), None)]))
     }
@@ -73,7 +77,7 @@ impl<S: Store> Namespace<S> {
             .map_or(Ok(ObjectHistory::default()), |value| crate::mds::change::decode(&key, &value))
     }
 
-    /// Does nothing if the object is gone.
+    /// Changes the object's history record. Does nothing if the object is gone.
     pub(crate) fn update_history(
         &mut self,
         object: ObjectId,
@@ -96,7 +100,8 @@ impl<S: Store> Namespace<S> {
         self.commit(Batch::from([(record::object_key(record::DAMAGE, object), Some(damage.encode_to_vec()))]))
     }
 
-    /// These bytes are whole. The record has the last damage that a scrub found, so any other has replaced it by now.
+    /// Forgets recorded damage within the intact range `whole`. The record has the last damage that a scrub found, so any
+    /// other has replaced it by now.
     pub(crate) fn clear_damage(&mut self, object: ObjectId, whole: Range<u64>) -> Result<(), Error> {
         let is_gone = self.index.damaged.get(&object).is_some_and(|damage| whole.contains(&damage.offset));
         self.commit(is_gone.then(|| (record::object_key(record::DAMAGE, object), None)).into_iter().collect())

@@ -6,14 +6,14 @@ use ssi_tests::{Cluster, cluster};
 
 const MIB: u64 = 1 << 20;
 
-/// Bytes and inodes.
+/// The bytes and inodes that the quota accounting reports.
 fn usage(cluster: &Cluster, node: u32, arguments: &str) -> (u64, u64) {
     let rows: serde_json::Value =
         serde_json::from_str(&cluster.ok(node, &format!("ssi fs {arguments} --json"))).unwrap();
     (rows[0]["bytes"].as_u64().unwrap(), rows[0]["inodes"].as_u64().unwrap())
 }
 
-/// The same by a walk.
+/// The bytes and inodes below `path`, counted by walking the tree.
 fn walked(cluster: &Cluster, path: &str) -> (u64, u64) {
     let sums = cluster.ok(
         1,
@@ -102,6 +102,20 @@ fn users_and_groups_are_limited_and_see_only_their_own_usage() {
 }
 
 #[test]
+fn what_one_node_frees_right_after_a_refusal_is_available_to_another() {
+    let cluster = cluster!(3);
+    cluster.ok(1, "mkdir -p /ssi/d/2 /ssi/d/3; ssi fs quota set --dir /ssi/d --inodes 4");
+    let [mut freeing, mut creating] = [2, 3].map(|node| Python::on(&cluster, node, "outside"));
+    for _ in 0..5 {
+        freeing.ok("os.mkdir('/ssi/d/2/x')");
+        assert_eq!(creating.eval("os.mkdir('/ssi/d/3/x')"), "EDQUOT");
+        freeing.ok("os.rmdir('/ssi/d/2/x')");
+        creating.ok("os.mkdir('/ssi/d/3/x')");
+        creating.ok("os.rmdir('/ssi/d/3/x')");
+    }
+}
+
+#[test]
 fn usage_is_never_reported_from_an_unfinished_walk() {
     let cluster = cluster!(2);
     cluster.ok(1, "mkdir /ssi/d; cd /ssi/d; seq 1000 | xargs touch");
@@ -141,7 +155,7 @@ fn mapped_stores_beyond_a_limit_fail_the_close_and_never_read_back_as_zeros() {
     cluster.ok(1, "cat /ssi/d/f > /dev/null");
     let reader = "os.waitstatus_to_exitcode(os.waitpid(os.fork() or os._exit(m[:].count(0) > 0), 0)[1])";
     assert_eq!(python.eval(reader), format!("-{}", libc::SIGBUS));
-    // The kernel may report it first, with its own code.
+    // The kernel may report the failed write first, with its own error code.
     assert!(["EDQUOT", "EIO"].contains(&&*python.eval("os.close(os.dup(f))")));
     assert_eq!(python.eval("os.close(f)"), "EDQUOT");
 }
