@@ -15,12 +15,6 @@ const READERS: &[(&str, &str)] = &[
     ("docs/install.md", "ssi-tests"),
     ("examples", "ssi-tests"),
     ("packaging", "xtask"),
-    ("replog/tests/sim", "membership"),
-    ("replog/tests/sim", "dlm"),
-    ("replog/tests/sim", "ssi-sim"),
-    ("membership/tests/sim", "ssi-sim"),
-    ("membership/tests/scale", "ssi-benches"),
-    ("dlm/tests/sim", "ssi-sim"),
 ];
 
 /// The files that differ from `commit`, including uncommitted and untracked ones.
@@ -77,7 +71,7 @@ mod tests {
             ("dlm/src/lib.rs", "dlm node ssi-tests"),
             ("node/Cargo.toml", "node ssi-tests"),
             ("dlm/tests/table.rs", "dlm"),
-            ("dlm/tests/sim/oracle.rs", "dlm ssi-sim"),
+            ("dlm/tests/sim/world.rs", "dlm"),
             ("tests/sim/src/lib.rs", "ssi-sim"),
             ("examples/heat/heat.c", "ssi-tests"),
             ("Cargo.lock", "dlm node ssi-sim ssi-tests"),
