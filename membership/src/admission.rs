@@ -59,10 +59,10 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if there are too many tickets, the lifetime or `uses` is out of range, or a rekey is in progress;
     /// [`Error::Undecided`].
-    pub async fn token_create(&self, incarnation: Duration, uses: u32) -> Result<Token, Error> {
+    pub async fn token_create(&self, lifetime: Duration, uses: u32) -> Result<Token, Error> {
         let key = stable_key(self.shared()).map_err(Error::Refused)?;
         let id = TicketId::generate().map_err(refused)?;
-        let ticket = Ticket::new(id, now() + incarnation.as_secs(), uses);
+        let ticket = Ticket::new(id, now() + lifetime.as_secs(), uses);
         let view = self.commit_and_wait(Operation::Ticket(ticket.clone())).await?;
         Token::new(&key, &ticket, &view.cluster, &seeds(&view, self.local())).map_err(refused)
     }

@@ -177,7 +177,7 @@ impl LinkState {
             let received =
                 self.receive_share.queue().take(completion).map_err(|failure| lost_by(&failure))?;
             let Some(taken) = received.immediate().filter(|_| received.written().is_none()) else {
-                return Err(crate::frame::WireError("a message that does not count").into());
+                return Err(crate::frame::WireError("a message without a credit update").into());
             };
             if !std::mem::replace(&mut self.peer_ready, true) {
                 // The first message is the dialling end's test packet, which carries no frames.
