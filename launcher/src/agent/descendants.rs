@@ -1,5 +1,7 @@
 //! Finds everything that the ranks have started. The agent is a subreaper, so nothing leaves its tree.
 
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::process::{Pid, Signal, kill_process};
 use std::collections::HashMap;
 use std::path::Path;
@@ -11,10 +13,8 @@ pub const PROC: &str = "/run/ssi/localproc";
 fn list() -> Vec<(i32, char)> {
     let read = |entry: std::fs::DirEntry| {
         let pid: i32 = entry.file_name().to_str()?.parse().ok()?;
-        let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        Some((pid, fields.next()?.chars().next()?, fields.next()?.parse::<i32>().ok()?))
+        let stat = Stat::from_file(entry.path().join("stat")).ok()?;
+        Some((pid, stat.state, stat.ppid))
     };
     let mut children: HashMap<i32, Vec<(i32, char)>> = HashMap::new();
     for (pid, state, parent) in std::fs::read_dir(PROC).into_iter().flatten().flatten().filter_map(read) {
