@@ -155,7 +155,7 @@ fn describe(paused: &mut PausedProcess) -> Result<(Image, File), Errno> {
     let process = PathBuf::from(LOCAL_PROC).join(paused.pid.to_string());
     let memory = File::open(process.join("mem")).map_err(of)?;
     let pages = File::open(process.join("pagemap")).map_err(of)?;
-    let maps = std::fs::read_to_string(process.join("maps")).map_err(of)?;
+    let maps = std::fs::read(process.join("maps")).map_err(of)?;
     let mut image = Image {
         entry: paused.entry,
         argument: paused.argument,
@@ -165,7 +165,7 @@ fn describe(paused: &mut PausedProcess) -> Result<(Image, File), Errno> {
         program: std::fs::read_link(process.join("exe")).map_err(of)?.into_os_string().into_vec(),
         ..Image::default()
     };
-    for line in maps.lines() {
+    for line in String::from_utf8_lossy(&maps).lines() {
         let part = MapsEntry::parse(line)?;
         match part.name {
             // The kernel maps this page at the same address in every process.
