@@ -17,7 +17,7 @@ pub mod migrate;
 pub mod pm;
 
 use crate::Error;
-use ssi_benches::{Blocks, Figure, Target, Unit};
+use ssi_benches::{BenchmarkResult, Blocks, PerformanceGoal, Unit};
 
 /// The path of this executable, for starting it as a probe or worker.
 pub fn own_path() -> Result<String, Error> {
@@ -25,16 +25,16 @@ pub fn own_path() -> Result<String, Error> {
 }
 
 /// Prints a result with its peer's, and the spread of their blocks.
-pub fn print(name: &str, blocks: &Blocks, peer: &str, unit: Unit, target: Target) {
-    if let Some(figure) = Figure::of(name, blocks, peer, unit, target) {
+pub fn print(name: &str, blocks: &Blocks, peer: &str, unit: Unit, target: PerformanceGoal) {
+    if let Some(figure) = BenchmarkResult::of(name, blocks, peer, unit, target) {
         println!("{figure}   {}", figure.spread());
     }
 }
 
 /// Prints a result that has no peer, and its spread.
 #[cfg(feature = "cluster")]
-pub fn print_alone(name: &str, values: &[f64], unit: Unit, target: Target) {
-    if let Some(figure) = Figure::alone(name, values, unit) {
+pub fn print_alone(name: &str, values: &[f64], unit: Unit, target: PerformanceGoal) {
+    if let Some(figure) = BenchmarkResult::alone(name, values, unit) {
         println!("{}   {}", figure.clone().with_target(target), figure.spread());
     }
 }

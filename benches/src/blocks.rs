@@ -2,6 +2,9 @@
 //!
 //! Invariant: both sides have the same number of blocks, at least [`BLOCKS_MIN`], and the side that goes first alternates.
 
+#[doc(hidden)]
+pub use crate::compat::Spread;
+
 /// The minimum number of blocks for each side.
 pub const BLOCKS_MIN: usize = 5;
 
@@ -16,7 +19,7 @@ pub struct Blocks<T = f64> {
 
 /// The median and range of some values.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Spread {
+pub struct MedianAndRange {
     /// The minimum.
     pub least: f64,
     /// The median.
@@ -48,7 +51,7 @@ pub fn alternate<T, E>(
     Ok(blocks)
 }
 
-impl Spread {
+impl MedianAndRange {
     /// `None` if there are no values or one is NaN.
     pub fn of(values: &[f64]) -> Option<Self> {
         let mut sorted = values.to_vec();
@@ -104,12 +107,12 @@ mod tests {
 
     #[test]
     fn the_median_is_not_moved_by_one_bad_block() {
-        let spread = Spread::of(&[10.0, 11.0, 900.0, 9.0, 10.5]).unwrap();
+        let spread = MedianAndRange::of(&[10.0, 11.0, 900.0, 9.0, 10.5]).unwrap();
         assert_eq!((spread.least, spread.median, spread.greatest), (9.0, 10.5, 900.0));
-        assert_eq!(Spread::of(&[1.0, 3.0]).unwrap().median, 2.0);
-        assert_eq!(Spread::of(&[]), None);
-        assert_eq!(Spread::of(&[1.0, f64::NAN]), None);
-        assert_eq!(Spread::of(&[9.0, 10.0, 11.0]).unwrap().relative(), 0.2);
+        assert_eq!(MedianAndRange::of(&[1.0, 3.0]).unwrap().median, 2.0);
+        assert_eq!(MedianAndRange::of(&[]), None);
+        assert_eq!(MedianAndRange::of(&[1.0, f64::NAN]), None);
+        assert_eq!(MedianAndRange::of(&[9.0, 10.0, 11.0]).unwrap().relative(), 0.2);
     }
 
     #[test]

@@ -3,10 +3,13 @@
 //! Invariant: a result is the median of at least [`BLOCKS_MIN`] blocks of each side, run alternately so that background load
 //! affects both. A result that misses its target is printed like any other.
 //!
-//! [`alternate`] runs the blocks, and [`Figure`] formats the result.
+//! [`alternate`] runs the blocks, and [`BenchmarkResult`] formats the result.
 
 pub mod blocks;
+mod compat;
 pub mod result;
 
-pub use blocks::{BLOCKS_MIN, Blocks, Spread, alternate};
-pub use result::{Figure, Target, Unit};
+pub use blocks::{BLOCKS_MIN, Blocks, MedianAndRange, alternate};
+#[doc(hidden)]
+pub use compat::{Figure, Spread, Target, figure};
+pub use result::{BenchmarkResult, PerformanceGoal, Unit};

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::blocks::{Blocks, Spread};
+use crate::blocks::{Blocks, MedianAndRange};
 
 /// The unit of a result. Values are stored in the base unit, and scaled for printing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub enum Unit {
 
 /// The goal for the ratio, or for our value itself.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Target {
+pub enum PerformanceGoal {
     /// The result is informational.
     None,
     /// The maximum ratio to the peer, for durations.
@@ -39,34 +39,34 @@ pub enum Target {
 
 /// A benchmark result, with its peer's and its target.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Figure {
+pub struct BenchmarkResult {
     /// A dotted name: area, workload, statistic.
     pub name: String,
     /// SSI's values.
-    pub ours: Spread,
+    pub ours: MedianAndRange,
     /// The peer's name and values; `None` where there is nothing to compare with.
-    pub peer: Option<(String, Spread)>,
+    pub peer: Option<(String, MedianAndRange)>,
     /// The unit of both sides.
     pub unit: Unit,
     /// The goal that decides between `ok` and `short`.
-    pub target: Target,
+    pub target: PerformanceGoal,
 }
 
-impl Figure {
+impl BenchmarkResult {
     /// The result of alternating blocks. `None` if there are none.
-    pub fn of(name: &str, blocks: &Blocks, peer: &str, unit: Unit, target: Target) -> Option<Self> {
-        let (ours, theirs) = (Spread::of(&blocks.ours)?, Spread::of(&blocks.peer)?);
+    pub fn of(name: &str, blocks: &Blocks, peer: &str, unit: Unit, target: PerformanceGoal) -> Option<Self> {
+        let (ours, theirs) = (MedianAndRange::of(&blocks.ours)?, MedianAndRange::of(&blocks.peer)?);
         Some(Self { name: name.to_owned(), ours, peer: Some((peer.to_owned(), theirs)), unit, target })
     }
 
     /// A result without a peer. `None` if there are no values.
     pub fn alone(name: &str, values: &[f64], unit: Unit) -> Option<Self> {
-        let ours = Spread::of(values)?;
-        Some(Self { name: name.to_owned(), ours, peer: None, unit, target: Target::None })
+        let ours = MedianAndRange::of(values)?;
+        Some(Self { name: name.to_owned(), ours, peer: None, unit, target: PerformanceGoal::None })
     }
 
     /// Replaces the target.
-    pub fn with_target(self, target: Target) -> Self {
+    pub fn with_target(self, target: PerformanceGoal) -> Self {
         Self { target, ..self }
     }
 
@@ -79,17 +79,17 @@ impl Figure {
     /// Whether the target is met; `None` if there is none, or no ratio for it.
     pub fn is_met(&self) -> Option<bool> {
         match self.target {
-            Target::None => None,
-            Target::AtMost(limit) => Some(self.ratio()? <= limit),
-            Target::AtLeast(limit) => Some(self.ratio()? >= limit),
-            Target::Limit(limit) => Some(self.ours.median <= limit),
-            Target::Least(limit) => Some(self.ours.median >= limit),
+            PerformanceGoal::None => None,
+            PerformanceGoal::AtMost(limit) => Some(self.ratio()? <= limit),
+            PerformanceGoal::AtLeast(limit) => Some(self.ratio()? >= limit),
+            PerformanceGoal::Limit(limit) => Some(self.ours.median <= limit),
+            PerformanceGoal::Least(limit) => Some(self.ours.median >= limit),
         }
     }
 
     /// Formats the range of each side's blocks.
     pub fn spread(&self) -> String {
-        let range = |spread: &Spread| {
+        let range = |spread: &MedianAndRange| {
             let (least, greatest) = (self.unit.shown(spread.least), self.unit.shown(spread.greatest));
             format!("{least}..{greatest} ({:.0} %)", spread.relative() * 100.0)
         };
@@ -100,7 +100,7 @@ impl Figure {
     }
 }
 
-impl fmt::Display for Figure {
+impl fmt::Display for BenchmarkResult {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}   ours {}", self.name, self.unit.shown(self.ours.median))?;
         if let Some((name, peer)) = &self.peer {
@@ -110,11 +110,11 @@ impl fmt::Display for Figure {
             write!(out, "   ratio {ratio:.2}")?;
         }
         match self.target {
-            Target::None => {}
-            Target::AtMost(limit) => write!(out, "   target <={limit:.2}")?,
-            Target::AtLeast(limit) => write!(out, "   target >={limit:.2}")?,
-            Target::Limit(limit) => write!(out, "   target <={}", self.unit.shown(limit))?,
-            Target::Least(limit) => write!(out, "   target >={}", self.unit.shown(limit))?,
+            PerformanceGoal::None => {}
+            PerformanceGoal::AtMost(limit) => write!(out, "   target <={limit:.2}")?,
+            PerformanceGoal::AtLeast(limit) => write!(out, "   target >={limit:.2}")?,
+            PerformanceGoal::Limit(limit) => write!(out, "   target <={}", self.unit.shown(limit))?,
+            PerformanceGoal::Least(limit) => write!(out, "   target >={}", self.unit.shown(limit))?,
         }
         match self.is_met() {
             Some(true) => write!(out, "   ok"),
@@ -145,14 +145,14 @@ impl Unit {
 mod tests {
     use super::*;
 
-    fn figure(ours: f64, peer: f64, unit: Unit, target: Target) -> Figure {
+    fn figure(ours: f64, peer: f64, unit: Unit, target: PerformanceGoal) -> BenchmarkResult {
         let blocks = Blocks { ours: vec![ours; 5], peer: vec![peer; 5] };
-        Figure::of("fabric.tcp.call64.p50", &blocks, "bare-tcp", unit, target).unwrap()
+        BenchmarkResult::of("fabric.tcp.call64.p50", &blocks, "bare-tcp", unit, target).unwrap()
     }
 
     #[test]
     fn the_line_reads_exactly_so() {
-        let line = figure(21.3, 18.9, Unit::Micros, Target::AtMost(1.3)).to_string();
+        let line = figure(21.3, 18.9, Unit::Micros, PerformanceGoal::AtMost(1.3)).to_string();
         let wanted =
             "fabric.tcp.call64.p50   ours 21.3us   peer bare-tcp 18.9us   ratio 1.13   target <=1.30   ok";
         assert_eq!(line, wanted);
@@ -161,36 +161,42 @@ mod tests {
     #[test]
     fn a_missed_target_is_short_in_both_directions() {
         assert!(
-            figure(30.0, 10.0, Unit::Micros, Target::AtMost(1.3))
+            figure(30.0, 10.0, Unit::Micros, PerformanceGoal::AtMost(1.3))
                 .to_string()
                 .ends_with("target <=1.30   short")
         );
-        assert!(figure(5.0, 10.0, Unit::PerSecond, Target::AtLeast(0.8)).to_string().ends_with("short"));
-        assert!(figure(9.0, 10.0, Unit::PerSecond, Target::AtLeast(0.8)).to_string().ends_with("ok"));
+        assert!(
+            figure(5.0, 10.0, Unit::PerSecond, PerformanceGoal::AtLeast(0.8)).to_string().ends_with("short")
+        );
+        assert!(
+            figure(9.0, 10.0, Unit::PerSecond, PerformanceGoal::AtLeast(0.8)).to_string().ends_with("ok")
+        );
     }
 
     #[test]
     fn the_verdict_is_on_the_ratio_and_not_on_its_rounding() {
-        assert_eq!(figure(130.4, 100.0, Unit::Micros, Target::AtMost(1.3)).is_met(), Some(false));
-        assert_eq!(figure(1.0, 0.0, Unit::Micros, Target::AtMost(1.3)).is_met(), None);
+        assert_eq!(figure(130.4, 100.0, Unit::Micros, PerformanceGoal::AtMost(1.3)).is_met(), Some(false));
+        assert_eq!(figure(1.0, 0.0, Unit::Micros, PerformanceGoal::AtMost(1.3)).is_met(), None);
     }
 
     #[test]
     fn a_figure_without_target_or_peer_has_no_verdict() {
-        let line = figure(2_000.0, 1_000.0, Unit::MibPerSecond, Target::None).to_string();
+        let line = figure(2_000.0, 1_000.0, Unit::MibPerSecond, PerformanceGoal::None).to_string();
         assert!(line.ends_with("ours 2000MiB/s   peer bare-tcp 1000MiB/s   ratio 2.00"), "{line}");
-        let alone = Figure::alone("pm.kill.remote.p50", &[120.0, 130.0, 140.0], Unit::Micros).unwrap();
+        let alone =
+            BenchmarkResult::alone("pm.kill.remote.p50", &[120.0, 130.0, 140.0], Unit::Micros).unwrap();
         assert_eq!(alone.to_string(), "pm.kill.remote.p50   ours 130.0us");
         assert_eq!(alone.spread(), "spread ours 120.0us..140.0us (15 %)");
     }
 
     #[test]
     fn a_figure_without_a_peer_may_have_a_limit() {
-        let alone = |value: f64| Figure::alone("fabric.idle_peer.kib", &[value; 5], Unit::Kib).unwrap();
-        let line = alone(31.24).with_target(Target::Limit(48.0)).to_string();
+        let alone =
+            |value: f64| BenchmarkResult::alone("fabric.idle_peer.kib", &[value; 5], Unit::Kib).unwrap();
+        let line = alone(31.24).with_target(PerformanceGoal::Limit(48.0)).to_string();
         assert_eq!(line, "fabric.idle_peer.kib   ours 31.2KiB   target <=48.0KiB   ok");
-        assert_eq!(alone(48.1).with_target(Target::Limit(48.0)).is_met(), Some(false));
-        assert_eq!(alone(1.0).with_target(Target::AtMost(2.0)).is_met(), None);
+        assert_eq!(alone(48.1).with_target(PerformanceGoal::Limit(48.0)).is_met(), Some(false));
+        assert_eq!(alone(1.0).with_target(PerformanceGoal::AtMost(2.0)).is_met(), None);
     }
 
     #[test]

@@ -95,7 +95,7 @@ pub fn staged(directory: &Path, fill: impl FnOnce(&Path, &Path) -> Result<(), Er
     fs::create_dir_all(&stage).map_err(Error::io(format!("make {}", stage.display())))?;
     let tree = stage.join("tree");
     let made = fill(&stage, &tree).and_then(|()| match fs::rename(&tree, directory) {
-        // A concurrent run created it first.
+        // A concurrent run created the directory first.
         Err(_) if directory.exists() => Ok(()),
         other => other.map_err(Error::io(format!("make {}", directory.display()))),
     });

@@ -25,7 +25,7 @@ pub enum Error {
     Check {
         /// The condition that was violated.
         why: String,
-        /// The output that violates it.
+        /// The output that violates the condition.
         seen: String,
     },
     /// A step of the demo failed.

@@ -13,8 +13,8 @@ use crate::vm::quoted;
 use crate::{apt, install, paths, setup};
 
 /// A set of Debian packages.
-pub struct Peer {
-    /// Its directory under `target/`.
+pub struct PeerPackages {
+    /// The directory for these packages, under `target/`.
     directory: &'static str,
     packages: &'static [&'static str],
     /// The programs that the benchmarks look up in `PATH`.
@@ -22,17 +22,22 @@ pub struct Peer {
 }
 
 /// OpenSSH. The end-to-end tests use the same directory.
-pub const OPENSSH: Peer =
-    Peer { directory: "openssh", packages: &["openssh-server", "openssh-sftp-server"], programs: &["sshd"] };
-pub const IPERF: Peer = Peer { directory: "iperf3", packages: &["iperf3"], programs: &["iperf3"] };
-pub const COROSYNC: Peer = Peer { directory: "corosync", packages: &["corosync"], programs: &["corosync"] };
-pub const MOOSEFS: Peer = Peer {
+pub const OPENSSH: PeerPackages = PeerPackages {
+    directory: "openssh",
+    packages: &["openssh-server", "openssh-sftp-server"],
+    programs: &["sshd"],
+};
+pub const IPERF: PeerPackages =
+    PeerPackages { directory: "iperf3", packages: &["iperf3"], programs: &["iperf3"] };
+pub const COROSYNC: PeerPackages =
+    PeerPackages { directory: "corosync", packages: &["corosync"], programs: &["corosync"] };
+pub const MOOSEFS: PeerPackages = PeerPackages {
     directory: "moosefs",
     packages: &["moosefs-master", "moosefs-chunkserver", "moosefs-client"],
     programs: &["mfsmaster", "mfschunkserver", "mfsmount", "mfssetgoal", "mfssettrashtime", "mfsfileinfo"],
 };
 
-impl Peer {
+impl PeerPackages {
     /// Unpacks the packages and their missing dependencies, unless that was done before. Returns their root.
     pub fn unpack(&self) -> Result<PathBuf, Error> {
         let tree = paths::target()?.join(self.directory);

@@ -13,7 +13,7 @@ use crate::error::Error;
 pub struct GreyImage {
     pub width: usize,
     pub height: usize,
-    /// In row-major order.
+    /// The pixels, in row-major order.
     pub pixels: Vec<u8>,
 }
 

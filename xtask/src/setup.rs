@@ -96,7 +96,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("busybox", "busybox", Prerequisites::Tests),
     ("/sbin/mkfs.ext4", "e2fsprogs", Prerequisites::Tests),
     ("scp", "openssh-client", Prerequisites::Tests),
-    // Its daemon is installed disabled.
+    // The package installs the rsync daemon disabled.
     ("rsync", "rsync", Prerequisites::Tests),
     ("zsh", "zsh", Prerequisites::Tests),
     ("script", "bsdutils", Prerequisites::Tests),

@@ -13,9 +13,9 @@ const TIMEOUT: Duration = Duration::from_secs(900);
 #[derive(Debug, PartialEq, Eq)]
 pub struct Package {
     pub name: String,
-    /// Its directory, relative to the repository.
+    /// The package's directory, relative to the repository.
     pub directory: PathBuf,
-    /// The members that it depends on directly.
+    /// The members that the package depends on directly.
     pub dependencies: Vec<String>,
 }
 

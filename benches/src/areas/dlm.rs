@@ -5,7 +5,7 @@ pub mod worker;
 use super::cluster::{cluster, number};
 use super::{own_path, print_alone};
 use crate::Error;
-use ssi_benches::{BLOCKS_MIN, Target, Unit};
+use ssi_benches::{BLOCKS_MIN, PerformanceGoal, Unit};
 use ssi_tests::Cluster;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -27,7 +27,7 @@ pub fn run(part: &str) -> Result<(), Error> {
     );
     for (name, workload) in all.into_iter().filter(|(name, _)| name.contains(part)) {
         let rates: Result<Vec<f64>, Error> = (0..BLOCKS_MIN).map(|block| workload(&cluster, block)).collect();
-        print_alone(name, &rates?, Unit::PerSecond, Target::None);
+        print_alone(name, &rates?, Unit::PerSecond, PerformanceGoal::None);
     }
     Ok(())
 }

@@ -9,50 +9,60 @@ pub mod worker;
 
 use super::print;
 use crate::Error;
-use peers::perftest::{Device, Program, devices};
-use ssi_benches::Target::{self, AtLeast, AtMost};
+use peers::perftest::{PerftestProgram, RdmaDevice, devices};
+use ssi_benches::PerformanceGoal::{self, AtLeast, AtMost};
 use ssi_benches::{Unit, alternate};
 
 const BLOCKS: usize = 5;
 
 /// One of our workloads and the perftest program that does the same.
-struct Comparison {
+struct PerftestComparison {
     /// The result's name when polling, and when sleeping.
     names: [&'static str; 2],
     unit: Unit,
-    target: Target,
+    target: PerformanceGoal,
     /// The client's operation and count, as `fabric-worker` takes them.
     workload: &'static str,
     /// The server's CPU takes no part, so it always sleeps, as perftest's does.
     one_sided: bool,
-    peer: Program,
+    peer: PerftestProgram,
 }
 
-const COMPARISONS: [Comparison; 3] = [
-    Comparison {
+const COMPARISONS: [PerftestComparison; 3] = [
+    PerftestComparison {
         names: ["fabric.verbs.call64.p50", "fabric.verbs.call64.sleeping.p50"],
         unit: Unit::Micros,
         target: AtMost(1.4),
         workload: "call64 1000",
         one_sided: false,
         // ib_send_lat reports half a round trip.
-        peer: Program { name: "ib_send_lat", words: "-s 64 -n 1000", column: "t_typical", times: 2.0 },
+        peer: PerftestProgram {
+            name: "ib_send_lat",
+            words: "-s 64 -n 1000",
+            column: "t_typical",
+            times: 2.0,
+        },
     },
-    Comparison {
+    PerftestComparison {
         names: ["fabric.verbs.read8.p50", "fabric.verbs.read8.sleeping.p50"],
         unit: Unit::Micros,
         target: AtMost(1.3),
         workload: "read8 1000",
         one_sided: true,
-        peer: Program { name: "ib_read_lat", words: "-s 8 -n 1000", column: "t_typical", times: 1.0 },
+        peer: PerftestProgram { name: "ib_read_lat", words: "-s 8 -n 1000", column: "t_typical", times: 1.0 },
     },
-    Comparison {
+    PerftestComparison {
         names: ["fabric.verbs.write1m", "fabric.verbs.write1m.sleeping"],
         unit: Unit::MibPerSecond,
         target: AtLeast(0.9),
         workload: "write1m 100",
         one_sided: true,
-        peer: Program { name: "ib_write_bw", words: "-s 1048576 -n 100", column: "average", times: 1.0 },
+        peer: PerftestProgram {
+            name: "ib_write_bw",
+            words: "-s 1048576 -n 100",
+            column: "average",
+            times: 1.0,
+        },
     },
 ];
 
@@ -85,10 +95,10 @@ pub fn rpc_latency(provider: &str) -> Result<f64, Error> {
     pair::measure(&settings, &format!("{settings} call64 20000"))
 }
 
-impl Comparison {
-    fn run(&self, wait: &str, ends: &[Device; 2]) -> Result<(), Error> {
+impl PerftestComparison {
+    fn run(&self, wait: &str, ends: &[RdmaDevice; 2]) -> Result<(), Error> {
         let sleeps = wait == "sleep";
-        let settings = |device: &Device, wait| format!("verbs@{} authenticated {wait}", device.address);
+        let settings = |device: &RdmaDevice, wait| format!("verbs@{} authenticated {wait}", device.address);
         let server = settings(&ends[0], if self.one_sided { "sleep" } else { wait });
         let client = format!("{} {}", settings(&ends[1], wait), self.workload);
         println!("# ours: server {server}; client {client}");

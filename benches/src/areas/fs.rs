@@ -13,12 +13,12 @@ mod small;
 pub mod worker;
 
 use super::cluster::cluster;
-use super::fabric::peers::perftest::{Program, devices};
+use super::fabric::peers::perftest::{PerftestProgram, devices};
 use super::print;
 use crate::Error;
 use client::{Client, mib_per_second, run_workers};
-use ssi_benches::Target::{self, AtLeast, AtMost};
-use ssi_benches::{BLOCKS_MIN, Blocks, Figure, Unit, alternate};
+use ssi_benches::PerformanceGoal::{self, AtLeast, AtMost};
+use ssi_benches::{BLOCKS_MIN, BenchmarkResult, Blocks, Unit, alternate};
 use ssi_tests::Cluster;
 use std::path::Path;
 
@@ -36,7 +36,7 @@ struct ComparedWorkload {
     name: &'static str,
     workload: Workload,
     unit: Unit,
-    results: &'static [(&'static str, Target)],
+    results: &'static [(&'static str, PerformanceGoal)],
 }
 
 const ROWS: [ComparedWorkload; 6] = [
@@ -180,8 +180,20 @@ fn compare_on(
             let column = |runs: &[Vec<f64>]| runs.iter().map(|run| run[at]).collect();
             let beside = |ours| Blocks { ours: column(ours), peer: column(&runs.peer) };
             print(&format!("fs.{name}"), &beside(&runs.ours), "moosefs", row.unit, *target);
-            print(&format!("fs.{name}.encrypted"), &beside(&encrypted), "moosefs", row.unit, Target::None);
-            print(&format!("fs.{name}.passthrough"), &beside(&bare_runs), "moosefs", row.unit, Target::None);
+            print(
+                &format!("fs.{name}.encrypted"),
+                &beside(&encrypted),
+                "moosefs",
+                row.unit,
+                PerformanceGoal::None,
+            );
+            print(
+                &format!("fs.{name}.passthrough"),
+                &beside(&bare_runs),
+                "moosefs",
+                row.unit,
+                PerformanceGoal::None,
+            );
         }
     }
     Ok(())
@@ -223,8 +235,9 @@ fn memory() -> Result<(), Error> {
     for factor in [1, 10] {
         stream(&clients(&cluster), factor * FILE_MIB)?;
         let name = format!("fs.daemon_peak_rss.files_of_{}m", factor * FILE_MIB);
-        let figure = Figure::alone(&name, &[peak_rss_kib(&cluster)?], Unit::Kib).ok_or("no result")?;
-        println!("{}", figure.with_target(Target::Limit(256.0 * 1024.0)));
+        let figure =
+            BenchmarkResult::alone(&name, &[peak_rss_kib(&cluster)?], Unit::Kib).ok_or("no result")?;
+        println!("{}", figure.with_target(PerformanceGoal::Limit(256.0 * 1024.0)));
     }
     Ok(())
 }
@@ -246,7 +259,8 @@ pub fn run_rdma(state_dir: &str, client_device: &str, server_device: &str) -> Re
     let device =
         |name| devices().into_iter().find(|found| found.name == name).ok_or(format!("no device {name}"));
     let ends = [device(server_device)?, device(client_device)?];
-    let peer = Program { name: "ib_write_bw", words: "-s 1048576 -n 32", column: "average", times: 1.0 };
+    let peer =
+        PerftestProgram { name: "ib_write_bw", words: "-s 1048576 -n 32", column: "average", times: 1.0 };
     let client = Client::in_view(state_dir.into());
     let ours = || {
         let dir = client.scratch()?;
@@ -255,6 +269,6 @@ pub fn run_rdma(state_dir: &str, client_device: &str, server_device: &str) -> Re
         mib_per_second(2 * FILE_MIB * MIB, &tasks)
     };
     let blocks = alternate(BLOCKS_MIN, ours, || peer.once(false, &ends))?;
-    print("fs.rdma.write1m", &blocks, peer.name, Unit::MibPerSecond, Target::None);
+    print("fs.rdma.write1m", &blocks, peer.name, Unit::MibPerSecond, PerformanceGoal::None);
     Ok(())
 }

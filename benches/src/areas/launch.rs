@@ -9,7 +9,7 @@ use super::cluster::{cluster, in_view};
 use super::print;
 use crate::Error;
 use ssh::Ssh;
-use ssi_benches::{Target, Unit, alternate};
+use ssi_benches::{PerformanceGoal, Unit, alternate};
 
 const BLOCKS: usize = 7;
 
@@ -45,6 +45,6 @@ fn starts() -> Result<(), Error> {
     let blocks =
         alternate(BLOCKS, || in_view(&cluster, 1, &["time", "20", "onnode", "2", "true"]), || ssh.time())?;
     println!("# peer: ssh 10.77.0.2 true, between the same network namespaces");
-    print("launch.onnode.true", &blocks, "ssh", Unit::Micros, Target::AtMost(0.1));
+    print("launch.onnode.true", &blocks, "ssh", Unit::Micros, PerformanceGoal::AtMost(0.1));
     Ok(())
 }

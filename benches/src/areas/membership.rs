@@ -10,7 +10,7 @@ mod ssi_cluster;
 use crate::Error;
 use corosync::CorosyncCluster;
 use ssi_benches::blocks::quantile;
-use ssi_benches::{Blocks, Figure, Spread, Target, Unit, alternate};
+use ssi_benches::{BenchmarkResult, Blocks, MedianAndRange, PerformanceGoal, Unit, alternate};
 use ssi_cluster::SsiCluster;
 use ssi_tests::faults::CpuLoad;
 use std::time::Duration;
@@ -67,14 +67,14 @@ fn against_corosync(part: &str) -> Result<(), Error> {
         let blocks: Blocks<Vec<f64>> = alternate(TURNS, ours, peer)?;
         let ours = p99(&blocks.ours.concat())?;
         let name = fault.result_name(3);
-        print(&Figure {
+        print(&BenchmarkResult {
             name: name.clone(),
             ours,
             peer: Some((PEER.into(), p99(&blocks.peer.concat())?)),
             unit: Unit::Micros,
-            target: Target::AtMost(0.3),
+            target: PerformanceGoal::AtMost(0.3),
         });
-        print(&limited(&format!("{name}.itself"), ours, Target::Limit(SECOND)));
+        print(&limited(&format!("{name}.itself"), ours, PerformanceGoal::Limit(SECOND)));
     }
     Ok(())
 }
@@ -98,12 +98,12 @@ fn without_peer(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
     for fault in faults.into_iter().filter(|fault| fault.result_name(nodes).contains(part)) {
         let values: Result<Vec<f64>, Error> =
             victims().map(|victim| fault.ours(&mut cluster, victim)).collect();
-        print(&limited(&fault.result_name(nodes), p99(&values?)?, Target::Limit(SECOND)));
+        print(&limited(&fault.result_name(nodes), p99(&values?)?, PerformanceGoal::Limit(SECOND)));
     }
     if serves.contains(part) {
         let values: Result<Vec<f64>, Error> =
             (0..runs.min(RUNS_MANY)).map(|_| cluster.master_killed()).collect();
-        print(&limited(&serves, p99(&values?)?, Target::Limit(SECOND)));
+        print(&limited(&serves, p99(&values?)?, PerformanceGoal::Limit(SECOND)));
     }
     if alarms.contains(part) {
         println!(
@@ -113,8 +113,8 @@ fn without_peer(part: &str, nodes: u32, runs: usize) -> Result<(), Error> {
         let load = CpuLoad::of(2);
         let count = cluster.alarms(BUSY);
         drop(load);
-        let figure = Figure::alone(&alarms, &[count as f64], Unit::Count);
-        print(&figure.ok_or("no value")?.with_target(Target::Limit(0.0)));
+        let figure = BenchmarkResult::alone(&alarms, &[count as f64], Unit::Count);
+        print(&figure.ok_or("no value")?.with_target(PerformanceGoal::Limit(0.0)));
     }
     Ok(())
 }
@@ -129,10 +129,10 @@ fn daemons_killed(
     let of = |wanted: &[bool]| -> Vec<f64> {
         runs.iter().filter(|(_, master)| wanted.contains(master)).map(|(took, _)| *took).collect()
     };
-    print(&limited(name, p99(&of(&[true, false]))?, Target::Limit(SECOND / 10.0)));
+    print(&limited(name, p99(&of(&[true, false]))?, PerformanceGoal::Limit(SECOND / 10.0)));
     for (who, values) in [("of_the_master", of(&[true])), ("of_others", of(&[false]))] {
         if let Ok(p99) = p99(&values) {
-            print(&limited(&format!("{name}.{who}"), p99, Target::None));
+            print(&limited(&format!("{name}.{who}"), p99, PerformanceGoal::None));
         }
     }
     Ok(())
@@ -153,7 +153,11 @@ fn idle_costs(part: &str, nodes: u32) -> Result<(), Error> {
     for (name, values, unit, limit) in
         [(cpu, &permille[..], Unit::Count, 10.0), (memory, &[cluster.memory_kib()], Unit::Kib, 102_400.0)]
     {
-        print(&Figure::alone(&name, values, unit).ok_or("no value")?.with_target(Target::Limit(limit)));
+        print(
+            &BenchmarkResult::alone(&name, values, unit)
+                .ok_or("no value")?
+                .with_target(PerformanceGoal::Limit(limit)),
+        );
     }
     Ok(())
 }
@@ -192,17 +196,17 @@ impl Fault {
 }
 
 /// The range of all runs, with their 99th percentile in place of the median.
-fn p99(values: &[f64]) -> Result<Spread, Error> {
-    let spread = Spread::of(values).ok_or("no runs")?;
+fn p99(values: &[f64]) -> Result<MedianAndRange, Error> {
+    let spread = MedianAndRange::of(values).ok_or("no runs")?;
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);
-    Ok(Spread { median: quantile(&sorted, 0.99), ..spread })
+    Ok(MedianAndRange { median: quantile(&sorted, 0.99), ..spread })
 }
 
-fn limited(name: &str, ours: Spread, target: Target) -> Figure {
-    Figure { name: name.to_owned(), ours, peer: None, unit: Unit::Micros, target }
+fn limited(name: &str, ours: MedianAndRange, target: PerformanceGoal) -> BenchmarkResult {
+    BenchmarkResult { name: name.to_owned(), ours, peer: None, unit: Unit::Micros, target }
 }
 
-fn print(figure: &Figure) {
+fn print(figure: &BenchmarkResult) {
     println!("{figure}   {}", figure.spread());
 }

@@ -7,7 +7,7 @@ use crate::Error;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
-use ssi_benches::{Target, Unit, alternate};
+use ssi_benches::{PerformanceGoal, Unit, alternate};
 use ssi_tests::Cluster;
 use std::hint::black_box;
 use std::io::{BufRead, BufReader, Write};
@@ -20,8 +20,8 @@ const JOB_SECONDS: f64 = 10.0;
 
 /// Measures and prints the groups of results that have `part` in their name.
 pub fn run(part: &str) -> Result<(), Error> {
-    type Group = fn() -> Result<(), Error>;
-    let groups: [(&str, Group); 3] = [("small", small), ("large", large), ("level", level)];
+    type BenchmarkGroup = fn() -> Result<(), Error>;
+    let groups: [(&str, BenchmarkGroup); 3] = [("small", small), ("large", large), ("level", level)];
     groups.iter().filter(|(name, _)| name.contains(part)).try_for_each(|(_, measure)| measure())
 }
 
@@ -111,7 +111,12 @@ fn small() -> Result<(), Error> {
     for (name, route) in [("", &[2][..]), (".onward", &[2, 3]), (".home", &[2, 1])] {
         let frozen: Result<Vec<f64>, Error> =
             (0..9).map(|_| Ok(measure(&cluster, 10, 0, route, "")?.frozen_us)).collect();
-        print_alone(&format!("migrate.freeze.10MiB{name}"), &frozen?, Unit::Micros, Target::Limit(100_000.0));
+        print_alone(
+            &format!("migrate.freeze.10MiB{name}"),
+            &frozen?,
+            Unit::Micros,
+            PerformanceGoal::Limit(100_000.0),
+        );
     }
     Ok(())
 }
@@ -124,17 +129,17 @@ fn large() -> Result<(), Error> {
     let frozen =
         |route: &[u32], flags| measure(&cluster, 1_024, 10, route, flags).map(|found| found.frozen_us);
     let blocks = alternate(3, || frozen(&[2], ""), || frozen(&[2], "--stop-and-copy"))?;
-    print("migrate.freeze.1GiB", &blocks, "stop-and-copy", Unit::Micros, Target::AtMost(0.2));
-    print_alone("migrate.freeze.1GiB.home", &[frozen(&[2, 1], "")?], Unit::Micros, Target::None);
+    print("migrate.freeze.1GiB", &blocks, "stop-and-copy", Unit::Micros, PerformanceGoal::AtMost(0.2));
+    print_alone("migrate.freeze.1GiB.home", &[frozen(&[2, 1], "")?], Unit::Micros, PerformanceGoal::None);
     let peer = || {
         let server = cluster.command(2, &["iperf3", "-s", "-1", "--forceflush"]);
         iperf::between(server, cluster.command(1, &["iperf3", "-c", "10.77.0.2", "-t", "1", "-J"]))
     };
     let blocks =
         alternate(5, || measure(&cluster, 1_024, 0, &[2], "").map(|found| found.mib_per_second), peer)?;
-    print("migrate.rate.1GiB", &blocks, "iperf3", Unit::MibPerSecond, Target::AtLeast(0.3));
+    print("migrate.rate.1GiB", &blocks, "iperf3", Unit::MibPerSecond, PerformanceGoal::AtLeast(0.3));
     let grown = peaks().into_iter().zip(before).map(|(after, before)| after - before).fold(0.0, f64::max);
-    print_alone("migrate.daemon.memory", &[grown], Unit::Kib, Target::Limit(65_536.0));
+    print_alone("migrate.daemon.memory", &[grown], Unit::Kib, PerformanceGoal::Limit(65_536.0));
     Ok(())
 }
 
@@ -188,6 +193,6 @@ fn level() -> Result<(), Error> {
         }
     };
     let blocks = alternate(2, || total(["loadlevel"; 2]), || total(["", "onnode 2"]))?;
-    print("migrate.level.six", &blocks, "by-hand", Unit::Micros, Target::AtMost(1.2));
+    print("migrate.level.six", &blocks, "by-hand", Unit::Micros, PerformanceGoal::AtMost(1.2));
     Ok(())
 }

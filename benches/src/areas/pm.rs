@@ -10,7 +10,7 @@ use super::cluster::{cluster, in_view, on_host};
 use super::fabric::rpc_latency;
 use super::{print, print_alone};
 use crate::Error;
-use ssi_benches::{Target, Unit, alternate};
+use ssi_benches::{PerformanceGoal, Unit, alternate};
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
@@ -18,8 +18,8 @@ const BLOCKS: usize = 9;
 
 /// Measures and prints each group in which a result's name contains `part`.
 pub fn run(part: &str) -> Result<(), Error> {
-    type Group = fn() -> Result<(), Error>;
-    let groups: [(&[&str], Group); 4] = [
+    type BenchmarkGroup = fn() -> Result<(), Error>;
+    let groups: [(&[&str], BenchmarkGroup); 4] = [
         (&["pm.syscall", "pm.kill.remote", "pm.getpriority.remote"], calls),
         (&["pm.onnode.true", "pm.rexec.true"], starts::run),
         (&["pm.ps", "pm.stat"], proc::run),
@@ -38,7 +38,13 @@ fn calls() -> Result<(), Error> {
     for (call, limit) in [("getpid", 1.25), ("kill", 1.25), ("open", 1.1), ("fork", 1.05)] {
         let probe = ["call", call];
         let blocks = alternate(BLOCKS, || in_view(&cluster, 1, &probe), || on_host(&probe))?;
-        print(&format!("pm.syscall.{call}"), &blocks, "outside", Unit::Micros, Target::AtMost(limit));
+        print(
+            &format!("pm.syscall.{call}"),
+            &blocks,
+            "outside",
+            Unit::Micros,
+            PerformanceGoal::AtMost(limit),
+        );
     }
     let mut target = cluster.command(2, &["sh", "-c", "echo $$; exec sleep 1000"]);
     let mut target = target.stdout(Stdio::piped()).spawn()?;
@@ -46,10 +52,10 @@ fn calls() -> Result<(), Error> {
     BufReader::new(target.stdout.take().ok_or("no output")?).read_line(&mut pid)?;
     let kill = || in_view(&cluster, 1, &["kill", pid.trim()]);
     let blocks = alternate(BLOCKS, kill, || rpc_latency("shm"))?;
-    print("pm.kill.remote.p50", &blocks, "fabric-call", Unit::Micros, Target::AtMost(1.5));
+    print("pm.kill.remote.p50", &blocks, "fabric-call", Unit::Micros, PerformanceGoal::AtMost(1.5));
     let values: Result<Vec<f64>, Error> =
         (0..BLOCKS).map(|_| in_view(&cluster, 1, &["getpriority", pid.trim()])).collect();
-    print_alone("pm.getpriority.remote.p50", &values?, Unit::Micros, Target::None);
+    print_alone("pm.getpriority.remote.p50", &values?, Unit::Micros, PerformanceGoal::None);
     target.kill()?;
     target.wait()?;
     Ok(())

@@ -53,7 +53,7 @@ pub struct Suite {
 /// Whether the end-to-end cluster test runs too.
 enum ClusterTest {
     NotSelected,
-    /// It runs as the last script.
+    /// The cluster test runs as the last script.
     Last(Box<GuestScript>),
     /// A prerequisite is missing, for this reason.
     Skipped(String),

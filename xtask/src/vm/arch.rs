@@ -8,12 +8,12 @@ use crate::error::Error;
 pub enum Arch {
     /// The host's architecture.
     X86_64,
-    /// Always emulated.
+    /// 64-bit Arm, which is always emulated.
     Aarch64,
 }
 
 impl Arch {
-    /// As `uname -m` prints it.
+    /// The architecture's name, as `uname -m` prints it.
     pub fn name(self) -> &'static str {
         match self {
             Self::X86_64 => "x86_64",

@@ -34,7 +34,7 @@ pub struct GuestScript {
 /// The output and exit code of a script.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct ScriptResult {
-    /// Its standard output and error, interleaved.
+    /// The script's standard output and error, interleaved.
     pub text: String,
     /// 137 after a timeout. `None` if the machine stopped before the script did.
     pub code: Option<i32>,

@@ -47,7 +47,7 @@ pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
     let stage = cache.join(format!("stage.{}", std::process::id()));
     fs::create_dir_all(&stage).map_err(Error::io(format!("make {}", stage.display())))?;
     let outcome = fetch(&stage, arch).and_then(|whole| match fs::rename(&whole, &kernel) {
-        // A concurrent run created it first.
+        // A concurrent run created the directory first.
         Err(_) if kernel.join("order").exists() => Ok(()),
         other => other.map_err(Error::io(format!("make {}", kernel.display()))),
     });

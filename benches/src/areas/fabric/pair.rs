@@ -15,7 +15,7 @@ pub fn measure(server: &str, client: &str) -> Result<f64, Error> {
     Ok(Worker::start(&format!("{client} {address_and_key}"))?.line()?.parse()?)
 }
 
-/// A worker process, killed on drop.
+/// A worker process of the fabric benchmarks, killed on drop.
 struct Worker {
     args: String,
     child: Child,

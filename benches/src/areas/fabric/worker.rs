@@ -14,7 +14,7 @@ use fabric::{
     Rights, Role, Security, Service, ServiceId, Wait,
 };
 use futures_util::future::try_join_all;
-use ssi_benches::Spread;
+use ssi_benches::MedianAndRange;
 use std::future::pending;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn run(args: &[&str]) -> Result<(), Error> {
     let usage = || Error::from(format!("no fabric worker {args:?}"));
     let [provider, security, wait, rest @ ..] = args else { return Err(usage()) };
-    let settings = Settings::parse(provider, security, wait)?;
+    let settings = WorkerSettings::parse(provider, security, wait)?;
     if rest == ["serve"] {
         return serve(&settings);
     }
@@ -67,7 +67,7 @@ pub fn run(args: &[&str]) -> Result<(), Error> {
     Ok(())
 }
 
-struct Settings {
+struct WorkerSettings {
     provider: Provider,
     /// The address to listen on. An RDMA device carries only connections that were set up at its own address.
     address: IpAddr,
@@ -75,10 +75,10 @@ struct Settings {
     wait: Wait,
 }
 
-impl Settings {
-    fn parse(provider: &str, security: &str, wait: &str) -> Result<Settings, Error> {
+impl WorkerSettings {
+    fn parse(provider: &str, security: &str, wait: &str) -> Result<WorkerSettings, Error> {
         let (provider, address) = provider.split_once('@').unwrap_or((provider, "127.0.0.1"));
-        Ok(Settings {
+        Ok(WorkerSettings {
             address: address.parse()?,
             provider: match provider {
                 "tcp" => Provider::Tcp,
@@ -115,17 +115,17 @@ impl Settings {
     }
 }
 
-struct Echo;
+struct EchoService;
 
-impl Service for Echo {
+impl Service for EchoService {
     fn handle(self: Arc<Self>, _from: Peer, request: Message) -> Reply {
         Reply::Now(request)
     }
 }
 
-fn serve(settings: &Settings) -> Result<(), Error> {
+fn serve(settings: &WorkerSettings) -> Result<(), Error> {
     let endpoint = settings.endpoint(SERVER)?;
-    endpoint.serve(ECHO, Arc::new(Echo));
+    endpoint.serve(ECHO, Arc::new(EchoService));
     let region = endpoint.register(STREAMS * MIB)?;
     let key: String =
         region.grant(CLIENT, Rights::ALL)?.encode().iter().map(|byte| format!("{byte:02x}")).collect();
@@ -146,7 +146,7 @@ fn remote_key(hex: &str) -> Result<RemoteKey, Error> {
 }
 
 /// Connects, and makes calls until the chosen provider carries both lanes.
-fn connect(settings: &Settings, server: SocketAddr) -> Result<Endpoint, Error> {
+fn connect(settings: &WorkerSettings, server: SocketAddr) -> Result<Endpoint, Error> {
     let endpoint = settings.endpoint(CLIENT)?;
     endpoint.set_address(SERVER, server);
     let start = Instant::now();
@@ -201,7 +201,7 @@ async fn median_latency(
         *time = (now - last).as_secs_f64() * 1e6;
         last = now;
     }
-    Ok(Spread::of(&times).ok_or("nothing was timed")?.median)
+    Ok(MedianAndRange::of(&times).ok_or("nothing was timed")?.median)
 }
 
 /// MiB a second when every stream writes 1 MiB `each` times.

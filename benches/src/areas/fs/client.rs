@@ -16,7 +16,7 @@ pub struct Client<'a> {
 }
 
 /// A directory that is removed when this is dropped. It prints as its path relative to the mount.
-pub struct Scratch<'a> {
+pub struct ScratchDirectory<'a> {
     client: &'a Client<'a>,
     number: u32,
 }
@@ -48,21 +48,21 @@ impl Client<'_> {
     }
 
     /// A new, empty directory.
-    pub fn scratch(&self) -> Result<Scratch<'_>, Error> {
+    pub fn scratch(&self) -> Result<ScratchDirectory<'_>, Error> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let dir = Scratch { client: self, number: NEXT.fetch_add(1, Relaxed) };
+        let dir = ScratchDirectory { client: self, number: NEXT.fetch_add(1, Relaxed) };
         self.shell(&format!("mkdir {dir}"))?;
         Ok(dir)
     }
 }
 
-impl fmt::Display for Scratch<'_> {
+impl fmt::Display for ScratchDirectory<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "bench-{}-{}", std::process::id(), self.number)
     }
 }
 
-impl Drop for Scratch<'_> {
+impl Drop for ScratchDirectory<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.client.shell(&format!("rm -r {self}")) {
             eprintln!("ssi-benches: {error}");
@@ -93,7 +93,7 @@ pub fn run_workers(tasks: &[(&Client, String)]) -> Result<Vec<Vec<f64>>, Error> 
 
 /// `amount` divided by the time from the first worker's start to the last one's end.
 pub fn per_second(amount: u64, tasks: &[(&Client, String)]) -> Result<f64, Error> {
-    let times = ssi_benches::Spread::of(&run_workers(tasks)?.concat()).ok_or("no worker")?;
+    let times = ssi_benches::MedianAndRange::of(&run_workers(tasks)?.concat()).ok_or("no worker")?;
     Ok(amount as f64 / (times.greatest - times.least))
 }
 

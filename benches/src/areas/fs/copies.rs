@@ -4,8 +4,8 @@ use super::client::{Client, per_second, run_workers};
 use super::{ComparedWorkload, FILE_MIB, clients, compare_on, moosefs, small, stream};
 use crate::Error;
 use crate::areas::cluster::cluster;
-use ssi_benches::Target::{self, AtLeast};
-use ssi_benches::{Figure, Unit};
+use ssi_benches::PerformanceGoal::{self, AtLeast};
+use ssi_benches::{BenchmarkResult, Unit};
 use ssi_tests::{Cluster, sleep_for};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const ROWS: [ComparedWorkload; 3] = [
         name: "stream",
         workload: |clients| stream(clients, FILE_MIB),
         unit: Unit::MibPerSecond,
-        results: &[("copies.write1m", AtLeast(1.5)), ("copies.read1m", Target::None)],
+        results: &[("copies.write1m", AtLeast(1.5)), ("copies.read1m", PerformanceGoal::None)],
     },
     ComparedWorkload {
         name: "fsync",
@@ -77,9 +77,9 @@ pub fn failover() -> Result<(), Error> {
         };
         println!(
             "{}",
-            Figure::alone(&name, &[longest * 1e6], Unit::Micros)
+            BenchmarkResult::alone(&name, &[longest * 1e6], Unit::Micros)
                 .ok_or("no result")?
-                .with_target(Target::Limit(3e6))
+                .with_target(PerformanceGoal::Limit(3e6))
         );
     }
     Ok(())

@@ -4,7 +4,7 @@ use super::client::{Client, run_workers};
 use super::copies::replicated;
 use crate::Error;
 use rustix::process::Signal;
-use ssi_benches::{Blocks, Figure, Target, Unit};
+use ssi_benches::{BenchmarkResult, Blocks, PerformanceGoal, Unit};
 use ssi_tests::{Cluster, sleep_for, wait_until};
 use std::time::Duration;
 
@@ -47,9 +47,10 @@ fn stall(cluster: &Cluster, name: &str, hang: impl FnOnce()) -> Result<(), Error
         hang();
         workers.join().map_err(|_| "a worker panicked".to_owned())?
     })?;
-    let longest = Figure::alone(name, &[stalls.concat().into_iter().fold(0.0, f64::max) * 1e6], Unit::Micros)
-        .ok_or("no result")?;
-    println!("{}", longest.with_target(Target::Limit(STALL_MAX.as_micros() as f64)));
+    let longest =
+        BenchmarkResult::alone(name, &[stalls.concat().into_iter().fold(0.0, f64::max) * 1e6], Unit::Micros)
+            .ok_or("no result")?;
+    println!("{}", longest.with_target(PerformanceGoal::Limit(STALL_MAX.as_micros() as f64)));
     Ok(())
 }
 
@@ -82,6 +83,6 @@ pub fn repair() -> Result<(), Error> {
         before = carried();
     });
     let kib = Blocks { ours: vec![(carried() - before) / 1024.0], peer: vec![FILE_BYTES as f64 / 1024.0] };
-    crate::areas::print("fs.repair.bytes", &kib, "file", Unit::Kib, Target::AtMost(0.05));
+    crate::areas::print("fs.repair.bytes", &kib, "file", Unit::Kib, PerformanceGoal::AtMost(0.05));
     Ok(())
 }

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::copies::replicated;
 use crate::Error;
 use crate::areas::print;
-use ssi_benches::{BLOCKS_MIN, Figure, Target, Unit, alternate};
+use ssi_benches::{BLOCKS_MIN, BenchmarkResult, PerformanceGoal, Unit, alternate};
 use ssi_tests::Cluster;
 
 /// Two processes take turns to increment a counter in a shared page. Prints the median time of a turn, in microseconds.
@@ -50,8 +50,9 @@ pub fn run() -> Result<(), Error> {
             python(&cluster, 2, TURNS, "0")
         })?);
     }
-    let handover = Figure::alone("fs.mapped.handover.p50", &medians, Unit::Micros).ok_or("no result")?;
-    println!("{}", handover.with_target(Target::Limit(5_000.0)));
+    let handover =
+        BenchmarkResult::alone("fs.mapped.handover.p50", &medians, Unit::Micros).ok_or("no result")?;
+    println!("{}", handover.with_target(PerformanceGoal::Limit(5_000.0)));
 
     let local = tempfile::NamedTempFile::new_in("/var/tmp")?;
     let local = local.path().to_str().ok_or("a path is not UTF-8")?;
@@ -59,6 +60,6 @@ pub fn run() -> Result<(), Error> {
         .shell(&format!("head -c 48M /dev/urandom | tee {local} > library; sync library {local}"))?;
     let blocks =
         alternate(21, || python(&cluster, 2, SECOND, "/ssi/library"), || python(&cluster, 2, SECOND, local))?;
-    print("fs.mapped.library", &blocks, "disk", Unit::Micros, Target::AtMost(2.0));
+    print("fs.mapped.library", &blocks, "disk", Unit::Micros, PerformanceGoal::AtMost(2.0));
     Ok(())
 }

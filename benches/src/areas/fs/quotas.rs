@@ -4,7 +4,7 @@ use super::copies::replicated;
 use super::{FILE_MIB, Workload, clients, small, stream};
 use crate::Error;
 use crate::areas::print;
-use ssi_benches::{Target, Unit, alternate};
+use ssi_benches::{PerformanceGoal, Unit, alternate};
 
 const BLOCKS: usize = 9;
 
@@ -24,7 +24,7 @@ pub fn run() -> Result<(), Error> {
             &alternate(BLOCKS, || first(&limited), || first(&free))?,
             "without",
             unit,
-            Target::AtLeast(0.9),
+            PerformanceGoal::AtLeast(0.9),
         );
     }
     Ok(())

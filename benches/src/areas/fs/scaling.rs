@@ -4,7 +4,7 @@ use super::client::{Client, mib_per_second};
 use super::{MIB, tcp_cluster};
 use crate::Error;
 use crate::areas::print;
-use ssi_benches::{BLOCKS_MIN, Blocks, Target, Unit};
+use ssi_benches::{BLOCKS_MIN, Blocks, PerformanceGoal, Unit};
 
 const LINK_MBIT: u64 = 400;
 const PROCESSES: u64 = 8;
@@ -35,7 +35,7 @@ pub fn run() -> Result<(), Error> {
             let ours = (0..BLOCKS_MIN).map(once).collect::<Result<_, _>>()?;
             let peer = vec![(servers * LINK_MBIT) as f64 * 1e6 / 8.0 / MIB as f64];
             let name = format!("fs.scaling.{verb}.{servers}_servers");
-            print(&name, &Blocks { ours, peer }, "links", Unit::MibPerSecond, Target::AtLeast(0.8));
+            print(&name, &Blocks { ours, peer }, "links", Unit::MibPerSecond, PerformanceGoal::AtLeast(0.8));
         }
     }
     Ok(())

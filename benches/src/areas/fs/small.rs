@@ -3,7 +3,7 @@
 use super::client::{Client, per_second, run_workers};
 use super::{peak_rss_kib, tcp_cluster};
 use crate::Error;
-use ssi_benches::{Figure, Target, Unit};
+use ssi_benches::{BenchmarkResult, PerformanceGoal, Unit};
 use ssi_tests::Cluster;
 
 /// The size of a small file, as in IO500's mdtest-hard.
@@ -74,12 +74,12 @@ pub fn million() -> Result<(), Error> {
     }
     let full = create(&["large/more".into()], TIMED)?;
     let rates = ssi_benches::Blocks { ours: vec![full], peer: vec![empty] };
-    crate::areas::print("fs.million.create", &rates, "empty", Unit::PerSecond, Target::AtLeast(0.7));
+    crate::areas::print("fs.million.create", &rates, "empty", Unit::PerSecond, PerformanceGoal::AtLeast(0.7));
     let times = ssi_benches::Blocks { ours: status_times(&cluster), peer: status_of_few };
-    crate::areas::print("fs.million.status", &times, "thousand", Unit::Micros, Target::AtMost(2.0));
-    let peak = Figure::alone("fs.million.daemon_peak_rss", &[peak_rss_kib(&cluster)?], Unit::Kib)
+    crate::areas::print("fs.million.status", &times, "thousand", Unit::Micros, PerformanceGoal::AtMost(2.0));
+    let peak = BenchmarkResult::alone("fs.million.daemon_peak_rss", &[peak_rss_kib(&cluster)?], Unit::Kib)
         .ok_or("no result")?;
-    println!("{}", peak.with_target(Target::Limit(1024.0 * 1024.0)));
+    println!("{}", peak.with_target(PerformanceGoal::Limit(1024.0 * 1024.0)));
     snapshot(&cluster, client)
 }
 
@@ -104,7 +104,7 @@ fn snapshot(cluster: &Cluster, client: &Client) -> Result<(), Error> {
     let copy = "shell sleep 1; ssi fs config --metadata-copies 3 >/dev/null; \
         until [ $(ssi fs status | grep -c follower) = 2 ]; do sleep 1; done";
     let results = run_workers(&[(client, "stall stall 1 40".into()), (client, copy.into())])?;
-    let figure = |name, value, unit| Figure::alone(name, &[value], unit).ok_or("no result");
+    let figure = |name, value, unit| BenchmarkResult::alone(name, &[value], unit).ok_or("no result");
     println!(
         "{}",
         figure("fs.million.snapshot.time", (results[1][1] - results[1][0] - 1.0) * 1e6, Unit::Micros)?
@@ -112,9 +112,15 @@ fn snapshot(cluster: &Cluster, client: &Client) -> Result<(), Error> {
     println!(
         "{}",
         figure("fs.million.snapshot.stall", results[0][0] * 1e6, Unit::Micros)?
-            .with_target(Target::Limit(2e5))
+            .with_target(PerformanceGoal::Limit(2e5))
     );
     let peaks = ssi_benches::Blocks { ours: vec![server_peak()? as f64], peer: vec![before as f64] };
-    crate::areas::print("fs.million.snapshot.peak_rss", &peaks, "before", Unit::Kib, Target::AtMost(2.0));
+    crate::areas::print(
+        "fs.million.snapshot.peak_rss",
+        &peaks,
+        "before",
+        Unit::Kib,
+        PerformanceGoal::AtMost(2.0),
+    );
     Ok(())
 }

@@ -124,14 +124,14 @@ fn stall(directory: &str, id: u64, seconds: u64) -> Result<f64, Error> {
 
 fn random(path: &str, count: u64) -> Result<f64, Error> {
     #[repr(align(4096))]
-    struct Page([u8; 4096]);
+    struct AlignedPage([u8; 4096]);
     let file = File::options().read(true).custom_flags(libc::O_DIRECT).open(path)?;
     let pages = file.metadata()?.len() / 4096;
-    let (mut page, mut prng, mut times) = (Page([0; 4096]), base::Prng::new(1), Vec::new());
+    let (mut page, mut prng, mut times) = (AlignedPage([0; 4096]), base::Prng::new(1), Vec::new());
     for _ in 0..count {
         let start = now();
         file.read_exact_at(&mut page.0, prng.below(pages) * 4096)?;
         times.push((now() - start) * 1e6);
     }
-    Ok(ssi_benches::Spread::of(&times).ok_or("no reads")?.median)
+    Ok(ssi_benches::MedianAndRange::of(&times).ok_or("no reads")?.median)
 }

@@ -4,7 +4,7 @@ use crate::Error;
 use crate::areas::cluster::cluster;
 use crate::areas::print;
 use batch::{Client, Id};
-use ssi_benches::{Target, Unit, alternate};
+use ssi_benches::{PerformanceGoal, Unit, alternate};
 use ssi_tests::slurm::Slurm;
 use ssi_tests::{Cluster, sleep_for};
 use std::time::{Duration, Instant};
@@ -44,13 +44,13 @@ pub fn against_slurm() -> Result<(), Error> {
         return Ok(());
     };
     let blocks = alternate(BLOCKS, || ours(&cluster, 1_000), || Ok(theirs(&slurm)))?;
-    print("launch.array1000", &blocks, "slurm", Unit::Micros, Target::AtMost(0.5));
+    print("launch.array1000", &blocks, "slurm", Unit::Micros, PerformanceGoal::AtMost(0.5));
     Ok(())
 }
 
 pub fn scaling() -> Result<(), Error> {
     let cluster = cluster(3, &["--cpus", "2"])?;
     let blocks = alternate(BLOCKS, || ours(&cluster, 10_000), || ours(&cluster, 1_000))?;
-    print("launch.array10000", &blocks, "array1000", Unit::Micros, Target::AtMost(12.0));
+    print("launch.array10000", &blocks, "array1000", Unit::Micros, PerformanceGoal::AtMost(12.0));
     Ok(())
 }

@@ -4,7 +4,7 @@ use super::BLOCKS;
 use crate::Error;
 use crate::areas::cluster::{in_view, number, on_host};
 use crate::areas::{own_path, print};
-use ssi_benches::{Target, Unit, alternate};
+use ssi_benches::{PerformanceGoal, Unit, alternate};
 use ssi_tests::Cluster;
 use ssi_tests::slurm::Slurm;
 
@@ -20,12 +20,12 @@ pub fn starts(cluster: &Cluster) -> Result<(), Error> {
     let hydra = |runs, ranks, program| on_host(&["time", runs, "mpiexec.hydra", "-n", ranks, program]);
     println!("# ours over 3 nodes; Hydra on the host alone");
     let blocks = alternate(BLOCKS, || ours("5", "64", "true"), || hydra("5", "64", "true"))?;
-    print("launch.true64", &blocks, "hydra", Unit::Micros, Target::AtMost(1.2));
+    print("launch.true64", &blocks, "hydra", Unit::Micros, PerformanceGoal::AtMost(1.2));
     let blocks = alternate(BLOCKS, || ours("1", "640", "true"), || ours("5", "64", "true"))?;
-    print("launch.true640", &blocks, "true64", Unit::Micros, Target::AtMost(12.0));
+    print("launch.true640", &blocks, "true64", Unit::Micros, PerformanceGoal::AtMost(12.0));
     let exchange = compile(cluster, "cc", include_str!("exchange.c"))?;
     let blocks = alternate(BLOCKS, || ours("1", "256", &exchange), || hydra("1", "256", &exchange))?;
-    print("launch.pmi256", &blocks, "hydra", Unit::Micros, Target::AtMost(1.0));
+    print("launch.pmi256", &blocks, "hydra", Unit::Micros, PerformanceGoal::AtMost(1.0));
     let kib = cluster.ok(1, "ssirun sh -c 'ps -o rss= -p $PPID'");
     println!("# an idle job agent has {} KiB resident (target: under 10240)", kib.trim());
     Ok(())
@@ -45,7 +45,7 @@ pub fn mpi_init(cluster: &Cluster) -> Result<(), Error> {
             )
         };
         let blocks = alternate(BLOCKS, || time("ssirun"), || time(peer))?;
-        print(&format!("launch.init16.{library}"), &blocks, name, Unit::Micros, Target::AtMost(1.0));
+        print(&format!("launch.init16.{library}"), &blocks, name, Unit::Micros, PerformanceGoal::AtMost(1.0));
     }
     Ok(())
 }
@@ -59,6 +59,6 @@ pub fn under_slurm(cluster: &Cluster) -> Result<(), Error> {
         number(slurm.command(&format!("salloc --quiet -N 3 -n 6 {probe} probe time 5 {launcher} -n 6 true")))
     };
     let blocks = alternate(BLOCKS, || time("ssirun"), || time("srun"))?;
-    print("launch.slurm.true6", &blocks, "srun", Unit::Micros, Target::AtMost(1.5));
+    print("launch.slurm.true6", &blocks, "srun", Unit::Micros, PerformanceGoal::AtMost(1.5));
     Ok(())
 }

@@ -5,21 +5,21 @@ use crate::Error;
 use crate::areas::cluster::cluster;
 use crate::areas::print;
 use batch::{Chunk, Client, Job, Submission};
-use ssi_benches::{Target, Unit, alternate};
+use ssi_benches::{PerformanceGoal, Unit, alternate};
 use ssi_tests::Cluster;
 use ssi_tests::wiki::Wikid;
 use std::time::Instant;
 
 const SUBMITTERS: usize = 20;
 
-struct Queue {
+struct QueueBenchmark {
     wikid: Wikid,
     jobs: usize,
     _cluster: Cluster,
 }
 
-impl Queue {
-    fn with(jobs: usize) -> Result<Queue, Error> {
+impl QueueBenchmark {
+    fn with(jobs: usize) -> Result<QueueBenchmark, Error> {
         let cluster = cluster(3, &[])?;
         let wikid = Wikid::start(&cluster, &[]);
         let chunks = vec![Chunk { count: 1, cores: 1, ranks: 1, node: None }];
@@ -38,7 +38,7 @@ impl Queue {
                 .into_iter()
                 .try_for_each(|thread| thread.join().expect("no panic"))
         })?;
-        Ok(Queue { wikid, jobs, _cluster: cluster })
+        Ok(QueueBenchmark { wikid, jobs, _cluster: cluster })
     }
 
     fn time(&self) -> Result<f64, Error> {
@@ -54,8 +54,8 @@ impl Queue {
 }
 
 pub fn run() -> Result<(), Error> {
-    let (long, short) = (Queue::with(10_000)?, Queue::with(1_000)?);
+    let (long, short) = (QueueBenchmark::with(10_000)?, QueueBenchmark::with(1_000)?);
     let blocks = alternate(3 * BLOCKS, || long.time(), || short.time())?;
-    print("launch.getjobs10000", &blocks, "getjobs1000", Unit::Micros, Target::AtMost(12.0));
+    print("launch.getjobs10000", &blocks, "getjobs1000", Unit::Micros, PerformanceGoal::AtMost(12.0));
     Ok(())
 }

@@ -4,7 +4,7 @@
 use crate::Error;
 use membership::observers::timings::MESSAGES_PER_SECOND_MAX;
 use simkit::scale::Run;
-use ssi_benches::{Figure, Target, Unit};
+use ssi_benches::{BenchmarkResult, PerformanceGoal, Unit};
 
 const NODES: u32 = 10_000;
 const LOST: usize = 100;
@@ -37,8 +37,8 @@ pub fn run(part: &str) -> Result<(), Error> {
         (f64::from(worst.most().max(worst.master)), Unit::Count, MESSAGES_PER_SECOND_MAX as f64),
     ];
     for (name, (value, unit, limit)) in names.iter().zip(figures) {
-        let figure = Figure::alone(name, &[value], unit).ok_or("no value")?;
-        super::print(&figure.with_target(Target::Limit(limit)));
+        let figure = BenchmarkResult::alone(name, &[value], unit).ok_or("no value")?;
+        super::print(&figure.with_target(PerformanceGoal::Limit(limit)));
     }
     Ok(())
 }

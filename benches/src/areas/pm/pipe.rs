@@ -4,7 +4,7 @@ use crate::Error;
 use crate::areas::cluster::cluster;
 use crate::areas::fabric::peers::iperf;
 use crate::areas::print;
-use ssi_benches::{Target, Unit, alternate};
+use ssi_benches::{PerformanceGoal, Unit, alternate};
 use ssi_tests::Cluster;
 use std::time::Instant;
 
@@ -23,7 +23,7 @@ pub fn run() -> Result<(), Error> {
                 &blocks,
                 "iperf3",
                 Unit::MibPerSecond,
-                Target::AtLeast(least),
+                PerformanceGoal::AtLeast(least),
             );
         }
     }

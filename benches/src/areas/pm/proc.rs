@@ -4,7 +4,7 @@ use crate::Error;
 use crate::areas::cluster::{cluster, in_view, number};
 use crate::areas::fabric::rpc_latency;
 use crate::areas::{own_path, print};
-use ssi_benches::{Target, Unit, alternate};
+use ssi_benches::{PerformanceGoal, Unit, alternate};
 use ssi_tests::Cluster;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -16,13 +16,19 @@ pub fn run() -> Result<(), Error> {
     let cluster = cluster(2, &["--no-shm"])?;
     println!("# ps -e: median of 7, beside 1,000 sleeping processes; outside: alone in a pid namespace");
     let blocks = alternate(BLOCKS, || in_view(&cluster, 1, &["ps", "1000"]), outside)?;
-    print("pm.ps.local1000", &blocks, "outside", Unit::Micros, Target::AtMost(1.5));
+    print("pm.ps.local1000", &blocks, "outside", Unit::Micros, PerformanceGoal::AtMost(1.5));
     let (mut holder, pid) = idle(&cluster, 900)?;
     let blocks = alternate(BLOCKS, || in_view(&cluster, 1, &["ps", "100"]), outside)?;
-    print("pm.ps.foreign900", &blocks, "1,000 local ones, outside", Unit::Micros, Target::AtMost(4.0));
+    print(
+        "pm.ps.foreign900",
+        &blocks,
+        "1,000 local ones, outside",
+        Unit::Micros,
+        PerformanceGoal::AtMost(4.0),
+    );
     let stat = || in_view(&cluster, 1, &["stat", &pid]);
     let blocks = alternate(BLOCKS, stat, || rpc_latency("tcp"))?;
-    print("pm.stat.foreign.p50", &blocks, "one fabric call", Unit::Micros, Target::AtMost(3.0));
+    print("pm.stat.foreign.p50", &blocks, "one fabric call", Unit::Micros, PerformanceGoal::AtMost(3.0));
     holder.kill()?;
     holder.wait()?;
     Ok(())

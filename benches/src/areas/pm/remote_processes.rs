@@ -4,7 +4,7 @@ use crate::Error;
 use crate::areas::cluster::cluster;
 use crate::areas::print_alone;
 use admin::wire::NodeState;
-use ssi_benches::{Target, Unit};
+use ssi_benches::{PerformanceGoal, Unit};
 use ssi_tests::Cluster;
 use ssi_tests::views::{ViewStream, is};
 use std::io::{BufRead, BufReader};
@@ -20,9 +20,9 @@ const CACHE_EXPIRY: Duration = Duration::from_secs(21);
 
 /// Measures and prints the results whose names contain `part`.
 pub fn run(part: &str) -> Result<(), Error> {
-    let target = Target::Limit(100_000.0);
+    let target = PerformanceGoal::Limit(100_000.0);
     figure(part, "pm.death.told1000", notification_delay, Unit::Micros, target)?;
-    figure(part, "pm.memory.foreign", memory_per_process, Unit::Kib, Target::Limit(0.5))
+    figure(part, "pm.memory.foreign", memory_per_process, Unit::Kib, PerformanceGoal::Limit(0.5))
 }
 
 fn figure(
@@ -30,7 +30,7 @@ fn figure(
     name: &str,
     measure: fn() -> Result<f64, Error>,
     unit: Unit,
-    target: Target,
+    target: PerformanceGoal,
 ) -> Result<(), Error> {
     if name.contains(part) {
         let values: Result<Vec<f64>, Error> = (0..BLOCKS).map(|_| measure()).collect();

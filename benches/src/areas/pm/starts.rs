@@ -3,7 +3,7 @@
 use crate::Error;
 use crate::areas::cluster::{cluster, in_view, number};
 use crate::areas::print;
-use ssi_benches::{Target, Unit, alternate};
+use ssi_benches::{PerformanceGoal, Unit, alternate};
 use ssi_tests::Cluster;
 use std::path::Path;
 use std::process::Command;
@@ -16,10 +16,10 @@ pub fn run() -> Result<(), Error> {
     let probe = |words: &'static [&'static str]| || in_view(&cluster, 1, words);
     let ours = probe(&["time", "100", "onnode", "2", "true"]);
     let blocks = alternate(BLOCKS, ours, probe(&["time", "100", "sh", "-c", "true"]))?;
-    print("pm.onnode.true.p50", &blocks, "sh -c true, here", Unit::Micros, Target::AtMost(3.0));
+    print("pm.onnode.true.p50", &blocks, "sh -c true, here", Unit::Micros, PerformanceGoal::AtMost(3.0));
     let ours = probe(&["burst", "100", "onnode", "2", "true"]);
     let blocks = alternate(BLOCKS, ours, probe(&["burst", "100", "true"]))?;
-    print("pm.onnode.true.100", &blocks, "posix_spawn, here", Unit::PerSecond, Target::AtLeast(0.3));
+    print("pm.onnode.true.100", &blocks, "posix_spawn, here", Unit::PerSecond, PerformanceGoal::AtLeast(0.3));
     rexec(&cluster)
 }
 
@@ -31,7 +31,7 @@ fn rexec(cluster: &Cluster) -> Result<(), Error> {
     };
     let time = |node: &str| number(cluster.command(1, &[program.as_str(), node, "20"]));
     let blocks = alternate(BLOCKS, || time("2"), || time("0"))?;
-    print("pm.rexec.true.p50", &blocks, "execve, here", Unit::Micros, Target::AtMost(3.0));
+    print("pm.rexec.true.p50", &blocks, "execve, here", Unit::Micros, PerformanceGoal::AtMost(3.0));
     Ok(())
 }
 

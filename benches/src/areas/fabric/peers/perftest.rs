@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 /// An RDMA device, and the address that one end uses on it.
 #[derive(Clone, Debug)]
-pub struct Device {
+pub struct RdmaDevice {
     pub name: String,
     /// The index of the address in the port's GID table.
     pub gid: u32,
@@ -16,16 +16,16 @@ pub struct Device {
 }
 
 /// The devices that have an IP address on their first port, sorted by name.
-pub fn devices() -> Vec<Device> {
+pub fn devices() -> Vec<RdmaDevice> {
     let entries = std::fs::read_dir("/sys/class/infiniband").into_iter().flatten().flatten();
-    let mut devices: Vec<Device> =
+    let mut devices: Vec<RdmaDevice> =
         entries.filter_map(|entry| read_device(&entry.path(), entry.file_name().to_str()?)).collect();
     devices.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     devices
 }
 
 /// Picks the device's first RoCE v2 address that is IPv4, or else any that is not link-local.
-fn read_device(path: &Path, name: &str) -> Option<Device> {
+fn read_device(path: &Path, name: &str) -> Option<RdmaDevice> {
     let port = path.join("ports/1");
     let read_entry =
         |part: &str, gid: u32| std::fs::read_to_string(port.join(part).join(gid.to_string())).ok();
@@ -34,13 +34,13 @@ fn read_device(path: &Path, name: &str) -> Option<Device> {
         let is_routed = read_entry("gid_attrs/types", gid)?.trim() == "RoCE v2";
         let address = text.trim().parse::<Ipv6Addr>().ok()?.to_canonical();
         let is_own = matches!(address, IpAddr::V6(address) if address.is_unicast_link_local());
-        (is_routed && !is_own).then(|| Device { name: name.to_owned(), gid, address })
+        (is_routed && !is_own).then(|| RdmaDevice { name: name.to_owned(), gid, address })
     });
     usable.min_by_key(|device| (device.address.is_ipv6(), device.gid))
 }
 
 /// A perftest program, and the value to take from its report.
-pub struct Program {
+pub struct PerftestProgram {
     pub name: &'static str,
     /// Its arguments, without those that select the device.
     pub words: &'static str,
@@ -50,14 +50,14 @@ pub struct Program {
     pub times: f64,
 }
 
-impl Program {
+impl PerftestProgram {
     /// The command lines of the server and the client, for printing.
-    pub fn shown(&self, sleeps: bool, ends: &[Device; 2]) -> String {
+    pub fn shown(&self, sleeps: bool, ends: &[RdmaDevice; 2]) -> String {
         let [server, client] = ends.each_ref().map(|device| self.command(sleeps, device).join(" "));
         format!("{server}; {client} 127.0.0.1")
     }
 
-    fn command(&self, sleeps: bool, device: &Device) -> Vec<String> {
+    fn command(&self, sleeps: bool, device: &RdmaDevice) -> Vec<String> {
         let mut words = vec![self.name.to_owned()];
         words.extend(self.words.split_whitespace().map(str::to_owned));
         words.extend(["-F", "-d", &device.name, "-x", &device.gid.to_string()].map(str::to_owned));
@@ -69,9 +69,9 @@ impl Program {
     }
 
     /// Runs the program once between two devices, and returns the scaled column.
-    pub fn once(&self, sleeps: bool, ends: &[Device; 2]) -> Result<f64, Error> {
+    pub fn once(&self, sleeps: bool, ends: &[RdmaDevice; 2]) -> Result<f64, Error> {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port().to_string();
-        let command = |device: &Device| {
+        let command = |device: &RdmaDevice| {
             // Line buffering lets us see when the server listens.
             let mut command = Command::new("stdbuf");
             command.arg("-oL").args(self.command(sleeps, device)).args(["-p", &port]).stdin(Stdio::null());
