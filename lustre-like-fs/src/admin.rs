@@ -25,7 +25,7 @@ pub enum Call {
     /// Move all data and metadata off this node, and place none there.
     #[prost(uint32, tag = "3")]
     Drain(u32),
-    /// Use this node again.
+    /// Undo [`Call::Drain`] for this node.
     #[prost(uint32, tag = "4")]
     Undrain(u32),
     /// Look at some files, for about a second at most.
@@ -80,7 +80,7 @@ impl Settings {
 /// The filesystem's settings, and the state of each node's servers.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Overview {
-    /// With the defaults filled in.
+    /// The settings, with the defaults filled in.
     #[prost(message, required, tag = "1")]
     pub settings: Settings,
     /// All nodes of the cluster.
@@ -121,15 +121,15 @@ pub struct NodeStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MetadataRole {
-    /// Not a member.
+    /// The node is not a member.
     None = 0,
-    /// It serves the metadata.
+    /// The node serves the metadata.
     Leader = 1,
-    /// It has a copy, and can take over.
+    /// The node has a copy of the metadata, and can take over.
     Follower = 2,
-    /// It has a copy, and no vote.
+    /// The node has a copy of the metadata, and no vote.
     Learner = 3,
-    /// It is fetching its copy.
+    /// The node is fetching its copy of the metadata.
     Copying = 4,
     /// A member that does not answer, or whose store is out of service.
     Unreachable = 5,
@@ -139,13 +139,13 @@ pub enum MetadataRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StoreState {
-    /// The node has never had one.
+    /// The node has never had an object store.
     None = 0,
-    /// It serves.
+    /// The store is in service.
     Up = 1,
-    /// Its node is DOWN, or still starting.
+    /// The store's node is DOWN, or still starting.
     Down = 2,
-    /// Its node runs, but the store is missing or cannot be opened.
+    /// The store's node runs, but the store is missing or cannot be opened.
     Failed = 3,
 }
 
@@ -155,13 +155,13 @@ pub struct Survey {
     /// Where to start: the default cursor at first, then [`Findings::next`].
     #[prost(message, required, tag = "1")]
     pub from: Cursor,
-    /// How closely to look.
+    /// The survey's [`Depth`].
     #[prost(enumeration = "Depth", tag = "2")]
     pub depth: i32,
     /// The node that [`Findings::on_node`] is about.
     #[prost(uint32, tag = "3")]
     pub node: u32,
-    /// Only the file that `from` names.
+    /// Survey only the file that `from` names.
     #[prost(bool, tag = "4")]
     pub single: bool,
 }
@@ -171,9 +171,9 @@ pub struct Survey {
 pub enum Depth {
     /// Read only the metadata.
     Count = 0,
-    /// It reads and compares all copies.
+    /// Read and compare all copies.
     Check = 1,
-    /// It also restores bad copies from good ones.
+    /// As `Check`, and restore bad copies from good ones.
     Repair = 2,
 }
 
@@ -200,7 +200,7 @@ pub struct Findings {
     /// Inodes looked at.
     #[prost(uint64, tag = "2")]
     pub inodes: u64,
-    /// Regular files among them.
+    /// Regular files among those inodes.
     #[prost(uint64, tag = "3")]
     pub files: u64,
     /// Readable files with fewer copies in service than they should have.
@@ -244,7 +244,7 @@ pub struct Problem {
     /// The file's path below the root of the filesystem; the latest one if it has several.
     #[prost(bytes = "vec", tag = "1")]
     pub path: Vec<u8>,
-    /// Its inode number.
+    /// The file's inode number.
     #[prost(uint64, tag = "2")]
     pub ino: u64,
     /// A description of the problem and its location.

@@ -32,7 +32,7 @@ use crate::rpc::{
 use crate::wire::NamespaceOp;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
-use state::{Attempt, State};
+use state::{CacheAttempt, State};
 use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -256,12 +256,14 @@ impl Cache {
                 let attempt = state.execute(now(), call);
                 self.check_bounds(&state);
                 match attempt {
-                    Attempt::Done(Ok(listing)) if plus && !state.has_inodes_of(&listing) => Attempt::Miss,
+                    CacheAttempt::Done(Ok(listing)) if plus && !state.has_inodes_of(&listing) => {
+                        CacheAttempt::Miss
+                    }
                     attempt => attempt,
                 }
             };
             match attempt {
-                Attempt::Done(result) => {
+                CacheAttempt::Done(result) => {
                     if !call.is_read_only() {
                         self.work_due.notify_one();
                     }
@@ -271,12 +273,12 @@ impl Cache {
                     }
                     return Ok(Some(MetadataResponse { is_local: true, ..*response }));
                 }
-                Attempt::Miss => return Ok(None),
-                Attempt::Blocked => changed.await,
-                Attempt::NoCredit if has_flushed && call.grows() && !self.state().has_credit() => {
+                CacheAttempt::Miss => return Ok(None),
+                CacheAttempt::Blocked => changed.await,
+                CacheAttempt::NoCredit if has_flushed && call.grows() && !self.state().has_credit() => {
                     return Err(Errno::NOSPC.into());
                 }
-                Attempt::NoCredit => {
+                CacheAttempt::NoCredit => {
                     Box::pin(self.send_changes(true)).await?;
                     has_flushed = true;
                 }
@@ -361,7 +363,7 @@ impl State {
         // The server does not have this node's latest changes to the inode that it found.
         if let Some(ino) = found.map(|attr| attr.ino) {
             match self.execute(now, &crate::client::idempotent(NamespaceOp::Getattr(ino))) {
-                Attempt::Done(result) => return Some(result.map(|response| *response)),
+                CacheAttempt::Done(result) => return Some(result.map(|response| *response)),
                 _ if reply.ignored.iter().any(|lock| lock.ino == ino) => return None,
                 _ => {}
             }

@@ -38,7 +38,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use unsynced::Unsynced;
+use unsynced::UnsyncedWrites;
 
 /// The pause between attempts at a release or an unlock, which must not be lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -46,9 +46,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The credentials of a request, and the id by which the server recognises a repeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    /// User.
+    /// The caller's user.
     pub uid: u32,
-    /// Group.
+    /// The caller's group.
     pub gid: u32,
     /// The id of the change that the request makes, if it makes one.
     pub operation: Operation,
@@ -63,7 +63,7 @@ pub struct Client {
     pub(crate) cache: Arc<OnceLock<Arc<Cache>>>,
     /// When the servers of these copies were last granted room for buffered writes.
     has_room: Arc<Mutex<HashMap<Vec<NodeId>, Instant>>>,
-    unsynced: Arc<Mutex<Unsynced>>,
+    unsynced: Arc<Mutex<UnsyncedWrites>>,
     checked: Arc<privileges::FilesWithoutCapabilities>,
     pub(crate) credits: Arc<quota::Credits>,
     /// Whether requests wait for a store that is expected back.
@@ -80,7 +80,7 @@ impl Client {
         Client::with_options(endpoint, incarnation, view, &Options::default())
     }
 
-    /// The same with options.
+    /// Like [`Client::new`], with options.
     pub fn with_options(
         endpoint: Endpoint,
         incarnation: Incarnation,

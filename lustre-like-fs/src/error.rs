@@ -17,7 +17,7 @@ pub enum Error {
     Record {
         /// The record's key.
         key: Vec<u8>,
-        /// What is wrong with it.
+        /// What is wrong with the record.
         what: String,
     },
     /// The directory of a server cannot be prepared.
@@ -33,9 +33,9 @@ pub enum Error {
     Unreachable {
         /// Where the server runs.
         node: NodeId,
-        /// Which server.
+        /// The kind of server.
         service: &'static str,
-        /// What the fabric says.
+        /// The fabric's error.
         source: fabric::Error,
     },
     /// The server's node is DOWN, or in no view.
@@ -43,7 +43,7 @@ pub enum Error {
     Down {
         /// Where the server ran.
         node: NodeId,
-        /// Which server.
+        /// The kind of server.
         service: &'static str,
     },
     /// The server's answer does not decode.
@@ -51,9 +51,9 @@ pub enum Error {
     Malformed {
         /// Where the server runs.
         node: NodeId,
-        /// Which server.
+        /// The kind of server.
         service: &'static str,
-        /// What is wrong.
+        /// What is wrong with the reply.
         what: String,
     },
     /// This node has had no lease until the deadline: others may have given it up.

@@ -13,7 +13,7 @@ pub struct Health {
     /// The files are being counted after a change of the leader or of a store, so the numbers are not final.
     #[prost(bool, tag = "2")]
     pub is_counting: bool,
-    /// Regular files.
+    /// The number of regular files.
     #[prost(uint64, tag = "3")]
     pub files: u64,
     /// Readable files with fewer copies in service than they should have.

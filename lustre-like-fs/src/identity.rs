@@ -11,24 +11,24 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum StoreKind {
     Metadata,
     Objects,
 }
 
-impl Kind {
+impl StoreKind {
     fn name(self) -> &'static str {
         match self {
-            Kind::Metadata => "mdt",
-            Kind::Objects => "ost",
+            StoreKind::Metadata => "mdt",
+            StoreKind::Objects => "ost",
         }
     }
 
     /// Whether `directory` has the contents of such a store, of either format.
     fn is_in(self, directory: &Path) -> bool {
         let entries: &[&str] = match self {
-            Kind::Metadata => &["version", "keyspaces"],
-            Kind::Objects => &["objects/ff"],
+            StoreKind::Metadata => &["version", "keyspaces"],
+            StoreKind::Objects => &["objects/ff"],
         };
         entries.iter().all(|entry| directory.join(entry).exists())
     }
@@ -36,7 +36,7 @@ impl Kind {
 
 /// What opening a store has to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum SetupStage {
     Create,
     /// Create an empty member of the existing metadata group, never a new namespace.
     Join,
@@ -44,23 +44,23 @@ pub enum Stage {
     Ready,
 }
 
-impl Stage {
+impl SetupStage {
     fn name(self) -> &'static str {
         match self {
-            Stage::Create => "create",
-            Stage::Join => "join",
-            Stage::Upgrade => "upgrade",
-            Stage::Ready => "ready",
+            SetupStage::Create => "create",
+            SetupStage::Join => "join",
+            SetupStage::Upgrade => "upgrade",
+            SetupStage::Ready => "ready",
         }
     }
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Refusal {
+enum IdentityError {
     #[error("this node's store is missing or empty, and is not recreated; mount its disk or correct {}_dir in node.toml, then restart the node. If it is lost for good, run `ssi fs replace NODE`", .0.name())]
-    Missing(Kind),
+    Missing(StoreKind),
     #[error("this is the store of another node or cluster, or of another format; mount this node's disk or correct {}_dir in node.toml, then restart the node", .0.name())]
-    Foreign(Kind),
+    Foreign(StoreKind),
     #[error(
         "line {0} is not `mdt|ost ID create|join|upgrade|ready`; each store's ID is in its `identity` file"
     )]
@@ -68,22 +68,22 @@ enum Refusal {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Entry {
-    kind: Kind,
+pub struct StoreIdentity {
+    kind: StoreKind,
     id: StoreId,
-    stage: Stage,
+    stage: SetupStage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct StoreId(pub u64);
 
-impl Entry {
-    fn parse(line: &str) -> Option<Entry> {
+impl StoreIdentity {
+    fn parse(line: &str) -> Option<StoreIdentity> {
         let [kind, id, stage] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
-        Some(Entry {
-            kind: [Kind::Metadata, Kind::Objects].into_iter().find(|known| known.name() == kind)?,
+        Some(StoreIdentity {
+            kind: [StoreKind::Metadata, StoreKind::Objects].into_iter().find(|known| known.name() == kind)?,
             id: StoreId(u64::from_str_radix(id, 16).ok()?),
-            stage: [Stage::Create, Stage::Join, Stage::Upgrade, Stage::Ready]
+            stage: [SetupStage::Create, SetupStage::Join, SetupStage::Upgrade, SetupStage::Ready]
                 .into_iter()
                 .find(|known| known.name() == stage)?,
         })
@@ -104,25 +104,25 @@ impl Entry {
 /// The stores of one node. All methods block.
 pub struct Registry {
     path: PathBuf,
-    entries: Vec<Entry>,
+    entries: Vec<StoreIdentity>,
 }
 
 impl Registry {
     /// Reads the registry and adds the `wanted` stores. Without the file they must be stores of format 1, unless `lenient`.
-    pub fn load(path: PathBuf, wanted: &[(Kind, &Path)], lenient: bool) -> Result<Registry, Error> {
+    pub fn load(path: PathBuf, wanted: &[(StoreKind, &Path)], lenient: bool) -> Result<Registry, Error> {
         let text = read_if_present(&path)?;
         let lines = text.as_deref().unwrap_or_default().trim_start_matches('\u{feff}').lines().enumerate();
         let entries = lines.filter(|(_, line)| !line.trim().is_empty()).map(|(index, line)| {
-            Entry::parse(line).ok_or_else(|| refused(&path, Refusal::Damaged(index + 1)))
+            StoreIdentity::parse(line).ok_or_else(|| refused(&path, IdentityError::Damaged(index + 1)))
         });
         let mut registry = Registry { entries: entries.collect::<Result<_, _>>()?, path };
         let before = registry.entries.len();
         // Every node of format 1 has an object store, also one that is now told to store nothing more.
-        let implied = (text.is_none() && !lenient).then_some((Kind::Objects, Path::new("")));
+        let implied = (text.is_none() && !lenient).then_some((StoreKind::Objects, Path::new("")));
         for (kind, directory) in wanted.iter().copied().chain(implied) {
             if registry.stage(kind).is_none() {
                 let is_old = text.is_none() && (!lenient || kind.is_in(directory));
-                registry.put(kind, if is_old { Stage::Upgrade } else { Stage::Create })?;
+                registry.put(kind, if is_old { SetupStage::Upgrade } else { SetupStage::Create })?;
             }
         }
         if registry.entries.len() > before {
@@ -132,31 +132,31 @@ impl Registry {
     }
 
     /// Gives the store of this kind a new identity.
-    fn put(&mut self, kind: Kind, stage: Stage) -> Result<(), Error> {
+    fn put(&mut self, kind: StoreKind, stage: SetupStage) -> Result<(), Error> {
         let id = getrandom::u64().map_err(|error| failed(&self.path)(io::Error::other(error.to_string())))?;
         self.entries.retain(|entry| entry.kind != kind);
-        self.entries.push(Entry { kind, id: StoreId(id), stage });
+        self.entries.push(StoreIdentity { kind, id: StoreId(id), stage });
         Ok(())
     }
 
     /// Lets a node without a metadata store create one, as a member of the existing group.
     pub fn add_replica(&mut self) -> Result<(), Error> {
-        if self.stage(Kind::Metadata).is_some() {
+        if self.stage(StoreKind::Metadata).is_some() {
             return Ok(());
         }
-        self.put(Kind::Metadata, Stage::Join)?;
+        self.put(StoreKind::Metadata, SetupStage::Join)?;
         self.save()
     }
 
     /// Lets the next start create an empty store, if the one of this kind is missing from `directory`. True if it is.
-    pub fn replace_if_missing(&mut self, kind: Kind, directory: &Path) -> Result<bool, Error> {
+    pub fn replace_if_missing(&mut self, kind: StoreKind, directory: &Path) -> Result<bool, Error> {
         if self.stage(kind).is_none() || kind.is_in(directory) {
             return Ok(false);
         }
         if read_if_present(&directory.join("identity"))?.is_some() {
             fs::remove_file(directory.join("identity")).map_err(failed(directory))?;
         }
-        self.put(kind, if kind == Kind::Metadata { Stage::Join } else { Stage::Create })?;
+        self.put(kind, if kind == StoreKind::Metadata { SetupStage::Join } else { SetupStage::Create })?;
         self.save().map(|()| true)
     }
 
@@ -164,16 +164,16 @@ impl Registry {
         &self.path
     }
 
-    pub fn identity(&self, kind: Kind) -> Option<Entry> {
+    pub fn identity(&self, kind: StoreKind) -> Option<StoreIdentity> {
         self.entries.iter().copied().find(|entry| entry.kind == kind)
     }
 
-    pub fn id(&self, kind: Kind) -> Option<StoreId> {
+    pub fn id(&self, kind: StoreKind) -> Option<StoreId> {
         self.identity(kind).map(|entry| entry.id)
     }
 
     /// `None` if the node has no such store.
-    pub fn stage(&self, kind: Kind) -> Option<Stage> {
+    pub fn stage(&self, kind: StoreKind) -> Option<SetupStage> {
         self.entries.iter().find(|entry| entry.kind == kind).map(|entry| entry.stage)
     }
 
@@ -181,19 +181,19 @@ impl Registry {
     /// `None` if the node has no such store.
     pub fn open<T>(
         &mut self,
-        kind: Kind,
+        kind: StoreKind,
         directory: &Path,
-        open: impl FnOnce(Stage) -> Result<T, Error>,
+        open: impl FnOnce(SetupStage) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.kind == kind) else { return Ok(None) };
         let (path, identity) = (directory.join("identity"), entry.line("format 2"));
         let (found, has_contents) = (read_if_present(&path)?, kind.is_in(directory));
         let is_foreign = |found: &String| *found != identity && *found != entry.line("format 3");
-        if found.as_ref().map_or(has_contents && entry.stage != Stage::Upgrade, is_foreign) {
-            return Err(refused(directory, Refusal::Foreign(kind)));
+        if found.as_ref().map_or(has_contents && entry.stage != SetupStage::Upgrade, is_foreign) {
+            return Err(refused(directory, IdentityError::Foreign(kind)));
         }
-        if !has_contents && !matches!(entry.stage, Stage::Create | Stage::Join) {
-            return Err(refused(directory, Refusal::Missing(kind)));
+        if !has_contents && !matches!(entry.stage, SetupStage::Create | SetupStage::Join) {
+            return Err(refused(directory, IdentityError::Missing(kind)));
         }
         fs::create_dir_all(directory).map_err(failed(directory))?;
         fs::set_permissions(directory, Permissions::from_mode(0o700)).map_err(failed(directory))?;
@@ -201,7 +201,7 @@ impl Registry {
             write_durably(&path, &identity).and_then(|()| sync_parent(directory)).map_err(failed(&path))?;
         }
         let store = open(entry.stage)?;
-        if std::mem::replace(&mut entry.stage, Stage::Ready) != Stage::Ready {
+        if std::mem::replace(&mut entry.stage, SetupStage::Ready) != SetupStage::Ready {
             self.save()?;
         }
         Ok(Some(store))
@@ -228,7 +228,7 @@ pub fn failed(path: &Path) -> impl Fn(io::Error) -> Error {
     move |source| Error::Directory { path: path.display().to_string(), source }
 }
 
-fn refused(path: &Path, why: Refusal) -> Error {
+fn refused(path: &Path, why: IdentityError) -> Error {
     failed(path)(io::Error::other(why))
 }
 
@@ -257,9 +257,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn open(registry: &Path, store: &Path, finishes: bool) -> Result<Stage, String> {
-        let mut registry = Registry::load(registry.into(), &[(Kind::Objects, store)], false).unwrap();
-        let opened = registry.open(Kind::Objects, store, |stage| {
+    fn open(registry: &Path, store: &Path, finishes: bool) -> Result<SetupStage, String> {
+        let mut registry = Registry::load(registry.into(), &[(StoreKind::Objects, store)], false).unwrap();
+        let opened = registry.open(StoreKind::Objects, store, |stage| {
             fs::create_dir_all(store.join("objects/ff")).unwrap();
             if finishes { Ok(stage) } else { Err(Error::Stopped) }
         });
@@ -273,8 +273,8 @@ mod tests {
         for (registry, store) in [(&one, &first), (&two, &second)] {
             fs::write(registry, "").unwrap();
             assert!(open(registry, store, false).is_err());
-            assert_eq!(open(registry, store, true), Ok(Stage::Create));
-            assert_eq!(open(registry, store, true), Ok(Stage::Ready));
+            assert_eq!(open(registry, store, true), Ok(SetupStage::Create));
+            assert_eq!(open(registry, store, true), Ok(SetupStage::Ready));
             assert_eq!(fs::metadata(store).unwrap().permissions().mode() & 0o777, 0o700);
         }
         assert!(open(&one, &second, true).unwrap_err().contains("another node"));
@@ -290,16 +290,16 @@ mod tests {
         assert!(open(&registry, &store, true).unwrap_err().contains("missing or empty"));
         fs::create_dir_all(store.join("objects/ff")).unwrap();
         assert!(open(&registry, &store, false).is_err());
-        assert_eq!(open(&registry, &store, true), Ok(Stage::Upgrade));
-        assert_eq!(open(&registry, &store, true), Ok(Stage::Ready));
+        assert_eq!(open(&registry, &store, true), Ok(SetupStage::Upgrade));
+        assert_eq!(open(&registry, &store, true), Ok(SetupStage::Ready));
     }
 
     proptest! {
         #[test]
         fn a_line_round_trips_and_extra_words_are_refused(id: u64, extra in "[!-~]{1,8}") {
-            let entry = Entry { kind: Kind::Metadata, id: StoreId(id), stage: Stage::Ready };
-            prop_assert_eq!(Entry::parse(&entry.line("ready\r")), Some(entry));
-            prop_assert_eq!(Entry::parse(&(entry.line("ready") + &extra)), None);
+            let entry = StoreIdentity { kind: StoreKind::Metadata, id: StoreId(id), stage: SetupStage::Ready };
+            prop_assert_eq!(StoreIdentity::parse(&entry.line("ready\r")), Some(entry));
+            prop_assert_eq!(StoreIdentity::parse(&(entry.line("ready") + &extra)), None);
         }
     }
 }

@@ -51,11 +51,11 @@ pub struct Pattern {
 /// A run of bytes that lies in one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// Which object.
+    /// The stripe index of the run's object.
     pub stripe: u32,
     /// Where the run begins in the object.
     pub object_offset: u64,
-    /// Where it begins in the file.
+    /// Where the run begins in the file.
     pub file_offset: u64,
     /// The run's length in bytes.
     pub length: u64,

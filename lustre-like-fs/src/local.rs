@@ -49,7 +49,7 @@ pub enum Call {
     /// One step of rebalancing, from this inode on.
     #[prost(uint64, tag = "11")]
     Rebalance(u64),
-    /// In seconds.
+    /// Set the interval of the background scrub, in seconds.
     #[prost(uint64, tag = "12")]
     SetScrubInterval(u64),
     /// Usage and limits of one subject, or of all that the caller may see.

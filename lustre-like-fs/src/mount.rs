@@ -27,7 +27,7 @@ use crate::error::Error;
 use crate::wire::Attr;
 use fuse::{Filesystem, Header, Operation, Received, Reply, Request, init_flags};
 use futures_util::future::BoxFuture;
-use pending::{Pending, Requests};
+use pending::{PendingRequest, Requests};
 use rustix::io::Errno;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -233,7 +233,7 @@ impl Filesystem for Mount {
                 let is_large = slot.as_ref().len() >= ONE_SIDED_BYTES_MIN;
                 let pending = mount.requests.add(header.unique, is_large);
                 let caller = mount.client.mounted(&header);
-                let task = Task {
+                let task = RequestTask {
                     mount: mount.clone(),
                     caller,
                     header,
@@ -274,21 +274,21 @@ impl Drop for PendingReply {
 }
 
 /// One request being answered.
-struct Task {
+struct RequestTask {
     mount: Arc<MountState>,
     caller: Caller,
     header: Header,
     slot: fuse::Slot,
-    pending: Pending,
+    pending: PendingRequest,
     clears_set_id: bool,
     /// The inode and number of the handle that the request has opened.
     opened: OnceLock<(u64, u64)>,
 }
 
 /// The result of an operation: a function that sends the reply, or an error.
-type Answer = Result<Box<dyn FnOnce(Reply) + Send>, Error>;
+type ReplyResult = Result<Box<dyn FnOnce(Reply) + Send>, Error>;
 
-impl Task {
+impl RequestTask {
     fn client(&self) -> &Client {
         &self.mount.client
     }
@@ -362,7 +362,8 @@ impl Task {
         }
     }
 
-    /// Ends when the caller exits, for a request that can outlive it: a read-ahead, or the close at its exit.
+    /// Ends when the caller is being killed or exits, for a request that can outlive it: a read-ahead, or the close at
+    /// its exit.
     async fn caller_exits(&self) {
         let (processes, pid, started) = (&*self.mount.processes, self.header.pid, Instant::now());
         loop {
@@ -377,7 +378,7 @@ impl Task {
         }
     }
 
-    fn start(&self, operation: Operation) -> BoxFuture<'_, Answer> {
+    fn start(&self, operation: Operation) -> BoxFuture<'_, ReplyResult> {
         match operation {
             // Only direct reads and writes name their process.
             Operation::Read { fh, offset, size, lock_owner, .. } => {
@@ -425,7 +426,7 @@ fn name_of(operation: &Operation) -> Option<&'static str> {
     })
 }
 
-fn empty_answer() -> Answer {
+fn empty_answer() -> ReplyResult {
     Ok(Box::new(Reply::empty))
 }
 
@@ -451,6 +452,6 @@ fn fuse_attr(attr: &Attr) -> fuse::Attr {
 }
 
 /// An operation that this filesystem does not know; the kernel does not ask for it again.
-fn unknown() -> Answer {
+fn unknown() -> ReplyResult {
     Err(Errno::NOSYS.into())
 }

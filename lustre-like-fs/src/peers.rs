@@ -50,10 +50,10 @@ pub struct Peers {
 }
 
 /// A reply, or why another attempt is worthwhile.
-type Attempt<R> = Result<(R, Bytes), Error>;
+type AttemptResult<R> = Result<(R, Bytes), Error>;
 
 struct Call {
-    /// `None`: the leader of the metadata's group.
+    /// The node to call; `None`: the leader of the metadata's group.
     node: Option<NodeId>,
     service: ServiceId,
     priority: Priority,
@@ -364,7 +364,7 @@ impl Peers {
         call: &Call,
         timeout: Duration,
         exposure: &Exposure<'_>,
-    ) -> Result<Attempt<R>, Error> {
+    ) -> Result<AttemptResult<R>, Error> {
         let service = match call.service {
             service::METADATA | GROUP => "metadata server",
             service::OBJECTS => "object server",

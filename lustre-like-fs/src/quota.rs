@@ -38,7 +38,7 @@ pub struct Usage {
     /// What one copy of the regular files takes, as `du` counts it.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
-    /// Files of all kinds.
+    /// The number of files of all kinds.
     #[prost(uint64, tag = "2")]
     pub inodes: u64,
 }
@@ -67,10 +67,10 @@ impl Usage {
 /// Absent: no limit. In a change, absent leaves a limit as it is, and 0 removes it.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Limits {
-    /// On [`Usage::bytes`].
+    /// The limit on [`Usage::bytes`].
     #[prost(uint64, optional, tag = "1")]
     pub bytes: Option<u64>,
-    /// On [`Usage::inodes`].
+    /// The limit on [`Usage::inodes`].
     #[prost(uint64, optional, tag = "2")]
     pub inodes: Option<u64>,
 }
@@ -97,7 +97,7 @@ pub struct Quota {
     /// A directory's includes the directories with quotas below it.
     #[prost(message, required, tag = "2")]
     pub usage: Usage,
-    /// Its limits.
+    /// The subject's limits.
     #[prost(message, required, tag = "3")]
     pub limits: Limits,
     /// For a directory: its path below the root of the filesystem.

@@ -1,7 +1,7 @@
 //! The servers of one node, started and stopped together.
 
 use crate::error::Error;
-use crate::identity::{Kind, Registry, Stage};
+use crate::identity::{Registry, SetupStage, StoreKind};
 use crate::mds::replica::Replica;
 use crate::options::Options;
 use crate::ost::{Hooks, ObjectServer, Store, Traffic};
@@ -88,16 +88,17 @@ impl Servers {
         let mut tasks = vec![tokio::spawn(peers.clone().follow())];
         let opening = (config.clone(), options.clone());
         let mut registry = blocking(move || load_registry(&opening.0, &opening.1)).await?;
-        let is_first_start = registry.stage(Kind::Objects).is_some_and(|stage| stage != Stage::Ready);
+        let is_first_start =
+            registry.stage(StoreKind::Objects).is_some_and(|stage| stage != SetupStage::Ready);
         let directory = config.ost_dir.clone();
         let (registry, store) = blocking(move || {
             let store = registry
-                .open(Kind::Objects, &directory, |stage| Store::open(&directory, stage).map(Arc::new));
+                .open(StoreKind::Objects, &directory, |stage| Store::open(&directory, stage).map(Arc::new));
             Ok((registry, store))
         })
         .await?;
         let registration = Registration {
-            store: registry.id(Kind::Objects).filter(|_| store.is_ok()).map_or(0, |id| id.0),
+            store: registry.id(StoreKind::Objects).filter(|_| store.is_ok()).map_or(0, |id| id.0),
             accepts_objects: options.storage && store.is_ok(),
             has_failed: store.is_err(),
             incarnation: peers.incarnation(),
@@ -190,8 +191,8 @@ async fn blocking<T: Send + 'static>(
 fn load_registry(config: &Config, options: &Options) -> Result<Registry, Error> {
     let Config { mdt_dir, ost_dir, .. } = config;
     let wanted = [
-        (config.mds == config.node).then_some((Kind::Metadata, &**mdt_dir)),
-        options.storage.then_some((Kind::Objects, &**ost_dir)),
+        (config.mds == config.node).then_some((StoreKind::Metadata, &**mdt_dir)),
+        options.storage.then_some((StoreKind::Objects, &**ost_dir)),
     ];
     let wanted: Vec<_> = wanted.into_iter().flatten().collect();
     let path = options.store_registry.clone().unwrap_or_else(|| {
@@ -203,8 +204,8 @@ fn load_registry(config: &Config, options: &Options) -> Result<Registry, Error> 
 }
 
 fn replace_missing(registry: &mut Registry, config: &Config, replaced: &Notify) -> Result<bool, Error> {
-    let was_missing = registry.replace_if_missing(Kind::Metadata, &config.mdt_dir)?
-        | registry.replace_if_missing(Kind::Objects, &config.ost_dir)?;
+    let was_missing = registry.replace_if_missing(StoreKind::Metadata, &config.mdt_dir)?
+        | registry.replace_if_missing(StoreKind::Objects, &config.ost_dir)?;
     if was_missing {
         replaced.notify_one();
     }
@@ -214,7 +215,9 @@ fn replace_missing(registry: &mut Registry, config: &Config, replaced: &Notify) 
 fn hooks(registry: Arc<Mutex<Registry>>, config: Config, replaced: Arc<Notify>) -> Hooks {
     let adopting = (registry.clone(), config.clone());
     let adopt = move |(registry, config): (Arc<Mutex<Registry>>, Config)| {
-        for (kind, directory) in [(Kind::Metadata, &config.mdt_dir), (Kind::Objects, &config.ost_dir)] {
+        for (kind, directory) in
+            [(StoreKind::Metadata, &config.mdt_dir), (StoreKind::Objects, &config.ost_dir)]
+        {
             let entry = registry.lock().identity(kind);
             if let Err(error) = entry.map_or(Ok(()), |identity| identity.adopt_format(directory)) {
                 tracing::warn!(%error, "cannot record the store's format; do not run an older build on it");

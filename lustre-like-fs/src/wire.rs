@@ -26,7 +26,7 @@ pub struct Operation {
 /// Space on an object server's disk.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Space {
-    /// Bytes in all.
+    /// The disk's size in bytes.
     #[prost(uint64, tag = "1")]
     pub total: u64,
     /// Bytes free.

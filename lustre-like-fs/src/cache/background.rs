@@ -1,6 +1,6 @@
 //! A cache's start and end, and its periodic work: flushing, eviction, forgetting expired names.
 
-use super::revoke::Callbacks;
+use super::revoke::CallbackService;
 use super::state::State;
 use super::{Cache, InstalledReply, checked, now};
 use crate::client::{Client, must_retry};
@@ -21,7 +21,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 impl Cache {
     /// Takes over from the last daemon, then works until it is dropped.
     pub async fn run(self: Arc<Self>, client: Client, writes: Vec<RetainedWrite>) {
-        self.peers.endpoint().serve(CALLBACKS, Arc::new(Callbacks(client.clone(), self.clone())));
+        self.peers.endpoint().serve(CALLBACKS, Arc::new(CallbackService(client.clone(), self.clone())));
         let unsynced = self.state().log.contents.unsynced.clone();
         client.resume_unsynced(unsynced);
         let started = now().steady.as_nanos() as RequestNumber;

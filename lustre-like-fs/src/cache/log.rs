@@ -20,7 +20,7 @@ const HEADER_BYTES: usize = 16;
 const REPLIES_MAX: usize = 1_024;
 const FAILURES_MAX: usize = 4_096;
 
-pub type Area = Box<dyn AsMut<[u8]> + Send>;
+pub type LogMemory = Box<dyn AsMut<[u8]> + Send>;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Record {
@@ -33,7 +33,7 @@ pub struct Record {
     pub flush_ended: bool,
     #[prost(message, repeated, tag = "5")]
     pub replies: Vec<StoredReply>,
-    /// Modes by inode number; 0 removes one.
+    /// Cache lock modes by inode number; 0 removes an entry.
     #[prost(btree_map = "uint64, uint32", tag = "6")]
     pub page_locks: BTreeMap<u64, u32>,
     /// Error numbers by inode number; 0 removes one.
@@ -78,7 +78,7 @@ pub struct StoredReply {
 
 /// The state that results from replaying all records.
 #[derive(Default)]
-pub struct Contents {
+pub struct ReplayedState {
     /// Changes that no flush has taken, and those that one has taken but not confirmed.
     pub dirty: Batch,
     pub flushing: Batch,
@@ -89,7 +89,7 @@ pub struct Contents {
     pub unsynced: BTreeMap<ObjectId, u64>,
 }
 
-impl Contents {
+impl ReplayedState {
     fn apply(&mut self, record: Record) {
         self.dirty.extend(record.rows.into_iter().map(|row| (row.key, row.value)));
         if record.flush_started {
@@ -156,18 +156,18 @@ pub fn rows_of(batch: &Batch) -> Vec<Row> {
 }
 
 pub struct Log {
-    area: Area,
+    area: LogMemory,
     half: usize,
     length: usize,
-    pub contents: Contents,
+    pub contents: ReplayedState,
 }
 
 impl Log {
-    pub fn open(area: Area) -> Log {
-        let mut log = Log { area, half: 0, length: 0, contents: Contents::default() };
+    pub fn open(area: LogMemory) -> Log {
+        let mut log = Log { area, half: 0, length: 0, contents: ReplayedState::default() };
         let word = log.word(0);
         (log.half, log.length) = ((word >> 63) as usize, (word & u64::from(u32::MAX)) as usize);
-        let (length, mut contents) = (log.length, Contents::default());
+        let (length, mut contents) = (log.length, ReplayedState::default());
         let mut bytes = &log.half_mut(log.half)[..length];
         while let Ok(record) = Record::decode_length_delimited(&mut bytes) {
             contents.apply(record);
@@ -224,7 +224,7 @@ impl Log {
 
     /// Copies the log's memory, as a killed daemon would leave it.
     #[cfg(test)]
-    pub fn copy_area(&mut self) -> Area {
+    pub fn copy_area(&mut self) -> LogMemory {
         Box::new((*self.area).as_mut().to_vec())
     }
 }

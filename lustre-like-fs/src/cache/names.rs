@@ -14,7 +14,7 @@ const CONTENDED_FOR: Duration = Duration::from_secs(10);
 /// A directory entry that the kernel has been allowed to cache.
 #[derive(Clone, Copy)]
 pub struct KernelDentry {
-    /// 0: there is no such name.
+    /// The entry's inode; 0 for a negative entry.
     pub ino: u64,
     /// After this time the kernel looks the name up again.
     pub until: Duration,
@@ -32,9 +32,9 @@ struct DirectoryDentries {
 }
 
 #[derive(Default)]
-pub struct Names(HashMap<u64, DirectoryDentries>);
+pub struct KernelDentries(HashMap<u64, DirectoryDentries>);
 
-impl Names {
+impl KernelDentries {
     /// Records a name that is valid for `valid` from `now`.
     pub fn give(&mut self, directory: u64, name: &[u8], ino: u64, now: Duration, valid: Duration) {
         let given = KernelDentry { ino, until: now + valid + KERNEL_DELAY };
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_directory_is_contended_for_as_long_as_other_nodes_remove_its_names() {
-        let (mut names, at) = (Names::default(), Duration::from_secs);
+        let (mut names, at) = (KernelDentries::default(), Duration::from_secs);
         let version = |removed| NamesVersion { added: 0, removed };
         names.set_contended(7, at(1));
         names.lock_lost(7, version(1));

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::time::Duration;
 
-/// Memory besides keys and values.
+/// The estimated memory of a cached inode, besides its keys and values.
 const ENTRY_BYTES: usize = 900;
 const ROW_BYTES: usize = 128;
 
@@ -26,7 +26,7 @@ pub struct Extent {
 /// The cache lock on one inode, and the records cached under it.
 pub struct CachedInode {
     pub mode: Mode,
-    /// `None`: known to be absent.
+    /// Records by key; `None` for one that is known to be absent.
     rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// The directory's names are all cached up to this cookie.
     pub listed: u64,

@@ -1,7 +1,7 @@
 //! The server's callbacks, and dropping what the kernel has cached.
 
 use super::names::KernelDentry;
-use super::state::Step;
+use super::state::RevocationStep;
 use super::{Cache, now};
 use crate::client::{Client, idempotent, must_retry};
 use crate::error::Error;
@@ -29,9 +29,9 @@ const IO_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 /// Handles the callbacks to a client's cache.
-pub struct Callbacks(pub Client, pub Arc<Cache>);
+pub struct CallbackService(pub Client, pub Arc<Cache>);
 
-impl Service for Callbacks {
+impl Service for CallbackService {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
         Reply::later(async move {
             let (errno, kept) = self
@@ -46,9 +46,9 @@ impl Service for Callbacks {
     }
 }
 
-impl Callbacks {
+impl CallbackService {
     async fn execute(&self, from: Peer, message: Message) -> Result<Vec<KeptLock>, Error> {
-        let Callbacks(client, cache) = self;
+        let CallbackService(client, cache) = self;
         let request = CallbackRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
         cache.peers.admit(from.node, request.sender)?;
         // The kernel of an earlier incarnation may still have a mount, which this daemon cannot reach.
@@ -153,7 +153,7 @@ impl Cache {
                 changed.as_mut().enable();
                 let step = self.state().revocation_step(now().steady, ino, tell);
                 match step {
-                    Step::Wait => {
+                    RevocationStep::Wait => {
                         self.start_writes(client, ino);
                         match deadline {
                             None => changed.await,
@@ -168,11 +168,11 @@ impl Cache {
                         clippy::disallowed_methods,
                         reason = "the runtime's timers have a resolution of a millisecond"
                     )]
-                    Step::Hold(until) => {
+                    RevocationStep::Hold(until) => {
                         let hold = move || std::thread::sleep(until.saturating_sub(now().steady));
                         let _ = tokio::task::spawn_blocking(hold).await;
                     }
-                    Step::InvalidatePages { range, read_only } => {
+                    RevocationStep::InvalidatePages { range, read_only } => {
                         self.changed.notify_waiters();
                         // The invalidation makes the kernel ignore the replies that would have given it the file's size.
                         if read_only {
@@ -181,17 +181,17 @@ impl Cache {
                         self.invalidate_pages(ino, range).await;
                         self.state().pages_invalidated(ino);
                     }
-                    Step::InvalidateAttributes { until, listing } => {
+                    RevocationStep::InvalidateAttributes { until, listing } => {
                         self.invalidate_attributes(ino, until, listing).await;
                         self.state().attributes_invalidated(ino, listing);
                     }
-                    Step::Flush => loop {
+                    RevocationStep::Flush => loop {
                         let flushed = self.flush().await;
                         if !must_retry(&flushed).await {
                             break flushed?;
                         }
                     },
-                    Step::Done => break,
+                    RevocationStep::Done => break,
                 }
                 self.changed.notify_waiters();
             }

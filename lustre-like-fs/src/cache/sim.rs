@@ -7,7 +7,7 @@
 mod data;
 
 use super::InstalledReply;
-use super::state::{Attempt, State, Step};
+use super::state::{CacheAttempt, RevocationStep, State};
 use crate::client::idempotent;
 use crate::mds::Namespace;
 use crate::mds::coordinator::{Coordinator, Now};
@@ -237,15 +237,15 @@ impl World {
             return Ok(());
         }
         let runs_here = call.request.is_none() && !call.is_repeated;
-        match if runs_here { state.execute(self.now, &call.call) } else { Attempt::Miss } {
-            Attempt::Done(result) => {
+        match if runs_here { state.execute(self.now, &call.call) } else { CacheAttempt::Miss } {
+            CacheAttempt::Done(result) => {
                 self.hits += 1;
                 result.iter().try_for_each(|response| self.apply(&call.call, response))?;
                 return self.answer(at, &call, result.as_deref().map_err(rpc::code));
             }
-            Attempt::Blocked => {}
-            Attempt::Miss if call.request.is_some() && !self.random.one_in(4) => {}
-            Attempt::Miss if call.request.is_some() || !state.must_flush_before(&call.call) => {
+            CacheAttempt::Blocked => {}
+            CacheAttempt::Miss if call.request.is_some() && !self.random.one_in(4) => {}
+            CacheAttempt::Miss if call.request.is_some() || !state.must_flush_before(&call.call) => {
                 let execute = call.delegations >= 2 || call.is_repeated;
                 let begin = || CacheRequest { execute, ..state.begin_request(self.now.steady, &call.call) };
                 self.network.push((
@@ -253,7 +253,7 @@ impl World {
                     Packet::Request(call.request.get_or_insert_with(begin).clone(), call.call.clone()),
                 ));
             }
-            Attempt::Miss | Attempt::NoCredit => self.flush(at),
+            CacheAttempt::Miss | CacheAttempt::NoCredit => self.flush(at),
         }
         self.clients[at].calls.push(call);
         Ok(())
@@ -282,12 +282,12 @@ impl World {
         let (callback, is_reset, inos) = &mut revocations[index];
         while let Some(&ino) = inos.last() {
             match state.revocation_step(self.now.steady, ino, callback.is_none()) {
-                Step::InvalidateAttributes { listing, .. } => {
+                RevocationStep::InvalidateAttributes { listing, .. } => {
                     kernel.remove(&ino);
                     state.attributes_invalidated(ino, listing);
                 }
-                Step::Flush => return self.flush(at),
-                Step::Done => drop(inos.pop()),
+                RevocationStep::Flush => return self.flush(at),
+                RevocationStep::Done => drop(inos.pop()),
                 step => panic!("{step:?} without I/O"),
             }
         }

@@ -8,12 +8,12 @@ mod kernel;
 mod revocation;
 mod usage;
 
-pub use revocation::Step;
+pub use revocation::RevocationStep;
 pub use usage::{Admission, LockDemand};
 
 use super::inodes::KernelInodes;
-use super::log::{Area, Log, Record, StoredReply, rows_of};
-use super::names::Names;
+use super::log::{Log, LogMemory, Record, StoredReply, rows_of};
+use super::names::KernelDentries;
 use super::records::{CachedInode, Records};
 use super::sightings::RecentLookups;
 use crate::error::Error;
@@ -41,7 +41,7 @@ const CREDIT_MIN: usize = 4_096;
 const RELEASES_PER_REQUEST: usize = 32_768;
 
 /// The result of trying an operation on the cache.
-pub enum Attempt {
+pub enum CacheAttempt {
     Done(Result<Box<MetadataResponse>, Error>),
     /// The server is needed.
     Miss,
@@ -62,7 +62,7 @@ pub struct State {
     node: NodeId,
     pub records: Records,
     pub log: Log,
-    pub names: Names,
+    pub names: KernelDentries,
     pub inodes: KernelInodes,
     pub sightings: RecentLookups,
     /// The sum of the entries' sizes.
@@ -85,7 +85,7 @@ pub struct State {
 }
 
 impl State {
-    pub fn new(node: NodeId, area: Area) -> State {
+    pub fn new(node: NodeId, area: LogMemory) -> State {
         let log = Log::open(area);
         State {
             node,
@@ -93,7 +93,7 @@ impl State {
             racks: Racks::default(),
             copies: 1,
             log,
-            names: Names::default(),
+            names: KernelDentries::default(),
             inodes: KernelInodes::default(),
             sightings: RecentLookups::default(),
             bytes: 0,
@@ -110,14 +110,14 @@ impl State {
         }
     }
 
-    pub fn execute(&mut self, now: Now, call: &MetadataCall) -> Attempt {
+    pub fn execute(&mut self, now: Now, call: &MetadataCall) -> CacheAttempt {
         if self.records.inos.is_empty()
             && let Some(spare) = self.spare_inos.take()
         {
             self.records.inos = spare.offset..spare.offset + spare.length;
         }
         if self.records.inos.is_empty() && call.creates() {
-            return Attempt::Miss;
+            return CacheAttempt::Miss;
         }
         let mut change = Change::new(&self.records, now.wall, (0, 0), &self.servers);
         (change.keeps_replaced, change.copies, change.racks) = (true, self.copies, &self.racks);
@@ -126,14 +126,14 @@ impl State {
             Ok(response) => response,
             // The server may know other object servers by now.
             Err(Error::Errno(Errno::NOTCONN)) if matches!(call, MetadataCall::Make(_)) => {
-                return Attempt::Miss;
+                return CacheAttempt::Miss;
             }
-            Err(Error::Uncached) => return Attempt::Miss,
-            Err(error) => return Attempt::Done(Err(error)),
+            Err(Error::Uncached) => return CacheAttempt::Miss,
+            Err(error) => return CacheAttempt::Done(Err(error)),
         };
         self.records.entries.entry(call.subject()).and_modify(|entry| entry.last_used = now.steady);
         if writes.is_empty() {
-            return Attempt::Done(Ok(response.into()));
+            return CacheAttempt::Done(Ok(response.into()));
         }
         let counters =
             writes.remove(record::COUNTERS).flatten().and_then(|value| Counters::decode(&value[..]).ok());
@@ -142,17 +142,17 @@ impl State {
             let needed = if key[..1] == *record::OPENS { Mode::PR } else { Mode::EX };
             match self.records.entries.get(&ino).filter(|entry| entry.mode.covers(needed)) {
                 None if created.contains(&ino) => {}
-                None => return Attempt::Miss,
+                None => return CacheAttempt::Miss,
                 // Running I/O and the write-back of pages may still change an inode whose lock is being revoked.
                 Some(entry) if entry.is_being_revoked && entry.users == 0 && entry.invalidations.0 == 0 => {
-                    return Attempt::Blocked;
+                    return CacheAttempt::Blocked;
                 }
                 Some(_) => {}
             }
         }
         let held_back = self.dirty_bytes + self.flushing_bytes;
         if held_back > (self.credit as usize).max(CREDIT_MIN) || (self.credit == 0 && call.grows()) {
-            return Attempt::NoCredit;
+            return CacheAttempt::NoCredit;
         }
         for ino in created {
             self.records.inos.start += 1;
@@ -163,7 +163,7 @@ impl State {
             reply: response.reply.clone(),
         };
         self.commit(writes, call.operation().map(stored));
-        Attempt::Done(Ok(response.into()))
+        CacheAttempt::Done(Ok(response.into()))
     }
 
     fn insert(&mut self, ino: u64, mode: Mode, now: Duration, prepare: fn(CachedInode) -> CachedInode) {

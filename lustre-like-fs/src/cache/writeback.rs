@@ -159,7 +159,7 @@ impl Cache {
         {
             return WriteOutcome::Overlaps;
         }
-        // A large write is not copied.
+        // A large write is not copied into an existing buffer.
         let continues = |buffer: &Buffer| {
             buffer.write.range().end == range.start && buffer.write.room() >= write.data.len()
         };

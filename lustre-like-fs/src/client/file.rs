@@ -70,7 +70,7 @@ impl File {
 #[derive(Default)]
 pub struct FileCache {
     files: Mutex<HashMap<u64, Arc<File>>>,
-    /// Where objects are now, for those that were not found on the nodes that the inode lists.
+    /// The nodes with current copies of the objects that the nodes listed in the inode have failed to serve.
     moved: Mutex<HashMap<ObjectId, Vec<NodeId>>>,
 }
 
@@ -103,7 +103,7 @@ pub(super) struct ObjectIo<'a> {
     /// The part of the exposed buffer that a remote server may use for the data.
     pub buffer: Option<Range<usize>>,
     pub exposure: &'a Exposure<'a>,
-    /// How many copies to skip before the first attempt.
+    /// Start this many copies further down the list. The earlier ones are tried last.
     pub skip: usize,
 }
 
@@ -113,17 +113,17 @@ pub(super) type ServedReply = (NodeId, ObjectResponse, Bytes);
 /// One attempt at each of the `known` copies.
 struct CopyAttempts {
     known: Vec<NodeId>,
-    failures: Vec<Failure>,
+    failures: Vec<CopyFailure>,
 }
 
 impl CopyAttempts {
     fn has_damage(&self) -> bool {
-        self.failures.iter().any(|failure| matches!(failure, Failure::Damage(..)))
+        self.failures.iter().any(|failure| matches!(failure, CopyFailure::Damage(..)))
     }
 }
 
 /// Why no copy has served a request.
-enum Failure {
+enum CopyFailure {
     Down(Error),
     OutOfService(NodeId, String),
     Damage(NodeId, String),
@@ -180,19 +180,19 @@ impl Client {
                     return Ok(Ok((node, response, bulk)));
                 }
                 Ok((response, _)) if response.is_out_of_service => {
-                    round.failures.push(Failure::OutOfService(node, response.cause))
+                    round.failures.push(CopyFailure::OutOfService(node, response.cause))
                 }
                 Ok((response, _)) if !response.cause.is_empty() => {
-                    round.failures.push(Failure::Damage(node, response.cause))
+                    round.failures.push(CopyFailure::Damage(node, response.cause))
                 }
                 Ok((response, _)) if rpc::errno_of(response.errno) == MISDIRECTED => {
-                    round.failures.push(Failure::Misdirected);
+                    round.failures.push(CopyFailure::Misdirected);
                     break;
                 }
                 Ok((response, _)) => return Err(rpc::errno_of(response.errno).into()),
-                Err(error @ Error::Down { .. }) => round.failures.push(Failure::Down(error)),
+                Err(error @ Error::Down { .. }) => round.failures.push(CopyFailure::Down(error)),
                 Err(error @ Error::Unreachable { .. }) if self.peers.has_given_up_on(node) => {
-                    round.failures.push(Failure::Down(error))
+                    round.failures.push(CopyFailure::Down(error))
                 }
                 Err(error) => return Err(error),
             }
@@ -280,19 +280,19 @@ impl Client {
     }
 
     /// The error of a request that the current copies have not served; none if one of them is about to.
-    async fn give_up(&self, file: &File, stripe: u32, failures: Vec<Failure>) -> Result<(), Error> {
+    async fn give_up(&self, file: &File, stripe: u32, failures: Vec<CopyFailure>) -> Result<(), Error> {
         let mut result = Ok(());
         for failure in failures {
             result = match failure {
-                Failure::Damage(node, cause) => {
+                CopyFailure::Damage(node, cause) => {
                     return Err(self.report_damage(file, stripe, node, &cause).await);
                 }
-                Failure::Down(error) => Err(error),
-                Failure::OutOfService(node, cause) => Err(Error::Directory {
+                CopyFailure::Down(error) => Err(error),
+                CopyFailure::OutOfService(node, cause) => Err(Error::Directory {
                     path: format!("node {node}"),
                     source: std::io::Error::other(cause),
                 }),
-                Failure::Misdirected => Ok(()),
+                CopyFailure::Misdirected => Ok(()),
             };
         }
         result.inspect_err(|error| self.peers.report_down(error))

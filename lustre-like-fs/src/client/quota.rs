@@ -35,7 +35,7 @@ pub struct Credits {
 #[derive(Default)]
 struct HeldCredit {
     by_owner: HashMap<Owner, (Usage, Instant)>,
-    /// When the leader last replied that there are no limits at all.
+    /// Set while there are no limits at all: when the leader was last asked about that.
     unlimited_at: Option<Instant>,
     round: Round,
     /// When the settlement of `round` reached this client; `None` once [`QuotaCall::Freed`] has been sent since.

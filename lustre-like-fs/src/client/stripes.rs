@@ -34,7 +34,7 @@ pub struct Copies {
     pub current: Vec<Vec<NodeId>>,
 }
 
-/// Room on one object server.
+/// The disk space of one object server.
 #[derive(Debug)]
 pub struct ServerSpace {
     /// The server's node.

@@ -26,7 +26,7 @@ struct UnsyncedWrite {
 }
 
 #[derive(Default)]
-pub struct Unsynced {
+pub struct UnsyncedWrites {
     objects: BTreeMap<ObjectId, UnsyncedWrite>,
     by_age: BTreeMap<WriteSequence, ObjectId>,
     last: WriteSequence,
@@ -34,7 +34,7 @@ pub struct Unsynced {
     lost: BTreeSet<u64>,
 }
 
-impl Unsynced {
+impl UnsyncedWrites {
     fn of(&self, ino: u64) -> impl Iterator<Item = (ObjectId, &UnsyncedWrite)> {
         self.objects
             .range(ObjectId { ino, stripe: 0 }..=ObjectId { ino, stripe: u32::MAX })
@@ -99,7 +99,7 @@ impl Client {
         let covered: Vec<ObjectId> =
             unsynced.of(ino).filter(|(_, entry)| entry.ticket <= ticket).map(|(object, _)| object).collect();
         for object in covered {
-            // An object that was not synced was found, after a power cut, never to have been written.
+            // A written object that the sync did not reach has become a hole again in a power cut.
             if !synced.contains(&object.stripe) {
                 self.report_loss(unsynced, ino);
             }
@@ -154,7 +154,7 @@ impl Client {
         all
     }
 
-    fn forget_unsynced(&self, unsynced: &mut Unsynced, object: ObjectId) {
+    fn forget_unsynced(&self, unsynced: &mut UnsyncedWrites, object: ObjectId) {
         unsynced.remove(object);
         self.log_unsynced(object, None);
     }
@@ -163,7 +163,7 @@ impl Client {
         self.cache().inspect(|cache| cache.state().log_unsynced(object, losses));
     }
 
-    fn report_loss(&self, unsynced: &mut Unsynced, ino: u64) {
+    fn report_loss(&self, unsynced: &mut UnsyncedWrites, ino: u64) {
         tracing::error!(
             ino,
             "all copies may have lost writes that were not synced; the next fsync or close of the file fails"

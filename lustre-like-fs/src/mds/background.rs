@@ -1,6 +1,6 @@
 //! The metadata server's background work. Its queues are in the store, so a new leader forgets nothing.
 
-use super::copies::{CopyObservation, Failure, StoreReplies};
+use super::copies::{CopyObservation, StoreCallFailure, StoreReplies};
 use super::namespace::Copies;
 use super::record::Inode;
 use super::server::MetadataServer;
@@ -25,7 +25,7 @@ const PURGE_PAUSE: Duration = Duration::from_millis(100);
 const MOVE_PAUSE: Duration = Duration::from_millis(50);
 const CLOSE_PAUSE: Duration = Duration::from_millis(2);
 
-/// Runs until it is dropped.
+/// Runs the leader's background tasks until it is dropped.
 pub async fn run(server: &MetadataServer) {
     tokio::join!(
         follow_views(server),
@@ -329,8 +329,9 @@ fn judge(copies: &Copies, answers: &StoreReplies) -> Option<(ObjectStat, Vec<Nod
     let differs =
         |node: &NodeId| !result(node).is_some_and(|stat| stat.is_ok_and(|stat| stat.state == best.state));
     let differing: Vec<NodeId> = copies.current.iter().copied().filter(differs).collect();
-    // A copy whose store did not answer may be better than a lost one, so wait for it.
-    let must_wait =
-        |node: &NodeId| best.state() == ObjectState::Lost || result(node) == Some(Err(Failure::NoAnswer));
+    // Wait for a store that did not answer. If the best copy is lost, wait for any that was not seen: it may be better.
+    let must_wait = |node: &NodeId| {
+        best.state() == ObjectState::Lost || result(node) == Some(Err(StoreCallFailure::NoAnswer))
+    };
     (!differing.iter().any(must_wait)).then_some((best, differing))
 }

@@ -16,7 +16,7 @@ pub const NAME_BYTES_MAX: usize = 255;
 
 /// What a request has read from the store.
 #[derive(Default)]
-pub struct Reads {
+pub struct ReadSet {
     /// The inodes whose cache locks cover what was read.
     pub inos: Vec<u64>,
     /// The keys that were read one by one.
@@ -28,7 +28,7 @@ pub struct Change<'a, S> {
     store: &'a S,
     writes: Batch,
     /// What the request reads, if that is being recorded.
-    pub(super) reads: Option<RefCell<Reads>>,
+    pub(super) reads: Option<RefCell<ReadSet>>,
     /// The time that the request is stamped with, nanoseconds since 1970.
     pub now: i64,
     /// The caller's user.

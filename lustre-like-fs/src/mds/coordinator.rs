@@ -9,7 +9,7 @@
 mod clients;
 mod grants;
 
-use super::change::{Change, Reads};
+use super::change::{Change, ReadSet};
 use super::lock_table::{Holder, LockTable};
 use super::namespace::Namespace;
 use super::record;
@@ -20,7 +20,7 @@ use crate::rpc::{
 };
 use clients::Session;
 use dlm::Mode;
-use grants::{Plan, Sequences};
+use grants::{DirectoryScans, GrantPlan};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ use std::time::Duration;
 pub struct Now {
     /// Nanoseconds since 1970.
     pub wall: i64,
-    /// On a clock that never jumps.
+    /// The time on a monotonic clock.
     pub steady: Duration,
 }
 
@@ -37,7 +37,7 @@ pub struct Coordinator<S> {
     pub namespace: Namespace<S>,
     table: LockTable,
     sessions: BTreeMap<ClientId, Session>,
-    sequences: Sequences,
+    sequences: DirectoryScans,
 }
 
 /// A request of a caching client.
@@ -53,7 +53,7 @@ impl<S: Store> Coordinator<S> {
             sessions: clients::recorded_in(&namespace),
             namespace,
             table: LockTable::default(),
-            sequences: Sequences::default(),
+            sequences: DirectoryScans::default(),
         }
     }
 
@@ -165,15 +165,15 @@ impl<S: Store> Coordinator<S> {
         // The creator is about to use its new inode.
         if let (Some(requester), MetadataCall::Make(_), Some(attr)) = (requester, call, &response.reply.attr)
         {
-            let plan = Plan::from([(attr.ino, Mode::EX)]);
-            let grants = self.grant(now, requester, call, plan, &Reads::default())?.unwrap_or_default();
+            let plan = GrantPlan::from([(attr.ino, Mode::EX)]);
+            let grants = self.grant(now, requester, call, plan, &ReadSet::default())?.unwrap_or_default();
             response.cache = Some(CacheResponse { grants, ..CacheResponse::default() });
         }
         Ok(Some(response))
     }
 
     /// Starts to revoke what stands in the way of an attempt, from any holder. True if nothing does.
-    fn clear_for_commit(&mut self, now: Now, reads: &Reads, writes: &Batch) -> bool {
+    fn clear_for_commit(&mut self, now: Now, reads: &ReadSet, writes: &Batch) -> bool {
         let mut is_clear = true;
         for &ino in &reads.inos {
             is_clear &= self.table.clear(now.steady, ino, |holder| holder.mode == Mode::EX);

@@ -36,17 +36,17 @@ pub struct CopyObservation {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum Failure {
+pub enum StoreCallFailure {
     NoAnswer,
     OutOfService,
 }
 
 #[derive(Default)]
-pub struct StoreReplies(HashMap<(ObjectId, NodeId), Result<CopyObservation, Failure>>);
+pub struct StoreReplies(HashMap<(ObjectId, NodeId), Result<CopyObservation, StoreCallFailure>>);
 
 impl StoreReplies {
     /// The node's reply about the object; `None` if it was not asked.
-    pub fn get(&self, object: ObjectId, node: NodeId) -> Option<Result<CopyObservation, Failure>> {
+    pub fn get(&self, object: ObjectId, node: NodeId) -> Option<Result<CopyObservation, StoreCallFailure>> {
         self.0.get(&(object, node)).copied()
     }
 
@@ -119,7 +119,7 @@ impl MetadataServer {
         if failed.is_empty() || !placement.has(from.node) {
             return Ok(placement);
         }
-        // A node whose store is out of service cannot have a copy on a working store marked stale.
+        // If a store that is out of service blames a copy on one in service, the accuser's copy is marked stale instead.
         let is_up = |node: &NodeId| self.store_state(*node) == StoreState::Up;
         if !is_up(&from.node) && failed.iter().any(|node| placement.has(*node) && is_up(node)) {
             failed = vec![from.node];
@@ -249,7 +249,8 @@ impl MetadataServer {
                 Err(error) => {
                     tracing::debug!(%node, %error, "background work on objects failed");
                     let is_final = matches!(error, Error::Down { .. } | Error::Directory { .. });
-                    let failure = if is_final { Failure::OutOfService } else { Failure::NoAnswer };
+                    let failure =
+                        if is_final { StoreCallFailure::OutOfService } else { StoreCallFailure::NoAnswer };
                     answers.0.extend(copies.map(|copy| (copy, Err(failure))));
                 }
             }

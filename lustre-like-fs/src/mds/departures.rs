@@ -20,7 +20,7 @@ impl Departures {
         self.0.lock().get(&client).copied()
     }
 
-    /// Runs until it is dropped.
+    /// Records departures from the membership views until it is dropped.
     pub async fn follow(self: Arc<Self>, mut views: watch::Receiver<Arc<View>>) {
         let mut before = views.borrow_and_update().clone();
         while views.changed().await.is_ok() {

@@ -21,7 +21,7 @@ const PROBLEMS_MAX: usize = 100;
 const AMPLE_BYTES: u64 = 20 << 30;
 const METADATA_LOW_BYTES: u64 = 256 << 20;
 
-/// Runs until it is dropped.
+/// Keeps the counts of files up to date until it is dropped.
 pub async fn count_files(server: &MetadataServer) {
     loop {
         if logged(server.count(COUNT_TIME).await.map(Some)) != Some(false) {

@@ -11,7 +11,7 @@ mod usage;
 pub(crate) use census::CensusInputs;
 pub(crate) use copies::Copies;
 
-use super::change::{Change, Reads};
+use super::change::{Change, ReadSet};
 use super::record::{self, DIRECTORY, Inode, NodeRecord, Purge, ROOT};
 use super::store::{Batch, Store};
 use crate::error::Error;
@@ -102,7 +102,7 @@ impl<S: Store> Namespace<S> {
     fn reserve_inos(&mut self) -> Result<(), Error> {
         self.change(0, |change| {
             let mut counters = change.counters()?;
-            // Format 1 reserved nothing.
+            // Format 1 reserved no inode numbers.
             counters.next_ino =
                 if counters.reserved == 0 { counters.next_ino + INOS_RESERVED } else { counters.reserved };
             counters.reserved = counters.next_ino + INOS_RESERVED;
@@ -206,7 +206,7 @@ impl<S: Store> Namespace<S> {
         &self,
         now: i64,
         work: impl FnOnce(&mut Change<'_, S>) -> Result<T, Error>,
-    ) -> (Result<T, Error>, Reads, Batch) {
+    ) -> (Result<T, Error>, ReadSet, Batch) {
         let mut change = Change::new(&self.store, now, (0, 0), &self.servers);
         (change.keeps_replaced, change.reads) = (self.keeps_replaced, Some(Default::default()));
         (change.copies, change.racks) = (self.index.settings.copies(), &self.racks);

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 #[derive(Default)]
 pub struct Queue {
     due: BTreeSet<u64>,
-    /// Handed out and not removed yet.
+    /// Inodes that were handed out and are not removed yet.
     taken: BTreeSet<u64>,
 }
 

@@ -14,7 +14,7 @@ use crate::rpc::{
     Callback, ClientId, FORMAT, ObjectCall, QuotaCall, QuotaResponse, Reserve, Round, SETTLED_VALID, SetQuota,
 };
 use futures_util::future::join_all;
-use ledger::{Ledger, Totals};
+use ledger::{Ledger, UsageBySubject};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -145,7 +145,7 @@ impl MetadataServer {
     }
 
     /// What the files that are being written have beyond their recorded sizes.
-    async fn measure_open_files(&self) -> Result<Totals, Error> {
+    async fn measure_open_files(&self) -> Result<UsageBySubject, Error> {
         let mut measured = Vec::new();
         for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
             let mut inodes = self.namespace(|namespace| namespace.inodes(inos))?;
@@ -163,7 +163,7 @@ impl MetadataServer {
         }
         // A file that was closed meanwhile may have its size recorded by now.
         self.namespace(|namespace| {
-            let mut totals = Totals::new();
+            let mut totals = UsageBySubject::new();
             for (ino, usage) in measured {
                 let Some(inode) = namespace.inode(ino)?.filter(|inode| !namespace.is_abandoned(inode)) else {
                     continue;

@@ -18,7 +18,7 @@ use crate::rpc::{Damage, ObjectCall, ObjectId, ObjectList, RebuildStep};
 use base::NodeId;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use plan::{Health, Step, Stores};
+use plan::{RebuildAction, StoreHealth, Stores};
 use rustix::io::Errno;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
@@ -101,16 +101,23 @@ impl MetadataServer {
     }
 
     /// The store's state, and for how long it has been out of service.
-    fn store_health(&self, node: NodeId) -> Result<(Health, Duration), Error> {
+    fn store_health(&self, node: NodeId) -> Result<(StoreHealth, Duration), Error> {
         let (record, delay) = self
             .namespace(|namespace| Ok((namespace.node(node), namespace.index.settings.rebuild_delay_s())))?;
         if self.store_state(node) == StoreState::Up {
             self.backlog.away.lock().remove(&node);
-            return Ok((if record.draining { Health::Draining } else { Health::Good }, Duration::ZERO));
+            return Ok((
+                if record.draining { StoreHealth::Draining } else { StoreHealth::Good },
+                Duration::ZERO,
+            ));
         }
         let away = self.backlog.away.lock().entry(node).or_insert_with(Instant::now).elapsed();
         Ok((
-            if away.as_secs() >= delay.into() || record.draining { Health::Lost } else { Health::Away },
+            if away.as_secs() >= delay.into() || record.draining {
+                StoreHealth::Lost
+            } else {
+                StoreHealth::Away
+            },
             away,
         ))
     }
@@ -119,7 +126,7 @@ impl MetadataServer {
     pub(super) fn is_expected(&self, node: NodeId) -> bool {
         let record = self.namespace(|namespace| Ok(namespace.node(node))).unwrap_or_default();
         match self.peers.view().node(node).and_then(|_| self.store_health(node).ok()) {
-            None | Some((Health::Lost, _)) => false,
+            None | Some((StoreHealth::Lost, _)) => false,
             Some((_, away)) if self.store_state(node) == StoreState::Failed => {
                 record.is_stalled || (record.has_lost_writes && away < self.peers.hang_limit())
             }
@@ -179,10 +186,12 @@ impl MetadataServer {
             let (node, result) =
                 match stores.next_step(&copies.listed, &copies.current, wanted, &failed, spread) {
                     None => break,
-                    Some(Step::CopyTo(node)) => {
+                    Some(RebuildAction::CopyTo(node)) => {
                         (node, self.copy(&copies, node, true).await.map(|damage| compared = Some(damage)))
                     }
-                    Some(Step::Remove(node)) => (node, self.unlist(object, node, compared.clone()).await),
+                    Some(RebuildAction::Remove(node)) => {
+                        (node, self.unlist(object, node, compared.clone()).await)
+                    }
                 };
             match result {
                 Ok(()) | Err(Error::Errno(Errno::NOENT)) => {}
@@ -323,7 +332,7 @@ impl MetadataServer {
     }
 }
 
-/// Runs until it is dropped.
+/// Works through the backlog of rebuilds until it is dropped.
 pub async fn run(server: &MetadataServer) {
     let (mut stores, mut retry_at, mut pause) = (Stores::default(), Instant::now(), RETRY[0]);
     loop {

@@ -151,7 +151,7 @@ pub(crate) struct Purge {
 }
 
 impl Purge {
-    /// Stripes and nodes.
+    /// The stripe index and node of each copy to be destroyed.
     pub fn copies(&self) -> impl Iterator<Item = (u32, NodeId)> {
         let replicas = self.replicas.as_chunks().0.iter().map(|&[stripe, node]| (stripe, node));
         (0..).zip(self.osts.iter().copied()).chain(replicas).map(|(stripe, node)| (stripe, NodeId(node)))
@@ -262,7 +262,7 @@ pub struct Link {
     /// The inode.
     #[prost(uint64, tag = "1")]
     pub ino: u64,
-    /// Its kind.
+    /// The inode's file type.
     #[prost(uint32, tag = "2")]
     pub kind: u32,
     /// The name's place in the order of the directory.
@@ -276,7 +276,7 @@ pub struct Listed {
     /// The inode.
     #[prost(uint64, tag = "1")]
     pub ino: u64,
-    /// Its kind.
+    /// The inode's file type.
     #[prost(uint32, tag = "2")]
     pub kind: u32,
     /// The name.
@@ -299,17 +299,17 @@ pub struct Counters {
 }
 
 impl Inode {
-    /// The upper bits of its mode.
+    /// The file type bits of the mode.
     pub fn kind(&self) -> u32 {
         self.mode & KIND_MASK
     }
 
-    /// Whether it is a directory.
+    /// Whether the inode is a directory.
     pub fn is_directory(&self) -> bool {
         self.kind() == DIRECTORY
     }
 
-    /// Whether it is a regular file.
+    /// Whether the inode is a regular file.
     pub fn is_regular(&self) -> bool {
         self.kind() == REGULAR
     }

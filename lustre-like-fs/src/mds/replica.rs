@@ -16,7 +16,7 @@ use super::departures::Departures;
 use super::server::{self, MetadataServer};
 use super::store::Disk;
 use crate::error::Error;
-use crate::identity::{Kind, Registry};
+use crate::identity::{Registry, StoreKind};
 use crate::peers::Peers;
 use crate::rpc::{self, GroupCall, GroupRequest, GroupResponse, MetadataRequest, MetadataResponse, PROTOCOL};
 use base::NodeId;
@@ -34,7 +34,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
-use transfer::{Exports, Fetcher};
+use transfer::{Exports, SnapshotFetcher};
 use witness::Witness;
 
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
@@ -202,15 +202,15 @@ impl Replica {
         if invited > 0 {
             registry.add_replica()?;
         }
-        let opened = registry.open(Kind::Metadata, &directory, |stage| {
+        let opened = registry.open(StoreKind::Metadata, &directory, |stage| {
             storage::open(&directory, stage, node, invited, has_failed)
         })?;
         let Some((disk, Some(generation))) = opened else { return Ok(None) };
-        let store = registry.id(Kind::Metadata).ok_or(Errno::NOENT)?;
+        let store = registry.id(StoreKind::Metadata).ok_or(Errno::NOENT)?;
         let witness = Witness::open(&directory, registry.path(), store, generation)?;
         let (voters, (closing, open)) = (Arc::new(OnceLock::new()), watch::channel(()));
         let fetcher =
-            Fetcher { generation, peers: self.peers.clone(), runtime, voters: voters.clone(), open };
+            SnapshotFetcher { generation, peers: self.peers.clone(), runtime, voters: voters.clone(), open };
         let dir = storage::log_dir(&directory, generation);
         let start =
             replog::StartOptions { log: generation, node, dir: dir.clone(), tune, on_thread_start: || () };
@@ -395,7 +395,7 @@ async fn keep_witness(member: &Arc<Member>) -> Infallible {
     }
 }
 
-/// Runs until the store fails.
+/// Maintains the store's reserve of disk space until the store fails.
 async fn keep_space(member: &Arc<Member>) -> Result<Infallible, Error> {
     // Opening may have started a flush, which needs the room.
     let opened = member.clone();

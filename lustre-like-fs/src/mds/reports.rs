@@ -26,7 +26,7 @@ struct NodeReports {
     report: Option<(Instant, Report)>,
     /// The stores that this node has accused, and when.
     accused: BTreeMap<NodeId, Instant>,
-    /// The nodes that this node could not reach, for which its store was taken out of service.
+    /// This node's store was taken out of service because large messages did not pass between it and these nodes.
     must_reach: BTreeSet<NodeId>,
 }
 

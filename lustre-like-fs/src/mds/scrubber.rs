@@ -52,7 +52,7 @@ impl Scrubs {
     }
 }
 
-/// Runs until it is dropped.
+/// Runs periodic and on-demand scrubs until it is dropped.
 pub async fn run(server: &MetadataServer) {
     let scrubs = &server.scrubs;
     scrubs.stores_changed();

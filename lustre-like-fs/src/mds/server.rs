@@ -54,8 +54,8 @@ pub type LeaderStore = Overlay<Box<dyn Store>>;
 pub struct MetadataServer {
     this: Weak<MetadataServer>,
     pub(super) view_changed: Notify,
-    /// `None` once stopped.
-    core: Mutex<Option<Core>>,
+    /// The namespace and its locks; `None` once the server has stopped.
+    core: Mutex<Option<LeaderState>>,
     log: Box<dyn Log>,
     /// The log's index at the start of the term.
     base: u64,
@@ -79,7 +79,7 @@ pub struct MetadataServer {
     pub(super) quotas: Quotas,
 }
 
-pub(super) struct Core {
+pub(super) struct LeaderState {
     pub coordinator: Coordinator<LeaderStore>,
     queue: WaitQueue,
     waiters: Waiters,
@@ -87,7 +87,7 @@ pub(super) struct Core {
     closing: HashMap<(u32, u64), Instant>,
 }
 
-impl Core {
+impl LeaderState {
     fn wake_waiters(&mut self, ino: u64) -> Result<(), Error> {
         if self.waiters.any_on(ino) {
             self.waiters.wake(ino, &self.coordinator.namespace.change(0, |change| change.locks(ino))?);
@@ -118,7 +118,7 @@ impl MetadataServer {
         namespace.forget_unsynced_sizes(now_ns())?;
         namespace.keep_replaced_files();
         namespace.moved = Some(Vec::new());
-        let core = Core {
+        let core = LeaderState {
             coordinator: Coordinator::new(namespace),
             queue: WaitQueue::default(),
             waiters: Waiters::default(),
@@ -196,7 +196,10 @@ impl MetadataServer {
         Ok(())
     }
 
-    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Core) -> Result<T, Error>) -> Result<T, Error> {
+    pub(super) fn with<T>(
+        &self,
+        work: impl FnOnce(&mut LeaderState) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut core = self.core.lock();
         let core = core.as_mut().ok_or(Error::Stopped)?;
         let result = work(core);
@@ -271,7 +274,7 @@ impl MetadataServer {
         }
     }
 
-    fn send_callbacks(&self, core: &mut Core) {
+    fn send_callbacks(&self, core: &mut LeaderState) {
         for (client, callback) in core.coordinator.take_callbacks() {
             if let Some(this) = self.this.upgrade() {
                 tokio::spawn(this.call_back(client, callback));
@@ -322,7 +325,7 @@ impl MetadataServer {
     /// Applies the membership view: new objects go to live nodes, and ended nodes lose their file locks.
     pub(super) fn apply_view(&self) -> Result<(), Error> {
         self.choose_servers()?;
-        self.with(|Core { coordinator: Coordinator { namespace, .. }, waiters, .. }| {
+        self.with(|LeaderState { coordinator: Coordinator { namespace, .. }, waiters, .. }| {
             let view = self.peers.view();
             namespace.retry_background_work();
             *waiters = Waiters::default();
@@ -457,7 +460,7 @@ impl MetadataServer {
         request: CacheRequest,
         call: MetadataCall,
     ) -> Result<CacheResponse, Error> {
-        self.with(|Core { coordinator, queue, .. }| {
+        self.with(|LeaderState { coordinator, queue, .. }| {
             self.peers.admit(client.node, sender)?;
             queue.retry_all();
             let mut response = CacheResponse::default();

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
-use upkeep::Activity;
+use upkeep::WriteActivity;
 
 /// The records to write (`Some`) and to remove (`None`) together.
 pub type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -73,7 +73,7 @@ impl Store for Memory {
 pub struct Disk {
     database: fjall::Database,
     rows: fjall::Keyspace,
-    activity: Arc<Activity>,
+    activity: Arc<WriteActivity>,
 }
 
 /// A handle that makes a [`Disk`]'s commits durable from another thread.

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 struct Waiter {
     wanted: FileLock,
     blocked_by: LockOwner,
-    /// Dropping it wakes the waiter.
+    /// Dropping this sender wakes the waiter.
     wake: oneshot::Sender<()>,
 }
 

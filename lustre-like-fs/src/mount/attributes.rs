@@ -1,6 +1,6 @@
 //! Reading and changing attributes, truncation, and the figures of `df`.
 
-use super::{Answer, NANOS, Task, fuse_attr, processes};
+use super::{NANOS, ReplyResult, RequestTask, fuse_attr, processes};
 use crate::cache::now;
 use crate::client::idempotent;
 use crate::error::Error;
@@ -10,8 +10,8 @@ use crate::wire::{Attr, NamespaceOp, SetTime, Setattr};
 use rustix::io::Errno;
 use std::time::Duration;
 
-impl Task {
-    pub(super) async fn getattr(&self) -> Answer {
+impl RequestTask {
+    pub(super) async fn getattr(&self) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         self.mount.retries.entered(ino);
         let given = || client.cache()?.state_for_kernel()?.give_attributes(now().steady, ino);
@@ -31,7 +31,7 @@ impl Task {
         self.attributes(attr, valid)
     }
 
-    fn attributes(&self, attr: Attr, valid: Duration) -> Answer {
+    fn attributes(&self, attr: Attr, valid: Duration) -> ReplyResult {
         self.client().cache().inspect(|cache| cache.state().inodes.update(&attr));
         Ok(Box::new(move |reply| reply.attr(&fuse_attr(&attr), valid)))
     }
@@ -46,7 +46,7 @@ impl Task {
         Ok(attr)
     }
 
-    pub(super) async fn setattr(&self, set: fuse::SetAttr) -> Answer {
+    pub(super) async fn setattr(&self, set: fuse::SetAttr) -> ReplyResult {
         let time = |time: fuse::SetTime| match time {
             fuse::SetTime::Now => SetTime { now: true, at: 0 },
             fuse::SetTime::At(at) => {
@@ -136,7 +136,7 @@ impl Task {
     }
 
     /// statfs(2). Below a directory with a quota, reports no more free space than the quota leaves.
-    pub(super) async fn statfs(&self) -> Answer {
+    pub(super) async fn statfs(&self) -> ReplyResult {
         const BLOCK: u64 = 4_096;
         let (figures, quotas) =
             tokio::try_join!(self.client().statfs(), self.client().quotas_above(self.header.nodeid))?;

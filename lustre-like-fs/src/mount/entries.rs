@@ -1,6 +1,6 @@
 //! Lookups, and for how long the kernel may keep what they find.
 
-use super::{Answer, Task, fuse_attr};
+use super::{ReplyResult, RequestTask, fuse_attr};
 use crate::cache::now;
 use crate::error::Error;
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
@@ -10,7 +10,7 @@ use rustix::io::Errno;
 use std::ffi::OsString;
 use std::time::Duration;
 
-impl Task {
+impl RequestTask {
     pub(super) fn uncached_entry(&self, attr: &Attr) -> EntryOut {
         self.client().cache().inspect(|cache| cache.state().inodes.count_lookup(attr));
         EntryOut { nodeid: attr.ino, attr: fuse_attr(attr), ..EntryOut::default() }
@@ -33,7 +33,7 @@ impl Task {
         entry
     }
 
-    pub(super) async fn lookup(&self, name: OsString) -> Answer {
+    pub(super) async fn lookup(&self, name: OsString) -> ReplyResult {
         let place = self.place(name);
         let entry = match &place.name[..] {
             // The kernel asks for these two only to open a file handle.

@@ -1,7 +1,7 @@
 //! Reads and writes, under the file's cache lock, and keeping the kernel's pages right.
 
 use super::open::opened_by;
-use super::{Answer, Task};
+use super::{ReplyResult, RequestTask};
 use crate::buffers::Payload;
 use crate::cache::{Cache, IoGuard, Write, now};
 use crate::error::Error;
@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
 
-impl Task {
+impl RequestTask {
     async fn lock(&self, access: Access, urgent: bool) -> Result<Option<IoGuard>, Error> {
         let Some(cache) = self.client().cache() else { return Ok(None) };
         if cache.is_serving()
@@ -24,8 +24,8 @@ impl Task {
         Box::pin(cache.io(self.header.nodeid, access, urgent)).await.map(Some)
     }
 
-    /// `paged`: it fills the page cache.
-    pub(super) async fn read(&self, handle: u64, offset: u64, mut size: u32, paged: bool) -> Answer {
+    /// Handles a FUSE read. `paged`: the read fills the page cache.
+    pub(super) async fn read(&self, handle: u64, offset: u64, mut size: u32, paged: bool) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         let lock = self.lock(if paged { Access::Pages } else { Access::Read }, false).await?;
         if let Some(lock) = lock.as_ref().filter(|_| paged) {
@@ -58,7 +58,7 @@ impl Task {
         data: Bytes,
         flags: Option<i32>,
         is_paged: bool,
-    ) -> Answer {
+    ) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         let (is_write_back, flags) = (flags.is_none(), flags.unwrap_or(0));
         let attempt = || self.write_locked(handle, offset, &data, flags, is_write_back);

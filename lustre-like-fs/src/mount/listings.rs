@@ -1,6 +1,6 @@
 //! Listing a directory. A listing leaves out the names that came after its start, so it ends whatever is created meanwhile.
 
-use super::{Answer, MountState, Task, fuse_attr};
+use super::{MountState, ReplyResult, RequestTask, fuse_attr};
 use crate::cache::now;
 use crate::client::idempotent;
 use crate::mds::record::DIRECTORY;
@@ -50,8 +50,14 @@ impl MountState {
     }
 }
 
-impl Task {
-    pub(super) async fn read_directory(&self, handle: u64, offset: u64, size: u32, plus: bool) -> Answer {
+impl RequestTask {
+    pub(super) async fn read_directory(
+        &self,
+        handle: u64,
+        offset: u64,
+        size: u32,
+        plus: bool,
+    ) -> ReplyResult {
         let ino = self.header.nodeid;
         let after = if offset < PARENT_COOKIE { 0 } else { offset };
         let limit = (size / ENTRY_BYTES_MIN[usize::from(plus)]).clamp(1, NAMES_MAX);

@@ -1,6 +1,6 @@
 //! flock, fcntl and OFD locks.
 
-use super::{Answer, Task, empty_answer};
+use super::{ReplyResult, RequestTask, empty_answer};
 use crate::error::Error;
 use crate::rpc::{FileLock, LockAction, LockOwner};
 use base::Pid;
@@ -13,7 +13,7 @@ const UNLOCK: u32 = libc::F_UNLCK as u32;
 /// A process that is exiting cannot be killed again, so its unlock goes on without it after this time.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
 
-impl Task {
+impl RequestTask {
     pub(super) fn file_lock(&self, handle: u64, owner: u64, lock: fuse::Lock, flock: bool) -> FileLock {
         let peers = &self.client().peers;
         FileLock {
@@ -28,7 +28,7 @@ impl Task {
         }
     }
 
-    pub(super) async fn get_lock(&self, wanted: FileLock) -> Answer {
+    pub(super) async fn get_lock(&self, wanted: FileLock) -> ReplyResult {
         let mut found = fuse::Lock { start: 0, end: 0, kind: UNLOCK, pid: 0 };
         if let Some(held) = self.mount.locks.attempt(LockAction::Test, wanted).await? {
             let visible = held.owner.node == wanted.owner.node
@@ -39,7 +39,7 @@ impl Task {
         Ok(Box::new(move |reply| reply.lock(found)))
     }
 
-    pub(super) async fn set_lock(&self, lock: FileLock, kind: u32, wait: bool) -> Answer {
+    pub(super) async fn set_lock(&self, lock: FileLock, kind: u32, wait: bool) -> ReplyResult {
         let locks = &self.mount.locks;
         if kind == UNLOCK {
             locks.unlock(LockAction::Unlock, lock).await?;
@@ -52,7 +52,7 @@ impl Task {
     }
 
     /// Closing any descriptor of a file releases the process's fcntl locks on it.
-    pub(super) async fn flush(&self, handle: u64, owner: u64) -> Answer {
+    pub(super) async fn flush(&self, handle: u64, owner: u64) -> ReplyResult {
         let all = self.file_lock(
             handle,
             owner,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 const PATHS_PER_CHILD: usize = 64;
 
-/// Runs until it is dropped.
+/// Follows the renames of directories until it is dropped.
 pub async fn follow(client: Client, cache: Arc<Cache>, processes: Arc<dyn Processes>) {
     loop {
         let mut moved = cache.take_moved().await;

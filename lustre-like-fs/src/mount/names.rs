@@ -1,6 +1,6 @@
 //! Names: making, removing, renaming; extended attributes.
 
-use super::{Answer, Task, empty_answer, unknown};
+use super::{ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::now;
 use crate::client::{Caller, Charge, idempotent, once};
 use crate::error::Error;
@@ -15,8 +15,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::sync::atomic::Ordering::Relaxed;
 
-impl Task {
-    pub(super) async fn name(&self, operation: Operation) -> Answer {
+impl RequestTask {
+    pub(super) async fn name(&self, operation: Operation) -> ReplyResult {
         match operation {
             Operation::ReadLink => {
                 let reply = self.client().ask(NamespaceOp::Readlink(self.header.nodeid)).await?;
@@ -63,12 +63,12 @@ impl Task {
         EntryName { parent: self.header.nodeid, name: name.into_vec() }
     }
 
-    async fn done(&self, verb: NamespaceOp) -> Answer {
+    async fn done(&self, verb: NamespaceOp) -> ReplyResult {
         self.client().change(self.caller, verb).await?;
         empty_answer()
     }
 
-    async fn remove(&self, name: OsString, verb: fn(EntryName) -> NamespaceOp) -> Answer {
+    async fn remove(&self, name: OsString, verb: fn(EntryName) -> NamespaceOp) -> ReplyResult {
         let place = self.place(name);
         self.client().cache().inspect(|cache| cache.state().before_removal(&place));
         let answer = self.done(verb(place.clone())).await?;
@@ -76,7 +76,7 @@ impl Task {
         Ok(answer)
     }
 
-    async fn rename(&self, from: EntryName, to: EntryName, flags: u32) -> Answer {
+    async fn rename(&self, from: EntryName, to: EntryName, flags: u32) -> ReplyResult {
         self.client().cache().inspect(|cache| _ = cache.state().sightings.thread_went_on(self.header.pid));
         let mut _charge = None;
         if flags & WHITEOUT != 0 {
@@ -107,7 +107,7 @@ impl Task {
         }
     }
 
-    async fn make(&self, name: OsString, create: Create, umask: u32) -> Answer {
+    async fn make(&self, name: OsString, create: Create, umask: u32) -> ReplyResult {
         let place = self.place(name);
         let _charge = self.charge_create(&place).await?;
         let call = self.make_call(Create { place: Some(place.clone()), ..create }, umask, false);
@@ -117,7 +117,7 @@ impl Task {
 
     /// The kernel asks this where it found no such name. If another node was quicker and the caller does not insist on a
     /// new file, that file is opened. Where the permission for that is in doubt, the kernel has to look again and check it.
-    async fn create(&self, name: Option<OsString>, mode: u32, umask: u32, flags: u32) -> Answer {
+    async fn create(&self, name: Option<OsString>, mode: u32, umask: u32, flags: u32) -> ReplyResult {
         let (unnamed, number) = (name.is_none(), self.handle_number(flags.cast_signed()) | WRITING_HANDLE);
         let place = self.place(name.unwrap_or_else(|| "(O_TMPFILE)".into()));
         let create = Create {
@@ -150,7 +150,7 @@ impl Task {
         Ok(Box::new(move |reply| reply.created(&entry, number, flags)))
     }
 
-    async fn open_existing(&self, place: &EntryName, number: u64, flags: i32) -> Answer {
+    async fn open_existing(&self, place: &EntryName, number: u64, flags: i32) -> ReplyResult {
         let client = self.client();
         let found = client.call(idempotent(NamespaceOp::Lookup(place.clone()))).await?;
         let Attr { ino, mode, uid, gid, .. } = found.reply.attr.ok_or(Errno::IO)?;
@@ -186,7 +186,7 @@ impl Task {
         Ok(Box::new(move |reply| reply.created(&entry, number, flags)))
     }
 
-    pub(super) async fn xattr(&self, operation: Operation) -> Answer {
+    pub(super) async fn xattr(&self, operation: Operation) -> ReplyResult {
         let ino = self.header.nodeid;
         let (value, size) = match operation {
             Operation::SetXattr { name, value, flags } => {

@@ -1,6 +1,6 @@
 //! Open files: open, release, fsync, fallocate, lseek.
 
-use super::{Answer, MountState, Task, empty_answer, unknown};
+use super::{MountState, ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::Cache;
 use crate::client::idempotent;
 use crate::error::Error;
@@ -42,8 +42,8 @@ fn may_be_mapped(flags: i32) -> bool {
     flags & libc::O_ACCMODE != libc::O_WRONLY && flags & (libc::O_APPEND | libc::O_DIRECT) == 0
 }
 
-impl Task {
-    pub(super) async fn file(&self, operation: Operation) -> Answer {
+impl RequestTask {
+    pub(super) async fn file(&self, operation: Operation) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
         match operation {
             Operation::Open { flags } => return self.open(flags.cast_signed()).await,
@@ -66,7 +66,7 @@ impl Task {
         empty_answer()
     }
 
-    /// fsync(2). Reports the loss of a write to this handle once.
+    /// fsync(2). Reports the loss of a write to this handle for the last time; a close reports it without clearing it.
     pub(super) async fn sync(&self, handle: u64) -> Result<(), Error> {
         let ino = self.header.nodeid;
         self.client().sync(ino).await?;
@@ -112,9 +112,9 @@ impl Task {
     }
 
     /// Repeats an attempt to write to a program that runs on another node, or to run one that is being written there.
-    pub(super) async fn unless_busy<T, Attempt: Future<Output = Result<T, Error>>>(
+    pub(super) async fn unless_busy<T, CacheAttempt: Future<Output = Result<T, Error>>>(
         &self,
-        attempt: impl Fn() -> Attempt,
+        attempt: impl Fn() -> CacheAttempt,
     ) -> Result<T, Error> {
         let mut pause = Duration::from_millis(1);
         loop {
@@ -126,7 +126,7 @@ impl Task {
         }
     }
 
-    async fn open(&self, flags: i32) -> Answer {
+    async fn open(&self, flags: i32) -> ReplyResult {
         let (ino, number) = (self.header.nodeid, self.handle_number(flags));
         let handle = self.client().handle(ino, number);
         let call = match number & WRITING_HANDLE {
@@ -141,7 +141,7 @@ impl Task {
         Ok(Box::new(move |reply| reply.opened(number, flags)))
     }
 
-    async fn seek(&self, offset: u64, whence: i32) -> Answer {
+    async fn seek(&self, offset: u64, whence: i32) -> ReplyResult {
         if ![libc::SEEK_DATA, libc::SEEK_HOLE].contains(&whence) {
             return Err(Errno::INVAL.into());
         }

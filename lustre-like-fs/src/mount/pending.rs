@@ -25,7 +25,7 @@ pub struct Requests {
 }
 
 /// One request. Dropping it removes the request from the table.
-pub struct Pending {
+pub struct PendingRequest {
     requests: Arc<Requests>,
     unique: u64,
     signal: Arc<SetOnce<()>>,
@@ -38,12 +38,12 @@ impl Requests {
         Arc::new(Requests { table: Mutex::default(), large_max, ended: Notify::new() })
     }
 
-    pub fn add(self: &Arc<Self>, unique: u64, is_large: bool) -> Pending {
+    pub fn add(self: &Arc<Self>, unique: u64, is_large: bool) -> PendingRequest {
         let mut table = self.table.lock();
         let signal = Arc::new(SetOnce::new_with(table.early.contains(&unique).then_some(())));
         table.requests.insert(unique, signal.clone());
         table.large += usize::from(is_large);
-        Pending { requests: self.clone(), unique, signal, is_large }
+        PendingRequest { requests: self.clone(), unique, signal, is_large }
     }
 
     pub fn interrupt(&self, unique: u64) {
@@ -71,7 +71,7 @@ impl Requests {
 }
 
 /// While it exists, its request does not count against the bound on buffers.
-pub struct ParkGuard<'a>(&'a Pending);
+pub struct ParkGuard<'a>(&'a PendingRequest);
 
 impl Drop for ParkGuard<'_> {
     fn drop(&mut self) {
@@ -79,7 +79,7 @@ impl Drop for ParkGuard<'_> {
     }
 }
 
-impl Pending {
+impl PendingRequest {
     /// Exempts the request from the bound on buffers, during a wait that may depend on further requests being read.
     pub fn park(&self) -> ParkGuard<'_> {
         self.requests.table.lock().large -= usize::from(self.is_large);
@@ -96,7 +96,7 @@ impl Pending {
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
         let mut table = self.requests.table.lock();
         table.requests.remove(&self.unique);

@@ -1,13 +1,13 @@
 //! Clearing set-id bits and file capabilities as ext4 does, where the kernel leaves that to the filesystem.
 
-use super::{Task, processes};
+use super::{RequestTask, processes};
 use crate::client::idempotent;
 use crate::error::Error;
 use crate::mds::record::{DIRECTORY, KIND_MASK};
 use crate::wire::{Attr, NamespaceOp, Setattr};
 use rustix::io::Errno;
 
-impl Task {
+impl RequestTask {
     pub(super) fn is_in_group(&self, gid: u32) -> bool {
         self.caller.gid == gid || processes::has_group(&*self.mount.processes, self.header.pid, gid)
     }

@@ -10,7 +10,7 @@ use std::pin::Pin;
 
 /// Access to the processes of the pid namespace in which the filesystem was mounted.
 pub trait Processes: Send + Sync {
-    /// A procfs of that namespace.
+    /// The path of a procfs of the mount's pid namespace.
     fn procfs(&self) -> PathBuf;
 
     /// Where this daemon finds the mount.
@@ -70,7 +70,7 @@ pub(super) fn may_be_renaming(processes: &dyn Processes, thread: u32) -> bool {
     const RENAMES: [libc::c_long; 6] =
         [libc::SYS_rename, libc::SYS_renameat, libc::SYS_renameat2, 38, 302, 353];
     #[cfg(not(target_arch = "x86_64"))]
-    // 38 is renameat.
+    // System call 38 is renameat.
     const RENAMES: [libc::c_long; 2] = [libc::SYS_renameat2, 38];
     let call =
         std::fs::read_to_string(processes.procfs().join(format!("{thread}/syscall"))).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! A system call is several requests, and another node may remove or rename its file between them. ESTALE makes the kernel
 //! start the call over, but only once, so the second attempt must not fail in the same way.
 
-use super::{Task, processes};
+use super::{RequestTask, processes};
 use crate::cache::now;
 use crate::client::idempotent;
 use crate::error::Error;
@@ -61,9 +61,9 @@ impl Retries {
     }
 }
 
-impl Task {
+impl RequestTask {
     /// The error for an inode that was removed after the kernel looked it up: ESTALE, or ENOENT if the retry names the same
-    /// inode, which was then not reached by a path.
+    /// inode, which was then not reached by a path. Thread 0 stands for many, so it always gets ESTALE.
     pub(super) fn retry_if_gone(&self, error: Error) -> Error {
         let (thread, ino) = (self.header.pid, self.header.nodeid);
         if error.errno() != Errno::NOENT {

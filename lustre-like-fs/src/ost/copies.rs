@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 pub const WHOLE: Range<u64> = 0..u64::MAX;
 
-type Outcome = (NodeId, Result<ObjectResponse, Fault>);
+type CopyReply = (NodeId, Result<ObjectResponse, Fault>);
 
 pub struct Copies {
     pub store: Arc<Store>,
@@ -88,7 +88,7 @@ impl Copies {
             };
             (node, self.apply_on(node, ObjectRequest { object, ..request.clone() }, payload).await)
         };
-        let mut outcomes: Vec<Outcome> = Vec::new();
+        let mut outcomes: Vec<CopyReply> = Vec::new();
         // A full disk should refuse a write, and not cost a copy. So this copy changes only after the others.
         if needs_space && !others.is_empty() {
             let is_buffered = request.grant.is_some_and(|grant| grant.is_buffered);
@@ -141,7 +141,7 @@ impl Copies {
         &self,
         object: ObjectRef,
         placement: &Placement,
-        outcomes: Vec<Outcome>,
+        outcomes: Vec<CopyReply>,
     ) -> Result<ObjectResponse, Fault> {
         let (mut responses, mut failures) = (Vec::new(), Vec::new());
         for (node, result) in outcomes {

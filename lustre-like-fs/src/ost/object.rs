@@ -34,7 +34,7 @@ pub struct Object {
 /// The time and sequence number that the primary gives a change.
 #[derive(Clone, Copy, Default)]
 pub struct ChangeOrder {
-    /// 0: now.
+    /// The change's time; 0: now.
     pub time: i64,
     /// 0 for a repair, which makes the copy no newer, and from a primary of format 2.
     pub sequence: u64,
@@ -46,7 +46,7 @@ struct State {
     header: Header,
     /// Blocks whose checksums have to be recomputed from the data, after a crash or a failed write.
     unverified: Vec<Range<u64>>,
-    /// Counts changes.
+    /// Counts the object's changes.
     version: u64,
     synced_version: u64,
     /// The version at the start of the latest sync, and the lowest offset changed since.

@@ -3,7 +3,7 @@
 //! Invariant: a block is overwritten only with bytes that are in hand and verified.
 
 use super::copies::{Copies, checked};
-use super::summary::{self, Trust, Verdict};
+use super::summary::{self, CopyTrust, Verdict};
 use super::{Fault, store::Store};
 use crate::buffers::Exposure;
 use crate::checksum::{self, BLOCK};
@@ -33,7 +33,7 @@ pub struct ReconcileTask<'a> {
 }
 
 #[derive(Default)]
-pub struct Outcome {
+pub struct ReconcileOutcome {
     /// The bytes of the piece that the object has.
     pub compared: u64,
     /// Where the next data is, in any copy.
@@ -47,7 +47,7 @@ pub struct Outcome {
 
 struct CopySummary {
     node: NodeId,
-    trust: Trust,
+    trust: CopyTrust,
     summary: Summary,
 }
 
@@ -63,10 +63,10 @@ enum BlockRepair {
 
 impl Copies {
     /// Fails if the target cannot be brought up to date.
-    pub async fn reconcile(&self, task: &ReconcileTask<'_>) -> Result<Outcome, Fault> {
-        let (mut outcome, Extent { offset, length }) = (Outcome::default(), task.extent);
+    pub async fn reconcile(&self, task: &ReconcileTask<'_>) -> Result<ReconcileOutcome, Fault> {
+        let (mut outcome, Extent { offset, length }) = (ReconcileOutcome::default(), task.extent);
         let mut copies = self.gather(task, &mut outcome).await?;
-        let Some(first) = copies.first().filter(|first| first.trust == Trust::Current) else {
+        let Some(first) = copies.first().filter(|first| first.trust == CopyTrust::Current) else {
             return Ok(outcome);
         };
         let end = first.summary.length.unwrap_or(u64::MAX).min(offset + length);
@@ -95,7 +95,7 @@ impl Copies {
             let result =
                 if task.repairs { self.restore(task, &copies, copy, &needs, end).await } else { Ok(false) };
             match result {
-                _ if copy.trust != Trust::Current => drop(result?),
+                _ if copy.trust != CopyTrust::Current => drop(result?),
                 Ok(is_rewritten) => outcome.damage.extend(describe(copy, &needs, offset, is_rewritten)),
                 Err(fault) => outcome.broken.push((copy.node, fault)),
             }
@@ -107,7 +107,7 @@ impl Copies {
     async fn gather(
         &self,
         task: &ReconcileTask<'_>,
-        outcome: &mut Outcome,
+        outcome: &mut ReconcileOutcome,
     ) -> Result<Vec<CopySummary>, Fault> {
         let (object, local) = (task.placement.reference(task.object), self.peers.local());
         let own =
@@ -121,9 +121,11 @@ impl Copies {
             task.placement.nodes().zip(join_all(task.placement.nodes().map(|node| ask(node, object))).await)
         {
             match summary {
-                Ok(summary) => {
-                    copies.extend(summary.map(|summary| CopySummary { node, trust: Trust::Current, summary }))
-                }
+                Ok(summary) => copies.extend(summary.map(|summary| CopySummary {
+                    node,
+                    trust: CopyTrust::Current,
+                    summary,
+                })),
                 Err(fault) => outcome.broken.push((node, fault)),
             }
         }
@@ -150,7 +152,7 @@ impl Copies {
         task: &ReconcileTask<'_>,
         first: &CopySummary,
         other: &mut CopySummary,
-        outcome: &mut Outcome,
+        outcome: &mut ReconcileOutcome,
     ) {
         let lengths =
             first.summary.length.zip(other.summary.length).filter(|(wanted, found)| wanted != found);
@@ -224,7 +226,7 @@ impl Copies {
         needs: &[BlockRepair],
         end: u64,
     ) -> Result<bool, Fault> {
-        let (nothing, is_target) = (Bytes::new().into(), copy.trust != Trust::Current);
+        let (nothing, is_target) = (Bytes::new().into(), copy.trust != CopyTrust::Current);
         let (mut at, mut time, mut is_complete) = (0, None, true);
         for run in needs.chunk_by(BlockRepair::eq) {
             let (blocks, offset) = (at..at + run.len(), task.extent.offset + at as u64 * BLOCK);
@@ -325,7 +327,7 @@ pub async fn summarize(
 fn stale_copy(node: NodeId, summary: Summary, current: &CopySummary) -> CopySummary {
     let stamp = summary.stamp;
     let is_complete = stamp == current.summary.stamp && stamp.version != 0 && !stamp.is_changed;
-    CopySummary { node, trust: if is_complete { Trust::Complete } else { Trust::Stale }, summary }
+    CopySummary { node, trust: if is_complete { CopyTrust::Complete } else { CopyTrust::Stale }, summary }
 }
 
 fn judge_all(copies: &[CopySummary], count: usize) -> Vec<Verdict> {
@@ -344,7 +346,7 @@ fn need(
     let own = copy.summary.block(at);
     match own.is_valid() {
         true if own.has_bytes_of(&copies[source].summary.block(at)) => BlockRepair::Nothing,
-        true if copy.trust == Trust::Current && !task.primary_wins => BlockRepair::Conflict,
+        true if copy.trust == CopyTrust::Current && !task.primary_wins => BlockRepair::Conflict,
         _ => BlockRepair::From(source),
     }
 }

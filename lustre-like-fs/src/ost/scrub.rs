@@ -3,7 +3,7 @@
 
 use super::Fault;
 use super::copies::Copies;
-use super::reconcile::{Outcome, PIECE_BYTES, ReconcileTask};
+use super::reconcile::{PIECE_BYTES, ReconcileOutcome, ReconcileTask};
 use crate::checksum::BLOCK;
 use crate::rpc::{Damage, Extent, ObjectRef, ObjectResponse, Scrub};
 use base::NodeId;
@@ -39,7 +39,7 @@ impl Copies {
     pub(super) async fn conclude_piece(
         &self,
         task: &ReconcileTask<'_>,
-        outcome: Outcome,
+        outcome: ReconcileOutcome,
         damage: &mut Vec<Damage>,
     ) -> Result<(), Fault> {
         let nodes: Vec<NodeId> = outcome.broken.iter().map(|(node, _)| *node).collect();

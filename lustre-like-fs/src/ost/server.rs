@@ -171,7 +171,7 @@ impl ObjectServer {
             }
             _ => Box::pin(self.manage(copies, from, request)).await?,
         };
-        // The client tries another copy.
+        // Fail for a lost copy, so that the client tries another.
         if !is_only_copy && response.stats.iter().any(|stat| stat.state() == ObjectState::Lost) {
             return Err(Fault::Missing);
         }

@@ -4,7 +4,7 @@
 use super::Fault;
 use super::server::ObjectServer;
 use super::store::Store;
-use super::watchdog::Trouble;
+use super::watchdog::DiskFailure;
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::rpc::{FORMAT, MetadataCall, Registration, RegistrationStatus, Report};
@@ -89,7 +89,7 @@ impl ObjectServer {
         }
     }
 
-    /// Runs until it is dropped.
+    /// Registers the store, serves, and recovers from failures, until it is dropped.
     pub async fn run(&self) {
         let store = self.copies.as_ref().ok().map(|copies| &*copies.store);
         if let Some(store) = store {
@@ -128,7 +128,7 @@ impl ObjectServer {
         self.report_trouble(&copies.store).await;
     }
 
-    async fn watch(&self, store: Option<&Store>) -> Trouble {
+    async fn watch(&self, store: Option<&Store>) -> DiskFailure {
         let Some(store) = store else { return pending().await };
         store.disk.watchdog.trouble(|| self.peers.hang_limit(), || store.volume.completed_writes()).await
     }
@@ -240,14 +240,14 @@ impl ObjectServer {
     async fn recover(
         &self,
         store: &Store,
-        mut trouble: Option<Trouble>,
+        mut trouble: Option<DiskFailure>,
         may_read: bool,
         pause: Duration,
     ) -> bool {
         let (started, mut was_out) = (Instant::now(), false);
         loop {
             let failure = store.disk.watchdog.take_failure();
-            if let Some(trouble) = trouble.take().or(failure.map(Trouble::Failed)) {
+            if let Some(trouble) = trouble.take().or(failure.map(DiskFailure::Failed)) {
                 self.leave_service(&trouble, failure.is_some(), may_read);
                 was_out = true;
             }
@@ -275,10 +275,10 @@ impl ObjectServer {
         was_out
     }
 
-    fn leave_service(&self, trouble: &Trouble, has_lost_writes: bool, may_read: bool) {
+    fn leave_service(&self, trouble: &DiskFailure, has_lost_writes: bool, may_read: bool) {
         let mut registration = self.registration.lock();
         registration.has_failed = true;
-        registration.is_stalled = matches!(trouble, Trouble::Hung(_));
+        registration.is_stalled = matches!(trouble, DiskFailure::Hung(_));
         registration.has_lost_writes |= has_lost_writes;
         let why = trouble.to_string();
         let new = if may_read && !registration.is_stalled { State::ReadOnly(why) } else { State::Out(why) };
@@ -289,7 +289,7 @@ impl ObjectServer {
         }
     }
 
-    /// Runs until it is dropped.
+    /// Keeps registering the failed store with the metadata server until it is dropped.
     async fn report_trouble(&self, store: &Store) {
         loop {
             let registration: Registration = *self.registration.lock();

@@ -13,7 +13,7 @@ use super::watchdog::Kind;
 use super::{Fault, space};
 use crate::clock::steady_now;
 use crate::error::Error;
-use crate::identity::{Stage, failed};
+use crate::identity::{SetupStage, failed};
 use crate::rpc::{GrantRequest, ObjectId, ObjectRef};
 use crate::wire::Space;
 use parking_lot::Mutex;
@@ -83,8 +83,8 @@ impl Drop for SpaceClaim<'_> {
 
 impl Store {
     /// Blocks. Must be called inside a tokio runtime.
-    pub fn open(directory: &Path, stage: Stage) -> Result<Store, Error> {
-        if stage != Stage::Ready {
+    pub fn open(directory: &Path, stage: SetupStage) -> Result<Store, Error> {
+        if stage != SetupStage::Ready {
             for tree in TREES.map(|tree| directory.join(tree)) {
                 let made =
                     (0..=u8::MAX).try_for_each(|low| fs::create_dir_all(tree.join(format!("{low:02x}"))));
@@ -92,11 +92,11 @@ impl Store {
             }
             File::open(directory).and_then(|top| top.sync_all()).map_err(failed(directory))?;
         }
-        if stage == Stage::Upgrade {
+        if stage == SetupStage::Upgrade {
             super::upgrade::from_format_1(directory)?;
         }
         let volume = Arc::new(Directory::open(directory).map_err(failed(directory))?);
-        Store::on(volume, Engine::for_directory(directory), stage != Stage::Ready)
+        Store::on(volume, Engine::for_directory(directory), stage != SetupStage::Ready)
             .map_err(|errno| failed(directory)(errno.into()))
     }
 

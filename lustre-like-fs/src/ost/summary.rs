@@ -45,11 +45,11 @@ impl Summary {
 
 /// How far a copy's blocks can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Trust {
+pub enum CopyTrust {
     Current,
     /// Marked stale, but its stamp shows that it has missed nothing.
     Complete,
-    /// Any of its blocks may be old.
+    /// Any of the copy's blocks may be old.
     Stale,
 }
 
@@ -63,9 +63,11 @@ pub enum Verdict {
 }
 
 /// Judges one block. The current copies come first, in the order of the placement.
-pub fn judge(copies: &[(Trust, Block)]) -> Verdict {
-    let current = || copies.iter().filter(|(trust, _)| *trust == Trust::Current).map(|(_, block)| block);
-    if let Some(first) = copies.iter().position(|(trust, block)| *trust != Trust::Stale && block.is_valid()) {
+pub fn judge(copies: &[(CopyTrust, Block)]) -> Verdict {
+    let current = || copies.iter().filter(|(trust, _)| *trust == CopyTrust::Current).map(|(_, block)| block);
+    if let Some(first) =
+        copies.iter().position(|(trust, block)| *trust != CopyTrust::Stale && block.is_valid())
+    {
         let agree =
             current().filter(|block| block.is_valid()).all(|block| block.has_bytes_of(&copies[first].1));
         return if agree { Verdict::Right(first) } else { Verdict::Conflict(first) };
@@ -79,7 +81,7 @@ pub fn judge(copies: &[(Trust, Block)]) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::Trust::*;
+    use super::CopyTrust::*;
     use super::Verdict::*;
     use super::*;
 

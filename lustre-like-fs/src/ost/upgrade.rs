@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Blocks.
+/// Computes the checksums of a store's objects. Blocks.
 pub fn from_format_1(store: &Path) -> Result<(), Error> {
     tracing::info!(store = %store.display(), "upgrading the object store to format 2: computing checksums");
     let (mut buffer, mut logged) = (vec![0; 1 << 20], Instant::now());

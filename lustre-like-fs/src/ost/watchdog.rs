@@ -14,7 +14,7 @@ const OVERDUE_FACTOR: u64 = 4;
 
 /// Why a store cannot serve.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum Trouble {
+pub enum DiskFailure {
     #[error("its disk has not completed a request for {0} s")]
     Hung(u64),
     /// Writes that were not synced may be lost.
@@ -96,11 +96,11 @@ impl Watchdog {
         &self,
         limit: impl Fn() -> Duration,
         completed_writes: impl Fn() -> Option<u64>,
-    ) -> Trouble {
+    ) -> DiskFailure {
         let (mut failure, mut completed) = (self.failure.subscribe(), None);
         loop {
             if let Ok(Ok(errno)) = tokio::time::timeout(TICK, failure.wait_for(Option::is_some)).await {
-                return Trouble::Failed(errno.unwrap_or(Errno::IO));
+                return DiskFailure::Failed(errno.unwrap_or(Errno::IO));
             }
             let (calls, limit) = (&mut *self.calls.lock(), limit().as_secs());
             calls.tick += 1;
@@ -116,7 +116,7 @@ impl Watchdog {
             if oldest.min(calls.tick - calls.last_progress) > limit
                 || oldest_transfer > limit * OVERDUE_FACTOR
             {
-                return Trouble::Hung(oldest);
+                return DiskFailure::Hung(oldest);
             }
         }
     }
@@ -134,7 +134,7 @@ mod tests {
         let (watchdog, start) = (Arc::new(Watchdog::default()), Instant::now());
         let _sync = watchdog.begin(Kind::Sync);
         let completed = || Some(start.elapsed().as_secs().min(300) / 5);
-        assert_eq!(watchdog.trouble(|| LIMIT, completed).await, Trouble::Hung(313));
+        assert_eq!(watchdog.trouble(|| LIMIT, completed).await, DiskFailure::Hung(313));
     }
 
     #[tokio::test(start_paused = true)]
@@ -149,7 +149,7 @@ mod tests {
             }
         };
         tokio::select! {
-            trouble = watchdog.trouble(|| LIMIT, || None) => assert_eq!(trouble, Trouble::Hung(49)),
+            trouble = watchdog.trouble(|| LIMIT, || None) => assert_eq!(trouble, DiskFailure::Hung(49)),
             () = busy => {}
         }
     }

@@ -136,9 +136,9 @@ pub struct Acquire {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub enum Access {
-    /// At least CR.
+    /// Reading, which needs lock mode CR (concurrent read) or stronger.
     Read = 0,
-    /// At least CW.
+    /// Writing, which needs lock mode CW (concurrent write) or stronger.
     Write = 1,
     /// Filling the kernel's page cache: PR, or EX where the file is open for writing.
     Pages = 2,

@@ -15,7 +15,7 @@ pub struct GroupRequest {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum GroupCall {
-    /// Who leads?
+    /// Ask which node leads the group.
     #[prost(message, tag = "33")]
     Locate(()),
     /// Become a member of this generation of the group.

@@ -1,4 +1,4 @@
-//! To and from the metadata server.
+//! Requests to the metadata server, and its responses.
 
 use super::{
     Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MountCreate, ObjectRef, ObjectStat, QuotaRequest,
@@ -22,7 +22,7 @@ pub struct MetadataRequest {
         tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65"
     )]
     pub call: Option<MetadataCall>,
-    /// From a caching client.
+    /// The cache protocol's part of a request from a caching client.
     #[prost(message, optional, tag = "64")]
     pub cache: Option<CacheRequest>,
 }
@@ -48,7 +48,7 @@ pub enum MetadataCall {
     /// The file locks of the sender's node.
     #[prost(message, tag = "39")]
     HeldLocks(()),
-    /// An object server serves only after this.
+    /// Register an object store. Its server serves only after this call.
     #[prost(message, tag = "40")]
     Register(Registration),
     /// The live nodes that accept new objects.
@@ -85,7 +85,7 @@ pub enum MetadataCall {
     /// Have all clients send what they hold back.
     #[prost(message, tag = "54")]
     FlushClients(()),
-    /// It never waits for a cache lock.
+    /// Get or change an object's placement. Never waits for a cache lock.
     #[prost(message, tag = "55")]
     Placement(PlacementRequest),
     #[prost(message, tag = "56")]
@@ -105,7 +105,7 @@ pub enum MetadataCall {
     /// Even out the stores, with some files from this inode on.
     #[prost(uint64, tag = "62")]
     Rebalance(u64),
-    /// In seconds; 0: never.
+    /// Set the interval of the background scrub, in seconds; 0: never.
     #[prost(uint64, tag = "63")]
     SetScrubInterval(u64),
     /// It never waits for a cache lock, unless it sets a directory's quota.
@@ -245,7 +245,7 @@ pub struct PlacementRequest {
     pub is_suspect: bool,
 }
 
-/// Where an object is.
+/// The nodes that have the current copies of an object.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Placement {
     /// The nodes whose copies have every acknowledged write. The first is the primary. Empty: there is no such object.
@@ -372,7 +372,7 @@ pub struct MetadataResponse {
     pub length: u64,
     #[prost(message, optional, tag = "40")]
     pub cache: Option<CacheResponse>,
-    /// After `Getattr` or `Readdir` of a directory.
+    /// The version of a directory's names, after `Getattr` or `Readdir`.
     #[prost(message, required, tag = "41")]
     pub names: NamesVersion,
     /// The response comes from the client's own cache.
@@ -462,7 +462,7 @@ impl Inline {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ObjectRecord {
-    /// The object's length and times, as last recorded.
+    /// The object's length, blocks and mtime, as last recorded.
     #[prost(message, required, tag = "1")]
     pub stat: ObjectStat,
     /// The object was seen on disk, so its absence is an error. Otherwise it may not have been written yet.
@@ -585,7 +585,7 @@ pub struct LockRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub enum LockAction {
     Test = 0,
-    /// Grant it now, or report the conflict.
+    /// Grant the lock now, or report the conflict.
     Try = 1,
     Unlock = 2,
     /// Unlock, because a descriptor was closed.

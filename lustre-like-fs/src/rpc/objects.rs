@@ -1,4 +1,4 @@
-//! To and from the object servers.
+//! Requests to the object servers, and their responses.
 
 use super::{
     GrantRequest, MarkLost, Rebuild, Registration, Response, Sender, Stamp, Summarize, Summary, Verifier,
@@ -115,7 +115,7 @@ pub enum ObjectCall {
 }
 
 impl ObjectCall {
-    /// Whether any current copy can answer it.
+    /// Whether any current copy can answer this call.
     pub fn is_read_only(&self) -> bool {
         use ObjectCall::{FindAppend, Read, SeekData, SeekHole, Stat};
         matches!(self, Read(_) | SeekData(_) | SeekHole(_) | Stat(_) | FindAppend(_))
@@ -126,7 +126,7 @@ impl ObjectCall {
 pub struct RebuildStep {
     #[prost(message, required, tag = "1")]
     pub rebuild: Rebuild,
-    /// Absent in the first step.
+    /// Where to continue copying; absent in the first step.
     #[prost(uint64, optional, tag = "2")]
     pub offset: Option<u64>,
 }
@@ -264,7 +264,7 @@ pub struct ObjectResponse {
     /// The request's buffer could not be reached. Read data is in the bulk; a write must be sent again, inline.
     #[prost(bool, tag = "36")]
     pub transfer_failed: bool,
-    /// In the order of the request.
+    /// The objects' stats, in the order of the request.
     #[prost(message, repeated, tag = "37")]
     pub stats: Vec<ObjectStat>,
     /// What a seek found.
@@ -330,7 +330,7 @@ pub struct ObjectStat {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub enum ObjectState {
-    /// Never written.
+    /// The object was never written.
     Absent = 0,
     Present = 1,
     /// The object should exist and cannot be opened, or has been rolled back.

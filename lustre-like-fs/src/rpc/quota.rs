@@ -61,7 +61,7 @@ pub struct Reserve {
 pub struct SetQuota {
     #[prost(message, required, tag = "1")]
     pub subject: Subject,
-    /// Absent: remove the quota.
+    /// The limits to change; absent: remove the quota.
     #[prost(message, optional, tag = "2")]
     pub change: Option<Limits>,
 }

@@ -1,4 +1,4 @@
-//! To and from the metadata server.
+//! Namespace requests to the metadata server, and its replies.
 
 use super::Operation;
 use crate::layout::{Layout, Pattern};
@@ -148,7 +148,7 @@ pub struct Create {
     /// The target of a symbolic link.
     #[prost(bytes = "vec", tag = "4")]
     pub target: Vec<u8>,
-    /// Open it under this handle as well.
+    /// Also open the new file, under this handle.
     #[prost(message, optional, tag = "5")]
     pub handle: Option<Handle>,
     /// A pattern chosen for this file alone.
@@ -162,7 +162,7 @@ pub struct Handle {
     /// The file; 0 while it is being created.
     #[prost(uint64, tag = "1")]
     pub ino: u64,
-    /// The node where it is open.
+    /// The node where the file is open.
     #[prost(uint32, tag = "2")]
     pub node: u32,
     /// The incarnation of that node: the handle ends with it.
@@ -193,7 +193,7 @@ pub struct Link {
     /// The inode.
     #[prost(uint64, tag = "1")]
     pub ino: u64,
-    /// Its new name.
+    /// The inode's new name.
     #[prost(message, optional, tag = "2")]
     pub to: Option<EntryName>,
 }
@@ -218,7 +218,7 @@ pub struct Setxattr {
     /// The inode and the attribute's name.
     #[prost(message, optional, tag = "1")]
     pub place: Option<EntryName>,
-    /// Its value.
+    /// The attribute's value.
     #[prost(bytes = "vec", tag = "2")]
     pub value: Vec<u8>,
     /// XATTR_CREATE (1), XATTR_REPLACE (2), as in setxattr(2).
@@ -255,7 +255,7 @@ pub struct Attr {
     /// Group.
     #[prost(uint32, tag = "5")]
     pub gid: u32,
-    /// Device.
+    /// The device number of a device node.
     #[prost(uint32, tag = "6")]
     pub rdev: u32,
     /// Bytes. While a file is being written, only [`crate::Client::getattr`] has its current size and mtime.

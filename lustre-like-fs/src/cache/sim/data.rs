@@ -5,7 +5,7 @@
 //! must end soon.
 
 use super::{CLIENTS, start_server};
-use crate::cache::state::{Admission, LockDemand, State, Step};
+use crate::cache::state::{Admission, LockDemand, RevocationStep, State};
 use crate::mds::coordinator::{Coordinator, Now};
 use crate::mds::record::{REGULAR, ROOT};
 use crate::mds::store::Memory;
@@ -51,7 +51,7 @@ enum Operation {
 
 /// A request of the kernel.
 #[derive(Clone, Copy, PartialEq)]
-enum Kind {
+enum KernelRequestKind {
     Fill(usize),
     WriteBack(usize, u64),
     /// Direct I/O or a truncation; for a truncation, with the next page to drop.
@@ -59,7 +59,7 @@ enum Kind {
 }
 
 struct Request {
-    kind: Kind,
+    kind: KernelRequestKind,
     need: LockDemand,
     acquiring: Option<RequestNumber>,
     /// Since when the request uses the lock, and whether it fetched the lock to fill pages.
@@ -162,22 +162,24 @@ impl World {
         }
     }
 
-    fn send(&mut self, at: usize, kind: Kind) {
+    fn send(&mut self, at: usize, kind: KernelRequestKind) {
         let access = match kind {
-            Kind::Fill(_) => Access::Pages,
-            Kind::Direct(Operation::Read(_), _) => Access::Read,
-            Kind::Direct(Operation::Truncate, _) if self.canary != Some(Canary::TruncatesUnderSharedLock) => {
+            KernelRequestKind::Fill(_) => Access::Pages,
+            KernelRequestKind::Direct(Operation::Read(_), _) => Access::Read,
+            KernelRequestKind::Direct(Operation::Truncate, _)
+                if self.canary != Some(Canary::TruncatesUnderSharedLock) =>
+            {
                 Access::Exclusive
             }
             _ => Access::Write,
         };
-        if let Kind::Fill(page) | Kind::WriteBack(page, _) = kind {
+        if let KernelRequestKind::Fill(page) | KernelRequestKind::WriteBack(page, _) = kind {
             self.nodes[at].pages[page] = Page::Locked;
         }
         let need = LockDemand {
             ino: self.ino,
             access,
-            is_urgent: matches!(kind, Kind::WriteBack(..)),
+            is_urgent: matches!(kind, KernelRequestKind::WriteBack(..)),
             since: self.now.steady,
         };
         self.nodes[at].requests.push(Request { kind, need, acquiring: None, using: None });
@@ -221,7 +223,7 @@ impl World {
                 Page::Absent => (page..PAGES)
                     .take(2)
                     .filter(|page| pages[*page] == Page::Absent)
-                    .for_each(|page| self.send(at, Kind::Fill(page))),
+                    .for_each(|page| self.send(at, KernelRequestKind::Fill(page))),
                 Page::Clean(value) | Page::Dirty(value) => {
                     self.check(page, value)?;
                     if operation == Operation::Store(page) {
@@ -232,15 +234,15 @@ impl World {
                 }
             },
             Operation::Read(page) | Operation::Write(page) if let Page::Dirty(value) = pages[page] => {
-                self.send(at, Kind::WriteBack(page, value))
+                self.send(at, KernelRequestKind::WriteBack(page, value))
             }
             _ if self.nodes[at]
                 .requests
                 .iter()
-                .any(|request| matches!(request.kind, Kind::WriteBack(..))) => {}
+                .any(|request| matches!(request.kind, KernelRequestKind::WriteBack(..))) => {}
             _ => {
                 self.nodes[at].threads[index].2 = true;
-                self.send(at, Kind::Direct(operation, 0));
+                self.send(at, KernelRequestKind::Direct(operation, 0));
             }
         }
         Ok(())
@@ -278,39 +280,41 @@ impl World {
             (self.now.steady, self.ino, &mut self.nodes[at]);
         let Request { kind, using, need, .. } = requests[index];
         match kind {
-            Kind::Fill(page) => {
+            KernelRequestKind::Fill(page) => {
                 state.add_pages(ino, page as u64..page as u64 + 1);
                 pages[page] = Page::Clean(self.objects[page]);
             }
-            Kind::WriteBack(page, value) => (self.objects[page], pages[page]) = (value, Page::Clean(value)),
-            Kind::Direct(Operation::Write(page), _) => {
+            KernelRequestKind::WriteBack(page, value) => {
+                (self.objects[page], pages[page]) = (value, Page::Clean(value))
+            }
+            KernelRequestKind::Direct(Operation::Write(page), _) => {
                 (self.objects[page], self.latest[page]) = (self.finished + 1, self.finished + 1);
                 pages[page] = if pages[page] == Page::Locked { Page::Locked } else { Page::Absent };
             }
-            Kind::Direct(Operation::Truncate, next) => {
+            KernelRequestKind::Direct(Operation::Truncate, next) => {
                 state.set_reserved(ino, need.access == Access::Exclusive);
                 if next == 0 && state.users(ino) > 1 {
                     return Ok(());
                 }
                 (self.objects[next], self.latest) = (0, if next == 0 { [0; PAGES] } else { self.latest });
                 if next + 1 < PAGES {
-                    requests[index].kind = Kind::Direct(Operation::Truncate, next + 1);
+                    requests[index].kind = KernelRequestKind::Direct(Operation::Truncate, next + 1);
                     return Ok(());
                 }
                 pages.iter_mut().filter(|page| **page != Page::Locked).for_each(|page| *page = Page::Absent);
                 state.set_reserved(ino, false);
             }
-            Kind::Direct(..) => {}
+            KernelRequestKind::Direct(..) => {}
         }
         if let Some((began, true)) = using {
             state.end_turn(now, ino, began);
         }
         state.end_use(ino);
         requests.remove(index);
-        if let Kind::Direct(operation, _) = kind {
+        if let KernelRequestKind::Direct(operation, _) = kind {
             self.end(at, operation);
         }
-        if let Kind::Direct(Operation::Read(page), _) = kind {
+        if let KernelRequestKind::Direct(Operation::Read(page), _) = kind {
             self.check(page, self.objects[page])
         } else {
             Ok(())
@@ -321,8 +325,9 @@ impl World {
     fn advance_revocation(&mut self, at: usize) {
         let Node { state, pages, requests, invalidation, revocations, .. } = &mut self.nodes[at];
         if let Some(range) = invalidation {
-            let is_truncating =
-                requests.iter().any(|request| matches!(request.kind, Kind::Direct(Operation::Truncate, _)));
+            let is_truncating = requests
+                .iter()
+                .any(|request| matches!(request.kind, KernelRequestKind::Direct(Operation::Truncate, _)));
             match pages.get(range.start as usize).filter(|_| !range.is_empty()) {
                 None => {
                     *invalidation = None;
@@ -332,7 +337,7 @@ impl World {
                 Some(Page::Dirty(_)) if is_truncating => {}
                 Some(&Page::Dirty(value)) => {
                     let page = range.start as usize;
-                    self.send(at, Kind::WriteBack(page, value))
+                    self.send(at, KernelRequestKind::WriteBack(page, value))
                 }
                 Some(_) => {
                     pages[range.start as usize] = Page::Absent;
@@ -341,9 +346,9 @@ impl World {
             }
         } else if !revocations.is_empty() {
             match state.revocation_step(self.now.steady, self.ino, false) {
-                Step::Wait | Step::Hold(_) => {}
-                Step::InvalidatePages { range, .. } => *invalidation = Some(range),
-                Step::Done => {
+                RevocationStep::Wait | RevocationStep::Hold(_) => {}
+                RevocationStep::InvalidatePages { range, .. } => *invalidation = Some(range),
+                RevocationStep::Done => {
                     self.network.extend(revocations.drain(..).map(|callback| (at, Packet::Confirm(callback))))
                 }
                 step => panic!("{step:?} without attributes or changes"),

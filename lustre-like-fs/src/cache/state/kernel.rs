@@ -204,7 +204,7 @@ impl State {
             .is_some_and(|inode| inode.inline().fits(size))
     }
 
-    /// For [`State::remember_extent`].
+    /// The version to pass to [`State::remember_extent`].
     pub fn extent_version(&self, ino: u64) -> Option<u64> {
         self.records.cached(ino).map(|entry| entry.extent_version)
     }

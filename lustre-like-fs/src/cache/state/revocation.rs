@@ -1,4 +1,4 @@
-//! Giving locks up.
+//! The steps by which a client gives up its cache locks.
 
 use super::State;
 use crate::cache::log::Record;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// What has to happen next before a lock is gone.
 #[derive(Debug, PartialEq)]
-pub enum Step {
+pub enum RevocationStep {
     /// Wait for the I/O under the lock.
     Wait,
     /// Wait until this time, so that the program that has just been given pages can use them.
@@ -55,7 +55,7 @@ impl State {
         entries.map(begin).collect()
     }
 
-    /// The lock on `ino` as it is reported to a new leader, if this client keeps it for now.
+    /// The lock on `ino`, for reporting as kept. The server then counts it as held until a later release.
     pub fn kept(&self, ino: u64) -> Option<KeptLock> {
         let mode = self.records.entries.get(&ino)?.mode as u32;
         Some(KeptLock { lock: LockRef { ino, number: self.last_number }, mode })
@@ -80,21 +80,21 @@ impl State {
     }
 
     /// Advances the revocation of `ino`. With `tell`, the next request tells the server that the lock is gone.
-    pub fn revocation_step(&mut self, now: Duration, ino: u64, tell: bool) -> Step {
+    pub fn revocation_step(&mut self, now: Duration, ino: u64, tell: bool) -> RevocationStep {
         let is_dirty = self.is_dirty(ino);
         let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| entry.is_being_revoked) else {
             // A destroyed inode has no entry.
             return if is_dirty && !self.records.entries.contains_key(&ino) {
-                Step::Flush
+                RevocationStep::Flush
             } else {
-                Step::Done
+                RevocationStep::Done
             };
         };
         if entry.users > 0 || entry.invalidations.0 > 0 {
-            return Step::Wait;
+            return RevocationStep::Wait;
         }
         if entry.pages.is_some() && now < entry.held_until {
-            return Step::Hold(entry.held_until);
+            return RevocationStep::Hold(entry.held_until);
         }
         let inode = entry.inode(ino);
         let listing = entry.pages.is_some() && inode.as_ref().is_some_and(|inode| inode.is_directory());
@@ -103,21 +103,21 @@ impl State {
             entry.pages.take_if(|_| !listing).filter(|_| !entry.caches() || entry.is_open(ino))
         {
             entry.invalidations = (1, entry.invalidations.1 + 1);
-            return Step::InvalidatePages {
+            return RevocationStep::InvalidatePages {
                 range: pages,
                 read_only: entry.mode == Mode::PR && entry.invalidations.1 == 1,
             };
         }
         if listing || entry.valid_until > now {
-            return Step::InvalidateAttributes { until: entry.valid_until, listing };
+            return RevocationStep::InvalidateAttributes { until: entry.valid_until, listing };
         }
         if is_dirty {
-            return Step::Flush;
+            return RevocationStep::Flush;
         }
         inode.inspect(|inode| self.names.lock_lost(ino, inode.names_version()));
         self.remove(ino);
         self.released.extend(tell.then_some(LockRef { ino, number: self.last_number }));
-        Step::Done
+        RevocationStep::Done
     }
 
     pub fn pages_invalidated(&mut self, ino: u64) {

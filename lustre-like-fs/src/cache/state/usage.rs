@@ -30,7 +30,7 @@ pub struct LockDemand {
 
 #[derive(Debug, PartialEq)]
 pub enum Admission {
-    /// Call [`State::admit`].
+    /// The lock can be used at once: call [`State::admit`].
     Now,
     /// Ask again after a change, and after this time at the latest.
     Wait(Duration),
@@ -105,7 +105,8 @@ impl State {
         })
     }
 
-    /// Keeps a lock that was fetched to fill pages from being revoked until shortly after [`State::end_turn`].
+    /// For a lock that was fetched to fill pages: a revocation leaves the pages alone until shortly after
+    /// [`State::end_turn`].
     pub fn begin_turn(&mut self, ino: u64) {
         self.records.entries.entry(ino).and_modify(|entry| entry.held_until = Duration::MAX);
     }

@@ -2,7 +2,7 @@
 
 use super::{Coordinator, Now, Requester};
 use crate::error::Error;
-use crate::mds::change::Reads;
+use crate::mds::change::ReadSet;
 use crate::mds::lock_table::Holder;
 use crate::mds::ops::acl;
 use crate::mds::record::{self, Inode, Link, Listed};
@@ -30,13 +30,13 @@ const LISTED_INODES_MAX: usize = 256;
 const SEQUENCES_MAX: usize = 4_096;
 
 /// The locks to be granted.
-pub type Plan = BTreeMap<u64, Mode>;
+pub type GrantPlan = BTreeMap<u64, Mode>;
 
 /// A client, a directory, and whether the client removes files there.
 type DirectoryScanner = (ClientId, u64, bool);
 /// The cookies at which a scan would continue in order, and how many files were prefetched for it.
 type ScanPosition = (std::ops::RangeInclusive<u64>, usize);
-pub type Sequences = HashMap<DirectoryScanner, ScanPosition>;
+pub type DirectoryScans = HashMap<DirectoryScanner, ScanPosition>;
 
 /// Who has a file open.
 #[derive(Default)]
@@ -96,14 +96,14 @@ impl<S: Store> Coordinator<S> {
         now: Now,
         Requester { client, request }: Requester<'_>,
         call: &MetadataCall,
-        reads: &Reads,
+        reads: &ReadSet,
         writes: &Batch,
-    ) -> Result<Option<Plan>, Error> {
+    ) -> Result<Option<GrantPlan>, Error> {
         let changes = !writes.is_empty();
         if (changes && request.execute) || !call.is_cacheable() {
             return Ok(None);
         }
-        let mut plan = Plan::new();
+        let mut plan = GrantPlan::new();
         for &ino in &reads.inos {
             let Some(inode) = self.namespace.inode(ino)? else { continue };
             match self.caching_mode(now, client, &inode, writes.contains_key(&record::inode_key(ino))) {
@@ -141,9 +141,14 @@ impl<S: Store> Coordinator<S> {
         }
         let caching = self.caching_mode(now, client, &inode, least == Mode::CW);
         let mode = caching.filter(|mode| mode.covers(least)).or(held).unwrap_or(least);
-        let reads = Reads { inos: vec![ino], keys: vec![record::inline_key(ino)] };
-        let grants =
-            self.grant(now, requester, &MetadataCall::Acquire(*acquire), Plan::from([(ino, mode)]), &reads)?;
+        let reads = ReadSet { inos: vec![ino], keys: vec![record::inline_key(ino)] };
+        let grants = self.grant(
+            now,
+            requester,
+            &MetadataCall::Acquire(*acquire),
+            GrantPlan::from([(ino, mode)]),
+            &reads,
+        )?;
         let cache = grants.map(|grants| CacheResponse { grants, ..CacheResponse::default() });
         Ok(cache.map(|cache| MetadataResponse { cache: Some(cache), ..MetadataResponse::default() }))
     }
@@ -166,8 +171,8 @@ impl<S: Store> Coordinator<S> {
         now: Now,
         Requester { client, request }: Requester<'_>,
         call: &MetadataCall,
-        plan: Plan,
-        reads: &Reads,
+        plan: GrantPlan,
+        reads: &ReadSet,
     ) -> Result<Option<Vec<Grant>>, Error> {
         let mut is_clear = true;
         for &ino in reads.inos.iter().filter(|ino| !plan.contains_key(ino)) {
@@ -299,7 +304,7 @@ impl<S: Store> Coordinator<S> {
         client: ClientId,
         plus: bool,
         call: &MetadataCall,
-        reads: &Reads,
+        reads: &ReadSet,
     ) -> Result<Prefetch, Error> {
         let mut prefetch = Prefetch::default();
         let writes = matches!(call.verb(), Some(NamespaceOp::Unlink(_)));
@@ -360,7 +365,7 @@ impl<S: Store> Coordinator<S> {
 
 #[derive(Default)]
 struct Prefetch {
-    plan: Plan,
+    plan: GrantPlan,
     with_data: bool,
     sequence: Option<(DirectoryScanner, ScanPosition)>,
 }

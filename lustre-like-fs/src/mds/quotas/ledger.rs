@@ -10,11 +10,11 @@ use std::time::Duration;
 /// The most that a client gets beyond its need.
 const CREDIT_MAX: Usage = Usage { bytes: 256 << 20, inodes: 4_096 };
 
-pub type Totals = BTreeMap<Subject, Usage>;
+pub type UsageBySubject = BTreeMap<Subject, Usage>;
 
 #[derive(Default)]
 struct CreditHolder {
-    granted: Totals,
+    granted: UsageBySubject,
     last_asked: Duration,
 }
 
@@ -22,7 +22,7 @@ struct CreditHolder {
 pub struct Ledger {
     holders: BTreeMap<ClientId, CreditHolder>,
     /// What the open files had at the last settlement beyond their recorded sizes.
-    unrecorded: Totals,
+    unrecorded: UsageBySubject,
     /// When the last settlement began.
     pub settled_at: Option<Duration>,
 }
@@ -65,7 +65,7 @@ impl Ledger {
 
     /// Ends a settlement that started at `began`. The clients that have `answered` have no credit left, and all that they
     /// wrote is recorded or `unrecorded`. The same holds for clients whose credit expired long before.
-    pub fn settle(&mut self, began: Duration, answered: &[ClientId], unrecorded: Totals) {
+    pub fn settle(&mut self, began: Duration, answered: &[ClientId], unrecorded: UsageBySubject) {
         self.holders.retain(|_, holder| began < holder.last_asked + 2 * CREDIT_VALID);
         for client in answered {
             self.holders.entry(*client).and_modify(|holder| holder.granted.clear());

@@ -16,7 +16,7 @@ const INODES_PER_BATCH: u32 = 32;
 const BATCHES_PER_COMMIT: u64 = 64;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Runs until it is dropped.
+/// Assigns inodes to directory trees whose quota is added or removed, until it is dropped.
 pub async fn run(server: &MetadataServer) {
     loop {
         let changing = logged(server.namespace(|namespace| {
@@ -49,8 +49,8 @@ async fn finish(server: &MetadataServer, tree: Subject, quota: QuotaRecord) -> R
     })
 }
 
-/// Assigns the inodes below `root` to `tree`. True if it has changed one. A directory comes before its entries, so that new
-/// files inherit the tree.
+/// Assigns `root` and the inodes below it to `tree`, except directories with quotas of their own and their contents.
+/// True if it has changed an inode. A directory comes before its entries, so that new files inherit the tree.
 async fn walk(server: &MetadataServer, root: u64, tree: u64) -> Result<bool, Error> {
     let (mut has_changed, mut directories) =
         (server.run(|change| change.set_tree(&[root], tree)).await?, vec![root]);

@@ -1,7 +1,7 @@
 //! Moves copies for the sake of space: off a full store when a write needs that, and all of them for `ssi fs rebalance`.
 
 use super::balance::StoreCapacities;
-use super::plan::Health;
+use super::plan::StoreHealth;
 use crate::admin::StoreState;
 use crate::error::Error;
 use crate::health::Rebalanced;
@@ -35,8 +35,12 @@ impl MetadataServer {
         if rooms.iter().filter(|(node, space)| self.reports.set_space(*node, *space)).count() > 0 {
             self.choose_servers()?;
         }
-        let targets =
-            stores.eligible.iter().copied().filter(|node| stores.health(*node) == Health::Good).collect();
+        let targets = stores
+            .eligible
+            .iter()
+            .copied()
+            .filter(|node| stores.health(*node) == StoreHealth::Good)
+            .collect();
         Ok(StoreCapacities { rooms: rooms.into_iter().collect(), targets, racks: stores.racks })
     }
 

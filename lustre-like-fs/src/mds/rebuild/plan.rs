@@ -5,7 +5,7 @@ use base::NodeId;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
+pub enum StoreHealth {
     Good,
     /// The store serves, but its copies have to move.
     Draining,
@@ -18,7 +18,7 @@ pub enum Health {
 #[derive(Clone, Default, PartialEq)]
 pub struct Stores {
     /// A node that is not here has been removed.
-    pub health: BTreeMap<NodeId, Health>,
+    pub health: BTreeMap<NodeId, StoreHealth>,
     /// The stores that take new copies, or will when they are back.
     pub eligible: Vec<NodeId>,
     /// The eligible stores that have no room.
@@ -27,18 +27,18 @@ pub struct Stores {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum RebuildAction {
     CopyTo(NodeId),
     Remove(NodeId),
 }
 
 impl Stores {
-    pub fn health(&self, node: NodeId) -> Health {
-        self.health.get(&node).copied().unwrap_or(Health::Lost)
+    pub fn health(&self, node: NodeId) -> StoreHealth {
+        self.health.get(&node).copied().unwrap_or(StoreHealth::Lost)
     }
 
     pub fn serves(&self, node: NodeId) -> bool {
-        matches!(self.health(node), Health::Good | Health::Draining)
+        matches!(self.health(node), StoreHealth::Good | StoreHealth::Draining)
     }
 
     /// The copies that an object can have in this cluster.
@@ -54,15 +54,15 @@ impl Stores {
         wanted: usize,
         failed: &[NodeId],
         spread: usize,
-    ) -> Option<Step> {
-        let is_good = |node: &NodeId| self.health(*node) == Health::Good;
+    ) -> Option<RebuildAction> {
+        let is_good = |node: &NodeId| self.health(*node) == StoreHealth::Good;
         let good = current.iter().copied().filter(is_good).count();
         let has_source = current
             .iter()
-            .find(|node| self.health(**node) != Health::Lost)
+            .find(|node| self.health(**node) != StoreHealth::Lost)
             .is_some_and(|node| self.serves(*node));
         if good < wanted && has_source {
-            let away = listed.iter().filter(|node| self.health(**node) == Health::Away).count();
+            let away = listed.iter().filter(|node| self.health(**node) == StoreHealth::Away).count();
             let is_target =
                 |node: &NodeId| is_good(node) && !current.contains(node) && !failed.contains(node);
             let mut new: Vec<NodeId> = self
@@ -76,22 +76,22 @@ impl Stores {
             new.retain(|node| Some(shared(node)) == least);
             let new = new.get(spread % new.len().max(1)).copied().filter(|_| good + away < wanted);
             if let Some(target) = listed.iter().copied().find(is_target).or(new) {
-                return Some(Step::CopyTo(target));
+                return Some(RebuildAction::CopyTo(target));
             }
         }
         let useless = listed.iter().rev().find(|node| !is_good(node) || !current.contains(node));
         let surplus = useless.or(listed.last().filter(|_| good > wanted));
-        surplus.filter(|_| good >= self.possible(wanted)).copied().map(Step::Remove)
+        surplus.filter(|_| good >= self.possible(wanted)).copied().map(RebuildAction::Remove)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Health::*;
+    use super::StoreHealth::*;
     use super::*;
     use proptest::prelude::*;
 
-    fn stores(health: &[Health]) -> Stores {
+    fn stores(health: &[StoreHealth]) -> Stores {
         let health: BTreeMap<_, _> = (1..).map(NodeId).zip(health.iter().copied()).collect();
         let eligible =
             health.iter().filter(|(_, health)| **health != Draining).map(|(node, _)| *node).collect();
@@ -100,18 +100,18 @@ mod tests {
 
     #[test]
     fn a_node_is_waited_for_then_replaced_and_its_copy_goes_last() {
-        let step = |health: &[Health], listed: &[u32], current: &[u32]| {
+        let step = |health: &[StoreHealth], listed: &[u32], current: &[u32]| {
             let [listed, current] =
                 [listed, current].map(|nodes| nodes.iter().copied().map(NodeId).collect::<Vec<_>>());
             stores(health).next_step(&listed, &current, 2, &[], 0)
         };
         assert_eq!(step(&[Good, Away, Good], &[1, 2], &[1]), None);
-        assert_eq!(step(&[Good, Good, Good], &[1, 2], &[1]), Some(Step::CopyTo(NodeId(2))));
-        assert_eq!(step(&[Good, Lost, Good], &[2, 1], &[2, 1]), Some(Step::CopyTo(NodeId(3))));
-        assert_eq!(step(&[Good, Lost, Good], &[2, 1, 3], &[1, 3]), Some(Step::Remove(NodeId(2))));
+        assert_eq!(step(&[Good, Good, Good], &[1, 2], &[1]), Some(RebuildAction::CopyTo(NodeId(2))));
+        assert_eq!(step(&[Good, Lost, Good], &[2, 1], &[2, 1]), Some(RebuildAction::CopyTo(NodeId(3))));
+        assert_eq!(step(&[Good, Lost, Good], &[2, 1, 3], &[1, 3]), Some(RebuildAction::Remove(NodeId(2))));
         assert_eq!(step(&[Good, Lost], &[1, 2], &[1, 2]), None);
         assert_eq!(step(&[Good, Lost, Good], &[1, 2], &[2]), None);
-        assert_eq!(step(&[Good, Draining], &[1, 2], &[1, 2]), Some(Step::Remove(NodeId(2))));
+        assert_eq!(step(&[Good, Draining], &[1, 2], &[1, 2]), Some(RebuildAction::Remove(NodeId(2))));
         assert_eq!(step(&[Away, Draining], &[1, 2], &[1, 2]), None);
     }
 
@@ -127,12 +127,12 @@ mod tests {
             let mut current: Vec<NodeId> = listed.iter().copied().filter(|node| copies[&node.0]).collect();
             for steps in 0.. {
                 prop_assert!(steps < 8);
-                let (Step::CopyTo(node) | Step::Remove(node), step) = match stores.next_step(&listed, &current, wanted, &[], steps) {
+                let (RebuildAction::CopyTo(node) | RebuildAction::Remove(node), step) = match stores.next_step(&listed, &current, wanted, &[], steps) {
                     Some(step) => (step, step),
                     None => break,
                 };
                 [&mut listed, &mut current].into_iter().for_each(|nodes| nodes.retain(|other| *other != node));
-                if step == Step::CopyTo(node) {
+                if step == RebuildAction::CopyTo(node) {
                     prop_assert!(current.iter().any(|source| stores.serves(*source)));
                     [&mut listed, &mut current].into_iter().for_each(|nodes| nodes.push(node));
                 } else {

@@ -9,7 +9,7 @@ use crate::rpc::{ObjectCall, ObjectId};
 use base::NodeId;
 
 impl MetadataServer {
-    /// Does nothing unless no current copy can be read and a stale one has missed no change.
+    /// Makes a stale copy current again, if it has missed no change and no current copy can be read.
     pub(super) async fn reinstate(&self, object: ObjectId) -> Result<(), Error> {
         let _turn = self.backlog.lock(object).await;
         let Some((copies, node, version)) = self.unchanged_copy(object)? else { return Ok(()) };

@@ -56,7 +56,7 @@ struct MemberCandidate {
     has_copy: Option<bool>,
 }
 
-/// Runs until it is dropped.
+/// Maintains the membership of the Raft group until it is dropped.
 pub async fn maintain(server: &MetadataServer, member: &Member) {
     let applied = || Applied::of(&member.disk).ok().flatten().map(|applied| applied.index);
     let (mut views, mut pause, mut index) = (server.peers.watch(), PAUSE[0], applied());

@@ -3,7 +3,7 @@
 //! The database records the index of its last entry and is not synced for each: the log replays the rest. A Raft
 //! snapshot is only such an index. A member whose database is behind it streams the records from another.
 
-use super::transfer::Fetcher;
+use super::transfer::SnapshotFetcher;
 use crate::error::Error;
 use crate::mds::change::decode;
 use crate::mds::record::APPLIED;
@@ -70,12 +70,12 @@ impl Applied {
 /// Checks that the log still has the last entry that a database has applied. It loses committed entries only if a voter was
 /// rolled back.
 #[derive(Default)]
-pub struct Replay {
+pub struct LogReplay {
     /// The log has been followed up to this index.
     pub reached: u64,
 }
 
-impl Replay {
+impl LogReplay {
     /// False if the entry at `index` shows another history than the one that was `applied`.
     pub fn follow(&mut self, applied: Applied, index: u64, entry: &[u8]) -> bool {
         let is_passing = self.reached < applied.index && applied.index <= index;
@@ -89,14 +89,14 @@ pub struct Machine {
     disk: Disk,
     /// `None` while the database is incomplete, or of another generation.
     applied: Option<Applied>,
-    replay: Replay,
-    fetcher: Fetcher,
+    replay: LogReplay,
+    fetcher: SnapshotFetcher,
 }
 
 impl Machine {
-    pub fn new(disk: Disk, fetcher: Fetcher) -> Result<Machine, Error> {
+    pub fn new(disk: Disk, fetcher: SnapshotFetcher) -> Result<Machine, Error> {
         let applied = Applied::of(&disk)?.filter(|applied| applied.generation == fetcher.generation);
-        Ok(Machine { disk, applied, replay: Replay::default(), fetcher })
+        Ok(Machine { disk, applied, replay: LogReplay::default(), fetcher })
     }
 
     pub fn index(&self) -> Option<u64> {
@@ -150,7 +150,7 @@ mod tests {
         let mut applied = Applied::default();
         applied.advance(&mut Memory::default(), Index(5), &entry(3)).unwrap();
         let fits = |reached, log: &[(u64, u64)]| {
-            let mut replay = Replay { reached };
+            let mut replay = LogReplay { reached };
             log.iter().all(|&(index, previous)| replay.follow(applied, index, &entry(previous)))
         };
         assert!(fits(0, &[(3, 2), (5, 3), (6, 5)]) && fits(5, &[(6, 5)]));

@@ -52,7 +52,7 @@ pub struct Reserve {
 
 /// The disk's space, in bytes.
 #[derive(Clone, Copy)]
-struct Usage {
+struct DiskUsage {
     total: u64,
     available: u64,
     /// Allocated to the reserve file.
@@ -61,7 +61,7 @@ struct Usage {
     work: u64,
 }
 
-impl Usage {
+impl DiskUsage {
     fn floor(self) -> u64 {
         space::metadata_reserve(self.total)
     }
@@ -107,12 +107,12 @@ impl Reserve {
         Reserve { directory, disk, budget: Mutex::default(), compacted: Mutex::default() }
     }
 
-    /// `None` if the filesystem does not tell.
-    fn usage(&self) -> Option<Usage> {
+    /// Measures the disk's space; `None` if its filesystem reports none.
+    fn usage(&self) -> Option<DiskUsage> {
         let held = fs::metadata(self.directory.join(FILE)).map_or(0, |file| file.blocks() * 512);
         let disk = space::of(&self.directory).ok().filter(|disk| disk.total > 0)?;
         let work = (2 * self.disk.buffered_bytes() + self.disk.table_bytes()).min(WORK_BYTES_MAX);
-        Some(Usage { total: disk.total, available: disk.available, held, work })
+        Some(DiskUsage { total: disk.total, available: disk.available, held, work })
     }
 
     pub fn written_bytes(&self) -> u64 {
@@ -133,12 +133,12 @@ impl Reserve {
         result.map(|()| usage.is_tight())
     }
 
-    fn borrow_space(&self, usage: Usage) {
+    fn borrow_space(&self, usage: DiskUsage) {
         self.budget.lock().get_or_insert(Budget::new(usage.spare(), self.disk.written_bytes()));
     }
 
     /// Flushes and compacts if that is due. Returns the usage afterwards.
-    fn work_if_due(&self, usage: Usage) -> Result<Usage, Error> {
+    fn work_if_due(&self, usage: DiskUsage) -> Result<DiskUsage, Error> {
         let (began, removals) = (Instant::now(), self.disk.removals());
         let has_garbage =
             self.compacted.lock().is_none_or(|(before, next)| removals > before && began >= next);
@@ -166,7 +166,7 @@ impl Reserve {
         Ok(self.usage().unwrap_or(usage))
     }
 
-    fn adjust(&self, usage: Usage) -> Result<(), Error> {
+    fn adjust(&self, usage: DiskUsage) -> Result<(), Error> {
         let target = usage.wanted().min(usage.room());
         let is_too_large = usage.held > target + (target / 8).max(usage.floor() / 2);
         let must_yield = usage.held > target && usage.available < usage.floor() / 2;
@@ -197,11 +197,11 @@ mod tests {
     #[test]
     fn objects_stop_first_and_releasing_the_reserve_admits_nothing() {
         for total in [12 << 20, 2 << 30, 4 << 40] {
-            let empty = Usage { total, available: space::reserve(total), held: 0, work: total / 8_000 };
-            let usage = Usage { held: empty.wanted(), ..empty };
+            let empty = DiskUsage { total, available: space::reserve(total), held: 0, work: total / 8_000 };
+            let usage = DiskUsage { held: empty.wanted(), ..empty };
             assert!(usage.spare() >= usage.floor() / SPACE_AMPLIFICATION, "{total}");
-            let full = Usage { available: usage.floor(), ..usage };
-            let released = Usage { available: full.available + full.held, held: 0, ..full };
+            let full = DiskUsage { available: usage.floor(), ..usage };
+            let released = DiskUsage { available: full.available + full.held, held: 0, ..full };
             assert_eq!((full.spare(), released.spare()), (0, 0), "{total}");
         }
     }

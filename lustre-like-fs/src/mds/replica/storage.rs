@@ -1,10 +1,10 @@
 //! A member's directory: the database, and the Raft log in `raft-GENERATION`. All functions block.
 
-use super::machine::{Applied, Entry, Replay};
+use super::machine::{Applied, Entry, LogReplay};
 use super::salvage;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::identity::{Stage, failed};
+use crate::identity::{SetupStage, failed};
 use crate::mds::change::decode;
 use crate::mds::record::{COUNTERS, Counters};
 use crate::mds::store::{Batch, Disk, Store};
@@ -37,7 +37,7 @@ fn generations(directory: &Path) -> Result<Vec<u64>, Error> {
 /// `has_failed` verifies its records.
 pub fn open(
     directory: &Path,
-    stage: Stage,
+    stage: SetupStage,
     node: NodeId,
     wanted: u64,
     has_failed: bool,
@@ -45,8 +45,8 @@ pub fn open(
     let generation = generations(directory)?.pop();
     let log = generation.map(|generation| log_dir(directory, generation));
     let mut disk = salvage::open(directory, log.as_deref(), node, has_failed)?;
-    if generation.is_none() && matches!(stage, Stage::Create | Stage::Upgrade) {
-        if stage == Stage::Upgrade {
+    if generation.is_none() && matches!(stage, SetupStage::Create | SetupStage::Upgrade) {
+        if stage == SetupStage::Upgrade {
             if !Namespace::exists_in(&disk)? {
                 return Err(refused(
                     directory,
@@ -101,7 +101,7 @@ pub fn recover_metadata(directory: &Path, node: NodeId) -> Result<(), Error> {
             Payload::Command { bytes, .. } => Entry::decode(&bytes[..]).ok(),
             _ => None,
         });
-        let mut replay = Replay { reached: first.map_or(0, |first| first.previous) };
+        let mut replay = LogReplay { reached: first.map_or(0, |first| first.previous) };
         if replay.reached > applied.index {
             return Err(no_copy());
         }

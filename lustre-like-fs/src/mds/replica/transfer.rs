@@ -59,17 +59,17 @@ impl Exports {
     }
 }
 
-pub struct Fetcher {
+pub struct SnapshotFetcher {
     pub generation: u64,
     pub peers: Peers,
     pub runtime: runtime::Handle,
-    /// Set once the log runs.
+    /// The group's voters, set once the Raft log runs.
     pub voters: Arc<OnceLock<watch::Receiver<Voters>>>,
-    /// Ends when the member is being closed.
+    /// Wakes when the member is being closed, which cancels the fetch.
     pub open: watch::Receiver<()>,
 }
 
-impl Fetcher {
+impl SnapshotFetcher {
     /// Replaces the records by another member's of at least this index, however long that takes. Blocks.
     pub fn fetch(&self, disk: &mut Disk, least: u64) -> Result<Applied, Error> {
         tracing::info!("fetching a copy of the metadata");

@@ -16,14 +16,14 @@ const UNUSED_KEY: &[u8] = b"\0unused";
 
 /// What the database has done since it was opened.
 #[derive(Default)]
-pub(super) struct Activity {
+pub(super) struct WriteActivity {
     written: AtomicU64,
     removals: AtomicU64,
     grown: Notify,
     damaged: Notify,
 }
 
-impl Activity {
+impl WriteActivity {
     pub fn note_batch(&self, batch: &Batch) {
         let bytes: u64 =
             batch.iter().map(|(key, value)| (key.len() + value.as_ref().map_or(0, Vec::len)) as u64).sum();

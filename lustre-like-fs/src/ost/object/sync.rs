@@ -19,7 +19,7 @@ pub struct Snapshot {
     /// Both files have to be synced; the next field is for the checksum file alone.
     pub is_dirty: bool,
     pub has_new_stamp: bool,
-    /// Its directory entries may not be durable.
+    /// The object's directory entries may not be durable.
     pub is_new: bool,
 }
 
