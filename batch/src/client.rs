@@ -1,7 +1,7 @@
 //! The client through which commands call the batch queue.
 
 use crate::array::Array;
-use crate::job::{Id, Job, Number, Submission};
+use crate::job::{Id, Job, JobNumber, Submission};
 use crate::settings::{Setting, Settings};
 use crate::wire::{NodeUsage, NotUpgraded, Operation, Reply, Request};
 use launcher::rpc::Error;
@@ -40,9 +40,9 @@ impl Client {
     }
 
     /// Returns once the job is on the disks of a majority of the voters.
-    pub fn submit(&mut self, submission: Submission) -> Result<Number, Error> {
+    pub fn submit(&mut self, submission: Submission) -> Result<JobNumber, Error> {
         let operation = if submission.is_extended() { Operation::SubmitExtended } else { Operation::Submit };
-        Ok(Number(self.call(0, operation(Box::new(submission)))?.job))
+        Ok(JobNumber(self.call(0, operation(Box::new(submission)))?.job))
     }
 
     /// All jobs by number, with those that finished recently.
@@ -109,17 +109,17 @@ impl Client {
     }
 
     /// Looks a job up by its number.
-    pub fn job(&mut self, id: Number) -> Result<Option<Job>, Error> {
+    pub fn job(&mut self, id: JobNumber) -> Result<Option<Job>, Error> {
         Ok(self.call(id.0, Operation::List(1))?.jobs.pop().filter(|job| job.id() == id))
     }
 
     /// Removes a queued job, or has a running one killed.
-    pub fn cancel(&mut self, id: Number, reason: &str) -> Result<(), Error> {
+    pub fn cancel(&mut self, id: JobNumber, reason: &str) -> Result<(), Error> {
         self.call(id.0, Operation::Cancel(reason.into())).map(drop)
     }
 
     /// Keeps a queued job, or the queued subjobs of an array, from starting; or releases them.
-    pub fn set_held(&mut self, id: Number, held: bool) -> Result<(), Error> {
+    pub fn set_held(&mut self, id: JobNumber, held: bool) -> Result<(), Error> {
         self.call(id.0, Operation::SetHeld(held)).map(drop)
     }
 

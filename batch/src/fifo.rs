@@ -1,7 +1,7 @@
 //! The built-in FIFO scheduler: jobs start in order as cores come free. A job that may not or cannot run is skipped.
 //! Does no I/O.
 
-use crate::job::{Job, Reason, Slot};
+use crate::job::{Job, NodeAllocation, WaitReason};
 use crate::queue::{Queue, RunningTotals};
 use crate::wire::{JobStart, Operation, Request};
 use base::NodeId;
@@ -34,7 +34,7 @@ pub fn usable(view: &View) -> FreeByNode {
     capacity(view.nodes.iter().filter(|node| node.state() == NodeState::Up && !node.drained))
 }
 
-fn occupy(free: &mut FreeByNode, job: &Job, slots: &[Slot]) {
+fn occupy(free: &mut FreeByNode, job: &Job, slots: &[NodeAllocation]) {
     for slot in slots {
         free.entry(slot.node).and_modify(|room| {
             room.cores = if job.exclusive { 0 } else { room.cores.saturating_sub(slot.cores) };
@@ -45,7 +45,7 @@ fn occupy(free: &mut FreeByNode, job: &Job, slots: &[Slot]) {
 }
 
 /// Allocates cores and memory for all of a job's chunks; `None` if they do not fit.
-pub fn allocate(job: &Job, free: &FreeByNode) -> Option<Vec<Slot>> {
+pub fn allocate(job: &Job, free: &FreeByNode) -> Option<Vec<NodeAllocation>> {
     let mut open = free
         .iter()
         .filter(|(_, room)| room.cores > 0 && !(job.exclusive && room.is_shared))
@@ -53,12 +53,12 @@ pub fn allocate(job: &Job, free: &FreeByNode) -> Option<Vec<Slot>> {
     if job.pack { open.find_map(|node| spread(job, vec![node])) } else { spread(job, open.collect()) }
 }
 
-fn spread(job: &Job, mut free: Vec<(u32, FreeResources)>) -> Option<Vec<Slot>> {
+fn spread(job: &Job, mut free: Vec<(u32, FreeResources)>) -> Option<Vec<NodeAllocation>> {
     let memory_of = |index: usize| job.chunk_memory.get(index).copied().unwrap_or(0);
     let mut chunks: Vec<_> = job.chunks.iter().enumerate().collect();
     chunks.sort_by_key(|(index, chunk)| (chunk.node.is_none(), Reverse((chunk.cores, memory_of(*index)))));
     // Each node's ranks are counted per chunk, because the node file lists them in the order of the job's chunks.
-    let mut slots: BTreeMap<u32, (BTreeMap<usize, u32>, Slot)> = BTreeMap::new();
+    let mut slots: BTreeMap<u32, (BTreeMap<usize, u32>, NodeAllocation)> = BTreeMap::new();
     for (index, chunk) in chunks {
         let (mut left, memory) = (chunk.count, memory_of(index));
         for (node, room) in free.iter_mut().filter(|(node, _)| chunk.node.is_none_or(|named| named == *node))
@@ -67,8 +67,10 @@ fn spread(job: &Job, mut free: Vec<(u32, FreeResources)>) -> Option<Vec<Slot>> {
             let by_memory =
                 room.memory.checked_div(memory).and_then(|count| count.try_into().ok()).unwrap_or(left);
             if let count @ 1.. = room.cores.checked_div(chunk.cores)?.min(by_memory).min(most).min(left) {
-                let (ranks, slot) =
-                    slots.entry(*node).or_insert((BTreeMap::new(), Slot { node: *node, ..Slot::default() }));
+                let (ranks, slot) = slots.entry(*node).or_insert((
+                    BTreeMap::new(),
+                    NodeAllocation { node: *node, ..NodeAllocation::default() },
+                ));
                 ranks.insert(index, count * chunk.ranks);
                 slot.cores += count * chunk.cores;
                 slot.ranks += count * chunk.ranks;
@@ -84,10 +86,10 @@ fn spread(job: &Job, mut free: Vec<(u32, FreeResources)>) -> Option<Vec<Slot>> {
     }
     let mut slots: Vec<_> = slots.into_values().collect();
     slots.sort_by_key(|(ranks, _)| ranks.keys().next().copied());
-    let with_threads = |(ranks, slot): (BTreeMap<usize, u32>, Slot)| {
+    let with_threads = |(ranks, slot): (BTreeMap<usize, u32>, NodeAllocation)| {
         let of_chunk =
             |(index, count)| Some(std::iter::repeat_n(*job.chunk_threads.get(index)?, count as usize));
-        Slot { threads: ranks.into_iter().filter_map(of_chunk).flatten().collect(), ..slot }
+        NodeAllocation { threads: ranks.into_iter().filter_map(of_chunk).flatten().collect(), ..slot }
     };
     Some(slots.into_iter().map(with_threads).collect())
 }
@@ -123,7 +125,7 @@ pub fn plan(queue: &Queue, view: &View, now: u64, most: usize) -> StartPlan {
             break;
         } else if let Some(array) = queue.array_of(job) {
             // Only a hold can apply to a single subjob; any other obstacle applies to the whole array.
-            let is_hold = matches!(obstacle, Some(Reason::UserHold | Reason::OperatorHold));
+            let is_hold = matches!(obstacle, Some(WaitReason::UserHold | WaitReason::OperatorHold));
             if !is_hold || array.user_hold || array.operator_hold {
                 from = array.subjobs().end;
             }

@@ -13,26 +13,26 @@ pub const DEPENDENCIES_MAX: usize = 1_000;
 
 /// A job's number in the queue. It is shown as `7.ssi`, and read with or without the suffix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Number(pub u64);
+pub struct JobNumber(pub u64);
 
-impl fmt::Display for Number {
+impl fmt::Display for JobNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.ssi", self.0)
     }
 }
 
-impl std::str::FromStr for Number {
+impl std::str::FromStr for JobNumber {
     type Err = std::num::ParseIntError;
 
-    fn from_str(text: &str) -> Result<Number, Self::Err> {
-        text.strip_suffix(".ssi").unwrap_or(text).parse().map(Number)
+    fn from_str(text: &str) -> Result<JobNumber, Self::Err> {
+        text.strip_suffix(".ssi").unwrap_or(text).parse().map(JobNumber)
     }
 }
 
 /// Which part of a job an [`Id`] means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subscript {
-    /// `7.ssi`.
+    /// No subscript: `7.ssi`.
     None,
     /// `7[].ssi`: a whole array.
     All,
@@ -44,7 +44,7 @@ pub enum Subscript {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Id {
     /// The job's number; for a subjob, that of its array.
-    pub number: Number,
+    pub number: JobNumber,
     /// The array subscript that follows the number in brackets.
     pub subscript: Subscript,
 }
@@ -76,27 +76,31 @@ impl std::str::FromStr for Id {
             Some((number, "")) => (number, Subscript::All),
             Some((number, index)) => (number, Subscript::Index(index.parse()?)),
         };
-        Ok(Id { number: Number(number.parse()?), subscript })
+        Ok(Id { number: JobNumber(number.parse()?), subscript })
     }
 }
 
 /// The state that another job must reach for a dependency to be met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
-pub enum Condition {
-    /// The other job has started.
+pub enum DependencyCondition {
+    /// The awaited job has started.
     Started = 0,
     /// The other job has completed with exit code 0.
     Succeeded = 1,
     /// The other job has ended in any way but with exit code 0.
     NotSucceeded = 2,
-    /// The other job has ended.
+    /// The awaited job has ended.
     Ended = 3,
 }
 
-impl Condition {
-    pub(crate) const ALL: [Condition; 4] =
-        [Condition::Started, Condition::Succeeded, Condition::NotSucceeded, Condition::Ended];
+impl DependencyCondition {
+    pub(crate) const ALL: [DependencyCondition; 4] = [
+        DependencyCondition::Started,
+        DependencyCondition::Succeeded,
+        DependencyCondition::NotSucceeded,
+        DependencyCondition::Ended,
+    ];
 
     /// The condition's name in `qsub -W depend`.
     pub fn name(self) -> &'static str {
@@ -107,8 +111,8 @@ impl Condition {
 /// One job that another waits for.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Dependency {
-    /// See [`Condition`].
-    #[prost(enumeration = "Condition", tag = "1")]
+    /// See [`DependencyCondition`].
+    #[prost(enumeration = "DependencyCondition", tag = "1")]
     pub condition: i32,
     /// The number of the job or array that is waited for.
     #[prost(uint64, tag = "2")]
@@ -121,7 +125,7 @@ pub struct Dependency {
 impl Dependency {
     /// The job that is waited for.
     pub fn target(&self) -> Id {
-        Id { number: Number(self.job), subscript: self.index.map_or(Subscript::None, Subscript::Index) }
+        Id { number: JobNumber(self.job), subscript: self.index.map_or(Subscript::None, Subscript::Index) }
     }
 }
 
@@ -134,7 +138,7 @@ impl fmt::Display for Dependency {
 /// Why a queued job has not started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
-pub enum Reason {
+pub enum WaitReason {
     /// The job is first in line, and waits for free cores and memory.
     Resources = 0,
     /// An earlier job is first in line.
@@ -161,10 +165,10 @@ pub enum Reason {
     Output = 11,
 }
 
-impl Reason {
+impl WaitReason {
     /// True if no scheduler may start the job now.
     pub fn forbids_start(self) -> bool {
-        !matches!(self, Reason::Resources | Reason::Order | Reason::Scheduler | Reason::Nodes)
+        !matches!(self, WaitReason::Resources | WaitReason::Order | WaitReason::Scheduler | WaitReason::Nodes)
     }
 }
 
@@ -183,17 +187,17 @@ pub struct Subjob {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
 pub enum State {
-    /// Waiting for cores.
+    /// The job waits for cores.
     Queued = 0,
-    /// Started.
+    /// The job has started.
     Running = 1,
-    /// Stopped by the scheduler.
+    /// The scheduler has stopped the job.
     Suspended = 2,
-    /// Being killed.
+    /// The job is being killed.
     Cancelling = 3,
     /// The job's script has ended, with any exit code.
     Completed = 4,
-    /// Removed or killed on request.
+    /// The job was removed or killed on request.
     Cancelled = 5,
     /// The job could not be started, or its node was lost.
     Failed = 6,
@@ -235,7 +239,7 @@ pub struct Chunk {
 
 /// The resources allocated to a job on one node.
 #[derive(Clone, PartialEq, Message)]
-pub struct Slot {
+pub struct NodeAllocation {
     /// The node id.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -282,7 +286,7 @@ pub struct Job {
     pub state: i32,
     /// The resources allocated on each node. The script runs on the first node.
     #[prost(message, repeated, tag = "9")]
-    pub slots: Vec<Slot>,
+    pub slots: Vec<NodeAllocation>,
     /// The incarnation of the first node; only that incarnation may start the script.
     #[prost(uint64, tag = "10")]
     pub incarnation: u64,
@@ -331,8 +335,8 @@ pub struct Job {
     /// All chunks must be on one node.
     #[prost(bool, tag = "25")]
     pub pack: bool,
-    /// Why a queued job has not started: a [`Reason`]. Set only in listings.
-    #[prost(enumeration = "Reason", optional, tag = "26")]
+    /// Why a queued job has not started: a [`WaitReason`]. Set only in listings.
+    #[prost(enumeration = "WaitReason", optional, tag = "26")]
     pub reason: Option<i32>,
     /// The `ompthreads` of each chunk, indexed like `chunks`; empty unless the chunks differ in it.
     #[prost(uint32, repeated, tag = "27")]
@@ -344,15 +348,15 @@ pub struct Job {
 
 impl Job {
     /// The job's number in the queue.
-    pub fn id(&self) -> Number {
-        Number(self.number)
+    pub fn id(&self) -> JobNumber {
+        JobNumber(self.number)
     }
 
     /// The job's id as users see it, which differs from [`Job::id`] for arrays and subjobs.
     pub fn full_id(&self) -> Id {
         match (self.subjob, &self.array) {
             (Some(subjob), _) => {
-                Id { number: Number(subjob.array), subscript: Subscript::Index(subjob.index) }
+                Id { number: JobNumber(subjob.array), subscript: Subscript::Index(subjob.index) }
             }
             (None, Some(_)) => Id { number: self.id(), subscript: Subscript::All },
             (None, None) => Id { number: self.id(), subscript: Subscript::None },
@@ -365,9 +369,9 @@ impl Job {
     }
 
     /// The number of the subjob with this index.
-    pub fn subjob_number(&self, index: u32) -> Option<Number> {
+    pub fn subjob_number(&self, index: u32) -> Option<JobNumber> {
         let position = self.array.as_ref()?.indices().position(|own| own == index)?;
-        Some(Number(self.number + 1 + position as u64))
+        Some(JobNumber(self.number + 1 + position as u64))
     }
 
     /// True if the job's script has exited by itself with code 0.
@@ -378,21 +382,23 @@ impl Job {
     /// Why the job has not started, as a message for the user.
     pub fn reason_text(&self) -> Option<String> {
         Some(match self.reason.map(|_| self.reason())? {
-            Reason::Resources => "waiting for free cores or memory".into(),
-            Reason::Order => "waiting behind earlier jobs".into(),
-            Reason::Scheduler => "waiting for Maui".into(),
-            Reason::Nodes => "nodes that it needs are down, drained or removed".into(),
-            Reason::UserHold => "held by its owner".into(),
-            Reason::OperatorHold => "held by the operator".into(),
-            Reason::Dependency => match self.dependencies.first() {
+            WaitReason::Resources => "waiting for free cores or memory".into(),
+            WaitReason::Order => "waiting behind earlier jobs".into(),
+            WaitReason::Scheduler => "waiting for Maui".into(),
+            WaitReason::Nodes => "nodes that it needs are down, drained or removed".into(),
+            WaitReason::UserHold => "held by its owner".into(),
+            WaitReason::OperatorHold => "held by the operator".into(),
+            WaitReason::Dependency => match self.dependencies.first() {
                 Some(first) => format!("waiting for the dependency {first}"),
                 None => "waiting for a dependency of its array".into(),
             },
-            Reason::BeginTime => format!("waiting until {}", crate::clock::format(self.begin.unwrap_or(0))),
-            Reason::JobLimit => "at the user's limit of running jobs".into(),
-            Reason::CoreLimit => "it would exceed the user's limit of cores".into(),
-            Reason::ArrayLimit => "at the array's limit of running subjobs".into(),
-            Reason::Output => "waiting for the first subjob to open the output file".into(),
+            WaitReason::BeginTime => {
+                format!("waiting until {}", crate::clock::format(self.begin.unwrap_or(0)))
+            }
+            WaitReason::JobLimit => "at the user's limit of running jobs".into(),
+            WaitReason::CoreLimit => "it would exceed the user's limit of cores".into(),
+            WaitReason::ArrayLimit => "at the array's limit of running subjobs".into(),
+            WaitReason::Output => "waiting for the first subjob to open the output file".into(),
         })
     }
 

@@ -13,6 +13,7 @@
 mod array;
 mod client;
 pub mod clock;
+mod compat;
 mod fifo;
 mod job;
 mod listing;
@@ -30,12 +31,15 @@ use clock::now;
 pub use array::Array;
 pub use client::{Client, Filter};
 pub use job::{
-    Chunk, Condition, Dependency, Id, Job, Number, Payload, Reason, Slot, State, Subjob, Submission,
-    Subscript,
+    Chunk, Dependency, DependencyCondition, Id, Job, JobNumber, NodeAllocation, Payload, State, Subjob,
+    Submission, Subscript, WaitReason,
 };
 pub use server::{Config, Server, remove_spool};
 pub use settings::{Limits, Setting, Settings};
 pub use wire::NodeUsage;
+
+#[doc(hidden)]
+pub use crate::compat::root::*;
 
 /// The service's name on the admin socket.
 pub const SERVICE: &str = "queue";

@@ -1,7 +1,7 @@
 //! Builds the pages of a job listing, with the reason why each queued job waits. Does no I/O.
 
 use crate::fifo;
-use crate::job::{Job, Reason, State};
+use crate::job::{Job, State, WaitReason};
 use crate::queue::Queue;
 use crate::wire::Request;
 use membership::View;
@@ -23,10 +23,10 @@ pub fn page(queue: &Queue, view: &View, request: &Request, most: u32) -> Vec<Job
             None => Some(job).filter(|job| job.state() == State::Queued)?,
         };
         Some(queue.obstacle(job, request.time, &Default::default()).unwrap_or_else(|| match job {
-            _ if queue.is_external() => Reason::Scheduler,
-            _ if fifo::allocate(job, &usable).is_none() => Reason::Nodes,
-            _ if next.is_some_and(|next| next < job.number) => Reason::Order,
-            _ => Reason::Resources,
+            _ if queue.is_external() => WaitReason::Scheduler,
+            _ if fifo::allocate(job, &usable).is_none() => WaitReason::Nodes,
+            _ if next.is_some_and(|next| next < job.number) => WaitReason::Order,
+            _ => WaitReason::Resources,
         }))
     };
     let is_wanted = |job: &&Job| {

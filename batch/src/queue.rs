@@ -10,7 +10,9 @@ mod tests;
 
 pub use load::RunningTotals;
 
-use crate::job::{Condition, Dependency, Id, Job, Number, Payload, Reason, State, Subjob, Submission};
+use crate::job::{
+    Dependency, DependencyCondition, Id, Job, JobNumber, Payload, State, Subjob, Submission, WaitReason,
+};
 use crate::runner::is_common_file;
 use crate::settings::Settings;
 use crate::wire::{JobStart, NodeUsage, Operation, Reply, Request};
@@ -27,7 +29,7 @@ const BYTES_PER_USER_MAX: usize = 64 << 20;
 #[derive(Debug, thiserror::Error)]
 enum Refusal {
     #[error("you have no job {0}")]
-    NoSuchJob(Number),
+    NoSuchJob(JobNumber),
     #[error("cannot depend on {0}: you have no such job")]
     NoSuchDependency(Id),
     #[error("job {0} is {1}")]
@@ -140,20 +142,23 @@ impl Queue {
     }
 
     /// Why a queued job may not start, assuming that the jobs counted in `starting` have started.
-    pub fn obstacle(&self, job: &Job, now: u64, starting: &RunningTotals) -> Option<Reason> {
+    pub fn obstacle(&self, job: &Job, now: u64, starting: &RunningTotals) -> Option<WaitReason> {
         let whole = self.array_of(job).unwrap_or(job);
         let limits = self.stored.settings.limits(Some(job.uid));
         let (jobs, cores, subjobs) = self.load.with(starting, job);
         let exceeds = |count: u64, limit: Option<u32>| limit.is_some_and(|limit| count > limit.into());
         let obstacles = [
-            (job.operator_hold || whole.operator_hold, Reason::OperatorHold),
-            (job.user_hold || whole.user_hold, Reason::UserHold),
-            (!whole.dependencies.is_empty(), Reason::Dependency),
-            (job.begin.is_some_and(|begin| now < begin), Reason::BeginTime),
-            (exceeds(jobs, limits.jobs), Reason::JobLimit),
-            (exceeds(cores, limits.cores), Reason::CoreLimit),
-            (exceeds(subjobs, whole.array.as_ref().and_then(|array| array.limit)), Reason::ArrayLimit),
-            (subjobs > 1 && whole.array.as_ref().is_some_and(|array| array.has_stale_output), Reason::Output),
+            (job.operator_hold || whole.operator_hold, WaitReason::OperatorHold),
+            (job.user_hold || whole.user_hold, WaitReason::UserHold),
+            (!whole.dependencies.is_empty(), WaitReason::Dependency),
+            (job.begin.is_some_and(|begin| now < begin), WaitReason::BeginTime),
+            (exceeds(jobs, limits.jobs), WaitReason::JobLimit),
+            (exceeds(cores, limits.cores), WaitReason::CoreLimit),
+            (exceeds(subjobs, whole.array.as_ref().and_then(|array| array.limit)), WaitReason::ArrayLimit),
+            (
+                subjobs > 1 && whole.array.as_ref().is_some_and(|array| array.has_stale_output),
+                WaitReason::Output,
+            ),
         ];
         obstacles.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
@@ -186,7 +191,7 @@ impl Queue {
         time: u64,
     ) -> Result<(), Refusal> {
         let job = self.job(number).filter(|job| uid.is_none_or(|uid| uid == job.uid));
-        let job = job.ok_or(Refusal::NoSuchJob(Number(number)))?;
+        let job = job.ok_or(Refusal::NoSuchJob(JobNumber(number)))?;
         let (id, state, is_array) = (job.full_id(), job.state(), job.array.is_some());
         match (operation, state) {
             (Some(Operation::Cancel(reason)), _) if !state.is_final() => self.cancel(number, &reason, time),
@@ -360,12 +365,12 @@ impl Queue {
     fn is_met(&self, dependency: &Dependency) -> Option<bool> {
         let Some(outcome) = self.outcome(dependency) else { return Some(false) };
         match dependency.condition() {
-            Condition::Started if outcome.has_started => Some(true),
+            DependencyCondition::Started if outcome.has_started => Some(true),
             _ if !outcome.has_ended => None,
-            Condition::Started => Some(false),
-            Condition::Succeeded => Some(outcome.has_succeeded),
-            Condition::NotSucceeded => Some(!outcome.has_succeeded),
-            Condition::Ended => Some(true),
+            DependencyCondition::Started => Some(false),
+            DependencyCondition::Succeeded => Some(outcome.has_succeeded),
+            DependencyCondition::NotSucceeded => Some(!outcome.has_succeeded),
+            DependencyCondition::Ended => Some(true),
         }
     }
 

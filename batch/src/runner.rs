@@ -3,10 +3,10 @@
 //! It runs on the host as the submitter, in the directory of the admin socket, and outlives a restart of `ssid`. It reads the
 //! job from stdin and writes the exit code to stdout.
 
-use crate::job::{Job, Number, Payload, Submission};
+use crate::job::{Job, JobNumber, Payload, Submission};
 use crate::wire::JobAssignment;
 use base::NodeId;
-use launcher::allocation::{Allocation, KILL_DELAY_VARIABLE, System};
+use launcher::allocation::{Allocation, BatchSystem, KILL_DELAY_VARIABLE};
 use launcher::{App, Launch, Mpi, Stdin};
 use pm::wire::CgroupLimits;
 use prost::Message;
@@ -43,7 +43,7 @@ if [ "$1" = "$3" ]; then exec 2>&1; else [ "$4" = append ] || : >"$3"; exec 2>>"
 shift 6
 exec "$@""#;
 
-pub(crate) fn spool_path(number: Number) -> String {
+pub(crate) fn spool_path(number: JobNumber) -> String {
     format!("spool/{}", number.0)
 }
 
@@ -83,7 +83,7 @@ pub fn main() -> u8 {
     launch.allowance = (assignment.memory_limit > 0)
         .then(|| CgroupLimits { memory: assignment.memory_limit, ..CgroupLimits::default() });
     launch.allocation =
-        Some(Allocation { system: System::Ssi, job: job.full_id().to_string(), hosts: Vec::new() });
+        Some(Allocation { system: BatchSystem::Ssi, job: job.full_id().to_string(), hosts: Vec::new() });
     let start = Instant::now();
     let code = launch.run("admin.sock".as_ref(), None);
     println!("{code}");

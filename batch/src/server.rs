@@ -33,7 +33,7 @@ pub struct Config {
     pub run_dir: PathBuf,
     /// The registry of running jobs.
     pub registry: Arc<Registry>,
-    /// The node view's own procfs.
+    /// The real procfs of the node view (the node's namespaces).
     pub procfs: Arc<OwnedFd>,
     /// The node's control groups.
     pub cgroups: pm::cgroup::CgroupTree,

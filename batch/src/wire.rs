@@ -3,7 +3,7 @@
 //! The [`service::Group`] has its own fields in the same messages: 10, 11, 13, 23 and 100 of a request, and 100, 113, 114 and those
 //! from 200 of a reply.
 
-use crate::job::{Job, Slot, Submission};
+use crate::job::{Job, NodeAllocation, Submission};
 use crate::settings::{Setting, Settings};
 use prost::{Message, Oneof};
 
@@ -89,13 +89,13 @@ pub enum Operation {
     Usage(()),
     /// Asks which of these job marks belong to jobs that have ended.
     #[prost(message, tag = "32")]
-    Ended(Marks),
+    Ended(JobMarks),
     /// To a job's other nodes, before its script starts: create its files.
     #[prost(message, tag = "33")]
     Prepare(Box<JobAssignment>),
     /// To a job's nodes, once its script has ended: kill the processes with these marks.
     #[prost(message, tag = "34")]
-    Kill(Marks),
+    Kill(JobMarks),
     /// To any node: jobs have ended, so kill their leftover processes.
     #[prost(message, tag = "35")]
     Sweep(()),
@@ -141,7 +141,7 @@ impl Operation {
 
 /// A list of job marks, the ids by which a job's processes are found; see [`crate::mark`].
 #[derive(Clone, PartialEq, Message)]
-pub struct Marks {
+pub struct JobMarks {
     #[prost(fixed64, repeated, tag = "1")]
     pub marks: Vec<u64>,
 }
@@ -192,7 +192,7 @@ pub struct NodeUsage {
 #[derive(Clone, PartialEq, Message)]
 pub struct JobStart {
     #[prost(message, repeated, tag = "1")]
-    pub slots: Vec<Slot>,
+    pub slots: Vec<NodeAllocation>,
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
     #[prost(bool, tag = "3")]

@@ -16,7 +16,7 @@ mod stdio;
 mod wireup;
 
 use crate::KILL_GRACE;
-use crate::protocol::{Decoder, Mpi, Order, OrderFrame, Plan, Report, ReportFrame};
+use crate::protocol::{AgentCommand, AgentCommandFrame, Decoder, Mpi, Plan, Report, ReportFrame};
 use affinity::Affinity;
 use io::FrameWriter;
 use pm::sys::signal;
@@ -243,7 +243,7 @@ impl Agent {
 
     fn serve(&mut self, starter: &mut Option<RankStarter>) -> Result<(), Error> {
         loop {
-            while let Some(OrderFrame { order }) = self.orders.pop()? {
+            while let Some(AgentCommandFrame { order }) = self.orders.pop()? {
                 order.into_iter().for_each(|order| self.obey(order));
             }
             if let Some(starter) = starter {
@@ -385,19 +385,19 @@ impl Agent {
         {
             self.report(Report::Failed(self.ranks.event(0, 255, error.to_string())));
             // Abort the ranks now, before their own error messages hide the cause.
-            self.obey(Order::Abort(libc::SIGTERM));
+            self.obey(AgentCommand::Abort(libc::SIGTERM));
             self.wireup.pmix = None;
         }
     }
 
-    fn obey(&mut self, order: Order) {
+    fn obey(&mut self, order: AgentCommand) {
         match order {
-            Order::Signal(number) => match Signal::from_named_raw(number) {
+            AgentCommand::Signal(number) => match Signal::from_named_raw(number) {
                 Some(signal @ (Signal::STOP | Signal::CONT)) => descendants::signal(&[signal]),
                 Some(signal) => self.ranks.signal(signal),
                 None => {}
             },
-            Order::Abort(number) => {
+            AgentCommand::Abort(number) => {
                 self.cancel_starts(255, "the job was aborted");
                 let mut next_kill = Instant::now();
                 if number == libc::SIGTERM {
@@ -406,21 +406,21 @@ impl Agent {
                 }
                 self.abort = Some(AbortTimers { next_kill, give_up: next_kill + KILL_GRACE });
             }
-            Order::Finish(()) => {
+            AgentCommand::Finish(()) => {
                 self.is_finishing = true;
                 self.output.last_activity = Instant::now();
             }
-            Order::Fence(fence) => self.wireup.complete(fence, &mut self.ranks),
-            Order::ModexRequest(request) => self.with_pmix(|pmix, _| pmix.serve_fetch(request)),
-            Order::ModexReply(reply) => {
+            AgentCommand::Fence(fence) => self.wireup.complete(fence, &mut self.ranks),
+            AgentCommand::ModexRequest(request) => self.with_pmix(|pmix, _| pmix.serve_fetch(request)),
+            AgentCommand::ModexReply(reply) => {
                 if let Some(pmix) = &mut self.wireup.pmix {
                     pmix.exchanges.complete_fetch(reply);
                 }
             }
-            Order::Reply(reply) => self.wireup.complete_request(reply, &self.ranks),
-            Order::WorldStarted(world) => self.with_pmix(|pmix, plan| pmix.add_world(plan, world)),
-            Order::WorldEnded(world) => self.with_pmix(|pmix, plan| pmix.remove_world(plan, world)),
-            Order::NameReply(reply) => {
+            AgentCommand::Reply(reply) => self.wireup.complete_request(reply, &self.ranks),
+            AgentCommand::WorldStarted(world) => self.with_pmix(|pmix, plan| pmix.add_world(plan, world)),
+            AgentCommand::WorldEnded(world) => self.with_pmix(|pmix, plan| pmix.remove_world(plan, world)),
+            AgentCommand::NameReply(reply) => {
                 if let Some(local) = self.ranks.local(reply.rank) {
                     self.wireup.reply(local, reply.text.as_bytes(), &self.ranks);
                 }

@@ -15,6 +15,9 @@ use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+#[doc(hidden)]
+pub use crate::compat::allocation::*;
+
 /// The name of a file that the cluster's own queue puts beside the node file: a host file with the job's cores on each
 /// node.
 pub const CORES_FILE: &str = "cores";
@@ -27,7 +30,7 @@ pub const KILL_DELAY_VARIABLE: &str = "SSI_KILL_DELAY";
 /// A batch system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum System {
+pub enum BatchSystem {
     /// OpenPBS or Torque.
     Pbs,
     /// Slurm.
@@ -36,11 +39,11 @@ pub enum System {
     Ssi,
 }
 
-/// What a batch job may use.
+/// The nodes and resources that a batch job may use.
 #[derive(Clone, Debug)]
 pub struct Allocation {
     /// The batch system that runs the job.
-    pub system: System,
+    pub system: BatchSystem,
     /// The job's id in the batch system.
     pub job: String,
     /// The job's slots, in order. `max_slots` is the number of CPUs that the job has on the node.
@@ -68,7 +71,7 @@ impl Allocation {
     /// The time between SIGTERM and SIGKILL, if the batch system sets one.
     pub(crate) fn kill_delay(&self) -> Option<Duration> {
         let seconds: u32 =
-            variable(KILL_DELAY_VARIABLE).filter(|_| self.system == System::Ssi)?.parse().ok()?;
+            variable(KILL_DELAY_VARIABLE).filter(|_| self.system == BatchSystem::Ssi)?.parse().ok()?;
         Some(Duration::from_secs(seconds.into()))
     }
 
@@ -136,7 +139,7 @@ mod tests {
                 max_slots: Some(2),
             };
             let mut allocation =
-                Allocation { system: System::Pbs, job: String::new(), hosts: [1, 2].map(host).into() };
+                Allocation { system: BatchSystem::Pbs, job: String::new(), hosts: [1, 2].map(host).into() };
             allocation.prefer_free(&used.iter().copied().collect(), width);
             allocation.hosts.iter().map(|host| host.node.0).collect::<Vec<_>>()
         };

@@ -9,6 +9,9 @@ use std::ffi::OsStr;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+#[doc(hidden)]
+pub use crate::compat::arch::*;
+
 /// Names as `ssi nodes` shows them, with the ELF machine numbers.
 const MACHINES: [(&str, u16); 5] =
     [("x86_64", 62), ("aarch64", 183), ("riscv64", 243), ("powerpc64", 21), ("s390x", 22)];
@@ -70,7 +73,7 @@ pub(crate) fn is_foreign(path: &Path) -> bool {
 
 /// The files that a program's path stands for: itself, and `PROGRAM.ARCH`.
 #[derive(Debug)]
-pub struct Builds {
+pub struct ProgramBuilds {
     program: PathBuf,
     /// The program's path, relative to our working directory.
     path: PathBuf,
@@ -78,16 +81,16 @@ pub struct Builds {
     own: Option<&'static str>,
 }
 
-impl Builds {
+impl ProgramBuilds {
     /// Examines `program`, which is relative to `directory`. `None`: it is a script, or each node has its own.
-    pub fn find(program: &OsStr, directory: &Path) -> Option<Builds> {
+    pub fn find(program: &OsStr, directory: &Path) -> Option<ProgramBuilds> {
         let is_system = SYSTEM_DIRECTORIES.iter().any(|system| Path::new(program).starts_with(system));
         if is_system || !program.as_encoded_bytes().contains(&b'/') {
             return None;
         }
         let path = directory.join(program);
         let own = of_file(&path);
-        (own.is_some() || !path.exists()).then(|| Builds { program: program.into(), path, own })
+        (own.is_some() || !path.exists()).then(|| ProgramBuilds { program: program.into(), path, own })
     }
 
     /// What to execute on a node of this architecture.
@@ -98,7 +101,7 @@ impl Builds {
         with_suffix(&self.path, arch).is_file().then(|| with_suffix(&self.program, arch))
     }
 
-    /// As [`Builds::select`], for a node that the user chose.
+    /// As [`ProgramBuilds::select`], for a node that the user chose.
     ///
     /// # Errors
     /// The program is built for this machine only, and the node is of another kind.
@@ -119,7 +122,7 @@ impl Builds {
 /// No node has the architecture `wanted`.
 pub fn suitable(
     view: &View,
-    builds: Option<&Builds>,
+    builds: Option<&ProgramBuilds>,
     wanted: Option<&str>,
 ) -> Result<Option<BTreeSet<NodeId>>, Error> {
     let all: BTreeSet<&str> = view.nodes.iter().map(|node| node.arch.as_str()).collect();
@@ -153,7 +156,7 @@ mod tests {
         }
         let node = |id, arch: &str| Node { id, arch: arch.into(), ..Node::default() };
         let view = View { nodes: vec![node(1, "x86_64"), node(2, "aarch64")], ..View::default() };
-        let find = |program: &str| Builds::find(program.as_ref(), dir.path());
+        let find = |program: &str| ProgramBuilds::find(program.as_ref(), dir.path());
         let nodes = |program, wanted| {
             let nodes = suitable(&view, find(program).as_ref(), wanted).unwrap();
             nodes.map(|nodes| nodes.iter().map(|node| node.0).collect::<Vec<_>>())

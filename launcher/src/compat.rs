@@ -4,3 +4,21 @@ pub mod rpc {
     pub use base::Client as Connection;
     pub use service::local::is_administrator;
 }
+
+pub mod allocation {
+    pub use crate::allocation::BatchSystem as System;
+}
+
+pub mod arch {
+    pub use crate::arch::ProgramBuilds as Builds;
+}
+
+pub mod placement {
+    pub use crate::placement::ProgramDemand as Part;
+}
+
+pub mod registry {
+    pub use crate::registry::JobControl as Control;
+    pub use crate::registry::JobListing as Listing;
+    pub use crate::registry::NodeShare as Share;
+}

@@ -12,8 +12,8 @@ mod worlds;
 use crate::allocation::{BatchAttachment, BatchNotice};
 use crate::job::{Config, Effect, Event, Job, Severity, ranges};
 use crate::pmi::{Names, Phase};
-use crate::protocol::{Modex, Order, OutputChunk, Plan, RankEvent, Report, ReportFrame};
-use crate::registry::{self, Control, JobInfo, Registration, Share};
+use crate::protocol::{AgentCommand, Modex, OutputChunk, Plan, RankEvent, Report, ReportFrame};
+use crate::registry::{self, JobControl, JobInfo, NodeShare, Registration};
 use crate::{Error, KILL_GRACE, Launch};
 use agents::{AgentLink, Agents};
 use base::{NodeId, Time};
@@ -22,7 +22,7 @@ use fences::Fences;
 use input::StdinForwarder;
 use libc::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
 use output::{FileError, OutputMerger};
-use pm::client::{Credit, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome};
+use pm::client::{PendingAck, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome};
 use pm::wire::{CHANNEL, STDERR, STDOUT, StatusChange, TaskSpec};
 use requests::WaitingSpawn;
 use rustix::event::PollFlags;
@@ -77,13 +77,13 @@ pub(crate) struct Controller<'a> {
 }
 
 /// What the ranks of these agents occupy on each node.
-fn shares<'a>(launch: &Launch, links: impl IntoIterator<Item = &'a AgentLink>) -> Vec<Share> {
+fn shares<'a>(launch: &Launch, links: impl IntoIterator<Item = &'a AgentLink>) -> Vec<NodeShare> {
     let mut by_node: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
     links.into_iter().for_each(|link| by_node.entry(link.node).or_default().extend(&link.ranks));
     let mut by_node = Vec::from_iter(by_node);
     by_node.sort_by_key(|(_, ranks)| ranks.first().copied());
     let width = launch.binding.map_or(1, |binding| binding.width.max(1));
-    let share = |(node, ranks): (NodeId, Vec<u32>)| Share {
+    let share = |(node, ranks): (NodeId, Vec<u32>)| NodeShare {
         node: node.0,
         cores: width.saturating_mul(ranks.len() as u32),
         ranks: ranges(&ranks).replace(' ', ""),
@@ -223,8 +223,8 @@ impl<'a> Controller<'a> {
         events.into_iter().for_each(|event| self.on_task(event));
         for control in self.registration.poll(&ready) {
             match control {
-                Control::Kill(()) => self.fail(128 + SIGTERM as u8, "the job was cancelled".into()),
-                Control::Signal(number) => self.forward(number),
+                JobControl::Kill(()) => self.fail(128 + SIGTERM as u8, "the job was cancelled".into()),
+                JobControl::Signal(number) => self.forward(number),
             }
         }
         self.input.feed(&ready, &mut self.agents.tasks);
@@ -304,7 +304,7 @@ impl<'a> Controller<'a> {
                     if self.launch.batch_script.is_some() {
                         self.abort(Severity::Terminate);
                     }
-                    self.agents.broadcast(Order::Finish(()));
+                    self.agents.broadcast(AgentCommand::Finish(()));
                 }
             }
         }
@@ -313,7 +313,11 @@ impl<'a> Controller<'a> {
     fn abort(&mut self, severity: Severity) {
         if self.aborted != Some(severity) && self.aborted != Some(Severity::Kill) {
             (self.aborted, self.last_progress) = (Some(severity), Instant::now());
-            self.agents.broadcast(Order::Abort(if severity == Severity::Kill { SIGKILL } else { SIGTERM }));
+            self.agents.broadcast(AgentCommand::Abort(if severity == Severity::Kill {
+                SIGKILL
+            } else {
+                SIGTERM
+            }));
         }
     }
 
@@ -348,7 +352,7 @@ impl<'a> Controller<'a> {
     }
 
     fn forward(&mut self, number: i32) {
-        self.agents.broadcast(Order::Signal(number));
+        self.agents.broadcast(AgentCommand::Signal(number));
         if matches!(number, SIGSTOP | SIGCONT) {
             // Flush now, because this process may be stopped next.
             self.agents.flush(false);
@@ -362,7 +366,7 @@ impl<'a> Controller<'a> {
         match news {
             TaskEventKind::Started(started) => self.input.started(node, &started),
             TaskEventKind::Output { stream: STDERR, data } => {
-                let credit = Credit { index: node, stream: STDERR, bytes: data.len() };
+                let credit = PendingAck { index: node, stream: STDERR, bytes: data.len() };
                 self.output.outputs.push(STDERR, data, Some(credit));
             }
             TaskEventKind::Output { stream, data } => {
@@ -485,20 +489,20 @@ impl<'a> Controller<'a> {
                 self.fail(code as u8, format!("rank {rank}: {name}: {text}"))
             }
             Report::Fence(part) => match self.fences.contribute(node, world, part, &self.worlds) {
-                Ok(Some((fence, nodes))) => self.agents.send(nodes, Order::Fence(fence)),
+                Ok(Some((fence, nodes))) => self.agents.send(nodes, AgentCommand::Fence(fence)),
                 Ok(None) => {}
                 Err(error) => self.fail(1, format!("{name}: {error}")),
             },
             Report::ModexRequest(request) => match self.worlds.agent_of(request.member()) {
-                Ok(owner) => self.agents.send([owner], Order::ModexRequest(Modex { node, ..request })),
-                Err(_) => {
-                    self.agents.send([node], Order::ModexReply(Modex { status: Modex::NOT_FOUND, ..request }))
-                }
+                Ok(owner) => self.agents.send([owner], AgentCommand::ModexRequest(Modex { node, ..request })),
+                Err(_) => self
+                    .agents
+                    .send([node], AgentCommand::ModexReply(Modex { status: Modex::NOT_FOUND, ..request })),
             },
             Report::Request(request) => self.on_request(node, request),
-            Report::ModexReply(reply) => self.agents.send([reply.node], Order::ModexReply(reply)),
+            Report::ModexReply(reply) => self.agents.send([reply.node], AgentCommand::ModexReply(reply)),
             Report::NameRequest(request) => match self.names.serve(&request.text) {
-                Ok(text) => self.agents.send([node], Order::NameReply(RankEvent { text, ..request })),
+                Ok(text) => self.agents.send([node], AgentCommand::NameReply(RankEvent { text, ..request })),
                 Err(why) => self.handle(Event::Broken(first_rank + request.rank, why)),
             },
             Report::Bound(RankEvent { rank, text, .. }) => {

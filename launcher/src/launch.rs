@@ -26,10 +26,10 @@ pub struct App {
     pub placement: Vec<(NodeId, String)>,
 }
 
-/// Who reads the launcher's standard input.
+/// The ranks that read the launcher's standard input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stdin {
-    /// This rank.
+    /// Only the given rank reads the input.
     Rank(u32),
     /// Every rank gets a copy.
     All,

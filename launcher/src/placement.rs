@@ -8,6 +8,9 @@ use base::NodeId;
 use loadlevel::PlacementDemand;
 use std::collections::{BTreeMap, BTreeSet};
 
+#[doc(hidden)]
+pub use crate::compat::placement::*;
+
 /// Why ranks cannot be placed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -29,7 +32,7 @@ pub enum Error {
 
 /// The rank count and the hosts that one program of the job asks for.
 #[derive(Clone, Debug, Default)]
-pub struct Part {
+pub struct ProgramDemand {
     /// The number of ranks. `None`: as many as there are slots left, and at least one.
     pub ranks: Option<u32>,
     /// The program's host list. If empty, its ranks continue in the first program's list.
@@ -110,7 +113,11 @@ fn check_size(ranks: u32) -> Result<u32, loadlevel::Error> {
 
 impl Policy<'_> {
     /// The nodes of each part's ranks.
-    pub fn place(&self, parts: &[Part], by_load: &mut ByLoad<'_>) -> Result<Vec<Vec<NodeId>>, Error> {
+    pub fn place(
+        &self,
+        parts: &[ProgramDemand],
+        by_load: &mut ByLoad<'_>,
+    ) -> Result<Vec<Vec<NodeId>>, Error> {
         let mut placed = vec![Vec::new(); parts.len()];
         let list_of = |index: usize| if parts[index].hosts.is_empty() { 0 } else { index };
         for list in (0..parts.len()).filter(|index| list_of(*index) == *index) {
@@ -143,7 +150,7 @@ impl Policy<'_> {
     /// None of a part's nodes is available.
     pub fn restrict(
         &self,
-        parts: &mut [Part],
+        parts: &mut [ProgramDemand],
         suitable: &[Option<BTreeSet<NodeId>>],
     ) -> Result<(), arch::Error> {
         if suitable.iter().all(Option::is_none) || parts.first().is_none_or(|first| !first.hosts.is_empty()) {
@@ -263,7 +270,7 @@ impl Policy<'_> {
         nodes.into_iter().chain(round.iter().copied().cycle()).take(ranks).collect()
     }
 
-    fn check_node(&self, id: NodeId, ranks: u32, parts: &[Part]) -> Result<(), Error> {
+    fn check_node(&self, id: NodeId, ranks: u32, parts: &[ProgramDemand]) -> Result<(), Error> {
         let Some(node) = self.view.nodes.iter().find(|node| node.id == id.0) else { return Ok(()) };
         if node.state() != NodeState::Up {
             return Err(loadlevel::Error::HostNotUp {
@@ -298,7 +305,7 @@ mod tests {
     /// Places the programs, and returns each rank's node as a digit, with a colon between programs.
     fn place(parts: &[(Option<u32>, &str)], change: fn(&mut Policy<'_>)) -> String {
         let view = view();
-        let part = |&(ranks, hosts): &(_, &str)| Part {
+        let part = |&(ranks, hosts): &(_, &str)| ProgramDemand {
             ranks,
             hosts: Resolver::new(&view, NodeId(1)).list("", hosts).unwrap_or_default(),
         };
@@ -345,11 +352,11 @@ mod tests {
             cyclic: true,
             oversubscribe: false,
         };
-        let mut parts = [Part::default(), Part { ranks: Some(2), hosts: Vec::new() }];
+        let mut parts = [ProgramDemand::default(), ProgramDemand { ranks: Some(2), hosts: Vec::new() }];
         policy.restrict(&mut parts, &[Some([NodeId(2), NodeId(3)].into()), None]).unwrap();
         let placed = policy.place(&parts, &mut |_| unreachable!()).unwrap();
         assert_eq!(placed, [vec![NodeId(2)], vec![NodeId(1), NodeId(2)]]);
-        assert!(policy.restrict(&mut [Part::default()], &[Some([NodeId(99)].into())]).is_err());
+        assert!(policy.restrict(&mut [ProgramDemand::default()], &[Some([NodeId(99)].into())]).is_err());
     }
 
     #[test]

@@ -1,13 +1,13 @@
 //! Messages between `ssirun` and its job agents.
 //!
-//! [`Order`]s and [`Report`]s use the agent's channel. [`OutputChunk`]s use its stdout, so that a flood of output
+//! [`AgentCommand`]s and [`Report`]s use the agent's channel. [`OutputChunk`]s use its stdout, so that a flood of output
 //! never delays them. A frame is a 32-bit little-endian length and a protobuf message;
 //! a fence can exceed the 4 MiB of `base`'s frames.
 
 mod requests;
 
 pub use requests::{
-    Lookup, Operation, Outcome, Pair, Publish, PublishedValue, Reply, Request, Spawn, SpawnApp, Unpublish,
+    KeyValue, Lookup, Operation, Outcome, Publish, PublishedValue, Reply, Request, Spawn, SpawnApp, Unpublish,
 };
 
 use crate::binding::Binding;
@@ -85,7 +85,7 @@ pub struct Plan {
     pub universe: u32,
     /// See [`Spawn::pairs`].
     #[prost(message, repeated, tag = "20")]
-    pub pairs: Vec<Pair>,
+    pub pairs: Vec<KeyValue>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -173,7 +173,7 @@ pub struct PlanApp {
 
 /// A command from `ssirun` to an agent, sent after the [`Plan`].
 #[derive(Clone, PartialEq, Oneof)]
-pub enum Order {
+pub enum AgentCommand {
     /// Forward this signal to the ranks.
     #[prost(int32, tag = "1")]
     Signal(i32),
@@ -202,9 +202,9 @@ pub enum Order {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct OrderFrame {
-    #[prost(oneof = "Order", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
-    pub order: Option<Order>,
+pub struct AgentCommandFrame {
+    #[prost(oneof = "AgentCommand", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    pub order: Option<AgentCommand>,
 }
 
 /// A message from an agent to `ssirun`.

@@ -15,7 +15,10 @@ mod wire;
 pub use client::Client;
 pub(crate) use client::Registration;
 pub use server::Registry;
-pub use wire::{Control, JobInfo, Listing, Query, Share};
+pub use wire::{JobControl, JobInfo, JobListing, NodeShare, Query};
+
+#[doc(hidden)]
+pub use crate::compat::registry::*;
 
 /// The service's name on the admin socket.
 pub const SERVICE: &str = "jobs";

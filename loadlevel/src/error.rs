@@ -28,15 +28,15 @@ pub enum Error {
     /// More ranks than a job may have.
     #[error("{ranks} ranks are more than the {most} that a job may have")]
     TooManyRanks {
-        /// The number requested.
+        /// The number of ranks requested.
         ranks: u32,
-        /// The maximum.
+        /// The maximum number of ranks.
         most: u32,
     },
     /// More ranks than fit on the nodes under the per-node limit.
     #[error("{ranks} ranks do not fit on {nodes} nodes with at most {per_node} ranks each (-ppn)")]
     TooManyPerNode {
-        /// The number requested.
+        /// The number of ranks requested.
         ranks: u32,
         /// Nodes that may be used.
         nodes: usize,

@@ -1,6 +1,6 @@
 //! Runs the policy after each sample: finds the processes that have opted in, reserves room on a target, and has them moved.
 
-use crate::policy::{self, Candidate, Cause};
+use crate::policy::{self, Candidate, OverloadedResource};
 use crate::{Handle, INTERVAL, ProcessStat, Sample};
 use base::{NodeId, Prng};
 use fabric::{Message, Peer, Priority, Reply, Role, Service, ServiceId};
@@ -8,7 +8,7 @@ use membership::View;
 use parking_lot::Mutex;
 use pm::daemon::Migration;
 use pm::migrate::{MoveRequest, MoveState};
-use pm::rights::Placement;
+use pm::rights::MovePolicy;
 use procfs_core::FromRead;
 use procfs_core::process::Stat;
 use prost::Message as _;
@@ -62,12 +62,12 @@ fn is_on(view: &View, node: NodeId) -> bool {
 
 /// Admits migrations on the target node. Gossip is stale, so the node counts the processes that it has agreed to take until
 /// they show in its own sample.
-struct Admission {
+struct MigrationAdmission {
     load: Handle,
     reserved: Mutex<Vec<(Candidate, Instant)>>,
 }
 
-impl Admission {
+impl MigrationAdmission {
     fn admits(&self, wanted: &Reservation) -> bool {
         let Reservation { pid, demand_millicores, memory_bytes, age_ms, .. } = *wanted;
         let process = Candidate {
@@ -92,7 +92,7 @@ impl Admission {
     }
 }
 
-impl Service for Admission {
+impl Service for MigrationAdmission {
     fn handle(self: Arc<Self>, _: Peer, request: Message) -> Reply {
         let admits = Reservation::decode(request.head).is_ok_and(|wanted| self.admits(&wanted));
         Reply::Now(Message { head: vec![u8::from(admits)].into(), ..Message::default() })
@@ -111,7 +111,7 @@ struct Leveller {
 pub fn start(load: Handle, migration: Migration) {
     load.shared
         .endpoint
-        .serve(SERVICE, Arc::new(Admission { load: load.clone(), reserved: Mutex::default() }));
+        .serve(SERVICE, Arc::new(MigrationAdmission { load: load.clone(), reserved: Mutex::default() }));
     let mut samples = load.shared.processes.subscribe();
     let mut leveller =
         Leveller { prng: Prng::new(load.shared.local.0.into()), load, migration, refused: HashMap::new() };
@@ -225,12 +225,14 @@ impl Leveller {
     }
 }
 
-fn explain(cause: Cause, source: &Sample, target: &Sample) -> String {
+fn explain(cause: OverloadedResource, source: &Sample, target: &Sample) -> String {
     let load = |node: &Sample| node.demand_millicores as f64 / 1_000.0 / f64::from(node.cpus.max(1));
     let memory = |node: &Sample| node.memory_used / (node.memory_total / 100).max(1);
     match cause {
-        Cause::Processor => format!("load {:.1} per core against {:.1}", load(source), load(target)),
-        Cause::Memory => format!("memory {}% full against {}%", memory(source), memory(target)),
+        OverloadedResource::Processor => {
+            format!("load {:.1} per core against {:.1}", load(source), load(target))
+        }
+        OverloadedResource::Memory => format!("memory {}% full against {}%", memory(source), memory(target)),
     }
 }
 
@@ -247,10 +249,10 @@ fn may_move(procfs: &Path, pid: u32, programs: &str) -> bool {
             |program: &str| program.as_bytes()[..program.len().min(NAME_BYTES)] == *name.trim_ascii_end();
         programs.split(',').filter(|program| !program.is_empty()).any(is_it)
     };
-    let has_opted_in = match Placement::in_limits(&String::from_utf8_lossy(&read(pid, "limits"))) {
-        Placement::Levelled => true,
-        Placement::Pinned => false,
-        Placement::Manual => {
+    let has_opted_in = match MovePolicy::in_limits(&String::from_utf8_lossy(&read(pid, "limits"))) {
+        MovePolicy::Levelled => true,
+        MovePolicy::Pinned => false,
+        MovePolicy::Manual => {
             !programs.is_empty()
                 && std::iter::successors(Some(pid), parent).take(ANCESTORS_MAX).any(is_listed)
         }

@@ -3,8 +3,8 @@
 //! Each node samples its own load and gossips it to the others. The table of all samples drives [`Handle::fastnode`],
 //! [`placement`] and [`Handle::level`].
 //!
-//! Invariant: load compares the processes of a *node view* with the cores and memory that the node *offers*; other processes on
-//! the machine are ignored. A decision is a pure function of the table and the membership view.
+//! Invariant: load compares the processes of a *node view* (the node's namespaces) with the cores and memory that the node *offers*; other
+//! processes on the machine are ignored. A decision is a pure function of the table and the membership view.
 //!
 //! ```text
 //!  view's procfs --stats--> Sampler --Sample--> LoadTable <--SampleBatch-- other nodes

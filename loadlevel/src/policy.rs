@@ -36,7 +36,7 @@ pub struct Candidate {
 
 /// The overloaded resource that a move relieves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum OverloadedResource {
     Memory,
     Processor,
 }
@@ -47,7 +47,7 @@ pub struct Decision {
     /// An index into the candidates.
     pub candidate: usize,
     pub target: NodeId,
-    pub cause: Cause,
+    pub cause: OverloadedResource,
 }
 
 fn memory_share(node: &Sample) -> f64 {
@@ -85,7 +85,7 @@ pub fn move_time(process: &Candidate) -> Duration {
 }
 
 /// By how much a move lowers the sum of prices, if it is worth making. The target repeats this check with its exact load.
-pub fn gain(source: &Sample, target: &Sample, process: &Candidate) -> Option<(f64, Cause)> {
+pub fn gain(source: &Sample, target: &Sample, process: &Candidate) -> Option<(f64, OverloadedResource)> {
     let after = with(target, process);
     if process.age < AGE_MIN || memory_share(&after) > MEMORY_FULL {
         return None;
@@ -95,7 +95,7 @@ pub fn gain(source: &Sample, target: &Sample, process: &Candidate) -> Option<(f6
         [0, 1].map(|part| prices[0][part] - prices[1][part] + prices[2][part] - prices[3][part]);
     let gain = processor + memory;
     let pays_off = process.age.as_secs_f64() * gain > move_time(process).as_secs_f64();
-    let cause = if memory > GAIN_MIN { Cause::Memory } else { Cause::Processor };
+    let cause = if memory > GAIN_MIN { OverloadedResource::Memory } else { OverloadedResource::Processor };
     (gain >= GAIN_MIN && pays_off).then_some((gain, cause))
 }
 
@@ -106,7 +106,7 @@ pub fn decide(
     candidates: &[Candidate],
     prng: &mut Prng,
 ) -> Option<Decision> {
-    let gains = |process: &Candidate| -> Vec<(NodeId, f64, Cause)> {
+    let gains = |process: &Candidate| -> Vec<(NodeId, f64, OverloadedResource)> {
         let is_allowed =
             |node: &&Sample| process.allocation.as_ref().is_none_or(|nodes| nodes.contains(&node.node_id()));
         let rate =
@@ -115,7 +115,7 @@ pub fn decide(
     };
     let best = |(index, process): (usize, &Candidate)| {
         let (_, gain, cause) = gains(process).into_iter().max_by(|one, other| one.1.total_cmp(&other.1))?;
-        Some((cause == Cause::Memory, gain / move_time(process).as_secs_f64(), gain, index))
+        Some((cause == OverloadedResource::Memory, gain / move_time(process).as_secs_f64(), gain, index))
     };
     let rated = candidates.iter().enumerate().filter_map(best);
     let (_, _, best_gain, candidate) =
@@ -155,7 +155,11 @@ pub(crate) mod tests {
         }
     }
 
-    fn decision(source: Sample, others: &[Sample], candidates: &[Candidate]) -> Option<(usize, u32, Cause)> {
+    fn decision(
+        source: Sample,
+        others: &[Sample],
+        candidates: &[Candidate],
+    ) -> Option<(usize, u32, OverloadedResource)> {
         decide(&source, others, candidates, &mut Prng::new(1))
             .map(|found| (found.candidate, found.target.0, found.cause))
     }
@@ -165,7 +169,7 @@ pub(crate) mod tests {
         let busy = [process(1, 0, 5)];
         assert_eq!(
             decision(node(1, 1, 2, 0), &[node(2, 1, 1, 0), node(3, 1, 0, 0)], &busy),
-            Some((0, 3, Cause::Processor))
+            Some((0, 3, OverloadedResource::Processor))
         );
         assert_eq!(decision(node(1, 1, 2, 0), &[node(2, 1, 1, 0)], &busy), None);
         assert_eq!(decision(node(1, 4, 4, 0), &[node(2, 4, 0, 0)], &busy), None);
@@ -175,14 +179,17 @@ pub(crate) mod tests {
     #[test]
     fn a_large_process_must_be_old_enough_to_repay_its_move() {
         let decide = |age_s| decision(node(1, 1, 2, 20), &[node(2, 1, 0, 0)], &[process(1, 20 * GIB, age_s)]);
-        assert_eq!((decide(10), decide(100)), (None, Some((0, 2, Cause::Processor))));
+        assert_eq!((decide(10), decide(100)), (None, Some((0, 2, OverloadedResource::Processor))));
     }
 
     #[test]
     fn memory_pressure_comes_first() {
         let candidates = [process(1, 0, 60), process(0, 10 * GIB, 60)];
         let others = [node(2, 1, 0, 85), node(3, 1, 6, 10)];
-        assert_eq!(decision(node(1, 1, 4, 97), &others, &candidates), Some((1, 3, Cause::Memory)));
+        assert_eq!(
+            decision(node(1, 1, 4, 97), &others, &candidates),
+            Some((1, 3, OverloadedResource::Memory))
+        );
     }
 
     #[test]
@@ -190,7 +197,7 @@ pub(crate) mod tests {
         let confined = [Candidate { allocation: Some(vec![NodeId(1), NodeId(3)]), ..process(1, 0, 5) }];
         assert_eq!(
             decision(node(1, 1, 6, 0), &[node(2, 1, 0, 0), node(3, 1, 3, 0)], &confined),
-            Some((0, 3, Cause::Processor))
+            Some((0, 3, OverloadedResource::Processor))
         );
     }
 }

@@ -32,7 +32,7 @@ const GOSSIP_TIMEOUT: Duration = Duration::from_millis(400);
 pub struct Config {
     /// This node.
     pub node: NodeId,
-    /// Cores.
+    /// The number of cores that the node offers.
     pub cpus: u32,
     /// Bytes of memory.
     pub memory_bytes: u64,
@@ -53,7 +53,7 @@ impl LoadLevel {
         views: watch::Receiver<Arc<View>>,
     ) -> Handle {
         let (procfs, processes) = (Arc::new(procfs), watch::Sender::default());
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LoadLevelState {
             start: Instant::now(),
             table: Mutex::default(),
             views,
@@ -70,7 +70,7 @@ impl LoadLevel {
 }
 
 /// The state that the sampler task, the gossip handler and the handles share.
-pub(crate) struct Shared {
+pub(crate) struct LoadLevelState {
     start: Instant,
     table: Mutex<LoadTable>,
     views: watch::Receiver<Arc<View>>,
@@ -81,7 +81,7 @@ pub(crate) struct Shared {
     pub(crate) processes: watch::Sender<(crate::Sample, Vec<(crate::ProcessStat, u64)>)>,
 }
 
-impl Shared {
+impl LoadLevelState {
     fn now(&self) -> Time {
         Time(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
@@ -94,7 +94,7 @@ impl Shared {
 /// A daemon's handle to load levelling. Clones share their state.
 #[derive(Clone)]
 pub struct Handle {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<LoadLevelState>,
 }
 
 impl Handle {
@@ -121,7 +121,7 @@ impl Handle {
     }
 }
 
-struct GossipHandler(Weak<Shared>);
+struct GossipHandler(Weak<LoadLevelState>);
 
 impl Service for GossipHandler {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
@@ -134,7 +134,7 @@ impl Service for GossipHandler {
     }
 }
 
-fn merge_samples(shared: &Shared, batch: &SampleBatch) {
+fn merge_samples(shared: &LoadLevelState, batch: &SampleBatch) {
     let (now, view) = (shared.now(), shared.view());
     let mut table = shared.table.lock();
     for AgedSample { sample, age_ms } in batch.samples.iter().take(SAMPLES_MAX) {
@@ -153,7 +153,7 @@ async fn run(
     endpoint: Endpoint,
     procfs: Arc<OwnedFd>,
     mut views: watch::Receiver<Arc<View>>,
-    shared: Weak<Shared>,
+    shared: Weak<LoadLevelState>,
 ) {
     let Config { node, cpus, memory_bytes, speed } = config;
     let ticks_per_second = rustix::param::clock_ticks_per_second();

@@ -1,7 +1,7 @@
 //! Computes a load sample from per-process statistics, without I/O.
 //!
 //! A process's CPU time is in its own stat line while it lives, and in its parent's (`cutime`) once it is reaped. So between two
-//! samples the node view has used
+//! samples the node view (the node's namespaces) has used
 //!
 //! ```text
 //!   growth of own times  +  max(0, growth of children's times - total time of processes that are gone)
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 /// One process's statistics from /proc/PID/stat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessStat {
-    /// Process id inside the view.
+    /// The pid in the node's pid namespace.
     pub pid: u32,
     /// Start time in clock ticks since boot, which guards against pid reuse.
     pub start: u64,

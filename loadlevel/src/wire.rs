@@ -2,22 +2,22 @@
 
 use base::NodeId;
 
-/// The load of one node view at one moment.
+/// The load of one node view (the node's namespaces) at one moment.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Sample {
-    /// The node.
+    /// The sampled node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
     /// Cores that the node offers to the cluster.
     #[prost(uint32, tag = "2")]
     pub cpus: u32,
-    /// Cores in use by its view's processes, in thousandths of `cpus`. More than 1,000 if they use more than is given.
+    /// Cores in use by its cluster processes, in thousandths of `cpus`. More than 1,000 if they use more than is given.
     #[prost(uint32, tag = "3")]
     pub busy_permille: u32,
-    /// Runnable processes in the node view.
+    /// The number of the node's cluster processes that are runnable.
     #[prost(uint32, tag = "4")]
     pub runnable: u32,
-    /// Bytes of memory that the view's processes hold (shared pages count for each).
+    /// Bytes of memory that the node's cluster processes hold (shared pages count for each).
     #[prost(uint64, tag = "5")]
     pub memory_used: u64,
     /// Bytes of memory that the node offers to the cluster.

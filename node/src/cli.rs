@@ -113,7 +113,7 @@ table::commands! {
     Mount(commands::fs::mount::Mount) => run(dir),
     /// The helper that mount(8) runs for the type ssi.
     #[command(name = commands::fs::mount::HELPER, hide = true)]
-    MountHelper(commands::fs::mount::Helper) => run(dir),
+    MountHelper(commands::fs::mount::MountHelperArgs) => run(dir),
     /// The fabric: links, rates, refused connections.
     #[command(subcommand)]
     Fabric(commands::fabric::Fabric) => run(dir) only_prints,

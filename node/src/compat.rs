@@ -175,3 +175,7 @@ pub mod sys {
     pub use crate::sys::exec as become_command;
     pub use crate::sys::init_process as begin;
 }
+
+pub mod mount {
+    pub use crate::cli::commands::fs::mount::MountHelperArgs as Helper;
+}

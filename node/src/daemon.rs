@@ -58,7 +58,7 @@ where
 fn raise_limit() {
     for resource in [Resource::Nofile, Resource::Memlock] {
         let most = getrlimit(resource).maximum;
-        // This needs no privilege.
+        // Raising a soft limit needs no privilege.
         let _ = setrlimit(resource, Rlimit { current: most, maximum: most });
     }
 }

@@ -45,7 +45,7 @@ pub struct LocalConfig {
     pub ost_bytes: u64,
     /// Whether the nodes share memory.
     pub shm: bool,
-    /// How TCP connections between them are protected.
+    /// How TCP connections between the nodes are protected.
     pub security: Security,
     /// The timeouts that differ from a local cluster's defaults.
     #[serde(default)]

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// The metrics text and the status page, rendered from one sample.
-struct Documents {
+struct RenderedPages {
     metrics: String,
     page: String,
 }
@@ -28,7 +28,7 @@ pub fn serve(sockets: SocketPaths, listener: TcpListener, interval: Duration) ->
     let mut refresh = move || {
         let sample = Sample::take(&sockets);
         history.add(&sample);
-        Arc::new(Documents {
+        Arc::new(RenderedPages {
             metrics: metrics::render(&sample),
             page: page::render(&sample, &history, interval),
         })

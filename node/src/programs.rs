@@ -1,4 +1,4 @@
-//! The programs that a node view links to `ssi` and `ssi-quick`.
+//! The programs that a node view (the node's namespaces) links to `ssi` and `ssi-quick`.
 
 use pm::init::view::QUICK;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ pub const COMMANDS: [&str; 21] = [
     "clusternode_setinfo",
 ];
 
-/// The tracing tools that the view wraps.
+/// The tracing tools that get a cluster-aware wrapper.
 pub const TRACERS: [&str; 4] = ["strace", "ltrace", "gcore", "gdb"];
 /// The wrapper of the distribution's `dlm_tool`.
 pub const DLM_TOOL: &str = "dlm_tool";

@@ -1,8 +1,8 @@
 //! The supervisor (`ssi node start`, process name `ssi-keeper`): starts ssi-init and the two daemons, and restarts a daemon that
 //! dies.
 //!
-//! It exists because pid 1 of a pid namespace cannot start a process outside it, and the daemons must run outside the node view.
-//! The supervisor holds no state: if it is killed the node keeps running, without restarts.
+//! It exists because pid 1 of a pid namespace cannot start a process outside it, and the daemons must run outside the node view (the node's
+//! namespaces). The supervisor holds no state: if it is killed the node keeps running, without restarts.
 //!
 //! It also feeds the watchdog device, if there is one, because it outlives daemons and incarnations and can end an incarnation on
 //! its own. In that case it must *not* be killed: nothing could end the incarnation when the lease expires, so the machine is

@@ -54,7 +54,7 @@ pub fn exec(command: &mut Command) -> io::Error {
     command.exec()
 }
 
-/// Which side of [`fork`] we are on.
+/// The result of [`fork`]: parent or child.
 pub enum Fork {
     /// The new process.
     Child,
@@ -216,11 +216,11 @@ pub fn set_watchdog_timeout(device: impl AsFd, seconds: i32) -> io::Result<i32> 
 /// Whether a watchdog keeps running when it is closed without the magic letter (WDIOC_GETSUPPORT, WDIOF_MAGICCLOSE).
 pub fn watchdog_has_magic_close(device: impl AsFd) -> bool {
     /// `struct watchdog_info`: options, firmware version, and a name of 32 bytes.
-    type Info = [u32; 10];
-    const SUPPORT: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<Info>(b'W', 0);
+    type WatchdogInfo = [u32; 10];
+    const SUPPORT: rustix::ioctl::Opcode = rustix::ioctl::opcode::read::<WatchdogInfo>(b'W', 0);
     const MAGIC_CLOSE: u32 = 0x100;
-    // SAFETY: the request writes one `watchdog_info`, which has the size and alignment of `Info`.
-    let info = unsafe { rustix::ioctl::ioctl(device, rustix::ioctl::Getter::<SUPPORT, Info>::new()) };
+    // SAFETY: the request writes one `watchdog_info`, which has the size and alignment of `WatchdogInfo`.
+    let info = unsafe { rustix::ioctl::ioctl(device, rustix::ioctl::Getter::<SUPPORT, WatchdogInfo>::new()) };
     info.is_ok_and(|[options, ..]| options & MAGIC_CLOSE != 0)
 }
 

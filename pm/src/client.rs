@@ -49,7 +49,7 @@ pub use inherit::{environment, stdio_here};
 pub use input::InputSource;
 pub use lines::{LINE_BYTES_MAX, LineMux};
 pub use outcome::{TaskOutcome, signal_text};
-pub use output_queue::{Credit, OutputQueue};
+pub use output_queue::{OutputQueue, PendingAck};
 pub use outputs::Outputs;
 pub use rexec::RexecTask;
 pub use run_all::{RunAllOptions, run_on_all};

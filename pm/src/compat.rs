@@ -20,6 +20,7 @@ pub mod client {
     pub use crate::client::InputSource as Input;
     pub use crate::client::OutputQueue as Outlet;
     pub use crate::client::PausedProcess as Still;
+    pub use crate::client::PendingAck as Credit;
     pub use crate::client::PollEntry as Watch;
     pub use crate::client::RexecTask as Begun;
     pub use crate::client::RunAllOptions as Everywhere;
@@ -29,6 +30,7 @@ pub mod client {
 }
 
 pub mod control {
+    pub use crate::daemon::ProcessControl as Core;
     pub use crate::daemon::core::event;
     pub use crate::daemon::core::location_directory;
     pub use crate::daemon::core::location_directory as origin;
@@ -251,4 +253,8 @@ pub mod init {
 
 pub mod migrate_service {
     pub use crate::daemon::{Migration, MigrationConfig};
+}
+
+pub mod rights {
+    pub use crate::rights::MovePolicy as Placement;
 }

@@ -1,6 +1,6 @@
 //! Process control in `ssid`: tracks each client's tasks and their nodes, and relays all traffic between them.
 //!
-//! `Core` is a pure state machine: `Core::handle` takes an `Event` and returns `Effect`s. The runtime (`Pm`) executes them on the
+//! `ProcessControl` is a pure state machine: `ProcessControl::handle` takes an `Event` and returns `Effect`s. The runtime (`Pm`) executes them on the
 //! clients' sockets, the link to `ssi-init` and the fabric. docs/design/processes.md describes the design.
 //!
 //! ```text
@@ -81,7 +81,7 @@ const FENCE: u64 = u64::MAX;
 
 /// The process-control state machine of one node.
 #[derive(Debug)]
-pub struct Core {
+pub struct ProcessControl {
     config: CoreConfig,
     now: Time,
     routes: Routes,
@@ -105,10 +105,10 @@ pub struct Core {
     effects: Vec<Effect>,
 }
 
-impl Core {
+impl ProcessControl {
     /// Creates the core and returns its initial effects.
-    pub fn start(config: CoreConfig, now: Time) -> (Core, Vec<Effect>) {
-        let core = Core {
+    pub fn start(config: CoreConfig, now: Time) -> (ProcessControl, Vec<Effect>) {
+        let core = ProcessControl {
             config,
             now,
             routes: Routes::new(config.node, config.regions),
@@ -149,12 +149,12 @@ impl Core {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// The routing table for signals and calls; changes whenever [`Core::routes_version`] does.
+    /// The routing table for signals and calls; changes whenever [`ProcessControl::routes_version`] does.
     pub fn routes(&self) -> &Routes {
         &self.routes
     }
 
-    /// Grows with every change of [`Core::routes`].
+    /// Grows with every change of [`ProcessControl::routes`].
     pub fn routes_version(&self) -> u64 {
         self.routes_version
     }

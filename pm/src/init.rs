@@ -1,7 +1,7 @@
-//! `ssi-init`: pid 1 of the node view.
+//! `ssi-init`: pid 1 of the node view (the node's namespaces).
 //!
 //! It spawns and reaps processes, sends the node's heartbeats, and holds what must outlive a daemon: the seccomp listener, the
-//! FUSE descriptors, the table of pending calls, every task's streams and terminals, and the shadows.
+//! FUSE descriptors, the table of pending calls, every task's streams and terminals, and the shadows (home-node stand-ins).
 //!
 //! Invariants: it has one thread, and waits only in its event loop. It never accesses a path below the view's /proc or /ssi. It
 //! retains output until the client acknowledges it, and reports an exit to each new daemon until told to forget it.
@@ -125,7 +125,7 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     let _ = rustix::param::page_size();
     let signals = crate::sys::signal::listen().map_err(starting("listen for signals"))?;
     let socket = bind(&config).map_err(starting(&format!("bind {}", config.init_socket.display())))?;
-    // The view may hide the state directory.
+    // The node's mount namespace may hide the state directory.
     let tree = crate::cgroup::CgroupTree::of(&config.state_dir);
     let NodeView { procfs, proc_fuse, fs_fuse } = view::enter(&ViewConfig {
         scaffold: config.state_dir.join("view"),

@@ -76,11 +76,11 @@ impl Error {
 }
 
 /// Names the operation that a system error belongs to.
-pub(crate) trait Context<T> {
+pub(crate) trait ErrorContext<T> {
     fn context(self, what: impl Into<String>) -> Result<T, Error>;
 }
 
-impl<T, E: Into<std::io::Error>> Context<T> for Result<T, E> {
+impl<T, E: Into<std::io::Error>> ErrorContext<T> for Result<T, E> {
     fn context(self, what: impl Into<String>) -> Result<T, Error> {
         self.map_err(|source| Error::System { what: what.into(), source: source.into() })
     }

@@ -63,7 +63,7 @@ use std::time::Duration;
 pub const REQUEST_DEADLINE: Duration = Duration::from_secs(2);
 /// Bytes of the longest file of a foreign process that is carried over; longer ones are EFBIG.
 pub const FILE_BYTES_MAX: usize = 2 << 20;
-/// Where the view has its real procfs.
+/// The mount point of the node's real procfs.
 pub const LOCAL_PROC: &str = "/run/ssi/localproc";
 
 /// The source and target of the /proc/sys bind mount.

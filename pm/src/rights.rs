@@ -14,6 +14,9 @@
 
 use crate::sys::limits;
 
+#[doc(hidden)]
+pub use crate::compat::rights::*;
+
 /// The resource that keeps the rights.
 const RESOURCE: u32 = libc::RLIMIT_LOCKS;
 
@@ -22,9 +25,9 @@ const RESOURCE: u32 = libc::RLIMIT_LOCKS;
 pub enum Right {
     /// To see remote processes and address them by pid.
     Cluster = 1,
-    /// To start processes on other nodes.
+    /// The right to start processes on other nodes.
     Rfork = 2,
-    /// To be moved to another node.
+    /// The right to be moved to another node.
     Migrate = 3,
 }
 
@@ -84,7 +87,7 @@ impl Rights {
 
 /// Whether load levelling may move a process. The soft limit of the same resource keeps it, so children inherit it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Placement {
+pub enum MovePolicy {
     /// The process moves only on request.
     Manual,
     /// Load levelling may move the process.
@@ -93,31 +96,31 @@ pub enum Placement {
     Pinned,
 }
 
-impl Placement {
+impl MovePolicy {
     const LEVELLED: u64 = 0x5353_0001;
     const PINNED: u64 = 0x5353_0002;
 
     /// Decodes the placement from the soft limit of `RLIMIT_LOCKS`.
-    pub fn from_limit(soft: u64) -> Placement {
+    pub fn from_limit(soft: u64) -> MovePolicy {
         match soft {
-            Placement::LEVELLED => Placement::Levelled,
-            Placement::PINNED => Placement::Pinned,
-            _ => Placement::Manual,
+            MovePolicy::LEVELLED => MovePolicy::Levelled,
+            MovePolicy::PINNED => MovePolicy::Pinned,
+            _ => MovePolicy::Manual,
         }
     }
 
     /// From the text of `/proc/PID/limits`; a process without the right to migrate counts as pinned.
-    pub fn in_limits(text: &str) -> Placement {
+    pub fn in_limits(text: &str) -> MovePolicy {
         match limits::in_text(text).iter().find(|limit| limit.resource == RESOURCE) {
-            Some(limit) if Rights(limit.hard).include(Right::Migrate) => Placement::from_limit(limit.soft),
-            _ => Placement::Pinned,
+            Some(limit) if Rights(limit.hard).include(Right::Migrate) => MovePolicy::from_limit(limit.soft),
+            _ => MovePolicy::Pinned,
         }
     }
 
     /// Opts a process into load levelling by changing `limit`, if that is its `RLIMIT_LOCKS`.
     pub(crate) fn opt_in(limit: &mut crate::wire::Limit) {
-        if limit.resource == RESOURCE && limit.hard >= Placement::LEVELLED {
-            limit.soft = Placement::LEVELLED;
+        if limit.resource == RESOURCE && limit.hard >= MovePolicy::LEVELLED {
+            limit.soft = MovePolicy::LEVELLED;
         }
     }
 
@@ -128,9 +131,9 @@ impl Placement {
     pub fn set(self, pid: u32) -> std::io::Result<()> {
         let hard = crate::sys::inject::swap_limit(pid, RESOURCE, None)?[1];
         let soft = match self {
-            Placement::Manual => hard,
-            Placement::Levelled => Placement::LEVELLED,
-            Placement::Pinned => Placement::PINNED,
+            MovePolicy::Manual => hard,
+            MovePolicy::Levelled => MovePolicy::LEVELLED,
+            MovePolicy::Pinned => MovePolicy::PINNED,
         };
         crate::sys::inject::swap_limit(pid, RESOURCE, Some([soft, hard])).map(drop)
     }

@@ -94,7 +94,7 @@ pub struct StatusChange {
     /// second stop from the first.
     #[prost(uint64, tag = "11")]
     pub sequence: u64,
-    /// Set at the end if the task returns home to replace its shadow: the input that it has not read.
+    /// Set at the end if the task returns home to replace its shadow (stand-in process): the input that it has not read.
     #[prost(bytes = "bytes", optional, tag = "120")]
     pub returned: Option<bytes::Bytes>,
 }
@@ -226,7 +226,7 @@ pub struct TaskFailure {
     /// What failed, for the user: `exec /ssi/a.out`, `chdir /nowhere`, `node3 is DOWN`.
     #[prost(string, tag = "2")]
     pub what: String,
-    /// The node it failed on.
+    /// The node on which the task failed.
     #[prost(uint32, tag = "3")]
     pub node: u32,
 }

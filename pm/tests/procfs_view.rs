@@ -1,4 +1,4 @@
-//! The view's /proc under the ordinary tools: a real mount in namespaces of its own, other nodes that are made up.
+//! The cluster-wide /proc under the ordinary tools: a real mount in namespaces of its own, other nodes that are made up.
 //!
 //! ```text
 //!   test ── unshare ──> inside (pid 1): mounts ── spawns ──> server: ProcFs, outside the view as ssid is
@@ -31,7 +31,7 @@ const SILENT: &str = "/run/silent";
 const CWD: &str = "/run/cwd";
 const AGREED: &str = "/run/agreed";
 
-/// Another node: one process, and the task whose shadow is here.
+/// Another node: one process, and the task whose shadow (home-node stand-in) is here.
 struct OtherNode {
     rows: Arc<Vec<ProcessRow>>,
     shadow: u32,

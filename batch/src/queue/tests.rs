@@ -23,7 +23,7 @@ fn cores(cores: u32) -> Job {
     Job { chunks: vec![Chunk { count: 1, cores, ranks: 1, node: None }], ..Job::default() }
 }
 
-fn after(condition: Condition, job: u64) -> Job {
+fn after(condition: DependencyCondition, job: u64) -> Job {
     Job { dependencies: vec![Dependency { condition: condition.into(), job, index: None }], ..cores(1) }
 }
 
@@ -73,7 +73,7 @@ fn each_condition_is_settled_by_each_outcome() {
     ] {
         let mut queue = upgraded();
         let first = submit(&mut queue, cores(1));
-        let early = Condition::ALL.map(|condition| submit(&mut queue, after(condition, first)));
+        let early = DependencyCondition::ALL.map(|condition| submit(&mut queue, after(condition, first)));
         assert!(early.iter().all(|job| run(&mut queue, *job, start()).error.contains("held")));
         match code {
             Some(code) => complete(&mut queue, first, code),
@@ -84,7 +84,7 @@ fn each_condition_is_settled_by_each_outcome() {
             complete(&mut queue, job, 0);
         }
         assert_eq!(queue.job(first), None);
-        let late = Condition::ALL.map(|condition| submit(&mut queue, after(condition, first)));
+        let late = DependencyCondition::ALL.map(|condition| submit(&mut queue, after(condition, first)));
         for jobs in [early, late] {
             assert_eq!(jobs.map(|job| run(&mut queue, job, start()).error.is_empty()), wanted, "{code:?}");
         }
@@ -95,14 +95,19 @@ fn each_condition_is_settled_by_each_outcome() {
 fn a_failure_cancels_a_long_chain_and_unknown_jobs_are_refused() {
     let mut queue = upgraded();
     let first = submit(&mut queue, Job { array: Array::parse("1-2"), ..cores(1) });
-    let last = (0..5_000).fold(first, |job, _| submit(&mut queue, after(Condition::Succeeded, job)));
+    let last =
+        (0..5_000).fold(first, |job, _| submit(&mut queue, after(DependencyCondition::Succeeded, job)));
     complete(&mut queue, first + 1, 3);
     assert_eq!(queue.job(last).unwrap().state(), State::Queued);
     complete(&mut queue, first + 2, 0);
     assert_eq!((queue.job(last).unwrap().state(), queue.next_queued(0)), (State::Cancelled, None));
-    assert!(run(&mut queue, 0, submission(after(Condition::Ended, last + 1))).error.contains("no such job"));
+    assert!(
+        run(&mut queue, 0, submission(after(DependencyCondition::Ended, last + 1)))
+            .error
+            .contains("no such job")
+    );
     let of_another_user =
-        Request { uid: Some(5), ..Request::new(0, submission(after(Condition::Ended, last))) };
+        Request { uid: Some(5), ..Request::new(0, submission(after(DependencyCondition::Ended, last))) };
     assert!(apply(&mut queue, &of_another_user).error.contains("no such job"));
 }
 
@@ -115,16 +120,16 @@ fn jobs_that_may_not_or_cannot_run_are_passed_over_with_a_reason() {
         run(&mut queue, 0, Operation::Configure(Setting { uid: Some(uid), limits, ..Setting::default() }));
     }
     let jobs = [
-        (Job { user_hold: true, ..cores(1) }, Some(Reason::UserHold)),
-        (after(Condition::Started, 1), Some(Reason::Dependency)),
-        (Job { begin: Some(9), ..cores(1) }, Some(Reason::BeginTime)),
-        (cores(5), Some(Reason::Nodes)),
+        (Job { user_hold: true, ..cores(1) }, Some(WaitReason::UserHold)),
+        (after(DependencyCondition::Started, 1), Some(WaitReason::Dependency)),
+        (Job { begin: Some(9), ..cores(1) }, Some(WaitReason::BeginTime)),
+        (cores(5), Some(WaitReason::Nodes)),
         (Job { uid: 1, ..cores(1) }, None),
-        (Job { uid: 1, ..cores(1) }, Some(Reason::JobLimit)),
-        (Job { uid: 2, ..cores(2) }, Some(Reason::CoreLimit)),
-        (Job { array: Array::parse("1-9%2"), ..cores(1) }, Some(Reason::ArrayLimit)),
-        (Job { exclusive: true, ..cores(1) }, Some(Reason::Resources)),
-        (cores(1), Some(Reason::Order)),
+        (Job { uid: 1, ..cores(1) }, Some(WaitReason::JobLimit)),
+        (Job { uid: 2, ..cores(2) }, Some(WaitReason::CoreLimit)),
+        (Job { array: Array::parse("1-9%2"), ..cores(1) }, Some(WaitReason::ArrayLimit)),
+        (Job { exclusive: true, ..cores(1) }, Some(WaitReason::Resources)),
+        (cores(1), Some(WaitReason::Order)),
     ];
     let wanted = jobs.map(|(job, reason)| (submit(&mut queue, job), reason.map(i32::from)));
     assert_eq!(schedule(&mut queue), [5, 9, 10]);
@@ -140,8 +145,8 @@ proptest! {
         for (kind, job) in steps {
             let operation = [
                 start(),
-                submission(after(Condition::Succeeded, job)),
-                submission(Job { array: Array::parse("1-2"), ..after(Condition::Succeeded, job) }),
+                submission(after(DependencyCondition::Succeeded, job)),
+                submission(Job { array: Array::parse("1-2"), ..after(DependencyCondition::Succeeded, job) }),
                 submission(Job { array: Array::parse("1-3%2"), ..cores(1) }),
                 submission(cores(1)),
                 Operation::Cancel(String::new()),

@@ -5,7 +5,7 @@
 use super::resources::count;
 use super::{Problem, Script, expected};
 use crate::array::Array;
-use crate::job::{Condition, DEPENDENCIES_MAX, Dependency, Id, NAME_BYTES_MAX};
+use crate::job::{DEPENDENCIES_MAX, Dependency, DependencyCondition, Id, NAME_BYTES_MAX};
 
 /// Options that take no value.
 const FLAGS: &str = "VhIXzfnx";
@@ -53,7 +53,7 @@ fn dependencies(text: &str) -> Result<Vec<Dependency>, Problem> {
     let (kind, ids) =
         text.split_once(':').ok_or_else(|| expected(text, "a dependency such as afterok:12"))?;
     let name = if kind == "afterstartarray" { "after" } else { kind.strip_suffix("array").unwrap_or(kind) };
-    let condition = Condition::ALL.into_iter().find(|condition| condition.name() == name);
+    let condition = DependencyCondition::ALL.into_iter().find(|condition| condition.name() == name);
     let condition = condition.ok_or_else(|| expected(kind, "after, afterok, afternotok or afterany"))?;
     let dependency = |id: &str| {
         let id: Id = id.parse().map_err(|_| expected(id, "a job id such as 12.ssi"))?;

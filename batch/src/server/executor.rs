@@ -5,12 +5,12 @@ use super::Config;
 use super::router::Router;
 use super::spool::{self, HostFiles, SpoolDirectory};
 use super::sweeper::Sweeper;
-use crate::job::{Job, Number, State};
+use crate::job::{Job, JobNumber, State};
 use crate::mark::MarkStorage;
-use crate::wire::{JobAssignment, JobExit, Marks, Operation, Request};
+use crate::wire::{JobAssignment, JobExit, JobMarks, Operation, Request};
 use base::NodeId;
 use futures_util::future::join_all;
-use launcher::registry::{Control, JobInfo, Query};
+use launcher::registry::{JobControl, JobInfo, Query};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -34,7 +34,7 @@ pub struct Executor {
     sweeper: Arc<Sweeper>,
     wake: Notify,
     /// The jobs with a step in progress, and whether a round has skipped the job since that step began.
-    busy: Mutex<BTreeMap<Number, bool>>,
+    busy: Mutex<BTreeMap<JobNumber, bool>>,
 }
 
 impl Executor {
@@ -97,7 +97,7 @@ impl Executor {
     }
 
     /// Runs `work` beside the steps of other jobs, unless this job has one under way.
-    fn step(self: &Arc<Self>, number: Number, work: impl Future<Output = ()> + Send + 'static) {
+    fn step(self: &Arc<Self>, number: JobNumber, work: impl Future<Output = ()> + Send + 'static) {
         if *self.busy.lock().entry(number).and_modify(|was_skipped| *was_skipped = true).or_insert(false) {
             return;
         }
@@ -150,14 +150,14 @@ impl Executor {
             }
             State::Cancelling => {
                 entry.set_reason(job);
-                self.control(job, id, Some(Control::Kill(()))).await;
+                self.control(job, id, Some(JobControl::Kill(()))).await;
             }
             State::Suspended => {
                 entry.set_suspended(true);
                 self.suspend(job).await;
             }
             _ if entry.is_suspended() => {
-                let launches = self.control(job, id, Some(Control::Signal(libc::SIGCONT))).await;
+                let launches = self.control(job, id, Some(JobControl::Signal(libc::SIGCONT))).await;
                 entry.set_suspended(launches.is_empty() || launches.iter().any(|launch| launch.stopped));
             }
             _ if job.truncates => {
@@ -260,11 +260,11 @@ impl Executor {
     /// cover all other nodes.
     async fn kill_leftovers(&self, job: &Job, mark: Option<u64>) {
         let Some(mark) = mark else {
-            self.control(job, job.full_id(), Some(Control::Kill(()))).await;
+            self.control(job, job.full_id(), Some(JobControl::Kill(()))).await;
             return;
         };
         self.sweeper.kill(vec![mark]).await;
-        let request = Request::new(job.number, Operation::Kill(Marks { marks: vec![mark] }));
+        let request = Request::new(job.number, Operation::Kill(JobMarks { marks: vec![mark] }));
         join_all(job.slots[1..].iter().map(|slot| self.router.to_node(NodeId(slot.node), &request))).await;
     }
 
@@ -274,11 +274,11 @@ impl Executor {
         running.retain(|launch| !launch.stopped);
         let has_inner = running.iter().any(|launch| !launch.is_batch_script);
         for launch in running.iter().filter(|launch| launch.is_batch_script != has_inner) {
-            self.control(job, launch.id, Some(Control::Signal(libc::SIGSTOP))).await;
+            self.control(job, launch.id, Some(JobControl::Signal(libc::SIGSTOP))).await;
         }
     }
 
-    async fn control(&self, job: &Job, id: impl ToString, control: Option<Control>) -> Vec<JobInfo> {
+    async fn control(&self, job: &Job, id: impl ToString, control: Option<JobControl>) -> Vec<JobInfo> {
         self.config.registry.query(Query { uid: Some(job.uid), id: Some(id.to_string()), control }).await.jobs
     }
 }

@@ -5,7 +5,7 @@
 
 use super::router::stamp;
 use crate::queue::Queue;
-use crate::wire::{JobExit, Marks, NotUpgraded, Operation, Reply, Request, VERSION};
+use crate::wire::{JobExit, JobMarks, NotUpgraded, Operation, Reply, Request, VERSION};
 use crate::{listing, mark};
 use fabric::ServiceId;
 use futures_util::future::join_all;
@@ -94,7 +94,7 @@ async fn read(leader: &Leader<Queue>, request: Request) -> Result<Reply, NotLead
             }
             Some(Operation::Settings(())) => reply.settings = Some(queue.settings().clone()),
             Some(Operation::Usage(())) => reply.usage = queue.usage(),
-            Some(Operation::Ended(Marks { marks })) => {
+            Some(Operation::Ended(JobMarks { marks })) => {
                 let has_ended = |mark: &u64| {
                     let mut numbers = mark::jobs(group, *mark, queue.last_number()).peekable();
                     numbers.peek().is_some() && numbers.all(|number| queue.has_ended(number))

@@ -5,7 +5,7 @@
 //! `log` as its standard streams, and with `status` a lock that lasts as long as it lives.
 #![allow(unsafe_code)]
 
-use crate::job::{Job, Number, Submission};
+use crate::job::{Job, JobNumber, Submission};
 use crate::wire::{JobAssignment, JobExit};
 use crate::{mark, runner};
 use launcher::allocation::{CORES_FILE, KILL_DELAY_VARIABLE, THREADS_FILE};
@@ -23,7 +23,7 @@ use tokio::process::{Child, Command};
 const MESSAGE_BYTES_MAX: u64 = 512;
 
 /// The numbers of the jobs that have a spool directory.
-pub fn numbers(run_dir: &Path) -> Vec<Number> {
+pub fn numbers(run_dir: &Path) -> Vec<JobNumber> {
     let entries = fs::read_dir(run_dir.join("spool")).into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
@@ -53,7 +53,7 @@ pub struct SpoolDirectory {
 }
 
 impl SpoolDirectory {
-    pub fn of(run_dir: &Path, number: Number) -> SpoolDirectory {
+    pub fn of(run_dir: &Path, number: JobNumber) -> SpoolDirectory {
         SpoolDirectory { run_dir: run_dir.into(), path: run_dir.join(runner::spool_path(number)) }
     }
 

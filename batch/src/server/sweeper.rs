@@ -1,8 +1,8 @@
-//! Kills the processes that ended jobs have left in this node's view, which it finds by their [`crate::mark`].
+//! Kills the processes that ended jobs have left in this node's view (the node's namespaces), which it finds by their [`crate::mark`].
 
 use super::router::Router;
 use crate::mark::MarkStorage;
-use crate::wire::{Marks, Operation, Request};
+use crate::wire::{JobMarks, Operation, Request};
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use rustix::process::{Signal, pidfd_send_signal};
 use std::collections::BTreeSet;
@@ -87,7 +87,7 @@ impl Sweeper {
         if marks.is_empty() {
             return true;
         }
-        let reply = router.to_leader(Request::new(0, Operation::Ended(Marks { marks }))).await;
+        let reply = router.to_leader(Request::new(0, Operation::Ended(JobMarks { marks }))).await;
         if !reply.marks.is_empty() {
             self.kill(reply.marks).await;
         }

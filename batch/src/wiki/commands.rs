@@ -1,7 +1,7 @@
 //! Carries out WIKI commands on the queue.
 
 use super::{Server, frame, records};
-use crate::job::{Job, Number, Slot, State};
+use crate::job::{Job, JobNumber, NodeAllocation, State};
 use crate::wire::{JobStart, Operation};
 use crate::{Client, now};
 use admin::wire::{NodeState, RequestKind, View};
@@ -23,7 +23,7 @@ pub enum Error {
     #[error("{0} is missing or invalid")]
     Field(&'static str),
     #[error("there is no job {0}")]
-    NoSuchJob(Number),
+    NoSuchJob(JobNumber),
     #[error("{0} is not a node that is UP and takes work")]
     Node(String),
     #[error("the job needs {needed} tasks, but TASKLIST has {given}")]
@@ -40,7 +40,7 @@ pub fn execute(server: &Server, request: &str) -> Result<String, Error> {
     let (command, argument) = (field("CMD")?, field("ARG")?);
     let mut queue = Client::connect(&server.place.admin_socket())?;
     let view = server.place.ask(RequestKind::Nodes(()))?.view.unwrap_or_default();
-    let id = || argument.parse::<Number>().map_err(|_| Error::Field("ARG"));
+    let id = || argument.parse::<JobNumber>().map_err(|_| Error::Field("ARG"));
     let (operation, done) = match command {
         "GETNODES" => return Ok(listing(nodes(&RecordFilter::parse(argument)?, &queue.jobs()?, &view))),
         "GETJOBS" => {
@@ -137,7 +137,7 @@ fn start(job: &Job, tasks: &str, view: &View) -> Result<JobStart, Error> {
         }
         match start.slots.iter_mut().rfind(|slot| slot.node == node.id) {
             Some(slot) => slot.cores += 1,
-            None => start.slots.push(Slot { node: node.id, cores: 1, ..Slot::default() }),
+            None => start.slots.push(NodeAllocation { node: node.id, cores: 1, ..NodeAllocation::default() }),
         }
     }
     // The ranks and the memory are shared out in proportion to the cores.

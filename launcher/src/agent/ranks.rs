@@ -67,7 +67,7 @@ impl Ranks {
     }
 }
 
-/// What it takes to start the ranks.
+/// The state needed to start this node's ranks.
 pub struct RankStarter {
     pub affinity: Affinity,
     pub programs: HashMap<usize, Program>,

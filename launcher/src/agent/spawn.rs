@@ -2,7 +2,7 @@
 //! child needs an affinity, a limit or a parent-death signal.
 #![allow(unsafe_code)]
 
-use crate::arch::{self, Builds};
+use crate::arch::{self, ProgramBuilds};
 use crate::protocol::PlanApp;
 use pm::sys::signal;
 use rustix::fs::{Access, access};
@@ -58,7 +58,7 @@ fn find(app: &PlanApp) -> CString {
     let name = &app.argv[0];
     let cwd = Path::new(OsStr::from_bytes(&app.cwd));
     if name.contains(&b'/') {
-        let build = Builds::find(OsStr::from_bytes(name), cwd).and_then(|builds| builds.select(ARCH));
+        let build = ProgramBuilds::find(OsStr::from_bytes(name), cwd).and_then(|builds| builds.select(ARCH));
         return build.map_or_else(|| c_string(name), |path| c_string(path.as_os_str().as_bytes()));
     }
     let path = app.env.iter().find_map(|pair| pair.strip_prefix(b"PATH=")).unwrap_or(b"/bin:/usr/bin");

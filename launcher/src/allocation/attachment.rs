@@ -1,10 +1,10 @@
 //! Ties a running job to its batch job, with the site's own commands.
 //!
 //! OpenPBS: each agent runs `pbs_attach` on itself. Torque: `pbs_track` looks the pid up, so it must run outside the node
-//! view, through `pbsdsh`. Slurm has no command to adopt a process: the ranks are bound to the allocated CPUs and shown the
-//! allocated GPUs, and an idle job step tells us of signals and of the allocation's end.
+//! view (the node's namespaces), through `pbsdsh`. Slurm has no command to adopt a process: the ranks are bound to the allocated CPUs and
+//! shown the allocated GPUs, and an idle job step tells us of signals and of the allocation's end.
 
-use super::{Allocation, System, gpus, output_of, slurm, step, threads, variable};
+use super::{Allocation, BatchSystem, gpus, output_of, slurm, step, threads, variable};
 use crate::protocol::Plan;
 use base::NodeId;
 use std::collections::HashMap;
@@ -61,8 +61,8 @@ impl<'a> BatchAttachment<'a> {
         let (mut attach, mut resources) = Default::default();
         match allocation.system {
             _ if job.is_empty() => {}
-            System::Ssi => {}
-            System::Pbs => match find_pbs_command("pbs_attach") {
+            BatchSystem::Ssi => {}
+            BatchSystem::Pbs => match find_pbs_command("pbs_attach") {
                 Some(command) => {
                     attach = vec![command.display().to_string(), "-j".into(), job.clone(), "-p".into()]
                 }
@@ -76,7 +76,7 @@ impl<'a> BatchAttachment<'a> {
                     }
                 }
             },
-            System::Slurm => match slurm::show_job(job) {
+            BatchSystem::Slurm => match slurm::show_job(job) {
                 Ok(shown) => {
                     resources = slurm::resources(&shown, job);
                     needs_step = true;
@@ -102,8 +102,11 @@ impl<'a> BatchAttachment<'a> {
         plan.attach.clone_from(&self.attach);
         plan.report_host_pid = self.torque.is_some();
         let has_gpus = self.resources.values().any(|resources| !resources.gpus.is_empty());
-        let mut threads =
-            if self.allocation.system == System::Ssi { threads::by_node(&plan.apps) } else { HashMap::new() };
+        let mut threads = if self.allocation.system == BatchSystem::Ssi {
+            threads::by_node(&plan.apps)
+        } else {
+            HashMap::new()
+        };
         for (entry, node) in plan.nodes.iter_mut().zip(nodes) {
             entry.threads = threads.remove(self.name(*node)).unwrap_or_default();
             let Some(resources) = self.resources.get(self.name(*node)) else { continue };

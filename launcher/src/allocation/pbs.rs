@@ -1,7 +1,7 @@
 //! The allocation of a PBS job. Its node file has a line for each rank, but does not say how many CPUs a line stands for.
 
 use super::attachment::find_pbs_command;
-use super::{Allocation, CORES_FILE, System, output_of, variable};
+use super::{Allocation, BatchSystem, CORES_FILE, output_of, variable};
 use crate::hosts::{Error, Host, Resolver};
 use base::NodeId;
 use std::collections::BTreeMap;
@@ -13,10 +13,10 @@ const QSTAT_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub fn allocation(file: &str, resolver: &mut Resolver<'_>) -> Result<Allocation, Error> {
     let mut hosts = resolver.file(file.as_ref())?;
-    let system = if file.starts_with("/run/ssi/") { System::Ssi } else { System::Pbs };
+    let system = if file.starts_with("/run/ssi/") { BatchSystem::Ssi } else { BatchSystem::Pbs };
     let job = variable("PBS_JOBID").unwrap_or_default();
     let stated = match system {
-        System::Ssi => resolver.file(&Path::new(file).with_file_name(CORES_FILE)).ok(),
+        BatchSystem::Ssi => resolver.file(&Path::new(file).with_file_name(CORES_FILE)).ok(),
         _ => ask_server(&job).and_then(|shown| resolver.list("exec_vnode", &exec_vnode(&shown)?).ok()),
     };
     let (lines, stated) = (slots_by_node(&hosts), slots_by_node(&stated.unwrap_or_default()));

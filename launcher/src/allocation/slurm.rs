@@ -1,6 +1,6 @@
 //! Slurm's environment variables, and the output of `scontrol`.
 
-use super::{Allocation, CommandError, System, output_of, variable};
+use super::{Allocation, BatchSystem, CommandError, output_of, variable};
 use crate::hosts::{Error, Problem, Resolver, count, expand, split_list};
 use std::collections::{BTreeSet, HashMap};
 use std::process::Command;
@@ -20,7 +20,7 @@ pub fn allocation(list: &str, resolver: &mut Resolver<'_>) -> Result<Allocation,
         (host.slots, host.max_slots) = (tasks.or(cpus).or(Some(1)), tasks.max(cpus));
     }
     let job = variable("SLURM_JOB_ID").or_else(|| variable("SLURM_JOBID")).unwrap_or_default();
-    Ok(Allocation { system: System::Slurm, job, hosts })
+    Ok(Allocation { system: BatchSystem::Slurm, job, hosts })
 }
 
 /// `2(x3),1` as one count for each node.
@@ -51,7 +51,7 @@ pub fn has_ended(shown: &str, job: &str) -> bool {
     state.is_some_and(|state| !matches!(state, "RUNNING" | "SUSPENDED" | "CONFIGURING" | "RESIZING"))
 }
 
-/// What a job has on one node.
+/// A Slurm job's resources on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
     /// The allocated CPUs. Slurm numbers them by socket, core and thread, like hwloc's logical indices.

@@ -1,7 +1,7 @@
 //! The launcher's connections to its job agents. Agent n is task n; those of the first world are in the order of its nodes.
 
 use super::input::StdinForwarder;
-use crate::protocol::{Decoder, Order, OrderFrame, Plan, frame};
+use crate::protocol::{AgentCommand, AgentCommandFrame, Decoder, Plan, frame};
 use crate::{Error, Launch, agent};
 use base::{NodeId, Rope};
 use bytes::Bytes;
@@ -104,14 +104,14 @@ impl Agents {
         Ok(())
     }
 
-    pub fn send(&mut self, nodes: impl IntoIterator<Item = u32>, order: Order) {
-        let frame = frame(&OrderFrame { order: Some(order) });
+    pub fn send(&mut self, nodes: impl IntoIterator<Item = u32>, order: AgentCommand) {
+        let frame = frame(&AgentCommandFrame { order: Some(order) });
         for node in nodes.into_iter().filter(|node| self.alive.contains(node)) {
             self.links[node as usize].unsent.push(frame.clone());
         }
     }
 
-    pub fn broadcast(&mut self, order: Order) {
+    pub fn broadcast(&mut self, order: AgentCommand) {
         self.send(self.alive.clone(), order);
     }
 

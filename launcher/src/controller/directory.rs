@@ -16,9 +16,9 @@ const ENTRY_OVERHEAD: usize = 256;
 #[error("the published names and values exceed {} MiB; unpublish some", BYTES_MAX >> 20)]
 pub struct DirectoryFull;
 
-/// Where a reply goes.
+/// The destination of a request's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Caller {
+pub struct ReplyAddress {
     pub agent: u32,
     pub id: u64,
     pub member: WorldRank,
@@ -30,7 +30,7 @@ struct StoredValue {
 }
 
 struct PendingLookup {
-    caller: Caller,
+    caller: ReplyAddress,
     keys: Vec<String>,
     deadline: Option<Time>,
 }
@@ -92,7 +92,7 @@ impl Directory {
     }
 
     /// Looks published values up. `None` if the reply will come later, from [`Directory::due`].
-    pub fn lookup(&mut self, now: Time, caller: Caller, lookup: Lookup) -> Option<Reply> {
+    pub fn lookup(&mut self, now: Time, caller: ReplyAddress, lookup: Lookup) -> Option<Reply> {
         if !lookup.wait {
             return Some(self.read(&lookup.keys));
         }
@@ -127,7 +127,7 @@ impl Directory {
     }
 
     /// The replies to the lookups that need not wait any longer.
-    pub fn due(&mut self, now: Time) -> Vec<(Caller, Reply)> {
+    pub fn due(&mut self, now: Time) -> Vec<(ReplyAddress, Reply)> {
         let mut replies = Vec::new();
         for waiter in std::mem::take(&mut self.waiters) {
             if waiter.keys.iter().all(|key| self.values.contains_key(key)) {
@@ -154,7 +154,7 @@ mod tests {
 
     fn lookup(directory: &mut Directory, id: u64, wait: bool) -> Option<Reply> {
         let lookup = Lookup { keys: vec!["key".into()], wait, timeout_seconds: 5 };
-        directory.lookup(Time(0), Caller { agent: 0, id, member: WorldRank::default() }, lookup)
+        directory.lookup(Time(0), ReplyAddress { agent: 0, id, member: WorldRank::default() }, lookup)
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Serves the requests of running ranks: published values, and new worlds.
 
 use super::Controller;
-use super::directory::Caller;
+use super::directory::ReplyAddress;
 use super::spawn::{self, HINTS, Placer};
 use crate::naming::foreign_port;
-use crate::protocol::{Operation, Order, Outcome, Plan, Reply, Request, Spawn, WorldRank, WorldSize};
+use crate::protocol::{AgentCommand, Operation, Outcome, Plan, Reply, Request, Spawn, WorldRank, WorldSize};
 use crate::universe::RanksByNode;
 use base::limits::TASKS_PER_CLIENT_MAX;
 use base::{NodeId, Time};
@@ -16,15 +16,18 @@ const SLOT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A spawn that waits for slots.
 pub struct WaitingSpawn {
-    caller: Caller,
+    caller: ReplyAddress,
     request: Spawn,
     deadline: Instant,
 }
 
 impl Controller<'_> {
     pub(super) fn on_request(&mut self, agent: u32, Request { id, rank, operation }: Request) {
-        let caller =
-            Caller { agent, id, member: WorldRank { world: self.agents.links[agent as usize].world, rank } };
+        let caller = ReplyAddress {
+            agent,
+            id,
+            member: WorldRank { world: self.agents.links[agent as usize].world, rank },
+        };
         match operation {
             Some(Operation::Publish(publish)) => match self.directory.publish(caller.member, publish) {
                 Ok(outcome) => self.reply(caller, outcome.into()),
@@ -81,18 +84,18 @@ impl Controller<'_> {
         if let Some(world) =
             self.worlds.rank_ended(number).filter(|_| self.aborted.is_none() && self.code.is_none())
         {
-            self.agents.send(world.agents, Order::Finish(()));
-            self.agents.broadcast(Order::WorldEnded(number));
+            self.agents.send(world.agents, AgentCommand::Finish(()));
+            self.agents.broadcast(AgentCommand::WorldEnded(number));
             self.update_registration();
         }
     }
 
-    fn reply(&mut self, caller: Caller, reply: Reply) {
-        self.agents.send([caller.agent], Order::Reply(Reply { id: caller.id, ..reply }));
+    fn reply(&mut self, caller: ReplyAddress, reply: Reply) {
+        self.agents.send([caller.agent], AgentCommand::Reply(Reply { id: caller.id, ..reply }));
     }
 
     /// Refuses a rank's request, and prints the reason, because MPI libraries show only an error class.
-    fn refuse(&mut self, caller: Caller, what: &str, why: impl Display) {
+    fn refuse(&mut self, caller: ReplyAddress, what: &str, why: impl Display) {
         let rank = self.agents.links[caller.agent as usize].first_rank + caller.member.rank;
         self.warn(caller.agent, format!("rank {rank} {what}: {why}"));
         self.reply(caller, Outcome::Refused.into());
@@ -123,7 +126,7 @@ impl Controller<'_> {
     }
 
     /// Starts a world and returns its number. A rank that cannot be started ends the job, as in the first world.
-    fn spawn(&mut self, caller: Caller, request: &Spawn) -> Result<u32, spawn::Error> {
+    fn spawn(&mut self, caller: ReplyAddress, request: &Spawn) -> Result<u32, spawn::Error> {
         let parent = self.worlds.get(caller.member.world).and_then(|world| world.app_of(caller.member.rank));
         let parent = (parent.ok_or(crate::Error::NoProgram)?, self.agents.links[caller.agent as usize].node);
         let mut placer = Placer::new(self.launch, self.plan.job, self.socket, parent, self.running_ranks())?;
@@ -141,7 +144,7 @@ impl Controller<'_> {
         if self.agents.links.len() + nodes.len() > TASKS_PER_CLIENT_MAX {
             return Err(spawn::Error::TooManyAgents);
         }
-        self.agents.broadcast(Order::WorldStarted(WorldSize {
+        self.agents.broadcast(AgentCommand::WorldStarted(WorldSize {
             world: plan.world,
             ranks: plan.placement.len() as u32,
         }));

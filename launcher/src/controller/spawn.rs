@@ -1,8 +1,8 @@
 //! Turns the spawn request of a rank into programs with nodes, an environment and a directory.
 
-use crate::arch::{self, Builds};
+use crate::arch::{self, ProgramBuilds};
 use crate::hosts::{self, Host, Resolver};
-use crate::placement::{self, Part, Policy};
+use crate::placement::{self, Policy, ProgramDemand};
 use crate::protocol::{PlanApp, SpawnApp};
 use crate::universe::{self, RanksByNode};
 use crate::{App, Launch, RANKS_MAX, registry, rpc};
@@ -94,7 +94,7 @@ impl<'a> Placer<'a> {
         let mut wdir = PathBuf::from(os(&self.parent.0.cwd));
         // Open MPI gives the parent's present directory first, and the user's choice may be relative to that.
         wdir.extend(wanted.hints.iter().filter(|hint| hint.key == "wdir").map(|hint| &hint.value));
-        let nodes = self.place(wanted, Builds::find(program, &wdir).as_ref(), &wdir)?;
+        let nodes = self.place(wanted, ProgramBuilds::find(program, &wdir).as_ref(), &wdir)?;
         Ok(App {
             command,
             env: self.environment(wanted),
@@ -135,7 +135,7 @@ impl<'a> Placer<'a> {
     fn place(
         &mut self,
         wanted: &SpawnApp,
-        builds: Option<&Builds>,
+        builds: Option<&ProgramBuilds>,
         wdir: &Path,
     ) -> Result<Vec<NodeId>, Error> {
         let Launch { allocation, universe, binding, .. } = self.launch;
@@ -153,7 +153,7 @@ impl<'a> Placer<'a> {
                 cyclic,
                 oversubscribe,
             };
-            let mut parts = [Part { ranks: Some(wanted.ranks), hosts }];
+            let mut parts = [ProgramDemand { ranks: Some(wanted.ranks), hosts }];
             policy.restrict(&mut parts, &[suitable])?;
             let nodes = policy.place(&parts, &mut |demand| self.registry.place(demand))?.concat();
             nodes.iter().for_each(|node| *self.running.entry(*node).or_default() += 1);

@@ -41,7 +41,7 @@ impl<'a> Line<'a> {
         }
     }
 
-    /// Like [`Line::field`], but it must be there.
+    /// Like [`Line::field`], for a required field.
     pub(crate) fn need(&self, name: &str) -> Result<&'a str, String> {
         self.field(name).ok_or_else(|| format!("cmd={} without {name}=", self.command))
     }

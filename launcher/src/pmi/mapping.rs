@@ -11,13 +11,13 @@ const MAPPING_BYTES_MAX: usize = 673;
 /// if it would not fit into a value: the MPI library then works the mapping out itself, which is slower but correct.
 pub fn process_mapping(placement: &[NodeId]) -> Option<String> {
     let mut numbers: BTreeMap<NodeId, usize> = BTreeMap::new();
-    let mut blocks: Vec<Block> = Vec::new();
+    let mut blocks: Vec<NodeBlock> = Vec::new();
     for node in placement {
         let next = numbers.len();
         let number = *numbers.entry(*node).or_insert(next);
         match blocks.last_mut() {
             Some(last) if last.first == number => last.ranks += 1,
-            _ => blocks.push(Block { first: number, nodes: 1, ranks: 1 }),
+            _ => blocks.push(NodeBlock { first: number, nodes: 1, ranks: 1 }),
         }
     }
     let parts: Vec<String> = merge(blocks)
@@ -29,15 +29,15 @@ pub fn process_mapping(placement: &[NodeId]) -> Option<String> {
 }
 
 /// `nodes` nodes from `first` on, each with `ranks` ranks one after the other.
-struct Block {
+struct NodeBlock {
     first: usize,
     nodes: usize,
     ranks: usize,
 }
 
 /// Neighbouring blocks on consecutive nodes with equally many ranks become one.
-fn merge(blocks: Vec<Block>) -> Vec<Block> {
-    let mut merged: Vec<Block> = Vec::new();
+fn merge(blocks: Vec<NodeBlock>) -> Vec<NodeBlock> {
+    let mut merged: Vec<NodeBlock> = Vec::new();
     for block in blocks {
         match merged.last_mut() {
             Some(last) if last.first + last.nodes == block.first && last.ranks == block.ranks => {

@@ -4,7 +4,7 @@ use super::barrier::Barrier;
 use super::line::{Line, LineSplitter, excerpt};
 use super::spawn::Parser;
 use super::{KEY_BYTES_MAX, KVSNAME_MAX, PAIRS_PER_RANK_MAX, VALUE_BYTES_MAX, process_mapping};
-use crate::protocol::{Pair, Spawn};
+use crate::protocol::{KeyValue, Spawn};
 use base::{JobId, NodeId, Time};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub enum Output {
     Reply {
         /// The rank.
         rank: u32,
-        /// Whole lines.
+        /// The reply, as complete lines.
         bytes: Vec<u8>,
     },
     /// The rank asked for the end of the job.
@@ -107,7 +107,7 @@ impl Server {
     }
 
     /// Sets which of the job's worlds this server belongs to. The key-value space starts with `pairs`.
-    pub fn in_world(mut self, world: u32, universe: u32, pairs: &[Pair]) -> Server {
+    pub fn in_world(mut self, world: u32, universe: u32, pairs: &[KeyValue]) -> Server {
         if world != 0 {
             self.kvsname += &format!("_{world}");
         }

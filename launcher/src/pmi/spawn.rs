@@ -2,7 +2,7 @@
 //!
 //! MPICH does not escape a newline in an argument. So a line that starts with no key of the protocol continues the value before it.
 
-use crate::protocol::{Pair, Spawn, SpawnApp};
+use crate::protocol::{KeyValue, Spawn, SpawnApp};
 use bytes::Bytes;
 use std::collections::HashMap;
 
@@ -22,7 +22,7 @@ const LISTS: [(&str, &str, u32); 5] = [
 #[derive(Debug, Default)]
 pub struct Parser {
     /// The block that is being read.
-    block: Option<Block>,
+    block: Option<ProgramBlock>,
     request: Spawn,
     bytes: usize,
 }
@@ -69,12 +69,12 @@ fn ambiguous(key: &str) -> String {
 
 /// The lines of one program in a spawn request, from `mcmd=spawn` to `endcmd`.
 #[derive(Debug, Default)]
-struct Block {
+struct ProgramBlock {
     fields: HashMap<String, Vec<u8>>,
     last_key: String,
 }
 
-impl Block {
+impl ProgramBlock {
     /// Returns true if the line ends the block.
     fn add_line(&mut self, line: &[u8]) -> Result<bool, String> {
         let is_key = |key: &&str| {
@@ -127,9 +127,9 @@ impl Block {
             .map_or(Ok(0), |text| text.trim().parse().map_err(|_| format!("{name}= is not a number")))
     }
 
-    fn pairs(&self, list: &str) -> Result<Vec<Pair>, String> {
+    fn pairs(&self, list: &str) -> Result<Vec<KeyValue>, String> {
         let pair = |index| {
-            Ok(Pair {
+            Ok(KeyValue {
                 key: self.text(&format!("{list}_key_{index}"))?,
                 value: self.text(&format!("{list}_val_{index}"))?,
             })

@@ -77,7 +77,7 @@ pub struct Spawn {
     pub apps: Vec<SpawnApp>,
     /// The first contents of the new world's PMI-1 key-value space.
     #[prost(message, repeated, tag = "2")]
-    pub pairs: Vec<Pair>,
+    pub pairs: Vec<KeyValue>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -91,7 +91,7 @@ pub struct SpawnApp {
     pub env: Vec<Bytes>,
     /// The MPI_Info, with MPI's names for the keys. Of several with one key, the last counts.
     #[prost(message, repeated, tag = "4")]
-    pub hints: Vec<Pair>,
+    pub hints: Vec<KeyValue>,
 }
 
 impl SpawnApp {
@@ -102,7 +102,7 @@ impl SpawnApp {
 
 /// A key and its value.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Pair {
+pub struct KeyValue {
     #[prost(string, tag = "1")]
     pub key: String,
     #[prost(string, tag = "2")]
@@ -127,7 +127,7 @@ pub struct Reply {
     pub id: u64,
     #[prost(enumeration = "Outcome", tag = "2")]
     pub outcome: i32,
-    /// What a lookup has found.
+    /// The values that a lookup has found.
     #[prost(message, repeated, tag = "3")]
     pub entries: Vec<PublishedValue>,
     /// The world that a spawn has started.

@@ -1,7 +1,7 @@
 //! The client through which commands call the job registry.
 
 use super::SERVICE;
-use super::wire::{Control, JobInfo, LaunchLockRequest, Listing, Operation, Query, Reply, Request};
+use super::wire::{JobControl, JobInfo, JobListing, LaunchLockRequest, Operation, Query, Reply, Request};
 use crate::allocation::Allocation;
 use crate::rpc::Error;
 use base::NodeId;
@@ -71,7 +71,7 @@ impl Client {
     }
 
     /// Finds jobs on all nodes.
-    pub fn query(&mut self, query: Query) -> Result<Listing, Error> {
+    pub fn query(&mut self, query: Query) -> Result<JobListing, Error> {
         Ok(self.call(Operation::Query(query))?.listing.unwrap_or_default())
     }
 
@@ -103,7 +103,7 @@ impl Registration {
         self.client.take_if(|client| client.0.send(&request).is_err());
     }
 
-    pub fn set_shares(&mut self, ranks: u32, shares: Vec<super::Share>) {
+    pub fn set_shares(&mut self, ranks: u32, shares: Vec<super::NodeShare>) {
         (self.info.ranks, self.info.shares) = (ranks, shares);
         self.register();
     }
@@ -122,7 +122,7 @@ impl Registration {
     }
 
     /// Reconnects if that is due, and reads if our descriptor is in `ready`.
-    pub fn poll(&mut self, ready: &[i32]) -> Vec<Control> {
+    pub fn poll(&mut self, ready: &[i32]) -> Vec<JobControl> {
         let mut controls = Vec::new();
         if self.deadline().is_some_and(|at| at <= Instant::now()) {
             self.register();

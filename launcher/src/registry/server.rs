@@ -1,7 +1,7 @@
 //! The job registry in `ssid`.
 
 use super::wire::{
-    Control, CoreReservation, JobInfo, LaunchLockRequest, Listing, Operation, Query, Reply, Request,
+    CoreReservation, JobControl, JobInfo, JobListing, LaunchLockRequest, Operation, Query, Reply, Request,
 };
 use base::NodeId;
 use base::limits::NODES_MAX;
@@ -47,7 +47,7 @@ struct ClientState {
     uid: u32,
     job: Option<JobInfo>,
     cores: CoresByNode,
-    controls: mpsc::Sender<Control>,
+    controls: mpsc::Sender<JobControl>,
     turn: Option<OwnedMutexGuard<()>>,
 }
 
@@ -130,7 +130,7 @@ impl Registry {
                 }
                 control = pending.recv() => {
                     // After ^Z the launcher itself is stopped.
-                    if let (Some(Control::Kill(()) | Control::Signal(libc::SIGCONT | libc::SIGKILL)), Some(pidfd)) = (control, &launcher) {
+                    if let (Some(JobControl::Kill(()) | JobControl::Signal(libc::SIGCONT | libc::SIGKILL)), Some(pidfd)) = (control, &launcher) {
                         let _ = pidfd_send_signal(pidfd, Signal::CONT);
                     }
                     Some(Reply { control, ..Reply::default() })
@@ -259,11 +259,11 @@ impl Registry {
     }
 
     /// Runs a query on all live nodes.
-    pub async fn query(&self, query: Query) -> Listing {
+    pub async fn query(&self, query: Query) -> JobListing {
         self.query_on(query, |_| true).await
     }
 
-    async fn query_on(&self, query: Query, is_wanted: impl Fn(NodeId) -> bool) -> Listing {
+    async fn query_on(&self, query: Query, is_wanted: impl Fn(NodeId) -> bool) -> JobListing {
         let nodes: Vec<NodeId> = self
             .context
             .view()
@@ -276,18 +276,18 @@ impl Registry {
             nodes.iter().map(|node| self.call(*node, Operation::Query(query.clone()), QUERY_TIMEOUT)),
         )
         .await;
-        let mut all = Listing::default();
+        let mut all = JobListing::default();
         for (node, reply) in nodes.iter().zip(replies) {
             let part = reply
                 .and_then(|reply| reply.listing)
-                .unwrap_or(Listing { jobs: Vec::new(), incomplete: vec![node.0] });
+                .unwrap_or(JobListing { jobs: Vec::new(), incomplete: vec![node.0] });
             all.jobs.extend(part.jobs);
             all.incomplete.extend(part.incomplete);
         }
         fit(all)
     }
 
-    fn query_here(&self, query: &Query) -> Listing {
+    fn query_here(&self, query: &Query) -> JobListing {
         let is_wanted = |job: &&JobInfo| {
             query.uid.is_none_or(|uid| uid == job.uid)
                 && query
@@ -295,7 +295,7 @@ impl Registry {
                     .as_ref()
                     .is_none_or(|id| *id == job.id.to_string() || job.batch_job.as_ref() == Some(id))
         };
-        let mut listing = Listing::default();
+        let mut listing = JobListing::default();
         for (_, entry) in self.entries.lock().iter() {
             if let Some(job) = entry.job.as_ref().filter(is_wanted) {
                 listing.jobs.push(job.clone());
@@ -319,7 +319,7 @@ impl Registry {
 }
 
 /// Sorts a listing and cuts it to the size of a message.
-fn fit(mut listing: Listing) -> Listing {
+fn fit(mut listing: JobListing) -> JobListing {
     listing.jobs.sort_by_key(|job| job.id);
     let mut bytes = 0;
     let excess = listing.jobs.extract_if(.., |job| {

@@ -20,7 +20,7 @@ pub struct JobInfo {
     pub ranks: u32,
     /// The job's ranks and cores on each node.
     #[prost(message, repeated, tag = "5")]
-    pub shares: Vec<Share>,
+    pub shares: Vec<NodeShare>,
     /// The beginning of the job's command line.
     #[prost(string, tag = "6")]
     pub command: String,
@@ -40,7 +40,7 @@ pub struct JobInfo {
 
 /// A job's ranks and cores on one node.
 #[derive(Clone, PartialEq, Message)]
-pub struct Share {
+pub struct NodeShare {
     /// The node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -52,9 +52,9 @@ pub struct Share {
     pub ranks: String,
 }
 
-/// What can be done to a job.
+/// An action on a running job.
 #[derive(Clone, Copy, PartialEq, Oneof)]
-pub enum Control {
+pub enum JobControl {
     /// Abort the job.
     #[prost(message, tag = "110")]
     Kill(()),
@@ -73,13 +73,13 @@ pub struct Query {
     #[prost(string, optional, tag = "2")]
     pub id: Option<String>,
     /// The action to apply to the selected jobs.
-    #[prost(oneof = "Control", tags = "110, 111")]
-    pub control: Option<Control>,
+    #[prost(oneof = "JobControl", tags = "110, 111")]
+    pub control: Option<JobControl>,
 }
 
 /// The result of a [`Query`].
 #[derive(Clone, PartialEq, Message)]
-pub struct Listing {
+pub struct JobListing {
     /// The jobs, oldest first.
     #[prost(message, repeated, tag = "1")]
     pub jobs: Vec<JobInfo>,
@@ -94,12 +94,12 @@ pub enum Operation {
     #[prost(message, tag = "1")]
     Place(PlacementDemand),
     /// Registers a running job. There is no direct reply; from now on the daemon sends a [`Reply`] for each
-    /// [`Control`].
+    /// [`JobControl`].
     #[prost(message, tag = "2")]
     Register(JobInfo),
     #[prost(message, tag = "3")]
     Query(Query),
-    /// The caller's pid outside the node view.
+    /// The caller's pid on the host, outside the node view (the node's pid namespace).
     #[prost(message, tag = "4")]
     HostPid(()),
     /// Reports a node's occupied cores to the coordinator. Sent only between daemons.
@@ -142,12 +142,12 @@ pub struct CoreReservation {
 pub struct Reply {
     #[prost(string, tag = "1")]
     pub error: String,
-    #[prost(oneof = "Control", tags = "110, 111")]
-    pub control: Option<Control>,
+    #[prost(oneof = "JobControl", tags = "110, 111")]
+    pub control: Option<JobControl>,
     #[prost(uint32, repeated, tag = "112")]
     pub nodes: Vec<u32>,
     #[prost(message, optional, tag = "113")]
-    pub listing: Option<Listing>,
+    pub listing: Option<JobListing>,
     #[prost(uint32, tag = "114")]
     pub pid: u32,
     /// The cores that the batch job's other launches occupy, by node.

@@ -187,7 +187,7 @@ impl<R: Read> Capture<R> {
                 interfaces.push(Interface::new(described.linktype.0 as u32, described.if_tsresol));
                 return Ok(None);
             }
-            // A new section.
+            // A pcapng section header block.
             _ => {
                 interfaces.clear();
                 return Ok(None);

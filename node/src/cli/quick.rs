@@ -1,8 +1,8 @@
 //! The fast-start path, for programs that run in loops: simple `onnode` and `fast` commands, and the helpers that libssi
 //! executes.
 //!
-//! `ssi` is large, and takes longer to start than `sh -c true`. So a node view links these names to `ssi-quick`, a program that
-//! consists of this file and its callees. It passes anything else on to `ssi`, which also tries this path first.
+//! `ssi` is large, and takes longer to start than `sh -c true`. So a node view (the node's namespaces) links these names to `ssi-quick`, a
+//! program that consists of this file and its callees. It passes anything else on to `ssi`, which also tries this path first.
 //!
 //! `ssi-init` is included because every task is forked from it, and a small binary cuts a command's latency by a tenth.
 

@@ -6,7 +6,7 @@ use super::view;
 use crate::{Error, note};
 use admin::SocketPaths;
 use admin::wire::View;
-use launcher::registry::{self, Control, JobInfo, Query};
+use launcher::registry::{self, JobControl, JobInfo, Query};
 use launcher::rpc;
 pub use row::{JobRow, printable, user};
 
@@ -39,7 +39,11 @@ impl JobSources {
         })
     }
 
-    fn launches(&mut self, id: Option<String>, control: Option<Control>) -> Result<Vec<JobInfo>, rpc::Error> {
+    fn launches(
+        &mut self,
+        id: Option<String>,
+        control: Option<JobControl>,
+    ) -> Result<Vec<JobInfo>, rpc::Error> {
         let listing = self.registry.query(Query { uid: None, id, control })?;
         for node in listing.incomplete {
             note!("ssi: jobs launched from {} may be missing: no complete reply", self.table.name_of(node));
@@ -48,7 +52,7 @@ impl JobSources {
     }
 
     /// Finds the jobs that `id` means and applies `control`. A bare number may be a Slurm job's as well as the queue's.
-    pub fn act(&mut self, id: &str, control: Option<Control>) -> Result<Vec<JobRow>, rpc::Error> {
+    pub fn act(&mut self, id: &str, control: Option<JobControl>) -> Result<Vec<JobRow>, rpc::Error> {
         if !id.parse::<batch::Id>().is_ok_and(|parsed| parsed.to_string() == id) {
             let launches = self.launches(Some(id.into()), control)?;
             if !launches.is_empty() {
@@ -63,21 +67,21 @@ impl JobSources {
     fn act_on_batch_job(
         &mut self,
         mut job: batch::Job,
-        control: Option<Control>,
+        control: Option<JobControl>,
     ) -> Result<JobRow, rpc::Error> {
         match control {
-            Some(Control::Kill(())) => {
+            Some(JobControl::Kill(())) => {
                 self.queue.cancel(job.id(), "cancelled by ssi job kill")?;
                 job = self.queue.job(job.id())?.unwrap_or(job);
             }
-            Some(Control::Signal(_)) => self.signal_batch_job(&job, control)?,
+            Some(JobControl::Signal(_)) => self.signal_batch_job(&job, control)?,
             None => {}
         }
         Ok(JobRow::of_batch_job(job, &self.table))
     }
 
     /// Sends the signal to the job's ranks, or to its script while it has no ranks.
-    fn signal_batch_job(&mut self, job: &batch::Job, signal: Option<Control>) -> Result<(), rpc::Error> {
+    fn signal_batch_job(&mut self, job: &batch::Job, signal: Option<JobControl>) -> Result<(), rpc::Error> {
         if job.array.as_ref().is_some_and(|array| array.running > 0) {
             let subjobs = self.queue.subjobs(job)?;
             let results: Vec<_> = subjobs

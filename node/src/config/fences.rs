@@ -60,7 +60,7 @@ pub struct Fence {
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
 pub struct WatchdogConfig {
-    /// Its path: `"/dev/watchdog"`.
+    /// The device's path, such as `"/dev/watchdog"`.
     pub device: PathBuf,
     /// Seconds without a keepalive after which it resets the machine, 2 to 600. Default 10.
     #[serde(default = "default_watchdog")]

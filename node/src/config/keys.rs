@@ -20,7 +20,7 @@ pub struct KeyRing {
     pub current: ClusterKey,
     /// The key that the cluster is about to have.
     pub next: Option<ClusterKey>,
-    /// The key that the cluster had.
+    /// The cluster's previous key.
     pub former: Option<ClusterKey>,
 }
 

@@ -24,7 +24,7 @@ const READ_AHEAD_KIB: &str = "4096";
 /// Time to let the reply to `ssi fs replace` go out before exiting.
 const REPLY_TIME: Duration = Duration::from_millis(300);
 
-/// Runs until killed.
+/// Runs the data daemon until it is killed.
 ///
 /// # Errors
 /// Start-up failed.

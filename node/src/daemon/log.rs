@@ -13,11 +13,11 @@ const EXIT_WAIT: Duration = Duration::from_millis(200);
 static LOG: OnceLock<Log> = OnceLock::new();
 
 #[derive(Clone, Default)]
-struct Log(Arc<(Mutex<Backlog>, Condvar)>);
+struct Log(Arc<(Mutex<QueuedLines>, Condvar)>);
 
 /// The lines that wait for the writer thread.
 #[derive(Default)]
-struct Backlog {
+struct QueuedLines {
     bytes: Vec<u8>,
     dropped_lines: u64,
     is_writing: bool,
@@ -32,7 +32,7 @@ impl Log {
         std::thread::Builder::new().name("log".into()).spawn(move || writer.copy_to(output)).map(|_| log)
     }
 
-    fn backlog(&self) -> MutexGuard<'_, Backlog> {
+    fn backlog(&self) -> MutexGuard<'_, QueuedLines> {
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -57,8 +57,8 @@ impl Log {
         }
     }
 
-    fn wait(&self, backlog: MutexGuard<'_, Backlog>, limit: Duration) {
-        let is_busy = |backlog: &mut Backlog| backlog.is_writing || !backlog.bytes.is_empty();
+    fn wait(&self, backlog: MutexGuard<'_, QueuedLines>, limit: Duration) {
+        let is_busy = |backlog: &mut QueuedLines| backlog.is_writing || !backlog.bytes.is_empty();
         let waited = self.0.1.wait_timeout_while(backlog, limit, is_busy);
         let (mut backlog, result) = waited.unwrap_or_else(PoisonError::into_inner);
         backlog.is_behind |= result.timed_out();

@@ -1,4 +1,4 @@
-//! What `ssid` keeps up to date in the node view.
+//! What `ssid` keeps up to date in the node view (the node's namespaces).
 
 pub(crate) mod environment;
 pub(super) mod host_sync;

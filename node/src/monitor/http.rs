@@ -1,6 +1,6 @@
 //! The monitor's HTTP server.
 
-use super::Documents;
+use super::RenderedPages;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, X_CONTENT_TYPE_OPTIONS};
 use hyper::http::uri::Authority;
 use hyper::server::conn::http1;
@@ -19,7 +19,7 @@ const PLAIN: &str = "text/plain; charset=utf-8";
 
 pub async fn serve(
     listener: std::net::TcpListener,
-    documents: watch::Receiver<Arc<Documents>>,
+    documents: watch::Receiver<Arc<RenderedPages>>,
 ) -> std::io::Result<()> {
     listener.set_nonblocking(true)?;
     let is_loopback = listener.local_addr()?.ip().is_loopback();
@@ -55,7 +55,7 @@ fn names_this_machine<B>(request: &Request<B>) -> bool {
 
 fn respond<B>(
     request: &Request<B>,
-    documents: &Documents,
+    documents: &RenderedPages,
     is_loopback: bool,
 ) -> hyper::http::Result<Response<String>> {
     let (status, kind, body) = match request.uri().path() {

@@ -10,7 +10,7 @@ use serde::Serialize;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// Nothing to do.
+    /// The check passed.
     Ok,
     /// The node runs, but lacks a feature.
     Warning,
@@ -21,12 +21,12 @@ pub enum Status {
 /// The result of one check.
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
-    /// What was checked.
+    /// The check's name.
     pub check: &'static str,
     pub status: Status,
-    /// What was found.
+    /// A description of the result.
     pub detail: String,
-    /// What to do, unless it is fine.
+    /// The remedy, if the check did not pass.
     pub remedy: Option<String>,
 }
 

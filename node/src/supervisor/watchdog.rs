@@ -21,7 +21,7 @@ const KEEPALIVE: &[u8] = b".";
 /// The magic character, which makes the next close disarm the device.
 const MAGIC: &[u8] = b"V";
 
-/// An open device.
+/// An open watchdog device.
 #[derive(Debug)]
 pub struct Watchdog {
     path: PathBuf,

@@ -41,7 +41,7 @@ pub(crate) enum ReadResult {
 pub(crate) enum ConnectError {
     /// No daemon is listening now; worth a retry.
     Absent(std::io::Error),
-    /// Trying again would not help.
+    /// A permanent error: a retry would not help.
     Final(Error),
 }
 

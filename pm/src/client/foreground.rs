@@ -7,7 +7,7 @@ use super::signals::FORWARDED;
 use super::suspension::suspend;
 use super::terminal::of_session;
 use super::{
-    Credit, Error, ImageSender, Outputs, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome, Tasks,
+    Error, ImageSender, Outputs, PendingAck, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome, Tasks,
 };
 use crate::sys::clone::fork_whole;
 use crate::sys::memory::keep_for_streams;
@@ -39,7 +39,7 @@ pub struct ForegroundOptions<'a> {
     pub tasks: Tasks,
     /// Where the task shall run.
     pub node: NodeId,
-    /// That node's name, for messages.
+    /// The target node's name, for messages.
     pub node_name: &'a str,
     /// The task; see [`TaskSpec::from_here`].
     pub spec: TaskSpec,
@@ -279,7 +279,7 @@ impl<'a> ForegroundRun<'a> {
                 self.tasks.written(self.index, CHANNEL, data.len());
             }
             TaskEventKind::Output { stream, data } => {
-                let credit = Credit { index: self.index, stream, bytes: data.len() };
+                let credit = PendingAck { index: self.index, stream, bytes: data.len() };
                 self.outputs.push(stream, data, Some(credit));
             }
             TaskEventKind::OutputEnd { stream } => {

@@ -14,7 +14,7 @@ use rustix::stdio::{stdin, stdout};
 use rustix::termios::isatty;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// A foreground task's I/O setup. The rexec caller and the shadow that it executes both derive the same one.
+/// A foreground task's I/O setup. The rexec caller and the shadow (home-node stand-in) that it executes both derive the same one.
 #[derive(Debug)]
 pub(super) struct IoSetup {
     /// The task has a terminal for all three streams.

@@ -5,7 +5,8 @@
 //!
 //! - ^C and ^\\: when the command exits we learn whether it got such a signal, however it reacted, and send it to the rest of our
 //!   group.
-//! - ^Z: the command may handle it, so nothing stops before it does. `ssi-init` then stops the shadow, once our terminal is
+//! - ^Z: the command may handle it, so nothing stops before it does. `ssi-init` then stops the shadow (a remote task's stand-in on its home
+//!   node), once our terminal is
 //!   restored, and the rest of the group too if `KEY_PRESSED` is blocked.
 
 use crate::sys::signal::{block, signal_others};

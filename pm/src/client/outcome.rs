@@ -20,7 +20,7 @@ pub enum TaskOutcome {
     NotStarted {
         /// 127: there is no such program; 126: it may not be run; 255: the node could not start it.
         code: u8,
-        /// What failed, on which node, why.
+        /// The error message: the step, the node and the cause.
         message: String,
     },
     /// The task's node is DOWN, so its status is unknown. As with ssh, the exit code is 255.

@@ -16,7 +16,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 /// Bytes of a task's stream to acknowledge once they are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Credit {
+pub struct PendingAck {
     /// The task.
     pub index: u32,
     /// The stream.
@@ -33,7 +33,7 @@ pub struct OutputQueue<Fd> {
     queue: Rope,
     /// Bytes ever queued; a credit is due when the queue's front has passed its position.
     queued: u64,
-    credits: VecDeque<(u64, Credit)>,
+    credits: VecDeque<(u64, PendingAck)>,
     broken: bool,
 }
 
@@ -45,7 +45,7 @@ impl<Fd: AsFd> OutputQueue<Fd> {
     }
 
     /// Queues `data`. `credit` becomes due once `data` has been written.
-    pub fn push(&mut self, data: Bytes, credit: Option<Credit>) {
+    pub fn push(&mut self, data: Bytes, credit: Option<PendingAck>) {
         if !self.broken {
             self.queued += data.len() as u64;
             self.queue.push(data);
@@ -115,7 +115,7 @@ impl<Fd: AsFd> OutputQueue<Fd> {
     }
 
     /// Takes the credits whose bytes have been written, for the caller to acknowledge.
-    pub fn take_credits(&mut self) -> Vec<Credit> {
+    pub fn take_credits(&mut self) -> Vec<PendingAck> {
         let done = self.queued - self.queue.len() as u64;
         let due = self.credits.iter().take_while(|(position, _)| self.broken || *position <= done).count();
         self.credits.drain(..due).map(|(_, credit)| credit).collect()
@@ -137,7 +137,7 @@ mod tests {
         let (mut reader, writer) = std::io::pipe().unwrap();
         let holds = rustix::pipe::fcntl_setpipe_size(&writer, PIPE_BUF).unwrap();
         let mut queue = OutputQueue::new(writer);
-        let credit = Credit { index: 1, stream: 1, bytes: holds + 900 };
+        let credit = PendingAck { index: 1, stream: 1, bytes: holds + 900 };
         queue.push(vec![7; credit.bytes].into(), Some(credit));
         queue.write().unwrap();
         assert!(queue.is_waiting());
@@ -176,7 +176,7 @@ mod tests {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let mut queue = OutputQueue::new(writer);
-        let credit = Credit { index: 0, stream: 1, bytes: 1 };
+        let credit = PendingAck { index: 0, stream: 1, bytes: 1 };
         queue.push(Bytes::from_static(b"x"), Some(credit));
         assert_eq!(queue.write().unwrap_err().kind(), std::io::ErrorKind::BrokenPipe);
         queue.push(Bytes::from_static(b"y"), Some(credit));

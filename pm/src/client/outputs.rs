@@ -1,7 +1,7 @@
 //! This process's stdout and stderr, and its terminal, as the places where tasks' output goes.
 
 use super::line_feed::LineFeed;
-use super::{Credit, OutputQueue, PollEntry, Tasks};
+use super::{OutputQueue, PendingAck, PollEntry, Tasks};
 use crate::sys::null;
 use crate::wire::{STDERR, STDOUT, TERMINAL};
 use bytes::Bytes;
@@ -48,7 +48,7 @@ impl Outputs {
     }
 
     /// Queues output of a stream: what is neither [`STDERR`] nor the terminal's goes to stdout.
-    pub fn push(&mut self, stream: u32, data: Bytes, credit: Option<Credit>) {
+    pub fn push(&mut self, stream: u32, data: Bytes, credit: Option<PendingAck>) {
         let place = STREAMS.iter().position(|known| *known == stream).unwrap_or(0);
         match &mut self.feed {
             Some((shared, feed)) if *shared == stream => {

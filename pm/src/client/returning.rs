@@ -1,4 +1,4 @@
-//! Prepares a shadow to be replaced by its task, which is migrating back to this node.
+//! Prepares a shadow (home-node stand-in) to be replaced by its task, which is migrating back to this node.
 
 use super::Error;
 use crate::migrate::STUB;

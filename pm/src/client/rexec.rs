@@ -1,5 +1,5 @@
-//! rexec(3): starts the task before the caller becomes its shadow, so that the caller gets an error if there is nothing to
-//! execute.
+//! rexec(3): starts the task before the caller becomes its shadow (home-node stand-in), so that the caller gets an error if there is
+//! nothing to execute.
 //!
 //! ```text
 //!  the program --Spawn--> ... its node: the file is there --Started--> the program --execve--> ssi-begun: the same connection,
@@ -46,7 +46,7 @@ impl TaskSpec {
     }
 }
 
-/// A task whose client is to become its shadow.
+/// A task whose client is to become its shadow (home-node stand-in).
 #[derive(Debug)]
 pub struct RexecTask {
     tasks: Tasks,

@@ -1,7 +1,7 @@
 //! One command on many nodes at once: what `onall COMMAND` does.
 
 use super::{
-    Credit, Error, LineMux, Outputs, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome, Tasks,
+    Error, LineMux, Outputs, PendingAck, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome, Tasks,
 };
 use crate::wire::{STDERR, STDIN, STDOUT, Stdio, TaskSpec};
 use base::NodeId;
@@ -16,7 +16,7 @@ const SILENCE: Duration = Duration::from_millis(500);
 /// The timeout for sending the final messages.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(2_000);
 
-/// What to run, and where.
+/// The command to run, and its nodes.
 #[derive(Debug)]
 pub struct RunAllOptions<'a> {
     /// The admin socket of our node's `ssid`.
@@ -143,7 +143,11 @@ impl<'a> RunAllState<'a> {
             TaskEventKind::Started(_) | TaskEventKind::InputRoom { .. } => {}
             TaskEventKind::Output { stream, data } => {
                 let lines = self.muxes[usize::from(stream == STDERR)].push(index, &data);
-                self.outputs.push(stream, lines.into(), Some(Credit { index, stream, bytes: data.len() }));
+                self.outputs.push(
+                    stream,
+                    lines.into(),
+                    Some(PendingAck { index, stream, bytes: data.len() }),
+                );
             }
             TaskEventKind::OutputEnd { stream } => self.close(index, stream),
             TaskEventKind::Changed(change) => {

@@ -82,7 +82,7 @@ impl Tasks {
         self.session.tasks().next()
     }
 
-    /// What [`Tasks::taken_over`] needs.
+    /// The connection's state, for [`Tasks::taken_over`].
     pub(super) fn connection(&self) -> Option<(BorrowedFd<'_>, u64)> {
         match &self.link {
             LinkState::Up { connection, .. } => Some((connection.as_fd(), self.session.id())),

@@ -9,7 +9,7 @@ use base::{FrameReader, ServiceHello, encode_frame};
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 
-/// The fake's end of one connection.
+/// A fake `ssid`'s end of one connection.
 struct FakeDaemon {
     stream: UnixStream,
     frames: FrameReader,

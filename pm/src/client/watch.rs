@@ -8,7 +8,7 @@ use std::os::fd::BorrowedFd;
 pub struct PollEntry<'a> {
     /// The descriptor.
     pub fd: BorrowedFd<'a>,
-    /// What to wait for.
+    /// The poll events to wait for.
     pub wanted: PollFlags,
     /// The events that occurred, filled in by the wait.
     pub ready: PollFlags,

@@ -1,4 +1,4 @@
-//! The parts of the pure state machine [`super::Core`].
+//! The parts of the pure state machine [`super::ProcessControl`].
 
 pub(super) mod disconnect;
 pub mod event;

@@ -6,7 +6,7 @@ mod pages;
 
 use super::{Event, Handle, RuntimeState};
 use crate::migrate::api::{MigrationCall, MigrationCallKind, MigrationReply, Move, MoveRequest, MoveState};
-use crate::wire::migration::{Hop, Step, StepReply, StepRequest};
+use crate::wire::migration::{MoveKind, Step, StepReply, StepRequest};
 use base::NodeId;
 use bytes::Bytes;
 use driver::MoveDriver;
@@ -448,7 +448,9 @@ impl MigrationService {
             arriving.insert(id, IncomingMove { memory, kept_alive: Instant::now() });
         }
         // Only now does this daemon route the copy's signals to itself correctly.
-        if step == Step::Activate && reply.activated && order.plan.is_some_and(|plan| plan.hop() != Hop::Home)
+        if step == Step::Activate
+            && reply.activated
+            && order.plan.is_some_and(|plan| plan.hop() != MoveKind::Home)
         {
             reply.reasons = self.shared.step(&StepRequest::new(id, Step::Resume)).await.reasons;
         }

@@ -9,7 +9,7 @@
 //!
 //! Invariant: a block is used only after the cluster table assigns it to this node. It is returned only while new pids come from
 //! another range and no local task, group or session has an id in it. A process that runs on another node counts, through its
-//! shadow.
+//! shadow (a remote task's stand-in on its home node).
 
 use crate::daemon::RuntimeState;
 use crate::procfs::ids_in_use;

@@ -1,7 +1,7 @@
 //! The cluster's process list for `ssi ps` and `ssi top`, about 100 bytes per process.
 //!
 //! Each node lists its own processes, and the queried node merges the pages. For a remote task, the parent, group and session
-//! come from its home: from the shadow, or from the command that started it (`ssirun`).
+//! come from its home: from the shadow (a remote task's stand-in on its home node), or from the command that started it (`ssirun`).
 //!
 //! Invariant: a page holds every process from the requested pid to its last, each once.
 

@@ -1,7 +1,7 @@
 //! Keeps the local kernel from reusing this node's pids while they are in use elsewhere.
 //!
-//! A remote process has a local shadow while its client lives. One that outlives its client, or this node, gets a pidfd proxy
-//! (`exit_watch`), through which local signals also reach it.
+//! A remote process has a local shadow (a remote task's stand-in on its home node) while its client lives. One that outlives its client, or
+//! this node, gets a pidfd proxy (`exit_watch`), through which local signals also reach it.
 //!
 //! Process groups and sessions outlive their leaders. Each node lists their ids in its location reports, and the origin's
 //! `ssi-init` reserves them (`init::placeholders::reserved_pids`).

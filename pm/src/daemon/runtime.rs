@@ -13,7 +13,7 @@ use super::outbox::Outbox;
 use super::reserve::find_groups;
 use super::rpc::{ChannelSenders, OutgoingRequest};
 use super::syscalls::exit_watch::{ExitWatches, review_watches};
-use super::{ClientId, Core, CoreConfig, Effect, Event};
+use super::{ClientId, CoreConfig, Effect, Event, ProcessControl};
 use crate::daemon::core::ordered_channel::TrafficClass;
 use crate::daemon::process_list::Requester;
 use crate::daemon::syscalls::notify;
@@ -68,7 +68,7 @@ pub enum Error {
     /// A local system call failed.
     #[error("process control: {what}: {source}")]
     Machine {
-        /// What failed.
+        /// The step that failed.
         what: &'static str,
         /// The underlying error.
         source: std::io::Error,
@@ -86,7 +86,7 @@ pub(crate) struct RuntimeState {
     pub(super) endpoint: Endpoint,
     pub(crate) procfs: Option<Arc<OwnedFd>>,
     pub(crate) runtime: tokio::runtime::Handle,
-    core: Mutex<Core>,
+    core: Mutex<ProcessControl>,
     started: Instant,
     /// A lazy copy of the core's routes, which change with every task's start and exit and grow with the number of tasks.
     routes: RwLock<Option<Arc<Routes>>>,
@@ -104,7 +104,7 @@ pub(crate) struct RuntimeState {
     armed: AtomicU64,
     alarm: Notify,
     pub(super) stop: watch::Sender<bool>,
-    /// See [`Core::knows_processes`].
+    /// See [`ProcessControl::knows_processes`].
     knows: watch::Sender<bool>,
     /// Notified when a task starts or exits, which may change the set of process groups.
     pub(super) regrouped: Notify,
@@ -134,7 +134,7 @@ impl Pm {
         let core_config =
             CoreConfig { node: config.node, regions: config.regions, life: nanoseconds_since_epoch() };
         let (accounts, writer) = AccountingLog::open(config.accounts);
-        let (core, first) = Core::start(core_config, Time(0));
+        let (core, first) = ProcessControl::start(core_config, Time(0));
         let shared = Arc::new(RuntimeState {
             node: config.node,
             endpoint: endpoint.clone(),
@@ -250,7 +250,7 @@ impl RuntimeState {
         }
     }
 
-    /// True once this daemon knows where its pids run; see `Core::knows_processes`.
+    /// True once this daemon knows where its pids run; see `ProcessControl::knows_processes`.
     pub(crate) fn knows_processes(&self) -> bool {
         *self.knows.borrow()
     }
@@ -294,7 +294,7 @@ impl RuntimeState {
         });
     }
 
-    /// See [`Core::started_by`].
+    /// See [`ProcessControl::started_by`].
     pub(crate) fn started_by(&self) -> Vec<(u32, u32)> {
         self.core.lock().started_by()
     }

@@ -36,7 +36,7 @@ const PEAK_DECAY: u32 = 30;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ShareState {
     limit: u32,
-    /// The part assigned to no node.
+    /// The part of the limit that is assigned to no node.
     free: u32,
     /// This node's current share of the limit.
     share: u32,

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 pub struct InitConfig {
     /// The node.
     pub node: NodeId,
-    /// The view's host name.
+    /// The host name that the node's processes see.
     pub hostname: String,
     /// The node's state directory; `view` in it becomes the mount point of the view's root.
     pub state_dir: PathBuf,

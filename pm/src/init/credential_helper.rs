@@ -26,7 +26,7 @@ const HELPERS_MAX: usize = 256;
 const HELPER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Attempts for a call whose helper is killed.
 const ATTEMPTS_MAX: u32 = 3;
-/// Larger than any report.
+/// A buffer size that fits any helper's report.
 const REPORT_BYTES: usize = 16 << 10;
 
 /// A running helper and its call.

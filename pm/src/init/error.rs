@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// Why the view could not be made or `ssi-init` could not start.
+/// Why the view (the node's namespaces) could not be made or `ssi-init` could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The configuration that was handed over is unusable.
@@ -11,7 +11,7 @@ pub enum Error {
     /// A required step of building the node view failed.
     #[error("ssi-init: cannot make the view: {step}: {source}{advice}")]
     View {
-        /// What was tried.
+        /// The step that failed.
         step: String,
         /// The underlying error.
         source: io::Error,
@@ -28,7 +28,7 @@ pub enum Error {
     /// Another start-up step failed.
     #[error("ssi-init: {what}: {source}")]
     Start {
-        /// What was tried.
+        /// The step that failed.
         what: String,
         /// The underlying error.
         source: io::Error,

@@ -1,4 +1,4 @@
-//! Freezes and thaws all processes of the node view.
+//! Freezes and thaws all processes of the node view (the node's namespaces).
 //!
 //! ```text
 //!  /sys/fs/cgroup[/unified]/<origin>/ssi/<node>   cgroup.freeze: 1 or 0 for all below

@@ -1,5 +1,5 @@
-//! Enforces the node's lease in `ssi-init`. When it expires, every process of the view is frozen until it is renewed, because
-//! other nodes may take over what they hold. A process started meanwhile runs: without a lease it can acquire nothing.
+//! Enforces the node's lease in `ssi-init`. When it expires, every process of the view (the node's namespaces) is frozen until it is
+//! renewed, because other nodes may take over what they hold. A process started meanwhile runs: without a lease it can acquire nothing.
 //!
 //! | source | how | valid until |
 //! |---|---|---|

@@ -27,7 +27,7 @@ use std::os::fd::OwnedFd;
 const RESERVED: u32 = 300;
 const PID_MAX: &str = "sys/kernel/pid_max";
 
-/// Controls the view's `ns_last_pid` and `pid_max`.
+/// Controls `ns_last_pid` and `pid_max` of the node's pid namespace.
 #[derive(Debug)]
 pub struct PidCursor {
     range: Range<u32>,

@@ -15,12 +15,12 @@ pub struct PollKey(u64);
 pub struct Readiness {
     /// Readable, at end of file, or in error.
     pub read: bool,
-    /// Writable, or in error.
+    /// The descriptor is writable, or in error.
     pub write: bool,
 }
 
 impl Readiness {
-    /// Reading only.
+    /// Interest in readability only.
     pub const READ: Readiness = Readiness { read: true, write: false };
 
     fn flags(self) -> EventFlags {

@@ -1,4 +1,4 @@
-//! Reads process information through the descriptor of the view's own procfs. It uses only files that need no access to the
+//! Reads process information through the descriptor of the node's real procfs. It uses only files that need no access to the
 //! process's memory, so no read can block.
 
 use crate::procfs::stat::{
@@ -40,7 +40,7 @@ pub struct ThreadOwner {
     pub saved_uid: u32,
 }
 
-/// The view's procfs.
+/// The real procfs of the node's pid namespace.
 #[derive(Debug)]
 pub struct Procfs {
     root: Arc<OwnedFd>,

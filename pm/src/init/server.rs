@@ -200,7 +200,7 @@ impl Server {
             .map_err(|errno| Error::Start { what: "listen for the daemons".into(), source: errno.into() })
     }
 
-    /// Serves until it is told to end.
+    /// Runs the event loop until `ssi-init` is told to exit.
     pub(super) fn serve(&mut self) -> Result<(), Error> {
         while !self.ending {
             self.send_output();

@@ -37,12 +37,12 @@ use std::path::{Path, PathBuf};
 #[doc(hidden)]
 pub use crate::compat::view::*;
 
-/// The configuration of a node view. All paths are the host's.
+/// The configuration of a node view (the node's namespaces). All paths are the host's.
 #[derive(Clone, Debug)]
 pub struct ViewConfig {
     /// An empty directory, created if missing, in which the new root is assembled.
     pub scaffold: PathBuf,
-    /// The view's host name.
+    /// The host name that the node's processes see.
     pub hostname: String,
     /// The node's number.
     pub node: NodeId,
@@ -62,7 +62,7 @@ pub struct ViewConfig {
     pub setuid_stub: bool,
 }
 
-/// The descriptors of a view that was entered.
+/// The descriptors of a view (the node's namespaces) that was entered.
 #[derive(Debug)]
 pub struct NodeView {
     /// The root of the view's own procfs (O_PATH).

@@ -221,7 +221,7 @@ pub enum ClientError {
     Declined {
         /// The closest errno; ESTALE if the source's daemon no longer knows the move.
         errno: i32,
-        /// For the user.
+        /// The reason, for the user.
         text: String,
     },
 }

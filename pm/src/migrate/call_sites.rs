@@ -9,7 +9,7 @@ use super::arch::SYSCALL;
 use super::image::CallSite;
 use super::memory::MemoryArea;
 use super::process::Process;
-use super::{Context, Error};
+use super::{Error, ErrorContext};
 use crate::sys::{clock_hook, inject, stat_hook};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -140,12 +140,12 @@ impl CallSite {
         (self.hook != 0).then(|| self.hook + TABLE_OFFSET as u64)
     }
 
-    /// What replaces the site's first instruction.
+    /// The bytes that replace the site's first instruction.
     pub fn patch(&self) -> [u8; PATCH_BYTES] {
         branch(JMP, self.address, self.hook)
     }
 
-    /// What the site starts with now.
+    /// The site's current first bytes.
     pub fn current_code(&self) -> Vec<u8> {
         if self.hook == 0 { self.code.clone() } else { self.patch().into() }
     }

@@ -5,7 +5,7 @@ use super::hooks::{self, KernelValues};
 use super::image::{CallSite, CpuTime, Image, Thread, Timer};
 use super::process::{Process, StatusFile};
 use super::tracee::Tracee;
-use super::{Context, Error, arch, memory};
+use super::{Error, ErrorContext, arch, memory};
 use crate::sys::inject;
 use crate::wire::Schedule;
 

@@ -1,7 +1,7 @@
 //! Keeps CLOCK_MONOTONIC and CLOCK_BOOTTIME of a process continuous on another node, with a time namespace.
 
 use super::process::Process;
-use super::{Context, Error};
+use super::{Error, ErrorContext};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::inject;
 use crate::wire::Clocks;

@@ -1,9 +1,10 @@
-//! Sorts the descriptors of a process into what can be reopened, what the shadow relays, and what prevents a move.
+//! Sorts the descriptors of a process into what can be reopened, what the shadow (a remote task's stand-in on its home node) relays, and
+//! what prevents a move.
 
 use super::files::{self, FileResolver, NoPath};
 use super::image::{DescriptionKind, Descriptor, FileDescription, FileId, Image, Pipe};
 use super::process::{Process, StatusFile, shown};
-use super::{Context, Error};
+use super::{Error, ErrorContext};
 use crate::procfs::stat::TERMINAL;
 use crate::sys::inject;
 use crate::wire::migration::StreamPipe;

@@ -2,7 +2,7 @@
 
 use super::image::FileId;
 use super::process::{Process, shown};
-use super::{Context, Error, renamed};
+use super::{Error, ErrorContext, renamed};
 use crate::sys::inject;
 use crate::wire::Credentials;
 use rustix::fs::{AtFlags, CWD, Dev, Mode, OFlags, StatxFlags, makedev, statx};

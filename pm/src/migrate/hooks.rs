@@ -4,7 +4,7 @@
 
 use super::arch::{ADDRESSES_END, PAGE, Registers};
 use super::call_sites::TABLE_OFFSET;
-use super::image::{CallSite, CpuTime, Hooks, Image, Mapping};
+use super::image::{CallSite, CpuTime, Image, Mapping, SyscallHooks};
 use super::tracee::Tracee;
 use super::{Error, cpu_clocks, device};
 use rustix::fs::Dev;
@@ -26,14 +26,14 @@ pub struct KernelValues {
 }
 
 /// What the stopped process sees, through the hooks that it has. `sites` were found while it ran.
-pub fn capture(tracee: &Tracee, sites: &[CallSite], native: KernelValues) -> Result<Hooks, Error> {
+pub fn capture(tracee: &Tracee, sites: &[CallSite], native: KernelValues) -> Result<SyscallHooks, Error> {
     let is_unchanged = |site: &&CallSite| {
         let code = site.current_code();
         tracee.read(site.address, code.len()).is_ok_and(|found| found == code)
     };
     let sites: Vec<CallSite> = sites.iter().filter(is_unchanged).cloned().collect();
     let generation = sites.iter().find_map(CallSite::table).map_or(Ok(0), |table| tracee.read_word(table))?;
-    Ok(Hooks {
+    Ok(SyscallHooks {
         times: cpu_clocks::capture(tracee, &sites, native.times)?,
         device: device::capture(tracee, &sites)?.or(native.device),
         generation: generation.wrapping_add(1),
@@ -87,7 +87,7 @@ fn free_hook_address(mappings: &[Mapping], heap_end: u64, near: u64) -> Option<u
 }
 
 /// Writes the hooks and patches their sites.
-pub fn restore(tracee: &Tracee, hooks: &Hooks, native: &KernelValues) -> Result<(), Error> {
+pub fn restore(tracee: &Tracee, hooks: &SyscallHooks, native: &KernelValues) -> Result<(), Error> {
     let clocks = cpu_clocks::table(hooks.generation, tracee.leader(), &hooks.times, &native.times);
     let devices = device::table(hooks.generation, hooks.device, native.device);
     for site in &hooks.sites {

@@ -244,7 +244,7 @@ pub struct Image {
     #[prost(uint64, tag = "24")]
     pub features: u64,
     #[prost(message, optional, tag = "25")]
-    pub hooks: Option<Hooks>,
+    pub hooks: Option<SyscallHooks>,
 }
 
 /// A location at which the process makes a system call that gets a hook.
@@ -275,7 +275,7 @@ pub struct CpuTime {
 
 /// The patched call sites, and the values that their hooks must report.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Hooks {
+pub struct SyscallHooks {
     #[prost(message, repeated, tag = "1")]
     pub sites: Vec<CallSite>,
     /// The time used on all nodes so far.
@@ -291,7 +291,7 @@ pub struct Hooks {
 
 /// The properties of a machine on which a running process may depend.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Machine {
+pub struct MachineFeatures {
     #[prost(string, tag = "1")]
     pub boot_id: String,
     #[prost(string, tag = "2")]

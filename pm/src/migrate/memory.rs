@@ -6,7 +6,7 @@ use super::image::Mapping;
 use super::process::{Process, shown};
 use super::ranges::{self, Range};
 use super::tracee::SCRATCH_BYTES;
-use super::{Context, Error};
+use super::{Error, ErrorContext};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 

@@ -1,7 +1,7 @@
 //! Reads a process through the node's own procfs.
 
 use super::image::Credentials;
-use super::{Context, Error};
+use super::{Error, ErrorContext};
 use crate::procfs::LOCAL_PROC;
 use crate::procfs::stat::StatFields;
 use std::fs::File;

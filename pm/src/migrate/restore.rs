@@ -11,7 +11,7 @@ use super::process::Process;
 use super::rebuild::MOVER;
 use super::source::word;
 use super::tracee::{CallList, SavedThread, Tracee};
-use super::{Context, Error, clock};
+use super::{Error, ErrorContext, clock};
 use crate::sys::inject;
 use crate::wire::Clocks;
 use std::os::fd::{AsRawFd, OwnedFd};

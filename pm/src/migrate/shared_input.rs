@@ -1,6 +1,7 @@
 //! Finds the other readers of the pipe or socket that is a process's standard input.
 //!
-//! The shadow relays that input, and reads ahead of the process unless other processes need the rest.
+//! The shadow (a remote task's stand-in on its home node) relays that input, and reads ahead of the process unless other processes need the
+//! rest.
 
 use super::process::{Process, StatusFile};
 use crate::procfs::stat::PARENT;

@@ -11,10 +11,10 @@ use super::shared_input::{self, InputSharing};
 use super::survey::{self, ProcessSurvey};
 use super::tracee::Tracee;
 use super::tracking::DirtyPageTracker;
-use super::{Context, Error, SHADOW_FLAG, call_sites, capture, clock, device, hooks, refuse_if_any};
+use super::{Error, ErrorContext, SHADOW_FLAG, call_sites, capture, clock, device, hooks, refuse_if_any};
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{inject, native};
-use crate::wire::migration::{Hop, MovePlan, Offer, Step, StepReply, StepRequest};
+use crate::wire::migration::{MoveKind, MovePlan, ProcessRequirements, Step, StepReply, StepRequest};
 use crate::wire::modes::TerminalModes;
 use crate::wire::placeholder::Ancestry;
 use crate::wire::{Credentials, Signal, Stdio, TaskSpec};
@@ -129,7 +129,7 @@ impl SourceMover {
         }
         survey.reasons.extend(device::obstacle(&survey.image, &survey.areas, &self.sites));
         let uids = survey.status.credentials().uids;
-        if self.plan.hop() == Hop::First
+        if self.plan.hop() == MoveKind::First
             && uids.iter().any(|uid| Some(*uid) != self.plan.task.map(|task| task.uid))
         {
             survey.reasons.push("it runs set-user-id".into());
@@ -159,7 +159,7 @@ impl SourceMover {
         self.directory = self.local_directory(&survey.image);
         let warnings = self.clock_warning(&survey.image).into_iter().collect();
         let (required, mapped) = survey.files();
-        let offer = Offer {
+        let offer = ProcessRequirements {
             name: survey.name(),
             machine: Some(survey::machine()?),
             memory_bytes: survey.areas.iter().map(|area| area.private_bytes).sum(),
@@ -358,7 +358,7 @@ impl SourceMover {
     fn finish(&mut self) -> Result<StepReply, Error> {
         let (mut tracee, image) = self.frozen.take().ok_or(Error::Ended)?;
         let mut late = self.late_signals(&tracee, &image);
-        if self.plan.hop() != Hop::First {
+        if self.plan.hop() != MoveKind::First {
             tracee.kill();
             return Ok(StepReply { late, ..StepReply::default() });
         }

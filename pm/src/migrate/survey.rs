@@ -2,11 +2,11 @@
 
 use super::descriptors::DescriptorClassifier;
 use super::files::{FileResolver, NoPath};
-use super::image::{DescriptionKind, FileId, Image, Machine};
+use super::image::{DescriptionKind, FileId, Image, MachineFeatures};
 use super::memory::{self, MemoryArea};
 use super::process::{Process, StatusFile, shown};
-use super::{Context, Error, arch, clock};
-use crate::rights::{Placement, Right, Rights};
+use super::{Error, ErrorContext, arch, clock};
+use crate::rights::{MovePolicy, Right, Rights};
 use crate::sys::{inject, signal};
 use std::os::unix::fs::{FileExt, MetadataExt};
 
@@ -76,7 +76,7 @@ fn check_process(
         !Rights::from_limit(locks.hard).include(Right::Migrate),
         "it lacks the right to migrate (ssi cap)",
     );
-    refuse_if(Placement::from_limit(locks.soft) == Placement::Pinned, "it is pinned (migrate --unpin)");
+    refuse_if(MovePolicy::from_limit(locks.soft) == MovePolicy::Pinned, "it is pinned (migrate --unpin)");
     let is_pin = |variable: &[u8]| variable.starts_with(b"SSI_PINNED=");
     refuse_if(process.read("environ")?.split(|byte| *byte == 0).any(is_pin), "it is pinned (onnode --pin)");
     refuse_if(status.field("State").starts_with('T'), "it is stopped; continue it first");
@@ -150,12 +150,12 @@ impl ProcessSurvey {
 }
 
 /// The properties of this machine that a process may depend on.
-pub fn machine() -> Result<Machine, Error> {
+pub fn machine() -> Result<MachineFeatures, Error> {
     let range = memory::vdso(&memory::special(Process::own())?)?;
     let mut vdso = vec![0; range.len() as usize];
     let memory = std::fs::File::open(Process::own().path("mem"));
     memory.and_then(|memory| memory.read_exact_at(&mut vdso, range.start)).context("read the vDSO")?;
-    Ok(Machine {
+    Ok(MachineFeatures {
         boot_id: clock::boot_id(),
         processor: crate::client::processor(),
         extended_bytes: arch::extended_bytes(),
@@ -164,7 +164,7 @@ pub fn machine() -> Result<Machine, Error> {
 }
 
 /// Why a process from `source` cannot run on `target`.
-pub fn incompatibilities(source: &Machine, target: &Machine) -> Vec<String> {
+pub fn incompatibilities(source: &MachineFeatures, target: &MachineFeatures) -> Vec<String> {
     // Only x86-64 has an XSAVE area.
     if source.extended_bytes != 0 && target.extended_bytes == 0 {
         return vec!["the node has another architecture; only x86-64 processes can move".into()];
@@ -185,11 +185,11 @@ mod tests {
 
     #[test]
     fn the_target_needs_every_processor_feature_and_the_same_kernel() {
-        let machine = |processor: &str, extended_bytes, vdso: u8| Machine {
+        let machine = |processor: &str, extended_bytes, vdso: u8| MachineFeatures {
             processor: processor.into(),
             extended_bytes,
             vdso: vec![vdso],
-            ..Machine::default()
+            ..MachineFeatures::default()
         };
         assert!(incompatibilities(&machine("sse avx", 832, 1), &machine("sse avx fma", 832, 1)).is_empty());
         let reasons = incompatibilities(&machine("sse avx avx2", 832, 1), &machine("sse avx2", 576, 2));

@@ -1,7 +1,8 @@
 //! The mover on the node that a process goes to.
 //!
-//! A process that returns home must end up in its shadow, which is in use until the commit point. So a stub with another pid receives
-//! the memory, and the shadow takes it over afterwards. Everything that could fail then is opened or checked before.
+//! A process that returns home must end up in its shadow (a remote task's stand-in on its home node), which is in use until the commit
+//! point. So a stub with another pid receives the memory, and the shadow takes it over afterwards. Everything that could fail then is
+//! opened or checked before.
 
 use super::capture::TIMER_ID_MAX;
 use super::files::{self, FileResolver};
@@ -9,10 +10,10 @@ use super::image::{DescriptionKind, FileDescription, FileId, Image, Pipe};
 use super::process::{Process, shown};
 use super::rebuild::TracedStub;
 use super::restore::{self, OpenedFiles, SPARE_DESCRIPTORS};
-use super::{Context, Error, STUB, clock, refuse_if_any, survey};
+use super::{Error, ErrorContext, STUB, clock, refuse_if_any, survey};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, native, signal};
-use crate::wire::migration::{Hop, MovePlan, Offer, Step, StepReply, StepRequest};
+use crate::wire::migration::{MoveKind, MovePlan, ProcessRequirements, Step, StepReply, StepRequest};
 use crate::wire::{Clocks, Credentials};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags, SeekFrom};
@@ -31,7 +32,7 @@ pub struct TargetMover {
     plan: MovePlan,
     files: FileResolver,
     user: Credentials,
-    offer: Offer,
+    offer: ProcessRequirements,
     /// The shadow, for a return home.
     shadow: Option<OwnedFd>,
     stub: Option<TracedStub>,
@@ -48,8 +49,8 @@ impl TargetMover {
             plan,
             files,
             user: offer.spec.as_ref().and_then(|spec| spec.credentials.clone()).unwrap_or_default(),
-            offer: Offer::default(),
-            shadow: native::pidfd_open(plan.pid).ok().filter(|_| plan.hop() == Hop::Home),
+            offer: ProcessRequirements::default(),
+            shadow: native::pidfd_open(plan.pid).ok().filter(|_| plan.hop() == MoveKind::Home),
             stub: None,
             image: Image::default(),
             mapped: BTreeMap::new(),
@@ -81,7 +82,7 @@ impl TargetMover {
             }
             Step::KeepAlive => {}
             Step::Restore => self.restore(order.clocks.unwrap_or_default())?,
-            Step::Resume if self.plan.hop() == Hop::Home => self.replace_shadow()?,
+            Step::Resume if self.plan.hop() == MoveKind::Home => self.replace_shadow()?,
             Step::Resume => self.stub.take().ok_or(Error::Ended)?.tracee.release(),
             Step::Abort => self.stub.take().into_iter().for_each(|stub| stub.tracee.kill()),
             step => return Err(Error::refused(format!("{step:?} is no step of the target"))),
@@ -89,7 +90,7 @@ impl TargetMover {
         Ok(StepReply::default())
     }
 
-    fn check(&mut self, offer: Offer) -> Result<StepReply, Error> {
+    fn check(&mut self, offer: ProcessRequirements) -> Result<StepReply, Error> {
         let (source, own) = (offer.machine.clone().unwrap_or_default(), survey::machine()?);
         let mut reasons = survey::incompatibilities(&source, &own);
         self.files.compares_content = source.boot_id != own.boot_id;
@@ -133,7 +134,7 @@ impl TargetMover {
 
     /// What the stub, or the shadow in its place, could not restore. `timers` is above the highest timer id.
     fn obstacles(&self, timers: u32, descriptor_max: u32) -> Result<Vec<String>, Error> {
-        let is_home = self.plan.hop() == Hop::Home;
+        let is_home = self.plan.hop() == MoveKind::Home;
         let restorer = if is_home { Process(self.plan.pid) } else { Process::own() };
         let credentials = restorer.status()?.credentials();
         let limits = crate::sys::limits::in_text(&restorer.text("limits")?);
@@ -241,7 +242,7 @@ impl TargetMover {
         let taken = self.image.threads.iter().skip(1).filter(|thread| Process(thread.id).exists());
         reasons.extend(taken.map(|thread| format!("its thread id {} is in use", thread.id)));
         refuse_if_any(reasons)?;
-        if self.plan.hop() == Hop::Home {
+        if self.plan.hop() == MoveKind::Home {
             self.clocks = Some((clocks, Instant::now()));
             return Ok(());
         }

@@ -5,7 +5,7 @@
 
 use super::arch::{self, PAGE, Registers};
 use super::process::Process;
-use super::{Context, Error};
+use super::{Error, ErrorContext};
 use crate::filter::NATIVE;
 use crate::sys::{inject, native, ptrace, signal, wait};
 use std::cell::RefCell;

@@ -10,7 +10,7 @@ use super::memory::{self, MemoryArea};
 use super::process::Process;
 use super::ranges::{self, Range};
 use super::tracee::{Tracee, await_call_end};
-use super::{Context, Error, arch};
+use super::{Error, ErrorContext, arch};
 use crate::sys::inject;
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};

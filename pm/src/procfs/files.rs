@@ -5,13 +5,13 @@
 pub(crate) struct ProcFile {
     /// The file's name below /proc/PID (and below /proc/PID/task/TID).
     pub(crate) name: &'static str,
-    /// Its permission bits.
+    /// The file's permission bits.
     pub(crate) mode: u32,
     /// Subject to the ptrace access check: readable only by its owner and root.
     pub(crate) guarded: bool,
     /// A symbolic link.
     pub(crate) link: bool,
-    /// The directories that contain it.
+    /// The directories that contain the file.
     pub(crate) scope: FileScope,
 }
 
@@ -29,7 +29,7 @@ impl ProcFile {
         self.scope != if task { FileScope::Process } else { FileScope::Thread }
     }
 
-    /// True if it is world-readable.
+    /// True if the file is world-readable.
     pub(crate) fn is_open(&self) -> bool {
         self.mode & 0o004 != 0
     }

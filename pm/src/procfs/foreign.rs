@@ -142,7 +142,7 @@ impl RemoteCache {
         }
     }
 
-    /// Who owns a foreign process.
+    /// The owner of a process on another node.
     pub(crate) async fn owner(self: &Arc<Self>, pid: u32, header: &Header) -> Result<(u32, u32), Errno> {
         if self.table.has_ended(pid) {
             return Err(Errno::SRCH);

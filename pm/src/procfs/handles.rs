@@ -1,4 +1,4 @@
-//! Open files and directories of the view's /proc: each shows what was there when it was opened.
+//! Open files and directories of the cluster-wide /proc: each shows what was there when it was opened.
 
 use super::inode::ProcInode;
 use super::listing::Listing;
@@ -13,7 +13,7 @@ use std::time::SystemTime;
 /// Files and directories open at once.
 const OPEN_MAX: usize = 65_536;
 
-/// What an open handle holds.
+/// The contents of an open file or directory.
 #[derive(Clone, Debug)]
 pub(crate) enum HandleState {
     /// A directory that has not been read yet.

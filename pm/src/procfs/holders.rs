@@ -1,4 +1,4 @@
-//! Finds the processes to which any pidfd in the node view refers.
+//! Finds the processes to which any pidfd in the node view (the node's namespaces) refers.
 
 use super::snapshot::{entry_names, open_dir, parse_pid, read_at};
 use rustix::fd::{AsFd, BorrowedFd};
@@ -18,7 +18,7 @@ pub fn held_pidfds(procfs: BorrowedFd<'_>) -> Option<BTreeSet<u32>> {
         match held_by(procfs, other) {
             Ok(pids) => held.extend(pids),
             Err(Errno::ACCESS) => return None,
-            // One that is gone holds nothing.
+            // A process that has exited holds no pidfd.
             Err(_) => {}
         }
     }

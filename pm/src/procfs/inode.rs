@@ -11,7 +11,7 @@
 
 use super::files::{FILES, ProcFile, file_index};
 
-/// A file, link or directory in the view's /proc.
+/// A file, link or directory in the cluster-wide /proc.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ProcInode {
     /// /proc itself.
@@ -66,7 +66,7 @@ pub(crate) enum ProcInode {
 /// A file descriptor of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Fd {
-    /// Its number.
+    /// The descriptor number.
     pub(crate) number: u32,
     /// The access mode: 1 read, 2 write, 3 both.
     pub(crate) access: u8,

@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The view's real procfs, and a map from name hashes back to names. It is filled on demand, also for inodes from a previous
+/// The node's real procfs, and a map from name hashes back to names. It is filled on demand, also for inodes from a previous
 /// daemon, and bounded by the names in the real procfs.
 pub(crate) struct LocalProc {
     procfs: OwnedFd,

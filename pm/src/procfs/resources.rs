@@ -1,6 +1,6 @@
 //! Cluster-wide `stat`, `meminfo`, `loadavg`, `cpuinfo` and `uptime`, merged from all nodes.
 //!
-//! The files are `/proc/.cluster/*`. A view with `--resources cluster` has them mounted over the node's own.
+//! The files are `/proc/.cluster/*`. A view (the node's namespaces) with `--resources cluster` has them mounted over the node's own.
 
 use super::snapshot::read_at;
 use rustix::fd::BorrowedFd;

@@ -124,7 +124,7 @@ impl ProcScan {
         &self.known
     }
 
-    /// The process `pid`, if it was there.
+    /// The process `pid`, if the snapshot has it.
     pub(crate) fn find(&self, pid: u32) -> Option<ScannedProcess> {
         self.known.binary_search_by_key(&pid, |known| known.pid).ok().map(|at| self.known[at])
     }

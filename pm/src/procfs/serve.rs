@@ -1,4 +1,4 @@
-//! Serves the kernel's FUSE requests for the view's /proc.
+//! Serves the kernel's FUSE requests for the cluster-wide /proc.
 //!
 //! Each request is one future, first polled on the FUSE thread. Local and cached results are returned at once; a request that
 //! needs another node continues as a runtime task.
@@ -15,7 +15,7 @@ use fuse::{Errno, Filesystem, Operation, Request};
 use rustix::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
-/// The FUSE filesystem at the node view's /proc.
+/// The FUSE filesystem that serves the cluster-wide /proc.
 pub struct ProcFs {
     tree: Arc<ProcTree>,
     runtime: tokio::runtime::Handle,

@@ -1,4 +1,4 @@
-//! The FUSE operations of the view's /proc: lookup, ownership, contents and listings.
+//! The FUSE operations of the cluster-wide /proc: lookup, ownership, contents and listings.
 
 use super::files::{FILES, file_index};
 use super::foreign::RemoteCache;

@@ -43,7 +43,7 @@ impl Notification {
 /// The outcome of a trapped call.
 #[derive(Debug)]
 pub enum Response {
-    /// The call returns this, 0 or more.
+    /// The call returns this non-negative value.
     Value(i64),
     /// The call fails with this errno (> 0).
     Errno(i32),

@@ -25,7 +25,7 @@ pub(super) const TABLE_BYTES: usize = SLOTS * SLOT_BYTES;
 /// A trapped call that was received and not yet completed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PendingCall {
-    /// Its index in the table, once recorded.
+    /// The call's index in the table, once recorded.
     pub slot: u32,
     /// The kernel's id of the notification; never 0.
     pub id: u64,

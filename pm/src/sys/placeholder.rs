@@ -1,4 +1,4 @@
-//! Forks a placeholder: a child of `ssi-init` that runs a closure in safe code and exits.
+//! Forks a placeholder (a local holder of a remote pid): a child of `ssi-init` that runs a closure in safe code and exits.
 #![allow(unsafe_code)]
 
 use std::io;

@@ -1,4 +1,4 @@
-//! The ptrace(2) requests that shadows need. A wrong pid yields an error, never undefined behaviour.
+//! The ptrace(2) requests that shadows (home-node stand-ins for remote tasks) need. A wrong pid yields an error, never undefined behaviour.
 #![allow(unsafe_code)]
 
 use super::native;

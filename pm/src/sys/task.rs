@@ -24,9 +24,9 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum LaunchStep {
-    /// Putting its descriptors in place.
+    /// Putting the task's descriptors in place.
     Streams = 1,
-    /// Taking the pty as its controlling terminal.
+    /// Making the pty the task's controlling terminal.
     Terminal = 2,
     /// Mounting the node's own /proc.
     LocalView = 3,
@@ -38,7 +38,7 @@ pub enum LaunchStep {
     Chdir = 6,
     /// Executing the program.
     Exec = 7,
-    /// Entering its control groups.
+    /// Entering the task's control groups.
     Group = 8,
     /// Mounting the cluster-wide resource files over the node's.
     Resources = 9,

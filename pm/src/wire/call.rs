@@ -23,7 +23,7 @@ pub(crate) const IOPRIO_WHO_USER: i32 = 3;
 /// The credentials that the kernel of the target's node checks the call with.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Caller {
-    /// The caller's pid in the node view; 0 if it runs outside.
+    /// The caller's pid in the node view (the node's namespaces); 0 if it runs outside.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
     /// Real user id.
@@ -44,10 +44,10 @@ pub struct Caller {
     /// Saved group id.
     #[prost(uint32, tag = "7")]
     pub sgid: u32,
-    /// Effective capabilities, bit n for number n of capability(7); none if its user namespace is not the view's.
+    /// Effective capabilities, bit n for number n of capability(7); none if its user namespace is not the node's.
     #[prost(fixed64, tag = "8")]
     pub capabilities: u64,
-    /// The caller's session id in the node view; 0 if the session was created outside.
+    /// The caller's session id in the node view (the node's namespaces); 0 if the session was created outside.
     #[prost(uint32, tag = "9")]
     pub session: u32,
 }

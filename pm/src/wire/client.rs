@@ -43,7 +43,7 @@ pub struct Resume {
     /// What the client has of each output stream.
     #[prost(message, repeated, tag = "3")]
     pub received: Vec<StreamOffset>,
-    /// True if this client process is the task's shadow.
+    /// True if this client process is the task's shadow (home-node stand-in).
     #[prost(bool, tag = "4")]
     pub shadow: bool,
 }
@@ -71,7 +71,7 @@ pub enum Request {
     /// Data for an input stream.
     #[prost(message, tag = "4")]
     Input(Chunk),
-    /// Output received and written.
+    /// The client has written the output up to this offset.
     #[prost(message, tag = "5")]
     Acknowledge(StreamOffset),
     /// Send the task this signal.
@@ -111,7 +111,7 @@ pub enum Event {
     /// Data from an output stream.
     #[prost(message, tag = "4")]
     Output(Chunk),
-    /// Input accepted up to here.
+    /// The task's input was accepted up to this offset.
     #[prost(message, tag = "5")]
     Accepted(StreamOffset),
     /// The task stopped, continued or exited.

@@ -9,7 +9,7 @@ pub struct GroupQuery {
     /// The group id; 0: a group that is local to another node.
     #[prost(uint32, tag = "1")]
     pub number: u32,
-    /// Tasks on the receiver whose shadows are in the group. Their groups on the receiver count too.
+    /// Tasks on the receiver whose shadows (home-node stand-ins) are in the group. Their groups on the receiver count too.
     #[prost(uint32, repeated, tag = "2")]
     pub tasks: Vec<u32>,
 }
@@ -20,7 +20,7 @@ pub struct GroupMembers {
     /// The receiver's process groups that match.
     #[prost(uint32, repeated, tag = "1")]
     pub groups: Vec<u32>,
-    /// Remote tasks whose shadows are in these groups.
+    /// Remote tasks whose shadows (home-node stand-ins) are in these groups.
     #[prost(message, repeated, tag = "2")]
     pub elsewhere: Vec<GroupMember>,
 }

@@ -35,7 +35,7 @@ pub struct Hello {
     /// The daemon's protocol version.
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// True: `ssid --data`.
+    /// True if the sender is `ssid --data`.
     #[prost(bool, tag = "2")]
     pub data: bool,
 }
@@ -81,10 +81,10 @@ pub struct ShadowUpdate {
     /// The pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// The task's stop, continue or exit, for the shadow to mirror.
+    /// The task's stop, continue or exit, for the shadow (home-node stand-in) to mirror.
     #[prost(message, optional, tag = "2")]
     pub change: Option<StatusChange>,
-    /// The task could not be started, or its node is DOWN: let the shadow continue as an ordinary process.
+    /// The task could not be started, or its node is DOWN: let the shadow (home-node stand-in) continue as an ordinary process.
     #[prost(bool, tag = "3")]
     pub release: bool,
     /// Where the task runs: kept for the next control daemon.
@@ -129,7 +129,7 @@ pub struct ToInit {
 /// A daemon's requests to `ssi-init`.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Request {
-    /// First on every connection.
+    /// The first message on every connection.
     #[prost(message, tag = "3")]
     Hello(Hello),
     /// Start `task`. A repeated request returns the task's current state.
@@ -153,7 +153,7 @@ pub enum Request {
     /// Resend the task's unacknowledged output from this offset.
     #[prost(message, tag = "10")]
     Rewind(StreamOffset),
-    /// Seize the process `pid` as the shadow of `task` (no `change`), or let it mirror `change`.
+    /// Seize the process `pid` as the shadow (home-node stand-in) of `task` (no `change`), or let it mirror `change`.
     #[prost(message, tag = "11")]
     Shadow(ShadowUpdate),
     /// Sets the heartbeat targets and interval.
@@ -162,7 +162,7 @@ pub enum Request {
     /// Saves the negotiated FUSE state for the next daemon.
     #[prost(bytes = "vec", tag = "13")]
     FuseState(Vec<u8>),
-    /// Kill every process in the node view, then exit.
+    /// Kill every process in the node view (the node's namespaces), then exit.
     #[prost(message, tag = "14")]
     Shutdown(()),
     /// Sign heartbeats with this cluster key (32 bytes) from now on.
@@ -171,15 +171,15 @@ pub enum Request {
     /// Make this system call with its caller's credentials; the reply is `Report::Called`.
     #[prost(message, tag = "16")]
     Call(Call),
-    /// An operation on placeholders or pidfds; some get `Report::Kin` or `Report::Errno` as a reply.
+    /// An operation on placeholders (local holders of remote pids) or pidfds; some get `Report::Kin` or `Report::Errno` as a reply.
     #[prost(message, tag = "17")]
     Kin(PlaceholderRequest),
     /// Allocate new pids from this range; the reply is `Report::Pids`.
     #[prost(message, tag = "23")]
     Pids(PidInterval),
     /// The task has lost its home for good. A detached task continues without streams; any other is killed, and its exit
-    /// reported. Also sent when the shadow was killed: a task that survives that continues likewise, and is reported again
-    /// (`Report::Task`).
+    /// reported. Also sent when the shadow (home-node stand-in) was killed: a task that survives that continues likewise, and is reported
+    /// again (`Report::Task`).
     #[prost(message, tag = "24")]
     Orphan(OrphanReason),
     /// The node's lease expiry: CLOCK_BOOTTIME in nanoseconds. The latest message wins.
@@ -233,7 +233,7 @@ pub enum Report {
     /// Output of the task.
     #[prost(message, tag = "7")]
     Output(Chunk),
-    /// Input accepted up to here.
+    /// The task's input was accepted up to this offset.
     #[prost(message, tag = "8")]
     Accepted(StreamOffset),
     /// The task stopped, continued or exited. An exit is resent to each new daemon until `Forget`. Output still in the pipes
@@ -243,24 +243,24 @@ pub enum Report {
     /// The reply to `Signal`, or to another request that failed: 0 or an errno.
     #[prost(uint32, tag = "10")]
     Errno(u32),
-    /// Signals that the shadow of `task` received, as a chunk of the `SIGNALS` stream, to be forwarded to the task. Acknowledged
-    /// once the runner accepts them. Resent to a new daemon after it has requested the shadow.
+    /// Signals that the shadow (home-node stand-in) of `task` received, as a chunk of the `SIGNALS` stream, to be forwarded to the task.
+    /// Acknowledged once the runner accepts them. Resent to a new daemon after it has requested the shadow.
     #[prost(message, tag = "11")]
     ShadowSignals(Chunk),
-    /// The shadow of `task` is gone (killed by SIGKILL, or it ended): `wait_status` of the shadow.
+    /// The shadow (home-node stand-in) of `task` is gone (killed by SIGKILL, or it ended): `wait_status` of the shadow.
     #[prost(uint32, tag = "12")]
     ShadowGone(u32),
     /// The reply to `Call`.
     #[prost(message, tag = "13")]
     Called(CallResult),
-    /// An event about placeholders or pidfds.
+    /// An event about placeholders (local holders of remote pids) or pidfds.
     #[prost(message, tag = "14")]
     Kin(PlaceholderReport),
     /// The range from which pids are allocated. Sent to a new control daemon, after `Request::Pids`, and whenever the range wraps
     /// around; the daemon then checks whether pids are running low.
     #[prost(message, tag = "17")]
     Pids(PidInterval),
-    /// To a new control daemon: the local shadow of `task`, and the task's node.
+    /// To a new control daemon: the local shadow (home-node stand-in) of `task`, and the task's node.
     #[prost(message, tag = "18")]
     Shadow(ShadowUpdate),
     /// The encoded reply to a step of a migration; to a new daemon, a migration that its predecessor left unfinished.

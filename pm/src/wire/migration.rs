@@ -1,7 +1,7 @@
 //! The steps of a move. The driver in the source's `ssid` sends each to a mover, through the `ssi-init` of the mover's node.
 
 use crate::migrate::directory::LocalDirectory;
-use crate::migrate::image::{FileId, Image, Machine, Mapping};
+use crate::migrate::image::{FileId, Image, MachineFeatures, Mapping};
 use crate::migrate::ranges::Range;
 use crate::wire::modes::TerminalModes;
 use crate::wire::{Chunk, Clocks, Signal, TaskId, TaskSpec, WindowSize};
@@ -25,7 +25,7 @@ pub enum Step {
     More = 6,
     /// Source: the commit point.
     Commit = 7,
-    /// Source: replace the process by a shadow, or end it.
+    /// Source: replace the process by a shadow (a remote task's stand-in on its home node), or end it.
     Finish = 8,
     /// Target: start a mover and check that the process fits.
     Offer = 9,
@@ -48,12 +48,12 @@ pub enum Step {
 /// The kind of move, by how its source and target relate to the process's home node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum Hop {
-    /// The process leaves its home node, where the original becomes its shadow.
+pub enum MoveKind {
+    /// The process leaves its home node, where the original becomes its shadow (a stand-in that keeps its pid).
     First = 0,
     /// The process is already a remote task, and moves to another node that is not its home.
     Onward = 1,
-    /// The process is a remote task that returns home, and replaces its shadow.
+    /// The process is a remote task that returns home, and replaces its shadow (home-node stand-in).
     Home = 2,
 }
 
@@ -66,7 +66,7 @@ pub struct MovePlan {
     pub source: u32,
     #[prost(uint32, tag = "3")]
     pub target: u32,
-    #[prost(enumeration = "Hop", tag = "4")]
+    #[prost(enumeration = "MoveKind", tag = "4")]
     pub hop: i32,
     #[prost(message, optional, tag = "5")]
     pub task: Option<TaskId>,
@@ -80,11 +80,11 @@ pub struct MovePlan {
 
 /// What the target needs to decide whether the process fits.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Offer {
+pub struct ProcessRequirements {
     #[prost(string, tag = "1")]
     pub name: String,
     #[prost(message, optional, tag = "2")]
-    pub machine: Option<Machine>,
+    pub machine: Option<MachineFeatures>,
     #[prost(uint64, tag = "3")]
     pub memory_bytes: u64,
     /// Files that must exist on the target.
@@ -178,7 +178,7 @@ pub struct StepRequest {
     #[prost(message, repeated, tag = "6")]
     pub pipes: Vec<StreamPipe>,
     #[prost(message, optional, tag = "7")]
-    pub offer: Option<Offer>,
+    pub offer: Option<ProcessRequirements>,
     #[prost(message, optional, tag = "8")]
     pub spec: Option<TaskSpec>,
     /// `Finish`: the target went down at the commit point.
@@ -214,7 +214,7 @@ pub struct StepReply {
     #[prost(message, optional, tag = "3")]
     pub plan: Option<MovePlan>,
     #[prost(message, optional, tag = "4")]
-    pub offer: Option<Offer>,
+    pub offer: Option<ProcessRequirements>,
     #[prost(message, optional, tag = "5")]
     pub spec: Option<TaskSpec>,
     #[prost(bool, tag = "6")]
@@ -251,10 +251,10 @@ pub struct StepReply {
     /// To a new daemon: the move in `plan` was interrupted after its commit point.
     #[prost(bool, tag = "20")]
     pub committed: bool,
-    /// `Begin`, `Offer`: how the process may behave differently after the move.
+    /// `Begin`, `ProcessRequirements`: how the process may behave differently after the move.
     #[prost(string, repeated, tag = "21")]
     pub warnings: Vec<String>,
-    /// `Offer`: the target understands [`TaskSpec::shares_input`].
+    /// `ProcessRequirements`: the target understands [`TaskSpec::shares_input`].
     #[prost(bool, tag = "22")]
     pub can_share_input: bool,
 }

@@ -21,7 +21,7 @@ pub struct SpawnOne {
     /// The task's id.
     #[prost(message, optional, tag = "1")]
     pub task: Option<TaskId>,
-    /// What to start.
+    /// The task's specification.
     #[prost(message, optional, tag = "2")]
     pub spec: Option<TaskSpec>,
 }
@@ -91,7 +91,7 @@ pub enum RunnerEvent {
     /// Data from an output stream.
     #[prost(message, tag = "4")]
     Output(Chunk),
-    /// Input accepted.
+    /// The task's input was accepted up to this offset.
     #[prost(message, tag = "5")]
     Accepted(StreamOffset),
     /// The task stopped, continued or exited.
@@ -255,7 +255,7 @@ pub enum RequestBody {
     /// One process with a remote pid has arrived on the sender's node, or exited there.
     #[prost(message, tag = "14")]
     Moved(LocationUpdate),
-    /// Processes of the receiver's view that have cluster pids, or threads of one.
+    /// Processes of the receiver's view (the node's namespaces) that have cluster pids, or threads of one.
     #[prost(message, tag = "15")]
     TableFrom(TableRequest),
     /// Lists a process group's members on the receiver, and those that it knows to run elsewhere.
@@ -267,12 +267,12 @@ pub enum RequestBody {
     /// The sender has a pidfd of one of the receiver's processes, or a watched process has exited.
     #[prost(message, tag = "19")]
     Watch(ExitWatch),
-    /// A summary of the receiver's processes, including shadows.
+    /// A summary of the receiver's processes, including shadows (home-node stand-ins for remote tasks).
     #[prost(message, tag = "20")]
     Census(ProcessesRequest),
 }
 
-/// A file below /proc/PID of a process of the receiver's view, or of /proc itself.
+/// A file below /proc/PID of a process of the receiver's view (the node's namespaces), or of /proc itself.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FileRequest {
     /// The process; 0: a machine-wide file of /proc, such as `meminfo`.

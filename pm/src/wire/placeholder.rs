@@ -45,10 +45,10 @@ pub struct Ancestry {
     pub foreground: bool,
 }
 
-/// A shadow's parent-death signal. Its default action is to be ignored.
+/// The parent-death signal of a shadow (a remote task's home-node stand-in). Its default action is to be ignored.
 pub const PARENT_DEATH: i32 = libc::SIGURG;
-/// `ssi-init` sends this to make a shadow stop with the signal that stopped the task. The shadow blocks it until it has restored
-/// the terminal modes, because not every shell does so.
+/// `ssi-init` sends this to make a shadow (home-node stand-in) stop with the signal that stopped the task. The shadow blocks it until it
+/// has restored the terminal modes, because not every shell does so.
 pub const STOP: i32 = libc::SIGCHLD;
 
 /// True for signals whose default action is to stop the process.
@@ -61,19 +61,20 @@ pub fn wants_terminal(signal: i32) -> bool {
     matches!(signal, libc::SIGTTIN | libc::SIGTTOU)
 }
 
-/// A shadow that relays the terminal blocks this signal, which is never sent to it, as a flag that the last key was the suspend
-/// key.
+/// A shadow (a remote task's stand-in on its home node) that relays the terminal blocks this signal, which is never sent to it, as a flag
+/// that the last key was the suspend key.
 pub const KEY_PRESSED: i32 = libc::SIGPWR;
 
 /// Why a task has lost its client.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct OrphanReason {
-    /// The shadow was killed. The kill applies to the task alone, which survives if the shadow's owner may not kill it.
+    /// The shadow (home-node stand-in) was killed. The kill applies to the task alone, which survives if the shadow's owner may not kill
+    /// it.
     #[prost(bool, tag = "1")]
     pub killed: bool,
 }
 
-/// A daemon's request about placeholders or pidfds.
+/// A daemon's request about placeholders (local holders of remote pids) or pidfds.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PlaceholderRequest {
     /// The operation.
@@ -81,7 +82,7 @@ pub struct PlaceholderRequest {
     pub errand: Option<PlaceholderOp>,
 }
 
-/// Operations on placeholders and pidfds.
+/// Operations on placeholders (local holders of remote pids) and pidfds.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum PlaceholderOp {
     /// Create or find the pidfd proxy of this process; the reply is the descriptor number of its pidfd.
@@ -107,12 +108,12 @@ pub enum PlaceholderOp {
 /// Ids that process groups and sessions on other nodes still use.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ReservedIds {
-    /// The ids.
+    /// The reserved process group and session ids.
     #[prost(uint32, repeated, tag = "1")]
     pub numbers: Vec<u32>,
 }
 
-/// A report from `ssi-init` about placeholders or pidfds.
+/// A report from `ssi-init` about placeholders (local holders of remote pids) or pidfds.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PlaceholderReport {
     /// The event.
@@ -120,7 +121,7 @@ pub struct PlaceholderReport {
     pub news: Option<PlaceholderEvent>,
 }
 
-/// Events about placeholders and pidfds.
+/// Events about placeholders (local holders of remote pids) and pidfds.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum PlaceholderEvent {
     /// The reply to `Watch` and `Hold`: the pidfd's descriptor number.
@@ -135,10 +136,10 @@ pub enum PlaceholderEvent {
     /// A pidfd proxy has exited.
     #[prost(message, tag = "4")]
     Gone(ProxyExit),
-    /// A placeholder now holds this pid.
+    /// A placeholder (a local stand-in process) now holds this remote pid.
     #[prost(uint32, tag = "5")]
     Borne(u32),
-    /// No placeholder holds this pid any longer.
+    /// No placeholder (a local stand-in process) holds this remote pid any longer.
     #[prost(uint32, tag = "6")]
     Free(u32),
 }

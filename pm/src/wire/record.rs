@@ -1,4 +1,4 @@
-//! A signal that a shadow received, as 32 bytes of the `SIGNALS` stream:
+//! A signal that a shadow (a remote task's stand-in on its home node) received, as 32 bytes of the `SIGNALS` stream:
 //!
 //! ```text
 //!  0        2       4       8        12      16      20        24        32
@@ -20,12 +20,12 @@ const KINDRED: u16 = 2;
 const FOREGROUND: u16 = 4;
 const ORPHANED: u16 = 8;
 
-/// A signal that the shadow received, or the death of its parent.
+/// A signal that the shadow (a remote task's stand-in on its home node) received, or the death of its parent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SignalRecord {
     /// The signal, without a target: that is the task.
     pub signal: Signal,
-    /// The shadow's parent has exited; there is no signal.
+    /// The parent of the shadow (the task's home-node stand-in) has exited; there is no signal.
     pub orphaned: bool,
 }
 

@@ -96,10 +96,10 @@ pub struct TaskSpec {
     /// umask(2).
     #[prost(uint32, tag = "4")]
     pub umask: u32,
-    /// Resource limits; others keep the node view's values. `ssid` fills in the client's.
+    /// Resource limits; others keep the node's values. `ssid` fills in the client's.
     #[prost(message, repeated, tag = "5")]
     pub limits: Vec<Limit>,
-    /// Filled in by `ssid`.
+    /// The client's credentials, filled in by `ssid`.
     #[prost(message, optional, tag = "6")]
     pub credentials: Option<Credentials>,
     /// A `Stdio` value.
@@ -118,7 +118,7 @@ pub struct TaskSpec {
     /// Run it with the node's own procfs at /proc instead of the cluster's (`localview`).
     #[prost(bool, tag = "11")]
     pub local_view: bool,
-    /// The pid that the task must have, which its shadow holds on the home node; 0: a new one.
+    /// The pid that the task must have, which its shadow (a stand-in process) holds on the home node; 0: a new one.
     #[prost(uint32, tag = "12")]
     pub keep_pid: u32,
     /// Signals ignored at the start, bit n-1 for signal n (nohup, `trap ''`).
@@ -184,7 +184,7 @@ pub struct TaskSpec {
     /// The command that usage records show instead of `argv`.
     #[prost(bytes = "bytes", repeated, tag = "111")]
     pub accounted_as: Vec<Bytes>,
-    /// The task's shadow understands `StatusChange::returned`.
+    /// The task's shadow (home-node stand-in) understands `StatusChange::returned`.
     #[prost(bool, tag = "120")]
     pub may_return: bool,
     /// Clocks that continue in the task.
@@ -216,7 +216,7 @@ pub struct Clocks {
 /// killed it gets SIGHUP, so that it can end its descendants; if a signal kills it, its session is killed too.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct JobAgent {
-    /// The client's pid, or 0 if that is outside the node view. Filled in by `ssid`.
+    /// The client's pid, or 0 if that is outside the node view (the node's namespaces). Filled in by `ssid`.
     #[prost(uint32, tag = "1")]
     pub launcher: u32,
     /// The number of tasks that the agent counts as in usage records.

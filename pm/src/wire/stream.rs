@@ -14,8 +14,8 @@ pub const REFUSED: u64 = u64::MAX;
 pub const TO_THE_END: u64 = u64::MAX;
 /// Stream 3: a wire-up channel, both ways; see [`super::TaskSpec::channel_env`].
 pub const CHANNEL: u32 = 3;
-/// Stream 4: the signals that the task's shadow receives, as `record`s. The home's `ssi-init`, not a client, writes this input
-/// and retains it until the runner's has accepted it, so each signal arrives once even if daemons die.
+/// Stream 4: the signals that the task's shadow (home-node stand-in) receives, as `record`s. The home's `ssi-init`, not a client, writes
+/// this input and retains it until the runner's has accepted it, so each signal arrives once even if daemons die.
 pub const SIGNALS: u32 = 4;
 /// Stream 5: the terminal of the task's session, both ways; see [`super::TaskSpec::on_terminal`].
 pub const TERMINAL: u32 = 5;

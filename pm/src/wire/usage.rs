@@ -17,16 +17,16 @@ pub struct UsageRecord {
     /// The node where the command was given.
     #[prost(uint32, tag = "2")]
     pub home: u32,
-    /// The user who ran it.
+    /// The user who ran the command.
     #[prost(uint32, tag = "3")]
     pub uid: u32,
     /// Program and arguments, as far as [`COMMAND_BYTES_MAX`] goes; empty if `ssid` was restarted meanwhile.
     #[prost(bytes = "vec", tag = "4")]
     pub command: Vec<u8>,
-    /// Where its tasks ran, each node once.
+    /// The nodes on which the command's tasks ran, each once.
     #[prost(uint32, repeated, tag = "5")]
     pub nodes: Vec<u32>,
-    /// Tasks that ran.
+    /// The number of tasks that ran.
     #[prost(uint32, tag = "6")]
     pub tasks: u32,
     /// Tasks with unknown exit status: their node went down, or their client abandoned them.

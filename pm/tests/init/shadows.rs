@@ -1,4 +1,4 @@
-//! Shadows: their signals are forwarded to their tasks, and their parents see exactly the tasks' stops and exits.
+//! Shadows (home-node stand-ins): their signals are forwarded to their tasks, and their parents see exactly the tasks' stops and exits.
 
 use crate::node::{Daemon, Node, NodeOptions, spec, task};
 use crate::node_or_skip;

@@ -6,7 +6,7 @@
 use super::types::{
     Arena, Info, NOT_FOUND, OPERATION_SUCCEEDED, Opaque, Proc, RawInfo, SUCCESS, Status, strings,
 };
-use super::upcalls::{self, Inbox};
+use super::upcalls::{self, UpcallReceiver};
 use crate::agent::Error;
 use crate::protocol::Modex;
 use std::ffi::{OsStr, c_char, c_int};
@@ -31,7 +31,7 @@ macro_rules! call {
 /// The running server.
 pub struct Library {
     library: &'static libloading::Library,
-    pub inbox: Inbox,
+    pub inbox: UpcallReceiver,
 }
 
 impl Library {
@@ -41,7 +41,7 @@ impl Library {
             unsafe { libloading::os::unix::Library::open(Some(name), libc::RTLD_LAZY | libc::RTLD_GLOBAL) };
         let this = Library {
             library: Box::leak(Box::new(library.map_err(Error::NoPmix)?.into())),
-            inbox: Inbox::open()?,
+            inbox: UpcallReceiver::open()?,
         };
         // SAFETY: the symbol is only looked for. Version 3 has the same soname, but lacks it.
         unsafe { this.library.get::<Opaque>("PMIx_Group_construct") }.map_err(Error::NoPmix)?;

@@ -11,7 +11,8 @@ use super::types::{
 };
 use crate::pmi::Phase;
 use crate::protocol::{
-    Collective, Fence, Lookup, Modex, Operation, Pair, Publish, PublishedValue, Spawn, SpawnApp, Unpublish,
+    Collective, Fence, KeyValue, Lookup, Modex, Operation, Publish, PublishedValue, Spawn, SpawnApp,
+    Unpublish,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -129,12 +130,12 @@ fn queue(upcall: Upcall) -> Status {
 }
 
 /// The agent's end of the upcall queue. Its descriptor is readable while upcalls are queued.
-pub struct Inbox(&'static OwnedFd);
+pub struct UpcallReceiver(&'static OwnedFd);
 
-impl Inbox {
-    pub fn open() -> rustix::io::Result<Inbox> {
+impl UpcallReceiver {
+    pub fn open() -> rustix::io::Result<UpcallReceiver> {
         let waker = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        Ok(Inbox(WAKER.get_or_init(|| waker)))
+        Ok(UpcallReceiver(WAKER.get_or_init(|| waker)))
     }
 
     pub fn fd(&self) -> BorrowedFd<'_> {
@@ -337,7 +338,7 @@ unsafe extern "C" fn spawn(
     let (common, apps) = unsafe { (slice(infos, info_count), slice(apps, count)) };
     let hint = |info: &RawInfo| {
         let (_, key) = HINTS.iter().find(|(attribute, _)| *attribute == info.key())?;
-        Some(Pair { key: (*key).into(), value: text(&info.bytes()?) })
+        Some(KeyValue { key: (*key).into(), value: text(&info.bytes()?) })
     };
     let convert = |app: &App| {
         // SAFETY: each field is null or what `pmix_app_t` says, valid during the call.
@@ -350,7 +351,7 @@ unsafe extern "C" fn spawn(
                 slice(app.infos, app.info_count),
             )
         };
-        let cwd = (!cwd.is_empty()).then(|| Pair { key: "wdir".into(), value: text(&cwd) });
+        let cwd = (!cwd.is_empty()).then(|| KeyValue { key: "wdir".into(), value: text(&cwd) });
         SpawnApp {
             ranks: app.ranks.try_into().unwrap_or(0),
             argv: [command].into_iter().chain(argv.into_iter().skip(1)).collect(),

@@ -20,7 +20,7 @@ pub struct Daemon {
 /// Arguments of `ssi local-node`.
 #[derive(Debug, Args)]
 pub struct LocalNode {
-    /// Its number.
+    /// The node's number.
     #[arg(long)]
     index: u32,
     /// The local cluster's settings, as JSON.
@@ -29,7 +29,7 @@ pub struct LocalNode {
 }
 
 impl Daemon {
-    /// Runs until killed.
+    /// Runs the daemon until it is killed.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let state = StateDir::chosen(dir)?;
         let _claim = crate::daemon::lock_state_dir(&state, if self.data { "ssid-data" } else { "ssid" })?;

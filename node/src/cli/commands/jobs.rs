@@ -15,7 +15,7 @@ use crate::error::JobError;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::{Args, Subcommand};
-use launcher::registry::Control;
+use launcher::registry::JobControl;
 use std::path::Path;
 pub use submit::Submit;
 
@@ -148,9 +148,9 @@ impl Job {
             Job::Limit(limit) => return limit.run(dir),
             Job::Config(config) => return config.run(dir),
             Job::Show(JobArg { job, json }) => (vec![job], json, None),
-            Job::Kill(JobArgs { jobs, json }) => (jobs, json, Some(Control::Kill(()))),
+            Job::Kill(JobArgs { jobs, json }) => (jobs, json, Some(JobControl::Kill(()))),
             Job::Signal { target: JobArg { job, json }, signal } => {
-                (vec![job], json, Some(Control::Signal(signal)))
+                (vec![job], json, Some(JobControl::Signal(signal)))
             }
         };
         let mut sources = JobSources::open(&SocketPaths::find(dir)?)?;

@@ -30,7 +30,7 @@ fn interval(text: &str) -> Result<Duration, &'static str> {
 }
 
 impl Monitor {
-    /// Serves until it is killed.
+    /// Serves HTTP until the process is killed.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let sockets = SocketPaths::find(dir)?;
         let listener =

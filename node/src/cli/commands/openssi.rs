@@ -114,15 +114,15 @@ pub struct TransitionOptions {
 /// The values of `--which`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum SelectorArg {
-    /// The one named.
+    /// The transition with this ID.
     This,
-    /// The one after it.
+    /// The transition after ID.
     Next,
-    /// The one before it.
+    /// The transition before ID.
     Previous,
-    /// The oldest that is kept.
+    /// The oldest transition that is kept.
     First,
-    /// The newest.
+    /// The newest transition.
     Last,
 }
 

@@ -86,7 +86,7 @@ impl JobRow {
 
     pub fn of_batch_job(job: batch::Job, table: &View) -> JobRow {
         let mut next = 0;
-        let node = |slot: &batch::Slot| {
+        let node = |slot: &batch::NodeAllocation| {
             let ranks = match slot.ranks {
                 0 => String::new(),
                 1 => next.to_string(),

@@ -32,9 +32,9 @@ const SPINNING_AFTER: u32 = 24;
 /// Seconds that a restarted data daemon has to send its first heartbeat.
 const RESTART_TIME: u32 = 8;
 
-/// What to do about the data daemon.
+/// The watchdog's response to a hung data daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Action {
+enum HangResponse {
     Wait,
     Kill,
     /// Have the master declare this node DOWN.
@@ -54,18 +54,18 @@ struct HangTimer {
 
 impl HangTimer {
     /// One more second has passed without a heartbeat.
-    fn count(&mut self, is_running: bool, failure_timeout: u32) -> Action {
+    fn count(&mut self, is_running: bool, failure_timeout: u32) -> HangResponse {
         self.seconds += 1;
         self.idle_seconds += u32::from(!is_running);
         let Some(hung_at) = self.hung_at else {
             let hangs = self.idle_seconds >= HUNG_AFTER || self.seconds >= SPINNING_AFTER;
             self.hung_at = hangs.then_some(self.seconds);
-            return if hangs { Action::Kill } else { Action::Wait };
+            return if hangs { HangResponse::Kill } else { HangResponse::Wait };
         };
         match self.seconds.checked_sub((hung_at + RESTART_TIME).max(failure_timeout)) {
-            None => Action::Wait,
-            Some(overdue) if overdue < RESTART_TIME + failure_timeout => Action::GiveUp,
-            Some(_) => Action::EndIncarnation,
+            None => HangResponse::Wait,
+            Some(overdue) if overdue < RESTART_TIME + failure_timeout => HangResponse::GiveUp,
+            Some(_) => HangResponse::EndIncarnation,
         }
     }
 }
@@ -132,15 +132,15 @@ impl DataWatch {
     async fn run(self) {
         let mut checks = tokio::time::interval_at(tokio::time::Instant::now() + INTERVAL, INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut last = Action::Wait;
+        let mut last = HangResponse::Wait;
         loop {
             checks.tick().await;
             let action = self.check();
             // The cluster stops without its only voter, so leaving it would help no other node.
             let has_successor = self.membership.view().voters != [self.membership.local().id];
             match action {
-                Action::Kill => kill_data_daemon(),
-                Action::GiveUp if has_successor => {
+                HangResponse::Kill => kill_data_daemon(),
+                HangResponse::GiveUp if has_successor => {
                     if last != action {
                         tracing::error!(
                             "ssid-data hangs or cannot start; this node leaves the cluster until it works"
@@ -148,7 +148,7 @@ impl DataWatch {
                     }
                     self.membership.set_data_daemon(DataDaemonState::Failed);
                 }
-                Action::EndIncarnation if has_successor && self.membership.lease().is_held() => {
+                HangResponse::EndIncarnation if has_successor && self.membership.lease().is_held() => {
                     crate::daemon::log::exit(crate::daemon::control::EVICTED)
                 }
                 _ => {}
@@ -157,12 +157,12 @@ impl DataWatch {
         }
     }
 
-    fn check(&self) -> Action {
+    fn check(&self) -> HangResponse {
         let mut seen = self.seen();
         if seen.presences > 0 && seen.heartbeat_connections == 0 {
             drop(seen);
             self.note_heartbeat();
-            return Action::Wait;
+            return HangResponse::Wait;
         }
         if seen.silence.seconds + 1 >= STALLED_AFTER {
             self.membership.set_data_up(false);
@@ -225,8 +225,8 @@ mod tests {
         let seconds_until = |is_running, failure_timeout| {
             let mut silence = HangTimer::default();
             let actions: Vec<_> = (0..200).map(|_| silence.count(is_running, failure_timeout)).collect();
-            assert_eq!(actions.iter().filter(|action| **action == Action::Kill).count(), 1);
-            [Action::Kill, Action::GiveUp, Action::EndIncarnation]
+            assert_eq!(actions.iter().filter(|action| **action == HangResponse::Kill).count(), 1);
+            [HangResponse::Kill, HangResponse::GiveUp, HangResponse::EndIncarnation]
                 .map(|wanted| 1 + actions.iter().position(|action| *action == wanted).unwrap())
         };
         assert_eq!(seconds_until(false, 15), [10, 18, 41]);

@@ -1,5 +1,5 @@
 //! Gives the filesystem access to the node view's processes. For a pid of another node the data daemon calls the service `pids`
-//! of `ssid`, which replies whether that pid now exists in the view.
+//! of `ssid`, which replies whether that pid now exists in the view (the node's namespaces).
 
 use base::{FrameReader, Pid, encode_frame};
 use service::local::{Access, next_frame};

@@ -1,6 +1,7 @@
 //! The environment that lets ordinary programs use the cluster from a node view: variables, /etc/hosts and /etc/profile.
 //!
-//! The files are written next to the admin socket, and the node view mounts them from there (`pm::init::view::ETC_FILES`).
+//! The files are written next to the admin socket, and the node view (the node's namespaces) mounts them from there
+//! (`pm::init::view::ETC_FILES`).
 
 use admin::SocketPaths;
 use membership::View;

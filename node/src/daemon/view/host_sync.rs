@@ -1,4 +1,4 @@
-//! Keeps the node view in step with its host and the cluster: IPC limits, the entries of /run, and the node's name.
+//! Keeps the node view (the node's namespaces) in step with its host and the cluster: IPC limits, the entries of /run, and the node's name.
 
 use crate::config::StateDir;
 use base::NodeId;
@@ -73,7 +73,7 @@ fn listing() -> Vec<RunEntry> {
     paths.filter(|path| !path.ends_with("ssi")).filter_map(entry).collect()
 }
 
-/// The state last copied into the node view.
+/// The state last copied into the node view (the node's namespaces).
 struct HostMirror {
     init: Pid,
     name: Option<String>,

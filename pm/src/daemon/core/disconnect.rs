@@ -3,13 +3,13 @@
 use super::home::{GRACE, failed};
 use super::session::SessionId;
 use crate::daemon::limits::{ROOT_SESSIONS, SESSIONS_MAX};
-use crate::daemon::{ClientId, Core, Effect, TimerKind};
+use crate::daemon::{ClientId, Effect, ProcessControl, TimerKind};
 use crate::wire::Credentials;
 use crate::wire::client::{Event as ClientEvent, ToClient};
 use crate::wire::placeholder::OrphanReason;
 use rustix::io::Errno;
 
-impl Core {
+impl ProcessControl {
     /// True if another session may begin. The last slots are reserved, so that root cannot be locked out.
     pub(in crate::daemon) fn has_room_for(&self, who: &Credentials) -> bool {
         let most = if who.uid == 0 { SESSIONS_MAX } else { SESSIONS_MAX - ROOT_SESSIONS };
@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn who_is_one_too_many_hears_why_and_root_never_is() {
         let config = CoreConfig { node: NodeId(1), regions: PidRegions::new(16_384).unwrap(), life: 1 };
-        let (mut core, _) = Core::start(config, Time(0));
+        let (mut core, _) = ProcessControl::start(config, Time(0));
         let mut open = |number: u64, uid: u32| {
             let credentials = Credentials { uid, gid: uid, groups: Vec::new() };
             let hello = Hello { session: number, again: false };

@@ -11,7 +11,7 @@ use membership::View;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The configuration of a `Core`.
+/// The configuration of a `ProcessControl`.
 #[derive(Clone, Copy, Debug)]
 pub struct CoreConfig {
     /// The node.
@@ -26,7 +26,7 @@ pub struct CoreConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u64);
 
-/// An input to `Core`.
+/// An input to `ProcessControl`.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A new membership view was committed.
@@ -35,9 +35,9 @@ pub enum Event {
     ClientOpened {
         /// The connection.
         client: ClientId,
-        /// Its first message.
+        /// The client's first message.
         hello: Hello,
-        /// Its peer credentials.
+        /// The client's credentials, from the socket.
         credentials: Credentials,
         /// The client's pid in the node view; 0 if it runs outside.
         pid: u32,
@@ -55,7 +55,7 @@ pub enum Event {
     ClientWritten {
         /// The connection.
         client: ClientId,
-        /// Encoded bytes.
+        /// The number of bytes written.
         bytes: usize,
     },
     /// A client's connection has closed.
@@ -102,11 +102,11 @@ pub enum Event {
         /// The attempt.
         ticket: SendAttempt,
     },
-    /// The time returned by [`Core::deadline`] has come.
+    /// The time returned by [`ProcessControl::deadline`] has come.
     Tick,
 }
 
-/// An action that the runtime executes for `Core`, in order.
+/// An action that the runtime executes for `ProcessControl`, in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
     /// Send this to a client, and raise `Event::ClientWritten` with its encoded length once it is written.
@@ -123,7 +123,7 @@ pub enum Effect {
         /// The reason.
         why: String,
     },
-    /// Send this to `ssi-init`.
+    /// Send this message to `ssi-init`.
     Init(ToInit),
     /// Send this to a peer, in order on its channel, and report the outcome.
     Call {
@@ -131,7 +131,7 @@ pub enum Effect {
         to: NodeId,
         /// The channel.
         track: TrafficClass,
-        /// To be returned with the outcome.
+        /// Identifies the attempt; returned with its outcome.
         ticket: SendAttempt,
         /// The message.
         request: Request,

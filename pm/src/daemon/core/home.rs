@@ -3,7 +3,7 @@
 use super::session::{HomeTask, Session, SessionId};
 use super::streams::InputError;
 use crate::daemon::limits::{CLIENT_QUEUE_BYTES_MAX, SPAWN_BYTES_MAX, SPAWN_TIMEOUT};
-use crate::daemon::{ClientId, Core, Effect, TimerKind};
+use crate::daemon::{ClientId, Effect, ProcessControl, TimerKind};
 use crate::wire::client::{
     Event as ClientEvent, GRACE_MS, Hello, Request, Resume, Spawn, ToClient, ToDaemon,
 };
@@ -30,7 +30,7 @@ pub(in crate::daemon) fn failed(errno: Errno, what: impl Into<String>, node: Nod
     TaskFailure { errno: errno.raw_os_error() as u32, what: what.into(), node: node.0 }
 }
 
-impl Core {
+impl ProcessControl {
     pub(in crate::daemon) fn task_id(&self, session: SessionId, index: u32) -> TaskId {
         TaskId { home: self.config.node.0, session: session.number, index, uid: session.uid }
     }

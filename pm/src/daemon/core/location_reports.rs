@@ -10,7 +10,7 @@
 
 use super::nodes::DirectoryOwner;
 use crate::daemon::limits::REPORTS_TIMEOUT;
-use crate::daemon::{Core, Effect, Event, TimerKind};
+use crate::daemon::{Effect, Event, ProcessControl, TimerKind};
 use crate::wire::StartedTask;
 use crate::wire::location::{LocationReport, LocationUpdate};
 use crate::wire::peer::RequestBody;
@@ -69,7 +69,7 @@ impl LocationReports {
     }
 }
 
-impl Core {
+impl ProcessControl {
     /// Sends a report to every directory owner that is new in the latest membership view.
     pub(in crate::daemon) fn send_reports(&mut self) {
         for origin in self.routes.nodes.all().collect::<Vec<_>>() {

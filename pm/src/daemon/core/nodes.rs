@@ -37,7 +37,7 @@ pub struct Nodes {
     spare: Ranges,
 }
 
-/// What a new view changed for process control.
+/// The changes in a new membership view that matter to process control.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct MembershipChanges {
     /// Nodes whose processes have ended: DOWN, removed, or in a new incarnation.

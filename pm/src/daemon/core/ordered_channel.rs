@@ -32,7 +32,7 @@ pub use crate::compat::control_ordered_channel::*;
 /// Selects one of the two channels to a node, so that a signal never waits behind output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TrafficClass {
-    /// Spawns, signals, states.
+    /// Spawn requests, signals and status changes.
     Control,
     /// Input and output.
     Data,

@@ -19,9 +19,9 @@ fn view() -> Event {
 }
 
 /// Node 1 after a restart; `ssi-init` still has a task of the owner's, which runs on this very node.
-fn restarted() -> Core {
+fn restarted() -> ProcessControl {
     let config = CoreConfig { node: NodeId(1), regions: PidRegions::new(16_384).unwrap(), life: 1 };
-    let (mut core, _) = Core::start(config, Time(0));
+    let (mut core, _) = ProcessControl::start(config, Time(0));
     core.handle(Time(0), view());
     let started = StartedTask { pid: 16_500, start_time: 9, node: 1, ..StartedTask::default() };
     let state = TaskState { started: Some(started), ..TaskState::default() };
@@ -40,7 +40,7 @@ fn task(uid: u32) -> TaskId {
     TaskId { home: 1, session: NUMBER, index: 0, uid }
 }
 
-fn open(core: &mut Core, client: u64, uid: u32) -> Vec<Effect> {
+fn open(core: &mut ProcessControl, client: u64, uid: u32) -> Vec<Effect> {
     let hello = Hello { session: NUMBER, again: true };
     let credentials = Credentials { uid, gid: uid, groups: Vec::new() };
     core.handle(
@@ -49,7 +49,7 @@ fn open(core: &mut Core, client: u64, uid: u32) -> Vec<Effect> {
     )
 }
 
-fn send_request(core: &mut Core, client: u64, request: client::Request) -> Vec<Effect> {
+fn send_request(core: &mut ProcessControl, client: u64, request: client::Request) -> Vec<Effect> {
     let batch = vec![ToDaemon { index: 0, request: Some(request) }];
     core.handle(Time(0), Event::ClientSaid { client: ClientId(client), batch })
 }

@@ -29,8 +29,8 @@ pub enum Route {
     Unknown,
 }
 
-/// The routing table: this node's pids that run elsewhere, remote pids that run here, and remote pids that placeholders or
-/// proxies hold here.
+/// The routing table: this node's pids that run elsewhere, remote pids that run here, and remote pids that placeholders (local holders of
+/// remote pids) or proxies hold here.
 #[derive(Clone, Debug)]
 pub struct Routes {
     node: NodeId,

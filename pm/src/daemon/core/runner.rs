@@ -5,7 +5,7 @@ use super::home::failed;
 use super::ordered_channel::TrafficClass;
 use super::streams::OutputRelay;
 use crate::daemon::limits::{CHANNEL_QUEUE_BYTES_MAX, HOSTED_MAX};
-use crate::daemon::{Core, FENCE};
+use crate::daemon::{FENCE, ProcessControl};
 use crate::wire::client::Resume;
 use crate::wire::init::{FromInit, Report, Request, TaskState};
 use crate::wire::peer::{RequestBody, RunnerEvent, SpawnMany, TaskNotice, TaskOp};
@@ -33,7 +33,7 @@ impl HostedTask {
     }
 }
 
-impl Core {
+impl ProcessControl {
     /// Handles a home's spawn request.
     pub(in crate::daemon) fn host(&mut self, home: NodeId, many: SpawnMany) {
         for one in many.tasks {

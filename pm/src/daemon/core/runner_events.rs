@@ -2,7 +2,7 @@
 
 use super::home::{GRACE, failed};
 use super::session::HomeTask;
-use crate::daemon::{Core, Effect, TimerKind, UnclaimedTask};
+use crate::daemon::{Effect, ProcessControl, TimerKind, UnclaimedTask};
 use crate::wire::client::{Event as ClientEvent, Resume};
 use crate::wire::init::Request;
 use crate::wire::peer::{PeerReply, RequestBody, RunnerEvent, SpawnOne, TaskCommand, TaskOp};
@@ -12,7 +12,7 @@ use base::NodeId;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 
-impl Core {
+impl ProcessControl {
     /// Handles an event from runner `from` about one of this home's tasks.
     pub(in crate::daemon) fn handle_runner_event(&mut self, from: NodeId, id: TaskId, event: RunnerEvent) {
         if let RunnerEvent::Started(started) = &event

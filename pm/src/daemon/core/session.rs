@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::daemon) struct SessionId {
     pub uid: u32,
-    /// Chosen by the client.
+    /// The session id that the client chose.
     pub number: u64,
 }
 

@@ -16,7 +16,7 @@
 
 use super::home::failed;
 use crate::daemon::limits::LOST_SHADOWS_MAX;
-use crate::daemon::{Core, Effect};
+use crate::daemon::{Effect, ProcessControl};
 use crate::wire::client::Event as ClientEvent;
 use crate::wire::init::ToInit;
 use crate::wire::placeholder::OrphanReason;
@@ -27,7 +27,7 @@ use rustix::io::Errno;
 /// The `request_id` of the barrier request, whose reply means that `ssi-init` has seized a task's shadow.
 const SEIZED: u64 = u64::MAX - 1;
 
-impl Core {
+impl ProcessControl {
     /// The client's own process becomes the task's shadow, before the task exists.
     pub(in crate::daemon) fn seize(&mut self, id: TaskId, pid: u32, node: NodeId) {
         let Some(task) = self.task(id) else { return };
@@ -68,7 +68,7 @@ impl Core {
     }
 
     /// Ends the unclaimed shadows whose runners satisfy `have_ended`, which wakes stopped clients.
-    pub(in crate::daemon) fn lose_found(&mut self, have_ended: impl Fn(&Core, NodeId) -> bool) {
+    pub(in crate::daemon) fn lose_found(&mut self, have_ended: impl Fn(&ProcessControl, NodeId) -> bool) {
         for (id, pid) in self.found_shadows.clone() {
             if self.routes.seized.get(&pid).is_some_and(|node| have_ended(self, *node)) {
                 self.mirror(id, StatusChange { ended: true, ..StatusChange::default() });
@@ -207,9 +207,9 @@ mod tests {
     const TASK: TaskId = TaskId { home: 1, session: 7, index: 0, uid: 0 };
 
     /// The core of a single node, after `ssi-init` has sent these initial reports.
-    fn core(told: Vec<Report>) -> Core {
+    fn core(told: Vec<Report>) -> ProcessControl {
         let config = CoreConfig { node: NodeId(1), regions: PidRegions::new(16_384).unwrap(), life: 1 };
-        let (mut core, _) = Core::start(config, Time(0));
+        let (mut core, _) = ProcessControl::start(config, Time(0));
         let node = Node { id: 1, state: NodeState::Up as i32, ..Node::default() };
         core.handle(Time(0), Event::View(Arc::new(View { epoch: 1, nodes: vec![node], ..View::default() })));
         for report in told {
@@ -220,7 +220,7 @@ mod tests {
         core
     }
 
-    fn tell(core: &mut Core, request_id: u64, report: Report) -> Vec<init::Request> {
+    fn tell(core: &mut ProcessControl, request_id: u64, report: Report) -> Vec<init::Request> {
         ordered(
             core.handle(
                 Time(0),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     /// How many messages to clients follow a report of `ssi-init`.
-    fn client_message_count(core: &mut Core, request_id: u64, report: Report) -> usize {
+    fn client_message_count(core: &mut ProcessControl, request_id: u64, report: Report) -> usize {
         let report = FromInit { task: Some(TASK), request_id, report: Some(report) };
         let effects = core.handle(Time(0), Event::Init(report)).into_iter();
         effects.filter(|effect| matches!(effect, Effect::Client { .. })).count()
@@ -246,7 +246,7 @@ mod tests {
     }
 
     /// Process `PID` spawns a task on `node` as its shadow; returns the requests to `ssi-init`.
-    fn spawn_as_shadow(core: &mut Core, node: u32, again: bool) -> Vec<init::Request> {
+    fn spawn_as_shadow(core: &mut ProcessControl, node: u32, again: bool) -> Vec<init::Request> {
         let (client, hello) = (ClientId(1), Hello { session: TASK.session, again });
         let credentials = Credentials::default();
         core.handle(Time(0), Event::ClientOpened { client, hello, credentials, pid: PID, confined: false });
@@ -257,7 +257,7 @@ mod tests {
     }
 
     /// Counts and acknowledges the requests to other nodes that follow an event.
-    fn posted(core: &mut Core, now: Time, event: Event) -> usize {
+    fn posted(core: &mut ProcessControl, now: Time, event: Event) -> usize {
         let (mut count, mut effects) = (0, core.handle(now, event));
         while let Some(effect) = effects.pop() {
             if let Effect::Call { to, track: class, ticket, .. } = effect {

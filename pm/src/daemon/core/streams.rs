@@ -93,7 +93,7 @@ impl Input {
         self.accepted
     }
 
-    /// What `ssi-init` has not accepted, in order.
+    /// The input that `ssi-init` has not accepted, in order.
     pub fn unaccepted(&self) -> impl Iterator<Item = &Chunk> {
         self.pieces.iter()
     }
@@ -133,7 +133,7 @@ impl Output {
         self.acknowledged = self.acknowledged.max(offset);
     }
 
-    /// How much was sent to the client.
+    /// The number of bytes sent to the client.
     pub fn sent(&self) -> u64 {
         self.sent
     }

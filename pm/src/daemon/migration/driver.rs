@@ -10,9 +10,9 @@ use crate::daemon::UNKNOWN;
 use crate::migrate::api::{MigrationCall, MigrationCallKind, Move, MoveRequest, MoveState, Phase};
 use crate::migrate::clock;
 use crate::migrate::ranges::{self, Range};
-use crate::rights::Placement;
+use crate::rights::MovePolicy;
 use crate::sys::kernel_file::read_text;
-use crate::wire::migration::{Hop, MovePlan, Step, StepReply, StepRequest};
+use crate::wire::migration::{MoveKind, MovePlan, Step, StepReply, StepRequest};
 use base::NodeId;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -76,7 +76,7 @@ impl MoveDriver {
         self.conclude(outcome, began);
     }
 
-    /// Finishes what the previous daemon began.
+    /// Finishes a move that the previous daemon began.
     pub async fn recover(mut self, plan: MovePlan, is_committed: bool) {
         (self.plan, self.is_offered) = (plan, true);
         let began = Instant::now();
@@ -199,7 +199,7 @@ impl MoveDriver {
 
     async fn offer(&mut self, found: StepReply, memory: &ProcessMemory) -> Result<StepReply, FailureReasons> {
         self.enter(Phase::Offer).await;
-        if self.plan.hop() != Hop::First && !self.plan.orphan {
+        if self.plan.hop() != MoveKind::First && !self.plan.orphan {
             // The home must have settled the previous move, or it could apply the two in the wrong order.
             let until = Instant::now() + STEP_WITHIN;
             while self.runner().await != Some(self.plan.source) {
@@ -273,7 +273,7 @@ impl MoveDriver {
             self.at_source(StepRequest { missing, ranges: unsent, ..self.order(Step::Freeze) }).await?;
         let (mut clocks, read_at) = (frozen.clocks.take(), Instant::now());
         let limits = frozen.image.iter_mut().flat_map(|image| &mut image.limits);
-        limits.filter(|_| self.request.levelled).for_each(Placement::opt_in);
+        limits.filter(|_| self.request.levelled).for_each(MovePolicy::opt_in);
         self.enter(Phase::Layout).await;
         let (ranges, output) = (std::mem::take(&mut frozen.discard), std::mem::take(&mut frozen.output));
         self.at_target(StepRequest {
@@ -369,7 +369,7 @@ impl MoveDriver {
         }
     }
 
-    /// Everything after the commit point.
+    /// Runs the move's steps after the commit point.
     async fn complete(&self) -> (MoveState, FailureReasons) {
         self.enter(Phase::Activate).await;
         let hop = self.plan.hop();
@@ -377,7 +377,7 @@ impl MoveDriver {
         let (lost, mut reasons) = match self.activate().await {
             Some(reply) if reply.activated => (false, self.of_target(reply.reasons)),
             // A copy at home runs only after `Finish`; any other may have run for a moment.
-            None if hop != Hop::Home => (true, Vec::new()),
+            None if hop != MoveKind::Home => (true, Vec::new()),
             answer => {
                 self.abort().await;
                 return (MoveState::Refused, answer.map_or(went_down, |reply| self.of_target(reply.reasons)));
@@ -385,13 +385,13 @@ impl MoveDriver {
         };
         self.note_thaw();
         self.enter(Phase::Finish).await;
-        let lost = lost || hop == Hop::Onward && !self.plan.orphan && !self.await_home().await;
+        let lost = lost || hop == MoveKind::Onward && !self.plan.orphan && !self.await_home().await;
         let finished = self.service.shared.step(&StepRequest { lost, ..self.order(Step::Finish) }).await;
         if lost {
             return (MoveState::Lost, went_down);
         }
         reasons.extend(finished.reasons);
-        if hop == Hop::Home {
+        if hop == MoveKind::Home {
             // Resuming at home may outlast the timeout, because the shadow first writes all output.
             reasons.extend(
                 self.request_target(&self.order(Step::Resume), STEP_WITHIN)

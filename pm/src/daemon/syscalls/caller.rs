@@ -1,4 +1,4 @@
-//! The identity of a process in the node view, read from outside through /proc/PID/status.
+//! The identity of a process in the node view (the node's namespaces), read from outside through /proc/PID/status.
 //!
 //! ```text
 //!  NStgid: 4711  16400  12      in the daemons' pid namespace, in the view, in a container inside the view
@@ -23,11 +23,11 @@ pub struct CallerStatus {
     pub nested: bool,
     /// The caller's process group in the view; 0 if the group was created outside.
     pub group: u32,
-    /// Its credentials, as forwarded to other nodes.
+    /// The caller's credentials, as forwarded to other nodes.
     pub who: call::Caller,
     /// PR_SET_NO_NEW_PRIVS is set.
     pub no_new_privs: bool,
-    /// Its capability bounding set.
+    /// The caller's capability bounding set.
     pub bounding: u64,
 }
 

@@ -5,8 +5,8 @@
 //!  then in parallel   each of these nodes: its ssi-init signals its members, but no shadow
 //! ```
 //!
-//! No table lists a group's nodes: a remote member has a shadow, whose group the kernel knows. Only the descendants of an exited
-//! task have none, so if no member is found, every node is queried.
+//! No table lists a group's nodes: a remote member has a shadow (a remote task's stand-in on its home node), whose group the kernel knows.
+//! Only the descendants of an exited task have none, so if no member is found, every node is queried.
 //!
 //! Invariant: a process is in one group on one node, and each such pair is signalled once, so each member gets a signal once.
 

@@ -60,7 +60,7 @@ impl UserCgroup {
         cgroup.lines().any(|line| {
             let mut fields = line.splitn(3, ':').skip(1);
             let (controllers, path) = (fields.next().unwrap_or(""), fields.next().unwrap_or(""));
-            // Version 2 names no controller.
+            // A cgroup v2 line names no controller.
             let counts = controllers.is_empty() || controllers.split(',').any(|name| name == PIDS);
             counts && Path::new(path).ancestors().any(|above| above.ends_with(&own))
         })

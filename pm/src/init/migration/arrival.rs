@@ -14,7 +14,7 @@ use crate::init::tasks::task::Task;
 use crate::migrate::STUB;
 use crate::sys::{native, signal};
 use crate::wire::init::Report;
-use crate::wire::migration::{Hop, MovePlan, Step, StepReply, StepRequest, TaskState};
+use crate::wire::migration::{MoveKind, MovePlan, Step, StepReply, StepRequest, TaskState};
 use crate::wire::{Chunk, Credentials, Stdio, TaskId, TaskSpec};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
@@ -117,8 +117,8 @@ impl Server {
         let plan = order.plan.unwrap_or_default();
         let shadow_of = self.tracer.shadows().find(|(pid, _)| *pid == plan.pid).map(|(_, task)| task);
         match plan.hop() {
-            Hop::Home if shadow_of != plan.task => return StepDisposition::refuse("its shadow is gone"),
-            Hop::First | Hop::Onward if shadow_of.is_some() => {
+            MoveKind::Home if shadow_of != plan.task => return StepDisposition::refuse("its shadow is gone"),
+            MoveKind::First | MoveKind::Onward if shadow_of.is_some() => {
                 return StepDisposition::refuse(
                     "its pid is held by a command that started it through another node",
                 );
@@ -153,8 +153,8 @@ impl Server {
         let arrival = &self.moves.arrivals[&id];
         let (task, cgroup_limits) = (arrival.plan.task.unwrap_or_default(), arrival.spec.allowance);
         let ancestry = match arrival.plan.hop() {
-            Hop::Home => TaskSpec { on_null: 0b111, ..TaskSpec::default() },
-            Hop::First | Hop::Onward => arrival.spec.clone(),
+            MoveKind::Home => TaskSpec { on_null: 0b111, ..TaskSpec::default() },
+            MoveKind::First | MoveKind::Onward => arrival.spec.clone(),
         };
         let spec = TaskSpec {
             argv: vec![STUB.into()],
@@ -211,7 +211,7 @@ impl Server {
         let lives = |stub: &StubProcess| self.procfs.stat(stub.pid).is_some_and(|stat| !stat.ended);
         let is_ready =
             arrival.state == IncomingMoveState::Restored && arrival.stub.as_ref().is_some_and(lives);
-        let is_home = arrival.plan.hop() == Hop::Home;
+        let is_home = arrival.plan.hop() == MoveKind::Home;
         if !(is_ready && (is_home || self.make_task(id).is_some())) {
             self.take_step(0, StepRequest::new(id, Step::Abort));
             return StepDisposition::refuse("the copy has died");

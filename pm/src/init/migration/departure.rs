@@ -4,7 +4,7 @@ use super::moves::StepDisposition;
 use crate::init::server::Server;
 use crate::init::streams::endpoint::StreamEndpoint;
 use crate::wire::init::{Report, ShadowUpdate};
-use crate::wire::migration::{Hop, MovePlan, Step, StepReply, StepRequest, TaskState};
+use crate::wire::migration::{MoveKind, MovePlan, Step, StepReply, StepRequest, TaskState};
 use crate::wire::modes::TerminalModes;
 use crate::wire::{Chunk, StatusChange, StreamOffset, TaskId, WindowSize};
 use std::collections::VecDeque;
@@ -37,12 +37,12 @@ impl OutgoingMove {
     }
 
     pub fn is_ending(&self) -> bool {
-        self.state == OutgoingMoveState::Finishing && self.plan.hop() != Hop::First
+        self.state == OutgoingMoveState::Finishing && self.plan.hop() != MoveKind::First
     }
 
     /// The id of the migrating process's task, if it runs as a task on this node.
     fn task(&self) -> Option<TaskId> {
-        self.plan.task.filter(|_| self.plan.hop() != Hop::First)
+        self.plan.task.filter(|_| self.plan.hop() != MoveKind::First)
     }
 }
 
@@ -73,7 +73,7 @@ impl Server {
                         "its shadow is of an older release and cannot take it back",
                     );
                 }
-                plan.set_hop(if is_return { Hop::Home } else { Hop::Onward });
+                plan.set_hop(if is_return { MoveKind::Home } else { MoveKind::Onward });
                 (plan.task, plan.orphan) = (Some(id), task.orphan);
                 order.pipes = task.endpoints.iter().filter_map(StreamEndpoint::pipe).collect();
                 order.spec = Some((**spec).clone());
@@ -116,7 +116,7 @@ impl Server {
                 match departure.task() {
                     // The target was lost, so the original dies like any task, and its exit is reported to its home.
                     Some(id) if order.lost => self.resume_task(id),
-                    Some(id) => self.hand_over_task(id, (hop == Hop::Home).then_some(unread)),
+                    Some(id) => self.hand_over_task(id, (hop == MoveKind::Home).then_some(unread)),
                     None => {}
                 }
             }
@@ -141,7 +141,7 @@ impl Server {
                 if let Some(task) = departure.task().and_then(|id| self.tasks.get_mut(&id)) {
                     let (state, output) = save(task);
                     self.pending_output.extend(departure.task());
-                    if departure.plan.hop() == Hop::Onward {
+                    if departure.plan.hop() == MoveKind::Onward {
                         (reply.task, departure.output) = (Some(state), output);
                     }
                 }
@@ -204,7 +204,7 @@ impl Server {
 
     /// From the commit point on, the daemon treats a process that leaves its home as a shadow whose client is yet to connect.
     pub(in crate::init) fn announce_shadow(&mut self, plan: &MovePlan) {
-        if let Some(task) = plan.task.filter(|_| plan.hop() == Hop::First) {
+        if let Some(task) = plan.task.filter(|_| plan.hop() == MoveKind::First) {
             self.report(
                 task,
                 Report::Shadow(ShadowUpdate { pid: plan.pid, node: plan.target, ..ShadowUpdate::default() }),
@@ -213,7 +213,8 @@ impl Server {
     }
 
     fn seize_new_shadow(&mut self, plan: &MovePlan) {
-        let Some(task) = plan.task.filter(|_| plan.hop() == Hop::First && !self.tracer.has_shadow(plan.pid))
+        let Some(task) =
+            plan.task.filter(|_| plan.hop() == MoveKind::First && !self.tracer.has_shadow(plan.pid))
         else {
             return;
         };

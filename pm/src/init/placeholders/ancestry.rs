@@ -1,5 +1,5 @@
-//! Recreates the ancestry of a task with a remote pid: placeholders for its parent, session leader and group leader, and the
-//! session's terminal.
+//! Recreates the ancestry of a task with a remote pid: placeholders (local holders of remote pids) for its parent, session leader and group
+//! leader, and the session's terminal.
 //!
 //! ```text
 //!  ssi-init --- S' session leader, has the pty --- P' parent --- T the task, in group G of session S

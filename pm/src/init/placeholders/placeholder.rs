@@ -28,14 +28,14 @@ const MESSAGE_BYTES_MAX: usize = 256;
 /// Most descriptors per message: parameters, error pipe, `cgroup.procs` files, and the task's streams.
 const DESCRIPTORS_MAX: usize = 16;
 
-/// A command from `ssi-init` to a placeholder.
+/// A command from `ssi-init` to a placeholder (a local holder of a remote pid).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PlaceholderCommand {
     #[prost(oneof = "PlaceholderAction", tags = "1, 2, 3, 4")]
     pub action: Option<PlaceholderAction>,
 }
 
-/// What a placeholder can do.
+/// An action of a placeholder (a local holder of a remote pid).
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum PlaceholderAction {
     /// Start a task. Descriptors: its parameters, error pipe, `cgroup.procs` files and streams.
@@ -72,7 +72,7 @@ pub struct ForkParams {
     pub pty: bool,
 }
 
-/// A placeholder's reply, or the status change of one of its children.
+/// A reply from a placeholder (a local holder of a remote pid), or the status change of one of its children.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PlaceholderMessage {
     /// Set in a reply: the errno, or 0.
@@ -151,7 +151,7 @@ pub fn describe(params: &ExecParams) -> io::Result<OwnedFd> {
     Ok(file.into())
 }
 
-/// A placeholder's own state.
+/// The state inside a placeholder process (a local holder of a remote pid).
 #[derive(Debug)]
 pub struct Placeholder {
     /// The placeholder's end of the command socket.

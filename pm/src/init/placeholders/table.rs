@@ -1,7 +1,7 @@
 //! The table of this node's placeholders (`placeholder`), and the protocol with each.
 //!
-//! A placeholder is created on demand and lingers after its last user, so that the same shell's next command finds it. If its pid
-//! is taken here, by the real process or its shadow, it gets another.
+//! A placeholder (a local holder of a remote pid) is created on demand and lingers after its last user, so that the same shell's next
+//! command finds it. If its pid is taken here, by the real process or its shadow, it gets another.
 //!
 //! Invariant: the control daemon learns of a placeholder's pid before any task can use it, and that it is free only after the
 //! process has exited.
@@ -31,7 +31,7 @@ const PID_FREE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The pid of `ssi-init` on every node.
 pub const INIT: u32 = 1;
 
-/// The record of one placeholder.
+/// The record of one placeholder (a local holder of a remote pid).
 #[derive(Debug)]
 struct PlaceholderEntry {
     /// The remote pid that the placeholder stands for.
@@ -50,7 +50,7 @@ struct PlaceholderEntry {
     has_children: bool,
 }
 
-/// This node's placeholders.
+/// This node's placeholders (local holders of remote pids).
 #[derive(Debug, Default)]
 pub struct Placeholders {
     members: BTreeMap<PollKey, PlaceholderEntry>,

@@ -24,7 +24,7 @@ use crate::wire::placeholder::{STOP, stops, wants_terminal};
 /// Marks signals that we send a shadow ourselves (`si_value`): "SSI" and a version.
 pub const MARK: u64 = 0x5353_4900_0000_0001;
 
-/// An input to a shadow's state machine: a ptrace stop of the shadow, or a status change of its task.
+/// An input to a shadow's state machine: a ptrace stop of the shadow (home-node stand-in), or a status change of its task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A signal-delivery-stop: the shadow is about to receive `signal`.
@@ -48,7 +48,7 @@ pub enum Event {
     NoTask,
 }
 
-/// An action that the tracer executes for a shadow's state machine.
+/// An action that the tracer executes on a shadow (a remote task's stand-in on its home node).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Resume the shadow with this signal (0: none).
@@ -81,7 +81,7 @@ enum ShadowState {
     Leaving,
 }
 
-/// A shadow's state.
+/// The state of a shadow (a remote task's stand-in on its home node).
 #[derive(Debug)]
 pub struct Shadow {
     pid: u32,

@@ -1,4 +1,4 @@
-//! Forwards the signals that a shadow receives to its task.
+//! Forwards the signals that a shadow (home-node stand-in) receives to its task.
 //!
 //! ```text
 //!  home: shadow --ptrace--> SignalOutput --Chunk of SIGNALS--> ssid ==> ssid --> SignalInput --> the task
@@ -21,7 +21,7 @@ use crate::wire::{Chunk, SIGNALS, Signal, StreamOffset, TaskId};
 /// The first real-time signal; these fail when the queue is full.
 const REAL_TIME: u32 = 32;
 
-/// The sending end of a shadow's signal stream.
+/// The sending end of the signal stream from a shadow (home-node stand-in) to its task.
 #[derive(Debug)]
 pub struct SignalOutput {
     output: Output,

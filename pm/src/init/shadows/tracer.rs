@@ -1,4 +1,5 @@
-//! Drives the shadows' state machines: turns ptrace stops into events, and effects into ptrace requests.
+//! Drives the state machines of shadows (home-node stand-ins for remote tasks):
+//! turns ptrace stops into events, and effects into ptrace requests.
 
 use super::shadow::{Effect, Event, MARK, Shadow};
 use super::signals::SignalOutput;
@@ -29,7 +30,7 @@ const SI_TKILL: i32 = -6;
 /// dropped: timeout(1) sends every signal twice.
 const EXIT_GRACE: Duration = Duration::from_millis(200);
 
-/// One traced shadow.
+/// One traced shadow (a remote task's stand-in on its home node).
 #[derive(Debug)]
 struct TracedShadow {
     task: TaskId,
@@ -49,7 +50,7 @@ struct TracedShadow {
     held: Option<WaitResult>,
 }
 
-/// All shadows of this node.
+/// All shadows (home-node stand-ins for remote tasks) of this node.
 #[derive(Debug)]
 pub struct Tracer {
     procfs: Rc<Procfs>,

@@ -91,7 +91,7 @@ impl Output {
         self.ended && !self.end_sent && self.sent == self.length()
     }
 
-    /// How much was read from the task.
+    /// The number of bytes read from the task.
     pub fn length(&self) -> u64 {
         self.acknowledged + self.kept.len() as u64
     }
@@ -209,7 +209,7 @@ impl Input {
         self.ends |= chunk.end && self.received() == chunk.offset + chunk.data.len() as u64;
     }
 
-    /// What to write into the task next.
+    /// The next bytes to write to the task.
     pub fn next_bytes(&self) -> &[u8] {
         self.kept.front()
     }

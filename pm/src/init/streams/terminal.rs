@@ -1,5 +1,5 @@
-//! Terminals of sessions that span nodes. Each session has one pty per node, held by its leader's placeholder. The shell at home
-//! decides which group is in the foreground, and one task relays the output.
+//! Terminals of sessions that span nodes. Each session has one pty per node, held by its leader's placeholder (a local holder of a remote
+//! pid). The shell at home decides which group is in the foreground, and one task relays the output.
 
 use super::endpoint::StreamEndpoint;
 use crate::init::placeholders::placeholder::{PlaceholderAction, PlaceholderCommand};

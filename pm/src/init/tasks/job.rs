@@ -1,4 +1,4 @@
-//! Job control across nodes: applies to a task what its home terminal does to its shadow.
+//! Job control across nodes: applies to a task what its home terminal does to its shadow (home-node stand-in).
 //!
 //! - A terminal's signal is for the whole process group: the task and its children.
 //! - The home kernel decides which group is in the foreground. Each SIGCONT carries that, and a task that stopped because it

@@ -24,7 +24,7 @@ const GROUPS_MAX: usize = 65_536;
 #[derive(Debug)]
 pub struct LaunchError {
     pub errno: i32,
-    /// What failed, for the user.
+    /// The error message for the user.
     pub what: String,
 }
 
@@ -137,7 +137,7 @@ fn environment(spec: &TaskSpec, descriptors: usize) -> Vec<Bytes> {
     env
 }
 
-/// What the child needs besides its descriptors.
+/// The child's exec parameters, without its descriptors.
 fn exec_params(spec: &TaskSpec, limits: &[Limit], descriptors: usize) -> Result<ExecParams, LaunchError> {
     let Some(program) = program(spec) else {
         return Err(LaunchError::new(libc::ENOENT, "exec: no program is named"));

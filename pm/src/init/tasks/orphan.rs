@@ -4,8 +4,8 @@
 //! the terminal (setsid); its input ends and its output is discarded. All others, and every rank of a job, are killed with their
 //! process groups.
 //!
-//! If a task's shadow was killed, only the task is killed, and only if the shadow's owner may do so. One that has changed user
-//! (sudo) survives.
+//! If a task's shadow (home-node stand-in) was killed, only the task is killed, and only if the shadow's owner may do so. One that has
+//! changed user (sudo) survives.
 
 use super::task::Task;
 use crate::init::kill::{self, SignalTargets};

@@ -35,7 +35,7 @@ pub struct PendingLaunch {
     /// The pipe on which the child reports a failure.
     pub error_pipe: OwnedFd,
     pub registration: Registration,
-    /// Kept to describe a failure.
+    /// The task's specification, kept to describe a failure.
     pub spec: TaskSpec,
 }
 
@@ -44,7 +44,7 @@ pub struct PendingLaunch {
 pub struct Task {
     /// The task's pid and start time.
     pub started: StartedTask,
-    /// Present until the program runs.
+    /// The launch in progress, until the program runs.
     pub launching: Option<PendingLaunch>,
     /// The task's last stop, continue or exit.
     pub change: Option<StatusChange>,

@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 /// Everything that a task's child process needs between fork and exec.
 #[derive(Debug)]
 pub struct LaunchPlan {
-    /// The serialisable part.
+    /// The serialisable part of the launch plan.
     pub recipe: ExecParams,
     /// Descriptors 0, 1, 2, ... of the task.
     pub streams: Vec<OwnedFd>,
@@ -18,8 +18,8 @@ pub struct LaunchPlan {
     pub doors: Vec<OwnedFd>,
 }
 
-/// The part of a plan that a placeholder receives as a file. Strings are concatenated, each NUL-terminated (`join`), and used in
-/// place, because a forked process pays for every page that it writes.
+/// The part of a plan that a placeholder (a local holder of a remote pid) receives as a file. Strings are concatenated, each NUL-terminated
+/// (`join`), and used in place, because a forked process pays for every page that it writes.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ExecParams {
     /// Paths to try, in this order, as execvp(3) does.
@@ -31,7 +31,7 @@ pub struct ExecParams {
     /// Environment.
     #[prost(bytes = "bytes", tag = "3")]
     pub env: Bytes,
-    /// Working directory; empty: as it is.
+    /// The working directory; empty: unchanged.
     #[prost(bytes = "bytes", tag = "4")]
     pub cwd: Bytes,
     /// umask(2).

@@ -123,7 +123,7 @@ fn count(lines: &[Value], what: &str) -> usize {
 async fn an_authenticated_connection_is_read_frame_by_frame() {
     let capture = captured(Security::Authenticated).await;
     let lines = lines(&capture);
-    // Two lanes, and both ends of each.
+    // Two connections (lanes), each seen from both ends.
     assert_eq!((count(&lines, "preamble"), count(&lines, "answer")), (2, 2));
     assert_eq!((count(&lines, "hello"), count(&lines, "broken"), count(&lines, "record")), (4, 0, 0));
     let frame = |kind: &str| {

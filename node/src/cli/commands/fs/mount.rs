@@ -18,6 +18,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+#[doc(hidden)]
+pub use crate::compat::mount::*;
+
 /// The name under which mount(8) runs this program for the type `ssi`.
 pub const HELPER: &str = "mount.ssi";
 /// Options that mount(8) passes on and that change nothing here.
@@ -48,7 +51,7 @@ pub struct Mount {
 
 /// The arguments that mount(8) gives a helper.
 #[derive(Debug, Args)]
-pub struct Helper {
+pub struct MountHelperArgs {
     /// The cluster's name.
     cluster: String,
     #[command(flatten)]
@@ -90,7 +93,7 @@ impl MountOptions {
     }
 }
 
-impl Helper {
+impl MountHelperArgs {
     /// Mounts, if the node belongs to the named cluster.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let actual = self.mount.state(dir)?.load()?.cluster;

@@ -25,21 +25,21 @@ const COUNTING: &str = "counting files";
 )]
 pub struct Quota {
     #[command(subcommand)]
-    change: Option<Change>,
+    change: Option<QuotaCommand>,
     #[command(flatten)]
-    whose: Whose,
+    whose: QuotaSubjectArgs,
     /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Subcommand)]
-enum Change {
+enum QuotaCommand {
     /// Set limits. One that is not named stays as it is. A directory without limits is only counted, for `ssi fs du`.
-    #[command(mut_group("Whose", |group| group.required(true)))]
+    #[command(mut_group("QuotaSubjectArgs", |group| group.required(true)))]
     Set {
         #[command(flatten)]
-        whose: Whose,
+        whose: QuotaSubjectArgs,
         /// Such as 500M or 1.5T, in powers of 1024; 0: no limit.
         #[arg(long, value_name = "SIZE", value_parser = |text: &str| amount(text, 1_024))]
         bytes: Option<u64>,
@@ -48,17 +48,17 @@ enum Change {
         inodes: Option<u64>,
     },
     /// Remove both limits. A directory is no longer counted.
-    #[command(mut_group("Whose", |group| group.required(true)))]
+    #[command(mut_group("QuotaSubjectArgs", |group| group.required(true)))]
     Remove {
         #[command(flatten)]
-        whose: Whose,
+        whose: QuotaSubjectArgs,
     },
 }
 
 // The user, group or directory that a quota applies to.
 #[derive(Debug, Args)]
 #[group(multiple = false)]
-struct Whose {
+struct QuotaSubjectArgs {
     /// A user's name or number.
     #[arg(long, value_name = "NAME", value_parser = |name: &str| sys::user_id(name).ok_or("there is no such user"))]
     user: Option<u32>,
@@ -81,7 +81,7 @@ pub struct Du {
     json: bool,
 }
 
-impl Whose {
+impl QuotaSubjectArgs {
     fn ask(
         &self,
         sockets: &SocketPaths,
@@ -118,13 +118,15 @@ fn directory_below_mount(path: &Path) -> Result<String, Error> {
 impl Quota {
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         match self.change {
-            Some(Change::Set { whose: Whose { directory: None, .. }, bytes: None, inodes: None }) => {
-                Err(UsageError::NoQuotaLimit.into())
-            }
-            Some(Change::Set { whose, bytes, inodes }) => {
+            Some(QuotaCommand::Set {
+                whose: QuotaSubjectArgs { directory: None, .. },
+                bytes: None,
+                inodes: None,
+            }) => Err(UsageError::NoQuotaLimit.into()),
+            Some(QuotaCommand::Set { whose, bytes, inodes }) => {
                 whose.ask(sockets, Call::SetQuota, Some(Limits { bytes, inodes })).map(|_| 0)
             }
-            Some(Change::Remove { whose }) => whose.ask(sockets, Call::SetQuota, None).map(|_| 0),
+            Some(QuotaCommand::Remove { whose }) => whose.ask(sockets, Call::SetQuota, None).map(|_| 0),
             None => print(
                 self.whose.quotas(sockets)?.into_iter().map(|quota| (name_of(&quota), quota)),
                 self.json,
@@ -138,7 +140,8 @@ impl Du {
         let mut found = Vec::new();
         for path in self.paths {
             let name = path.display().to_string();
-            let quotas = Whose { user: None, group: None, directory: Some(path) }.quotas(sockets)?;
+            let quotas =
+                QuotaSubjectArgs { user: None, group: None, directory: Some(path) }.quotas(sockets)?;
             found.extend(quotas.into_iter().map(|quota| (name.clone(), quota)));
         }
         print(found.into_iter(), self.json)

@@ -31,9 +31,9 @@ pub enum Pbs {
     /// Remove queued jobs and end running ones.
     Qdel(change::Qdel),
     /// Keep queued jobs from starting.
-    Qhold(change::Hold),
+    Qhold(change::HoldArgs),
     /// Let held jobs start.
-    Qrls(change::Hold),
+    Qrls(change::HoldArgs),
     /// Show the nodes and what the queue's jobs occupy.
     Pbsnodes(pbsnodes::Pbsnodes),
 }

@@ -14,9 +14,9 @@ use admin::SocketPaths;
 use admin::wire::{NodeState, View};
 use base::NodeId;
 use launcher::allocation::Allocation;
-use launcher::arch::{self, Builds};
+use launcher::arch::{self, ProgramBuilds};
 use launcher::hosts::{Host, Resolver};
-use launcher::placement::{Part, Policy};
+use launcher::placement::{Policy, ProgramDemand};
 use launcher::{App, Binding, Launch, Level, Stdin, Universe, registry};
 use options::Program;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,7 @@ impl Ssirun {
         let mut resolver = Resolver::new(&table, NodeId(local));
         let mut launch = self.launch();
         launch.allocation = Allocation::from_environment(&mut resolver)?;
-        let mut parts: Vec<Part> =
+        let mut parts: Vec<ProgramDemand> =
             programs.iter().map(|program| program.part(&mut resolver)).collect::<Result<_, _>>()?;
         let cores_per_rank = launch.binding.map_or(1, |binding| binding.width);
         let mut registry = registry::Client::for_launch(
@@ -56,7 +56,7 @@ impl Ssirun {
         launch.universe = self.universe(&policy, &parts);
         let suitable = programs.iter().map(|program| {
             let directory = program.wdir.as_deref().or(self.first.wdir.as_deref()).unwrap_or(Path::new(""));
-            let builds = Builds::find(&program.command[0], directory);
+            let builds = ProgramBuilds::find(&program.command[0], directory);
             arch::suitable(&table, builds.as_ref(), program.arch.as_deref())
         });
         let suitable: Vec<_> = suitable.collect::<Result<_, _>>()?;
@@ -106,7 +106,7 @@ impl Ssirun {
     }
 
     /// Spawned ranks stay on the nodes that the command line names.
-    fn universe(&self, policy: &Policy<'_>, parts: &[Part]) -> Universe {
+    fn universe(&self, policy: &Policy<'_>, parts: &[ProgramDemand]) -> Universe {
         let mut universe = Universe::default();
         universe.oversubscribe = policy.oversubscribe;
         if parts.first().is_some_and(|first| !first.hosts.is_empty()) {
@@ -187,12 +187,12 @@ impl Program {
         }
     }
 
-    fn part(&self, resolver: &mut Resolver<'_>) -> Result<Part, launcher::hosts::Error> {
+    fn part(&self, resolver: &mut Resolver<'_>) -> Result<ProgramDemand, launcher::hosts::Error> {
         let hosts = match &self.hostfile {
             Some(file) => resolver.file(file)?,
             None if self.hosts.is_empty() => Vec::new(),
             None => resolver.list("--hosts", &self.hosts.join(","))?,
         };
-        Ok(Part { ranks: self.ranks, hosts })
+        Ok(ProgramDemand { ranks: self.ranks, hosts })
     }
 }

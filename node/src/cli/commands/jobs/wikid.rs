@@ -31,7 +31,7 @@ pub struct Wikid {
 }
 
 impl Wikid {
-    /// Serves until it is killed.
+    /// Serves the Wiki protocol until the process is killed.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let sockets = SocketPaths::find(dir)?;
         let set_external = |external| {

@@ -9,7 +9,7 @@ use admin::SocketPaths;
 use admin::wire::{DescribeRequest, Node, Property, TableChange};
 use clap::Args;
 use loadlevel::{PROGRAMS_PROPERTY, SWITCH_PROPERTY};
-use pm::rights::Placement;
+use pm::rights::MovePolicy;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
@@ -94,14 +94,14 @@ fn property<'a>(node: &'a Node, key: &str) -> &'a str {
 
 fn opt_in(sockets: &SocketPaths, pid: u32, on: bool) -> CommandResult {
     let limits = std::fs::read_to_string(format!("/proc/{pid}/limits"));
-    if sockets.in_view && limits.is_ok_and(|text| Placement::in_limits(&text) == Placement::Pinned) {
+    if sockets.in_view && limits.is_ok_and(|text| MovePolicy::in_limits(&text) == MovePolicy::Pinned) {
         return Err(ProcessError::Pinned { pid }.into());
     }
-    set_placement(sockets, pid, if on { Placement::Levelled } else { Placement::Manual })
+    set_placement(sockets, pid, if on { MovePolicy::Levelled } else { MovePolicy::Manual })
 }
 
 fn execute(sockets: &SocketPaths, program: &OsString, arguments: &[OsString]) -> CommandResult {
-    set_placement(sockets, 0, Placement::Levelled)?;
+    set_placement(sockets, 0, MovePolicy::Levelled)?;
     let error = crate::sys::exec(Command::new(program).args(arguments));
     note!("loadlevel: {}: {error}", program.display());
     Ok(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 })

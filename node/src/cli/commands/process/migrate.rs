@@ -8,7 +8,7 @@ use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::Args;
 use pm::migrate::{Client, ClientError, Move, MoveRequest, MoveState};
-use pm::rights::Placement;
+use pm::rights::MovePolicy;
 use std::io::IsTerminal;
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -67,7 +67,7 @@ impl Migrate {
             return set_placement(
                 &sockets,
                 pid,
-                if self.pin { Placement::Pinned } else { Placement::Manual },
+                if self.pin { MovePolicy::Pinned } else { MovePolicy::Manual },
             );
         }
         let (table, _) = view(&sockets)?;
@@ -110,7 +110,7 @@ pub fn warn(done: &Move) {
 }
 
 /// Sets a process's placement policy; pid 0 means this process.
-pub fn set_placement(sockets: &SocketPaths, pid: u32, placement: Placement) -> CommandResult {
+pub fn set_placement(sockets: &SocketPaths, pid: u32, placement: MovePolicy) -> CommandResult {
     if !sockets.in_view {
         return Err(UsageError::OutsideView.into());
     }

@@ -8,7 +8,7 @@ use crate::{Error, note};
 use admin::SocketPaths;
 use admin::wire::{RequestKind, View};
 use clap::Args;
-use launcher::arch::{self, Builds};
+use launcher::arch::{self, ProgramBuilds};
 use pm::client::{ForegroundOptions, TaskOutcome, Tasks, foreground};
 use pm::wire::TaskSpec;
 use std::ffi::OsString;
@@ -124,7 +124,7 @@ impl Fast {
 
     /// The least loaded node that can run the command.
     fn choose(&self, sockets: &SocketPaths) -> Result<u32, Error> {
-        let builds = Builds::find(&self.command[0], Path::new(""));
+        let builds = ProgramBuilds::find(&self.command[0], Path::new(""));
         if builds.is_none() && self.arch.is_none() {
             return loads::fastest(sockets);
         }
@@ -202,7 +202,7 @@ impl TargetNode {
         mut command: Vec<OsString>,
         pin: bool,
     ) -> CommandResult {
-        if let Some(builds) = Builds::find(&command[0], Path::new(""))
+        if let Some(builds) = ProgramBuilds::find(&command[0], Path::new(""))
             && let Some(arch) = self.arch(sockets)
         {
             command[0] = builds.require(&arch)?.into();

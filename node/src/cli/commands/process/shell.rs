@@ -1,4 +1,4 @@
-//! `ssi shell`: enters a node view, from the host or from another node.
+//! `ssi shell`: enters a node view (the node's namespaces), from the host or from another node.
 
 use super::onnode::{run_spec, spec, tasks};
 use crate::cli::commands::{CommandResult, command_or_shell, node_or};

@@ -23,7 +23,7 @@ use ratatui::DefaultTerminal;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::termios::isatty;
-use screen::{Action, Screen};
+use screen::{KeyAction, Screen};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::Command;
@@ -116,9 +116,9 @@ impl EventLoop {
         for key in keys(&bytes[..length]) {
             match self.screen.press(key) {
                 None => {}
-                Some(Action::Quit) => return Ok(false),
-                Some(Action::Suspend) => pause(terminal)?,
-                Some(Action::Kill { pid, signal }) => {
+                Some(KeyAction::Quit) => return Ok(false),
+                Some(KeyAction::Suspend) => pause(terminal)?,
+                Some(KeyAction::Kill { pid, signal }) => {
                     let said = send(&self.sockets, pid, signal);
                     self.screen.set_message(said);
                     self.poller.hurry();

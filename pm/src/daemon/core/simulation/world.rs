@@ -4,7 +4,7 @@ use super::exists::CheckedState;
 use super::model::{ClientTask, ModelTask};
 use super::{MILLISECOND, NODES, REGION};
 use crate::daemon::core::ordered_channel::{SendAttempt, TrafficClass};
-use crate::daemon::{ClientId, Core, CoreConfig, Effect, Event};
+use crate::daemon::{ClientId, CoreConfig, Effect, Event, ProcessControl};
 use crate::wire::client::ToClient;
 use crate::wire::init::{FromInit, Report, TaskState, ToInit};
 use crate::wire::peer::Request;
@@ -86,7 +86,7 @@ pub(super) struct World {
     pub(super) queue: BTreeMap<(u64, u64), SimEvent>,
     /// The time of the last message in each direction of each stream, which keeps its order.
     pub(super) streams: BTreeMap<String, u64>,
-    pub(super) cores: BTreeMap<u32, (u64, Core)>,
+    pub(super) cores: BTreeMap<u32, (u64, ProcessControl)>,
     pub(super) incarnations: u64,
     pub(super) processes: BTreeMap<u32, BTreeMap<TaskId, ModelTask>>,
     pub(super) scripts: BTreeMap<TaskId, (Vec<u8>, u32)>,
@@ -219,7 +219,7 @@ impl World {
         self.incarnations += 1;
         let regions = PidRegions::new(REGION).unwrap();
         let config = CoreConfig { node: NodeId(node), regions, life: self.incarnations << 32 };
-        let (core, effects) = Core::start(config, Time(self.now));
+        let (core, effects) = ProcessControl::start(config, Time(self.now));
         self.cores.insert(node, (self.incarnations, core));
         let known: Vec<(TaskId, TaskState)> = self.processes[&node]
             .iter()

@@ -38,7 +38,7 @@ pub(super) enum DecodedCall {
 /// The arguments of a signalling call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SignalArgs {
-    /// As kill(2) takes it.
+    /// The target pid or group, in kill(2)'s notation.
     pub(super) target: i32,
     /// Signal number, as it was given.
     pub(super) signal: i32,

@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 /// How a call is completed.
 pub(super) enum TrapOutcome {
-    /// Respond at once.
+    /// Complete the trapped call at once.
     Respond(Response),
     /// The caller no longer waits, so no response is needed.
     Gone,

@@ -4,7 +4,7 @@ use crate::cli::commands::print_json;
 use crate::client::jobs::{printable, user};
 use crate::{Error, say};
 use admin::wire::View;
-use batch::{Job, Reason, State, clock};
+use batch::{Job, State, WaitReason, clock};
 use serde_json::{Map, Value, json};
 
 pub const SERVER: &str = "ssi";
@@ -61,8 +61,8 @@ pub fn elapsed(job: &Job) -> Option<u64> {
 
 pub fn state_letter(job: &Job) -> char {
     match (job.state(), job.reason()) {
-        (State::Queued, Reason::UserHold | Reason::OperatorHold | Reason::Dependency) => 'H',
-        (State::Queued, Reason::BeginTime) => 'W',
+        (State::Queued, WaitReason::UserHold | WaitReason::OperatorHold | WaitReason::Dependency) => 'H',
+        (State::Queued, WaitReason::BeginTime) => 'W',
         (State::Queued, _) => 'Q',
         (State::Running, _) if job.array.is_some() => 'B',
         (State::Running, _) => 'R',
@@ -78,7 +78,7 @@ pub fn chunk_count(job: &Job) -> u32 {
 }
 
 pub fn exec_host(job: &Job, view: &View) -> Option<String> {
-    let host = |slot: &batch::Slot| match slot.cores {
+    let host = |slot: &batch::NodeAllocation| match slot.cores {
         1 => format!("{}/0", view.name_of(slot.node)),
         cores => format!("{}/0*{cores}", view.name_of(slot.node)),
     };

@@ -28,7 +28,7 @@ pub struct Qdel {
 /// Jobs to hold or release.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub struct Hold {
+pub struct HoldArgs {
     /// Accepted. Root's hold on another user's job is an operator hold, any other a user hold.
     #[arg(short = 'h', value_name = "TYPE", value_parser = ["u", "o", "s", "uo", "us", "os", "uos"])]
     _kind: Option<String>,
@@ -45,7 +45,7 @@ fn for_each(
     dir: Option<&Path>,
     ids: &BatchJobIds,
     accepts_ended: bool,
-    action: impl Fn(&mut batch::Client, batch::Number) -> Result<(), launcher::rpc::Error>,
+    action: impl Fn(&mut batch::Client, batch::JobNumber) -> Result<(), launcher::rpc::Error>,
 ) -> CommandResult {
     let (mut queue, mut code) = (connect(&SocketPaths::find(dir)?)?, 0);
     let mut fail = |failed, message: String| {
@@ -74,7 +74,7 @@ impl Qdel {
     }
 }
 
-impl Hold {
+impl HoldArgs {
     pub fn run(self, dir: Option<&Path>, held: bool) -> CommandResult {
         for_each(if held { "qhold" } else { "qrls" }, dir, &self.ids, false, |queue, job| {
             queue.set_held(job, held)

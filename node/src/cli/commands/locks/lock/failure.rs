@@ -23,7 +23,7 @@ const NOT_PERMITTED: u8 = 77;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub code: u8,
-    /// What failed, why, what to do.
+    /// The error message: the failure, its cause and the remedy.
     pub message: String,
 }
 

@@ -15,9 +15,9 @@ use std::time::Duration;
 /// The cluster at one moment.
 #[derive(Debug)]
 pub struct Snapshot {
-    /// The nodes.
+    /// The membership table.
     pub table: View,
-    /// Their loads.
+    /// The nodes' loads.
     pub loads: Vec<Load>,
     /// The processes.
     pub census: ProcessList,
@@ -68,7 +68,7 @@ impl Poller {
         self.results.try_iter().collect()
     }
 
-    /// Polls again immediately.
+    /// Requests a new snapshot immediately.
     pub fn hurry(&self) {
         // The thread ends only when this handle is dropped.
         let _ = self.hurry.send(());

@@ -27,8 +27,8 @@ pub enum SortKey {
 
 /// An action that the caller must perform for a key press.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Quit.
+pub enum KeyAction {
+    /// Exit the program.
     Quit,
     /// Suspend (^Z).
     Suspend,
@@ -159,19 +159,19 @@ impl Screen {
     }
 
     /// Handles a key press.
-    pub fn press(&mut self, key: Key) -> Option<Action> {
+    pub fn press(&mut self, key: Key) -> Option<KeyAction> {
         if let Some((pid, _)) = self.pending_kill.take() {
             let signal = match key {
                 Key::Char('y' | 'Y') => Signal::TERM,
                 Key::Char('9') => Signal::KILL,
                 _ => return None,
             };
-            return Some(Action::Kill { pid, signal });
+            return Some(KeyAction::Kill { pid, signal });
         }
         let page = self.height.max(1).cast_signed();
         match key {
-            Key::Char('q' | 'Q' | '\x03') => return Some(Action::Quit),
-            Key::Char('\x1a') => return Some(Action::Suspend),
+            Key::Char('q' | 'Q' | '\x03') => return Some(KeyAction::Quit),
+            Key::Char('\x1a') => return Some(KeyAction::Suspend),
             Key::Char('P') => self.order_by(SortKey::Cpu),
             Key::Char('M') => self.order_by(SortKey::Memory),
             Key::Char('T') => self.order_by(SortKey::Time),
@@ -303,13 +303,13 @@ pub mod tests {
         screen.press(Key::Down);
         for (reply, change) in [
             (Key::Char('n'), None),
-            (Key::Char('y'), Some(Action::Kill { pid: 20_000, signal: Signal::TERM })),
-            (Key::Char('9'), Some(Action::Kill { pid: 20_000, signal: Signal::KILL })),
+            (Key::Char('y'), Some(KeyAction::Kill { pid: 20_000, signal: Signal::TERM })),
+            (Key::Char('9'), Some(KeyAction::Kill { pid: 20_000, signal: Signal::KILL })),
         ] {
             assert_eq!(screen.press(Key::Char('k')), None);
             assert_eq!(screen.press(reply), change);
         }
-        assert_eq!(screen.press(Key::Char('q')), Some(Action::Quit));
+        assert_eq!(screen.press(Key::Char('q')), Some(KeyAction::Quit));
     }
 
     #[test]
