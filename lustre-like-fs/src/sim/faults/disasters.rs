@@ -1,13 +1,13 @@
 //! Sequences of faults that a random schedule almost never produces. They strike at the end of a run, when all files are closed.
 
 use super::{Run, until};
-use crate::Pattern;
 use crate::health::CauseKind;
 use crate::mds::record::ROOT;
 use crate::rpc::MetadataCall;
 use crate::sim::disk::{Condition, Image};
 use crate::sim::world::STORES;
 use crate::wire::{EntryName, NamespaceOp};
+use crate::{Client, Pattern};
 use base::NodeId;
 use bytes::Bytes;
 use std::time::Duration;
@@ -55,7 +55,8 @@ impl Run {
         self.check_the_end().await;
     }
 
-    /// The primary loses power when an object's first write has reached no other copy. The write must succeed.
+    /// The primary loses power when an object's first write has reached no other copy, and the writer dies with it.
+    /// Another node must be able to write the file meanwhile.
     pub(super) async fn cut_power_during_first_write(&self) {
         let (world, client, name) = (&self.world, &self.client, "first");
         let primary = NodeId(1 + world.below(STORES.into()) as u32);
@@ -64,21 +65,28 @@ impl Run {
             .await
             .unwrap();
         let ino = client.resolve(name, 0, 0).await.unwrap().attr.unwrap().ino;
-        let (handle, bytes) = (client.handle(ino, 3), Bytes::from(vec![7; 64 << 10]));
-        client.call(MetadataCall::OpenForWriting(handle.clone())).await.unwrap();
         let others = (1..=STORES).map(NodeId).filter(|other| *other != primary);
         world.network.0.lock().broken.extend(others.map(|other| ((primary, other), true)));
-        let fault = async {
-            sleep(Duration::from_millis(world.below(10_000))).await;
-            let image = self.switch_off(primary);
-            world.network.0.lock().broken.clear();
-            sleep(SETTLE).await;
-            self.switch_on(primary, &image).await;
+        let bytes = Bytes::from(vec![7; 64 << 10]);
+        let write = |client: Client| {
+            let (handle, payload) = (client.handle(ino, 3), bytes.clone().into());
+            async move {
+                client.call(MetadataCall::OpenForWriting(handle.clone())).await?;
+                client.write_open(ino, 0, &payload).await?;
+                client.call(MetadataCall::Close(handle)).await.map(drop)
+            }
         };
-        let payload = bytes.clone().into();
-        let (written, ()) = tokio::join!(biased; client.write_open(ino, 0, &payload), fault);
+        if let Some(daemon) = &world.machine(primary).daemon {
+            let first = write(daemon.client.clone());
+            daemon.link.spawn(async { drop(first.await) });
+        }
+        sleep(Duration::from_millis(world.below(10_000))).await;
+        let image = self.switch_off(primary);
+        world.network.0.lock().broken.clear();
+        sleep(SETTLE).await;
+        let written = write(client.clone()).await;
         assert!(written.is_ok(), "the first write fails: {written:?}");
-        client.call(MetadataCall::Close(handle)).await.unwrap();
+        self.switch_on(primary, &image).await;
         self.await_health(|_| false).await;
         assert!(client.read(ino, 0, 64 << 10).await.unwrap().concat() == bytes, "wrong data in the new file");
         let unlink = NamespaceOp::Unlink(EntryName { parent: ROOT, name: name.into() });
