@@ -100,7 +100,7 @@ impl WaitForGraph {
         WaitForGraph { edges }
     }
 
-    /// Removes an actor's waits, and any node's request that no remaining owner or transaction waits for.
+    /// Removes an actor's outgoing edges, and those of each node-level request (`Actor::Asker`) that no remaining owner or transaction waits for.
     fn remove_waiter(&mut self, actor: Actor) {
         self.edges.remove(&actor);
         let is_user = |waiter: &Actor| matches!(waiter, Actor::Owner(_) | Actor::Transaction(_));

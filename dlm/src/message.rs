@@ -20,7 +20,7 @@ use crate::resource::ValueBlock;
 use crate::table::Edge;
 use base::{Epoch, Incarnation, NodeId};
 
-/// A message with its sender and era.
+/// A message with its sender and membership era.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Envelope {
     /// The sender.
@@ -50,7 +50,7 @@ pub struct LockRequest {
     /// The value block will be read in NL or CR, beside a possible writer, so the master must fetch a value no older than this
     /// request.
     pub reads: bool,
-    /// Set for one owner's scoped lock, which is not cached. `holds` is then that lock's id at the master.
+    /// Set for one owner's scoped (bit-set or range) lock, which is not cached. `holds` is then that lock's id at the master.
     pub scoped: Option<ScopedRequest>,
 }
 
@@ -78,7 +78,7 @@ pub struct LockRelease {
     pub lock: LockId,
     /// The mode that the node keeps; `None` releases the lock.
     pub mode: Option<Mode>,
-    /// The scope that the node keeps, for a scoped lock.
+    /// The scope that the node keeps, for a scoped (bit-set or range) lock.
     pub scope: Option<Scope>,
     /// The value block, if it was changed, and whether it is valid.
     pub value: Option<([u8; VALUE_BYTES], bool)>,
@@ -86,7 +86,7 @@ pub struct LockRelease {
     pub floor: u64,
 }
 
-/// A message of the deadlock detector. Valid only in the era in which it was sent.
+/// A message of the deadlock detector. Valid only in the membership era in which it was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeadlockMessage {
     /// To the detector: a local wait has lasted long enough to start a search.
@@ -241,16 +241,16 @@ pub enum Message {
         /// The resource.
         key: Key,
     },
-    /// Master to directory: remove the entry of an empty tree.
+    /// Master to directory: remove the entry of an empty resource tree.
     Release {
-        /// The tree's root.
+        /// The root of the resource tree.
         key: Key,
         /// The largest fencing token issued.
         floor: u64,
     },
     /// The directory's reply to `Release`.
     Released {
-        /// The tree's root.
+        /// The root of the resource tree.
         key: Key,
     },
     /// A step of deadlock detection.
@@ -258,7 +258,7 @@ pub enum Message {
     /// Master to holders: the resource tree is moving to another master. Send nothing more about it until `Moved` names that
     /// master.
     Moving {
-        /// The tree's root.
+        /// The root of the resource tree.
         key: Key,
         /// The intended new master.
         to: NodeId,
@@ -267,18 +267,18 @@ pub enum Message {
     },
     /// Holder to master: acknowledges `Moving`. With move id 0, the old master acknowledges `Taken`.
     Noted {
-        /// The tree's root.
+        /// The root of the resource tree.
         key: Key,
         /// The move id.
         number: u64,
     },
-    /// Old master to new master: the granted locks of the tree.
+    /// Old master to new master: the granted locks of the resource tree.
     Tree {
-        /// The tree's root.
+        /// The root of the resource tree.
         key: Key,
         /// Each node's cached locks.
         tokens: Vec<(NodeId, LockReport)>,
-        /// Each node's scoped locks.
+        /// Each node's scoped (bit-set or range) locks.
         scoped: Vec<(NodeId, ScopedLockReport)>,
         /// The nodes that must receive `Moved`.
         nodes: Vec<NodeId>,
@@ -287,35 +287,35 @@ pub enum Message {
         /// More parts follow.
         more: bool,
     },
-    /// New master to directory: the sender now masters the tree.
+    /// New master to directory: the sender now masters the resource tree.
     Took {
-        /// The tree's root.
+        /// The root of the resource tree.
         key: Key,
     },
     /// The directory's reply to `Took`.
     Confirmed {
-        /// The tree's root.
+        /// The root of the resource tree.
         key: Key,
     },
-    /// New master to old master: the directory is updated, so forget the tree.
+    /// New master to old master: the directory is updated, so forget the resource tree.
     Taken {
-        /// The tree's root.
+        /// The root of the resource tree.
         key: Key,
     },
     /// New master to holders, or old master after an aborted move: the ids of your locks at the sender.
     Moved {
-        /// The tree's root.
+        /// The root of the resource tree.
         key: Key,
         /// The receiver's cached locks.
         tokens: Vec<(Key, LockId)>,
-        /// The receiver's scoped locks.
+        /// The receiver's scoped (bit-set or range) locks.
         scoped: Vec<ScopedPlacement>,
         /// More parts follow.
         more: bool,
     },
-    /// To every partition owner at the start of an era: the sender's recovery report.
+    /// To every directory partition owner at the start of a membership era: the sender's recovery report.
     Report(RecoveryReport),
-    /// Partition owner to master: a restarted daemon reclaims these locks for its clients.
+    /// Directory partition owner to master: a restarted daemon reclaims these locks for its clients.
     Declared {
         /// The restarted node.
         node: NodeId,
@@ -328,13 +328,13 @@ pub enum Message {
     Restored(Vec<ReclaimResult>),
     /// Restarted daemon to all nodes: reclaiming is over, so purge the remaining locks of its previous incarnation.
     Settled,
-    /// Partition owner to all nodes: its partitions are recovered, and these are the new ids of the receiver's locks.
+    /// Directory partition owner to all nodes: its partitions are recovered, and these are the new ids of the receiver's locks.
     Recovered {
         /// The receiver's cached locks that the sender now masters.
         trees: Vec<(Key, LockId)>,
-        /// The receiver's scoped locks that the sender now masters.
+        /// The receiver's scoped (bit-set or range) locks that the sender now masters.
         scoped: Vec<ScopedPlacement>,
-        /// This is the last part for this era.
+        /// This is the last part for this membership era.
         done: bool,
     },
 }

@@ -78,13 +78,13 @@ pub struct Config {
     pub table: event::Config,
     /// Maximum number of idle cached locks.
     pub tokens_idle_max: usize,
-    /// Maximum number of empty trees that stay mastered here.
+    /// Maximum number of empty resource trees that stay mastered here.
     pub trees_idle_max: usize,
     /// Lockspaces that guard shared storage, in addition to those whose id has the guard bit ([`Lockspace::guards`]).
     pub guarded: BTreeSet<Lockspace>,
     /// How long after being declared DOWN a node may still access storage.
     pub lease: Duration,
-    /// When a tree moves to another master.
+    /// When a resource tree moves to another master.
     pub remaster: RemasterPolicy,
 }
 
@@ -154,7 +154,7 @@ pub struct Node {
     recovery: Recovery,
     restart: RestartState,
     notes: ValueJournal,
-    /// Messages from this node to itself. `early` holds messages from future eras.
+    /// Messages from this node to itself. `early` holds messages from future membership eras.
     inbox: VecDeque<Envelope>,
     early: Vec<Envelope>,
     out: Vec<Effect>,
@@ -245,7 +245,7 @@ impl Node {
             .min()
     }
 
-    /// The trees that this node is master of.
+    /// The resource trees that this node is master of.
     pub fn mastered(&self) -> impl Iterator<Item = Key> + '_ {
         self.trees.keys_where(|_, tree| !tree.is_releasing && tree.transferred.is_none()).into_iter()
     }
@@ -255,7 +255,7 @@ impl Node {
         self.cluster.era()
     }
 
-    /// The directory node of a tree.
+    /// The directory node of a resource tree.
     pub fn directory_of(&self, key: &Key) -> Option<NodeId> {
         self.cluster.owner(partition(key))
     }

@@ -335,7 +335,7 @@ impl RuntimeState {
         self.apply_follow_ups(now);
     }
 
-    /// Applies the events with which listeners reacted to effects. This terminates, as each leaves its listener with fewer locks.
+    /// Applies the events that effect listeners queued in response. The loop ends, because each such event cancels, releases or weakens a lock.
     fn apply_follow_ups(&mut self, now: Time) {
         while let Some(event) = self.follow_up.events.pop() {
             self.apply_one(now, Event::User(event));

@@ -43,7 +43,7 @@ static VERSION_MARKER: [u8; 27] = *b"versions of ssi's locks: \x02\x02";
 pub const QUERY_MARKER: u8 = 1;
 /// Bytes before the first record.
 pub const HEADER_BYTES: usize = 48;
-/// A batch is closed once it reaches this size. A single record may be larger, up to the fabric's head limit.
+/// A batch is closed once it reaches this size. A single record may be larger, up to the fabric's size limit for a request's inline part (its head).
 pub const BATCH_BYTES: usize = 64 << 10;
 /// Maximum records per batch.
 pub const RECORDS_MAX: u32 = 65_536;
@@ -71,7 +71,7 @@ pub struct Header {
     pub life: Incarnation,
     /// The receiver's incarnation.
     pub to: Incarnation,
-    /// The era in which its messages were sent.
+    /// The membership era in which its messages were sent.
     pub era: Epoch,
     /// The sequence number between these two incarnations, from 1; 0 for a bare acknowledgement.
     pub number: u64,

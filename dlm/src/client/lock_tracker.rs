@@ -163,8 +163,7 @@ impl LockTracker {
                 continue;
             };
             let left = held.mode.meet(wanted);
-            // Whether or not the daemon carried out the conversion, its value block is current: no other owner can have written
-            // since.
+            // The value that a down-conversion writes is current whether or not the old daemon carried it out: no other owner can have written since.
             let wrote = written(held.mode, left, convert).filter(|_| left == wanted);
             held.value = wrote.unwrap_or(held.value).filter(|_| left >= Mode::CW);
             held.mode = left;

@@ -220,7 +220,7 @@ impl ClientSession {
                 if let Err(error) = self.wait_next(&mut state, line) {
                     return Some(Err(error));
                 }
-                // Neither an unlock nor a call that it superseded is resent.
+                // Do not resend an unlock, or a call that an unlock superseded: the reconnect counts both as done.
                 let is_done = is_lasting && !state.tracker.is_in_flight(tag);
                 is_done.then(|| Ok(Reply { tag, lkid: lkid(what), ..Reply::default() }))
             }

@@ -28,7 +28,7 @@ const SHARDS: usize = 16;
 /// Maximum number of idle entries per shard.
 const IDLE_MAX: usize = 2_048;
 
-/// A lock that the core has granted to this process.
+/// A lock that the lock manager core has granted to this process.
 #[derive(Debug)]
 pub struct CacheEntry {
     key: Key,
@@ -52,7 +52,7 @@ pub struct CacheEntry {
 pub struct CacheSlot {
     pub(super) shard: u32,
     pub(super) id: u64,
-    /// The lock's id in the core.
+    /// The lock's id in the lock manager core.
     pub lock: LockId,
     /// The fencing token of the last grant.
     pub token: u64,
@@ -65,7 +65,7 @@ struct Shard {
     clock: VecDeque<u64>,
 }
 
-/// An operation that the caller must submit to the core.
+/// An operation that the caller must submit to the lock manager core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CoreAction {
     Unlock(LockId),
@@ -165,7 +165,7 @@ impl LockCache {
         None
     }
 
-    /// Evicts one entry that has been idle for a full sweep of the clock.
+    /// Evicts one idle entry, chosen by the clock (second-chance) algorithm.
     fn evict(&self, shard: &mut Shard) -> Option<CoreAction> {
         // Two sweeps: the first may only clear reference bits.
         for _ in 0..2 * shard.clock.len() {
@@ -187,7 +187,7 @@ impl LockCache {
         None
     }
 
-    /// Removes an entry. The caller is then responsible for unlocking in the core.
+    /// Removes an entry. The caller is then responsible for unlocking in the lock manager core.
     pub fn take_out(&self, place: CacheSlot) {
         let mut shard = self.shards[place.shard as usize].lock();
         if let Some(index) = shard.entries.find(place.id) {
@@ -204,7 +204,7 @@ impl LockCache {
         }
     }
 
-    /// Handles a blocking callback for `mode`. Returns the operation for the core and the task to wake.
+    /// Handles a blocking callback for `mode`. Returns the operation for the lock manager core and the task to wake.
     pub fn on_blocking(&self, lock: LockId, mode: Mode) -> (Option<CoreAction>, Option<Waker>) {
         let Some((shard, id)) = self.slots.lock().get(&lock).copied() else { return (None, None) };
         let mut shard = self.shards[shard as usize].lock();
@@ -284,7 +284,7 @@ mod tests {
         for k in 0..all {
             let place = holds.granted(key(k), LockId(u64::from(k)), Mode::EX, 1, false);
             gone += usize::from(holds.put_back(place).is_some());
-            // Keep one entry hot.
+            // Reuse key 0 in every round, so that one entry is always recently used.
             let again = holds.take(&key(0), Mode::EX);
             gone += usize::from(again.and_then(|place| holds.put_back(place)).is_some());
         }

@@ -84,7 +84,7 @@ impl<'a> LockFuture<'a> {
     fn start(&mut self) -> Option<Lock> {
         let threads = &self.handle.process_owner;
         let is_reusable = self.is_reusable();
-        // Without the lease, another node may have been granted a lock that is cached here. The runtime then defers the request.
+        // Use the cache only while the node holds its lease: without it, another node may have been granted the lock, and the request must wait.
         if is_reusable
             && threads.lease.is_held()
             && let Some(slot) = threads.cache.take(&self.key, self.mode)

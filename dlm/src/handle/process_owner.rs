@@ -73,7 +73,7 @@ impl ProcessOwner {
         }
     }
 
-    /// Sets the owner id that the core assigned. Called once.
+    /// Sets the owner id that the lock manager core assigned. Called once.
     pub fn set_owner(&self, owner: Owner) {
         // Only `Handle::new` calls this, so the cell is empty.
         let _ = self.owner.set(owner);
@@ -120,7 +120,7 @@ impl ProcessOwner {
         }
     }
 
-    /// Abandons an operation. Returns the cancel or unlock to submit to the core.
+    /// Abandons an operation. Returns the cancel or unlock to submit to the lock manager core.
     pub fn abandon(&self, tag: u64) -> Option<Event> {
         let mut waits = self.waits.lock();
         let wait = waits.get_mut(&tag)?;
@@ -132,7 +132,7 @@ impl ProcessOwner {
             return undone.and_then(|granted| self.release(granted.slot));
         }
         wait.state = WaitState::Abandoned;
-        // A request without a lock id yet is cancelled when `Queued` brings one.
+        // A request that has no lock id yet is cancelled later, when `Effect::Queued` supplies the id.
         let is_request = matches!(wait.kind, WaitKind::Request { .. } | WaitKind::Convert(_));
         lock.filter(|_| is_request).map(|lock| Event::Cancel { tag: NO_WAITER, owner, lock })
     }

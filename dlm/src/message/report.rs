@@ -20,7 +20,7 @@ pub struct LockReport {
     pub value: ValueBlock,
 }
 
-/// A scoped lock, as reported to a new master.
+/// A scoped (bit-set or range) lock, as reported to a new master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScopedLockReport {
     /// The resource.
@@ -41,7 +41,7 @@ pub struct ScopedLockReport {
     pub value: ValueBlock,
 }
 
-/// Tells a node the id of one of its scoped locks at the new master.
+/// Tells a node the id of one of its scoped (bit-set or range) locks at the new master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScopedPlacement {
     /// The resource.
@@ -57,26 +57,26 @@ pub struct ScopedPlacement {
 /// A resource tree that is moving to a new master, as its old master reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransferReport {
-    /// The tree's root.
+    /// The root of the resource tree.
     pub key: Key,
     /// The new master.
     pub to: NodeId,
-    /// The era in which the new master's incarnation ended, if it has.
+    /// The membership era in which the new master's incarnation ended, if it has.
     pub ended: Option<Epoch>,
 }
 
-/// A node's report to one partition owner at the start of an era.
+/// A node's report to one directory partition owner at the start of a membership era.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct RecoveryReport {
-    /// Trees that the sender masters.
+    /// Resource trees that the sender masters.
     pub masters: Vec<Key>,
-    /// Trees that the sender transferred, without a confirmation yet.
+    /// Resource trees that the sender transferred, without a confirmation yet.
     pub handed: Vec<TransferReport>,
     /// The sender's cached locks whose master died.
     pub orphans: Vec<LockReport>,
     /// Cached locks that the sender reclaims after a daemon restart. Their master may be alive.
     pub declared: Vec<LockReport>,
-    /// The sender's scoped locks whose master died.
+    /// The sender's scoped (bit-set or range) locks whose master died.
     pub scoped: Vec<ScopedLockReport>,
     /// The largest fencing token that the sender has issued or seen.
     pub floor: u64,

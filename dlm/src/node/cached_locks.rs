@@ -44,7 +44,7 @@ pub struct OutstandingRequest {
     /// The master has replied `Queued`.
     pub is_queued: bool,
     pub is_cancelled: bool,
-    /// The local table's last wait number when the request was made.
+    /// The sequence number of the local table's latest wait at the time of this request.
     pub last_wait: u64,
 }
 
@@ -57,7 +57,7 @@ pub struct CachedLock {
     pub mode: Option<Mode>,
     pub master: Option<NodeId>,
     pub lock: Option<LockId>,
-    /// The old and new master during a move. `Moved` tells which of them has the tree.
+    /// The old and new master during a move. `Moved` tells which of them has the resource tree.
     pub moving: Option<(NodeId, NodeId)>,
     /// Boxed, because most cached locks have no outstanding request.
     pub outstanding: Option<Box<OutstandingRequest>>,
@@ -168,7 +168,7 @@ impl Node {
         }
         if let Some(parked) = token.parked.first() {
             let (mode, tries) = Self::parked_mode(&parked.event);
-            // If the mode is already covered, the request only refreshes the value block.
+            // If the cached lock already covers the mode, the request to the master only refreshes the value block.
             let mode = if token.covers(mode) { token.mode.unwrap_or(mode) } else { mode };
             return Some((mode, false, tries));
         }
@@ -330,9 +330,9 @@ impl Node {
         let Some(asked) = token.outstanding.take_if(|asked| asked.request.tag == tag) else { return };
         match why {
             Refusal::Cancelled => {}
-            // The trylock behind this request was already refused. Other parked requests will ask the master themselves.
+            // The local trylock that caused this request was already refused. Other parked requests will send their own request to the master.
             Refusal::Again if asked.is_cancelled => {}
-            // The denied request was made for the first parked trylock, possibly in a stronger mode than the trylock needed.
+            // The denied request was sent for the first trylock that awaits the master's reply, possibly in a stronger mode than that trylock needs.
             Refusal::Again => {
                 let tried = self.cached_locks.get(&key).and_then(|token| token.parked.first());
                 let mode = tried.map(|parked| Self::parked_mode(&parked.event).0);

@@ -11,7 +11,7 @@ pub enum Canary {
     /// A new master forgets one survivor's lock and grants a conflicting one.
     #[cfg(test)]
     ForgetsALock,
-    /// A `Drop` sent before the current era is lost.
+    /// A `Drop` sent before the current membership era is lost.
     #[cfg(test)]
     LosesADrop,
     /// A rebuilt value block that may be stale is not marked invalid.

@@ -42,7 +42,7 @@ pub struct Member {
     pub speaks: u8,
 }
 
-/// The partition of a tree: FNV-1a over lockspace and name, with a finalizer. Part of the protocol.
+/// The directory partition of a resource tree: FNV-1a over lockspace and name, with a finalizer. Part of the protocol.
 pub fn partition(key: &Key) -> u32 {
     let lockspace = key.lockspace.0.to_le_bytes();
     let bytes = lockspace.iter().chain(key.name.as_bytes());
@@ -56,18 +56,18 @@ fn mix(number: u64) -> u64 {
     base::Prng::new(number).next_u64()
 }
 
-/// The live nodes and the partition owners.
+/// The live nodes, and the owner of each directory partition.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
     era: Epoch,
     live: BTreeMap<NodeId, Incarnation>,
     stalled: BTreeSet<NodeId>,
-    /// Indexed by partition; empty before the first view.
+    /// Indexed by directory partition; empty before the first view.
     owners: Vec<RendezvousScore>,
     moved: Vec<Epoch>,
 }
 
-/// A node's rendezvous hash for a partition. The highest score owns it, so few partitions move when a node joins or leaves.
+/// A node's rendezvous hash for a directory partition. The highest score owns it, so few partitions move when a node joins or leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RendezvousScore {
     score: u64,
@@ -125,12 +125,12 @@ impl Cluster {
         self.live.len()
     }
 
-    /// The owner of a partition; `None` before the first view.
+    /// The owner of a directory partition; `None` before the first view.
     pub fn owner(&self, partition: u32) -> Option<NodeId> {
         self.owners.get(partition as usize).map(|drawn| drawn.node)
     }
 
-    /// True if the partition changed owner after `era`.
+    /// True if the directory partition changed owner after `era`.
     pub fn moved_since(&self, partition: u32, era: Epoch) -> bool {
         self.moved.get(partition as usize).is_none_or(|moved| *moved > era)
     }
@@ -153,7 +153,7 @@ impl Cluster {
         Some(ended)
     }
 
-    /// Updates a partition's owner. It changes only if the owner left or a new node scores higher.
+    /// Updates a directory partition's owner. It changes only if the owner left or a new node scores higher.
     fn assign_owner(&mut self, partition: u32, ended: &[NodeId], begun: &[NodeId]) {
         let at = partition as usize;
         let owner = self.owners.get(at).copied().filter(|owner| !ended.contains(&owner.node));

@@ -29,10 +29,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of edges that a node reports per search. With more, a cycle may be missed until some waits end.
 const EDGES_MAX: usize = 16_384;
-/// Marks a lock id as one of the master table, where scoped locks wait, rather than of the local table.
+/// Marks a lock id as one of the master table, where scoped (bit-set or range) locks wait, rather than of the local table.
 pub(crate) const AT_MASTER: u64 = 1 << 63;
-/// The lock id in the edge of a parked request, which is in no table. The wait number is then the request's tag, and the blocker
-/// is identified by the tag of the node's outstanding request.
+/// The placeholder lock id in the wait-for edge of a parked request, which awaits the master's reply outside any table. Such an edge
+/// identifies its wait by the request's tag, and its blocker by the tag of the node's request to the master.
 const PARKED: LockId = LockId(u64::MAX);
 
 /// A node's deadlock detection state.
@@ -41,7 +41,7 @@ pub struct Detector {
     /// Waiting locks of the local table; `master_waits` has those of the master table.
     local_waits: BTreeSet<LockId>,
     master_waits: BTreeSet<LockId>,
-    /// Resources with parked requests.
+    /// Resources with parked requests, which await the master's reply outside the local table.
     parked: BTreeSet<Key>,
     /// When to check for long waits next.
     check_at: Option<Time>,
@@ -66,7 +66,7 @@ impl Detector {
         self.check_at
     }
 
-    /// Abandons the deadlock search when a new era begins. Nodes that still wait will request another from that era's detector.
+    /// Abandons the deadlock search when a new membership era begins. Nodes that still wait will request another from that era's detector.
     pub fn forget_search(&mut self) {
         self.search = None;
     }
@@ -127,7 +127,7 @@ impl Node {
         }
     }
 
-    /// Handles a deadlock message of the current era.
+    /// Handles a deadlock message of the current membership era.
     pub(super) fn on_deadlock_message(&mut self, from: NodeId, search: DeadlockMessage) {
         match search {
             DeadlockMessage::Wanted => self.on_search_request(),
@@ -237,8 +237,8 @@ impl Node {
         self.edges(|_| true, true, max)
     }
 
-    /// The edges of waits older than half the deadlock timeout. That includes waits that began together with a long wait
-    /// elsewhere.
+    /// The edges of waits older than half the deadlock timeout. Using half also catches waits that began just after the one that
+    /// triggered the search.
     fn long_waits(&self) -> Vec<Edge> {
         self.edges(|since| since + self.config.table.patience / 2 <= self.now, false, EDGES_MAX)
     }
@@ -272,8 +272,9 @@ impl Node {
         }
     }
 
-    /// The edges of a waiting local lock. The proxy's grant stands for a mode that the node has not cached. The proxy's wait
-    /// stands for a mode being released, and blocks new requests only.
+    /// The wait-for edges of a waiting local lock. If the proxy lock's granted mode blocks it, it waits for a mode that this node has
+    /// not cached. If the proxy lock's pending conversion does, it waits for a mode that is being returned to the master; that blocks
+    /// new requests only.
     fn local_edges(&self, lock: LockId, all: bool) -> Vec<Edge> {
         let Some(key) = self.users.key_of(lock) else { return Vec::new() };
         let me = self.me();
@@ -290,7 +291,7 @@ impl Node {
         edges.map(seen).collect()
     }
 
-    /// The edges from parked requests to this node's outstanding request.
+    /// The wait-for edges from local requests that await the master's reply to this node's outstanding request.
     fn parked_edges(&self, key: &Key) -> Vec<Edge> {
         let Some(token) = self.cached_locks.get(key) else { return Vec::new() };
         let Some(asked) = &token.outstanding else { return Vec::new() };
@@ -303,7 +304,7 @@ impl Node {
         token.parked.iter().filter_map(edge).collect()
     }
 
-    /// The edges of a lock that waits in the master table: a node's request, or an owner's scoped lock.
+    /// The edges of a lock that waits in the master table: a node's request, or an owner's scoped (bit-set or range) lock.
     fn master_edges(&self, lock: LockId) -> Vec<Edge> {
         if self.scoped_locks.contains_key(&lock) {
             let edges = self.master_table.edges_of_lock(lock, false).into_iter();

@@ -11,7 +11,7 @@ use base::{Incarnation, NodeId};
 #[derive(Clone, Debug)]
 pub struct Directory {
     pub entries: SortedHashMap<Key, NodeId>,
-    /// The largest fencing token of any tree released to this directory.
+    /// The largest fencing token of any resource tree released to this directory.
     pub floor: u64,
     pub waiting: Vec<(NodeId, Incarnation, LockRequest)>,
 }
@@ -24,7 +24,7 @@ impl Directory {
 }
 
 impl Node {
-    /// Forwards a request to the tree's master, or makes the requester the master.
+    /// Forwards a request to the resource tree's master, or makes the requester the master.
     pub(super) fn lookup(&mut self, from: NodeId, incarnation: Incarnation, request: LockRequest) {
         if self.cluster.owner(partition(&request.key)) != Some(self.me()) {
             // The requester has an older membership view, and will resend the lookup after its next view.
@@ -49,10 +49,10 @@ impl Node {
         }
     }
 
-    /// Removes the entry of a tree that its master released.
+    /// Removes the entry of a resource tree that its master released.
     pub(super) fn on_tree_release(&mut self, from: NodeId, key: Key, floor: u64) {
         if self.cluster.owner(partition(&key)) != Some(self.me()) {
-            // The partition has another owner now, to which the master will report the tree.
+            // The directory partition has another owner now, to which the master will report the resource tree.
             return;
         }
         if self.is_frozen(partition(&key)) {

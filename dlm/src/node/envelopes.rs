@@ -32,12 +32,12 @@ impl Node {
         self.dispatch(envelope);
     }
 
-    /// Handles a message from a live incarnation, sent in this era or an earlier one.
+    /// Handles a message from a live incarnation, sent in this membership era or an earlier one.
     fn dispatch(&mut self, envelope: Envelope) {
         let Envelope { from, life: incarnation, era, message } = envelope;
         match message {
             Message::Lookup(request) => self.lookup(from, incarnation, request),
-            // Do not forward: a node that sent its request here directly would not resend it if the new master died.
+            // The resource has a new master. Refuse instead of forwarding: the requester would not resend its request if that master died.
             Message::Ask(request) if self.is_transferred(&request.key) => {
                 self.send(from, Message::NotMaster { tag: request.tag, key: request.key });
             }

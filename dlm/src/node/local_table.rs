@@ -139,8 +139,9 @@ impl Node {
         Ok((above.map_or(root, |above| above.child(request.name)), above))
     }
 
-    /// True if the local table would decide wrongly before the master replies: an uncovered trylock or NL lock, or a read of a
-    /// value that may have changed on another node.
+    /// True if the request must be parked (kept out of the local table until the master replies), because the table would decide it
+    /// wrongly: a trylock or NL request that the cached lock does not cover, or a read of a value block that may have changed on
+    /// another node.
     fn must_park(&self, key: &Key, event: &Event) -> bool {
         let Some(token) = self.cached_locks.get(key) else { return false };
         let (had, mode, flags) = match event {
@@ -185,7 +186,8 @@ impl Node {
         }
     }
 
-    /// Submits the parked requests that the grant of `answered` covers, and fails the trylocks that need at least `denied`.
+    /// Resumes parked requests after the master's reply: submits those that the grant of `answered` covers, and fails the trylocks
+    /// whose mode covers `denied`.
     pub(super) fn unpark(&mut self, key: Key, denied: Option<Mode>, answered: Option<LockRequest>) {
         let Some(token) = self.cached_locks.get_mut(&key) else { return };
         let ready = |token: &CachedLock, parked: &ParkedRequest| {
@@ -195,7 +197,7 @@ impl Node {
         };
         let parked = std::mem::take(&mut token.parked);
         let (ready, rest): (Vec<_>, Vec<_>) = parked.into_iter().partition(|parked| ready(token, parked));
-        // Refuse here what the proxy cannot block and the table would grant: an NL lock, or a read of a stale value.
+        // Refuse a denied NL request, or a read of a stale value block, here: the proxy lock cannot block either, so the local table would grant it.
         let fails = |parked: &ParkedRequest| {
             let is_null = matches!(parked.event, Event::Request(Request { mode: Mode::NL, .. }));
             denied.is_some() && is_null || parked.would_read_stale(token, answered)
@@ -321,8 +323,7 @@ impl Node {
         self.finish_downconvert(key);
     }
 
-    /// Creates the cached lock and proxy of a resource that has none. A child's proxy is a child of its parent's proxy, with the
-    /// same owner.
+    /// Creates the cached lock and proxy lock of a resource that has none. A child's proxy is a child of its parent's proxy, with the same owner.
     pub(super) fn ensure_cached_lock(
         &mut self,
         key: Key,
@@ -382,7 +383,7 @@ impl Node {
         Ok(())
     }
 
-    /// Removes an unused cached lock and its proxy.
+    /// Removes an unused cached lock and its proxy lock.
     pub(super) fn remove_cached_lock(&mut self, key: Key) {
         let Some(token) = self.cached_locks.remove(&key) else { return };
         if token.idle_since.is_some() {

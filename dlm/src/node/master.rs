@@ -46,25 +46,25 @@ pub struct MasterTree {
     /// The number of the tree's resources that have locks or requests.
     pub resource_count: u32,
     pub is_releasing: bool,
-    /// The era in which `Release` was sent to the directory.
+    /// The membership era in which `Release` was sent to the directory.
     pub release_era: Epoch,
-    /// Requests that wait for a release or a move of the tree to finish.
+    /// Requests that wait for a release or a move of the resource tree to finish.
     pub waiting: Vec<(NodeId, LockRequest)>,
     pub empty_since: Option<u64>,
     pub request_counts: RequestCounts,
     pub moving: Option<TreeMove>,
-    /// Set once the tree was sent to a new master. None of its locks remain here.
+    /// Set once the resource tree was sent to a new master. None of its locks remain here.
     pub transferred: Option<TransferTarget>,
     /// The old master, until the directory has confirmed the move.
     pub taken_from: Option<NodeId>,
 }
 
-/// The new master of a transferred tree.
+/// The new master of a transferred resource tree.
 #[derive(Clone, Copy, Debug)]
 pub struct TransferTarget {
     pub to: NodeId,
-    /// The era in which the new master's incarnation ended. Only the holders know its grants then, and the directory must be
-    /// told.
+    /// The membership era in which the new master's incarnation ended, if it has. Only the lock holders then know what it granted, so
+    /// the directory node must be told to rebuild the tree.
     pub ended: Option<Epoch>,
 }
 
@@ -76,7 +76,7 @@ pub struct MasterResource {
     pub early_requests: SmallMap<NodeId, LockRequest>,
     /// Requests that wait for the value block to be fetched from its writer.
     pub readers: Vec<ValueReader>,
-    /// Scoped locks, by node and by id in that node's local table.
+    /// Scoped (bit-set or range) locks, by node and by id in that node's local table.
     pub scoped: BTreeMap<(NodeId, LockId), ScopedHolder>,
 }
 
@@ -114,7 +114,7 @@ impl Node {
         }
         let mut holder = self.holder(&ask.key, from);
         if let Some(NodeLock { lock, wants: Some(_), .. }) = holder {
-            // The queued request is an earlier one, delivered twice around a view change.
+            // The node still has an earlier request queued, a duplicate from a resend around a view change. Cancel it.
             self.apply_at_master(Event::Cancel { tag: NO_REPLY, owner: owner(from), lock });
             holder = self.holder(&ask.key, from);
         }
@@ -232,7 +232,7 @@ impl Node {
     /// Handles `InUse`: a holder cannot release now, so the trylocks that it blocks fail.
     pub(super) fn on_in_use(&mut self, from: NodeId, key: Key, mode: Mode) {
         if self.trees.get(&key.root()).is_some_and(|tree| tree.moving.is_some()) {
-            // The tree is moving to another master; the trylock is resent afterwards.
+            // The resource tree is moving to another master; the trylock is resent afterwards.
             return;
         }
         let Some(resource) = self.master_resources.get(&key) else { return };
@@ -256,7 +256,7 @@ impl Node {
             return self.on_scoped_release(from, drop);
         }
         let holder = self.holder(&drop.key, from);
-        // A restarted node does not know the id of a frozen lock yet.
+        // Ignore a release of an unknown lock, or of one frozen by its node's daemon restart: the new daemon does not know that lock's id yet.
         if holder.is_none_or(|holder| holder.lock != drop.lock || holder.is_frozen) {
             return;
         }
@@ -315,7 +315,7 @@ impl Node {
     fn apply_at_resource(&mut self, about: Option<Key>, event: Event) {
         let moves = |key: &Key| self.trees.get(&key.root()).is_some_and(|tree| tree.moving.is_some());
         if matches!(event, Event::Victim { .. }) && about.as_ref().is_some_and(moves) {
-            // The tree is moving to another master; the deadlock detector will find the cycle again afterwards.
+            // The resource tree is moving to another master; the deadlock detector will find the cycle again afterwards.
             return;
         }
         let mut effects = std::mem::take(&mut self.master_scratch);

@@ -25,27 +25,27 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum entries of each kind per report message, which keeps it within the fabric's size limit.
 pub(super) const REPORT_MAX: usize = 8_000;
 
-/// A node's recovery state for the current era.
+/// A node's recovery state for the current membership era.
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
-    /// This node's partitions that are not recovered yet.
+    /// This node's directory partitions that are not recovered yet.
     pub frozen: BTreeSet<u32>,
-    /// Trees whose master died, in unfrozen partitions.
+    /// Resource trees whose master died, in unfrozen directory partitions.
     pub lost: BTreeSet<Key>,
     reports: BTreeMap<NodeId, RecoveryReport>,
     finished: BTreeSet<NodeId>,
     is_done: bool,
-    /// The last era whose recovery finished on this node.
+    /// The last membership era whose recovery finished on this node.
     pub last_done: Epoch,
-    /// The last era for which each partition owner sent `Recovered`.
+    /// The last membership era for which each directory partition owner sent `Recovered`.
     recovered: BTreeMap<NodeId, Epoch>,
-    /// `Release` messages that arrived while their partition was frozen.
+    /// `Release` messages that arrived while their directory partition was frozen.
     pub releases: Vec<(NodeId, Key, u64)>,
     /// Nodes that are DOWN but not FENCED, and until when they may access storage.
     unfenced: BTreeMap<NodeId, Time>,
     /// Each node's last incarnation that was seen DOWN.
     down_incarnations: BTreeMap<NodeId, Incarnation>,
-    /// Trees on which an unfenced node may hold locks that no survivor knows of.
+    /// Resource trees on which an unfenced node may hold locks that no survivor knows of.
     pub guarded_keys: BTreeSet<Key>,
     guarded_partitions: BTreeSet<u32>,
     guarded_requests: Vec<(NodeId, LockRequest)>,
@@ -186,17 +186,17 @@ impl Node {
         self.recovery.is_done = false;
     }
 
-    /// Resends `Release` for trees being released. If the partition has moved, drops the tree instead.
+    /// Resends `Release` for resource trees being released. If the directory partition has moved, drops the tree instead.
     fn retry_tree_releases(&mut self) {
         let era = self.cluster.era();
-        // A tree that the purge of dead nodes just emptied already sent its `Release` in this era.
+        // Skip trees whose `Release` was sent in this membership era, as happens when purging a dead node's locks has just emptied them.
         let is_old = |tree: &super::MasterTree| tree.is_releasing && tree.release_era != era;
         for key in self.trees.keys_where(|_, tree| is_old(tree)) {
             if !self.cluster.moved_since(partition(&key), Epoch(era.0 - 1)) {
                 self.release_tree(key);
                 continue;
             }
-            // The old partition owner may have appointed another master. The tree is empty, so dropping it loses nothing.
+            // The old directory partition owner may have appointed another master. The resource tree is empty, so dropping it loses nothing.
             let waiting = self.remove_tree(&key).map(|tree| tree.waiting).unwrap_or_default();
             for (from, request) in waiting {
                 self.send(from, Message::NotMaster { tag: request.tag, key: request.key });
@@ -280,7 +280,7 @@ impl Node {
     pub(super) fn on_report(&mut self, from: NodeId, report: RecoveryReport) {
         self.directory.floor = self.directory.floor.max(report.floor);
         let all = self.recovery.reports.entry(from).or_default();
-        // In an unfrozen partition the directory entries are newer than a report from the start of the era.
+        // In an unfrozen partition the directory entries are newer than a report from the start of the membership era.
         let frozen = &self.recovery.frozen;
         all.masters.extend(report.masters.into_iter().filter(|key| frozen.contains(&partition(key))));
         all.orphans.extend(report.orphans);
@@ -290,13 +290,13 @@ impl Node {
         if !report.more {
             self.recovery.finished.insert(from);
         }
-        // Only nodes that are live in this era send reports for it, so counting the reports suffices.
+        // Only nodes that are live in this membership era send reports for it, so counting the reports suffices.
         if !self.recovery.is_done && self.recovery.finished.len() == self.cluster.live_count() {
             self.finish_recovery(&self.cluster.live());
         }
     }
 
-    /// Once all nodes have reported, rebuilds the lost trees and unfreezes the partitions.
+    /// Once all nodes have reported, rebuilds the lost resource trees and unfreezes the directory partitions.
     fn finish_recovery(&mut self, live: &[NodeId]) {
         self.recovery.is_done = true;
         let floor = self.directory.floor;
@@ -308,7 +308,7 @@ impl Node {
         self.recovery.last_done = self.cluster.era();
         for (node, report) in reports {
             for key in report.masters {
-                // An existing entry comes from a master that took over the tree after this report.
+                // Keep an existing directory entry: it names a master that took over the resource tree after this report was sent.
                 if !self.directory.entries.contains_key(&key) {
                     self.directory.entries.insert(key, node);
                 }
@@ -344,7 +344,7 @@ impl Node {
         self.apply_at_master(Event::Gone(gone));
     }
 
-    /// Handles a partition owner's `Recovered`: rebinds cached locks to their new master and resends requests.
+    /// Handles a directory partition owner's `Recovered`: rebinds cached locks to their new master and resends requests.
     pub(super) fn on_recovered(&mut self, from: NodeId, era: Epoch, trees: &[(Key, LockId)], done: bool) {
         for (key, lock) in trees {
             self.rebind_cached_lock(from, *key, *lock);
@@ -354,7 +354,7 @@ impl Node {
             self.forget_lost_transfers(from);
             let again = |key: &Key, token: &super::CachedLock| {
                 let lost = token.outstanding.as_ref().is_some_and(|asked| asked.to.is_none());
-                // While its tree moves, a cached lock has no id at a master. The request is resent after the move.
+                // While its resource tree moves, a cached lock has no id at a master. The request is resent after the move.
                 lost && token.moving.is_none() && self.cluster.owner(partition(key)) == Some(from)
             };
             for key in self.cached_locks.keys_where(again) {

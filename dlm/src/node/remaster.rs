@@ -28,7 +28,7 @@ use crate::resource::ValueBlock;
 use base::{Epoch, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The move id in a `Noted` by which the old master reports that it has forgotten the tree.
+/// The move id in a `Noted` by which the old master reports that it has forgotten the resource tree.
 const FORGOTTEN: u64 = 0;
 /// Maximum entries per message.
 const TREE_MAX: usize = 16_000;
@@ -43,14 +43,14 @@ pub struct TreeMove {
     deferred: Vec<(NodeId, Message)>,
 }
 
-/// The locks of a tree in transit.
+/// The locks of a resource tree in transit.
 #[derive(Clone, Debug, Default)]
 pub struct TreeTransfer {
     pub tokens: Vec<(NodeId, LockReport)>,
     pub scoped: Vec<(NodeId, ScopedLockReport)>,
 }
 
-/// A tree's state taken out of the old master's table, before it is split into messages.
+/// A resource tree's state taken out of the old master's table, before it is split into messages.
 #[derive(Default)]
 struct ExtractedTree {
     tokens: BTreeMap<LockId, (NodeId, LockReport)>,
@@ -88,12 +88,12 @@ impl ExtractedTree {
 }
 
 impl Node {
-    /// The number of trees remastered to this node.
+    /// The number of resource trees remastered to this node.
     pub fn trees_taken(&self) -> u64 {
         self.trees_taken
     }
 
-    /// Counts a request, and starts a move if one node dominates the tree.
+    /// Counts a request, and starts a move if one node dominates the resource tree.
     pub(super) fn count_request(&mut self, from: NodeId, key: Key) {
         let (now, rule, me) = (self.now, self.config.remaster, self.me());
         let root = key.root();
@@ -103,7 +103,7 @@ impl Node {
             && !tree.is_releasing
             && tree.moving.is_none()
             && tree.taken_from.is_none();
-        // Do not move the tree while a dead node's lease is still running: its expiry could grant locks during the move.
+        // Do not move the resource tree while a dead node's lease is still running: its expiry could grant locks during the move.
         if is_free && self.recovery.next_lease_expiry().is_none() && self.cluster.is_live(to) {
             self.begin_move(root, to);
         }
@@ -129,7 +129,7 @@ impl Node {
         self.transfer_if_acked(root);
     }
 
-    /// Defers a holder's message if its tree is moving, since nothing may be granted then. Returns true if deferred.
+    /// Defers a holder's message if its resource tree is moving, since nothing may be granted then. Returns true if deferred.
     pub(super) fn defer_if_moving(&mut self, from: NodeId, key: &Key, message: Message) -> bool {
         let Some(tree) = self.trees.get_mut(&key.root()) else { return false };
         let Some(moving) = &mut tree.moving else { return false };
@@ -137,12 +137,12 @@ impl Node {
         true
     }
 
-    /// Handles `Moving`: this node's locks on the tree have no master until `Moved` arrives.
+    /// Handles `Moving`: this node's locks on the resource tree have no master until `Moved` arrives.
     pub(super) fn on_moving(&mut self, from: NodeId, root: Key, to: NodeId, number: u64) {
         for key in self.cached_locks.of_tree(root) {
             let Some(token) = self.cached_locks.get_mut(&key) else { continue };
             if token.master == Some(from) {
-                // If the move is aborted, the master resends its callbacks.
+                // Forget the master during the move. If the move is aborted, that master resends its blocking callbacks.
                 (token.master, token.lock) = (None, None);
                 token.moving = Some((from, to));
             }
@@ -181,7 +181,7 @@ impl Node {
             }
         }
         self.send_tree(root, to, moving.nodes.iter().copied().collect(), load);
-        // Holders resend their requests anyway once they know the new master.
+        // Reply `NotMaster` only to nodes that were not told of the move. The others resend their requests once they learn the new master.
         for (from, request) in waiting.into_iter().filter(|(from, _)| !moving.nodes.contains(from)) {
             self.send(from, Message::NotMaster { tag: request.tag, key: request.key });
         }
@@ -198,7 +198,7 @@ impl Node {
         }
     }
 
-    /// Removes a tree's locks and values from the master table and returns them.
+    /// Removes a resource tree's locks and values from the master table and returns them.
     fn extract_tree(&mut self, root: Key) -> ExtractedTree {
         let mut load = ExtractedTree { floor: self.master_table.last_token(), ..ExtractedTree::default() };
         for key in self.master_resources.of_tree(root) {
@@ -228,7 +228,7 @@ impl Node {
         load
     }
 
-    /// Removes a lock and discards the effects. Any waiter that this grants is erased too.
+    /// Removes a lock from the master table and discards the effects. A waiter granted as a result is harmless, since the caller erases it too.
     fn erase(&mut self, lock: LockId) {
         let Some(owner) = self.master_table.owner_of(lock) else { return };
         let (tag, flags, value) = (0, Flags::FORCEUNLOCK, None);
@@ -265,7 +265,7 @@ impl Node {
         self.send(to, Message::Tree { key, tokens, scoped, nodes, floor, more: false });
     }
 
-    /// Buffers one part of an incoming tree.
+    /// Buffers one part of an incoming resource tree.
     pub(super) fn on_tree_part(&mut self, from: NodeId, root: Key, part: TreeTransfer, floor: u64) {
         self.raise_token_floor(floor);
         let transfer = self.incoming_trees.entry((from, root)).or_default();
@@ -273,7 +273,7 @@ impl Node {
         transfer.scoped.extend(part.scoped);
     }
 
-    /// Installs a fully received tree and becomes its master.
+    /// Installs a fully received resource tree and becomes its master.
     pub(super) fn take_over(&mut self, from: NodeId, root: Key, era: Epoch, nodes: &[NodeId]) {
         let transfer = self.incoming_trees.remove(&(from, root)).unwrap_or_default();
         self.trees_taken += 1;
@@ -301,7 +301,7 @@ impl Node {
             self.send_moved(*node, root, tokens.unwrap_or_default(), scoped.unwrap_or_default());
         }
         self.send_took(root);
-        // A holder may have died since the tree was sent.
+        // A holder may have died since the resource tree was sent.
         self.purge_dead_holders(root);
     }
 
@@ -342,8 +342,8 @@ impl Node {
         self.send(node, Message::Moved { key, tokens, scoped, more: false });
     }
 
-    /// At a new era, aborts the moves whose tree was not sent. Runs before dead nodes are purged, so that `Moved` precedes the
-    /// resulting grants.
+    /// At a new membership era, aborts the moves whose resource tree was not sent. Runs before dead nodes are purged, so that `Moved`
+    /// precedes the resulting grants.
     pub(super) fn abort_moves(&mut self) {
         let (mut aside, mut asks) = (Vec::new(), Vec::new());
         for root in self.trees.keys_where(|_, tree| tree.moving.is_some()) {
@@ -383,7 +383,7 @@ impl Node {
             .filter_map(|key| Some((key, self.master_resources.get(&key)?)))
     }
 
-    /// One node's granted locks on a tree, with their ids in the master table.
+    /// One node's granted locks on a resource tree, with their ids in the master table.
     fn locks_of(&self, node: NodeId, root: Key) -> (Vec<(Key, LockId)>, Vec<ScopedPlacement>) {
         let (mut tokens, mut scoped) = (Vec::new(), Vec::new());
         for (key, resource) in self.resources_of(root) {

@@ -6,7 +6,7 @@ use super::small_map::SmallMap;
 use base::{NodeId, Time};
 use std::time::Duration;
 
-/// Thresholds for moving a tree to the node that uses it most.
+/// Thresholds for moving a resource tree to the node that uses it most.
 #[derive(Clone, Copy, Debug)]
 pub struct RemasterPolicy {
     /// Minimum number of counted requests.
@@ -15,7 +15,7 @@ pub struct RemasterPolicy {
     pub halved: Duration,
     /// How long one node must have made more than three quarters of the requests.
     pub watched: Duration,
-    /// The cooldown after a move, during which the tree keeps its new master.
+    /// The cooldown after a move, during which the resource tree keeps its new master.
     pub rests: Duration,
 }
 
@@ -26,7 +26,7 @@ impl Default for RemasterPolicy {
     }
 }
 
-/// Decaying request counts of one tree, by node.
+/// Decaying request counts of one resource tree, by node.
 #[derive(Clone, Debug, Default)]
 pub struct RequestCounts {
     counts: SmallMap<NodeId, u32>,
@@ -42,7 +42,7 @@ impl RequestCounts {
         RequestCounts { cooldown_until, ..RequestCounts::default() }
     }
 
-    /// Counts a request. Returns the node that should master the tree, if a move is due.
+    /// Counts a request. Returns the node that should master the resource tree, if a move is due.
     pub fn count(&mut self, now: Time, from: NodeId, rule: &RemasterPolicy) -> Option<NodeId> {
         while !self.counts.is_empty() && now.since(self.counted) >= rule.halved {
             self.counts.values_mut().for_each(|count| *count /= 2);

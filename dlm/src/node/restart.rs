@@ -36,7 +36,7 @@ pub struct RestartState {
     is_settled: bool,
     /// Reclaimed cached locks that no master has restored yet.
     unconfirmed: BTreeSet<Key>,
-    /// Nodes whose daemon restarted, and the era of the restart.
+    /// Nodes whose daemon restarted, and the membership era of the restart.
     restarted: BTreeMap<NodeId, Epoch>,
     /// Restarted nodes that have not sent `Settled`.
     unsettled: BTreeSet<NodeId>,
@@ -153,7 +153,7 @@ impl Node {
         let era = self.cluster.era();
         self.restart.restarted.insert(node, era);
         self.restart.unsettled.insert(node);
-        // Scoped locks belong to the daemon itself, not to its clients, so they do not survive its restart.
+        // Scoped (bit-set or range) locks belong to the daemon itself, not to its clients, so they do not survive its restart.
         let scoped = self
             .master_resources
             .entries_where(|_, resource| resource.scoped.keys().any(|(at, _)| *at == node));
@@ -185,7 +185,7 @@ impl Node {
         }
     }
 
-    /// Freezes the locks in a tree sent in `era` whose holders have restarted since.
+    /// Freezes the locks in a resource tree sent in `era` whose holders have restarted since.
     pub(super) fn freeze_transferred(&mut self, key: Key, era: Epoch) {
         let Some(resource) = self.master_resources.get(&key) else { return };
         let followed = resource.holders.keys().filter(|node| self.restart.restarted.get(node) > Some(&era));
@@ -235,7 +235,7 @@ impl Node {
         let mut onward: BTreeMap<NodeId, Vec<LockReport>> = BTreeMap::new();
         for copy in tokens {
             match self.trees.get(&copy.key.root()).and_then(|tree| tree.transferred) {
-                // If the new master has died, the directory rebuilds the tree and receives this reclaim again.
+                // If the new master has died, the directory rebuilds the resource tree and receives this reclaim again.
                 Some(hand) if hand.ended.is_none() => onward.entry(hand.to).or_default().push(copy),
                 Some(_) => {}
                 None => self.thaw(node, &copy),
@@ -273,7 +273,8 @@ impl Node {
             (true, false) => (Flags::IVVALBLK, None),
         };
         let (tag, owner, scope, deadline) = (NO_REPLY, Owner { node, holder: 0 }, None, None);
-        // Write the value, send `Restored`, then serve the queues, so that callbacks name a lock id that the node knows.
+        // Write the value block, send `Restored`, and only then serve the queues, so that blocking callbacks name a lock id that the
+        // node already knows.
         let same = Convert { tag, owner, lock, mode: had, scope, flags, value, deadline };
         self.master_table.handle(self.now, Event::Convert(same), &mut Vec::new());
         self.send_restored(node, &[(key, Some(lock))]);

@@ -32,7 +32,7 @@ const UNSUPPORTED_FLAGS: Flags =
     Flags(Flags::PERSISTENT.0 | Flags::ORPHAN.0 | Flags::CONVDEADLK.0 | Flags::AWAIT.0);
 /// Flags not sent to the master: the value block travels separately, and timeouts run locally.
 const UNSENT_FLAGS: Flags = Flags(Flags::VALBLK.0 | Flags::IVVALBLK.0 | Flags::TIMEOUT.0 | Flags::AWAIT.0);
-/// Maximum number of cached master locations, for trees on which this node may hold nothing.
+/// Maximum number of cached master locations, for resource trees on which this node may hold nothing.
 const HINTS_MAX: usize = 65_536;
 
 /// The requesting node's state for one scoped lock.
@@ -47,13 +47,13 @@ pub struct ScopedLock {
     /// The lock's id at the master, after its first grant.
     at_master: Option<LockId>,
     wait: Option<ScopedWait>,
-    /// The old and new master during a move. `Moved` tells which of them has the tree.
+    /// The old and new master during a move. `Moved` tells which of them has the resource tree.
     moving: Option<(NodeId, NodeId)>,
     /// A down-conversion made while the lock had no master, with the value that it wrote.
     unsent_release: Option<ValueWrite>,
 }
 
-/// An unlock made while the tree was moving between two masters, with the value that it wrote.
+/// An unlock made while the resource tree was moving between two masters, with the value that it wrote.
 #[derive(Clone, Copy, Debug)]
 pub struct DeferredUnlock {
     between: (NodeId, NodeId),
@@ -210,8 +210,8 @@ impl Node {
             let (mode, scope) = (None, None);
             self.send(master, Message::Drop(LockRelease { key, lock: at_master, mode, scope, value, floor }));
         } else if let Some(moving) = entry.moving {
-            // The tree is moving: release the lock once the next master sends its lock id. If a master dies instead, the value is
-            // invalid anyway.
+            // The resource tree is moving: release the lock once the next master sends its lock id. If a master dies instead, the
+            // value is invalid anyway.
             let written = value.or(entry.unsent_release.flatten());
             self.deferred_unlocks.insert(lock, DeferredUnlock { between: moving, written });
         }

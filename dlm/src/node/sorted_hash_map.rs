@@ -197,7 +197,7 @@ impl<V> ResourceMap<V> {
         self.all.remove(key)
     }
 
-    /// The keys in the tree of `root`, in order.
+    /// The keys in the resource tree of `root`, in order.
     pub fn of_tree(&self, root: Key) -> Vec<Key> {
         let top = self.contains_key(&root).then_some(root);
         let below = self.children.range(root..).copied().take_while(|key| key.root() == root);

@@ -27,8 +27,8 @@ impl Node {
         });
     }
 
-    /// At a new era, resends `Took` for unconfirmed incoming trees and returns the outgoing transfers to report. This repeats
-    /// until the directory has learnt of them in an era whose recovery completed.
+    /// At a new membership era, resends `Took` for unconfirmed incoming resource trees and returns the outgoing transfers to report.
+    /// This repeats until the directory has learnt of them in an era whose recovery completed.
     pub(super) fn report_transfers(&mut self) -> Vec<TransferReport> {
         for key in self.trees.keys_where(|_, tree| tree.taken_from.is_some()) {
             self.send_took(key);
@@ -40,7 +40,7 @@ impl Node {
         output.collect()
     }
 
-    /// Forgets lost transfers in `owner`'s partitions, which it has now rebuilt.
+    /// Forgets lost transfers in `owner`'s directory partitions, which it has now rebuilt.
     pub(super) fn forget_lost_transfers(&mut self, owner: NodeId) {
         let is_lost = |tree: &MasterTree| tree.transferred.is_some_and(|hand| hand.ended.is_some());
         for key in self.trees.keys_where(|_, tree| is_lost(tree)) {
@@ -51,8 +51,7 @@ impl Node {
         }
     }
 
-    /// Clears the transfer record of a tree that is mastered anew or returns here. Requests that waited get `NotMaster` and are
-    /// resent.
+    /// Clears the transfer record of a resource tree that is mastered anew or returns here. Requests that waited get `NotMaster` and are resent.
     pub(super) fn forget_transfer(&mut self, root: Key) {
         let Some(tree) = self.trees.get_mut(&root) else { return };
         if tree.transferred.take().is_some() {
@@ -62,14 +61,14 @@ impl Node {
         }
     }
 
-    /// Sets the directory entries of trees in transfer. The old master forwards requests until the new one sends `Took`. If the
-    /// new one is dead, the tree has no master.
+    /// Sets the directory entries of resource trees in transfer. The old master forwards requests until the new one sends `Took`. If
+    /// the new one is dead, the tree has no master.
     pub(super) fn resolve_transfers(&mut self, reports: &BTreeMap<NodeId, RecoveryReport>) {
         let (frozen, last) = (&self.recovery.frozen, self.recovery.last_done);
         let mut handed: BTreeMap<Key, BTreeMap<NodeId, Option<NodeId>>> = BTreeMap::new();
         for (from, report) in reports {
             for TransferReport { key, to, ended } in &report.handed {
-                // If this partition owner has rebuilt the tree since, its state is newer than the report.
+                // If this directory partition owner has rebuilt the resource tree since, its state is newer than the report.
                 let is_settled =
                     ended.is_some_and(|ended| ended <= last) && !frozen.contains(&partition(key));
                 if !is_settled {
@@ -86,7 +85,7 @@ impl Node {
                 continue;
             }
             if to.is_some() {
-                // In an unfrozen partition the existing entry is newer.
+                // In an unfrozen directory partition the existing entry is newer.
                 if frozen.contains(&partition(&key)) {
                     self.directory.entries.insert(key, *from);
                 }

@@ -53,7 +53,7 @@ impl Node {
         }
     }
 
-    /// Updates the list of empty trees, and releases the oldest if there are too many.
+    /// Updates the list of empty resource trees, and releases the oldest if there are too many.
     pub(super) fn update_empty(&mut self, key: Key) {
         self.remove_unused_resource(key);
         let key = key.root();
@@ -83,7 +83,7 @@ impl Node {
         }
     }
 
-    /// Removes a tree's record from this master.
+    /// Removes a resource tree's record from this master.
     pub(super) fn remove_tree(&mut self, key: &Key) -> Option<MasterTree> {
         let tree = self.trees.remove(key)?;
         if tree.empty_since.is_some() {
@@ -96,7 +96,7 @@ impl Node {
         trees.get(key).is_some_and(|tree| tree.empty_since == Some(number))
     }
 
-    /// Sends `Release`, so that the directory removes the tree's entry.
+    /// Sends `Release`, so that the directory removes the resource tree's entry.
     pub(super) fn release_tree(&mut self, key: Key) {
         let Some(tree) = self.trees.get_mut(&key) else { return };
         tree.is_releasing = true;
@@ -110,7 +110,7 @@ impl Node {
         }
     }
 
-    /// Drops a tree whose entry the directory has removed.
+    /// Drops a resource tree whose entry the directory has removed.
     pub(super) fn on_tree_released(&mut self, key: Key) {
         if self.trees.get(&key).is_none_or(|tree| !tree.is_releasing) {
             return;

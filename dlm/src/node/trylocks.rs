@@ -1,4 +1,4 @@
-//! Deadlines of parked requests, including trylocks (NOQUEUE).
+//! Deadlines of parked requests (local requests that await the master's reply), including trylocks (NOQUEUE).
 //!
 //! ```text
 //!  trylock --> parked --Granted, InUse--> completed    a STALLED holder, master or directory does not reply: the trylock is
@@ -26,7 +26,7 @@ pub fn timeout_refusal(tries: bool) -> Refusal {
 pub struct ParkedDeadlines {
     until: BTreeMap<(Time, u64), Key>,
     last: u64,
-    /// When waits expired without a lease. The next tick must do the follow-up work.
+    /// The time at which waits timed out while the node had no lease. The next tick must update the cached locks that they were waiting for.
     pub expired_at: Option<Time>,
 }
 
@@ -136,7 +136,7 @@ impl Node {
         }
     }
 
-    /// At the master: denies trylocks blocked by a STALLED holder. Those on a moving tree are resent after the move.
+    /// At the master: denies trylocks blocked by a STALLED holder. Those on a moving resource tree are resent after the move.
     pub(super) fn deny_stalled_trylocks(&mut self, key: Key) {
         let moves = self.trees.get(&key.root()).is_some_and(|tree| tree.moving.is_some());
         let Some(resource) = self.master_resources.get(&key).filter(|_| !moves && self.cluster.has_stalled())

@@ -32,8 +32,8 @@ pub struct ValueReader {
 #[derive(Clone, Copy, Debug)]
 pub struct ParkedRequest {
     pub event: TableEvent,
-    /// The tag of this node's last request to the master before this request was parked. The value block in the reply to that tag
-    /// is too old.
+    /// The tag of the last request that this node had sent to the master when this one was parked. The value block in the reply to
+    /// that earlier request is too old for this one.
     pub after: u64,
     /// The deadline, and a sequence number that makes it unique.
     pub until: Option<(Time, u64)>,
@@ -58,7 +58,7 @@ impl ParkedRequest {
 }
 
 impl Node {
-    /// Fetches the value block from its writer, if another node is one. Returns true if the request must wait for that.
+    /// If another node holds PW or EX, fetches the value block from it. Returns true if the request must wait for the fetch.
     pub(super) fn fetch_first(&mut self, from: NodeId, request: LockRequest) -> bool {
         let Some((writer, holder)) = self.writer_of(&request.key, from) else { return false };
         self.last_fetch += 1;

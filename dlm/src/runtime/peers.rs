@@ -62,7 +62,7 @@ impl PeerChannels {
             self.senders.entry(member.node).or_insert_with(|| {
                 BatchSender::new(wire::common_version(member.speaks), self.incarnation, member.life)
             });
-            // Drop the receivers of the node's other incarnations, unless they are from a later era.
+            // Drop the receivers of the node's other incarnations, unless they are from a later membership era.
             self.receivers.retain(|(node, incarnation), receiver| {
                 *node != member.node || *incarnation == member.life || receiver.era > era
             });

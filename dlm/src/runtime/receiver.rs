@@ -21,7 +21,7 @@ pub struct BatchReceiver {
     at_once: bool,
     /// An acknowledgement was already due at the last tick.
     is_late: bool,
-    /// The latest era in the peer's batches.
+    /// The latest membership era in the peer's batches.
     pub era: Epoch,
 }
 

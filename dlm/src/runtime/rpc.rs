@@ -29,7 +29,7 @@ use std::time::Duration;
 
 /// The RPC timeout of one batch. The batch is resent for as long as both incarnations live.
 pub(super) const SEND_DEADLINE: Duration = Duration::from_secs(2);
-/// How often a delayed reply yields, so that the woken tasks and the task that drives the endpoint can run.
+/// How many times a delayed reply yields to the scheduler, so that the woken tasks and the task that drives the endpoint can run.
 const YIELDS: u32 = 3;
 
 /// The origin of an update to the core.

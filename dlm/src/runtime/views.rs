@@ -16,7 +16,7 @@ pub fn lock_incarnation(row: &Node) -> Incarnation {
     Incarnation(Prng::new(row.incarnation ^ row.daemon.rotate_left(32)).next_u64())
 }
 
-/// The era and members of a view; `None` if this run of `me` is not live in it.
+/// The membership era and members of a view; `None` if this run of `me` is not live in it.
 pub fn members(view: &View, me: NodeId, own: Incarnation) -> Option<(Epoch, Vec<Member>)> {
     let state = |row: &Node| match row.state() {
         NodeState::Up => MemberState::Alive,

@@ -45,7 +45,7 @@ pub struct NodeWaits {
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct WaitsReply {
-    /// One record: `Waits`.
+    /// The node's wait-for edges, encoded as one `DeadlockMessage::Waits` record.
     #[prost(bytes = "bytes", tag = "1")]
     edges: Bytes,
     #[prost(message, repeated, tag = "2")]
@@ -155,7 +155,7 @@ mod tests {
         fn no_answer_is_a_panic(edges in vec(any::<u8>(), 0..300), bytes in vec(any::<u8>(), 0..300)) {
             let reply = WaitsReply { edges: edges.into(), rows: Vec::new() }.encode_to_vec();
             let edges = NodeWaits::decoded(reply.into(), NodeId(1)).map_or(0, |seen| seen.edges.len());
-            // An edge takes at least 34 bytes.
+            // An encoded edge takes at least 34 bytes, so 300 bytes of input hold at most 8.
             prop_assert!(edges < 9);
             let _ = NodeWaits::decoded(bytes.into(), NodeId(1));
         }

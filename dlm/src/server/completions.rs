@@ -76,7 +76,7 @@ fn granted(session: &mut Session, grant: &Grant, now: Time, output: &mut EffectO
     (held.granted, held.wanted, held.pending) = (Some(grant.mode), None, None);
     (held.since, held.flags) = (now, held.flags.converted(call.conversion));
     if call.kind == CallKind::Reclaim {
-        // The client already has this grant and its fencing token.
+        // Send no completion for a reclaimed lock: the client got the grant and its fencing token before the daemon restarted.
         return;
     }
     held.token = grant.token;
@@ -142,7 +142,7 @@ fn refused(
                 None => {}
             }
         }
-        // The lock was never granted, or another owner has it. The client finds out when it next uses the lock.
+        // The reclaim was refused: the lock was never granted, or another owner now has it. The client finds out when it next uses the lock.
         CallKind::Reclaim => return session.forget(lkid),
         CallKind::Cancel => {}
     }

@@ -243,7 +243,8 @@ impl Drop for OwnerGuard {
         let now = self.server.locks.now();
         self.server.deferred.lock().retain(|request| request.owner != self.owner);
         let changes = {
-            // Keep the registry locked across both steps, so that any orphan found in it can already be purged.
+            // Hold the registry's mutex while the owner leaves both the lock manager and the registry, so that every orphan listed
+            // there can be purged.
             let mut registry = self.server.registry.lock();
             self.server.locks.leave(self.owner);
             registry.leave(self.owner.holder, now)

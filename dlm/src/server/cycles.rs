@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn two_processes_of_two_nodes_are_told_without_what_is_between_them() {
-        // Node 3 has unrelated locks with the same ids.
+        // Node 3, the master, also has client locks with the ids 1 and 2, which must not be mistaken for those in the cycle.
         let rows = [row(1, 10, 1), row(1, 10, 2), row(2, 20, 3), row(2, 20, 4), row(3, 30, 1), row(3, 30, 2)];
         let mut output = pids(&client_cycles(&over_two_nodes(), &rows));
         output.sort_unstable();

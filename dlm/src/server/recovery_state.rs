@@ -50,7 +50,7 @@ pub struct ClientRecord {
 pub enum StateChange {
     /// A resumable client opened a lockspace.
     Program(ClientRecord),
-    /// The client with this ticket disconnected.
+    /// The client with this resume ticket disconnected.
     NoProgram(u64),
     /// A lockspace was created or changed.
     Space(LockspaceEntry),

@@ -139,7 +139,7 @@ impl Registry {
                 let event = self.session(holder)?.unlock(tag, &unlock)?;
                 Ok((unlock.lkid, event.into_iter().collect()))
             }
-            // In a purge, pid 0 means every process.
+            // A client may not take pid 0, which means "every process" in a purge.
             Operation::Process(0) => Err(status::INVALID),
             Operation::Process(pid) => {
                 self.session(holder)?.peer.pid = pid;
@@ -167,7 +167,7 @@ impl Registry {
                 self.session(holder)?.is_resuming = false;
                 Ok((0, Vec::new()))
             }
-            // `connection.rs` handles these.
+            // `connection.rs` handles these queries before they reach the registry.
             Operation::List(()) | Operation::Waits(()) | Operation::About(()) => Err(status::INVALID),
         }
     }

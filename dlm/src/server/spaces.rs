@@ -52,8 +52,9 @@ pub struct Lockspaces {
     owner: u32,
 }
 
-/// The id of a named lockspace: 30 bits of FNV-1a, the same on every node. It is never 0, which holds the lockspace records.
-/// `guard` and names that begin with `guard.` are guarded ([`Lockspace::guarding`]), so that all clients agree on that.
+/// The id of a named lockspace: 30 bits of the name's FNV-1a hash, the same on every node. It is never 0, which is reserved for the
+/// lockspace records. The names `guard` and `guard.*` give lockspaces that guard shared storage ([`Lockspace::guarding`]), so all
+/// clients agree on which do.
 pub fn lockspace(name: &[u8]) -> Lockspace {
     let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
     let space = Lockspace((name.iter().fold(0x811c_9dc5, step) & 0x3fff_ffff).max(1));

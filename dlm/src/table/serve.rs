@@ -16,7 +16,7 @@ use crate::mode::{Mode, ModeSet};
 use crate::policy::{Policy, Scope, Span};
 use crate::queue::{LockList, QUEUE};
 
-/// A summary of the blocked requests passed so far, for PLAIN and IBITS.
+/// A summary of the blocked requests that a queue scan has passed so far, for whole-resource (PLAIN) and bit-set (IBITS) locks.
 #[derive(Default)]
 struct WaitersAhead {
     bits: [u64; 6],

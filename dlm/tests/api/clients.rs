@@ -92,7 +92,7 @@ fn resources_below_others_are_shared_between_nodes() {
     });
     let (tag, _) = ann.request("file", Mode::EX, Flags::NONE, parents[0], 0);
     assert_eq!(ann.completion_status(tag), status::OK);
-    // The same child resource conflicts. A root of the same name, and a sibling, do not.
+    // A lock on the same child resource conflicts. One on a root resource of the same name, or on a sibling, does not.
     let (taken, _) = bob.request("file", Mode::EX, Flags::NOQUEUE, parents[1], 0);
     assert_eq!(bob.completion_status(taken), status::from_refusal(Refusal::Again));
     for (name, parent) in [("file", 0), ("other", parents[1])] {
@@ -202,7 +202,7 @@ fn a_circle_over_two_nodes_that_nobody_breaks_is_seen_from_each_of_three() {
         output
     };
     let (waits, _) = ann.request("b", Mode::EX, Flags::NONE, 0, 0);
-    // The callback came through the master, so every wait is queued by now.
+    // The blocking callback comes from the master, so once it arrives the request is queued there.
     assert_eq!(bob.wait_for_blocking(), other);
     assert_eq!(found_cycles(&mut eve), []);
     bob.request("a", Mode::PR, Flags::NONE, 0, 0);

@@ -80,8 +80,8 @@ async fn a_lock_that_goes_to_and_fro_costs_a_message_each_way() {
     const TURNS: u64 = 20;
     const FRAMES_MAX: u64 = 3 * TURNS / 2;
     let nodes = Arc::new(TestCluster::start(2).await);
-    // A node that is short of CPU sends extra frames from its timers, so measure in batches of turns. Returns the frame count of
-    // the first batch below `FRAMES_MAX`, or else of the last batch.
+    // Takes the lock in turns with the other node and counts frames per batch of turns, since a node short of CPU sends extra frames
+    // from its timers. Returns the count of the first batch below `FRAMES_MAX`, or else of the last batch.
     let to_and_fro = async |nodes: Arc<TestCluster>, node: usize| {
         let mut frames = u64::MAX;
         for _ in 0..STRETCHES {
@@ -215,7 +215,7 @@ async fn the_locks_of_a_dead_node_are_given_on_and_its_trees_are_rebuilt() {
     let dead = three.lock(space(), name("dead"), Mode::EX, Flags::VALBLK).await.unwrap();
     // An NL lock keeps the resource alive.
     let _null = one.lock(space(), name("dead"), Mode::NL, Flags::NONE).await.unwrap();
-    // Mastered by node 3, held by node 1.
+    // Node 3 locks "shared" first and so becomes its master; node 1 then holds the lock.
     drop(three.lock(space(), name("shared"), Mode::PR, Flags::NONE).await.unwrap());
     let kept = one.lock(space(), name("shared"), Mode::PR, Flags::NONE).await.unwrap();
     nodes.endpoints[2].close().await;

@@ -183,7 +183,7 @@ fn a_persistent_lock_outlives_its_program_and_can_be_adopted_or_purged() {
     let (waits, _) = bob.request("purged", Mode::PR, Flags::NONE);
     drop(ann);
     let (tag, _) = bob.request("adopted", Mode::EX, Flags::ORPHAN);
-    // Bob's request may arrive before the server has seen Ann disconnect.
+    // Retry the adoption: the lock becomes an orphan only once the server has seen its owner disconnect.
     let mut end = bob.completion(tag);
     while end.status == status::NOT_FOUND {
         let (tag, _) = bob.request("adopted", Mode::EX, Flags::ORPHAN);

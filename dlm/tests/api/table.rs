@@ -176,7 +176,7 @@ fn a_resource_stays_while_something_is_below_it() {
     assert_eq!(refused(&bench.unlock(&root, Flags::NONE, None)), Some(Refusal::HasChildren));
     assert!(matches!(bench.unlock(&root, Flags::FORCEUNLOCK, None)[..], [Effect::Done { .. }]));
     assert_eq!(bench.table.resource_count(), 2);
-    // The same name as a root is a different resource.
+    // A root resource named "child" is distinct from the child resource of that name.
     let other = bench.lock(2, "child", Mode::EX);
     bench.unlock(&child, Flags::NONE, None);
     bench.unlock(&other, Flags::NONE, None);
@@ -366,7 +366,7 @@ fn a_resource_whose_value_is_known_again_goes_with_its_last_lock() {
 fn a_node_goes_with_all_its_holders_before_anybody_is_granted_anything() {
     let mut bench = Fixture::new();
     let one = bench.lock(11, "a", Mode::EX);
-    // Another owner on the same node is queued first, and a different node second.
+    // Queue two waiters: first another owner on the node that will die, then an owner on a surviving node.
     bench.submit(21, "a", Mode::EX, Flags::NONE);
     bench.submit(2, "a", Mode::EX, Flags::NONE);
     let down = PurgeCause::Down { node: one.owner.node, until: Time(0) };

@@ -112,7 +112,7 @@ impl World {
         (0..3).for_each(|node| world.view(node).unwrap());
         let key = world.key(scene.directory);
         world.settle(&key);
-        // The intended master must lock first.
+        // The first node to lock a resource becomes its master, so the scenario's master goes first.
         for node in [scene.master, 0, 1, 2] {
             if world.actors[node].tag > 0 {
                 continue;

@@ -35,7 +35,7 @@ fn run_seed(seed: u64, plan: Plan) -> World {
     world
 }
 
-/// Runs a test's seeds and checks that they covered enough.
+/// Simulates each seed of a test, and checks that the runs together had enough grants, value reads and reclaims.
 fn run_seeds(few: u64, plan: Plan) {
     let (mut grants, mut values, mut victims, mut declared, mut count) = (0, 0, 0, 0, 0);
     for seed in seeds::sweep("DLM", 0, few) {
@@ -48,10 +48,10 @@ fn run_seeds(few: u64, plan: Plan) {
     println!(
         "{count} seeds, {grants} grants, {values} values, {victims} victims, {declared} declared, {plan:?}"
     );
-    // A single seed may end early, so coverage is not checked on a few chosen seeds.
+    // A single run may do very little, so skip the minimum counts below when only a few seeds were chosen.
     let few = seeds::skips_coverage("DLM", count);
     assert!(few || grants > count * 20, "the storms leave nothing to check");
-    // On average a restart reclaims about half a lock, so a short sweep needs a wider margin.
+    // A daemon restart reclaims about 0.5 locks on average, so require a lower rate when there are few seeds.
     let share = if count < 2_000 { 4 } else { 2 };
     assert!(few || declared >= count * u64::from(plan.restarts) / share, "no lock was held over a restart");
     assert!(few || values > count * 5 || plan.workload != Workload::One, "no value was looked at");
@@ -127,7 +127,7 @@ fn a_large_cluster_survives_two_deaths() {
 
 /// The first seed from `first` on in which an oracle or an assertion of the core catches the bug.
 fn caught(canary: Canary, plan: Plan, first: u64) -> (u64, String) {
-    // Independent of the sweep size: search until the bug is caught.
+    // Try seeds until the injected bug is caught, however many `DLM_SEEDS` asks for.
     for seed in first..3_000 {
         let run = || World::new(seed, Plan { canary, ..plan }, false).run();
         let end = std::panic::catch_unwind(run);

@@ -32,7 +32,7 @@ impl Node {
             }
             return;
         }
-        // A trylock's callback is merged with the previous callback, which may be for other requests too.
+        // A trylock's blocking callback adds to the pending callback instead of replacing it, since that one may be for other requests too.
         let called = token.callback_mode.filter(|_| tries);
         token.callback_mode = Some(called.map_or(mode, |called| called.join(mode)));
         self.reconcile(key);
@@ -82,7 +82,7 @@ impl Node {
         self.finish_downconvert(key)
     }
 
-    /// Clears a callback that was withdrawn, or whose master is gone; a new master sends its own. Otherwise the proxy would block
+    /// Clears a callback that was withdrawn, or whose master is gone; a new master sends its own. Otherwise the proxy lock would block
     /// new local requests needlessly.
     pub(in crate::node) fn clear_callback(&mut self, key: Key) {
         let Some(token) = self.cached_locks.get_mut(&key) else { return };
@@ -92,7 +92,7 @@ impl Node {
         }
     }
 
-    /// Sends `Drop` to the master once the proxy has converted. Returns true if no release remains in progress.
+    /// Sends `Drop` to the master once the proxy lock has converted. Returns true if no release remains in progress.
     pub(in crate::node) fn finish_downconvert(&mut self, key: Key) -> bool {
         let Some(token) = self.cached_locks.get_mut(&key) else { return true };
         let Some(kept) = token.releasing_to else { return true };

@@ -10,7 +10,7 @@ use crate::mode::Mode;
 use crate::resource::ValueBlock;
 
 impl Node {
-    /// Converts the proxy; `on_proxy_granted` handles the grant. It waits only for holders and ignores queue order, because the
+    /// Converts the proxy lock; `on_proxy_granted` handles the grant. It waits only for holders and ignores queue order, because the
     /// requests ahead may be waiting for it.
     pub(in crate::node) fn convert_proxy(&mut self, key: Key, mode: Mode) {
         self.submit_proxy_conversion(key, mode, Flags::NODLCKWT | Flags::NOORDER | Flags::YIELD, None);
@@ -37,7 +37,7 @@ impl Node {
             .unwrap_or(ValueBlock::NEW)
     }
 
-    /// Cancels the proxy's pending conversion, if any.
+    /// Cancels the proxy lock's pending conversion, if any.
     pub(in crate::node) fn cancel_downconvert(&mut self, key: Key) {
         let Some(token) = self.cached_locks.get_mut(&key) else { return };
         if token.releasing_to.take().is_some() {

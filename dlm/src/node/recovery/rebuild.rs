@@ -30,7 +30,7 @@ pub struct RebuildResults {
 }
 
 impl Node {
-    /// Makes this node the master of a tree.
+    /// Makes this node the master of a resource tree.
     pub(in crate::node) fn take_tree(&mut self, key: Key) {
         self.directory.entries.insert(key.root(), self.me());
         if self.guards(key.lockspace) {
@@ -40,14 +40,14 @@ impl Node {
         self.forget_transfer(key.root());
     }
 
-    /// Returns the reports of trees that need rebuilding. Reclaims on trees with a live master are forwarded to that master.
+    /// Returns the reports of resource trees that need rebuilding. Reclaims on trees with a live master are forwarded to that master.
     pub(super) fn without_mastered(&mut self, copies: Vec<SurvivingLock>) -> Vec<SurvivingLock> {
         let mut declared: BTreeMap<(NodeId, NodeId), Vec<LockReport>> = BTreeMap::new();
         let mut rest = Vec::new();
         for survivor in copies {
             match self.directory.entries.get(&survivor.report.key.root()) {
                 None => rest.push(survivor),
-                // A live node claims to master this tree, which overrides reports that its locks have no master.
+                // A live node claims to master this resource tree, which overrides reports that its locks have no master.
                 Some(_) if !survivor.is_reclaimed => {}
                 Some(master) => {
                     declared.entry((*master, survivor.node)).or_default().push(survivor.report);
@@ -63,7 +63,7 @@ impl Node {
         rest
     }
 
-    /// Rebuilds all these trees with this node as their master.
+    /// Rebuilds all these resource trees with this node as their master.
     pub(super) fn rebuild_all(
         &mut self,
         mut copies: Vec<SurvivingLock>,
@@ -113,7 +113,7 @@ impl Node {
                 true => self.restore_reclaimed(*node, report, output.restored.entry(*node).or_default()),
             }
         }
-        // A reclaimed value has no serial number comparable with the others.
+        // A value block reclaimed after a daemon restart has no comparable serial number, so it counts only if its holder marked it valid.
         let is_current = |held: &&SurvivingLock| {
             held.report.mode >= Mode::CW && (!held.is_reclaimed || held.report.value.is_valid)
         };
@@ -145,14 +145,15 @@ impl Node {
             self.restore_holder(key, grant);
             output.entry(node).or_default().push((key, grant.lock));
         } else {
-            // Only an injected bug mixes reports of two eras, which may conflict.
+            // Only an injected bug mixes reports of two membership eras, which may conflict.
             debug_assert!(has_bug!(self, CountsOldReports), "what nodes have is compatible: {copy:?}");
         }
     }
 
     /// Binds a cached lock to its new master and lock id.
     pub(in crate::node) fn rebind_cached_lock(&mut self, from: NodeId, key: Key, lock: LockId) {
-        // A reclaimed lock is confirmed by `Restored`. This message refers to the previous incarnation's lock.
+        // Ignore the new id for a lock being reclaimed after a daemon restart: it refers to the previous run's lock, and `Restored`
+        // brings the right one.
         if self.cached_locks.get(&key).is_some_and(|token| token.reclaimed_value.is_some()) {
             return;
         }
@@ -166,8 +167,8 @@ impl Node {
         // The new master has sent no callback yet.
         self.clear_callback(key);
         let Some(token) = self.cached_locks.get(&key) else { return };
-        // Resend with the new lock id. A request sent to the directory named none, so the master would think that it overtook a
-        // `Drop`.
+        // Resend the request with the new lock id. The copy sent to the directory had no id, so the master would wait for a release
+        // (`Drop`) that never comes.
         if token.outstanding.as_ref().is_some_and(|asked| asked.to.is_none()) {
             self.send_request(key);
         }

@@ -10,10 +10,10 @@ use crate::node::Node;
 use base::NodeId;
 
 impl Node {
-    /// At the directory: records a tree's new master.
+    /// At the directory: records a resource tree's new master.
     pub(in crate::node) fn on_took(&mut self, from: NodeId, root: Key) {
         if self.cluster.owner(crate::node::partition(&root)) != Some(self.me()) {
-            // The new master will resend `Took` to the partition's new owner.
+            // The new master will resend `Took` to the directory partition's new owner.
             return;
         }
         self.directory.entries.insert(root, from);
@@ -21,12 +21,12 @@ impl Node {
         self.send(from, Message::Confirmed { key: root });
     }
 
-    /// Handles `Confirmed`: the directory has recorded this node as master, so the old master may forget the tree.
+    /// Handles `Confirmed`: the directory has recorded this node as master, so the old master may forget the resource tree.
     pub(in crate::node) fn on_confirmed(&mut self, root: Key) {
         let Some(tree) = self.trees.get_mut(&root) else { return };
         match tree.taken_from {
-            // Keep `taken_from` until the old master has forgotten the tree. If the tree were released earlier, the old master
-            // would report this node as master of a tree that no longer exists.
+            // Keep `taken_from` until the old master has forgotten the resource tree. If the tree were released earlier, the old
+            // master would report this node as master of a tree that no longer exists.
             Some(former) if self.cluster.is_live(former) => self.send(former, Message::Taken { key: root }),
             _ => {
                 tree.taken_from = None;
@@ -42,7 +42,7 @@ impl Node {
         self.send(from, Message::Noted { key: root, number: FORGOTTEN });
     }
 
-    /// Rebinds this node's locks on a moved tree to the sender's lock ids.
+    /// Rebinds this node's locks on a moved resource tree to the sender's lock ids.
     pub(in crate::node) fn on_moved(
         &mut self,
         from: NodeId,

@@ -129,7 +129,7 @@ impl Node {
         }
     }
 
-    /// Handles `Moving` for this node's scoped locks on the tree.
+    /// Handles `Moving` for this node's scoped locks on the resource tree.
     pub(in crate::node) fn on_scoped_moving(&mut self, from: NodeId, root: Key, to: NodeId) {
         self.master_hints.remove(&root);
         for entry in self.scoped.values_mut().filter(|entry| entry.key.root() == root) {
@@ -145,7 +145,7 @@ impl Node {
         }
     }
 
-    /// Resends waiting requests to the tree's current master.
+    /// Resends waiting requests to the resource tree's current master.
     pub(in crate::node) fn resend_scoped_to_new_master(&mut self, from: NodeId, root: Key) {
         let waits = |entry: &ScopedLock| {
             let is_here = entry.key.root() == root && entry.mode.is_none();
@@ -191,8 +191,8 @@ impl Node {
         }
         let Some(wait) = wait else { return };
         match scope {
-            // `mode` is the grant of the pending conversion, unless the lock was down-converted while it had no master: then the
-            // conversion was never sent, and `mode` is an older mode.
+            // The new master reports the requested mode, so the pending conversion was granted. The exception is a lock down-converted
+            // while it had no master (`behind`): its conversion was never sent, and `mode` is one that it held earlier.
             Some(scope) if behind.is_none() && had != Some(mode) && wait.request.mode == mode => {
                 self.scoped_by_tag.remove(&wait.request.tag);
                 let value = self.users.value_of(lock).unwrap_or(ValueBlock::NEW);

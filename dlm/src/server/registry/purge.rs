@@ -23,7 +23,7 @@ impl Registry {
         let session = self.sessions.get(&holder).ok_or(status::DISCONNECTED)?;
         let (_, space) = session.space.clone().ok_or(status::INVALID)?;
         if purge.pid == session.peer.pid {
-            // Given its own pid, the client library would assume that its own locks were purged.
+            // Refuse a remote purge of the caller's own pid: the client library would wrongly conclude that its own locks were dropped.
             return Err(status::INVALID);
         }
         let order = PurgeRequest { space, pid: purge.pid, uid: session.peer.uid };

@@ -123,7 +123,7 @@ async fn of_two_nodes_that_both_convert_what_they_share_one_gives_way() {
     let nodes = TestCluster::start(3).await;
     for round in 0..3 {
         let (barrier, mut holders) = (std::sync::Arc::new(tokio::sync::Barrier::new(2)), Vec::new());
-        // Vary whether one of the two nodes is the master.
+        // Each round uses a new resource with a different master: a third node, then each of the two converting nodes.
         let name = name(&format!("both {round}"));
         drop(nodes.handles[round % 3].lock(space(), name, Mode::NL, Flags::NONE).await.unwrap());
         for node in [1, 2] {

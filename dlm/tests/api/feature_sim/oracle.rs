@@ -103,7 +103,7 @@ impl Oracle {
     pub fn granted(&mut self, now: Time, key: Key, grant: &Grant) -> Result<(), String> {
         let until = self.dead.get(&grant.owner.node).copied();
         if until.is_some_and(|until| key.lockspace != GUARDED || until <= now) {
-            // A partitioned node that still grants locally. A real one would have stopped itself before it was declared DOWN.
+            // Ignore a grant on a node that is partitioned and declared DOWN: a real node would have stopped itself by then.
             return Ok(());
         }
         self.grants += 1;

@@ -52,7 +52,7 @@ impl World {
             }
             UserOutcome::Granted(_) | UserOutcome::Refused(..) | UserOutcome::Unlocked => {}
         }
-        // Allow for a slow clock and a slightly late timer. A pause of the node counts as a disturbance.
+        // The time limit of a trylock, with slack for clock drift and a late timer. It restarts after each fault, including a pause of the node.
         let bound = TRY_WITHIN + TRY_WITHIN * 2 * DRIFT_MAX / 1_000_000 + 4;
         if user.tries && self.now.0 > user.since.max(self.disturbed).0 + bound {
             return Err(format!("a try has lasted until {:?}: {user:?}", self.now));

@@ -161,7 +161,7 @@ impl World {
             return Ok(());
         }
         if !self.machines[&node].may_act() {
-            // The runtime defers all events until reclaiming is over.
+            // Postpone the user's exit: the real runtime also defers events until locks are reclaimed after a daemon restart.
             self.later(100, SimEvent::Fault { node, fault: Fault::UserDies { user } });
             return Ok(());
         }
