@@ -26,7 +26,7 @@ impl LockspaceState {
 }
 
 impl PendingCall {
-    /// Stores the id of a lock in its status block. Only under the state's lock, and before the callback, which may free the block.
+    /// Stores a lock's id in its status block. Call it with the lockspace's state mutex held, and before the callback, which may free the block.
     pub(crate) fn publish_lkid(&self, lkid: u32) {
         if let Some(block) = self.callbacks.block.filter(|_| self.kind == CallKind::Lock && lkid != 0) {
             block.set_lkid(lkid);
@@ -82,7 +82,7 @@ impl OpenLockspace {
             (CallKind::Lock, ..) => drop(state.locks.remove(&end.lkid)),
             _ => {}
         }
-        // A thread that awaits one of these tags must not try to read its completion from the socket.
+        // Mark these calls as completing, so that a thread that awaits one does not wait on the socket for a completion that was already read.
         state.completing.extend([end.tag].into_iter().chain(overtaken.as_ref().map(|(tag, _)| *tag)));
         self.end_reading(state);
         fill(&callbacks, end);

@@ -57,7 +57,7 @@ impl OpenLockspace {
     fn dispatch_one(&self, wait: bool) -> Result<bool, c_int> {
         match self.fetch(wait) {
             FetchResult::One(notice) => {
-                // `deliver` lets other threads read the socket again once waiters can see which call completed.
+                // `deliver` ends this thread's exclusive use of the notice socket, after it has recorded which call completed.
                 self.deliver(notice);
                 Ok(true)
             }
@@ -79,7 +79,7 @@ impl OpenLockspace {
     /// ENOTCONN: the lock manager is gone.
     pub(crate) fn dispatch(&self) -> Result<(), c_int> {
         loop {
-            // If another thread is reading, it also delivers.
+            // If another thread is reading the notice socket, that thread delivers the pending notices.
             if !self.begin_reading() || !self.dispatch_one(false)? {
                 return Ok(());
             }

@@ -99,9 +99,9 @@ fn can_be_shadow() -> bool {
     let (mut real, mut effective, mut saved) = (0, 0, 0);
     // SAFETY: the calls take integers, pointers to live locals, and a static C string.
     unsafe {
-        // If a thread other than the leader calls execve(2), the kernel detaches the tracer, and the shadow is lost.
+        // The shadow must stay traced across execve(2), but the kernel detaches the tracer if a thread other than the main one calls it.
         libc::getpid() == libc::gettid()
-            // With differing effective and saved uids, the process's owner is clear only after execve(2).
+            // If the effective and saved uids differ, the user that owns the process is known only after execve(2).
             && libc::getresuid(&raw mut real, &raw mut effective, &raw mut saved) == 0
             && effective == saved
             // The standard streams must be open and not close-on-exec, so that no other descriptor takes their numbers.

@@ -32,7 +32,7 @@ pub extern "C" fn rfork(nodenum: NodeNumber) -> pid_t {
         if local {
             return fork();
         }
-        // The copy has only one thread, so it would deadlock waiting for any other.
+        // Refuse a multithreaded caller: the remote child gets only the calling thread, and would deadlock waiting for the others.
         let threads = std::fs::read_dir("/proc/self/task").map_or(0, Iterator::count);
         if !CAN_COPY || threads != 1 {
             return Err(libc::EOPNOTSUPP);
@@ -74,7 +74,7 @@ fn close(fd: c_int) {
     unsafe { libc::close(fd) };
 }
 
-/// In the parent: waits until the remote copy runs, or reaps the child on failure.
+/// In the parent: waits until the child runs on the other node, or reaps the child on failure.
 fn wait_for_copy(child: pid_t, status_read: c_int) -> Result<pid_t, c_int> {
     let mut value = [0u8; 4];
     let errno = loop {
@@ -101,7 +101,7 @@ fn child(node: u32, status_write: c_int) -> Result<pid_t, c_int> {
     let place = &raw mut registers as u64;
     let errno = match pipe().and_then(|ready| Ok((ready, clone()?))) {
         Ok(([_, ready], 0)) => {
-            // SAFETY: the call takes only integers. Nothing else would end the image if the shadow is killed.
+            // SAFETY: the call takes only integers. Without it this paused clone would stay forever if its parent, the shadow process, were killed.
             unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) };
             let channel = snapshot_point(&mut registers, ready);
             kernel_state.restore();
@@ -132,8 +132,8 @@ fn child(node: u32, status_write: c_int) -> Result<pid_t, c_int> {
     }
 }
 
-/// Copies this process with a raw clone. Unlike after fork(3), the copy's C library keeps its parent's pid, which the copy will
-/// have remotely.
+/// Copies this process with a raw clone(2). Unlike fork(3), that leaves the caller's pid cached in the copy's C library, which is the
+/// pid that the copy will have on the other node.
 fn clone() -> Result<pid_t, c_int> {
     // SAFETY: without sharing flags or a new stack this equals fork(2); the process has one thread.
     match unsafe { libc::syscall(libc::SYS_clone, libc::SIGCHLD, 0, 0, 0, 0) } {
