@@ -45,7 +45,7 @@ impl SocketPaths {
             return Ok(SocketPaths { run_dir: view.join("admin"), in_view });
         }
         let named = dir.map_or_else(default_local_dir, Path::to_path_buf);
-        // An explicit directory gets no fallback.
+        // Fall back to the machine's own node only if the caller named no directory.
         let machine = dir.is_none().then(default_state_dir);
         for state in [named.clone(), named.join("node1")].into_iter().chain(machine) {
             if state.join("node.toml").exists() {

@@ -62,7 +62,7 @@ pub enum RequestKind {
     /// Stop this node: its process view, then its daemons. For the owner of the daemon only.
     #[prost(message, tag = "5")]
     Stop(()),
-    /// To both daemons: links, rates, refused connections of the fabric.
+    /// The daemon's fabric status: links, traffic counters and refused connections. Both `ssid` and `ssid --data` serve it.
     #[prost(message, tag = "6")]
     Fabric(()),
     /// To `ssid --data`: the layout of a file, by its path below the mount.
@@ -163,7 +163,7 @@ pub enum TableChange {
     /// Revoke the token with this id.
     #[prost(string, tag = "12")]
     Revoke(String),
-    /// Set the largest cluster size at which the master exchanges heartbeats with every node directly.
+    /// Set the largest cluster size at which the membership master exchanges heartbeats with every node directly.
     #[prost(uint32, tag = "25")]
     DirectMax(u32),
     /// Set a user's cluster-wide process limit.
@@ -314,7 +314,7 @@ pub struct Load {
     /// Cores that the node offers.
     #[prost(uint32, tag = "5")]
     pub cpus: u32,
-    /// Relative speed.
+    /// The relative speed of the node's cores.
     #[prost(uint32, tag = "6")]
     pub speed: u32,
     /// Age of the sample, milliseconds.

@@ -131,8 +131,7 @@ pub fn state(state: NodeState, incarnation: u64, draining: bool) -> State {
         NodeState::Up if draining => State::Shutdown,
         NodeState::Up => State::Up,
         NodeState::Stalled => State::Stalled,
-        // Incarnation 0 is a joined node that has not started; 1 is the founder's initial row, which counts as ended before its
-        // first start.
+        // Both mean never started: a node that joins has incarnation 0, and the cluster's first node begins as DOWN in incarnation 1.
         NodeState::Down if incarnation <= 1 => State::NeverUp,
         NodeState::Down => State::Down,
         NodeState::Fenced => State::Fenced,

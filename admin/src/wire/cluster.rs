@@ -96,10 +96,10 @@ pub struct IdRange {
     /// The node; it may have been removed since.
     #[prost(uint32, tag = "1")]
     pub node: u32,
-    /// The first number.
+    /// The first id of the range.
     #[prost(uint64, tag = "2")]
     pub first: u64,
-    /// The last number.
+    /// The last id of the range.
     #[prost(uint64, tag = "3")]
     pub last: u64,
 }
@@ -183,7 +183,7 @@ pub struct View {
     /// The I/O timeout, milliseconds; 0: none.
     #[prost(uint32, tag = "132")]
     pub io_timeout_ms: u32,
-    /// Without quorum: the nodes that were alive in the last agreed table and are not known to be so now.
+    /// Set while there is no quorum: the nodes that were alive in the last agreed cluster table but may have failed since.
     #[prost(uint32, repeated, tag = "133")]
     pub unconfirmed: Vec<u32>,
 }

@@ -58,7 +58,7 @@ pub struct Rdma {
 /// One peer of the fabric.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct FabricPeer {
-    /// The peer, `node 2 (data)`.
+    /// The peer's display name, such as `node 2 (data)`.
     #[prost(string, tag = "1")]
     pub peer: String,
     /// The peer's first address.

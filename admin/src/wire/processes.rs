@@ -63,7 +63,7 @@ pub struct Process {
     /// Resident memory, bytes.
     #[prost(uint64, tag = "10")]
     pub resident: u64,
-    /// Its threads.
+    /// The number of threads.
     #[prost(uint32, tag = "11")]
     pub threads: u32,
     /// Its nice value.
@@ -72,11 +72,11 @@ pub struct Process {
     /// Its command line; the name in brackets if it has none.
     #[prost(string, tag = "13")]
     pub command: String,
-    /// Its job, if it was asked for and there is one.
+    /// The process's job, if it has one and the request set `jobs`.
     #[prost(string, tag = "14")]
     pub job: String,
-    /// Used only between nodes: this row describes a shadow, the local stand-in of a remote process, which has its parent, group
-    /// and session.
+    /// Used only between nodes. This row describes a shadow (the local stand-in of a remote process), and supplies that process's
+    /// parent, group and session.
     #[prost(bool, tag = "15")]
     pub shadow: bool,
     /// The group it runs as.
