@@ -18,14 +18,14 @@ use crate::queue::{LockList, QUEUE};
 
 /// A summary of the blocked requests that a queue scan has passed so far, for whole-resource (PLAIN) and bit-set (IBITS) locks.
 #[derive(Default)]
-struct WaitersAhead {
+struct BlockedRequestSummary {
     bits: [u64; 6],
     any: bool,
     /// YIELD conversions, which stop only new requests.
     yielding: Vec<RequestedMode>,
 }
 
-impl WaitersAhead {
+impl BlockedRequestSummary {
     fn add(&mut self, requested: &RequestedMode) {
         self.any = true;
         if let Scope::Bits(bits) = requested.scope {
@@ -59,9 +59,9 @@ impl Table {
     }
 
     fn serve_queues(&mut self, resource: u32, effects: &mut Vec<Effect>) {
-        let mut ahead = WaitersAhead::default();
+        let mut ahead = BlockedRequestSummary::default();
         while self.serve_queue(resource, LockState::Converting, &mut ahead, effects) {
-            ahead = WaitersAhead::default();
+            ahead = BlockedRequestSummary::default();
         }
         for requested in std::mem::take(&mut ahead.yielding) {
             ahead.add(&requested);
@@ -74,7 +74,7 @@ impl Table {
         &mut self,
         resource: u32,
         state: LockState,
-        ahead: &mut WaitersAhead,
+        ahead: &mut BlockedRequestSummary,
         effects: &mut Vec<Effect>,
     ) -> bool {
         let is_plain = self.resources[resource].policy == Policy::Plain;

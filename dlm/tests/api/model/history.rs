@@ -3,7 +3,7 @@
 //! Invariant: a step identifies a lock by the tag of the request that created it, so it means the same to the table and the
 //! model.
 
-use crate::model::invariants::Invariants;
+use crate::model::invariants::InvariantChecker;
 use crate::model::spec::{Completion, OperationOutcome, ReferenceModel};
 use base::{NodeId, Time};
 use dlm::{
@@ -125,7 +125,7 @@ fn scope(name: u8, at: (u8, u8, u8)) -> Scope {
 pub struct HistoryRunner {
     table: Table,
     spec: ReferenceModel,
-    invariants: Invariants,
+    invariants: InvariantChecker,
     now: u64,
     tag: u64,
     /// The table's lock ids, by request tag.
@@ -143,7 +143,7 @@ impl HistoryRunner {
         HistoryRunner {
             table: Table::new(config).unwrap(),
             spec: ReferenceModel::default(),
-            invariants: Invariants::default(),
+            invariants: InvariantChecker::default(),
             now: 0,
             tag: 0,
             ids: BTreeMap::new(),

@@ -7,13 +7,13 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
-pub struct Invariants {
+pub struct InvariantChecker {
     last_token: u64,
     ended: BTreeSet<u64>,
     called: BTreeMap<LockId, Vec<(Mode, Scope)>>,
 }
 
-impl Invariants {
+impl InvariantChecker {
     pub fn check(&mut self, table: &Table, effects: &[Effect]) -> Result<(), TestCaseError> {
         for effect in effects {
             if let Some(tag) = effect.ended() {

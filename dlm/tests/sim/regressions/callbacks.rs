@@ -12,7 +12,7 @@ fn second(node: NodeId) -> Owner {
 
 /// The way in which a waiting user abandons its request.
 #[derive(Clone, Copy, Debug)]
-enum Departure {
+enum AbandonCause {
     Cancels,
     ItsProcessEnds,
     ItsNodeDies,
@@ -20,7 +20,7 @@ enum Departure {
 
 /// Node 2 holds PR and gets a callback for node 1's EX request, whose user then leaves. Returns true if a new reader on node 2 is
 /// granted.
-fn new_readers_go_on(canary: Canary, goes: Departure) -> bool {
+fn new_readers_go_on(canary: Canary, goes: AbandonCause) -> bool {
     let mut stage = ManualCluster::new(canary);
     let (key, first) = stage.tree(THREE, THREE);
     stage.unlock(THREE, first.lock, 0);
@@ -34,11 +34,11 @@ fn new_readers_go_on(canary: Canary, goes: Departure) -> bool {
         "both wait, the reader behind the writer"
     );
     match goes {
-        Departure::Cancels => stage.cancel(ManualCluster::owner(ONE), stage.waiting(writer)),
-        Departure::ItsProcessEnds => {
+        AbandonCause::Cancels => stage.cancel(ManualCluster::owner(ONE), stage.waiting(writer)),
+        AbandonCause::ItsProcessEnds => {
             stage.apply(ONE, Event::User(UserEvent::Gone(PurgeCause::Holder(ManualCluster::owner(ONE)))));
         }
-        Departure::ItsNodeDies => {
+        AbandonCause::ItsNodeDies => {
             stage.dies(ONE, false);
             stage.next_epoch();
             [TWO, THREE].into_iter().for_each(|node| stage.view(node));
@@ -52,7 +52,7 @@ fn new_readers_go_on(canary: Canary, goes: Departure) -> bool {
 /// deadlock victim. The master now withdraws the callback.
 #[test]
 fn a_call_is_taken_back_when_its_asker_goes() {
-    for goes in [Departure::Cancels, Departure::ItsProcessEnds, Departure::ItsNodeDies] {
+    for goes in [AbandonCause::Cancels, AbandonCause::ItsProcessEnds, AbandonCause::ItsNodeDies] {
         assert!(new_readers_go_on(Canary::None, goes), "{goes:?}: the reader waits for nobody");
         assert!(!new_readers_go_on(Canary::KeepsCallbacks, goes), "{goes:?}: the canary must be heard");
     }
