@@ -26,7 +26,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a joining machine waits for one seed before it tries the next.
+/// How long a joining machine waits for one seed (a member whose address is in the token) before it tries the next.
 const SEED_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a join is retried although every seed rejects its key, because the ticket may not have reached the seeds
 /// yet.

@@ -110,7 +110,7 @@ impl Core {
         settings.snapshot_after_bytes = config.snapshot_after_bytes;
         settings.keep_bytes = config.snapshot_after_bytes / 4;
         settings.catch_up = config.timings.heal_after * 2;
-        // A master that cannot apply what is committed grants no leases.
+        // A master whose disk hangs cannot apply committed entries, and so grants no leases. It resigns after this long.
         settings.disk_timeout = config.timings.election_min * 2;
         let timings = ObserverTimings::default();
         let mut core = Core {

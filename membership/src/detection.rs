@@ -54,9 +54,9 @@ struct PeerState {
     awaiting_since: Time,
     /// When the node's `ssid` last replied.
     last_reply: Option<Time>,
-    /// When the last message arrived for which the node was granted a lease.
+    /// When the peer's last message that renewed its lease arrived.
     granted: Option<Time>,
-    /// No heartbeat has arrived since this node became a candidate, so the peer may not be sending here yet.
+    /// No heartbeat has arrived since this node became a master candidate, so the peer may not be sending its heartbeats here yet.
     not_yet_targeted: bool,
     hello: Option<Node>,
     /// The node's incarnation in the view, to which `probe` applies.
@@ -228,7 +228,8 @@ impl FailureDetector {
         condition.is_some_and(|condition| condition.data_daemon() == DataDaemonState::Failed)
     }
 
-    /// True if `node` must leave the cluster although its heartbeats may arrive.
+    /// True if `node` must be evicted although its heartbeats may arrive: its path probe has failed for too long, or its data daemon has
+    /// failed.
     pub(crate) fn is_unfit(&self, node: NodeId) -> bool {
         let limit = self.timings.stuck_after.max(self.timings.down_after + self.grace + RECONNECT_TIME);
         self.probe(node).failing_for() >= limit || self.lacks_data_daemon(node)

@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PathProbe {
     passed: Option<Time>,
-    /// The last attempt since a probe passed.
+    /// When the current probe was last sent; `None` if no probe is pending.
     sent: Option<Time>,
     failing_for: Duration,
 }
@@ -36,7 +36,7 @@ impl PathProbe {
         self.sent.is_some_and(|sent| now.since(sent) >= RETRY_INTERVAL)
     }
 
-    /// Records an attempt to probe. A long pause since the last one is the master's fault, and does not count in full.
+    /// Records an attempt to probe. Only part of a long gap since the last attempt counts as failure, because the master caused it.
     pub fn send(&mut self, now: Time) {
         let pause = self.sent.replace(now).map_or(Duration::ZERO, |last| now.since(last));
         self.failing_for += pause.min(RETRY_INTERVAL * 3 / 2);

@@ -92,8 +92,8 @@ impl Ranges {
         self.objects.iter().filter(move |grant| grant.node == node.0).map(|grant| grant.number)
     }
 
-    /// The blocks available for allocation when the first `taken` pids are home regions or node-local. The lower half of all pids
-    /// is excluded too, to leave room for new nodes.
+    /// The blocks available for allocation when the first `taken` pids are reserved: as node-local pids, or as home regions (each node's
+    /// fixed pid range). The lower half of all pids is excluded too, to leave room for new nodes.
     pub fn pool(taken: u32) -> Range<u32> {
         taken.div_ceil(PID_BLOCK).max(PID_BLOCKS / 2)..PID_BLOCKS
     }

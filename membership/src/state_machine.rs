@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn what_a_later_version_has_written_changes_nothing() {
         let mut machine = TableMachine::default();
-        // Field 4,000, which no operation uses.
+        // Two unknown commands: one with protobuf field 4,000, which no operation uses, and one that does not decode.
         for later in [&[0x08, 1, 0x82, 0xfa, 1, 0][..], b"nonsense"] {
             assert_eq!(machine.apply(Index(3), None, later), None);
             assert_eq!(machine, TableMachine::default());

@@ -59,7 +59,7 @@ struct TableSnapshot {
     history: Vec<Transition>,
 }
 
-/// Describes what a command did to the draft view.
+/// Describes what a command changed in the next, not yet committed, view.
 struct ChangeSummary {
     kind: ChangeKind,
     why: String,
@@ -74,7 +74,7 @@ impl ChangeSummary {
 }
 
 impl TableUpdate {
-    /// True if any view that this update leads to from `view` is, or may be, in observer mode.
+    /// True if applying this update to `view` passes through, or may pass through, a view in observer mode.
     pub fn passes_watching(&self, view: &View) -> bool {
         let mut size = ViewSize::of(view);
         let mut steps = self.steps.iter().filter(|step| step.number > view.epoch);

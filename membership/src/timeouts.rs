@@ -99,7 +99,7 @@ impl Timeouts {
         (ms(self.failure_ms) / 4).max(Duration::from_secs(2))
     }
 
-    /// The time added to each lease.
+    /// The time added to each protocol lease, so that it lasts `lease_ms`.
     pub(crate) fn lease_extension(&self) -> Duration {
         ms(self.lease_ms.saturating_sub(LEASE_MIN_MS))
     }
@@ -109,7 +109,7 @@ impl Timeouts {
         ms(self.failure_ms.saturating_sub(FAILURE_MIN_MS))
     }
 
-    /// The longest extension that a lease ever had, with the margin for clock drift.
+    /// The largest `lease_extension` under these or any earlier settings, plus a margin for clock drift.
     pub(crate) fn longest_extension(&self) -> Duration {
         ms(self.lease_ms.max(self.former_lease_ms).saturating_sub(LEASE_MIN_MS)) * 3 / 2
     }

@@ -54,8 +54,8 @@ pub struct Timings {
 }
 
 impl Timings {
-    /// The timings for a cluster with this view. Under long timeouts it sends fewer messages, which cost an idle node wake-ups,
-    /// and waits longer for each. No time that leases or elections rely on changes.
+    /// The timings for a cluster with this view. Under long timeouts nodes send fewer messages, so that idle ones wake less often, and wait
+    /// longer for each. The times that leases and elections rely on do not change.
     #[must_use]
     pub fn for_view(self, view: &View) -> Timings {
         let interval = view.timeouts().heartbeat_interval().min(INTERVAL_MAX);

@@ -159,7 +159,7 @@ pub struct View {
     /// All nodes that ever joined and were not removed, by id.
     #[prost(message, repeated, tag = "4")]
     pub nodes: Vec<Node>,
-    /// The number of pids in each home region.
+    /// The number of pids in each home region, the fixed pid range that a node gets with its id.
     #[prost(uint32, tag = "5")]
     pub pid_region: u32,
     /// The node that created the filesystem. Any replica of the metadata may lead it now.
@@ -168,8 +168,8 @@ pub struct View {
     /// The highest node id ever allocated. Ids are never reused, even after a removal.
     #[prost(uint32, tag = "7")]
     pub last_id: u32,
-    /// The last epoch in which an incarnation, or a run of an `ssid`, started or ended. A reader that skips views can still tell
-    /// since when the set of live ones is unchanged.
+    /// The last epoch in which an incarnation, or a run of an `ssid`, started or ended. A reader that skips views can still tell since when
+    /// the set of live incarnations and runs is unchanged.
     #[prost(uint64, tag = "20")]
     pub era: u64,
     /// The Raft voters, by id; empty until a master has recorded them.

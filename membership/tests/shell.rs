@@ -21,7 +21,7 @@ const KEY: [u8; 32] = [3; 32];
 const CLUSTER: &str = "blue";
 const LOCALHOST: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Long enough for a starved thread to keep its lease and its membership.
+/// Timeouts long enough that a node keeps its lease and its membership when the test machine starves its threads.
 const TIMEOUTS: Timeouts = Timeouts::new(2_000, 3_000, 0);
 
 /// The heartbeat targets: every receiver in the test.

@@ -119,7 +119,7 @@ pub enum Effect {
         /// True if calls must fail.
         down: bool,
     },
-    /// Connect to a rejoining node at this row's addresses, which no view has yet.
+    /// Connect to a rejoining node at the addresses in this row, which are not in any committed view yet.
     Reach(Node),
     /// Send a request. Its reply, if any, arrives as [`Event::Answered`].
     Ask {

@@ -12,7 +12,7 @@ use base::{NodeId, Time};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// While no master is known, one hello in this many goes to all nodes instead of only the voters.
+/// While no master is known, every Nth hello (`rpc::Hello`) goes to all nodes instead of only the voters.
 const HELLOS_TO_VOTERS: u32 = 5;
 
 /// What this node knows about the master.
@@ -110,9 +110,9 @@ impl Core {
         self.out.push(Effect::Publish(update));
     }
 
-    /// Makes calls to DOWN peers fail at once, but only after this run has heard from a master. Until then the table may be
-    /// stale, and two nodes that each consider the other DOWN could not hold an election. For the same reason voters stay
-    /// reachable while there is no master. The master always does: it may be DOWN in the table until its new incarnation commits.
+    /// Makes calls to DOWN peers fail at once, but only after this `ssid` has heard from a master. Until then the table may be stale, and
+    /// two nodes that each consider the other DOWN could not hold an election. For the same reason voters stay reachable while there is no
+    /// master. The master always stays reachable: it may be DOWN in the table until its new incarnation commits.
     pub(super) fn update_downs(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let master = self.master(now);
         let view = self.known.view();

@@ -12,7 +12,8 @@ impl Core {
     pub(super) fn send_lease_replies(&mut self, now: Time) {
         let (heartbeats, at) = std::mem::take(&mut self.unreplied_heartbeats);
         let own = self.log.followed_until().unwrap_or_default();
-        // The heartbeats were sent before now, and count as received at `at`, which may be earlier.
+        // The nodes sent these heartbeats no later than now, but the master records them as received at `at`. Shorten the lease by the
+        // difference.
         let full = self.config.timings.lease.saturating_sub(now.since(at));
         let granted = full.min(own.since(now));
         if granted.is_zero() {

@@ -142,8 +142,8 @@ impl Core {
         self.send_lease_replies(now);
     }
 
-    /// Extends the master's own lease as it does the other nodes' leases. The extension outlasts the loss of its
-    /// quorum.
+    /// Adds `Timeouts::lease_extension` to the master's own lease, as to every other node's. The added time runs on even if the master
+    /// loses its quorum.
     fn extend_own_lease(&mut self, now: Time) {
         let extension = self.timeouts.lease_extension();
         if let Some(until) = self.log.followed_until().filter(|_| !extension.is_zero()) {
@@ -207,7 +207,7 @@ impl Core {
         let id = row.node_id();
         let follower =
             self.master_state.as_ref().and_then(|master_state| master_state.followers.get(&id)).copied();
-        // Send no update until the node has reported its epoch: a whole view would erase its history.
+        // Send no update until the node has reported its epoch: it would get a full view, which replaces its history of transitions.
         let update =
             follower.map(|follower| self.known.feed(follower.epoch)).filter(|update| !update.is_empty());
         let follower =

@@ -77,8 +77,8 @@ impl Core {
         }
     }
 
-    /// The time by which all extended leases that this master has no record of have ended: those granted by an earlier
-    /// master, under an earlier setting, or through the tree before the cluster left observer mode.
+    /// The time by which all leases that this master has no record of have ended, including `Timeouts::lease_extension`: those granted by
+    /// an earlier master, under earlier timeouts, or through the tree before the cluster left observer mode.
     pub(super) fn extended_leases_end(&self) -> Time {
         let extension = self.timeouts.longest_extension();
         let Some(master_state) = self.master_state.as_ref().filter(|_| !extension.is_zero()) else {
@@ -123,7 +123,7 @@ impl Core {
         if (is_watched || watched) && !self.canary.ignores_mode_switch() {
             self.tree_leases = self.tree_leases.max(now + longest_lease(&self.observer_timings));
         }
-        // In observer mode a node receives only its subjects' heartbeats.
+        // In observer mode even a master candidate receives heartbeats only from the nodes that it observes.
         let in_court = !is_watched && candidates::of(self.view()).contains(&self.me());
         if in_court && !std::mem::replace(&mut self.is_candidate, in_court) {
             self.detector.attend();

@@ -1,4 +1,5 @@
-//! The master's path probes, and the removal of nodes that send heartbeats but are unfit.
+//! The master's path probes (see `crate::path_probe`), and the removal of unfit nodes: those that send heartbeats, but fail their probes or
+//! have a failed data daemon.
 //!
 //! Invariants: an unfit node is DOWN only after its lease has ended; a master whose probes reach no majority of the voters
 //! removes no node, since the fault may be its own.
@@ -57,7 +58,7 @@ impl Core {
         self.master_state.iter_mut().for_each(|master_state| master_state.next_heartbeat = now);
     }
 
-    /// Records the reply to a path probe. An older `ssid` pads nothing, so each of its replies counts.
+    /// Records the reply to a path probe. An `ssid` of an older version never pads its replies, so any reply from it passes the probe.
     pub(super) fn note_probe_reply(&mut self, now: Time, from: NodeId, reply: &HeartbeatReply) {
         let counts = reply.padding.as_ref().is_none_or(|padding| !padding.is_empty());
         if let Some(probe) = self.detector.probe_mut(from).filter(|probe| counts && probe.is_pending()) {

@@ -36,7 +36,7 @@ pub enum Event {
     Alarms(AlertBatch),
     /// A new view is committed.
     Roster(Arc<Roster>),
-    /// The tree has closed a round.
+    /// The master has finished a round of heartbeats and acknowledgements through the tree.
     Round {
         /// When the round's last acknowledgement arrived.
         at: Time,
@@ -84,7 +84,7 @@ pub struct CutDetector {
     doubts: BTreeMap<NodeId, Suspicion>,
     /// When the last node reached the low watermark.
     last_new_suspect: Time,
-    /// When the first node reached the high watermark, while any is there.
+    /// Since when at least one node has been at the high watermark; `None` if no node is.
     first_stable: Option<Time>,
     declared: BTreeMap<NodeId, Time>,
     /// The delay between a lease's end and declaring its node DOWN.
@@ -112,7 +112,7 @@ impl CutDetector {
         }
     }
 
-    /// Applies the cluster's timeouts.
+    /// Sets the delay between a lease's end and declaring its node DOWN, and the earliest time of any such declaration.
     pub(crate) fn delay_verdicts(&mut self, grace: Duration, not_before: Time) {
         (self.grace, self.not_before) = (grace, not_before);
     }
@@ -122,7 +122,7 @@ impl CutDetector {
         self.unfit = unfit;
     }
 
-    /// When the lease of `node` ends at the latest, without the cluster's extension.
+    /// When the lease of `node` ends at the latest, not counting `Timeouts::lease_extension`.
     pub(crate) fn lease_end(&self, node: NodeId) -> Time {
         self.leases.end(node)
     }
@@ -143,8 +143,8 @@ impl CutDetector {
         &self.doubts
     }
 
-    /// True if `node` has reached the high watermark, or its `ssid` has not acknowledged a round for the length of a lease. If
-    /// `was_found`, the `ssid` counts as hung until it acknowledges the latest round.
+    /// True if `node` has reached the high watermark, or its `ssid` has not acknowledged a round for the length of a lease. If it is
+    /// already known to hang (`was_found`), the `ssid` counts as hung until it acknowledges the latest round.
     pub fn hangs(&self, node: NodeId, was_found: bool, now: Time) -> bool {
         let silent = if was_found { !self.leases.answers(node) } else { self.leases.is_over(node, now) };
         silent || self.doubts.get(&node).is_some_and(|suspicion| suspicion.sure)
@@ -184,7 +184,7 @@ impl CutDetector {
             .filter(|subject| *subject != roster.master && roster.watches(observer, *subject))
             .collect();
         let (incarnation, sequence) = stamp;
-        // An empty alert is kept too, or an older one that arrived late would count.
+        // Store an alert with no suspects too: its sequence number rejects an older alert that arrives late.
         self.reports.insert(observer, ObserverReport { incarnation, sequence, at: now, suspects });
     }
 
@@ -225,7 +225,7 @@ impl CutDetector {
             let own = said[subject].iter().filter(|observer| !voiceless(observer)).count();
             let implicit = roster.watchers(*subject).filter(voiceless).count();
             let each = observer_count(&roster, *subject);
-            // If fewer than L observers are trusted, all of those must agree.
+            // If fewer observers than the low watermark are trusted, all of the trusted ones must suspect the node.
             let needed = self.timings.low.min(each - implicit).max(1);
             let voices = own + implicit;
             let sure = own >= needed && voices >= self.timings.high.min(each);

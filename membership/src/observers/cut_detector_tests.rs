@@ -238,7 +238,7 @@ fn watchers_in_doubt_cannot_condemn_anybody() {
     harness.mute = vec![node];
     harness.run(1_500);
     bad.iter().for_each(|one| harness.alert(*one, &[node]));
-    // All these observers are suspects themselves.
+    // Make each observer that sent an alert a suspect itself.
     for one in &bad {
         let by: Vec<_> = harness.observers(*one).into_iter().filter(|by| !bad.contains(by)).take(3).collect();
         for observer in by {

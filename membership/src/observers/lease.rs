@@ -106,7 +106,7 @@ impl LeaseTable {
         now >= self.end(node)
     }
 
-    /// When the lease of `node` ends at the latest, without the cluster's extension.
+    /// When the lease of `node` ends at the latest, not counting `Timeouts::lease_extension`.
     pub(super) fn end(&self, node: NodeId) -> Time {
         self.last(node) + self.timings.lease + self.timings.drift
     }

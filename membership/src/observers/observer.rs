@@ -26,7 +26,8 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use crate::compat::observers_observer::*;
 
-/// The minimum number of subjects at which an observer holds back an alert about more than half of them.
+/// An observer that suspects most of its subjects may itself be cut off, and delays its alert. This applies only with at least this many
+/// subjects.
 const MAJORITY_RULE_SUBJECTS_MIN: usize = 4;
 
 /// An input to an observer.
@@ -59,7 +60,7 @@ pub enum Effect {
     },
 }
 
-/// The state of one node that this observer monitors.
+/// The state of a subject: one node that this observer monitors.
 #[derive(Clone, Debug)]
 struct Subject {
     node: NodeId,

@@ -21,7 +21,7 @@ pub fn ring_position(ring: u32, node: NodeId) -> u64 {
 #[derive(Clone, Debug)]
 pub struct Rings {
     members: Vec<NodeId>,
-    /// Each member's observers, in member order, `each` per member.
+    /// The observers of all members as indices into `members`: a flat table with `each` entries per member.
     watchers: Vec<u32>,
     each: usize,
     /// For each member, the offset of its subjects in `subjects`.
@@ -66,7 +66,7 @@ impl Rings {
         self.subjects[row].iter().map(|&at| self.members[at as usize])
     }
 
-    /// True if the first node observes `subject`.
+    /// True if `observer` observes `subject`.
     pub fn watches(&self, observer: NodeId, subject: NodeId) -> bool {
         self.watchers(subject).any(|one| one == observer)
     }

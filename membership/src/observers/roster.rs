@@ -11,7 +11,7 @@ use base::{Epoch, Incarnation, NodeId};
 #[doc(hidden)]
 pub use crate::compat::observers_roster::*;
 
-/// The ring number whose hashes order the nodes for the tree (the tree's "line"). No observer ring uses it.
+/// The ring number whose hashes sort the nodes for the heartbeat tree. No observer ring uses it.
 const LINE: u32 = u32::MAX;
 /// The number of nodes that batch alerts for the master.
 const RELAYS: u64 = 32;
@@ -23,13 +23,13 @@ const RELAYED_MIN: usize = 256;
 pub struct Roster {
     /// The view's epoch.
     pub epoch: Epoch,
-    /// The master. It is observed like any node, so that it has observers under the next master too. But it observes no node, and
-    /// is the tree's root instead of being on its line.
+    /// The master. It is observed like any node, so that it has observers under the next master too. But it observes no node, and as the
+    /// tree's root it belongs to no span.
     pub master: NodeId,
     rings: Rings,
     /// The live nodes, ascending, with their incarnations.
     alive: Vec<(NodeId, Incarnation)>,
-    /// All live nodes except the master, by position on the tree's line.
+    /// All live nodes except the master, each with its `line_position`, sorted by that.
     line: Vec<(u64, NodeId)>,
 }
 
@@ -72,7 +72,7 @@ impl Roster {
         self.rings.subjects(node).filter(move |_| node != self.master)
     }
 
-    /// True if the first node observes `subject`.
+    /// True if `observer` observes `subject`.
     pub fn watches(&self, observer: NodeId, subject: NodeId) -> bool {
         self.watchers(subject).any(|one| one == observer)
     }
@@ -87,7 +87,7 @@ impl Roster {
         self.alive.binary_search_by_key(&node, |(node, _)| *node).ok().map(|at| self.alive[at].1)
     }
 
-    /// The members with positions in `low..high` on the tree's line (`None`: to the end), in order.
+    /// The members whose `line_position` is in `low..high` (`None`: no upper bound), in order.
     pub fn between(&self, low: u64, high: Option<u64>) -> &[(u64, NodeId)] {
         let from = self.line.partition_point(|(position, _)| *position < low);
         let to =
@@ -107,13 +107,13 @@ impl Roster {
     fn relay(&self, number: u64) -> NodeId {
         let low = number << (u64::BITS - RELAYS.ilog2());
         let high = low.checked_add(1 << (u64::BITS - RELAYS.ilog2()));
-        // Take the last node of a span, because the first ones already have work as inner nodes.
+        // Take the last node of the interval, because the first ones are already busy as inner nodes of the tree.
         let found = self.between(low, high).last().or(self.line.last());
         found.map_or(self.master, |(_, node)| *node)
     }
 }
 
-/// A node's hashed position in the order that the tree divides into spans (the tree's "line").
+/// A node's sort key in the heartbeat tree: a hash of its id. Each subtree covers one interval (span) of these keys.
 pub fn line_position(node: NodeId) -> u64 {
     ring_position(LINE, node)
 }

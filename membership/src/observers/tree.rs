@@ -55,7 +55,7 @@ pub struct Tree {
     /// The last round that this node started, in any term, so that round numbers only increase.
     round: u64,
     branch: Option<Branch>,
-    /// A heartbeat that waits for the roster of its transitions.
+    /// A heartbeat whose transitions are being applied. It is handled when the roster of the resulting view arrives.
     awaiting: Option<(NodeId, TreeHeartbeat, Time)>,
     /// The round in which this node noticed that it lacks a view.
     lacking: Option<u64>,
@@ -108,8 +108,8 @@ impl Tree {
         }
     }
 
-    /// Accepts leases only for rounds from this epoch on. The previous `ssid` may have acknowledged an older round too. The
-    /// master would then count the lease from that acknowledgement, and this `ssid` from its own, later one.
+    /// Accepts leases only for rounds from this epoch on. Before a restart, this node's previous `ssid` may have acknowledged an older
+    /// round too. The master would then count the lease from that acknowledgement, and this `ssid` from its own, later one.
     pub(crate) fn accept_leases_from(&mut self, epoch: u64) {
         self.first_epoch = epoch;
     }
@@ -181,8 +181,8 @@ impl Tree {
         }
     }
 
-    /// Starts a round early for a new view, once the open round is complete or has had half its time. A term's first
-    /// acknowledgements are confirmed at once, because the previous term's leases are running out.
+    /// Starts a round early for a new view, once the open round is complete or half its interval has passed. The second round of a term
+    /// starts early too, to renew the leases before those of the previous term expire.
     fn maybe_start_round(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let (Some(master_state), Some(roster)) = (&self.root, &self.roster) else { return };
         let complete = self.branch.as_ref().is_some_and(Branch::is_complete);
@@ -233,7 +233,8 @@ impl Tree {
         if heartbeat.term > self.term {
             (self.term, self.branch) = (heartbeat.term, None);
         }
-        // Renew the lease first, since a heartbeat cannot confirm its own round. A node that lacks the view may be DOWN in it.
+        // Renew the lease before recording this round: a heartbeat confirms only acknowledgements of an earlier one. A node that lacks the
+        // heartbeat's view gets no renewal, because it may be DOWN in that view.
         let acknowledged =
             heartbeat.heard > 0 && !heartbeat.unheard.contains(&self.me.0) && heartbeat.epoch <= self.epoch;
         let is_own_answer = std::mem::replace(&mut self.answered_epoch, heartbeat.epoch) >= self.first_epoch;
@@ -263,7 +264,7 @@ impl Tree {
         } else if self.lacking.is_none_or(|round| round == heartbeat.round) {
             self.lacking = Some(heartbeat.round);
         } else {
-            // The previous acknowledgement showed the missing view, but the parent did not send it.
+            // This node's previous acknowledgement already showed that it lacks a view, and the parent has not sent the transitions.
             effects.push(Effect::Behind(heartbeat.epoch));
         }
     }

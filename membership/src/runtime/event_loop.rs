@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
-/// The timeout of one request between cores, which retry what they need.
+/// The timeout of one request to another node's core. The core itself retries.
 const REQUEST_DEADLINE: Duration = Duration::from_millis(500);
 
 /// The channels that publish the lease and the end of membership to the daemon.

@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn a_node_may_have_so_many_and_the_pool_ends() {
         let (mut view, one, two) = two(1 << 20);
-        // The home region of node 3 would overlap the pool.
+        // Allocate pid blocks where a third node's home region would lie, so that its join is refused.
         for _ in 0..PID_BLOCKS_MAX {
             take_pids(&mut view, one).unwrap();
         }

@@ -65,7 +65,7 @@ fn a_ticket_that_was_taken_back_lets_nobody_in_and_can_be_taken_back_once() {
     assert_eq!(table.apply(&at_second(100, Operation::Revoke(vec![1; 16]))).refused, "");
     assert!(table.view().tickets.tickets.is_empty());
     let nodes = table.view().nodes.len();
-    // The ticket admits neither a new machine nor the one that used it, which stays a node.
+    // The revoked ticket admits neither a new machine nor the one that used it, which stays in the table.
     for machine in [7, 8] {
         assert!(!table.apply(&at_second(100, entering(1, machine))).refused.is_empty());
     }

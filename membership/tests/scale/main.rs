@@ -49,7 +49,7 @@ fn many_nodes_cut_at_once_are_one_transition() {
     assert!(run.spread() <= Duration::from_secs(2), "{:?}", run.spread());
     let worst = run.world.traffic.worst(2);
     assert!(u64::from(worst.most()) <= MESSAGES_PER_SECOND_MAX, "{worst:?}");
-    // The default size cuts off a tenth of the nodes, which is more than these bounds are meant for.
+    // These bounds hold only if at most 2% of the nodes fail. At the default cluster size, 10% do.
     if run.victims.len() * 50 <= run.size as usize {
         assert_eq!(run.lapsed(), 0, "the tree was repaired in time");
         assert!(u64::from(worst.master) <= MESSAGES_PER_SECOND_MAX, "{worst:?}");
@@ -77,7 +77,7 @@ fn a_network_that_loses_one_message_of_twenty_makes_nobody_dead_and_hides_nobody
     assert_eq!(run.down(), run.victims);
     assert_eq!(run.world.decisions.len(), 1, "seed {}", seed());
     assert!(run.spread() <= Duration::from_secs(2), "{:?}", run.spread());
-    // Real tree messages use the fabric, which is reliable. Over lossy datagrams the tree does nearly as well.
+    // At most 1% of the leases may lapse, although this test also drops tree messages, which the real fabric delivers reliably.
     assert!(run.lapsed() * 100 <= run.size as usize, "seed {}", seed());
 }
 
@@ -107,8 +107,8 @@ fn slow_observers_make_nobody_dead() {
         beside.len(),
         run.size as usize - paused.len()
     );
-    // Up to a fifth of the tree's inner nodes hang at a time, changing every half second. Few nodes are hit by several hangs in a
-    // row.
+    // Up to a fifth of the tree's inner nodes hang at a time, changing every half second. Few healthy nodes should be behind a hung one for
+    // long enough to lose their lease.
     assert!(beside.len() * 20 <= run.size as usize, "seed {}: {beside:?}", seed());
 }
 

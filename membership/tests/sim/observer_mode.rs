@@ -27,7 +27,7 @@ fn nobody_is_suspected_while_the_cluster_goes_over_and_back() {
 
 #[test]
 fn several_nodes_that_are_cut_off_together_are_one_transition() {
-    // In the extra seed, a node misses the view in which its new parent in the tree rejoins.
+    // The extra seed is a regression case: a node misses the view in which its new parent in the tree rejoins.
     for seed in super::seeds(0, 20).chain([309_725_802]) {
         let mut world = observer_world(seed, 12);
         let master = world.master().unwrap();

@@ -5,7 +5,7 @@ use super::world::World;
 use crate::core::Canary;
 use crate::{DataDaemonState, Event, NodeState, Operation, Timeouts};
 
-/// Two failure timeouts of `Timeouts::TOLERANT`.
+/// Twice the failure timeout of `Timeouts::TOLERANT`.
 const DOWN_WITHIN_MS: u32 = 30_000;
 
 /// Applies `fault` to one node and expects only that node to go DOWN. The twelve seeds pick the master, another voter and the last

@@ -1,6 +1,6 @@
 //! A branch: one node's span in one round, the children that it delegates to, and their acknowledgements.
 //!
-//! A span is an interval of the tree's line. Its first node is its leader, and splits the rest into `fan_out` spans. So parent
+//! A span is an interval of hashed node positions (`line_position`). Its first node is its leader, and splits the rest into `fan_out` spans. So parent
 //! and child need not have the same view: the child is responsible for the nodes in its span in its own view.
 //!
 //! Invariant: every member of the span (in the heartbeat's view) is this node, belongs to a child, was bypassed, or is in
@@ -56,8 +56,8 @@ pub struct Child {
 pub struct Branch {
     /// The round's heartbeat as this node received it, without its transitions.
     pub beat: TreeHeartbeat,
-    /// The spans that this node is responsible for. There are several if a leader was bypassed although it is alive, so that two
-    /// parents delegate.
+    /// The spans that this node is responsible for. There are several if a span's leader was bypassed although it is alive, so that two
+    /// parents delegate to this node.
     pub spans: Vec<Span>,
     /// The nodes that expect an acknowledgement.
     pub parents: Vec<NodeId>,
@@ -115,7 +115,7 @@ impl Child {
             ChildReply::Waiting if quiet < hop => RetryAction::Leave,
             ChildReply::Waiting if self.asked < ATTEMPTS_BEFORE_BYPASS => RetryAction::AskAgain,
             ChildReply::Waiting => RetryAction::TakeOver,
-            // The child's heartbeat or acknowledgement was lost twice, or its next acknowledgement was lost.
+            // A bypassed child may be alive and have lost only messages, so keep retrying it, at growing intervals.
             ChildReply::PassedOver if self.asked < ATTEMPTS_MAX && quiet >= hop * self.asked => {
                 RetryAction::AskAgain
             }
@@ -170,7 +170,7 @@ impl Branch {
             // A node that was silent in the last round gets one attempt in this one.
             let (reply, asks) =
                 if passed { (ChildReply::PassedOver, ATTEMPTS_MAX) } else { (ChildReply::Waiting, 1) };
-            // An existing child gets a larger span when the leader before it is bypassed.
+            // Replace an existing entry: a child gets a larger span when the leader of the span before it is bypassed.
             self.children.retain(|child| child.node != node);
             self.children.push(Child { node, span, touched: now, asked: asks, helped: false, answer: reply });
             asked.push((node, span));

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 pub(super) struct RootState {
     /// When the next round begins.
     pub(super) due: Time,
-    /// The last closed round; `unheard` did not acknowledge it.
+    /// The number of the last closed round. `unheard` lists the nodes that did not acknowledge it.
     pub(super) heard: u64,
     pub(super) unheard: Vec<u32>,
     /// When the last acknowledgement of the open round arrived.
