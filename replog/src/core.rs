@@ -219,7 +219,8 @@ impl Core {
         match &self.role {
             RoleState::Leader(_) => self.tick_leader(now),
             _ if now < self.election_at || !self.may_campaign() => {}
-            // This member could not store its own vote, and its higher term would depose the next leader.
+            // Do not campaign while the disk hangs: this member could not store its own vote, and its higher term would depose the next
+            // leader.
             _ if self.disk_hangs(now) => self.election_at = now + self.config.heartbeat,
             _ => self.campaign(now, true, false),
         }
@@ -350,8 +351,8 @@ impl Core {
         self.is_voter() || (since > self.commit && before.is_voter(self.config.me))
     }
 
-    /// True if this is the only voter and no other leader's lease depends on it. A leader that removed itself may hold a lease on
-    /// this member's acknowledgements until this member has campaigned in a later term than that change.
+    /// True if this is the only voter and no other leader's lease depends on it. A former leader that removed itself may still hold a lease
+    /// based on this member's acknowledgements, until this member has campaigned in a term after that removal.
     fn is_sole_voter(&self) -> bool {
         let me = self.config.me;
         let changed = self.log.term(self.log.voters_index()).unwrap_or(self.log.base().term);

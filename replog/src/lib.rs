@@ -46,8 +46,8 @@ pub use voters::{LEARNERS_MAX, VOTERS_MAX, Voters};
 #[doc(hidden)]
 pub use crate::compat::root::*;
 
-/// Text in the error message with which a member stops if its leader lacks an entry that was committed. That happens only after a
-/// voter has returned with older contents.
+/// Text in the error message with which a member stops if its leader lacks an entry that was committed. That happens only after a voter has
+/// restarted from an outdated copy of its store.
 pub const CONTRADICTED: &str = "contradicts committed entry";
 
 #[cfg(test)]

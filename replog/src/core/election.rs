@@ -77,7 +77,7 @@ impl Core {
             }
             return self.out.push(crate::Effect::Send(envelope));
         }
-        // A member bound to a leader does not even adopt the term, because that would depose the leader.
+        // While a leader's lease may depend on this member, it does not even adopt the candidate's term, which would depose that leader.
         if bound {
             return;
         }
@@ -165,7 +165,7 @@ impl Core {
 
     fn wait_for_votes(&mut self, now: Time, pre_vote: bool) {
         let Config { heartbeat, election_spread, .. } = self.config;
-        // The other members may notice their closed connections slightly later.
+        // After losing the connection to the leader, retry soon: the other members may notice the same slightly later.
         let soon = pre_vote && self.leader_disconnected.is_some() && self.is_bound_to_leader(now);
         let (wait, spread) =
             if soon { (heartbeat / 2, heartbeat / 2) } else { (heartbeat * 2, election_spread) };

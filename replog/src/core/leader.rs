@@ -131,7 +131,7 @@ impl Core {
     /// Checks the leader's transfer deadline and its quorum (CheckQuorum).
     pub(super) fn tick_leader(&mut self, now: Time) {
         let RoleState::Leader(leader_state) = &mut self.role else { return };
-        // After a failed transfer this member would lead without ever holding a lease again.
+        // Resign if a transfer times out after TimeoutNow was sent: this leader can never hold a lease again in this term.
         if leader_state.transfer.take_if(|transfer| now >= transfer.until).is_some()
             && leader_state.lease_given_up
         {
@@ -151,7 +151,7 @@ impl Core {
         [Some(leader_state.heartbeat_at), change, transfer].into_iter().flatten().fold(lapse, Time::min)
     }
 
-    /// The latest send time that a quorum has acknowledged.
+    /// The send time of the newest message that a quorum has acknowledged.
     fn quorum_acked_at(&self, leader_state: &LeaderState) -> Time {
         self.log.voters().quorum_value(|member| match leader_state.peers.get(&member) {
             _ if member == self.config.me => Time(u64::MAX),
@@ -220,8 +220,8 @@ impl Core {
         hint: LogId,
         mark: AckContext,
     ) {
-        // Every log matches at index 0, so this rejects a message of an earlier term. Its `mark` is from that term too,
-        // and must confirm neither reads nor the lease.
+        // Every log matches at index 0, so a rejection there means that the rejected message was of an earlier term. Its `mark` is from
+        // that term too, and must confirm neither reads nor the lease.
         if prev == Index(0) {
             return;
         }
@@ -348,7 +348,7 @@ impl Core {
             *sent = Some(now);
             self.out.push(Effect::Disk(DiskOp::SendChunk { to, term, meta, offset: from, mark }));
         }
-        // Every log matches at index 0, so this is a pure heartbeat.
+        // An empty AppendEntries at index 0 serves as the heartbeat, because every log matches there.
         if heartbeat {
             let body =
                 Message::Append { prev: LogId::default(), entries: Vec::new(), commit: Index(0), mark };

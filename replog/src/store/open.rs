@@ -97,14 +97,14 @@ impl<D: Disk> Store<D> {
         }
         let bytes = disk.read(IDENTITY).map_err(|source| failed("read", IDENTITY, source))?;
         let id = identity_of(&bytes).ok_or_else(|| damaged(IDENTITY, 0, "no identity"))?;
-        // A snapshot or segment whose name is not durable yet must not replace older ones.
+        // Sync the directory first: older files must not be removed in favour of a snapshot or segment that a crash could still lose.
         disk.sync_dir().map_err(|source| failed("sync", "the directory", source))?;
         let snapshot = newest_snapshot(&mut disk, &names)?;
         let mut replay = ReplayState::default();
         let (segments, length) = read_segments(&mut disk, &names, id, &mut replay)?;
         let (frame, was_empty) = (replay.frame.map_or(1, |last| last + 1), replay.entries.is_empty());
         let (entries, fits) = entries_after_snapshot(&snapshot.meta, replay.entries, segments.front())?;
-        // An empty log that ends at the snapshot needs no reset, so it opens on a full disk too.
+        // An empty log that ends at the snapshot needs no `Reset` record. Opening then appends nothing, and works on a full disk too.
         let fits =
             fits || was_empty && replay.next.is_none_or(|next| next == snapshot.meta.stamp.index.next());
         let hard = replay.hard;

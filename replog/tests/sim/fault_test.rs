@@ -145,7 +145,7 @@ fn may_lose(world: &World, node: u32) -> bool {
         world.machines.values().filter_map(|machine| machine.core.as_ref()).map(|core| core.status().voters);
     let lost = world.machines[&node].me;
     let running = world.machines.values().all(|machine| machine.core.is_some());
-    // A pending change may bring a removed member back. A set of three or more voters can lose one disk.
+    // Check every member's configuration, since a pending change may bring a removed member back. Three or more voters can lose one disk.
     let mut spare = configurations.map(|voters| {
         let spares = |set: &BTreeSet<Member>| set.is_empty() || set.len() >= 3 || !set.contains(&lost);
         spares(&voters.voters) && spares(&voters.outgoing)
@@ -208,7 +208,7 @@ pub fn heal_and_converge(world: &mut World) -> Result<(), String> {
 fn settled(world: &World) -> Option<BTreeSet<Member>> {
     let leader = world.leader()?;
     let status = world.machines[&leader].core.as_ref()?.status();
-    // A removed member may have a higher term, which does not matter.
+    // Compare only the voters' terms: a removed member may have a higher one.
     let voters = world.machines.values().filter(|machine| status.voters.is_voter(machine.me));
     let terms = voters.filter_map(|machine| machine.core.as_ref()).map(crate::Core::term);
     let latest = terms.max()? == status.term;
