@@ -29,8 +29,8 @@ pub trait Replicated: replog::StateMachine + Default {
     const NUMBER: ServiceId;
     /// The version of the service's protocol that this build supports.
     const VERSION: u32 = 0;
-    /// Requests and replies share one protobuf message with the group's own fields. Only for the batch queue, whose released
-    /// protocol is like that.
+    /// True if the service's fields and the group's own share one protobuf message, instead of being nested. Only for the batch queue,
+    /// whose released protocol needs that.
     const IS_FLAT: bool = false;
 
     /// The request message that callers send.

@@ -37,7 +37,7 @@ struct SearchState {
 }
 
 impl LeaderSearch {
-    /// How long a search should wait for a node, and a request for the leader before a search begins.
+    /// The timeout of each probe in a search. Also how long a request waits for the presumed leader before a search starts.
     pub const TIMEOUT: Duration = Duration::from_millis(500);
 
     /// The node that was last seen to lead.
@@ -49,7 +49,7 @@ impl LeaderSearch {
         *self.known.lock() = Some(leader);
     }
 
-    /// Searches for the leader, unless a search has ended within `age`. Concurrent callers share one search.
+    /// Searches for the leader, unless the last search ended less than `age` ago. Concurrent callers share one search.
     pub async fn run<Locating: Future<Output = Location>>(
         &self,
         age: Duration,

@@ -17,7 +17,7 @@ use tokio::net::unix::UCred;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
-/// The maximum number of connections that have not sent their hello yet; more wait in the listener's backlog.
+/// The maximum number of connections that have not sent their first frame (`ServiceHello`) yet; more wait in the listener's backlog.
 const HELLOS_MAX: usize = 4_096;
 /// A client that sends no hello within this time is dropped, so that it stops counting against [`HELLOS_MAX`].
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -78,7 +78,7 @@ impl Connection {
         }
     }
 
-    /// Returns when the client has closed its end, and never if it has sent more before.
+    /// Returns when the client has closed its end. Never returns if the client sends more data instead.
     pub async fn closed(&self) {
         if self.stream.ready(Interest::READABLE).await.is_ok_and(|ready| !ready.is_read_closed()) {
             std::future::pending().await
@@ -193,7 +193,7 @@ impl Registry {
             Some((_, handler)) => return handler(connection).await,
         };
         let _ = connection.send(&reason).await;
-        // Closing over an unread request would reset the connection, and the client would lose the reason.
+        // Closing with unread data would reset the connection, and the client would lose the error reply. So drain the socket first.
         let _ = connection.stream.shutdown().await;
         let mut rest = tokio::io::sink();
         let _ = tokio::time::timeout(HELLO_TIMEOUT, tokio::io::copy(&mut connection.stream, &mut rest)).await;

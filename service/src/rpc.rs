@@ -54,8 +54,8 @@ impl Context {
         Ok(reply.map_err(|error| Error::Fabric(node, error))?.head)
     }
 
-    /// Serves `number` for the daemon's lifetime. The handler gets the caller's node. A request that cannot be decoded, or
-    /// comes from a node that is not in the cluster, reaches it as the default one, which it must refuse.
+    /// Serves `number` for the daemon's lifetime. The handler gets the caller's node. If a request cannot be decoded, or comes from a node
+    /// outside the cluster, the handler gets `Request::default()`, which it must refuse.
     ///
     /// # Errors
     /// The number is in use.

@@ -58,8 +58,8 @@ impl<M: Replicated> Group<M> {
         Err(error)
     }
 
-    /// Returns when the leader is found to be neither the `known` one nor the `called` one. A leader that hangs or is cut off
-    /// does not say so itself.
+    /// Returns once a search finds a leader other than the `known` and the `called` node. This must poll, because a leader that hangs or is
+    /// cut off sends no redirect.
     async fn leader_moves(&self, known: Option<NodeId>, called: NodeId) {
         let probe = Bytes::from(
             wire::Request { control: Some(Control::Probe(())), ..Default::default() }.encode_to_vec(),
@@ -86,7 +86,7 @@ impl<M: Replicated> Group<M> {
         self.context().call(node, M::NUMBER, &request, CALL_TIMEOUT).await.ok()
     }
 
-    /// Returns the group's fields of the reply, and all its bytes.
+    /// Sends an encoded request to `node`. Returns the reply's group header, and the whole encoded reply.
     async fn send(&self, node: NodeId, request: Bytes, timeout: Duration) -> Option<(wire::Reply, Bytes)> {
         let whole = self.context().call_raw(node, M::NUMBER, request, timeout).await.ok()?;
         Some((wire::Reply::decode(whole.clone()).ok()?, whole))

@@ -1,4 +1,4 @@
-//! What the leader of a group can do, and its upkeep of the group's voters.
+//! The leader's operations on a group, and the task that keeps the group's voters equal to the cluster's.
 
 use super::wire::Control;
 use super::{Group, Replicated, RequestId};
@@ -11,15 +11,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
-/// How often the leader checks the group's voters, and wakes its task to repeat what may have been lost.
+/// How often the leader checks the group's voters, and wakes the service's `while_leading` task so that it retries lost work.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
 
-/// This node does not lead, or not yet. A change may still be applied.
+/// The error of an operation on a node that is not the leader, or not ready yet. A proposed change may still be applied.
 #[derive(Debug, thiserror::Error)]
 #[error("this node does not lead the group")]
 pub struct NotLeader;
 
-/// A member that may be the leader: each of its operations checks that.
+/// A handle for leader-only operations. Leadership may end at any time, so each operation checks it.
 pub struct Leader<M: Replicated> {
     group: Group<M>,
     id: u64,

@@ -9,14 +9,14 @@ use futures_util::future::join_all;
 use prost::Message;
 use std::time::Duration;
 
-/// A store to create if there is none.
+/// The parameters with which a member's store is created, if it does not exist yet.
 pub(super) struct NewStore {
     group: u64,
     is_founder: bool,
 }
 
-/// Lengthens the Raft heartbeat interval, to spare idle nodes. The lease keeps its default, because members of release
-/// 0.1 elect after 400 ms.
+/// Lengthens the Raft heartbeat interval, so that idle nodes wake less often. The lease keeps its short default, because members that run
+/// release 0.1 start an election after 400 ms.
 fn tune(config: &mut replog::Config) {
     config.heartbeat = Duration::from_millis(400);
     config.election_min = Duration::from_millis(1_500);

@@ -21,7 +21,7 @@ pub struct Request {
 /// A request that the group handles itself, instead of its service.
 #[derive(Clone, Copy, PartialEq, Oneof)]
 pub enum Control {
-    /// To any node: does it know of a group?
+    /// To any node: report whether it has a replica of this service's group.
     #[prost(message, tag = "10")]
     Probe(()),
     /// To any node: start a Raft member, and reply with its disk id.
@@ -39,7 +39,7 @@ pub struct Reply {
     pub error: String,
     #[prost(bytes = "bytes", optional, tag = "100")]
     pub body: Option<Bytes>,
-    /// Set by a node that has not executed the request: whether it has a store.
+    /// Set only by a node that has not executed the request: true if it has a replica of the group.
     #[prost(bool, optional, tag = "113")]
     pub knows_group: Option<bool>,
     #[prost(bytes = "vec", tag = "114")]
@@ -47,14 +47,14 @@ pub struct Reply {
     /// The node's [`Replicated::VERSION`].
     #[prost(uint32, tag = "115")]
     pub version: u32,
-    /// In the reply to `Probe`, like `members`: true if the node is the group's leader.
+    /// True if the replying node is the group's leader. This and `members` are set only in the reply to `Probe`.
     #[prost(bool, tag = "200")]
     pub is_leader: bool,
     #[prost(uint32, repeated, tag = "201")]
     pub members: Vec<u32>,
 }
 
-/// The encoding of a service's `message` together with the group's fields, which `header` builds around its body.
+/// Encodes a service's `message` together with the group's own fields. `header` builds those, given the body to embed, if any.
 pub fn wrap<M: Replicated, H: Message>(
     message: &impl Message,
     header: impl FnOnce(Option<Bytes>) -> H,
@@ -67,7 +67,7 @@ pub fn wrap<M: Replicated, H: Message>(
     }
 }
 
-/// The service's message, from the `whole` one or its `body`.
+/// Decodes a service's message: from the `whole` encoded message if the service is `IS_FLAT`, otherwise from its `body` field.
 pub fn unwrap<M: Replicated, T: Message + Default>(whole: Bytes, body: Option<Bytes>) -> Option<T> {
     T::decode(if M::IS_FLAT { whole } else { body? }).ok()
 }
