@@ -78,13 +78,13 @@ async fn forward(group: Group<Counter>, request: Request) -> Reply {
     group.call(&request).await.unwrap_or_else(|error| Reply { error: error.to_string(), value: 0 })
 }
 
-/// The counter is out of reach.
+/// Why a request to the counter failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The daemon is not there.
+    /// The daemon's socket cannot be reached, or gave no reply.
     #[error("no reply from this node's ssid: {0}")]
     Connection(#[from] io::Error),
-    /// The daemon's reason.
+    /// The daemon refused the request, for the given reason.
     #[error("the counter is unavailable: {0}")]
     Refused(String),
 }
