@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: sets up the peers, builds `ssi-benches` and runs it for each area.
+//! `cargo xtask bench`: sets up the programs to compare with, builds `ssi-benches` and runs it for each area.
 //!
 //! Invariant: only release builds are measured.
 
@@ -34,7 +34,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
             crate::verbs::bench_fabric()?;
             continue;
         }
-        // The row `rdma` of `fs` runs in the virtual machine, all others here.
+        // The `rdma` benchmark of the area `fs` runs in the virtual machine, all others on the host.
         let (in_vm, here): (Vec<&str>, Vec<&str>) =
             rows.iter().partition(|row| (area, **row) == ("fs", "rdma"));
         if rows.is_empty() || !here.is_empty() {

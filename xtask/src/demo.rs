@@ -32,7 +32,7 @@ const REPORTS: u32 = 32;
 /// The time steps of the job that gets killed, which must not finish first.
 const STEPS_ENDLESS: u32 = 100_000_000;
 const JOB_TIMEOUT: Duration = Duration::from_secs(300);
-/// Width and height of the plate.
+/// The width and height, in pixels, of the plate whose heat flow the job simulates.
 const PLATE: (usize, usize) = (620, 300);
 
 #[derive(Debug, clap::Args)]
@@ -108,7 +108,7 @@ fn run_steps(nodes: u32, dir: PathBuf, out: &Path, keep: bool) -> Result<(), Err
     Ok(())
 }
 
-/// Steps 2 to 7. A cluster that is to be kept loses no node.
+/// Runs the demo's steps 2 to 7. With `keep`, no node is killed.
 fn job_and_files(cluster: &Cluster, nodes: &[NodeRow], out: &Path, keep: bool) -> Result<(), Error> {
     let ranks = (cluster.nodes() * RANKS_PER_NODE) as usize;
     let last = cluster.nodes();

@@ -60,7 +60,7 @@ pub fn build(built: &Path, out: &Path) -> Result<Packages, Error> {
     Ok(packages)
 }
 
-/// Fills `tree` with what belongs in `prefix`.
+/// Fills the staging directory `tree` with the files that a package installs under `prefix`.
 fn fill(built: &Path, tree: &Path, prefix: &str) -> Result<(), Error> {
     install::install(built, tree)?;
     install::units(tree, prefix)?;

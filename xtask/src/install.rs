@@ -181,7 +181,7 @@ fn create(directory: &Path) -> Result<(), Error> {
 mod tests {
     use super::*;
 
-    /// A program that prints a completion and writes two pages.
+    /// A stand-in for `ssi`, which prints a shell completion script or writes two man pages.
     const SSI: &str = "#!/bin/sh\ncase $1 in\nman) echo one > $2/ssi.1; echo seven > $2/libssi.7;;\ncompletion) echo complete;;\nesac\n";
 
     #[test]

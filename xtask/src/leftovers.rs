@@ -250,7 +250,7 @@ mod tests {
         let footprint = ClusterFootprint::of(&program, &dir);
         assert!(footprint.namespaces() > 0);
         remove_by_force(&program, &dir);
-        // The shell does not name the directory, but is found by its namespace.
+        // The parent shell is not a process of the cluster, so only its network namespace identifies it as a leftover.
         let left = until(timeout, || {
             let left = footprint.remains().join("\n");
             Ok((!left.contains("belongs to it")).then_some(left))

@@ -306,7 +306,7 @@ fn fuse_device() -> Result<(), Error> {
     }
     if sys::is_root() && !Path::new(DEVICE).exists() {
         println!("setup: $ modprobe fuse");
-        // The next open shows whether this worked.
+        // Ignore a failure: opening the device below shows whether the module was loaded.
         let _ = Cmd::line("modprobe fuse").output();
     }
     let Err(error) = open() else { return Ok(()) };

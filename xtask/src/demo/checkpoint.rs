@@ -7,7 +7,7 @@ use super::job::JOB_DIR;
 use crate::cluster::Cluster;
 use crate::error::Error;
 
-/// A plate of this size gives a checkpoint of 128 MiB.
+/// The grid size of the heat simulation, which gives a checkpoint of 128 MiB.
 const PLATE: &str = "4096x4096";
 
 /// Runs both jobs and compares their checksums; returns the lines to show, and the checksum.

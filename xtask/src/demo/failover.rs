@@ -1,4 +1,4 @@
-//! The demo's failure: the node that leads the metadata is killed, and the job restarts from its checkpoint on the others.
+//! The demo's failover step: the filesystem's metadata leader is killed, and the job restarts from its checkpoint on the other nodes.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use super::job::JOB_DIR;
 use crate::cluster::Cluster;
 use crate::error::Error;
 
-/// `checksum` is what the job reached with all nodes. Returns the lines to show.
+/// Kills the metadata leader and restarts the job, which must reach `checksum`, its result with all nodes. Returns the lines to show.
 pub fn kill_leader_and_restart(cluster: &Cluster, checksum: &str) -> Result<Vec<String>, Error> {
     let leader = |status: &str| {
         let row = status.lines().find(|line| line.split_whitespace().nth(1) == Some("leader"));

@@ -8,7 +8,7 @@ use crate::run;
 
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Overloads node 1 and waits until no node is; returns the lines to show.
+/// Overloads node 1 and waits until migration leaves no node overloaded. Returns the lines to show.
 pub fn spread(cluster: &Cluster, nodes: &[NodeRow]) -> Result<Vec<String>, Error> {
     if !cfg!(target_arch = "x86_64") {
         return Ok(vec!["not shown: only x86-64 processes migrate".into()]);

@@ -17,7 +17,8 @@ use crate::vm::{GuestScript, ScriptResult, quoted};
 /// The package, and its test binary that is entirely about verbs.
 const PACKAGE: &str = "fabric";
 const PROGRAM: &str = "verbs";
-/// The one provider test suite that the default run includes on verbs. The test binary `verbs` covers the rest more briefly.
+/// The only suite of the fabric's provider tests that runs over verbs without `--long`. The test binary `verbs` covers the rest more
+/// briefly.
 const QUICK_SUITE: &str = "calls::verbs::";
 /// Cargo only lists finished artifacts here, but may have to wait for another build's lock.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(300);

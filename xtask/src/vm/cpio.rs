@@ -63,7 +63,7 @@ mod tests {
         let bytes = archive.finish();
         assert_eq!(&bytes[..6], b"070701");
         assert_eq!(&bytes[110..114], b"bin\0");
-        // 110 + 4 -> 116; the second entry's name is 6 bytes long.
+        // The first entry ends at 116: a header of 110 bytes and a name of 4, padded to a multiple of four.
         assert_eq!(&bytes[116..122], b"070701");
         assert_eq!(&bytes[116 + 54..116 + 62], b"00000005", "the size");
         assert_eq!(&bytes[226..232], b"bin/x\0");

@@ -25,7 +25,7 @@ const MODULES: [&str; 14] = [
     "9p",
     "9pnet_virtio",
     "rdma_rxe",
-    // Adding an rxe device needs it, but no module declares that dependency.
+    // Adding a Soft-RoCE (rxe) device needs this module, but no other module declares that dependency.
     "crc32_generic",
     "ib_uverbs",
     "rdma_ucm",

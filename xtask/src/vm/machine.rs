@@ -151,7 +151,7 @@ impl Machine {
         let mut report = ReportParser::new(scripts.len());
         let outcome = follow(&mut running, &mut report, scripts, timeout, on_line);
         let took = begin.elapsed().as_secs();
-        // A failed probe for acceleration needs no diagnosis.
+        // Dump the guest's state after a timeout, unless this boot only probed for KVM.
         let is_hung = matches!(outcome, Ok(false)) && timeout > PROBE_TIMEOUT;
         let registers = if is_hung { monitor.dump(&mut running) } else { String::new() };
         running.stop();
