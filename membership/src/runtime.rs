@@ -34,7 +34,7 @@ use crate::timings::Timings;
 use crate::wire::{Node, View};
 use crate::{Error, links, table_file};
 use base::NodeId;
-use event_loop::{EffectSinks, EventLoop, Publishers};
+use event_loop::{EffectSinks, EventLoop, StatePublishers};
 use fabric::{Endpoint, service};
 use replog::{Directory, Member, RecoveredState, Store};
 use std::net::UdpSocket;
@@ -106,7 +106,7 @@ impl RuntimeState {
         key: [u8; 32],
         stopping: Arc<AtomicBool>,
         by_hand: Option<(Clock, Waker)>,
-    ) -> (Arc<RuntimeState>, Publishers, mpsc::Receiver<Input>) {
+    ) -> (Arc<RuntimeState>, StatePublishers, mpsc::Receiver<Input>) {
         let (clock, waker) = by_hand.unzip();
         let (inbox, events) = Inbox::new(waker);
         let (ended_out, ended) = watch::channel(None);
@@ -126,7 +126,7 @@ impl RuntimeState {
             data_daemon: AtomicI32::new(DataDaemonState::Starting.into()),
             keys: Arc::new(Mutex::new(vec![key])),
         });
-        (shared, Publishers { lease_writer, ended: ended_out, over: over_out }, events)
+        (shared, StatePublishers { lease_writer, ended: ended_out, over: over_out }, events)
     }
 }
 

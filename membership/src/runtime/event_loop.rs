@@ -31,7 +31,7 @@ use tokio::sync::{oneshot, watch};
 const REQUEST_DEADLINE: Duration = Duration::from_millis(500);
 
 /// The channels that publish the lease and the end of membership to the daemon.
-pub(crate) struct Publishers {
+pub(crate) struct StatePublishers {
     pub(crate) lease_writer: LeaseWriter,
     pub(crate) ended: watch::Sender<Option<ExitReason>>,
     pub(crate) over: watch::Sender<bool>,
@@ -41,7 +41,7 @@ pub(crate) struct Publishers {
 pub(crate) struct EffectSinks {
     pub(crate) disk_jobs: Sender<DiskJob>,
     pub(crate) fence_requests: UnboundedSender<FenceRequest>,
-    pub(crate) publishers: Publishers,
+    pub(crate) publishers: StatePublishers,
     /// `None` in a simulation, which has no UDP socket.
     pub(crate) sources: Option<Arc<HeartbeatSources>>,
     pub(crate) clock: Clock,
