@@ -28,7 +28,7 @@ use crate::ids::{DiskId, Index, LogId, Member, Term};
 use crate::session::Sessions;
 use crate::store::{Directory, Store};
 use crate::voters::Voters;
-use applier::{Applier, BusySince, ReadCallback, ReplySender};
+use applier::{Applier, BusyTimer, ReadCallback, ReplySender};
 use base::NodeId;
 use bytes::Bytes;
 use event_loop::{EventLoop, Threads};
@@ -179,7 +179,7 @@ pub fn start<S: StateMachine>(
     let (voters_out, voters) = watch::channel(Voters::default());
     let (ended_out, ended) = watch::channel(None);
     let writer = LogWriter { store, me, log, transport: transport.clone(), inbox: inbox.clone() };
-    let (sessions, busy) = (Sessions::default(), BusySince::default());
+    let (sessions, busy) = (Sessions::default(), BusyTimer::default());
     let applier = Applier {
         machine,
         sessions,

@@ -20,11 +20,11 @@ const LOG: u64 = 7;
 
 /// Sums numbers. Its snapshots are padded so that they span several chunks.
 #[derive(Default)]
-struct Sum(u64);
+struct SumMachine(u64);
 
 const BALLAST: usize = 700 << 10;
 
-impl StateMachine for Sum {
+impl StateMachine for SumMachine {
     fn apply(&mut self, _index: Index, command: &[u8]) -> Bytes {
         self.0 += command.first().copied().map_or(0, u64::from);
         Bytes::copy_from_slice(&self.0.to_le_bytes())
@@ -53,11 +53,11 @@ struct Node {
     endpoint: Endpoint,
     exchange: Arc<Transport>,
     dir: TempDir,
-    handle: Option<Handle<Sum>>,
+    handle: Option<Handle<SumMachine>>,
 }
 
 impl Node {
-    fn handle(&self) -> &Handle<Sum> {
+    fn handle(&self) -> &Handle<SumMachine> {
         self.handle.as_ref().unwrap()
     }
 
@@ -69,7 +69,7 @@ impl Node {
         let node = self.id();
         let dir = self.dir.path().to_path_buf();
         let start = StartOptions { log: LOG, node, dir, tune, on_thread_start: || {} };
-        self.handle = Some(replog::start(start, self.exchange.clone(), Sum::default()).unwrap());
+        self.handle = Some(replog::start(start, self.exchange.clone(), SumMachine::default()).unwrap());
     }
 
     async fn stop(&mut self) {
@@ -254,7 +254,7 @@ async fn what_is_damaged_or_missing_is_told_at_the_start() {
     let start = |dir: &Path| {
         let start =
             StartOptions { log: LOG, node: NodeId(1), dir: dir.to_path_buf(), tune, on_thread_start: || {} };
-        replog::start(start, nodes[0].exchange.clone(), Sum::default()).map(|_| ())
+        replog::start(start, nodes[0].exchange.clone(), SumMachine::default()).map(|_| ())
     };
     let empty = tempfile::tempdir().unwrap();
     assert!(matches!(start(empty.path()), Err(Error::NoStore)));
@@ -270,7 +270,7 @@ async fn two_logs_share_an_endpoint_and_not_more() {
     replog::create(dir.path(), NodeId(1), |me| Some(Voters::of([me]))).unwrap();
     let other =
         StartOptions { log: 8, node: NodeId(1), dir: dir.path().into(), tune, on_thread_start: || {} };
-    let other = replog::start(other, nodes[0].exchange.clone(), Sum::default()).unwrap();
+    let other = replog::start(other, nodes[0].exchange.clone(), SumMachine::default()).unwrap();
     let mut leadership = other.leadership();
     tokio::time::timeout(PATIENCE, leadership.wait_for(|now| now.leader.is_some())).await.unwrap().unwrap();
     other.propose(None, vec![40].into()).await.unwrap();

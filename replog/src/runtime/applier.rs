@@ -40,14 +40,14 @@ pub(super) struct Applier<S> {
     pub(super) log: u64,
     pub(super) disk_jobs: Sender<DiskJob>,
     pub(super) inbox: SyncSender<Input>,
-    pub(super) busy: BusySince,
+    pub(super) busy: BusyTimer,
 }
 
 /// When the state machine started its current step, unless it is idle.
 #[derive(Clone, Default)]
-pub(super) struct BusySince(Arc<AtomicU64>);
+pub(super) struct BusyTimer(Arc<AtomicU64>);
 
-impl BusySince {
+impl BusyTimer {
     fn set(&self, since: Option<Time>) {
         self.0.store(since.unwrap_or_default().0, Ordering::Relaxed);
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: every request gets exactly one reply, also at shutdown.
 
-use super::applier::{ApplyTask, BusySince, ReadCallback, ReplySender};
+use super::applier::{ApplyTask, BusyTimer, ReadCallback, ReplySender};
 use super::handle::Leadership;
 use super::log_writer::{self, DiskJob};
 use super::transport::Transport;
@@ -64,7 +64,7 @@ pub(super) struct EventLoop {
     pub(super) disk_jobs: Option<Sender<DiskJob>>,
     pub(super) tasks: Option<Sender<ApplyTask>>,
     pub(super) threads: Threads,
-    pub(super) busy: BusySince,
+    pub(super) busy: BusyTimer,
     pub(super) leads_since: Option<Time>,
     pub(super) waiters: BTreeMap<RequestId, ReplySender>,
     pub(super) queries: BTreeMap<RequestId, ReadCallback>,
