@@ -1,6 +1,6 @@
 //! Gets a request to the group's leader.
 
-use super::wire::{self, Control};
+use super::wire::{self, ControlRequest};
 use super::{Error, Group, Replicated, RequestId};
 use crate::{LeaderSearch, Location};
 use base::NodeId;
@@ -48,7 +48,7 @@ impl<M: Replicated> Group<M> {
                 if !M::creates_group(request) {
                     return Ok(M::Reply::default());
                 }
-                let created = self.control(NodeId(view.master), Control::Create(()), id).await;
+                let created = self.control(NodeId(view.master), ControlRequest::Create(()), id).await;
                 if let Some(refusal) = created.filter(|reply| !reply.error.is_empty()) {
                     error = Error::CannotCreate(refusal.error);
                 }
@@ -62,7 +62,7 @@ impl<M: Replicated> Group<M> {
     /// cut off sends no redirect.
     async fn leader_moves(&self, known: Option<NodeId>, called: NodeId) {
         let probe = Bytes::from(
-            wire::Request { control: Some(Control::Probe(())), ..Default::default() }.encode_to_vec(),
+            wire::Request { control: Some(ControlRequest::Probe(())), ..Default::default() }.encode_to_vec(),
         );
         let locate = |node| {
             let sent = self.send(node, probe.clone(), LeaderSearch::TIMEOUT);
@@ -81,7 +81,12 @@ impl<M: Replicated> Group<M> {
     }
 
     /// Sends a control message to `node`; `None` if the node does not reply.
-    pub(super) async fn control(&self, node: NodeId, control: Control, group: u64) -> Option<wire::Reply> {
+    pub(super) async fn control(
+        &self,
+        node: NodeId,
+        control: ControlRequest,
+        group: u64,
+    ) -> Option<wire::Reply> {
         let request = wire::Request { control: Some(control), group, ..Default::default() };
         self.context().call(node, M::NUMBER, &request, CALL_TIMEOUT).await.ok()
     }

@@ -1,6 +1,6 @@
 //! The leader's operations on a group, and the task that keeps the group's voters equal to the cluster's.
 
-use super::wire::Control;
+use super::wire::ControlRequest;
 use super::{Group, Replicated, RequestId};
 use crate::Context;
 use base::NodeId;
@@ -80,7 +80,7 @@ impl<M: Replicated> Leader<M> {
 
     /// A node's [`Replicated::VERSION`]; `None` if it does not reply.
     pub async fn version_of(&self, node: NodeId) -> Option<u32> {
-        Some(self.group.control(node, Control::Probe(()), 0).await?.version)
+        Some(self.group.control(node, ControlRequest::Probe(()), 0).await?.version)
     }
 
     fn voters(&self) -> BTreeSet<Member> {
@@ -125,7 +125,7 @@ impl<M: Replicated> Leader<M> {
             tracing::warn!("node {node} must be upgraded before it can hold a replica of {}", M::NAME);
             return None;
         }
-        let reply = self.group.control(node, Control::Join(()), self.id).await;
+        let reply = self.group.control(node, ControlRequest::Join(()), self.id).await;
         let disk = reply.and_then(|reply| reply.disk.try_into().ok());
         disk.map(|disk| Member { node, disk: DiskId(u128::from_le_bytes(disk)) }).or(known)
     }

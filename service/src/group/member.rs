@@ -1,7 +1,7 @@
 //! What every node does for a group: it handles requests, and creates or joins the group when it is asked to.
 
 use super::store::{Store, StoreError};
-use super::wire::{self, Control};
+use super::wire::{self, ControlRequest};
 use super::{Group, Replicated, RequestId};
 use crate::Duplicate;
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use prost::Message;
 use std::time::Duration;
 
 /// The parameters with which a member's store is created, if it does not exist yet.
-pub(super) struct NewStore {
+pub(super) struct StoreParameters {
     group: u64,
     is_founder: bool,
 }
@@ -32,9 +32,9 @@ impl<M: Replicated> Group<M> {
         let request = wire::Request::decode(whole.clone()).unwrap_or_default();
         let mut reply = wire::Reply { version: M::VERSION, ..Default::default() };
         let opened = match request.control {
-            Some(Control::Join(())) => Some(self.join(request.group).await),
-            Some(Control::Create(())) => self.create(request.group).await,
-            Some(Control::Probe(())) => {
+            Some(ControlRequest::Join(())) => Some(self.join(request.group).await),
+            Some(ControlRequest::Create(())) => self.create(request.group).await,
+            Some(ControlRequest::Probe(())) => {
                 if let Some((_, log)) = self.0.member.get() {
                     reply.is_leader = log.leadership().borrow().leader == Some(log.member());
                     reply.members =
@@ -70,7 +70,7 @@ impl<M: Replicated> Group<M> {
     }
 
     async fn join(&self, group: u64) -> Result<replog::DiskId, StoreError> {
-        let disk = self.open_in_task(NewStore { group, is_founder: false }).await?;
+        let disk = self.open_in_task(StoreParameters { group, is_founder: false }).await?;
         if self.0.member.get().is_some_and(|(own, _)| *own != group) {
             let error = StoreError::OtherGroup(self.store().0);
             tracing::warn!("{error}");
@@ -82,7 +82,7 @@ impl<M: Replicated> Group<M> {
     /// Creates the group. `None` if this node is not the membership master, a group exists, or too few voters reply.
     async fn create(&self, group: u64) -> Option<Result<replog::DiskId, StoreError>> {
         let view = self.context().view();
-        let probes = view.nodes.iter().map(|node| self.control(node.node_id(), Control::Probe(()), 0));
+        let probes = view.nodes.iter().map(|node| self.control(node.node_id(), ControlRequest::Probe(()), 0));
         let replies = join_all(probes).await;
         let voters = view
             .nodes
@@ -94,16 +94,16 @@ impl<M: Replicated> Group<M> {
         if view.master != self.context().node.0 || exists || voters <= view.voters.len() / 2 {
             return None;
         }
-        Some(self.open_in_task(NewStore { group, is_founder: true }).await)
+        Some(self.open_in_task(StoreParameters { group, is_founder: true }).await)
     }
 
     /// Opens the store in a task of its own, so that a caller's timeout cannot drop a log that has started.
-    async fn open_in_task(&self, new: NewStore) -> Result<replog::DiskId, StoreError> {
+    async fn open_in_task(&self, new: StoreParameters) -> Result<replog::DiskId, StoreError> {
         tokio::spawn(self.clone().open(Some(new))).await.unwrap_or(Err(StoreError::Stopping))
     }
 
     /// Starts this node's Raft member, unless it runs already.
-    pub(super) async fn open(self, new: Option<NewStore>) -> Result<replog::DiskId, StoreError> {
+    pub(super) async fn open(self, new: Option<StoreParameters>) -> Result<replog::DiskId, StoreError> {
         let _alone = self.0.opening.lock().await;
         if let Some((_, log)) = self.0.member.get() {
             return Ok(log.member().disk);
@@ -120,9 +120,9 @@ impl<M: Replicated> Group<M> {
     }
 
     /// Creates the store if asked to, and starts the Raft log. Blocks on disk I/O.
-    fn start_log(&self, new: Option<NewStore>) -> Result<(u64, replog::Handle<M>), StoreError> {
+    fn start_log(&self, new: Option<StoreParameters>) -> Result<(u64, replog::Handle<M>), StoreError> {
         let (store, context) = (self.store(), self.context());
-        if let Some(NewStore { group, is_founder }) = new.filter(|_| !store.exists()) {
+        if let Some(StoreParameters { group, is_founder }) = new.filter(|_| !store.exists()) {
             store.create(group, context.node, is_founder)?;
         }
         let (group, dir) = (store.group()?, store.0.clone());

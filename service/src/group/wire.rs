@@ -6,8 +6,8 @@ use prost::{Message, Oneof};
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Request {
-    #[prost(oneof = "Control", tags = "10, 11, 13")]
-    pub control: Option<Control>,
+    #[prost(oneof = "ControlRequest", tags = "10, 11, 13")]
+    pub control: Option<ControlRequest>,
     /// The group's id, for `Join` and `Create`.
     #[prost(uint64, tag = "20")]
     pub group: u64,
@@ -20,7 +20,7 @@ pub struct Request {
 
 /// A request that the group handles itself, instead of its service.
 #[derive(Clone, Copy, PartialEq, Oneof)]
-pub enum Control {
+pub enum ControlRequest {
     /// To any node: report whether it has a replica of this service's group.
     #[prost(message, tag = "10")]
     Probe(()),
