@@ -15,7 +15,8 @@ use prost::Message;
 const LENGTH_BYTES: usize = 4;
 /// The default read size, unless a longer frame is expected.
 const READ_BYTES: usize = 64 << 10;
-/// How much to read past a long frame. The next is probably long too, and its start must be copied to a buffer of its own.
+/// How many bytes to read past the end of a long frame. Kept small: the next frame is probably long too, and whatever is read of it must be copied to
+/// a buffer of its own.
 const LOOKAHEAD_BYTES: usize = 1 << 10;
 
 /// Invalid framing from a peer.
