@@ -42,7 +42,7 @@ const COPIED_BYTES_MAX: usize = 16 << 10;
 /// memfd_create(2) failed.
 pub fn new_journal() -> io::Result<OwnedFd> {
     let memory = rustix::fs::memfd_create("fuse-journal", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
-    // Other processes can then map a slot without risking SIGBUS.
+    // Seal the file against shrinking, so that other processes can map a slot without risking SIGBUS.
     rustix::fs::fcntl_add_seals(&memory, SealFlags::SHRINK)?;
     Ok(memory)
 }
@@ -132,7 +132,8 @@ impl StateArea {
         drop(journal.lease()?);
         let mut place = MmapOptions::new();
         place.offset(REQUEST_BYTES_MAX).len((SLOT_BYTES - REQUEST_BYTES_MAX) as usize);
-        // SAFETY: no lease reaches these bytes, the file never shrinks, and a journal has one session at a time.
+        // SAFETY: these bytes lie beyond the largest request, so no `SlotLease` maps them; the file never shrinks; and a journal has one session at a
+        // time.
         unsafe { place.map_mut(&*journal.memory) }.map(StateArea).map_err(failed)
     }
 }
@@ -186,8 +187,8 @@ impl SlotLease {
     pub(crate) fn trailer(&self) -> &SlotTrailer {
         let at = self.journal.buffer_bytes / align_of::<SlotTrailer>() * align_of::<SlotTrailer>()
             - size_of::<SlotTrailer>();
-        // SAFETY: the place is aligned and inside the mapping, any bits are valid atomics, and nothing else accesses it while
-        // the lease is shared.
+        // SAFETY: the trailer's address is aligned and inside the mapping, any bits are valid atomics, and nothing else accesses it while the lease
+        // is shared.
         unsafe { &*self.start().add(at).cast() }
     }
 
@@ -199,7 +200,7 @@ impl SlotLease {
         unsafe { std::slice::from_raw_parts(self.start(), length) }
     }
 
-    /// Drops the attachment and frees the pages from `offset` on.
+    /// Drops the value stored by [`Slot::attachment`], and frees the slot's pages from `offset` on.
     fn free_from(&self, offset: u64) {
         let attachment = self.attachment.lock().take();
         drop(attachment);
@@ -245,7 +246,8 @@ impl Slot {
         attachment.clone()?.downcast().ok()
     }
 
-    /// Drops the attachment and frees the slot's pages after the end of the request. For requests that stay unanswered for long.
+    /// Drops the value stored by [`Slot::attachment`], and frees the slot's pages after the end of the request. For requests that stay unanswered for
+    /// long.
     pub fn shrink(&self) {
         if !self.lease.trailer().is_retained() {
             self.lease.free_from(self.length as u64);

@@ -24,7 +24,7 @@ impl Notifier {
     /// blocks.
     ///
     /// # Errors
-    /// The kernel's.
+    /// The kernel rejects the notification.
     pub fn invalidate_attributes(&self, ino: u64) -> Result<(), Errno> {
         self.send(&invalidation(ino, -1, 0))
     }
@@ -32,7 +32,7 @@ impl Notifier {
     /// Drops a directory's attributes and its cached listing. Waits for no request.
     ///
     /// # Errors
-    /// The kernel's.
+    /// The kernel rejects the notification.
     pub fn invalidate_listing(&self, ino: u64) -> Result<(), Errno> {
         self.send(&invalidation(ino, 0, 0))
     }
@@ -40,7 +40,7 @@ impl Notifier {
     /// Writes back and drops the pages that touch `range`, and drops the attributes. Blocks.
     ///
     /// # Errors
-    /// The kernel's, or no process can be created.
+    /// The kernel rejects the notification, or the child process cannot be created.
     pub fn invalidate_pages(&self, ino: u64, range: Range<u64>) -> Result<(), Errno> {
         // A length of 0 means up to the end.
         let length = i64::try_from(range.end).map_or(0, |end| end - range.start.cast_signed());
@@ -50,7 +50,7 @@ impl Notifier {
     /// Drops a cached directory entry, positive or negative. Blocks while the kernel has the directory locked.
     ///
     /// # Errors
-    /// The kernel's, or no process can be created.
+    /// The kernel rejects the notification, or the child process cannot be created.
     pub fn invalidate_name(&self, parent: u64, name: &[u8]) -> Result<(), Errno> {
         let entry = abi::InvalEntryOut { parent, namelen: name.len() as u32, flags: 0 };
         self.send_from_child(&message(abi::NOTIFY_INVAL_ENTRY, &[entry.as_bytes(), name, &[0]]))
@@ -59,7 +59,7 @@ impl Notifier {
     /// Stores a regular file's last byte in the page cache, which raises the kernel's file size to `size`. Blocks.
     ///
     /// # Errors
-    /// The kernel's, or no process can be created.
+    /// The kernel rejects the notification, or the child process cannot be created.
     pub fn extend(&self, ino: u64, size: NonZeroU64, last_byte: u8) -> Result<(), Errno> {
         let store = abi::StoreOut { nodeid: ino, offset: size.get() - 1, size: 1, padding: 0 };
         self.send_from_child(&message(abi::NOTIFY_STORE, &[store.as_bytes(), &[last_byte]]))
@@ -101,7 +101,7 @@ extern "C" fn run_job(job: *mut c_void) -> c_int {
     let job = unsafe { &mut *job.cast::<NotifyJob<'_>>() };
     let _ = rustix::thread::set_name(c"fuse-notify");
     let device = job.notifier.0.as_raw_fd().cast_unsigned();
-    // SAFETY: the first call gives this process a descriptor table of its own; only then does the second run.
+    // SAFETY: the first close_range(2) unshares the descriptor table, so the parent's descriptors stay open. The second runs only if that succeeded.
     let closed = unsafe {
         libc::syscall(libc::SYS_close_range, device + 1, u32::MAX, libc::CLOSE_RANGE_UNSHARE) == 0
             && (device == 0 || libc::syscall(libc::SYS_close_range, 0, device - 1, 0) == 0)

@@ -102,8 +102,8 @@ impl RetainedWrite {
         let (trailer, length) = (self.0.trailer(), self.length());
         trailer.length_before_last.store(length as u64, SeqCst);
         trailer.last_unique.store(unique, SeqCst);
-        // SAFETY: the range is inside the mapping. Every `Slot` of this lease ends before it, because the length only grows
-        // while such views exist, and a slot has one `RetainedWrite`.
+        // SAFETY: the written range is inside the mapping. No `Slot` view of this lease covers it, because the length only grows while such views
+        // exist, and a slot has one `RetainedWrite`.
         unsafe {
             self.0.start().add(DATA_START + length).copy_from_nonoverlapping(data.as_ptr(), data.len())
         };
@@ -117,7 +117,7 @@ impl RetainedWrite {
         self
     }
 
-    /// The journal slot, and the retained data, with which the slot's contents end.
+    /// The journal slot and the retained data. The data is the last bytes of the slot's contents.
     pub fn data(&self) -> (Slot, Bytes) {
         let slot = Slot::new(self.0.clone(), DATA_START + self.length());
         (slot.clone(), Bytes::from_owner(slot).slice(DATA_START..))

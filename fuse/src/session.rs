@@ -151,7 +151,7 @@ impl Session {
             Journal::open(memory.map_err(Error::Journal)?, buffer_bytes, filesystem.idle_slots())?;
         let (retained, left): (Vec<_>, Vec<_>) =
             left.into_iter().partition(|lease| lease.trailer().is_retained());
-        // A write may have been retained and not answered. Then it is delivered again from a slot of its own.
+        // The previous daemon may have retained a WRITE's data without answering it. Copy such a request to a new slot, to deliver it again.
         let mut copies = Vec::new();
         for (header, lease) in retained.iter().filter_map(|lease| Some((awaited_in(&device, lease)?, lease)))
         {

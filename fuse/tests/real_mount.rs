@@ -29,7 +29,7 @@ const MANY: u64 = 3_000;
 const NAMES: [(&str, u64); 6] =
     [("hello", HELLO), ("hole", HOLE), ("stop", STOP), ("link", LINK), ("many", 6), ("sink", SINK)];
 const HELLO: u64 = 2;
-/// The inode of a file whose reads a server in the role `hole` never answers.
+/// The inode of the file `hole`. A test server started in the role `hole` never answers reads of it.
 const HOLE: u64 = 3;
 /// The inode of a file that stops the session when it is read.
 const STOP: u64 = 4;
