@@ -207,7 +207,7 @@ impl StreamDecoder {
     }
 }
 
-/// Bytes after a header that lie in the same record. A large one-sided payload has records of its own.
+/// How many of a frame's bytes follow its header in the same TCP record. A large one-sided payload has records of its own.
 fn inline_bytes(header: &Header) -> usize {
     let piece =
         matches!(header.kind, Kind::Write | Kind::ReadData) && header.bulk as usize >= DIRECT_BYTES_MIN;

@@ -108,7 +108,7 @@ impl Endpoint {
         self.inner.shared.services.register(service, handler);
     }
 
-    /// Whether a handler is registered under this number.
+    /// True if a handler is registered for this service id.
     pub fn is_serving(&self, service: ServiceId) -> bool {
         self.inner.shared.services.contains(service)
     }

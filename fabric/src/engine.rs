@@ -148,7 +148,7 @@ impl Engine {
     /// Creates an engine and opens its listeners and RDMA ports.
     ///
     /// # Errors
-    /// [`Error::Listen`], or the system gives no descriptors.
+    /// [`Error::Listen`], or a file descriptor cannot be created.
     pub fn new(config: Config, rdma: &RdmaSettings) -> Result<Engine, Error> {
         let (listen, rails, shm) = (config.listen, config.rails.clone(), config.shm.clone());
         let mut engine = Engine::without_listeners(config)?;
@@ -204,7 +204,7 @@ impl Engine {
         })
     }
 
-    /// The reactor, whose descriptor is readable when a turn has something to do.
+    /// The reactor (epoll set), whose descriptor is readable when the event loop has work to do.
     pub fn reactor(&self) -> &Reactor {
         &self.reactor
     }
@@ -266,7 +266,7 @@ impl Engine {
         self.links.are_busy()
     }
 
-    /// Sends pending frames, using the time of the last turn.
+    /// Sends pending frames without reading the clock: uses the time of the last event loop iteration.
     pub fn pump_now(&mut self) {
         self.pump(self.now);
     }

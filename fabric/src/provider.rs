@@ -167,7 +167,7 @@ pub trait Link: Send {
     fn receive(&mut self, reactor: &mut Reactor, sink: &mut dyn Sink, most: usize)
     -> Result<bool, LinkError>;
 
-    /// True if a nearly free check shows no new input and no unsent output.
+    /// True if a cheap check, without a system call, shows no new input and no unsent output.
     fn is_quiet(&self) -> bool {
         false
     }
@@ -218,8 +218,8 @@ pub trait OneSided {
     /// The peer's rail number for this link, as used in its device keys.
     fn rail(&self) -> u8;
 
-    /// Posts a write of `from` to the peer's memory, completed by `Sink::posted(work)`. With `notify`, the peer's region of that
-    /// number counts one arrival.
+    /// Posts an RDMA write of `from` to the peer's memory; `Sink::posted(work)` reports its completion. `notify` names a region of the peer whose
+    /// count of completed writes is then incremented.
     ///
     /// # Errors
     /// The link has failed.

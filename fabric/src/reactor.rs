@@ -66,7 +66,7 @@ impl Reactor {
     /// An empty set.
     ///
     /// # Errors
-    /// The system gives no descriptor.
+    /// A file descriptor cannot be created.
     pub fn new() -> io::Result<Reactor> {
         let set = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         Ok(Reactor { set, streams: BTreeMap::new(), hung_up: 0, buffers: Arc::default() })
@@ -75,7 +75,7 @@ impl Reactor {
     /// The same as [`Reactor::new`], since every [`Io`] selects epoll.
     ///
     /// # Errors
-    /// The system gives no descriptor.
+    /// A file descriptor cannot be created.
     pub fn with(_io: Io) -> io::Result<Reactor> {
         Reactor::new()
     }

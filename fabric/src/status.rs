@@ -41,13 +41,13 @@ pub struct PeerStatus {
     pub bytes_sent: u64,
     /// Total of bytes received, on links that this end dialled.
     pub bytes_received: u64,
-    /// Both lanes of each path to the peer.
+    /// The urgent and the bulk link of each path to the peer.
     pub links: Vec<LinkStatus>,
     /// The free slots and credit of each channel.
     pub channels: Vec<ChannelStatus>,
 }
 
-/// The state of one lane of one path to a peer.
+/// The state of one link (urgent or bulk) on one path to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RailState {
     /// Not needed, so not dialled.
@@ -64,7 +64,7 @@ pub enum RailState {
     Calls,
 }
 
-/// One lane of one path to a peer.
+/// The status of one link (urgent or bulk) on one path to a peer.
 #[derive(Clone, Debug)]
 pub struct LinkStatus {
     /// The transport.

@@ -301,7 +301,7 @@ fn calls_go_by_way_of_another_node_while_their_own_way_is_cut() {
 #[test]
 fn who_is_started_anew_again_and_again_is_reached_when_the_cuts_are_healed() {
     const PRIORITIES: [Priority; 4] = [Priority::Control, Priority::Lock, Priority::Meta, Priority::Data];
-    // Seed 4,969 covers a session being mistaken for another.
+    // The short range includes seed 4,969, a regression case in which one session was mistaken for another.
     let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { 0..20_000 } else { 4_700..5_000 };
     for seed in seeds {
         let latency_max = Duration::from_millis(1 + seed % 100);

@@ -55,7 +55,7 @@ impl Region {
         granted.map_err(|error| Error::NoMemory(Arc::new(error)))
     }
 
-    /// Increments the epoch. On return all earlier keys are invalid, and no peer writes into the region any more.
+    /// Revokes all keys of the region by incrementing its epoch. On return no peer writes into the region any more.
     pub fn revoke(&self) {
         self.shared.with(|engine, _| engine.revoke(self.id));
     }
@@ -65,7 +65,7 @@ impl Region {
         self.shared.with(|engine, _| engine.arrivals(self.id))
     }
 
-    /// Waits until a total of `count` notifying writes have arrived.
+    /// Waits until a total of `count` [`Endpoint::write_notify`] calls of peers have completed in this region.
     pub async fn arrived(&self, count: u64) {
         std::future::poll_fn(|context| {
             self.shared.with(|engine, _| engine.poll_arrived(self.id, count, context))

@@ -28,7 +28,7 @@ use std::time::Duration;
 const SPIN_TIME: Duration = Duration::from_micros(50);
 /// After this many fruitless spins in a row, a thread sleeps without spinning.
 const FAILED_SPINS_MAX: u32 = 4;
-/// Polls of only the recently active links between two full event loop iterations (turns).
+/// Polls of only the recently active links between two full event loop iterations.
 const FAST_POLLS: u32 = 256;
 
 type BackgroundFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -82,7 +82,7 @@ pub struct DriverSlot {
     taken: Mutex<DeferredWork>,
     owner: AtomicU64,
     waker: Arc<DriverWaker>,
-    /// The engine's reactor, to sleep on without its lock.
+    /// The engine's epoll descriptor, so that the driving thread can sleep on it without holding the engine's lock.
     reactor: OwnedFd,
     waiters: Mutex<Vec<Thread>>,
     /// Number of background futures, running or newly spawned.
@@ -166,7 +166,7 @@ impl DriverSlot {
     /// Drops all background futures.
     pub fn clear(&self) {
         let arriving = std::mem::take(&mut *self.spawned.lock());
-        // This thread may be polling them right now; they are then dropped with the endpoint.
+        // `try_lock` fails if this thread is polling the futures right now; they are then dropped with the endpoint.
         let running = self.running.try_lock().map(|mut running| std::mem::take(&mut *running));
         drop((arriving, running));
     }
@@ -302,7 +302,7 @@ fn drive<F: Future>(
                 return output;
             }
         }
-        // A periodic full turn, which checks all links, keeps continuously busy links from starving the others.
+        // A periodic full event loop iteration, which checks all links, keeps continuously busy links from starving the others.
         fast_polls = (fast_polls + 1) % FAST_POLLS;
         let busy = shared.turn(deferred, fast_polls != 0);
         if wait == Wait::Poll {
@@ -332,7 +332,7 @@ mod tests {
     use base::NodeId;
 
     const ECHO: ServiceId = ServiceId(100);
-    /// More peers than the poll set holds.
+    /// The number of peers in the test: more than `PollSet::MAX`, the number of links that a spinning thread polls.
     const PEERS: u32 = 20;
 
     struct Echo;

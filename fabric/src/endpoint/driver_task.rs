@@ -50,7 +50,7 @@ async fn sleep(shared: &EndpointState, descriptor: &AsyncFd<std::os::fd::OwnedFd
     };
     tokio::select! {
         ready = descriptor.readable() => {
-            // Later events make the descriptor ready again; the next turn sees the current ones.
+            // Clearing readiness loses no event: the next loop iteration handles the current ones, and later ones set it again.
             if let Ok(mut ready) = ready {
                 ready.clear_ready();
             }

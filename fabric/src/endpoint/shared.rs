@@ -161,7 +161,7 @@ impl EndpointState {
             engine.turn(now)
         };
         if engine.deferred.is_empty() {
-            // A thread that waits for the lock gets it before the next turn.
+            // Unlock fairly, so that a thread that waits for the lock gets it before the next event loop iteration.
             MutexGuard::unlock_fair(engine);
             return more;
         }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub(super) const LANES: [Lane; 2] = [Lane::Urgent, Lane::Bulk];
 
 impl Engine {
-    /// Dials the peer's needed lanes that are down, on paths whose backoff has expired.
+    /// Dials each lane (urgent or bulk) to the peer that is needed but has no link, on paths whose backoff has expired.
     pub(super) fn dial_wanted(&mut self, at: usize, now: Time) {
         for lane in LANES {
             if self.needs_lane(at, lane) || self.is_up(at, lane) {
@@ -40,7 +40,7 @@ impl Engine {
         remote.is_some_and(|remote| remote.best_up(lane).is_some())
     }
 
-    /// Sets a timer for the earliest backoff to expire, ignoring paths worse than the one that carries the lane.
+    /// Sets the redial timer to the end of the earliest backoff. Ignores paths that rank below the one currently in use for this lane.
     fn schedule_redial(&mut self, at: usize, lane: Lane, now: Time) {
         let Some(remote) = self.outbound.get_mut(at) else { return };
         let best = remote.best_up(lane);
@@ -87,7 +87,7 @@ impl Engine {
         self.connect_setup(at, number, now);
     }
 
-    /// Opens the connection for a setup number that is already recorded in a path.
+    /// Opens the connection for the connection setup with this number, which must already be recorded in one of the peer's paths.
     pub(super) fn connect_setup(&mut self, at: usize, number: u64, now: Time) {
         let Some(remote) = self.outbound.get_mut(at) else { return };
         let Some((path, _)) = remote.path_of_setup(number) else { return };
@@ -150,7 +150,7 @@ impl Engine {
         self.schedule_redial(at, lane, now);
         let is_partitioned = |remote: &OutboundPeer| remote.is_cut_off(lane) && !remote.has_no_listener();
         if was_direct && self.needs_lane(at, lane) && self.outbound.get(at).is_some_and(is_partitioned) {
-            // A dial that fails at once never reaches the silence timeout, so try a relay now.
+            // Try a relay node now: a dial that fails at once never triggers the timeout for unresponsive links, which would start relaying.
             self.dial_relay(at, lane, now);
         }
         let Some(remote) = self.outbound.get(at) else { return };

@@ -284,7 +284,7 @@ impl Engine {
     }
 }
 
-/// The provider's number in an [`Open`].
+/// The wire code of a transport in the [`Open`] handshake message.
 pub(super) fn provider_number(provider: Provider) -> u32 {
     match provider {
         Provider::Sim => 0,

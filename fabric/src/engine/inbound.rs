@@ -118,7 +118,7 @@ impl Engine {
         links.into_iter().for_each(|link| self.links.mark_dirty(link));
     }
 
-    /// Spreads the data of a peer's reads over all bulk links of its best provider.
+    /// Spreads the data that a peer reads from local regions over all bulk links of the best transport to that peer.
     pub(super) fn share_reads(&mut self, at: usize) {
         let Some(inbound) =
             self.inbound.at(at).filter(|inbound| inbound.links.len() > 1 && inbound.target.has_next())

@@ -171,7 +171,7 @@ impl Engine {
             &dialled.welcome;
         let remote = &mut self.outbound[at];
         remote.version = dialled.version;
-        // Welcomes may arrive out of order, so the incarnation is more reliable than the `resumed` flag.
+        // Detect a peer restart. `Welcome` messages may arrive out of order, so the incarnation is more reliable than the `resumed` flag.
         let other = if *incarnation == 0 { !resumed } else { *incarnation != remote.incarnation };
         remote.incarnation = *incarnation;
         if remote.caller.is_granted() && other {
@@ -221,8 +221,8 @@ impl Engine {
         }
     }
 
-    /// Handles a peer restart: calls already sent fail, as their outcome is unknown. If the new incarnation already knows the
-    /// session id, it may hold calls that this end forgot after a late welcome from an older incarnation, so a new id is used.
+    /// Handles a peer restart: calls already sent fail, as their outcome is unknown. If the new incarnation already knows the session id, a new id is
+    /// used: the peer may hold calls that this end forgot after a late `Welcome` message from an older incarnation.
     fn peer_restarted(&mut self, at: usize, id: LinkId, resumed: bool, now: Time) {
         let target = target(&self.outbound[at]);
         let source = Arc::new(io::Error::new(io::ErrorKind::ConnectionReset, "the peer restarted"));

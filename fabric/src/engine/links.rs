@@ -38,9 +38,9 @@ pub struct LinkEntry {
     receive_queued: bool,
     /// Input on the link raises no epoll event until `Link::arm` is called.
     disarmed: bool,
-    /// The link's sent bytes at the last accounting.
+    /// The link's count of sent bytes when `account_traffic` last ran.
     bytes_sent: u64,
-    /// The link's received bytes at the last accounting.
+    /// The link's count of received bytes when `account_traffic` last ran.
     bytes_received: u64,
 }
 
@@ -55,7 +55,7 @@ impl LinkEntry {
         self.link().is_some_and(|link| !link.is_quiet())
     }
 
-    /// The link's sent bytes at the last accounting.
+    /// The link's count of sent bytes when `account_traffic` last ran.
     pub fn bytes_sent(&self) -> u64 {
         self.bytes_sent
     }
@@ -79,9 +79,9 @@ pub struct Links {
     dirty: [VecDeque<LinkId>; 2],
     /// Links that may have input, by lane.
     receive_queue: [VecDeque<LinkId>; 2],
-    /// Bytes that bulk links received since the last full turn.
+    /// Bytes that bulk links received since the last full event loop iteration.
     received: u64,
-    /// Bytes that bulk links sent since the last full turn.
+    /// Bytes that bulk links sent since the last full event loop iteration.
     sent: u64,
     /// Remaining event loop iterations for which urgent links count as active.
     urgent_turns: u32,
@@ -105,7 +105,7 @@ impl Links {
             bytes_received: 0,
         };
         let id = LinkId(self.links.insert(linked) as u32);
-        // Data that arrived with the handshake's last bytes raises no further event.
+        // Read the new link once now: data that arrived with the handshake's last bytes raises no further epoll event.
         self.queue_receive(id);
         self.mark_dirty(id);
         id
@@ -120,17 +120,17 @@ impl Links {
         }
     }
 
-    /// Bytes that bulk links may move per turn in each direction: fewer while urgent links are active, as those would be delayed.
+    /// Bytes that bulk links may move per event loop iteration in each direction: fewer while urgent links are active, so as not to delay those.
     pub fn quantum(&self) -> u64 {
         if self.urgent_turns > 0 { BULK_BYTES_BESIDE_URGENT } else { BULK_BYTES }
     }
 
-    /// Bytes that bulk links may still receive in this turn.
+    /// Bytes that bulk links may still receive in this event loop iteration.
     pub fn may_receive(&self) -> u64 {
         self.quantum().saturating_sub(self.received)
     }
 
-    /// Bytes that bulk links may still send in this turn.
+    /// Bytes that bulk links may still send in this event loop iteration.
     pub fn may_send(&self) -> u64 {
         self.quantum().saturating_sub(self.sent)
     }
@@ -247,7 +247,7 @@ impl Links {
         self.lost.pop()
     }
 
-    /// Records that the link must be armed before the driver sleeps.
+    /// Records that the link's wake-up must be enabled again (`Link::arm`) before the event loop sleeps.
     pub fn disarm(&mut self, id: LinkId) {
         if let Some(linked) = self.links.get_mut(id.0 as usize)
             && !std::mem::replace(&mut linked.disarmed, true)
@@ -271,7 +271,7 @@ impl Links {
 }
 
 impl Engine {
-    /// Arms all disarmed links. True if work arrived meanwhile.
+    /// Enables the wake-up (`Link::arm`) of every link that lacks it. True if work arrived meanwhile.
     pub(super) fn arm(&mut self, now: Time) -> bool {
         if self.links.are_busy() {
             return true;
@@ -283,7 +283,7 @@ impl Engine {
         came
     }
 
-    /// Arms the disarmed links outside the poll set, which a fast poll does not check.
+    /// Enables the wake-up (`Link::arm`) of the links outside the poll set, which a spinning thread does not poll.
     pub(super) fn arm_quiet(&mut self, now: Time) {
         let mut at = 0;
         while let Some(id) = self.links.disarmed.get(at).copied() {
@@ -300,7 +300,7 @@ impl Engine {
         let Some((mut link, ..)) = self.links.take(id) else { return false };
         let full = link.room() == 0;
         let armed = link.arm(&mut self.reactor);
-        // Arming may have drained the link's send buffer, and nothing else would then refill it.
+        // `Link::arm` may have drained a full send buffer. No event would then refill it, so the link must be marked dirty.
         let drained = full && link.room() > 0;
         self.links.put_back(id, link);
         if drained {

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-/// A task that waits for notifying writes to a region.
+/// A task that waits for peers' `write_notify` transfers into a region.
 pub struct ArrivalWaiter {
     region: RegionId,
     seen: u64,
@@ -75,7 +75,7 @@ impl Engine {
         self.regions.arrivals(id).unwrap_or(0)
     }
 
-    /// Ready once `count` notifying writes have arrived.
+    /// Ready once `count` `write_notify` transfers into the region have completed.
     pub fn poll_arrived(&mut self, id: RegionId, count: u64, context: &mut Context<'_>) -> Poll<()> {
         if self.arrivals(id) >= count {
             return Poll::Ready(());
@@ -94,7 +94,7 @@ impl Engine {
         Poll::Pending
     }
 
-    /// Wakes the tasks whose region has new arrivals.
+    /// Wakes the tasks that wait on a region in which further `write_notify` transfers have completed.
     pub(super) fn wake_arrival_waiters(&mut self) {
         // A linear scan, as waiters are few. A waiter that is woken before its count is reached registers again.
         let regions = &self.regions;

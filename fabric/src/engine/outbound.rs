@@ -40,7 +40,7 @@ impl std::fmt::Display for PathAddress {
     }
 }
 
-/// The state of one lane of a path.
+/// The connection state of one lane (urgent or bulk) on one path to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LaneState {
     /// Not dialled.
@@ -53,7 +53,7 @@ pub enum LaneState {
     Backoff(Time),
 }
 
-/// One path to a peer: a rail and a provider.
+/// One path to a peer: an address on one network, and a transport.
 #[derive(Debug)]
 pub struct PeerPath {
     pub provider: Provider,

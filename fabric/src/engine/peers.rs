@@ -77,7 +77,7 @@ impl Engine {
         }
     }
 
-    /// True if a lane should be up.
+    /// True if this lane (urgent or bulk) to the peer should have a link.
     pub(super) fn needs_lane(&self, at: usize, lane: Lane) -> bool {
         let Some(remote) = self.outbound.get(at) else { return false };
         if remote.down || self.closed {

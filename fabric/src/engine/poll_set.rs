@@ -13,7 +13,7 @@ use crate::session::LinkId;
 const IDLE_POLLS_MAX: u32 = 256;
 /// After this many event loop iterations without input on links outside the poll set, no such input is expected any more.
 const MISS_TURNS: u32 = 64;
-/// Fast polls between two full turns while input from outside the set is expected.
+/// Polls of only this set between two epoll calls, while input on links outside the set is expected.
 const MISS_FAST_POLLS: u32 = 3;
 
 /// A recently active link.
@@ -29,9 +29,9 @@ pub struct PollSet {
     list: Vec<PollEntry>,
     /// Index of the link that is polled in addition to the latest.
     rotating: usize,
-    /// Remaining full turns for which input from outside the set is expected.
+    /// Remaining full event loop iterations for which input on links outside the set is expected.
     miss_turns: u32,
-    /// Fast polls since the last full turn.
+    /// Polls of only this set since the last full event loop iteration.
     fast_polls: u32,
 }
 
@@ -57,7 +57,7 @@ impl PollSet {
         }
     }
 
-    /// True if links outside the set may have had input since the last full turn.
+    /// True if links outside the set may have had input since the last full event loop iteration.
     pub fn may_miss_some(&self) -> bool {
         self.miss_turns > 0 && self.fast_polls >= MISS_FAST_POLLS
     }

@@ -25,7 +25,7 @@ impl Engine {
     /// Creates an engine on a simulated network, at its configured listening address.
     ///
     /// # Errors
-    /// The system gives no descriptors.
+    /// A file descriptor cannot be created.
     pub fn simulated(config: Config, wire: Arc<Mutex<SimWire>>) -> Result<Engine, Error> {
         let address = config.listen;
         let config = Config { providers: vec![Provider::Sim], ..config };

@@ -207,7 +207,7 @@ impl Engine {
             return;
         }
         remote.withdraw(ticket);
-        // The cancel follows the request's link, which may no longer be the primary one.
+        // Mark all links dirty: the `Cancel` frame must go on the link that carried the request, which new calls may no longer use.
         for link in &remote.links {
             self.links.mark_lane(*link, Lane::of(info.channel));
         }

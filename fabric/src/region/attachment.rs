@@ -35,7 +35,7 @@ impl Attachments {
         self.0.lock().iter().find(|(known, _)| *known == which).map(|(_, attachment)| attachment.clone())
     }
 
-    /// Adds a registration. False if this device and use already have one, or there are too many.
+    /// Adds a registration. False if there is already one for this device and kind of access, or there are too many.
     pub(super) fn add(&self, which: RegistrationId, attachment: Arc<dyn Attachment>) -> bool {
         let mut all = self.0.lock();
         if all.len() >= ATTACHMENTS_MAX || all.iter().any(|(known, _)| *known == which) {

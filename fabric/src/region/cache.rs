@@ -18,7 +18,7 @@ const CLASSES_MAX: usize = 19;
 
 struct CachedMemory {
     memory: Arc<Memory>,
-    /// The insertion count when it was cached, for evicting the oldest.
+    /// The cache's insertion counter when this entry was added; the entry with the lowest value is evicted first.
     since: u64,
 }
 

@@ -37,7 +37,7 @@ impl Memory {
     /// New memory, all zeroes, of at least one byte.
     ///
     /// # Errors
-    /// The system gives none.
+    /// The memory file cannot be created or mapped.
     pub fn new(length: usize) -> io::Result<Arc<Memory>> {
         let file = memfd_create("ssi-region", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
         ftruncate(&file, length as u64)?;

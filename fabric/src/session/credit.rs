@@ -72,7 +72,7 @@ pub(super) struct ReceiverCredit {
     window: u32,
     charged: u32,
     allowed: u32,
-    /// The current `allowed` has not been sent on a live link.
+    /// A credit update must be sent: the current value of `allowed` has not gone out on a live link.
     due: bool,
 }
 

@@ -105,7 +105,7 @@ impl NoiseSession {
         NoiseSession { cipher, keys: RecordKeys { send, receive } }
     }
 
-    /// Encrypts the only message that this end sends under the handshake's cipher.
+    /// Encrypts this end's `Open` or `Welcome` message, the only one that it sends under the handshake's cipher.
     fn seal(&self, terms: &impl Message) -> Vec<u8> {
         let plain = terms.encode_to_vec();
         let length = plain.len() + TAG_BYTES;

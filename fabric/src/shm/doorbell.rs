@@ -17,7 +17,7 @@ impl Doorbell {
     /// Creates a doorbell.
     ///
     /// # Errors
-    /// The system gives no descriptor.
+    /// A file descriptor cannot be created.
     pub fn new() -> io::Result<Doorbell> {
         Ok(Doorbell(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?))
     }

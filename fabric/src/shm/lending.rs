@@ -27,7 +27,7 @@ const MESSAGE_BYTES: usize = 16;
 /// The sender's table of lent memory.
 #[derive(Default)]
 pub struct LentMemoryTable {
-    /// By number modulo [`LENT_MAX`].
+    /// The memory files passed to the receiver, with their numbers. Indexed by number modulo [`LENT_MAX`].
     entries: Vec<(u64, Weak<Memory>)>,
     next: u64,
     /// Index of the most recently used entry.
@@ -87,7 +87,7 @@ const FORGOTTEN: u64 = u64::MAX;
 /// The receiver's mappings of lent memory.
 #[derive(Default)]
 pub struct BorrowedMappings {
-    /// By number modulo [`LENT_MAX`].
+    /// The mappings of the sender's memory files, with their numbers. Indexed by number modulo [`LENT_MAX`].
     entries: Vec<(u64, Option<ReadOnlyMapping>)>,
     next: u64,
 }
@@ -98,7 +98,7 @@ impl BorrowedMappings {
     /// # Errors
     /// The number is unknown, or the file cannot be mapped.
     pub fn memory(&mut self, number: u64, socket: impl AsFd) -> Result<&ReadOnlyMapping, LinkError> {
-        // A record introduces at most one new memory, since the first record that refers to it directly follows its file.
+        // Read at most one new file from the socket: the sender passes each file directly before the first ring record that refers to it.
         if number == self.next {
             self.take(socket)?;
         }

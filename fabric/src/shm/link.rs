@@ -99,7 +99,7 @@ impl Link for ShmLink {
         if std::mem::take(&mut self.armed) {
             self.receiver.unpark();
         }
-        // Space may have become free, and a spinning driver does not see the doorbell that signals it.
+        // Retry queued frames: the ring may have free space again, and a busy-polling thread does not see the eventfd that signals it.
         if self.sender.is_waiting() {
             self.flush(reactor)?;
         }

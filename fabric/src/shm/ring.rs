@@ -135,7 +135,7 @@ impl Producer {
     /// After publishing records: true if the consumer sleeps and its doorbell must be rung.
     #[inline]
     pub fn must_ring(&self) -> bool {
-        // With the fence in `Consumer::park`: either the consumer sees the record, or this sees that it is parked.
+        // Pairs with the fence in `Consumer::park`: either the consumer sees the new record, or the producer sees that it sleeps.
         fence(SeqCst);
         let parked = self.layout.parked(&self.shared);
         parked.load(Relaxed) != 0 && parked.swap(0, Relaxed) != 0
@@ -149,7 +149,7 @@ impl Producer {
     pub fn await_head(&mut self, position: u64) -> Result<bool, WireError> {
         let wanted = self.layout.wanted(&self.shared);
         wanted.store(position.max(1), Relaxed);
-        // With the fence in `Consumer::publish`: either the consumer sees the request, or this sees the head.
+        // Pairs with the fence in `Consumer::publish`: either the consumer sees the wake-up request, or the producer sees the new head.
         fence(SeqCst);
         self.refresh()?;
         let there = self.head >= position;

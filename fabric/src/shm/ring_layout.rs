@@ -49,7 +49,8 @@ pub enum RecordKind {
     Frame = 1,
     /// A continuation of the preceding frame.
     More = 2,
-    /// A piece whose bytes lie in lent memory: header, access, number of the memory, offset in it.
+    /// A one-sided payload that the receiver copies from the sender's mapped memory. Holds the frame header, the access header, the memory's number
+    /// and the offset in it.
     Lent = 3,
     /// The number of a lent memory that has been freed.
     Forget = 4,

@@ -307,7 +307,7 @@ fn two_sleepers_always_wake_each_other() {
             let (header, _) = accepted.next().unwrap();
             accepted.push(request(header.sequence, 64));
         }
-        // Keep this end open: its hang-up would be reported together with the last reply.
+        // Return the link to keep it open: otherwise the other end would see the hang-up together with the last reply.
         accepted
     });
     let mut rng = Prng::new(5);

@@ -48,7 +48,7 @@ impl Network {
     /// Creates an endpoint at its configured listening address. It runs only while the network does ([`Network::run`]).
     ///
     /// # Errors
-    /// The system gives no descriptors.
+    /// A file descriptor cannot be created.
     pub fn endpoint(&self, config: Config) -> Result<Endpoint, Error> {
         let (endpoint, simulated) = Endpoint::simulated(config, self.wire.clone())?;
         let mut endpoints = self.endpoints.lock();
@@ -129,7 +129,7 @@ impl Network {
         }
     }
 
-    /// Runs one turn of every endpoint. True if any has more work.
+    /// Runs one event loop iteration of every endpoint. True if any has more work.
     fn turn(&self) -> bool {
         let now = self.now();
         let mut endpoints = self.endpoints.lock();

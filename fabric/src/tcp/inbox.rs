@@ -231,7 +231,7 @@ impl Inbox {
         self.piece_grown(apart.record.length, sink)
     }
 
-    /// Copies payload to the piece's destination, unless it is being discarded.
+    /// Copies one-sided payload into its destination region, unless it is being discarded.
     fn fill_piece(&self, bytes: &[u8]) {
         let part = self.piece.as_ref().and_then(|piece| piece.place.as_ref()?.part(piece.done, bytes.len()));
         if let Some(part) = part {
@@ -309,7 +309,7 @@ impl Inbox {
         }
     }
 
-    /// If the arriving piece matches the predicate, stops placing it; the rest is read and discarded.
+    /// If the one-sided payload being received matches the predicate, stops storing it; the rest is read and discarded.
     pub fn discard_piece(&mut self, predicate: impl Fn(&Access, &Arc<Memory>) -> bool) {
         let Some(piece) = &mut self.piece else { return };
         if !piece.place.as_ref().is_some_and(|span| predicate(&piece.access, span.memory().0)) {

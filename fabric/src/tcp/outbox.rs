@@ -27,7 +27,7 @@ use std::sync::Arc;
 pub const ROOM_BYTES: usize = 256 << 10;
 /// A message part of at least this size is referenced instead of copied.
 const HELD_BYTES_MIN: usize = 4 << 10;
-/// Payload bytes in one encrypted direct record: few enough for the receiver to decrypt them while they are cached.
+/// Bytes of one-sided payload in one encrypted record: few enough for the receiver to decrypt them while they are in the CPU cache.
 const SEALED_PIECE_BYTES: usize = 64 << 10;
 
 /// The record to which frames are being appended.

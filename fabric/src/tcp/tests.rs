@@ -19,7 +19,7 @@ use std::os::unix::net::UnixStream;
 const A: [u8; 32] = [1; 32];
 const B: [u8; 32] = [2; 32];
 
-/// The keys of one end; `first` selects which.
+/// The encryption setting of one end of a test link. `first` selects the end; the other has its send and receive keys swapped.
 fn protection(sealed: bool, first: bool) -> Protection {
     let (send, receive) = if first { (A, B) } else { (B, A) };
     if sealed { Protection::Sealed { send, receive } } else { Protection::Plain }
@@ -32,7 +32,7 @@ enum SinkDelivery {
     Placed(Header, Access),
 }
 
-/// A sink that records frames, and places pieces into its regions.
+/// A sink that records frames, and stores one-sided payloads in its regions.
 #[derive(Default)]
 struct RecordingSink {
     delivered: Vec<SinkDelivery>,

@@ -12,7 +12,7 @@ use crate::session::LinkId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TransferState {
     Running,
-    /// Ends with this status once no link is placing a piece.
+    /// The transfer ends with this status once no link is still copying its payload into memory.
     Ending(Verdict),
     Ended(Verdict),
 }
@@ -131,7 +131,7 @@ impl InboundTransfer {
         }
     }
 
-    /// Ends the transfer if it can end. True if that completes a write.
+    /// Ends the transfer if it is complete or ending, and no link is still copying its payload. True if that completes a write.
     pub(super) fn try_end(&mut self) -> bool {
         if !self.placing.is_empty() {
             return false;
@@ -157,8 +157,7 @@ impl InboundTransfer {
         self.placed = RangeSet::default();
     }
 
-    /// Ends the transfer at once because its region is revoked. Pieces being placed are ignored, as their links have been
-    /// detached.
+    /// Ends the transfer at once because its region is revoked. Payload still being received is ignored, as the links no longer store it.
     pub(super) fn abort(&mut self) {
         if !self.is_ended() {
             self.placing.clear();

@@ -34,7 +34,7 @@ pub struct Initiator {
     idle: Vec<u16>,
     ops: Vec<Option<SubmittedOp>>,
     free_ops: Vec<usize>,
-    /// Indices of operations with parts that have no slot yet.
+    /// Indices into `ops` of the operations that still have transfers waiting for a free slot.
     waiting: VecDeque<usize>,
     /// Slots that may have something to send, served round-robin.
     ready: VecDeque<u16>,
@@ -331,7 +331,7 @@ impl Initiator {
         let Some(op) = &mut self.ops[at] else { return };
         op.running -= 1;
         if verdict != Verdict::Answered && op.verdict == Verdict::Answered {
-            // Do not start the remaining parts.
+            // One transfer of the operation has failed, so do not start its remaining ones.
             op.verdict = verdict;
             op.started = op.parts();
             self.waiting.retain(|waiting| *waiting != at);

@@ -13,10 +13,10 @@ use crate::session::Ticket;
 pub(super) struct SubmittedOp {
     pub(super) ticket: Ticket,
     pub(super) request: TransferOp,
-    /// Parts that were started.
+    /// How many of the operation's transfers have been started.
     pub(super) started: usize,
     pub(super) running: usize,
-    /// Where in the remote region the next part begins, and where the last ends.
+    /// The offsets in the remote region at which the operation's next transfer begins, and at which its last one ends.
     pub(super) offset: u64,
     pub(super) end: u64,
     pub(super) verdict: Verdict,
@@ -28,7 +28,7 @@ impl SubmittedOp {
         if self.request.write { 1 } else { self.request.pieces.len().max(1) }
     }
 
-    /// The access and memory of the next part.
+    /// The access header and the local memory of the operation's next transfer.
     pub(super) fn next_part(&mut self) -> (Access, ScatterList) {
         let key = &self.request.key;
         let pieces = if self.request.write {

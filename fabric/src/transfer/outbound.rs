@@ -95,7 +95,7 @@ impl OutboundTransfer {
     pub(super) fn wants_frame(&self) -> bool {
         let by_frames = matches!(self.route, TransferMethod::Undecided | TransferMethod::Framed);
         let bytes = self.write && (self.cursor < self.access.length || self.resend.count() > 0);
-        // A `Done` that was already in flight does not cancel a repeated request: the data that it refers to may be lost.
+        // A repeated read request is sent even if a `Done` frame has arrived meanwhile: the data that this `Done` covers may have been lost.
         by_frames && (self.control_pending || bytes && !self.cancelled && self.done.is_none())
     }
 
@@ -211,8 +211,8 @@ impl OutboundTransfer {
                 self.placed.clear();
             }
         } else if self.route == TransferMethod::Rdma && self.access.notify && self.is_all_placed() {
-            // A repeated RDMA operation would be counted twice. So the notification is a separate empty write, which the target
-            // deduplicates by its sequence number.
+            // Notify the target with a separate empty write, which it deduplicates by sequence number. A notification carried by an RDMA operation
+            // would be counted twice if that operation were repeated.
             self.route = TransferMethod::Framed;
             self.access.length = 0;
             self.control_pending = true;
@@ -296,7 +296,7 @@ impl OutboundTransfer {
         let lacking = asked && !(self.is_all_placed() && self.done.is_some());
         let refused = self.done.is_some_and(|verdict| verdict != Verdict::Answered);
         if lacking && !refused {
-            // The target's data on that link is lost, and only this end knows what has arrived.
+            // Request the read again: the data in flight on the lost link is gone, and only this end knows what has arrived.
             (self.done, self.control_pending) = (None, true);
         }
         if self.control_link == Some(link) && self.done.is_none() {

@@ -289,7 +289,7 @@ fn header(kind: Kind, slot: u16, sequence: u64) -> Header {
     Header { slot, sequence, ..Header::new(kind, Priority::Data) }
 }
 
-/// Counts the arrival of a completed notifying write.
+/// Increments the region's count of completed writes, if this write asked for a notification.
 fn complete(transfer: &InboundTransfer, regions: &mut Regions) {
     if transfer.access.notify {
         // If the region is gone by now, nothing is counted.

@@ -24,7 +24,7 @@ const RECEIVE: u64 = 1 << 63;
 /// The work request that a completion belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkId {
-    /// A request of a send queue, and all before it.
+    /// A work request of a send queue. Its completion also completes all earlier requests of that queue.
     Send {
         /// The request's sequence number in its queue pair.
         sequence: u64,

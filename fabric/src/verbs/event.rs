@@ -128,7 +128,7 @@ mod tests {
     fn event(port: i32, event_type: u32) -> DeviceEvent {
         let mut element = [0; 8];
         element[..4].copy_from_slice(&port.to_ne_bytes());
-        // What follows the number in the union is not defined.
+        // Fill the rest of the union with junk: only its first four bytes, the port number, are defined.
         element[4..].fill(0xa5);
         let element = std::ptr::without_provenance_mut(u64::from_ne_bytes(element) as usize);
         // SAFETY: none of these events names anything but a port.

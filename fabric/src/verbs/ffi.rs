@@ -6,7 +6,7 @@
 
 use std::ffi::{c_char, c_int, c_void};
 
-/// `ibv_get_device_name` and the like give a name of at most so many bytes, with the final zero.
+/// The size of a device name's buffer, including the final NUL.
 pub const SYSFS_NAME_MAX: usize = 64;
 
 /// `struct ibv_device`: a device as it is listed.
@@ -16,7 +16,7 @@ pub struct DeviceEntry {
     pub node_type: c_int,
     pub transport_type: c_int,
     pub name: [c_char; SYSFS_NAME_MAX],
-    // dev_name, dev_path, ibdev_path
+    // The C structure's remaining fields (dev_name, dev_path, ibdev_path) are unused and left out.
 }
 
 /// `struct ibv_context_ops`: what the header's inline functions call.
@@ -43,7 +43,7 @@ pub struct Context {
     pub cmd_fd: c_int,
     pub async_fd: c_int,
     pub num_comp_vectors: c_int,
-    // mutex, abi_compat
+    // The C structure's remaining fields (mutex, abi_compat) are unused and left out.
 }
 
 /// `struct ibv_pd`.
@@ -117,7 +117,7 @@ pub struct DeviceAttr {
     pub atomic_cap: c_int,
     _max_ee: [c_int; 2],
     pub max_mw: c_int,
-    /// Raw queue pairs, multicast, address handles, fast regions.
+    /// Unused limits: raw queue pairs, multicast groups, address handles and fast memory regions.
     _max_others: [c_int; 8],
     pub max_srq: c_int,
     pub max_srq_wr: c_int,
@@ -143,7 +143,7 @@ pub struct PortAttr {
     _counters: [u32; 2],
     pub pkey_tbl_len: u16,
     pub lid: u16,
-    /// Of the subnet manager, virtual lanes, width, speed.
+    /// Unused fields: subnet manager settings, virtual lanes, link width and speed.
     _subnet: [u8; 10],
     pub link_layer: u8,
     _flags: u8,
@@ -304,7 +304,7 @@ pub struct SendWr {
     pub _bind_mw: [u64; 6],
 }
 
-/// `wr` of `struct ibv_send_wr`.
+/// The `wr` union of `struct ibv_send_wr`: the remote address, key and operands of an RDMA or atomic operation.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Target {
@@ -316,7 +316,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// No target: sends have none.
+    /// The all-zero value for a SEND request, which has no remote address.
     pub const NONE: Self = Self::rdma(0, 0);
 
     /// The `wr.rdma` member.

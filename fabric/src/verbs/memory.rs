@@ -129,7 +129,7 @@ pub struct MemoryRegion {
     registration: Mutex<Option<Registration>>,
     local_key: u32,
     remote_key: u32,
-    /// For addresses and atomic words; the registration holds a reference of its own.
+    /// The registered memory, for computing addresses and for atomic access. The registration holds a reference of its own.
     memory: Arc<Memory>,
 }
 
@@ -255,7 +255,7 @@ impl MemoryRegion {
 struct Registration {
     raw: NonNull<Mr>,
     domain: Arc<ProtectionDomain>,
-    /// Not freed before deregistration.
+    /// Keeps the memory alive until it is deregistered.
     memory: Arc<Memory>,
     ended: bool,
 }

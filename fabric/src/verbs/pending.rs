@@ -36,8 +36,8 @@ const DEPTH: u32 = 128;
 const INLINE_BYTES: [u32; 4] = [256, 128, 64, 0];
 /// The largest window that a peer may advertise.
 const WINDOW_MAX: u32 = 4096;
-/// A flag above the 24 bits of `first_packet`: this end discards the bytes of the path test. Release 0.1.0 ignores the flag,
-/// and gets an empty test.
+/// A flag above the 24 bits of `first_packet`: this end discards the payload of the packet that tests the RDMA path. A peer of release 0.1.0 does not
+/// know the flag, and is sent an empty test packet.
 const DISCARDS_PATH_TEST: u32 = 1 << 24;
 
 /// The buffer counts of a link.

@@ -17,9 +17,9 @@ use std::mem::MaybeUninit;
 use std::ptr::NonNull;
 use std::sync::Arc;
 
-/// Requests that are handed to the library in one chain.
+/// The most work requests in one linked list (chain) passed to `ibv_post_send`.
 const CHAIN_MAX: usize = 16;
-/// The most segments of a chain, and so of any one request.
+/// The most scatter/gather entries in one `ibv_post_send` call, and so in any one work request.
 const CHAIN_SEGMENTS_MAX: usize = 64;
 /// Packet sequence numbers have 24 bits.
 pub(super) const PACKET_MASK: u32 = 0x00ff_ffff;

@@ -53,7 +53,7 @@ pub struct VerbsSender {
     slots: MemoryRegion,
     free: Vec<u16>,
     queue: VecDeque<Frame>,
-    /// Bytes of the first queued frame's body that are sent; `None` if its header is not.
+    /// How many bytes of the first queued frame's body have been sent; `None` if its header has not been sent yet.
     begun: Option<usize>,
     /// Unsent bytes of all queued frames.
     waiting: usize,

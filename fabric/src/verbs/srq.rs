@@ -195,7 +195,7 @@ impl SharedReceiveQueue {
 
 impl Drop for SharedReceiveQueue {
     fn drop(&mut self) {
-        // SAFETY: queue pairs hold an `Arc` of `self`, so none uses it. Its region goes after it.
+        // SAFETY: queue pairs hold an `Arc` of `self`, so none still uses the queue. The buffers' memory region is dropped afterwards.
         let status = unsafe { (self.device().library().destroy_srq)(self.raw.as_ptr()) };
         if let Err(error) = self.device().destroyed(status, "destroy a shared receive queue") {
             tracing::warn!("{error}");

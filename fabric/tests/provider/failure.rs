@@ -88,7 +88,7 @@ async fn somebody_else_at_the_peers_address_is_not_the_peer(world: Fixture) {
     caller.set_address(peer(2), other.address());
     let outcome = ask(&caller, b"").await;
     assert!(matches!(outcome, Err(Error::Refused { why: Refusal::WrongPeer, .. })), "{outcome:?}");
-    // Correct the address.
+    // Calls succeed again once the address leads to the real node 2.
     let right = world.endpoint(2).await;
     right.serve(ECHO, service(|_, request| async move { request }));
     caller.set_address(peer(2), right.address());

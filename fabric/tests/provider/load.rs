@@ -87,8 +87,8 @@ async fn urgent_calls_pass_bulk_that_saturates(world: Fixture) {
         stream.await.unwrap();
     }
     took.sort_unstable();
-    // Not a benchmark: only checks that the median call does not wait behind megabytes. (The first ones wait while the streams
-    // allocate.)
+    // Not a benchmark: only checks that the median call does not queue behind megabytes of bulk data. The first calls are slow while the bulk senders
+    // allocate their buffers.
     assert!(took[25] < crate::world::time_limit(Duration::from_millis(50)), "{took:?}");
 }
 

@@ -105,7 +105,7 @@ async fn links_that_end_under_calls_lose_nothing(world: Fixture) {
     let (caller, server) = (world.endpoint(1).await, world.endpoint(2).await);
     let ledger: Arc<RequestLedger> = Arc::default();
     server.serve(ECHO, ledger.service());
-    // A second address of the same server: switching between the two closes all links.
+    // The proxy gives the server a second address. Switching the caller between the two closes all its links.
     let relay = crate::proxy::FaultProxy::to(server.address(), 5).await;
     for round in 0..10 {
         caller.set_address(peer(2), if round % 2 == 0 { server.address() } else { relay.address });

@@ -114,7 +114,7 @@ async fn inject_faults(run: Arc<SoakProgress>, caller: Endpoint, rails: Vec<[Fau
                 relay.close(false);
             }
             3 => relay.inject_faults(if prng.one_in(2) { 0 } else { 400_000 + prng.below(2_000_000) }),
-            // All links end, those over shared memory too.
+            // Changing the peer's addresses closes all links to it, including those over shared memory.
             _ => {
                 let addresses = [relays[0].address, relays[1].address];
                 caller.set_addresses(peer(2 + which as u32), &addresses[..1]);

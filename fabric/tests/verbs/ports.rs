@@ -28,7 +28,7 @@ fn a_port_tells_its_state_and_a_port_that_is_not_there_is_an_error() {
 
 #[test]
 fn a_cable_that_is_pulled_and_plugged_in_again_is_told_as_events() {
-    // Only in the virtual machine, whose script provides a network link for this.
+    // This test runs only in the Soft-RoCE virtual machine, whose setup script creates the interface `p1b` for it to take down.
     let cable = |state| Command::new("ip").args(["link", "set", "p1b", state]).status();
     if std::env::var_os("SSI_VERBS_VM").is_none() || !cable("up").is_ok_and(|status| status.success()) {
         println!("skipped: no cable to pull");

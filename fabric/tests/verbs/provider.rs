@@ -111,8 +111,8 @@ fn writes_and_reads_of_regions_are_the_devices_own() {
             let status = near.rdma_status();
             assert_eq!(status.write_bytes - counted.write_bytes, length as u64);
             assert_eq!(status.read_bytes - counted.read_bytes, length as u64);
-            // The write has two spans and the read one. Each takes one RDMA operation per MiB, counted when posted and when
-            // complete.
+            // The write has two local buffers and the read has one. Each buffer takes one RDMA operation per MiB, which counts as a sent frame when
+            // posted and as a received frame when complete.
             let operations =
                 [length / 3, length - length / 3, length].map(|part| part.div_ceil(1 << 20) as u64);
             let operations: u64 = operations.iter().sum();

@@ -15,7 +15,7 @@ use crate::session::{LinkId, Ticket};
 /// The progress of a slot's call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CallState {
-    /// Completed. Holds the link on which its `Taken` was sent, if any.
+    /// The call has completed. Holds the link on which the reply's acknowledgement (`Taken`) was sent, if any.
     Free(Option<LinkId>),
     /// Sent, at least in part, on this link.
     Sent(LinkId),

@@ -179,7 +179,7 @@ impl Channel {
         call.state = CallState::Sent(link);
         let (frame, sent) = chunking::first(call.header(slot, again), &call.request.message);
         if call.cancelled {
-            // The callee must see every sequence number. The first frame of a chunked request is enough for that.
+            // A cancelled request is still sent, since the callee must see every sequence number. Its first frame is enough; a `Cancel` follows.
             let sequence = call.sequence;
             self.control_frames.push_back(ControlFrame {
                 kind: Kind::Cancel,

@@ -12,7 +12,7 @@ static PATTERN: LazyLock<Bytes> = LazyLock::new(|| {
     let mut prng = Prng::new(0);
     (0..(1 << 17)).flat_map(|_| prng.next_u64().to_le_bytes()).collect()
 });
-/// The range of the slices' start offsets.
+/// Each test message is a slice of `PATTERN` that starts below this offset.
 const STARTS: usize = 4 << 10;
 
 fn part(id: u64, length: usize) -> Bytes {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 const LANES: [Lane; 2] = [Lane::Urgent, Lane::Bulk];
 /// Steps during which new calls and faults occur.
 const STEPS: u64 = 900;
-/// Steps within which the simulation must then quiesce.
+/// Steps within which all calls must finish once new calls and faults have stopped.
 const REST_STEPS: u64 = 20_000;
 
 pub struct Simulation {
@@ -28,7 +28,7 @@ pub struct Simulation {
     checker: Checker,
     links: Vec<Link>,
     numbers: u32,
-    /// Rails that are dialled again, and when.
+    /// Links that are scheduled to connect or reconnect: (due time, lane, rail).
     dialled: Vec<(u64, Lane, u64)>,
     in_service: Vec<(u64, RequestHandle)>,
     now: u64,

@@ -26,7 +26,7 @@ fn offer(length: usize) -> [u8; 16] {
     message
 }
 
-/// Sends this offer to an accepting end.
+/// Sends this setup message and these descriptors to the accepting end of a new link, and returns the result.
 fn accept(message: &[u8], descriptors: &[BorrowedFd<'_>]) -> (OwnedFd, std::io::Result<TestEnd>) {
     let (ours, theirs) = sockets();
     fd_passing::send(&ours, message, descriptors).unwrap();
@@ -74,7 +74,7 @@ fn an_offer_that_cannot_be_used_is_refused() {
     assert!(refused(b"short", &[&good, &bell, &bell]));
 }
 
-/// Lends a file as number 0, and sends a record that refers to a part of it.
+/// Passes a memory file to the link as number 0, and sends a ring record that tells it to copy a payload from that file.
 fn lend(length: u64, seals: SealFlags, offset: u64) -> Result<(Header, Bytes), LinkError> {
     let (socket, shared, mut side) = link_with_raw_peer();
     let file = memory_file(8192, seals);
@@ -106,7 +106,7 @@ fn lent_memory_must_be_sealed_and_long_enough() {
     assert!(matches!(lend(8192, SealFlags::GROW, 0), Err(LinkError::Lost(_))));
 }
 
-/// A random word, usually a plausible control word without its line number.
+/// A random 64-bit value, usually a plausible record header (type and length) without its line number.
 fn word() -> impl Strategy<Value = u64> {
     prop_oneof![
         3 => (0u64..7, 0u64..200).prop_map(|(form, length)| form << 16 | length),
@@ -137,7 +137,7 @@ proptest! {
         let mut over = false;
         for (sequence, (line, word, header, what)) in scribbles.into_iter().enumerate() {
             match what {
-                // The control lines of both directions.
+                // Overwrite one of the control words (head and wake-up flags) of either ring.
                 0 => shared.word(line % 8 / 4 * 2048 + line % 4 * 128).store(word, SeqCst),
                 1 => shared.word(RINGS[1] + line * 64).store(word, SeqCst),
                 _ => {

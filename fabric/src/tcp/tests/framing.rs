@@ -139,7 +139,8 @@ fn a_piece_that_was_forsaken_touches_nothing_and_what_follows_comes() {
             end.sink.regions[&REGION].fill(&[1; 20_000]);
             assert_eq!(give(&mut socket, &bytes[cut..]), bytes.len() - cut);
             end.receive().unwrap();
-            // If the frame header has not arrived yet, the link has no destination to give up: it asks the sink for one later.
+            // If the stream was split before the end of the frame's headers, the link asks the sink for a destination only afterwards, so the payload
+            // is still stored.
             let asked = cut < if sealed { 100 } else { 84 };
             let meant = if asked { 8 } else { 1 };
             assert!(

@@ -22,7 +22,7 @@ pub(super) const LOCAL_BYTES: usize = 1024;
 /// Bugs that are injected to test the checker.
 #[derive(Clone, Copy, Default)]
 pub struct InjectedBugs {
-    /// A link keeps placing after its region was revoked.
+    /// A link keeps writing into a region after it was revoked.
     pub deaf_link: bool,
     /// Frames vanish without their link breaking.
     pub lost_frames: bool,
@@ -266,7 +266,7 @@ impl Simulation {
         self.remove_lost_links();
     }
 
-    /// Models a pulled cable: the initiator detects it while a piece is being placed, and the target still waits for the rest.
+    /// Models a pulled cable: the initiator detects it while a payload is partly received, and the target still waits for the rest.
     fn lose_one_end(&mut self) {
         let halfway = |link: &SimLink| link.owner.placing.is_some() && !link.initiator.is_lost;
         if let Some(at) = self.links.iter().position(halfway) {

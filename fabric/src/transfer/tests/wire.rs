@@ -40,7 +40,7 @@ impl EncodedFrame {
     }
 }
 
-/// A piece that is being placed.
+/// The payload of a one-sided frame that is partly copied to its destination.
 pub struct ArrivingPiece {
     pub header: Header,
     pub access: Access,
@@ -50,7 +50,7 @@ pub struct ArrivingPiece {
 }
 
 impl ArrivingPiece {
-    /// Places the first half, then the second. True when all is placed.
+    /// Copies the first half of the payload on the first call, and the second half on the next. True when all is copied.
     pub fn advance(&mut self) -> bool {
         let half = self.bytes.len() / 2;
         let (from, to) = if self.is_half_done { (half, self.bytes.len()) } else { (0, half) };
