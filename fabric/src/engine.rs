@@ -47,7 +47,7 @@ use acceptor::Acceptor;
 use base::time::Time;
 use calls::PendingCalls;
 use devices::Devices;
-use hotplug::PortSearch;
+use hotplug::RdmaPortSearch;
 use inbound::InboundPeers;
 use links::Links;
 use memory::ArrivalWaiter;
@@ -121,7 +121,7 @@ pub struct Engine {
     entries: Slab<TokenOwner>,
     acceptor: Acceptor,
     devices: Devices,
-    hotplug: PortSearch,
+    hotplug: RdmaPortSearch,
     setups: ConnectionSetups,
     links: Links,
     outbound: Slab<OutboundPeer>,
@@ -182,7 +182,7 @@ impl Engine {
             entries: Slab::new(),
             acceptor: Acceptor::default(),
             devices: Devices::default(),
-            hotplug: PortSearch::default(),
+            hotplug: RdmaPortSearch::default(),
             setups: ConnectionSetups::default(),
             links: Links::default(),
             outbound: Slab::new(),

@@ -202,13 +202,13 @@ fn a_paused_endpoint_does_all_when_it_goes_on() {
 fn nobody_at_an_address_is_unreachable_and_a_deadline_is_kept() {
     let network = Network::new(4, Faults::default());
     let (caller, server, _) = pair(&network);
-    struct SilentService;
-    impl Service for SilentService {
+    struct NoReplyService;
+    impl Service for NoReplyService {
         fn handle(self: Arc<Self>, _: Peer, _: Message) -> Reply {
             Reply::later(std::future::pending())
         }
     }
-    server.serve(ServiceId(101), Arc::new(SilentService));
+    server.serve(ServiceId(101), Arc::new(NoReplyService));
     caller.set_address(peer(3), address(3));
     let story = async {
         let peer_gone = caller.call(peer(3), ECHO, Priority::Control, request(1, 0), SOON).await;

@@ -335,9 +335,9 @@ mod tests {
     /// The number of peers in the test: more than `PollSet::MAX`, the number of links that a spinning thread polls.
     const PEERS: u32 = 20;
 
-    struct Echo;
+    struct EchoService;
 
-    impl Service for Echo {
+    impl Service for EchoService {
         fn handle(self: Arc<Self>, _: Peer, request: Message) -> Reply {
             Reply::Now(request)
         }
@@ -348,7 +348,7 @@ mod tests {
         let listen = "127.0.0.1:0".parse().unwrap();
         let config = Config::new(local, listen, ClusterKey::from_bytes([7; 32]), "waiting");
         let endpoint = Endpoint::driven(config).unwrap();
-        endpoint.serve(ECHO, Arc::new(Echo));
+        endpoint.serve(ECHO, Arc::new(EchoService));
         endpoint
     }
 

@@ -24,7 +24,7 @@ const RAIL_NUMBERS: u8 = 255;
 
 /// The state of the search for RDMA ports.
 #[derive(Default)]
-pub struct PortSearch {
+pub struct RdmaPortSearch {
     settings: RdmaSettings,
     fingerprint: u64,
     attempts_left: u32,
@@ -42,8 +42,11 @@ impl Engine {
         if !self.providers_allow(Provider::Verbs) {
             return self.devices.problems.push("\"verbs\" is not among the providers".into());
         }
-        self.hotplug =
-            PortSearch { settings: settings.clone(), fingerprint: fingerprint(), ..PortSearch::default() };
+        self.hotplug = RdmaPortSearch {
+            settings: settings.clone(),
+            fingerprint: fingerprint(),
+            ..RdmaPortSearch::default()
+        };
         self.open_missing_ports(self.now);
         self.restart_search(self.now);
     }

@@ -6,11 +6,11 @@ use crate::reactor::Reactor;
 use crate::{ClusterKey, Config, Peer, Role};
 
 /// A link whose send buffer drains just when it is armed.
-struct DrainsWhenArmed {
+struct SelfDrainingLink {
     waits: bool,
 }
 
-impl Link for DrainsWhenArmed {
+impl Link for SelfDrainingLink {
     fn provider(&self) -> Provider {
         Provider::Shm
     }
@@ -50,7 +50,7 @@ fn a_link_that_has_room_again_when_the_engine_goes_to_sleep_is_filled_first() {
     let config = Config::new(local, listen, ClusterKey::from_bytes([7; 32]), "links");
     let mut engine = Engine::new(config, &crate::RdmaSettings::default()).unwrap();
     let id = engine.links.insert(
-        Box::new(DrainsWhenArmed { waits: true }),
+        Box::new(SelfDrainingLink { waits: true }),
         LinkOwner::Inbound(0),
         Lane::Bulk,
         Token(9),

@@ -28,9 +28,9 @@ pub struct RegistrationId {
 
 /// The registrations of one memory.
 #[derive(Default)]
-pub(super) struct Attachments(Mutex<Vec<(RegistrationId, Arc<dyn Attachment>)>>);
+pub(super) struct AttachedRegistrations(Mutex<Vec<(RegistrationId, Arc<dyn Attachment>)>>);
 
-impl Attachments {
+impl AttachedRegistrations {
     pub(super) fn find(&self, which: RegistrationId) -> Option<Arc<dyn Attachment>> {
         self.0.lock().iter().find(|(known, _)| *known == which).map(|(_, attachment)| attachment.clone())
     }

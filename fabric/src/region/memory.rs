@@ -1,7 +1,7 @@
 //! The memory of a region.
 #![allow(unsafe_code)]
 
-use super::attachment::{Attachment, Attachments, RegistrationId};
+use super::attachment::{AttachedRegistrations, Attachment, RegistrationId};
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, ftruncate, memfd_create};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use std::fmt;
@@ -18,7 +18,7 @@ pub struct Memory {
     file: OwnedFd,
     /// Where the mapping starts in a file that the caller supplied; `None` in a file of its own.
     file_offset: Option<u64>,
-    attachments: Attachments,
+    attachments: AttachedRegistrations,
 }
 
 // SAFETY: the mapping belongs to this value alone and is only accessed by raw copies, which assume no exclusive access;
@@ -76,7 +76,13 @@ impl Memory {
         let start =
             unsafe { mmap(std::ptr::null_mut(), length, protection, MapFlags::SHARED, &file, offset) }?;
         let start = NonNull::new(start.cast()).ok_or_else(|| io::Error::other("mmap gave the null page"))?;
-        Ok(Arc::new(Memory { start, length, file, file_offset, attachments: Attachments::default() }))
+        Ok(Arc::new(Memory {
+            start,
+            length,
+            file,
+            file_offset,
+            attachments: AttachedRegistrations::default(),
+        }))
     }
 
     /// The length in bytes.

@@ -9,7 +9,7 @@ mod scenario;
 mod scripted;
 mod simulation;
 
-use scenario::{Coverage, InjectedBug};
+use scenario::{CoverageCounters, InjectedBug};
 use simulation::Simulation;
 
 /// Seeds of the default run; `SSI_TEST_LONG` selects more.
@@ -20,13 +20,13 @@ fn seeds() -> u64 {
     if std::env::var_os("SSI_TEST_LONG").is_some() { SEEDS_LONG } else { SEEDS }
 }
 
-fn run(seed: u64, bug: InjectedBug) -> Result<Coverage, String> {
+fn run(seed: u64, bug: InjectedBug) -> Result<CoverageCounters, String> {
     Simulation::new(seed, bug).run().map_err(|complaint| format!("seed {seed}: {complaint}"))
 }
 
 #[test]
 fn every_call_is_carried_out_and_answered_once_whatever_happens_to_links() {
-    let mut seen = Coverage::default();
+    let mut seen = CoverageCounters::default();
     for seed in 0..seeds() {
         seen += run(seed, InjectedBug::None).unwrap();
     }

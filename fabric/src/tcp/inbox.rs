@@ -42,7 +42,7 @@ enum BodyDestination {
 }
 
 /// A one-sided frame whose payload is still arriving.
-struct ArrivingPiece {
+struct PartialPayload {
     header: Header,
     access: Access,
     /// The payload's destination; `None` discards it.
@@ -54,7 +54,7 @@ struct ArrivingPiece {
 pub struct Inbox {
     buffer: BytesMut,
     detached: Option<DetachedRecord>,
-    piece: Option<ArrivingPiece>,
+    piece: Option<PartialPayload>,
     opener: Option<Decryptor>,
     frames: u64,
     /// The last record was read outside the shared buffer, so the next one may be too.
@@ -247,7 +247,7 @@ impl Inbox {
         }
         self.frames += 1;
         match self.piece.take() {
-            Some(ArrivingPiece { header, access, place: Some(_), .. }) => sink.placed(&header, &access),
+            Some(PartialPayload { header, access, place: Some(_), .. }) => sink.placed(&header, &access),
             _ => Ok(()),
         }
     }
@@ -295,7 +295,7 @@ impl Inbox {
             Placement::Skip => None,
         };
         if direct {
-            self.piece = Some(ArrivingPiece { header, access, place, done: 0 });
+            self.piece = Some(PartialPayload { header, access, place, done: 0 });
             return Ok(());
         }
         self.frames += 1;

@@ -33,7 +33,8 @@ pub fn discover(ips: &[IpAddr], settings: &RdmaSettings) -> Result<Vec<Result<Ar
             Err(error) => skipped += &format!("; {error}"),
         }
     }
-    let interfaces: Vec<Option<Ipoib>> = ips.iter().map(|ip| Ipoib::with_address(*ip)).collect();
+    let interfaces: Vec<Option<IpoibInterface>> =
+        ips.iter().map(|ip| IpoibInterface::with_address(*ip)).collect();
     let listeners: Vec<ListenAddress> = (0..ips.len())
         .map(|rail| ListenAddress {
             ip: ips[rail],
@@ -105,26 +106,29 @@ fn is_supported(kind: AddressKind, port: &PortStatus) -> bool {
 
 /// An IP-over-InfiniBand interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Ipoib {
+struct IpoibInterface {
     guid: [u8; 8],
     /// The partition key; a bonding interface has none.
     pkey: Option<u16>,
 }
 
-impl Ipoib {
-    fn with_address(ip: IpAddr) -> Option<Ipoib> {
+impl IpoibInterface {
+    fn with_address(ip: IpAddr) -> Option<IpoibInterface> {
         let interface = if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.ip() == ip)?;
         // Strip the suffix of an interface alias such as `ib0:1`.
         let dir = Path::new("/sys/class/net").join(interface.name.split(':').next()?);
         let read = |name| std::fs::read_to_string(dir.join(name)).unwrap_or_default();
-        Ipoib::parse(&read("address"), &read("pkey"))
+        IpoibInterface::parse(&read("address"), &read("pkey"))
     }
 
     /// The 20-byte hardware address ends with the port's GID (RFC 4391).
-    fn parse(address: &str, pkey: &str) -> Option<Ipoib> {
+    fn parse(address: &str, pkey: &str) -> Option<IpoibInterface> {
         let bytes = address.trim().split(':').map(|byte| u8::from_str_radix(byte, 16).ok());
         let guid = bytes.collect::<Option<Vec<u8>>>()?.get(12..)?.try_into().ok()?;
-        Some(Ipoib { guid, pkey: u16::from_str_radix(pkey.trim().trim_start_matches("0x"), 16).ok() })
+        Some(IpoibInterface {
+            guid,
+            pkey: u16::from_str_radix(pkey.trim().trim_start_matches("0x"), 16).ok(),
+        })
     }
 }
 
@@ -137,10 +141,13 @@ mod tests {
     fn only_an_ipoib_hardware_address_yields_a_guid() {
         let address = "80:00:02:08:fe:80:00:00:00:00:00:00:00:02:c9:03:00:0a:0b:0c\n";
         let guid = [0, 2, 0xc9, 3, 0, 0xa, 0xb, 0xc];
-        assert_eq!(Ipoib::parse(address, "0x8001\n"), Some(Ipoib { guid, pkey: Some(0x8001) }));
-        assert_eq!(Ipoib::parse(address, ""), Some(Ipoib { guid, pkey: None }));
-        assert_eq!(Ipoib::parse("02:42:ac:11:00:02\n", ""), None);
-        assert_eq!(Ipoib::with_address([127, 0, 0, 1].into()), None);
+        assert_eq!(
+            IpoibInterface::parse(address, "0x8001\n"),
+            Some(IpoibInterface { guid, pkey: Some(0x8001) })
+        );
+        assert_eq!(IpoibInterface::parse(address, ""), Some(IpoibInterface { guid, pkey: None }));
+        assert_eq!(IpoibInterface::parse("02:42:ac:11:00:02\n", ""), None);
+        assert_eq!(IpoibInterface::with_address([127, 0, 0, 1].into()), None);
     }
 
     #[test]

@@ -299,7 +299,7 @@ pub struct SendWr {
     pub send_flags: u32,
     /// In network byte order.
     pub imm_data: u32,
-    pub target: Target,
+    pub target: SendWrRemote,
     pub xrc_srqn: u32,
     pub _bind_mw: [u64; 6],
 }
@@ -307,7 +307,7 @@ pub struct SendWr {
 /// The `wr` union of `struct ibv_send_wr`: the remote address, key and operands of an RDMA or atomic operation.
 #[repr(C)]
 #[derive(Clone, Copy)]
-pub struct Target {
+pub struct SendWrRemote {
     remote_addr: u64,
     /// `atomic.compare_add`; its first four bytes are `rdma.rkey`.
     second: [u32; 2],
@@ -315,7 +315,7 @@ pub struct Target {
     rkey: u32,
 }
 
-impl Target {
+impl SendWrRemote {
     /// The all-zero value for a SEND request, which has no remote address.
     pub const NONE: Self = Self::rdma(0, 0);
 

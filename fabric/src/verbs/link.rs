@@ -11,7 +11,7 @@ use super::completion::{Completion, CompletionBuffer, CompletionQueue, WorkId};
 use super::memory::RemoteAddress;
 use super::pending::PendingConnection;
 use super::receive::VerbsReceiver;
-use super::receive_share::ReceiveShare;
+use super::receive_share::ReceivePoolShare;
 use super::send::VerbsSender;
 use super::{COMPLETIONS_MAX, Error};
 use crate::provider::{DeviceAddress, Frame, Link, LinkError, OneSided, Provider, Sink, Traffic};
@@ -44,7 +44,7 @@ pub struct VerbsLink {
 struct LinkState {
     send: VerbsSender,
     receive: VerbsReceiver,
-    receive_share: ReceiveShare,
+    receive_share: ReceivePoolShare,
     operations: OperationCounters,
     counters: Arc<RdmaByteCounters>,
     /// The peer is ready to receive: the path test has completed (dialling end) or has arrived (accepting end).

@@ -19,7 +19,7 @@ use super::connection::QueuePairAddress;
 use super::memory::{MemoryRegion, RemoteAccess};
 use super::port::Mtu;
 use super::queue_pair::{QueuePair, QueuePairConfig};
-use super::receive_share::ReceiveShare;
+use super::receive_share::ReceivePoolShare;
 use super::request::{DataSource, Operation, WorkRequest};
 use super::send::OPERATIONS_MAX;
 use super::{Error, SLOT_BYTES};
@@ -63,7 +63,7 @@ pub struct PendingConnection {
     pub(super) pair: QueuePair,
     pub(super) slots: MemoryRegion,
     pub(super) completions: Arc<CompletionQueue>,
-    pub(super) receive_share: ReceiveShare,
+    pub(super) receive_share: ReceivePoolShare,
     pub(super) window: u32,
     /// The peer's receive window in messages.
     pub(super) allowed: u32,
@@ -107,7 +107,7 @@ impl PendingConnection {
         // A device refuses to create the queue pair if the inline size is too large.
         let [first, others @ ..] = INLINE_BYTES;
         let pair = others.into_iter().fold(make(first), |made, inline| made.or_else(|_| make(inline)))?;
-        let receive_share = ReceiveShare::new(adapter, &pair, &completions, reservation);
+        let receive_share = ReceivePoolShare::new(adapter, &pair, &completions, reservation);
         Ok(PendingConnection {
             adapter: adapter.clone(),
             pair,

@@ -24,7 +24,7 @@ pub(super) struct QueuePairStatus {
 }
 
 /// The receiving side of a connection. Dropping it ends the connection.
-pub(super) struct ReceiveShare {
+pub(super) struct ReceivePoolShare {
     adapter: Arc<Adapter>,
     queue: Arc<SharedReceiveQueue>,
     status: Arc<QueuePairStatus>,
@@ -49,14 +49,14 @@ pub(super) struct DrainingConnection {
     since: Instant,
 }
 
-impl ReceiveShare {
+impl ReceivePoolShare {
     pub fn new(
         adapter: &Arc<Adapter>,
         pair: &QueuePair,
         completions: &Arc<CompletionQueue>,
         reservation: Reservation,
-    ) -> ReceiveShare {
-        ReceiveShare {
+    ) -> ReceivePoolShare {
+        ReceivePoolShare {
             adapter: adapter.clone(),
             queue: reservation.queue().clone(),
             status: adapter.register_connection(pair.number()),
@@ -95,7 +95,7 @@ impl ReceiveShare {
     }
 }
 
-impl Drop for ReceiveShare {
+impl Drop for ReceivePoolShare {
     fn drop(&mut self) {
         if self.connected
             && let Some(resources) = self.close()

@@ -5,7 +5,7 @@
 
 use super::Error;
 use super::completion::WorkId;
-use super::ffi::{self, SendWr, Sge, Target};
+use super::ffi::{self, SendWr, SendWrRemote, Sge};
 use super::memory::{RemoteAddress, Segment};
 use std::io::IoSlice;
 
@@ -174,21 +174,23 @@ impl<'a> WorkRequest<'a> {
         }
     }
 
-    fn code(&self) -> (u32, u32, Target) {
-        let rdma = |place: RemoteAddress| Target::rdma(place.address, place.key);
+    fn code(&self) -> (u32, u32, SendWrRemote) {
+        let rdma = |place: RemoteAddress| SendWrRemote::rdma(place.address, place.key);
         match self.operation {
-            Operation::Send { immediate: None, .. } => (ffi::WR_SEND, 0, Target::NONE),
-            Operation::Send { immediate: Some(number), .. } => (ffi::WR_SEND_WITH_IMM, number, Target::NONE),
+            Operation::Send { immediate: None, .. } => (ffi::WR_SEND, 0, SendWrRemote::NONE),
+            Operation::Send { immediate: Some(number), .. } => {
+                (ffi::WR_SEND_WITH_IMM, number, SendWrRemote::NONE)
+            }
             Operation::Write { to, immediate: None, .. } => (ffi::WR_RDMA_WRITE, 0, rdma(to)),
             Operation::Write { to, immediate: Some(number), .. } => {
                 (ffi::WR_RDMA_WRITE_WITH_IMM, number, rdma(to))
             }
             Operation::Read { from, .. } => (ffi::WR_RDMA_READ, 0, rdma(from)),
             Operation::CompareSwap { at, expected, desired, .. } => {
-                (ffi::WR_ATOMIC_CMP_AND_SWP, 0, Target::atomic(at.address, at.key, expected, desired))
+                (ffi::WR_ATOMIC_CMP_AND_SWP, 0, SendWrRemote::atomic(at.address, at.key, expected, desired))
             }
             Operation::FetchAdd { at, add, .. } => {
-                (ffi::WR_ATOMIC_FETCH_AND_ADD, 0, Target::atomic(at.address, at.key, add, 0))
+                (ffi::WR_ATOMIC_FETCH_AND_ADD, 0, SendWrRemote::atomic(at.address, at.key, add, 0))
             }
         }
     }

@@ -3,7 +3,7 @@
 //! `version2.hex` holds two conversations, one where the old peer calls and one where it is called: `> bytes` it sends, `< bytes`
 //! it must receive, as records on the wire after the handshake; `xx*n` is a byte n times. Version 2 has no `Taken`.
 
-use crate::variant::Variant;
+use crate::variant::TransportVariant;
 use crate::world::{ECHO, Fixture, eventually, message, peer, service};
 use base::NodeId;
 use fabric::frame::{HEADER_BYTES, Header, Kind};
@@ -85,7 +85,7 @@ fn describe(told: &[u8]) -> String {
 /// A fixture with the slot and credit limits that the recording was made with.
 fn world() -> Fixture {
     let limits = Limits { window_kib: [16 << 10; 4], ..crate::world::relaxed_limits() };
-    Fixture { limits, ..Fixture::on(Variant::TcpAuthenticated) }
+    Fixture { limits, ..Fixture::on(TransportVariant::TcpAuthenticated) }
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 //! fails.
 
 use crate::ledger::{RequestLedger, RequestShape};
-use crate::variant::Variant;
+use crate::variant::TransportVariant;
 use crate::world::{
     ECHO, Fixture, TIMEOUT, ask, carrying, eventually, message, on_grounds, over_shm, peer, run, service,
 };
@@ -138,7 +138,7 @@ async fn nothing_is_left_in_the_directory(world: Fixture) {
 #[test]
 fn a_world_of_shared_memory_leaves_no_directory() {
     let mut path = std::path::PathBuf::new();
-    run(Variant::Shm.name(), |world| {
+    run(TransportVariant::Shm.name(), |world| {
         path = world.path().to_owned();
         async move { drop(world.pair().await) }
     });

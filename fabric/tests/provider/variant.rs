@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// A transport and a way of driving the endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Variant {
+pub enum TransportVariant {
     Tcp,
     TcpAuthenticated,
     TcpIpv6,
@@ -24,57 +24,57 @@ pub enum Variant {
     DrivenShm,
 }
 
-impl Variant {
-    pub fn named(name: &str) -> Variant {
+impl TransportVariant {
+    pub fn named(name: &str) -> TransportVariant {
         match name {
-            "tcp" => Variant::Tcp,
-            "tcp_authenticated" => Variant::TcpAuthenticated,
-            "tcp_ipv6" => Variant::TcpIpv6,
-            "tcp_uring" => Variant::TcpUring,
-            "shm" => Variant::Shm,
-            "verbs" => Variant::Verbs,
-            "driven_verbs" => Variant::DrivenVerbs,
-            "driven" => Variant::Driven,
-            "driven_shm" => Variant::DrivenShm,
+            "tcp" => TransportVariant::Tcp,
+            "tcp_authenticated" => TransportVariant::TcpAuthenticated,
+            "tcp_ipv6" => TransportVariant::TcpIpv6,
+            "tcp_uring" => TransportVariant::TcpUring,
+            "shm" => TransportVariant::Shm,
+            "verbs" => TransportVariant::Verbs,
+            "driven_verbs" => TransportVariant::DrivenVerbs,
+            "driven" => TransportVariant::Driven,
+            "driven_shm" => TransportVariant::DrivenShm,
             other => panic!("there is no ground {other}"),
         }
     }
 
     pub fn name(self) -> &'static str {
         match self {
-            Variant::Tcp => "tcp",
-            Variant::TcpAuthenticated => "tcp_authenticated",
-            Variant::TcpIpv6 => "tcp_ipv6",
-            Variant::TcpUring => "tcp_uring",
-            Variant::Shm => "shm",
-            Variant::Verbs => "verbs",
-            Variant::DrivenVerbs => "driven_verbs",
-            Variant::Driven => "driven",
-            Variant::DrivenShm => "driven_shm",
+            TransportVariant::Tcp => "tcp",
+            TransportVariant::TcpAuthenticated => "tcp_authenticated",
+            TransportVariant::TcpIpv6 => "tcp_ipv6",
+            TransportVariant::TcpUring => "tcp_uring",
+            TransportVariant::Shm => "shm",
+            TransportVariant::Verbs => "verbs",
+            TransportVariant::DrivenVerbs => "driven_verbs",
+            TransportVariant::Driven => "driven",
+            TransportVariant::DrivenShm => "driven_shm",
         }
     }
 
     pub fn is_shm(self) -> bool {
-        matches!(self, Variant::Shm | Variant::DrivenShm)
+        matches!(self, TransportVariant::Shm | TransportVariant::DrivenShm)
     }
 
     pub fn is_driven(self) -> bool {
-        matches!(self, Variant::Driven | Variant::DrivenShm | Variant::DrivenVerbs)
+        matches!(self, TransportVariant::Driven | TransportVariant::DrivenShm | TransportVariant::DrivenVerbs)
     }
 
     pub fn is_verbs(self) -> bool {
-        matches!(self, Variant::Verbs | Variant::DrivenVerbs)
+        matches!(self, TransportVariant::Verbs | TransportVariant::DrivenVerbs)
     }
 
     /// Where the endpoint of a node listens.
     pub fn listen(self, node: u32) -> SocketAddr {
         match self {
-            Variant::Verbs | Variant::DrivenVerbs => {
+            TransportVariant::Verbs | TransportVariant::DrivenVerbs => {
                 let all = rdma_addresses();
                 let ip = all[(node as usize).saturating_sub(1) % all.len()];
                 SocketAddr::new(ip, 0)
             }
-            Variant::TcpIpv6 => SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 0)),
+            TransportVariant::TcpIpv6 => SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 0)),
             _ => SocketAddr::from(([127, 0, 0, 1], 0)),
         }
     }

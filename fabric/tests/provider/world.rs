@@ -2,7 +2,7 @@
 //!
 //! Invariant: a finished test leaves no thread or file behind.
 
-use crate::variant::Variant;
+use crate::variant::TransportVariant;
 use base::NodeId;
 use fabric::{
     ClusterKey, Config, Endpoint, Error, Io, Limits, LinkEvent, Message, Peer, Priority, Provider, RailState,
@@ -56,7 +56,7 @@ impl Drop for DriverThreads {
 /// The settings and resources of a test's endpoints.
 #[derive(Clone)]
 pub struct Fixture {
-    pub variant: Variant,
+    pub variant: TransportVariant,
     pub key: u8,
     pub cluster: &'static str,
     pub limits: Limits,
@@ -66,7 +66,7 @@ pub struct Fixture {
 
 impl Default for Fixture {
     fn default() -> Fixture {
-        Fixture::on(Variant::Tcp)
+        Fixture::on(TransportVariant::Tcp)
     }
 }
 
@@ -82,12 +82,12 @@ pub fn peer(node: u32) -> Peer {
 
 /// Runs a test on a variant: on one thread for plain TCP, otherwise on two.
 pub fn run<T: Future<Output = ()>>(variant: &str, test: impl FnOnce(Fixture) -> T) {
-    let variant = Variant::named(variant);
+    let variant = TransportVariant::named(variant);
     if let Some(why) = variant.missing() {
         return println!("skipped: {why}");
     }
     let mut builder = match variant {
-        Variant::Tcp | Variant::TcpIpv6 => tokio::runtime::Builder::new_current_thread(),
+        TransportVariant::Tcp | TransportVariant::TcpIpv6 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = builder.worker_threads(2).enable_all().build().expect("a runtime needs threads only");
@@ -97,7 +97,7 @@ pub fn run<T: Future<Output = ()>>(variant: &str, test: impl FnOnce(Fixture) -> 
 }
 
 impl Fixture {
-    pub fn on(variant: Variant) -> Fixture {
+    pub fn on(variant: TransportVariant) -> Fixture {
         let name = format!("ssi-fabric-{}-{}", std::process::id(), world_number());
         let path = std::env::temp_dir().join(name);
         if variant.is_shm() {
@@ -107,7 +107,7 @@ impl Fixture {
     }
 
     /// A fixture whose Unix sockets are in this directory.
-    pub fn there(variant: Variant, directory: &Path, ours: bool) -> Fixture {
+    pub fn there(variant: TransportVariant, directory: &Path, ours: bool) -> Fixture {
         Fixture {
             variant,
             key: 7,
@@ -134,10 +134,10 @@ impl Fixture {
         if self.variant.is_verbs() {
             config.providers = vec![Provider::Verbs, Provider::Tcp];
         }
-        if self.variant == Variant::TcpAuthenticated || self.variant.is_verbs() {
+        if self.variant == TransportVariant::TcpAuthenticated || self.variant.is_verbs() {
             config.security = Security::Authenticated;
         }
-        if self.variant == Variant::TcpUring {
+        if self.variant == TransportVariant::TcpUring {
             config.io = Io::Uring;
         }
         config
@@ -303,7 +303,7 @@ macro_rules! on_grounds {
 /// Tests that every provider must pass, however it is driven.
 macro_rules! on_every_provider {
     ($($name:ident),* $(,)?) => {
-        // A new provider needs one more name here, and one more `Variant`.
+        // A new provider needs one more name here, and one more `TransportVariant`.
         $crate::world::on_grounds!(
             [tcp, tcp_authenticated, tcp_ipv6, tcp_uring, shm, verbs, driven, driven_shm, driven_verbs] [$($name),*]
         );

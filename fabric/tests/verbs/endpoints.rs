@@ -21,18 +21,18 @@ pub fn peer(node: u32) -> Peer {
 }
 
 /// Replies with the request.
-pub struct Echo;
+pub struct EchoService;
 
-impl Service for Echo {
+impl Service for EchoService {
     fn handle(self: Arc<Self>, _: Peer, request: Message) -> Reply {
         Reply::Now(request)
     }
 }
 
 /// Never replies.
-pub struct SilentService;
+pub struct NoReplyService;
 
-impl Service for SilentService {
+impl Service for NoReplyService {
     fn handle(self: Arc<Self>, _: Peer, _: Message) -> Reply {
         Reply::later(std::future::pending())
     }
@@ -97,7 +97,7 @@ pub async fn endpoint(node: u32, rails: &[[IpAddr; 2]], column: usize) -> Endpoi
     config.security = fabric::Security::Authenticated;
     config.rails = addresses.collect();
     let endpoint = Endpoint::bind(config).await.expect("there is a free port");
-    endpoint.serve(ECHO, Arc::new(Echo));
+    endpoint.serve(ECHO, Arc::new(EchoService));
     endpoint
 }
 

@@ -1,7 +1,7 @@
 //! Endpoints with RDMA links.
 
 use crate::endpoints::{
-    EndpointPair, PRIORITIES, SILENT, SilentService, TIMEOUT, ask, carriers, endpoint, eventually, frames,
+    EndpointPair, NoReplyService, PRIORITIES, SILENT, TIMEOUT, ask, carriers, endpoint, eventually, frames,
     links, message, peer, run, wait_for_rdma,
 };
 use crate::world::pattern;
@@ -290,7 +290,7 @@ fn two_rails_share_bulk_and_stand_in_for_each_other() {
 fn a_peer_that_is_declared_down_fails_calls_at_once() {
     run(1, async |EndpointPair { near, far, .. }: EndpointPair| {
         wait_for_rdma(&near).await;
-        far.serve(SILENT, Arc::new(SilentService));
+        far.serve(SILENT, Arc::new(NoReplyService));
         let call = near.call(peer(2), SILENT, Priority::Meta, message(b"?", Vec::new()), TIMEOUT);
         let down = async {
             tokio::time::sleep(Duration::from_millis(50)).await;

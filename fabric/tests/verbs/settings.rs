@@ -1,7 +1,7 @@
 //! RDMA settings, and the fallback to TCP.
 
 use crate::endpoints::{
-    ECHO, Echo, EndpointPair, ask, carriers, eventually, frames, peer, run, wait_for_rdma,
+    ECHO, EchoService, EndpointPair, ask, carriers, eventually, frames, peer, run, wait_for_rdma,
 };
 use fabric::{ClusterKey, Config, Endpoint, Message, Priority, Provider, RdmaSettings, Security};
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +11,7 @@ async fn bind(node: u32, ip: IpAddr, security: Security, rdma: &RdmaSettings) ->
     let mut config = Config::new(peer(node), SocketAddr::new(ip, 0), ClusterKey::from_bytes([7; 32]), "blue");
     config.security = security;
     let endpoint = Endpoint::bind_with_rdma(config, rdma).await.unwrap();
-    endpoint.serve(ECHO, Arc::new(Echo));
+    endpoint.serve(ECHO, Arc::new(EchoService));
     endpoint
 }
 

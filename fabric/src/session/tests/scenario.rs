@@ -16,7 +16,7 @@ pub enum InjectedBug {
 
 /// Event counts, to verify that the simulation covers enough.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Coverage {
+pub struct CoverageCounters {
     pub calls: u64,
     pub completed: u64,
     pub cancelled: u64,
@@ -28,8 +28,8 @@ pub struct Coverage {
     pub drained: u64,
 }
 
-impl std::ops::AddAssign for Coverage {
-    fn add_assign(&mut self, other: Coverage) {
+impl std::ops::AddAssign for CoverageCounters {
+    fn add_assign(&mut self, other: CoverageCounters) {
         self.calls += other.calls;
         self.completed += other.completed;
         self.cancelled += other.cancelled;
@@ -42,7 +42,7 @@ impl std::ops::AddAssign for Coverage {
     }
 }
 
-impl Coverage {
+impl CoverageCounters {
     /// True if every kind of event occurred often enough for this many runs.
     pub fn is_sufficient(&self, worlds: u64) -> bool {
         let often = [self.completed / 10, self.cancelled, self.cuts, self.chunks, self.again];

@@ -3,7 +3,7 @@
 
 use super::checker::{Call, Checker, channel};
 use super::network::{CALLEE, CALLER, Link, LinkParams};
-use super::scenario::{Coverage, InjectedBug, Workload};
+use super::scenario::{CoverageCounters, InjectedBug, Workload};
 use crate::ServiceId;
 use crate::frame::{CHUNK_BYTES, Flags, Header, Kind, Verdict};
 use crate::provider::Frame;
@@ -32,7 +32,7 @@ pub struct Simulation {
     dialled: Vec<(u64, Lane, u64)>,
     in_service: Vec<(u64, RequestHandle)>,
     now: u64,
-    coverage: Coverage,
+    coverage: CoverageCounters,
 }
 
 impl Simulation {
@@ -66,11 +66,11 @@ impl Simulation {
             dialled,
             in_service: Vec::new(),
             now: 0,
-            coverage: Coverage::default(),
+            coverage: CoverageCounters::default(),
         }
     }
 
-    pub fn run(mut self) -> Result<Coverage, String> {
+    pub fn run(mut self) -> Result<CoverageCounters, String> {
         for _ in 0..STEPS {
             self.now += 1;
             self.update_links();
@@ -357,7 +357,7 @@ impl Simulation {
     }
 
     /// Drains the session, and checks that every open call is returned and the caller is reset.
-    fn check_drain(mut self) -> Result<Coverage, String> {
+    fn check_drain(mut self) -> Result<CoverageCounters, String> {
         let drained: Vec<_> = self.caller.drain().iter().map(|(ticket, sent)| (ticket.0, *sent)).collect();
         self.checker.check_drained(&drained)?;
         if self.caller.is_granted() || self.caller.in_flight() + self.caller.waiting() > 0 {

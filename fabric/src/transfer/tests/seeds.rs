@@ -1,8 +1,8 @@
 //! Runs the simulation with many seeds, and with injected bugs that the checker must catch.
 
-use super::simulation::{Coverage, InjectedBugs, Simulation};
+use super::simulation::{CoverageCounters, InjectedBugs, Simulation};
 
-fn run(seed: u64, faults: InjectedBugs, coverage: &mut Coverage) -> Result<(), String> {
+fn run(seed: u64, faults: InjectedBugs, coverage: &mut CoverageCounters) -> Result<(), String> {
     let mut world = Simulation::new(seed, faults);
     let outcome = world.run();
     let one = &world.coverage;
@@ -21,14 +21,14 @@ fn run(seed: u64, faults: InjectedBugs, coverage: &mut Coverage) -> Result<(), S
 
 #[test]
 fn whatever_breaks_each_transfer_ends_once_and_memory_holds_what_it_must() {
-    let mut coverage = Coverage::default();
+    let mut coverage = CoverageCounters::default();
     for seed in 0..1_200 {
         if let Err(why) = run(seed, InjectedBugs::default(), &mut coverage) {
             panic!("seed {seed}: {why}");
         }
     }
     println!("{coverage:?}");
-    let Coverage { answered, cancelled, revoked, denied, out_of_bounds, .. } = coverage;
+    let CoverageCounters { answered, cancelled, revoked, denied, out_of_bounds, .. } = coverage;
     let seen = [answered, cancelled, revoked, denied, out_of_bounds];
     assert!(seen.iter().all(|count| *count > 100), "not all came to pass: {coverage:?}");
     let rare = [coverage.native, coverage.given_up, coverage.cut, coverage.skipped, coverage.arrivals];
@@ -36,7 +36,7 @@ fn whatever_breaks_each_transfer_ends_once_and_memory_holds_what_it_must() {
 }
 
 fn dies(faults: InjectedBugs) -> bool {
-    (0..400).any(|seed| run(seed, faults, &mut Coverage::default()).is_err())
+    (0..400).any(|seed| run(seed, faults, &mut CoverageCounters::default()).is_err())
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Deterministic simulation of an initiator and a target, with up to three links and random faults.
 
 use super::checker::{BAD, Checker, GUARD_BYTES, REGION_BYTES};
-use super::wire::{ArrivingPiece, EncodedFrame, SimLink};
+use super::wire::{EncodedFrame, PartialPayload, SimLink};
 use crate::frame::{Kind, Verdict};
 use crate::provider::Placement;
 use crate::region::{Memory, RegionId, Regions, Span};
@@ -32,7 +32,7 @@ pub struct InjectedBugs {
 
 /// Event counts, to verify that the simulation covers enough.
 #[derive(Debug, Default)]
-pub struct Coverage {
+pub struct CoverageCounters {
     pub answered: u64,
     pub cancelled: u64,
     pub revoked: u64,
@@ -57,7 +57,7 @@ pub struct Simulation {
     links: Vec<SimLink>,
     links_made: u32,
     pub(super) checker: Checker,
-    pub coverage: Coverage,
+    pub coverage: CoverageCounters,
 }
 
 type CheckResult = Result<(), String>;
@@ -81,7 +81,7 @@ impl Simulation {
             ours: Memory::new(TICKETS_MAX * LOCAL_BYTES).unwrap(),
             links: Vec::new(),
             links_made: 0,
-            coverage: Coverage::default(),
+            coverage: CoverageCounters::default(),
         };
         world.add_link();
         world
@@ -189,7 +189,7 @@ impl Simulation {
             Placement::Skip => self.coverage.skipped += 1,
             Placement::Span(span) => {
                 link.owner.placing =
-                    Some(ArrivingPiece { header, access, span, bytes: wire.bytes, is_half_done: false });
+                    Some(PartialPayload { header, access, span, bytes: wire.bytes, is_half_done: false });
             }
         }
         Ok(())
@@ -214,7 +214,7 @@ impl Simulation {
             Placement::Skip => self.coverage.skipped += 1,
             Placement::Span(span) => {
                 link.initiator.placing =
-                    Some(ArrivingPiece { header, access, span, bytes: wire.bytes, is_half_done: false });
+                    Some(PartialPayload { header, access, span, bytes: wire.bytes, is_half_done: false });
             }
         }
     }

@@ -41,7 +41,7 @@ impl EncodedFrame {
 }
 
 /// The payload of a one-sided frame that is partly copied to its destination.
-pub struct ArrivingPiece {
+pub struct PartialPayload {
     pub header: Header,
     pub access: Access,
     pub span: Span,
@@ -49,7 +49,7 @@ pub struct ArrivingPiece {
     pub is_half_done: bool,
 }
 
-impl ArrivingPiece {
+impl PartialPayload {
     /// Copies the first half of the payload on the first call, and the second half on the next. True when all is copied.
     pub fn advance(&mut self) -> bool {
         let half = self.bytes.len() / 2;
@@ -66,7 +66,7 @@ pub struct LinkEnd {
     pub is_lost: bool,
     /// The frames in flight to this end.
     pub coming: VecDeque<EncodedFrame>,
-    pub placing: Option<ArrivingPiece>,
+    pub placing: Option<PartialPayload>,
 }
 
 impl LinkEnd {

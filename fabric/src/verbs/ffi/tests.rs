@@ -81,22 +81,30 @@ fn structures() -> Vec<Vec<String>> {
         layout!(Wc == "struct ibv_wc": wr_id, status, opcode, vendor_err, byte_len, imm_data, qp_num, src_qp,
             wc_flags),
         layout!(AsyncEvent == "struct ibv_async_event": element, event_type),
-        // `Target`, as both members of the union.
+        // `SendWrRemote` must match both the `rdma` and the `atomic` member of the `wr` union in `struct ibv_send_wr`.
         vec![
             target(
                 "wr.rdma.remote_addr",
-                offset_of!(Target, remote_addr),
-                size_of_val(&Target::NONE.remote_addr),
+                offset_of!(SendWrRemote, remote_addr),
+                size_of_val(&SendWrRemote::NONE.remote_addr),
             ),
-            target("wr.rdma.rkey", offset_of!(Target, second), size_of_val(&Target::NONE.second[0])),
+            target(
+                "wr.rdma.rkey",
+                offset_of!(SendWrRemote, second),
+                size_of_val(&SendWrRemote::NONE.second[0]),
+            ),
             target(
                 "wr.atomic.remote_addr",
-                offset_of!(Target, remote_addr),
-                size_of_val(&Target::NONE.remote_addr),
+                offset_of!(SendWrRemote, remote_addr),
+                size_of_val(&SendWrRemote::NONE.remote_addr),
             ),
-            target("wr.atomic.compare_add", offset_of!(Target, second), size_of_val(&Target::NONE.second)),
-            target("wr.atomic.swap", offset_of!(Target, swap), size_of_val(&Target::NONE.swap)),
-            target("wr.atomic.rkey", offset_of!(Target, rkey), size_of_val(&Target::NONE.rkey)),
+            target(
+                "wr.atomic.compare_add",
+                offset_of!(SendWrRemote, second),
+                size_of_val(&SendWrRemote::NONE.second),
+            ),
+            target("wr.atomic.swap", offset_of!(SendWrRemote, swap), size_of_val(&SendWrRemote::NONE.swap)),
+            target("wr.atomic.rkey", offset_of!(SendWrRemote, rkey), size_of_val(&SendWrRemote::NONE.rkey)),
         ],
     ]
 }
@@ -143,7 +151,7 @@ fn every_structure_and_constant_is_checked() {
 
 #[test]
 fn an_atomic_target_holds_its_operand_in_native_byte_order() {
-    let target = Target::atomic(1, 2, 0x0123_4567_89ab_cdef, 3);
+    let target = SendWrRemote::atomic(1, 2, 0x0123_4567_89ab_cdef, 3);
     let both = [target.second[0].to_ne_bytes(), target.second[1].to_ne_bytes()].concat();
     assert_eq!(both, 0x0123_4567_89ab_cdef_u64.to_ne_bytes());
 }
