@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 pub const ROOT: &str = "/sys/fs/cgroup";
 /// The controllers used for limits.
 pub const CONTROLLERS: [&str; 3] = ["memory", "cpu", "pids"];
-/// The `<command>` group for processes without one of their own.
+/// The name of the `<command>` cgroup that holds processes whose command has no cgroup of its own.
 pub const OTHERS: &str = "others";
 
 /// The cgroups of one node.
@@ -86,14 +86,14 @@ impl CgroupTree {
         Ok(top.join(&self.node))
     }
 
-    /// The node's version 2 group, unless version 2 is disabled. It can freeze even where version 1 has all controllers.
+    /// The node's cgroup v2 directory, unless v2 is disabled. Its freezer works even where cgroup v1 has all the controllers.
     pub fn freezable(&self) -> Option<PathBuf> {
         let tops = [self.root.clone(), self.root.join("unified")];
         let top = tops.into_iter().find(|top| top.join("cgroup.controllers").exists())?;
         Some(self.origin.exclusive(&top).unwrap_or_else(|| self.origin.group(&top, "")).join(&self.node))
     }
 
-    /// The version 2 group of the processes with limits, if it is not below [`CgroupTree::freezable`].
+    /// The cgroup v2 directory of the processes with limits, if it is not below [`CgroupTree::freezable`] and so must be frozen separately.
     pub(crate) fn detached(&self) -> Option<PathBuf> {
         let group = self.root.join(&self.node);
         let is_detached = self.root.join("cgroup.controllers").exists()

@@ -154,7 +154,7 @@ impl ProcessControl {
         &self.routes
     }
 
-    /// Grows with every change of [`ProcessControl::routes`].
+    /// A counter that is incremented on every change of [`ProcessControl::routes`].
     pub fn routes_version(&self) -> u64 {
         self.routes_version
     }
@@ -221,7 +221,7 @@ impl ProcessControl {
         }
     }
 
-    /// `ssi-init` has reported all its tasks.
+    /// Continues start-up after `ssi-init` has reported all its tasks.
     fn settled(&mut self) {
         self.settled = true;
         // Wait for the grace period: the first membership view may predate the restart.

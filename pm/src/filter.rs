@@ -78,13 +78,13 @@ pub enum TrapCondition {
     /// own thread id, at the start of every Rust program and in pthread_getattr_np(3), and so does OpenMP. No program may need a
     /// daemon to start.
     Processors,
-    /// As `Anybody(1)` if the first argument selects a process. This value selects a user, and the one below it a group; both may
-    /// have processes on any node, and id 0 is the caller's own.
+    /// For the priority calls: as `Anybody(1)` if the first argument selects a process. The field is the selector for a user, and one less selects a
+    /// group; both may have processes on any node, and id 0 is the caller's own.
     AnybodyOrUser(i32),
 }
 
 impl TrapCondition {
-    /// The condition to which this one's block may jump.
+    /// The simpler condition to whose BPF block this condition's block may jump.
     fn rest(self) -> Option<TrapCondition> {
         match self {
             TrapCondition::EitherForeign => Some(TrapCondition::Foreign(1)),
@@ -384,7 +384,7 @@ mod tests {
         }
     }
 
-    /// As [`run`], of a call with its native number.
+    /// True if the filter traps this system call of the native architecture.
     fn verdict(nr: libc::c_long, args: &[i64]) -> bool {
         let mut all = [0; 6];
         all.iter_mut().zip(args).for_each(|(place, arg)| *place = *arg as u64);

@@ -134,7 +134,7 @@ impl ProcessTable for OtherNode {
     }
 }
 
-/// Serves; standard input is the FUSE device, standard output the real procfs root.
+/// Runs the FUSE server; standard input is the FUSE device, and standard output the real procfs root.
 fn serve() {
     let device = std::io::stdin().as_fd().try_clone_to_owned().unwrap();
     let procfs = std::io::stdout().as_fd().try_clone_to_owned().unwrap();
@@ -324,7 +324,7 @@ fn local_processes_are_as_the_kernel_shows_them() {
             &format!("/dev/null\n{}", &local[6..]),
         );
         inside.works(&format!("ls -l {local} > /dev/null && [ {local}/exe -ef $(which sleep) ]"));
-        // This bash lives in other mounts than the first process: only the real links lead where they should.
+        // This bash is in another mount namespace than pid 1, so its `cwd` and `exe` must resolve through the kernel's own links.
         inside.shows(
             "cd /usr; [ /proc/$$/cwd -ef /usr ] && [ /proc/$$/exe -ef /proc/self/../$$/exe ] && echo same",
             "same",

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// The state directory's copy of the supervisor's `/proc/self/cgroup`.
 const FILE: &str = "cgroup";
-/// Version 2 enables controllers only for the children of a group without processes, so ours move into this child.
+/// The child cgroup into which the node's own processes move, because cgroup v2 enables controllers only below a group without processes.
 const LEAF: &str = "ssi-node";
 
 /// The text of a `/proc/PID/cgroup`. Empty text stands for the root of every hierarchy.

@@ -39,7 +39,7 @@ pub(crate) enum ReadResult {
 
 /// Why a connection attempt failed.
 pub(crate) enum ConnectError {
-    /// No daemon is listening now; worth a retry.
+    /// No daemon is listening now; a retry may succeed.
     Absent(std::io::Error),
     /// A permanent error: a retry would not help.
     Final(Error),

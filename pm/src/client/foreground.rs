@@ -34,8 +34,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(2_000);
 /// What to run in the foreground, and where.
 #[derive(Debug)]
 pub struct ForegroundOptions<'a> {
-    /// The connection to the local `ssid`, opened early so that it identifies us meanwhile. If it already has a task
-    /// (`RexecTask`), that one is used.
+    /// The connection to the local `ssid`, opened early so that `ssid` looks up our credentials while we prepare the task. If the connection already
+    /// has a task (`RexecTask`), that task is used.
     pub tasks: Tasks,
     /// Where the task shall run.
     pub node: NodeId,
@@ -101,7 +101,7 @@ struct ForegroundRun<'a> {
     has_lost: bool,
     /// This is the background fork that relays the descendants' output after the task and its shadow have exited.
     is_background_relay: bool,
-    /// See `StatusChange::key`.
+    /// The last signal that a key on the task's terminal generated (`StatusChange::key`).
     key: i32,
     /// In the background relay: our terminal, polled for a hang-up.
     window: Option<BorrowedFd<'static>>,
@@ -351,7 +351,7 @@ impl<'a> ForegroundRun<'a> {
             if number == libc::SIGWINCH {
                 self.send_window_size(false);
             } else if !self.shadow {
-                // A task leads its session: its group is an orphaned one, where the kernel discards SIGTSTP.
+                // The task leads its session, so its process group is orphaned and the kernel would discard SIGTSTP.
                 let number = if number == libc::SIGTSTP { libc::SIGSTOP } else { number };
                 self.tasks.signal(self.index, number as u32);
             }
@@ -390,7 +390,7 @@ impl<'a> ForegroundRun<'a> {
 
     fn ended(mut self) -> TaskOutcome {
         self.inputs.restore_terminal();
-        // The task ended before it restored the image.
+        // If an rfork caller still waits for its result, the task ended before it restored the process image.
         self.fail_image(libc::ECHILD.cast_unsigned());
         let killed_by = match self.ending {
             Some(TaskOutcome::Killed { signal, .. }) => i32::from(signal),

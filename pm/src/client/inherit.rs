@@ -116,7 +116,7 @@ fn same_file(a: &Stat, b: &Stat) -> bool {
 
 /// True if this process is in a session created by setsid(2) that has no controlling terminal.
 fn is_detached() -> bool {
-    // Tasks without a terminal are in the session of `ssi-init`, 1.
+    // Session 1 is that of `ssi-init`, which tasks without a terminal share; it does not count as detached.
     let in_own_session = session::session() > 1;
     in_own_session && std::fs::File::open("/dev/tty").is_err()
 }

@@ -55,7 +55,7 @@ pub struct InputSource {
     state: InputState,
     /// Total bytes read from the descriptor.
     read: u64,
-    /// A pipe that is only peeked at until the task has read from it.
+    /// The source is a pipe whose bytes are only peeked at, not consumed, until the task has read them.
     sips: bool,
     /// Other processes hold the pipe too, so bytes are never consumed before the task has read them.
     is_shared: bool,
@@ -97,7 +97,7 @@ impl InputSource {
         }
     }
 
-    /// See [`TaskSpec::sips`](crate::wire::TaskSpec::sips).
+    /// True if input is peeked at instead of consumed; see [`TaskSpec::sips`](crate::wire::TaskSpec::sips).
     pub fn sips(&self) -> bool {
         self.sips
     }
@@ -143,7 +143,7 @@ impl InputSource {
         }
     }
 
-    /// The descriptor to poll, while the task has room and reading would not stop us.
+    /// The descriptor to poll, while the task's input window has room and a read would not stop this process with SIGTTIN.
     pub fn watch(&self, tasks: &Tasks, index: u32) -> Option<PollEntry<'static>> {
         let is_open = self.state == InputState::Open
             && self.ahead.is_empty()

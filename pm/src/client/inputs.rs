@@ -56,7 +56,7 @@ impl Inputs {
         self.on_terminal
     }
 
-    /// See [`TaskSpec::sips`](crate::wire::TaskSpec::sips).
+    /// True if stdin is peeked at instead of consumed; see [`TaskSpec::sips`](crate::wire::TaskSpec::sips).
     pub fn sips(&self) -> bool {
         self.list.iter().any(InputSource::sips)
     }
@@ -84,7 +84,7 @@ impl Inputs {
 
     /// The longest poll timeout for these sources.
     pub fn timeout(&self) -> Option<Duration> {
-        // A neighbour in the pipeline may change the modes of the terminal.
+        // Another process of the pipeline may change the terminal's modes, so check them periodically.
         let shares = self.raw.is_some() && self.on_terminal.is_some();
         self.list.iter().filter_map(InputSource::timeout).chain(shares.then_some(FOREGROUND_CHECK)).min()
     }

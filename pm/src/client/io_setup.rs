@@ -63,7 +63,7 @@ impl IoSetup {
         IoSetup { pty, terminal, inputs }
     }
 
-    /// Closes the descriptors opened for a task that another program will relay, or that failed.
+    /// Closes the descriptors that this setup opened, when the task has failed or another program will relay its I/O.
     pub fn close(self) {
         let opened = self.terminal.into_iter().chain(self.inputs.descriptors());
         for fd in opened.map(|fd| fd.as_raw_fd()).filter(|fd| *fd > 2) {

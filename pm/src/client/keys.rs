@@ -35,7 +35,7 @@ impl SignalKeys {
         SignalKeys { codes, pressed: None }
     }
 
-    /// Notes the last of the typed bytes.
+    /// Records which signal, if any, the last of the typed bytes generates.
     pub fn typed(&mut self, bytes: &[u8]) {
         let Some(last) = bytes.last() else { return };
         let before = self.pressed;
@@ -51,14 +51,14 @@ impl SignalKeys {
         block(KEY_PRESSED, false);
     }
 
-    /// After the command's exit, sends the rest of the foreground the signal that a key generated. An older node does not report
-    /// it; then the last key counts if it matches `killed_by`.
+    /// After the command's exit, sends the rest of the foreground process group the signal `told`, which a key generated. An older node does not
+    /// report that signal; then the last key typed counts if its signal is `killed_by`.
     pub fn share(&mut self, told: i32, killed_by: i32) {
         let seen = self.pressed.take().filter(|pressed| *pressed == killed_by);
         Some(told).filter(|told| *told != 0).or(seen).into_iter().for_each(signal_others);
     }
 
-    /// Without a shadow: stops the rest of the foreground after the suspend key. The caller then stops itself.
+    /// For a task without a shadow: if the last key was ^Z, stops the rest of the foreground process group. The caller then stops itself.
     pub fn share_stop(&mut self) {
         if self.pressed.take() == Some(libc::SIGTSTP) {
             signal_others(libc::SIGTSTP);

@@ -1,6 +1,6 @@
 //! Translates a remote pty's output for a local terminal that still maps line feeds to CR LF.
 
-/// "Down, in the same column" (ECMA-48 IND): what a line feed means to a program that has set the modes of its terminal.
+/// The ECMA-48 sequence IND, which moves the cursor down in the same column, as a bare line feed does on a terminal in raw mode.
 const INDEX: &[u8] = b"\x1bD";
 
 /// The state of the line-feed translation between chunks.

@@ -1,6 +1,6 @@
 //! A queue in front of a descriptor that output is written to.
 //!
-//! Invariant: a credit is given back when, and only when, every byte queued before it is written (or the descriptor is
+//! Invariant: an acknowledgement (`PendingAck`) is released when, and only when, every byte queued before it is written (or the descriptor is
 //! broken and the bytes have nowhere to go). So what waits here is bounded by the windows of the streams it comes from.
 
 use crate::sys::{null, pipe};
@@ -31,7 +31,7 @@ pub struct OutputQueue<Fd> {
     fd: Fd,
     kind: FileType,
     queue: Rope,
-    /// Bytes ever queued; a credit is due when the queue's front has passed its position.
+    /// Total bytes ever queued; an acknowledgement is due when the queue's front has passed its position.
     queued: u64,
     credits: VecDeque<(u64, PendingAck)>,
     broken: bool,
@@ -44,7 +44,7 @@ impl<Fd: AsFd> OutputQueue<Fd> {
         OutputQueue { fd, kind, queue: Rope::default(), queued: 0, credits: VecDeque::new(), broken: false }
     }
 
-    /// Queues `data`. `credit` becomes due once `data` has been written.
+    /// Queues `data`. The acknowledgement `credit` becomes due once `data` has been written.
     pub fn push(&mut self, data: Bytes, credit: Option<PendingAck>) {
         if !self.broken {
             self.queued += data.len() as u64;
@@ -66,7 +66,7 @@ impl<Fd: AsFd> OutputQueue<Fd> {
     /// Writes as much of the queue as the descriptor takes now.
     ///
     /// # Errors
-    /// The descriptor is broken (EPIPE, ENOSPC, ...). Reported once; later data is dropped and credited.
+    /// The descriptor is broken (EPIPE, ENOSPC, ...). Reported once; later data is dropped but still acknowledged.
     pub fn write(&mut self) -> std::io::Result<()> {
         if self.queue.is_empty() {
             return Ok(());
@@ -114,7 +114,7 @@ impl<Fd: AsFd> OutputQueue<Fd> {
         }
     }
 
-    /// Takes the credits whose bytes have been written, for the caller to acknowledge.
+    /// Takes the acknowledgements whose bytes have been written, for the caller to send.
     pub fn take_credits(&mut self) -> Vec<PendingAck> {
         let done = self.queued - self.queue.len() as u64;
         let due = self.credits.iter().take_while(|(position, _)| self.broken || *position <= done).count();

@@ -9,7 +9,7 @@ use rustix::event::PollFlags;
 use rustix::stdio::{dup2_stderr, dup2_stdout, stderr, stdout};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
-/// The stream of each queue.
+/// The stream number that each output queue carries.
 const STREAMS: [u32; 3] = [STDOUT, STDERR, TERMINAL];
 
 /// A command's output queues.
@@ -18,7 +18,7 @@ pub struct Outputs {
     /// The queues for stdout, stderr and, if the task uses it for only some streams, the terminal.
     queues: Vec<OutputQueue<BorrowedFd<'static>>>,
     closed: [bool; 2],
-    /// The stream that goes to a terminal which keeps its output modes.
+    /// The stream whose line feeds are translated, because it goes to a terminal that keeps its normal output modes.
     feed: Option<(u32, LineFeed)>,
 }
 

@@ -65,7 +65,7 @@ fn relay(first: &[u8]) -> Result<(), Errno> {
     }
 }
 
-/// Executes the stub, keeping the signal mask. Returns only on failure.
+/// Executes the migration stub, the idle program into which the returning task is restored. Keeps the signal mask; returns only on failure.
 pub(super) fn become_stub() -> Error {
     Error::system("make room for the returning process")(inject::execute(STUB))
 }

@@ -37,11 +37,11 @@ struct SessionTask {
     /// The start was reported to the caller.
     runs: bool,
     shadow: bool,
-    /// See `StartedTask::wide`.
+    /// The task's streams may use the large flow-control window (`StartedTask::wide`).
     wide: bool,
     pid: u32,
     ended: bool,
-    /// The last stop or continue reported.
+    /// The last stop or continue that was reported to the caller.
     change: Option<StatusChange>,
     /// The exit status, held until all output has arrived.
     ending: Option<StatusChange>,
@@ -148,7 +148,7 @@ impl Session {
         (taken, input.chunks(index, stream, task.wide, from))
     }
 
-    /// The input from `offset` on that is still kept.
+    /// The input from `offset` on that is still retained for retransmission.
     pub(super) fn input_from(&self, index: u32, stream: u32, offset: u64) -> Vec<u8> {
         let Some(input) = self.tasks.get(&index).and_then(|task| task.inputs.get(&stream)) else {
             return Vec::new();
@@ -157,7 +157,7 @@ impl Session {
         input.kept.to_vec().split_off(skipped as usize)
     }
 
-    /// No more input on this stream.
+    /// Ends this input stream, and returns the messages to send.
     pub fn end_input(&mut self, index: u32, stream: u32) -> Vec<ToDaemon> {
         let Some(task) = self.tasks.get_mut(&index) else { return Vec::new() };
         let input = task.inputs.entry(stream).or_default();
@@ -305,7 +305,7 @@ impl SessionTask {
             (self.ended, self.ending) = (true, Some(change));
             return Vec::new();
         }
-        // A new connection repeats the last change, which a caller continued meanwhile must not take for another stop.
+        // After a reconnect `ssid` repeats the last status change. Drop the duplicate, or a caller that was continued meanwhile would stop again.
         let is_news = self.change.replace(change.clone()) != Some(change.clone());
         if is_news { vec![TaskEventKind::Changed(change)] } else { Vec::new() }
     }

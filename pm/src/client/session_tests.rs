@@ -123,7 +123,7 @@ fn an_end_is_told_once_and_a_forgotten_task_is_silent() {
     assert!(session.resume().is_empty());
 }
 
-/// Each new connection repeats the last change.
+/// `ssid` repeats the last status change on each new connection; the caller must see it only once.
 #[test]
 fn a_stop_is_told_once() {
     let mut session = running();

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// The delay between two connection attempts.
 const RETRY: Duration = Duration::from_millis(50);
-/// A connection that lived this long starts a new grace time when it breaks.
+/// If a connection has lasted this long, its loss starts a new grace period.
 const STABLE: Duration = Duration::from_millis(1_000);
 
 /// Tasks of this process, run through the `ssid` of its node.
@@ -137,12 +137,12 @@ impl Tasks {
         taken
     }
 
-    /// The input from `offset` on that is still kept.
+    /// The input from `offset` on that is still retained for retransmission.
     pub(super) fn input_from(&self, index: u32, stream: u32, offset: u64) -> Vec<u8> {
         self.session.input_from(index, stream, offset)
     }
 
-    /// No more input on this stream.
+    /// Ends this input stream of the task.
     pub fn end_input(&mut self, index: u32, stream: u32) {
         let messages = self.session.end_input(index, stream);
         messages.iter().for_each(|message| self.send(message));
@@ -235,7 +235,7 @@ impl Tasks {
         }
     }
 
-    /// False while `ssid` is away and the grace time runs.
+    /// False while the client is reconnecting to `ssid` within the grace period.
     pub fn is_connected(&self) -> bool {
         matches!(self.link, LinkState::Up { .. })
     }

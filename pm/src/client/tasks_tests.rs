@@ -1,4 +1,4 @@
-//! Against a fake `ssid`: a thread that follows a script on a Unix socket.
+//! Tests of `Tasks` against a fake `ssid`: a thread that follows a script on a Unix socket.
 
 use super::*;
 use crate::client::TaskEventKind;

@@ -447,7 +447,7 @@ impl MigrationService {
             arriving.retain(|_, other| other.memory.is_alive());
             arriving.insert(id, IncomingMove { memory, kept_alive: Instant::now() });
         }
-        // Only now does this daemon route the copy's signals to itself correctly.
+        // Resume the copy only after activation, when this daemon knows of it and so routes the signals that it sends to itself correctly.
         if step == Step::Activate
             && reply.activated
             && order.plan.is_some_and(|plan| plan.hop() != MoveKind::Home)

@@ -47,7 +47,7 @@ enum RangeAction {
 }
 
 impl PidRange {
-    /// True if at least half is free, so that allocation is quick and the range will last.
+    /// True if at least half of the range's pids are free, so that allocation is quick and the range will last.
     fn is_half_free(&self) -> bool {
         self.used * 2 <= self.ids.len()
     }

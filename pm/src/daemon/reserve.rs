@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The shortest interval between scans of all processes' groups. A freed pid is the last that the kernel reuses.
+/// The shortest interval between scans of all processes' groups. The delay is safe because the kernel reuses a freed pid last.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Scans for groups take at most 1/`SHARE` of the elapsed time.
 const SHARE: u32 = 20;
@@ -37,7 +37,7 @@ pub(super) async fn find_groups(shared: Arc<RuntimeState>) {
 }
 
 impl RuntimeState {
-    /// The remote ids that local process groups and sessions use.
+    /// The ids of process groups and sessions that have local members, but whose pids another node allocated.
     pub(super) fn foreign_groups(&self) -> BTreeSet<u32> {
         let (routes, Some(procfs)) = (self.routes(), self.view_procfs()) else { return BTreeSet::new() };
         let others = procfs.pids().into_iter().filter(|pid| !routes.is_kin(*pid));

@@ -47,7 +47,7 @@ use tokio::sync::{Notify, oneshot, watch};
 pub struct Config {
     /// The node.
     pub node: NodeId,
-    /// How pids are cut into home regions.
+    /// The division of the pid space into one region per node.
     pub regions: PidRegions,
     /// Root directory of the view's own procfs; without it no process is visible to other nodes.
     pub procfs: Option<OwnedFd>,

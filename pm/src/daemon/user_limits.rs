@@ -190,7 +190,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Every node samples once; true if any share changed.
+    /// Lets every simulated node recompute its share once; true if any share changed.
     fn look(limit: u32, shares: &mut [u32], used: &[u32]) -> bool {
         let mut changed = false;
         for at in 0..shares.len() {

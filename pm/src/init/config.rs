@@ -27,7 +27,7 @@ pub struct InitConfig {
     pub quick: Option<PathBuf>,
     /// User commands: links to the executable in `/run/ssi/bin`.
     pub commands: Vec<String>,
-    /// How pids are cut into home regions.
+    /// The division of the pid space into one region per node.
     pub regions: PidRegions,
     /// Where the shared filesystem is mounted in the view; `None`: nowhere.
     pub fs_mount: Option<PathBuf>,

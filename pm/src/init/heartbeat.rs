@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 const INTERVAL_MS_MIN: u32 = 5;
 /// Recent heartbeats whose echoes are accepted; they span more than one lease.
 const SENT_MAX: usize = 32;
-/// Datagrams taken from one watcher at a time.
+/// The most datagrams read from one observer's socket at a time.
 const ECHOES_MAX: usize = 16;
 
 /// Sends heartbeats and receives their echoes.
@@ -27,11 +27,11 @@ pub struct HeartbeatSender {
     /// the others.
     watchers: Vec<(SocketAddr, UdpSocket)>,
     sequence: u64,
-    /// When the last heartbeats were sent, by the clock of leases.
+    /// The latest heartbeats and when each was sent, on the clock that leases use.
     sent: VecDeque<(u64, Time)>,
     lease_expiry: Time,
     beats: HeartbeatSchedule,
-    /// The epoch of the heartbeat schedule.
+    /// The instant from which the heartbeat schedule counts time.
     began: Instant,
 }
 

@@ -36,7 +36,7 @@ pub struct PidCursor {
     pid_max_is_ours: bool,
     /// The highest thread id that an arriving process may ask for, or 0.
     arriving: u32,
-    /// See `margins_left`.
+    /// The free part of the range at the last check, in eighths.
     margins_left: Cell<u32>,
 }
 
@@ -124,7 +124,7 @@ impl PidCursor {
         left && write_number(&self.last_pid, self.range.start - 1).is_ok()
     }
 
-    /// The remainder of the range at the last `rewind_if_needed`, in margins (1 to 8). The next check can wait that many
+    /// The part of the range that was left at the last `rewind_if_needed`, in eighths (1 to 8). The next check can wait that many maintenance
     /// intervals.
     pub fn margins_left(&self) -> u32 {
         self.margins_left.get()

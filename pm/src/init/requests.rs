@@ -161,7 +161,7 @@ impl Server {
         let known = signal.call.and_then(|call| self.reply_cache.known(&call)).map(|called| called.errno);
         let errno = match known {
             Some(errno) => errno,
-            // The sender retries, and finds the process on its new node.
+            // The process has migrated away. ESTALE makes the sender retry, and find it on its new node.
             None if task.is_none() && self.moves.has_left(signal.target) => libc::ESTALE.unsigned_abs(),
             None => {
                 let delivered = match task {

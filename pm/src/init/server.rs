@@ -118,7 +118,7 @@ pub(super) struct Server {
     pub(super) linger_check_due: Instant,
     /// Tasks whose only pending output is end of file.
     pub(super) closing: DeferredTasks,
-    /// Tasks whose output is left to gather in its pipe.
+    /// Tasks whose output is left in the pipe for a moment, so that short writes coalesce.
     pub(super) gathering: DeferredTasks,
     pub(super) wide: WideTasks,
     /// Tasks that could not take all signals of their shadows.

@@ -18,7 +18,7 @@ pub const GETRUSAGE: u32 = 98;
 pub const TIMES: u32 = 100;
 pub const CLOCK_GETTIME: u32 = 228;
 const CLOCK_CALLS: [u32; 3] = [GETRUSAGE, TIMES, CLOCK_GETTIME];
-/// stat, fstat, lstat, newfstatat and statx.
+/// The system call numbers of stat, fstat, lstat, newfstatat and statx.
 const STAT_CALLS: [u32; 5] = [4, 5, 6, 262, 332];
 
 const MOV_EAX: u8 = 0xb8;
@@ -28,7 +28,7 @@ const JMP: u8 = 0xe9;
 const PATCH_BYTES: usize = 5;
 /// The most bytes from the start of a site to its `syscall`.
 const PREFIX_BYTES_MAX: usize = 24;
-/// A hook starts with its site's entry code and a mark; the shared code follows.
+/// The offset of `MARK`, which identifies a hook. The call site's own instructions precede it, and the code common to all hooks follows.
 const MARK_OFFSET: usize = 48;
 const CODE_OFFSET: usize = 64;
 pub const TABLE_OFFSET: usize = CODE_OFFSET + clock_hook::TABLE_DISTANCE;
@@ -168,7 +168,8 @@ impl CallSite {
         bytes
     }
 
-    /// Where in the hook a thread continues that has passed the site's first instruction but not made the call.
+    /// The address in the hook at which to resume a thread that was stopped inside the patched site, after its first instruction but before the
+    /// system call.
     pub fn redirect(&self, instruction: u64) -> Option<u64> {
         let offset = instruction.checked_sub(self.address)?;
         (PATCH_BYTES as u64..=self.code.len() as u64).contains(&offset).then(|| self.hook + offset)

@@ -146,7 +146,7 @@ fn query_process(tracee: &mut Tracee, image: &mut Image, times: &mut Vec<CpuTime
     (image.dumpable, image.huge_pages_disabled) = (results[dumpable] == 1, results[huge_pages] != 0);
     image.keeps_capabilities = results[secure_bits] != 0;
     image.barriers = u32::try_from(results[barriers]).unwrap_or(0);
-    // Code, data, the start of the heap; then the stack, arguments and environment.
+    // The fields of `stat` for code, data and the start of the heap; then for the stack, arguments and environment.
     image.layout =
         tracee.process.stat([26, 27, 45, 46, 47, 28, 48, 49, 50, 51])?.map(i64::cast_unsigned).into();
     image.layout.insert(5, results[heap_end]);

@@ -22,12 +22,12 @@ pub struct ClockQuery {
     key: i64,
     clock: u64,
     usage: u64,
-    /// For a process: the children's usage, `struct tms`, and the index of the result of times(2).
+    /// For a whole process: the addresses of its children's `rusage` and of its `struct tms`, and the index of the result of times(2).
     of_process: Option<(u64, u64, usize)>,
 }
 
 impl ClockQuery {
-    /// For the thread `tid`, which must run `calls`.
+    /// Adds calls that read the CPU clocks of thread `tid`, which must itself run `calls`.
     pub fn of_thread(calls: &mut CallList, tid: u32) -> ClockQuery {
         ClockQuery::new(calls, tid.into(), libc::CLOCK_THREAD_CPUTIME_ID, libc::RUSAGE_THREAD)
     }
@@ -88,7 +88,8 @@ pub fn capture(tracee: &Tracee, sites: &[CallSite], mut times: Vec<CpuTime>) -> 
     Ok(times)
 }
 
-/// The table with which the clocks of process `pid` continue from `used`. `times` are what the kernel has counted on this node.
+/// Builds the hooks' table of offsets, with which the CPU clocks of process `pid` continue from `used`. `times` are what this node's kernel has
+/// counted.
 pub fn table(generation: u64, pid: u32, used: &[CpuTime], times: &[CpuTime]) -> Vec<u8> {
     let mut rows = vec![[generation, pid.into(), used.len() as u64, 0], [0; 4]];
     for wanted in used {

@@ -19,7 +19,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 /// `/dev/null`, `zero`, `full`, `random` and `urandom`, by minor number.
 const DEVICES: [(u32, &str); 5] =
     [(3, "/dev/null"), (5, "/dev/zero"), (7, "/dev/full"), (8, "/dev/random"), (9, "/dev/urandom")];
-/// The index of a terminal that no standard stream leads to.
+/// The stream index for a terminal descriptor when none of the standard streams is that terminal.
 pub const NO_STREAM: u32 = 3;
 
 /// The standard streams of the process.
@@ -72,7 +72,8 @@ pub struct DescriptorClassifier {
     streams: StandardStreams,
     /// The connection over which the process requested its own move.
     caller: Option<u32>,
-    /// Another process that has the same pipe or open file, by descriptor and path. A process without children gains no such sharer.
+    /// For each descriptor and path, another process that shares the pipe or open file. It is cached, because a process without children gains
+    /// no new sharer.
     sharers: BTreeMap<(u32, Vec<u8>), Option<u32>>,
 }
 
@@ -107,7 +108,7 @@ impl DescriptorClassifier {
                 other.path == open.path
                     && inject::same_description((pid, other.number), (pid, open.number)).unwrap_or(false)
             };
-            // Each standard stream is relayed by itself, even if it is a duplicate.
+            // Each standard stream is relayed separately, even if it is a duplicate of another.
             let is_stream = |index: &usize| {
                 open.number <= 2
                     && matches!(

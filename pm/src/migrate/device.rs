@@ -11,7 +11,7 @@ use super::process::shown;
 use super::tracee::Tracee;
 use rustix::fs::{Dev, major, minor};
 
-/// The number that the stopped process sees, if an earlier move has hooked `sites`.
+/// The cluster filesystem's device number as the stopped process sees it, if an earlier move has hooked `sites`.
 pub fn capture(tracee: &Tracee, sites: &[CallSite]) -> Result<Option<Dev>, Error> {
     let table = sites.iter().filter(|site| site.is_stat()).find_map(CallSite::table);
     table.map(|table| tracee.read_word(table + 8)).transpose()

@@ -25,7 +25,7 @@ pub struct KernelValues {
     pub device: Option<Dev>,
 }
 
-/// What the stopped process sees, through the hooks that it has. `sites` were found while it ran.
+/// Captures the CPU times and device number that the stopped process sees through its existing hooks. `sites` were found while it still ran.
 pub fn capture(tracee: &Tracee, sites: &[CallSite], native: KernelValues) -> Result<SyscallHooks, Error> {
     let is_unchanged = |site: &&CallSite| {
         let code = site.current_code();

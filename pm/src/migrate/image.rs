@@ -73,7 +73,7 @@ pub enum DescriptionKind {
     Device = 1,
     /// The standard stream `index`, which the shadow relays.
     Stream = 2,
-    /// The controlling terminal. `index` is a standard stream that leads there, or 3.
+    /// The controlling terminal. `index` is a standard stream that is open on it, or 3 if there is none.
     Terminal = 3,
     /// An end of [`Image::pipes`]`[index]`.
     Pipe = 4,
@@ -131,10 +131,10 @@ pub struct Thread {
     /// A `stack_t`.
     #[prost(bytes = "vec", tag = "6")]
     pub alternate_stack: Vec<u8>,
-    /// Address, length and signature of its restartable sequence area.
+    /// Address, length and signature of the thread's restartable sequence (rseq) area.
     #[prost(uint64, repeated, tag = "7")]
     pub rseq: Vec<u64>,
-    /// Address and length of its robust futex list.
+    /// Address and length of the thread's robust futex list.
     #[prost(uint64, repeated, tag = "8")]
     pub robust_list: Vec<u64>,
     #[prost(uint64, tag = "9")]

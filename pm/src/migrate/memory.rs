@@ -247,7 +247,7 @@ pub fn pages(process: Process, areas: &[MemoryArea], mappings: &[Mapping]) -> Re
         while is_searched && address < area.range.end {
             let length = ((area.range.end - address) / PAGE * 8).min(entries.len() as u64) as usize;
             pagemap.read_exact_at(&mut entries[..length], address / PAGE * 8).context("read the page map")?;
-            // The flags are in the last byte of an entry.
+            // Group consecutive pages with equal flags, which are in the last byte of a `pagemap` entry.
             for run in entries[..length].as_chunks::<8>().0.chunk_by(|one, other| one[7] == other[7]) {
                 let (entry, end) = (u64::from_le_bytes(run[0]), address + run.len() as u64 * PAGE);
                 if entry & GUARD != 0 {

@@ -14,7 +14,8 @@ use std::path::PathBuf;
 /// Leaves room in a frame for what `ssi-init` adds.
 const REPLY_BYTES_MAX: usize = 2_816 << 10;
 
-/// `first` is `Begin` or `ProcessRequirements`; `mount` is where the cluster filesystem is.
+/// Runs a mover, the process that executes one node's side of a move. `first` is the step `Begin` (source) or `Offer` (target); `mount` is the
+/// cluster filesystem's mount point.
 pub fn serve(socket: &UnixStream, first: StepRequest, mount: Option<PathBuf>) {
     let _ = rustix::thread::set_name(c"ssi-mover");
     // Raise the priority, because a frozen process waits for this one. Only root may do so.

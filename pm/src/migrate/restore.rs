@@ -167,7 +167,7 @@ fn place_descriptors(
 ) -> Result<(), Error> {
     let is_terminal =
         |number: u32| number <= 2 && tracee.descriptor(number).is_ok_and(rustix::termios::isatty);
-    // The streams and the mover's pidfd go out of the way first.
+    // First move the standard streams and the mover's pidfd above all descriptor numbers that the process uses.
     let parked = image.descriptors.last().map_or(0, |last| u64::from(last.number)).max(MOVER) + 1;
     for number in 0..=MOVER {
         calls.must("move a descriptor", libc::SYS_dup3, &[number, parked + number, 0]);

@@ -221,7 +221,7 @@ impl SourceMover {
         })
     }
 
-    /// The task that the process becomes. Its shadow derives the same streams (`client::IoSetup`).
+    /// The task specification for a process that leaves its home node. Its shadow derives the same streams (`client::IoSetup`).
     fn first(&self, image: &Image) -> Result<TaskSpec, Error> {
         let ancestry = self.ancestry()?;
         let pidfd = native::pidfd_open(self.process.0).context("open the process")?;
@@ -398,7 +398,7 @@ impl SourceMover {
         late
     }
 
-    /// Makes the process execute `ssi-shadow`, with all signals blocked and without those that its copy has.
+    /// Makes the original process execute `ssi-shadow`, with all signals blocked and without the pending signals that its copy has taken over.
     fn become_shadow(&self, tracee: &mut Tracee, image: &Image) -> Result<(), Error> {
         let (leader, task) = (tracee.leader(), self.plan.task.unwrap_or_default());
         let relayed = relayed_streams(image);
@@ -472,7 +472,7 @@ fn relayed_streams(image: &Image) -> u32 {
     (0..3).filter(is_relayed).map(|number| 1 << number).sum()
 }
 
-/// The part of a specification that the target has already acted on.
+/// The fields of a specification that must not change during the move, because the target has already set up the streams from them.
 fn streams_of(spec: &TaskSpec) -> TaskSpec {
     let ancestry = spec.family.map(|ancestry| Ancestry { foreground: false, ..ancestry });
     TaskSpec { family: ancestry, modes: None, rows: 0, columns: 0, credentials: None, ..spec.clone() }

@@ -44,7 +44,7 @@ pub fn survey(
     let mut reasons = Vec::new();
     check_process(process, &status, &image, is_frozen, &mut reasons)?;
     check_threads(process, &threads, &image, &mut reasons)?;
-    // First, because finding a renamed directory corrects the paths of the files in it.
+    // Locate the working directory first, because finding a renamed directory corrects the paths of the files in it.
     let path = process.link("cwd")?;
     let directory = std::fs::metadata(process.path("cwd")).map_err(|_| NoPath::Deleted);
     match directory.and_then(|metadata| files.locate(&path, &metadata)) {

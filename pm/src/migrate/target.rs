@@ -132,7 +132,7 @@ impl TargetMover {
         Ok(StepReply { reasons, warnings, missing, can_share_input: true, ..StepReply::default() })
     }
 
-    /// What the stub, or the shadow in its place, could not restore. `timers` is above the highest timer id.
+    /// The reasons why the stub, or the shadow that replaces it, could not restore the process. `timers` exceeds the highest timer id.
     fn obstacles(&self, timers: u32, descriptor_max: u32) -> Result<Vec<String>, Error> {
         let is_home = self.plan.hop() == MoveKind::Home;
         let restorer = if is_home { Process(self.plan.pid) } else { Process::own() };

@@ -23,7 +23,7 @@ const OPTIONS: u64 = (libc::PTRACE_O_TRACESYSGOOD | libc::PTRACE_O_TRACEEXEC) as
 const GENERAL_SET: u64 = 1;
 const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
 const EVENT_STOP: u32 = 128;
-/// Blocking SIGTRAP would make the kernel reset its handler at the end of a list.
+/// The signal mask during injected calls. A call list ends with a trap, and the kernel would reset the handler of a blocked SIGTRAP.
 const ALL_BUT_TRAP: u64 = !signal::bit(libc::SIGTRAP);
 
 const ENTRY_BYTES: u64 = 64;
@@ -95,7 +95,7 @@ pub struct CallList {
 impl CallList {
     /// Adds a call that must succeed; `what` names it in the error. Returns its index in the results.
     pub fn must(&mut self, what: &'static str, number: libc::c_long, arguments: &[u64]) -> usize {
-        // A call with fewer than six arguments is marked, so that the node view's filter passes it.
+        // The sixth argument defaults to `NATIVE`, so that a call with fewer arguments bypasses the node view's seccomp filter.
         let mut entry = [number as u64, 0, 0, 0, 0, 0, NATIVE.into(), u64::from(!what.is_empty())];
         entry[1..=arguments.len()].copy_from_slice(arguments);
         self.entries.push((entry, what));
@@ -199,7 +199,8 @@ impl Tracee {
         Ok(tracee)
     }
 
-    /// Sends a thread that is inside a restartable sequence to its abort handler. After injected calls the kernel no longer would.
+    /// Moves a thread that was stopped inside a restartable sequence (rseq) to its abort handler; after injected calls the kernel would no longer do
+    /// so.
     fn abort_sequence(&mut self, tid: u32) -> Result<(), Error> {
         let [area, ..] = traced("read a restartable sequence", inject::rseq(tid))?;
         let section = if area == 0 { 0 } else { self.read_word(area + 8)? };
@@ -257,7 +258,7 @@ impl Tracee {
         self.threads.keys().try_for_each(|tid| traced("block signals", inject::set_mask(*tid, ALL_BUT_TRAP)))
     }
 
-    /// The vDSO has moved by this many bytes.
+    /// Updates the address of the `syscall` instruction after the vDSO has moved by `distance` bytes.
     pub fn vdso_moved(&mut self, distance: u64) {
         self.instruction = self.instruction.wrapping_add(distance);
     }
@@ -421,7 +422,7 @@ impl Tracee {
     }
 }
 
-/// Returns once a running thread has left the system call that it is in, if any. It stops for a moment.
+/// Waits until a running thread has left its current system call, if any, by stopping it briefly.
 pub fn await_call_end(tid: u32) -> Result<(), Error> {
     let stop_briefly = || {
         let seized = native::ptrace(libc::PTRACE_SEIZE as _, tid, 0);

@@ -90,7 +90,7 @@ impl DirtyPageTracker {
         Ok(written)
     }
 
-    /// These pages of the last scan were not sent after all.
+    /// Records that these pages of the last scan could not be sent, so that they are sent later.
     pub fn unsent(&mut self, pages: &[Range]) {
         self.valid = ranges::subtract(&self.valid, &ranges::union(pages, &[]));
     }
@@ -105,7 +105,8 @@ impl DirtyPageTracker {
 /// Waits for the transfers that are under way to the memory of `process`. False if it may have asynchronous ones, whose end is unknown.
 fn await_transfers(process: Process) -> Result<bool, Error> {
     for tid in process.list("task")? {
-        // The number of the call in which it is blocked, or "running". A stop would disturb some of the calls that only wait.
+        // This file gives the system call in which the thread is blocked, or "running". Threads in calls that only wait are skipped, because a stop
+        // would disturb some of those calls.
         let call = process.text(&format!("task/{tid}/syscall")).unwrap_or_default();
         let number = call.split(' ').next().and_then(|number| number.parse().ok());
         if !number.is_some_and(|number| arch::WAITING_CALLS.contains(&number)) {

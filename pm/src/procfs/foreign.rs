@@ -209,7 +209,7 @@ impl RemoteCache {
         self.file(whose.0, name, header).await
     }
 
-    /// The file of /proc on every responsive node.
+    /// Reads the file `name` of /proc on every responsive node.
     pub(crate) async fn read_on_all_nodes(&self, name: &'static str) -> Result<Vec<Bytes>, Errno> {
         self.with_deadline(self.table.everywhere(name)).await
     }
@@ -338,7 +338,7 @@ mod tests {
             assert_eq!(questions.load(Ordering::Relaxed), wanted, "{files:?} of {} processes", NODES * EACH);
         }
     }
-    /// killall(1) opens the directory of every process.
+    /// killall(1) opens the directory of every process; that must cost only one more request per node.
     #[tokio::test]
     async fn to_open_everybody_costs_one_question_a_node_more() {
         let table = CountingTable { crowded: true, ..CountingTable::default() };

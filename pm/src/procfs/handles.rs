@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-/// Files and directories open at once.
+/// The most files and directories that may be open at once.
 const OPEN_MAX: usize = 65_536;
 
 /// The contents of an open file or directory.

@@ -92,7 +92,7 @@ impl Listing {
     /// The directory of a foreign thread.
     pub(crate) fn task(pid: u32, tid: u32, uid: u32, gid: u32) -> Listing {
         let mut listing = Listing::files(uid, gid, true, |file| ProcInode::TaskFile { pid, tid, file });
-        // A thread's descriptors are found by its own number as well.
+        // A thread id can be used like a pid to list the descriptors.
         listing.add("fd", ProcInode::Fds { pid: tid }, uid, gid);
         listing.add("fdinfo", ProcInode::FdInfos { pid: tid }, uid, gid);
         listing
@@ -137,7 +137,7 @@ impl Listing {
         Listing::named(NAMES.iter().zip(0..).map(entry), 0, 0)
     }
 
-    /// Entries that are always the same, in the same order.
+    /// A listing of fixed entries, whose cookies are their positions.
     fn named<'a>(entries: impl Iterator<Item = (&'a [u8], ProcInode)>, uid: u32, gid: u32) -> Listing {
         let entry = |((name, node), cookie): ((&[u8], ProcInode), u64)| ListingEntry {
             cookie,

@@ -50,7 +50,7 @@ impl LocalProc {
         snapshot::entry_names(self.procfs.as_fd(), directory)
     }
 
-    /// The entry of /proc that is no pid, or one of its directory `sys`.
+    /// Looks up a name in /proc that is not a pid, or a name in /proc/sys.
     pub(crate) fn entry(&self, name: &[u8]) -> Result<EntryOut, Errno> {
         self.exists(name)?;
         let node = ProcInode::of_entry(name);
@@ -60,7 +60,7 @@ impl LocalProc {
         Ok(listing::entry(node, 0, 0))
     }
 
-    /// The entry of the directory of a local process.
+    /// Looks up a name in the directory of a local process.
     pub(crate) fn entry_of(&self, pid: u32, name: &[u8]) -> Result<EntryOut, Errno> {
         self.exists(&[pid.to_string().as_bytes(), b"/", name].concat())?;
         let node = ProcInode::of_local(pid, name, self.salt());
@@ -133,7 +133,7 @@ impl LocalProc {
         Ok(kept.get_or_init(|| names))
     }
 
-    /// The entry of the directory of a thread.
+    /// Looks up a name in the directory of a local thread.
     pub(crate) fn entry_of_task(&self, pid: u32, tid: u32, name: &[u8]) -> Result<EntryOut, Errno> {
         let place = self.task_names()?.iter().position(|known| known == name).ok_or(Errno::NOENT)?;
         let place = u8::try_from(place).map_err(|_| Errno::NOENT)?;

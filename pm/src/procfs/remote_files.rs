@@ -17,7 +17,7 @@ use std::path::Path;
 
 /// log2 of the default number of ptys per node, /proc/sys/kernel/pty/max.
 const TERMINALS_LOG2: u64 = 12;
-/// Node ids that fit in the rest of a minor number. Nodes whose ids differ by a multiple may seem to share a terminal.
+/// The number of node ids that fit in a terminal's minor number. Nodes whose ids differ by a multiple of it may seem to share a terminal.
 const NODES: u64 = 256;
 
 /// When this node booted, milliseconds since the epoch: the same until the clock is set.
@@ -121,7 +121,8 @@ pub(crate) fn on_terminal(stat: &[u8], shadow: impl FnOnce() -> Option<Vec<u8>>)
     Some(stat.join())
 }
 
-/// A terminal's device number, with the node in the upper part of its minor: that begins at bit 20, its lower eight bits are bits 0 to 7.
+/// Makes a terminal's device number unique in the cluster, by putting the node id in the upper bits of its minor number. In a device number, the
+/// minor's low eight bits are bits 0 to 7, and the rest begins at bit 20.
 fn unique(device: u64, node: NodeId) -> u64 {
     device | (u64::from(node.0) % NODES) << (TERMINALS_LOG2 + 12)
 }
@@ -153,7 +154,7 @@ mod tests {
 
     #[test]
     fn no_two_nodes_have_the_same_terminal() {
-        // Device 136:0, and 136:0x2000 in the numbers of makedev(3).
+        // On node 2, the terminal with major 136 and minor 0 is shown with minor 0x2000.
         let there = text(changed(STAT.to_vec(), NodeId(2), 0));
         assert_eq!(
             there,

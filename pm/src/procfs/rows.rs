@@ -117,8 +117,8 @@ fn owner(dir: BorrowedFd<'_>, id: u32) -> Option<Stat> {
     rustix::fs::statat(dir, id.to_string(), AtFlags::SYMLINK_NOFOLLOW).ok()
 }
 
-/// Every id that the kernel cannot give out in the view of `procfs`: those of tasks, threads too, and of the groups and sessions that they are in.
-/// Blocks for some 20 us a process.
+/// The ids that the kernel cannot allocate in the pid namespace of `procfs`: those of processes, threads, process groups and sessions. Blocks for
+/// about 20 µs per process.
 pub fn ids_in_use(procfs: BorrowedFd<'_>) -> BTreeSet<u32> {
     let names = entry_names(procfs, ".").unwrap_or_default();
     let mut ids = BTreeSet::new();

@@ -33,9 +33,9 @@ pub(crate) struct ScannedProcess {
 /// A pid, and the thread id for a thread's file.
 pub(crate) type ProcessOrThread = (u32, Option<u32>);
 
-/// One fetched range of rows, with one file or the basic ones.
+/// A fetched range of process-table rows, with the contents of either one file or the `BASIC` files.
 struct ScanPart {
-    /// The process whose threads these are; 0: processes.
+    /// The process whose threads the rows describe; 0 if they describe processes.
     process: u32,
     from: u32,
     rows: Arc<Vec<ProcessRow>>,
@@ -75,7 +75,7 @@ pub(crate) struct ProcScan {
     known: Vec<ScannedProcess>,
     parts: Mutex<BTreeMap<PartKey, ScanPart>>,
     given: Mutex<BTreeSet<(ProcessOrThread, u8)>>,
-    /// False for a single process that was looked up: its neighbours are not wanted.
+    /// True if the reader lists all of /proc; false if it looked up a single process, so that nothing is read ahead.
     wide: bool,
     may_trace: OnceLock<bool>,
 }
@@ -129,7 +129,7 @@ impl ProcScan {
         self.known.binary_search_by_key(&pid, |known| known.pid).ok().map(|at| self.known[at])
     }
 
-    /// The file's contents, fetched with its neighbours' if needed. `None`: the caller must fetch it singly.
+    /// The contents of a process's file, fetched together with those of the following processes if needed. `None`: the caller must fetch it singly.
     pub(crate) async fn content(
         &self,
         table: &dyn ProcessTable,

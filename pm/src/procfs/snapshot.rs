@@ -144,9 +144,9 @@ pub(crate) fn owner(procfs: BorrowedFd<'_>, pid: u32) -> Option<(u32, u32)> {
     Some((stat.st_uid, stat.st_gid))
 }
 
-/// Where `exe`, `cwd` or `root` (`name`) of the local process `pid` leads, for a reader with this uid and gid: a text that
-/// can be followed. `None` if only the real link itself leads there: the process lives in other mounts than the view's
-/// first process, or under another root, or its file has been removed.
+/// The target of `exe`, `cwd` or `root` (`name`) of the local process `pid`, as a path that a reader with this uid and gid can follow. `None` if
+/// only the kernel's own link reaches the file: the process is in another mount namespace than the view's pid 1, has another root, or the file was
+/// deleted.
 pub(crate) fn local_link(
     procfs: BorrowedFd<'_>,
     pid: u32,

@@ -218,7 +218,7 @@ impl ProcTree {
             }
             _ => return Err(Errno::NOTDIR),
         };
-        // Not every file is in every directory.
+        // Decoding the inode number rejects a file that does not belong in this kind of directory.
         ProcInode::of_id(found.id()).ok_or(Errno::NOENT)
     }
 
@@ -414,7 +414,8 @@ impl ProcTree {
     }
 }
 
-/// False for the lookup of /proc/sys, which is bound before the view has its first task.
+/// True if the operation must wait until the daemon knows where processes run. The lookup of /proc/sys must not, because it is bind-mounted before
+/// the view has its first task.
 fn concerns_processes(node: ProcInode, operation: &Operation) -> bool {
     match (node, operation) {
         (ProcInode::Root, Operation::Lookup { name }) => parse_pid(name.as_bytes()).is_some(),

@@ -44,7 +44,7 @@ pub struct PausedProcess {
 pub struct ImageSender {
     still: PausedProcess,
     memory: File,
-    /// The unsent part of the description.
+    /// The unsent part of the image's encoded description, which precedes the pages.
     head: Vec<u8>,
     runs: std::vec::IntoIter<PageRun>,
     run: PageRun,

@@ -212,7 +212,7 @@ pub(crate) fn write_memory(pid: u32, ranges: &[Range], bytes: &[u8]) -> usize {
     usize::try_from(written).unwrap_or(0)
 }
 
-/// Makes the time namespace that this single-threaded process's children get a new one.
+/// Creates a new time namespace for the future children of this single-threaded process.
 pub(crate) fn unshare_time() -> io::Result<()> {
     // SAFETY: a plain number.
     unsafe { call(libc::SYS_unshare, [libc::CLONE_NEWTIME as u64, 0, 0, 0, 0]) }.map(drop)
@@ -231,7 +231,7 @@ pub(crate) fn xsave_bytes() -> u32 {
     unsafe { std::arch::x86_64::__cpuid_count(0xd, 0) }.ebx
 }
 
-/// prlimit(2), unmarked, so that it reaches other nodes. Returns the previous soft and hard limit.
+/// prlimit(2) without the marker that bypasses the seccomp filter, so that it reaches other nodes. Returns the previous soft and hard limit.
 pub(crate) fn swap_limit(pid: u32, resource: u32, new: Option<[u64; 2]>) -> io::Result<[u64; 2]> {
     let (mut old, new) = ([0u64; 2], new.as_ref().map_or(std::ptr::null(), |new| new.as_ptr()));
     // SAFETY: both pointers are null or point to two live words.

@@ -349,7 +349,7 @@ fn needed(params: &ExecParams) -> Option<&CStr> {
     strings(&params.needs).next().filter(|needed| !needed.is_empty())
 }
 
-/// Checks the required file, so that the start can be reported before execve(2).
+/// Checks that the file `TaskSpec::needs` exists and is executable, so that the start can be reported before execve(2).
 fn find_needed(params: &ExecParams, error_pipe: RawFd) -> Result<(), LaunchFailure> {
     let Some(needed) = needed(params) else { return Ok(()) };
     // SAFETY: a live string, and a live struct that is filled in.

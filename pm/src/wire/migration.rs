@@ -13,7 +13,7 @@ pub enum Step {
     Abort = 0,
     /// Source: start a mover and inspect the running process.
     Begin = 1,
-    /// Source: repeat the offer with digests of node-local files.
+    /// Source: list the process's requirements again, with digests of its node-local files.
     Digest = 2,
     /// Source: start tracking writes.
     Track = 3,
@@ -27,7 +27,7 @@ pub enum Step {
     Commit = 7,
     /// Source: replace the process by a shadow (a remote task's stand-in on its home node), or end it.
     Finish = 8,
-    /// Target: start a mover and check that the process fits.
+    /// Target: start a mover and check that the process can run on this node.
     Offer = 9,
     /// Target: start the stub, and map the memory that pre-copy fills.
     Stage = 10,
@@ -78,7 +78,7 @@ pub struct MovePlan {
     pub incarnation: u64,
 }
 
-/// What the target needs to decide whether the process fits.
+/// What the target node needs to know to decide whether it can run the process.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ProcessRequirements {
     #[prost(string, tag = "1")]
@@ -93,7 +93,7 @@ pub struct ProcessRequirements {
     /// Privately mapped files, which are sent as copies if the target lacks them.
     #[prost(message, repeated, tag = "5")]
     pub mapped: Vec<FileId>,
-    /// The kernel's own mappings.
+    /// The mappings that the kernel provides, such as the vDSO.
     #[prost(message, repeated, tag = "6")]
     pub special: Vec<Mapping>,
     /// A free address for the restorer's scratch memory.
@@ -251,10 +251,10 @@ pub struct StepReply {
     /// To a new daemon: the move in `plan` was interrupted after its commit point.
     #[prost(bool, tag = "20")]
     pub committed: bool,
-    /// `Begin`, `ProcessRequirements`: how the process may behave differently after the move.
+    /// In the reply to `Begin` or `Offer`: how the process may behave differently after the move.
     #[prost(string, repeated, tag = "21")]
     pub warnings: Vec<String>,
-    /// `ProcessRequirements`: the target understands [`TaskSpec::shares_input`].
+    /// In the reply to `Offer`: the target understands [`TaskSpec::shares_input`].
     #[prost(bool, tag = "22")]
     pub can_share_input: bool,
 }

@@ -105,10 +105,10 @@ pub struct ProcessRow {
     /// The process's pid.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
-    /// Effective owner, as the directory's owner.
+    /// The owner of `/proc/PID`, which is the process's effective uid.
     #[prost(uint32, tag = "2")]
     pub uid: u32,
-    /// Group of the directory.
+    /// The group of `/proc/PID`.
     #[prost(uint32, tag = "3")]
     pub gid: u32,
     /// /proc/PID/stat, whole.
@@ -159,7 +159,7 @@ pub struct TableRequest {
     /// The reply is full after this many bytes of contents; the first row is always complete.
     #[prost(uint32, tag = "7")]
     pub bytes: u32,
-    /// Also list the id and owner of the rows beyond that limit.
+    /// Also list the id and owner of the rows that exceed the `bytes` limit.
     #[prost(bool, tag = "8")]
     pub rest: bool,
     /// See `FileRequest::booted_ms`.
@@ -231,7 +231,7 @@ pub enum RequestBody {
     /// From a task's runner to its home.
     #[prost(message, tag = "3")]
     Notice(TaskNotice),
-    /// kill(2) of a process whose origin the receiver is, or that runs there; or of the receiver's part of a group.
+    /// kill(2) of a process that runs on the receiver or whose pid the receiver allocated, or of a process group's members on the receiver.
     #[prost(message, tag = "4")]
     Kill(Signal),
     /// As `TableFrom` from the first pid; sent by nodes of the previous version.
@@ -240,13 +240,13 @@ pub enum RequestBody {
     /// A file of one process: `environ`, `task/N/stat`, ...
     #[prost(message, tag = "6")]
     File(FileRequest),
-    /// Where does this process (whose origin the receiver is) run?
+    /// Asks on which node the process with this pid runs; the receiver allocated the pid.
     #[prost(uint32, tag = "7")]
     Where(u32),
     /// The first message in the sender's channel after a restart: it has lost its state, so resend it.
     #[prost(message, tag = "10")]
     Greet(()),
-    /// A call on a process whose origin the receiver is, or that runs there; or on the receiver's part of a group.
+    /// A system call on a process that runs on the receiver or whose pid the receiver allocated, or on a process group's members on the receiver.
     #[prost(message, tag = "11")]
     Call(Call),
     /// All processes on the sender with one origin's pids; sent to the owner of that origin's directory.

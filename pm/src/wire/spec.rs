@@ -165,7 +165,7 @@ pub struct TaskSpec {
     /// before execve(2); if that fails, the task prints the error and exits as a shell's command does.
     #[prost(bytes = "vec", tag = "25")]
     pub needs: Vec<u8>,
-    /// With stdin in `on_null`: it is a directory, which is open but unreadable. A directory on the runner replaces it.
+    /// Only with stdin in `on_null`: the client's stdin is a directory, which is open but unreadable, so the task gets a directory too.
     #[prost(bool, tag = "26")]
     pub from_directory: bool,
     /// The modes of the client's terminal, if the task uses it. Absent: the defaults of a new terminal.
@@ -190,7 +190,7 @@ pub struct TaskSpec {
     /// Clocks that continue in the task.
     #[prost(message, optional, tag = "121")]
     pub clocks: Option<Clocks>,
-    /// With `sips`: other processes at home hold the pipe, so every chunk, not only the first, stays in it until the task has
+    /// Only with `sips`: other processes on the home node hold the stdin pipe, so every chunk, not only the first, stays in it until the task has
     /// read it.
     #[prost(bool, tag = "122")]
     pub shares_input: bool,

@@ -31,7 +31,7 @@ fn watch_child(argv: &[String]) {
     }
 }
 
-/// Gives back the exit code of `ssi-init`.
+/// Acts as the supervisor of one `ssi-init`, and returns its exit code.
 fn keep(config: &pm::init::InitConfig) -> i32 {
     let pid = match pm::init::spawn(config) {
         Ok(pid) => Pid::from_raw(pid as i32).expect("a pid"),

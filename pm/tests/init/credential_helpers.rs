@@ -7,7 +7,7 @@ use pm::wire::init::{Report, Request};
 use pm::wire::{Credentials, STDOUT, TaskSpec};
 use std::time::Instant;
 
-/// Every capability there is, for a root that has them.
+/// The capability mask with all bits set, for a fully privileged root caller.
 const ALL: u64 = u64::MAX;
 const USER: u32 = 4242;
 
@@ -92,7 +92,7 @@ fn a_call_is_made_in_a_user_namespace_of_one_id() {
 fn a_call_waits_for_no_daemon() {
     let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
-    // The pid is another node's, so an unmarked call on it would be trapped, and no daemon serves traps here.
+    // The pid is another node's, so a call on it would be trapped unless it bypasses the seccomp filter, and no daemon serves traps here.
     let kept = TaskSpec { keep_pid: 50_123, ..spec(&["sleep", "1000"]) };
     assert_eq!(daemon.spawn(1, kept).unwrap().pid, 50_123);
     let root = caller(0, ALL);

@@ -221,7 +221,7 @@ impl Daemon {
         })
     }
 
-    /// One stream from `from` to its end, acknowledged chunk by chunk.
+    /// Reads a task's output stream from offset `from` to its end, acknowledging each chunk.
     pub fn output(&mut self, index: u32, stream: u32, from: u64) -> Vec<u8> {
         let (id, mut all, mut ended) = (task(index), Vec::new(), false);
         while !ended {

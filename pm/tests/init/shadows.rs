@@ -9,7 +9,7 @@ use pm::wire::{Chunk, STDIN, STDOUT, Signal, StatusChange, TaskId};
 /// The index of the remote task, whose shadow is the child of task 1.
 const REMOTE: u32 = 9;
 
-/// The shadow's parent prints its child's pid and every change of it.
+/// Starts `child` as the shadow of task `REMOTE`, below a parent that prints each of its status changes. Returns its pid.
 fn with_shadow(daemon: &mut Daemon, child: &[&str]) -> i32 {
     daemon.spawn(1, spec(&[&[env!("CARGO_BIN_EXE_pm-test-init"), "--parent"], child].concat())).unwrap();
     let pid: i32 = daemon.line(1, STDOUT).trim().parse().unwrap();

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub struct CoreConfig {
     /// The node.
     pub node: NodeId,
-    /// How pids are cut into home regions.
+    /// The division of the pid space into one region per node.
     pub regions: PidRegions,
     /// The daemon's incarnation: its start time in nanoseconds since the epoch.
     pub life: u64,
@@ -67,7 +67,7 @@ pub enum Event {
         /// True if the process was created, false if it was removed.
         here: bool,
     },
-    /// The remote ids that local process groups and sessions use.
+    /// The ids of process groups and sessions that have local members, but whose pids another node allocated.
     Groups(BTreeSet<u32>),
     /// The pids of the last [`Effect::Reserve`] are now reserved.
     Reserved,

@@ -1,4 +1,4 @@
-//! The home's client side: sessions, and clients' requests about their tasks.
+//! Client sessions on a task's home node, and the clients' requests about their tasks.
 
 use super::session::{HomeTask, Session, SessionId};
 use super::streams::InputError;

@@ -30,15 +30,15 @@ enum StartupGate {
 #[derive(Debug, Default)]
 pub(in crate::daemon) struct LocationReports {
     gate: StartupGate,
-    /// The owner last reported to, by origin.
+    /// For each origin node, the owner of its location directory to which the last report was sent.
     reported_to: BTreeMap<NodeId, DirectoryOwner>,
-    /// The remote ids that local process groups and sessions use.
+    /// The ids of process groups and sessions that have local members, but whose pids another node allocated.
     groups: BTreeSet<u32>,
     /// This node's ids that remote groups and sessions use, as last passed to `Effect::Keep`.
     kept: Option<BTreeSet<u32>>,
-    /// Clients' events, held until the gate opens.
+    /// Clients' events, held until start-up is complete (`StartupGate::Open`).
     events: VecDeque<Event>,
-    /// Other nodes' commands, held until the gate opens.
+    /// Other nodes' commands, held until start-up is complete (`StartupGate::Open`).
     orders: VecDeque<(NodeId, RequestBody)>,
 }
 
@@ -53,12 +53,12 @@ impl LocationReports {
         self.gate != StartupGate::Closed
     }
 
-    /// Holds a client's event until the gate opens.
+    /// Holds a client's event until start-up is complete.
     pub fn hold_event(&mut self, event: Event) {
         self.events.push_back(event);
     }
 
-    /// Holds a peer's command until the gate opens.
+    /// Holds a peer's command until start-up is complete.
     pub fn hold_order(&mut self, from: NodeId, order: RequestBody) {
         self.orders.push_back((from, order));
     }
@@ -152,7 +152,7 @@ impl ProcessControl {
             return;
         }
         if self.location_reports.is_open() && !report.processes.is_empty() {
-            // A late report; pids with a local shadow are skipped.
+            // This report arrived after start-up, so reserve its pids now. Those that a local shadow holds are skipped.
             let pids = report.processes.iter().map(|process| process.pid);
             let pids = pids.filter(|pid| self.routes.is_home(*pid as i32)).collect();
             self.effects.push(Effect::Reserve(pids));
@@ -180,14 +180,14 @@ impl ProcessControl {
         self.open();
     }
 
-    /// Opens the gate if the directory is complete.
+    /// Ends the start-up wait if every live node has sent its location report.
     pub(in crate::daemon) fn open(&mut self) {
         if self.settled && self.routes.is_complete() {
             self.open_with_what_is_known();
         }
     }
 
-    /// Begins to open the gate, unless that has already begun.
+    /// Ends the start-up wait for location reports, unless it is already over, and reserves the pids known to run elsewhere.
     pub(in crate::daemon) fn open_with_what_is_known(&mut self) {
         if self.location_reports.gate != StartupGate::Closed {
             return;
@@ -201,7 +201,7 @@ impl ProcessControl {
         }
     }
 
-    /// Opens the gate: all of this node's pids that run elsewhere are reserved.
+    /// Completes start-up and handles the held events, now that all of this node's pids that run elsewhere are reserved.
     pub(in crate::daemon) fn reserved(&mut self) {
         if self.location_reports.gate != StartupGate::Reserving {
             return;

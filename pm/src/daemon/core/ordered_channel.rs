@@ -196,7 +196,7 @@ impl OrderedChannel {
         self.retry_at = None;
     }
 
-    /// True if `ticket` is the first of this round, so that no reordering is possible.
+    /// True if `ticket` is the first request of the current retransmission round, which no other request can have overtaken.
     fn begins_with(&self, ticket: SendAttempt) -> bool {
         ticket.attempt == self.attempt && ticket.sequence == self.first && self.first == self.begun_at
     }

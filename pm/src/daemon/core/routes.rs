@@ -40,7 +40,7 @@ pub struct Routes {
     pub(in crate::daemon) hosted: BTreeSet<u32>,
     /// Threads that have migrated here with their process.
     pub(in crate::daemon) threads: BTreeSet<u32>,
-    /// Hosted processes whose own process group stands for the one at their home.
+    /// Remote tasks running here that got a process group of their own in place of their group on the home node.
     pub(in crate::daemon) alone: BTreeSet<u32>,
     /// Every local shadow, and its task's node.
     pub(in crate::daemon) seized: BTreeMap<u32, NodeId>,
@@ -122,7 +122,7 @@ impl Routes {
         self.directory.is_complete(self.node, self.node, &self.nodes)
     }
 
-    /// True if the local kernel's ESRCH for `target` holds for the whole cluster.
+    /// True if ESRCH from the local kernel proves that `target` exists on no node.
     pub fn is_final(&self, target: i32) -> bool {
         !self.is_home(target) || self.is_complete()
     }
@@ -180,7 +180,7 @@ impl Routes {
         &self.nodes
     }
 
-    /// How pids are cut into home regions.
+    /// The division of the pid space into one region per node.
     pub fn regions(&self) -> PidRegions {
         self.regions
     }

@@ -53,7 +53,7 @@ impl ProcessControl {
                 continue;
             }
             self.hosted.entry(task).or_default();
-            // Forward it even if known: `ssi-init` replies to a repeated spawn with the task's state.
+            // Forward the spawn even if the task is known: `ssi-init` replies to a repeated spawn with the task's state.
             self.send_to_init(task, Request::Spawn(Box::new(spec)));
         }
     }

@@ -1,4 +1,4 @@
-//! The home's runner side: events from the nodes on which its tasks run, and the loss of such a node.
+//! Handles, on a task's home node, the events from the node that runs the task (its runner), and the loss of that node.
 
 use super::home::{GRACE, failed};
 use super::session::HomeTask;

@@ -139,7 +139,7 @@ impl HomeTask {
         self.started.as_ref().and_then(|started| started.agent).map_or(1, |agent| agent.ranks.max(1))
     }
 
-    /// Rewinds to a reconnected client's offsets, and returns where each output stream resumes.
+    /// Rewinds the output streams to the offsets that a reconnected client has received, and returns where each resumes.
     pub fn take_marks(&mut self, received: &[StreamOffset]) -> Vec<StreamOffset> {
         for stream in OUTPUTS {
             let told = received.iter().find(|mark| mark.stream == stream).map_or(0, |mark| mark.offset);
@@ -149,7 +149,7 @@ impl HomeTask {
         self.sent_marks()
     }
 
-    /// How far the client was sent each output stream.
+    /// The offset up to which each output stream has been sent to the client.
     pub fn sent_marks(&self) -> Vec<StreamOffset> {
         self.output
             .iter()

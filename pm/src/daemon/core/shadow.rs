@@ -67,7 +67,7 @@ impl ProcessControl {
         self.routes_version += 1;
     }
 
-    /// Ends the unclaimed shadows whose runners satisfy `have_ended`, which wakes stopped clients.
+    /// Mirrors an exit in each shadow that no client has claimed and whose task's node satisfies `have_ended`. This wakes stopped clients.
     pub(in crate::daemon) fn lose_found(&mut self, have_ended: impl Fn(&ProcessControl, NodeId) -> bool) {
         for (id, pid) in self.found_shadows.clone() {
             if self.routes.seized.get(&pid).is_some_and(|node| have_ended(self, *node)) {
@@ -117,7 +117,7 @@ impl ProcessControl {
     /// Mirrors a status change in the shadow, even an unclaimed one: a stopped client cannot claim its task.
     pub(in crate::daemon) fn mirror(&mut self, id: TaskId, change: StatusChange) {
         if change.returned.is_some() {
-            // The process lives on: the shadow keeps collecting its signals until the client lets go.
+            // The task is migrating home, not exiting: the shadow keeps collecting its signals until the client releases the task.
             return;
         }
         let found = self.found_shadows.get(&id).copied();
@@ -149,7 +149,7 @@ impl ProcessControl {
         let Some((node, pid)) = self.task(id).and_then(|task| Some((task.node, task.shadow.take()?))) else {
             return false;
         };
-        // The parent has seen the task end, so it must not reappear while its runner kills it.
+        // The shadow's parent has seen the task end, so the pid must not be found again while the task's node is still killing it.
         self.routes.directory.strike(pid, node);
         self.leave_seized(pid);
         true

@@ -104,7 +104,7 @@ impl Input {
 pub struct Output {
     sent: u64,
     acknowledged: u64,
-    /// One past the offset of the last gap noticed.
+    /// One more than the offset of the last gap that was reported; 0 if there was none.
     gap: u64,
 }
 
@@ -213,7 +213,7 @@ mod tests {
         assert!(relay.passes(25, false));
     }
 
-    /// The runner reports its offset before the client, or `ssi-init`, resends those bytes to a new daemon.
+    /// A restarted daemon may learn the accepted offset before the sender retransmits those bytes; the retransmission must not count as a gap.
     #[test]
     fn what_was_accepted_and_comes_again_leaves_no_gap() {
         let mut input = Input::default();

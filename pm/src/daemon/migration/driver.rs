@@ -20,11 +20,11 @@ use prost::Message;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Pages in one message, and messages in flight.
+/// The most bytes of pages in one message. `WINDOW` limits the messages in flight.
 const BATCH_BYTES: u64 = 1 << 20;
 const BATCH_RANGES: usize = 256;
 const WINDOW: usize = 6;
-/// A smaller process is copied while it is stopped.
+/// A process with less memory than this is copied while it is stopped, without pre-copy.
 const PRECOPY_FROM: u64 = 4 << 20;
 /// Pre-copy ends when a round is this small, no longer shrinks, or is the last.
 const LAST_ROUND_BYTES: u64 = 512 << 10;
@@ -147,7 +147,7 @@ impl MoveDriver {
         reasons.iter().map(|reason| format!("on node {}: {reason}", self.target())).collect()
     }
 
-    /// Everything up to and including the commit point.
+    /// Runs the move's steps up to and including the commit point.
     async fn prepare(&mut self) -> Result<(), FailureReasons> {
         let MoveRequest { requester, caller, .. } = self.request;
         let begin = StepRequest { plan: Some(self.plan), requester, caller, ..self.order(Step::Begin) };
@@ -376,7 +376,7 @@ impl MoveDriver {
         let went_down = vec![format!("node {} went down", self.target())];
         let (lost, mut reasons) = match self.activate().await {
             Some(reply) if reply.activated => (false, self.of_target(reply.reasons)),
-            // A copy at home runs only after `Finish`; any other may have run for a moment.
+            // The target went down. A copy that returns home runs only after `Finish`; any other may already have run, so the process is lost.
             None if hop != MoveKind::Home => (true, Vec::new()),
             answer => {
                 self.abort().await;
@@ -411,7 +411,7 @@ impl MoveDriver {
         (if reasons.is_empty() { MoveState::Moved } else { MoveState::Lost }, reasons)
     }
 
-    /// Waits until the home follows the task to the target, or is down. False if the target goes down first.
+    /// Waits until the task's home node has recorded the move to the target, or is down. False if the target goes down first.
     async fn await_home(&self) -> bool {
         let home = NodeId(self.plan.task.map_or(0, |task| task.home));
         let mut pause = Duration::from_millis(1);

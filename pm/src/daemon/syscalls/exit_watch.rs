@@ -47,7 +47,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 /// How often a watch is renewed and checked for remaining pidfds.
 pub(in crate::daemon) const REVIEW_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The other node is alive but does not reply, so its process may be alive too.
+/// The error when the watched process's node is alive but does not reply; the process may still be alive.
 const SILENT: Errno = Errno::TIMEDOUT;
 
 /// The processes elsewhere that are watched here, and those here that are watched elsewhere.
@@ -67,7 +67,7 @@ struct WatchedProcess {
     start_time: u64,
     process: Arc<OwnedFd>,
     events: UnboundedSender<WatchEvent>,
-    /// A pidfd was given out since the last review: it may be on its way to its holder.
+    /// A pidfd was issued since the last periodic check, and its caller may not have received it yet.
     fresh: bool,
 }
 
@@ -171,7 +171,7 @@ impl RuntimeState {
                     return self.end_watch(remote.pid, &process);
                 }
                 Some(WatchEvent::Unknown) if !self.has_ended(&remote).await => {}
-                // The proxy reserves one of this node's pids.
+                // Keep the proxy even though no pidfd refers to it: it reserves one of this node's pids.
                 Some(WatchEvent::Unwanted) if self.routes().is_home(remote.pid as i32) => {}
                 Some(WatchEvent::Unwanted) => {
                     let turn = self.watches.proxy_lock.lock().await;

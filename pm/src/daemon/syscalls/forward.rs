@@ -196,7 +196,7 @@ impl RuntimeState {
     }
 
     pub(in crate::daemon) async fn forward_to(&self, node: NodeId, op: ForwardedCall) -> CallResult {
-        // The node is unresponsive, or DOWN and another node has taken over.
+        // No reply means that the node is unresponsive, or is DOWN and another has taken over; `UNKNOWN` makes the caller retry.
         self.request_with_retry(node, op.for_peer())
             .await
             .map_or_else(|| CallResult::failed(raw(UNKNOWN)), outcome)

@@ -197,7 +197,7 @@ impl RuntimeState {
         }
     }
 
-    /// The group of the shadow of a task that was put in its own group on its runner (`StartedTask::alone`).
+    /// The process group on this home node of task `pid`, if the node that runs the task gave it a group of its own (`StartedTask::alone`).
     pub(in crate::daemon) async fn group_at_home(&self, pid: u32) -> Option<u32> {
         let group = self.view_procfs()?.stat(pid)?.group;
         let node = self.routes().place(pid).filter(|_| group != pid)?;
@@ -209,7 +209,7 @@ impl RuntimeState {
     pub(in crate::daemon) fn members_here(&self, group: &GroupQuery) -> GroupMembers {
         let (routes, procfs) = (self.routes(), self.view_procfs());
         let group_of = |pid: &u32| procfs.as_ref()?.stat(*pid).map(|stat| stat.group);
-        // A placeholder's child that is in no placeholder's group has changed its group itself.
+        // If a task's parent is a placeholder but its group leader is not, the task has changed its process group itself.
         let group_of_task = |pid: &u32| {
             let stat = procfs.as_ref()?.stat(*pid)?;
             let is_alone = routes.alone.contains(pid) && stat.group == *pid;

@@ -128,7 +128,7 @@ impl Server {
             }
             _ => {}
         }
-        // The source has given up any earlier move of this process.
+        // A new move implies that the source has abandoned any earlier move of this process, so discard those.
         let earlier =
             self.moves.arrivals.iter().filter(|(_, other)| other.plan.pid == plan.pid).map(|(id, _)| *id);
         earlier

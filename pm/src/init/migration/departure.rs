@@ -173,7 +173,8 @@ impl Server {
         self.deliver_signals(id);
     }
 
-    /// The task is over on this node. If it goes home, `unread` is its unread input, and the client takes the rest of its output.
+    /// Ends a task on this node after it has migrated. If it returns home, `unread` is its unread input, and the client takes the rest of its
+    /// output.
     fn hand_over_task(&mut self, id: TaskId, unread: Option<Vec<u8>>) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let outputs =

@@ -39,7 +39,7 @@ pub(in crate::init) struct MoveTable {
     pub arrivals: BTreeMap<u64, IncomingMove>,
     /// The latest moves whose copies were activated here.
     pub activated: VecDeque<u64>,
-    /// Departures that were undone when a daemon went; the next one tells their targets.
+    /// Outgoing moves that were undone when the daemon disconnected; the next daemon notifies their target nodes.
     abandoned: Vec<(u64, MovePlan)>,
 }
 
@@ -52,7 +52,7 @@ impl MoveTable {
         self.arrivals.values().any(|arrival| arrival.threads.contains(&tid))
     }
 
-    /// True if the process with this pid is an original that is being ended.
+    /// True if the process with this pid has migrated away, and its original here is being terminated.
     pub fn has_left(&self, pid: i32) -> bool {
         self.departures
             .values()
@@ -67,7 +67,7 @@ impl MoveTable {
         self.movers.get(&id).is_some_and(|mover| !mover.waiting.is_empty())
     }
 
-    /// Makes `request` wait for the step that is under way.
+    /// Directs the reply to the outstanding step of move `id` to the daemon's `request`; `None` if no step is outstanding.
     pub fn join(&mut self, id: u64, request: u64) -> Option<()> {
         self.movers.get_mut(&id)?.waiting.back_mut().map(|waiting| waiting.1 = request)
     }

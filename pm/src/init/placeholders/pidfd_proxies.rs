@@ -143,7 +143,8 @@ impl Server {
             };
         }
         if self.placeholders.contains(remote.pid) {
-            // A placeholder exits with its process, which is what most holders of a parent's pidfd wait for.
+            // A placeholder already holds the pid, so it serves as the proxy: it exits when the remote process does, which is what most holders of a
+            // parent's pidfd wait for.
             return native::pidfd_open(remote.pid);
         }
         if self.proxies.by_pid.len() >= PROXIES_MAX {
@@ -209,7 +210,7 @@ impl Server {
         let number = waited.status >> 8 & 0xff;
         if waited.status >> 16 == 0 && waited.status != 0xffff {
             let origin = ptrace::origin(pid).unwrap_or_default();
-            // The kernel has checked that the sender may signal a process of these ids.
+            // The proxy has the remote process's uids, so the kernel has already checked the sender's permission.
             self.forward_signal(
                 pid,
                 Signal {

@@ -257,7 +257,7 @@ impl Placeholder {
         let params = ExecParams::decode(Bytes::from(bytes)).map_err(io::Error::other)?;
         let pty = order.pty;
         let terminal = self.terminal.as_ref().filter(|_| order.foreground || !pty).map(OwnedFd::try_clone);
-        // A client without terminal support would not relay the task's I/O there, so the task gives the terminal up.
+        // If the client does not relay the session's terminal, I/O on it would be lost, so the task gives the terminal up.
         let of_terminal = if pty { TerminalAction::Take } else { TerminalAction::Leave };
         let role = match order.group {
             Some(group) => SessionRole::Member { group, terminal: terminal.transpose()?.map(of_terminal) },

@@ -103,7 +103,7 @@ fn member_of(number: u32) -> io::Result<u32> {
     drop(said);
     let mut pid = [0; 4];
     let read = says.read_exact(&mut pid);
-    // The leader is no placeholder: until it is reaped, a signal to the group would count it as a member.
+    // Reap the leader now: it is not registered as a placeholder, so a signal to the group would count it as a member.
     crate::sys::wait::end(number);
     read.map(|()| u32::from_ne_bytes(pid))
 }

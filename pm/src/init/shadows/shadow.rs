@@ -215,7 +215,7 @@ impl Shadow {
             self.terminal_stop_signal = (wants_terminal(signal) && origin.code > 0).then_some(signal);
         }
         let report = Effect::Report { signal, origin };
-        // A SIGCONT has already done its work when it is delivered; a handler of the shadow may see it too.
+        // SIGCONT resumes a process when it is sent, not on delivery, so it can safely be passed on to the shadow's own handler.
         let passed_on = if signal == libc::SIGCONT { signal } else { 0 };
         vec![report, Effect::Proceed(passed_on)]
     }
@@ -381,7 +381,7 @@ mod tests {
         assert_eq!(shadow.handle(delivery(libc::SIGTERM, FROM_SHELL)), [Effect::LetGo(libc::SIGTERM)]);
     }
 
-    /// `kill -STOP %1; kill -CONT %1`: the second comes when the task has stopped, and its shadow has not yet.
+    /// `kill -STOP %1; kill -CONT %1`, where SIGCONT arrives after the task has stopped but before its shadow has. It must still be reported.
     #[test]
     fn a_continue_that_overtakes_a_stop_of_ours_is_heard() {
         let mut shadow = Shadow::new(500, false);

@@ -324,7 +324,7 @@ fn translate_signal(number: i32, origin: SignalSender, owner: u32, in_front: boo
         code: if origin.code == SI_TKILL { 0 } else { origin.code },
         sender: origin.pid,
         sender_uid: origin.uid,
-        // The kernel has checked that the sender may signal the shadow. What the task has become is checked where it runs.
+        // The kernel has checked that the sender may signal the shadow. The task may have changed user, so its node checks again.
         sender_euid: owner,
         privileged: origin.uid == 0,
         value: origin.value,

@@ -120,7 +120,8 @@ impl StreamEndpoint {
         }
         let is_read = rustix::io::ioctl_fionread(fd) == Ok(0);
         if self.is_shared_input && !is_read {
-            // The task has closed the pipe or enlarged it. The rest is for the other readers at home.
+            // The pipe is writable but not empty, so the task has closed or enlarged it. If it is closed, the remaining input is left for the other
+            // readers on the home node.
             if pipe::has_no_reader(fd.as_fd()) {
                 input.discard();
             }
@@ -282,7 +283,7 @@ impl StreamEndpoint {
         }
     }
 
-    /// Sets whether this endpoint leaves the shared terminal's output to another.
+    /// Sets whether this endpoint stops reading the shared terminal, because another endpoint relays its output.
     pub fn set_silent(&mut self, silent: bool, poller: &Poller) {
         if self.kind == EndpointKind::Shared && !self.last {
             self.silent = silent;
@@ -388,7 +389,7 @@ impl StreamEndpoint {
         let _ = self.watch(poller);
     }
 
-    /// Takes all that its frozen task has written, even beyond the window, and describes the streams for another node.
+    /// For a migration: reads all output of the frozen task, even beyond the window, and returns the streams' state and retained bytes.
     pub fn save(&mut self) -> (StreamState, Vec<Chunk>) {
         if let (Some(fd), Some(output), false) =
             (&self.fd, &mut self.output, self.silent || self.discards_output)

@@ -9,7 +9,7 @@ use crate::wire::{TaskId, WIDE_FROM};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// This many wide windows fit in one channel between two daemons.
+/// The most active tasks with wide windows; this many fit in the queue of one channel between two daemons.
 const FLOWING_MAX: usize = 4;
 /// A task that carried less than `WIDE_FROM` in this time counts as idle.
 const IDLE: Duration = Duration::from_secs(10);

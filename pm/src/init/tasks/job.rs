@@ -33,8 +33,8 @@ impl Server {
         change.wants_terminal() && self.procfs.stat(pid).is_some_and(|stat| stat.foreground)
     }
 
-    /// Stops the rest of the group after shadow `pid` has stopped with its task. After the suspend key, which the shadow flags,
-    /// that is the foreground, such as the calling script. After terminal access, it is the pipeline, as the kernel would do.
+    /// Stops the rest of the process group after shadow `pid` has stopped with its task, as the kernel would. This happens after ^Z (the shadow
+    /// blocks `KEY_PRESSED`), to stop the calling script too, and after a background access to the terminal, to stop the whole pipeline.
     pub(in crate::init) fn stop_with(&self, pid: u32, signal: i32) {
         let for_terminal = wants_terminal(signal) && !self.tracer.was_asked(pid);
         if !for_terminal && !self.procfs.blocks(pid, KEY_PRESSED) {
@@ -112,8 +112,8 @@ impl Server {
         delivered
     }
 
-    /// Signals the group's members that are not tasks. Other tasks get the signal through their own shadows, and only the lowest
-    /// one does this.
+    /// Signals the group's members that are not tasks; other tasks get the signal through their own shadows. Does nothing unless task `id` has the
+    /// lowest pid of the group's tasks, so that each member is signalled once.
     fn signal_group_members(&self, id: TaskId, group: u32, signal: &Signal) {
         let of_group = |task: &&Task| {
             !task.has_ended()

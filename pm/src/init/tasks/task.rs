@@ -214,7 +214,7 @@ impl Task {
     }
 }
 
-/// The part of a specification that a migrating process does not carry itself.
+/// The fields of a task's specification, such as its streams and ancestry, that are not in a migrating process's image.
 fn streams_and_family(spec: &TaskSpec) -> TaskSpec {
     let &TaskSpec {
         stdio,

@@ -38,14 +38,14 @@ pub const RUN_LIST: [u8; 69] = [
     0xcc,                               // done: int3
 ];
 
-/// Loads the tile configuration at r12 and writes a tile, then traps.
+/// Loads the AMX tile configuration at r12 and writes a tile register, then traps.
 #[rustfmt::skip]
 pub const USE_TILES: [u8; 12] = [
     0xc4, 0xc2, 0x78, 0x49, 0x04, 0x24, // ldtilecfg [r12]
     0xc4, 0xe2, 0x7b, 0x49, 0xc0,       // tilezero tmm0
     0xcc,                               // int3
 ];
-/// Palette 1, in which tile 0 has 16 rows of 64 bytes.
+/// An AMX tile configuration: palette 1, in which tile 0 has 16 rows of 64 bytes.
 pub const TILE_CONFIGURATION: [u64; 8] = [1, 0, 64, 0, 0, 0, 16, 0];
 
 /// The calls in which a thread waits without a transfer to its memory under way: poll, select, pause, nanosleep, wait4, semop, msgrcv,

@@ -48,7 +48,7 @@ impl World {
         self.add_client(node, true);
     }
 
-    /// The next locally free pid of `node`; asserts that no remote process has it.
+    /// Allocates the next pid that is free on `node`, and asserts that no process on another node has it.
     pub(super) fn take_pid(&mut self, node: u32) -> u32 {
         let mut pid = self.pids.get(&node).copied().unwrap_or(node * REGION) + 1;
         while self.has(node, pid) {

@@ -19,7 +19,7 @@ pub(super) struct ModelTask {
 }
 
 impl ModelTask {
-    /// Prints more if the window allows, ends when all is printed and all input was read.
+    /// Advances the task: it prints as much as its window allows, and exits once all output is printed and all input read. True if it exits now.
     pub(super) fn live(&mut self, status: u32) -> bool {
         let room = WINDOW - (self.printed.len() - self.acknowledged.min(self.printed.len() as u64) as usize);
         let take = room.min(self.to_print.len());

@@ -71,7 +71,7 @@ pub(super) enum SimEvent {
         life: u64,
         pids: Vec<u32>,
     },
-    /// A process that lives on without its home ends.
+    /// An orphaned task, which has outlived its home node, exits.
     End {
         node: u32,
         task: TaskId,
@@ -84,7 +84,7 @@ pub(super) struct World {
     pub(super) now: u64,
     pub(super) count: u64,
     pub(super) queue: BTreeMap<(u64, u64), SimEvent>,
-    /// The time of the last message in each direction of each stream, which keeps its order.
+    /// The delivery time of the last message on each one-way connection; later messages are not delivered before it.
     pub(super) streams: BTreeMap<String, u64>,
     pub(super) cores: BTreeMap<u32, (u64, ProcessControl)>,
     pub(super) incarnations: u64,

@@ -176,15 +176,15 @@ impl TrapHandler {
     /// Handles a call on a process group (0: the caller's own), or a signal to all processes.
     fn dispatch_group(self: &Arc<Self>, entry: &PendingCall, asked: DecodedCall, target: i32) -> TrapOutcome {
         let Some(caller) = CallerStatus::read(entry.pid) else { return Errno::SRCH.into() };
-        // A shell that waits for its terminal signals its own group. The local kernel knows which group is in the foreground.
+        // A shell that waits for the terminal sends SIGTTIN to its own group. Leave that to the local kernel, which knows the foreground group.
         let waits =
             target == 0 && matches!(&asked, DecodedCall::Signal(sending) if wants_terminal(sending.signal));
         let target = if target == 0 { -caller.group.cast_signed() } else { target };
         if caller.nested || target == 0 || waits || self.shared.is_local_only(target) {
             return Response::Continue.into();
         }
-        // A shell that continues a job may just have given it the terminal. Shadows forward that with the signal, which also
-        // reaches their tasks' children.
+        // A shell that continues a job may just have put it in the foreground. So let the kernel signal the local shadows: they forward the
+        // foreground state with SIGCONT, which also reaches their tasks' children.
         let continues = matches!(&asked, DecodedCall::Signal(sending) if sending.signal == libc::SIGCONT);
         let at_home = self.shared.routes().is_home(target);
         if continues && at_home && self.shared.has_shadow_in(target.unsigned_abs()) {
@@ -193,7 +193,7 @@ impl TrapHandler {
         match asked {
             DecodedCall::Signal(sending) => self.send(entry, SignalArgs { target, ..sending }, &caller),
             DecodedCall::Forward(call) if call.user().is_some() => self.forward_call(entry, call, caller),
-            // Leave group 1 to the kernel.
+            // A target of -1 here means process group 1, which is left to the local kernel.
             DecodedCall::Forward(mut call) if target != -1 => {
                 call.aim(target.unsigned_abs());
                 self.forward_call(entry, call, caller)

@@ -93,7 +93,7 @@ impl QueuedInfo {
         Some(QueuedInfo { code, value: u64::from_ne_bytes(*head.get(24..)?.first_chunk()?) })
     }
 
-    /// True unless it claims that the kernel, or tgkill(2), sent the signal.
+    /// True unless the siginfo claims that the kernel, or tgkill(2), sent the signal, which a sender may not forge.
     pub(super) fn may_be_claimed(self) -> bool {
         self.code < 0 && self.code != SI_TKILL
     }
