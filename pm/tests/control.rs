@@ -22,7 +22,7 @@ const EPERM: u32 = libc::EPERM as u32;
 
 /// A task of the scripted `ssi-init`: it echoes its input, and exits at end of file.
 #[derive(Clone, Default)]
-struct CatTask {
+struct EchoTask {
     pid: u32,
     text: Vec<u8>,
     ended: bool,
@@ -32,7 +32,7 @@ struct CatTask {
 #[derive(Default)]
 struct FakeInit {
     node: u32,
-    cats: Mutex<BTreeMap<TaskId, CatTask>>,
+    cats: Mutex<BTreeMap<TaskId, EchoTask>>,
     signals: Mutex<Vec<Signal>>,
     changed: Condvar,
 }
@@ -62,7 +62,7 @@ impl FakeInit {
         }
     }
 
-    fn started(&self, cat: &CatTask) -> StartedTask {
+    fn started(&self, cat: &EchoTask) -> StartedTask {
         StartedTask { pid: cat.pid, start_time: 1, node: self.node, ..StartedTask::default() }
     }
 
@@ -87,7 +87,7 @@ impl FakeInit {
         let next = self.node * 1024 + cats.len() as u32;
         let reports = match message.request {
             Some(InitRequest::Spawn(_)) => {
-                let cat = cats.entry(id).or_insert(CatTask { pid: next, ..CatTask::default() });
+                let cat = cats.entry(id).or_insert(EchoTask { pid: next, ..EchoTask::default() });
                 vec![Report::Started(self.started(cat))]
             }
             Some(InitRequest::Input(chunk)) => match cats.get_mut(&id) {
@@ -130,7 +130,7 @@ impl FakeInit {
     }
 }
 
-impl CatTask {
+impl EchoTask {
     fn print(&self, from: usize) -> Report {
         let data = self.text.get(from..).unwrap_or_default().to_vec();
         Report::Output(Chunk { stream: STDOUT, offset: from as u64, data: data.into(), end: self.ended })

@@ -32,18 +32,18 @@ const CWD: &str = "/run/cwd";
 const AGREED: &str = "/run/agreed";
 
 /// Another node: one process, and the task whose shadow (home-node stand-in) is here.
-struct OtherNode {
+struct FakeRemoteNode {
     rows: Arc<Vec<ProcessRow>>,
     shadow: u32,
 }
 
-impl OtherNode {
+impl FakeRemoteNode {
     /// The fake node's processes are copies of this one, with other pids and names.
-    fn new(procfs: &OwnedFd, shadow: u32) -> OtherNode {
+    fn new(procfs: &OwnedFd, shadow: u32) -> FakeRemoteNode {
         let like = read_row(procfs.as_fd(), std::process::id()).unwrap();
         let mut rows = vec![renamed(&like, FOREIGN, "foreign-sleep"), renamed(&like, shadow, "moved")];
         rows.sort_by_key(|row| row.pid);
-        OtherNode { rows: Arc::new(rows), shadow }
+        FakeRemoteNode { rows: Arc::new(rows), shadow }
     }
 }
 
@@ -70,7 +70,7 @@ fn hurried<T: Send + 'static>(value: Result<T, Errno>) -> BoxFuture<'static, Res
     if Path::new(SILENT).exists() { ready(Err(Errno::IO)).boxed() } else { ready(value).boxed() }
 }
 
-impl ProcessTable for OtherNode {
+impl ProcessTable for FakeRemoteNode {
     fn scan(&self, _uid: u32, _gid: u32) -> BoxFuture<'static, Vec<NodeRows>> {
         // The cached rows, as the daemon returns for an unresponsive node.
         ready(vec![NodeRows { node: NodeId(2), rows: self.rows.clone() }]).boxed()
@@ -140,7 +140,7 @@ fn serve() {
     let procfs = std::io::stdout().as_fd().try_clone_to_owned().unwrap();
     let shadow = std::env::var(SHADOW).unwrap().parse().unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let table = Arc::new(OtherNode::new(&procfs, shadow));
+    let table = Arc::new(FakeRemoteNode::new(&procfs, shadow));
     let filesystem = ProcFs::new(procfs, table, runtime.handle().clone());
     let agreed = fs::read(AGREED).ok().map(|bytes| Agreed::from_bytes(&bytes).unwrap());
     let on_agreed = Arc::new(|agreed: &Agreed| fs::write(AGREED, agreed.to_bytes()).unwrap());

@@ -1,6 +1,6 @@
 //! One task with our own terminal, streams, signals and exit status: what `onnode NODE COMMAND` does.
 
-use super::inputs::Inputs;
+use super::inputs::TaskInputs;
 use super::io_setup::IoSetup;
 use super::returning;
 use super::signals::FORWARDED;
@@ -89,7 +89,7 @@ struct ForegroundRun<'a> {
     shadow: bool,
     image: Option<ImageSender>,
     pty: bool,
-    inputs: Inputs,
+    inputs: TaskInputs,
     signals: Signals,
     outputs: Outputs,
     /// Output streams that have not ended.

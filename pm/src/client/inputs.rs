@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The input sources of a foreground task: stdin, and our terminal if the task uses it for only some streams.
 #[derive(Debug)]
-pub(super) struct Inputs {
+pub(super) struct TaskInputs {
     list: Vec<InputSource>,
     /// If the task uses the terminal for only some streams: which ones, bit n for stream n.
     on_terminal: Option<u32>,
@@ -25,14 +25,14 @@ pub(super) struct Inputs {
     raw: Option<RawMode<'static>>,
 }
 
-impl Inputs {
+impl TaskInputs {
     /// Combines our stdin with the optional `terminal` source. `pty`: stdin is relayed to the task's pty.
-    pub fn new(pty: bool, terminal: Option<InputSource>) -> Inputs {
+    pub fn new(pty: bool, terminal: Option<InputSource>) -> TaskInputs {
         let on_terminal = terminal.is_some().then(|| streams_that_are(is_of_session));
         let list: Vec<InputSource> = [InputSource::here(pty)].into_iter().chain(terminal).collect();
         let modes = list.iter().find(|input| input.is_pty()).and_then(|input| tcgetattr(input.fd()).ok());
         let keys = modes.as_ref().map(SignalKeys::of).unwrap_or_default();
-        Inputs { list, on_terminal, keys, modes, raw: None }
+        TaskInputs { list, on_terminal, keys, modes, raw: None }
     }
 
     fn terminal(&self) -> Option<&InputSource> {

@@ -2,7 +2,7 @@
 
 use super::inherit::streams_that_are;
 use super::input::InputSource;
-use super::inputs::Inputs;
+use super::inputs::TaskInputs;
 use super::terminal::of_session;
 use crate::sys::null;
 use crate::sys::restorer::inherited_descriptor;
@@ -22,7 +22,7 @@ pub(super) struct IoSetup {
     /// Our terminal, for a task that uses it for only some streams.
     pub terminal: Option<BorrowedFd<'static>>,
     /// The task's input sources.
-    pub inputs: Inputs,
+    pub inputs: TaskInputs,
 }
 
 impl IoSetup {
@@ -41,7 +41,7 @@ impl IoSetup {
         spec.detached &= shadow;
         let terminal = if shadow && !pty { of_session() } else { None };
         // Open the terminal again: readiness is tracked per descriptor, so reading and writing need one each.
-        let mut inputs = Inputs::new(pty, terminal.and_then(|_| InputSource::of_session()));
+        let mut inputs = TaskInputs::new(pty, terminal.and_then(|_| InputSource::of_session()));
         (spec.on_terminal, spec.sips, spec.on_null) =
             (inputs.on_terminal(), inputs.sips(), streams_that_are(null::can_replace));
         spec.modes = inputs.modes();

@@ -5,11 +5,11 @@ const INDEX: &[u8] = b"\x1bD";
 
 /// The state of the line-feed translation between chunks.
 #[derive(Debug, Default)]
-pub(super) struct LineFeed {
+pub(super) struct LineFeedTranslator {
     after_return: bool,
 }
 
-impl LineFeed {
+impl LineFeedTranslator {
     /// Translates the next chunk.
     pub fn translate(&mut self, data: &[u8]) -> Vec<u8> {
         let mut translated = Vec::with_capacity(data.len());
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn only_a_line_feed_without_a_return_stays_in_its_column() {
-        let mut feed = LineFeed::default();
+        let mut feed = LineFeedTranslator::default();
         let shown = [&b"one\r\n50%\rtwo\r"[..], b"\n", b"down\n", b"\n"].map(|data| feed.translate(data));
         assert_eq!(shown.concat(), b"one\n50%\rtwo\r\ndown\x1bD\x1bD");
     }

@@ -1,6 +1,6 @@
 //! This process's stdout and stderr, and its terminal, as the places where tasks' output goes.
 
-use super::line_feed::LineFeed;
+use super::line_feed::LineFeedTranslator;
 use super::{OutputQueue, PendingAck, PollEntry, Tasks};
 use crate::sys::null;
 use crate::wire::{STDERR, STDOUT, TERMINAL};
@@ -19,7 +19,7 @@ pub struct Outputs {
     queues: Vec<OutputQueue<BorrowedFd<'static>>>,
     closed: [bool; 2],
     /// The stream whose line feeds are translated, because it goes to a terminal that keeps its normal output modes.
-    feed: Option<(u32, LineFeed)>,
+    feed: Option<(u32, LineFeedTranslator)>,
 }
 
 impl Outputs {
@@ -44,7 +44,7 @@ impl Outputs {
 
     /// Translates this stream for a terminal that keeps its normal output modes for other processes.
     pub(super) fn share(&mut self, stream: u32) {
-        self.feed = Some((stream, LineFeed::default()));
+        self.feed = Some((stream, LineFeedTranslator::default()));
     }
 
     /// Queues output of a stream: what is neither [`STDERR`] nor the terminal's goes to stdout.

@@ -35,7 +35,7 @@ struct PidRange {
 
 /// The next step in managing this node's pid ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum RangeAction {
+enum PidRangeAction {
     /// No change is needed.
     Stay,
     /// New processes get their ids from this range of ours.
@@ -59,31 +59,31 @@ impl PidRange {
 
 /// Decides the next action. The ranges are the home region, then the blocks; `present` is the one in use. `may_take` is false if
 /// a block was just refused.
-fn next(ranges: &[PidRange], present: &Range<u32>, may_take: bool) -> RangeAction {
+fn next(ranges: &[PidRange], present: &Range<u32>, may_take: bool) -> PidRangeAction {
     let (Some(home), Some(now)) = (ranges.first(), ranges.iter().find(|range| range.ids == *present)) else {
         // The current range is unset or no longer ours: fall back to the home region.
-        return ranges.first().map_or(RangeAction::Stay, |home| RangeAction::Use(home.ids.clone()));
+        return ranges.first().map_or(PidRangeAction::Stay, |home| PidRangeAction::Use(home.ids.clone()));
     };
     let at_home = now.ids == home.ids;
     if !at_home && home.used * 4 <= home.ids.len() {
-        return RangeAction::Use(home.ids.clone());
+        return PidRangeAction::Use(home.ids.clone());
     }
     if now.is_half_free() {
         let empty = ranges[1..].iter().find(|range| range.used == 0 && range.ids != *present);
         return match empty {
-            Some(range) if at_home => RangeAction::Return(PidBlock::of(base::Pid(range.ids.start))),
-            _ => RangeAction::Stay,
+            Some(range) if at_home => PidRangeAction::Return(PidBlock::of(base::Pid(range.ids.start))),
+            _ => PidRangeAction::Stay,
         };
     }
     if let Some(other) = ranges.iter().find(|range| range.is_half_free()) {
-        return RangeAction::Use(other.ids.clone());
+        return PidRangeAction::Use(other.ids.clone());
     }
     if may_take && ranges.len() <= PID_BLOCKS_MAX {
-        return RangeAction::Take;
+        return PidRangeAction::Take;
     }
     match ranges.iter().max_by_key(|range| range.free()) {
-        Some(best) if best.free() > now.free() * 2 => RangeAction::Use(best.ids.clone()),
-        _ => RangeAction::Stay,
+        Some(best) if best.free() > now.free() * 2 => PidRangeAction::Use(best.ids.clone()),
+        _ => PidRangeAction::Stay,
     }
 }
 
@@ -106,11 +106,11 @@ async fn rebalance(shared: &Arc<RuntimeState>, membership: &membership::Handle, 
     let mut may_take = true;
     for _ in 0..STEPS_MAX {
         match next(&range_usage(shared, membership).await, &present, may_take) {
-            RangeAction::Stay => return,
-            RangeAction::Use(ids) => {
+            PidRangeAction::Stay => return,
+            PidRangeAction::Use(ids) => {
                 return shared.notify_init(Request::Pids(PidInterval { first: ids.start, end: ids.end }));
             }
-            RangeAction::Take => match membership.take_pids().await {
+            PidRangeAction::Take => match membership.take_pids().await {
                 Ok(block) => {
                     let ids = block.ids();
                     tracing::info!(
@@ -131,7 +131,7 @@ async fn rebalance(shared: &Arc<RuntimeState>, membership: &membership::Handle, 
                     may_take = false;
                 }
             },
-            RangeAction::Return(block) => {
+            PidRangeAction::Return(block) => {
                 tracing::info!("returning pid range {:?}", block.ids());
                 if let Err(error) = membership.return_pids(block).await {
                     return tracing::warn!(%error, "cannot return pid range {:?}", block.ids());
@@ -181,38 +181,41 @@ mod tests {
 
     #[test]
     fn a_block_is_taken_when_nothing_of_ours_is_half_free() {
-        assert_eq!(next(&range_usage(256, &[]), &HOME, true), RangeAction::Stay);
-        assert_eq!(next(&range_usage(257, &[]), &HOME, true), RangeAction::Take);
-        assert_eq!(next(&range_usage(400, &[(9, 513)]), &HOME, true), RangeAction::Take);
-        assert_eq!(next(&range_usage(400, &[(9, 512)]), &HOME, true), RangeAction::Use(block(9)));
-        assert_eq!(next(&range_usage(400, &[(9, 600), (8, 7)]), &block(9), true), RangeAction::Use(block(8)));
+        assert_eq!(next(&range_usage(256, &[]), &HOME, true), PidRangeAction::Stay);
+        assert_eq!(next(&range_usage(257, &[]), &HOME, true), PidRangeAction::Take);
+        assert_eq!(next(&range_usage(400, &[(9, 513)]), &HOME, true), PidRangeAction::Take);
+        assert_eq!(next(&range_usage(400, &[(9, 512)]), &HOME, true), PidRangeAction::Use(block(9)));
+        assert_eq!(
+            next(&range_usage(400, &[(9, 600), (8, 7)]), &block(9), true),
+            PidRangeAction::Use(block(8))
+        );
     }
 
     #[test]
     fn home_is_best_and_empty_blocks_go_back() {
-        assert_eq!(next(&range_usage(129, &[(9, 3)]), &block(9), true), RangeAction::Stay);
-        assert_eq!(next(&range_usage(128, &[(9, 3)]), &block(9), true), RangeAction::Use(HOME));
+        assert_eq!(next(&range_usage(129, &[(9, 3)]), &block(9), true), PidRangeAction::Stay);
+        assert_eq!(next(&range_usage(128, &[(9, 3)]), &block(9), true), PidRangeAction::Use(HOME));
         assert_eq!(
             next(&range_usage(128, &[(9, 3)]), &HOME, true),
-            RangeAction::Stay,
+            PidRangeAction::Stay,
             "three still have ids of it"
         );
-        assert_eq!(next(&range_usage(128, &[(9, 0)]), &HOME, true), RangeAction::Return(PidBlock(9)));
+        assert_eq!(next(&range_usage(128, &[(9, 0)]), &HOME, true), PidRangeAction::Return(PidBlock(9)));
         assert_eq!(
             next(&range_usage(5, &[]), &block(9), true),
-            RangeAction::Use(HOME),
+            PidRangeAction::Use(HOME),
             "it is not ours any more"
         );
     }
 
     #[test]
     fn without_a_block_it_makes_the_best_of_what_there_is() {
-        assert_eq!(next(&range_usage(500, &[(9, 800)]), &HOME, false), RangeAction::Use(block(9)));
-        assert_eq!(next(&range_usage(500, &[(9, 1_020)]), &HOME, false), RangeAction::Stay);
+        assert_eq!(next(&range_usage(500, &[(9, 800)]), &HOME, false), PidRangeAction::Use(block(9)));
+        assert_eq!(next(&range_usage(500, &[(9, 1_020)]), &HOME, false), PidRangeAction::Stay);
         let many: Vec<_> = (0..PID_BLOCKS_MAX as u32).map(|number| (2_048 + number, 600)).collect();
         assert_eq!(
             next(&range_usage(400, &many), &HOME, true),
-            RangeAction::Use(block(2_111)),
+            PidRangeAction::Use(block(2_111)),
             "no more may be taken"
         );
     }
@@ -227,16 +230,16 @@ mod tests {
             let mut fresh = 3_100;
             for _ in 0..20 {
                 match next(&ranges, &present, true) {
-                    RangeAction::Stay => return Ok(()),
-                    RangeAction::Use(ids) => {
+                    PidRangeAction::Stay => return Ok(()),
+                    PidRangeAction::Use(ids) => {
                         prop_assert!(ids != present);
                         present = ids;
                     }
-                    RangeAction::Take => {
+                    PidRangeAction::Take => {
                         fresh += 1;
                         ranges.push(PidRange { ids: block(fresh), used: 0 });
                     }
-                    RangeAction::Return(gone) => {
+                    PidRangeAction::Return(gone) => {
                         let at = ranges.iter().position(|range| range.ids == gone.ids()).unwrap();
                         prop_assert!(ranges[at].used == 0 && ranges[at].ids != present && at > 0);
                         ranges.remove(at);

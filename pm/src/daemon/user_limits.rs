@@ -34,7 +34,7 @@ const PEAK_DECAY: u32 = 30;
 
 /// The inputs for computing this node's share of one user's process limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ShareState {
+struct LimitShareInputs {
     limit: u32,
     /// The part of the limit that is assigned to no node.
     free: u32,
@@ -48,7 +48,7 @@ struct ShareState {
     nodes: u32,
 }
 
-impl ShareState {
+impl LimitShareInputs {
     /// The share that this node should have; the present one if that will do.
     fn wanted(self) -> u32 {
         let scarce = self.free <= self.limit / 8;
@@ -158,7 +158,7 @@ impl LimitedUser {
         self.recent_peak =
             used.max(self.recent_peak - self.recent_peak.saturating_sub(used).div_ceil(PEAK_DECAY));
         let nodes = u32::try_from(view.lives().count()).unwrap_or(u32::MAX);
-        let state = ShareState {
+        let state = LimitShareInputs {
             limit,
             free: view.quotas.free(uid),
             share,
@@ -196,8 +196,14 @@ mod tests {
         for at in 0..shares.len() {
             let free = limit - shares.iter().sum::<u32>();
             let nodes = shares.len() as u32;
-            let state =
-                ShareState { limit, free, share: shares[at], used: used[at], recent_peak: used[at], nodes };
+            let state = LimitShareInputs {
+                limit,
+                free,
+                share: shares[at],
+                used: used[at],
+                recent_peak: used[at],
+                nodes,
+            };
             let wanted = state.wanted().max(used[at].min(shares[at])).min(free + shares[at]);
             changed |= wanted != shares[at];
             shares[at] = wanted;

@@ -25,7 +25,7 @@ static LATE: CallResult = CallResult { errno: 0, value: 0, output: Vec::new() };
 const PARTS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
-struct LastCall {
+struct CachedCall {
     id: u64,
     parts: BTreeMap<u32, CallResult>,
 }
@@ -33,7 +33,7 @@ struct LastCall {
 /// The latest results of each slot.
 #[derive(Debug, Default)]
 pub struct ReplyCache {
-    slots: BTreeMap<(u32, u32), LastCall>,
+    slots: BTreeMap<(u32, u32), CachedCall>,
 }
 
 impl ReplyCache {
@@ -56,7 +56,7 @@ impl ReplyCache {
         }
         let last = self.slots.entry(place).or_default();
         if last.id != call.id {
-            *last = LastCall { id: call.id, parts: BTreeMap::new() };
+            *last = CachedCall { id: call.id, parts: BTreeMap::new() };
         }
         if last.parts.len() < PARTS_MAX {
             last.parts.insert(call.part, called.clone());

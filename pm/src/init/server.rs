@@ -15,7 +15,7 @@ use super::reply_cache::ReplyCache;
 use super::shadows::tracer::Tracer;
 use super::streams::flow::DeferredTasks;
 use super::streams::terminal::Terminal;
-use super::streams::wide::WideTasks;
+use super::streams::wide::WideWindowTasks;
 use super::tasks::cgroup::TaskCgroups;
 use super::tasks::task::Task;
 use super::{Error, InitConfig};
@@ -120,7 +120,7 @@ pub(super) struct Server {
     pub(super) closing: DeferredTasks,
     /// Tasks whose output is left in the pipe for a moment, so that short writes coalesce.
     pub(super) gathering: DeferredTasks,
-    pub(super) wide: WideTasks,
+    pub(super) wide: WideWindowTasks,
     /// Tasks that could not take all signals of their shadows.
     pub(super) undelivered: BTreeSet<TaskId>,
     /// Limits that tasks get where their description names none.
@@ -182,7 +182,7 @@ impl Server {
             linger_check_due: Instant::now(),
             closing: DeferredTasks::default(),
             gathering: DeferredTasks::default(),
-            wide: WideTasks::default(),
+            wide: WideWindowTasks::default(),
             undelivered: BTreeSet::new(),
             limits,
             ending: false,

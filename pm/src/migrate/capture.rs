@@ -1,7 +1,7 @@
 //! Reads the state of a stopped process that the kernel reveals only to the process itself.
 
 use super::cpu_clocks::ClockQuery;
-use super::hooks::{self, KernelValues};
+use super::hooks::{self, UncorrectedValues};
 use super::image::{CallSite, CpuTime, Image, Thread, Timer};
 use super::process::{Process, StatusFile};
 use super::tracee::Tracee;
@@ -38,7 +38,7 @@ pub fn capture(
         let mut times = Vec::new();
         image.threads.iter_mut().try_for_each(|thread| query_thread(tracee, thread, &mut times))?;
         query_process(tracee, image, &mut times)?;
-        image.hooks = Some(hooks::capture(tracee, sites, KernelValues { times, device })?);
+        image.hooks = Some(hooks::capture(tracee, sites, UncorrectedValues { times, device })?);
         read_signals_and_timers(tracee, image)
     });
     tracee.restore_threads()?;

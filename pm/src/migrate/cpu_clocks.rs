@@ -7,7 +7,7 @@ use super::Error;
 use super::call_sites::{CLOCK_GETTIME, GETRUSAGE, TIMES};
 use super::image::{CallSite, CpuTime};
 use super::survey::THREADS_MAX;
-use super::tracee::{CallList, Tracee};
+use super::tracee::{SyscallBatch, Tracee};
 use crate::sys::clock_hook::{CHILD_TICKS, CHILDREN, PROCESS, TICKS};
 
 const ROW_BYTES: usize = 32;
@@ -28,18 +28,18 @@ pub struct ClockQuery {
 
 impl ClockQuery {
     /// Adds calls that read the CPU clocks of thread `tid`, which must itself run `calls`.
-    pub fn of_thread(calls: &mut CallList, tid: u32) -> ClockQuery {
+    pub fn of_thread(calls: &mut SyscallBatch, tid: u32) -> ClockQuery {
         ClockQuery::new(calls, tid.into(), libc::CLOCK_THREAD_CPUTIME_ID, libc::RUSAGE_THREAD)
     }
 
-    pub fn of_process(calls: &mut CallList) -> ClockQuery {
+    pub fn of_process(calls: &mut SyscallBatch) -> ClockQuery {
         let query = ClockQuery::new(calls, PROCESS, libc::CLOCK_PROCESS_CPUTIME_ID, libc::RUSAGE_SELF);
         let (children, ticks) = (calls.buffer(RUSAGE_BYTES), calls.buffer(32));
         calls.must("read CPU time", GETRUSAGE.into(), &[CHILDREN.cast_unsigned(), children]);
         ClockQuery { of_process: Some((children, ticks, calls.may(TIMES.into(), &[ticks]))), ..query }
     }
 
-    fn new(calls: &mut CallList, key: i64, clock_id: i32, who: i32) -> ClockQuery {
+    fn new(calls: &mut SyscallBatch, key: i64, clock_id: i32, who: i32) -> ClockQuery {
         let (clock, usage) = (calls.buffer(16), calls.buffer(RUSAGE_BYTES));
         calls.must("read a CPU clock", CLOCK_GETTIME.into(), &[clock_id as u64, clock]);
         calls.must("read CPU time", GETRUSAGE.into(), &[who as u64, usage]);

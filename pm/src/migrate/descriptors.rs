@@ -1,7 +1,7 @@
 //! Sorts the descriptors of a process into what can be reopened, what the shadow (a remote task's stand-in on its home node) relays, and
 //! what prevents a move.
 
-use super::files::{self, FileResolver, NoPath};
+use super::files::{self, FileResolver, PathLookupError};
 use super::image::{DescriptionKind, Descriptor, FileDescription, FileId, Image, Pipe};
 use super::process::{Process, StatusFile, shown};
 use super::{Error, ErrorContext};
@@ -251,7 +251,7 @@ impl DescriptorClassifier {
                         ..of_kind(DescriptionKind::File, 0)
                     });
                 }
-                Err(NoPath::Deleted) => "a deleted file".into(),
+                Err(PathLookupError::Deleted) => "a deleted file".into(),
                 Err(what) => format!("a file that was {what}"),
             },
         })

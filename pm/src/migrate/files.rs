@@ -40,7 +40,7 @@ pub fn reopen(file: &impl AsRawFd, flags: OFlags) -> rustix::io::Result<OwnedFd>
 
 /// Why an open file has no known path.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-pub enum NoPath {
+pub enum PathLookupError {
     #[error("deleted")]
     Deleted,
     #[error("renamed on another node (list its new path on this node first)")]
@@ -77,7 +77,7 @@ impl FileResolver {
     }
 
     /// The file that a process has open, whose path is `path` according to this node's kernel.
-    pub fn locate(&mut self, path: &[u8], metadata: &Metadata) -> Result<FileId, NoPath> {
+    pub fn locate(&mut self, path: &[u8], metadata: &Metadata) -> Result<FileId, PathLookupError> {
         let inode = metadata.ino();
         let known = self.renamed.get(&inode).filter(|_| self.is_shared(path)).cloned();
         let mut candidates =
@@ -90,14 +90,14 @@ impl FileResolver {
             .mount
             .as_ref()
             .filter(|_| self.is_shared(path) && metadata.nlink() > 0)
-            .ok_or(NoPath::Deleted)?;
+            .ok_or(PathLookupError::Deleted)?;
         let began = Instant::now();
         let deadline = began + renamed::SEARCH_TIME_MAX.saturating_sub(self.search_time);
         let found = renamed::search(mount, as_path(path), inode, deadline);
         self.search_time += began.elapsed();
         self.renamed.extend(found.clone().map(|path| (inode, path)));
         let file = found.and_then(|path| self.identify(path.as_os_str().as_bytes()));
-        file.filter(|file| file.inode == inode).ok_or(NoPath::Renamed)
+        file.filter(|file| file.inode == inode).ok_or(PathLookupError::Renamed)
     }
 
     fn describe(&mut self, path: &[u8], handle: &File) -> Option<FileId> {

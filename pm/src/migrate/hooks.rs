@@ -19,14 +19,18 @@ const HEAP_END: usize = 5;
 
 /// The uncorrected values that this node's kernel reports to the process.
 #[derive(Debug)]
-pub struct KernelValues {
+pub struct UncorrectedValues {
     pub times: Vec<CpuTime>,
     /// The cluster filesystem's device number.
     pub device: Option<Dev>,
 }
 
 /// Captures the CPU times and device number that the stopped process sees through its existing hooks. `sites` were found while it still ran.
-pub fn capture(tracee: &Tracee, sites: &[CallSite], native: KernelValues) -> Result<SyscallHooks, Error> {
+pub fn capture(
+    tracee: &Tracee,
+    sites: &[CallSite],
+    native: UncorrectedValues,
+) -> Result<SyscallHooks, Error> {
     let is_unchanged = |site: &&CallSite| {
         let code = site.current_code();
         tracee.read(site.address, code.len()).is_ok_and(|found| found == code)
@@ -87,7 +91,7 @@ fn free_hook_address(mappings: &[Mapping], heap_end: u64, near: u64) -> Option<u
 }
 
 /// Writes the hooks and patches their sites.
-pub fn restore(tracee: &Tracee, hooks: &SyscallHooks, native: &KernelValues) -> Result<(), Error> {
+pub fn restore(tracee: &Tracee, hooks: &SyscallHooks, native: &UncorrectedValues) -> Result<(), Error> {
     let clocks = cpu_clocks::table(hooks.generation, tracee.leader(), &hooks.times, &native.times);
     let devices = device::table(hooks.generation, hooks.device, native.device);
     for site in &hooks.sites {

@@ -4,7 +4,7 @@ use super::arch::{ADDRESSES_END, PAGE};
 use super::image::Mapping;
 use super::process::Process;
 use super::ranges::{self, Range};
-use super::tracee::{CallList, SCRATCH_BYTES, Tracee};
+use super::tracee::{SCRATCH_BYTES, SyscallBatch, Tracee};
 use super::{Error, memory};
 use std::collections::BTreeMap;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -160,13 +160,13 @@ impl TracedStub {
     }
 }
 
-fn unmap(calls: &mut CallList, set: &[Range]) {
+fn unmap(calls: &mut SyscallBatch, set: &[Range]) {
     for range in set {
         calls.must("unmap memory", libc::SYS_munmap, &[range.start, range.len()]);
     }
 }
 
-fn map(calls: &mut CallList, mapping: &Mapping, range: Range, file: Option<u64>) {
+fn map(calls: &mut SyscallBatch, mapping: &Mapping, range: Range, file: Option<u64>) {
     let flags = u64::from(mapping.flags) | libc::MAP_FIXED as u64;
     let (flags, number, offset) = match file {
         Some(number) => (flags, number, mapping.offset),
@@ -179,7 +179,7 @@ fn map(calls: &mut CallList, mapping: &Mapping, range: Range, file: Option<u64>)
     );
 }
 
-fn advise(calls: &mut CallList, mapping: &Mapping) {
+fn advise(calls: &mut SyscallBatch, mapping: &Mapping) {
     for advice in &mapping.advice {
         calls.may(libc::SYS_madvise, &[mapping.start, mapping.range().len(), (*advice).into()]);
     }

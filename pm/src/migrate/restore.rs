@@ -5,12 +5,12 @@
 use super::arch::{self, Registers};
 use super::capture::{ACTION_BYTES, TIMER_BYTES};
 use super::cpu_clocks::ClockQuery;
-use super::hooks::{self, KernelValues};
+use super::hooks::{self, UncorrectedValues};
 use super::image::{Credentials, DescriptionKind, Image, Thread};
 use super::process::Process;
 use super::rebuild::MOVER;
 use super::source::word;
-use super::tracee::{CallList, SavedThread, Tracee};
+use super::tracee::{SavedThread, SyscallBatch, Tracee};
 use super::{Error, ErrorContext, clock};
 use crate::sys::inject;
 use crate::wire::Clocks;
@@ -93,7 +93,7 @@ pub fn restore(
     let query = ClockQuery::of_process(&mut calls);
     let results = tracee.run(leader, &calls)?;
     times.extend(query.read_times(tracee, &results)?);
-    let native = KernelValues { times, device: opened.device };
+    let native = UncorrectedValues { times, device: opened.device };
     image.hooks.iter().try_for_each(|hooks| hooks::restore(tracee, hooks, &native))?;
     image.threads.iter().try_for_each(|thread| set_registers(tracee, thread))?;
     tracee.restore_threads()
@@ -113,19 +113,19 @@ fn continue_clocks(tracee: &mut Tracee, clocks: &Clocks) -> Result<(), Error> {
 }
 
 /// Gives the stub one of the mover's files for the duration of `work`.
-fn with_file(calls: &mut CallList, file: &impl AsRawFd, work: impl FnOnce(&mut CallList, u64)) {
+fn with_file(calls: &mut SyscallBatch, file: &impl AsRawFd, work: impl FnOnce(&mut SyscallBatch, u64)) {
     calls.must("take a file", libc::SYS_pidfd_getfd, &[MOVER, file.as_raw_fd() as u64, 0]);
     work(calls, MOVER + 1);
     calls.may(libc::SYS_close, &[MOVER + 1]);
 }
 
-fn set_attributes(calls: &mut CallList, image: &Image, opened: &OpenedFiles) {
+fn set_attributes(calls: &mut SyscallBatch, image: &Image, opened: &OpenedFiles) {
     with_file(calls, &opened.directory, |calls, number| {
         calls.must("enter the working directory", libc::SYS_fchdir, &[number]);
     });
     calls.may(libc::SYS_umask, &[image.umask.into()]);
     // struct prctl_mm_map ends with the auxiliary vector, its size and the program's descriptor.
-    let set_layout = |calls: &mut CallList, what, program: u64| {
+    let set_layout = |calls: &mut SyscallBatch, what, program: u64| {
         let auxv = calls.bytes(&image.auxv);
         let map =
             calls.words(&[&image.layout[..], &[auxv, program << 32 | image.auxv.len() as u64]].concat());
@@ -160,7 +160,7 @@ fn set_attributes(calls: &mut CallList, image: &Image, opened: &OpenedFiles) {
 }
 
 fn place_descriptors(
-    calls: &mut CallList,
+    calls: &mut SyscallBatch,
     tracee: &Tracee,
     image: &Image,
     opened: &OpenedFiles,
@@ -219,7 +219,7 @@ fn place_descriptors(
 }
 
 /// Restores the resource limits, clamped to what this node's root may set, as for a remote command.
-fn set_limits(calls: &mut CallList, tracee: &Tracee, image: &Image) -> Result<(), Error> {
+fn set_limits(calls: &mut SyscallBatch, tracee: &Tracee, image: &Image) -> Result<(), Error> {
     for (wanted, own) in image.limits.iter().zip(crate::sys::limits::in_text(&tracee.process.text("limits")?))
     {
         let cut = calls.words(&[wanted.soft.min(own.hard), wanted.hard.min(own.hard)]);
@@ -233,7 +233,7 @@ fn set_limits(calls: &mut CallList, tracee: &Tracee, image: &Image) -> Result<()
 }
 
 /// Restores a thread's scheduling attributes, skipping those that this node's root may not set, as for a remote command.
-fn set_schedule(calls: &mut CallList, thread: &Thread) {
+fn set_schedule(calls: &mut SyscallBatch, thread: &Thread) {
     let schedule = thread.schedule.unwrap_or_default();
     let priority = calls.words(&[schedule.priority.into()]);
     calls.may(libc::SYS_sched_setscheduler, &[0, schedule.policy.into(), priority]);
@@ -242,12 +242,12 @@ fn set_schedule(calls: &mut CallList, thread: &Thread) {
 }
 
 fn set_credentials(
-    calls: &mut CallList,
+    calls: &mut SyscallBatch,
     wanted: &Credentials,
     current: &Credentials,
     keeps_capabilities: bool,
 ) {
-    let prctl = |calls: &mut CallList, option: i32, arguments: [u64; 2]| {
+    let prctl = |calls: &mut SyscallBatch, option: i32, arguments: [u64; 2]| {
         calls.must("restore capabilities", libc::SYS_prctl, &[option as u64, arguments[0], arguments[1]]);
     };
     let members = |set: u64| (0..64).filter(move |capability| set >> capability & 1 == 1);
@@ -298,7 +298,7 @@ fn difference(wanted: &Credentials, found: &Credentials) -> Option<&'static str>
     checks.into_iter().find(|check| check.0).map(|check| check.1)
 }
 
-fn set_thread(calls: &mut CallList, leader: u32, thread: &Thread) {
+fn set_thread(calls: &mut SyscallBatch, leader: u32, thread: &Thread) {
     let mut stack = thread.alternate_stack.clone();
     if let Some(flags) = stack.get_mut(8) {
         // The kernel derives this flag from the stack pointer.
@@ -323,7 +323,7 @@ fn set_thread(calls: &mut CallList, leader: u32, thread: &Thread) {
     }
 }
 
-fn set_timers(calls: &mut CallList, image: &Image) {
+fn set_timers(calls: &mut SyscallBatch, image: &Image) {
     for (which, setting) in (0..).zip(image.interval_timers.chunks(TIMER_BYTES)) {
         let mut setting = setting.to_vec();
         if setting.len() == TIMER_BYTES && setting[16..].iter().all(|byte| *byte == 0) {

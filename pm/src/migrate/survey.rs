@@ -1,7 +1,7 @@
 //! Inspects a process through procfs alone: what it consists of, and everything that prevents a move.
 
 use super::descriptors::DescriptorClassifier;
-use super::files::{FileResolver, NoPath};
+use super::files::{FileResolver, PathLookupError};
 use super::image::{DescriptionKind, FileId, Image, MachineFeatures};
 use super::memory::{self, MemoryArea};
 use super::process::{Process, StatusFile, shown};
@@ -46,7 +46,7 @@ pub fn survey(
     check_threads(process, &threads, &image, &mut reasons)?;
     // Locate the working directory first, because finding a renamed directory corrects the paths of the files in it.
     let path = process.link("cwd")?;
-    let directory = std::fs::metadata(process.path("cwd")).map_err(|_| NoPath::Deleted);
+    let directory = std::fs::metadata(process.path("cwd")).map_err(|_| PathLookupError::Deleted);
     match directory.and_then(|metadata| files.locate(&path, &metadata)) {
         Ok(directory) => image.directory = Some(directory),
         Err(what) => reasons.push(format!("its working directory was {what}")),

@@ -86,13 +86,13 @@ fn traced<T>(what: &str, result: std::io::Result<T>) -> Result<T, Error> {
 
 /// System calls to run in a tracee, with the data that they point to.
 #[derive(Debug)]
-pub struct CallList {
+pub struct SyscallBatch {
     base: u64,
     entries: Vec<([u64; 8], &'static str)>,
     data: Vec<u8>,
 }
 
-impl CallList {
+impl SyscallBatch {
     /// Adds a call that must succeed; `what` names it in the error. Returns its index in the results.
     pub fn must(&mut self, what: &'static str, number: libc::c_long, arguments: &[u64]) -> usize {
         // The sixth argument defaults to `NATIVE`, so that a call with fewer arguments bypasses the node view's seccomp filter.
@@ -327,12 +327,12 @@ impl Tracee {
         }
     }
 
-    pub fn calls(&self) -> CallList {
-        CallList { base: self.scratch + DATA_OFFSET, entries: Vec::new(), data: Vec::new() }
+    pub fn calls(&self) -> SyscallBatch {
+        SyscallBatch { base: self.scratch + DATA_OFFSET, entries: Vec::new(), data: Vec::new() }
     }
 
     /// Runs `calls` in thread `tid` and returns their results.
-    pub fn run(&mut self, tid: u32, calls: &CallList) -> Result<Vec<u64>, Error> {
+    pub fn run(&mut self, tid: u32, calls: &SyscallBatch) -> Result<Vec<u64>, Error> {
         if calls.data.len() as u64 > SCRATCH_BYTES - DATA_OFFSET {
             return Err(Error::refused("it has too many pending signals, timers or groups"));
         }

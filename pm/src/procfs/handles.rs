@@ -25,17 +25,17 @@ pub(crate) enum HandleState {
 }
 
 /// This daemon's open handles, and earlier daemons' handles that were used again.
-pub(crate) struct Handles {
+pub(crate) struct HandleTable {
     next: AtomicU64,
     open: Mutex<HashMap<u64, (ProcInode, HandleState)>>,
 }
 
-impl Handles {
+impl HandleTable {
     /// Numbering starts at the time in nanoseconds, so that an earlier daemon's handle, which may still be open, is never
     /// reissued.
-    pub(crate) fn new() -> Handles {
+    pub(crate) fn new() -> HandleTable {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        Handles { next: AtomicU64::new(now.as_nanos() as u64), open: Mutex::default() }
+        HandleTable { next: AtomicU64::new(now.as_nanos() as u64), open: Mutex::default() }
     }
 
     /// A new handle.
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn a_handle_is_known_until_it_is_closed_and_only_for_its_node() {
-        let handles = Handles::new();
+        let handles = HandleTable::new();
         let fh = handles.open(ProcInode::Root, HandleState::Unread).unwrap();
         assert!(handles.find(ProcInode::Root, fh).is_some());
         assert!(handles.find(ProcInode::Tasks { pid: 1 }, fh).is_none());
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn open_handles_are_limited() {
-        let handles = Handles::new();
+        let handles = HandleTable::new();
         for _ in 0..OPEN_MAX {
             handles.open(ProcInode::Root, HandleState::Unread).unwrap();
         }

@@ -34,7 +34,7 @@ pub(crate) struct ScannedProcess {
 pub(crate) type ProcessOrThread = (u32, Option<u32>);
 
 /// A fetched range of process-table rows, with the contents of either one file or the `BASIC` files.
-struct ScanPart {
+struct RowBatch {
     /// The process whose threads the rows describe; 0 if they describe processes.
     process: u32,
     from: u32,
@@ -42,7 +42,7 @@ struct ScanPart {
     at: Instant,
 }
 
-/// The result of looking up an id in a `ScanPart`.
+/// The result of looking up an id in a `RowBatch`.
 enum RowLookup {
     Row(ProcessRow),
     /// A row older than `FRESH`.
@@ -51,7 +51,7 @@ enum RowLookup {
     NotHere,
 }
 
-impl ScanPart {
+impl RowBatch {
     fn find(&self, process: u32, id: u32) -> RowLookup {
         if self.process != process || id < self.from {
             return RowLookup::NotHere;
@@ -73,7 +73,7 @@ type PartKey = (NodeId, bool, &'static str);
 pub(crate) struct ProcScan {
     reader: ReaderIds,
     known: Vec<ScannedProcess>,
-    parts: Mutex<BTreeMap<PartKey, ScanPart>>,
+    parts: Mutex<BTreeMap<PartKey, RowBatch>>,
     given: Mutex<BTreeSet<(ProcessOrThread, u8)>>,
     /// True if the reader lists all of /proc; false if it looked up a single process, so that nothing is read ahead.
     wide: bool,
@@ -98,7 +98,7 @@ impl ProcScan {
         all.sort_by_key(|known| known.pid);
         all.dedup_by_key(|known| known.pid);
         let part = |NodeRows { node, rows }| {
-            ((node, false, ""), ScanPart { process: 0, from: 0, rows, at: Instant::now() })
+            ((node, false, ""), RowBatch { process: 0, from: 0, rows, at: Instant::now() })
         };
         let parts = Mutex::new(told.into_iter().map(part).collect());
         ProcScan { reader, known: all, parts, given: Mutex::default(), wide, may_trace: OnceLock::new() }
@@ -207,7 +207,7 @@ impl ProcScan {
         };
         let rows = Arc::new(table.part(node, part).await?);
         let row = rows.first().filter(|row| row.pid == id).cloned();
-        self.parts.lock().insert(place, ScanPart { process, from: id, rows, at: Instant::now() });
+        self.parts.lock().insert(place, RowBatch { process, from: id, rows, at: Instant::now() });
         Ok(row)
     }
 }

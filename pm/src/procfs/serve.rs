@@ -4,7 +4,7 @@
 //! needs another node continues as a runtime task.
 
 use super::foreign::RemoteCache;
-use super::handles::Handles;
+use super::handles::HandleTable;
 use super::inode::ProcInode;
 use super::local::LocalProc;
 use super::mounts::HidePid;
@@ -31,7 +31,7 @@ impl ProcFs {
     ) -> Arc<ProcFs> {
         let hiding = HidePid::of_view(procfs.as_fd());
         let foreign = Arc::new(RemoteCache::new(table));
-        let tree = ProcTree { local: LocalProc::new(procfs), foreign, handles: Handles::new(), hiding };
+        let tree = ProcTree { local: LocalProc::new(procfs), foreign, handles: HandleTable::new(), hiding };
         Arc::new(ProcFs { tree: Arc::new(tree), runtime })
     }
 }

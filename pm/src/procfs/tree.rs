@@ -2,7 +2,7 @@
 
 use super::files::{FILES, file_index};
 use super::foreign::RemoteCache;
-use super::handles::{HandleState, Handles};
+use super::handles::{HandleState, HandleTable};
 use super::inode::{Fd, ProcInode};
 use super::listing::{self, Listing, attr_valid};
 use super::local::{LocalProc, SYS, absent};
@@ -21,7 +21,7 @@ use std::time::Duration;
 pub(crate) struct ProcTree {
     pub(super) local: LocalProc,
     pub(super) foreign: Arc<RemoteCache>,
-    pub(super) handles: Handles,
+    pub(super) handles: HandleTable,
     pub(super) hiding: HidePid,
 }
 

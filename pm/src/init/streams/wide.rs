@@ -16,9 +16,9 @@ const IDLE: Duration = Duration::from_secs(10);
 
 /// The tasks with wide windows: each one's byte count when it was last active, and the time of that.
 #[derive(Debug, Default)]
-pub struct WideTasks(BTreeMap<TaskId, (u64, Instant)>);
+pub struct WideWindowTasks(BTreeMap<TaskId, (u64, Instant)>);
 
-impl WideTasks {
+impl WideWindowTasks {
     /// Records an eligible task's total traffic. True, once, when it becomes wide.
     pub fn carried(&mut self, task: TaskId, bytes: u64, now: Instant) -> bool {
         let before = self.0.get(&task).map(|(bytes, _)| *bytes);
@@ -39,9 +39,9 @@ mod tests {
 
     #[test]
     fn a_few_become_wide_and_more_when_these_end_or_fall_idle() {
-        let (mut wide, now) = (WideTasks::default(), Instant::now());
+        let (mut wide, now) = (WideWindowTasks::default(), Instant::now());
         let task = |index| TaskId { index, ..TaskId::default() };
-        let granted = |wide: &mut WideTasks, now| -> Vec<u32> {
+        let granted = |wide: &mut WideWindowTasks, now| -> Vec<u32> {
             (1..20).filter(|index| wide.carried(task(*index), WIDE_FROM, now)).collect()
         };
         assert!(!wide.carried(task(0), WIDE_FROM - 1, now) && wide.carried(task(0), WIDE_FROM, now));

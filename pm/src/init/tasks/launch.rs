@@ -44,7 +44,7 @@ pub struct PreparedLaunch {
     /// The setup that the child performs before its exec.
     pub plan: LaunchPlan,
     /// Our ends of the task's streams, not yet registered with the poller.
-    ends: Vec<StreamEnd>,
+    ends: Vec<UnregisteredEndpoint>,
     /// The read end of the pipe on which the child reports a failure.
     pub error_pipe: OwnedFd,
     /// The write end of the error pipe.
@@ -53,7 +53,7 @@ pub struct PreparedLaunch {
 
 /// Our end of one of the task's descriptors, and the streams that it carries.
 #[derive(Debug)]
-struct StreamEnd {
+struct UnregisteredEndpoint {
     kind: EndpointKind,
     fd: OwnedFd,
     input: Option<u32>,
@@ -77,7 +77,7 @@ impl PreparedLaunch {
         if !spec.channel_env.is_empty() {
             let (ours, theirs) = channel()?;
             streams.push(theirs);
-            ends.push(StreamEnd {
+            ends.push(UnregisteredEndpoint {
                 kind: EndpointKind::Channel,
                 fd: ours,
                 input: Some(CHANNEL),
@@ -111,7 +111,7 @@ impl PreparedLaunch {
     /// # Errors
     /// A descriptor cannot be registered.
     pub fn attach(self, poller: &mut Poller) -> std::io::Result<(Vec<StreamEndpoint>, OwnedFd)> {
-        let attach = |end: StreamEnd| {
+        let attach = |end: UnregisteredEndpoint| {
             let (input, output) = (end.input.map(Input::new), end.output.map(Output::new));
             StreamEndpoint::new(poller, end.kind, end.fd, input, output)
         };
@@ -206,7 +206,7 @@ fn channel() -> Result<(OwnedFd, OwnedFd), LaunchError> {
 fn standard_streams(
     spec: &TaskSpec,
     session: Option<&OwnedFd>,
-) -> Result<(Vec<OwnedFd>, Vec<StreamEnd>), LaunchError> {
+) -> Result<(Vec<OwnedFd>, Vec<UnregisteredEndpoint>), LaunchError> {
     if spec.stdio() == Stdio::Pty {
         return terminal(spec, session);
     }
@@ -214,7 +214,12 @@ fn standard_streams(
     let session = session.filter(|_| spec.on_terminal.is_some());
     if let Some(master) = session {
         let stream = Some(TERMINAL);
-        ends.push(StreamEnd { kind: EndpointKind::Shared, fd: copy(master)?, input: stream, output: stream });
+        ends.push(UnregisteredEndpoint {
+            kind: EndpointKind::Shared,
+            fd: copy(master)?,
+            input: stream,
+            output: stream,
+        });
     }
     let mut streams = Vec::<OwnedFd>::new();
     for stream in [STDIN, STDOUT, STDERR] {
@@ -231,7 +236,7 @@ fn standard_streams(
                 let reads = stream == STDIN;
                 let (theirs, fd) = if reads { (read, write) } else { (write, read) };
                 let (input, output) = (reads.then_some(stream), (!reads).then_some(stream));
-                ends.push(StreamEnd { kind: EndpointKind::Pipe, fd, input, output });
+                ends.push(UnregisteredEndpoint { kind: EndpointKind::Pipe, fd, input, output });
                 theirs
             }
         });
@@ -271,7 +276,7 @@ pub fn open_slave(master: &OwnedFd) -> Result<OwnedFd, LaunchError> {
 fn terminal(
     spec: &TaskSpec,
     session: Option<&OwnedFd>,
-) -> Result<(Vec<OwnedFd>, Vec<StreamEnd>), LaunchError> {
+) -> Result<(Vec<OwnedFd>, Vec<UnregisteredEndpoint>), LaunchError> {
     let (kind, master) = match session {
         Some(master) => (EndpointKind::Shared, copy(master)?),
         None => {
@@ -282,7 +287,7 @@ fn terminal(
     };
     let slave = open_slave(&master)?;
     let streams = vec![copy(&slave)?, copy(&slave)?, slave];
-    Ok((streams, vec![StreamEnd { kind, fd: master, input: Some(STDIN), output: Some(STDOUT) }]))
+    Ok((streams, vec![UnregisteredEndpoint { kind, fd: master, input: Some(STDIN), output: Some(STDOUT) }]))
 }
 
 /// A terminal's size as the kernel takes it.

@@ -19,7 +19,7 @@ enum LookupResult {
 
 /// The state that lookups depend on: live processes, the cores' route versions, exited clients, and reserved pids.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct CheckedState {
+pub(super) struct LookupCheckState {
     living: Vec<u32>,
     routes: Vec<(u32, u64, u64)>,
     gone: usize,
@@ -32,7 +32,7 @@ impl World {
         let living = self.living();
         let routes =
             self.cores.iter().map(|(node, (incarnation, core))| (*node, *incarnation, core.routes_version()));
-        let known = CheckedState {
+        let known = LookupCheckState {
             routes: routes.collect(),
             gone: self.clients.iter().filter(|client| client.gone).count(),
             reserved: self.reserved.values().map(BTreeSet::len).sum(),

@@ -1,6 +1,6 @@
 //! The network, the daemons and the faults, in virtual time.
 
-use super::exists::CheckedState;
+use super::exists::LookupCheckState;
 use super::model::{ClientTask, ModelTask};
 use super::{MILLISECOND, NODES, REGION};
 use crate::daemon::core::ordered_channel::{SendAttempt, TrafficClass};
@@ -99,7 +99,7 @@ pub(super) struct World {
     /// Since when a lookup has been undecided, by requesting node and pid.
     pub(super) unknown: BTreeMap<(u32, u32), u64>,
     /// The state at the last lookup check of all live processes.
-    pub(super) checked: Option<CheckedState>,
+    pub(super) checked: Option<LookupCheckState>,
     /// The one node that has died.
     pub(super) dead: Option<u32>,
     /// The dead node has returned in a new incarnation.
