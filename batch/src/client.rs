@@ -50,7 +50,7 @@ impl Client {
         self.list(Filter { ended: true, subjobs: true })
     }
 
-    /// Jobs by number.
+    /// The jobs that `filter` selects, ordered by job number.
     pub fn list(&mut self, filter: Filter) -> Result<Vec<Job>, Error> {
         self.range(0..u64::MAX, filter)
     }
@@ -138,7 +138,7 @@ impl Client {
         Ok(self.call(0, Operation::Usage(()))?.usage)
     }
 
-    /// Leaves the starting of jobs to an external scheduler, or takes it back. The queue remembers this.
+    /// Chooses whether an external scheduler or the built-in one starts jobs. The choice is persistent.
     pub fn set_external_scheduler(&mut self, external: bool) -> Result<(), Error> {
         self.call(0, Operation::SetExternal(external)).map(drop)
     }

@@ -455,7 +455,7 @@ pub struct Payload {
     pub group: Option<u32>,
 }
 
-/// A whole job. `ssid` fills in the credentials.
+/// A job as submitted: its public part and its script. `ssid` fills in the submitter's credentials.
 #[derive(Clone, PartialEq, Message)]
 pub struct Submission {
     /// The part of the job that listings and schedulers see.

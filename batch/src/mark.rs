@@ -29,7 +29,7 @@ pub fn is_mark(gid: u64) -> bool {
     (FIRST..FIRST + COUNT).contains(&gid)
 }
 
-/// The numbers up to `last` of the jobs with this mark.
+/// The job numbers up to `last` that map to this mark. There may be several, because marks wrap around.
 pub fn jobs(queue: u64, mark: u64, last: u64) -> impl Iterator<Item = u64> {
     let first = mark.wrapping_sub(of(queue, 1)) % COUNT + 1;
     (first..=last).step_by(COUNT as usize).filter(move |_| is_mark(mark))

@@ -105,8 +105,8 @@ pub fn main() -> u8 {
     0
 }
 
-/// dash drops variables whose names are no identifiers, such as the functions that bash exports. Renames those in `env`, and
-/// returns the env(1) command that restores them, if there are any. It has no values in its arguments, which all users can read.
+/// dash drops variables whose names are not identifiers, such as the functions that bash exports. Renames those in `env`, and returns
+/// the env(1) command that restores them, if there are any. Its arguments contain no values, because all users can read them.
 fn carry_past_shell(env: &mut BTreeMap<OsString, OsString>) -> Vec<OsString> {
     let is_identifier = |name: &[u8]| {
         name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
@@ -147,7 +147,8 @@ fn shell_launch(
     launch
 }
 
-/// What the `#!` line names, or else `-S` or the submitter's shell. The spool may be mounted `noexec`.
+/// The script's interpreter: the one in its `#!` line, or else that of `qsub -S`, or the submitter's shell. The script is not executed
+/// directly, because the spool directory may be mounted `noexec`.
 ///
 /// `-S` also replaces a plain /bin/sh, which is bash on the systems that many scripts come from.
 fn interpreter(payload: &Payload, env: &BTreeMap<OsString, OsString>) -> Vec<OsString> {

@@ -57,7 +57,7 @@ fn expected(found: &str, what: &'static str) -> Problem {
     Problem::Expected(found.chars().take(64).collect(), what)
 }
 
-/// Converts a script that an editor of another system has saved. A script with Unix line ends keeps its bytes.
+/// Converts a script with a byte order mark, UTF-16 or CR line ends to plain Unix text. Any other script is unchanged.
 fn normalize(bytes: &[u8]) -> Vec<u8> {
     let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])

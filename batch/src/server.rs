@@ -27,7 +27,7 @@ use std::sync::Arc;
 use sweeper::Sweeper;
 use tokio::net::UnixStream;
 
-/// What a node's part of the queue needs.
+/// The configuration of the batch queue's server on one node.
 pub struct Config {
     /// The directory of the admin socket, which the node view sees too.
     pub run_dir: PathBuf,

@@ -39,7 +39,7 @@ pub struct Setting {
     /// The new limits.
     #[prost(message, required, tag = "4")]
     pub limits: Limits,
-    /// Forget the old limits first.
+    /// Clears the existing limits before `limits` is applied.
     #[prost(bool, tag = "5")]
     pub reset: bool,
 }

@@ -1,4 +1,4 @@
-//! Requests to the queue. One that changes it is stored in the log as it is, so these tags never change.
+//! Requests to the batch queue. A request that changes the queue is stored unchanged in the Raft log, so the protobuf tags never change.
 //!
 //! The [`service::Group`] has its own fields in the same messages: 10, 11, 13, 23 and 100 of a request, and 100, 113, 114 and those
 //! from 200 of a reply.
@@ -69,7 +69,7 @@ pub enum Operation {
     /// To any node: wakes its executor, because the node has jobs to look after.
     #[prost(message, tag = "12")]
     Wake(()),
-    /// A `Submit` that version 0 must refuse rather than misread.
+    /// A `Submit` with newer options. It has its own tag so that a node with protocol version 0 refuses it instead of dropping them.
     #[prost(message, tag = "14")]
     SubmitExtended(Box<Submission>),
     #[prost(bool, tag = "15")]

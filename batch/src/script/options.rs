@@ -1,6 +1,6 @@
 //! The options of qsub, from a directive or the command line.
 //!
-//! An option is carried out, or changes neither when, where nor how often the job runs, or is refused.
+//! An option that is not implemented is ignored if it does not affect when, where or how often the job runs, and is refused otherwise.
 
 use super::resources::count;
 use super::{Problem, Script, expected};

@@ -1,5 +1,5 @@
-//! Makes this node do what the queue says. Each round compares the queue's active jobs with the spool, so a restarted
-//! daemon goes on where the last one stopped.
+//! Starts, signals and cleans up this node's batch jobs. Each round compares the queue's active jobs with the spool directory, so a
+//! restarted daemon resumes where the previous one stopped.
 
 use super::Config;
 use super::router::Router;
@@ -169,7 +169,7 @@ impl Executor {
         None
     }
 
-    /// Starts the runner, unless the job is no longer due or the queue does not reply.
+    /// Starts the job's runner process, unless the queue no longer lists the job as running or does not reply.
     async fn launch(self: &Arc<Self>, job: &Job, entry: SpoolDirectory) -> io::Result<()> {
         let fetched = self.router.to_leader(Request::new(job.number, Operation::Fetch(()))).await;
         let Some(submission) =

@@ -37,7 +37,7 @@ pub async fn run(leader: Leader<Queue>, router: Arc<Router>) {
 
 fn fail_if_lost(job: &Job, view: &View) -> Option<Request> {
     let first = job.slots.first()?.node;
-    // Our view may be older than that of the node that started the job.
+    // Our membership view may be older than that of the node that started the job, so an older incarnation in it is not a loss.
     let is_lost = view.node(NodeId(first)).is_none_or(|node| {
         node.incarnation > job.incarnation || node.incarnation == job.incarnation && !node.is_alive()
     });
