@@ -25,11 +25,11 @@ pub const PROGRAMS_PROPERTY: &str = "loadlevel.programs";
 
 const SERVICE: ServiceId = service::numbers::LEVELLER;
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Moves and reservations tried after one sample.
+/// The maximum number of migrations and target reservations that are attempted after one load sample.
 const ATTEMPTS_MAX: usize = 4;
 /// How long a process that could not move is left alone.
 const BACKOFF: Duration = Duration::from_secs(30);
-/// Processes below both of these thresholds are not considered.
+/// A process is considered for migration only if it wants `DEMAND_MIN` thousandths of a core, or uses 1/`MEMORY_SHARE_MIN` of the node's memory.
 const DEMAND_MIN: u64 = 200;
 const MEMORY_SHARE_MIN: u64 = 100;
 const ANCESTORS_MAX: usize = 32;

@@ -133,7 +133,7 @@ fn usable<'a>(hosts: &[String], view: &'a View) -> Result<Vec<&'a Node>, Error> 
     Ok(rows)
 }
 
-/// True if new work may be placed there: the node is UP and not drained.
+/// True if new work may be placed on the node: it is UP and not drained.
 pub(crate) fn takes_work(row: &Node) -> bool {
     row.state() == NodeState::Up && !row.drained
 }

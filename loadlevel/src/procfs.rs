@@ -11,12 +11,12 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 /// Maximum processes per sample. Further ones do not count towards the load.
 const PROCESSES_MAX: usize = 65_536;
-/// Threads of one process whose state is read; beyond them only used time counts.
+/// The maximum number of threads per process that are checked for being runnable. Further threads count only by their CPU time.
 const THREADS_MAX: usize = 64;
 /// Bytes of a stat line that are read; a whole line has a few hundred.
 const STAT_BYTES_MAX: usize = 1_024;
 
-/// The rows of all processes in the procfs whose root is `root`.
+/// The statistics of all processes in the procfs whose root is `root`.
 ///
 /// # Errors
 /// The root cannot be listed. A process that ends meanwhile is left out.
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The rows of a procfs in which process 7 has this name, and process 8 has an empty `stat`.
+    /// Reads the statistics from a fake procfs in which process 7 has this name, and process 8 has an empty `stat`.
     fn rows_with_name(name: &[u8]) -> Vec<ProcessStat> {
         let fields =
             b") S 1 7 7 0 -1 4194304 98 0 0 0 11 22 33 44 20 0 1 0 334024 3133440 383 18446744073709551615 \

@@ -23,7 +23,7 @@ pub struct ProcessStat {
     pub start: u64,
     /// True if the process is runnable (state R).
     pub runnable: bool,
-    /// User and system time of its own, clock ticks.
+    /// The process's own user and system CPU time, in clock ticks.
     pub own_ticks: u64,
     /// User and system time of the children that it has waited for, clock ticks.
     pub children_ticks: u64,
@@ -43,7 +43,7 @@ pub struct Capacity {
     pub speed: u32,
 }
 
-/// Rows by pid and start time.
+/// Process statistics by pid and start time.
 type StatsByProcess = BTreeMap<(u32, u64), ProcessStat>;
 
 /// Turns successive process listings into load samples.

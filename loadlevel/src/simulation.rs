@@ -51,7 +51,7 @@ fn work_from_a_few_nodes_spreads_and_then_stays() {
     let (loads, moves, _) = level(28, nodes, true);
     assert_eq!(loads.iter().sum::<u64>(), 2_000);
     assert!(loads.iter().all(|load| (1..=3).contains(load)), "{loads:?}");
-    // 1,800 moves are the least that could do it; each node sees only a few others, so some processes move twice.
+    // Balancing takes at least 1,800 moves. Each node knows the load of only a few others, so some processes move twice.
     assert!(moves < 2_700, "{moves} moves");
 }
 

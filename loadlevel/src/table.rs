@@ -36,13 +36,13 @@ impl NodeLoad {
     }
 }
 
-/// What one more process would cost on the node of `sample`: the cores wanted over the cores given (by their speed), in
-/// thousandths; up to eleven times that when its memory is full.
+/// The cost of one more process on the node of `sample`: the ratio of wanted cores to offered cores, weighted by their speed, in
+/// thousandths. It rises to eleven times that when the node's memory is full.
 pub fn cost(sample: &Sample) -> u64 {
     cost_with(sample, 0)
 }
 
-/// [`cost`] when `placed_milli` thousandths of a process are on their way there.
+/// As [`cost`], plus `placed_milli` thousandths of a process that were placed on the node but are not in the sample yet.
 fn cost_with(sample: &Sample, placed_milli: u64) -> u64 {
     cost_of_cores(sample, sample.busy_millicores().saturating_add(placed_milli).saturating_add(1_000))
 }
@@ -80,7 +80,7 @@ impl LoadTable {
         self.samples.retain(|&id, _| view.node(id).is_some());
     }
 
-    /// Processes have just been placed on these nodes, one for each entry: until samples show them they count here.
+    /// Records that processes were just placed on these nodes, one for each entry. They count as load until samples reflect them.
     pub fn placed(&mut self, now: Time, nodes: &[NodeId]) {
         self.placed.retain(|(_, at)| now.since(*at) < PLACED_FOR);
         self.placed.extend(nodes.iter().map(|&node| (node, now)));

@@ -11,7 +11,7 @@ pub struct Sample {
     /// Cores that the node offers to the cluster.
     #[prost(uint32, tag = "2")]
     pub cpus: u32,
-    /// Cores in use by its cluster processes, in thousandths of `cpus`. More than 1,000 if they use more than is given.
+    /// Cores in use by the node's cluster processes, in thousandths of `cpus`. Above 1,000 if they use more than the node offers.
     #[prost(uint32, tag = "3")]
     pub busy_permille: u32,
     /// The number of the node's cluster processes that are runnable.
