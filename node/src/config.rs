@@ -92,7 +92,7 @@ pub struct NodeConfig {
     /// RDMA ports, partition and quality of service. Default: ports are found from the addresses.
     #[serde(default, skip_serializing_if = "RdmaConfig::is_default")]
     pub rdma: RdmaConfig,
-    /// A watchdog device that resets this machine if the node has had no lease for longer than the gap and has not killed its
+    /// A watchdog device that resets this machine if the node has had no lease for longer than `gap_s` and has not killed its
     /// processes. The supervisor feeds it. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watchdog: Option<WatchdogConfig>,
@@ -154,7 +154,7 @@ impl NodeConfig {
         SocketAddr::new(self.address, self.port)
     }
 
-    /// Where `ssid --data` listens first.
+    /// The primary address of `ssid --data`, which also listens on any further rails.
     pub fn data_address(&self) -> SocketAddr {
         SocketAddr::new(self.address, self.port + 1)
     }

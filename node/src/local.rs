@@ -116,7 +116,7 @@ impl RunningCluster {
     /// The local cluster in `dir`, if one runs there.
     pub fn find(dir: &Path) -> Option<RunningCluster> {
         let running = RunningCluster::last(dir)?;
-        // A zombie has a start time, but no command line.
+        // Check the command line to rule out a zombie, which still has a start time.
         let lives =
             std::fs::read(format!("/proc/{}/cmdline", running.pid)).is_ok_and(|line| !line.is_empty());
         (lives && start_time(running.pid)? == running.start_time).then_some(running)

@@ -37,7 +37,7 @@ pub fn create_state_dir(state: &StateDir) -> Result<(), Error> {
         return Err(SetupError::AlreadyNode { file: state.config_file() }.into());
     }
     crate::durable::create_dir_all(&state.0)?;
-    // Only a node with an empty list of stores may create them.
+    // Write an empty list of stores: only a node that has one may create new filesystem stores.
     crate::durable::write(&state.stores_file(), b"", 0o644)
 }
 

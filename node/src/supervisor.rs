@@ -419,7 +419,7 @@ impl Supervisor {
         end
     }
 
-    /// Kills everything, the daemons first: their FUSE descriptors close, and the last copies go with ssi-init.
+    /// Kills all of the node's processes. The daemons go first, so that ssi-init holds the last FUSE descriptors and closes them as it dies.
     fn end_incarnation(&mut self) {
         let init = self.init.map(|init| PathBuf::from(format!("/proc/{init}")));
         let connection =

@@ -31,8 +31,8 @@ pub fn init_process() {
     }
 }
 
-/// Drops the SIGPIPE of a failed write and dies of one that another process sent. SIG_IGN would lose the latter,
-/// for example in `onnode 2 sleep 9 & kill -PIPE $!` before the shadow is traced.
+/// Ignores the SIGPIPE of a failed write, but terminates on one that another process sent. SIG_IGN would lose the latter, for example
+/// in `onnode 2 sleep 9 & kill -PIPE $!` before the shadow (the remote command's local stand-in) is traced.
 extern "C" fn on_sigpipe(signal: i32, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
     // SAFETY: with SA_SIGINFO the kernel passes a valid `info`; all three calls are async-signal-safe.
     unsafe {
@@ -271,7 +271,7 @@ pub fn user_id(name: &str) -> Option<u32> {
     let name = std::ffi::CString::new(name).ok()?;
     let mut buffer = vec![0; 16 << 10];
     let mut found = std::ptr::null_mut();
-    // SAFETY: as above; only a number is taken out of `entry`.
+    // SAFETY: as in `user_name`; only a number is copied out of `entry`.
     unsafe {
         let mut entry: libc::passwd = std::mem::zeroed();
         let failed =

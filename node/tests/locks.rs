@@ -145,7 +145,7 @@ fn a_lock_that_is_busy_is_no_failure_and_no_failure_looks_like_one() {
     assert!(code == 70 && said.contains("lockspace a/b on node 1"), "{code}: {said}");
     let (code, said) = node.failure(&["lock", "a", "/no/such/program"]);
     assert!(code == 69 && said.contains("/no/such/program"), "{code}: {said}");
-    // No lock manager.
+    // Without a lock manager the exit code is EX_UNAVAILABLE.
     std::fs::remove_file(node.socket()).unwrap();
     assert_eq!(node.failure(&["lock", "a", "true"]).0, 69);
     assert_eq!(node.failure(&["lock", "-n", "-E", "7", "a", "true"]).0, 69);

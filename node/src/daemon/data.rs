@@ -81,7 +81,8 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     Ok(())
 }
 
-/// Stores are created at the start, so the supervisor has to start this daemon again. Buffered changes stay in the journal.
+/// Exits after `ssi fs replace`, so that the supervisor restarts this daemon: stores are created only at start-up. Buffered changes
+/// stay in the journal.
 async fn restart_when_replaced(files: Arc<Files>) {
     files.servers.replaced().await;
     tracing::info!("restarting to create empty stores in place of the lost ones");
@@ -128,7 +129,7 @@ fn serve_mount(
     Ok(filesystem)
 }
 
-/// The kernel's default of 128 KiB keeps one object server busy at most. Only root can raise it.
+/// Raises the mount's read-ahead, since the kernel's default of 128 KiB keeps at most one object server busy. Needs root.
 async fn raise_read_ahead(
     mount: Arc<lustre_like_fs::mount::Mount>,
     init: rustix::process::Pid,

@@ -20,7 +20,7 @@ pub struct TimeoutFlags {
 }
 
 impl TimeoutFlags {
-    /// `base` with the named values replaced. A lease that is not named shrinks to fit a shorter failure timeout.
+    /// `base` with the timeouts from the command line applied. Without `--lease`, the lease shrinks to fit a shorter failure timeout.
     pub(crate) fn over(self, base: Timeouts) -> Result<Timeouts, Error> {
         let failure_ms = self.failure_timeout.unwrap_or(base.failure_ms);
         let fitting_lease_ms = (failure_ms.saturating_mul(2) / 3).max(Timeouts::FAST.lease_ms);

@@ -1,6 +1,6 @@
 //! Detects a hung `ssid`. It sends a heartbeat every second, and is restarted after a long silence.
 //!
-//! A hung `ssid` stalls its locks and its part of the directory, and with them their users on all nodes.
+//! A hung `ssid` stalls the locks and directory entries that it serves, and so their users on all nodes.
 //!
 //! Invariant: time during which the supervisor itself did not run hardly counts, so pausing the machine restarts no daemon.
 

@@ -84,7 +84,7 @@ fn end_process(pid: i32, start: u64) -> bool {
     let Some(Ok(fd)) = Pid::from_raw(pid).map(|pid| pidfd_open(pid, PidfdFlags::empty())) else {
         return false;
     };
-    // Checked after opening the pidfd, which cannot come to refer to another process.
+    // Check the start time after opening the pidfd, which keeps referring to the same process even if the pid is reused.
     if start_time(pid) != Some(start) || pidfd_send_signal(&fd, Signal::KILL).is_err() {
         return false;
     }

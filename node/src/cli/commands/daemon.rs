@@ -6,7 +6,7 @@ use crate::local::{LocalConfig, member};
 use clap::Args;
 use std::path::Path;
 
-/// `ssid` and `ssid --data`.
+/// Arguments of the daemons `ssid` and `ssid --data`.
 #[derive(Debug, Args)]
 pub struct Daemon {
     /// The data daemon instead of the control daemon.

@@ -28,7 +28,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The filesystem.
+/// The subcommands of `ssi fs`.
 #[derive(Debug, Subcommand)]
 pub enum Fs {
     /// Show how a file is striped, or what new files in a directory get.
@@ -153,7 +153,7 @@ impl Fs {
     }
 }
 
-/// The path below /ssi that the user means.
+/// Converts a path from the command line to one relative to the filesystem's mount point.
 fn below_mount(path: &Path) -> Result<Vec<u8>, Error> {
     let absolute = std::path::absolute(path).map_err(Error::step("find the working directory"))?;
     let root = absolute.ancestors().find(|above| *above == Path::new("/ssi") || is_mount_root(above));

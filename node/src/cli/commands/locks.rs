@@ -149,7 +149,7 @@ fn print_cycles(waits: &[WaitRow], as_values: bool) -> CommandResult {
     Ok(code)
 }
 
-/// Describes one edge of a cycle. A lock without a row belongs to a daemon.
+/// Describes one edge of a deadlock cycle. A waiter or blocker without a `LockRow` is a daemon.
 fn sentence(WaitRow { waiter, blocker, .. }: &WaitRow) -> String {
     let who = |row: &Option<LockRow>| match row {
         Some(row) => format!("process {} on node {}", process(row), row.node),

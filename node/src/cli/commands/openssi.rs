@@ -30,7 +30,7 @@ pub struct ClusterMembership {
     /// Print the id of the latest transition instead of the nodes.
     #[arg(long, short)]
     transition: bool,
-    /// Print both as JSON.
+    /// Print the nodes and the transition's id as JSON.
     #[arg(long)]
     json: bool,
 }

@@ -21,7 +21,7 @@ pub fn health(sockets: &SocketPaths, timeout: Duration) -> Result<Health, Error>
         Call::Health(timeout.as_millis() as u64),
         Some(timeout + REPLY_TIME),
     ) {
-        // The daemon has yet to be reloaded after an upgrade.
+        // The daemon is of an older release that lacks this request, so derive the health from a scan of all files.
         Err(CallError::Failed { errno: libc::ENOSYS, .. }) => {
             let has_metadata_copies =
                 crate::client::files::overview_within(sockets, timeout)?.has_metadata_copies;

@@ -36,7 +36,7 @@ pub fn overview(sockets: &SocketPaths) -> Result<Overview, Error> {
     Ok(administer(sockets, Call::Overview(()))?.overview)
 }
 
-/// Goes through all files. `node` is the one whose files are counted.
+/// Scans all files of the filesystem. The findings also count the files that have data on `node`.
 pub fn survey(sockets: &SocketPaths, depth: Depth, node: u32) -> Result<Findings, Error> {
     let (mut findings, mut progress, total) =
         (Findings::default(), Progress::start(), overview(sockets)?.inodes);

@@ -102,7 +102,7 @@ impl ControlHandler {
     /// itself.
     async fn stop(&self) -> Response {
         self.pm.end_processes().await;
-        // Once the node has left, the servers refuse what it has buffered.
+        // Flush before leaving: once the node has left the cluster, the file servers refuse its buffered writes.
         let state = self.state.clone();
         let _ = tokio::task::spawn_blocking(move || crate::supervisor::flush::sync_nodes(&[state])).await;
         if let Err(error) = tokio::time::timeout(LEAVE_TIMEOUT, self.membership.leave()).await {

@@ -68,7 +68,7 @@ async fn serve(mut connection: service::local::Connection, handler: &dyn Handler
     }
     while let Some(Request { ask }) = connection.receive().await {
         let reply = match ask {
-            // A client that waits for a transition may go before one happens.
+            // A client may disconnect while it waits for a transition, which cancels the wait.
             Some(ask @ RequestKind::Transitions(_)) => tokio::select! {
                 reply = handler.answer(ask, connection.peer) => reply,
                 () = connection.closed() => return Ok(()),

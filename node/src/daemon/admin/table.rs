@@ -47,7 +47,7 @@ pub fn view(view: &membership::View) -> View {
     }
 }
 
-/// The rows that may be out of date because there is no quorum to update them.
+/// The ids of the nodes whose state in the cluster table may be out of date, because there is no quorum to update it.
 pub fn unconfirmed(view: &View, local: &membership::Node, status: &membership::Status) -> Vec<u32> {
     let recent = membership::Timings::default().down_after;
     let is_confirmed = |row: &Node| match row.id == local.id {
@@ -65,7 +65,7 @@ fn user_limit(view: &membership::View, uid: u32, processes: u32) -> UserLimit {
     UserLimit { uid, processes, shares: shares.collect() }
 }
 
-/// Converts a row. The caller sets `voter`.
+/// Converts a node's row in the cluster table to its admin protocol message. The caller sets `voter`.
 fn node(row: &membership::Node) -> Node {
     let property = |p: &membership::Property| Property { key: p.key.clone(), value: p.value.clone() };
     Node {

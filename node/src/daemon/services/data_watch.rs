@@ -207,10 +207,11 @@ pub async fn send_heartbeats(socket: PathBuf) {
     }
 }
 
-/// For a data daemon that refuses to start until the operator has decided, and must not end the node meanwhile.
+/// Sends a single heartbeat. A data daemon that refuses to start until the operator acts calls this, so that `ssid` does not take it
+/// for hung and end the node.
 pub async fn send_one_heartbeat(socket: &Path) {
     if let Ok(mut heartbeats) = crate::daemon::connect_service(socket, HEARTBEAT).await {
-        // Bytes that arrive together with the hello are discarded.
+        // Wait first, because `ssid` discards bytes that arrive together with the connection's opening message.
         sleep(INTERVAL).await;
         let _ = heartbeats.write_all(&[0]).await;
     }

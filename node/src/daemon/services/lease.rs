@@ -38,7 +38,7 @@ fn remaining(lease: &Lease) -> Duration {
 
 /// The expiry time to send.
 fn until(lease: &Lease) -> Time {
-    // The clock first, so that a delay in between shortens the lease.
+    // Read the clock before the remaining time, so that a delay between the two can only shorten the lease.
     let (now, left) = (membership::now(), remaining(lease));
     if left.is_zero() { Time(0) } else { now + left }
 }

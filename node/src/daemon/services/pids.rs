@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 const SERVICE: &str = "pids";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The server side, in `ssid`.
+/// Registers the `pids` service in `ssid`.
 pub fn start(context: &Context, pm: pm::Handle) -> Result<(), Duplicate> {
     context.local.register(SERVICE, Access::Administrator, move |connection| {
         let pm = pm.clone();

@@ -55,7 +55,7 @@ fn hosts(original: &str, nodes: &[(&str, IpAddr)]) -> String {
                 text += &format!("{}\n", others.join(" "));
                 continue;
             }
-            // Debian puts the machine's own name on 127.0.1.1.
+            // Replace a loopback address by the node's real one: Debian maps the machine's own name to 127.0.1.1.
             Some((_, address)) => text += &format!("{address} {}\n", words[1..].join(" ")),
             None => text += &format!("{line}\n"),
         }
@@ -65,7 +65,7 @@ fn hosts(original: &str, nodes: &[(&str, IpAddr)]) -> String {
     text
 }
 
-/// The host's /etc/profile resets PATH, and `su -` clears the environment.
+/// The host's /etc/profile with SSI's PATH and MPI variables appended, because the original resets PATH and `su -` clears the environment.
 fn profile(original: &str) -> String {
     let mut text = format!("{original}\n# Added by SSI in the node view.\n");
     text += "case \":$PATH:\" in *:/run/ssi/bin:*) ;; *) export PATH=\"/run/ssi/bin:$PATH\" ;; esac\n";
@@ -99,7 +99,7 @@ pub fn write_files(run_dir: &Path, view: &View) {
         if let Err(error) = update(&path, &text) {
             tracing::warn!("cannot write {}: {error}", path.display());
             if fs::metadata(&path).is_ok_and(|file| file.len() == 0) {
-                // An empty file must not cover the host's.
+                // Remove the empty file, so that it is not mounted over the host's file.
                 let _ = fs::remove_file(path);
             }
         }

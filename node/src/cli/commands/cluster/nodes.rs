@@ -15,7 +15,7 @@ pub use crate::compat::commands_nodes::*;
 /// The state of a silent node while there is no quorum to declare it DOWN.
 const UNKNOWN: &str = "UNKNOWN";
 
-/// A longer lease is a sole voter's, which never expires.
+/// The longest finite lease. A longer one belongs to the cluster's only voter, and never expires.
 const LEASE_MS_MAX: u64 = 86_400_000;
 
 /// List the nodes.

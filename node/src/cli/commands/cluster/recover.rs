@@ -1,4 +1,4 @@
-//! `ssi cluster recover`.
+//! `ssi cluster recover`: restarts a cluster that has lost its majority for good, or whose addresses have all changed.
 
 use crate::cli::commands::CommandResult;
 use crate::config::StateDir;

@@ -29,7 +29,7 @@ const IGNORED: [&str; 12] = [
     "relatime", "async",
 ];
 
-/// A mount on the host.
+/// Mount the parallel filesystem on this host.
 #[derive(Debug, Args)]
 #[command(
     after_long_help = "The mount shows the same files and locks as /ssi, and survives restarts of the daemons. After the whole \

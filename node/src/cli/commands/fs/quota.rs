@@ -40,10 +40,10 @@ enum QuotaCommand {
     Set {
         #[command(flatten)]
         whose: QuotaSubjectArgs,
-        /// Such as 500M or 1.5T, in powers of 1024; 0: no limit.
+        /// The limit on bytes, such as 500M or 1.5T, in powers of 1024; 0: no limit.
         #[arg(long, value_name = "SIZE", value_parser = |text: &str| amount(text, 1_024))]
         bytes: Option<u64>,
-        /// Files of all kinds, such as 50000 or 1M, in powers of 1000; 0: no limit.
+        /// The limit on files of all kinds, such as 50000 or 1M, in powers of 1000; 0: no limit.
         #[arg(long, value_name = "COUNT", value_parser = |text: &str| amount(text, 1_000))]
         inodes: Option<u64>,
     },
@@ -110,7 +110,7 @@ impl QuotaSubjectArgs {
     }
 }
 
-/// Symbolic links are followed where the mount can be seen from here.
+/// A directory's path relative to the mount point. Symbolic links are resolved if this process can see the mount.
 fn directory_below_mount(path: &Path) -> Result<String, Error> {
     text(below_mount(&path.canonicalize().unwrap_or_else(|_| path.into()))?)
 }

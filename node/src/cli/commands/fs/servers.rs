@@ -53,7 +53,7 @@ fn status_of(overview: &Overview, node: u32) -> NodeStatus {
     overview.nodes.iter().copied().find(|status| status.node == node).unwrap_or_default()
 }
 
-/// Unlike other requests, this does not wait for a metadata server that is gone.
+/// Fetches the filesystem's overview with a timeout, whereas other requests wait indefinitely for the metadata server.
 fn overview_soon(sockets: &SocketPaths) -> Result<Overview, Error> {
     overview_within(sockets, LEADER_TIMEOUT)
 }

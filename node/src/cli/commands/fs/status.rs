@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Long enough for the metadata servers to elect a leader.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(15);
-/// More files with problems are only counted; `--json` has all unavailable ones.
+/// The maximum number of files with problems that are listed; the rest are only counted. `--json` lists all unavailable files.
 const LISTED_MAX: usize = 20;
 
 #[derive(Debug, Args)]
@@ -20,7 +20,7 @@ const LISTED_MAX: usize = 20;
     after_help = "Exits with 0 if the metadata and every file have their copies and no program waits for them, and otherwise with 1. Warnings do not count."
 )]
 pub struct Status {
-    /// Wait until that is so.
+    /// Wait until the metadata and every file have their copies.
     #[arg(long)]
     wait: bool,
     /// Print JSON.

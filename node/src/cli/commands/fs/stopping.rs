@@ -49,10 +49,10 @@ impl OkToStop {
     }
 }
 
-/// Warns if other nodes depend on this one's copies.
+/// Warns if other nodes depend on this node's copies of files or metadata.
 ///
 /// # Errors
-/// They do, and this runs on a terminal without `force`.
+/// Other nodes depend on them, and the command runs on a terminal without `force`.
 pub fn check_stop(sockets: &SocketPaths, force: bool) -> Result<(), Error> {
     // A data daemon that is unreachable serves no files, so stopping it loses nothing.
     if std::os::unix::net::UnixStream::connect(sockets.data_socket()).is_err() {

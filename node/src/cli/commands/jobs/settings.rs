@@ -22,7 +22,7 @@ pub struct Limit {
     /// The most running jobs and subjobs, or `none`.
     #[arg(long, value_name = "COUNT", value_parser = crate::cli::commands::process::limit::count)]
     jobs: Option<u32>,
-    /// The most cores of those, or `none`.
+    /// The most cores of all running jobs together, or `none`.
     #[arg(long, value_name = "COUNT", value_parser = crate::cli::commands::process::limit::count)]
     cores: Option<u32>,
     /// Remove the user's own limits.

@@ -176,7 +176,7 @@ impl Ssirun {
 }
 
 impl Program {
-    /// A host list may contradict `--arch`.
+    /// Checks that all chosen nodes have the architecture of `--arch`, which a host list may contradict.
     fn check_arch(&self, table: &View, nodes: &[NodeId]) -> Result<(), arch::Error> {
         let Some(wanted) = self.arch.clone() else { return Ok(()) };
         match table.nodes.iter().find(|node| node.arch != wanted && nodes.contains(&node.node_id())) {

@@ -46,7 +46,7 @@ pub struct Submit {
     /// Run once for each index: 1-100, 0-20:5, 1,4,9; %N lets at most N run at once.
     #[arg(short = 'J', long, value_name = "INDICES")]
     array: Option<String>,
-    /// The same as in Torque, which appends the index to the paths of -o and -e.
+    /// Torque's form of -J, which appends the index to the paths of -o and -e.
     #[arg(short = 't', value_name = "INDICES", conflicts_with = "array")]
     torque_array: Option<String>,
     /// depend=afterok:ID:ID (or after, afternotok, afterany), block=true, umask=MASK, group_list=GROUP, max_run_subjobs=N.

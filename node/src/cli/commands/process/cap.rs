@@ -89,7 +89,7 @@ fn own() -> Rights {
     Rights::of(std::process::id()).unwrap_or(Rights::ALL)
 }
 
-/// `Max file locks    unlimited    unlimited    locks`, in proc_pid_limits(5).
+/// Reads a process's rights from the text of /proc/PID/limits, where the hard limit of `Max file locks` encodes them.
 fn in_limits(text: &str) -> Option<Rights> {
     let line = text.lines().find_map(|line| line.strip_prefix("Max file locks"))?;
     let hard = line.split_ascii_whitespace().nth(1)?;

@@ -23,10 +23,10 @@ use std::process::Command;
         are listed programs; their children inherit that. Without arguments, shows the settings."
 )]
 pub struct Loadlevel {
-    /// Switch it on or off on all nodes.
+    /// Switch load levelling on or off on all nodes.
     #[arg(short, long, group = "subject")]
     all: bool,
-    /// Switch it on or off on one node.
+    /// Switch load levelling on or off on one node.
     #[arg(short, long, group = "subject")]
     node: Option<String>,
     /// Opt a running process in, or out with `off`.

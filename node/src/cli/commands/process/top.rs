@@ -65,7 +65,7 @@ impl Top {
     }
 }
 
-/// Includes the termination signals, so that the terminal is restored before exit.
+/// The signals that the event loop handles. They include the termination signals, so that the terminal is restored before exit.
 const CAUGHT: [i32; 5] = [libc::SIGWINCH, libc::SIGCONT, libc::SIGTERM, libc::SIGHUP, libc::SIGINT];
 
 /// Waits for keys, snapshots and signals, and redraws the screen.

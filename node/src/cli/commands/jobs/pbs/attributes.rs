@@ -54,7 +54,7 @@ pub fn duration(seconds: u64) -> String {
     format!("{:02}:{:02}:{:02}", seconds / 3_600, seconds / 60 % 60, seconds % 60)
 }
 
-/// None for a job that has not started.
+/// The seconds for which the job has run; `None` if it has not started.
 pub fn elapsed(job: &Job) -> Option<u64> {
     Some(if job.state().is_final() { job.updated } else { clock::now() }.saturating_sub(job.started?))
 }

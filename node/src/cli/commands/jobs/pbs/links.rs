@@ -1,4 +1,4 @@
-//! The links named after PBS's commands, which give way to a real PBS.
+//! The symbolic links `qsub`, `qstat` and so on to `ssi`. If a real PBS command is also in PATH, it is run instead.
 
 use crate::Error;
 use crate::cli::commands::CommandResult;

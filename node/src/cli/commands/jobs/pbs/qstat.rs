@@ -23,7 +23,7 @@ pub struct Qstat {
     /// Show all attributes.
     #[arg(short)]
     full: bool,
-    /// Show them in this format.
+    /// Show the attributes in this format.
     #[arg(short = 'F', value_parser = ["json"], ignore_case = true)]
     format: Option<String>,
     /// The same as -f -F json.
@@ -38,7 +38,7 @@ pub struct Qstat {
     /// As -a, with the reason why each job waits or has ended.
     #[arg(short = 's')]
     comments: bool,
-    /// Put those on the job's line.
+    /// Put the nodes (-n) or the reason (-s) on the job's line.
     #[arg(short = '1')]
     one_line: bool,
     /// As -a, only the jobs of these users.
@@ -68,7 +68,7 @@ pub struct Qstat {
     /// Show how many jobs are in each state.
     #[arg(short = 'Q', short_alias = 'q', conflicts_with_all = ["full", "format", "json"])]
     queue: bool,
-    /// The same for the server.
+    /// Show how many jobs are in each state, as the server's status.
     #[arg(short = 'B', conflicts_with_all = ["full", "format", "json", "queue"])]
     server: bool,
     /// Jobs, arrays or subjobs: 7, 8[], 8[3], 8[3-5] [default: all].

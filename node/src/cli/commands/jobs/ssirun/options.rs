@@ -103,10 +103,10 @@ pub struct Ssirun {
     /// Write stdout and stderr to files: %r or %t is the rank, %h or %N the node, %j the job.
     #[arg(short, long, value_name = "PATTERN", help_heading = STREAMS)]
     pub(super) output: Option<String>,
-    /// The same for stdout alone.
+    /// As --output, for stdout alone.
     #[arg(long, value_name = "PATTERN", help_heading = STREAMS)]
     pub(super) outfile_pattern: Option<String>,
-    /// The same for stderr alone.
+    /// As --output, for stderr alone.
     #[arg(short, long, visible_alias = "errfile-pattern", value_name = "PATTERN", help_heading = STREAMS)]
     pub(super) error: Option<String>,
     /// Write to DIR/1/rank.N/stdout and stderr.
@@ -116,7 +116,7 @@ pub struct Ssirun {
     #[arg(long, visible_alias = "input", short_alias = 'i', value_name = "RANK", default_value = "0", value_parser = values::stdin, help_heading = STREAMS)]
     pub(super) stdin: Stdin,
 
-    /// Options that ask for what is the case anyway.
+    /// Accepted for compatibility with other launchers; these options ask for the default behaviour.
     #[arg(long, hide = true, aliases = ["genvall", "envall"])]
     allow_run_as_root: bool,
     #[arg(short = 'N', hide = true, value_name = "N", value_parser = |_: &str| values::ambiguous("--nodes", "--ppn"))]
@@ -155,7 +155,7 @@ pub(super) struct Program {
     /// Pass on only PATH.
     #[arg(long, help_heading = PROGRAM)]
     pub envnone: bool,
-    /// Colons in the arguments separate nothing. `--` sets it.
+    /// Treat colons in the arguments as plain words, not as separators between programs. Set by `--`.
     #[arg(long, hide = true)]
     pub last_program: bool,
     /// The program and its arguments.

@@ -80,7 +80,7 @@ pub fn bind_to(text: &str) -> Result<BindTo, String> {
 pub fn mpi(text: &str) -> Result<Mpi, &'static str> {
     match text {
         "auto" => Ok(Mpi::Auto),
-        // srun's pmi2 plugin is what serves PMI-1 there.
+        // Accept `pmi2` too: in Slurm, that is the name of the plugin that serves PMI-1.
         "pmi1" | "pmi2" => Ok(Mpi::Pmi1),
         "pmix" | "pmix_v3" | "pmix_v4" | "pmix_v5" => Ok(Mpi::Pmix),
         "none" => Ok(Mpi::None),
