@@ -220,7 +220,7 @@ impl Cluster {
     /// If space remains.
     pub fn fill_disk(&self, k: u32) {
         let filler = self.node_dir(k).join("filler").display().to_string();
-        // Otherwise the metadata store would free its reserve.
+        // Replace the metadata store's reserve file first, or the store would delete it to free space.
         let store = self.node_dir(k).join("mdt").display().to_string();
         self.inside_ok(None, &format!("test ! -d {store} || ln -sf /dev/null {store}/reserve"));
         let fill = format!(

@@ -228,8 +228,8 @@ impl Cluster {
         let Some(network) = network_of(keeper) else { return Vec::new() };
         let mut found = all_processes();
         found.retain(|(pid, _)| network_of(*pid).as_ref() == Some(&network));
-        // Signalling these in order must look like a failure of the whole node. In pid order, which wraps, a shadow may
-        // die first, and its node would still forward that SIGKILL to the remote task.
+        // List the daemons first, so that signalling in this order looks like a failure of the whole node. In pid order, which wraps,
+        // the local stand-in of a remote task may die first, and its node would still forward that SIGKILL to the task.
         found
             .sort_by_key(|(_, name)| DAEMONS.iter().position(|first| first == name).unwrap_or(DAEMONS.len()));
         found
@@ -260,7 +260,7 @@ impl Cluster {
 
     /// Drops all packets to and from node `k` until `work` returns.
     pub fn lose_packets_while(&self, k: u32, work: impl FnOnce()) {
-        // The node keeps its carrier. A port that is merely set to "disabled" does not stay so.
+        // Detach the node's port from the bridge, so that its link stays up. A bridge port that is merely set to "disabled" does not stay so.
         self.set_port(k, &["nomaster"]);
         work();
         self.set_port(k, &["master", "br0"]);

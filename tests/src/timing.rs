@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 /// Flags of a cluster whose test is about detecting a failure within a second.
 pub const QUICK_DETECTION: &str = "--failure-timeout=600ms";
 
-/// Flags that let a starved node keep its lease and its place in the cluster.
+/// Timeout flags with which a node that is starved of CPU time keeps its lease and is not declared DOWN.
 const TOLERANT: [&str; 2] = ["--lease=2s", "--failure-timeout=3s"];
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);

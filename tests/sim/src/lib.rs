@@ -76,7 +76,7 @@ fn locks_obey_views_and_leases_whatever_happens() {
     assert!(few || ends > count / 2 && declared as usize > count / 2, "the storms are none");
 }
 
-/// Bugs between membership and locks, injected by misconfiguring correct code.
+/// The oracles detect bugs between membership and locks that are injected by misconfiguring correct code.
 #[test]
 fn canaries_are_heard() {
     for bug in [InjectedBug::RegrantsAtOnce, InjectedBug::LeaseOutlasts, InjectedBug::ForgetsPrograms] {

@@ -31,7 +31,7 @@ pub const MS: Duration = Duration::from_millis(1);
 /// How long a node's in-flight I/O can reach storage after it is declared DOWN, in nanoseconds. Lock managers assume a little
 /// more, because clocks drift.
 pub const IN_FLIGHT_IO: u64 = 960_000_000;
-/// A request made up to this much later than another may still be ahead of it in a queue.
+/// A lock request made up to this many nanoseconds later than another may still be queued ahead of it.
 pub const REORDER_WINDOW: u64 = 4_000_000_000;
 /// The delay of a call that is due immediately.
 const AT_ONCE: Duration = Duration::from_micros(10);
@@ -51,7 +51,7 @@ pub enum InjectedBug {
     ForgetsPrograms,
 }
 
-/// A node, with the era and the lock trees that its lock manager claims to master.
+/// A node, its lock manager's era (the last epoch in which an incarnation began or ended), and the lock trees that it claims to master.
 type MasterClaims = (NodeId, (Epoch, Vec<Key>));
 
 /// The simulation's parameters.

@@ -36,7 +36,7 @@ macro_rules! lock_oracle {
             values: BTreeMap<Key, ExpectedValue>,
             /// Nodes declared DOWN, and until when their locks count as held.
             dead: BTreeMap<NodeId, Time>,
-            /// For each lock tree, the nodes that claim to master it, with their eras.
+            /// For each lock tree, the nodes that claim to master it, each with its era: the last epoch in which an incarnation began or ended.
             masters: BTreeMap<Key, BTreeMap<NodeId, Epoch>>,
             trees: BTreeMap<NodeId, BTreeSet<Key>>,
             pub grants: u64,
@@ -205,7 +205,7 @@ macro_rules! lock_oracle {
                 }
             }
 
-            /// Checks that no other node in the same era claims the trees that `node` masters.
+            /// Checks that no other node with the same era (the epoch of the last membership change) claims the lock trees that `node` masters.
             pub fn masters(
                 &mut self,
                 node: NodeId,

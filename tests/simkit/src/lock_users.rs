@@ -320,7 +320,7 @@ macro_rules! lock_users {
                 (self.state, self.queued) = (UserState::Nothing, None);
             }
 
-            /// The daemon exited: abandons the pending operation and keeps only the mode that is safe either way.
+            /// Handles the daemon's exit: abandons the pending operation, and keeps only the mode that is safe whether or not it was carried out.
             pub fn interrupted(&mut self) {
                 let (key, wanted) = (self.key, self.wanted);
                 if self.state == UserState::Converting {

@@ -185,7 +185,7 @@ fn a_waiter_sees_every_transition_in_order_while_nodes_die_and_return_and_its_ow
     wait_until("node 3 has a new life", WAIT_LIMIT, || {
         cluster.life(1, 3) > incarnation && cluster.state(1, 3) == "UP"
     });
-    // Restart the daemon on the waiter's own node.
+    // Restart the daemon on the node of the program that waits for transitions.
     let paused_supervisor = cluster.unkept(2);
     cluster.process(2, "ssid").into_iter().for_each(kill);
     cluster.wait_state(1, 2, "STALLED", WAIT_LIMIT);
@@ -249,7 +249,7 @@ fn a_node_is_drained_named_and_described() {
     wait_until("node 1 knows the name", WAIT_LIMIT, || cluster.sh(1, "onnode drei true").code == 0);
     let refused = ssi(&cluster, 1, "node rename node2 drei");
     assert!(refused.code == 1 && refused.err.contains("drei"), "{}", refused.err);
-    // The name survives a new incarnation.
+    // A node keeps its new name when it restarts as a new incarnation.
     let incarnation = cluster.life(1, 3);
     kill(cluster.process(3, "ssi-init")[0]);
     wait_until("node 3 has a new life", WAIT_LIMIT, || {

@@ -53,8 +53,8 @@ fn a_command_goes_where_it_is_sent() {
     child.wait().unwrap();
 }
 
-/// A shell execs the last command of its line. That command thus has the shell's pid, which on the remote node has already
-/// stood for the parent of the earlier commands.
+/// A shell execs the last command of its line, so that command has the shell's pid. The remote node already knows that pid as the
+/// parent of the earlier commands.
 #[test]
 fn the_last_command_of_a_line_goes_like_the_others() {
     let cluster = cluster!(2);

@@ -1,4 +1,4 @@
-//! System calls from one process on another. A C program has one case per call, with the same expectations wherever the target
+//! System calls by one process that target another. A C program has one case per call, with the same expectations wherever the target
 //! runs: locally, on another node, or on another node under a pid of this node or of a third.
 
 use rustix::process::Signal;
@@ -191,7 +191,7 @@ fn a_pidfd_outlives_the_daemons_of_both_nodes() {
         let got = subject.request("await");
         assert!(got.starts_with("10 "), "after ssid of node {node} was killed: {got}");
     }
-    // The pid still reaches the remote process while a watch shadow holds it locally.
+    // The pid still reaches the remote process while a local stand-in process holds that pid for the pidfd.
     assert_eq!(cluster.ok(1, &format!("kill -USR2 {pid} && cat /proc/{pid}/comm")), "conformance");
     assert!(subject.request("await").starts_with("12 "));
     drop(subject);
@@ -218,7 +218,7 @@ fn a_watch_shadow_goes_when_nobody_holds_its_pidfd() {
     let shadows =
         || cluster.ok(1, "cd /run/ssi/localproc; grep -lsx ssi-watch [0-9]*/comm | tr -dc '0-9\\n'");
     assert_eq!(shadows().lines().count(), 2);
-    // Unused shadows are collected every ten seconds, and a new one survives the first pass.
+    // Unused shadows (local stand-ins for remote processes) are collected every ten seconds, and a new one survives the first pass.
     wait_until("one shadow is left", Duration::from_secs(40), || shadows() == held);
     assert_eq!(holder.request("send"), "sent");
 }

@@ -161,7 +161,7 @@ fn a_change_of_the_key_that_was_interrupted_is_completed_by_the_next() {
     let cluster = cluster!(2);
     let file = |k: u32| cluster.node_dir(k).join("key");
     let old = std::fs::read_to_string(file(1)).unwrap();
-    // Simulate a coordinator that died after node 1 took the first step.
+    // Simulate a key rotation whose coordinator died after node 1 had stored the next key.
     let next = "cd".repeat(32);
     std::fs::write(file(1), format!("{old}next {next}\n")).unwrap();
     cluster.process(1, "ssid").into_iter().for_each(ssi_tests::kill);

@@ -47,7 +47,7 @@ fn a_killed_data_daemon_is_stalled_and_files_go_on_where_they_were() {
     let writes = "for i in $(seq 60); do echo $i >> /ssi/log || exit 1; done; wc -l < /ssi/log";
     let written = std::thread::scope(|scope| {
         let writer = scope.spawn(|| cluster.ok(2, writes));
-        // Otherwise the daemon would be restarted before any node noticed.
+        // Pause the supervisor, or it would restart the daemon before any node noticed.
         let paused_supervisor = cluster.unkept(2);
         let data = cluster.process(2, "ssid-data");
         let end = || signal(&data, Signal::KILL);
@@ -132,7 +132,7 @@ fn a_node_that_is_paused_as_a_whole_is_down_and_finds_that_its_life_has_ended() 
     watch.wait("node 3 is UP in a later life", WAIT_LIMIT, |view| {
         is(view, 3, NodeState::Up) && incarnation(view, 3) > before
     });
-    // A survivor could share its pid with a process of the new incarnation.
+    // A surviving process of the old incarnation could share its pid with a process of the new one.
     wait_until("every process of the former life is gone", WAIT_LIMIT, || {
         let now = cluster.pids(3);
         old.iter().all(|(pid, _)| !now.contains(pid))
@@ -174,7 +174,7 @@ fn a_one_way_cut_between_the_master_and_another_harms_nobody() {
     let silent = 1 + master % 4;
     let (network, to) = (cluster.network(silent), format!("10.77.0.{master}/32"));
     cluster.set_deaf(&network, &to, true);
-    // Longer than it takes to declare a silent node DOWN.
+    // Keep running commands for longer than it takes to declare a silent node DOWN.
     let until = Instant::now() + 4 * SECOND;
     while Instant::now() < until {
         assert_eq!(cluster.ok(silent, &format!("onnode {master} echo there")), "there");

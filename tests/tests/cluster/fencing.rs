@@ -33,7 +33,7 @@ fn configure(cluster: &Cluster, asked: u32, k: u32, text: &str) -> NetworkNamesp
     wait_until("it is UP again", WAIT_LIMIT, || {
         cluster.life(asked, k) > before && cluster.state(asked, k) == "UP"
     });
-    // Other nodes see it UP shortly before its first lease. Until then it serves nothing, and would have nothing to kill.
+    // Other nodes see the node UP shortly before it gets its first lease. Until then it runs nothing, so a lost lease would have no effect.
     wait_until("it may serve", WAIT_LIMIT, || lease_ms(cluster, k) > 0);
     network
 }
@@ -113,7 +113,7 @@ fn a_watchdog_is_fed_over_restarts_of_daemons_and_stood_down_by_an_orderly_stop(
     let incarnation = cluster.life(1, 3);
     assert_eq!(row(&cluster, 1, 3)["harmless_ms"], 62_000, "all know how long it may be dangerous");
     watchdog.wait(2);
-    // Repeated stalls shorter than the gap neither reset the machine nor kill any process.
+    // Repeated stalls shorter than the watchdog's grace period neither reset the machine nor kill any process.
     for _ in 0..scaled(1, 3) {
         cluster.process(3, "ssid").into_iter().for_each(kill);
         watchdog.wait(3);

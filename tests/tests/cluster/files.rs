@@ -33,17 +33,18 @@ fn counter(cluster: &Cluster, node: u32, name: &str) -> u64 {
     stats[name].as_u64().unwrap()
 }
 
-/// The node that leads the metadata's group, as `asked` sees it.
+/// The Raft leader of the metadata servers, as node `asked` sees it.
 fn leader(cluster: &Cluster, asked: u32) -> u32 {
     cluster.ok(asked, "ssi fs status | awk '$2 == \"leader\" { print $1 }'").parse().unwrap()
 }
 
-/// From now on node 1 alone has the metadata, and files have one copy.
+/// Configures the filesystem to keep the metadata on node 1 alone, and one copy of each file.
 fn keep_one_copy(cluster: &Cluster) {
     cluster.ok(1, "ssi fs config --copies 1 --metadata-copies 1; ssi fs status --wait");
 }
 
-/// Ends programs by creating `stop` in a directory from a node; or after a failure, when the filesystem may hang, by force.
+/// Ends the test's programs on drop, by creating the file `stop` in their directory. After a test failure, when the filesystem may
+/// hang, it kills the nodes instead.
 struct StopOnDrop<'a>(&'a Cluster, u32, &'a str);
 
 impl Drop for StopOnDrop<'_> {

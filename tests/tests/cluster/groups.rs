@@ -119,7 +119,7 @@ fn a_member_signals_its_own_group_and_a_session_of_its_own_is_left_out() {
     std::fs::write(directory.join("member"), MEMBER).unwrap();
     let member = |name: &str| format!("/usr/bin/python3 {0}/member {0} {name}", directory.display());
     let signal = "/usr/bin/python3 -c 'import os, signal as s; s.pthread_sigmask(s.SIG_BLOCK, {s.SIGRTMIN + 1}); os.kill(0, s.SIGRTMIN + 1)'";
-    // Without job control all are in the group of the script.
+    // Without job control, all commands are in the script's process group.
     let script = format!(
         "trap : RTMIN+1; {} & onnode 2 {} & onnode 3 {} & onnode 2 setsid {} & own=$!
          until [ \"$(cat {}/ready 2>/dev/null | wc -l)\" = 8 ]; do read -t 0.05 <> <(:); done
@@ -160,8 +160,8 @@ fn everybody_is_everybody_on_all_nodes_whom_the_caller_may_signal() {
     let member = |name: &str| format!("/usr/bin/python3 {0}/member {0} {name}", directory.display());
     let user = "setpriv --reuid 61001 --regid 61001 --clear-groups";
     let mut shell = Shell::start(&cluster);
-    // One member with a shadow, one without, and one of another user. With job control each inherits the shell's input, which
-    // onnode would consume.
+    // The group has one remote member, one local member, and one of another user. With job control each inherits the shell's input,
+    // which onnode would consume.
     let far = format!(
         "{user} onnode 2 {} </dev/null & {user} {} & {} &",
         member("far"),

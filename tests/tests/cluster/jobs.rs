@@ -201,7 +201,7 @@ fn a_command_that_gave_up_a_right_and_what_it_starts_cannot_use_it() {
         "ssi cap --drop cluster bash -c 'kill -0 {pid} || pgrep -x sleep || ssi ps || where_pid {pid} || loads || echo alone'"
     );
     assert_eq!(cluster.ok(1, &alone), "alone");
-    // The restriction is inherited on other nodes.
+    // A dropped right stays dropped on other nodes.
     assert_eq!(cluster.ok(1, "ssi cap --drop migrate onnode 2 ssi cap"), "cluster rfork");
     cluster.ok(1, &format!("kill {pid}"));
     far.wait().unwrap();

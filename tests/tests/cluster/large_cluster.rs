@@ -76,7 +76,7 @@ fn thirty_two_nodes_bear_what_befalls_some_of_them() {
     }
 }
 
-/// Four deaths make one transition, their locks go to the waiters, and no other node is affected.
+/// Four simultaneous node failures make one transition, their locks go to the waiters, and no other node is affected.
 fn four_are_killed_at_once(cluster: &Cluster, watch: &mut ViewWatcher) {
     let dying = [29, 30, 31, 32];
     let networks = dying.map(|k| cluster.network(k));

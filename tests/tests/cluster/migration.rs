@@ -18,7 +18,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 const WAIT_LIMIT: Duration = Duration::from_secs(120);
-/// For tests that pause a daemon.
+/// Long timeouts, for tests that pause a daemon without its node being declared DOWN.
 const SLOW_DETECTION: [&str; 2] = ["--lease=10s", "--failure-timeout=30s"];
 
 /// A directory with `state.c` compiled; `None`, with the reason printed, where processes cannot move or be compiled.
@@ -26,7 +26,7 @@ fn compile(flags: &[&str]) -> Option<tempfile::TempDir> {
     compile_source("state", flags)
 }
 
-/// The same for another C program with the interface of `state.c`. The binary is also named `state`.
+/// As `compile`, for another C program with the interface of `state.c`. The binary is also named `state`.
 fn compile_source(name: &str, flags: &[&str]) -> Option<tempfile::TempDir> {
     if !can_move() {
         return None;
@@ -85,7 +85,7 @@ impl Script {
         writeln!(self.child.stdin.as_ref().unwrap(), "{line}").unwrap();
     }
 
-    /// Has `state.c` check itself, and returns its node.
+    /// Makes the test program (`state.c`) check its own state, and returns the node that it runs on.
     #[track_caller]
     fn node(&mut self) -> u32 {
         self.send("check");
@@ -96,7 +96,7 @@ impl Script {
             .unwrap_or_else(|| panic!("{answer}"))
     }
 
-    /// Ends its input and returns the next line.
+    /// Closes the script's input, and returns its next line of output.
     #[track_caller]
     fn finish(&mut self) -> String {
         drop(self.child.stdin.take());
@@ -128,7 +128,7 @@ fn start_state(
     (script, pid)
 }
 
-/// The log of `state.c` has every number once: no two copies ran, and none ran again from an earlier point.
+/// Checks that the counter log of `state.c` has every number once: no two copies of the process ran, and none resumed from an earlier point.
 #[track_caller]
 fn assert_ran_once(cluster: &Cluster, log: &str) {
     let numbers: Vec<usize> =

@@ -15,7 +15,7 @@ use std::time::Duration;
 const WAIT_LIMIT: Duration = Duration::from_secs(20);
 /// A uid that belongs to no account.
 const USER: &str = "64206";
-/// Passes this crate's path, as the user can reach it.
+/// The environment variable that passes this crate's directory to the rerun test, as a path that the unprivileged user can access.
 const SOURCE_VARIABLE: &str = "SSI_TEST_SOURCE";
 
 /// Arguments: a scratch directory, the workspace, the build directory, this test binary, the test's name, the uid, and whether

@@ -18,7 +18,7 @@ fn prober(cluster: &Cluster, k: u32, pid: &str) -> Child {
 
 #[test]
 fn a_detached_process_outlives_the_node_of_its_number_which_never_gives_that_out_again() {
-    // Node 4 allocates the pids, node 2 runs the processes, node 1 is the surrogate of node 4, and node 3 only queries.
+    // Node 4 allocates the pids, node 2 runs the processes, node 1 tracks node 4's pids while that node is down, and node 3 only queries.
     let cluster = cluster!(4, "--pid-region", "512");
     let network = cluster.network(4);
     let start = |command: &str| cluster.ok(4, &format!("{command} < /dev/null > /dev/null 2>&1 & echo $!"));
@@ -99,7 +99,7 @@ fn lifetimes(said: &str) -> impl Iterator<Item = (u32, u64, u64)> + '_ {
     })
 }
 
-/// All nodes fork more processes than their regions hold, while remote tasks with their pids are killed.
+/// Every node forks more processes than its pid region holds, while remote tasks that use pids of those regions are killed.
 #[test]
 #[ignore = "long"]
 fn in_a_storm_of_forks_no_number_is_out_twice_and_no_signal_hits_another_process() {

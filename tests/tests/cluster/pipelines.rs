@@ -15,7 +15,7 @@ fn are_read(bash: &mut Terminal, place: &str, lines: &[&str]) {
     }
 }
 
-/// A pager reads the keys while the command that feeds it runs elsewhere, or runs elsewhere itself.
+/// A pager gets the keyboard input, whether it or the command that feeds it runs on another node.
 #[test]
 fn the_keys_go_to_who_reads_them() {
     let cluster = cluster!(2);
@@ -29,7 +29,7 @@ fn the_keys_go_to_who_reads_them() {
     are_read(&mut bash, "there", &["a", "b"]);
     bash.keys(END);
     assert_eq!(bash.prompt().1, 0);
-    // Also without a process group for the pipeline, as in a command substitution.
+    // A remote command can also read the terminal without a process group of its own, as in a command substitution.
     bash.line("x=$(onnode 2 sh -c 'read a < /dev/tty; echo $a$a'); echo is $x");
     bash.line("one");
     bash.shows("is oneone");

@@ -45,7 +45,7 @@ print(told.si_pid == pid, told.si_code, told.si_status, os.waitpid(pid, 0)[1])"#
     let mut lines = BufReader::new(parent.stdout.take().unwrap()).lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "runs");
     cluster.kill_node(3);
-    // CLD_EXITED, 255.
+    // The parent sees its child on the dead node as having exited (CLD_EXITED, 1) with code 255.
     assert_eq!(lines.next().unwrap(), format!("True 1 255 {}", 255 << 8));
     parent.wait().unwrap();
 }

@@ -22,9 +22,9 @@ fn workspace() -> &'static Path {
 /// The released schema, with the changes that are known to be compatible.
 fn expected_schema() -> Schema {
     let mut schema = schema::parse(RELEASED_SCHEMA);
-    // Both are varints, and the upper half is 0 for the ranks of a job's first world.
+    // This field was widened to 64 bits. Both types are varints, and the upper half is 0 for ranks that were not spawned dynamically.
     schema.get_mut("launcher::protocol::Fence").unwrap().get_mut(&2).unwrap().kind = "uint64,repeated".into();
-    // `service::Group` decodes its own fields from the batch queue's messages: some instead of the queue, and one as well.
+    // `service::Group` decodes its own fields from the batch queue's messages. The `moved` tags are now only its own; both decode the `shared` tag.
     for (name, moved, shared) in [("Request", &[10, 11, 13, 23][..], 20), ("Reply", &[113, 114], 1)] {
         let queue = schema.get_mut(&format!("batch::wire::{name}")).unwrap();
         let mut group: schema::Fields = moved.iter().map(|tag| queue.remove_entry(tag).unwrap()).collect();

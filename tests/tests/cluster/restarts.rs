@@ -165,7 +165,7 @@ fn a_parent_hears_all_of_a_job_that_was_stopped_under_the_last_daemon_and_nothin
     }
 }
 
-/// ^Z stops the command of `ssi shell` and then the client itself, which so cannot reconnect to a new daemon.
+/// ^Z stops the command of `ssi shell` and then `ssi shell` itself, which therefore cannot reconnect to a restarted daemon.
 #[test]
 fn a_suspended_client_keeps_its_command() {
     let cluster = cluster!(2);

@@ -9,7 +9,7 @@ use ssi_tests::terminal::{INTERRUPT, SUSPEND, Terminal};
 const SHELLS: [(&str, &str, &[&str]); 3] = [
     ("dash", "$?", &["dash", "-i"]),
     ("busybox", "$?", &["busybox", "sh", "-i"]),
-    // Without its line editor, which would echo each key.
+    // `+Z` turns off zsh's line editor, which would echo each key.
     ("zsh", "%?", &["zsh", "-f", "-i", "+Z"]),
 ];
 

@@ -1,4 +1,4 @@
-//! The manual's sshd setting, with OpenSSH. Each client starts its own sshd on a pipe, so nothing listens.
+//! Tests the manual's sshd configuration with OpenSSH. Each client starts its own sshd on a pipe, so nothing listens.
 
 use ssi_tests::{Cluster, CommandOutput, cluster, run, ssi_binary};
 use std::os::unix::fs::PermissionsExt;
@@ -56,7 +56,7 @@ impl SshSetup {
         let mut set_up = site.shell(SET_UP);
         set_up.env("OPENSSH", openssh).env("SSI", ssi_binary()).env("SETTING", setting);
         site.checked(run(set_up));
-        // sftp-server and scp look up their user.
+        // Make the test account visible in the node view, because sftp-server and scp look up their user.
         cluster.ok(
             node,
             &format!(

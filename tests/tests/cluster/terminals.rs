@@ -42,7 +42,7 @@ fn a_pipeline_over_three_nodes_obeys_the_keys_and_the_shell() {
     members.iter().for_each(|line| wait_count(&cluster, line, 0));
     bash.run(&format!("{pipeline} &"));
     all("S");
-    // In one line: at its next prompt bash forgets a job that has ended.
+    // Kill and wait in one line, because bash forgets an ended job at its next prompt.
     assert_eq!(bash.run("kill %1; wait %1").1, 143, "128 + SIGTERM");
     members.iter().for_each(|line| wait_count(&cluster, line, 0));
 }
@@ -84,7 +84,7 @@ fn the_script_around_a_remote_command_obeys_the_keys() {
     }
 }
 
-/// The script gets the signal however the command handles it, and the command gets it once.
+/// A local script gets the SIGINT of ^C however its remote command handles it, and the command gets it once.
 #[test]
 fn a_script_that_catches_the_key_hears_of_it_too() {
     let cluster = cluster!(2);
@@ -137,7 +137,8 @@ fn nohup_keeps_a_command_of_another_node_too() {
 fn a_terminal_is_set_there_as_it_is_here() {
     let cluster = cluster!(2);
     let mut bash = Terminal::bash(&cluster, 1);
-    // With the terminal as all of its streams, and as only some, where another pipeline member may have set raw mode.
+    // Check the terminal's modes with the terminal as all of a command's streams, and as only some, where another pipeline member may
+    // have set raw mode.
     for (modes, commands) in [
         ("-icanon min 3 time 7", &["onnode 2 stty -a"][..]),
         ("-echo intr ^G -onlcr", &["onnode 2 stty -a", "onnode 2 stty -a | cat"]),
@@ -207,7 +208,7 @@ fn what_a_command_has_left_behind_still_writes_on_the_terminal() {
     bash.shows("\nearly");
     std::fs::write(&go, "").unwrap();
     bash.shows("late\r\n");
-    // The shell's prompt may come before or after that output.
+    // The shell's prompt may come before or after the background output, so wait for a new command's result instead.
     bash.line("echo $((6 * 7))");
     bash.shows("42");
     bash.prompt();

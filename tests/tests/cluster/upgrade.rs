@@ -221,7 +221,7 @@ fn upgrade_locks(forgets: bool, at_each: impl Fn(&Cluster, u32)) {
     }
 }
 
-/// Counts eight kinds of real-time signals, which the kernel never merges, until the ninth comes.
+/// A script that counts eight different real-time signals, which the kernel never merges, until a ninth signal arrives.
 const COUNTS: &str = r#"
 import os, signal
 kinds = [signal.SIGRTMIN + kind for kind in range(1, 10)]
@@ -233,7 +233,7 @@ print(*got.values())
 os._exit(7)
 "#;
 
-/// Sends the eight signals in turn, a few hundred a second, until the given file exists; then the ninth.
+/// A script that sends the eight signals that `COUNTS` counts, a few hundred a second, until the given file exists; then the ninth.
 const SENDS: &str = r#"
 import os, signal, sys, time
 sent, pid = [0] * 9, int(sys.argv[1])
@@ -256,7 +256,7 @@ fn signals_and_waits_go_on_while_another_release_takes_over() {
     let (binary, over) = (home.path().join("ssi"), home.path().join("over"));
     std::fs::copy(ssi_binary(), &binary).unwrap();
     let cluster = Cluster::start_of(&binary, 3, &[]);
-    // One sender goes through a shadow on its own node; the other has only the pid.
+    // One sender runs on the node that has the receiver's shadow (its local stand-in); the other runs on a third node.
     let pairs = [(1, 2, 1), (2, 1, 3)].map(|(waits, runs, sends)| {
         let script = format!("onnode {runs} /usr/bin/python3 -c '{COUNTS}' & wait $!; exit $?");
         let mut counts =

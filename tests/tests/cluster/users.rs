@@ -81,11 +81,11 @@ fn a_user_has_no_more_processes_than_the_cluster_lets_him() {
         let told: Value = serde_json::from_str(&cluster.ok(2, "ssi limit --json")).unwrap();
         told[0].clone()
     };
-    // Each node holds a share in advance, so that the first fork need not wait.
+    // Each node reserves a share of the user's process limit in advance, so that the first fork need not wait.
     wait_until("both nodes hold a share", WAIT_LIMIT, || {
         limit()["held"].as_object().is_some_and(|held| held.len() == 2)
     });
-    // The script and its children count on any node, and so do the local commands that started them.
+    // The script and its children count against the limit on any node, and so do the local commands that started them.
     let (first, there) = greedy(&cluster, 2, Some(LIMIT - 10));
     assert!((LIMIT - 10..LIMIT).contains(&there), "{there} on node 2 alone: {}", limit());
     let (second, here) = greedy(&cluster, 1, Some(0));

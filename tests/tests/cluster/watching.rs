@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 const WAIT_LIMIT: Duration = Duration::from_secs(60);
-/// Allows 1.25 s of silence, at most 1.36 s more for all leases to expire, and a busy machine.
+/// The time limit for declaring a node DOWN: 1.25 s of silence, at most 1.36 s more for all leases to expire, and a margin for a busy machine.
 const DOWN_MAX: Duration = Duration::from_secs(5);
 
 /// Sets the threshold for peer monitoring, and waits until all nodes show the expected mode.
@@ -46,7 +46,7 @@ fn nodes_that_watch_one_another_find_who_is_gone_and_blame_nobody_else() {
     let together = watch.nodes[0].seen.iter().all(|(_, view)| down(view, &[6]) == down(view, &[7]));
     assert!(together || !is_long(), "one cut is one transition");
 
-    // Switch back while those two are DOWN: the master detects the next failure within a second.
+    // Switch back to monitoring by the master while nodes 6 and 7 are DOWN: it detects the next failure within a second.
     set(&cluster, &mut watch, 32, false);
     watch.listen(scaled(SECOND, 2 * SECOND));
     watch.check_troubles(|node, _| node > 5);

@@ -30,7 +30,7 @@ const LEASE: Duration = Duration::from_millis(1_000);
 /// A program that uses locks.
 pub struct Program {
     pub user: User,
-    /// The start of the daemon (`Machine::run`) that this program is connected to.
+    /// The daemon instance that this program is connected to, as a value of `Machine::run`.
     pub run: u64,
 }
 
@@ -76,7 +76,7 @@ pub struct Machine {
     last_holder: u64,
 }
 
-/// The address of a node's daemon, from its row.
+/// The address of a node's daemon, as in the cluster table.
 pub fn address(node: u32) -> SocketAddr {
     row(node).control_address.parse().expect("a row has an address")
 }

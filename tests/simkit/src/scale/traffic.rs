@@ -74,7 +74,7 @@ impl Traffic {
 }
 
 impl TrafficSample {
-    /// The total of the busiest member.
+    /// The total number of messages of the busiest member.
     pub fn most(&self) -> u32 {
         self.busiest.iter().sum()
     }

@@ -226,7 +226,7 @@ impl World {
         self.decisions.push((self.now, down));
     }
 
-    /// The master's cut detector.
+    /// The master's detector, which decides from the observers' alerts which nodes to declare DOWN.
     pub fn cut(&self) -> &CutDetector {
         self.machines[MASTER.0 as usize].observer_node.cut().expect("node 1 is master all the time")
     }

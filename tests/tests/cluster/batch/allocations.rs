@@ -52,7 +52,7 @@ fn commands_keep_to_the_allocation() {
             .starts_with("create node node1\nset node node1 resources_available.ncpus = ")
     );
 
-    // A MoM adopts the session of a host pid, and qdel kills that session.
+    // PBS's node daemon (MoM) adopts the session of a host pid, and qdel kills that session.
     let dir = cluster.dir.display();
     let pbs = format!("{pbs} export PBS_CONF_FILE=/dev/null PATH={dir}:$PATH;");
     file(&cluster, "pbsdsh", "#!/bin/sh\ncase $1$2 in -hnode?.site) shift 2; exec \"$@\";; esac; exit 255");

@@ -1,11 +1,11 @@
-//! qsub and its relatives.
+//! The PBS commands: qsub, qstat, qdel, qhold, qrls and pbsnodes.
 
 use super::{assert_contains, read, wait_for};
 use crate::launch::{fails, file};
 use serde_json::Value;
 use ssi_tests::{Cluster, cluster, ssi_binary};
 
-/// Creates the links, and returns shell commands that put them first in PATH and enter the cluster's directory.
+/// Creates symbolic links named after the PBS commands. Returns shell commands that put them first in PATH and enter the cluster's directory.
 fn with_links(cluster: &Cluster) -> String {
     let links = cluster.dir.join("pbs");
     std::fs::create_dir(&links).unwrap();

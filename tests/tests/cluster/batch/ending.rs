@@ -38,7 +38,7 @@ fn scripts_and_ranks_have_the_kill_delay_to_save_their_results() {
     let cluster = cluster!(3, "--cpus", "2");
     assert_contains(&cluster.ok(1, "ssi job config"), &["kill-delay: 10 s"]);
     cluster.ok(1, "ssi job config --kill-delay 60");
-    // The trap takes 3.5 s: longer than ssirun's own grace period, and than its timeout for a silent agent.
+    // The script's SIGTERM handler takes 3.5 s: longer than ssirun's own grace period, and than its timeout for a silent agent.
     let saver = |name: &str| {
         format!(
             "trap \"sleep 3.5; echo saved > $PBS_O_WORKDIR/{name}; exit\" TERM; : > $PBS_O_WORKDIR/{name}; sleep 1242 & wait"

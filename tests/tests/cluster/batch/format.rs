@@ -1,4 +1,4 @@
-//! The queue's stored form.
+//! The on-disk format of the batch queue.
 
 use super::{show, submit, wait_for};
 use crate::files::stores::{await_up, halt, on_host};
@@ -6,7 +6,7 @@ use crate::launch::{TIMEOUT, fails};
 use ssi_tests::faults::NetworkNamespace;
 use ssi_tests::{Cluster, cluster, wait_until};
 
-/// Halts all nodes and gives them the queue of format2.sh.
+/// Halts all nodes and installs format2.tar.gz, a stored queue of release 0.1 with the jobs that format2.sh submits.
 fn install_fixture(cluster: &Cluster) -> Vec<NetworkNamespace> {
     let networks = halt(cluster, &[1, 2, 3]);
     on_host(cluster, concat!("tar xzf ", env!("CARGO_MANIFEST_DIR"), "/tests/cluster/batch/format2.tar.gz"));

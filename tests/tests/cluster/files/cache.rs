@@ -1,4 +1,4 @@
-//! The client cache: what needs no server, what other nodes see, and what survives.
+//! The filesystem's client cache: which operations need no server, what other nodes see, and which data survives failures.
 
 use super::python::Python;
 use super::{PATIENCE, counter, is_root, keep_one_copy, restart_daemon};
@@ -10,7 +10,7 @@ fn two_nodes(cluster: &Cluster, name: &str) -> [Python; 2] {
     [2, 3].map(|node| Python::on(cluster, node, name))
 }
 
-/// With little free space, writes are not buffered.
+/// True if the test's disk has enough free space for clients to buffer their writes.
 fn buffers_writes(cluster: &Cluster) -> bool {
     let free = rustix::fs::statvfs(&cluster.dir).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
     if free < 2 << 30 {
@@ -19,8 +19,8 @@ fn buffers_writes(cluster: &Cluster) -> bool {
     free >= 2 << 30
 }
 
-/// Pauses node 3's object server once the writer has learnt, by writing `name`, that it has room. The test needs another
-/// file: as soon as an object is on disk, the metadata server may revoke its file's lock to record that.
+/// Pauses node 3's object server, after the writer has learnt by writing `name` that the server has free space. The test must then use
+/// another file: as soon as an object is on disk, the metadata server may revoke its file's lock to record that.
 fn pause_with_room(cluster: &Cluster, writer: &mut Python, name: &str) -> Vec<i32> {
     let server = cluster.process(3, "ssid-data");
     writer.eval(&format!("os.write(first := opened('{name}'), bytes(50000)), os.fsync(first)"));
@@ -113,7 +113,7 @@ fn a_node_that_is_stopped_first_sends_what_it_has_buffered() {
     assert_eq!(cluster.ok(1, "cat /ssi/d/f"), "late");
 }
 
-/// A write that cannot be stored any more is reported by close.
+/// Checks that close(2) reports a buffered write that can no longer be stored.
 fn server_lost(cluster: &Cluster, writer: &mut Python) {
     writer.eval("os.write(g := opened('d/lost'), b'a' * 50000), os.fsync(g)");
     signal(&cluster.process(3, "ssid-data"), Signal::STOP);
@@ -138,7 +138,7 @@ fn cached_names_pages_and_mappings_follow_other_nodes() {
     here.eval("(sleeper := subprocess.Popen(['./sleep', '100']))");
     there.ok("os.system('mv f g; printf new > f; cp /bin/false run; chmod 700 run') or None");
     assert_eq!(here.eval(look), "('new', True, ['f', 'g', 'run', 'sleep'], 256, '0o100700')");
-    // A name that has not changed stays attached to its open file.
+    // An open file still resolves to its path as long as its name has not changed.
     assert_eq!(
         here.eval("os.stat('sleep') and os.readlink(f'/proc/{sleeper.pid}/exe'), sleeper.kill()"),
         "('/ssi/d/sleep', None)"
@@ -149,7 +149,7 @@ fn cached_names_pages_and_mappings_follow_other_nodes() {
     there.eval("os.write(w := opened('d/f'), b'newer still'), os.fsync(w)");
     assert_eq!(here.eval("send()"), "b'newer still'");
 
-    // Both in the inline data and in an object, and also when the daemon that gave out the pages is gone.
+    // Write through a mapping to the file's inline data and to an object, and also after a restart of the daemon that supplied the pages.
     here.eval("(m := mmap.mmap(f, 0))");
     for (at, restart) in [(0, false), (70_000, false), (80_000, true)] {
         here.eval(&format!("m.seek({at}), m.write(b'ab')"));
@@ -270,7 +270,7 @@ fn a_small_cache_stays_within_its_bound_and_a_contended_directory_is_not_cached(
         ["ok", "ok", &(2 * count).to_string()]
     );
     let revocations = counter(&cluster, 3, "revocations") - before;
-    // Contention is a rate, which a starved machine does not reach.
+    // The server detects contention by its rate, which a starved machine may not reach, so only the long run checks the count.
     assert!(revocations < 150 || !is_long(), "{revocations} revocations");
 }
 

@@ -27,7 +27,7 @@ fn a_host_mount_shares_files_and_locks_and_survives_a_restart() {
         "view\nheld\n"
     );
 
-    // mount(8) looks for its helper in /sbin, which is covered in the cluster's mount namespace for this.
+    // mount(8) looks for its helper in /sbin, so bind a directory with the helper over /sbin in the cluster's mount namespace.
     host("mkdir sbin; ln -s $(command -v ssi) sbin/mount.ssi; mount --bind sbin /sbin");
     let fstab = format!(
         "echo 'local {dir}/m ssi ro,_netdev,nofail,dir={dir},node=2 0 0' > fstab; unset SSI_DIR; mount -a -T fstab"
@@ -72,7 +72,7 @@ fn a_node_may_store_nothing_and_large_payloads_move_one_sided() {
     wait_until("both stores serve", PATIENCE, || cluster.ok(2, "ssi fs status | grep -cw up || true") == "2");
     let copy = "yes | head -c 4M | dd of=/ssi/f bs=1M iflag=fullblock; dd if=/ssi/f bs=1M | cmp - <(yes | head -c 4M)";
     cluster.ok(2, copy);
-    // Each server gets all 4 MiB, as primary or copy, and sends half. Reading ahead or repeating a request adds to that.
+    // Each object server receives all 4 MiB, as primary or copy, and serves half of the read. Read-ahead or retries may add to that.
     let moved = [1, 2, 3].map(|node| counter(&cluster, node, "one_sided_bytes"));
     assert_eq!(moved.map(|bytes| bytes.min(6 << 20)), [6 << 20, 0, 6 << 20]);
     assert_eq!(cluster.ok(2, "ssi fs df | cut -c1"), "N\n1\n3");

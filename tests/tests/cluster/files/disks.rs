@@ -15,7 +15,7 @@ fn has_cause(status: &Value, cause: &str) -> bool {
     status["causes"].as_array().unwrap().iter().any(|found| found["cause"] == cause)
 }
 
-/// A pattern for the data file of a file's object 0, below the cluster's directory.
+/// A glob pattern, relative to the cluster's directory, for the file in which `node` stores object 0 of the file `name`.
 fn object(cluster: &Cluster, node: u32, name: &str) -> String {
     cluster.ok(1, &format!("printf 'node{node}/ost/objects/*/%016x.0' $(stat -c %i /ssi/{name})"))
 }
@@ -204,7 +204,7 @@ fn killed_readers_of_a_store_that_is_away_hold_up_nothing() {
     assert_eq!(cluster.sh(1, write).code, 137);
 }
 
-/// Thaws the disk also if the test fails.
+/// Thaws the frozen filesystem on drop, even if the test fails.
 struct Frozen<'a>(&'a Cluster);
 
 impl Drop for Frozen<'_> {

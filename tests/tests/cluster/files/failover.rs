@@ -46,7 +46,7 @@ fn under_load(cluster: &Cluster, [one, other]: [u32; 2], faults: impl FnOnce(&dy
     });
 }
 
-/// Loses each node in turn, or without `SSI_TEST_LONG` only the leader's.
+/// Loses each node and its disk in turn; without `SSI_TEST_LONG`, only the metadata leader.
 #[test]
 fn programs_on_other_nodes_survive_the_loss_of_a_node_and_its_disk() {
     let cluster = cluster!(3, "--lease=2s", "--failure-timeout=4s");
@@ -88,7 +88,7 @@ fn damaged_copies_are_named_and_repaired() {
     };
     let damage = [flip(1, "read"), flip(2, "flipped"), flip(1, "both"), flip(2, "both")].concat();
     let (time, gone) = (cluster.ok(1, "stat -c %y /ssi/*"), object(2, "gone"));
-    // Once confirmed, the objects are known to be on disk, and their checksums are trusted.
+    // Wait until the objects are recorded as being on disk, since only then are their checksums trusted.
     wait_until("the objects are confirmed", PATIENCE, || {
         on_host(&cluster, "for f in node?/ost/checksums/*/*; do od -An -tu8 -N8 $f; done | sort -u | xargs")
             == "288894\n"
@@ -179,7 +179,7 @@ fn a_cluster_is_recovered_from_one_node_and_at_new_addresses() {
         };
         (1..=3).all(|node| holds(node).code == 0)
     });
-    // Any two members have the latest change, and all three have those before it once they have heard of it.
+    // The latest metadata change is on at least two of the three replicas, and a replica that has heard of it has all earlier changes.
     let survivor = leader(&cluster, 2);
     let ssi = |node: u32| format!("{} --dir {}", ssi_binary().display(), cluster.node_dir(node).display());
     let running = cluster.inside_sh(None, &format!("{} cluster recover", ssi(1)));

@@ -18,8 +18,8 @@ fn first_seed() -> u64 {
     std::env::var("SSI_TEST_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap())
 }
 
-/// Runs the program in a new `directory` on three nodes from `first` on. `faults` gets a function that waits until they
-/// have gone on. Returns their lines, and whether all ended well.
+/// Runs history.py in a new `directory` on three nodes, starting with node `first`. `faults` gets a function that waits until the
+/// programs have made progress. Returns their output lines, and whether all exited successfully.
 fn record(
     cluster: &Cluster,
     first: u32,
@@ -82,7 +82,7 @@ fn nodes_that_race_get_only_results_of_a_local_disk() {
     check(&cluster, seed, &lines, OPERATIONS);
 }
 
-/// A fourth node, which has copies and at first leads the metadata, dies or is cut off.
+/// The programs run on three nodes. A fourth, which stores copies and is the first metadata leader, dies or is cut off.
 #[test]
 fn no_node_sees_a_stale_result_while_daemons_and_nodes_fail() {
     let cluster = cluster!(NODES + 1, "--no-shm", "--lease=2s", "--failure-timeout=4s");

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use ssi_tests::faults::signal;
 use ssi_tests::{cluster, run, scaled, wait_until};
 
-/// Stores into every third kilobyte, and keeps setting the size, which makes the kernel hold its write-back.
+/// A script that writes every third kilobyte of a shared mapping, and keeps calling ftruncate, which makes the kernel suspend write-back.
 const STORES: &str = r#"
 import mmap, os, sys, time
 own, size = int(sys.argv[1]), int(sys.argv[2])

@@ -70,7 +70,7 @@ fn a_disk_that_another_program_fills_stops_neither_ssid_nor_rm() {
     }
     cluster.ok(1, FILL);
     let ssid = cluster.process(3, "ssid");
-    // A store gives part of its reserve away each time.
+    // The disk must be filled repeatedly, because the metadata store frees part of its reserved space each time.
     let fill = |node| {
         drop(
             cluster.inside_sh(None, &format!("cat /dev/zero >> {}/filler", cluster.node_dir(node).display())),
@@ -79,7 +79,7 @@ fn a_disk_that_another_program_fills_stops_neither_ssid_nor_rm() {
     [2, 3].into_iter().for_each(fill);
     cluster.ok(1, "cd /ssi; md5sum -c sums && rm f* && ssi fs sync");
     cluster.make_room(2);
-    // More transitions than fit into the last page of node 3's log.
+    // Cause more membership transitions than fit into the last page of node 3's log.
     for round in 1..=10 {
         fill(3);
         cluster.ok(

@@ -1,4 +1,4 @@
-//! What a local filesystem does, when the other program runs on another node. The history test has the races.
+//! POSIX file semantics between programs on different nodes. `history.rs` tests concurrent operations.
 
 use super::python::Python;
 use super::{PATIENCE, is_root, restart_daemon};
@@ -208,14 +208,14 @@ fn a_truncation_waits_for_the_append_of_a_killed_daemon() {
     appender.eval("fcntl(f, F_SETFL, os.O_APPEND)");
     truncator.eval("os.pread(f, 1, 0)");
     appender.eval("os.write(f, b'x' * 10)");
-    // The append's server waits for the size of the third stripe.
+    // Pause the third stripe's server, so that the server that handles the append waits for that stripe's size.
     let (third, requests) = (cluster.process(3, "ssid-data"), super::counter(&cluster, 1, "requests"));
     signal(&third, Signal::STOP);
     appender.start("os.write(f, b'x' * 200000)");
     wait_until("the append has arrived", PATIENCE, || super::counter(&cluster, 1, "requests") > requests);
     restart_daemon(&cluster, 2, "ssid-data");
     truncator.start("os.ftruncate(f, 0)");
-    // Wait until the new daemon has given its predecessor's lock up.
+    // Wait until the restarted daemon has released the lock that it inherited from its predecessor.
     ssi_tests::sleep_for(std::time::Duration::from_secs(4));
     signal(&third, Signal::CONT);
     assert_eq!([truncator.result(), appender.result()], ["ok", "200000"]);

@@ -1,4 +1,4 @@
-//! Object stores that are full or uneven, and racks.
+//! Object stores that are full or unevenly filled, and the placement of copies in different racks.
 
 use super::PATIENCE;
 use super::stores::{on_host, reboot};
@@ -53,7 +53,7 @@ fn a_file_outgrows_its_store_and_the_stores_are_evened_out() {
 #[test]
 fn write_itself_reports_a_disk_that_another_user_has_just_filled() {
     let cluster = cluster!(3);
-    // More than a client needs to buffer its writes. Nothing but the other user's allocation takes memory.
+    // Node 1's disk is large enough for clients to buffer their writes. Only the space that the script's `fill` allocates takes real memory.
     use_small_disks(&cluster, [1_300, 8, 8]);
     let script = r#"
 import errno, os

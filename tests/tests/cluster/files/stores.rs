@@ -31,7 +31,7 @@ pub fn on_host(cluster: &Cluster, script: &str) -> String {
     cluster.inside_ok(None, &format!("set -e; cd {}; {script}", cluster.dir.display()))
 }
 
-/// Whether a node's objects are synced and have their versions, with no change since.
+/// True if all of a node's objects are synced, have a recorded version, and have not changed since.
 pub fn is_confirmed(cluster: &Cluster, node: u32) -> bool {
     let each = "$(od -An -tu8 -j32 -N8 $f | xargs) != 0 -a $(od -An -tu4 -j56 -N4 $f | xargs) = 0";
     on_host(cluster, &format!("for f in node{node}/ost/checksums/*/*; do test {each} 2>&1 || echo no; done"))
@@ -82,7 +82,7 @@ fn with_one_copy_lost_stores_and_damaged_objects_are_errors() {
     cluster.ok(2, "seq 50000 | cmp - /ssi/d/whole");
 }
 
-/// Moves the stores of a three-node cluster onto loop devices. False, and the test is skipped, without those.
+/// Moves the stores of a three-node cluster onto loop devices. Returns false if there are none, and the test is then skipped.
 pub fn use_loop_devices(cluster: &Cluster) -> bool {
     if !is_root() || !Path::new("/dev/loop-control").exists() {
         println!("skipped: needs root and loop devices");
@@ -95,7 +95,7 @@ pub fn use_loop_devices(cluster: &Cluster) -> bool {
     true
 }
 
-/// Stops ext4 on the nodes' loop devices without a flush (FS_IOC_SHUTDOWN), and mounts what reached them.
+/// Simulates a power cut: stops ext4 on the nodes' loop devices without a flush (FS_IOC_SHUTDOWN), and mounts them again.
 pub fn cut_power(cluster: &Cluster, nodes: &[u32]) {
     let shut_down = "import fcntl, os, struct, sys; fd = os.open(sys.argv[1], 0); \
         assert os.path.ismount(sys.argv[1]) and os.major(os.fstat(fd).st_dev) == 7; fcntl.ioctl(fd, 0x8004587d, struct.pack(\"I\", 2))";
@@ -178,7 +178,7 @@ fn state_of_format_1_opens_whole_also_if_the_upgrade_is_killed() {
     );
 }
 
-/// The archive is made like that of format 1, by commit ad6680d. Node 3 was away when `dir/log` and `large` grew.
+/// The fixture is an archive of stores written by commit ad6680d, made like that of format 1. Node 3 was down when `dir/log` and `large` grew.
 #[test]
 fn state_of_format_2_opens_whole_and_gets_format_3() {
     let cluster = cluster!(3);

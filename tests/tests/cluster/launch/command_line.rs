@@ -94,7 +94,7 @@ fn a_program_is_chosen_by_architecture() {
         "aarch64" => ("aarch64", "x86_64"),
         arch => (arch, "aarch64"),
     };
-    // The ELF machine number becomes that of s390x.
+    // Make a program of another architecture, by changing its ELF machine number to that of s390x.
     let foreign =
         "cp /bin/echo foreign; printf '\\26\\0' | dd of=foreign bs=1 seek=18 conv=notrunc status=none";
     cluster.ok(

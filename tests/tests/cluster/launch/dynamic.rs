@@ -4,7 +4,7 @@ use super::{TIMEOUT, fails, file, finish, jobs, start};
 use ssi_tests::running::wait_count;
 use ssi_tests::{Cluster, cluster, scaled, wait_until};
 
-/// A rank spawns bash scripts. A child prints what its parent has put, and the size of its world.
+/// A rank that spawns bash scripts through PMI-1. A child prints the value that its parent has put, and the size of its MPI world.
 const PMI_PARENT: &str = r#"#!/bin/bash
 ask() { echo "cmd=$*" >&$PMI_FD; read -r reply <&$PMI_FD; }
 spawn() {
@@ -16,7 +16,7 @@ report() { ask barrier_in; ask get_my_kvsname; ask get kvsname=${reply##*=} key=
 ask init; eval "$1"; ask finalize
 "#;
 
-/// An mpi4py program; `names` gathers the nodes of a communicator's other side.
+/// Writes an mpi4py program with this body, in which `names(comm)` gathers the node names of an intercommunicator's remote group.
 fn python(cluster: &Cluster, body: &str) -> String {
     let head = "#!/usr/bin/python3
 import os, sys
@@ -74,7 +74,7 @@ fn spawned_ranks_share_the_fate_of_their_job() {
     fails(&cluster, &run(r#"spawn 1 "exit 5"; sleep 100"#), 5, &["rank 1 on node2", "without MPI_Finalize"]);
     fails(&cluster, &run(r#"spawn 1 : "" absent; sleep 100"#), 127, &["rank 1: node2: exec absent"]);
 
-    // The parent exits first. The first spawned world has ended, and no longer counts among the job's ranks.
+    // The spawning rank exits first. The ranks of its first spawn have ended too, and no longer count among the job's ranks.
     let job = start(&cluster, 1, &run(r#"spawn 1 :; spawn 2 "sleep 1212""#));
     wait_count(&cluster, "sleep 1212", 2);
     wait_until("the job lists the running worlds", TIMEOUT, || {

@@ -106,7 +106,7 @@ fn failures_name_rank_node_and_cause() {
         1,
         &["rank 1 on node2", "PMI"],
     );
-    // /dev/shm is the node's own.
+    // Each node has its own /dev/shm, so this working directory does not exist on node 2.
     fails(
         &cluster,
         "mkdir /dev/shm/d; cd /dev/shm/d; ssirun -H 1,2 sleep 100",

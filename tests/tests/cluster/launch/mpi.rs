@@ -47,7 +47,7 @@ fn a_wrapper_may_use_descriptors_3_to_9() {
     let wrapper = format!("#!/bin/sh\nexec 3>&1 4>&1 5>&1 6>&1 7>&1 8>&1 9>&1\n{client} >&9\n");
     let wrapper = file(&cluster, "wrapper", &wrapper);
     assert_eq!(cluster.ok(1, &format!("ssirun -ppn 1 {wrapper} | sort | xargs")), "found found p0");
-    // Among so many ranks, the agent's end of some pipe or socket has the number of PMI_FD itself.
+    // With this many ranks, one of the launch agent's own descriptors has the same number as PMI_FD.
     let open = "ssirun --localview -H 1:24 sh -c 'ls /proc/$$/fd; :' | sort -n | uniq -c | xargs";
     assert_eq!(cluster.ok(1, open), "24 0 24 1 24 2 24 47");
 }
@@ -102,7 +102,7 @@ print(*{os.path.dirname(line.split()[-1]) for line in open(f'/proc/{os.getppid()
 #[test]
 fn printed_lines_survive_an_abort_and_bytes_stay_exact() {
     let cluster = cluster!(2);
-    // One line through the buffer of Python, and one through that of the C library.
+    // The program prints one line through Python's output buffer, and one through the C library's.
     let source = "#!/usr/bin/python3
 import ctypes, sys
 from mpi4py import MPI
@@ -145,7 +145,7 @@ if seen:
 #[ignore = "long"]
 fn hpcc_verifies_its_results() {
     let cluster = cluster!(3);
-    // After four unused lines: one problem of order 200 in blocks of 20 on a 1 x 3 grid, then one variant of each algorithm.
+    // HPCC's input file. After four unused lines: one problem of order 200 in blocks of 20 on a 1 x 3 grid, then one variant of each algorithm.
     let input = "- - - 8 1 200 1 20 0 1 1 3 16.0 1 2 1 4 1 2 1 1 1 1 1 1 2 64 0 0 1 8 - 0 0 0 0";
     let report = cluster.ok(1, &format!("cd /ssi; printf '%s\\n' {input} > hpccinf.txt; ssirun -ppn 1 --mca mpi_yield_when_idle 1 hpcc && cat hpccoutf.txt"));
     for line in ["Success=1", "CommWorldProcs=3", "HPL_N=200", "MPIRandomAccess_Errors=0"] {

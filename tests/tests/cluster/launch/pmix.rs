@@ -69,6 +69,6 @@ fn the_agent_frees_the_data_of_fences() {
             format!("ssirun -H 1,2 sh -c '{program} {rounds} && ps -o rss= -p $PPID' | sort -n | tail -n 1");
         cluster.ok(1, &job).trim().parse::<u32>().unwrap()
     });
-    // OpenPMIx 4.2.2 itself loses 3 MiB in each of these fences; the data that it hands over would be a fourth.
+    // OpenPMIx 4.2.2 itself leaks 3 MiB per fence. If the agent also leaked the fence's data it would be 4 MiB, so allow 3.5.
     assert!(many < few + 40 * 3_584, "{few} KiB after 5 fences, {many} after 45");
 }

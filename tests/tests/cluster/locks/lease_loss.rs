@@ -129,7 +129,7 @@ fn a_node_that_loses_its_lease_grants_nothing_any_more_when_it_is_declared_down(
         // Node 3 masters this resource, so these requests cause no traffic between nodes.
         let locking = scope.spawn(|| {
             let mut last = (0, 0);
-            // The stamp is taken before the request, so that a starved test cannot make a grant look late.
+            // The timestamp is taken before the request, so that a starved test cannot make a grant look late.
             while let (requested, Some(end)) = (now() / 1_000_000, program.try_lock("mine", Mode::EX)) {
                 last = (requested, last.1 + u64::from(cut.load(Ordering::Relaxed)));
                 if program.try_unlock(end.lkid).is_none() {

@@ -92,7 +92,8 @@ fn programs_hold_their_locks_over_the_end_of_their_daemon() {
     assert_eq!(cluster.life(1, 2), incarnation, "the node lives on");
 }
 
-/// After such a restart the next daemon would grant the lock to others while the command kept running.
+/// On a full disk the lock manager cannot record a lock for recovery. After a restart it would then grant the lock to others while the
+/// command kept running.
 #[test]
 fn a_lock_that_a_restart_would_lose_is_refused_and_one_that_is_lost_is_said_to_be() {
     let cluster = cluster!(3);
@@ -157,7 +158,7 @@ fn a_lockspace_in_which_nobody_is_outlives_a_daemon_for_the_other_nodes_too() {
     wait_until("node 2 knows it", WAIT_LIMIT, || cluster.on(2, &lock).code == 0);
 }
 
-/// Such a command may be a cron job that starts during an upgrade.
+/// A cron job, for example, may run `ssi lock` while the lock manager restarts for an upgrade.
 #[test]
 fn a_command_that_begins_while_the_lock_manager_is_away_waits_for_the_next_one() {
     let cluster = cluster!(1);

@@ -12,7 +12,7 @@ fn take_new_locks(cluster: &Cluster, node: u32, what: &str) {
     assert_eq!(refused.out, "", "{what}, node {node}: not had: {}", refused.err);
 }
 
-/// Both followers still reach the master, so both are UP.
+/// The two nodes whose link is cut still reach the master, so both stay UP.
 #[test]
 fn two_nodes_whose_link_is_cut_share_locks_by_way_of_the_third() {
     let cluster = cluster!(3, "--no-shm");

@@ -199,7 +199,7 @@ fn a_signal_waits_in_a_new_shadow_until_that_is_traced() {
     let (mut script, pid) = start_state(&cluster, &dir, "", "1");
     let (init, original) = (cluster.process(1, "ssi-init"), cluster.process(1, "state"));
     let mut migrate = step_to(&cluster, 1, &pid, 2, "finish");
-    // The mover creates the shadow while `ssi-init`, which must trace it, is stopped.
+    // `ssi-mover` creates the process's shadow (its local stand-in) while `ssi-init`, which must trace the shadow, is stopped.
     let mover = cluster.process(1, "ssi-mover");
     signal(&original, Signal::USR1);
     signal(&mover, Signal::STOP);

@@ -26,7 +26,7 @@ fn a_read_that_is_under_way_during_precopy_is_not_lost() {
         threads.any(|thread| call(thread).starts_with(&format!("{} ", libc::SYS_pread64)))
     });
     migrate.send("");
-    // Only a pre-copy that does not wait for the read reaches the next phase.
+    // Give pre-copy time to reach the next phase, which it does only if it does not wait for the blocked read.
     let _ = migrate.lines.recv_timeout(Duration::from_millis(700));
     signal(&server, Signal::CONT);
     drop(migrate.child.stdin.take());
@@ -65,7 +65,7 @@ fn a_reader_moves_200_times_while_its_server_pauses_at_random() {
     assert_eq!(reader.finish(), "status 7");
 }
 
-/// Moves a self-checking program away from home, onward and back. Skips if the program reports that the machine lacks `feature`.
+/// Moves a self-checking program from node 1 to nodes 2, 3, 1 and 2. Skips if the program reports that the machine lacks `feature`.
 fn tour(source: &str, feature: &str) {
     let Some(dir) = compile_source(source, &[]) else { return };
     let cluster = cluster!(3);

@@ -3,7 +3,8 @@
 use super::{Script, can_move};
 use ssi_tests::cluster;
 
-/// Runs `program` on a stream that flows only while the test lets it, so that every move is in mid-run. Compares with a run without moves.
+/// Runs `program` on input that the test feeds in parts, so that every migration happens mid-run. Compares the output with that of a
+/// run without migrations.
 fn compare(program: &str, name: &str) {
     if !can_move() {
         return;
@@ -24,7 +25,7 @@ fn compare(program: &str, name: &str) {
     for (n, node) in (1..).zip([1, 2, 3, 1, 3, 2]) {
         script.send(&n.to_string());
         assert_eq!(script.line(), "sending");
-        // No move during the first part of the input, which only waits until the program has begun to read.
+        // Do not migrate during the first part of the input, which only ensures that the program has begun to read.
         if n > 1 {
             assert_eq!(
                 cluster.ok(2, &format!("pid=$(pgrep -x {name}); migrate $pid {node} && where_pid $pid")),
@@ -61,7 +62,7 @@ fn streams_lose_no_byte_while_their_reader_stalls() {
     let cluster = cluster!(3);
     let source = "seq 3000000";
     let expected = cluster.ok(1, &format!("{source} | cksum"));
-    // The reader takes 6 MB, enough for the wide window, and then nothing until it is told to.
+    // The reader takes 6 MB, enough for the flow-control window to grow, and then stalls until the test releases it.
     let reader = "{ head -c 6000000; echo stalled >&3; read <&4; cat; } | cksum";
     let mut script = Script::start(
         &cluster,

@@ -95,7 +95,7 @@ fn a_sleep_is_not_cut_short() {
     let script = Script::start(&cluster, 1, &format!("cd /; /usr/bin/python3 -c '{sleep}'; true"));
     let pid = script.line();
     let moved = cluster.sh(1, &format!("migrate {pid} 2 && migrate {pid} 1 && migrate {pid} 2"));
-    // On a very busy machine the sleep may be over first.
+    // On a very busy machine the process may finish its sleep before it is migrated.
     assert!(moved.code == 0 || began.elapsed().as_secs() >= 3, "{moved:?}");
     assert_eq!(script.line(), "0 True");
 }
