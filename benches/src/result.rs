@@ -48,7 +48,7 @@ pub struct BenchmarkResult {
     pub peer: Option<(String, MedianAndRange)>,
     /// The unit of both sides.
     pub unit: Unit,
-    /// The goal that decides between `ok` and `short`.
+    /// The goal that decides whether the result is printed as `ok` or as `short` (missed).
     pub target: PerformanceGoal,
 }
 

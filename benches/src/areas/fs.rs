@@ -82,7 +82,8 @@ const ROWS: [ComparedWorkload; 6] = [
         results: &[("untar", AtMost(0.5)), ("grep.warm", AtMost(0.4)), ("ls.cold", AtMost(1.0))],
     },
 ];
-/// `encrypted` repeats the chosen rows above on an encrypted cluster, and `passthrough` on a bare FUSE mount.
+/// The benchmarks besides the compared workloads. `encrypted` repeats the chosen workloads on an encrypted cluster,
+/// and `passthrough` on a bare FUSE mount.
 const OTHER_ROWS: [&str; 11] = [
     "encrypted",
     "passthrough",
