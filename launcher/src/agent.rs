@@ -151,7 +151,7 @@ impl Agent {
         signal::block_all();
         process::set_child_subreaper(Some(process::getpid()))?;
         let output = OutputCollector::new(rustix::stdio::stdout().try_clone_to_owned()?)?;
-        // Whatever a library prints must stay out of the frames.
+        // Redirect stdout to stderr, so that a library's prints cannot corrupt the output frames sent to `ssirun`.
         rustix::stdio::dup2_stdout(rustix::stdio::stderr())?;
         let ranks = Ranks::new(plan.ranks_of(node));
         Ok(Agent {
@@ -224,7 +224,7 @@ impl Agent {
         })
     }
 
-    /// Has PBS adopt our session, before there is a rank in it.
+    /// Adds the agent's session to the PBS job. Called before any rank starts.
     fn join_batch_job(&mut self) -> Result<(), Error> {
         if self.plan.attach.is_empty() && !self.plan.report_host_pid {
             return Ok(());

@@ -100,7 +100,7 @@ impl<'a> Controller<'a> {
         let here = TaskSpec::from_here(Vec::new())?;
         let (plan, nodes) = launch.plan(&here)?;
         let attachment = launch.allocation.as_ref().map(BatchAttachment::new);
-        // Caught before the first rank starts, so that ^C always ends the job in order.
+        // Catch signals before the first rank starts, so that ^C always shuts the job down cleanly.
         let signals =
             Signals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
         let mut agents = Agents::open(socket, here)?;
@@ -295,7 +295,7 @@ impl<'a> Controller<'a> {
         }
         for effect in effects {
             match effect {
-                // An abort goes to whole nodes, and `give_up_at` drops those that do not respond.
+                // Per-rank effects are not needed: an abort is sent to each agent, and agents that have not responded by `give_up_at` are dropped.
                 Effect::Signal(..) | Effect::Forget(_) => {}
                 Effect::Say(line) => self.verdict = Some(line),
                 Effect::Wake(at) => self.wake = Some(self.start + at.since(Time(0))),

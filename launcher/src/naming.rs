@@ -21,7 +21,7 @@ fn hash(text: &str) -> u32 {
     (hash ^ hash >> 11).wrapping_mul(1 + (1 << 15))
 }
 
-/// The port, if `key` is what MPI_Comm_connect waits for and none of the `worlds` of this job can have opened that port.
+/// If `key` is the lookup key of an MPI_Comm_connect to a port that none of this job's `worlds` can have opened, returns that port.
 ///
 /// Open MPI's ports are `ID.RANK:TAG`, with an ID that is hashed from the namespace. One of another form is taken to be ours.
 pub fn foreign_port(job: u64, mut worlds: impl Iterator<Item = u32>, key: &str) -> Option<&str> {

@@ -112,7 +112,7 @@ fn check_size(ranks: u32) -> Result<u32, loadlevel::Error> {
 }
 
 impl Policy<'_> {
-    /// The nodes of each part's ranks.
+    /// The node of each rank, for each program in `parts`.
     pub fn place(
         &self,
         parts: &[ProgramDemand],
@@ -144,10 +144,10 @@ impl Policy<'_> {
         Ok(placed)
     }
 
-    /// Gives each part without hosts the `suitable` nodes for its program, if any program has a restriction.
+    /// Gives each program without a host list its `suitable` nodes, if any program is restricted to some nodes.
     ///
     /// # Errors
-    /// None of a part's nodes is available.
+    /// None of a program's suitable nodes is available.
     pub fn restrict(
         &self,
         parts: &mut [ProgramDemand],

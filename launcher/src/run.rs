@@ -1,4 +1,4 @@
-//! The short way to run one program as a job.
+//! A simplified interface for running a job of one program.
 
 use crate::{App, Launch};
 use base::NodeId;

@@ -39,7 +39,7 @@ pub fn show_job(job: &str) -> Result<String, CommandError> {
     output_of(Command::new("scontrol").args(["--details", "show", "job", job]))
 }
 
-/// The lines about `job`. For the task of an array that bears the array's id, `scontrol` shows the other tasks too.
+/// The lines about `job` in the output of `scontrol`. If an array task's id equals the array's id, that output has the other tasks too.
 fn record<'a>(shown: &'a str, job: &str) -> impl Iterator<Item = &'a str> {
     let head = format!("JobId={job} ");
     let lines = shown.lines().skip_while(move |line| !line.starts_with(&head)).skip(1);

@@ -38,7 +38,7 @@ pub fn watch(job: &str, notices: &Sender<BatchNotice>) {
                 .into_iter()
                 .flat_map(|out| BufReader::new(out).lines().map_while(Result::ok));
             for number in lines.filter_map(|line| line.parse().ok()) {
-                // SIGTERM is a warning as long as the job runs.
+                // While the Slurm job still runs, SIGTERM is only an early warning and is forwarded like other signals.
                 if number == SIGTERM && has_ended() {
                     break 'job;
                 }

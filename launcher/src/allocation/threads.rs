@@ -5,8 +5,8 @@ use crate::protocol::PlanApp;
 use std::collections::HashMap;
 use std::path::Path;
 
-/// The threads of each node's ranks in order, by the node's name. Empty if the script or an option has changed the variable
-/// from the first chunk's value, which the queue gave it.
+/// The thread count of each rank, in order, by node name. Empty if the script or an option has changed `OMP_NUM_THREADS`
+/// from the value that the queue set, which is that of the job's first resource chunk.
 pub fn by_node(apps: &[PlanApp]) -> HashMap<String, Vec<u32>> {
     let read = |nodes: String| std::fs::read_to_string(Path::new(&nodes).with_file_name(THREADS_FILE)).ok();
     let text = variable("PBS_NODEFILE").and_then(read).unwrap_or_default();

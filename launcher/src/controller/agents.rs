@@ -76,7 +76,7 @@ impl Agents {
                 .map(Bytes::from)
                 .into_iter()
                 .chain(plan.apps[0].env.iter().filter(is_shared).cloned())
-                // libpmix crashes if neither HOME nor the user database gives it a directory. The first entry counts.
+                // libpmix crashes if it finds no home directory in HOME or the user database. An earlier HOME entry overrides this fallback.
                 .chain(["HOME=/".into()])
                 .collect(),
             cwd: if here.cwd.is_empty() { Vec::new() } else { "/".into() },

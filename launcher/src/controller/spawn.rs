@@ -92,7 +92,7 @@ impl<'a> Placer<'a> {
         let command: Vec<OsString> = wanted.argv.iter().map(|word| os(word)).collect();
         let program = command.first().ok_or(crate::Error::NoProgram)?;
         let mut wdir = PathBuf::from(os(&self.parent.0.cwd));
-        // Open MPI gives the parent's present directory first, and the user's choice may be relative to that.
+        // Open MPI sends the parent's working directory as the first `wdir` hint; the user's own `wdir` may be relative to it.
         wdir.extend(wanted.hints.iter().filter(|hint| hint.key == "wdir").map(|hint| &hint.value));
         let nodes = self.place(wanted, ProgramBuilds::find(program, &wdir).as_ref(), &wdir)?;
         Ok(App {

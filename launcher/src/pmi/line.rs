@@ -63,7 +63,7 @@ impl LineSplitter {
     /// Adds bytes and gives back the whole lines, without their newlines.
     ///
     /// # Errors
-    /// A line is longer than any may be.
+    /// A line exceeds the maximum length.
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<Vec<Vec<u8>>, String> {
         self.buffer.extend_from_slice(bytes);
         let mut lines = Vec::new();

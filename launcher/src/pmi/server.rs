@@ -205,7 +205,7 @@ impl Server {
         Ok(match line.command {
             "init" => {
                 outputs.push(Output::Phase { rank, phase: Phase::Joined });
-                // Version 1.1 whatever is asked: newer clients understand it.
+                // Reply with version 1.1 whichever version the client asks for: newer clients understand it.
                 "cmd=response_to_init pmi_version=1 pmi_subversion=1 rc=0".to_owned()
             }
             "finalize" => {

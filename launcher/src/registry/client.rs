@@ -38,8 +38,8 @@ impl Client {
         Ok(client)
     }
 
-    /// The cores that the batch job's launches other than `launch` occupy, by node. Its next launch waits until this
-    /// connection registers one or ends.
+    /// Takes the batch job's launch lock, and returns the cores that its launches other than `launch` occupy, by node. The
+    /// lock is held until this connection registers a job or closes.
     pub(crate) fn take_turn(
         &mut self,
         socket: &Path,

@@ -129,7 +129,7 @@ impl Registry {
                     self.execute(key, peer, operation).await
                 }
                 control = pending.recv() => {
-                    // After ^Z the launcher itself is stopped.
+                    // After ^Z the `ssirun` process itself is stopped, so resume it to let it act on the request.
                     if let (Some(JobControl::Kill(()) | JobControl::Signal(libc::SIGCONT | libc::SIGKILL)), Some(pidfd)) = (control, &launcher) {
                         let _ = pidfd_send_signal(pidfd, Signal::CONT);
                     }

@@ -102,7 +102,7 @@ impl Library {
     pub fn fetch(&self, namespace: &str, request: Modex) -> Result<(), Error> {
         let proc = Proc::new(namespace, request.rank);
         let request = Box::into_raw(Box::new(request)).cast();
-        // SAFETY: the signature of pmix_server.h; `proc` is copied, and `fetched` takes the box back.
+        // SAFETY: the call matches pmix_server.h; `proc` is copied, and the callback `fetched` frees the boxed request.
         unsafe {
             call!(self.PMIx_server_dmodex_request(&proc => &Proc, upcalls::fetched => FetchCallback, request => Opaque))
         };

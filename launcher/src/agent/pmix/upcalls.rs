@@ -30,7 +30,7 @@ type LookupCallback = unsafe extern "C" fn(Status, *const RawPublishedValue, usi
 type SpawnCallback = unsafe extern "C" fn(Status, *const u8, Opaque);
 
 const PERSIST_FIRST_READ: u64 = 1;
-/// The attributes of a spawn that come from an MPI_Info, and their keys there.
+/// Pairs of a PMIx spawn attribute and the MPI_Info key that it comes from.
 const HINTS: [(&str, &str); 11] = [
     ("pmix.host", "host"),
     ("pmix.addhost", "host"),
@@ -243,7 +243,7 @@ unsafe extern "C" fn group(
 ) -> Status {
     // SAFETY: the library passes a string and arrays of these lengths, valid during the call.
     let (name, procs, infos) = unsafe { (string(name), slice(procs, count), slice(infos, info_count)) };
-    // Members that join later, or that only some of the callers name, would be waited for in vain.
+    // Refuse groups whose members join later or are named by only some callers: the fence would wait for them for ever.
     let is_open =
         procs.is_empty() || ["pmix.grp.add", "pmix.grp.btstrp"].iter().any(|key| find(infos, key).is_some());
     let kind = match operation {
