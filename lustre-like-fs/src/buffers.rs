@@ -24,7 +24,8 @@ const BUFFER_BYTES: usize = TRANSFER_BYTES_MAX + BLOCK as usize;
 /// After this timeout of a one-sided transfer, the payload is sent inside the RPC instead.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A region that can be dropped anywhere. The fabric drops sent messages under the lock that unregistering takes.
+/// A registered memory region that is safe to drop anywhere. A plain `Region` is not: the fabric drops sent messages while
+/// it holds the lock that unregistering takes.
 pub struct RegisteredRegion(Option<Region>);
 
 impl RegisteredRegion {
@@ -233,8 +234,8 @@ impl From<Bytes> for Payload {
     }
 }
 
-/// The time in which servers may access a client's buffer. If an RPC went unanswered its transfer may still be running,
-/// so the keys are revoked before the buffer is used again. Otherwise they stay: registering is slow.
+/// A guard during whose life servers may access a client's buffer. If an RPC went unanswered its transfer may still be running, so
+/// the remote keys are revoked before the buffer is reused. Otherwise they stay valid, because registering is slow.
 #[derive(Default)]
 pub struct Exposure<'a> {
     memory: Option<(&'a RegisteredRegion, u64)>,

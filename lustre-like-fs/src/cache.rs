@@ -40,7 +40,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, SetOnce};
 use writeback::WriteBack;
 
-/// With so many bytes of changes a flush starts at once.
+/// A flush starts at once when the unflushed changes reach this size.
 const FLUSH_BYTES: usize = 128 << 10;
 /// After this many delegations were revoked before their use, the server executes the change.
 const DELEGATIONS_MAX: u32 = 2;
@@ -198,7 +198,7 @@ impl Cache {
         }
     }
 
-    /// Whether a request that arrived `then` may be part of a system call that began under the last daemon.
+    /// Whether a request that arrived at time `then` may be part of a system call that began under the previous daemon.
     pub fn may_continue_predecessor(&self, then: Duration) -> bool {
         !self.inherited_until.is_zero() && then < self.started + rpc::KERNEL_VALID
     }
@@ -360,7 +360,7 @@ impl State {
             .attr
             .as_ref()
             .filter(|_| matches!(call.verb(), Some(NamespaceOp::Lookup(_))));
-        // The server does not have this node's latest changes to the inode that it found.
+        // The server's attributes may lack this node's unflushed changes, so prefer the cached ones.
         if let Some(ino) = found.map(|attr| attr.ino) {
             match self.execute(now, &crate::client::idempotent(NamespaceOp::Getattr(ino))) {
                 CacheAttempt::Done(result) => return Some(result.map(|response| *response)),
@@ -371,7 +371,7 @@ impl State {
         Some(checked(reply.response))
     }
 
-    /// Whether fetching the inodes of a listing would bring little. Some may be contended, and never come.
+    /// Whether nearly all inodes of a listing are cached already. A few may be missing, because contended inodes are never granted.
     fn has_inodes_of(&self, listing: &MetadataResponse) -> bool {
         let entries = &listing.reply.entries;
         entries.iter().filter(|entry| self.records.cached(entry.ino).is_none()).count()

@@ -103,13 +103,13 @@ impl Client {
             checked: Arc::default(),
             credits: Arc::default(),
             waits_for_stores: true,
-            // An earlier daemon of the same incarnation used smaller numbers.
+            // Start from the clock, so that sequence numbers exceed those of an earlier daemon of the same incarnation.
             sequence: Arc::new(AtomicU64::new(now_ns().unsigned_abs())),
             files: Arc::default(),
         }
     }
 
-    /// This client, made to send nothing while its node has no lease, not even to its own servers. Requests wait meanwhile.
+    /// Ties the client to `lease`: without it, requests wait and nothing is sent, not even to this node's own servers.
     pub fn under(mut self, lease: membership::Lease) -> Client {
         Arc::make_mut(&mut self.peers).lease = Some(lease);
         self

@@ -43,7 +43,7 @@ pub enum Call {
     Migrate(Migrate),
     #[prost(uint32, tag = "9")]
     ReplaceStores(u32),
-    /// With the milliseconds that the metadata server has to answer.
+    /// Get the filesystem's health, with this timeout in milliseconds for the metadata server.
     #[prost(uint64, tag = "10")]
     Health(u64),
     /// One step of rebalancing, from this inode on.
@@ -104,7 +104,7 @@ pub struct Nodes {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Response {
-    /// Has the tag of the error with which an older daemon refuses this service.
+    /// The error message. Its protobuf tag is the one with which an older daemon refuses this service.
     #[prost(string, tag = "1")]
     pub error: String,
     #[prost(message, required, tag = "100")]

@@ -43,7 +43,7 @@ use tokio::task::JoinHandle;
 const LOCK_FLAGS: u64 = init_flags::POSIX_LOCKS | init_flags::FLOCK_LOCKS;
 /// How often a slow request checks whether its caller is being killed.
 const KILL_CHECK: Duration = Duration::from_millis(200);
-/// After this, any signal interrupts a caller that cannot be seen. It is longer than a restart of a daemon.
+/// After this time, any signal interrupts a caller outside the mount's pid namespace. It is longer than a daemon's restart.
 const UNSEEN_CALLER_WAIT: Duration = Duration::from_secs(3);
 /// A revocation waits for read-ahead and write-back, so these must not queue behind requests that wait for locks.
 const BACKGROUND_MAX: u16 = 4_096;
@@ -54,7 +54,7 @@ const NANOS: i64 = 1_000_000_000;
 /// How a session of this filesystem must be set up.
 pub fn fuse_config() -> fuse::Config {
     fuse::Config {
-        // The kernel cuts a file opened with O_TRUNC by a request of its own.
+        // Without ATOMIC_O_TRUNC, the kernel truncates a file opened with O_TRUNC by a separate request.
         flags: fuse::Config::FLAGS & !init_flags::ATOMIC_O_TRUNC
             | init_flags::AUTO_INVAL_DATA
             | init_flags::CACHE_SYMLINKS
@@ -331,7 +331,8 @@ impl RequestTask {
             }
             None => {
                 reply.error(Errno::INTR);
-                // The kernel will not release a handle that it never got. A lock goes when its file is closed.
+                // Release the handle of an interrupted open here: the kernel never got it, so will not. A file lock is
+                // released when its file is closed.
                 if leaves_state
                     && work.await.is_ok()
                     && let Some(&(ino, handle)) = self.opened.get()
@@ -351,7 +352,7 @@ impl RequestTask {
             self.slot.shrink();
         }
         loop {
-            // While the bound on buffers is reached no interrupts are read.
+            // While the buffer limit is reached, FUSE interrupts are not read, so check the caller even without one.
             if self.pending.is_interrupted() || self.mount.requests.is_full() {
                 let unseen = self.pending.is_interrupted() && started.elapsed() >= UNSEEN_CALLER_WAIT;
                 if processes::is_dying(&*self.mount.processes, self.header.pid).unwrap_or(unseen) {

@@ -31,7 +31,7 @@ use tokio::time::Instant;
 const SLOW_TIMEOUT: Duration = Duration::from_secs(120);
 /// One attempt of a request that waits without limit.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pause before a retry doubles from the first to the second.
+/// The minimum and maximum of the exponential backoff before a retry.
 pub const BACKOFF: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(200)];
 
 /// The filesystem's daemons as one endpoint reaches them.
@@ -199,7 +199,7 @@ impl Peers {
         let priority = match &call {
             MetadataCall::Lock(request) if request.action() == LockAction::Wait => Priority::Lock,
             MetadataCall::Flush(_) | MetadataCall::Resume(_) => Priority::Data,
-            // Requests that wait for a revocation may be waiting for this.
+            // Requests that wait for a revocation may depend on these calls, so these must not queue behind them.
             MetadataCall::Placement(_)
             | MetadataCall::Register(_)
             | MetadataCall::Accuse(_)
@@ -280,7 +280,7 @@ impl Peers {
             request.call,
             Some(Sync(()) | SyncAndStat(_) | SyncStore(()) | Append(_) | Destroy(_) | Rebuild(_) | Scrub(_))
         );
-        // A request must not need a slot on the channel of those that wait for it.
+        // To avoid deadlock, a request uses another priority channel than the requests that wait for it.
         let priority = match request.call {
             Some(Invalidate(_)) => Priority::Control,
             Some(Rebuild(_) | Scrub(_)) => Priority::Data,
@@ -290,7 +290,7 @@ impl Peers {
         request.sender = self.sender;
         let message = Message { head: request.encode_to_vec().into(), bulk };
         let call = Call { node: Some(node), service: service::OBJECTS, priority, message, slow };
-        // Nothing may go on without an invalidation, so control requests never give up on a slow path.
+        // A placement cannot change until its invalidation has arrived, so control requests never give up on a slow network path.
         let may_give_up = priority != Priority::Control && node != self.local();
         tokio::select! {
             biased;

@@ -64,7 +64,7 @@ impl Usage {
     }
 }
 
-/// Absent: no limit. In a change, absent leaves a limit as it is, and 0 removes it.
+/// The limits of a quota; `None` is no limit. In a request to change them, `None` leaves a limit as it is, and 0 removes it.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Limits {
     /// The limit on [`Usage::bytes`].
@@ -94,7 +94,7 @@ pub struct Quota {
     /// The user, group or directory.
     #[prost(message, required, tag = "1")]
     pub subject: Subject,
-    /// A directory's includes the directories with quotas below it.
+    /// The subject's usage. That of a directory includes its subdirectories that have quotas of their own.
     #[prost(message, required, tag = "2")]
     pub usage: Usage,
     /// The subject's limits.

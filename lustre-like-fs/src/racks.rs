@@ -4,7 +4,7 @@ use base::NodeId;
 use membership::View;
 use std::collections::BTreeMap;
 
-/// For each node that has a rack, the first node in it. A node without one is alone.
+/// Maps each node that has a rack to the first node in that rack. A node without a rack shares it with no other.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Racks {
     #[prost(btree_map = "uint32, uint32", tag = "1")]

@@ -154,7 +154,7 @@ impl Servers {
         self.objects.traffic()
     }
 
-    /// Makes this node's objects durable, for example before it stops. Its metadata always are.
+    /// Makes this node's objects durable, for example before it stops. The metadata is always durable.
     ///
     /// # Errors
     /// A disk failed.

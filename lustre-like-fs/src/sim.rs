@@ -26,7 +26,7 @@ use tokio::time::Instant;
 const RUN: &str = "FS_SIM_RUN";
 const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
-/// A bug that is put back, to prove that the checks can fail.
+/// A deliberately injected bug, to prove that the checks can fail.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Canary {
     /// fsync succeeds although the servers have lost a write.
@@ -125,7 +125,7 @@ fn run_here(seed: u64, canary: Option<Canary>) {
         std::process::exit(1)
     }));
     if number("FS_SEED").is_some() {
-        // Its hash maps must not use up random keys of this thread, or the log would be that of another run.
+        // Start logging on another thread: its hash maps would consume this thread's seeded random keys, and so change the run.
         std::thread::spawn(start_log).join().unwrap();
     }
     let runtime =
@@ -217,7 +217,7 @@ fn requiring_an_object_that_only_one_copy_has_is_caught() {
     assert!((4..1_600).step_by(16).any(is_caught));
 }
 
-/// 47 and 111: a disk dies with the only good copy of a block. 2737: a read meets a disk that has just failed a sync.
+/// Regression seeds. 47 and 111: a disk dies with the only good copy of a block. 2737: a read hits a disk that has just failed a sync.
 #[test]
 fn seeds_that_have_found_faults_pass() {
     for seed in [47, 111, 2_737] {

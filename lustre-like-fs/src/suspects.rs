@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The test message, large enough to take several packets on any network.
 static PING: [u8; 128 << 10] = [0; 128 << 10];
-/// A disk or a path that stands still for less is never blamed, however short the failure timeout is.
+/// The minimum time for which a disk or network path must stall before it counts as failed, however short the failure timeout is.
 const HANG_LIMIT_MIN: Duration = Duration::from_secs(10);
 const PING_PAUSE: Duration = Duration::from_millis(500);
 
@@ -31,7 +31,7 @@ pub struct Suspects {
 }
 
 impl Peers {
-    /// How long a disk or a path may stand still. It leaves some of the failure timeout for what follows.
+    /// How long a disk or network path may stall. It is below the failure timeout, to leave time for the failover.
     pub fn hang_limit(&self) -> Duration {
         (Duration::from_millis(self.view().timeouts().failure_ms.into()) * 4 / 5).max(HANG_LIMIT_MIN)
     }
@@ -85,7 +85,7 @@ impl Peers {
         })
     }
 
-    /// Rules out what membership deals with: that the node is silent altogether, or that this one has been.
+    /// Whether only the path to `node` is broken: the node is UP and this one reaches the metadata server, but a ping fails.
     async fn is_still_unreachable(&self, node: NodeId) -> bool {
         let is_up = || self.view().node(node).is_some_and(|row| row.state() == NodeState::Up);
         is_up()
@@ -94,7 +94,7 @@ impl Peers {
             && is_up()
     }
 
-    /// Whether a large message gets to the object server and back in time. Waiting requests may have used up one channel.
+    /// Whether a large message gets to the object server and back in time, on any channel: waiting requests may have filled one.
     pub async fn ping(&self, node: NodeId, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         let on = |priority| {

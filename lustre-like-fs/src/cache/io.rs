@@ -114,7 +114,7 @@ impl Cache {
     /// Gets a lock from the server and begins to use it; `None` if it has to be tried again.
     async fn acquire(self: &Arc<Self>, need: LockDemand) -> Result<Option<IoGuard>, Error> {
         let LockDemand { ino, access, .. } = need;
-        // A read-ahead is several requests, which take one place in the server's queue.
+        // One acquisition per file at a time, so that the several requests of a read-ahead take one place in the server's queue.
         let _first = self.acquiring.lock(ino).await;
         if self.state().admission(now().steady, need) != Admission::Acquire {
             return Ok(None);

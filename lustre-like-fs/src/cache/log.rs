@@ -1,11 +1,11 @@
-//! What the next daemon must know, in memory that outlives this one: unflushed changes, recent replies, the locks under which
-//! the kernel has pages, and write errors with the descriptors that have heard of them, and unsynced writes.
+//! The cache's recovery log, in memory that survives a daemon restart. It holds unflushed changes, recent replies, the locks under
+//! which the kernel has pages, unsynced writes, and write errors with the descriptors that they were reported to.
 //!
 //! ```text
 //!  | half and length:8 | valid until:8 | first half: records ... | second half |
 //! ```
 //!
-//! A record counts once the first word covers it. When a half is full, the other gets a summary.
+//! A record is committed once the length in the first word includes it. When one half is full, the state is compacted into the other.
 
 use crate::mds::store::Batch;
 use crate::rpc::{ObjectId, Row};
@@ -16,7 +16,7 @@ use std::sync::atomic::{Ordering, fence};
 use std::time::Duration;
 
 const HEADER_BYTES: usize = 16;
-/// Stored replies to keep. Far more than the changes that a daemon has made and not answered.
+/// The number of stored replies to keep. It far exceeds the number of changes that can be executed but not yet answered.
 const REPLIES_MAX: usize = 1_024;
 const FAILURES_MAX: usize = 4_096;
 
@@ -26,7 +26,7 @@ pub type LogMemory = Box<dyn AsMut<[u8]> + Send>;
 pub struct Record {
     #[prost(message, repeated, tag = "1")]
     pub rows: Vec<Row>,
-    /// All earlier rows are being flushed.
+    /// A flush has started that includes all rows logged earlier.
     #[prost(bool, tag = "3")]
     pub flush_started: bool,
     #[prost(bool, tag = "4")]
@@ -79,7 +79,7 @@ pub struct StoredReply {
 /// The state that results from replaying all records.
 #[derive(Default)]
 pub struct ReplayedState {
-    /// Changes that no flush has taken, and those that one has taken but not confirmed.
+    /// Changes that are in no flush yet. The next field has those of a flush that the server has not confirmed.
     pub dirty: Batch,
     pub flushing: Batch,
     pub replies: VecDeque<StoredReply>,

@@ -1,4 +1,4 @@
-//! The names that the kernel may use without asking. Pure.
+//! Tracks the directory entries (dentries) that the kernel may use from its cache without a new lookup. Pure.
 //!
 //! A revocation cannot drop them: that needs the directory's kernel lock, which a request may hold while it waits for the
 //! server. It drops the directory's attributes instead. The kernel fetches those before it uses any name in the directory,
@@ -23,7 +23,7 @@ pub struct KernelDentry {
 #[derive(Default)]
 struct DirectoryDentries {
     names: HashMap<Vec<u8>, KernelDentry>,
-    /// Names that were found missing once. Caching those would only serve the create that follows.
+    /// Names whose lookup has failed once. They get no negative entry yet, because a first miss is usually followed by a create.
     missed: HashMap<Vec<u8>, Duration>,
     /// Set when the lock is lost: the latest version at which the names are known to be right.
     right_at: Option<NamesVersion>,
@@ -62,7 +62,7 @@ impl KernelDentries {
         self.0.get_mut(&directory)?.names.remove(name)
     }
 
-    /// The name that was valid `until` then has been invalidated. It may have been given again since.
+    /// Forgets an invalidated entry, unless its expiry is no longer `until`, which means that the kernel has looked it up again since.
     pub fn dropped(&mut self, directory: u64, name: &[u8], until: Duration) {
         self.take_if(directory, name, |given| given.until == until);
     }

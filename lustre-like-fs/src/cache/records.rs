@@ -44,9 +44,9 @@ pub struct CachedInode {
     pub held_until: Duration,
     /// When the latest write-back of a page began.
     pub written_back_at: Duration,
-    /// One user waits for the others to end, and no new one is admitted.
+    /// One I/O request waits to use the lock alone, so no new request is admitted.
     pub is_reserved: bool,
-    /// The kernel has asked for pages although `read` would have bypassed them.
+    /// The file is evidently memory-mapped: the kernel has asked for pages although read(2) would have bypassed the page cache.
     pub is_mapped: bool,
     /// Until when the kernel may use the attributes.
     pub valid_until: Duration,

@@ -20,11 +20,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How long a revocation waits for the reply that it has overtaken, so that the lock is used once.
+/// How long a revocation that arrives before its lock's grant waits for that grant, so that the lock is used at least once.
 const REPLY_WAIT: Duration = Duration::from_millis(20);
 /// The longest that a revocation waits for a file's size, in case an object server hangs.
 const SIZE_WAIT: Duration = Duration::from_secs(1);
-/// A new leader serves no request until all caches have answered, so it is told of the locks whose I/O takes longer.
+/// How long a new leader's revocation waits for I/O under a lock. Locks still in use then are reported as kept, because the
+/// leader serves no request until all caches have answered.
 const IO_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
@@ -108,7 +109,8 @@ impl Cache {
         self.flush().await.map(|()| kept)
     }
 
-    /// What the last daemon let the kernel cache is not known, so no lock is given up before that has expired.
+    /// Waits until everything that the previous daemon let the kernel cache has expired. It is not known what that was, so
+    /// no lock may be given up earlier.
     pub(super) async fn outlive_predecessor(&self) {
         if let Some(rest) = self.inherited_until.checked_sub(now().steady) {
             sleep(rest).await;
@@ -174,7 +176,7 @@ impl Cache {
                     }
                     RevocationStep::InvalidatePages { range, read_only } => {
                         self.changed.notify_waiters();
-                        // The invalidation makes the kernel ignore the replies that would have given it the file's size.
+                        // Send the kernel the file's size first: the invalidation makes it ignore the size in replies that are in flight.
                         if read_only {
                             self.push_size(client, ino).await;
                         }

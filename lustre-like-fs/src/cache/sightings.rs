@@ -51,8 +51,8 @@ impl RecentLookups {
         self.by_thread.remove(&thread)
     }
 
-    /// Another name than `place` by which a system call may have reached `ino` at `time`. `follows_own`: the caller's previous
-    /// lookup has found it.
+    /// A name other than `place` by which a system call may have reached `ino` at `time`. `follows_own` is true if the
+    /// calling thread's previous lookup found this inode.
     pub fn other_name(
         &self,
         time: Duration,

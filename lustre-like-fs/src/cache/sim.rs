@@ -30,7 +30,7 @@ const TICK: Duration = Duration::from_millis(5);
 /// What a name stands for: its inode, and that inode's owner, which every change makes unique.
 type Files = BTreeMap<u8, (u64, u32)>;
 
-/// The number of the server's start, and of a callback.
+/// Identifies a callback: the server's restart count, and the callback's number.
 type CallbackId = (u64, u64);
 
 #[derive(Clone)]
@@ -59,7 +59,7 @@ struct Client {
     flush: Option<(CacheRequest, MetadataCall)>,
     /// A callback or an eviction, whether it is for all locks, and the inodes still to be given up.
     revocations: Vec<(Option<CallbackId>, bool, Vec<u64>)>,
-    /// Owners by inode number, and until when the kernel believes them.
+    /// The kernel's attribute cache: each inode's owner and the entry's expiry time.
     kernel: HashMap<u64, (u32, Duration)>,
     inherited_until: Duration,
     is_cut_off: bool,
@@ -78,7 +78,7 @@ struct World {
     history: Vec<Files>,
     serial: u32,
     hits: u64,
-    /// The canary: the next revocation counts as confirmed although it was never sent.
+    /// The injected bug: the next revocation counts as confirmed although it was never sent.
     skips_a_revocation: bool,
 }
 
@@ -461,7 +461,7 @@ impl World {
         self.check_kernels()
     }
 
-    /// A kernel may lag only behind a change of its own node, which it makes itself.
+    /// Checks that no kernel has stale attributes, except for an inode that its own node is changing.
     fn check_kernels(&mut self) -> Result<(), String> {
         for client in &mut self.clients {
             for &(ino, owner) in self.history.last().unwrap().values() {

@@ -36,7 +36,7 @@ use std::time::Duration;
 
 /// With fewer inode numbers left, more are requested.
 const INOS_LOW: u64 = 2_048;
-/// Changes that may be held back without credit, so that removing goes on when the disk is full.
+/// The bytes of changes that may stay unflushed without credit from the server, so that files can be removed when the disk is full.
 const CREDIT_MIN: usize = 4_096;
 const RELEASES_PER_REQUEST: usize = 32_768;
 

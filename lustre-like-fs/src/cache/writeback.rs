@@ -124,7 +124,7 @@ impl Cache {
             let mut finished = pin!(self.writeback.finished.notified());
             if permit.is_none() {
                 finished.as_mut().enable();
-                // Other files may hold all buffers for long, while they wait for a store.
+                // Write through instead of waiting for a buffer: other files may hold all buffers for long while their store is unavailable.
                 write.through |= !self.has_buffers(lock.ino());
             }
             match self.add(client, lock, &write, &mut permit) {

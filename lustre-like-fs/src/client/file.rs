@@ -70,7 +70,7 @@ impl File {
 #[derive(Default)]
 pub struct FileCache {
     files: Mutex<HashMap<u64, Arc<File>>>,
-    /// The nodes with current copies of the objects that the nodes listed in the inode have failed to serve.
+    /// The nodes with the current copies of each object that the nodes listed in its inode have failed to serve.
     moved: Mutex<HashMap<ObjectId, Vec<NodeId>>>,
 }
 
@@ -279,7 +279,7 @@ impl Client {
         Ok(placement)
     }
 
-    /// The error of a request that the current copies have not served; none if one of them is about to.
+    /// Turns the failures of all copies into the request's error. `Ok` if the last was only misdirected, so that a retry may succeed.
     async fn give_up(&self, file: &File, stripe: u32, failures: Vec<CopyFailure>) -> Result<(), Error> {
         let mut result = Ok(());
         for failure in failures {

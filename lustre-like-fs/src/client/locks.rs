@@ -73,7 +73,7 @@ impl Locks {
         let mut interrupted = pin!(interrupted);
         while self.in_turn(LockAction::Try, lock).await?.conflict.is_some() {
             tokio::select! {
-                // Other errors show in the next attempt.
+                // Errors other than a deadlock are ignored here; the next `Try` reports them.
                 waited = self.send(LockAction::Wait, lock) => if let Err(error @ Error::Errno(Errno::DEADLK)) = waited {
                     return Err(error);
                 },

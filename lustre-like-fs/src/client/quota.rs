@@ -20,7 +20,7 @@ const BLOCK: u64 = 4_096;
 /// A uid that owns no file, and so has no quota.
 const NO_USER: u32 = u32::MAX;
 
-/// Credit that has been taken. A settlement waits until it is dropped, when its create or write has happened.
+/// Quota credit that a create or write has taken. Dropped when that has finished; a settlement (the leader's recall of all credit) waits for this.
 pub struct Charge {
     _use: watch::Receiver<()>,
 }
@@ -53,8 +53,8 @@ impl Credits {
         })
     }
 
-    /// Takes what is `needed` from a reply to a request that was made in `round`, at the time `asked`. `None` if a settlement
-    /// has overtaken it.
+    /// Stores the credit from a reply and charges `needed` to it. The request was sent in settlement round `round`, at time
+    /// `asked`. `None` if a later settlement has made the credit invalid.
     fn add(
         &self,
         Reserve { owner, needed }: Reserve,
@@ -86,15 +86,15 @@ impl Client {
         Ok(*self.peers.metadata(call.into()).await?.quota.unwrap_or_default())
     }
 
-    /// Follows a cached change that may lower the usage. Just after a settlement, the leader would otherwise go on refusing
-    /// other nodes without asking for it.
+    /// Tells the leader of a cached change that may lower the usage. Just after a settlement (its recall of all credit), the
+    /// leader would otherwise keep refusing other nodes by the old usage.
     pub(super) async fn report_freed(&self) {
         let (round, settled_at) = {
             let held = self.credits.held.lock();
             (held.round, held.settled_at)
         };
         if settled_at.is_some_and(|at| at.elapsed() < SETTLED_VALID) {
-            // The change itself has succeeded. A new leader settles before it refuses.
+            // Ignore an error: the change itself has succeeded, and a new leader recalls all credit before it refuses a request.
             let _ = Box::pin(self.call_quota(QuotaCall::Freed(()))).await;
             let mut held = self.credits.held.lock();
             held.settled_at = held.settled_at.filter(|_| held.round != round);
@@ -135,7 +135,7 @@ impl Client {
             let reply = match Box::pin(self.call_quota(QuotaCall::Reserve(reserve))).await {
                 // A leader of format 2 has no quotas.
                 Err(Error::Errno(Errno::NOSYS)) => QuotaResponse::default(),
-                // The leader may not have heard yet of files that were removed here.
+                // Flush and retry once: the leader may not know yet of files that were removed on this node.
                 Err(Error::Errno(Errno::DQUOT))
                     if !has_flushed && self.cache().is_some_and(|cache| cache.state().has_changes()) =>
                 {

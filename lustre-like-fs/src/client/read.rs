@@ -28,7 +28,7 @@ impl Client {
     /// # Errors
     /// EIO for corrupt or missing data; a server's errno, or it cannot be reached.
     pub async fn read(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
-        // The fetch makes a mount that buffers writes to the file send them.
+        // Fetching the inode forces any mount with buffered writes to this file to flush them.
         self.fetch(ino).await?;
         let mut all = Vec::new();
         for start in (0..size).step_by(TRANSFER_BYTES_MAX) {
@@ -133,7 +133,7 @@ impl Client {
                 parts.push(part);
             }
             let Some(bad) = pieces.get(parts.len()) else { return Ok(parts) };
-            // Each copy is tried, and the first again: it may be repaired by then, or the mismatch came about on the way.
+            // On a checksum mismatch each copy is tried, and then the first again: it may have been repaired, or the data was corrupted in transit.
             mismatches[parts.len()] += 1;
             if mismatches[parts.len()] > self.copies_of(file, bad.stripe).len() {
                 let cause = format!(

@@ -57,7 +57,7 @@ impl Client {
     /// group `gid`, who must be allowed to search every directory on the way.
     ///
     /// # Errors
-    /// ENOENT, ENOTDIR, EACCES; what the server says, or that it does not.
+    /// ENOENT, ENOTDIR, EACCES; the server's errno, or it cannot be reached.
     pub async fn resolve(&self, path: &str, uid: u32, gid: u32) -> Result<MetaReply, Error> {
         let mut reply = self.ask(NamespaceOp::Getattr(ROOT)).await?;
         for name in path.split('/').filter(|name| !name.is_empty()) {
@@ -204,7 +204,7 @@ impl Client {
     /// Room and inodes of the whole filesystem, as far as its servers answer.
     ///
     /// # Errors
-    /// What the metadata server says, or that it does not.
+    /// The metadata server's errno, or it cannot be reached.
     pub async fn statfs(&self) -> Result<Figures, Error> {
         let (spaces, inodes) = tokio::join!(self.df(), self.ask(NamespaceOp::Statfs(())));
         let mut figures = Figures { inodes: inodes?.inodes, ..Figures::default() };

@@ -70,7 +70,7 @@ impl Client {
             let has_lost = known.is_some_and(|known| known < losses);
             #[cfg(test)]
             let has_lost = has_lost && !crate::sim::has(crate::sim::Canary::IgnoresLostWrites);
-            // A reply that was overtaken has too small a loss count already.
+            // A write is also lost if its reply arrives late, with a lower loss count than the one already known.
             if has_lost || (is_change && known > Some(losses)) {
                 self.report_loss(unsynced, ino);
             }

@@ -138,7 +138,8 @@ impl Client {
         Ok(written)
     }
 
-    /// Writes the part of `bytes` that is inline data, and returns its length. If more follows, the boundary is fixed first.
+    /// Writes the part of `bytes` that is inline data, and returns its length. If the rest needs an object, that is assigned
+    /// first, which fixes the length of the inline data.
     async fn write_head(
         &self,
         file: &mut Arc<File>,
@@ -166,7 +167,7 @@ impl Client {
         let file = self.file(ino).await?;
         let has_room = |piece: &Piece| {
             let (nodes, has_room) = (self.copies_of(&file, piece.stripe), self.has_room.lock());
-            // A new object gets the same further copies as others with its primary.
+            // An object that does not exist yet will get the same replicas as other objects with its primary, so use their grant.
             let granted = match file.object(piece.stripe) {
                 Some(_) => has_room.get(&nodes),
                 None => {
@@ -274,7 +275,7 @@ impl Client {
             let stripe = file.layout.pieces(last, 1)[0].stripe;
             self.assign(&mut file, stripe).await?;
         }
-        // The append of a daemon that was killed may still be under way, and would write behind the cut. This call waits for it.
+        // Wait for any append of a killed daemon that is still under way: it would write past the new end of the file.
         if file.map.objects.len() > 1 {
             let barrier =
                 |object: ObjectRef| (object.stripe == 0).then(|| ObjectCall::FindAppend(Default::default()));

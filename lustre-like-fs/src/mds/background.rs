@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const FILES_PER_ROUND: usize = 256;
-/// So many of the largest inodes fit into a log entry.
+/// This many inodes of maximum size fit into one Raft log entry.
 const FILES_PER_BATCH: usize = 32;
 const HANDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(2);
@@ -205,7 +205,7 @@ pub(super) async fn ask(
     server.ask_stores(asked, None, call).await
 }
 
-/// Filters open files that were seen on disk down to those that have changed since they got their versions.
+/// Of open files whose objects are known to be durable, keeps those that have changed since the objects' versions were set.
 async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Result<Vec<Inode>, Error> {
     let answers = ask(server, &inodes, ObjectCall::Stat).await?;
     let is_changed = |copies: &Copies| {
@@ -294,7 +294,7 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
     })
 }
 
-/// Requires `version` of an object from now on, if all current copies have taken it. False if one of them has not been seen.
+/// Records `version` as the object's minimum version, if all current copies have stored it. False if one of them has not replied.
 fn record_version(
     server: &MetadataServer,
     object: ObjectId,

@@ -172,14 +172,14 @@ impl<S: Store> Coordinator<S> {
         Ok(Some(response))
     }
 
-    /// Starts to revoke what stands in the way of an attempt, from any holder. True if nothing does.
+    /// Starts revoking all cache locks that conflict with these reads and writes. True if there are none.
     fn clear_for_commit(&mut self, now: Now, reads: &ReadSet, writes: &Batch) -> bool {
         let mut is_clear = true;
         for &ino in &reads.inos {
             is_clear &= self.table.clear(now.steady, ino, |holder| holder.mode == Mode::EX);
         }
         for (key, ino) in writes.keys().filter_map(|key| Some((key, record::lock_of(key)?))) {
-            // A handle is cached only by its owner, and by the holder of EX, who has been revoked for the read.
+            // A handle's record is cached only by the node that owns the handle, and by an EX holder, whose lock the loop above revokes.
             let owner = record::open_of_key(key).map(|handle| handle.node);
             let caches = |holder: &Holder| {
                 holder.mode.covers(Mode::PR) && owner.is_none_or(|node| node == holder.client.node.0)

@@ -21,7 +21,7 @@ use tokio::sync::OwnedMutexGuard;
 
 #[derive(Default)]
 pub struct Placements {
-    /// Held from an invalidation to the change, and while a placement is given out.
+    /// A per-file lock, held from invalidating a placement until it has changed, and while a placement is sent to a server.
     files: FileMutex,
     /// Any change of an object's placement ends its rebuild.
     pub(super) rebuilds: Mutex<HashMap<ObjectId, Rebuild>>,
@@ -184,7 +184,7 @@ impl MetadataServer {
         let stands = || self.placements.rebuilds.lock().get(&object) == Some(&rebuild);
         let version = || Ok::<_, Error>(self.namespace(|namespace| namespace.history(object))?.version);
         loop {
-            // While the rebuild stands the target has every acknowledged change, so it may have the object's version.
+            // Unless the rebuild was cancelled, its target has every acknowledged change, and so can be given the object's version.
             let (new_version, mut is_stamped) = (version()?, is_complete && stands());
             if is_stamped && new_version != 0 {
                 let run = self.namespace(|namespace| Ok(namespace.node(target).run))?;

@@ -12,7 +12,7 @@ use dlm::Mode;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-/// An inode is contended after so many revocations within the window.
+/// An inode counts as contended after this many revocations within the time window.
 const REVOCATIONS_MAX: u32 = 4;
 const WINDOW: Duration = Duration::from_millis(500);
 /// An inode stays contended for this long after the last change that followed another client's access.

@@ -333,8 +333,8 @@ impl<S: Store> Namespace<S> {
         }
     }
 
-    /// Drops every handle and lock whose node's life has ended (`is_over(node, incarnation)`), and forgets what was kept for
-    /// those lives. Files without a name that only they held go too.
+    /// Drops the handles, locks and stored replies of node incarnations that have ended (`is_over(node, incarnation)`).
+    /// Unlinked files that only those held open are destroyed.
     ///
     /// # Errors
     /// The store cannot be read or written.
@@ -435,7 +435,7 @@ impl<S: Store> Namespace<S> {
     }
 }
 
-/// A mount's source of changes is its node's incarnation, and the daemon's own source is the complement.
+/// The incarnation in an [`Operation::source`]: a mount uses its node's incarnation, and the daemon itself the bitwise complement.
 fn incarnation_of(source: u64) -> u64 {
     if source >> 63 == 1 { !source } else { source }
 }

@@ -27,11 +27,11 @@ use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep_until, timeout};
 
 const OBJECTS_AT_ONCE: usize = 8;
-/// With more files in the backlog, all are looked at.
+/// If the backlog grows beyond this many files, all files are scanned instead.
 const BACKLOG_MAX: usize = 1 << 16;
 /// Failures of one object before it waits for the next retry.
 const FAILURES_MAX: usize = 2;
-/// The pause before failed work is repeated doubles from the first to the second.
+/// The minimum and maximum of the exponential backoff before failed work is retried.
 const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
 const IDLE_CHECK: Duration = Duration::from_secs(1);
 const MARKS_PER_PAGE: usize = 256;
@@ -206,7 +206,8 @@ impl MetadataServer {
         Ok(())
     }
 
-    /// Gives a copy up, once the others are known not to need it. `compared`: the damage that a comparison has just left.
+    /// Removes the copy on `node` from the inode, once the other copies are known not to need it for a repair. `compared` is
+    /// the unrepaired damage from a comparison that has just run, if one has.
     async fn unlist(
         &self,
         object: ObjectId,
@@ -219,7 +220,7 @@ impl MetadataServer {
         };
         let (copies, stores) =
             (self.namespace(|namespace| namespace.copies_of(object))?.ok_or(Errno::NOENT)?, self.stores()?);
-        // A store that counts as in service may have been unable to show its copy.
+        // The copy may still help with a repair: a store that counts as in service may have been unable to read it just now.
         let may_help = stores.health.contains_key(&node)
             && !self.namespace(|namespace| Ok(namespace.node(node).draining))?;
         if damage.iter().any(|damage| damage.is_conflict || may_help) {

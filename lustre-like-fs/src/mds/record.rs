@@ -69,7 +69,7 @@ pub struct Inode {
     /// Device number of a special file.
     #[prost(uint32, tag = "6")]
     pub rdev: u32,
-    /// Access time in nanoseconds since 1970: only as set.
+    /// Access time in nanoseconds since 1970. Reads do not update it.
     #[prost(sint64, tag = "7")]
     pub atime: i64,
     /// Modification time; later writes may be known to the objects only.
@@ -218,7 +218,7 @@ pub(crate) struct ObjectHistory {
     pub version: u64,
     #[prost(uint64, tag = "2")]
     pub losses: u64,
-    /// A copy that had restarted has stayed current without being compared to the others.
+    /// A copy has stayed current after its store restarted, without being compared to the other copies.
     #[prost(bool, tag = "3")]
     pub is_contested: bool,
     /// Its current copies may differ by changes that were never acknowledged.

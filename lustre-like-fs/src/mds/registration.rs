@@ -48,7 +48,7 @@ impl MetadataServer {
         }
         let record = || self.namespace(|namespace| Ok(namespace.node(from.node)));
         let is_quick = new.has_failed && record()?.registered == from.incarnation;
-        // Of two servers that have crashed, the second must see the first as running.
+        // Registrations are serialized, so that of two restarted servers the second sees the first as running.
         let turn = if is_quick { None } else { Some(self.placements.registering.lock().await) };
         let old = record()?;
         // A smaller run means that this request was overtaken, or that the node's clock was set back.
@@ -198,7 +198,7 @@ impl MetadataServer {
         let yields = match best {
             _ if absence.is_rolled_back => true,
             None => false,
-            // The others have restarted too, and one of them may have been rolled back by a few seconds.
+            // Keep the newer copy: the other stores have restarted too, and one of them may have been rolled back by a few seconds.
             Some(_) if history.is_contested && own > best => !self.mark_stale(object, &others).await?,
             Some(best) if absence.is_clean && !history.is_contested && own == Some(best) && best != 0 => {
                 return Ok(());
@@ -213,8 +213,8 @@ impl MetadataServer {
             namespace.update_history(object, |history| {
                 history.losses += u64::from(absence.has_lost_writes);
                 history.is_contested = is_shared;
-                // The last copy may lack what was synced since its version. So the object gets a version that this copy
-                // does not have.
+                // A rolled-back copy may lack writes that were synced after its version was set. Raise the object's version,
+                // so that the copy cannot serve even if it is the last one.
                 if absence.is_rolled_back {
                     history.former_version = history.former_version.or(Some(history.version));
                     history.version = (history.version + 1).max(now_ns().unsigned_abs());
@@ -243,7 +243,8 @@ impl MetadataServer {
         })
     }
 
-    /// A daemon has ended in the middle of changes. If their client has gone too, some copies have them and some have not.
+    /// Records that the copies of unsynced objects on `node` may differ: its daemon died during changes, which may have
+    /// reached only some copies, and whose client may not be there to resend them.
     async fn note_interrupted(&self, node: NodeId) -> Result<(), Error> {
         for inos in self.namespace(|namespace| Ok(namespace.index.unsynced.all()))?.chunks(FILES_PER_PAGE) {
             for copies in self.copies_on(node, &self.namespace(|namespace| namespace.inodes(inos))?)? {

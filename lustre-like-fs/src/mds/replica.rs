@@ -158,7 +158,7 @@ impl Replica {
         loop {
             let member = self.member.borrow().clone();
             let generation = member.iter().flatten().map(|member| member.generation).max().unwrap_or(0);
-            // A member with another history would count as a copy again after each opening.
+            // A diverged member is not reopened, because it would count as a valid copy again each time.
             let may_heal = member.is_err() && !*self.has_diverged.borrow();
             let failure = tokio::select! {
                 _ = stopping.wait_for(|stopping| *stopping) => None,
@@ -378,7 +378,7 @@ impl Replica {
     }
 }
 
-/// Advances the witness whenever the store has changed.
+/// Increments the rollback-detection counter (see `witness`) whenever the store has changed.
 async fn keep_witness(member: &Arc<Member>) -> Infallible {
     let mut seen = None;
     loop {
@@ -397,7 +397,7 @@ async fn keep_witness(member: &Arc<Member>) -> Infallible {
 
 /// Maintains the store's reserve of disk space until the store fails.
 async fn keep_space(member: &Arc<Member>) -> Result<Infallible, Error> {
-    // Opening may have started a flush, which needs the room.
+    // Opening the database may have started a flush, which needs the space that the reserve would take.
     let opened = member.clone();
     spawn_blocking(move || opened.disk.await_idle()).await.map_err(|_| Error::Stopped)??;
     loop {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-/// A report, or an accusation, that is not repeated counts for so long.
+/// How long a store's report, or a node's report that it cannot reach a store, counts unless it is repeated.
 const VALID: Duration = Duration::from_secs(30);
 /// A store counts as full with less than 2% left, within these bounds.
 const FULL_BYTES: [u64; 2] = [16 << 20, 1 << 30];
@@ -24,7 +24,7 @@ pub struct Reports(Mutex<BTreeMap<NodeId, NodeReports>>);
 #[derive(Default)]
 struct NodeReports {
     report: Option<(Instant, Report)>,
-    /// The stores that this node has accused, and when.
+    /// The stores that this node has reported as unreachable, and when.
     accused: BTreeMap<NodeId, Instant>,
     /// This node's store was taken out of service because large messages did not pass between it and these nodes.
     must_reach: BTreeSet<NodeId>,
@@ -113,7 +113,8 @@ impl MetadataServer {
         })
     }
 
-    /// Takes the store at one end of a bad path out of service. It keeps its copies, and serves those who can reach it.
+    /// Handles a report that `accuser` cannot reach the store on `accused`: takes the store at one end of that network path
+    /// out of service. That store keeps its copies, and serves the nodes that can reach it.
     pub(super) async fn accuse(&self, accuser: ClientId, accused: NodeId) -> Result<(), Error> {
         self.require_alive(accuser)?;
         if self.store_state(accused) != StoreState::Up {
@@ -128,7 +129,7 @@ impl MetadataServer {
             accusations.insert(accused, Instant::now());
             accusations.len()
         };
-        // If the leader is the accuser, its own test proves nothing new.
+        // If the leader itself reported the store as unreachable, its own failed ping is no independent confirmation.
         let is_confirmed = !reaches_accused && accuser.node != self.peers.local();
         let blames_accuser = !is_confirmed && (!reaches_accuser || accusations > 1);
         let (culprit, other) = if blames_accuser { (accuser.node, accused) } else { (accused, accuser.node) };

@@ -40,7 +40,7 @@ use tokio::sync::{Notify, watch};
 
 /// After this time a request that waits for a file lock returns, and its client asks again.
 const LOCK_WAIT: Duration = Duration::from_secs(2);
-/// The kernel releases a file in the background, at most so long after close(2) has returned.
+/// The longest delay between the return of close(2) and the kernel's background release of the file.
 const CLOSING: Duration = Duration::from_millis(200);
 /// The most bytes of changes that a client holds back before it has to flush.
 const CREDIT_MAX: u64 = 1 << 20;
@@ -477,7 +477,8 @@ impl MetadataServer {
         })
     }
 
-    /// Flushes are never refused, so all clients together hold back much less than the disk has left.
+    /// Sets how many bytes of changes the client may leave unflushed. Flushes are never refused, so the credit of all
+    /// clients together stays far below the free disk space.
     fn add_credit(&self, coordinator: &Coordinator<LeaderStore>, response: &mut CacheResponse) {
         response.credit =
             self.spare_bytes().div_ceil(8 * coordinator.clients().count().max(1) as u64).min(CREDIT_MAX);

@@ -115,7 +115,7 @@ impl Snapshot {
         Ok(self.view.get(&self.rows, key)?.map(|value| value.to_vec()))
     }
 
-    /// The rows from this key on, until they have so many bytes.
+    /// The rows from this key on, until their total size reaches `bytes`.
     pub fn page(&self, from: &[u8], mut bytes: usize) -> Result<Vec<Row>, Error> {
         let (mut rows, mut page) = (self.view.range(&self.rows, from.to_vec()..), Vec::new());
         while bytes > 0
@@ -154,8 +154,7 @@ impl Store for Disk {
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], limit: usize) -> Result<Vec<Row>, Error> {
-        // Without an end the search for a row behind the last one would go through everything that was ever removed
-        // there.
+        // Without an upper bound, the scan would go on past the last matching row through all tombstones that follow it.
         let bounds = (Bound::Included(from.to_vec()), end_of(prefix));
         let mut found = Vec::new();
         for guard in self.rows.range::<Vec<u8>, _>(bounds).take(limit) {

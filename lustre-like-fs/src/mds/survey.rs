@@ -19,7 +19,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A step of a survey ends after this time, or with so many problems.
+/// A step of a survey ends after this time, or once it has found [`STEP_PROBLEMS`] problems.
 const STEP_TIME: Duration = Duration::from_secs(1);
 const STEP_PROBLEMS: usize = 256;
 

@@ -24,7 +24,7 @@ pub fn from_format_1<S: Store>(store: &mut S, now: i64) -> Result<(), Error> {
         let mut inode: Inode = decode(&key, &value)?;
         let Some(layout) = &inode.layout else { return Ok(()) };
         let mut objects: Vec<ObjectRecord> = (0..layout.count()).map(ObjectRecord::new).collect();
-        // Setting a file's time stamped its objects with it.
+        // In format 1, setting a file's mtime also set that of its objects.
         objects.iter_mut().for_each(|object| object.stat.mtime = inode.mtime);
         inode.objects = Some(ObjectMap { objects, ..ObjectMap::default() });
         // More copies could fill the disks, so they wait for `ssi fs migrate`.

@@ -18,12 +18,12 @@ pub struct WaitQueue {
 }
 
 impl WaitQueue {
-    /// A request without a ticket is new, and overtakes none that is due.
+    /// Whether this request may try now. A new request has no ticket, and may try only if no queued request is due.
     pub fn is_turn_of(&self, ticket: Option<Ticket>) -> bool {
         self.due.front().copied() == ticket
     }
 
-    /// Queues a new request that `has_tried`, or whose turn it was not. `waker` is notified when its turn may have come.
+    /// Queues a new request: as blocked if it `has_tried`, or else as due. `waker` is notified when its turn may have come.
     pub fn join(&mut self, has_tried: bool, waker: Arc<Notify>) -> Ticket {
         self.last += 1;
         let ticket = Ticket(self.last);
@@ -82,7 +82,7 @@ mod tests {
         for ticket in [first, second, late] {
             assert!(queue.is_turn_of(Some(ticket)));
             queue.pass();
-            // However often locks are freed, the round goes on.
+            // Freeing locks in the middle of a round of retries must not restart the round.
             queue.retry_all();
         }
         assert!(queue.is_turn_of(Some(first)));

@@ -73,7 +73,7 @@ impl RequestTask {
                 changed => changed?,
             },
         };
-        // Older kernels would take these attributes even after an invalidation.
+        // Do not let the kernel cache these attributes: older kernels would accept them even after a later invalidation.
         self.attributes(attr, Duration::ZERO)
     }
 

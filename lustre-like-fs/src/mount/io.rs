@@ -195,8 +195,8 @@ async fn update_pages(cache: &Cache, lock: IoGuard, written: Range<u64>, is_page
     let (ino, page) = (lock.ino(), rustix::param::page_size() as u64);
     let stale = match is_paged {
         true if lock.is_exclusive() => return lock.add_pages(written),
-        // No lock covers the written pages, so drop the whole ones. Of the partial ones, the kernel keeps none, and has the
-        // last one locked.
+        // No exclusive lock covers the written pages, so invalidate the fully written ones. The kernel does not keep partly
+        // written pages, and holds the last one locked.
         true => written.start.next_multiple_of(page)..written.end / page * page,
         false
             if cache

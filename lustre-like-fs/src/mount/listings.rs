@@ -20,7 +20,7 @@ const ENTRY_BYTES_MIN: [u32; 2] = [32, 160];
 /// Names asked of the server at once.
 const NAMES_MAX: u32 = 1_024;
 
-/// By handle, the cookie at which a listing that is under way ends. A new daemon takes a later one.
+/// For each directory handle, the cookie at which its running listing ends. After a daemon restart, a later cookie is taken.
 #[derive(Default)]
 pub struct Listings(Mutex<HashMap<u64, u64>>);
 

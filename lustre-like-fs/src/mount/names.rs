@@ -49,7 +49,7 @@ impl RequestTask {
             Operation::Link { existing, new_name } => {
                 let link = Link { ino: existing, to: Some(self.place(new_name)) };
                 let attr = self.client().entry(once(self.caller, NamespaceOp::Link(link))).await?;
-                // The kernel would take these attributes even after an invalidation.
+                // Do not let the kernel cache these attributes: it would accept them even after a later invalidation.
                 let entry = self.uncached_entry(&attr);
                 Ok(Box::new(move |reply| reply.entry(&entry)))
             }
@@ -115,8 +115,8 @@ impl RequestTask {
         Ok(Box::new(move |reply| reply.entry(&entry)))
     }
 
-    /// The kernel asks this where it found no such name. If another node was quicker and the caller does not insist on a
-    /// new file, that file is opened. Where the permission for that is in doubt, the kernel has to look again and check it.
+    /// Handles a FUSE create, which the kernel sends after a failed lookup. If another node has created the name since and O_EXCL is not set,
+    /// that file is opened. If the permission to open it is uncertain, the kernel is made to look it up again and check.
     async fn create(&self, name: Option<OsString>, mode: u32, umask: u32, flags: u32) -> ReplyResult {
         let (unnamed, number) = (name.is_none(), self.handle_number(flags.cast_signed()) | WRITING_HANDLE);
         let place = self.place(name.unwrap_or_else(|| "(O_TMPFILE)".into()));

@@ -66,7 +66,7 @@ impl RequestTask {
         empty_answer()
     }
 
-    /// fsync(2). Reports the loss of a write to this handle for the last time; a close reports it without clearing it.
+    /// fsync(2). Reports a lost write to this handle and clears the error; a close reports it without clearing it.
     pub(super) async fn sync(&self, handle: u64) -> Result<(), Error> {
         let ino = self.header.nodeid;
         self.client().sync(ino).await?;
@@ -76,7 +76,7 @@ impl RequestTask {
         Ok(self.client().cache().and_then(take).map_or(Ok(()), Err)?)
     }
 
-    /// Waits until a close knows what became of the file's writes, unless the process is exiting and would never hear it.
+    /// On close, waits until it is known whether the file's writes were stored. Stops waiting if the process is exiting.
     pub(super) async fn settle(&self, handle: u64) -> Result<(), Error> {
         if self.mount.must_settle(self.header.nodeid, handle) {
             tokio::select! {

@@ -28,7 +28,7 @@ struct Retry {
 
 #[derive(PartialEq)]
 enum RetryCause {
-    /// This inode was gone; 0: a name was taken.
+    /// This inode had been removed; 0: the name to be created already existed.
     Gone(u64),
     /// The lookup of this name was refused.
     Renamed(EntryName),
@@ -129,8 +129,9 @@ impl RequestTask {
         }
     }
 
-    /// If rename(2) finds one inode under both its names, the kernel reports success without asking. That is wrong when
-    /// another node has made that very move in between, so that the `source` is gone. `None`: only the last daemon knew that.
+    /// Whether a rename(2) in progress would wrongly do nothing. If both its names resolve to one inode, the kernel reports success without sending
+    /// the rename. That is wrong when another node has made the same rename between the two lookups, so that `source` is gone. `source` is `None` if
+    /// only the previous daemon knew it.
     async fn would_rename_in_vain(&self, source: Option<EntryName>, target: &Attr) -> bool {
         match source {
             _ if !processes::may_be_renaming(&*self.mount.processes, self.header.pid) => false,

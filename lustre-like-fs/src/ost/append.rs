@@ -110,7 +110,7 @@ impl Appends {
         let mut history = match copies.store.get(known.placement.reference(object)).await {
             Ok(Some(first)) => AppendHistory::load(&copies.store, &first).await?,
             Ok(None) => AppendHistory::default(),
-            // Another copy has the history, and takes over.
+            // This copy cannot be opened: mark it stale, so that another copy, which has the append history, becomes the primary.
             Err(_) if copies.mark_stale(object, &[copies.peers.local()]).await? => {
                 return Err(MISDIRECTED.into());
             }

@@ -246,7 +246,7 @@ impl Copies {
                     Ok(Some(open)) => open,
                     Ok(None) if length == 0 => return Ok(()),
                     Ok(None) => store.get_or_create(object).await?,
-                    // Nothing of a lost object is wanted, so the file can be written again.
+                    // Truncating a lost object to 0 needs none of its data, so recreate it; the file can then be written again.
                     Err(Fault::Missing | Fault::BadHeader | Fault::Outdated) if length == 0 => {
                         store.destroy(object).await?;
                         let open = store.get_or_create(ObjectId::from(object).into()).await?;
@@ -274,7 +274,7 @@ fn affected(request: &ObjectRequest, payload: &Payload) -> Result<(Range<u64>, b
             (range_of(allocate.extent)?, allocate.mode() != AllocateMode::PunchHole)
         }
         Some(ObjectCall::Sync(())) => (0..0, false),
-        // The sender's lock on the piece keeps other changes of it away.
+        // No lock is needed: the sender holds the range lock of these blocks.
         Some(ObjectCall::MarkLost(_)) => (0..0, false),
         _ => (WHOLE, false),
     })

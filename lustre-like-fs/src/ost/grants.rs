@@ -1,4 +1,4 @@
-//! Space that is spoken for: by changes that are under way, and by clients that answer writes before they are stored. Pure.
+//! Reserved disk space: for changes that are under way, and for clients that acknowledge writes before they are stored. Pure.
 //!
 //! A client buffers only while its grant is valid, and never more than it asked for. Other changes leave that much free.
 
@@ -29,7 +29,7 @@ impl Grants {
 
     /// Whether the client may go on buffering.
     pub fn renew(&mut self, now: Duration, usable: u64, request: GrantRequest) -> bool {
-        // Replies overtake each other, so a client may fill its buffers once more after a refusal.
+        // Reserve twice the amount: replies can be reordered, so a client may fill its buffers once more after a refusal.
         let bytes = request.bytes.saturating_mul(2);
         let has_room = self.room(now, usable, false) >= ROOM_BYTES.saturating_add(bytes);
         if has_room && bytes > 0 {

@@ -27,7 +27,7 @@ pub struct Header {
     pub stable_length: u64,
     /// Block numbers below the stable length that may be overwritten.
     pub intent: Range<u64>,
-    /// The checksum of the stable part of a last, partial block. It lets appends go without an intent.
+    /// The checksum of the synced part of the last block, if that is partial. With it, an append needs no write intent.
     pub tail: u32,
 }
 
@@ -84,7 +84,7 @@ impl TimedStamp {
     }
 }
 
-/// The upper half of the last word becomes the checksum.
+/// Encodes one 32-byte line of the header. Its checksum replaces the upper half of the last word.
 fn encode_line(words: [u64; 4]) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
     bytes.copy_from_slice(words.map(u64::to_le_bytes).as_flattened());

@@ -51,7 +51,7 @@ struct State {
     synced_version: u64,
     /// The version at the start of the latest sync, and the lowest offset changed since.
     sync_started: (u64, u64),
-    /// How often the intent was set. From the second time on fsync leaves it, or a database would sync twice per commit.
+    /// How often the write intent was set. From the second time on, fsync does not clear it; otherwise a database would cause two syncs per commit.
     intents: u32,
     /// The exact time of the last change, until it is stored. The filesystem's own stamps have the length of a clock tick.
     changed_at: Option<i64>,
@@ -89,7 +89,7 @@ impl Object {
     /// Finds out what a crash may have left inconsistent. Blocks.
     pub fn load(data: SharedFile, checksums: SharedFile, disk: Arc<Disk>) -> Result<Object, Fault> {
         let (stat, cached) = (data.stat()?, read_header(&*checksums)?);
-        // The object may have been open when a sync failed.
+        // A sync may have failed while the object was last open, so drop cached pages, which may hold data that the disk lacks.
         if !cached.intent.is_empty() || stat.length > cached.stable_length {
             [&data, &checksums].into_iter().for_each(|file| file.drop_cache());
         }

@@ -64,7 +64,7 @@ pub struct PlacementEntry {
 struct State {
     placement: Option<Arc<Placement>>,
     invalidations: u64,
-    /// In the order of arrival, granted or waiting.
+    /// The range locks, granted or waiting, in the order of arrival.
     locks: Vec<(u64, Range<u64>)>,
     last_lock: u64,
     last_time: i64,
@@ -129,7 +129,7 @@ impl PlacementEntry {
         state.last_time
     }
 
-    /// The number of a change, greater than that of this copy. With the time in it, one that a crash has lost is not used again.
+    /// The next change's sequence number, greater than this copy's `own`. It is based on the clock, so a number lost in a crash is not reused.
     pub fn next_sequence(&self, own: u64) -> u64 {
         let mut state = self.state.lock();
         state.last_sequence = (state.last_sequence.max(own) + 1).max(now_ns().unsigned_abs());

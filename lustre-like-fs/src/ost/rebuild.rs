@@ -82,7 +82,7 @@ impl Copies {
         }
     }
 
-    /// Sends what is not data, and makes the target durable.
+    /// Sends the target the object's length, mtime, sequence number and append history, and syncs the target.
     async fn finish(&self, entry: &PlacementEntry, object: ObjectRef, rebuild: Rebuild) -> Result<(), Fault> {
         let (nothing, lock) = (Bytes::new().into(), entry.lock(WHOLE).await);
         let known = self.require_rebuild(entry, object, rebuild).await?;

@@ -129,7 +129,7 @@ impl Copies {
                 Err(fault) => outcome.broken.push((node, fault)),
             }
         }
-        // Without a version, a copy whose files were emptied shows only as length 0 and sequence 0.
+        // If the object has no version, a copy whose files were emptied can be detected only by its length 0 and sequence number 0.
         if copies.iter().any(|copy| copy.summary.length > Some(0)) && !task.primary_wins {
             let emptied = copies
                 .extract_if(.., |copy| copy.summary.length == Some(0) && copy.summary.stamp.sequence == 0);
@@ -156,7 +156,7 @@ impl Copies {
     ) {
         let lengths =
             first.summary.length.zip(other.summary.length).filter(|(wanted, found)| wanted != found);
-        // Before the last piece, a write may be under way that makes both copies longer.
+        // Compare lengths only in the object's last piece: while an earlier one is locked, a write may be extending both copies.
         let is_last = |length: u64| length < task.extent.offset + task.extent.length;
         let Some((wanted, found)) = lengths.filter(|(wanted, found)| is_last(*wanted) && is_last(*found))
         else {

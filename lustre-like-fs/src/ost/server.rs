@@ -319,7 +319,7 @@ impl ObjectServer {
             ObjectCall::Stat(list) => return stat(store, &list, false).await,
             ObjectCall::SyncAndStat(list) => {
                 let response = stat(store, &list, true).await;
-                // A cached placement has the old version, which a copy that is restored from a backup would pass.
+                // Drop the cached placements: they have the old version, and so would accept a copy that is restored from a backup.
                 list.objects.iter().for_each(|object| copies.placements.forget_if_idle((*object).into()));
                 return response;
             }

@@ -19,7 +19,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a store that fills up or empties quickly is looked at, to report it early.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(1);
-/// A store that fails again stays out for a time that doubles from the first to the second.
+/// The minimum and maximum time that a repeatedly failing store stays out of service. It doubles with each failure.
 const FLAP_PAUSE: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(120)];
 /// After this long in service, a store's next failure no longer counts as a repeated one.
 const STABLE: Duration = Duration::from_secs(600);
@@ -136,7 +136,7 @@ impl ObjectServer {
     /// Serves until the metadata server wants the store to register again.
     async fn serve_until_recalled(&self, store: Option<&Store>) {
         let mut standing = self.register(store).await;
-        // With the new generation on record, a snapshot from before this start can never pass for the present.
+        // Report the new generation before serving, so that a rollback to a snapshot from before this start is always detected.
         let _ = self.report(store).await;
         self.state.send_replace(State::Serving);
         let reports = async {
@@ -175,14 +175,15 @@ impl ObjectServer {
         self.copies.iter().for_each(|copies| copies.placements.invalidate_all());
         let mut views = self.peers.watch();
         loop {
-            // A metadata server of format 2 would leave the copies current.
+            // After lost writes, first check that the metadata server knows reports: one of format 2 would ignore the loss
+            // and leave the copies current.
             let is_understood = !registration.has_lost_writes || self.report(store).await.is_ok();
             if is_understood
                 && let Ok(response) = self.peers.metadata(MetadataCall::Register(registration)).await
             {
                 let standing = response.standing.unwrap_or_default();
                 if let Some(store) = store {
-                    // A failure is the watchdog's to report.
+                    // Ignore an error: the watchdog reports disk failures.
                     let _ = store.superblock.advance(standing.generation).await;
                     if registration.has_lost_writes {
                         let _ = store.superblock.forget_failure().await;

@@ -82,7 +82,7 @@ impl Drop for SpaceClaim<'_> {
 }
 
 impl Store {
-    /// Blocks. Must be called inside a tokio runtime.
+    /// Opens the store in `directory`. Blocks. Must be called inside a tokio runtime.
     pub fn open(directory: &Path, stage: SetupStage) -> Result<Store, Error> {
         if stage != SetupStage::Ready {
             for tree in TREES.map(|tree| directory.join(tree)) {

@@ -72,7 +72,7 @@ pub fn judge(copies: &[(CopyTrust, Block)]) -> Verdict {
             current().filter(|block| block.is_valid()).all(|block| block.has_bytes_of(&copies[first].1));
         return if agree { Verdict::Right(first) } else { Verdict::Conflict(first) };
     }
-    // A current copy still knows the checksum of what it has lost. 0 is also what a lost checksum looks like.
+    // Accept any block whose contents match the checksum that a current copy has stored. Not for 0, which may also be a lost checksum.
     let fits = |block: &Block| {
         !block.is_unreadable && block.actual != 0 && current().any(|lost| lost.stored == block.actual)
     };

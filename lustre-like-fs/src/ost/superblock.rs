@@ -50,7 +50,7 @@ impl Contents {
 }
 
 struct State {
-    /// `is_dirty` is set only while that is durable, and so is the generation.
+    /// The superblock's contents. `is_dirty` is set, and the generation raised, only once that is durable on disk.
     contents: Contents,
     changes_begun: u64,
     changes_running: u64,

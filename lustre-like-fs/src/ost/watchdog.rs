@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 /// Time is counted in ticks, so that a daemon that was paused does not blame its disk.
 const TICK: Duration = Duration::from_secs(1);
-/// A read or write that takes so many times the limit has hung, even if others complete.
+/// A read or write that takes this many times the time limit has hung, even if others complete.
 const OVERDUE_FACTOR: u64 = 4;
 
 /// Why a store cannot serve.

@@ -52,7 +52,7 @@ pub struct CacheRequest {
     pub plus: bool,
 }
 
-/// A lock as it was granted to requests up to this number.
+/// Names the client's lock on `ino`, as granted to its requests up to `number`.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct LockRef {
     #[prost(uint64, tag = "1")]
@@ -214,7 +214,7 @@ pub enum Callback {
     /// This file, which is open for reading, may have grown.
     #[prost(uint64, tag = "37")]
     Grown(u64),
-    /// Comes before `RevokeAll`: give up the locks that cache records. I/O under the others may need the server to end.
+    /// Sent before `RevokeAll`: give up the locks that cache records. I/O under the other locks may need the server in order to finish.
     #[prost(message, tag = "38")]
     RevokeCaching(()),
     #[prost(message, tag = "39")]

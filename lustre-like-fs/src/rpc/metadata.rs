@@ -108,7 +108,7 @@ pub enum MetadataCall {
     /// Set the interval of the background scrub, in seconds; 0: never.
     #[prost(uint64, tag = "63")]
     SetScrubInterval(u64),
-    /// It never waits for a cache lock, unless it sets a directory's quota.
+    /// A quota request. It never waits for a cache lock, unless it sets a directory's quota.
     #[prost(message, tag = "65")]
     Quota(QuotaRequest),
 }
@@ -284,7 +284,7 @@ impl Placement {
         self.current.contains(&node.0)
     }
 
-    /// What a current copy of `object` has to be.
+    /// `object` with the minimum version that a current copy must have.
     pub fn reference(&self, object: ObjectRef) -> ObjectRef {
         ObjectRef { version: self.version, ..object }
     }
@@ -318,7 +318,7 @@ pub struct SetCopies {
     pub uid: u32,
 }
 
-/// Puts an unnamed file in the place of one with the same data, and gives it that one's attributes.
+/// Replaces a file by an unnamed copy of its data, which takes over the old file's name and attributes.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Substitute {
     #[prost(message, required, tag = "1")]
@@ -468,7 +468,7 @@ pub struct ObjectRecord {
     /// The object was seen on disk, so its absence is an error. Otherwise it may not have been written yet.
     #[prost(bool, tag = "2")]
     pub durable: bool,
-    /// Nodes with a copy besides the one in the layout. The metadata server knows which of them all are stale.
+    /// The nodes with a copy, besides the one in the layout. The metadata server records separately which copies are stale.
     #[prost(uint32, repeated, tag = "3")]
     pub replicas: Vec<u32>,
     /// The version of the map that added it. An object that was never written is dropped, and may be assigned again.

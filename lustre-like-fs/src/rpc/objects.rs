@@ -59,7 +59,7 @@ pub enum ObjectCall {
     /// Write the payload at this offset.
     #[prost(uint64, tag = "37")]
     Write(u64),
-    /// At the end of the file. Sent to the primary of object 0, which orders all appends.
+    /// Write the payload at the end of the file. Sent to the primary of object 0, which orders all appends.
     #[prost(message, tag = "38")]
     Append(Operation),
     #[prost(uint64, tag = "39")]
@@ -107,7 +107,7 @@ pub enum ObjectCall {
     ReplaceStores(()),
     #[prost(message, tag = "56")]
     Summarize(Summarize),
-    /// Make a copy that is about to be repaired open, and give it this length.
+    /// Prepare a damaged copy for repair: make sure that it can be opened, and give it this length.
     #[prost(uint64, tag = "57")]
     Prepare(u64),
     #[prost(message, tag = "58")]
@@ -197,10 +197,10 @@ pub struct ObjectRef {
 pub struct ObjectList {
     #[prost(message, repeated, tag = "1")]
     pub objects: Vec<ObjectRef>,
-    /// Unless it is 0, the call is refused in another [`Registration::run`].
+    /// If not 0, the store refuses the call unless this is its current [`Registration::run`].
     #[prost(uint64, tag = "2")]
     pub run: u64,
-    /// For `SyncAndStat`, unless it is 0: the [`Stamp::version`] that they get.
+    /// For `SyncAndStat`, if not 0: the [`Stamp::version`] to give the objects.
     #[prost(uint64, tag = "3")]
     pub new_version: u64,
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 /// For how long a client uses credit, from when it asked for it.
 pub const CREDIT_VALID: Duration = Duration::from_secs(10);
 
-/// For so long after a settlement has begun, the leader refuses by the recorded usage alone, unless it hears of
-/// [`QuotaCall::Freed`].
+/// For this long after a settlement (a recall of all credit) has begun, the leader refuses requests by the recorded usage
+/// alone, unless it receives [`QuotaCall::Freed`].
 pub const SETTLED_VALID: Duration = Duration::from_secs(1);
 
 /// The id of one settlement, in which the leader calls all credit back.
@@ -41,7 +41,7 @@ pub enum QuotaCall {
     /// Returns the exact usage of these subjects.
     #[prost(message, tag = "3")]
     List(Subjects),
-    /// Returns this tree and those that contain it, innermost first, without what is being written.
+    /// Returns the quotas of this directory tree and those that contain it, innermost first. Their usage leaves out writes to open files.
     #[prost(uint64, tag = "4")]
     Above(u64),
     /// Since the last settlement, the sender has cached a change that may lower the usage.

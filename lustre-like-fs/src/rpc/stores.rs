@@ -19,7 +19,7 @@ pub struct Registration {
     /// The node's incarnation.
     #[prost(uint64, tag = "4")]
     pub incarnation: u64,
-    /// 0 from a server of format 2, which sends none of the following.
+    /// The newest on-disk format that the server supports; 0 from a server of format 2, which sends none of the following fields.
     #[prost(uint32, tag = "5")]
     pub format: u32,
     /// Names one uninterrupted period of service.

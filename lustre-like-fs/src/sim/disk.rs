@@ -59,7 +59,7 @@ pub struct Inode {
     truncated: Option<u64>,
     is_entry_durable: bool,
     is_removed: bool,
-    /// Not reported yet.
+    /// A write-back error has occurred and is not reported yet.
     has_error: bool,
 }
 
@@ -97,14 +97,14 @@ pub enum Condition {
     Dead,
     /// Some write-backs fail.
     FailingSyncs,
-    /// Another program has filled it.
+    /// Another program has filled the disk.
     Full,
 }
 
 pub struct State {
     pub files: BTreeMap<String, Arc<Mutex<Inode>>>,
     pub condition: Condition,
-    /// By other programs.
+    /// The space that other programs use.
     pub used: u64,
     random: Prng,
     has_error: bool,
@@ -171,7 +171,7 @@ impl Disk {
         state.has_error = false;
     }
 
-    /// Memory pressure.
+    /// Drops the clean cached pages of all files, as memory pressure would.
     pub fn drop_caches(&self) {
         let files: Vec<_> = self.0.lock().files.values().cloned().collect();
         files.into_iter().for_each(|inode| File { disk: self.clone(), inode }.drop_cache());

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Only a hang takes so long.
+/// The time limit beyond which a run counts as hung.
 const LIMIT: Duration = Duration::from_secs(1_800);
 const STALL_MAX: Duration = Duration::from_secs(30);
 
@@ -70,13 +70,13 @@ struct Run {
     world: Arc<World>,
     client: Client,
     copies: u32,
-    /// The nodes that a fault is busy with.
+    /// The nodes on which a fault is in progress.
     busy: Mutex<BTreeSet<NodeId>>,
-    /// With their generations.
+    /// Each node's disk snapshot, and its store's generation at that time.
     snapshots: Mutex<BTreeMap<NodeId, (Image, u64)>>,
     /// Blocks that have rotted in one copy.
     rotten: Mutex<BTreeSet<(ObjectId, u64)>>,
-    /// Old contents are about, or an empty disk that the metadata server may not know of.
+    /// A disk has been rolled back or replaced by an empty one, and the metadata server may not know yet.
     has_destroyed: Mutex<bool>,
 }
 
@@ -105,7 +105,7 @@ pub async fn run(seed: u64) -> u64 {
             [world.below(if is_strict { 2 } else { 3 }) as usize],
     );
     kinds.retain(|kind| !is_strict || *kind != Fault::PowerCutOfAll);
-    // So that they are found in a few seeds.
+    // Inject only the fault that exposes the injected bug, so that a few seeds find it.
     for (canary, fault) in [(Canary::EmptiesTarget, Fault::Rot), (Canary::IgnoresRollback, Fault::Rollback)] {
         kinds = if super::has(canary) { vec![fault] } else { kinds };
     }
@@ -165,7 +165,7 @@ impl Run {
         findings
     }
 
-    /// Without what it says of the metadata's group, which is not simulated.
+    /// The filesystem's health, without the state of the metadata's Raft group, which is not simulated.
     async fn health(&self) -> Health {
         let mut health = self.client.health(Duration::from_secs(5)).await;
         health.causes.retain(|cause| cause.kind() != CauseKind::MetadataDegraded);
@@ -271,7 +271,7 @@ impl Run {
         is_calm && self.objects().iter().all(|(_, _, current)| current.len() >= 2)
     }
 
-    /// One fault, after which all has to heal. It may stall programs only for so long.
+    /// Injects one fault and waits for full recovery. Checks that programs stalled only for a bounded time.
     async fn strike_alone(self: &Arc<Self>, fault: Fault) {
         *self.world.model.longest_wait.lock() = Duration::ZERO;
         self.clone().strike(fault).await;
@@ -375,7 +375,7 @@ impl Run {
                 }
             }
             Fault::Rot => {
-                // Then the only good copy of that block may become stale.
+                // Sometimes also cut the power of the node with the only good copy of a corrupted block, which may make that copy stale.
                 let other = self.rot(node).filter(|_| !world.model.is_strict && world.below(2) == 0);
                 if let Some(other) = other.filter(|other| self.busy.lock().insert(*other)) {
                     Box::pin(self.strike_node(Fault::PowerCut, other, time)).await;
@@ -395,12 +395,12 @@ impl Run {
         }
     }
 
-    /// The disk that a node returns with, if it is another.
+    /// The disk image that a node restarts with, if the fault replaces its disk.
     fn replacement(&self, fault: Fault, node: NodeId) -> Option<Image> {
         let is_safe = (self.is_redundant() && self.rotten.lock().is_empty())
             || (self.copies == 1 && fault == Fault::Rollback);
         let image = match fault {
-            // The last seconds are known only to the other copies, which may crash too.
+            // A rollback within one generation can be detected only by the other copies, so allow it only when they cannot crash too.
             Fault::Rollback if is_safe => {
                 let (image, generation) = self.snapshots.lock().get(&node).cloned()?;
                 (self.world.model.is_strict || generation < self.generation_of(node)).then_some(image)?

@@ -35,7 +35,7 @@ impl Group {
         self.0.lock().leader.as_ref().map(|(link, _)| link.clone())
     }
 
-    /// Ends the term, and lets the `candidate` that there is after an election lead.
+    /// Ends the term and, after the election time, makes the node that `candidate` returns the leader.
     pub async fn elect(&self, candidate: impl FnOnce() -> Option<(Link, Peers)>) {
         let old = {
             let mut shared = self.0.lock();

@@ -22,7 +22,7 @@ pub struct Paths {
     daemons: BTreeMap<NodeId, Link>,
     /// Nodes that are switched off or cut off.
     pub silent: BTreeSet<NodeId>,
-    /// From and to. True: only large messages are dropped.
+    /// The broken paths, by sender and receiver. The value is true if only large messages are dropped.
     pub broken: BTreeMap<(NodeId, NodeId), bool>,
     channels: BTreeMap<(NodeId, NodeId, u8), Arc<tokio::sync::Mutex<()>>>,
     random: Prng,
@@ -94,7 +94,7 @@ struct Daemon {
     services: BTreeMap<u16, Arc<dyn Service>>,
     tasks: Vec<AbortHandle>,
     is_dead: bool,
-    /// With the tasks that wait to run.
+    /// Set while the daemon is paused: the tasks that wait to run.
     paused: Option<Vec<Waker>>,
 }
 
@@ -154,7 +154,7 @@ impl Link {
         waiting.into_iter().flatten().for_each(Waker::wake);
     }
 
-    /// Whether it runs and is connected.
+    /// Whether the daemon runs and its node is connected.
     pub fn is_responsive(&self) -> bool {
         let daemon = self.daemon.lock();
         !daemon.is_dead && daemon.paused.is_none() && !self.network.0.lock().silent.contains(&self.node)
@@ -205,7 +205,7 @@ impl Link {
         });
         drop(turn);
         let reply = handler.await;
-        // That the connection has broken takes as long to get known.
+        // Without a reply, carry an empty message: a broken connection takes as long to be noticed as a reply takes to arrive.
         if network.carry(to, from, reply.as_ref().unwrap_or(&Message::default()), || done.is_closed()).await
             && let Ok(reply) = reply
         {

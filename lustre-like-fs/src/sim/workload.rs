@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 /// Half a block, so that writes share blocks.
 const UNIT: u64 = 2_048;
-/// A file has so many units at its start, and as many far away, so that its objects have several pieces and holes.
+/// A file has this many units at its start, and as many at a distant offset, so that its objects have several pieces and holes.
 const NEAR: u64 = 40;
 const FAR_OFFSET: u64 = 10 << 20 | 40 << 10;
 pub const UNITS: u64 = 2 * NEAR;
@@ -26,9 +26,9 @@ pub const UNITS: u64 = 2 * NEAR;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Habit {
     Overwrites,
-    /// It never changes what it has written, so a crash leaves none of those checksums in doubt.
+    /// The writer never overwrites data, so a crash leaves no checksum of existing data in doubt.
     Grows,
-    /// It is overwritten now and then, and closed most of the time.
+    /// The file is overwritten now and then, and closed most of the time.
     Rests,
 }
 
@@ -39,14 +39,14 @@ type Value = u32;
 struct Unit {
     /// What a read may return unless writes were lost.
     latest: BTreeSet<Value>,
-    /// What it may return in any case: everything since the last fsync that succeeded.
+    /// What a read may return even after lost writes: every value since the last successful fsync.
     since_sync: BTreeSet<Value>,
 }
 
 pub struct File {
     pub ino: u64,
     pub habit: Habit,
-    /// Where its only writer runs.
+    /// The node on which the file's only writer runs.
     node: NodeId,
     units: Vec<Unit>,
     grown: u64,
@@ -70,7 +70,7 @@ pub struct Model {
     /// One fault at a time, and enough copies: nothing may be lost, and nothing may fail but for space.
     pub is_strict: bool,
     serial: Mutex<Value>,
-    /// Of any call, since it was last taken.
+    /// The longest wait of any call since this was last reset.
     pub longest_wait: Mutex<Duration>,
 }
 
@@ -80,7 +80,7 @@ impl File {
         File { ino, habit, node, units, grown: 0, has_lost: false, is_running: true }
     }
 
-    /// Its writer has been told of a loss, or has died and cannot be told.
+    /// Lets reads return any value since the last fsync, because the writer has been told of a lost write, or has died.
     fn forgive(&mut self) {
         self.units.iter_mut().for_each(|unit| unit.latest = unit.since_sync.clone());
         self.has_lost = false;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// These have stores. The next one has none, and no fault hits it: the checks run there.
+/// The number of nodes with stores. One further node has none and gets no faults; the checks run there.
 pub const STORES: u32 = 4;
 pub const OBSERVER: NodeId = NodeId(STORES + 1);
 const LEASE: Duration = Duration::from_secs(3);
@@ -175,13 +175,13 @@ impl World {
         machine.daemon = Some(Daemon { link, client, objects, has_store, lessor });
     }
 
-    /// Nothing gets to or from the node any more.
+    /// Drops all further messages to and from the node.
     pub fn silence(&self, node: NodeId) {
         self.machine(node).silent_since = Some(Instant::now());
         self.network.0.lock().silent.insert(node);
     }
 
-    /// Ends that. A node that has been declared DOWN restarts.
+    /// Undoes [`World::silence`]. A node that has been declared DOWN restarts.
     pub fn reconnect(self: &Arc<Self>, node: NodeId) {
         if !self.is_up(node) {
             return self.boot(node);

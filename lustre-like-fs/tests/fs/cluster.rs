@@ -445,7 +445,7 @@ async fn a_member_that_has_missed_a_compacted_log_streams_the_metadata_and_can_l
         .change(client.caller(0, 0), NamespaceOp::Unlink(EntryName { parent: 1, name: "removed".into() }))
         .await
         .unwrap();
-    // More than the 16 MiB after which the log is compacted.
+    // Write more than the 16 MiB after which the Raft log is compacted.
     let place = |number: u32| EntryName { parent: 1, name: format!("user.{number}").into() };
     let set = |number: u32| {
         let set = Setxattr { place: Some(place(number % 30)), value: vec![number as u8; 60_000], flags: 0 };

@@ -1,4 +1,4 @@
-//! The filesystem from outside: against a model, over three nodes, killed, and mounted.
+//! Integration tests of the filesystem: against a model, on three nodes, with killed servers, and through a FUSE mount.
 
 mod cluster;
 mod common;

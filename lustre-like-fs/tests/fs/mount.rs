@@ -340,7 +340,7 @@ fn a_disk_that_metadata_and_objects_fill_together_can_be_emptied() {
     on_a_small_disk("a_disk_that_metadata_and_objects_fill_together_can_be_emptied", 1, c"size=64m");
 }
 
-/// Fills the disk of `node`, which is small, by real writes, and then that of the others, where the file moves; then makes room.
+/// Fills the small disk of `node` by real writes, then the other nodes' disks as the file moves to them, and then frees space again.
 fn on_a_small_disk(name: &str, node: u32, size: &std::ffi::CStr) {
     if !is_inner() {
         return in_a_namespace(name);

@@ -21,7 +21,7 @@ use std::time::Duration;
 const PAGES: usize = 4;
 const STEPS: u64 = 150_000;
 const TICK: Duration = Duration::from_micros(10);
-/// A holder that keeps faulting can cause further passes of the invalidation, each by chance, so most waits are far shorter.
+/// The longest that an operation may wait. Page faults on the lock holder can repeat an invalidation by chance; most waits are far shorter.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq)]
@@ -393,7 +393,7 @@ impl World {
             }
             Packet::Revoke(callback) => {
                 let Callback::Revoke(revoke) = &callback else { panic!("no leader has changed") };
-                // Usually a revocation waits for the reply that it has overtaken.
+                // A revocation that arrives before its lock's grant usually waits for that grant.
                 if state.is_under_way(revoke.locks[0].number) && !self.random.one_in(20) {
                     return self.network.push((at, Packet::Revoke(callback)));
                 }

@@ -1,5 +1,5 @@
-//! Writes that were answered and then lost. As on a local disk, every descriptor that was open before the first report hears of
-//! it from fsync, once, and from close until then.
+//! Write-back errors: writes that were acknowledged and then lost. As on a local disk, each descriptor that was open before
+//! the first report gets the error once from fsync, and until then from close.
 
 use super::State;
 use crate::cache::log::{Record, UnsyncedObject};

@@ -10,7 +10,7 @@ use crate::wire::{Attr, EntryName};
 use std::ops::Range;
 use std::time::Duration;
 
-/// Missing names are cached only in directories that have not changed for so long.
+/// Negative directory entries are cached only in directories that have been unchanged for this long.
 const QUIET_NS: i64 = 10_000_000_000;
 const MISSING_VALID: Duration = Duration::from_millis(500);
 /// Larger files are mostly streamed, or read in strides by many nodes. The page cache and its read-ahead slow that down.
@@ -68,7 +68,7 @@ impl State {
         Some(attr)
     }
 
-    /// For how long the kernel may take a name for `ino`, or for missing if that is 0.
+    /// Records a directory entry for `ino` (0: a negative entry), and returns how long the kernel may cache it.
     pub fn give_name(&mut self, now: Now, place: &EntryName, ino: u64) -> Duration {
         let EntryName { parent, name } = place;
         let key = record::name_key(*parent, name);

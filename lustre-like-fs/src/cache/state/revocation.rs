@@ -31,7 +31,8 @@ pub enum RevocationStep {
 }
 
 impl State {
-    /// Whether a revocation waits for the file's buffers. While it invalidates pages, which are written back one by one, they gather.
+    /// Whether a revocation is waiting for the file's write-back buffers. False while it invalidates pages, so that the
+    /// kernel's single-page writes are merged in those buffers.
     pub fn awaits_writes(&self, ino: u64) -> bool {
         self.records
             .entries
@@ -131,7 +132,7 @@ impl State {
         }
     }
 
-    /// Replies that are under way may have records from before the entry's last changes.
+    /// Drops the inode's entry, and voids the grants for it in replies that are in flight: their records may predate its last changes.
     pub(super) fn remove(&mut self, ino: u64) {
         self.bytes -= self.records.entries.remove(&ino).map_or(0, |entry| entry.bytes);
         self.requests.values_mut().for_each(|voided| _ = voided.inos.insert(ino));

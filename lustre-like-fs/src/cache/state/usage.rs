@@ -9,13 +9,13 @@ use crate::rpc::Access;
 use dlm::Mode;
 use std::time::Duration;
 
-/// A request is let in under the old lock when the invalidation has written nothing back for this time, which doubles with every
-/// further pass that this causes.
+/// A request is admitted under a lock that is being revoked once the page invalidation has written nothing back for this
+/// long. The period doubles with each extra invalidation pass that such requests cause.
 const GRACE: Duration = Duration::from_millis(1);
 const GRACE_DOUBLINGS_MAX: u32 = 4;
 /// Unrelated write-back also restarts the grace period, so a request waits for at most this many periods.
 const GRACES_MAX: u32 = 500;
-/// Pages stay for as long as it took to fill them, within these bounds.
+/// A revocation leaves newly filled pages in the page cache for as long as it took to fill them, within these bounds.
 const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(20)];
 
 /// A request that needs a file's lock.
@@ -46,7 +46,7 @@ impl State {
         let least = match access {
             Access::Read => Mode::CR,
             Access::Write => Mode::CW,
-            // CR and CW have pages only where a writer takes no locks.
+            // The kernel has pages under CR or CW only if some writer of the file takes no cache locks.
             Access::Pages if entry.invalidations.0 > 0 => Mode::CR,
             Access::Pages => Mode::PR,
             Access::Exclusive => Mode::EX,
@@ -68,7 +68,7 @@ impl State {
         let (is_allowed, (running, passes)) = (self.allows(ino, access), entry.invalidations);
         let grace = GRACE * (1 << passes.min(GRACE_DOUBLINGS_MAX));
         let due = entry.written_back_at.clamp(since, since + GRACES_MAX * grace) + grace;
-        // One instruction may need several pages.
+        // Admit further page faults during the hold time, because one machine instruction may touch several pages.
         let is_in_turn = access == Access::Pages && now < entry.held_until;
         match (is_allowed, entry.is_being_revoked) {
             (true, _) if is_urgent => Admission::Now,

@@ -69,7 +69,7 @@ impl<S: Store> Coordinator<S> {
             .and_modify(|session| (session.recovery, session.is_requested) = (next, false));
     }
 
-    /// Takes over locks of an earlier leader. Then only requests for those files wait for them, and not all.
+    /// Registers the locks that a client has kept from an earlier leader, so that they block only requests for those files.
     pub fn adopt(&mut self, client: ClientId, kept: &[KeptLock]) {
         for KeptLock { lock, mode } in kept.iter().filter(|_| self.sessions.contains_key(&client)) {
             self.table.grant(lock.ino, client, rpc::mode_of(*mode), lock.number);

@@ -17,7 +17,7 @@ use prost::Message;
 use rustix::io::Errno;
 use std::collections::{BTreeMap, HashMap};
 
-/// A directory with at most so many names is sent whole with any lock.
+/// A directory with at most this many names is sent whole with any lock.
 const SMALL_DIRECTORY: u64 = 256;
 const NAMES_PER_GRANT: usize = 2_048;
 /// With more bytes of extended attributes only the ACLs are cached.
@@ -128,14 +128,14 @@ impl<S: Store> Coordinator<S> {
             Access::Write => Mode::CW,
             Access::Read => Mode::CR,
             Access::Exclusive => Mode::EX,
-            // No lock would keep the client's pages valid.
+            // With a writer that takes no cache locks, no mode keeps the client's pages valid, so grant the weakest that allows the I/O.
             Access::Pages if users.unlocked_writer && users.own_writer => Mode::CW,
             Access::Pages if users.unlocked_writer => Mode::CR,
             Access::Pages if users.own_writer || inode.nlink == 0 => Mode::EX,
             Access::Pages => Mode::PR,
         };
         let held = self.table.holder(ino, client).map(|held| held.mode).filter(|held| held.covers(least));
-        // An earlier request waits for all holders to go. They would take turns for ever if they could come back first.
+        // An earlier request waits for all locks on the inode to be revoked. Granting a new one now could starve it.
         if held.is_none() && self.table.is_being_revoked(ino) {
             return Ok(None);
         }
@@ -153,7 +153,7 @@ impl<S: Store> Coordinator<S> {
         Ok(cache.map(|cache| MetadataResponse { cache: Some(cache), ..MetadataResponse::default() }))
     }
 
-    /// Starts to revoke what stands in the way of a lock. True if nothing does.
+    /// Starts revoking the locks that conflict with a lock in `mode`. True if there are none.
     fn clear_for_grant(&mut self, now: Now, client: ClientId, ino: u64, mode: Mode) -> bool {
         let conflicts = |held: &Holder| match held.client == client {
             true => {
@@ -203,8 +203,8 @@ impl<S: Store> Coordinator<S> {
             let with_data = matches!(call.verb(), Some(NamespaceOp::Lookup(_) | NamespaceOp::Open(_)))
                 || self.table.holder(ino, client).is_some_and(|held| held.mode == Mode::CR);
             keys.extend(with_data.then(|| record::inline_key(ino)));
-            // A directory fills up with each miss, so that its missing names need no more requests. Prefetched
-            // files need their names too.
+            // Each failed lookup sends more of the directory's names, until the client can answer such lookups itself.
+            // Prefetched files need their names too.
             let misses = reads.keys.iter().any(|key| key[..1] == *record::NAMES) && reads.inos.len() == 1;
             let lists = misses
                 || !prefetch.plan.is_empty()

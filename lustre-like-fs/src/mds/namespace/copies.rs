@@ -50,7 +50,7 @@ impl<S: Store> Namespace<S> {
         if current.iter().all(|node| nodes.contains(node)) {
             return Ok(false);
         }
-        // The primary alone makes sure that a change reaches all others.
+        // If the primary is marked stale, the remaining copies may differ, because only it makes sure that a change reaches all of them.
         let is_orphaned =
             nodes.contains(&current[0]) && current.iter().filter(|node| !nodes.contains(node)).count() > 1;
         if is_orphaned && self.index.unsynced.contains(object.ino) {
@@ -100,8 +100,8 @@ impl<S: Store> Namespace<S> {
         self.commit(Batch::from([(record::object_key(record::DAMAGE, object), Some(damage.encode_to_vec()))]))
     }
 
-    /// Forgets recorded damage within the intact range `whole`. The record has the last damage that a scrub found, so any
-    /// other has replaced it by now.
+    /// Clears the object's damage record if it lies in the intact range `whole`. The record holds the last damage that a
+    /// scrub found, so damage elsewhere would have replaced it by now.
     pub(crate) fn clear_damage(&mut self, object: ObjectId, whole: Range<u64>) -> Result<(), Error> {
         let is_gone = self.index.damaged.get(&object).is_some_and(|damage| whole.contains(&damage.offset));
         self.commit(is_gone.then(|| (record::object_key(record::DAMAGE, object), None)).into_iter().collect())

@@ -51,7 +51,7 @@ impl<S: Store> Change<'_, S> {
         Ok(MetaReply { data: inode.target, ..MetaReply::default() })
     }
 
-    /// The path below the root that an inode was given last.
+    /// The inode's most recent path, relative to the root of the filesystem.
     pub(crate) fn path(&mut self, mut ino: u64) -> Result<MetaReply, Error> {
         let mut data = Vec::new();
         while let Some(place) = self.inode(ino)?.last_name.filter(|_| data.len() < libc::PATH_MAX as usize) {

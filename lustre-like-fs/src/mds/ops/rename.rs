@@ -28,7 +28,7 @@ impl<S: Store> Change<'_, S> {
         if ![0, NOREPLACE, EXCHANGE, WHITEOUT, WHITEOUT | NOREPLACE].contains(&rename.flags) {
             return Err(Errno::INVAL.into());
         }
-        // mv(1) then copies, which the quota of the other tree limits.
+        // Refuse a rename between directory quota trees. mv(1) then copies instead, and the copy is charged to the target's quota.
         if self.directory(from.parent)?.tree != self.directory(to.parent)?.tree {
             return Err(Errno::XDEV.into());
         }

@@ -1,6 +1,7 @@
 //! What counts against quotas besides the usage in the inodes: credit that clients have, and files that are being written. Pure.
 //!
-//! Invariant: it never counts too little. It counts too much until the next settlement, so nothing is refused on its word alone.
+//! Invariant: the ledger never counts too little. It may count too much until the next settlement (a recall of all credit),
+//! so no request is refused by the ledger alone.
 
 use crate::quota::{Subject, Usage};
 use crate::rpc::{CREDIT_VALID, ClientId};

@@ -1,4 +1,4 @@
-//! Gives the inodes below a directory their tree when its quota is set or removed. A new leader goes on with that.
+//! Assigns the inodes below a directory to the right quota tree when the directory's quota is set or removed. A new leader resumes the work.
 
 use crate::error::Error;
 use crate::mds::background::logged;
@@ -11,7 +11,7 @@ use crate::wire::{Entry, Readdir};
 use rustix::io::Errno;
 use std::time::Duration;
 
-/// So many of the largest inodes fit into a log entry.
+/// This many inodes of maximum size fit into one Raft log entry.
 const INODES_PER_BATCH: u32 = 32;
 const BATCHES_PER_COMMIT: u64 = 64;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub async fn run(server: &MetadataServer) {
 }
 
 async fn finish(server: &MetadataServer, tree: Subject, quota: QuotaRecord) -> Result<(), Error> {
-    // What is renamed meanwhile may escape one walk.
+    // Repeat until a walk changes nothing, because a walk may miss inodes that are renamed meanwhile.
     while walk(server, tree.id, if quota.is_removed { quota.outer } else { tree.id }).await? {}
     server.namespace(|namespace| match namespace.index.quotas.get(&tree).copied() {
         Some(now) if (now.is_removed, now.outer) == (quota.is_removed, quota.outer) => {

@@ -108,7 +108,7 @@ impl MetadataServer {
             for inode in &inodes {
                 for (copies, bytes) in self.sized_copies(inode)? {
                     let mut nodes = copies.listed;
-                    // With a copy on every other store, there will be one fewer.
+                    // If every other store has a copy already, this copy is dropped instead of moved, and needs no room.
                     if nodes.contains(&node) && spaces.targets.iter().any(|other| !nodes.contains(other)) {
                         let to = spaces.place(&nodes, node, bytes).ok_or(Errno::NOSPC)?;
                         spaces.record_move(&mut nodes, node, to, bytes);

@@ -34,7 +34,7 @@ impl MetadataServer {
     fn unchanged_copy(&self, object: ObjectId) -> Result<Option<(Copies, NodeId, u64)>, Error> {
         self.namespace(|namespace| {
             let history = namespace.history(object)?;
-            // Without a version, nothing tells a copy that is still rolled back.
+            // If the object has no version, a copy that is still rolled back cannot be detected.
             let is_known = history.version != 0 && !namespace.index.unsynced.contains(object.ino);
             #[cfg(test)]
             let is_known = is_known || crate::sim::has(crate::sim::Canary::ReinstatesChanged);

@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two looks at the group doubles from the first to the second, until something changes.
+/// The minimum and maximum pause between checks of the group. It doubles while nothing changes.
 const PAUSE: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(5)];
 /// While a member has fewer spare bytes, the pause is at most [`LOW_SPACE_PAUSE`].
 const LOW_SPACE_BYTES: u64 = 256 << 20;
@@ -114,7 +114,7 @@ async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) ->
             Err(_) => chosen.extend(known(node).map(|member| MemberCandidate { member, has_copy: None })),
         }
     }
-    // A voter is replaced by another node, never by none.
+    // Keep a current voter unless another node can replace it.
     for &member in present.voters.iter().filter(|member| nodes.iter().any(|row| row.id == member.node.0)) {
         if chosen.len() < size && chosen.iter().all(|other| other.member.node != member.node) {
             chosen.push(MemberCandidate { member, has_copy: None });
@@ -148,7 +148,7 @@ async fn is_beyond_log(leader: &Member, applied: Option<u64>) -> Result<bool, Er
         && is_ahead(leader.log.read(Machine::index).await.map_err(|_| Error::Stopped)?))
 }
 
-/// An odd number of the `chosen` vote, the first ones. A new voter is a learner until it has its copy.
+/// The group's next configuration. The largest odd prefix of `chosen` are voters; a new voter is a learner until it has its copy.
 fn next_voters(present: &Voters, chosen: &[MemberCandidate]) -> Voters {
     let voting = &chosen[..chosen.len() - usize::from(!chosen.is_empty() && chosen.len().is_multiple_of(2))];
     let is_ready =

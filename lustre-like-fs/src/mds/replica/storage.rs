@@ -15,7 +15,7 @@ use replog::{Payload, Voters};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-/// Forced recovery skips so many inode numbers. The lost members may have given some out, and objects bear them.
+/// Forced recovery skips this many inode numbers, because the lost members may have allocated some that now name objects.
 const INOS_SKIPPED: u64 = 1 << 32;
 
 pub fn log_dir(directory: &Path, generation: u64) -> PathBuf {

@@ -47,7 +47,7 @@ impl Witness {
             .map(|path| std::fs::read_to_string(path).ok()?.strip_prefix(&self.name)?.trim().parse().ok())
     }
 
-    /// Makes all earlier states of the store count as old. A full disk only puts that off.
+    /// Increments the count in both files, so that a rollback to any earlier state is detected. A full disk only delays this.
     pub fn advance(&self) {
         let count = self.counts().into_iter().flatten().max().unwrap_or(0).saturating_add(1);
         let line = format!("{}{count}\n", self.name);

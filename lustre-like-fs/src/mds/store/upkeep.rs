@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// [`Disk::grown`] returns after so many bytes.
+/// [`Disk::grown`] returns each time the database has grown by this many bytes.
 const GROWTH_STEP: u64 = 256 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A key that no record has.

@@ -65,7 +65,7 @@ impl Object {
             .min())
     }
 
-    /// Overwrites whole blocks. It needs no write intent, which after a crash would make rot beside them look right.
+    /// Overwrites whole blocks. It sets no write intent: recovery after a crash would then recompute checksums, and hide corruption in nearby blocks.
     pub async fn restore(
         &self,
         offset: u64,
@@ -79,7 +79,7 @@ impl Object {
         }
         state.version += 1;
         self.note(&mut state, ChangeOrder { time, sequence: 0 });
-        // The holes of a file that was cut short become holes again. Its checksums tell them from what is lost.
+        // Restore the length of a data file that was cut short, so that its holes read as holes again. Checksums tell holes from lost data.
         let has_checksums =
             self.checksums.stat()?.length >= crate::ost::header::position(state.length.div_ceil(BLOCK));
         if has_checksums && self.data.stat()?.length < state.length {

@@ -85,7 +85,7 @@ async fn run_with_power_cuts(seed: u64, disk: &Arc<Disk>) {
 
         let (data, mut checksums) =
             (mix(&states, 0, BLOCK as usize, &mut random), mix(&states, 1, 4, &mut random));
-        // The newest header is the narrowest that can be on disk.
+        // Use the newest header, the worst case: no header that can be on disk marks fewer blocks as in doubt.
         checksums.resize(checksums.len().max(HEADER_BYTES), 0);
         checksums[..HEADER_BYTES].copy_from_slice(&read_header(&*object.checksums).unwrap().encode());
         let survivor = load(&data, &checksums, disk);

@@ -136,7 +136,7 @@ impl Store {
         });
     }
 
-    /// Runs until it is dropped. A failed sync is the watchdog's to report.
+    /// Syncs the open objects periodically until it is dropped. The watchdog reports failed syncs.
     pub(in crate::ost) async fn sync_periodically(&self) {
         loop {
             let before = self.superblock.quiet();

@@ -112,7 +112,7 @@ impl Run {
         }
     }
 
-    /// Returns what the node's disk has.
+    /// Powers the node off, and returns what is left on its disk.
     fn switch_off(&self, node: NodeId) -> Image {
         self.world.kill_daemon(node);
         self.world.silence(node);
