@@ -2,7 +2,7 @@
 
 use crate::array::Array;
 use crate::job::{Id, Job, JobNumber, Submission};
-use crate::settings::{Setting, Settings};
+use crate::settings::{Settings, SettingsChange};
 use crate::wire::{NodeUsage, NotUpgraded, Operation, Reply, Request};
 use launcher::rpc::Error;
 use std::collections::{BTreeMap, BTreeSet};
@@ -129,7 +129,7 @@ impl Client {
     }
 
     /// Changes the queue's settings.
-    pub fn configure(&mut self, setting: Setting) -> Result<(), Error> {
+    pub fn configure(&mut self, setting: SettingsChange) -> Result<(), Error> {
         self.call(0, Operation::Configure(setting)).map(drop)
     }
 

@@ -35,7 +35,7 @@ pub use job::{
     Submission, Subscript, WaitReason,
 };
 pub use server::{Config, Server, remove_spool};
-pub use settings::{Limits, Setting, Settings};
+pub use settings::{Limits, Settings, SettingsChange};
 pub use wire::NodeUsage;
 
 #[doc(hidden)]

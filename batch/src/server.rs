@@ -24,7 +24,7 @@ use service::{Context, Duplicate, Group};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
-use sweeper::Sweeper;
+use sweeper::LeftoverProcessSweeper;
 use tokio::net::UnixStream;
 
 /// The configuration of the batch queue's server on one node.
@@ -62,7 +62,7 @@ enum Refusal {
 pub struct Server {
     router: Arc<Router>,
     executor: Arc<Executor>,
-    sweeper: Arc<Sweeper>,
+    sweeper: Arc<LeftoverProcessSweeper>,
 }
 
 impl Server {
@@ -70,7 +70,7 @@ impl Server {
     pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
         let group = Group::start(context)?;
         let router = Arc::new(Router(group.clone()));
-        let sweeper = Sweeper::start(config.procfs.clone(), router.clone());
+        let sweeper = LeftoverProcessSweeper::start(config.procfs.clone(), router.clone());
         let executor = Executor::start(config, router.clone(), sweeper.clone());
         let server = Arc::new(Server { router: router.clone(), executor, sweeper });
         let for_peers = server.clone();

@@ -26,7 +26,7 @@ impl Limits {
 
 /// A change of the [`Settings`]; what is `None` stays as it is.
 #[derive(Clone, PartialEq, Message)]
-pub struct Setting {
+pub struct SettingsChange {
     /// Seconds between SIGTERM and SIGKILL, at most a day.
     #[prost(uint32, optional, tag = "1")]
     pub kill_delay: Option<u32>,
@@ -44,7 +44,7 @@ pub struct Setting {
     pub reset: bool,
 }
 
-impl Setting {
+impl SettingsChange {
     pub(crate) fn is_valid(&self) -> bool {
         self.kill_delay.is_none_or(|seconds| seconds <= KILL_DELAY_SECONDS_MAX)
             && self.tmpdir.as_ref().is_none_or(|path| path.starts_with('/') && path.len() <= PATH_BYTES_MAX)
@@ -84,7 +84,10 @@ impl Settings {
         Limits { jobs: jobs.filter(|most| *most > 0), cores: cores.filter(|most| *most > 0) }
     }
 
-    pub(crate) fn apply(&mut self, Setting { kill_delay, tmpdir, uid, limits, reset }: Setting) {
+    pub(crate) fn apply(
+        &mut self,
+        SettingsChange { kill_delay, tmpdir, uid, limits, reset }: SettingsChange,
+    ) {
         self.kill_delay = kill_delay.or(self.kill_delay);
         self.tmpdir = tmpdir.or(self.tmpdir.take());
         let changed = uid.map_or(&mut self.default_limits, |uid| self.user_limits.entry(uid).or_default());

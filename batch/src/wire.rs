@@ -4,7 +4,7 @@
 //! from 200 of a reply.
 
 use crate::job::{Job, NodeAllocation, Submission};
-use crate::settings::{Setting, Settings};
+use crate::settings::{Settings, SettingsChange};
 use prost::{Message, Oneof};
 
 /// This node's protocol version. Version 0 has the operations up to `Wake`, and drops the fields that it does not know.
@@ -75,7 +75,7 @@ pub enum Operation {
     #[prost(bool, tag = "15")]
     SetHeld(bool),
     #[prost(message, tag = "16")]
-    Configure(Setting),
+    Configure(SettingsChange),
     /// Records that all voters support this protocol version.
     #[prost(uint32, tag = "17")]
     Upgrade(u32),

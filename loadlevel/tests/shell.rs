@@ -15,9 +15,9 @@ use tokio::sync::watch;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A child that spins, ended with the test.
-struct Spinner(Child);
+struct BusyProcess(Child);
 
-impl Drop for Spinner {
+impl Drop for BusyProcess {
     fn drop(&mut self) {
         // The child is not reaped yet, so its pid cannot have been reused.
         let _ = self.0.kill();
@@ -70,7 +70,7 @@ async fn a_spinning_command_makes_the_other_node_the_fastest_everywhere() {
     let (_views_out, views) = watch::channel(view());
     let spinner =
         Command::new("sh").args(["-c", "while :; do :; done"]).stdin(Stdio::null()).spawn().unwrap();
-    let spinner = Spinner(spinner);
+    let spinner = BusyProcess(spinner);
     let (_dir1, busy) = procfs_of(&[spinner.0.id()]);
     let (_dir2, idle) = procfs_of(&[]);
     let handles = [start(1, &one, busy, &views), start(2, &two, idle, &views)];

@@ -1,6 +1,6 @@
 use super::*;
 use crate::wire::{JobExit, VERSION};
-use crate::{Array, Chunk, Limits, Setting, fifo, listing};
+use crate::{Array, Chunk, Limits, SettingsChange, fifo, listing};
 use membership::{Node, NodeState, View};
 use proptest::prelude::*;
 use replog::StateMachine;
@@ -117,7 +117,11 @@ fn jobs_that_may_not_or_cannot_run_are_passed_over_with_a_reason() {
     for (uid, limits) in
         [(1, Limits { jobs: Some(1), cores: None }), (2, Limits { jobs: None, cores: Some(1) })]
     {
-        run(&mut queue, 0, Operation::Configure(Setting { uid: Some(uid), limits, ..Setting::default() }));
+        run(
+            &mut queue,
+            0,
+            Operation::Configure(SettingsChange { uid: Some(uid), limits, ..SettingsChange::default() }),
+        );
     }
     let jobs = [
         (Job { user_hold: true, ..cores(1) }, Some(WaitReason::UserHold)),

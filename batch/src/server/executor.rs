@@ -4,7 +4,7 @@
 use super::Config;
 use super::router::Router;
 use super::spool::{self, HostFiles, SpoolDirectory};
-use super::sweeper::Sweeper;
+use super::sweeper::LeftoverProcessSweeper;
 use crate::job::{Job, JobNumber, State};
 use crate::mark::MarkStorage;
 use crate::wire::{JobAssignment, JobExit, JobMarks, Operation, Request};
@@ -31,14 +31,14 @@ const MEMORY_OVERHEAD: u64 = 16 << 20;
 pub struct Executor {
     config: Config,
     router: Arc<Router>,
-    sweeper: Arc<Sweeper>,
+    sweeper: Arc<LeftoverProcessSweeper>,
     wake: Notify,
     /// The jobs with a step in progress, and whether a round has skipped the job since that step began.
     busy: Mutex<BTreeMap<JobNumber, bool>>,
 }
 
 impl Executor {
-    pub fn start(config: Config, router: Arc<Router>, sweeper: Arc<Sweeper>) -> Arc<Executor> {
+    pub fn start(config: Config, router: Arc<Router>, sweeper: Arc<LeftoverProcessSweeper>) -> Arc<Executor> {
         let executor =
             Arc::new(Executor { config, router, sweeper, wake: Notify::new(), busy: Mutex::default() });
         tokio::spawn(executor.clone().run());

@@ -21,7 +21,7 @@ const PASS_INTERVAL: Duration = Duration::from_millis(10);
 /// The retry interval while the queue is unavailable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-pub struct Sweeper {
+pub struct LeftoverProcessSweeper {
     procfs: Arc<OwnedFd>,
     wake: Notify,
 }
@@ -55,9 +55,9 @@ fn scan(procfs: &OwnedFd, mut visit: impl FnMut(&OwnedFd, u64)) {
     }
 }
 
-impl Sweeper {
-    pub fn start(procfs: Arc<OwnedFd>, router: Arc<Router>) -> Arc<Sweeper> {
-        let sweeper = Arc::new(Sweeper { procfs, wake: Notify::new() });
+impl LeftoverProcessSweeper {
+    pub fn start(procfs: Arc<OwnedFd>, router: Arc<Router>) -> Arc<LeftoverProcessSweeper> {
+        let sweeper = Arc::new(LeftoverProcessSweeper { procfs, wake: Notify::new() });
         let this = sweeper.clone();
         // The task begins with a sweep, since jobs may have ended while the daemon was not running.
         tokio::spawn(async move {

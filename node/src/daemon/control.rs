@@ -4,7 +4,7 @@ use super::FuseFds;
 use super::admin::handlers::{ControlHandler, sees_cluster};
 use super::keys::key_rotation::KeyRotation;
 use super::keys::keyed_endpoint::KeyedEndpoint;
-use super::services::data_watch::DataWatch;
+use super::services::data_watch::DataDaemonMonitor;
 use crate::config::{NodeConfig, StateDir};
 use crate::daemon::admin::server;
 use crate::error::{DaemonError, Error};
@@ -135,7 +135,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     super::services::lease::start(&context)?;
     super::services::timeouts::start(&context, membership.clone())?;
     super::services::pids::start(&context, pm.clone())?;
-    DataWatch::start(&context, membership.clone())?;
+    DataDaemonMonitor::start(&context, membership.clone())?;
     tokio::spawn(crate::daemon::view::environment::maintain(state.run_dir(), membership.watch()));
     let node = config.node_id();
     let handler = ControlHandler {

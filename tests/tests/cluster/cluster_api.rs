@@ -103,19 +103,19 @@ fn transitions(cluster: &Cluster, k: u32, since: u64) -> Vec<String> {
 }
 
 /// A running program that prints each change; killed on drop.
-struct Follower {
+struct TransitionListener {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     since: u64,
 }
 
-impl Follower {
-    fn start(mut command: Command) -> Follower {
+impl TransitionListener {
+    fn start(mut command: Command) -> TransitionListener {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let first = lines.next().expect("it begins").unwrap();
         let since = first.strip_prefix("after ").expect("where it begins").parse().unwrap();
-        Follower { child, lines, since }
+        TransitionListener { child, lines, since }
     }
 
     /// Reads the program's lines, up to the change that has the same id as `last`.
@@ -131,7 +131,7 @@ impl Follower {
     }
 }
 
-impl Drop for Follower {
+impl Drop for TransitionListener {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -178,8 +178,8 @@ fn a_waiter_sees_every_transition_in_order_while_nodes_die_and_return_and_its_ow
     let Some(program) = program() else { return };
     let dir = program.path();
     let cluster = cluster!(3);
-    let mut inside = Follower::start(look(&cluster, 2, dir, &["follow"]));
-    let mut outside = Follower::start(look(&cluster, 0, dir, &["follow"]));
+    let mut inside = TransitionListener::start(look(&cluster, 2, dir, &["follow"]));
+    let mut outside = TransitionListener::start(look(&cluster, 0, dir, &["follow"]));
     let incarnation = cluster.life(1, 3);
     kill(cluster.process(3, "ssi-init")[0]);
     wait_until("node 3 has a new life", WAIT_LIMIT, || {

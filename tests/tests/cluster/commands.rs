@@ -196,14 +196,14 @@ for child in children:
 }
 
 /// A terminal with a program on it.
-struct Screen {
+struct TerminalScreen {
     master: File,
     child: Child,
     seen: String,
 }
 
-impl Screen {
-    fn start(mut command: std::process::Command, rows: u16, columns: u16) -> Screen {
+impl TerminalScreen {
+    fn start(mut command: std::process::Command, rows: u16, columns: u16) -> TerminalScreen {
         let master = rustix::pty::openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
         rustix::pty::unlockpt(&master).unwrap();
         let slave = rustix::pty::ioctl_tiocgptpeer(&master, OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
@@ -212,7 +212,7 @@ impl Screen {
         let stream = |fd: &OwnedFd| Stdio::from(fd.try_clone().unwrap());
         command.stdin(stream(&slave)).stdout(stream(&slave)).stderr(stream(&slave)).env("TERM", "xterm");
         let child = command.spawn().unwrap();
-        Screen { master: File::from(master), child, seen: String::new() }
+        TerminalScreen { master: File::from(master), child, seen: String::new() }
     }
 
     /// Reads until `text` appears after the previous match.
@@ -239,7 +239,7 @@ fn top_shows_nodes_and_processes_and_ends_one() {
     for host in [false, true] {
         let mut top = if host { cluster.ssi() } else { cluster.command(1, &["ssi"]) };
         top.args(["top", "--delay", "0.2"]);
-        let mut screen = Screen::start(top, 24, 80);
+        let mut screen = TerminalScreen::start(top, 24, 80);
         screen.until("cluster ");
         screen.until("doomed");
         if host {

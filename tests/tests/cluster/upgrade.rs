@@ -19,20 +19,20 @@ fn inode(pid: i32) -> u64 {
 }
 
 /// A remote command that echoes each input line with a counter.
-struct Echo {
+struct RemoteEchoCommand {
     child: Child,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
     rounds: u32,
 }
 
-impl Echo {
-    fn start(cluster: &Cluster, from: u32, to: u32) -> Echo {
+impl RemoteEchoCommand {
+    fn start(cluster: &Cluster, from: u32, to: u32) -> RemoteEchoCommand {
         let script = "i=0; while read -r line; do i=$((i+1)); echo \"$i $line\"; done; exit 7";
         let mut command = cluster.command(from, &["onnode", &to.to_string(), "sh", "-c", script]);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
-        Echo { child, input, output: BufReader::new(output).lines(), rounds: 0 }
+        RemoteEchoCommand { child, input, output: BufReader::new(output).lines(), rounds: 0 }
     }
 
     fn round(&mut self) {
@@ -136,13 +136,15 @@ fn daemons_are_upgraded_one_node_at_a_time_and_nothing_that_runs_notices() {
     std::fs::copy(ssi_binary(), &binary).unwrap();
     let cluster = Cluster::start_of(&binary, 3, &[]);
     let incarnations = [1, 2, 3].map(|k| cluster.life(1, k));
-    let mut echoes: Vec<Echo> =
-        [(1, 2), (2, 3), (3, 1)].into_iter().map(|(from, to)| Echo::start(&cluster, from, to)).collect();
+    let mut echoes: Vec<RemoteEchoCommand> = [(1, 2), (2, 3), (3, 1)]
+        .into_iter()
+        .map(|(from, to)| RemoteEchoCommand::start(&cluster, from, to))
+        .collect();
     let mut waiter =
         cluster.command(2, &["bash", "-c", "onnode 3 sh -c 'read x < /ssi/go; exit 9' & wait $!; exit $?"]);
     cluster.ok(1, "mkfifo /ssi/go");
     let mut waiter = waiter.spawn().unwrap();
-    echoes.iter_mut().for_each(Echo::round);
+    echoes.iter_mut().for_each(RemoteEchoCommand::round);
     let mut locks = [1, 2, 3].map(|k| hold(&cluster, k));
     let new = replace(&binary);
     for k in 1..=3 {
@@ -155,7 +157,7 @@ fn daemons_are_upgraded_one_node_at_a_time_and_nothing_that_runs_notices() {
         for (held, at) in [1, 2, 3].into_iter().flat_map(|held| [(held, k), (held, k % 3 + 1)]) {
             is_refused(&cluster, held, at);
         }
-        echoes.iter_mut().for_each(Echo::round);
+        echoes.iter_mut().for_each(RemoteEchoCommand::round);
         watch.check_agreement();
         watch.check_troubles(|node, state| (node, state) == (k, "STALLED"));
     }
@@ -164,7 +166,7 @@ fn daemons_are_upgraded_one_node_at_a_time_and_nothing_that_runs_notices() {
     let_go(&cluster, &mut locks);
     cluster.ok(3, "echo > /ssi/go");
     assert_eq!(waiter.wait().unwrap().code(), Some(9), "who waited heard the end, and of what");
-    echoes.into_iter().for_each(Echo::end);
+    echoes.into_iter().for_each(RemoteEchoCommand::end);
     assert_eq!(cluster.ok(1, "onall echo alive | wc -l"), "3");
 }
 

@@ -43,7 +43,7 @@ pub enum ClusterCommand {
     /// Show the Raft voters, set their number, or replace one.
     Voters(status::Voters),
     /// Show or set the cluster size above which nodes monitor one another instead of the master.
-    Watching(status::Watching),
+    Watching(status::WatchingCommand),
     /// Show or change the failure timeout, the lease and the I/O timeout.
     Timeouts(timeouts::TimeoutsCommand),
     /// Make a new cluster with this machine as node 1 (start it with `ssi node start`).

@@ -71,7 +71,7 @@ impl HangTimer {
 }
 
 #[derive(Default)]
-struct WatchState {
+struct MonitorState {
     presences: u32,
     heartbeat_connections: u32,
     silence: HangTimer,
@@ -79,14 +79,14 @@ struct WatchState {
 
 /// The data daemon's monitor. Clones share their state.
 #[derive(Clone)]
-pub struct DataWatch {
+pub struct DataDaemonMonitor {
     membership: membership::Handle,
-    seen: Arc<Mutex<WatchState>>,
+    seen: Arc<Mutex<MonitorState>>,
 }
 
-impl DataWatch {
+impl DataDaemonMonitor {
     pub fn start(context: &Context, membership: membership::Handle) -> Result<(), Duplicate> {
-        let watch = DataWatch { membership, seen: Arc::default() };
+        let watch = DataDaemonMonitor { membership, seen: Arc::default() };
         tokio::spawn(watch.clone().run());
         let (local, other) = (&context.local, watch.clone());
         local.register(PRESENCE, Access::Administrator, move |connection| {
@@ -97,7 +97,7 @@ impl DataWatch {
         })
     }
 
-    fn seen(&self) -> MutexGuard<'_, WatchState> {
+    fn seen(&self) -> MutexGuard<'_, MonitorState> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -205,9 +205,9 @@ fn killed_readers_of_a_store_that_is_away_hold_up_nothing() {
 }
 
 /// Thaws the frozen filesystem on drop, even if the test fails.
-struct Frozen<'a>(&'a Cluster);
+struct ThawOnDrop<'a>(&'a Cluster);
 
-impl Drop for Frozen<'_> {
+impl Drop for ThawOnDrop<'_> {
     fn drop(&mut self) {
         self.0.inside_sh(None, &format!("fsfreeze -u {}/m3", self.0.dir.display()));
     }
@@ -230,7 +230,7 @@ fn a_disk_that_hangs_or_dies_goes_out_of_service_and_the_other_copies_serve() {
     };
     let store = || status(&cluster, 1)["nodes"][2]["store"].clone();
 
-    let frozen = Frozen(&cluster);
+    let frozen = ThawOnDrop(&cluster);
     on_host(&cluster, "fsfreeze -f m3");
     cluster.ok(2, &rewrite(2));
     assert!(store() == "failed" && data_log(&cluster, 3).contains("its disk has not completed a request"));

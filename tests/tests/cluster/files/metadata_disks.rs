@@ -94,9 +94,9 @@ fn a_disk_that_another_program_fills_stops_neither_ssid_nor_rm() {
     assert_eq!(cluster.process(3, "ssid"), ssid);
 }
 
-struct Frozen<'a>(&'a Cluster, u32);
+struct ThawOnDrop<'a>(&'a Cluster, u32);
 
-impl Drop for Frozen<'_> {
+impl Drop for ThawOnDrop<'_> {
     fn drop(&mut self) {
         self.0.inside_sh(None, &format!("fsfreeze -u {}/m{}", self.0.dir.display(), self.1));
     }
@@ -111,7 +111,7 @@ fn a_leader_whose_disk_hangs_resigns_and_catches_up_afterwards() {
     cluster.ok(1, "ssi fs status --wait");
     let first = leader(&cluster, 1);
     let other = 1 + first % 3;
-    let frozen = Frozen(&cluster, first);
+    let frozen = ThawOnDrop(&cluster, first);
     on_host(&cluster, &format!("mountpoint m{first}; fsfreeze -f m{first}"));
     cluster.ok(other, "timeout -s KILL 60 sh -c 'echo meanwhile > /ssi/file && sync /ssi/file'");
     assert_eq!(cluster.ok(first, "timeout -s KILL 60 cat /ssi/file"), "meanwhile");

@@ -21,21 +21,21 @@ fn restart(cluster: &Cluster, node: u32) {
 }
 
 /// A C program that holds a lock until it reads a line.
-struct Holder {
+struct LockHolder {
     _running: BackgroundCommand,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 
-impl Holder {
-    fn start(cluster: &Cluster, node: u32, lock: &str, value: &str) -> Option<Holder> {
+impl LockHolder {
+    fn start(cluster: &Cluster, node: u32, lock: &str, value: &str) -> Option<LockHolder> {
         let lib = libraries(cluster)?;
         let (lib, program) = (format!("LD_LIBRARY_PATH={}", lib.display()), compiled(cluster, "holder"));
         let mut command = cluster.command(node, &["env", &lib, program.to_str().unwrap(), lock, value]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
         let mut running = BackgroundCommand(command.spawn().unwrap());
         let (input, output) = (running.0.stdin.take().unwrap(), running.0.stdout.take().unwrap());
-        let mut holder = Holder { _running: running, input, output: BufReader::new(output) };
+        let mut holder = LockHolder { _running: running, input, output: BufReader::new(output) };
         assert_eq!(holder.line(), "held\n");
         Some(holder)
     }
@@ -55,7 +55,7 @@ impl Holder {
 #[test]
 fn programs_hold_their_locks_over_the_end_of_their_daemon() {
     let cluster = cluster!(3);
-    let Some(mut c) = Holder::start(&cluster, 2, "c", "written in EX") else { return };
+    let Some(mut c) = LockHolder::start(&cluster, 2, "c", "written in EX") else { return };
     let command = "ssi lock s bash -c 'echo held; read < <(tail -f /dev/null)'";
     let shell = BackgroundCommand::start(&cluster, 2, command);
     wait_row(&cluster, 1, "s", 2, "granted");
@@ -123,7 +123,7 @@ fn a_lock_that_a_restart_would_lose_is_refused_and_one_that_is_lost_is_said_to_b
 #[test]
 fn who_has_died_with_the_daemon_loses_its_locks_after_the_grace_time() {
     let cluster = cluster!(3);
-    let Some(c) = Holder::start(&cluster, 2, "c", "lost") else { return };
+    let Some(c) = LockHolder::start(&cluster, 2, "c", "lost") else { return };
     let mut one = LockClient::open(&cluster, 1);
     // A surviving NL lock keeps the resource, and so its value block's status.
     assert_eq!(one.lock("c", Mode::NL, Flags::NONE).status, status::OK);

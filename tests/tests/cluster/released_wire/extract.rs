@@ -11,14 +11,14 @@ const CRATES: &str =
     "admin base batch dlm fabric launcher loadlevel lustre-like-fs membership node pm replog service";
 
 /// A type that derives `Message`, `Oneof` or `Enumeration`.
-struct Definition {
+struct TypeDefinition {
     item: Item,
     module: String,
     /// The `use` declarations of its file, by local name.
     imports: BTreeMap<String, String>,
 }
 
-type Definitions = BTreeMap<String, Definition>;
+type Definitions = BTreeMap<String, TypeDefinition>;
 
 pub fn schema(tree: &Path) -> Schema {
     let mut definitions = Definitions::new();
@@ -61,7 +61,7 @@ fn read_file(file: &Path, module: &str, definitions: &mut Definitions) {
             _ => continue,
         };
         let path = format!("{module}::{name}");
-        definitions.insert(path, Definition { item, module: module.into(), imports: imports.clone() });
+        definitions.insert(path, TypeDefinition { item, module: module.into(), imports: imports.clone() });
     }
 }
 
@@ -104,7 +104,7 @@ fn arguments(attributes: &[Attribute], name: &str) -> Vec<(String, String)> {
     found
 }
 
-fn fields(definition: &Definition, definitions: &Definitions) -> Fields {
+fn fields(definition: &TypeDefinition, definitions: &Definitions) -> Fields {
     let mut all = Fields::new();
     let mut add = |name: String, attributes: &[Attribute], rust_type: &Type| {
         let (mut tags, mut kind, mut target, mut oneof) = (Vec::new(), Vec::new(), None, None);
@@ -182,7 +182,7 @@ fn innermost(rust_type: &Type) -> Option<String> {
 
 /// The definition that `path` names in the file of `user`. Re-exports are not followed: of the types with that name, this is the
 /// one whose path has the longest prefix in common.
-fn resolve(path: &str, user: &Definition, definitions: &Definitions) -> String {
+fn resolve(path: &str, user: &TypeDefinition, definitions: &Definitions) -> String {
     let first = path.split("::").next().unwrap();
     let path = user.imports.get(first).map_or(path.into(), |import| path.replacen(first, import, 1));
     let mut absolute: Vec<&str> = user.module.split("::").collect();

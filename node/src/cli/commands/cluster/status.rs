@@ -46,7 +46,7 @@ pub struct Voters {
         within a second. In a larger one ten peers monitor each node, and detection takes two or three \
         seconds."
 )]
-pub struct Watching {
+pub struct WatchingCommand {
     /// Use peer monitoring above this many nodes: 3 to 256.
     #[arg(value_name = "NODES")]
     above: Option<u32>,
@@ -110,7 +110,7 @@ impl Status {
     }
 }
 
-impl Watching {
+impl WatchingCommand {
     /// Sets the threshold if one is given, and prints the mode.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let sockets = SocketPaths::find(dir)?;

@@ -77,9 +77,9 @@ async fn relay(to: SocketAddr, capture: PcapBuffer) -> SocketAddr {
     address
 }
 
-struct Echo;
+struct EchoService;
 
-impl Service for Echo {
+impl Service for EchoService {
     fn handle(self: Arc<Self>, _: Peer, request: Message) -> Reply {
         Reply::Now(request)
     }
@@ -95,7 +95,7 @@ async fn captured(security: Security) -> Vec<u8> {
         Endpoint::bind(config)
     };
     let (caller, server) = (endpoint(1).await.unwrap(), endpoint(2).await.unwrap());
-    server.serve(SERVICE, Arc::new(Echo));
+    server.serve(SERVICE, Arc::new(EchoService));
     let capture = PcapBuffer::new();
     caller.set_address(server.local(), relay(server.address(), capture.clone()).await);
     let request = Message { head: Bytes::from_static(b"head"), bulk: Bytes::from(vec![9; 5_000]) };

@@ -4,7 +4,7 @@ use crate::cli::commands::{CommandResult, print_json, print_table};
 use crate::client::jobs::{connect, user};
 use crate::{Error, say};
 use admin::SocketPaths;
-use batch::{Limits, Setting, Settings};
+use batch::{Limits, Settings, SettingsChange};
 use clap::Args;
 use serde_json::json;
 use std::path::Path;
@@ -51,9 +51,9 @@ pub struct Config {
 }
 
 /// The settings after a change, if there is one.
-fn apply(dir: Option<&Path>, setting: Setting) -> Result<Settings, Error> {
+fn apply(dir: Option<&Path>, setting: SettingsChange) -> Result<Settings, Error> {
     let mut queue = connect(&SocketPaths::find(dir)?)?;
-    if setting != (Setting { uid: setting.uid, ..Setting::default() }) {
+    if setting != (SettingsChange { uid: setting.uid, ..SettingsChange::default() }) {
         queue.configure(setting)?;
     }
     queue.settings().map_err(Error::from)
@@ -62,8 +62,10 @@ fn apply(dir: Option<&Path>, setting: Setting) -> Result<Settings, Error> {
 impl Limit {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let limits = Limits { jobs: self.jobs, cores: self.cores };
-        let settings =
-            apply(dir, Setting { uid: self.user, limits, reset: self.reset, ..Setting::default() })?;
+        let settings = apply(
+            dir,
+            SettingsChange { uid: self.user, limits, reset: self.reset, ..SettingsChange::default() },
+        )?;
         let others = settings.user_limits.keys().filter(|_| self.user.is_none()).map(|uid| Some(*uid));
         let rows = [self.user].into_iter().chain(others).map(|uid| (uid, settings.limits(uid)));
         if self.json {
@@ -80,8 +82,10 @@ impl Limit {
 
 impl Config {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let settings =
-            apply(dir, Setting { kill_delay: self.kill_delay, tmpdir: self.tmpdir, ..Setting::default() })?;
+        let settings = apply(
+            dir,
+            SettingsChange { kill_delay: self.kill_delay, tmpdir: self.tmpdir, ..SettingsChange::default() },
+        )?;
         let (delay, tmpdir) = (settings.kill_delay_seconds(), settings.tmpdir_root());
         if self.json {
             return print_json(&json!({ "kill_delay_s": delay, "tmpdir": tmpdir }));

@@ -72,7 +72,7 @@ pub struct Lock {
     command_line: Option<OsString>,
     /// Get a lock in this mode.
     #[arg(long, value_enum, ignore_case = true, value_name = "MODE", conflicts_with = "unlock")]
-    mode: Option<ModeName>,
+    mode: Option<LockModeArg>,
     /// The lockspace, a separate namespace of locks. Created if missing, with permissions from your umask.
     #[arg(long, value_name = "SPACE", default_value = OPEN_SPACE)]
     space: OsString,
@@ -90,7 +90,7 @@ pub struct Lock {
 
 /// The modes, as users write them.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum ModeName {
+enum LockModeArg {
     /// Null: conflicts with nothing, and preserves the value block.
     Nl,
     /// Concurrent read: others may write.
@@ -184,12 +184,12 @@ impl Lock {
 
     fn wanted_mode(&self) -> Mode {
         match self.mode {
-            Some(ModeName::Nl) => Mode::NL,
-            Some(ModeName::Cr) => Mode::CR,
-            Some(ModeName::Cw) => Mode::CW,
-            Some(ModeName::Pr) => Mode::PR,
-            Some(ModeName::Pw) => Mode::PW,
-            Some(ModeName::Ex) => Mode::EX,
+            Some(LockModeArg::Nl) => Mode::NL,
+            Some(LockModeArg::Cr) => Mode::CR,
+            Some(LockModeArg::Cw) => Mode::CW,
+            Some(LockModeArg::Pr) => Mode::PR,
+            Some(LockModeArg::Pw) => Mode::PW,
+            Some(LockModeArg::Ex) => Mode::EX,
             None if self.shared => Mode::PR,
             None => Mode::EX,
         }
@@ -284,13 +284,13 @@ mod tests {
     use clap::Parser;
 
     #[derive(Debug, Parser)]
-    struct Line {
+    struct TestCli {
         #[command(flatten)]
         lock: Lock,
     }
 
     fn read(line: &str) -> Lock {
-        Line::try_parse_from(format!("lock {line}").split(' ')).unwrap().lock
+        TestCli::try_parse_from(format!("lock {line}").split(' ')).unwrap().lock
     }
 
     #[test]
@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn modes_are_known_by_their_names() {
         assert_eq!(read("--mode PW name true").wanted_mode(), Mode::PW);
-        assert!(Line::try_parse_from(["lock", "--mode", "PW", "-s", "name"]).is_err());
-        assert!(Line::try_parse_from(["lock", "-w", "-1", "name"]).is_err());
+        assert!(TestCli::try_parse_from(["lock", "--mode", "PW", "-s", "name"]).is_err());
+        assert!(TestCli::try_parse_from(["lock", "-w", "-1", "name"]).is_err());
     }
 }

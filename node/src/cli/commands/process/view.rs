@@ -20,7 +20,7 @@ use std::path::Path;
 pub struct View {
     /// Which CPUs, memory and load the command sees.
     #[arg(long, value_enum, default_value_t)]
-    resources: Resources,
+    resources: ResourceScope,
     /// Name or number of the node to run on [default: the local node].
     #[arg(long, short)]
     node: Option<String>,
@@ -31,7 +31,7 @@ pub struct View {
 
 /// The values of `--resources`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-enum Resources {
+enum ResourceScope {
     /// Totals over all nodes.
     #[default]
     Cluster,
@@ -51,7 +51,7 @@ impl View {
         let up = table.nodes.iter().filter(|node| node.state() == NodeState::Up);
         let cpus: u32 = up.map(|node| node.cpus).sum();
         let threads = [THREADS, cpus.to_string().as_bytes()].concat();
-        if self.resources == Resources::Node {
+        if self.resources == ResourceScope::Node {
             // Drop the value that an enclosing `ssi view` has set.
             spec.env.retain(|variable| *variable != threads);
         } else {
