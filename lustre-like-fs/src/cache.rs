@@ -23,7 +23,7 @@ pub use writeback::Write;
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
-use crate::mds::coordinator::Now;
+use crate::mds::coordinator::RequestTime;
 use crate::options::Options;
 use crate::peers::Peers;
 use crate::rpc::{
@@ -102,8 +102,8 @@ pub struct Cache {
     counters: Counters,
 }
 
-pub fn now() -> Now {
-    Now { wall: now_ns(), steady: steady_now() }
+pub fn now() -> RequestTime {
+    RequestTime { wall: now_ns(), steady: steady_now() }
 }
 
 /// A request to the server whose reply has not been processed.
@@ -347,7 +347,7 @@ impl State {
     /// The result of a call after the server's reply; `None` if it has to be tried again.
     fn conclude(
         &mut self,
-        now: Now,
+        now: RequestTime,
         call: &MetadataCall,
         reply: InstalledReply,
     ) -> Option<Result<MetadataResponse, Error>> {

@@ -215,7 +215,7 @@ pub struct ScrubStatus {
 /// One step of [`crate::Client::rebalance`].
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 #[non_exhaustive]
-pub struct Rebalanced {
+pub struct RebalanceProgress {
     /// The inode at which the next step starts; absent at the end.
     #[prost(uint64, optional, tag = "1")]
     pub next: Option<u64>,

@@ -7,7 +7,7 @@ mod server;
 pub use server::Files;
 
 use crate::admin as filesystem;
-use crate::health::{Health, Rebalanced};
+use crate::health::{Health, RebalanceProgress};
 use crate::quota::{Limits, Quota, Subject};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -125,7 +125,7 @@ pub struct Response {
     #[prost(message, required, tag = "106")]
     pub health: Health,
     #[prost(message, required, tag = "107")]
-    pub rebalanced: Rebalanced,
+    pub rebalanced: RebalanceProgress,
     #[prost(message, repeated, tag = "108")]
     pub quotas: Vec<Quota>,
 }

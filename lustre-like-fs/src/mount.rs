@@ -94,7 +94,7 @@ struct MountState {
     locks: Arc<Locks>,
     requests: Arc<Requests>,
     listings: listings::Listings,
-    retries: races::Retries,
+    retries: races::SyscallRetries,
     processes: Arc<dyn Processes>,
     /// Files that are open for direct I/O can have shared mappings: Linux 6.6 and later.
     maps_direct_files: AtomicBool,

@@ -11,7 +11,7 @@ use crate::rpc::{
     ObjectRef, ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, QuotaCall, QuotaRequest,
     Response, Sender,
 };
-use crate::suspects::Suspects;
+use crate::suspects::SuspectedServers;
 use crate::transport::Transport;
 use crate::waits::Waits;
 use base::{Incarnation, NodeId};
@@ -39,7 +39,7 @@ pub const BACKOFF: [Duration; 2] = [Duration::from_millis(5), Duration::from_mil
 pub struct Peers {
     pub transport: Transport,
     pub waits: Arc<Waits>,
-    pub suspects: Arc<Suspects>,
+    pub suspects: Arc<SuspectedServers>,
     pub lease: Option<Lease>,
     view: watch::Receiver<Arc<View>>,
     sender: Sender,

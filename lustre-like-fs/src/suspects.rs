@@ -24,7 +24,7 @@ const HANG_LIMIT_MIN: Duration = Duration::from_secs(10);
 const PING_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
-pub struct Suspects {
+pub struct SuspectedServers {
     /// The nodes to which a task is testing the path.
     tested: Mutex<BTreeSet<NodeId>>,
     unreachable: watch::Sender<BTreeSet<NodeId>>,

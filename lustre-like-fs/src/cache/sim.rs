@@ -10,7 +10,7 @@ use super::InstalledReply;
 use super::state::{CacheAttempt, RevocationStep, State};
 use crate::client::idempotent;
 use crate::mds::Namespace;
-use crate::mds::coordinator::{Coordinator, Now};
+use crate::mds::coordinator::{Coordinator, RequestTime};
 use crate::mds::record::{self, Inode, Link, REGULAR, ROOT};
 use crate::mds::store::{Batch, Memory, Store};
 use crate::rpc::{
@@ -67,7 +67,7 @@ struct Client {
 
 struct World {
     random: Prng,
-    now: Now,
+    now: RequestTime,
     server: Coordinator<Memory>,
     starts: u64,
     callbacks: BTreeMap<u64, (ClientId, Callback)>,
@@ -442,7 +442,7 @@ impl World {
     }
 
     fn step(&mut self, with_faults: bool) -> Result<(), String> {
-        self.now = Now { wall: self.now.wall + 1, steady: self.now.steady + TICK };
+        self.now = RequestTime { wall: self.now.wall + 1, steady: self.now.steady + TICK };
         let at = self.random.below(CLIENTS as u64) as usize;
         match self.random.below(400) {
             0 | 1 if with_faults => self.inject_fault(at),
@@ -492,7 +492,7 @@ fn sorted(mut inos: Vec<u64>) -> Vec<u64> {
 fn simulate(seed: u64, skips_a_revocation: bool) -> Result<u64, String> {
     let mut world = World {
         random: Prng::new(seed),
-        now: Now { wall: 1, steady: Duration::from_secs(1) },
+        now: RequestTime { wall: 1, steady: Duration::from_secs(1) },
         server: start_server(Memory::default()),
         starts: 0,
         callbacks: BTreeMap::new(),

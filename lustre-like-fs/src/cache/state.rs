@@ -18,7 +18,7 @@ use super::records::{CachedInode, Records};
 use super::sightings::RecentLookups;
 use crate::error::Error;
 use crate::mds::change::Change;
-use crate::mds::coordinator::Now;
+use crate::mds::coordinator::RequestTime;
 use crate::mds::record::{self, Counters};
 use crate::mds::store::Batch;
 use crate::racks::Racks;
@@ -110,7 +110,7 @@ impl State {
         }
     }
 
-    pub fn execute(&mut self, now: Now, call: &MetadataCall) -> CacheAttempt {
+    pub fn execute(&mut self, now: RequestTime, call: &MetadataCall) -> CacheAttempt {
         if self.records.inos.is_empty()
             && let Some(spare) = self.spare_inos.take()
         {

@@ -3,7 +3,7 @@
 use super::{Client, ReleaseOnDrop, once};
 use crate::admin::{Call, Findings, Request, Response, Survey};
 use crate::error::Error;
-use crate::health::{CauseKind, Health, Rebalanced};
+use crate::health::{CauseKind, Health, RebalanceProgress};
 use crate::layout::Pattern;
 use crate::mds::record::REGULAR;
 use crate::rpc::{MetadataCall, MountCreate, ObjectCall, SetCopies, Substitute, TRANSFER_BYTES_MAX};
@@ -53,11 +53,11 @@ impl Client {
     }
 
     /// Moves some copies from fuller stores to emptier ones, and to other racks. Begin with `from` 0, and go on with
-    /// [`Rebalanced::next`]. Files stay in use.
+    /// [`RebalanceProgress::next`]. Files stay in use.
     ///
     /// # Errors
     /// ENOSYS if the metadata's leader runs an older build; it cannot be reached.
-    pub async fn rebalance(&self, from: u64) -> Result<Rebalanced, Error> {
+    pub async fn rebalance(&self, from: u64) -> Result<RebalanceProgress, Error> {
         Ok(self.peers.metadata(MetadataCall::Rebalance(from)).await?.rebalanced.unwrap_or_default())
     }
 

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 /// The time of a request.
 #[derive(Clone, Copy)]
-pub struct Now {
+pub struct RequestTime {
     /// Nanoseconds since 1970.
     pub wall: i64,
     /// The time on a monotonic clock.
@@ -78,7 +78,7 @@ impl<S: Store> Coordinator<S> {
     /// Runs an idempotent change of the server's own.
     pub fn run<T>(
         &mut self,
-        now: Now,
+        now: RequestTime,
         work: impl FnOnce(&mut Change<'_, S>) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
         if self.has_unknown_caches() {
@@ -95,7 +95,7 @@ impl<S: Store> Coordinator<S> {
     /// Serves an operation of the namespace or an `Acquire`. `cache` comes from a caching client.
     pub fn serve(
         &mut self,
-        now: Now,
+        now: RequestTime,
         client: ClientId,
         cache: Option<&CacheRequest>,
         call: &MetadataCall,
@@ -130,7 +130,7 @@ impl<S: Store> Coordinator<S> {
 
     fn execute(
         &mut self,
-        now: Now,
+        now: RequestTime,
         client: ClientId,
         requester: Option<Requester<'_>>,
         call: &MetadataCall,
@@ -173,7 +173,7 @@ impl<S: Store> Coordinator<S> {
     }
 
     /// Starts revoking all cache locks that conflict with these reads and writes. True if there are none.
-    fn clear_for_commit(&mut self, now: Now, reads: &ReadSet, writes: &Batch) -> bool {
+    fn clear_for_commit(&mut self, now: RequestTime, reads: &ReadSet, writes: &Batch) -> bool {
         let mut is_clear = true;
         for &ino in &reads.inos {
             is_clear &= self.table.clear(now.steady, ino, |holder| holder.mode == Mode::EX);

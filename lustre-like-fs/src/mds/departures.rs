@@ -12,9 +12,9 @@ use tokio::sync::watch;
 const KEPT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub struct Departures(Mutex<HashMap<ClientId, Duration>>);
+pub struct DepartureTimes(Mutex<HashMap<ClientId, Duration>>);
 
-impl Departures {
+impl DepartureTimes {
     /// When the client's node ended; `None` if this node did not see that.
     pub fn time_of(&self, client: ClientId) -> Option<Duration> {
         self.0.lock().get(&client).copied()

@@ -12,7 +12,7 @@ mod witness;
 
 pub use storage::recover_metadata;
 
-use super::departures::Departures;
+use super::departures::DepartureTimes;
 use super::server::{self, MetadataServer};
 use super::store::Disk;
 use crate::error::Error;
@@ -34,8 +34,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
-use transfer::{Exports, SnapshotFetcher};
-use witness::Witness;
+use transfer::{SnapshotExports, SnapshotFetcher};
+use witness::RollbackDetector;
 
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 const WITNESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -60,7 +60,7 @@ pub struct Replica {
     directory: PathBuf,
     registry: Arc<Mutex<Registry>>,
     exchange: Arc<Transport>,
-    departures: Arc<Departures>,
+    departures: Arc<DepartureTimes>,
     /// The latest generation of the group that this node was asked to join.
     invited: watch::Sender<u64>,
     /// The error is why the store is out of service.
@@ -79,9 +79,9 @@ pub struct Member {
     pub disk: Disk,
     pub directory: PathBuf,
     reserve: Arc<Reserve>,
-    witness: Witness,
+    witness: RollbackDetector,
     generation: u64,
-    exports: Exports,
+    exports: SnapshotExports,
     /// A send on this channel cancels a running snapshot fetch.
     closing: watch::Sender<()>,
 }
@@ -207,7 +207,7 @@ impl Replica {
         })?;
         let Some((disk, Some(generation))) = opened else { return Ok(None) };
         let store = registry.id(StoreKind::Metadata).ok_or(Errno::NOENT)?;
-        let witness = Witness::open(&directory, registry.path(), store, generation)?;
+        let witness = RollbackDetector::open(&directory, registry.path(), store, generation)?;
         let (voters, (closing, open)) = (Arc::new(OnceLock::new()), watch::channel(()));
         let fetcher =
             SnapshotFetcher { generation, peers: self.peers.clone(), runtime, voters: voters.clone(), open };
@@ -225,7 +225,7 @@ impl Replica {
             reserve,
             witness,
             generation,
-            exports: Exports::default(),
+            exports: SnapshotExports::default(),
             closing,
         }))
     }

@@ -28,7 +28,7 @@ const SLEEP_MAX: Duration = Duration::from_secs(600);
 const NANOS: u64 = 1_000_000_000;
 
 #[derive(Default)]
-pub struct Scrubs {
+pub struct ScrubberState {
     suspects: Mutex<BTreeSet<ObjectId>>,
     /// A store has returned, and may have what a damaged object lacks.
     has_new_stores: AtomicBool,
@@ -36,7 +36,7 @@ pub struct Scrubs {
     schedule_changed: Notify,
 }
 
-impl Scrubs {
+impl ScrubberState {
     pub fn suspect(&self, object: ObjectId) {
         let mut suspects = self.suspects.lock();
         if suspects.len() < SUSPECTS_MAX {

@@ -2,9 +2,9 @@
 //! all that the request saw. It lasts for one term at most.
 
 use super::change::Change;
-use super::coordinator::{Coordinator, Now};
+use super::coordinator::{Coordinator, RequestTime};
 use super::copies::Placements;
-use super::departures::Departures;
+use super::departures::DepartureTimes;
 use super::log::{Log, Term};
 use super::namespace::Namespace;
 use super::overlay::{BatchNumber, Overlay};
@@ -14,7 +14,7 @@ use super::record::Inode;
 use super::replica::group::GroupStatus;
 use super::replica::machine::Entry;
 use super::reports::Reports;
-use super::scrubber::Scrubs;
+use super::scrubber::ScrubberState;
 use super::store::Store;
 use super::wait_queue::{Ticket, WaitQueue};
 use super::waiters::Waiters;
@@ -64,7 +64,7 @@ pub struct MetadataServer {
     committed: watch::Sender<Option<BatchNumber>>,
     leads_until: Mutex<Duration>,
     pub(super) peers: Peers,
-    departures: Arc<Departures>,
+    departures: Arc<DepartureTimes>,
     directory: PathBuf,
     pub(super) purges_due: Notify,
     pub(super) files_closed: Notify,
@@ -75,7 +75,7 @@ pub struct MetadataServer {
     pub(super) placements: Placements,
     pub(super) backlog: Backlog,
     pub(super) reports: Reports,
-    pub(super) scrubs: Scrubs,
+    pub(super) scrubs: ScrubberState,
     pub(super) quotas: Quotas,
 }
 
@@ -112,7 +112,11 @@ impl Drop for WaitQueueGuard<'_> {
 
 impl MetadataServer {
     /// Opens the namespace for one term as leader. Blocks.
-    pub fn open(term: Term, peers: Peers, departures: Arc<Departures>) -> Result<Arc<MetadataServer>, Error> {
+    pub fn open(
+        term: Term,
+        peers: Peers,
+        departures: Arc<DepartureTimes>,
+    ) -> Result<Arc<MetadataServer>, Error> {
         let Term { log, applied, base, directory } = term;
         let mut namespace = Namespace::open(Overlay::new(applied), now_ns())?;
         namespace.forget_unsynced_sizes(now_ns())?;
@@ -144,7 +148,7 @@ impl MetadataServer {
             placements: Placements::default(),
             backlog: Backlog::default(),
             reports: Reports::default(),
-            scrubs: Scrubs::default(),
+            scrubs: ScrubberState::default(),
             quotas: Quotas::default(),
         });
         server.apply_view().map(|()| server)
@@ -243,14 +247,14 @@ impl MetadataServer {
         Ok(Some(inodes))
     }
 
-    fn now(&self) -> Now {
-        Now { wall: now_ns(), steady: steady_now() }
+    fn now(&self) -> RequestTime {
+        RequestTime { wall: now_ns(), steady: steady_now() }
     }
 
     /// Repeats `work` until no cache lock stands in its way, and sends the revocations that it asks for.
     async fn when_clear<T>(
         &self,
-        mut work: impl FnMut(&mut Coordinator<LeaderStore>, Now) -> Result<Option<T>, Error>,
+        mut work: impl FnMut(&mut Coordinator<LeaderStore>, RequestTime) -> Result<Option<T>, Error>,
     ) -> Result<T, Error> {
         let (mut queued, waker) = (WaitQueueGuard { server: self, ticket: None }, Arc::new(Notify::new()));
         loop {

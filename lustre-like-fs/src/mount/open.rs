@@ -112,9 +112,9 @@ impl RequestTask {
     }
 
     /// Repeats an attempt to write to a program that runs on another node, or to run one that is being written there.
-    pub(super) async fn unless_busy<T, CacheAttempt: Future<Output = Result<T, Error>>>(
+    pub(super) async fn unless_busy<T, Attempt: Future<Output = Result<T, Error>>>(
         &self,
-        attempt: impl Fn() -> CacheAttempt,
+        attempt: impl Fn() -> Attempt,
     ) -> Result<T, Error> {
         let mut pause = Duration::from_millis(1);
         loop {

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 /// The threads whose system calls start over. Thread 0 stands for all that are outside the mount's pid namespace.
 #[derive(Default)]
-pub struct Retries {
-    threads: Mutex<HashMap<u32, Retry>>,
+pub struct SyscallRetries {
+    threads: Mutex<HashMap<u32, SyscallRetry>>,
     /// The threads that have looked a name up just after this daemon's start.
     early: Mutex<HashSet<u32>>,
 }
 
-struct Retry {
+struct SyscallRetry {
     until: Duration,
     cause: RetryCause,
 }
@@ -34,12 +34,12 @@ enum RetryCause {
     Renamed(EntryName),
 }
 
-impl Retries {
+impl SyscallRetries {
     /// Records that the thread's system call starts over. Returns the cause of an earlier retry.
     fn begin(&self, thread: u32, cause: RetryCause) -> Option<RetryCause> {
         let (mut retries, now) = (self.threads.lock(), now().steady);
         retries.retain(|_, retry| now < retry.until);
-        retries.insert(thread, Retry { until: now + KERNEL_VALID, cause }).map(|old| old.cause)
+        retries.insert(thread, SyscallRetry { until: now + KERNEL_VALID, cause }).map(|old| old.cause)
     }
 
     fn has(&self, thread: u32, is_meant: impl Fn(&RetryCause) -> bool) -> bool {

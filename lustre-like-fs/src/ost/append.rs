@@ -88,14 +88,14 @@ pub async fn recorded_offset(
     Ok(AppendHistory::load(store, first).await?.offset_of(operation))
 }
 
-pub struct Appends {
+pub struct AppendSequencer {
     client: Client,
     files: FileMutex,
 }
 
-impl Appends {
-    pub fn new(client: Client) -> Appends {
-        Appends { client, files: FileMutex::default() }
+impl AppendSequencer {
+    pub fn new(client: Client) -> AppendSequencer {
+        AppendSequencer { client, files: FileMutex::default() }
     }
 
     pub async fn append(

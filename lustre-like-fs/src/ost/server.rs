@@ -1,6 +1,6 @@
 //! The object server's RPC handler. It moves large payloads itself, so its buffer pool bounds its memory and its queue.
 
-use super::append::Appends;
+use super::append::AppendSequencer;
 use super::copies::{Copies, range_of};
 use super::object::ReadResult;
 use super::service::{Hooks, State};
@@ -56,7 +56,7 @@ pub struct ObjectServer {
     /// theirs while they wait for one on the other copies.
     append_buffers: Pool,
     copy_buffers: Pool,
-    appends: Appends,
+    appends: AppendSequencer,
     traffic: Mutex<Traffic>,
 }
 
@@ -90,7 +90,7 @@ impl ObjectServer {
             buffers,
             append_buffers: pool(2),
             copy_buffers: pool(2),
-            appends: Appends::new(Client::over(peers.clone(), options)),
+            appends: AppendSequencer::new(Client::over(peers.clone(), options)),
             traffic: Mutex::new(Traffic { disk_io, ..Traffic::default() }),
             peers,
         }

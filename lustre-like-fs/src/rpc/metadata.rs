@@ -5,7 +5,7 @@ use super::{
     QuotaResponse, Registration, RegistrationStatus, Report, Response, Resume, Sender, Verifier,
 };
 use crate::admin;
-use crate::health::{Health, Rebalanced};
+use crate::health::{Health, RebalanceProgress};
 use crate::layout::Layout;
 use crate::wire::{EntryName, Handle, MetaReply, MetaRequest, NamespaceOp, Operation, Setattr};
 use base::NodeId;
@@ -390,7 +390,7 @@ pub struct MetadataResponse {
     #[prost(message, optional, boxed, tag = "47")]
     pub health: Option<Box<Health>>,
     #[prost(message, optional, tag = "48")]
-    pub rebalanced: Option<Rebalanced>,
+    pub rebalanced: Option<RebalanceProgress>,
     /// This field and the next describe the inode after `Getattr`, and a regular file in `reply`.
     #[prost(uint64, tag = "49")]
     pub tree: u64,

@@ -22,7 +22,7 @@ const TOTAL: u64 = 8 << 30;
 type Page = Arc<Vec<u8>>;
 
 #[derive(Clone, Default)]
-pub struct Contents {
+pub struct FileContents {
     pub pages: BTreeMap<u64, Page>,
     length: u64,
     mtime: i64,
@@ -31,8 +31,8 @@ pub struct Contents {
     pub unreadable: BTreeSet<u64>,
 }
 
-impl Contents {
-    fn copy_page(&mut self, from: &Contents, index: u64) {
+impl FileContents {
+    fn copy_page(&mut self, from: &FileContents, index: u64) {
         self.unreadable.remove(&index);
         match from.pages.get(&index) {
             Some(page) => self.pages.insert(index, page.clone()),
@@ -52,8 +52,8 @@ impl Contents {
 
 #[derive(Default)]
 pub struct Inode {
-    pub cached: Contents,
-    pub durable: Contents,
+    pub cached: FileContents,
+    pub durable: FileContents,
     pub dirty: BTreeSet<u64>,
     /// The least length since the last sync.
     truncated: Option<u64>,
@@ -65,7 +65,7 @@ pub struct Inode {
 
 impl Inode {
     /// What is on the disk if only the chosen changes get there.
-    fn written_back(&self, mut chooses: impl FnMut() -> bool) -> Contents {
+    fn written_back(&self, mut chooses: impl FnMut() -> bool) -> FileContents {
         let mut contents = self.durable.clone();
         if chooses() {
             contents.length = self.truncated.unwrap_or(u64::MAX).min(contents.length);
@@ -85,7 +85,7 @@ impl Inode {
 
 /// What a disk holds without power.
 #[derive(Clone, Default)]
-pub struct Image(pub BTreeMap<String, Contents>);
+pub struct Image(pub BTreeMap<String, FileContents>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Condition {
@@ -156,7 +156,7 @@ impl Disk {
     }
 
     pub fn restore(&self, image: &Image) {
-        let inode = |contents: &Contents| Inode {
+        let inode = |contents: &FileContents| Inode {
             cached: contents.clone(),
             durable: contents.clone(),
             is_entry_durable: true,
@@ -368,7 +368,7 @@ impl StoredFile for File {
 
     fn drop_cache(&self) {
         let inode = &mut *self.inode.lock();
-        inode.cached = Contents { mtime: inode.cached.mtime, ..inode.written_back(|| true) };
+        inode.cached = FileContents { mtime: inode.cached.mtime, ..inode.written_back(|| true) };
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

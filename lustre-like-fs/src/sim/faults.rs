@@ -7,7 +7,7 @@ mod disasters;
 
 use super::Canary;
 use super::disk::{Condition, Image, PAGE};
-use super::workload::{File, Habit, Model, Phase, Program, UNITS};
+use super::workload::{AccessPattern, File, Model, Phase, Program, UNITS};
 use super::world::{FAILURE_TIMEOUT, OBSERVER, STORES, World};
 use crate::admin::{Call, Depth, Findings, Request, Settings, Survey};
 use crate::health::{CauseKind, Health};
@@ -212,9 +212,15 @@ impl Run {
             .await
             .unwrap();
         self.await_health(|_| false).await;
-        for (index, habit) in [Habit::Overwrites, Habit::Overwrites, Habit::Grows, Habit::Grows, Habit::Rests]
-            .into_iter()
-            .enumerate()
+        for (index, habit) in [
+            AccessPattern::Overwrites,
+            AccessPattern::Overwrites,
+            AccessPattern::Grows,
+            AccessPattern::Grows,
+            AccessPattern::Rests,
+        ]
+        .into_iter()
+        .enumerate()
         {
             let (name, pattern) = (
                 index.to_string(),
@@ -253,7 +259,7 @@ impl Run {
     }
 
     /// The objects with their current copies, as the log has them.
-    fn objects(&self) -> Vec<(Habit, ObjectId, Vec<NodeId>)> {
+    fn objects(&self) -> Vec<(AccessPattern, ObjectId, Vec<NodeId>)> {
         let (namespace, mut all) = (Namespace::open(self.world.group.clone(), 0).unwrap(), Vec::new());
         for file in self.world.model.files.lock().iter() {
             for object in (0..2).map(|stripe| ObjectId { ino: file.ino, stripe }) {
@@ -424,7 +430,7 @@ impl Run {
         let objects = self
             .objects()
             .into_iter()
-            .filter(|(habit, _, current)| *habit == Habit::Grows && current.contains(&node));
+            .filter(|(habit, _, current)| *habit == AccessPattern::Grows && current.contains(&node));
         for (_, object, current) in
             objects.filter(|(_, _, current)| current.len() >= 2 && !*self.has_destroyed.lock())
         {

@@ -18,7 +18,7 @@ use tracing::Instrument;
 
 const LARGE_BYTES: usize = 1_400;
 
-pub struct Paths {
+pub struct NetworkState {
     daemons: BTreeMap<NodeId, Link>,
     /// Nodes that are switched off or cut off.
     pub silent: BTreeSet<NodeId>,
@@ -30,12 +30,12 @@ pub struct Paths {
 }
 
 #[derive(Clone)]
-pub struct Network(pub Arc<Mutex<Paths>>);
+pub struct Network(pub Arc<Mutex<NetworkState>>);
 
 impl Network {
     pub fn new(seed: u64) -> Network {
         let (daemons, silent, broken, channels, trace) = Default::default();
-        Network(Arc::new(Mutex::new(Paths {
+        Network(Arc::new(Mutex::new(NetworkState {
             daemons,
             silent,
             broken,

@@ -24,7 +24,7 @@ const FAR_OFFSET: u64 = 10 << 20 | 40 << 10;
 pub const UNITS: u64 = 2 * NEAR;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Habit {
+pub enum AccessPattern {
     Overwrites,
     /// The writer never overwrites data, so a crash leaves no checksum of existing data in doubt.
     Grows,
@@ -45,7 +45,7 @@ struct Unit {
 
 pub struct File {
     pub ino: u64,
-    pub habit: Habit,
+    pub habit: AccessPattern,
     /// The node on which the file's only writer runs.
     node: NodeId,
     units: Vec<Unit>,
@@ -75,7 +75,7 @@ pub struct Model {
 }
 
 impl File {
-    pub fn new(ino: u64, habit: Habit, node: NodeId) -> File {
+    pub fn new(ino: u64, habit: AccessPattern, node: NodeId) -> File {
         let units = vec![Unit { latest: [0].into(), since_sync: [0].into() }; UNITS as usize];
         File { ino, habit, node, units, grown: 0, has_lost: false, is_running: true }
     }
@@ -141,7 +141,7 @@ impl Program {
         let is_running = || *world.model.phase.borrow() == Phase::Running;
         loop {
             self.client.call(MetadataCall::OpenForWriting(handle.clone())).await.unwrap();
-            let rests = self.file(|file| file.habit == Habit::Rests);
+            let rests = self.file(|file| file.habit == AccessPattern::Rests);
             if rests && is_running() {
                 self.write(0..1 + world.below(NEAR)).await;
             }
@@ -167,22 +167,22 @@ impl Program {
 
     async fn step(&self) {
         let (world, (habit, grown)) = (&self.world, self.file(|file| (file.habit, file.grown)));
-        let first = if habit == Habit::Grows { grown } else { world.below(UNITS) };
+        let first = if habit == AccessPattern::Grows { grown } else { world.below(UNITS) };
         let units = first
-            ..(first + 1 + world.below(if habit == Habit::Grows { 2 } else { 6 }))
+            ..(first + 1 + world.below(if habit == AccessPattern::Grows { 2 } else { 6 }))
                 .min((first / NEAR + 1) * NEAR)
                 .min(UNITS);
         match (world.below(20), habit) {
             (0..5, _) => self.sync().await,
             (5..8, _) => drop(self.read(world.below(2), false).await),
-            (8, Habit::Overwrites) => {
+            (8, AccessPattern::Overwrites) => {
                 let (set, caller) =
                     (Setattr { ino: self.ino, ..Setattr::default() }, self.client.caller(0, 0));
                 let size = Some(offset_of(first));
                 self.change(first..UNITS, 0, async { self.client.setattr(caller, set, size).await.map(drop) })
                     .await
             }
-            (9, Habit::Overwrites) => {
+            (9, AccessPattern::Overwrites) => {
                 let (offset, length) = (offset_of(first), (units.end - first) * UNIT);
                 self.change(
                     units,

@@ -47,7 +47,7 @@ fn is_inner() -> bool {
 }
 
 /// Three nodes, and a mount of the first node's and one of the second's client.
-struct Mounted {
+struct MountedCluster {
     runtime: tokio::runtime::Runtime,
     cluster: Option<Cluster>,
     one: PathBuf,
@@ -83,12 +83,12 @@ impl Session {
     }
 }
 
-impl Mounted {
-    fn start() -> Mounted {
+impl MountedCluster {
+    fn start() -> MountedCluster {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let directory = tempfile::tempdir().unwrap();
         let cluster = runtime.block_on(Cluster::start_in(3, directory.path()));
-        let mut mounted = Mounted {
+        let mut mounted = MountedCluster {
             one: directory.path().join("one"),
             two: directory.path().join("two"),
             runtime,
@@ -128,7 +128,7 @@ impl Mounted {
     }
 }
 
-impl Drop for Mounted {
+impl Drop for MountedCluster {
     fn drop(&mut self) {
         for target in [&self.one, &self.two] {
             let _ = rustix::mount::unmount(target.as_path(), rustix::mount::UnmountFlags::DETACH);
@@ -139,12 +139,12 @@ impl Drop for Mounted {
     }
 }
 
-fn run(name: &str, inner: impl FnOnce(&mut Mounted)) {
+fn run(name: &str, inner: impl FnOnce(&mut MountedCluster)) {
     if !is_inner() {
         return in_a_namespace(name);
     }
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
-    inner(&mut Mounted::start());
+    inner(&mut MountedCluster::start());
     println!("\n{DONE}");
 }
 

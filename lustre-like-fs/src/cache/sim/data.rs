@@ -6,7 +6,7 @@
 
 use super::{CLIENTS, start_server};
 use crate::cache::state::{Admission, LockDemand, RevocationStep, State};
-use crate::mds::coordinator::{Coordinator, Now};
+use crate::mds::coordinator::{Coordinator, RequestTime};
 use crate::mds::record::{REGULAR, ROOT};
 use crate::mds::store::Memory;
 use crate::rpc::{
@@ -87,7 +87,7 @@ enum Packet {
 
 struct World {
     random: Prng,
-    now: Now,
+    now: RequestTime,
     ino: u64,
     server: Coordinator<Memory>,
     waiting: Vec<(usize, CacheRequest, MetadataCall)>,
@@ -115,7 +115,7 @@ impl Operation {
 impl World {
     fn new(seed: u64, canary: Option<Canary>) -> World {
         let (mut server, now) =
-            (start_server(Memory::default()), Now { wall: 1, steady: Duration::from_secs(1) });
+            (start_server(Memory::default()), RequestTime { wall: 1, steady: Duration::from_secs(1) });
         let ids = (1..=CLIENTS as u32).map(|node| ClientId { node: NodeId(node), incarnation: 1 });
         let mut serve =
             |id, call| server.serve(now, id, None, &call).unwrap().unwrap().reply.attr.unwrap().ino;
@@ -410,7 +410,7 @@ impl World {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        self.now = Now { wall: self.now.wall + 1, steady: self.now.steady + TICK };
+        self.now = RequestTime { wall: self.now.wall + 1, steady: self.now.steady + TICK };
         let at = self.random.below(CLIENTS as u64) as usize;
         match self.random.below(4) {
             0 => self.advance_thread(at)?,

@@ -3,7 +3,7 @@
 use super::State;
 use crate::cache::log::Record;
 use crate::cache::records::{CachedInode, Extent};
-use crate::mds::coordinator::Now;
+use crate::mds::coordinator::RequestTime;
 use crate::mds::record::{self, Inode, Link};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
 use crate::wire::{Attr, EntryName};
@@ -69,7 +69,7 @@ impl State {
     }
 
     /// Records a directory entry for `ino` (0: a negative entry), and returns how long the kernel may cache it.
-    pub fn give_name(&mut self, now: Now, place: &EntryName, ino: u64) -> Duration {
+    pub fn give_name(&mut self, now: RequestTime, place: &EntryName, ino: u64) -> Duration {
         let EntryName { parent, name } = place;
         let key = record::name_key(*parent, name);
         let is_contended = self.names.is_contended(*parent, now.steady);

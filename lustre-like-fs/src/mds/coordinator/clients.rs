@@ -4,7 +4,7 @@
 //! client caches records it serves only flushes. Until no client has any lock it grants none; but it executes requests,
 //! because the I/O under those locks may need them.
 
-use super::{Coordinator, Now};
+use super::{Coordinator, RequestTime};
 use crate::error::Error;
 use crate::mds::namespace::Namespace;
 use crate::mds::record::{self, NodeRecord};
@@ -106,7 +106,7 @@ impl<S: Store> Coordinator<S> {
     /// Removes the clients that have ended, at the time that `ended_at` gives, once their kernels' caches have expired. Returns when the next is due.
     pub fn expire(
         &mut self,
-        now: Now,
+        now: RequestTime,
         ended_at: impl Fn(ClientId) -> Option<Duration>,
     ) -> Result<Option<Duration>, Error> {
         for (client, session) in &mut self.sessions {

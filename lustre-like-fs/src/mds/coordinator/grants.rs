@@ -1,6 +1,6 @@
 //! Which locks a client gets, and the records that go with them.
 
-use super::{Coordinator, Now, Requester};
+use super::{Coordinator, RequestTime, Requester};
 use crate::error::Error;
 use crate::mds::change::ReadSet;
 use crate::mds::lock_table::Holder;
@@ -69,7 +69,7 @@ impl<S: Store> Coordinator<S> {
     }
 
     /// The lock under which `client` can cache `ino`, and change it if `writes`; `None` if it should not.
-    fn caching_mode(&self, now: Now, client: ClientId, inode: &Inode, writes: bool) -> Option<Mode> {
+    fn caching_mode(&self, now: RequestTime, client: ClientId, inode: &Inode, writes: bool) -> Option<Mode> {
         let (held, users) = (self.table.holder(inode.ino, client), self.users(client, inode.ino));
         match held {
             Some(held) if held.is_being_revoked => return None,
@@ -93,7 +93,7 @@ impl<S: Store> Coordinator<S> {
     /// The locks for an attempt. `None` if the server has to commit it.
     pub(super) fn plan(
         &self,
-        now: Now,
+        now: RequestTime,
         Requester { client, request }: Requester<'_>,
         call: &MetadataCall,
         reads: &ReadSet,
@@ -117,7 +117,7 @@ impl<S: Store> Coordinator<S> {
 
     pub(super) fn acquire(
         &mut self,
-        now: Now,
+        now: RequestTime,
         requester: Requester<'_>,
         acquire: &Acquire,
     ) -> Result<Option<MetadataResponse>, Error> {
@@ -154,7 +154,7 @@ impl<S: Store> Coordinator<S> {
     }
 
     /// Starts revoking the locks that conflict with a lock in `mode`. True if there are none.
-    fn clear_for_grant(&mut self, now: Now, client: ClientId, ino: u64, mode: Mode) -> bool {
+    fn clear_for_grant(&mut self, now: RequestTime, client: ClientId, ino: u64, mode: Mode) -> bool {
         let conflicts = |held: &Holder| match held.client == client {
             true => {
                 held.is_being_revoked
@@ -168,7 +168,7 @@ impl<S: Store> Coordinator<S> {
     /// Grants the plan, and what the client is likely to need next.
     pub(super) fn grant(
         &mut self,
-        now: Now,
+        now: RequestTime,
         Requester { client, request }: Requester<'_>,
         call: &MetadataCall,
         plan: GrantPlan,
@@ -300,7 +300,7 @@ impl<S: Store> Coordinator<S> {
     /// The inodes of a listing, or those that follow a file if the client goes through its directory in order.
     fn prefetch(
         &self,
-        now: Now,
+        now: RequestTime,
         client: ClientId,
         plus: bool,
         call: &MetadataCall,

@@ -4,7 +4,7 @@ use super::balance::StoreCapacities;
 use super::plan::StoreHealth;
 use crate::admin::StoreState;
 use crate::error::Error;
-use crate::health::Rebalanced;
+use crate::health::RebalanceProgress;
 use crate::mds::namespace::Copies;
 use crate::mds::record::Inode;
 use crate::mds::reports::is_full;
@@ -71,12 +71,13 @@ impl MetadataServer {
         if is_stuck && !has_moved { Err(Errno::NOSPC.into()) } else { Ok(()) }
     }
 
-    pub(in crate::mds) async fn rebalance(&self, mut next: u64) -> Result<Rebalanced, Error> {
-        let (started, mut spaces, mut step) = (Instant::now(), self.spaces().await?, Rebalanced::default());
+    pub(in crate::mds) async fn rebalance(&self, mut next: u64) -> Result<RebalanceProgress, Error> {
+        let (started, mut spaces, mut step) =
+            (Instant::now(), self.spaces().await?, RebalanceProgress::default());
         while let Some(inodes) = self.next_inodes(&mut next).await? {
             for inode in inodes {
                 if step.inodes > 0 && started.elapsed() >= STEP_TIME {
-                    return Ok(Rebalanced { next: Some(inode.ino), ..step });
+                    return Ok(RebalanceProgress { next: Some(inode.ino), ..step });
                 }
                 step.inodes += 1;
                 for (copies, bytes) in self

@@ -2,7 +2,7 @@
 
 use super::Member;
 use super::machine::{Applied, Machine};
-use super::reserve::{self, Budget, Reserve};
+use super::reserve::{self, Reserve, SpaceBudget};
 use crate::admin::MetadataRole;
 use crate::error::Error;
 use crate::mds::server::MetadataServer;
@@ -35,7 +35,7 @@ pub struct GroupStatus {
     /// answer and older daemons are left out.
     pub spare_bytes: BTreeMap<NodeId, u64>,
     /// The space budget of the fullest member, charged with the writes of the leader's store.
-    budget: Option<Budget>,
+    budget: Option<SpaceBudget>,
     leader: Weak<Reserve>,
 }
 
@@ -127,7 +127,7 @@ async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) ->
         is_complete: wanted == present && copies == size.min(nodes.len()),
         is_settled: wanted == present && chosen.iter().all(|chosen| chosen.has_copy != Some(false)),
         epoch: view.epoch,
-        budget: spare_bytes.values().min().map(|spare| Budget::new(*spare, written)),
+        budget: spare_bytes.values().min().map(|spare| SpaceBudget::new(*spare, written)),
         spare_bytes,
         leader: Arc::downgrade(&member.reserve),
     };

@@ -27,13 +27,13 @@ const COMPACTION_PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// Spare bytes, less what a database has written since they were measured.
 #[derive(Clone, Copy, Debug)]
-pub struct Budget {
+pub struct SpaceBudget {
     limit: u64,
 }
 
-impl Budget {
-    pub fn new(spare: u64, written: u64) -> Budget {
-        Budget { limit: spare.saturating_add(written) }
+impl SpaceBudget {
+    pub fn new(spare: u64, written: u64) -> SpaceBudget {
+        SpaceBudget { limit: spare.saturating_add(written) }
     }
 
     pub fn left(self, written: u64) -> u64 {
@@ -45,7 +45,7 @@ pub struct Reserve {
     directory: PathBuf,
     disk: Disk,
     /// Stands in for a measurement while a flush or compaction borrows space.
-    budget: Mutex<Option<Budget>>,
+    budget: Mutex<Option<SpaceBudget>>,
     /// The database's removals before the last compaction, and the earliest time for the next.
     compacted: Mutex<Option<(u64, Instant)>>,
 }
@@ -134,7 +134,7 @@ impl Reserve {
     }
 
     fn borrow_space(&self, usage: DiskUsage) {
-        self.budget.lock().get_or_insert(Budget::new(usage.spare(), self.disk.written_bytes()));
+        self.budget.lock().get_or_insert(SpaceBudget::new(usage.spare(), self.disk.written_bytes()));
     }
 
     /// Flushes and compacts if that is due. Returns the usage afterwards.

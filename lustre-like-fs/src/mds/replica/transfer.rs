@@ -24,30 +24,30 @@ const ROWS_PER_SCAN: usize = 1_024;
 
 /// The snapshots that are being read, by the node that reads them.
 #[derive(Default)]
-pub struct Exports(Mutex<HashMap<NodeId, Export>>);
+pub struct SnapshotExports(Mutex<HashMap<NodeId, SnapshotExport>>);
 
 #[derive(Clone)]
-struct Export {
+struct SnapshotExport {
     snapshot: Arc<Snapshot>,
     index: u64,
     used: Instant,
 }
 
-impl Exports {
+impl SnapshotExports {
     /// ESTALE if this member has no such snapshot. Blocks.
     pub fn page(&self, disk: &Disk, reader: NodeId, cursor: &SnapshotCursor) -> Result<GroupResponse, Error> {
         let export = if cursor.from.is_empty() {
             let snapshot = Arc::new(disk.snapshot());
             let applied: Applied = decode(APPLIED, &snapshot.read(APPLIED)?.ok_or(Errno::STALE)?)?;
             let will_do = applied.generation == cursor.generation && applied.index >= cursor.index;
-            will_do.then(|| Export { snapshot, index: applied.index, used: Instant::now() })
+            will_do.then(|| SnapshotExport { snapshot, index: applied.index, used: Instant::now() })
         } else {
             self.0.lock().remove(&reader).filter(|export| export.index == cursor.index)
         };
         let export = export.ok_or(Errno::STALE)?;
         let (rows, index) = (export.snapshot.page(&cursor.from, PAGE_BYTES)?, Some(export.index));
         if !rows.is_empty() {
-            self.0.lock().insert(reader, Export { used: Instant::now(), ..export });
+            self.0.lock().insert(reader, SnapshotExport { used: Instant::now(), ..export });
         }
         let rows = rows.into_iter().map(|(key, value)| Row { key, value: Some(value) }).collect();
         Ok(GroupResponse { rows, index, ..GroupResponse::default() })

@@ -13,22 +13,22 @@ const ROLLED_BACK: &str = "this store has returned with older contents, and does
     it away and run `ssi fs replace NODE`; or, if no other node has the metadata, run `ssi cluster recover --metadata`";
 
 /// The pair of files that reveals a rollback. All methods block.
-pub struct Witness {
+pub struct RollbackDetector {
     in_store: PathBuf,
     outside: PathBuf,
     /// The `STORE GENERATION` part of the files' line.
     name: String,
 }
 
-impl Witness {
+impl RollbackDetector {
     /// Fails if the store in `directory` has been rolled back.
     pub fn open(
         directory: &Path,
         registry: &Path,
         store: StoreId,
         generation: u64,
-    ) -> Result<Witness, Error> {
-        let witness = Witness {
+    ) -> Result<RollbackDetector, Error> {
+        let witness = RollbackDetector {
             in_store: directory.join("count"),
             outside: registry.with_file_name("mdt-count"),
             name: format!("{:016x} {generation} ", store.0),
@@ -67,7 +67,7 @@ mod tests {
     fn an_older_state_is_refused_until_it_starts_a_new_generation() {
         let top = tempfile::tempdir().unwrap();
         let (top, count) = (top.path(), top.path().join("count"));
-        let open = |generation| Witness::open(top, &top.join("stores"), StoreId(7), generation);
+        let open = |generation| RollbackDetector::open(top, &top.join("stores"), StoreId(7), generation);
         let witness = open(1).unwrap();
         let old = std::fs::read(&count).unwrap();
         witness.advance();
