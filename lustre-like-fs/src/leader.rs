@@ -3,7 +3,7 @@
 use crate::peers::Peers;
 use crate::rpc::GroupCall;
 use base::NodeId;
-use service::{LeaderSearch, Location};
+use service::{LeaderSearch, LeaderSearchReply};
 use std::time::Duration;
 
 #[derive(Default)]
@@ -28,7 +28,10 @@ impl Leader {
         let locate = |node| async move {
             let reply =
                 peers.group(node, GroupCall::Locate(()), LeaderSearch::TIMEOUT).await.unwrap_or_default();
-            Location { is_leader: reply.is_leader, members: reply.members.into_iter().map(NodeId).collect() }
+            LeaderSearchReply {
+                is_leader: reply.is_leader,
+                members: reply.members.into_iter().map(NodeId).collect(),
+            }
         };
         self.0.run(age, || peers.view(), locate).await;
     }

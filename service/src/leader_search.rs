@@ -15,7 +15,7 @@ const NARROW_SEARCHES: u32 = 15;
 
 /// One node's reply to a leader search. The default value stands for no reply.
 #[derive(Debug, Default)]
-pub struct Location {
+pub struct LeaderSearchReply {
     /// True if the replying node is the leader.
     pub is_leader: bool,
     /// The group's members, if the replying node is one of them.
@@ -50,7 +50,7 @@ impl LeaderSearch {
     }
 
     /// Searches for the leader, unless the last search ended less than `age` ago. Concurrent callers share one search.
-    pub async fn run<Locating: Future<Output = Location>>(
+    pub async fn run<Locating: Future<Output = LeaderSearchReply>>(
         &self,
         age: Duration,
         view: impl FnOnce() -> Arc<View>,

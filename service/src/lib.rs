@@ -12,4 +12,4 @@ pub mod rpc;
 
 pub use context::{Context, Duplicate};
 pub use group::{Group, Leader, Replicated};
-pub use leader_search::{LeaderSearch, Location};
+pub use leader_search::{LeaderSearch, LeaderSearchReply};

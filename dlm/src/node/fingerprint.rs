@@ -8,9 +8,9 @@ use super::Node;
 use std::fmt::{self, Write as _};
 
 /// 128-bit FNV-1a over formatted text.
-struct Digest(u128);
+struct Fnv128Hasher(u128);
 
-impl fmt::Write for Digest {
+impl fmt::Write for Fnv128Hasher {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         for byte in text.bytes() {
             self.0 = (self.0 ^ u128::from(byte)).wrapping_mul(0x0000_0000_0100_0000_0000_0000_0000_013b);
@@ -21,7 +21,7 @@ impl fmt::Write for Digest {
 
 /// Hashes formatted text, normally the `Debug` output of a whole state.
 pub fn fingerprint_of(what: fmt::Arguments<'_>) -> u128 {
-    let mut digest = Digest(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d);
+    let mut digest = Fnv128Hasher(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d);
     digest.write_fmt(what).expect("a digest takes everything");
     digest.0
 }

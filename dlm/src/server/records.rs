@@ -15,7 +15,7 @@
 //! Invariants: a record never changes while its lockspace exists, so a copy marked VALNOTVALID is still correct. An unreadable
 //! record admits only root and the daemon's user.
 
-use super::spaces::Attributes;
+use super::spaces::LockspacePermissions;
 use crate::client::status;
 use crate::event::{Lockspace, Refusal, VALUE_BYTES};
 use crate::flags::Flags;
@@ -45,7 +45,7 @@ pub enum RecordLookup {
     /// This node was already a member, or has just created the lockspace.
     Local,
     /// Other nodes are members, and this node has now joined.
-    Remote(Attributes),
+    Remote(LockspacePermissions),
     /// The lockspace does not exist.
     Missing,
 }
@@ -59,7 +59,7 @@ impl LockspaceRecords {
         &mut self,
         locks: &Handle,
         name: &[u8],
-        ours: Option<Attributes>,
+        ours: Option<LockspacePermissions>,
     ) -> Result<RecordLookup, u32> {
         if self.held.contains_key(name) {
             return Ok(RecordLookup::Local);
@@ -83,7 +83,7 @@ impl LockspaceRecords {
 async fn enter(
     locks: &Handle,
     name: Name,
-    ours: Option<Attributes>,
+    ours: Option<LockspacePermissions>,
 ) -> Result<(RecordLookup, Option<Lock>), Refusal> {
     let mut lock = locks.lock(RECORDS, name, Mode::PW, Flags::VALBLK).await?;
     let theirs = lock.value().and_then(decode).unwrap_or_default();
@@ -101,7 +101,7 @@ async fn enter(
     }
 }
 
-fn encode(attributes: Attributes) -> [u8; VALUE_BYTES] {
+fn encode(attributes: LockspacePermissions) -> [u8; VALUE_BYTES] {
     let mut value = [0; VALUE_BYTES];
     value[0] = VERSION;
     value[2..4].copy_from_slice(&(attributes.mode as u16).to_le_bytes());
@@ -110,11 +110,11 @@ fn encode(attributes: Attributes) -> [u8; VALUE_BYTES] {
     value
 }
 
-fn decode(value: &[u8; VALUE_BYTES]) -> Option<Attributes> {
+fn decode(value: &[u8; VALUE_BYTES]) -> Option<LockspacePermissions> {
     let [VERSION, 0, m0, m1, u0, u1, u2, u3, g0, g1, g2, g3, rest @ ..] = *value else { return None };
     let (uid, gid) = (u32::from_le_bytes([u0, u1, u2, u3]), u32::from_le_bytes([g0, g1, g2, g3]));
     let is_known = rest.iter().all(|byte| *byte == 0);
-    is_known.then_some(Attributes { uid, gid, mode: u16::from_le_bytes([m0, m1]).into() })
+    is_known.then_some(LockspacePermissions { uid, gid, mode: u16::from_le_bytes([m0, m1]).into() })
 }
 
 #[cfg(test)]
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_record_is_read_as_it_was_written_and_nothing_else_is_one() {
-        let attributes = Attributes { uid: 70_000, gid: 80_000, mode: 0o640 };
+        let attributes = LockspacePermissions { uid: 70_000, gid: 80_000, mode: 0o640 };
         let value = encode(attributes);
         assert_eq!(decode(&value), Some(attributes));
         for (at, byte) in [(0, 2), (1, 1), (31, 1)] {

@@ -17,7 +17,7 @@ const SPACES_MAX: usize = 4_096;
 
 /// A lockspace's owner, group and mode, as for a file. Access needs both read and write permission.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Attributes {
+pub struct LockspacePermissions {
     #[prost(uint32, tag = "1")]
     pub uid: u32,
     #[prost(uint32, tag = "2")]
@@ -32,7 +32,7 @@ pub struct LockspaceEntry {
     #[prost(bytes = "vec", tag = "1")]
     pub name: Vec<u8>,
     #[prost(message, required, tag = "2")]
-    attributes: Attributes,
+    attributes: LockspacePermissions,
     /// Local creations not yet released. 0 if other nodes created it and local clients only opened it.
     #[prost(uint32, tag = "3")]
     create_count: u32,
@@ -75,7 +75,7 @@ pub fn is_valid_name(name: &[u8]) -> bool {
 impl Lockspaces {
     /// Starts with the built-in lockspaces. `owner` is the daemon's uid, which has root's privileges here.
     pub fn new(owner: u32) -> Lockspaces {
-        let attributes = Attributes { uid: owner, gid: 0, mode: 0o666 };
+        let attributes = LockspacePermissions { uid: owner, gid: 0, mode: 0o666 };
         let open =
             |name: &str| (name.into(), LockspaceEntry { name: name.into(), attributes, create_count: 1 });
         Lockspaces { by_name: BTreeMap::from([OPEN_SPACE, GUARDING_SPACE].map(open)), owner }
@@ -102,7 +102,7 @@ impl Lockspaces {
     /// A status code.
     pub fn open(&self, name: &[u8], peer: &PeerCredentials) -> Result<LockspaceEntry, u32> {
         let space = self.by_name.get(name).ok_or(status::NOT_FOUND)?;
-        let Attributes { uid, gid, mode } = space.attributes;
+        let LockspacePermissions { uid, gid, mode } = space.attributes;
         let shift = if peer.uid == uid {
             6
         } else if peer.gid == gid {
@@ -151,14 +151,19 @@ impl Lockspaces {
     ///
     /// # Errors
     /// [`status::NOT_PERMITTED`].
-    pub fn attributes(&self, peer: &PeerCredentials, mode: u32) -> Result<Attributes, u32> {
+    pub fn attributes(&self, peer: &PeerCredentials, mode: u32) -> Result<LockspacePermissions, u32> {
         if !self.is_privileged(peer.uid) {
             return Err(status::NOT_PERMITTED);
         }
-        Ok(Attributes { uid: peer.uid, gid: peer.gid, mode: mode & 0o777 })
+        Ok(LockspacePermissions { uid: peer.uid, gid: peer.gid, mode: mode & 0o777 })
     }
 
-    fn add(&mut self, name: &[u8], attributes: Attributes, create_count: u32) -> Result<LockspaceEntry, u32> {
+    fn add(
+        &mut self,
+        name: &[u8],
+        attributes: LockspacePermissions,
+        create_count: u32,
+    ) -> Result<LockspaceEntry, u32> {
         let number = lockspace(name);
         if self.by_name.len() >= SPACES_MAX {
             return Err(status::LIMIT_REACHED);
@@ -175,7 +180,7 @@ impl Lockspaces {
     ///
     /// # Errors
     /// A status code.
-    pub fn add_remote(&mut self, name: &[u8], attributes: Attributes) -> Result<(), u32> {
+    pub fn add_remote(&mut self, name: &[u8], attributes: LockspacePermissions) -> Result<(), u32> {
         match self.by_name.get_mut(name) {
             Some(space) => space.attributes = attributes,
             None => drop(self.add(name, attributes, 0)?),
@@ -189,7 +194,7 @@ impl Lockspaces {
     }
 
     /// All lockspaces except the built-in ones.
-    pub fn all(&self) -> Vec<(Vec<u8>, Attributes)> {
+    pub fn all(&self) -> Vec<(Vec<u8>, LockspacePermissions)> {
         let named = self.by_name.values().filter(|space| !is_builtin(&space.name));
         named.map(|space| (space.name.clone(), space.attributes)).collect()
     }
@@ -275,7 +280,7 @@ mod tests {
     #[test]
     fn what_other_nodes_made_is_open_to_whom_they_say_until_nobody_here_is_in_it() {
         let mut spaces = Lockspaces::new(0);
-        spaces.add_remote(b"s", Attributes { uid: ANN.uid, gid: 7, mode: 0o600 }).unwrap();
+        spaces.add_remote(b"s", LockspacePermissions { uid: ANN.uid, gid: 7, mode: 0o600 }).unwrap();
         assert!(spaces.open(b"s", &ANN).is_ok());
         assert_eq!(spaces.open(b"s", &BOB).unwrap_err(), status::NO_ACCESS);
         // Creating an existing lockspace does not change its permissions.
@@ -284,7 +289,7 @@ mod tests {
         assert_eq!(spaces.open(b"s", &BOB).unwrap_err(), status::NO_ACCESS);
         spaces.forget_unused(|_| false);
         assert!(spaces.has(b"s") && spaces.has(OPEN_SPACE.as_bytes()));
-        spaces.add_remote(b"t", Attributes::default()).unwrap();
+        spaces.add_remote(b"t", LockspacePermissions::default()).unwrap();
         spaces.forget_unused(|name| name == b"t");
         assert!(spaces.has(b"t"));
         spaces.forget_unused(|_| false);

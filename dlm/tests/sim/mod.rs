@@ -22,10 +22,10 @@ mod cycles {
 use crate::node::Canary;
 use simkit::seeds::{self, number};
 use users::Workload;
-use world::{FaultSet, Plan, World};
+use world::{FaultSet, SimConfig, World};
 
 /// Runs a seed. On failure, reruns it to print its history.
-fn run_seed(seed: u64, plan: Plan) -> World {
+fn run_seed(seed: u64, plan: SimConfig) -> World {
     let mut world = World::new(seed, plan, false);
     if world.run().is_err() {
         let mut again = World::new(seed, plan, true);
@@ -36,7 +36,7 @@ fn run_seed(seed: u64, plan: Plan) -> World {
 }
 
 /// Simulates each seed of a test, and checks that the runs together had enough grants, value reads and reclaims.
-fn run_seeds(few: u64, plan: Plan) {
+fn run_seeds(few: u64, plan: SimConfig) {
     let (mut grants, mut values, mut victims, mut declared, mut count) = (0, 0, 0, 0, 0);
     for seed in seeds::sweep("DLM", 0, few) {
         let world = run_seed(seed, plan);
@@ -59,51 +59,55 @@ fn run_seeds(few: u64, plan: Plan) {
 
 #[test]
 fn without_faults_everybody_is_served() {
-    run_seeds(20, Plan { nodes: 4, ..Plan::default() });
+    run_seeds(20, SimConfig { nodes: 4, ..SimConfig::default() });
 }
 
 #[test]
 fn one_death_costs_nobody_else_anything() {
-    run_seeds(30, Plan { nodes: 4, faults: 1, ..Plan::default() });
+    run_seeds(30, SimConfig { nodes: 4, faults: 1, ..SimConfig::default() });
 }
 
 #[test]
 fn many_deaths_and_returns_are_survived() {
-    run_seeds(50, Plan { nodes: 6, faults: 6, ..Plan::default() });
+    run_seeds(50, SimConfig { nodes: 6, faults: 6, ..SimConfig::default() });
 }
 
 #[test]
 fn storms_are_survived() {
-    run_seeds(100, Plan { nodes: 5, faults: 12, fault_set: FaultSet::All, ..Plan::default() });
+    run_seeds(100, SimConfig { nodes: 5, faults: 12, fault_set: FaultSet::All, ..SimConfig::default() });
 }
 
 #[test]
 fn conversions_between_modes_that_do_not_cover_each_other_survive_deaths() {
-    run_seeds(20, Plan { nodes: 4, faults: 6, keys: 2, workload: Workload::Swaps, ..Plan::default() });
+    run_seeds(
+        20,
+        SimConfig { nodes: 4, faults: 6, keys: 2, workload: Workload::Swaps, ..SimConfig::default() },
+    );
 }
 
 #[test]
 fn restarts_of_daemons_cost_nobody_a_lock() {
-    run_seeds(30, Plan { nodes: 4, restarts: 2, ..Plan::default() });
-    run_seeds(30, Plan { nodes: 3, restarts: 6, workload: Workload::Several, ..Plan::default() });
+    run_seeds(30, SimConfig { nodes: 4, restarts: 2, ..SimConfig::default() });
+    run_seeds(30, SimConfig { nodes: 3, restarts: 6, workload: Workload::Several, ..SimConfig::default() });
 }
 
 #[test]
 fn restarts_of_daemons_are_survived_in_storms() {
-    let storm = Plan { nodes: 5, faults: 8, restarts: 6, fault_set: FaultSet::All, ..Plan::default() };
+    let storm =
+        SimConfig { nodes: 5, faults: 8, restarts: 6, fault_set: FaultSet::All, ..SimConfig::default() };
     run_seeds(50, storm);
 }
 
 #[test]
 fn deadlocks_over_nodes_are_broken_and_nobody_else_suffers() {
-    run_seeds(20, Plan { nodes: 4, workload: Workload::Exclusive, keys: 8, ..Plan::default() });
+    run_seeds(20, SimConfig { nodes: 4, workload: Workload::Exclusive, keys: 8, ..SimConfig::default() });
 }
 
 #[test]
 fn deadlocks_over_nodes_are_broken_in_storms() {
-    let plan = Plan { nodes: 5, faults: 8, fault_set: FaultSet::All, keys: 8, ..Plan::default() };
-    run_seeds(20, Plan { workload: Workload::Exclusive, ..plan });
-    run_seeds(20, Plan { workload: Workload::Several, ..plan });
+    let plan = SimConfig { nodes: 5, faults: 8, fault_set: FaultSet::All, keys: 8, ..SimConfig::default() };
+    run_seeds(20, SimConfig { workload: Workload::Exclusive, ..plan });
+    run_seeds(20, SimConfig { workload: Workload::Several, ..plan });
 }
 
 /// `DLM_NODES` nodes (by default 40, or 200 in the long run), of which two die. Prints the time and the message count.
@@ -111,7 +115,7 @@ fn deadlocks_over_nodes_are_broken_in_storms() {
 fn a_large_cluster_survives_two_deaths() {
     let long = std::env::var_os("SSI_TEST_LONG").is_some();
     let nodes = number("DLM_NODES").unwrap_or(if long { 200 } else { 40 }) as u32;
-    let plan = Plan { nodes, users: 1, faults: 2, keys: u64::from(nodes) / 2, ..Plan::default() };
+    let plan = SimConfig { nodes, users: 1, faults: 2, keys: u64::from(nodes) / 2, ..SimConfig::default() };
     let seed = number("DLM_SEED").unwrap_or(0);
     let begin = std::time::Instant::now();
     let world = run_seed(seed, plan);
@@ -126,10 +130,10 @@ fn a_large_cluster_survives_two_deaths() {
 }
 
 /// The first seed from `first` on in which an oracle or an assertion of the core catches the bug.
-fn caught(canary: Canary, plan: Plan, first: u64) -> (u64, String) {
+fn caught(canary: Canary, plan: SimConfig, first: u64) -> (u64, String) {
     // Try seeds until the injected bug is caught, however many `DLM_SEEDS` asks for.
     for seed in first..3_000 {
-        let run = || World::new(seed, Plan { canary, ..plan }, false).run();
+        let run = || World::new(seed, SimConfig { canary, ..plan }, false).run();
         let end = std::panic::catch_unwind(run);
         if let Err(why) = end.unwrap_or_else(|_| Err("an assertion of the core".to_owned())) {
             return (seed, why.lines().next().unwrap_or_default().chars().take(160).collect());
@@ -140,9 +144,9 @@ fn caught(canary: Canary, plan: Plan, first: u64) -> (u64, String) {
 
 #[test]
 fn canaries_are_heard() {
-    let calm = Plan { nodes: 5, ..Plan::default() };
-    let storm = Plan { faults: 12, fault_set: FaultSet::All, ..calm };
-    let several = Plan { faults: 8, workload: Workload::Several, keys: 8, ..storm };
+    let calm = SimConfig { nodes: 5, ..SimConfig::default() };
+    let storm = SimConfig { faults: 12, fault_set: FaultSet::All, ..calm };
+    let several = SimConfig { faults: 8, workload: Workload::Several, keys: 8, ..storm };
     for (canary, plan) in [
         (Canary::ForgetsALock, storm),
         (Canary::LosesADrop, storm),
@@ -152,7 +156,7 @@ fn canaries_are_heard() {
         (Canary::RegrantsGuardedLocks, storm),
         (Canary::AcceptsStaleDirectory, storm),
         (Canary::KeepsCallbacks, several),
-        (Canary::ThawsAtOnce, Plan { restarts: 6, ..calm }),
+        (Canary::ThawsAtOnce, SimConfig { restarts: 6, ..calm }),
     ] {
         // `AcceptsStaleDirectory` shows rarely, so its search begins shortly before the first seed that shows it.
         let first = if canary == Canary::AcceptsStaleDirectory { 500 } else { 0 };
@@ -163,7 +167,7 @@ fn canaries_are_heard() {
 
 #[test]
 fn a_seed_is_a_run() {
-    let plan = Plan { nodes: 5, faults: 12, fault_set: FaultSet::All, ..Plan::default() };
+    let plan = SimConfig { nodes: 5, faults: 12, fault_set: FaultSet::All, ..SimConfig::default() };
     for seed in [3, 14] {
         let run = || {
             let mut world = World::new(seed, plan, true);

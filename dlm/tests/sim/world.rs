@@ -46,7 +46,7 @@ pub enum FaultSet {
 
 /// The parameters of a simulation run.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct SimConfig {
     pub nodes: u32,
     /// Users per node.
     pub users: u64,
@@ -62,9 +62,9 @@ pub struct Plan {
     pub canary: Canary,
 }
 
-impl Default for Plan {
-    fn default() -> Plan {
-        Plan {
+impl Default for SimConfig {
+    fn default() -> SimConfig {
+        SimConfig {
             nodes: 3,
             users: 3,
             faults: 0,
@@ -118,7 +118,7 @@ pub enum SimEvent {
 }
 
 pub struct World {
-    plan: Plan,
+    plan: SimConfig,
     prng: Prng,
     now: Time,
     order: u64,
@@ -145,7 +145,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, plan: Plan, is_told: bool) -> World {
+    pub fn new(seed: u64, plan: SimConfig, is_told: bool) -> World {
         let mut world = World {
             plan,
             prng: Prng::new(seed),

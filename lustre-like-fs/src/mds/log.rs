@@ -1,7 +1,7 @@
 //! What the leader needs of the Raft log and the database that it feeds, so that the simulator can stand in for both.
 
 use super::replica::Member;
-use super::replica::machine::{ACCEPTED, Entry, Machine};
+use super::replica::machine::{ACCEPTED, Entry, MetadataStateMachine};
 use super::store::{Batch, Disk, Row, Store};
 use crate::error::Error;
 use futures_util::future::BoxFuture;
@@ -28,14 +28,14 @@ pub struct Term {
 impl Term {
     /// Waits until the member has applied all entries of earlier leaders.
     pub async fn begin(member: &Member, term: replog::Term) -> Result<Term, Error> {
-        let base = member.log.read(Machine::index).await.ok().flatten().ok_or(Error::Stopped)?;
+        let base = member.log.read(MetadataStateMachine::index).await.ok().flatten().ok_or(Error::Stopped)?;
         let (log, applied): (_, Disk) = (RaftLog { log: member.log.clone(), term }, member.disk.clone());
         Ok(Term { log: Box::new(log), applied: Box::new(applied), base, directory: member.directory.clone() })
     }
 }
 
 struct RaftLog {
-    log: replog::Handle<Machine>,
+    log: replog::Handle<MetadataStateMachine>,
     term: replog::Term,
 }
 

@@ -21,11 +21,11 @@ use crate::peers::Peers;
 use crate::rpc::{self, GroupCall, GroupRequest, GroupResponse, MetadataRequest, MetadataResponse, PROTOCOL};
 use base::NodeId;
 use fabric::{Message, Peer, Reply, Service};
-use machine::{Applied, Machine};
+use machine::{Applied, MetadataStateMachine};
 use parking_lot::Mutex;
 use prost::Message as _;
 use replog::{Handle, Transport};
-use reserve::Reserve;
+use reserve::SpaceReserve;
 use rustix::io::Errno;
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -75,10 +75,10 @@ pub struct Replica {
 
 /// An open store, and its running log.
 pub struct Member {
-    pub log: Handle<Machine>,
+    pub log: Handle<MetadataStateMachine>,
     pub disk: Disk,
     pub directory: PathBuf,
-    reserve: Arc<Reserve>,
+    reserve: Arc<SpaceReserve>,
     witness: RollbackDetector,
     generation: u64,
     exports: SnapshotExports,
@@ -214,10 +214,11 @@ impl Replica {
         let dir = storage::log_dir(&directory, generation);
         let start =
             replog::StartOptions { log: generation, node, dir: dir.clone(), tune, on_thread_start: || () };
-        let log = replog::start(start, self.exchange.clone(), Machine::new(disk.clone(), fetcher)?);
+        let log =
+            replog::start(start, self.exchange.clone(), MetadataStateMachine::new(disk.clone(), fetcher)?);
         let log = log.map_err(Error::log(&dir))?;
         let _ = voters.set(log.voters());
-        let reserve = Arc::new(Reserve::new(directory.clone(), disk.clone()));
+        let reserve = Arc::new(SpaceReserve::new(directory.clone(), disk.clone()));
         Ok(Some(Member {
             log,
             disk,

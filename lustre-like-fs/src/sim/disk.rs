@@ -88,7 +88,7 @@ impl Inode {
 pub struct Image(pub BTreeMap<String, FileContents>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub enum Condition {
+pub enum DiskCondition {
     #[default]
     Good,
     Slow,
@@ -103,7 +103,7 @@ pub enum Condition {
 
 pub struct State {
     pub files: BTreeMap<String, Arc<Mutex<Inode>>>,
-    pub condition: Condition,
+    pub condition: DiskCondition,
     /// The space that other programs use.
     pub used: u64,
     random: Prng,
@@ -113,12 +113,12 @@ pub struct State {
 
 impl State {
     fn works(&self) -> Result<(), Errno> {
-        if self.condition == Condition::Dead { Err(Errno::IO) } else { Ok(()) }
+        if self.condition == DiskCondition::Dead { Err(Errno::IO) } else { Ok(()) }
     }
 
     fn sync(&mut self, inode: &mut Inode) {
-        let is_failing = self.condition == Condition::FailingSyncs && self.random.one_in(3);
-        if !inode.dirty.is_empty() && (is_failing || self.condition == Condition::Dead) {
+        let is_failing = self.condition == DiskCondition::FailingSyncs && self.random.one_in(3);
+        if !inode.dirty.is_empty() && (is_failing || self.condition == DiskCondition::Dead) {
             let mut is_metadata = true;
             inode.write_back(|| std::mem::take(&mut is_metadata) || self.random.one_in(2));
             (inode.has_error, self.has_error) = (true, true);
@@ -133,7 +133,7 @@ pub struct Disk(pub Arc<Mutex<State>>);
 
 impl Disk {
     pub fn new(seed: u64) -> Disk {
-        let (files, condition, random) = (BTreeMap::new(), Condition::Good, Prng::new(seed));
+        let (files, condition, random) = (BTreeMap::new(), DiskCondition::Good, Prng::new(seed));
         Disk(Arc::new(Mutex::new(State {
             files,
             condition,
@@ -211,7 +211,7 @@ impl Volume for Disk {
 
     fn space(&self) -> Result<Space, Errno> {
         let state = self.0.lock();
-        let free = if state.condition == Condition::Full { 0 } else { TOTAL - state.used };
+        let free = if state.condition == DiskCondition::Full { 0 } else { TOTAL - state.used };
         Ok(Space { total: TOTAL, free, available: free })
     }
 
@@ -265,7 +265,7 @@ impl StoredFile for File {
     fn write_fully(&self, offset: u64, bytes: &[u8]) -> Result<(), Errno> {
         self.with(|state, Inode { cached, dirty, .. }| {
             for (index, inside, part) in parts(offset, bytes.len()) {
-                if state.condition == Condition::Full && !cached.pages.contains_key(&index) {
+                if state.condition == DiskCondition::Full && !cached.pages.contains_key(&index) {
                     return Err(Errno::NOSPC);
                 }
                 cached.length = cached.length.max(offset + part.end as u64);
@@ -393,8 +393,8 @@ impl DiskQueue {
             let milliseconds = {
                 let state = &mut *disk.0.lock();
                 match (state.condition, kind) {
-                    (Condition::Slow, Kind::Sync) => state.random.below(4_000),
-                    (Condition::Slow, _) => state.random.below(100),
+                    (DiskCondition::Slow, Kind::Sync) => state.random.below(4_000),
+                    (DiskCondition::Slow, _) => state.random.below(100),
                     (_, Kind::Sync) => state.random.below(8),
                     _ => state.random.below(8) / 7,
                 }
@@ -402,7 +402,7 @@ impl DiskQueue {
             if milliseconds > 0 {
                 sleep(Duration::from_millis(milliseconds)).await;
             }
-            while disk.0.lock().condition == Condition::Hung {
+            while disk.0.lock().condition == DiskCondition::Hung {
                 sleep(Duration::from_millis(250)).await;
             }
             disk.0.lock().completed += u64::from(kind == Kind::Sync);

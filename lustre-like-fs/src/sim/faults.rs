@@ -6,7 +6,7 @@
 mod disasters;
 
 use super::Canary;
-use super::disk::{Condition, Image, PAGE};
+use super::disk::{DiskCondition, Image, PAGE};
 use super::workload::{AccessPattern, File, Model, Phase, Program, UNITS};
 use super::world::{FAILURE_TIMEOUT, OBSERVER, STORES, World};
 use crate::admin::{Call, Depth, Findings, Request, Settings, Survey};
@@ -38,7 +38,7 @@ enum Fault {
     DaemonHang,
     Isolation,
     BrokenPath,
-    Disk(Condition),
+    Disk(DiskCondition),
     Rot,
     Rollback,
     NewDisk,
@@ -54,11 +54,11 @@ const FAULTS: [Fault; 17] = [
     Fault::DaemonHang,
     Fault::Isolation,
     Fault::BrokenPath,
-    Fault::Disk(Condition::Slow),
-    Fault::Disk(Condition::Hung),
-    Fault::Disk(Condition::Dead),
-    Fault::Disk(Condition::FailingSyncs),
-    Fault::Disk(Condition::Full),
+    Fault::Disk(DiskCondition::Slow),
+    Fault::Disk(DiskCondition::Hung),
+    Fault::Disk(DiskCondition::Dead),
+    Fault::Disk(DiskCondition::FailingSyncs),
+    Fault::Disk(DiskCondition::Full),
     Fault::Rot,
     Fault::Rollback,
     Fault::NewDisk,
@@ -292,7 +292,7 @@ impl Run {
         (*self.has_destroyed.lock(), *self.rotten.lock()) = Default::default();
         let stall = *self.world.model.longest_wait.lock();
         let is_bounded =
-            !matches!(fault, Fault::BrokenPath | Fault::Isolation | Fault::Disk(Condition::Slow));
+            !matches!(fault, Fault::BrokenPath | Fault::Isolation | Fault::Disk(DiskCondition::Slow));
         assert!(!is_bounded || stall <= STALL_MAX, "{fault:?} stalls a program for {stall:?}");
     }
 
@@ -371,10 +371,10 @@ impl Run {
                 sleep(time).await;
                 let is_expelled = world.model.is_strict && objects.trouble().is_some();
                 assert!(
-                    !is_expelled || ![Condition::Slow, Condition::Full].contains(&condition),
+                    !is_expelled || ![DiskCondition::Slow, DiskCondition::Full].contains(&condition),
                     "a disk that is {condition:?} is expelled"
                 );
-                disk.0.lock().condition = Condition::Good;
+                disk.0.lock().condition = DiskCondition::Good;
                 disk.drop_caches();
                 if !world.machine(node).daemon.as_ref().unwrap().has_store {
                     world.start_daemon(node);

@@ -20,7 +20,7 @@ const COMMIT_TIME: Duration = Duration::from_millis(3);
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub struct Shared {
+pub struct GroupState {
     pub rows: Memory,
     index: u64,
     term: u64,
@@ -28,7 +28,7 @@ pub struct Shared {
 }
 
 #[derive(Clone, Default)]
-pub struct Group(pub Arc<Mutex<Shared>>);
+pub struct Group(pub Arc<Mutex<GroupState>>);
 
 impl Group {
     pub fn leader(&self) -> Option<Link> {

@@ -36,7 +36,7 @@ pub enum AccessPattern {
 type Value = u32;
 
 #[derive(Clone)]
-struct Unit {
+struct ExpectedValues {
     /// What a read may return unless writes were lost.
     latest: BTreeSet<Value>,
     /// What a read may return even after lost writes: every value since the last successful fsync.
@@ -48,7 +48,7 @@ pub struct File {
     pub habit: AccessPattern,
     /// The node on which the file's only writer runs.
     node: NodeId,
-    units: Vec<Unit>,
+    units: Vec<ExpectedValues>,
     grown: u64,
     /// A read has shown that a write was lost, and no fsync has failed since.
     has_lost: bool,
@@ -76,7 +76,7 @@ pub struct Model {
 
 impl File {
     pub fn new(ino: u64, habit: AccessPattern, node: NodeId) -> File {
-        let units = vec![Unit { latest: [0].into(), since_sync: [0].into() }; UNITS as usize];
+        let units = vec![ExpectedValues { latest: [0].into(), since_sync: [0].into() }; UNITS as usize];
         File { ino, habit, node, units, grown: 0, has_lost: false, is_running: true }
     }
 

@@ -28,7 +28,7 @@ use fault_test::{ClusterKind, check_seed, run_with_faults};
 use simkit::seeds;
 use world::World;
 
-fn seeds(first: u64, count: u64) -> seeds::Sweep {
+fn seeds(first: u64, count: u64) -> seeds::SeedSweep {
     seeds::sweep("MEMBERSHIP", first, count)
 }
 

@@ -22,7 +22,7 @@ use fault_test::{FaultMix, check_seed, heal_and_converge, run_with_faults};
 use simkit::seeds;
 use world::{World, millis};
 
-fn seeds(count: u64) -> seeds::Sweep {
+fn seeds(count: u64) -> seeds::SeedSweep {
     seeds::sweep("REPLOG", 0, count)
 }
 

@@ -2,7 +2,7 @@
 
 use super::wire::{self, ControlRequest};
 use super::{Error, Group, Replicated, RequestId};
-use crate::{LeaderSearch, Location};
+use crate::{LeaderSearch, LeaderSearchReply};
 use base::NodeId;
 use bytes::Bytes;
 use prost::Message;
@@ -68,7 +68,7 @@ impl<M: Replicated> Group<M> {
             let sent = self.send(node, probe.clone(), LeaderSearch::TIMEOUT);
             async move {
                 let (reply, _) = sent.await.unwrap_or_default();
-                Location {
+                LeaderSearchReply {
                     is_leader: reply.is_leader,
                     members: reply.members.into_iter().map(NodeId).collect(),
                 }

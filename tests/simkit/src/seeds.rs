@@ -12,15 +12,15 @@ pub fn number(name: &str) -> Option<u64> {
 
 /// `count` seeds from `first`, unless `PREFIX_SEED` names one, `PREFIX_SEEDS` sets the count or this is the long run.
 /// `SSI_TEST_FIRST_SEED` shifts the range.
-pub fn sweep(prefix: &str, first: u64, count: u64) -> Sweep {
+pub fn sweep(prefix: &str, first: u64, count: u64) -> SeedSweep {
     if let Some(seed) = number(&format!("{prefix}_SEED")) {
-        return Sweep { rest: seed..seed + 1, current: None };
+        return SeedSweep { rest: seed..seed + 1, current: None };
     }
     let first = first + number("SSI_TEST_FIRST_SEED").unwrap_or(0);
     let count = if std::env::var_os("SSI_TEST_LONG").is_some() { count * LONG_FACTOR } else { count };
     let range = first..first + number(&format!("{prefix}_SEEDS")).unwrap_or(count);
     println!("seeds {range:?}");
-    Sweep { rest: range, current: None }
+    SeedSweep { rest: range, current: None }
 }
 
 /// True if the caller should skip its coverage checks, which are statistical. They hold for the default seeds and for large
@@ -31,12 +31,12 @@ pub fn skips_coverage(prefix: &str, count: u64) -> bool {
 }
 
 /// Iterates over seeds, and prints the current one if the test panics, wherever that happens.
-pub struct Sweep {
+pub struct SeedSweep {
     rest: Range<u64>,
     current: Option<u64>,
 }
 
-impl Iterator for Sweep {
+impl Iterator for SeedSweep {
     type Item = u64;
 
     fn next(&mut self) -> Option<u64> {
@@ -45,7 +45,7 @@ impl Iterator for Sweep {
     }
 }
 
-impl Drop for Sweep {
+impl Drop for SeedSweep {
     fn drop(&mut self) {
         if let Some(seed) = self.current.filter(|_| std::thread::panicking()) {
             // `cargo xtask sim` reads this line.

@@ -4,7 +4,7 @@
 
 use super::super::records::RecordLookup;
 use super::super::recovery_state::{ClientRecord, RecoveredState, StateChange};
-use super::super::spaces::Attributes;
+use super::super::spaces::LockspacePermissions;
 use super::Server;
 use crate::client::status;
 use crate::client::wire::{Call, LockRow, Operation};
@@ -60,7 +60,7 @@ impl Server {
     }
 
     /// Reacquires one lockspace's record, if this node still uses the lockspace.
-    async fn record(&self, name: &[u8], attributes: Attributes) -> Result<(), u32> {
+    async fn record(&self, name: &[u8], attributes: LockspacePermissions) -> Result<(), u32> {
         self.locks.served().await;
         let mut records = self.records.lock().await;
         if !self.registry.lock().has_space(name) {

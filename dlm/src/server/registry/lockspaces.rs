@@ -9,7 +9,7 @@ use crate::client::wire::{Open, Release, Reply};
 use crate::event::{Event, Owner, PurgeCause};
 use crate::server::recovery_state::{ClientRecord, StateChange};
 use crate::server::session::Session;
-use crate::server::spaces::{Attributes, is_builtin, is_valid_name};
+use crate::server::spaces::{LockspacePermissions, is_builtin, is_valid_name};
 
 impl Registry {
     /// Prepares the lookup of a lockspace's cluster-wide record. Returns the attributes to create it with, or `None` if the call
@@ -17,7 +17,7 @@ impl Registry {
     ///
     /// # Errors
     /// The call needs no lookup: it will be refused, or it opens a built-in lockspace.
-    pub fn lookup_attributes(&self, holder: u64, open: &Open) -> Result<Option<Attributes>, u32> {
+    pub fn lookup_attributes(&self, holder: u64, open: &Open) -> Result<Option<LockspacePermissions>, u32> {
         let session = self.sessions.get(&holder).ok_or(status::DISCONNECTED)?;
         if session.space.is_some() || !is_valid_name(&open.name) || is_builtin(&open.name) {
             return Err(status::INVALID);
@@ -32,7 +32,7 @@ impl Registry {
     ///
     /// # Errors
     /// A status code.
-    pub fn add_remote_space(&mut self, name: &[u8], attributes: Attributes) -> Result<(), u32> {
+    pub fn add_remote_space(&mut self, name: &[u8], attributes: LockspacePermissions) -> Result<(), u32> {
         self.spaces.add_remote(name, attributes)
     }
 
@@ -50,7 +50,7 @@ impl Registry {
     }
 
     /// This node's lockspaces, except the built-in ones.
-    pub fn spaces(&self) -> Vec<(Vec<u8>, Attributes)> {
+    pub fn spaces(&self) -> Vec<(Vec<u8>, LockspacePermissions)> {
         self.spaces.all()
     }
 

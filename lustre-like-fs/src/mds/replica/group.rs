@@ -1,8 +1,8 @@
 //! The leader keeps the group at its size. It prefers the cluster's voters, so that both have a quorum or lack it together.
 
 use super::Member;
-use super::machine::{Applied, Machine};
-use super::reserve::{self, Reserve, SpaceBudget};
+use super::machine::{Applied, MetadataStateMachine};
+use super::reserve::{self, SpaceBudget, SpaceReserve};
 use crate::admin::MetadataRole;
 use crate::error::Error;
 use crate::mds::server::MetadataServer;
@@ -36,7 +36,7 @@ pub struct GroupStatus {
     pub spare_bytes: BTreeMap<NodeId, u64>,
     /// The space budget of the fullest member, charged with the writes of the leader's store.
     budget: Option<SpaceBudget>,
-    leader: Weak<Reserve>,
+    leader: Weak<SpaceReserve>,
 }
 
 impl GroupStatus {
@@ -145,7 +145,7 @@ async fn is_beyond_log(leader: &Member, applied: Option<u64>) -> Result<bool, Er
     let is_ahead = |own: Option<u64>| applied > own;
     // The read confirms that this node still leads, and waits for all committed entries.
     Ok(is_ahead(Applied::of(&leader.disk)?.map(|own| own.index))
-        && is_ahead(leader.log.read(Machine::index).await.map_err(|_| Error::Stopped)?))
+        && is_ahead(leader.log.read(MetadataStateMachine::index).await.map_err(|_| Error::Stopped)?))
 }
 
 /// The group's next configuration. The largest odd prefix of `chosen` are voters; a new voter is a learner until it has its copy.

@@ -85,7 +85,7 @@ impl LogReplay {
     }
 }
 
-pub struct Machine {
+pub struct MetadataStateMachine {
     disk: Disk,
     /// `None` while the database is incomplete, or of another generation.
     applied: Option<Applied>,
@@ -93,10 +93,10 @@ pub struct Machine {
     fetcher: SnapshotFetcher,
 }
 
-impl Machine {
-    pub fn new(disk: Disk, fetcher: SnapshotFetcher) -> Result<Machine, Error> {
+impl MetadataStateMachine {
+    pub fn new(disk: Disk, fetcher: SnapshotFetcher) -> Result<MetadataStateMachine, Error> {
         let applied = Applied::of(&disk)?.filter(|applied| applied.generation == fetcher.generation);
-        Ok(Machine { disk, applied, replay: LogReplay::default(), fetcher })
+        Ok(MetadataStateMachine { disk, applied, replay: LogReplay::default(), fetcher })
     }
 
     pub fn index(&self) -> Option<u64> {
@@ -110,7 +110,7 @@ impl Machine {
     }
 }
 
-impl StateMachine for Machine {
+impl StateMachine for MetadataStateMachine {
     fn apply(&mut self, index: Index, command: &[u8]) -> Bytes {
         self.try_apply(index, command).unwrap_or_default()
     }

@@ -41,7 +41,7 @@ impl SpaceBudget {
     }
 }
 
-pub struct Reserve {
+pub struct SpaceReserve {
     directory: PathBuf,
     disk: Disk,
     /// Stands in for a measurement while a flush or compaction borrows space.
@@ -102,9 +102,9 @@ pub fn estimate_spare_bytes(directory: &Path) -> u64 {
     })
 }
 
-impl Reserve {
-    pub fn new(directory: PathBuf, disk: Disk) -> Reserve {
-        Reserve { directory, disk, budget: Mutex::default(), compacted: Mutex::default() }
+impl SpaceReserve {
+    pub fn new(directory: PathBuf, disk: Disk) -> SpaceReserve {
+        SpaceReserve { directory, disk, budget: Mutex::default(), compacted: Mutex::default() }
     }
 
     /// Measures the disk's space; `None` if its filesystem reports none.

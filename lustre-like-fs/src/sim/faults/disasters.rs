@@ -4,7 +4,7 @@ use super::{Run, until};
 use crate::health::CauseKind;
 use crate::mds::record::ROOT;
 use crate::rpc::MetadataCall;
-use crate::sim::disk::{Condition, Image};
+use crate::sim::disk::{DiskCondition, Image};
 use crate::sim::world::STORES;
 use crate::wire::{EntryName, NamespaceOp};
 use crate::{Client, Pattern};
@@ -27,14 +27,14 @@ impl Run {
         let written = (world.below(2) == 0).then(|| world.below(files as u64) as usize);
         tracing::info!(?written, "fault: node {node} is rolled back by mistake");
 
-        self.set_other_disks(node, Condition::Dead).await;
+        self.set_other_disks(node, DiskCondition::Dead).await;
         let newer = self.switch_off(node);
         self.switch_on(node, &older).await;
         self.switch_off(node);
         if let Some(index) = written {
-            self.set_other_disks(node, Condition::Good).await;
+            self.set_other_disks(node, DiskCondition::Good).await;
             self.overwrite(index).await;
-            self.set_other_disks(node, Condition::Dead).await;
+            self.set_other_disks(node, DiskCondition::Dead).await;
         }
         self.switch_on(node, &newer).await;
 
@@ -51,7 +51,7 @@ impl Run {
                 );
             }
         }
-        self.set_other_disks(node, Condition::Good).await;
+        self.set_other_disks(node, DiskCondition::Good).await;
         self.check_the_end().await;
     }
 
@@ -100,12 +100,12 @@ impl Run {
         self.objects().into_iter().map(|(_, object, _)| (object.ino, is_listed(object))).collect()
     }
 
-    async fn set_other_disks(&self, node: NodeId, condition: Condition) {
+    async fn set_other_disks(&self, node: NodeId, condition: DiskCondition) {
         for other in (1..=STORES).map(NodeId).filter(|other| *other != node) {
             self.world.machine(other).disk.0.lock().condition = condition;
         }
         sleep(SETTLE).await;
-        if condition == Condition::Good {
+        if condition == DiskCondition::Good {
             let is_out =
                 |cause: &crate::health::Cause| cause.kind() == CauseKind::StoreOut && cause.node != node.0;
             until(async || !self.health().await.causes.iter().any(is_out)).await;
