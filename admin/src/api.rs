@@ -6,7 +6,7 @@
 mod change;
 mod subscription;
 
-pub use crate::wire::{Cause, State};
+pub use crate::wire::{ApiNodeState, ChangeCause};
 pub use change::{Change, TransId, changes, state_of};
 
 #[doc(hidden)]
@@ -54,7 +54,7 @@ pub struct NodeInfo {
     /// The node's row in the cluster table.
     pub row: Node,
     /// The node's state.
-    pub state: State,
+    pub state: ApiNodeState,
     /// The transition at which this information was read.
     pub transition: TransId,
     /// This node is the master of the cluster membership service (CLMS).
@@ -170,18 +170,24 @@ impl Cluster {
     /// # Errors
     /// [`Error::Invalid`] for an impossible change, [`Error::Unsupported`] for one that only the system makes, or the daemon's
     /// error.
-    pub fn set_state(&self, id: u32, wanted: State) -> Result<(), Error> {
+    pub fn set_state(&self, id: u32, wanted: ApiNodeState) -> Result<(), Error> {
         let node = self.node(id)?;
         let change = match (node.state, wanted) {
-            (State::Up, State::Shutdown) => TableChange::Drain(DrainRequest { node: id, drain: true }),
-            (State::Shutdown, State::Up) => TableChange::Drain(DrainRequest { node: id, drain: false }),
-            (State::Up | State::Shutdown, State::GoingDown) if node.local => {
+            (ApiNodeState::Up, ApiNodeState::Shutdown) => {
+                TableChange::Drain(DrainRequest { node: id, drain: true })
+            }
+            (ApiNodeState::Shutdown, ApiNodeState::Up) => {
+                TableChange::Drain(DrainRequest { node: id, drain: false })
+            }
+            (ApiNodeState::Up | ApiNodeState::Shutdown, ApiNodeState::GoingDown) if node.local => {
                 return self.paths.ask(RequestKind::Stop(())).map(drop);
             }
-            (State::Up | State::Shutdown, State::GoingDown) => {
+            (ApiNodeState::Up | ApiNodeState::Shutdown, ApiNodeState::GoingDown) => {
                 return Err(Error::Unsupported("a node can be stopped only by a process on that node"));
             }
-            (State::ComingUp, State::Up) | (State::UserCleanup, State::Down) | (_, State::KernelCleanup) => {
+            (ApiNodeState::ComingUp, ApiNodeState::Up)
+            | (ApiNodeState::UserCleanup, ApiNodeState::Down)
+            | (_, ApiNodeState::KernelCleanup) => {
                 return Err(Error::Unsupported("this state change is automatic and cannot be requested"));
             }
             (from, to) => {
@@ -194,8 +200,8 @@ impl Cluster {
 }
 
 /// Only UP counts as available. A drained node still works, but its state is SHUTDOWN.
-fn is_available(state: State) -> bool {
-    state == State::Up
+fn is_available(state: ApiNodeState) -> bool {
+    state == ApiNodeState::Up
 }
 
 fn no_node(id: u32) -> Error {

@@ -23,7 +23,9 @@ mod error;
 mod paths;
 pub mod wire;
 
-pub use api::{Cause, Change, Cluster, Membership, NodeInfo, State, TransId, TransitionSelector};
+pub use api::{
+    ApiNodeState, Change, ChangeCause, Cluster, Membership, NodeInfo, TransId, TransitionSelector,
+};
 pub use client::Client;
 pub use error::Error;
 pub use paths::{LOCK_SOCKET, SocketPaths, default_local_dir, default_state_dir};

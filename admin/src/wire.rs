@@ -12,13 +12,15 @@ mod tokens;
 mod usage;
 
 pub use cluster::{
-    Cause, Change, FenceResult, IdRange, Node, NodeState, Property, State, Transition, UserLimit, UserShare,
-    View,
+    ApiNodeState, Change, ChangeCause, FenceResult, IdRange, Node, NodeState, Property, Transition,
+    UserLimit, UserShare, View,
 };
 pub use error_kind::ErrorKind;
-pub use fabric::{Fabric, FabricChannel, FabricPeer, FabricRail, Rdma, Refused, Rekey};
-pub use files::{Layout, SetStripe, Space};
-pub use processes::{COMMAND_BYTES_MAX, PROCESSES_MAX, Process, Processes, ProcessesRequest};
+pub use fabric::{
+    FabricChannel, FabricPeer, FabricRail, FabricStatus, RdmaReport, RefusalCount, RekeyRequest,
+};
+pub use files::{Layout, ObjectServerSpace, SetStripe};
+pub use processes::{COMMAND_BYTES_MAX, PROCESSES_MAX, Process, ProcessList, ProcessesRequest};
 pub use tokens::{JoinToken, TokenRequest};
 pub use usage::{FinishedCommand, UsageRequest};
 
@@ -76,7 +78,7 @@ pub enum RequestKind {
     Space(()),
     /// Change the cluster's key on every node. For the owner of the daemon only.
     #[prost(message, tag = "10")]
-    Rekey(Rekey),
+    Rekey(RekeyRequest),
     /// To `ssid --data`: the key file has changed. For the owner of the daemon only.
     #[prost(message, tag = "11")]
     ReadKeys(()),
@@ -258,21 +260,21 @@ pub struct Response {
     /// `Loads`: one entry per node.
     #[prost(message, repeated, tag = "5")]
     pub loads: Vec<Load>,
-    /// `WherePid`, `Placement`: nodes. `Rekey`: the nodes that have the new key.
+    /// `WherePid`, `Placement`: nodes. `RekeyRequest`: the nodes that have the new key.
     #[prost(uint32, repeated, tag = "6")]
     pub nodes: Vec<u32>,
     /// `Stripe`: the layout of the file or directory.
     #[prost(message, optional, tag = "8")]
     pub layout: Option<Layout>,
-    /// `Space`: one entry per object server.
+    /// `ObjectServerSpace`: one entry per object server.
     #[prost(message, repeated, tag = "9")]
-    pub space: Vec<Space>,
+    pub space: Vec<ObjectServerSpace>,
     /// `Loads`: the least loaded node.
     #[prost(uint32, tag = "11")]
     pub fastest: u32,
-    /// `Fabric`: the endpoint's status. Tags 7 and 10 are retired.
+    /// `FabricStatus`: the endpoint's status. Tags 7 and 10 are retired.
     #[prost(message, optional, tag = "12")]
-    pub fabric: Option<Fabric>,
+    pub fabric: Option<FabricStatus>,
     /// The kind of error, if `error` is set.
     #[prost(enumeration = "ErrorKind", tag = "13")]
     pub why: i32,
@@ -288,9 +290,9 @@ pub struct Response {
     /// `Tokens`: the join tokens that have not expired.
     #[prost(message, repeated, tag = "21")]
     pub tokens: Vec<JoinToken>,
-    /// `Processes`: one page of the list.
+    /// `ProcessList`: one page of the list.
     #[prost(message, optional, tag = "30")]
-    pub processes: Option<Processes>,
+    pub processes: Option<ProcessList>,
     /// `Usage`: oldest first.
     #[prost(message, repeated, tag = "40")]
     pub finished: Vec<FinishedCommand>,

@@ -1,7 +1,7 @@
 //! Decoding arbitrary bytes yields a message or an error, never a panic.
 
 use admin::wire::{
-    ChangeRequest, ErrorKind, Request, RequestKind, Response, State, TableChange, Transition,
+    ApiNodeState, ChangeRequest, ErrorKind, Request, RequestKind, Response, TableChange, Transition,
     TransitionsRequest,
 };
 use proptest::prelude::*;
@@ -48,13 +48,13 @@ fn use_all(reply: &Response) {
 }
 
 fn sample() -> Response {
-    use admin::wire::{Cause, Change, Node, View};
+    use admin::wire::{Change, ChangeCause, Node, View};
     let node = Node { id: 3, name: "node3".into(), incarnation: 7, draining: true, ..Node::default() };
     let change = Change {
         node: 3,
-        from: State::Up as i32,
-        to: State::Shutdown as i32,
-        cause: Cause::Drained as i32,
+        from: ApiNodeState::Up as i32,
+        to: ApiNodeState::Shutdown as i32,
+        cause: ChangeCause::Drained as i32,
         text: "x".into(),
         name: "node3".into(),
     };
@@ -89,8 +89,8 @@ fn what_is_written_is_read_back() {
 
 #[test]
 fn states_are_known_by_their_names() {
-    for state in (0..=10).map(|n| State::try_from(n).unwrap()) {
-        assert_eq!(State::of_name(&state.name().to_lowercase()), Some(state));
+    for state in (0..=10).map(|n| ApiNodeState::try_from(n).unwrap()) {
+        assert_eq!(ApiNodeState::of_name(&state.name().to_lowercase()), Some(state));
     }
-    assert_eq!(State::of_name("upp"), None);
+    assert_eq!(ApiNodeState::of_name("upp"), None);
 }

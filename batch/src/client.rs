@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// What a listing includes besides the unfinished jobs and arrays.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Filter {
+pub struct ListingFilter {
     /// Jobs that have ended recently.
     pub ended: bool,
     /// The subjobs of arrays.
@@ -47,20 +47,20 @@ impl Client {
 
     /// All jobs by number, with those that finished recently.
     pub fn jobs(&mut self) -> Result<Vec<Job>, Error> {
-        self.list(Filter { ended: true, subjobs: true })
+        self.list(ListingFilter { ended: true, subjobs: true })
     }
 
     /// The jobs that `filter` selects, ordered by job number.
-    pub fn list(&mut self, filter: Filter) -> Result<Vec<Job>, Error> {
+    pub fn list(&mut self, filter: ListingFilter) -> Result<Vec<Job>, Error> {
         self.range(0..u64::MAX, filter)
     }
 
     /// The subjobs of an array, as far as the queue remembers them.
     pub fn subjobs(&mut self, array: &Job) -> Result<Vec<Job>, Error> {
-        self.range(array.subjobs(), Filter { ended: true, subjobs: true })
+        self.range(array.subjobs(), ListingFilter { ended: true, subjobs: true })
     }
 
-    fn range(&mut self, mut numbers: std::ops::Range<u64>, filter: Filter) -> Result<Vec<Job>, Error> {
+    fn range(&mut self, mut numbers: std::ops::Range<u64>, filter: ListingFilter) -> Result<Vec<Job>, Error> {
         let mut jobs: Vec<Job> = Vec::new();
         while !numbers.is_empty() {
             let most = u32::try_from(numbers.end - numbers.start).unwrap_or(u32::MAX);

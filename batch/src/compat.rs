@@ -2,5 +2,7 @@
 
 pub mod root {
     pub use crate::JobNumber as Number;
+    pub use crate::JobPayload as Payload;
     pub use crate::NodeAllocation as Slot;
+    pub use crate::ResourceChunk as Chunk;
 }

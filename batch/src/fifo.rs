@@ -137,7 +137,7 @@ pub fn plan(queue: &Queue, view: &View, now: u64, most: usize) -> StartPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Chunk;
+    use crate::ResourceChunk;
 
     /// Allocates `job` on two nodes: node 1 has four cores and a running job, node 2 two cores and more memory.
     fn place(job: &Job) -> Option<Vec<(u32, u32)>> {
@@ -149,8 +149,10 @@ mod tests {
     }
 
     fn job(chunks: &[(u32, u32, Option<u32>)]) -> Job {
-        let chunks =
-            chunks.iter().map(|&(count, cores, node)| Chunk { count, cores, ranks: 1, node }).collect();
+        let chunks = chunks
+            .iter()
+            .map(|&(count, cores, node)| ResourceChunk { count, cores, ranks: 1, node })
+            .collect();
         Job { chunks, ..Job::default() }
     }
 

@@ -111,7 +111,7 @@ impl DependencyCondition {
 /// One job that another waits for.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Dependency {
-    /// See [`DependencyCondition`].
+    /// The state that the other job must reach; a [`DependencyCondition`].
     #[prost(enumeration = "DependencyCondition", tag = "1")]
     pub condition: i32,
     /// The number of the job or array that is waited for.
@@ -151,9 +151,9 @@ pub enum WaitReason {
     UserHold = 4,
     /// The operator has put the job on hold.
     OperatorHold = 5,
-    /// See [`Job::dependencies`].
+    /// One of [`Job::dependencies`] is not met yet.
     Dependency = 6,
-    /// See [`Job::begin`].
+    /// The job's earliest start time, [`Job::begin`], has not come.
     BeginTime = 7,
     /// The job's owner already runs as many jobs as allowed.
     JobLimit = 8,
@@ -174,7 +174,7 @@ impl WaitReason {
 
 /// A subjob's place in its array.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct Subjob {
+pub struct SubjobPosition {
     /// The array's number.
     #[prost(uint64, tag = "1")]
     pub array: u64,
@@ -222,7 +222,7 @@ impl State {
 
 /// A resource request, as in PBS's `select`: `count` equal sets of cores, each within one node.
 #[derive(Clone, PartialEq, Message)]
-pub struct Chunk {
+pub struct ResourceChunk {
     /// The number of sets of cores.
     #[prost(uint32, tag = "1")]
     pub count: u32,
@@ -260,7 +260,7 @@ pub struct NodeAllocation {
 /// What listings and schedulers see of a job. Times are seconds since 1970.
 #[derive(Clone, PartialEq, Message)]
 pub struct Job {
-    /// See [`Job::id`].
+    /// The job's number in the queue, as [`Job::id`] returns it.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// The job's name, from `qsub -N`.
@@ -274,14 +274,14 @@ pub struct Job {
     pub gid: u32,
     /// The cores that the job requests.
     #[prost(message, repeated, tag = "5")]
-    pub chunks: Vec<Chunk>,
+    pub chunks: Vec<ResourceChunk>,
     /// No two chunks may share a node.
     #[prost(bool, tag = "6")]
     pub scatter: bool,
     /// The job's time limit in seconds.
     #[prost(uint64, optional, tag = "7")]
     pub walltime: Option<u64>,
-    /// See [`State`].
+    /// The job's lifecycle state; a [`State`].
     #[prost(enumeration = "State", tag = "8")]
     pub state: i32,
     /// The resources allocated on each node. The script runs on the first node.
@@ -313,7 +313,7 @@ pub struct Job {
     pub array: Option<Array>,
     /// Set if the job is a subjob of an array.
     #[prost(message, optional, tag = "18")]
-    pub subjob: Option<Subjob>,
+    pub subjob: Option<SubjobPosition>,
     /// The dependencies that are not met yet.
     #[prost(message, repeated, tag = "19")]
     pub dependencies: Vec<Dependency>,
@@ -408,7 +408,7 @@ impl Job {
         sizes.map(|(chunk, bytes)| bytes.saturating_mul(chunk.count.into())).fold(0, u64::saturating_add)
     }
 
-    fn total(&self, each: fn(&Chunk) -> u32) -> u32 {
+    fn total(&self, each: fn(&ResourceChunk) -> u32) -> u32 {
         self.chunks.iter().map(|chunk| chunk.count.saturating_mul(each(chunk))).fold(0, u32::saturating_add)
     }
 
@@ -425,7 +425,7 @@ impl Job {
 
 /// A job's private part, such as its script and environment. Only the nodes that run the job see it.
 #[derive(Clone, PartialEq, Message)]
-pub struct Payload {
+pub struct JobPayload {
     /// The script as it was at submission.
     #[prost(bytes = "vec", tag = "1")]
     pub script: Vec<u8>,
@@ -463,7 +463,7 @@ pub struct Submission {
     pub job: Job,
     /// The script and its environment; empty once the job has ended.
     #[prost(message, required, tag = "2")]
-    pub payload: Payload,
+    pub payload: JobPayload,
 }
 
 impl Submission {

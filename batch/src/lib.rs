@@ -29,13 +29,13 @@ mod wire;
 use clock::now;
 
 pub use array::Array;
-pub use client::{Client, Filter};
+pub use client::{Client, ListingFilter};
 pub use job::{
-    Chunk, Dependency, DependencyCondition, Id, Job, JobNumber, NodeAllocation, Payload, State, Subjob,
-    Submission, Subscript, WaitReason,
+    Dependency, DependencyCondition, Id, Job, JobNumber, JobPayload, NodeAllocation, ResourceChunk, State,
+    SubjobPosition, Submission, Subscript, WaitReason,
 };
 pub use server::{Config, Server, remove_spool};
-pub use settings::{Limits, Settings, SettingsChange};
+pub use settings::{Settings, SettingsChange, UserLimits};
 pub use wire::NodeUsage;
 
 #[doc(hidden)]

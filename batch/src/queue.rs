@@ -11,7 +11,8 @@ mod tests;
 pub use load::RunningTotals;
 
 use crate::job::{
-    Dependency, DependencyCondition, Id, Job, JobNumber, Payload, State, Subjob, Submission, WaitReason,
+    Dependency, DependencyCondition, Id, Job, JobNumber, JobPayload, State, SubjobPosition, Submission,
+    WaitReason,
 };
 use crate::runner::is_common_file;
 use crate::settings::Settings;
@@ -315,7 +316,7 @@ impl Queue {
             self.load.remove(job);
         }
         if state.is_final() {
-            *self.bytes.entry(job.uid).or_default() -= std::mem::take::<Payload>(payload).encoded_len();
+            *self.bytes.entry(job.uid).or_default() -= std::mem::take::<JobPayload>(payload).encoded_len();
             for dependency in std::mem::take(&mut job.dependencies) {
                 self.dependents.remove(&(dependency.job, number));
             }
@@ -467,9 +468,12 @@ impl Queue {
             array.has_stale_output =
                 [&payload.stdout, &payload.stderr].into_iter().any(|path| is_common_file(path));
             for (own, index) in (number + 1..).zip(array.indices()) {
-                let job =
-                    Job { number: own, subjob: Some(Subjob { array: number, index }), ..common.clone() };
-                self.insert(Submission { job, payload: Payload::default() });
+                let job = Job {
+                    number: own,
+                    subjob: Some(SubjobPosition { array: number, index }),
+                    ..common.clone()
+                };
+                self.insert(Submission { job, payload: JobPayload::default() });
             }
         }
         let targets: BTreeSet<u64> = job.dependencies.iter().map(|dependency| dependency.job).collect();

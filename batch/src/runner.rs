@@ -3,11 +3,11 @@
 //! It runs on the host as the submitter, in the directory of the admin socket, and outlives a restart of `ssid`. It reads the
 //! job from stdin and writes the exit code to stdout.
 
-use crate::job::{Job, JobNumber, Payload, Submission};
+use crate::job::{Job, JobNumber, JobPayload, Submission};
 use crate::wire::JobAssignment;
 use base::NodeId;
 use launcher::allocation::{Allocation, BatchSystem, KILL_DELAY_VARIABLE};
-use launcher::{App, Launch, Mpi, Stdin};
+use launcher::{App, LaunchSpec, PmiMode, StdinTarget};
 use pm::wire::CgroupLimits;
 use prost::Message;
 use std::collections::BTreeMap;
@@ -135,14 +135,14 @@ fn shell_launch(
     script: &str,
     arguments: Vec<OsString>,
     env: BTreeMap<OsString, OsString>,
-) -> Launch {
+) -> LaunchSpec {
     let command = ["/bin/sh", "-c", script, "sh"].map(OsString::from).into_iter().chain(arguments).collect();
     let node = NodeId(job.slots[0].node);
-    let mut launch = Launch::default();
+    let mut launch = LaunchSpec::default();
     launch.apps =
         vec![App { command, env, wdir: Some("/".into()), placement: vec![(node, format!("node {node}"))] }];
-    launch.mpi = Mpi::None;
-    launch.stdin = Stdin::None;
+    launch.mpi = PmiMode::None;
+    launch.stdin = StdinTarget::None;
     launch.batch_script = Some(job.name.clone());
     launch
 }
@@ -151,7 +151,7 @@ fn shell_launch(
 /// directly, because the spool directory may be mounted `noexec`.
 ///
 /// `-S` also replaces a plain /bin/sh, which is bash on the systems that many scripts come from.
-fn interpreter(payload: &Payload, env: &BTreeMap<OsString, OsString>) -> Vec<OsString> {
+fn interpreter(payload: &JobPayload, env: &BTreeMap<OsString, OsString>) -> Vec<OsString> {
     let line = payload.script.split(|byte| *byte == b'\n').next().and_then(|line| line.strip_prefix(b"#!"));
     match line.map(<[u8]>::trim_ascii) {
         None | Some(b"/bin/sh") if !payload.shell.is_empty() => {
@@ -203,7 +203,7 @@ pub(crate) fn is_common_file(path: &[u8]) -> bool {
     !(is_own || is_device || path.is_empty() || path.ends_with(b"/"))
 }
 
-fn environment(job: &Job, payload: &Payload, tmpdir: &str) -> BTreeMap<OsString, OsString> {
+fn environment(job: &Job, payload: &JobPayload, tmpdir: &str) -> BTreeMap<OsString, OsString> {
     let split = |pair: &Vec<u8>| {
         let mut parts = pair.splitn(2, |byte| *byte == b'=').map(|part| OsStr::from_bytes(part).to_owned());
         parts.next().zip(parts.next())

@@ -3,7 +3,7 @@
 mod options;
 mod resources;
 
-use crate::job::{Chunk, Dependency, Job, Payload, SUBMISSION_BYTES_MAX, Submission};
+use crate::job::{Dependency, Job, JobPayload, ResourceChunk, SUBMISSION_BYTES_MAX, Submission};
 use crate::runner::{INDEX_PATTERN, is_common_file};
 use launcher::hosts::{self, Resolver};
 use prost::Message;
@@ -21,12 +21,12 @@ const KEPT: [&str; 8] = ["HOME", "LOGNAME", "USER", "PATH", "SHELL", "LANG", "TZ
 #[error("{place}: {problem}")]
 pub struct Error {
     place: String,
-    problem: Problem,
+    problem: ScriptErrorKind,
 }
 
 /// What is wrong with a script or one of its options.
 #[derive(Debug, thiserror::Error)]
-enum Problem {
+enum ScriptErrorKind {
     #[error(transparent)]
     Io(#[from] std::io::Error),
     #[error(transparent)]
@@ -47,14 +47,14 @@ enum Problem {
     Unsupported(&'static str, String),
 }
 
-impl Problem {
-    fn unsupported(kind: &'static str, text: &str) -> Problem {
-        Problem::Unsupported(kind, text.chars().take(64).collect())
+impl ScriptErrorKind {
+    fn unsupported(kind: &'static str, text: &str) -> ScriptErrorKind {
+        ScriptErrorKind::Unsupported(kind, text.chars().take(64).collect())
     }
 }
 
-fn expected(found: &str, what: &'static str) -> Problem {
-    Problem::Expected(found.chars().take(64).collect(), what)
+fn expected(found: &str, what: &'static str) -> ScriptErrorKind {
+    ScriptErrorKind::Expected(found.chars().take(64).collect(), what)
 }
 
 /// Converts a script with a byte order mark, UTF-16 or CR line ends to plain Unix text. Any other script is unchanged.
@@ -81,7 +81,7 @@ pub struct Script<'a> {
     pub warnings: Vec<String>,
     /// `-W block=true`: the submitter wants to wait for the job's end.
     pub blocks: bool,
-    /// `-W group_list`: a group's name or number, which the caller resolves for [`Payload::group`].
+    /// `-W group_list`: a group's name or number, which the caller resolves for [`JobPayload::group`].
     pub group: Option<String>,
     resolver: Resolver<'a>,
     file: String,
@@ -121,7 +121,7 @@ impl<'a> Script<'a> {
             text: Vec::new(),
             job: Job {
                 name,
-                chunks: vec![Chunk { count: 1, cores: 1, ranks: 1, node: None }],
+                chunks: vec![ResourceChunk { count: 1, cores: 1, ranks: 1, node: None }],
                 ..Job::default()
             },
             dependencies: Vec::new(),
@@ -144,14 +144,14 @@ impl<'a> Script<'a> {
         }
     }
 
-    fn parse(&mut self, source: impl Read) -> Result<(), Problem> {
+    fn parse(&mut self, source: impl Read) -> Result<(), ScriptErrorKind> {
         if source.take(SUBMISSION_BYTES_MAX as u64 + 1).read_to_end(&mut self.text)? > SUBMISSION_BYTES_MAX {
-            return Err(Problem::TooLarge);
+            return Err(ScriptErrorKind::TooLarge);
         }
         self.text = normalize(&self.text);
         let text = String::from_utf8_lossy(&self.text).replace('\u{a0}', " ");
         if text.trim().lines().next().is_none_or(|line| line.contains('\0')) {
-            return Err(Problem::NoScript);
+            return Err(ScriptErrorKind::NoScript);
         }
         let mut is_header = true;
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
@@ -191,7 +191,7 @@ impl<'a> Script<'a> {
             self.directory.as_ref().map(|path| directory.join(path).components().collect::<PathBuf>());
         let [stdout, stderr] = [0, 1].map(|index| self.output(index, directory));
         let threads = self.chunk_threads();
-        let payload = Payload {
+        let payload = JobPayload {
             env: self.environment(start.as_deref().unwrap_or(directory), env),
             script: self.text,
             stdout,
@@ -214,7 +214,7 @@ impl<'a> Script<'a> {
         }
         let submission = Submission { job, payload };
         if submission.encoded_len() > SUBMISSION_BYTES_MAX {
-            return Err(Error { place: self.file, problem: Problem::TooLarge });
+            return Err(Error { place: self.file, problem: ScriptErrorKind::TooLarge });
         }
         Ok(submission)
     }

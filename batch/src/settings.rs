@@ -9,7 +9,7 @@ const PATH_BYTES_MAX: usize = 1_024;
 
 /// What one user may run at once. `None` takes the default of all users, and 0 is no limit.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct Limits {
+pub struct UserLimits {
     /// The maximum number of running jobs and subjobs.
     #[prost(uint32, optional, tag = "1")]
     pub jobs: Option<u32>,
@@ -18,9 +18,9 @@ pub struct Limits {
     pub cores: Option<u32>,
 }
 
-impl Limits {
-    fn or(self, other: Limits) -> Limits {
-        Limits { jobs: self.jobs.or(other.jobs), cores: self.cores.or(other.cores) }
+impl UserLimits {
+    fn or(self, other: UserLimits) -> UserLimits {
+        UserLimits { jobs: self.jobs.or(other.jobs), cores: self.cores.or(other.cores) }
     }
 }
 
@@ -38,7 +38,7 @@ pub struct SettingsChange {
     pub uid: Option<u32>,
     /// The new limits.
     #[prost(message, required, tag = "4")]
-    pub limits: Limits,
+    pub limits: UserLimits,
     /// Clears the existing limits before `limits` is applied.
     #[prost(bool, tag = "5")]
     pub reset: bool,
@@ -60,10 +60,10 @@ pub struct Settings {
     tmpdir: Option<String>,
     /// The limits of users who have no entry in `user_limits`.
     #[prost(message, required, tag = "3")]
-    pub default_limits: Limits,
+    pub default_limits: UserLimits,
     /// The limits of individual users, by uid.
     #[prost(btree_map = "uint32, message", tag = "4")]
-    pub user_limits: BTreeMap<u32, Limits>,
+    pub user_limits: BTreeMap<u32, UserLimits>,
 }
 
 impl Settings {
@@ -78,10 +78,10 @@ impl Settings {
     }
 
     /// The limits in force for a user, or the default; `None` is no limit.
-    pub fn limits(&self, uid: Option<u32>) -> Limits {
+    pub fn limits(&self, uid: Option<u32>) -> UserLimits {
         let own = uid.and_then(|uid| self.user_limits.get(&uid)).copied().unwrap_or_default();
-        let Limits { jobs, cores } = own.or(self.default_limits);
-        Limits { jobs: jobs.filter(|most| *most > 0), cores: cores.filter(|most| *most > 0) }
+        let UserLimits { jobs, cores } = own.or(self.default_limits);
+        UserLimits { jobs: jobs.filter(|most| *most > 0), cores: cores.filter(|most| *most > 0) }
     }
 
     pub(crate) fn apply(
@@ -92,6 +92,6 @@ impl Settings {
         self.tmpdir = tmpdir.or(self.tmpdir.take());
         let changed = uid.map_or(&mut self.default_limits, |uid| self.user_limits.entry(uid).or_default());
         *changed = if reset { limits } else { limits.or(*changed) };
-        self.user_limits.retain(|_, limits| *limits != Limits::default());
+        self.user_limits.retain(|_, limits| *limits != UserLimits::default());
     }
 }

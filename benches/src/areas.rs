@@ -17,7 +17,7 @@ pub mod migrate;
 pub mod pm;
 
 use crate::Error;
-use ssi_benches::{BenchmarkResult, Blocks, PerformanceGoal, Unit};
+use ssi_benches::{BenchmarkResult, BlockMeasurements, PerformanceGoal, Unit};
 
 /// The path of this executable, for starting it as a probe or worker.
 pub fn own_path() -> Result<String, Error> {
@@ -25,7 +25,7 @@ pub fn own_path() -> Result<String, Error> {
 }
 
 /// Prints a result with its peer's, and the spread of their blocks.
-pub fn print(name: &str, blocks: &Blocks, peer: &str, unit: Unit, target: PerformanceGoal) {
+pub fn print(name: &str, blocks: &BlockMeasurements, peer: &str, unit: Unit, target: PerformanceGoal) {
     if let Some(figure) = BenchmarkResult::of(name, blocks, peer, unit, target) {
         println!("{figure}   {}", figure.spread());
     }

@@ -10,7 +10,7 @@ pub const BLOCKS_MIN: usize = 5;
 
 /// The measurements of both sides, one value for each block.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Blocks<T = f64> {
+pub struct BlockMeasurements<T = f64> {
     /// SSI's values.
     pub ours: Vec<T>,
     /// The peer's values.
@@ -37,8 +37,8 @@ pub fn alternate<T, E>(
     count: usize,
     mut ours: impl FnMut() -> Result<T, E>,
     mut peer: impl FnMut() -> Result<T, E>,
-) -> Result<Blocks<T>, E> {
-    let mut blocks = Blocks { ours: Vec::new(), peer: Vec::new() };
+) -> Result<BlockMeasurements<T>, E> {
+    let mut blocks = BlockMeasurements { ours: Vec::new(), peer: Vec::new() };
     for turn in 0..count.max(BLOCKS_MIN) {
         if turn % 2 == 0 {
             blocks.ours.push(ours()?);

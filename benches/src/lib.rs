@@ -9,7 +9,7 @@ pub mod blocks;
 mod compat;
 pub mod result;
 
-pub use blocks::{BLOCKS_MIN, Blocks, MedianAndRange, alternate};
+pub use blocks::{BLOCKS_MIN, BlockMeasurements, MedianAndRange, alternate};
 #[doc(hidden)]
 pub use compat::{Figure, Spread, Target, figure};
 pub use result::{BenchmarkResult, PerformanceGoal, Unit};

@@ -59,13 +59,13 @@ fn burst(count: usize, command: &[&str]) -> Result<f64, Error> {
 
 /// Median time of `ps -e` with `count` sleeping children, microseconds.
 fn ps(count: usize) -> Result<f64, Error> {
-    let _sleepers = Sleepers::start(count)?;
+    let _sleepers = SleepingProcesses::start(count)?;
     time(7, &["ps", "-e"])
 }
 
 /// Starts `count` sleeping processes, prints the first one's pid, and waits to be killed.
 fn idle(count: usize) -> Result<f64, Error> {
-    let sleepers = Sleepers::start(count)?;
+    let sleepers = SleepingProcesses::start(count)?;
     println!("{}", sleepers.0.first().ok_or("none")?.id());
     loop {
         std::thread::park();
@@ -73,16 +73,16 @@ fn idle(count: usize) -> Result<f64, Error> {
 }
 
 /// Sleeping processes, killed on drop.
-pub struct Sleepers(Vec<Child>);
+pub struct SleepingProcesses(Vec<Child>);
 
-impl Sleepers {
-    pub fn start(count: usize) -> Result<Sleepers, Error> {
+impl SleepingProcesses {
+    pub fn start(count: usize) -> Result<SleepingProcesses, Error> {
         let sleep = || Command::new("sleep").arg("1000").stdin(Stdio::null()).stdout(Stdio::null()).spawn();
-        Ok(Sleepers((0..count).map(|_| sleep()).collect::<Result<_, _>>()?))
+        Ok(SleepingProcesses((0..count).map(|_| sleep()).collect::<Result<_, _>>()?))
     }
 }
 
-impl Drop for Sleepers {
+impl Drop for SleepingProcesses {
     fn drop(&mut self) {
         self.0.iter_mut().for_each(|child| drop(child.kill()));
         self.0.iter_mut().for_each(|child| drop(child.wait()));

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::blocks::{Blocks, MedianAndRange};
+use crate::blocks::{BlockMeasurements, MedianAndRange};
 
 /// The unit of a result. Values are stored in the base unit, and scaled for printing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,13 @@ pub struct BenchmarkResult {
 
 impl BenchmarkResult {
     /// The result of alternating blocks. `None` if there are none.
-    pub fn of(name: &str, blocks: &Blocks, peer: &str, unit: Unit, target: PerformanceGoal) -> Option<Self> {
+    pub fn of(
+        name: &str,
+        blocks: &BlockMeasurements,
+        peer: &str,
+        unit: Unit,
+        target: PerformanceGoal,
+    ) -> Option<Self> {
         let (ours, theirs) = (MedianAndRange::of(&blocks.ours)?, MedianAndRange::of(&blocks.peer)?);
         Some(Self { name: name.to_owned(), ours, peer: Some((peer.to_owned(), theirs)), unit, target })
     }
@@ -146,7 +152,7 @@ mod tests {
     use super::*;
 
     fn figure(ours: f64, peer: f64, unit: Unit, target: PerformanceGoal) -> BenchmarkResult {
-        let blocks = Blocks { ours: vec![ours; 5], peer: vec![peer; 5] };
+        let blocks = BlockMeasurements { ours: vec![ours; 5], peer: vec![peer; 5] };
         BenchmarkResult::of("fabric.tcp.call64.p50", &blocks, "bare-tcp", unit, target).unwrap()
     }
 

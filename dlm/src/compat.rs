@@ -12,10 +12,12 @@ pub mod root {
     pub use crate::PurgeCause as Gone;
     pub use crate::Reclaim as Declare;
     pub use crate::RecoveryReport as Report;
+    pub use crate::ScopeKind as Policy;
+    pub use crate::ScopedLockIdUpdate as Placed;
     pub use crate::ScopedLockReport as ScopedCopy;
-    pub use crate::ScopedPlacement as Placed;
     pub use crate::ScopedRequest as Scoped;
     pub use crate::ValueBlock as Value;
+    pub use crate::WaitForActor as Actor;
     pub use crate::lock_incarnation as life;
 }
 
@@ -36,6 +38,7 @@ pub mod client_status {
 }
 
 pub mod client_wire {
+    pub use crate::client::wire::BlockingNotice as Blocking;
     pub use crate::client::wire::LockRow as Row;
     pub use crate::client::wire::NodeStatus as About;
     pub use crate::client::wire::NoticeKind as Told;
@@ -45,6 +48,7 @@ pub mod client_wire {
 }
 
 pub mod deadlock {
+    pub use crate::deadlock::DeadlockVictim as Victim;
     pub use crate::deadlock::ObservedEdge as Sighting;
 }
 
@@ -54,9 +58,14 @@ pub mod mode {
 }
 
 pub mod node {
+    pub use crate::node::CanaryBug as Canary;
     pub use crate::node::JOURNAL_ENTRIES_MAX as NOTES_MAX;
     pub use crate::node::JournalEntry as Note;
     pub use crate::node::RemasterPolicy as Remaster;
+}
+
+pub mod posix {
+    pub use crate::posix::RangeLockKind as Access;
 }
 
 pub mod server {
@@ -65,13 +74,14 @@ pub mod server {
     pub use crate::server::PurgeRequest as Order;
     pub use crate::server::RecoveredState as Left;
     pub use crate::server::RecoveryStore as Book;
+    pub use crate::server::RemoteLockListing as Listing;
     pub use crate::server::WaitSnapshot as Survey;
     pub use crate::server::run_persistent as run_keeping;
 }
 
 pub mod table {
-    pub use crate::table::BlockedBy as Held;
     pub use crate::table::BlockedWait as HeldUp;
+    pub use crate::table::Blocker as Held;
 }
 
 pub mod wire {

@@ -9,8 +9,8 @@
 //! Invariant: an edge is one wait plus one grant (or one wait ahead in the queue), identified by ids that are never reused. A
 //! waiting actor does nothing else, so a cycle lasts until one of its waits is refused.
 
-use crate::event::{Actor, LockId};
-use crate::table::{BlockedBy, Edge};
+use crate::event::{LockId, WaitForActor};
+use crate::table::{Blocker, Edge};
 use base::NodeId;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,11 +36,11 @@ pub struct Cycle {
 
 /// The wait to refuse in order to break a deadlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Victim {
+pub struct DeadlockVictim {
     /// The node whose table has the wait.
     pub site: NodeId,
     /// The waiting actor.
-    pub actor: Actor,
+    pub actor: WaitForActor,
     /// The waiting lock.
     pub lock: LockId,
     /// The wait's sequence number in its table.
@@ -49,10 +49,11 @@ pub struct Victim {
 
 impl Cycle {
     /// The youngest actor's wait, if every edge of the cycle is also in `again`.
-    pub fn victim(&self, again: &BTreeSet<ObservedEdge>) -> Option<Victim> {
+    pub fn victim(&self, again: &BTreeSet<ObservedEdge>) -> Option<DeadlockVictim> {
         let youngest = self.edges.first()?;
         let edge = youngest.edge;
-        let victim = Victim { site: youngest.site, actor: edge.waiter, lock: edge.lock, wait: edge.wait };
+        let victim =
+            DeadlockVictim { site: youngest.site, actor: edge.waiter, lock: edge.lock, wait: edge.wait };
         self.edges.iter().all(|edge| again.contains(edge)).then_some(victim)
     }
 }
@@ -62,7 +63,7 @@ impl Cycle {
 /// Cycles of grant edges come first. An actor that is merely queued ahead would be a useless victim, since the waiter behind it
 /// is blocked by the grant too.
 pub fn cycles(observed_edges: &[ObservedEdge]) -> Vec<Cycle> {
-    let is_grant = |observed: &&ObservedEdge| matches!(observed.edge.held, BlockedBy::Grant { .. });
+    let is_grant = |observed: &&ObservedEdge| matches!(observed.edge.held, Blocker::Grant { .. });
     let grants: Vec<ObservedEdge> = observed_edges.iter().filter(is_grant).copied().collect();
     let mut found = extract_cycles(WaitForGraph::new(&grants));
     let mut all = WaitForGraph::new(observed_edges);
@@ -88,34 +89,36 @@ fn extract_cycles(mut graph: WaitForGraph) -> Vec<Cycle> {
 }
 
 struct WaitForGraph {
-    edges: BTreeMap<Actor, BTreeSet<ObservedEdge>>,
+    edges: BTreeMap<WaitForActor, BTreeSet<ObservedEdge>>,
 }
 
 impl WaitForGraph {
     fn new(observed_edges: &[ObservedEdge]) -> WaitForGraph {
-        let mut edges: BTreeMap<Actor, BTreeSet<ObservedEdge>> = BTreeMap::new();
+        let mut edges: BTreeMap<WaitForActor, BTreeSet<ObservedEdge>> = BTreeMap::new();
         for observed in observed_edges {
             edges.entry(observed.edge.waiter).or_default().insert(*observed);
         }
         WaitForGraph { edges }
     }
 
-    /// Removes an actor's outgoing edges, and those of each node-level request (`Actor::Asker`) that no remaining owner or transaction waits for.
-    fn remove_waiter(&mut self, actor: Actor) {
+    /// Removes an actor's outgoing edges, and those of each node-level request (`WaitForActor::Asker`) that no remaining owner or transaction waits for.
+    fn remove_waiter(&mut self, actor: WaitForActor) {
         self.edges.remove(&actor);
-        let is_user = |waiter: &Actor| matches!(waiter, Actor::Owner(_) | Actor::Transaction(_));
+        let is_user =
+            |waiter: &WaitForActor| matches!(waiter, WaitForActor::Owner(_) | WaitForActor::Transaction(_));
         let users = self.edges.iter().filter(|(waiter, _)| is_user(waiter)).flat_map(|(_, waits)| waits);
-        let asked_for: BTreeSet<Actor> = users.map(|observed| observed.edge.blocker).collect();
-        self.edges.retain(|waiter, _| !matches!(waiter, Actor::Asker(..)) || asked_for.contains(waiter));
+        let asked_for: BTreeSet<WaitForActor> = users.map(|observed| observed.edge.blocker).collect();
+        self.edges
+            .retain(|waiter, _| !matches!(waiter, WaitForActor::Asker(..)) || asked_for.contains(waiter));
     }
 
     /// Repeatedly removes actors whose blockers do not wait. Every remaining actor leads into a cycle.
     fn trim(&mut self) {
-        let mut waiters: BTreeMap<Actor, Vec<Actor>> = BTreeMap::new();
+        let mut waiters: BTreeMap<WaitForActor, Vec<WaitForActor>> = BTreeMap::new();
         for observed in self.edges.values().flatten() {
             waiters.entry(observed.edge.blocker).or_default().push(observed.edge.waiter);
         }
-        let mut free: Vec<Actor> =
+        let mut free: Vec<WaitForActor> =
             waiters.keys().filter(|actor| !self.edges.contains_key(actor)).copied().collect();
         while let Some(actor) = free.pop() {
             for waiter in waiters.remove(&actor).unwrap_or_default() {
@@ -130,8 +133,8 @@ impl WaitForGraph {
     }
 
     /// The shortest cycle through `start`, by breadth-first search.
-    fn shortest_cycle(&self, start: Actor) -> Option<Vec<ObservedEdge>> {
-        let mut reached_by: BTreeMap<Actor, ObservedEdge> = BTreeMap::new();
+    fn shortest_cycle(&self, start: WaitForActor) -> Option<Vec<ObservedEdge>> {
+        let mut reached_by: BTreeMap<WaitForActor, ObservedEdge> = BTreeMap::new();
         let mut next = VecDeque::from([start]);
         while let Some(actor) = next.pop_front() {
             for observed in self.edges.get(&actor).into_iter().flatten() {
@@ -149,8 +152,8 @@ impl WaitForGraph {
     }
 
     fn trace_path(
-        reached_by: &BTreeMap<Actor, ObservedEdge>,
-        start: Actor,
+        reached_by: &BTreeMap<WaitForActor, ObservedEdge>,
+        start: WaitForActor,
         last: ObservedEdge,
     ) -> Vec<ObservedEdge> {
         let mut path = vec![last];
@@ -172,13 +175,13 @@ mod tests {
     use proptest::prelude::*;
 
     fn edge(waiter: u64, blocker: u64) -> ObservedEdge {
-        let actor = |number| Actor::Transaction(Transaction(number));
+        let actor = |number| WaitForActor::Transaction(Transaction(number));
         let edge = Edge {
             waiter: actor(waiter),
             lock: LockId(waiter),
             wait: waiter,
             blocker: actor(blocker),
-            held: BlockedBy::Grant { lock: LockId(blocker), token: blocker },
+            held: Blocker::Grant { lock: LockId(blocker), token: blocker },
         };
         ObservedEdge { site: NodeId((waiter % 3 + 1) as u32), edge }
     }
@@ -195,7 +198,7 @@ mod tests {
         assert_eq!(found.len(), 1);
         let again: BTreeSet<_> = observed_edges.into_iter().collect();
         let victim = found[0].victim(&again).unwrap();
-        assert_eq!((victim.actor, victim.site), (Actor::Transaction(Transaction(3)), NodeId(1)));
+        assert_eq!((victim.actor, victim.site), (WaitForActor::Transaction(Transaction(3)), NodeId(1)));
     }
 
     #[test]
@@ -208,7 +211,7 @@ mod tests {
         let observed_edges = [edge(1, 2), edge(2, 1)];
         let found = cycles(&observed_edges);
         let mut later = edge(2, 1);
-        later.edge.held = BlockedBy::Grant { lock: LockId(1), token: 9 };
+        later.edge.held = Blocker::Grant { lock: LockId(1), token: 9 };
         assert_eq!(found[0].victim(&[edge(1, 2), later].into_iter().collect()), None);
     }
 
@@ -221,10 +224,10 @@ mod tests {
     #[test]
     fn who_is_only_ahead_in_a_queue_does_not_give_up_for_others() {
         let mut ahead = edge(1, 9);
-        ahead.edge.held = BlockedBy::Wait(9);
+        ahead.edge.held = Blocker::Wait(9);
         let found = cycles(&[edge(1, 2), edge(2, 1), ahead, edge(9, 2)]);
         assert_eq!(found.len(), 1);
-        assert_eq!(found[0].edges[0].edge.waiter, Actor::Transaction(Transaction(2)));
+        assert_eq!(found[0].edges[0].edge.waiter, WaitForActor::Transaction(Transaction(2)));
         assert_eq!(cycles(&[ahead, edge(9, 2), edge(2, 1)]).len(), 1);
     }
 

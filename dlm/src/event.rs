@@ -40,14 +40,14 @@ pub struct Transaction(pub u64);
 
 impl Transaction {
     /// This transaction, or `owner` if it is 0.
-    pub(crate) fn actor(self, owner: Owner) -> Actor {
-        if self == Transaction(0) { Actor::Owner(owner) } else { Actor::Transaction(self) }
+    pub(crate) fn actor(self, owner: Owner) -> WaitForActor {
+        if self == Transaction(0) { WaitForActor::Owner(owner) } else { WaitForActor::Transaction(self) }
     }
 }
 
 /// A vertex of the wait-for graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Actor {
+pub enum WaitForActor {
     /// A node that waits for a lock from the resource's master.
     Asker(NodeId, Key),
     /// A node whose cached lock has received a blocking callback.

@@ -19,7 +19,9 @@ use crate::mode::Mode;
 use crate::name::Name;
 use crate::node::{Config, Member};
 use crate::runtime::{self, Runtime};
-use crate::server::{Listing, LocalClients, PurgeRequest, RecoveredState, RecoveryStore, WaitSnapshot};
+use crate::server::{
+    LocalClients, PurgeRequest, RecoveredState, RecoveryStore, RemoteLockListing, WaitSnapshot,
+};
 use base::{Epoch, NodeId, Time};
 use fabric::Endpoint;
 use membership::Clock;
@@ -199,7 +201,7 @@ impl Handle {
     }
 
     /// Lists the locks of the clients on all other nodes.
-    pub async fn list_elsewhere(&self) -> Listing {
+    pub async fn list_elsewhere(&self) -> RemoteLockListing {
         self.shared.list_remote().await
     }
 }

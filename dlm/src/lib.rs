@@ -46,8 +46,8 @@ pub mod wire;
 
 pub use error::Error;
 pub use event::{
-    Actor, Config, Convert, Effect, Event, Grant, GrantStatus, LockId, Lockspace, Owner, PurgeCause, Reclaim,
-    Refusal, Request, Transaction, Unlock, VALUE_BYTES,
+    Config, Convert, Effect, Event, Grant, GrantStatus, LockId, Lockspace, Owner, PurgeCause, Reclaim,
+    Refusal, Request, Transaction, Unlock, VALUE_BYTES, WaitForActor,
 };
 pub use flags::Flags;
 pub use handle::{Handle, Lock, LockFuture};
@@ -55,12 +55,12 @@ pub use key::{Key, PathDigest};
 pub use lock::LockState;
 pub use message::{
     DeadlockMessage, Envelope, LockRelease, LockReport, LockRequest, Message, RecoveryReport,
-    ScopedLockReport, ScopedPlacement, ScopedRequest,
+    ScopedLockIdUpdate, ScopedLockReport, ScopedRequest,
 };
 pub use mode::{Mode, ModeSet};
 pub use name::{NAME_BYTES_MAX, Name};
 pub use node::Node;
-pub use policy::{Policy, Scope, Span};
+pub use policy::{Scope, ScopeKind, Span};
 pub use resource::ValueBlock;
 pub use runtime::lock_incarnation;
 pub use table::Table;

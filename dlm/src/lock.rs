@@ -9,7 +9,7 @@
 //!
 //! Invariant: `state`, `granted` and `pending` match one of these rows.
 
-use crate::event::{Actor, LockId, Owner, Transaction};
+use crate::event::{LockId, Owner, Transaction, WaitForActor};
 use crate::flags::Flags;
 use crate::mode::{Mode, ModeSet};
 use crate::policy::Scope;
@@ -85,7 +85,7 @@ pub const STICKY_FLAGS: Flags =
 
 impl Lock {
     /// The lock's vertex in the wait-for graph.
-    pub fn actor(&self) -> Actor {
+    pub fn actor(&self) -> WaitForActor {
         self.transaction.actor(self.owner)
     }
 }

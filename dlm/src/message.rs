@@ -8,7 +8,7 @@
 mod report;
 
 pub use report::{
-    LockReport, ReclaimResult, RecoveryReport, ScopedLockReport, ScopedPlacement, TransferReport,
+    LockReport, ReclaimResult, RecoveryReport, ScopedLockIdUpdate, ScopedLockReport, TransferReport,
 };
 
 use crate::event::{LockId, Refusal, Transaction, VALUE_BYTES};
@@ -309,7 +309,7 @@ pub enum Message {
         /// The receiver's cached locks.
         tokens: Vec<(Key, LockId)>,
         /// The receiver's scoped (bit-set or range) locks.
-        scoped: Vec<ScopedPlacement>,
+        scoped: Vec<ScopedLockIdUpdate>,
         /// More parts follow.
         more: bool,
     },
@@ -333,7 +333,7 @@ pub enum Message {
         /// The receiver's cached locks that the sender now masters.
         trees: Vec<(Key, LockId)>,
         /// The receiver's scoped (bit-set or range) locks that the sender now masters.
-        scoped: Vec<ScopedPlacement>,
+        scoped: Vec<ScopedLockIdUpdate>,
         /// This is the last part for this membership era.
         done: bool,
     },

@@ -37,7 +37,7 @@ mod value_journal;
 mod values;
 mod withdrawal;
 
-pub use canary::Canary;
+pub use canary::CanaryBug;
 pub use cluster::{Member, MemberState, PARTITIONS, partition};
 pub(crate) use detector::AT_MASTER;
 pub use request_counts::RemasterPolicy;
@@ -53,10 +53,10 @@ use crate::table::{Table, first_token};
 use base::{Epoch, Incarnation, NodeId, Time};
 use cached_locks::CachedLock;
 use cluster::Cluster;
-use detector::Detector;
+use detector::DeadlockDetector;
 use directory::Directory;
 use idle::IdleList;
-use master::{MasterResource, MasterTree};
+use master::{MasterResource, MasterTreeState};
 use recovery::Recovery;
 use remaster::TreeTransfer;
 use restart::RestartState;
@@ -143,7 +143,7 @@ pub struct Node {
     trylocks: ParkedDeadlines,
     master_hints: SortedHashMap<Key, NodeId>,
     directory: Directory,
-    trees: SortedHashMap<Key, MasterTree>,
+    trees: SortedHashMap<Key, MasterTreeState>,
     master_resources: ResourceMap<MasterResource>,
     master_table: Table,
     node_lock_keys: SortedHashMap<LockId, Key>,
@@ -158,8 +158,8 @@ pub struct Node {
     inbox: VecDeque<Envelope>,
     early: Vec<Envelope>,
     out: Vec<Effect>,
-    detector: Detector,
-    canary: Canary,
+    detector: DeadlockDetector,
+    canary: CanaryBug,
     /// A reusable buffer for the local table's effects.
     scratch: Vec<event::Effect>,
     /// A reusable buffer for the master table's effects.
@@ -210,8 +210,8 @@ impl Node {
             inbox: VecDeque::new(),
             early: Vec::new(),
             out: Vec::new(),
-            detector: Detector::default(),
-            canary: Canary::None,
+            detector: DeadlockDetector::default(),
+            canary: CanaryBug::None,
             scratch: Vec::new(),
             master_scratch: Vec::new(),
         })

@@ -10,7 +10,7 @@
 
 /// The kind of scope that a resource's locks have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Policy {
+pub enum ScopeKind {
     /// Each lock covers the whole resource, as in VMS.
     Plain,
     /// Each lock covers a set of bits, like Lustre's inodebits locks.
@@ -72,11 +72,11 @@ impl Scope {
     }
 
     /// The policy that this scope belongs to.
-    pub const fn policy(self) -> Policy {
+    pub const fn policy(self) -> ScopeKind {
         match self {
-            Scope::Plain => Policy::Plain,
-            Scope::Bits(_) => Policy::Bits,
-            Scope::Extent { .. } => Policy::Extent,
+            Scope::Plain => ScopeKind::Plain,
+            Scope::Bits(_) => ScopeKind::Bits,
+            Scope::Extent { .. } => ScopeKind::Extent,
         }
     }
 

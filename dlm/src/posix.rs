@@ -6,9 +6,12 @@
 use std::collections::HashSet;
 use std::hash::Hash;
 
+#[doc(hidden)]
+pub use crate::compat::posix::*;
+
 /// The kind of a byte-range lock: shared or exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub enum RangeLockKind {
     /// `F_RDLCK`: conflicts with other owners' exclusive locks.
     Shared,
     /// `F_WRLCK`: conflicts with all locks of other owners.
@@ -21,7 +24,7 @@ pub struct RangeLock<O, D> {
     /// A process or an open file.
     pub owner: O,
     /// Shared or exclusive.
-    pub access: Access,
+    pub access: RangeLockKind,
     /// The first byte.
     pub first: u64,
     /// The last byte, not before `first`.
@@ -36,7 +39,7 @@ impl<O: Eq, D> RangeLock<O, D> {
         self.owner != other.owner
             && self.first <= other.last
             && other.first <= self.last
-            && (self.access == Access::Exclusive || other.access == Access::Exclusive)
+            && (self.access == RangeLockKind::Exclusive || other.access == RangeLockKind::Exclusive)
     }
 }
 
@@ -121,7 +124,8 @@ mod tests {
     use proptest::prelude::*;
 
     const BYTES: usize = 12;
-    const ACCESSES: [Option<Access>; 3] = [None, Some(Access::Shared), Some(Access::Exclusive)];
+    const ACCESSES: [Option<RangeLockKind>; 3] =
+        [None, Some(RangeLockKind::Shared), Some(RangeLockKind::Exclusive)];
 
     proptest! {
         #[test]
@@ -133,7 +137,7 @@ mod tests {
             for (owner, access, a, b) in steps {
                 let (access, bytes) = (ACCESSES[access], a.min(b)..=a.max(b));
                 let (first, last) = (base + a.min(b) as u64, base + a.max(b) as u64);
-                let excludes = |held: &Option<Access>| held.and(access).is_some() && [*held, access].contains(&ACCESSES[2]);
+                let excludes = |held: &Option<RangeLockKind>| held.and(access).is_some() && [*held, access].contains(&ACCESSES[2]);
                 let free = (0..3).all(|other| other == owner || !model[other][bytes.clone()].iter().any(excludes));
                 match access {
                     None => table.unlock(owner, first, last),

@@ -9,7 +9,7 @@ use crate::key::PathDigest;
 use crate::lock::LockState;
 use crate::mode::{Mode, ModeSet};
 use crate::name::Name;
-use crate::policy::Policy;
+use crate::policy::ScopeKind;
 use crate::queue::{LockList, QUEUE};
 use base::Time;
 
@@ -77,7 +77,7 @@ pub struct Resource {
     pub depth: u8,
     /// The digest of the path below the root.
     pub branch: PathDigest,
-    pub policy: Policy,
+    pub policy: ScopeKind,
     pub granted: LockList<QUEUE>,
     pub converting: LockList<QUEUE>,
     pub waiting: LockList<QUEUE>,

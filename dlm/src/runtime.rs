@@ -53,7 +53,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 use std::time::Duration;
-use timer::Timer;
+use timer::TimerWaker;
 
 /// How often to check whether the lease is back. Much shorter than a lease.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -67,7 +67,7 @@ pub(crate) struct Runtime {
     pub(crate) lists: ClientQueries,
     clock: Clock,
     state: Mutex<RuntimeState>,
-    timer: Timer,
+    timer: TimerWaker,
 }
 
 /// Everything that the core's mutex protects.
@@ -101,7 +101,7 @@ pub(crate) struct RuntimeState {
 /// [`Error::Limit`], or the thread cannot be started.
 pub(crate) fn start(config: Config, endpoint: Endpoint) -> Result<Handle, Error> {
     let seed = config.table.seed;
-    let shared = serve(config, endpoint, Clock::default(), Timer::default())?;
+    let shared = serve(config, endpoint, Clock::default(), TimerWaker::default())?;
     timer::start(&shared)?;
     Ok(Handle::new(shared, seed))
 }
@@ -117,11 +117,11 @@ pub(crate) fn driven(
     driver: Waker,
 ) -> Result<Handle, Error> {
     let seed = config.table.seed;
-    let shared = serve(config, endpoint, clock, Timer::external(driver))?;
+    let shared = serve(config, endpoint, clock, TimerWaker::external(driver))?;
     Ok(Handle::new(shared, seed))
 }
 
-fn serve(config: Config, endpoint: Endpoint, clock: Clock, timer: Timer) -> Result<Arc<Runtime>, Error> {
+fn serve(config: Config, endpoint: Endpoint, clock: Clock, timer: TimerWaker) -> Result<Arc<Runtime>, Error> {
     let (node, incarnation) = (config.node, config.life);
     let state = RuntimeState {
         core: Node::new(config)?,

@@ -23,7 +23,7 @@ mod spaces;
 
 pub use connection::{Persistence, run, run_persistent};
 pub use recovery_state::{RecoveredState, RecoveryStore};
-pub use remote::{Listing, LocalClients, PurgeRequest, WaitSnapshot};
+pub use remote::{LocalClients, PurgeRequest, RemoteLockListing, WaitSnapshot};
 pub use spaces::{GUARDING_SPACE, OPEN_SPACE, lockspace};
 
 #[doc(hidden)]

@@ -24,7 +24,7 @@ mod unlock;
 mod waits;
 
 pub(crate) use admit::{check_conversion, check_request};
-pub use waits::{BlockedBy, BlockedWait, Edge, LockInfo};
+pub use waits::{BlockedWait, Blocker, Edge, LockInfo};
 
 #[doc(hidden)]
 pub use crate::compat::table::*;
@@ -39,7 +39,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 use owners::OwnerLocks;
 use std::collections::BTreeSet;
-use timers::Timer;
+use timers::TimerKind;
 
 /// The width of a fencing token's counter. The epoch is in the bits above.
 pub const TOKEN_COUNT_BITS: u32 = 40;
@@ -59,7 +59,7 @@ pub struct Table {
     names: HashTable<u32>,
     owner_names: HashTable<u32>,
     hasher: FixedState,
-    timers: BTreeSet<(Time, Timer)>,
+    timers: BTreeSet<(Time, TimerKind)>,
 }
 
 impl Table {

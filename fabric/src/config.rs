@@ -1,8 +1,8 @@
 //! Endpoint configuration and limits.
 
 use crate::provider::Provider;
-use crate::reactor::Io;
-use crate::session::Grants;
+use crate::reactor::IoBackend;
+use crate::session::FlowControlLimits;
 use crate::setup::Security;
 use crate::{ClusterKey, Peer};
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ pub struct Config {
     /// The cluster's name. Nodes of different clusters never connect, even with the same key.
     pub cluster: String,
     /// Accepted for compatibility: TCP always uses epoll.
-    pub io: Io,
+    pub io: IoBackend,
     /// Queue limits and timeouts.
     pub limits: Limits,
 }
@@ -47,7 +47,7 @@ impl Config {
             security: Security::default(),
             key,
             cluster: cluster.into(),
-            io: Io::chosen(),
+            io: IoBackend::chosen(),
             limits: Limits::default(),
         }
     }
@@ -97,7 +97,7 @@ impl Default for Limits {
 
 impl Limits {
     /// The slots and credit granted to each session.
-    pub(crate) fn grants(&self) -> Grants {
-        Grants { slots: self.slots, window_kib: self.window_kib }
+    pub(crate) fn grants(&self) -> FlowControlLimits {
+        FlowControlLimits { slots: self.slots, window_kib: self.window_kib }
     }
 }

@@ -6,14 +6,14 @@
 //! ```
 //!
 //! Unencrypted records are decoded frame by frame; of encrypted ones only the length is visible.
-//! No I/O: bytes in, `Decoded` items out. Invariant: at most one record is buffered, whatever the input.
+//! No I/O: bytes in, `DecodedElement` items out. Invariant: at most one record is buffered, whatever the input.
 
-use crate::frame::{ACCESS_BYTES, Access, HEADER_BYTES, Header, Kind, WireError};
+use crate::frame::{ACCESS_BYTES, FrameKind, HEADER_BYTES, Header, RegionAccessHeader, WireError};
 use crate::setup::{
     MAGIC, PREAMBLE_BYTES, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, RELAY_HEADER_BYTES, RELAY_MAGIC,
     SEALED_HELLO_BYTES, TERMS_BYTES_MAX,
 };
-use crate::tcp::record::{DIRECT_BYTES_MIN, PREFIX_BYTES, Record};
+use crate::tcp::record::{DIRECT_BYTES_MIN, PREFIX_BYTES, RecordPrefix};
 use zerocopy::FromBytes;
 
 #[doc(hidden)]
@@ -23,7 +23,7 @@ const TAG_BYTES: usize = 16;
 
 /// One protocol element found in the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decoded {
+pub enum DecodedElement {
     /// The dialling end's first message.
     Preamble(Preamble),
     /// The accepting end's first message.
@@ -35,7 +35,7 @@ pub enum Decoded {
     /// An encrypted record; its length in bytes, without the tag.
     Sealed(usize),
     /// A frame header, with the access header if the frame is one-sided.
-    Frame(Header, Option<Access>),
+    Frame(Header, Option<RegionAccessHeader>),
     /// This many payload bytes of the preceding one-sided frame.
     Piece(usize),
     /// A foreign protocol or a protocol violation. Decoding of this direction stops.
@@ -78,7 +78,7 @@ impl StreamDecoder {
     }
 
     /// Consumes more bytes and returns the elements that are now complete.
-    pub fn hear(&mut self, bytes: &[u8]) -> Vec<Decoded> {
+    pub fn hear(&mut self, bytes: &[u8]) -> Vec<DecodedElement> {
         let mut seen = Vec::new();
         if self.next == NextElement::Stopped {
             return seen;
@@ -89,7 +89,7 @@ impl StreamDecoder {
                 Ok(true) => {}
                 Ok(false) => return seen,
                 Err(error) => {
-                    seen.push(Decoded::Broken(error));
+                    seen.push(DecodedElement::Broken(error));
                     (self.next, self.buffer) = (NextElement::Stopped, Vec::new());
                     return seen;
                 }
@@ -98,12 +98,12 @@ impl StreamDecoder {
     }
 
     /// Decodes one element. False if more input is needed.
-    fn step(&mut self, seen: &mut Vec<Decoded>) -> Result<bool, WireError> {
+    fn step(&mut self, seen: &mut Vec<DecodedElement>) -> Result<bool, WireError> {
         match self.next {
             NextElement::Opening(side) => return self.opening(side, seen),
             NextElement::Hello => {
                 let Some(hello) = self.take(SEALED_HELLO_BYTES) else { return Ok(false) };
-                seen.push(Decoded::Hello(hello.len()));
+                seen.push(DecodedElement::Hello(hello.len()));
                 self.next = NextElement::Terms;
             }
             NextElement::Terms => {
@@ -115,7 +115,7 @@ impl StreamDecoder {
                 if self.take(2 + length).is_none() {
                     return Ok(false);
                 }
-                seen.push(Decoded::Terms(length - TAG_BYTES));
+                seen.push(DecodedElement::Terms(length - TAG_BYTES));
                 self.next = NextElement::FirstRecord;
             }
             NextElement::FirstRecord => match self.tag_length() {
@@ -128,7 +128,7 @@ impl StreamDecoder {
         Ok(true)
     }
 
-    fn opening(&mut self, side: ConnectionSide, seen: &mut Vec<Decoded>) -> Result<bool, WireError> {
+    fn opening(&mut self, side: ConnectionSide, seen: &mut Vec<DecodedElement>) -> Result<bool, WireError> {
         let words = self.buffer.len().min(MAGIC.len());
         let begins = |magic: [u8; 8]| self.buffer[..words] == magic[..words];
         if !begins(MAGIC) {
@@ -148,10 +148,10 @@ impl StreamDecoder {
         let unread = || WireError("invalid handshake length");
         seen.push(match side {
             ConnectionSide::Dialling => {
-                Decoded::Preamble(Preamble::read_from_bytes(&bytes).map_err(|_| unread())?)
+                DecodedElement::Preamble(Preamble::read_from_bytes(&bytes).map_err(|_| unread())?)
             }
             ConnectionSide::Accepting => {
-                Decoded::Answer(PreambleReply::read_from_bytes(&bytes).map_err(|_| unread())?)
+                DecodedElement::Answer(PreambleReply::read_from_bytes(&bytes).map_err(|_| unread())?)
             }
         });
         self.next = NextElement::Hello;
@@ -162,42 +162,42 @@ impl StreamDecoder {
     fn tag_length(&self) -> Option<usize> {
         let prefix = self.buffer.first_chunk::<PREFIX_BYTES>()?;
         let header = self.buffer[PREFIX_BYTES..].first_chunk::<HEADER_BYTES>()?;
-        let plain = Record::decode(*prefix, 0).ok().filter(|record| !record.direct);
+        let plain = RecordPrefix::decode(*prefix, 0).ok().filter(|record| !record.direct);
         let plain = plain.zip(Header::decode(header).ok());
         let fits =
             plain.is_some_and(|(record, header)| HEADER_BYTES + inline_bytes(&header) <= record.length);
         Some(if fits { 0 } else { TAG_BYTES })
     }
 
-    fn record(&mut self, tag: usize, seen: &mut Vec<Decoded>) -> Result<bool, WireError> {
+    fn record(&mut self, tag: usize, seen: &mut Vec<DecodedElement>) -> Result<bool, WireError> {
         let Some(prefix) = self.buffer.first_chunk::<PREFIX_BYTES>() else { return Ok(false) };
-        let record = Record::decode(*prefix, tag)?;
+        let record = RecordPrefix::decode(*prefix, tag)?;
         let Some(bytes) = self.take(PREFIX_BYTES + record.length + tag) else { return Ok(false) };
         if tag > 0 {
-            seen.push(Decoded::Sealed(record.length));
+            seen.push(DecodedElement::Sealed(record.length));
         } else if record.direct {
             self.piece =
                 self.piece.checked_sub(record.length).ok_or(WireError("more bytes than the piece has"))?;
-            seen.push(Decoded::Piece(record.length));
+            seen.push(DecodedElement::Piece(record.length));
         } else {
             self.frames(&bytes[PREFIX_BYTES..], seen)?;
         }
         Ok(true)
     }
 
-    fn frames(&mut self, mut body: &[u8], seen: &mut Vec<Decoded>) -> Result<(), WireError> {
+    fn frames(&mut self, mut body: &[u8], seen: &mut Vec<DecodedElement>) -> Result<(), WireError> {
         while !body.is_empty() {
             let header = body.first_chunk().ok_or(WireError("a record that ends in a header"))?;
             let header = Header::decode(header)?;
             body = &body[HEADER_BYTES..];
-            let one_sided = matches!(header.kind, Kind::Write | Kind::Read | Kind::ReadData);
+            let one_sided = matches!(header.kind, FrameKind::Write | FrameKind::Read | FrameKind::ReadData);
             let access = match body.first_chunk::<ACCESS_BYTES>() {
-                Some(access) if one_sided => Some(Access::decode(access)?),
+                Some(access) if one_sided => Some(RegionAccessHeader::decode(access)?),
                 _ => None,
             };
             body = body.get(inline_bytes(&header)..).ok_or(WireError("a record that ends in a frame"))?;
             self.piece += header.carried() - inline_bytes(&header);
-            seen.push(Decoded::Frame(header, access));
+            seen.push(DecodedElement::Frame(header, access));
         }
         Ok(())
     }
@@ -209,8 +209,8 @@ impl StreamDecoder {
 
 /// How many of a frame's bytes follow its header in the same TCP record. A large one-sided payload has records of its own.
 fn inline_bytes(header: &Header) -> usize {
-    let piece =
-        matches!(header.kind, Kind::Write | Kind::ReadData) && header.bulk as usize >= DIRECT_BYTES_MIN;
+    let piece = matches!(header.kind, FrameKind::Write | FrameKind::ReadData)
+        && header.bulk as usize >= DIRECT_BYTES_MIN;
     if piece { header.head as usize } else { header.carried() }
 }
 
@@ -231,7 +231,7 @@ mod tests {
     }
 
     fn plain(header: Header, body: usize) -> Vec<u8> {
-        let record = Record { length: HEADER_BYTES + body, direct: false };
+        let record = RecordPrefix { length: HEADER_BYTES + body, direct: false };
         let mut bytes = record.encode(0).to_vec();
         bytes.extend(header.encode());
         bytes.resize(PREFIX_BYTES + HEADER_BYTES + body, 0);
@@ -240,30 +240,34 @@ mod tests {
 
     #[test]
     fn frames_are_seen_wherever_the_stream_is_cut() {
-        let request = Header { head: 10, bulk: 5, ..Header::new(Kind::Request, Priority::Lock) };
-        let write = Header { head: 48, bulk: 5_000, ..Header::new(Kind::Write, Priority::Data) };
+        let request = Header { head: 10, bulk: 5, ..Header::new(FrameKind::Request, Priority::Lock) };
+        let write = Header { head: 48, bulk: 5_000, ..Header::new(FrameKind::Write, Priority::Data) };
         let mut records = plain(request, 15);
         records.extend(plain(write, 48));
-        records.extend(Record { length: 5_000, direct: true }.encode(0));
+        records.extend(RecordPrefix { length: 5_000, direct: true }.encode(0));
         records.resize(records.len() + 5_000, 1);
         let bytes = connection(&records);
         for cut in [1, 13, 100_000] {
             let mut decoder = StreamDecoder::new(ConnectionSide::Accepting);
-            let seen: Vec<Decoded> = bytes.chunks(cut).flat_map(|bytes| decoder.hear(bytes)).collect();
-            assert_eq!(seen[1..3], [Decoded::Hello(64), Decoded::Terms(4)]);
-            assert_eq!(seen[3], Decoded::Frame(request, None));
-            assert!(matches!(seen[4], Decoded::Frame(header, Some(_)) if header == write), "{:?}", seen[4]);
-            assert_eq!(seen[5..], [Decoded::Piece(5_000)]);
+            let seen: Vec<DecodedElement> = bytes.chunks(cut).flat_map(|bytes| decoder.hear(bytes)).collect();
+            assert_eq!(seen[1..3], [DecodedElement::Hello(64), DecodedElement::Terms(4)]);
+            assert_eq!(seen[3], DecodedElement::Frame(request, None));
+            assert!(
+                matches!(seen[4], DecodedElement::Frame(header, Some(_)) if header == write),
+                "{:?}",
+                seen[4]
+            );
+            assert_eq!(seen[5..], [DecodedElement::Piece(5_000)]);
         }
     }
 
     #[test]
     fn of_sealed_records_the_length_is_seen() {
-        let record = Record { length: 40, direct: false };
+        let record = RecordPrefix { length: 40, direct: false };
         let mut records = record.encode(TAG_BYTES).to_vec();
         records.resize(records.len() + 56, 0xa5);
         let seen = StreamDecoder::new(ConnectionSide::Accepting).hear(&connection(&records));
-        assert_eq!(seen.last(), Some(&Decoded::Sealed(40)));
+        assert_eq!(seen.last(), Some(&DecodedElement::Sealed(40)));
     }
 
     #[test]
@@ -275,15 +279,15 @@ mod tests {
         bytes.resize(RELAY_HEADER_BYTES + PREAMBLE_BYTES, 0);
         for cut in [5, 41, 100] {
             let mut decoder = StreamDecoder::new(ConnectionSide::Dialling);
-            let seen: Vec<Decoded> = bytes.chunks(cut).flat_map(|bytes| decoder.hear(bytes)).collect();
-            assert!(matches!(seen[..], [Decoded::Preamble(_)]), "{seen:?}");
+            let seen: Vec<DecodedElement> = bytes.chunks(cut).flat_map(|bytes| decoder.hear(bytes)).collect();
+            assert!(matches!(seen[..], [DecodedElement::Preamble(_)]), "{seen:?}");
         }
     }
 
     #[test]
     fn a_stranger_is_known_by_his_first_byte() {
         let mut decoder = StreamDecoder::new(ConnectionSide::Dialling);
-        assert!(matches!(decoder.hear(b"GET /")[..], [Decoded::Broken(_)]));
+        assert!(matches!(decoder.hear(b"GET /")[..], [DecodedElement::Broken(_)]));
         assert!(decoder.hear(b" HTTP/1.1").is_empty());
     }
 

@@ -25,7 +25,7 @@ use tokio::sync::broadcast;
 
 /// How a thread waits while it drives an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
+pub enum WaitMode {
     /// Busy-polls: lowest latency, at the cost of a core.
     Poll,
     /// Spins briefly, as long as that has recently paid off, then sleeps.
@@ -89,7 +89,7 @@ impl Endpoint {
 
     /// Runs a future on this thread and drives the endpoint while it waits. If several threads do so at once, one drives for all.
     /// Only for an endpoint made by [`Endpoint::driven`].
-    pub fn block_on<F: Future>(&self, wait: Wait, future: F) -> F::Output {
+    pub fn block_on<F: Future>(&self, wait: WaitMode, future: F) -> F::Output {
         driver_slot::block_on(&self.inner.shared, wait, future)
     }
 

@@ -40,7 +40,7 @@ use crate::provider::Provider;
 use crate::reactor::{Reactor, ReadinessEvent, Token};
 use crate::region::{Regions, RegistrationCache};
 use crate::services::RequestOutcome;
-use crate::session::{CompletedCall, Grants, ReadyRequest, RequestHandle};
+use crate::session::{CompletedCall, FlowControlLimits, ReadyRequest, RequestHandle};
 use crate::setup::{Identity, Security};
 use crate::{Config, Error, Limits, LinkEvent, Message, Peer, RdmaSettings, ServiceId};
 use acceptor::Acceptor;
@@ -115,7 +115,7 @@ pub struct Engine {
     limits: Limits,
     security: Security,
     providers: Vec<Provider>,
-    grants: Grants,
+    grants: FlowControlLimits,
     host: Vec<u8>,
     reactor: Reactor,
     entries: Slab<TokenOwner>,
@@ -327,7 +327,7 @@ impl Engine {
     pub fn reply(
         &mut self,
         arrived: (usize, u64, RequestHandle),
-        verdict: crate::frame::Verdict,
+        verdict: crate::frame::ReplyStatus,
         message: Message,
     ) {
         let (place, incarnation, turn) = arrived;

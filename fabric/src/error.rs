@@ -9,36 +9,36 @@ use std::time::Duration;
 
 /// The destination of a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum CallTarget {
     /// A known peer.
     Peer(Peer),
     /// Whichever endpoint listens at this address.
     Address(SocketAddr),
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for CallTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Target::Peer(peer) => peer.fmt(f),
-            Target::Address(address) => address.fmt(f),
+            CallTarget::Peer(peer) => peer.fmt(f),
+            CallTarget::Address(address) => address.fmt(f),
         }
     }
 }
 
 /// What a call was waiting for when it timed out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum TimeoutStage {
     /// The call was waiting for a connection. The request has not been sent.
     Connecting,
     /// The call was waiting for the reply. The request may have been carried out.
     Reply,
 }
 
-impl fmt::Display for Stage {
+impl fmt::Display for TimeoutStage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Stage::Connecting => "no connection",
-            Stage::Reply => "no reply",
+            TimeoutStage::Connecting => "no connection",
+            TimeoutStage::Reply => "no reply",
         })
     }
 }
@@ -96,7 +96,7 @@ pub enum Error {
     #[error("{target} cannot be reached: {source}")]
     Unreachable {
         /// The destination of the call.
-        target: Target,
+        target: CallTarget,
         /// The underlying I/O error.
         source: Arc<io::Error>,
     },
@@ -104,11 +104,11 @@ pub enum Error {
     #[error("{stage} from {target} for service {} within {after:?}", service.0)]
     Deadline {
         /// The destination of the call.
-        target: Target,
+        target: CallTarget,
         /// The service that was called.
         service: ServiceId,
         /// What the call was waiting for.
-        stage: Stage,
+        stage: TimeoutStage,
         /// The caller's timeout.
         after: Duration,
     },
@@ -116,7 +116,7 @@ pub enum Error {
     #[error("connection or request to {target} refused: {why}")]
     Refused {
         /// The destination of the call.
-        target: Target,
+        target: CallTarget,
         /// The reason.
         why: Refusal,
     },
@@ -132,24 +132,24 @@ pub enum Error {
     },
     /// No slot or credit for this peer became free before the deadline; the request was not sent.
     #[error("{0} is busy: the limit of calls in flight was reached until the deadline")]
-    Busy(Target),
+    Busy(CallTarget),
     /// The region's keys were revoked, or the region was dropped.
     #[error("{target} has revoked the key of its region")]
     Revoked {
         /// The region's owner.
-        target: Target,
+        target: CallTarget,
     },
     /// The key was not granted to this endpoint for that region, or lacks the right.
     #[error("{target} denied access to its region: the key belongs to another peer or lacks the right")]
     Denied {
         /// The region's owner.
-        target: Target,
+        target: CallTarget,
     },
     /// The access extends beyond the end of the region.
     #[error("access beyond the end of the region of {target}")]
     OutOfBounds {
         /// The region's owner.
-        target: Target,
+        target: CallTarget,
     },
     /// There is no memory for a region, or there are too many of them.
     #[error("cannot register memory: {0}")]

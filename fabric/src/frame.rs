@@ -16,5 +16,8 @@
 mod access;
 mod header;
 
-pub use access::{ACCESS_BYTES, Access};
-pub use header::{CHUNK_BYTES, Flags, HEADER_BYTES, Header, Kind, Verdict, WireError};
+pub use access::{ACCESS_BYTES, RegionAccessHeader};
+pub use header::{CHUNK_BYTES, Flags, FrameKind, HEADER_BYTES, Header, ReplyStatus, WireError};
+
+#[doc(hidden)]
+pub use crate::compat::frame::*;

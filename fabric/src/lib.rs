@@ -58,16 +58,16 @@ pub mod transfer;
 pub mod verbs;
 
 pub use config::{Config, Limits};
-pub use endpoint::{Endpoint, Region, Wait};
-pub use error::{Error, Refusal, Stage, Target};
+pub use endpoint::{Endpoint, Region, WaitMode};
+pub use error::{CallTarget, Error, Refusal, TimeoutStage};
 pub use key::{ClusterKey, KeyError};
 pub use peer::{LinkEvent, Message, NEWCOMER, Peer, Priority, Reply, Role, Service, ServiceId, service};
 pub use provider::Provider;
 pub use rdma::{DevicePort, ParseDevicePortError, RdmaSettings, RdmaStatus, rdma_devices};
-pub use reactor::Io;
+pub use reactor::IoBackend;
 pub use region::{RemoteKey, Rights, Span};
 pub use setup::{Keys, Security};
-pub use status::{ChannelStatus, LinkStatus, PeerStatus, RailState, Refusals, Status};
+pub use status::{ChannelStatus, LinkStatus, PeerStatus, RailState, RefusalCounts, Status};
 
 #[doc(hidden)]
 pub use crate::compat::root::*;

@@ -9,10 +9,10 @@
 //!   wire -> readiness of a descriptor (or a poll) -> link.receive(sink) -> sink.frame / sink.place + sink.placed -> session
 //! ```
 //!
-//! Invariant: a link touches a region's memory only where `Sink::place` directed it, and only until [`Link::forsake`] of that
+//! Invariant: a link touches a region's memory only where `FrameSink::place` directed it, and only until [`Link::forsake`] of that
 //! region returns.
 
-use crate::frame::{Access, Header, WireError};
+use crate::frame::{Header, RegionAccessHeader, WireError};
 use crate::reactor::Reactor;
 use crate::region::Span;
 use bytes::Bytes;
@@ -67,13 +67,13 @@ impl From<io::Error> for LinkError {
 
 /// A frame's payload: exactly `header.carried()` bytes.
 #[derive(Clone, Debug)]
-pub enum Body {
+pub enum FrameBody {
     /// Parts of a message (head, bulk), either of them may be empty.
     Message(Bytes, Bytes),
     /// A piece of a one-sided transfer: its access header, and local memory that must stay unchanged until the transfer ends.
-    Piece(Access, Span),
+    Piece(RegionAccessHeader, Span),
     /// An access header alone, as in a read request.
-    Access(Access),
+    Access(RegionAccessHeader),
     /// No payload.
     Empty,
 }
@@ -84,20 +84,20 @@ pub struct Frame {
     /// The frame's header.
     pub header: Header,
     /// The frame's payload.
-    pub body: Body,
+    pub body: FrameBody,
 }
 
 /// Where the payload of an incoming one-sided frame is stored.
 #[derive(Debug)]
-pub enum Placement {
+pub enum PayloadDestination {
     /// Into this memory, which is as long as the piece.
     Span(Span),
-    /// Discard the payload, because the transfer has ended or was refused. `Sink::placed` is not called.
+    /// Discard the payload, because the transfer has ended or was refused. `FrameSink::placed` is not called.
     Skip,
 }
 
 /// The consumer of what a link receives.
-pub trait Sink {
+pub trait FrameSink {
     /// Delivers a complete frame. Not called for `Write` and `ReadData` with bulk.
     ///
     /// # Errors
@@ -107,13 +107,17 @@ pub trait Sink {
     ///
     /// # Errors
     /// The peer violated the protocol: the link closes.
-    fn place(&mut self, header: &Header, access: &Access) -> Result<Placement, WireError>;
+    fn place(
+        &mut self,
+        header: &Header,
+        access: &RegionAccessHeader,
+    ) -> Result<PayloadDestination, WireError>;
     /// Reports that the whole payload has been stored where `place` directed.
     ///
     /// # Errors
     /// The peer violated the protocol: the link closes.
-    fn placed(&mut self, header: &Header, access: &Access) -> Result<(), WireError>;
-    /// Reports the completion of an operation that this end posted through [`OneSided`].
+    fn placed(&mut self, header: &Header, access: &RegionAccessHeader) -> Result<(), WireError>;
+    /// Reports the completion of an operation that this end posted through [`OneSidedOps`].
     fn posted(&mut self, work: u64, outcome: Result<(), LinkError>);
     /// Reports that a notifying RDMA write of the peer has completed in this region.
     fn notified(&mut self, region: u64);
@@ -121,7 +125,7 @@ pub trait Sink {
 
 /// A link's traffic counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct TrafficCounters {
     /// Frames sent.
     pub frames_sent: u64,
     /// Frames received.
@@ -132,8 +136,8 @@ pub struct Traffic {
     pub bytes_received: u64,
 }
 
-impl std::ops::AddAssign for Traffic {
-    fn add_assign(&mut self, more: Traffic) {
+impl std::ops::AddAssign for TrafficCounters {
+    fn add_assign(&mut self, more: TrafficCounters) {
         self.frames_sent += more.frames_sent;
         self.frames_received += more.frames_received;
         self.bytes_sent += more.bytes_sent;
@@ -164,8 +168,12 @@ pub trait Link: Send {
     ///
     /// # Errors
     /// The link has failed. Earlier input has been delivered.
-    fn receive(&mut self, reactor: &mut Reactor, sink: &mut dyn Sink, most: usize)
-    -> Result<bool, LinkError>;
+    fn receive(
+        &mut self,
+        reactor: &mut Reactor,
+        sink: &mut dyn FrameSink,
+        most: usize,
+    ) -> Result<bool, LinkError>;
 
     /// True if a cheap check, without a system call, shows no new input and no unsent output.
     fn is_quiet(&self) -> bool {
@@ -193,19 +201,19 @@ pub trait Link: Send {
     fn forsake(&mut self, region: u64);
 
     /// The link's hardware one-sided operations, if it has them. Otherwise transfers are sent as frames.
-    fn one_sided(&mut self) -> Option<&mut dyn OneSided> {
+    fn one_sided(&mut self) -> Option<&mut dyn OneSidedOps> {
         None
     }
 
     /// The link's traffic counters.
-    fn traffic(&self) -> Traffic;
+    fn traffic(&self) -> TrafficCounters;
 
     /// Removes the link's descriptors from the reactor. Dropping the link closes them.
     fn close(&mut self, reactor: &mut Reactor);
 }
 
 /// One-sided operations that an RDMA device executes.
-pub trait OneSided {
+pub trait OneSidedOps {
     /// Operations that may still be posted.
     fn room(&self) -> usize;
 
@@ -218,7 +226,7 @@ pub trait OneSided {
     /// The peer's rail number for this link, as used in its device keys.
     fn rail(&self) -> u8;
 
-    /// Posts an RDMA write of `from` to the peer's memory; `Sink::posted(work)` reports its completion. `notify` names a region of the peer whose
+    /// Posts an RDMA write of `from` to the peer's memory; `FrameSink::posted(work)` reports its completion. `notify` names a region of the peer whose
     /// count of completed writes is then incremented.
     ///
     /// # Errors
@@ -227,7 +235,7 @@ pub trait OneSided {
         &mut self,
         work: u64,
         from: &Span,
-        to: DeviceAddress,
+        to: RemoteMemoryAddress,
         notify: Option<u32>,
     ) -> Result<(), LinkError>;
 
@@ -235,12 +243,12 @@ pub trait OneSided {
     ///
     /// # Errors
     /// The link has failed.
-    fn read(&mut self, work: u64, from: DeviceAddress, into: &Span) -> Result<(), LinkError>;
+    fn read(&mut self, work: u64, from: RemoteMemoryAddress, into: &Span) -> Result<(), LinkError>;
 }
 
 /// The RDMA address of a peer's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeviceAddress {
+pub struct RemoteMemoryAddress {
     /// The virtual address that the peer registered.
     pub address: u64,
     /// The remote key of that registration.

@@ -48,17 +48,17 @@ pub struct Reactor {
 
 /// The I/O mechanism for TCP. Every variant selects epoll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Io {
+pub enum IoBackend {
     /// Readiness by epoll, then send(2) and recv(2).
     Epoll,
     /// Accepted for compatibility; the same as `Epoll`.
     Uring,
 }
 
-impl Io {
+impl IoBackend {
     /// The default, which is epoll whatever the environment variable `SSI_FABRIC_IO` says.
-    pub fn chosen() -> Io {
-        Io::Epoll
+    pub fn chosen() -> IoBackend {
+        IoBackend::Epoll
     }
 }
 
@@ -72,17 +72,17 @@ impl Reactor {
         Ok(Reactor { set, streams: BTreeMap::new(), hung_up: 0, buffers: Arc::default() })
     }
 
-    /// The same as [`Reactor::new`], since every [`Io`] selects epoll.
+    /// The same as [`Reactor::new`], since every [`IoBackend`] selects epoll.
     ///
     /// # Errors
     /// A file descriptor cannot be created.
-    pub fn with(_io: Io) -> io::Result<Reactor> {
+    pub fn with(_io: IoBackend) -> io::Result<Reactor> {
         Reactor::new()
     }
 
     /// The I/O mechanism in use, which is always epoll.
-    pub fn io(&self) -> Io {
-        Io::Epoll
+    pub fn io(&self) -> IoBackend {
+        IoBackend::Epoll
     }
 
     /// The buffers that links of this reactor share.

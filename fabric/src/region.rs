@@ -6,7 +6,7 @@
 //! ```text
 //!  RegistrationCache --obtain--> Memory --register--> Regions --grant--> RemoteKey ==call==> the peer
 //!       ^                                                |                                       |
-//!       +--------------- give (region dropped) ----------+ <--check (each piece)-- Access <------+
+//!       +--------------- give (region dropped) ----------+ <--check-- RegionAccessHeader <-------+
 //! ```
 
 mod attachment;
@@ -15,9 +15,9 @@ mod key;
 mod memory;
 mod table;
 
-pub use attachment::{ATTACHMENTS_MAX, Attachment, RegistrationId};
+pub use attachment::{ATTACHMENTS_MAX, DeviceRegistration, RegistrationId};
 pub use cache::RegistrationCache;
-pub use key::{DeviceKey, KEY_BYTES, KEY_DEVICES_MAX, KeyError, RemoteKey, Rights};
+pub use key::{KEY_BYTES, KEY_DEVICES_MAX, KeyError, RailMemoryKey, RemoteKey, Rights};
 pub use memory::{Memory, Span};
 pub use table::{GRANTS_MAX, GrantError, REGIONS_MAX, RegionId, Regions};
 

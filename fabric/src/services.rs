@@ -1,6 +1,6 @@
 //! The service table: starts requests in order, and contains the panics of handlers.
 
-use crate::frame::Verdict;
+use crate::frame::ReplyStatus;
 use crate::{Message, NEWCOMER, Peer, Reply, Service, ServiceId, service::MEMBERSHIP};
 use base::limits::{BULK_BYTES_MAX, HEAD_BYTES_MAX};
 use futures_util::FutureExt;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 /// A request's status and reply.
-pub type RequestOutcome = (Verdict, Message);
+pub type RequestOutcome = (ReplyStatus, Message);
 
 /// A request that was started.
 pub enum StartedRequest {
@@ -92,7 +92,7 @@ impl ServiceLookup {
         let service = self.service;
         let allowed = from.node != NEWCOMER || service == MEMBERSHIP;
         let Some(handler) = self.handler.clone().filter(|_| allowed) else {
-            return StartedRequest::Done((Verdict::NoService, Message::default()));
+            return StartedRequest::Done((ReplyStatus::NoService, Message::default()));
         };
         let work = match catch_unwind(AssertUnwindSafe(|| handler.handle(from, request))) {
             Ok(Reply::Now(reply)) => return StartedRequest::Done(checked(service, from, reply)),
@@ -113,15 +113,15 @@ impl ServiceLookup {
 
 fn checked(service: ServiceId, from: Peer, reply: Message) -> RequestOutcome {
     if reply.head.len() <= HEAD_BYTES_MAX && reply.bulk.len() <= BULK_BYTES_MAX {
-        return (Verdict::Answered, reply);
+        return (ReplyStatus::Answered, reply);
     }
     tracing::error!(service = service.0, %from, "a service's reply exceeds the message size limit");
-    (Verdict::Crashed, Message::default())
+    (ReplyStatus::Crashed, Message::default())
 }
 
 fn crashed(service: ServiceId, from: Peer) -> RequestOutcome {
     tracing::error!(service = service.0, %from, "a service panicked on a request");
-    (Verdict::Crashed, Message::default())
+    (ReplyStatus::Crashed, Message::default())
 }
 
 #[cfg(test)]
@@ -152,9 +152,9 @@ mod tests {
             };
         for service in all {
             for role in [Role::Control, Role::Data] {
-                let served = verdict(NEWCOMER, role, service) == Verdict::Answered;
+                let served = verdict(NEWCOMER, role, service) == ReplyStatus::Answered;
                 assert_eq!(served, service == MEMBERSHIP, "{service:?}");
-                assert_eq!(verdict(NodeId(1), role, service), Verdict::Answered);
+                assert_eq!(verdict(NodeId(1), role, service), ReplyStatus::Answered);
             }
         }
     }

@@ -38,7 +38,7 @@ pub struct LinkId(pub u32);
 
 /// The engine's id for a call; opaque to the session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Ticket(pub u64);
+pub struct CallId(pub u64);
 
 /// A group of channels that share links. There are two, so that an urgent frame never waits behind bulk data in a socket buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -69,7 +69,7 @@ impl Lane {
 
 /// The flow control limits that the callee grants a session: for each channel, in the order of [`Priority`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grants {
+pub struct FlowControlLimits {
     /// Concurrent calls.
     pub slots: [u16; 4],
     /// KiB of requests that the callee holds at once. A request costs 1 KiB plus its length, but at most the window, so one that

@@ -5,8 +5,8 @@
 //!  preamble, psk e {hello}          ------------>  refuses a foreign protocol, cluster or key
 //!                                   <------------  answer, e ee {hello}
 //!  refuses a wrong key or peer
-//!  sealed: Open (session, lane, terms) --------->  only this proves that the dialling end is not a replay
-//!                                   <------------  sealed: Welcome (resumed?, grants, rails)
+//!  sealed: OpenRequest (session, lane, terms) -->  only this proves that the dialling end is not a replay
+//!                                   <------------  sealed: OpenReply (resumed?, grants, rails)
 //!  frames                           <----------->  frames
 //! ```
 //!
@@ -24,10 +24,11 @@ pub use noise::{
     SEALED_HELLO_BYTES, TERMS_BYTES_MAX, refusal,
 };
 pub use preamble::{
-    MAGIC, PREAMBLE_BYTES, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, VERSION_MAX, VERSION_MIN, Versions,
+    MAGIC, PREAMBLE_BYTES, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, VERSION_MAX, VERSION_MIN,
+    VersionRange,
 };
 pub use relay_header::{RELAY_HEADER_BYTES, RELAY_MAGIC, encode_relay_header, read_relay_header};
-pub use terms::{Open, QueuePairParams, Rail, Security, Welcome};
+pub use terms::{OpenReply, OpenRequest, QueuePairParams, RailAddress, Security};
 
 #[doc(hidden)]
 pub use crate::compat::setup::*;

@@ -17,8 +17,11 @@ mod reachability;
 mod wire;
 
 pub use network::Network;
-pub use wire::Faults;
+pub use wire::FaultSettings;
 
 pub(crate) use link::SimLink;
 pub(crate) use reachability::Path;
 pub(crate) use wire::{ConnectionEnd, SimEvent, SimWire};
+
+#[doc(hidden)]
+pub use crate::compat::sim::*;

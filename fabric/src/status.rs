@@ -1,6 +1,6 @@
 //! An endpoint's status report, for operators and tests.
 
-use crate::provider::{Provider, Traffic};
+use crate::provider::{Provider, TrafficCounters};
 use crate::session::Lane;
 use crate::{Peer, Priority, Refusal};
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ pub struct Status {
     /// Inbound connections that are not authenticated yet.
     pub half_open: usize,
     /// Connections that were refused, by cause.
-    pub refused: Refusals,
+    pub refused: RefusalCounts,
 }
 
 /// The status of one outbound peer.
@@ -76,7 +76,7 @@ pub struct LinkStatus {
     /// The lane's state.
     pub state: RailState,
     /// The traffic of the current link.
-    pub traffic: Traffic,
+    pub traffic: TrafficCounters,
 }
 
 /// The free slots and credit of one channel to a peer.
@@ -92,7 +92,7 @@ pub struct ChannelStatus {
 
 /// Connections refused by the accepting side, by cause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Refusals {
+pub struct RefusalCounts {
     /// [`Refusal::Stranger`].
     pub stranger: u64,
     /// [`Refusal::WrongKey`].
@@ -109,10 +109,10 @@ pub struct Refusals {
     pub crowded: u64,
 }
 
-impl Refusals {
+impl RefusalCounts {
     /// The sum over all causes.
     pub fn total(&self) -> u64 {
-        let Refusals { stranger, wrong_key, wrong_cluster, version, garbage, too_slow, crowded } = self;
+        let RefusalCounts { stranger, wrong_key, wrong_cluster, version, garbage, too_slow, crowded } = self;
         stranger + wrong_key + wrong_cluster + version + garbage + too_slow + crowded
     }
 

@@ -21,12 +21,12 @@ pub use cipher::KEY_BYTES;
 pub use outbox::ROOM_BYTES;
 pub use tuning::tune;
 
-use crate::provider::{Frame, Link, LinkError, Provider, Sink, Traffic};
+use crate::provider::{Frame, FrameSink, Link, LinkError, Provider, TrafficCounters};
 use crate::reactor::{Reactor, Token};
 use crate::region::Memory;
 use cipher::{Decryptor, Encryptor};
-use inbox::Inbox;
-use outbox::Outbox;
+use inbox::ReceiveState;
+use outbox::SendState;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
@@ -52,9 +52,9 @@ pub enum Protection {
 pub struct TcpLink {
     socket: OwnedFd,
     token: Token,
-    outbox: Outbox,
-    inbox: Inbox,
-    traffic: Traffic,
+    outbox: SendState,
+    inbox: ReceiveState,
+    traffic: TrafficCounters,
     /// Bytes read beyond the handshake have not been processed yet.
     early: bool,
     error: Option<LinkError>,
@@ -85,9 +85,9 @@ impl TcpLink {
         Ok(TcpLink {
             socket,
             token,
-            outbox: Outbox::new(sealer, reactor.buffers().clone()),
-            inbox: Inbox::new(opener, &early, reactor.buffers()),
-            traffic: Traffic::default(),
+            outbox: SendState::new(sealer, reactor.buffers().clone()),
+            inbox: ReceiveState::new(opener, &early, reactor.buffers()),
+            traffic: TrafficCounters::default(),
             early: !early.is_empty(),
             error: None,
         })
@@ -127,7 +127,7 @@ impl TcpLink {
     fn receive_all(
         &mut self,
         reactor: &Reactor,
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
         most: usize,
     ) -> Result<bool, LinkError> {
         self.inbox.deliver(sink)?;
@@ -195,7 +195,7 @@ impl Link for TcpLink {
     fn receive(
         &mut self,
         reactor: &mut Reactor,
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
         most: usize,
     ) -> Result<bool, LinkError> {
         if let Some(error) = &self.error {
@@ -223,8 +223,8 @@ impl Link for TcpLink {
         self.inbox.discard_piece(|access, _| access.region == region);
     }
 
-    fn traffic(&self) -> Traffic {
-        Traffic { frames_received: self.inbox.frames(), ..self.traffic }
+    fn traffic(&self) -> TrafficCounters {
+        TrafficCounters { frames_received: self.inbox.frames(), ..self.traffic }
     }
 
     fn close(&mut self, reactor: &mut Reactor) {

@@ -40,10 +40,10 @@ pub use target::Target;
 #[doc(hidden)]
 pub use crate::compat::transfer::*;
 
-use crate::frame::Verdict;
-use crate::provider::DeviceAddress;
+use crate::frame::ReplyStatus;
+use crate::provider::RemoteMemoryAddress;
 use crate::region::{RemoteKey, Span};
-use crate::session::{LinkId, Ticket};
+use crate::session::{CallId, LinkId};
 
 /// Concurrent transfers per session.
 pub const SLOTS_MAX: u16 = 64;
@@ -85,9 +85,9 @@ impl TransferOp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FinishedTransfer {
     /// The engine's id for the transfer.
-    pub ticket: Ticket,
+    pub ticket: CallId,
     /// `Answered`: all bytes are placed. `Unheard`: it was cancelled. `Denied`, `Revoked`, `OutOfBounds`: the owner refused it.
-    pub verdict: Verdict,
+    pub verdict: ReplyStatus,
 }
 
 /// Why a transfer was not submitted.
@@ -101,7 +101,7 @@ pub enum SubmitError {
     TooManyPieces,
     /// The key's own rights or length show that the target would refuse with this status.
     #[error("the key does not allow it: {0:?}")]
-    Refused(Verdict),
+    Refused(ReplyStatus),
 }
 
 /// An RDMA operation to post. Report its completion to [`Initiator::posted`].
@@ -114,7 +114,7 @@ pub struct RdmaOperation {
     /// The local memory.
     pub span: Span,
     /// The remote memory.
-    pub remote: DeviceAddress,
+    pub remote: RemoteMemoryAddress,
 }
 
 /// A range that a link is currently writing into memory.

@@ -42,12 +42,12 @@ pub use completion::{
     COMPLETIONS_MAX, Completion, CompletionBuffer, CompletionError, CompletionQueue, WorkId,
 };
 pub use connection::{QueuePairAddress, QueuePairState};
-pub use device::{Atomics, Device, DeviceLimits};
+pub use device::{AtomicScope, Device, DeviceLimits};
 pub(crate) use discovery::{discover, fingerprint};
 pub use error::Error;
 pub use event::DeviceEvent;
 pub use link::VerbsLink;
-pub use memory::{MemoryRegion, ProtectionDomain, RemoteAccess, RemoteAddress, Segment};
+pub use memory::{MemoryRegion, ProtectionDomain, RemoteAccess, RemoteAddress, ScatterGatherEntry};
 pub use pending::PendingConnection;
 pub use port::{AddressKind, Mtu, PortAddress, PortStatus};
 pub use probe::{Capabilities, probe};

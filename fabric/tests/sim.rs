@@ -2,7 +2,7 @@
 
 use base::NodeId;
 use base::time::Time;
-use fabric::sim::{Faults, Network};
+use fabric::sim::{FaultSettings, Network};
 use fabric::{
     ClusterKey, Config, Endpoint, Error, LinkEvent, Message, Peer, Priority, Reply, Rights, Role, Service,
     ServiceId,
@@ -53,7 +53,7 @@ fn request(number: u64, bulk: usize) -> Message {
 
 /// Runs many concurrent calls on one channel. Returns their execution order and the finishing time.
 fn storm(seed: u64, cut_one_in: u64) -> (Vec<u64>, Time) {
-    let network = Network::new(seed, Faults { cut_one_in, ..Faults::default() });
+    let network = Network::new(seed, FaultSettings { cut_one_in, ..FaultSettings::default() });
     let (caller, _server, ledger) = pair(&network);
     let calls = (0..200u64).map(|number| {
         let request = request(number, (number as usize % 5) * 150_000);
@@ -86,7 +86,7 @@ fn calls_are_carried_out_once_and_in_order_while_links_break_under_them() {
 #[test]
 fn transfers_are_exact_while_links_break_under_them() {
     for seed in 0..20 {
-        let network = Network::new(seed, Faults { cut_one_in: 30, ..Faults::default() });
+        let network = Network::new(seed, FaultSettings { cut_one_in: 30, ..FaultSettings::default() });
         let (caller, server, _) = pair(&network);
         let (ours, theirs) = (caller.register(3_000_000).unwrap(), server.register(3_000_000).unwrap());
         let bytes: Vec<u8> = (0..3_000_000u32).map(|at| (at % 251) as u8).collect();
@@ -111,7 +111,7 @@ fn transfers_are_exact_while_links_break_under_them() {
 
 #[test]
 fn who_is_parted_is_lost_and_found_again() {
-    let network = Network::new(3, Faults::default());
+    let network = Network::new(3, FaultSettings::default());
     let (caller, _server, _ledger) = pair(&network);
     let mut events = caller.links();
     caller.keep_connected(peer(2));
@@ -133,7 +133,8 @@ fn who_is_parted_is_lost_and_found_again() {
 /// As with TCP, a blocked direction delays its data until the link's silence timeout.
 #[test]
 fn a_way_that_is_closed_delays_and_then_breaks_the_link() {
-    let network = Network::new(6, Faults { silence: Duration::from_secs(4), ..Faults::default() });
+    let network =
+        Network::new(6, FaultSettings { silence: Duration::from_secs(4), ..FaultSettings::default() });
     let (caller, _server, ledger) = pair(&network);
     let ask = |number| caller.call(peer(2), ECHO, Priority::Control, request(number, 0), SOON);
     let story = async {
@@ -158,7 +159,7 @@ fn a_way_that_is_closed_delays_and_then_breaks_the_link() {
 /// Peers notice a killed endpoint at once, but not a power loss. Either can restart at the same address.
 #[test]
 fn an_endpoint_that_dies_is_missed_unless_its_power_is_gone() {
-    let network = Network::new(7, Faults::default());
+    let network = Network::new(7, FaultSettings::default());
     let (caller, server, _ledger) = pair(&network);
     let mut events = caller.links();
     caller.keep_connected(peer(2));
@@ -184,7 +185,7 @@ fn an_endpoint_that_dies_is_missed_unless_its_power_is_gone() {
 
 #[test]
 fn a_paused_endpoint_does_all_when_it_goes_on() {
-    let network = Network::new(8, Faults::default());
+    let network = Network::new(8, FaultSettings::default());
     let (caller, _server, ledger) = pair(&network);
     let ask = |number, length| caller.call(peer(2), ECHO, Priority::Control, request(number, 0), length);
     network.run(ask(1, SOON)).unwrap().unwrap();
@@ -200,7 +201,7 @@ fn a_paused_endpoint_does_all_when_it_goes_on() {
 
 #[test]
 fn nobody_at_an_address_is_unreachable_and_a_deadline_is_kept() {
-    let network = Network::new(4, Faults::default());
+    let network = Network::new(4, FaultSettings::default());
     let (caller, server, _) = pair(&network);
     struct NoReplyService;
     impl Service for NoReplyService {
@@ -223,7 +224,7 @@ fn nobody_at_an_address_is_unreachable_and_a_deadline_is_kept() {
 
 #[test]
 fn a_broadcast_reaches_hundreds() {
-    let network = Network::new(5, Faults::default());
+    let network = Network::new(5, FaultSettings::default());
     let ledger = Arc::new(RequestRecorder(Mutex::default()));
     let crowd: Vec<Endpoint> = (1..=200).map(|node| endpoint(&network, node)).collect();
     for one in &crowd {
@@ -263,7 +264,7 @@ fn carrying(all: &[Endpoint]) -> Vec<String> {
 #[test]
 fn calls_go_by_way_of_another_node_while_their_own_way_is_cut() {
     for seed in 0..20 {
-        let network = Network::new(seed, Faults::default());
+        let network = Network::new(seed, FaultSettings::default());
         let (all, ledger) = three(&network);
         let call = |number: u64| {
             all[0].call(
@@ -305,7 +306,7 @@ fn who_is_started_anew_again_and_again_is_reached_when_the_cuts_are_healed() {
     let seeds = if std::env::var_os("SSI_TEST_LONG").is_some() { 0..20_000 } else { 4_700..5_000 };
     for seed in seeds {
         let latency_max = Duration::from_millis(1 + seed % 100);
-        let network = Network::new(seed, Faults { latency_max, ..Faults::default() });
+        let network = Network::new(seed, FaultSettings { latency_max, ..FaultSettings::default() });
         let mut prng = base::Prng::new(seed);
         let (mut all, ledger) = three(&network);
         let call = |caller: &Endpoint, priority, deadline| {
@@ -344,7 +345,7 @@ fn who_is_started_anew_again_and_again_is_reached_when_the_cuts_are_healed() {
 
 #[test]
 fn another_node_passes_on_when_the_first_has_ended() {
-    let network = Network::new(3, Faults::default());
+    let network = Network::new(3, FaultSettings::default());
     let (mut all, ledger) = three(&network);
     all.push(endpoint(&network, 4));
     all[0].set_address(peer(4), address(4));

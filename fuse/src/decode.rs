@@ -1,7 +1,7 @@
 //! Decodes the kernel's bytes into an [`Operation`]. Pure; truncated or invalid input gives `MalformedRequest`, never a panic.
 
 use crate::abi::{self, opcode};
-use crate::operation::{Forgotten, Header, Operation, SetAttr, SetTime, Timestamp};
+use crate::operation::{ForgetEntry, Header, Operation, SetAttr, SetTime, Timestamp};
 use bytes::Bytes;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -180,11 +180,12 @@ fn attributes(header: &abi::InHeader, body: &mut BodyReader) -> Result<Option<Op
     Ok(Some(match header.opcode {
         opcode::FORGET => {
             let abi::ForgetIn { nlookup } = body.take()?;
-            Operation::Forget { forgotten: vec![Forgotten { nodeid: header.nodeid, nlookup }] }
+            Operation::Forget { forgotten: vec![ForgetEntry { nodeid: header.nodeid, nlookup }] }
         }
         opcode::BATCH_FORGET => {
             let abi::BatchForgetIn { count, .. } = body.take()?;
-            let one = |_| body.take().map(|abi::ForgetOne { nodeid, nlookup }| Forgotten { nodeid, nlookup });
+            let one =
+                |_| body.take().map(|abi::ForgetOne { nodeid, nlookup }| ForgetEntry { nodeid, nlookup });
             Operation::Forget { forgotten: (0..count).map(one).collect::<Result<_, _>>()? }
         }
         opcode::GETATTR => {

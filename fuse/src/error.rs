@@ -43,7 +43,7 @@ pub enum Error {
         /// The oldest supported minor version.
         least: u32,
     },
-    /// The stored bytes, of this length, do not decode as [`crate::Agreed`].
+    /// The stored bytes, of this length, do not decode as [`crate::NegotiatedParams`].
     #[error("the stored FUSE agreement does not decode ({0} bytes)")]
     Agreed(usize),
 }

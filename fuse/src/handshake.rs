@@ -13,7 +13,7 @@ const MINOR_MAX: u32 = 40;
 const PAGE_BYTES: u32 = 4_096;
 
 /// A callback that receives the parameters negotiated at INIT.
-pub type OnAgreed = Arc<dyn Fn(&Agreed) + Send + Sync>;
+pub type OnAgreed = Arc<dyn Fn(&NegotiatedParams) + Send + Sync>;
 
 /// The settings of a session.
 #[derive(Clone)]
@@ -69,13 +69,17 @@ impl Config {
         | flag::HAS_RESEND;
 
     /// The size of a buffer that can hold any request, in bytes.
-    pub(crate) fn buffer_bytes(&self, agreed: Option<&Agreed>) -> usize {
+    pub(crate) fn buffer_bytes(&self, agreed: Option<&NegotiatedParams>) -> usize {
         let write = agreed.map_or(0, |agreed| agreed.max_write).max(self.max_write).max(PAGE_BYTES);
         write as usize + PAGE_BYTES as usize
     }
 
     /// Negotiates the mount's parameters, and builds the reply to the kernel's INIT.
-    pub(crate) fn agree(&self, kernel: &abi::InitIn, flags2: u32) -> Result<(Agreed, abi::InitOut), Error> {
+    pub(crate) fn agree(
+        &self,
+        kernel: &abi::InitIn,
+        flags2: u32,
+    ) -> Result<(NegotiatedParams, abi::InitOut), Error> {
         if kernel.major != 7 || kernel.minor < MINOR_MIN {
             return Err(Error::TooOld { major: kernel.major, minor: kernel.minor, least: MINOR_MIN });
         }
@@ -86,7 +90,7 @@ impl Config {
         // A buffer that is not page-aligned spans one more page.
         let pages = self.max_read.max(max_write).div_ceil(PAGE_BYTES) + 1;
         let max_pages = pages.min(u32::from(limit)) as u16;
-        let agreed = Agreed { minor: kernel.minor.min(MINOR_MAX), flags, max_write };
+        let agreed = NegotiatedParams { minor: kernel.minor.min(MINOR_MAX), flags, max_write };
         let out = abi::InitOut {
             major: 7,
             minor: agreed.minor,
@@ -106,7 +110,7 @@ impl Config {
 
 /// The parameters negotiated with the kernel at INIT, which happens once per mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Agreed {
+pub struct NegotiatedParams {
     /// Minor version of the protocol (the major one is 7).
     pub minor: u32,
     /// [`crate::init_flags`] in force.
@@ -115,7 +119,7 @@ pub struct Agreed {
     pub max_write: u32,
 }
 
-impl Agreed {
+impl NegotiatedParams {
     const MAGIC: [u8; 4] = *b"fua1";
 
     /// Serializes the parameters, to keep them across a daemon restart: magic 4, minor 4, flags 8, max_write 4 bytes,
@@ -125,17 +129,17 @@ impl Agreed {
         [&Self::MAGIC[..], &minor, &self.flags.to_le_bytes(), &self.max_write.to_le_bytes()].concat()
     }
 
-    /// Decodes the output of [`Agreed::to_bytes`].
+    /// Decodes the output of [`NegotiatedParams::to_bytes`].
     ///
     /// # Errors
-    /// [`Error::Agreed`] if these are not the bytes of [`Agreed::to_bytes`].
-    pub fn from_bytes(bytes: &[u8]) -> Result<Agreed, Error> {
+    /// [`Error::Agreed`] if these are not the bytes of [`NegotiatedParams::to_bytes`].
+    pub fn from_bytes(bytes: &[u8]) -> Result<NegotiatedParams, Error> {
         let parse = || {
             let (magic, rest) = bytes.split_first_chunk::<4>()?;
             let (minor, rest) = rest.split_first_chunk::<4>()?;
             let (flags, rest) = rest.split_first_chunk::<8>()?;
             let max_write = rest.try_into().ok()?;
-            (*magic == Self::MAGIC).then_some(Agreed {
+            (*magic == Self::MAGIC).then_some(NegotiatedParams {
                 minor: u32::from_le_bytes(*minor),
                 flags: u64::from_le_bytes(*flags),
                 max_write: u32::from_le_bytes(max_write),
@@ -171,14 +175,14 @@ mod tests {
     proptest! {
         #[test]
         fn an_agreement_survives_storage(minor: u32, flags: u64, max_write: u32) {
-            let agreed = Agreed { minor, flags, max_write };
-            prop_assert_eq!(Agreed::from_bytes(&agreed.to_bytes()).unwrap(), agreed);
+            let agreed = NegotiatedParams { minor, flags, max_write };
+            prop_assert_eq!(NegotiatedParams::from_bytes(&agreed.to_bytes()).unwrap(), agreed);
         }
 
         #[test]
         fn other_bytes_are_refused(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             prop_assume!(!bytes.starts_with(b"fua1"));
-            prop_assert!(Agreed::from_bytes(&bytes).is_err());
+            prop_assert!(NegotiatedParams::from_bytes(&bytes).is_err());
         }
     }
 }

@@ -6,7 +6,7 @@
 //!                          kernel <────────────┴────────────── Reply <──────────────────┘
 //! ```
 //!
-//! This crate has the layouts ([`abi`]), their decoding ([`Operation`]), the handshake ([`Agreed`]) and the threads that read the
+//! This crate has the layouts ([`abi`]), their decoding ([`Operation`]), the handshake ([`NegotiatedParams`]) and the threads that read the
 //! device ([`Session`]). It knows nothing about file contents.
 //!
 //! Invariants: every request that the kernel waits for is answered exactly once: by the filesystem, or with EIO if its [`Reply`]
@@ -14,6 +14,7 @@
 //! requests in the journal ([`Config::journal`]). A request that does not decode gets EIO, never a panic.
 
 pub mod abi;
+mod compat;
 mod decode;
 mod directory;
 mod error;
@@ -29,15 +30,18 @@ mod session;
 pub use abi::{init_flags, open_flags};
 pub use directory::{DirBuffer, FileType};
 pub use error::Error;
-pub use handshake::{Agreed, Config};
+pub use handshake::{Config, NegotiatedParams};
 pub use journal::{Slot, StateArea, new_journal};
 pub use mounting::{MountOptions, mount};
 pub use notify::Notifier;
-pub use operation::{Forgotten, Header, Lock, Operation, SetAttr, SetTime, Timestamp};
+pub use operation::{ForgetEntry, Header, Lock, Operation, SetAttr, SetTime, Timestamp};
 pub use reply::{Attr, EntryOut, Reply, StatFs};
 pub use retained::RetainedWrite;
 pub use rustix::io::Errno;
-pub use session::{Filesystem, Inheritance, Received, Request, Session, Stopper};
+pub use session::{Filesystem, InheritedState, ReceiveOutcome, Request, Session, StopHandle};
+
+#[doc(hidden)]
+pub use crate::compat::root::*;
 
 /// The node id of the root of every mount.
 pub const ROOT_ID: u64 = 1;

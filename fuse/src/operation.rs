@@ -60,7 +60,7 @@ pub struct SetAttr {
 
 /// One entry of FORGET or BATCH_FORGET: the kernel has dropped `nlookup` references to `nodeid`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Forgotten {
+pub struct ForgetEntry {
     /// The inode's node id.
     pub nodeid: u64,
     /// The number of references dropped. Each entry reply for the inode added one.
@@ -100,7 +100,7 @@ pub enum Operation {
     /// Look up `name` in the directory. Reply with `entry`.
     Lookup { name: OsString },
     /// The kernel has dropped inode references (FORGET and BATCH_FORGET). Reply with `none`.
-    Forget { forgotten: Vec<Forgotten> },
+    Forget { forgotten: Vec<ForgetEntry> },
     /// Get attributes. Reply with `attr`.
     GetAttr { fh: Option<u64> },
     /// Change attributes. Reply with `attr`.

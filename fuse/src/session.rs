@@ -4,13 +4,13 @@
 //!   thread:  epoll (device exclusively, stop) ──> read(2) into the journal ──> decode ──> Filesystem::handle
 //! ```
 //!
-//! The device is read without blocking so that [`Stopper::stop`] reaches every thread; `EPOLLEXCLUSIVE` keeps one
+//! The device is read without blocking so that [`StopHandle::stop`] reaches every thread; `EPOLLEXCLUSIVE` keeps one
 //! request from waking all of them.
 
 use crate::abi::{self, NOTIFY_RESEND, UNIQUE_INTERRUPT};
 use crate::decode::{self, DecodedRequest, MalformedRequest};
 use crate::error::Error;
-use crate::handshake::{Agreed, Config};
+use crate::handshake::{Config, NegotiatedParams};
 use crate::journal::{Journal, SlotLease, StateArea, WARM_MAX, new_journal};
 use crate::notify::Notifier;
 use crate::operation::{Header, Operation};
@@ -61,7 +61,7 @@ impl Request {
 
 /// The result of [`Session::receive`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Received {
+pub enum ReceiveOutcome {
     /// One request was passed to the filesystem.
     Request,
     /// No request is queued: wait until the device is readable.
@@ -77,10 +77,10 @@ pub trait Filesystem: Send + Sync {
     fn handle(&self, request: Request);
 
     /// Called before the first request if the session has a [`Config::journal`].
-    fn inherit(&self, _: Inheritance) {}
+    fn inherit(&self, _: InheritedState) {}
 
     /// Called when the parameters of the mount are known, before the first request.
-    fn agreed(&self, _: &Agreed) {}
+    fn agreed(&self, _: &NegotiatedParams) {}
 
     /// How many unused journal slots keep their memory.
     fn idle_slots(&self) -> usize {
@@ -90,7 +90,7 @@ pub trait Filesystem: Send + Sync {
 
 /// The state that a filesystem inherits from the previous daemon through the journal, and the notifier that it needs for caching.
 #[derive(Debug)]
-pub struct Inheritance {
+pub struct InheritedState {
     /// Invalidates the kernel's caches of this mount.
     pub notifier: Notifier,
     /// The state area, as the previous daemon left it.
@@ -114,9 +114,9 @@ pub struct Session {
 
 /// Ends [`Session::run`] from another thread.
 #[derive(Clone, Debug)]
-pub struct Stopper(Arc<OwnedFd>);
+pub struct StopHandle(Arc<OwnedFd>);
 
-impl Stopper {
+impl StopHandle {
     /// Makes every thread of the session return after its current request. The mount stays, and requests wait in the kernel for
     /// the next session.
     pub fn stop(&self) {
@@ -138,7 +138,7 @@ impl Session {
     /// [`Error::Call`] if the device cannot be set up, [`Error::Journal`].
     pub fn adopt(
         device: OwnedFd,
-        agreed: Option<Agreed>,
+        agreed: Option<NegotiatedParams>,
         filesystem: Arc<dyn Filesystem>,
         config: Config,
     ) -> Result<Session, Error> {
@@ -168,7 +168,7 @@ impl Session {
         }
         let (device, stop) = (Arc::new(device), Arc::new(stop));
         if config.journal.is_some() {
-            filesystem.inherit(Inheritance {
+            filesystem.inherit(InheritedState {
                 notifier: Notifier(device.clone()),
                 state: StateArea::of(&journal)?,
                 writes: retained.into_iter().map(RetainedWrite::inherit).collect(),
@@ -180,12 +180,12 @@ impl Session {
     }
 
     /// A handle that ends [`Session::run`].
-    pub fn stopper(&self) -> Stopper {
-        Stopper(self.stop.clone())
+    pub fn stopper(&self) -> StopHandle {
+        StopHandle(self.stop.clone())
     }
 
     /// Serves with `threads` threads (at least one), named `fuse-0` and so on, until the mount is gone or
-    /// [`Stopper::stop`].
+    /// [`StopHandle::stop`].
     ///
     /// # Errors
     /// [`Error::Thread`] and [`Error::Call`]; the other threads are stopped first. [`Error::TooOld`] at INIT.
@@ -219,14 +219,14 @@ impl Session {
             let (mut last, mut reads) = (Instant::now(), 0);
             while reads < READS_PER_WAIT {
                 match self.receive()? {
-                    Received::Request => (last, reads) = (Instant::now(), reads + 1),
+                    ReceiveOutcome::Request => (last, reads) = (Instant::now(), reads + 1),
                     // Poll briefly: a program that reads many small files sends its next request at once, and a wake-up costs
                     // more than the reply.
-                    Received::Nothing if reads > 0 && last.elapsed() < self.config.linger => {
+                    ReceiveOutcome::Nothing if reads > 0 && last.elapsed() < self.config.linger => {
                         thread::yield_now()
                     }
-                    Received::Nothing => break,
-                    Received::Unmounted => return Ok(()),
+                    ReceiveOutcome::Nothing => break,
+                    ReceiveOutcome::Unmounted => return Ok(()),
                 }
             }
         }
@@ -237,18 +237,18 @@ impl Session {
     ///
     /// # Errors
     /// As [`Session::run`].
-    pub fn receive(&self) -> Result<Received, Error> {
+    pub fn receive(&self) -> Result<ReceiveOutcome, Error> {
         if self.replay()? {
-            return Ok(Received::Request);
+            return Ok(ReceiveOutcome::Request);
         }
         let mut lease = self.journal.lease()?;
         loop {
             match rustix::io::read(&*self.device, lease.as_mut()) {
-                Ok(length) => return self.take(lease, length).map(|()| Received::Request),
-                Err(Errno::AGAIN) => return Ok(Received::Nothing),
+                Ok(length) => return self.take(lease, length).map(|()| ReceiveOutcome::Request),
+                Err(Errno::AGAIN) => return Ok(ReceiveOutcome::Nothing),
                 // The kernel withdrew the request, or a signal interrupted the read: try again.
                 Err(Errno::INTR | Errno::NOENT) => {}
-                Err(Errno::NODEV | Errno::CONNABORTED) => return Ok(Received::Unmounted),
+                Err(Errno::NODEV | Errno::CONNABORTED) => return Ok(ReceiveOutcome::Unmounted),
                 Err(errno) => return Err(Error::Call { call: "read", errno }),
             }
         }

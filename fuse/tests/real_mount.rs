@@ -8,8 +8,8 @@
 //! the device closes, and the kernel ends whatever still waits.
 
 use fuse::{
-    Agreed, Attr, Config, DirBuffer, EntryOut, Errno, FileType, Filesystem, MountOptions, Operation, ROOT_ID,
-    Request, Session, StatFs, Stopper,
+    Attr, Config, DirBuffer, EntryOut, Errno, FileType, Filesystem, MountOptions, NegotiatedParams,
+    Operation, ROOT_ID, Request, Session, StatFs, StopHandle,
 };
 use rustix::event::{PollFd, PollFlags};
 use std::ffi::OsStr;
@@ -45,7 +45,7 @@ struct TestFilesystem {
     swallows: bool,
     swallowed: Mutex<Vec<Request>>,
     sink: Mutex<Vec<u8>>,
-    stopper: OnceLock<Stopper>,
+    stopper: OnceLock<StopHandle>,
 }
 
 impl TestFilesystem {
@@ -176,11 +176,11 @@ impl Filesystem for TestFilesystem {
 fn serve(role: &str) {
     let device = std::io::stdin().as_fd().try_clone_to_owned().unwrap();
     let store = std::env::var_os("FUSE_TEST_AGREED").unwrap();
-    let agreed = fs::read(&store).ok().map(|bytes| Agreed::from_bytes(&bytes).unwrap());
+    let agreed = fs::read(&store).ok().map(|bytes| NegotiatedParams::from_bytes(&bytes).unwrap());
     let journal =
         fs::File::options().read(true).write(true).open(Path::new(&store).with_file_name("journal"));
     let journal = journal.ok().map(|file| Arc::new(file.into()));
-    let on_agreed = Arc::new(move |agreed: &Agreed| fs::write(&store, agreed.to_bytes()).unwrap());
+    let on_agreed = Arc::new(move |agreed: &NegotiatedParams| fs::write(&store, agreed.to_bytes()).unwrap());
     let config = Config { on_agreed: Some(on_agreed), journal, ..Default::default() };
     let tree = Arc::new(TestFilesystem { swallows: role == "hole", ..Default::default() });
     let session = Session::adopt(device, agreed, tree.clone(), config).unwrap();
@@ -314,7 +314,7 @@ fn a_tree_is_read_and_written_through_the_kernel() {
             Errno::IO,
             "a dropped request is answered"
         );
-        let agreed = Agreed::from_bytes(&fs::read(dir.join("agreed")).unwrap()).unwrap();
+        let agreed = NegotiatedParams::from_bytes(&fs::read(dir.join("agreed")).unwrap()).unwrap();
         assert_eq!(agreed.max_write, 1 << 20);
     });
 }
@@ -341,7 +341,7 @@ fn succeed(test: &str, has_journal: bool) {
         drop(first);
         let mut late = cat(&target.join("hello"));
         let second = server(test, "serve", &device, dir);
-        let agreed = Agreed::from_bytes(&fs::read(dir.join("agreed")).unwrap()).unwrap();
+        let agreed = NegotiatedParams::from_bytes(&fs::read(dir.join("agreed")).unwrap()).unwrap();
         if !has_journal && agreed.flags & fuse::init_flags::HAS_RESEND == 0 {
             eprintln!("skipped: this kernel cannot resend");
         } else {

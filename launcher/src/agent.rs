@@ -16,12 +16,14 @@ mod stdio;
 mod wireup;
 
 use crate::KILL_GRACE;
-use crate::protocol::{AgentCommand, AgentCommandFrame, Decoder, Mpi, Plan, Report, ReportFrame};
+use crate::protocol::{
+    AgentCommand, AgentCommandFrame, AgentReport, Decoder, LaunchPlan, PmiMode, ReportFrame,
+};
 use affinity::Affinity;
 use io::FrameWriter;
 use pm::sys::signal;
-use pmix::Pmix;
-use ranks::{RankStarter, Ranks};
+use pmix::PmixServer;
+use ranks::{RankProcesses, RankStarter};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{self, Resource, Rlimit, Signal, WaitOptions};
@@ -31,7 +33,7 @@ use std::ffi::OsString;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 use stdio::OutputCollector;
-use wireup::Wireup;
+use wireup::PmiServers;
 
 /// The name under which the `ssi` binary acts as a job agent.
 pub const NAME: &str = "ssi-job-agent";
@@ -119,16 +121,16 @@ struct AbortTimers {
 }
 
 struct Agent {
-    plan: Plan,
+    plan: LaunchPlan,
     node: u32,
     channel: FrameWriter,
     orders: Decoder,
     signals: OwnedFd,
-    ranks: Ranks,
+    ranks: RankProcesses,
     /// Local ranks that have not been started.
     unstarted: std::ops::Range<usize>,
     output: OutputCollector,
-    wireup: Wireup,
+    wireup: PmiServers,
     /// When queued reports must be sent.
     report_due: Option<Instant>,
     abort: Option<AbortTimers>,
@@ -141,7 +143,7 @@ impl Agent {
     fn new(node: u32) -> Result<Agent, Error> {
         let channel = spawn::channel()?;
         let mut orders = Decoder::default();
-        let plan: Plan = loop {
+        let plan: LaunchPlan = loop {
             receive(&channel, &mut orders)?;
             if let Some(plan) = orders.pop()? {
                 break plan;
@@ -153,9 +155,9 @@ impl Agent {
         let output = OutputCollector::new(rustix::stdio::stdout().try_clone_to_owned()?)?;
         // Redirect stdout to stderr, so that a library's prints cannot corrupt the output frames sent to `ssirun`.
         rustix::stdio::dup2_stdout(rustix::stdio::stderr())?;
-        let ranks = Ranks::new(plan.ranks_of(node));
+        let ranks = RankProcesses::new(plan.ranks_of(node));
         Ok(Agent {
-            wireup: Wireup::new(&plan, &ranks)?,
+            wireup: PmiServers::new(&plan, &ranks)?,
             unstarted: 0..ranks.numbers.len(),
             channel: FrameWriter::new(channel)?,
             signals: signal::listen()?,
@@ -187,7 +189,7 @@ impl Agent {
 
     fn prepare(&mut self) -> Result<RankStarter, Error> {
         raise(Resource::Memlock);
-        let Plan { ignored_signals, blocked_signals, .. } = self.plan;
+        let LaunchPlan { ignored_signals, blocked_signals, .. } = self.plan;
         let inherited =
             InheritedAttributes { ignored_signals, blocked_signals, open_files: raise(Resource::Nofile) };
         self.join_batch_job()?;
@@ -195,13 +197,14 @@ impl Agent {
         let affinity = Affinity::choose(&self.plan, self.node, count)?;
         if self.plan.report_bindings {
             for local in 0..count {
-                self.report(Report::Bound(self.ranks.event(local, 0, affinity.describe(local))));
+                self.report(AgentReport::Bound(self.ranks.event(local, 0, affinity.describe(local))));
             }
         }
-        let has_pmix = matches!(self.plan.mpi(), Mpi::Auto | Mpi::Pmix);
+        let has_pmix = matches!(self.plan.mpi(), PmiMode::Auto | PmiMode::Pmix);
         let mut added = Vec::new();
         if has_pmix {
-            let pmix = self.wireup.pmix.insert(Pmix::listen(&self.plan, self.node, affinity.localities())?);
+            let pmix =
+                self.wireup.pmix.insert(PmixServer::listen(&self.plan, self.node, affinity.localities())?);
             added =
                 [pmix.environment(&self.plan)?, environment::for_open_mpi(pmix.directory(), count)].concat();
         }
@@ -236,7 +239,7 @@ impl Agent {
                     std::process::Command::new(program).args(arguments).arg(pid.to_string()),
                 )?;
             }
-            None => self.report(Report::HostPid(pid)),
+            None => self.report(AgentReport::HostPid(pid)),
         }
         Ok(())
     }
@@ -274,7 +277,7 @@ impl Agent {
         let timeout = deadlines.into_iter().flatten().min().and_then(|at| Timespec::try_from(at - now).ok());
         let only_if = |wanted: bool, flags| if wanted { flags } else { PollFlags::empty() };
         let is_blocked = self.report_due.is_none() && !self.channel.queue.is_empty();
-        let pmix = self.wireup.pmix.as_ref().map(Pmix::fd);
+        let pmix = self.wireup.pmix.as_ref().map(PmixServer::fd);
         let mut fds = [
             PollFd::new(&self.channel.fd, PollFlags::IN | only_if(is_blocked, PollFlags::OUT)),
             PollFd::new(&self.signals, PollFlags::IN),
@@ -300,7 +303,7 @@ impl Agent {
             }
         }
         if pmix {
-            self.with_pmix(Pmix::accept);
+            self.with_pmix(PmixServer::accept);
             self.wireup.serve_pmix(&mut self.ranks);
         }
         if signals {
@@ -312,8 +315,8 @@ impl Agent {
         Ok(())
     }
 
-    fn report(&mut self, report: Report) {
-        let can_wait = matches!(&report, Report::Exited(event) if event.code == 0)
+    fn report(&mut self, report: AgentReport) {
+        let can_wait = matches!(&report, AgentReport::Exited(event) if event.code == 0)
             && (self.ranks.any_running() || !self.unstarted.is_empty());
         self.report_due = match self.channel.queue.is_empty() {
             true => can_wait.then(|| Instant::now() + EXIT_DELAY),
@@ -339,7 +342,7 @@ impl Agent {
         for local in self.unstarted.clone().take(START_BATCH) {
             if self.plan.dry_run {
                 self.unstarted.next();
-                self.report(Report::Exited(self.ranks.event(local, 0, String::new())));
+                self.report(AgentReport::Exited(self.ranks.event(local, 0, String::new())));
                 continue;
             }
             let rank = self.ranks.numbers[local];
@@ -369,7 +372,7 @@ impl Agent {
     fn cancel_starts(&mut self, code: u32, message: &str) {
         for local in std::mem::take(&mut self.unstarted) {
             self.note_status(code.cast_signed() << 8);
-            self.report(Report::NotStarted(self.ranks.event(local, code, message.into())));
+            self.report(AgentReport::NotStarted(self.ranks.event(local, code, message.into())));
         }
     }
 
@@ -379,11 +382,11 @@ impl Agent {
         }
     }
 
-    fn with_pmix(&mut self, action: impl FnOnce(&mut Pmix, &Plan) -> Result<(), Error>) {
+    fn with_pmix(&mut self, action: impl FnOnce(&mut PmixServer, &LaunchPlan) -> Result<(), Error>) {
         if let Some(pmix) = &mut self.wireup.pmix
             && let Err(error) = action(pmix, &self.plan)
         {
-            self.report(Report::Failed(self.ranks.event(0, 255, error.to_string())));
+            self.report(AgentReport::Failed(self.ranks.event(0, 255, error.to_string())));
             // Abort the ranks now, before their own error messages hide the cause.
             self.obey(AgentCommand::Abort(libc::SIGTERM));
             self.wireup.pmix = None;
@@ -448,7 +451,7 @@ impl Agent {
             self.output.last_activity = now;
             if self.abort.is_some() || !descendants::any_busy() {
                 self.output.close_all();
-                self.report(Report::Warning(
+                self.report(AgentReport::Warning(
                     "an idle background process still holds the job's output open; not waiting for it".into(),
                 ));
             }
@@ -462,7 +465,7 @@ impl Agent {
                 libc::SIGHUP => return Err(Error::Abandoned),
                 _ => {
                     let text = format!("its job agent received signal {number}");
-                    self.report(Report::Failed(self.ranks.event(0, 128 + number.cast_unsigned(), text)));
+                    self.report(AgentReport::Failed(self.ranks.event(0, 128 + number.cast_unsigned(), text)));
                 }
             }
         }
@@ -485,10 +488,12 @@ impl Agent {
             let unloadable =
                 (status.exit_status() == Some(127)).then(|| self.output.loader_error(rank)).flatten();
             self.report(match unloadable {
-                Some(message) => Report::NotStarted(self.ranks.event(local, 127, message)),
-                None => {
-                    Report::Exited(self.ranks.event(local, status.as_raw().cast_unsigned(), String::new()))
-                }
+                Some(message) => AgentReport::NotStarted(self.ranks.event(local, 127, message)),
+                None => AgentReport::Exited(self.ranks.event(
+                    local,
+                    status.as_raw().cast_unsigned(),
+                    String::new(),
+                )),
             });
         }
     }

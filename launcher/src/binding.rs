@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A level of a machine's topology.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 #[repr(i32)]
-pub enum Level {
+pub enum TopologyLevel {
     /// The whole node.
     Machine = 0,
     /// A socket.
@@ -24,13 +24,13 @@ pub enum Level {
 /// How ranks are laid out on a node.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct Binding {
-    /// Consecutive ranks are placed round-robin on the topology objects of this [`Level`].
-    #[prost(enumeration = "Level", tag = "1")]
+    /// Consecutive ranks are placed round-robin on the topology objects of this [`TopologyLevel`].
+    #[prost(enumeration = "TopologyLevel", tag = "1")]
     pub map_by: i32,
     /// A rank may use all of the objects of this level that hold its cores.
-    #[prost(enumeration = "Level", tag = "2")]
+    #[prost(enumeration = "TopologyLevel", tag = "2")]
     pub bind_to: i32,
-    /// Cores for each rank; hardware threads if either level is [`Level::Thread`].
+    /// Cores for each rank; hardware threads if either level is [`TopologyLevel::Thread`].
     #[prost(uint32, tag = "3")]
     pub width: u32,
 }
@@ -38,7 +38,7 @@ pub struct Binding {
 /// Hardware threads, by the kernel's numbers.
 pub(crate) type Cpus = BTreeSet<u32>;
 
-/// The objects of each [`Level`] in logical order, then those of [`L2_CACHES`] and [`L1_CACHES`].
+/// The objects of each [`TopologyLevel`] in logical order, then those of [`L2_CACHES`] and [`L1_CACHES`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Topology(pub [Vec<Cpus>; 8]);
 
@@ -66,21 +66,21 @@ pub(crate) struct NotEnoughCpus {
 impl Topology {
     /// The hardware threads with these logical indices. A batch system may be configured with more than exist.
     pub fn threads(&self, indices: &[u32]) -> Cpus {
-        let threads = &self.0[Level::Thread as usize];
+        let threads = &self.0[TopologyLevel::Thread as usize];
         indices.iter().flat_map(|index| &threads[*index as usize % threads.len()]).copied().collect()
     }
 
     pub fn all(&self) -> Cpus {
-        self.0[Level::Thread as usize].iter().flatten().copied().collect()
+        self.0[TopologyLevel::Thread as usize].iter().flatten().copied().collect()
     }
 
     /// The allowed parts of a level's objects. A level that this machine lacks is replaced by the nearest that fits.
-    fn objects(&self, level: Level, allowed: &Cpus) -> Vec<Cpus> {
+    fn objects(&self, level: TopologyLevel, allowed: &Cpus) -> Vec<Cpus> {
         let parts = self.0[level as usize].iter().map(|cpus| cpus & allowed);
         let parts: Vec<Cpus> = parts.filter(|cpus| !cpus.is_empty()).collect();
         match level {
             _ if !parts.is_empty() => parts,
-            Level::Core => self.objects(Level::Thread, allowed),
+            TopologyLevel::Core => self.objects(TopologyLevel::Thread, allowed),
             _ => vec![allowed.clone()],
         }
     }
@@ -94,15 +94,16 @@ impl Topology {
         ranks: usize,
         mut claim: impl FnMut(&Cpus) -> bool,
     ) -> Result<Vec<Cpus>, NotEnoughCpus> {
-        let by_thread = [binding.map_by(), binding.bind_to()].contains(&Level::Thread);
-        let units = self.objects(if by_thread { Level::Thread } else { Level::Core }, allowed);
+        let by_thread = [binding.map_by(), binding.bind_to()].contains(&TopologyLevel::Thread);
+        let units =
+            self.objects(if by_thread { TopologyLevel::Thread } else { TopologyLevel::Core }, allowed);
         let width = binding.width.max(1) as usize;
         if width > units.len() {
             return Err(NotEnoughCpus { needed: width, available: units.len() });
         }
         let domains = match binding.map_by() {
-            Level::Core if by_thread => self.objects(Level::Core, allowed),
-            Level::Core | Level::Thread => vec![allowed.clone()],
+            TopologyLevel::Core if by_thread => self.objects(TopologyLevel::Core, allowed),
+            TopologyLevel::Core | TopologyLevel::Thread => vec![allowed.clone()],
             level => self.objects(level, allowed),
         };
         let targets = self.objects(binding.bind_to(), allowed);
@@ -132,13 +133,13 @@ impl Topology {
     /// The locality of each rank, from its processors.
     pub fn localities(&self, ranks: &[Cpus]) -> Vec<Locality> {
         let levels = [
-            ("SK", Level::Package as usize),
-            ("L3", Level::L3Cache as usize),
+            ("SK", TopologyLevel::Package as usize),
+            ("L3", TopologyLevel::L3Cache as usize),
             ("L2", L2_CACHES),
             ("L1", L1_CACHES),
-            ("CR", Level::Core as usize),
-            ("HT", Level::Thread as usize),
-            ("NM", Level::Numa as usize),
+            ("CR", TopologyLevel::Core as usize),
+            ("HT", TopologyLevel::Thread as usize),
+            ("NM", TopologyLevel::Numa as usize),
         ];
         let list = |numbers: &[u32]| ranges(numbers).replace(' ', "");
         let mut in_package: BTreeMap<Vec<u32>, u16> = BTreeMap::new();
@@ -149,7 +150,7 @@ impl Topology {
             };
             let parts = levels.iter().map(|(name, level)| (name, touched(*level)));
             let parts = parts.filter(|(_, indices)| !indices.is_empty());
-            let earlier = in_package.entry(touched(Level::Package as usize)).or_default();
+            let earlier = in_package.entry(touched(TopologyLevel::Package as usize)).or_default();
             Locality {
                 objects: parts
                     .map(|(name, indices)| format!("{name}{}", list(&indices)))
@@ -165,14 +166,14 @@ impl Topology {
     /// Describes a CPU set for the user: `socket 1 core 4-5 cpu 8-11`.
     pub fn describe(&self, cpus: &Cpus) -> String {
         let list = |numbers: Vec<u32>| ranges(&numbers).replace(' ', "");
-        let touched = |level: Level| {
+        let touched = |level: TopologyLevel| {
             let objects = (0..).zip(self.objects(level, &self.all()));
             list(objects.filter(|(_, object)| !object.is_disjoint(cpus)).map(|(index, _)| index).collect())
         };
         format!(
             "socket {} core {} cpu {}",
-            touched(Level::Package),
-            touched(Level::Core),
+            touched(TopologyLevel::Package),
+            touched(TopologyLevel::Core),
             list(cpus.iter().copied().collect())
         )
     }
@@ -180,11 +181,17 @@ impl Topology {
 
 #[cfg(test)]
 mod tests {
-    use super::Level::{Core, Numa, Package, Thread};
+    use super::TopologyLevel::{Core, Numa, Package, Thread};
     use super::*;
 
     /// Binds ranks on a machine with two sockets of two cores; core n has the threads n and n + 4.
-    fn assign(map_by: Level, bind_to: Level, width: u32, ranks: usize, taken: &[u32]) -> Vec<Vec<u32>> {
+    fn assign(
+        map_by: TopologyLevel,
+        bind_to: TopologyLevel,
+        width: u32,
+        ranks: usize,
+        taken: &[u32],
+    ) -> Vec<Vec<u32>> {
         let mut topology = Topology::default();
         topology.0[Package as usize] = vec![[0, 1, 4, 5].into(), [2, 3, 6, 7].into()];
         topology.0[Core as usize] = (0..4).map(|n| [n, n + 4].into()).collect();

@@ -1,5 +1,17 @@
 //! Aliases for the names that release 0.1 exported. Nothing in this tree uses them.
 
+pub mod root {
+    pub use crate::KillMode as Severity;
+    pub use crate::LaunchSpec as Launch;
+    pub use crate::PmiMode as Mpi;
+    pub use crate::StdinTarget as Stdin;
+    pub use crate::TopologyLevel as Level;
+}
+
+pub mod pmi {
+    pub use crate::pmi::RankPhase as Phase;
+}
+
 pub mod rpc {
     pub use base::Client as Connection;
     pub use service::local::is_administrator;
@@ -14,6 +26,7 @@ pub mod arch {
 }
 
 pub mod placement {
+    pub use crate::placement::PlacementOptions as Policy;
     pub use crate::placement::ProgramDemand as Part;
 }
 

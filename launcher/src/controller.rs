@@ -10,19 +10,19 @@ mod spawn;
 mod worlds;
 
 use crate::allocation::{BatchAttachment, BatchNotice};
-use crate::job::{Config, Effect, Event, Job, Severity, ranges};
-use crate::pmi::{Names, Phase};
-use crate::protocol::{AgentCommand, Modex, OutputChunk, Plan, RankEvent, Report, ReportFrame};
+use crate::job::{Config, Effect, Event, Job, KillMode, ranges};
+use crate::pmi::{RankPhase, ServiceNameTable};
+use crate::protocol::{AgentCommand, AgentReport, LaunchPlan, Modex, OutputChunk, RankEvent, ReportFrame};
 use crate::registry::{self, JobControl, JobInfo, NodeShare, Registration};
-use crate::{Error, KILL_GRACE, Launch};
+use crate::{Error, KILL_GRACE, LaunchSpec};
 use agents::{AgentLink, Agents};
 use base::{NodeId, Time};
-use directory::Directory;
-use fences::Fences;
+use directory::PublishedValues;
+use fences::FenceTracker;
 use input::StdinForwarder;
 use libc::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
 use output::{FileError, OutputMerger};
-use pm::client::{PendingAck, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome};
+use pm::client::{CaughtSignals, PendingAck, PollEntry, TaskEvent, TaskEventKind, TaskOutcome};
 use pm::wire::{CHANNEL, STDERR, STDOUT, StatusChange, TaskSpec};
 use requests::WaitingSpawn;
 use rustix::event::PollFlags;
@@ -40,22 +40,22 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMED_OUT: u8 = 124;
 
 pub(crate) struct Controller<'a> {
-    launch: &'a Launch,
+    launch: &'a LaunchSpec,
     socket: &'a Path,
     /// The plan of the job's first world, which is the ranks that `ssirun` itself starts.
-    plan: Plan,
+    plan: LaunchPlan,
     worlds: Worlds,
     job: Job,
     agents: Agents,
-    fences: Fences,
-    names: Names,
-    directory: Directory,
+    fences: FenceTracker,
+    names: ServiceNameTable,
+    directory: PublishedValues,
     spawns: Vec<WaitingSpawn>,
     /// A rank has ended since the waiting spawns were tried.
     has_new_slots: bool,
     input: StdinForwarder,
     output: OutputMerger,
-    signals: Signals,
+    signals: CaughtSignals,
     registration: Registration,
     attachment: Option<BatchAttachment<'a>>,
     start: Instant,
@@ -63,7 +63,7 @@ pub(crate) struct Controller<'a> {
     timeout: Option<Instant>,
     last_progress: Instant,
     /// The severity of the last abort order that was sent to the agents.
-    aborted: Option<Severity>,
+    aborted: Option<KillMode>,
     was_interrupted: bool,
     /// The job's exit code, set once all ranks have ended.
     code: Option<u8>,
@@ -77,7 +77,7 @@ pub(crate) struct Controller<'a> {
 }
 
 /// What the ranks of these agents occupy on each node.
-fn shares<'a>(launch: &Launch, links: impl IntoIterator<Item = &'a AgentLink>) -> Vec<NodeShare> {
+fn shares<'a>(launch: &LaunchSpec, links: impl IntoIterator<Item = &'a AgentLink>) -> Vec<NodeShare> {
     let mut by_node: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
     links.into_iter().for_each(|link| by_node.entry(link.node).or_default().extend(&link.ranks));
     let mut by_node = Vec::from_iter(by_node);
@@ -93,7 +93,7 @@ fn shares<'a>(launch: &Launch, links: impl IntoIterator<Item = &'a AgentLink>) -
 
 impl<'a> Controller<'a> {
     pub fn start(
-        launch: &'a Launch,
+        launch: &'a LaunchSpec,
         socket: &'a Path,
         reservation: Option<registry::Client>,
     ) -> Result<Self, Error> {
@@ -102,7 +102,7 @@ impl<'a> Controller<'a> {
         let attachment = launch.allocation.as_ref().map(BatchAttachment::new);
         // Catch signals before the first rank starts, so that ^C always shuts the job down cleanly.
         let signals =
-            Signals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
+            CaughtSignals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
         let mut agents = Agents::open(socket, here)?;
         agents.add_world(&plan, &nodes, 0);
         let info = JobInfo {
@@ -121,10 +121,10 @@ impl<'a> Controller<'a> {
                 placement: launch.placement().cloned().collect(),
                 grace: plan.kill_grace(),
             }),
-            fences: Fences::default(),
-            names: Names::default(),
+            fences: FenceTracker::default(),
+            names: ServiceNameTable::default(),
             worlds: Worlds::default(),
-            directory: Directory::default(),
+            directory: PublishedValues::default(),
             spawns: Vec::new(),
             has_new_slots: false,
             input: StdinForwarder::new(&plan),
@@ -154,7 +154,7 @@ impl<'a> Controller<'a> {
     }
 
     /// Starts the agents of the newest world, whose links have been added already.
-    fn start_world(&mut self, mut plan: Plan, nodes: &[NodeId]) -> Result<(), Error> {
+    fn start_world(&mut self, mut plan: LaunchPlan, nodes: &[NodeId]) -> Result<(), Error> {
         self.attachment.iter().for_each(|attachment| attachment.extend(&mut plan, nodes));
         self.worlds.add(&plan, (self.agents.links.len() - nodes.len()) as u32);
         match self.output.add_world(self.launch, &plan) {
@@ -264,7 +264,7 @@ impl<'a> Controller<'a> {
         self.check_written(written);
         if self.give_up_at().is_some_and(|at| at <= now) {
             // After a signal, stop waiting for a blocked reader of our output too.
-            self.output.outputs = pm::client::Outputs::here();
+            self.output.outputs = pm::client::OutputQueues::here();
             self.last_progress = now;
             self.agents.alive.clone().into_iter().for_each(|node| self.drop_agent(node));
         }
@@ -283,7 +283,7 @@ impl<'a> Controller<'a> {
         if self.code.is_some() && self.aborted.is_none() {
             // All ranks have ended; only processes that they left behind still run.
             (self.code, self.verdict) = (Some(code), Some(format!("ssirun: {why}")));
-            return self.abort(Severity::Terminate);
+            return self.abort(KillMode::Terminate);
         }
         let effects = self.job.fail(self.now(), code, why);
         self.apply(effects);
@@ -302,7 +302,7 @@ impl<'a> Controller<'a> {
                 Effect::Done(code) => {
                     self.code = Some(code);
                     if self.launch.batch_script.is_some() {
-                        self.abort(Severity::Terminate);
+                        self.abort(KillMode::Terminate);
                     }
                     self.agents.broadcast(AgentCommand::Finish(()));
                 }
@@ -310,10 +310,10 @@ impl<'a> Controller<'a> {
         }
     }
 
-    fn abort(&mut self, severity: Severity) {
-        if self.aborted != Some(severity) && self.aborted != Some(Severity::Kill) {
+    fn abort(&mut self, severity: KillMode) {
+        if self.aborted != Some(severity) && self.aborted != Some(KillMode::Kill) {
             (self.aborted, self.last_progress) = (Some(severity), Instant::now());
-            self.agents.broadcast(AgentCommand::Abort(if severity == Severity::Kill {
+            self.agents.broadcast(AgentCommand::Abort(if severity == KillMode::Kill {
                 SIGKILL
             } else {
                 SIGTERM
@@ -339,13 +339,13 @@ impl<'a> Controller<'a> {
                 let _ =
                     rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::STOP);
             }
-            _ if std::mem::replace(&mut self.was_interrupted, true) => self.abort(Severity::Kill),
+            _ if std::mem::replace(&mut self.was_interrupted, true) => self.abort(KillMode::Kill),
             _ if self.aborted.is_some() => {}
             _ => {
                 self.code = self
                     .code
                     .map(|code| if number == SIGPIPE && code != 0 { code } else { 128 + number as u8 });
-                self.abort(Severity::Terminate);
+                self.abort(KillMode::Terminate);
                 self.handle(Event::Interrupted(number as u8));
             }
         }
@@ -428,7 +428,7 @@ impl<'a> Controller<'a> {
     fn lose_agent(&mut self, node: u32, ending: &TaskOutcome) {
         self.drop_agent(node);
         for rank in self.agents.links[node as usize].ranks.clone() {
-            self.handle(Event::Ended(rank, ending.clone(), Phase::Fresh));
+            self.handle(Event::Ended(rank, ending.clone(), RankPhase::Fresh));
         }
     }
 
@@ -451,24 +451,25 @@ impl<'a> Controller<'a> {
         }
     }
 
-    fn on_report(&mut self, node: u32, mut report: Report) {
+    fn on_report(&mut self, node: u32, mut report: AgentReport) {
         let AgentLink { world, first_rank, .. } = self.agents.links[node as usize];
-        if let Report::Exited(event)
-        | Report::NotStarted(event)
-        | Report::Aborted(event)
-        | Report::Broken(event)
-        | Report::Failed(event)
-        | Report::Bound(event) = &mut report
+        if let AgentReport::Exited(event)
+        | AgentReport::NotStarted(event)
+        | AgentReport::Aborted(event)
+        | AgentReport::Broken(event)
+        | AgentReport::Failed(event)
+        | AgentReport::Bound(event) = &mut report
         {
             event.rank += first_rank;
         }
-        self.messages += u64::from(!matches!(report, Report::Exited(_)));
-        if let Report::Exited(event) | Report::Aborted(event) | Report::Broken(event) = &report {
+        self.messages += u64::from(!matches!(report, AgentReport::Exited(_)));
+        if let AgentReport::Exited(event) | AgentReport::Aborted(event) | AgentReport::Broken(event) = &report
+        {
             self.handle(Event::Started(event.rank, event.pid));
         }
         let name = &self.agents.links[node as usize].name;
         match report {
-            Report::Exited(event) => {
+            AgentReport::Exited(event) => {
                 if let Some(ending) = TaskOutcome::of(&StatusChange {
                     wait_status: event.code,
                     ended: true,
@@ -478,34 +479,36 @@ impl<'a> Controller<'a> {
                     self.release_slot(world);
                 }
             }
-            Report::NotStarted(RankEvent { rank, code, text, .. }) => {
+            AgentReport::NotStarted(RankEvent { rank, code, text, .. }) => {
                 let ending = TaskOutcome::NotStarted { code: code as u8, message: format!("{name}: {text}") };
-                self.handle(Event::Ended(rank, ending, Phase::Fresh));
+                self.handle(Event::Ended(rank, ending, RankPhase::Fresh));
             }
-            Report::Joined(rank) => self.handle(Event::Joined(first_rank + rank)),
-            Report::Aborted(event) => self.handle(Event::Abort(event.rank, event.code as u8, event.text)),
-            Report::Broken(event) => self.handle(Event::Broken(event.rank, event.text)),
-            Report::Failed(RankEvent { rank, code, text, .. }) => {
+            AgentReport::Joined(rank) => self.handle(Event::Joined(first_rank + rank)),
+            AgentReport::Aborted(event) => {
+                self.handle(Event::Abort(event.rank, event.code as u8, event.text))
+            }
+            AgentReport::Broken(event) => self.handle(Event::Broken(event.rank, event.text)),
+            AgentReport::Failed(RankEvent { rank, code, text, .. }) => {
                 self.fail(code as u8, format!("rank {rank}: {name}: {text}"))
             }
-            Report::Fence(part) => match self.fences.contribute(node, world, part, &self.worlds) {
+            AgentReport::Fence(part) => match self.fences.contribute(node, world, part, &self.worlds) {
                 Ok(Some((fence, nodes))) => self.agents.send(nodes, AgentCommand::Fence(fence)),
                 Ok(None) => {}
                 Err(error) => self.fail(1, format!("{name}: {error}")),
             },
-            Report::ModexRequest(request) => match self.worlds.agent_of(request.member()) {
+            AgentReport::ModexRequest(request) => match self.worlds.agent_of(request.member()) {
                 Ok(owner) => self.agents.send([owner], AgentCommand::ModexRequest(Modex { node, ..request })),
                 Err(_) => self
                     .agents
                     .send([node], AgentCommand::ModexReply(Modex { status: Modex::NOT_FOUND, ..request })),
             },
-            Report::Request(request) => self.on_request(node, request),
-            Report::ModexReply(reply) => self.agents.send([reply.node], AgentCommand::ModexReply(reply)),
-            Report::NameRequest(request) => match self.names.serve(&request.text) {
+            AgentReport::Request(request) => self.on_request(node, request),
+            AgentReport::ModexReply(reply) => self.agents.send([reply.node], AgentCommand::ModexReply(reply)),
+            AgentReport::NameRequest(request) => match self.names.serve(&request.text) {
                 Ok(text) => self.agents.send([node], AgentCommand::NameReply(RankEvent { text, ..request })),
                 Err(why) => self.handle(Event::Broken(first_rank + request.rank, why)),
             },
-            Report::Bound(RankEvent { rank, text, .. }) => {
+            AgentReport::Bound(RankEvent { rank, text, .. }) => {
                 self.bindings.insert(rank, format!("rank {rank} on {name}: {text}\n"));
                 if world != 0 || self.bindings.len() >= self.plan.placement.len() {
                     let lines: String = std::mem::take(&mut self.bindings).into_values().collect();
@@ -516,8 +519,8 @@ impl<'a> Controller<'a> {
                     );
                 }
             }
-            Report::Warning(text) => self.warn(node, text),
-            Report::HostPid(pid) => self
+            AgentReport::Warning(text) => self.warn(node, text),
+            AgentReport::HostPid(pid) => self
                 .attachment
                 .iter_mut()
                 .for_each(|attachment| attachment.track(self.agents.links[node as usize].node, pid)),

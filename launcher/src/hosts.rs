@@ -22,12 +22,12 @@ const NAME_BYTES_MAX: usize = 255;
 pub struct Error {
     /// Where the list came from: the option or variable, or the file and line.
     place: String,
-    problem: Problem,
+    problem: HostListErrorKind,
 }
 
 /// What is wrong with a host list.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Problem {
+pub(crate) enum HostListErrorKind {
     #[error("cannot read this host file: {0}")]
     Io(#[from] std::io::Error),
     #[error("larger than {} MiB", FILE_BYTES_MAX >> 20)]
@@ -50,7 +50,7 @@ pub(crate) enum Problem {
     Ambiguous(String),
 }
 
-impl Problem {
+impl HostListErrorKind {
     pub(crate) fn at(self, place: impl ToString) -> Error {
         Error { place: place.to_string(), problem: self }
     }
@@ -86,7 +86,7 @@ impl<'a> Resolver<'a> {
     }
 
     /// The node with this number, address, or full or short name in any letter case.
-    fn resolve(&mut self, name: &str) -> Result<NodeId, Problem> {
+    fn resolve(&mut self, name: &str) -> Result<NodeId, HostListErrorKind> {
         if let Some(node) = self.known.get(name) {
             return Ok(*node);
         }
@@ -106,8 +106,8 @@ impl<'a> Resolver<'a> {
         let node =
             match (self.view.find(name), &self.view.nodes.iter().filter(matches).collect::<Vec<_>>()[..]) {
                 (Some(node), _) | (None, &[node]) => node.node_id(),
-                (None, []) => return Err(Problem::Unknown(excerpt(name))),
-                (None, _) => return Err(Problem::Ambiguous(excerpt(name))),
+                (None, []) => return Err(HostListErrorKind::Unknown(excerpt(name))),
+                (None, _) => return Err(HostListErrorKind::Ambiguous(excerpt(name))),
             };
         self.known.insert(name.into(), node);
         Ok(node)
@@ -117,7 +117,7 @@ impl<'a> Resolver<'a> {
     pub fn list(&mut self, origin: &str, text: &str) -> Result<Vec<Host>, Error> {
         let mut hosts = Vec::new();
         self.line(text, &mut hosts).map_err(|problem| problem.at(origin))?;
-        if hosts.is_empty() { Err(Problem::Empty.at(origin)) } else { Ok(hosts) }
+        if hosts.is_empty() { Err(HostListErrorKind::Empty.at(origin)) } else { Ok(hosts) }
     }
 
     /// Reads a host file. An entry without a count has one slot.
@@ -125,8 +125,8 @@ impl<'a> Resolver<'a> {
         let mut bytes = Vec::new();
         let read =
             std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-        if read.map_err(|error| Problem::Io(error).at(path.display()))? as u64 > FILE_BYTES_MAX {
-            return Err(Problem::TooLarge.at(path.display()));
+        if read.map_err(|error| HostListErrorKind::Io(error).at(path.display()))? as u64 > FILE_BYTES_MAX {
+            return Err(HostListErrorKind::TooLarge.at(path.display()));
         }
         let mut hosts = Vec::new();
         for (number, line) in (1..).zip(decode_text(&bytes).lines()) {
@@ -135,10 +135,10 @@ impl<'a> Resolver<'a> {
                 .map_err(|problem| problem.at(format!("{}, line {number}", path.display())))?;
         }
         hosts.iter_mut().for_each(|host| host.slots = host.slots.or(host.max_slots).or(Some(1)));
-        if hosts.is_empty() { Err(Problem::Empty.at(path.display())) } else { Ok(hosts) }
+        if hosts.is_empty() { Err(HostListErrorKind::Empty.at(path.display())) } else { Ok(hosts) }
     }
 
-    fn line(&mut self, line: &str, hosts: &mut Vec<Host>) -> Result<(), Problem> {
+    fn line(&mut self, line: &str, hosts: &mut Vec<Host>) -> Result<(), HostListErrorKind> {
         let line: String = line
             .split_inclusive([':', '='])
             .flat_map(|part| {
@@ -153,7 +153,7 @@ impl<'a> Resolver<'a> {
                 let field: fn(&mut Host) -> &mut Option<u32> = match key.to_ascii_lowercase().as_str() {
                     "slots" | "cpu" | "count" | "np" if last < hosts.len() => |host| &mut host.slots,
                     "max_slots" | "max-slots" if last < hosts.len() => |host| &mut host.max_slots,
-                    _ => return Err(Problem::Setting(excerpt(word))),
+                    _ => return Err(HostListErrorKind::Setting(excerpt(word))),
                 };
                 let value = count(value)?;
                 hosts[last..].iter_mut().for_each(|host| *field(host) = Some(value));
@@ -162,7 +162,7 @@ impl<'a> Resolver<'a> {
             // In `node1 2`, the number could be a slot count as well as a node.
             let is_number = word.parse::<u32>().is_ok();
             if std::mem::replace(&mut follows_name, !is_number) && is_number && !line.contains(',') {
-                return Err(Problem::Setting(excerpt(word)));
+                return Err(HostListErrorKind::Setting(excerpt(word)));
             }
             let (names, slots) = match word.split_once([':', '*']) {
                 Some((names, slots)) => (names, Some(count(slots)?)),
@@ -173,7 +173,7 @@ impl<'a> Resolver<'a> {
                 hosts.push(Host { node: self.resolve(&spelling)?, spelling, slots, max_slots: None });
             }
             if hosts.len() > ENTRIES_MAX {
-                return Err(Problem::TooMany);
+                return Err(HostListErrorKind::TooMany);
             }
         }
         Ok(())
@@ -203,16 +203,16 @@ pub fn decode_text(bytes: &[u8]) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n").replace(['\u{feff}', '\u{200b}', '\u{1a}'], "")
 }
 
-pub(crate) fn count(text: &str) -> Result<u32, Problem> {
+pub(crate) fn count(text: &str) -> Result<u32, HostListErrorKind> {
     text.parse()
         .ok()
         .filter(|count| (1..=RANKS_MAX).contains(count))
-        .ok_or_else(|| Problem::Slots(excerpt(text)))
+        .ok_or_else(|| HostListErrorKind::Slots(excerpt(text)))
 }
 
 /// `r[1-2]n[08-10]` as its six names.
-pub(crate) fn expand(pattern: &str) -> Result<Vec<String>, Problem> {
-    let malformed = || Problem::Range(excerpt(pattern));
+pub(crate) fn expand(pattern: &str) -> Result<Vec<String>, HostListErrorKind> {
+    let malformed = || HostListErrorKind::Range(excerpt(pattern));
     let (mut names, mut rest) = (vec![String::new()], pattern);
     while let Some((prefix, after)) = rest.split_once('[') {
         let (set, after) = after.split_once(']').ok_or_else(malformed)?;
@@ -226,7 +226,7 @@ pub(crate) fn expand(pattern: &str) -> Result<Vec<String>, Problem> {
                 return Err(malformed());
             }
             if (numbers.len() + (last - first) as usize + 1) * names.len() > ENTRIES_MAX {
-                return Err(Problem::TooMany);
+                return Err(HostListErrorKind::TooMany);
             }
             numbers.extend((first..=last).map(|number| format!("{number:0width$}", width = from.len())));
         }

@@ -25,7 +25,7 @@
 //!
 //! Invariant: one cause decides the exit code and is the only one printed; [`Effect::Done`] comes exactly once.
 
-use crate::pmi::Phase;
+use crate::pmi::RankPhase;
 use base::{NodeId, Time};
 use pm::client::{TaskOutcome, signal_text};
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub enum Event {
     /// The rank runs, under this pid.
     Started(u32, u32),
     /// The rank has ended, with this outcome and in this PMI phase.
-    Ended(u32, TaskOutcome, Phase),
+    Ended(u32, TaskOutcome, RankPhase),
     /// The rank has sent PMI's `init`, so this is an MPI job.
     Joined(u32),
     /// The rank called MPI_Abort with this code and message.
@@ -75,7 +75,7 @@ pub enum Effect {
 
 /// How the ranks of an aborted job are killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Severity {
+pub enum KillMode {
     /// SIGTERM first, so that ranks with a handler can clean up.
     Terminate,
     /// SIGKILL at once.
@@ -84,7 +84,7 @@ pub enum Severity {
 
 /// How far the job's termination has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum TerminationState {
     Running,
     /// SIGTERM was sent; SIGKILL at this time.
     Terminating(Time),
@@ -106,11 +106,11 @@ struct RankState {
 pub struct Job {
     config: Config,
     ranks: Vec<RankState>,
-    state: State,
+    state: TerminationState,
     is_mpi: bool,
     /// All ranks below this number have ended.
     first_alive: usize,
-    severity: Option<Severity>,
+    severity: Option<KillMode>,
     /// The exit code as far as it is decided.
     code: Option<u8>,
     /// The abort message, held back because a rank's death or a lost node may still turn out to be the real cause.
@@ -124,7 +124,7 @@ impl Job {
         Job {
             config,
             ranks,
-            state: State::Running,
+            state: TerminationState::Running,
             is_mpi: false,
             first_alive: 0,
             severity: None,
@@ -142,14 +142,14 @@ impl Job {
             Event::Abort(rank, code, message) => self.aborted(now, rank, code, &message),
             Event::Broken(rank, why) => {
                 let text = format!("{} broke the wire-up protocol (PMI-1): {why}", self.who(rank));
-                self.end(now, Severity::Terminate, 1, Some(text))
+                self.end(now, KillMode::Terminate, 1, Some(text))
             }
             Event::Interrupted(signal) => self.interrupted(now, signal),
             Event::Tick => self.tick(now),
         };
         self.first_alive += self.ranks[self.first_alive..].iter().take_while(|rank| rank.over).count();
-        if self.state != State::Done && self.first_alive == self.ranks.len() {
-            self.state = State::Done;
+        if self.state != TerminationState::Done && self.first_alive == self.ranks.len() {
+            self.state = TerminationState::Done;
             effects.extend(self.tell());
             effects.push(Effect::Done(self.code.unwrap_or(0)));
         }
@@ -164,11 +164,11 @@ impl Job {
 
     /// Aborts the job for a cause outside its ranks, unless it is ending already.
     pub(crate) fn fail(&mut self, now: Time, code: u8, why: String) -> Vec<Effect> {
-        self.end(now, Severity::Terminate, code, Some(why))
+        self.end(now, KillMode::Terminate, code, Some(why))
     }
 
     /// The severity that the job's abort has reached; `None` if it is not being aborted.
-    pub(crate) fn severity(&self) -> Option<Severity> {
+    pub(crate) fn severity(&self) -> Option<KillMode> {
         self.severity
     }
 
@@ -187,18 +187,18 @@ impl Job {
         entry.pid = pid;
         // A signal that was sent before this rank started may have missed it, so send it again.
         match self.state {
-            State::Terminating(_) => vec![Effect::Signal(rank, libc::SIGTERM as u8)],
-            State::Killing(_) => vec![Effect::Signal(rank, libc::SIGKILL as u8)],
+            TerminationState::Terminating(_) => vec![Effect::Signal(rank, libc::SIGTERM as u8)],
+            TerminationState::Killing(_) => vec![Effect::Signal(rank, libc::SIGKILL as u8)],
             _ => Vec::new(),
         }
     }
 
-    fn ended(&mut self, now: Time, rank: u32, ending: &TaskOutcome, phase: Phase) -> Vec<Effect> {
+    fn ended(&mut self, now: Time, rank: u32, ending: &TaskOutcome, phase: RankPhase) -> Vec<Effect> {
         if !self.is_alive(rank) {
             return Vec::new();
         }
         self.ranks[rank as usize].over = true;
-        self.ranks[rank as usize].ended_fresh = phase == Phase::Fresh;
+        self.ranks[rank as usize].ended_fresh = phase == RankPhase::Fresh;
         match ending {
             TaskOutcome::Exited(code) => self.exited(now, rank, *code, phase),
             TaskOutcome::Killed { signal, core } => {
@@ -211,19 +211,19 @@ impl Job {
                 if i32::from(*signal) != libc::SIGTERM {
                     self.doubt();
                 }
-                self.end(now, Severity::Kill, ending.code(), Some(text))
+                self.end(now, KillMode::Kill, ending.code(), Some(text))
             }
             TaskOutcome::NotStarted { code, message } => {
-                self.end(now, Severity::Kill, *code, Some(format!("rank {rank}: {message}")))
+                self.end(now, KillMode::Kill, *code, Some(format!("rank {rank}: {message}")))
             }
             TaskOutcome::Lost { message } => self.lost(now, rank, message),
         }
     }
 
-    fn exited(&mut self, now: Time, rank: u32, code: u8, phase: Phase) -> Vec<Effect> {
-        if self.is_mpi && phase != Phase::Finalized {
+    fn exited(&mut self, now: Time, rank: u32, code: u8, phase: RankPhase) -> Vec<Effect> {
+        if self.is_mpi && phase != RankPhase::Finalized {
             let text = format!("{} exited with code {code} without MPI_Finalize", self.who(rank));
-            return self.end(now, Severity::Terminate, code.max(1), Some(text));
+            return self.end(now, KillMode::Terminate, code.max(1), Some(text));
         }
         if code != 0 {
             self.code.get_or_insert(code);
@@ -242,13 +242,13 @@ impl Job {
         };
         let text = format!("{} ended before MPI_Init", self.who(gone as u32));
         let code = self.code.unwrap_or(1);
-        self.end(now, Severity::Terminate, code, Some(text))
+        self.end(now, KillMode::Terminate, code, Some(text))
     }
 
     fn aborted(&mut self, now: Time, rank: u32, code: u8, message: &str) -> Vec<Effect> {
         let colon = if message.is_empty() { "" } else { ": " };
         let text = format!("{} aborted the job with code {code}{colon}{message}", self.who(rank));
-        self.end(now, Severity::Terminate, code.max(1), Some(text))
+        self.end(now, KillMode::Terminate, code.max(1), Some(text))
     }
 
     /// Ends all ranks on the node of `rank`, which is DOWN, and reports them in one message.
@@ -264,25 +264,25 @@ impl Job {
         self.doubt();
         let noun = if gone.len() == 1 { "rank" } else { "ranks" };
         let text = format!("{message}: {noun} {} lost", ranges(&gone));
-        self.end(now, Severity::Kill, 255, Some(text))
+        self.end(now, KillMode::Kill, 255, Some(text))
     }
 
     fn interrupted(&mut self, now: Time, signal: u8) -> Vec<Effect> {
         match self.state {
-            State::Running => {
+            TerminationState::Running => {
                 // The user's signal decides the exit code, whatever failed before.
                 self.code = None;
-                self.end(now, Severity::Terminate, 128 + signal, None)
+                self.end(now, KillMode::Terminate, 128 + signal, None)
             }
-            State::Terminating(_) => self.kill(now),
-            State::Killing(_) | State::Done => Vec::new(),
+            TerminationState::Terminating(_) => self.kill(now),
+            TerminationState::Killing(_) | TerminationState::Done => Vec::new(),
         }
     }
 
     fn tick(&mut self, now: Time) -> Vec<Effect> {
         match self.state {
-            State::Terminating(at) if now >= at => self.kill(now),
-            State::Killing(at) if now >= at => {
+            TerminationState::Terminating(at) if now >= at => self.kill(now),
+            TerminationState::Killing(at) if now >= at => {
                 let rest = self.alive();
                 self.ranks.iter_mut().for_each(|rank| rank.over = true);
                 rest.into_iter().map(Effect::Forget).collect()
@@ -292,19 +292,19 @@ impl Job {
     }
 
     /// Starts aborting the job, unless it is ending already.
-    fn end(&mut self, now: Time, severity: Severity, code: u8, why: Option<String>) -> Vec<Effect> {
-        if self.state != State::Running {
+    fn end(&mut self, now: Time, severity: KillMode, code: u8, why: Option<String>) -> Vec<Effect> {
+        if self.state != TerminationState::Running {
             // Ranks that die from now on were killed by the abort, so they change nothing.
             return Vec::new();
         }
         self.code = Some(code);
         self.untold = why;
-        if severity == Severity::Kill {
+        if severity == KillMode::Kill {
             return self.kill(now);
         }
         let at = now + self.config.grace;
-        self.state = State::Terminating(at);
-        self.severity = Some(Severity::Terminate);
+        self.state = TerminationState::Terminating(at);
+        self.severity = Some(KillMode::Terminate);
         self.signal_all(libc::SIGTERM, at)
     }
 
@@ -312,7 +312,7 @@ impl Job {
     /// handled.
     fn doubt(&mut self) {
         if self.untold.take().is_some() {
-            self.state = State::Running;
+            self.state = TerminationState::Running;
         }
     }
 
@@ -322,8 +322,8 @@ impl Job {
 
     fn kill(&mut self, now: Time) -> Vec<Effect> {
         let at = now + self.config.grace;
-        self.state = State::Killing(at);
-        self.severity = Some(Severity::Kill);
+        self.state = TerminationState::Killing(at);
+        self.severity = Some(KillMode::Kill);
         let told = self.tell();
         told.into_iter().chain(self.signal_all(libc::SIGKILL, at)).collect()
     }

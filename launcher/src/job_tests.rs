@@ -18,12 +18,12 @@ fn job() -> Job {
     job
 }
 
-fn exit(job: &mut Job, rank: u32, code: u8, phase: Phase) -> Vec<Effect> {
+fn exit(job: &mut Job, rank: u32, code: u8, phase: RankPhase) -> Vec<Effect> {
     job.handle(Time(0), Event::Ended(rank, TaskOutcome::Exited(code), phase))
 }
 
 fn killed(job: &mut Job, rank: u32, signal: u8) -> Vec<Effect> {
-    job.handle(Time(0), Event::Ended(rank, TaskOutcome::Killed { signal, core: false }, Phase::Joined))
+    job.handle(Time(0), Event::Ended(rank, TaskOutcome::Killed { signal, core: false }, RankPhase::Joined))
 }
 
 fn signals(effects: &[Effect], number: u8) -> Vec<u32> {
@@ -66,19 +66,19 @@ fn all_exit_with_0() {
     let mut job = job();
     job.handle(Time(0), Event::Joined(0));
     for rank in 0..5 {
-        assert_eq!(exit(&mut job, rank, 0, Phase::Finalized), []);
+        assert_eq!(exit(&mut job, rank, 0, RankPhase::Finalized), []);
     }
-    assert_eq!(exit(&mut job, 5, 0, Phase::Finalized), [Effect::Done(0)]);
-    assert_eq!(exit(&mut job, 5, 0, Phase::Finalized), []);
+    assert_eq!(exit(&mut job, 5, 0, RankPhase::Finalized), [Effect::Done(0)]);
+    assert_eq!(exit(&mut job, 5, 0, RankPhase::Finalized), []);
 }
 
 #[test]
 fn the_first_failing_rank_gives_the_code_and_others_run_on() {
     let mut job = job();
     for (rank, code) in [(3, 0), (4, 7), (0, 9), (1, 0), (2, 0)] {
-        assert_eq!(exit(&mut job, rank, code, Phase::Fresh), []);
+        assert_eq!(exit(&mut job, rank, code, RankPhase::Fresh), []);
     }
-    assert_eq!(exit(&mut job, 5, 0, Phase::Fresh), [Effect::Done(7)]);
+    assert_eq!(exit(&mut job, 5, 0, RankPhase::Fresh), [Effect::Done(7)]);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn an_mpi_rank_that_leaves_without_finalize_ends_the_job() {
     for (code, expected) in [(0, 1), (5, 5)] {
         let mut job = job();
         job.handle(Time(0), Event::Joined(2));
-        let effects = exit(&mut job, 2, code, Phase::Joined);
+        let effects = exit(&mut job, 2, code, RankPhase::Joined);
         assert_eq!(signals(&effects, TERM), [0, 1, 3, 4, 5]);
         let (said, told) = farewell(&mut job, TERM);
         assert!(said[0].ends_with(&format!("exited with code {code} without MPI_Finalize")), "{said:?}");
@@ -106,7 +106,7 @@ fn an_mpi_rank_that_leaves_without_finalize_ends_the_job() {
 #[test]
 fn a_rank_that_ended_before_the_others_joined_is_missed() {
     let mut job = job();
-    exit(&mut job, 1, 4, Phase::Fresh);
+    exit(&mut job, 1, 4, RankPhase::Fresh);
     job.handle(Time(0), Event::Joined(0));
     let said = vec!["ssirun: rank 1 on node1 (pid 16385) ended before MPI_Init".to_owned()];
     assert_eq!(farewell(&mut job, TERM), (said, 4));
@@ -125,7 +125,7 @@ fn abort_ends_the_job_with_its_code() {
 fn a_rank_that_aborts_because_another_was_killed_does_not_hide_that() {
     let mut job = job();
     job.handle(Time(0), Event::Abort(2, 15, String::new()));
-    assert_eq!(exit(&mut job, 2, 15, Phase::Joined), []);
+    assert_eq!(exit(&mut job, 2, 15, RankPhase::Joined), []);
     assert_eq!(killed(&mut job, 3, TERM), []);
     let effects = killed(&mut job, 1, 9);
     assert_eq!(said(&effects), ["ssirun: rank 1 on node1 (pid 16385) was killed by signal 9 (Killed)"]);
@@ -136,10 +136,10 @@ fn a_rank_that_aborts_because_another_was_killed_does_not_hide_that() {
 #[test]
 fn a_rank_that_aborts_because_a_node_is_down_does_not_hide_that() {
     let mut job = job();
-    exit(&mut job, 2, 15, Phase::Joined);
+    exit(&mut job, 2, 15, RankPhase::Joined);
     job.handle(Time(0), Event::Joined(0));
     job.handle(Time(0), Event::Abort(3, 15, String::new()));
-    let lost = Event::Ended(4, TaskOutcome::Lost { message: "node3 is DOWN".to_owned() }, Phase::Joined);
+    let lost = Event::Ended(4, TaskOutcome::Lost { message: "node3 is DOWN".to_owned() }, RankPhase::Joined);
     assert_eq!(said(&job.handle(Time(SECOND), lost)), ["ssirun: node3 is DOWN: ranks 4-5 lost"]);
     assert_eq!(finish(&mut job, KILL), 255);
 }
@@ -160,11 +160,11 @@ fn a_rank_that_cannot_start_ends_the_job_with_the_code_of_a_shell() {
     let message = "node3: exec foo: No such file or directory".to_owned();
     let effects = job.handle(
         Time(0),
-        Event::Ended(4, TaskOutcome::NotStarted { code: 127, message: message.clone() }, Phase::Fresh),
+        Event::Ended(4, TaskOutcome::NotStarted { code: 127, message: message.clone() }, RankPhase::Fresh),
     );
     assert_eq!(said(&effects), [format!("ssirun: rank 4: {message}")]);
-    let again =
-        job.handle(Time(0), Event::Ended(5, TaskOutcome::NotStarted { code: 127, message }, Phase::Fresh));
+    let again = job
+        .handle(Time(0), Event::Ended(5, TaskOutcome::NotStarted { code: 127, message }, RankPhase::Fresh));
     assert_eq!(again, []);
     assert_eq!(finish(&mut job, KILL), 127);
 }
@@ -172,8 +172,9 @@ fn a_rank_that_cannot_start_ends_the_job_with_the_code_of_a_shell() {
 #[test]
 fn a_dead_node_is_told_once_with_all_its_ranks() {
     let mut job = job();
-    let lost =
-        |rank| Event::Ended(rank, TaskOutcome::Lost { message: "node2 is DOWN".to_owned() }, Phase::Joined);
+    let lost = |rank| {
+        Event::Ended(rank, TaskOutcome::Lost { message: "node2 is DOWN".to_owned() }, RankPhase::Joined)
+    };
     let effects = job.handle(Time(0), lost(3));
     assert_eq!(said(&effects), ["ssirun: node2 is DOWN: ranks 2-3 lost"]);
     assert_eq!(signals(&effects, KILL), [0, 1, 4, 5]);
@@ -219,7 +220,7 @@ fn event() -> impl Strategy<Value = Event> {
         Just(TaskOutcome::Lost { message: "node1 is DOWN".to_owned() }),
         Just(TaskOutcome::NotStarted { code: 127, message: "no".to_owned() }),
     ];
-    let phase = prop::sample::select(vec![Phase::Fresh, Phase::Joined, Phase::Finalized]);
+    let phase = prop::sample::select(vec![RankPhase::Fresh, RankPhase::Joined, RankPhase::Finalized]);
     let rank = 0u32..8;
     prop_oneof![
         4 => (rank.clone(), ending, phase).prop_map(|(rank, ending, phase)| Event::Ended(rank, ending, phase)),

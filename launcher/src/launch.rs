@@ -2,11 +2,11 @@
 
 use crate::allocation::Allocation;
 use crate::controller::Controller;
-use crate::protocol::{Plan, PlanApp, PlanNode};
-use crate::{Binding, Error, Mpi, RANKS_MAX, Universe, registry};
+use crate::protocol::{LaunchPlan, PlanApp, PlanNode};
+use crate::{Binding, Error, PmiMode, RANKS_MAX, Universe, registry};
 use base::{JobId, NodeId};
 use bytes::Bytes;
-use pm::wire::{CgroupLimits, Stdio, TaskSpec};
+use pm::wire::{CgroupLimits, StdioMode, TaskSpec};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -28,7 +28,7 @@ pub struct App {
 
 /// The ranks that read the launcher's standard input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stdin {
+pub enum StdinTarget {
     /// Only the given rank reads the input.
     Rank(u32),
     /// Every rank gets a copy.
@@ -37,22 +37,22 @@ pub enum Stdin {
     None,
 }
 
-impl Default for Stdin {
-    fn default() -> Stdin {
-        Stdin::Rank(0)
+impl Default for StdinTarget {
+    fn default() -> StdinTarget {
+        StdinTarget::Rank(0)
     }
 }
 
-/// The description of a parallel job, with all its options. Start from [`Launch::default`].
+/// The description of a parallel job, with all its options. Start from [`LaunchSpec::default`].
 #[derive(Debug, Default)]
 #[non_exhaustive]
-pub struct Launch {
+pub struct LaunchSpec {
     /// The programs, in the order of their ranks.
     pub apps: Vec<App>,
     /// Where ranks that are started by MPI_Comm_spawn may run.
     pub universe: Universe,
     /// Which process management interfaces (PMI-1, PMIx) the ranks are offered.
-    pub mpi: Mpi,
+    pub mpi: PmiMode,
     /// How ranks are bound to processors; `None` leaves them unbound.
     pub binding: Option<Binding>,
     /// Print each rank's node and processors to stderr.
@@ -60,7 +60,7 @@ pub struct Launch {
     /// Print each rank's node and processors to stdout, and start no rank.
     pub dry_run: bool,
     /// Which ranks get the standard input.
-    pub stdin: Stdin,
+    pub stdin: StdinTarget,
     /// Put `[rank] ` in front of each line of output.
     pub label: bool,
     /// Give each rank a terminal as its stdout, so that it writes every line at once.
@@ -81,7 +81,7 @@ pub struct Launch {
     pub batch_script: Option<String>,
 }
 
-impl Launch {
+impl LaunchSpec {
     /// Runs the job through the `ssid` at `socket`: writes its output and our messages, forwards input and signals, and
     /// returns the exit code of docs/jobs.md. `reservation` is the connection that placed the ranks, if one did.
     pub fn run(&self, socket: &Path, reservation: Option<registry::Client>) -> u8 {
@@ -103,9 +103,9 @@ impl Launch {
     }
 
     /// The plan, and the id of each of its nodes. `here` is what a child of this process would inherit.
-    pub(crate) fn plan(&self, here: &TaskSpec) -> Result<(Plan, Vec<NodeId>), Error> {
+    pub(crate) fn plan(&self, here: &TaskSpec) -> Result<(LaunchPlan, Vec<NodeId>), Error> {
         let asked = self.placement().count();
-        let mut plan = Plan {
+        let mut plan = LaunchPlan {
             job: job_id().0,
             mpi: self.mpi.into(),
             universe: self.universe.size.max(asked as u32),
@@ -114,7 +114,7 @@ impl Launch {
             dry_run: self.dry_run,
             unbuffered: self.unbuffered,
             merged: match &self.output_files {
-                [None, None] => here.stdio() != Stdio::Pipes,
+                [None, None] => here.stdio() != StdioMode::Pipes,
                 [out, err] => out == err,
             },
             ignored_signals: here.ignored_signals,
@@ -124,18 +124,18 @@ impl Launch {
                 .as_ref()
                 .and_then(Allocation::kill_delay)
                 .map(|delay| delay.as_secs()),
-            ..Plan::default()
+            ..LaunchPlan::default()
         };
         match self.stdin {
-            Stdin::Rank(rank) if (rank as usize) < asked => plan.stdin_rank = Some(rank),
-            stdin => plan.stdin_to_all = stdin == Stdin::All && !self.dry_run,
+            StdinTarget::Rank(rank) if (rank as usize) < asked => plan.stdin_rank = Some(rank),
+            stdin => plan.stdin_to_all = stdin == StdinTarget::All && !self.dry_run,
         }
         let nodes = plan.set_apps(&self.apps, &here.cwd)?;
         Ok((plan, nodes))
     }
 }
 
-impl Plan {
+impl LaunchPlan {
     /// Replaces the programs and their ranks, and returns the id of each node. Directories are relative to `here`.
     pub(crate) fn set_apps(&mut self, apps: &[App], here: &[u8]) -> Result<Vec<NodeId>, Error> {
         let (asked, max) = (apps.iter().map(|app| app.placement.len()).sum(), RANKS_MAX as usize);
@@ -198,9 +198,9 @@ fn job_id() -> JobId {
 mod tests {
     use super::*;
 
-    fn plan(app: App) -> Result<Plan, Error> {
+    fn plan(app: App) -> Result<LaunchPlan, Error> {
         let here = TaskSpec { cwd: "/home".into(), ..TaskSpec::default() };
-        Ok(Launch { apps: vec![app], ..Launch::default() }.plan(&here)?.0)
+        Ok(LaunchSpec { apps: vec![app], ..LaunchSpec::default() }.plan(&here)?.0)
     }
 
     fn app(ranks: usize) -> App {

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! [`placement`] decides where ranks run, from [`hosts`], a batch [`allocation`] and the [`registry`] of running jobs.
-//! [`Launch`] runs them.
+//! [`LaunchSpec`] runs them.
 //!
 //! Invariant: when a launch returns, every rank has ended or is being killed. If the launcher dies, the agents kill the ranks
 //! after the session's grace time.
@@ -31,14 +31,17 @@ pub mod rpc;
 mod run;
 mod universe;
 
-pub use binding::{Binding, Level};
+pub use binding::{Binding, TopologyLevel};
 pub use error::Error;
-pub use job::{Config, Effect, Event, Job, Severity};
-pub use launch::{App, Launch, Stdin};
+pub use job::{Config, Effect, Event, Job, KillMode};
+pub use launch::{App, LaunchSpec, StdinTarget};
 pub use loadlevel::RANKS_MAX;
-pub use protocol::Mpi;
+pub use protocol::PmiMode;
 pub use run::{Options, run};
 pub use universe::Universe;
+
+#[doc(hidden)]
+pub use crate::compat::root::*;
 
 /// The time between SIGTERM and SIGKILL when a job is aborted.
 const KILL_GRACE: std::time::Duration = std::time::Duration::from_secs(2);

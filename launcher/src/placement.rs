@@ -41,7 +41,7 @@ pub struct ProgramDemand {
 
 /// The options that hold for all programs.
 #[derive(Clone, Copy, Debug)]
-pub struct Policy<'a> {
+pub struct PlacementOptions<'a> {
     /// The cluster's membership view.
     pub view: &'a View,
     /// The batch job that we run in.
@@ -111,7 +111,7 @@ fn check_size(ranks: u32) -> Result<u32, loadlevel::Error> {
     }
 }
 
-impl Policy<'_> {
+impl PlacementOptions<'_> {
     /// The node of each rank, for each program in `parts`.
     pub fn place(
         &self,
@@ -303,13 +303,13 @@ mod tests {
     use crate::hosts::{Resolver, tests::view};
 
     /// Places the programs, and returns each rank's node as a digit, with a colon between programs.
-    fn place(parts: &[(Option<u32>, &str)], change: fn(&mut Policy<'_>)) -> String {
+    fn place(parts: &[(Option<u32>, &str)], change: fn(&mut PlacementOptions<'_>)) -> String {
         let view = view();
         let part = |&(ranks, hosts): &(_, &str)| ProgramDemand {
             ranks,
             hosts: Resolver::new(&view, NodeId(1)).list("", hosts).unwrap_or_default(),
         };
-        let mut policy = Policy {
+        let mut policy = PlacementOptions {
             view: &view,
             allocation: None,
             per_node: None,
@@ -343,7 +343,7 @@ mod tests {
     fn a_restriction_of_one_program_leaves_the_others_all_nodes() {
         let view = view();
         let (allocation, per_node, nodes) = (None, None, None);
-        let policy = Policy {
+        let policy = PlacementOptions {
             view: &view,
             allocation,
             per_node,

@@ -22,9 +22,12 @@ mod server;
 mod spawn;
 
 pub use mapping::process_mapping;
-pub(crate) use names::Names;
-pub use server::{LINGER, Phase};
-pub(crate) use server::{Output, Server};
+pub(crate) use names::ServiceNameTable;
+pub use server::{LINGER, RankPhase};
+pub(crate) use server::{Server, ServerAction};
+
+#[doc(hidden)]
+pub use crate::compat::pmi::*;
 
 /// The maximum length of a key-value space's name, in bytes.
 pub const KVSNAME_MAX: usize = 256;

@@ -1,13 +1,14 @@
 //! Messages between `ssirun` and its job agents.
 //!
-//! [`AgentCommand`]s and [`Report`]s use the agent's channel. [`OutputChunk`]s use its stdout, so that a flood of output
+//! [`AgentCommand`]s and [`AgentReport`]s use the agent's channel. [`OutputChunk`]s use its stdout, so that a flood of output
 //! never delays them. A frame is a 32-bit little-endian length and a protobuf message;
 //! a fence can exceed the 4 MiB of `base`'s frames.
 
 mod requests;
 
 pub use requests::{
-    KeyValue, Lookup, Operation, Outcome, Publish, PublishedValue, Reply, Request, Spawn, SpawnApp, Unpublish,
+    KeyValue, Lookup, Operation, Publish, PublishedValue, Reply, Request, ResultCode, Spawn, SpawnApp,
+    Unpublish,
 };
 
 use crate::binding::Binding;
@@ -20,7 +21,7 @@ pub const FENCE_BYTES_MAX: usize = 1 << 30;
 /// Which process management interfaces the ranks are offered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
-pub enum Mpi {
+pub enum PmiMode {
     /// Both PMI-1 and PMIx; the PMIx server starts when a rank connects to it.
     Auto = 0,
     /// PMI-1 only.
@@ -34,7 +35,7 @@ pub enum Mpi {
 /// The launch plan of one world of a job: the ranks that `ssirun` starts, or those of one spawn. All its agents get the
 /// same plan.
 #[derive(Clone, PartialEq, Message)]
-pub struct Plan {
+pub struct LaunchPlan {
     #[prost(uint64, tag = "1")]
     pub job: u64,
     #[prost(message, repeated, tag = "2")]
@@ -44,7 +45,7 @@ pub struct Plan {
     pub placement: Vec<u32>,
     #[prost(message, repeated, tag = "4")]
     pub apps: Vec<PlanApp>,
-    #[prost(enumeration = "Mpi", tag = "5")]
+    #[prost(enumeration = "PmiMode", tag = "5")]
     pub mpi: i32,
     #[prost(message, optional, tag = "6")]
     pub binding: Option<Binding>,
@@ -83,7 +84,7 @@ pub struct Plan {
     /// `MPI_UNIVERSE_SIZE`. 0 from an older `ssirun`, which does not serve [`Request`]s.
     #[prost(uint32, tag = "19")]
     pub universe: u32,
-    /// See [`Spawn::pairs`].
+    /// The first contents of a spawned world's PMI-1 key-value space, from [`Spawn::pairs`].
     #[prost(message, repeated, tag = "20")]
     pub pairs: Vec<KeyValue>,
 }
@@ -119,7 +120,7 @@ impl WorldRank {
     }
 }
 
-impl Plan {
+impl LaunchPlan {
     pub fn kill_grace(&self) -> std::time::Duration {
         self.kill_delay.map_or(crate::KILL_GRACE, std::time::Duration::from_secs)
     }
@@ -139,7 +140,7 @@ impl Plan {
     }
 }
 
-/// One node of a [`Plan`].
+/// One node of a [`LaunchPlan`].
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanNode {
     #[prost(string, tag = "1")]
@@ -155,7 +156,7 @@ pub struct PlanNode {
     pub threads: Vec<u32>,
 }
 
-/// One program of a [`Plan`], and the ranks that run it.
+/// One program of a [`LaunchPlan`], and the ranks that run it.
 #[derive(Clone, PartialEq, Message)]
 pub struct PlanApp {
     #[prost(uint32, tag = "1")]
@@ -171,7 +172,7 @@ pub struct PlanApp {
     pub cwd: Vec<u8>,
 }
 
-/// A command from `ssirun` to an agent, sent after the [`Plan`].
+/// A command from `ssirun` to an agent, sent after the [`LaunchPlan`].
 #[derive(Clone, PartialEq, Oneof)]
 pub enum AgentCommand {
     /// Forward this signal to the ranks.
@@ -190,7 +191,7 @@ pub enum AgentCommand {
     ModexRequest(Modex),
     #[prost(message, tag = "6")]
     ModexReply(Modex),
-    /// The reply to [`Report::NameRequest`].
+    /// The reply to [`AgentReport::NameRequest`].
     #[prost(message, tag = "7")]
     NameReply(RankEvent),
     #[prost(message, tag = "8")]
@@ -209,7 +210,7 @@ pub struct AgentCommandFrame {
 
 /// A message from an agent to `ssirun`.
 #[derive(Clone, PartialEq, Oneof)]
-pub enum Report {
+pub enum AgentReport {
     /// A rank has exited; `code` is its wait status.
     #[prost(message, tag = "1")]
     Exited(RankEvent),
@@ -251,8 +252,8 @@ pub enum Report {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ReportFrame {
-    #[prost(oneof = "Report", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
-    pub report: Option<Report>,
+    #[prost(oneof = "AgentReport", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    pub report: Option<AgentReport>,
 }
 
 /// The details of an event that concerns one rank. Each message says what `code` and `text` mean.
@@ -266,14 +267,14 @@ pub struct RankEvent {
     pub code: u32,
     #[prost(string, tag = "4")]
     pub text: String,
-    #[prost(enumeration = "crate::pmi::Phase", tag = "5")]
+    #[prost(enumeration = "crate::pmi::RankPhase", tag = "5")]
     pub phase: i32,
 }
 
 /// The PMIx operation that a [`Fence`] stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
-pub enum Collective {
+pub enum CollectiveKind {
     Fence = 0,
     Connect = 1,
     Disconnect = 2,
@@ -291,7 +292,7 @@ pub struct Fence {
     pub members: Vec<u64>,
     #[prost(bytes = "bytes", tag = "3")]
     pub data: Bytes,
-    #[prost(enumeration = "Collective", tag = "4")]
+    #[prost(enumeration = "CollectiveKind", tag = "4")]
     pub kind: i32,
     #[prost(string, tag = "5")]
     pub group: String,

@@ -1,12 +1,12 @@
 //! Runs the policy after each sample: finds the processes that have opted in, reserves room on a target, and has them moved.
 
-use crate::policy::{self, Candidate, OverloadedResource};
+use crate::policy::{self, MigrationCandidate, OverloadedResource};
 use crate::{Handle, INTERVAL, ProcessStat, Sample};
 use base::{NodeId, Prng};
 use fabric::{Message, Peer, Priority, Reply, Role, Service, ServiceId};
 use membership::View;
 use parking_lot::Mutex;
-use pm::daemon::Migration;
+use pm::daemon::MigrationHandle;
 use pm::migrate::{MoveRequest, MoveState};
 use pm::rights::MovePolicy;
 use procfs_core::FromRead;
@@ -38,7 +38,7 @@ const NAME_BYTES: usize = 15;
 
 /// Asks a node to take a process. The reply is one byte, 1 if it will.
 #[derive(Clone, PartialEq, prost::Message)]
-struct Reservation {
+struct ReservationRequest {
     #[prost(message, optional, tag = "1")]
     source: Option<Sample>,
     #[prost(uint32, tag = "2")]
@@ -64,13 +64,13 @@ fn is_on(view: &View, node: NodeId) -> bool {
 /// they show in its own sample.
 struct MigrationAdmission {
     load: Handle,
-    reserved: Mutex<Vec<(Candidate, Instant)>>,
+    reserved: Mutex<Vec<(MigrationCandidate, Instant)>>,
 }
 
 impl MigrationAdmission {
-    fn admits(&self, wanted: &Reservation) -> bool {
-        let Reservation { pid, demand_millicores, memory_bytes, age_ms, .. } = *wanted;
-        let process = Candidate {
+    fn admits(&self, wanted: &ReservationRequest) -> bool {
+        let ReservationRequest { pid, demand_millicores, memory_bytes, age_ms, .. } = *wanted;
+        let process = MigrationCandidate {
             pid,
             demand_millicores,
             memory_bytes,
@@ -94,7 +94,7 @@ impl MigrationAdmission {
 
 impl Service for MigrationAdmission {
     fn handle(self: Arc<Self>, _: Peer, request: Message) -> Reply {
-        let admits = Reservation::decode(request.head).is_ok_and(|wanted| self.admits(&wanted));
+        let admits = ReservationRequest::decode(request.head).is_ok_and(|wanted| self.admits(&wanted));
         Reply::Now(Message { head: vec![u8::from(admits)].into(), ..Message::default() })
     }
 }
@@ -102,13 +102,13 @@ impl Service for MigrationAdmission {
 /// The task that moves processes away from this node.
 struct Leveller {
     load: Handle,
-    migration: Migration,
+    migration: MigrationHandle,
     prng: Prng,
     /// When a process that could not move is tried again.
     refused: HashMap<u32, Instant>,
 }
 
-pub fn start(load: Handle, migration: Migration) {
+pub fn start(load: Handle, migration: MigrationHandle) {
     load.shared
         .endpoint
         .serve(SERVICE, Arc::new(MigrationAdmission { load: load.clone(), reserved: Mutex::default() }));
@@ -168,7 +168,7 @@ impl Leveller {
         own: &Sample,
         others: &[Sample],
         processes: Vec<(ProcessStat, u64)>,
-    ) -> Vec<Candidate> {
+    ) -> Vec<MigrationCandidate> {
         self.refused.retain(|_, until| Instant::now() < *until);
         let uptime = Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Boottime))
             .unwrap_or_default();
@@ -177,16 +177,17 @@ impl Leveller {
             (*demand >= DEMAND_MIN || row.rss_bytes >= own.memory_total / MEMORY_SHARE_MIN)
                 && !self.refused.contains_key(&row.pid)
         };
-        let describe = |(row, demand_millicores): (ProcessStat, u64)| Candidate {
+        let describe = |(row, demand_millicores): (ProcessStat, u64)| MigrationCandidate {
             pid: row.pid,
             demand_millicores,
             memory_bytes: row.rss_bytes,
             age: uptime.saturating_sub(tick.mul_f64(row.start as f64)),
             allocation: None,
         };
-        let helps =
-            |process: &Candidate| others.iter().any(|other| policy::gain(own, other, process).is_some());
-        let helpful: Vec<Candidate> =
+        let helps = |process: &MigrationCandidate| {
+            others.iter().any(|other| policy::gain(own, other, process).is_some())
+        };
+        let helpful: Vec<MigrationCandidate> =
             processes.into_iter().filter(matters).map(describe).filter(helps).collect();
         if helpful.is_empty() {
             return helpful;
@@ -197,7 +198,7 @@ impl Leveller {
             let root = PathBuf::from(format!("/proc/self/fd/{}", procfs.as_raw_fd()));
             let allowed = helpful.into_iter().filter(|process| may_move(&root, process.pid, &programs));
             allowed
-                .map(|process| Candidate {
+                .map(|process| MigrationCandidate {
                     allocation: migration.allocation(&root.join(process.pid.to_string())),
                     ..process
                 })
@@ -206,9 +207,9 @@ impl Leveller {
         tokio::task::spawn_blocking(inspect).await.unwrap_or_default()
     }
 
-    async fn reserve(&self, own: &Sample, target: NodeId, process: &Candidate) -> bool {
-        let &Candidate { pid, demand_millicores, memory_bytes, age, .. } = process;
-        let wanted = Reservation {
+    async fn reserve(&self, own: &Sample, target: NodeId, process: &MigrationCandidate) -> bool {
+        let &MigrationCandidate { pid, demand_millicores, memory_bytes, age, .. } = process;
+        let wanted = ReservationRequest {
             source: Some(*own),
             pid,
             demand_millicores,

@@ -24,7 +24,7 @@ const NEARLY_BEST: f64 = 0.9;
 
 /// A process that may move.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Candidate {
+pub struct MigrationCandidate {
     pub pid: u32,
     pub demand_millicores: u64,
     pub memory_bytes: u64,
@@ -43,7 +43,7 @@ pub enum OverloadedResource {
 
 /// A move that the policy has chosen.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Decision {
+pub struct MigrationDecision {
     /// An index into the candidates.
     pub candidate: usize,
     pub target: NodeId,
@@ -63,7 +63,7 @@ fn price(node: &Sample) -> [f64; 2] {
 }
 
 /// The node's load after `process` has arrived.
-pub fn with(node: &Sample, process: &Candidate) -> Sample {
+pub fn with(node: &Sample, process: &MigrationCandidate) -> Sample {
     Sample {
         demand_millicores: node.demand_millicores.saturating_add(process.demand_millicores),
         memory_used: node.memory_used.saturating_add(process.memory_bytes),
@@ -72,7 +72,7 @@ pub fn with(node: &Sample, process: &Candidate) -> Sample {
 }
 
 /// The node's load after `process` has left.
-pub fn without(node: &Sample, process: &Candidate) -> Sample {
+pub fn without(node: &Sample, process: &MigrationCandidate) -> Sample {
     Sample {
         demand_millicores: node.demand_millicores.saturating_sub(process.demand_millicores),
         memory_used: node.memory_used.saturating_sub(process.memory_bytes),
@@ -80,12 +80,16 @@ pub fn without(node: &Sample, process: &Candidate) -> Sample {
     }
 }
 
-pub fn move_time(process: &Candidate) -> Duration {
+pub fn move_time(process: &MigrationCandidate) -> Duration {
     Duration::from_secs_f64(MOVE_SECONDS + process.memory_bytes as f64 / MOVE_BYTES_PER_SECOND)
 }
 
 /// By how much a move lowers the sum of prices, if it is worth making. The target repeats this check with its exact load.
-pub fn gain(source: &Sample, target: &Sample, process: &Candidate) -> Option<(f64, OverloadedResource)> {
+pub fn gain(
+    source: &Sample,
+    target: &Sample,
+    process: &MigrationCandidate,
+) -> Option<(f64, OverloadedResource)> {
     let after = with(target, process);
     if process.age < AGE_MIN || memory_share(&after) > MEMORY_FULL {
         return None;
@@ -103,17 +107,17 @@ pub fn gain(source: &Sample, target: &Sample, process: &Candidate) -> Option<(f6
 pub fn decide(
     source: &Sample,
     others: &[Sample],
-    candidates: &[Candidate],
+    candidates: &[MigrationCandidate],
     prng: &mut Prng,
-) -> Option<Decision> {
-    let gains = |process: &Candidate| -> Vec<(NodeId, f64, OverloadedResource)> {
+) -> Option<MigrationDecision> {
+    let gains = |process: &MigrationCandidate| -> Vec<(NodeId, f64, OverloadedResource)> {
         let is_allowed =
             |node: &&Sample| process.allocation.as_ref().is_none_or(|nodes| nodes.contains(&node.node_id()));
         let rate =
             |node: &Sample| gain(source, node, process).map(|(gain, cause)| (node.node_id(), gain, cause));
         others.iter().filter(is_allowed).filter_map(rate).collect()
     };
-    let best = |(index, process): (usize, &Candidate)| {
+    let best = |(index, process): (usize, &MigrationCandidate)| {
         let (_, gain, cause) = gains(process).into_iter().max_by(|one, other| one.1.total_cmp(&other.1))?;
         Some((cause == OverloadedResource::Memory, gain / move_time(process).as_secs_f64(), gain, index))
     };
@@ -123,7 +127,7 @@ pub fn decide(
     let mut targets = gains(&candidates[candidate]);
     targets.retain(|(_, gain, _)| *gain >= best_gain * NEARLY_BEST);
     let (target, _, cause) = targets[prng.below(targets.len() as u64) as usize];
-    Some(Decision { candidate, target, cause })
+    Some(MigrationDecision { candidate, target, cause })
 }
 
 #[cfg(test)]
@@ -145,8 +149,8 @@ pub(crate) mod tests {
         }
     }
 
-    pub fn process(cores: u64, memory_bytes: u64, age_s: u64) -> Candidate {
-        Candidate {
+    pub fn process(cores: u64, memory_bytes: u64, age_s: u64) -> MigrationCandidate {
+        MigrationCandidate {
             pid: 0,
             demand_millicores: cores * 1_000,
             memory_bytes,
@@ -158,7 +162,7 @@ pub(crate) mod tests {
     fn decision(
         source: Sample,
         others: &[Sample],
-        candidates: &[Candidate],
+        candidates: &[MigrationCandidate],
     ) -> Option<(usize, u32, OverloadedResource)> {
         decide(&source, others, candidates, &mut Prng::new(1))
             .map(|found| (found.candidate, found.target.0, found.cause))
@@ -194,7 +198,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_batch_job_stays_in_its_allocation() {
-        let confined = [Candidate { allocation: Some(vec![NodeId(1), NodeId(3)]), ..process(1, 0, 5) }];
+        let confined =
+            [MigrationCandidate { allocation: Some(vec![NodeId(1), NodeId(3)]), ..process(1, 0, 5) }];
         assert_eq!(
             decision(node(1, 1, 6, 0), &[node(2, 1, 0, 0), node(3, 1, 3, 0)], &confined),
             Some((0, 3, OverloadedResource::Processor))

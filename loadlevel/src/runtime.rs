@@ -99,7 +99,7 @@ pub struct Handle {
 
 impl Handle {
     /// From now on, moves processes away from this node while load levelling is on for it.
-    pub fn level(&self, migration: pm::daemon::Migration) {
+    pub fn level(&self, migration: pm::daemon::MigrationHandle) {
         crate::leveller::start(self.clone(), migration);
     }
 

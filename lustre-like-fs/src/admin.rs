@@ -2,6 +2,9 @@
 
 use serde::Serialize;
 
+#[doc(hidden)]
+pub use crate::compat::admin::*;
+
 /// The most copies that a file can have.
 pub const COPIES_MAX: u32 = 3;
 
@@ -13,7 +16,7 @@ pub struct Request {
     pub call: Option<Call>,
 }
 
-/// An administrative operation. All but `Survey` return an [`Overview`].
+/// An administrative operation. All but `SurveyRequest` return an [`Overview`].
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Call {
     /// Only return the overview.
@@ -30,18 +33,18 @@ pub enum Call {
     Undrain(u32),
     /// Look at some files, for about a second at most.
     #[prost(message, tag = "5")]
-    Survey(Survey),
+    Survey(SurveyRequest),
 }
 
 /// The answer to a [`Request`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Response {
-    /// Filled in for every call but `Survey`.
+    /// Filled in for every call but `SurveyRequest`.
     #[prost(message, required, tag = "1")]
     pub overview: Overview,
-    /// Filled in for `Survey`.
+    /// Filled in for `SurveyRequest`.
     #[prost(message, required, tag = "2")]
-    pub findings: Findings,
+    pub findings: SurveyFindings,
 }
 
 /// The settings of the whole filesystem. The methods of the same names give the defaults.
@@ -109,7 +112,7 @@ pub struct NodeStatus {
     /// The state of the node's object store.
     #[prost(enumeration = "StoreState", tag = "3")]
     pub store: i32,
-    /// See [`Call::Drain`].
+    /// The node is being emptied of data and metadata, after a [`Call::Drain`].
     #[prost(bool, tag = "4")]
     pub draining: bool,
     /// How many copies on this node are out of date.
@@ -151,14 +154,14 @@ pub enum StoreState {
 
 /// One step of a survey of all files, in the order of their inode numbers.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Survey {
-    /// Where to start: the default cursor at first, then [`Findings::next`].
+pub struct SurveyRequest {
+    /// Where to start: the default cursor at first, then [`SurveyFindings::next`].
     #[prost(message, required, tag = "1")]
-    pub from: Cursor,
-    /// The survey's [`Depth`].
-    #[prost(enumeration = "Depth", tag = "2")]
+    pub from: SurveyCursor,
+    /// The survey's [`SurveyDepth`].
+    #[prost(enumeration = "SurveyDepth", tag = "2")]
     pub depth: i32,
-    /// The node that [`Findings::on_node`] is about.
+    /// The node that [`SurveyFindings::on_node`] is about.
     #[prost(uint32, tag = "3")]
     pub node: u32,
     /// Survey only the file that `from` names.
@@ -168,7 +171,7 @@ pub struct Survey {
 
 /// How closely a survey looks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-pub enum Depth {
+pub enum SurveyDepth {
     /// Read only the metadata.
     Count = 0,
     /// Read and compare all copies.
@@ -179,7 +182,7 @@ pub enum Depth {
 
 /// A position in a survey.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Cursor {
+pub struct SurveyCursor {
     /// The file.
     #[prost(uint64, tag = "1")]
     pub ino: u64,
@@ -193,10 +196,10 @@ pub struct Cursor {
 
 /// What a survey found.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Findings {
+pub struct SurveyFindings {
     /// Where the next step of the survey starts; absent at the end.
     #[prost(message, optional, tag = "1")]
-    pub next: Option<Cursor>,
+    pub next: Option<SurveyCursor>,
     /// Inodes looked at.
     #[prost(uint64, tag = "2")]
     pub inodes: u64,
@@ -220,12 +223,12 @@ pub struct Findings {
     pub bytes: u64,
     /// The damaged and the unavailable files.
     #[prost(message, repeated, tag = "9")]
-    pub problems: Vec<Problem>,
+    pub problems: Vec<FileProblem>,
 }
 
-impl Findings {
+impl SurveyFindings {
     /// Adds the findings of the survey's next step.
-    pub fn add(&mut self, step: Findings) {
+    pub fn add(&mut self, step: SurveyFindings) {
         self.next = step.next;
         self.inodes += step.inodes;
         self.files += step.files;
@@ -240,7 +243,7 @@ impl Findings {
 
 /// Something that is wrong with a file.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Problem {
+pub struct FileProblem {
     /// The file's path below the root of the filesystem; the latest one if it has several.
     #[prost(bytes = "vec", tag = "1")]
     pub path: Vec<u8>,

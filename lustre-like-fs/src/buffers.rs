@@ -77,12 +77,12 @@ impl Pool {
     }
 
     /// A payload that other servers can fetch by a one-sided read, if it is large and a buffer is free.
-    pub fn share(&self, bytes: Bytes) -> Payload {
+    pub fn share(&self, bytes: Bytes) -> WritePayload {
         let buffer = (ONE_SIDED_BYTES_MIN..=BUFFER_BYTES).contains(&bytes.len()).then(|| self.try_take());
         let Some(Buffer::Pooled(pooled)) = buffer.flatten() else { return bytes.into() };
         let (memory, mut buffer) = (pooled.memory.clone(), Buffer::Pooled(pooled));
         buffer[..bytes.len()].copy_from_slice(&bytes);
-        Payload { bytes: Bytes::from_owner(buffer).slice(..bytes.len()), memory: Some((memory, 0)) }
+        WritePayload { bytes: Bytes::from_owner(buffer).slice(..bytes.len()), memory: Some((memory, 0)) }
     }
 
     fn buffer(&self, permit: OwnedSemaphorePermit) -> Option<Buffer> {
@@ -127,23 +127,27 @@ impl Buffer {
     }
 
     /// Lets object servers write into the buffer until the result is dropped.
-    pub fn expose(&mut self) -> Exposure<'_> {
+    pub fn expose(&mut self) -> RemoteAccessGuard<'_> {
         let memory = match self {
             Buffer::Heap(_) => None,
             Buffer::Pooled(pooled) => Some((&*pooled.memory, 0)),
         };
-        Exposure { memory, rights: Rights { read: false, write: true }, unanswered: AtomicU32::new(0) }
+        RemoteAccessGuard {
+            memory,
+            rights: Rights { read: false, write: true },
+            unanswered: AtomicU32::new(0),
+        }
     }
 
     /// Fetches a client's payload by a one-sided read.
-    pub async fn pull(mut self, endpoint: &Endpoint, from: &RemoteBuffer) -> Option<Payload> {
+    pub async fn pull(mut self, endpoint: &Endpoint, from: &RemoteBuffer) -> Option<WritePayload> {
         let Buffer::Pooled(pooled) = &mut self else { return None };
         let (memory, length) = (pooled.memory.clone(), from.length as usize);
         let (key, span) = (key_of(from)?, memory.region().part(0, length)?);
         pooled.reusable = false;
         succeeded(endpoint.read(&key, from.offset, &[span], TRANSFER_TIMEOUT).await)?;
         pooled.reusable = true;
-        Some(Payload { bytes: Bytes::from_owner(self).slice(..length), memory: Some((memory, 0)) })
+        Some(WritePayload { bytes: Bytes::from_owner(self).slice(..length), memory: Some((memory, 0)) })
     }
 
     /// Places `range` of this buffer in a client's memory by a one-sided write.
@@ -169,7 +173,7 @@ impl Deref for Buffer {
         match self {
             Buffer::Heap(bytes) => bytes,
             // SAFETY: the mapping has this length and lives as long as `self`. Others write to it only in `pull`, which
-            // consumes the buffer, and during an `Exposure`, which borrows it mutably.
+            // consumes the buffer, and during a `RemoteAccessGuard`, which borrows it mutably.
             Buffer::Pooled(pooled) => unsafe {
                 std::slice::from_raw_parts(pooled.memory.region().span().address(), BUFFER_BYTES)
             },
@@ -196,14 +200,14 @@ impl AsRef<[u8]> for Buffer {
 }
 
 /// Data to be written, and its offset in registered memory if it lies there.
-pub struct Payload {
+pub struct WritePayload {
     pub bytes: Bytes,
     memory: Option<(Arc<RegisteredRegion>, u64)>,
 }
 
-impl Payload {
+impl WritePayload {
     /// The data of the FUSE WRITE in `slot`. The slot is registered on its first use.
-    pub fn in_slot(endpoint: &Endpoint, slot: &fuse::Slot, bytes: Bytes) -> Payload {
+    pub fn in_slot(endpoint: &Endpoint, slot: &fuse::Slot, bytes: Bytes) -> WritePayload {
         if bytes.len() < ONE_SIDED_BYTES_MIN {
             return bytes.into();
         }
@@ -214,7 +218,7 @@ impl Payload {
             )
         });
         let offset = (slot.as_ref().len() - bytes.len()) as u64;
-        Payload { bytes, memory: registered.map(|memory| (memory, offset)) }
+        WritePayload { bytes, memory: registered.map(|memory| (memory, offset)) }
     }
 
     pub fn is_registered(&self) -> bool {
@@ -222,28 +226,32 @@ impl Payload {
     }
 
     /// Lets object servers read the payload until the result is dropped.
-    pub fn expose(&self) -> Exposure<'_> {
+    pub fn expose(&self) -> RemoteAccessGuard<'_> {
         let memory = self.memory.as_ref().map(|(memory, offset)| (&**memory, *offset));
-        Exposure { memory, rights: Rights { read: true, write: false }, unanswered: AtomicU32::new(0) }
+        RemoteAccessGuard {
+            memory,
+            rights: Rights { read: true, write: false },
+            unanswered: AtomicU32::new(0),
+        }
     }
 }
 
-impl From<Bytes> for Payload {
-    fn from(bytes: Bytes) -> Payload {
-        Payload { bytes, memory: None }
+impl From<Bytes> for WritePayload {
+    fn from(bytes: Bytes) -> WritePayload {
+        WritePayload { bytes, memory: None }
     }
 }
 
 /// A guard during whose life servers may access a client's buffer. If an RPC went unanswered its transfer may still be running, so
 /// the remote keys are revoked before the buffer is reused. Otherwise they stay valid, because registering is slow.
 #[derive(Default)]
-pub struct Exposure<'a> {
+pub struct RemoteAccessGuard<'a> {
     memory: Option<(&'a RegisteredRegion, u64)>,
     rights: Rights,
     unanswered: AtomicU32,
 }
 
-impl Exposure<'_> {
+impl RemoteAccessGuard<'_> {
     /// How the server on `node` reaches `range`; `None` if those bytes should travel inside the RPC.
     pub fn grant(&self, node: NodeId, range: Range<usize>) -> Option<RemoteBuffer> {
         let (memory, offset) = self.memory.filter(|_| range.len() >= ONE_SIDED_BYTES_MIN)?;
@@ -265,7 +273,7 @@ impl Exposure<'_> {
     }
 }
 
-impl Drop for Exposure<'_> {
+impl Drop for RemoteAccessGuard<'_> {
     fn drop(&mut self) {
         if let Some((memory, _)) = self.memory.filter(|_| *self.unanswered.get_mut() > 0) {
             memory.region().revoke();

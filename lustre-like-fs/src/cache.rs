@@ -32,7 +32,7 @@ use crate::rpc::{
 use crate::wire::NamespaceOp;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
-use state::{CacheAttempt, State};
+use state::{CacheAttempt, CacheState};
 use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -74,7 +74,7 @@ struct Counters {
 }
 
 pub struct Cache {
-    state: Mutex<State>,
+    state: Mutex<CacheState>,
     peers: Peers,
     notifier: fuse::Notifier,
     writeback: WriteBack,
@@ -134,7 +134,7 @@ impl Cache {
         area: fuse::StateArea,
         unanswered: &[u64],
     ) -> Cache {
-        let mut state = State::new(peers.local(), Box::new(area));
+        let mut state = CacheState::new(peers.local(), Box::new(area));
         Cache {
             inherited_until: state.log.valid_until(),
             started: steady_now(),
@@ -158,12 +158,12 @@ impl Cache {
         }
     }
 
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, CacheState> {
         self.state.lock()
     }
 
     /// The state, if the kernel may be told to cache from it: a node without its lease may be about to lose its locks.
-    pub fn state_for_kernel(&self) -> Option<MutexGuard<'_, State>> {
+    pub fn state_for_kernel(&self) -> Option<MutexGuard<'_, CacheState>> {
         self.work_due.notify_one();
         self.is_serving().then(|| self.state())
     }
@@ -233,7 +233,7 @@ impl Cache {
             }
             self.counters.misses.fetch_add((delegations == 0).into(), Relaxed);
             let execute = delegations >= DELEGATIONS_MAX;
-            let finish = |state: &mut State, exchanged| state.conclude(now(), call, exchanged);
+            let finish = |state: &mut CacheState, exchanged| state.conclude(now(), call, exchanged);
             match Box::pin(self.exchange(call, execute, plus, finish)).await? {
                 Some(result) => return result,
                 None => delegations += 1,
@@ -292,7 +292,7 @@ impl Cache {
         call: &MetadataCall,
         execute: bool,
         plus: bool,
-        finish: impl FnOnce(&mut State, InstalledReply) -> T,
+        finish: impl FnOnce(&mut CacheState, InstalledReply) -> T,
     ) -> Result<T, Error> {
         if call.is_cacheable() && self.is_leaving.load(Relaxed) {
             return Err(Error::Stopped);
@@ -312,7 +312,7 @@ impl Cache {
         Ok(result)
     }
 
-    fn check_bounds(&self, state: &State) {
+    fn check_bounds(&self, state: &CacheState) {
         if state.dirty_bytes > FLUSH_BYTES {
             self.work_urgent.notify_one();
         }
@@ -333,8 +333,9 @@ impl Cache {
             return Ok(());
         }
         self.counters.flushes.fetch_add(1, Relaxed);
-        let finish =
-            |state: &mut State, InstalledReply { response, .. }| checked(response).map(|_| state.end_flush());
+        let finish = |state: &mut CacheState, InstalledReply { response, .. }| {
+            checked(response).map(|_| state.end_flush())
+        };
         self.exchange(&MetadataCall::Flush(flush), false, false, finish).await?
     }
 }
@@ -343,7 +344,7 @@ fn checked(response: MetadataResponse) -> Result<MetadataResponse, Error> {
     if response.errno == 0 { Ok(response) } else { Err(rpc::errno_of(response.errno).into()) }
 }
 
-impl State {
+impl CacheState {
     /// The result of a call after the server's reply; `None` if it has to be tried again.
     fn conclude(
         &mut self,

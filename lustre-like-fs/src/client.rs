@@ -14,7 +14,7 @@ pub mod stripes;
 mod unsynced;
 mod write;
 
-pub(crate) use quota::Charge;
+pub(crate) use quota::QuotaCharge;
 
 use crate::buffers::Pool;
 use crate::cache::{Cache, IoGuard};
@@ -23,9 +23,9 @@ use crate::error::Error;
 use crate::layout::Layout;
 use crate::options::Options;
 use crate::peers::Peers;
-use crate::rpc::{Access, CACHING_HANDLE, MetadataCall, MetadataResponse};
+use crate::rpc::{CACHING_HANDLE, IoAccessMode, MetadataCall, MetadataResponse};
 use crate::transport::Transport;
-use crate::wire::{Handle, MetaReply, MetaRequest, NamespaceOp, Operation};
+use crate::wire::{Handle, MetaReply, MetaRequest, NamespaceOp, OperationId};
 use base::{Incarnation, NodeId};
 use fabric::Endpoint;
 use file::{File, FileCache};
@@ -40,18 +40,21 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use unsynced::UnsyncedWrites;
 
+#[doc(hidden)]
+pub use crate::compat::client::*;
+
 /// The pause between attempts at a release or an unlock, which must not be lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// The credentials of a request, and the id by which the server recognises a repeat.
 #[derive(Clone, Copy, Debug)]
-pub struct Caller {
+pub struct CallerContext {
     /// The caller's user.
     pub uid: u32,
     /// The caller's group.
     pub gid: u32,
     /// The id of the change that the request makes, if it makes one.
-    pub operation: Operation,
+    pub operation: OperationId,
 }
 
 /// The filesystem as this node sees it. Cheap to clone.
@@ -130,7 +133,7 @@ impl Client {
     }
 
     /// The lock for I/O on a file; `None` without a cache.
-    pub(crate) async fn io(&self, ino: u64, access: Access) -> Result<Option<IoGuard>, Error> {
+    pub(crate) async fn io(&self, ino: u64, access: IoAccessMode) -> Result<Option<IoGuard>, Error> {
         match self.cache() {
             Some(cache) => cache.io(ino, access, false).await.map(Some),
             None => Ok(None),
@@ -150,23 +153,25 @@ impl Client {
     }
 
     /// The number under which a file is opened for this request.
-    pub(crate) fn handle_number(&self, caller: Caller) -> u64 {
+    pub(crate) fn handle_number(&self, caller: CallerContext) -> u64 {
         caller.operation.sequence | if self.cache().is_some() { CACHING_HANDLE } else { 0 }
     }
 
     /// The caller of a FUSE request. The kernel's request number identifies the change, so a request that is delivered
     /// again after a restart of this daemon is recognised.
-    pub(crate) fn mounted(&self, header: &fuse::Header) -> Caller {
+    pub(crate) fn mounted(&self, header: &fuse::Header) -> CallerContext {
         let sequence = header.unique & !fuse::abi::UNIQUE_RESEND;
-        let operation = Operation { node: self.peers.local().0, source: self.peers.incarnation(), sequence };
-        Caller { uid: header.uid, gid: header.gid, operation }
+        let operation =
+            OperationId { node: self.peers.local().0, source: self.peers.incarnation(), sequence };
+        CallerContext { uid: header.uid, gid: header.gid, operation }
     }
 
     /// The caller for a request that the daemon makes itself, with a new operation id.
-    pub fn caller(&self, uid: u32, gid: u32) -> Caller {
+    pub fn caller(&self, uid: u32, gid: u32) -> CallerContext {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
-        let operation = Operation { node: self.peers.local().0, source: !self.peers.incarnation(), sequence };
-        Caller { uid, gid, operation }
+        let operation =
+            OperationId { node: self.peers.local().0, source: !self.peers.incarnation(), sequence };
+        CallerContext { uid, gid, operation }
     }
 
     /// The metadata server's identifier of an open file.
@@ -186,7 +191,7 @@ impl Client {
     ///
     /// # Errors
     /// The server's errno, or it cannot be reached.
-    pub async fn change(&self, caller: Caller, verb: NamespaceOp) -> Result<MetaReply, Error> {
+    pub async fn change(&self, caller: CallerContext, verb: NamespaceOp) -> Result<MetaReply, Error> {
         Ok(self.call(once(caller, verb)).await?.reply)
     }
 
@@ -241,7 +246,7 @@ impl Client {
     /// Runs `work` with the file open and locked for writing, under the number of the caller's operation.
     async fn while_open<T>(
         &self,
-        caller: Caller,
+        caller: CallerContext,
         ino: u64,
         held: Option<&IoGuard>,
         work: impl Future<Output = Result<T, Error>>,
@@ -249,7 +254,7 @@ impl Client {
         let handle = self.handle(ino, self.handle_number(caller));
         let mut guard = ReleaseOnDrop { client: self, handle: Some(handle.clone()) };
         self.call(MetadataCall::OpenForWriting(handle.clone())).await?;
-        let lock = if held.is_some() { None } else { self.io(ino, Access::Write).await? };
+        let lock = if held.is_some() { None } else { self.io(ino, IoAccessMode::Write).await? };
         let result = work.await;
         drop(lock);
         if self.call(MetadataCall::Close(handle)).await.is_ok() {
@@ -289,6 +294,6 @@ pub(crate) fn idempotent(verb: NamespaceOp) -> MetadataCall {
     MetadataCall::Namespace(MetaRequest { verb: Some(verb), ..MetaRequest::default() })
 }
 
-pub(crate) fn once(Caller { uid, gid, operation }: Caller, verb: NamespaceOp) -> MetadataCall {
+pub(crate) fn once(CallerContext { uid, gid, operation }: CallerContext, verb: NamespaceOp) -> MetadataCall {
     MetadataCall::Namespace(MetaRequest { operation: Some(operation), uid, gid, verb: Some(verb) })
 }

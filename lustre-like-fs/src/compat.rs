@@ -1,6 +1,53 @@
 //! Aliases for the names that release 0.1 exported. Nothing in this tree uses them.
 
+pub mod root {
+    pub use crate::CopyStatus as Copies;
+    pub use crate::FilesystemUsage as Figures;
+    pub use crate::StripePattern as Pattern;
+    pub use crate::TrafficCounters as Traffic;
+}
+
+pub mod admin {
+    pub use crate::admin::FileProblem as Problem;
+    pub use crate::admin::SurveyCursor as Cursor;
+    pub use crate::admin::SurveyDepth as Depth;
+    pub use crate::admin::SurveyFindings as Findings;
+    pub use crate::admin::SurveyRequest as Survey;
+}
+
+pub mod client {
+    pub use crate::client::CallerContext as Caller;
+}
+
+pub mod client_stripes {
+    pub use crate::client::stripes::CopyStatus as Copies;
+    pub use crate::client::stripes::FilesystemUsage as Figures;
+}
+
+pub mod layout {
+    pub use crate::layout::ObjectExtent as Piece;
+    pub use crate::layout::StripePattern as Pattern;
+}
+
+pub mod mds_record {
+    pub use crate::mds::record::DentryRecord as Link;
+    pub use crate::mds::record::InodeCounters as Counters;
+    pub use crate::mds::record::ListingRecord as Listed;
+}
+
+pub mod mds_store {
+    pub use crate::mds::store::DiskStore as Disk;
+    pub use crate::mds::store::MemoryStore as Memory;
+    pub use crate::mds::store::SyncHandle as Persist;
+}
+
+pub mod mount {
+    pub use crate::mount::ProcessAccess as Processes;
+}
+
 pub mod wire {
+    pub use crate::wire::DiskSpace as Space;
     pub use crate::wire::EntryName as Place;
     pub use crate::wire::NamespaceOp as MetaVerb;
+    pub use crate::wire::OperationId as Operation;
 }

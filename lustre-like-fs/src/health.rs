@@ -1,6 +1,6 @@
 //! The filesystem's health, as [`crate::Client::health`] tells it, and the results of maintenance.
 
-use crate::admin::{Findings, Problem};
+use crate::admin::{FileProblem, SurveyFindings};
 use serde::Serialize;
 
 /// The filesystem's health: one verdict with its causes. Its cost does not depend on the number of files.
@@ -9,7 +9,7 @@ use serde::Serialize;
 pub struct Health {
     /// What is wrong, errors first. They name no file, so any user may see them.
     #[prost(message, repeated, tag = "1")]
-    pub causes: Vec<Cause>,
+    pub causes: Vec<HealthProblem>,
     /// The files are being counted after a change of the leader or of a store, so the numbers are not final.
     #[prost(bool, tag = "2")]
     pub is_counting: bool,
@@ -33,7 +33,7 @@ pub struct Health {
     pub sole_copies: Vec<SoleCopies>,
     /// Some of the unavailable and damaged files, and those of slow requests.
     #[prost(message, repeated, tag = "9")]
-    pub problems: Vec<Problem>,
+    pub problems: Vec<FileProblem>,
     /// The background scrub.
     #[prost(message, required, tag = "10")]
     pub scrub: ScrubStatus,
@@ -45,14 +45,14 @@ pub struct Health {
 impl Health {
     /// Derives the health from a survey, for a daemon that is too old to give a verdict.
     pub fn of_older_build(
-        Findings { files, degraded, unavailable, problems, .. }: Findings,
+        SurveyFindings { files, degraded, unavailable, problems, .. }: SurveyFindings,
         has_metadata_copies: bool,
     ) -> Health {
         let mut health = Health { files, degraded, unavailable, problems, ..Health::default() };
         health.explain_counts(has_metadata_copies);
         let what = "this node's data daemon, or the metadata's leader, runs an older build";
         health.add(
-            CauseKind::OldFormat,
+            HealthProblemKind::OldFormat,
             0,
             what.into(),
             "upgrade all nodes, and run `ssi node reload` on each",
@@ -61,12 +61,18 @@ impl Health {
     }
 
     /// The worst of the causes.
-    pub fn verdict(&self) -> Verdict {
-        self.causes.iter().map(|cause| cause.kind().verdict()).max().unwrap_or(Verdict::Ok)
+    pub fn verdict(&self) -> HealthLevel {
+        self.causes.iter().map(|cause| cause.kind().verdict()).max().unwrap_or(HealthLevel::Ok)
     }
 
-    pub(crate) fn add(&mut self, kind: CauseKind, node: u32, what: String, remedy: impl Into<String>) {
-        self.causes.push(Cause { kind: kind.into(), node, what, remedy: remedy.into() });
+    pub(crate) fn add(
+        &mut self,
+        kind: HealthProblemKind,
+        node: u32,
+        what: String,
+        remedy: impl Into<String>,
+    ) {
+        self.causes.push(HealthProblem { kind: kind.into(), node, what, remedy: remedy.into() });
         self.causes.sort_by_key(|cause| std::cmp::Reverse(cause.kind().verdict()));
     }
 
@@ -75,21 +81,26 @@ impl Health {
         let Health { unavailable, damaged, degraded, .. } = *self;
         if unavailable > 0 {
             let what = format!("{unavailable} file(s) have data of which no copy is in service");
-            self.add(CauseKind::Unavailable, 0, what, "bring back the stores that are out of service");
+            self.add(
+                HealthProblemKind::Unavailable,
+                0,
+                what,
+                "bring back the stores that are out of service",
+            );
         }
         if damaged > 0 {
             let what = format!("{damaged} file(s) are damaged, and no copy can repair them");
             let remedy = "`ssi fs check` names them. If a store was rolled back, put the newer one back; otherwise restore them from a backup, or remove them";
-            self.add(CauseKind::Damaged, 0, what, remedy);
+            self.add(HealthProblemKind::Damaged, 0, what, remedy);
         }
         if degraded > 0 {
             let remedy =
                 "keep the other nodes running; `ssi fs status --wait` returns when the copies are rebuilt";
-            self.add(CauseKind::Degraded, 0, format!("{degraded} file(s) lack a copy"), remedy);
+            self.add(HealthProblemKind::Degraded, 0, format!("{degraded} file(s) lack a copy"), remedy);
         }
         if !has_metadata_copies {
             let remedy = "bring back its nodes, or remove them with `ssi rmnode`; a new member copies it by itself. For a node that is UP, `ssi fs stats` there says what is wrong";
-            self.add(CauseKind::MetadataDegraded, 0, "the metadata lacks a copy".into(), remedy);
+            self.add(HealthProblemKind::MetadataDegraded, 0, "the metadata lacks a copy".into(), remedy);
         }
     }
 
@@ -104,7 +115,7 @@ impl Health {
                 causes.join("; for ")
             );
             self.add(
-                CauseKind::SlowRequests,
+                HealthProblemKind::SlowRequests,
                 node,
                 what,
                 "that node's ssid-data.log names the files; look at what they wait for",
@@ -116,7 +127,7 @@ impl Health {
 /// The severity of a health problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub enum HealthLevel {
     /// Nothing is wrong.
     Ok,
     /// Everything has its copies and is served, but something needs attention.
@@ -128,9 +139,9 @@ pub enum Verdict {
 /// One problem that lowers the health verdict.
 #[derive(Clone, PartialEq, prost::Message)]
 #[non_exhaustive]
-pub struct Cause {
+pub struct HealthProblem {
     /// The kind of problem.
-    #[prost(enumeration = "CauseKind", tag = "1")]
+    #[prost(enumeration = "HealthProblemKind", tag = "1")]
     pub kind: i32,
     /// The node that it is about, or 0.
     #[prost(uint32, tag = "2")]
@@ -143,22 +154,22 @@ pub struct Cause {
     pub remedy: String,
 }
 
-/// The kinds of [`Cause`].
+/// The kinds of [`HealthProblem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum CauseKind {
+pub enum HealthProblemKind {
     /// The metadata server does not answer, so nothing else is known.
     NoMetadata = 0,
     /// The metadata lacks a copy.
     MetadataDegraded = 1,
-    /// See [`Health::degraded`].
+    /// Some readable files have fewer copies in service than they should.
     Degraded = 2,
-    /// See [`Health::unavailable`].
+    /// Some files have data of which no copy is in service.
     Unavailable = 3,
-    /// See [`Health::damaged`].
+    /// Some files have damage that could not be repaired.
     Damaged = 4,
-    /// See [`Health::slow_requests`].
+    /// Some requests have waited for more than 30 s.
     SlowRequests = 5,
     /// A store has returned with older contents, and its copies are being checked.
     RolledBack = 6,
@@ -170,17 +181,19 @@ pub enum CauseKind {
     OldFormat = 9,
 }
 
-impl CauseKind {
+impl HealthProblemKind {
     /// All kinds.
-    pub fn all() -> impl Iterator<Item = CauseKind> {
-        (0..).map_while(|number| CauseKind::try_from(number).ok())
+    pub fn all() -> impl Iterator<Item = HealthProblemKind> {
+        (0..).map_while(|number| HealthProblemKind::try_from(number).ok())
     }
 
     /// The verdict that a cause of this kind leads to.
-    pub fn verdict(self) -> Verdict {
+    pub fn verdict(self) -> HealthLevel {
         match self {
-            CauseKind::StoreOut | CauseKind::LowSpace | CauseKind::OldFormat => Verdict::Warning,
-            _ => Verdict::Error,
+            HealthProblemKind::StoreOut | HealthProblemKind::LowSpace | HealthProblemKind::OldFormat => {
+                HealthLevel::Warning
+            }
+            _ => HealthLevel::Error,
         }
     }
 }

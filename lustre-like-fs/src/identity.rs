@@ -102,20 +102,20 @@ impl StoreIdentity {
 }
 
 /// The stores of one node. All methods block.
-pub struct Registry {
+pub struct StoreRegistry {
     path: PathBuf,
     entries: Vec<StoreIdentity>,
 }
 
-impl Registry {
+impl StoreRegistry {
     /// Reads the registry and adds the `wanted` stores. Without the file they must be stores of format 1, unless `lenient`.
-    pub fn load(path: PathBuf, wanted: &[(StoreKind, &Path)], lenient: bool) -> Result<Registry, Error> {
+    pub fn load(path: PathBuf, wanted: &[(StoreKind, &Path)], lenient: bool) -> Result<StoreRegistry, Error> {
         let text = read_if_present(&path)?;
         let lines = text.as_deref().unwrap_or_default().trim_start_matches('\u{feff}').lines().enumerate();
         let entries = lines.filter(|(_, line)| !line.trim().is_empty()).map(|(index, line)| {
             StoreIdentity::parse(line).ok_or_else(|| refused(&path, IdentityError::Damaged(index + 1)))
         });
-        let mut registry = Registry { entries: entries.collect::<Result<_, _>>()?, path };
+        let mut registry = StoreRegistry { entries: entries.collect::<Result<_, _>>()?, path };
         let before = registry.entries.len();
         // Every node of format 1 has an object store, also one that is now told to store nothing more.
         let implied = (text.is_none() && !lenient).then_some((StoreKind::Objects, Path::new("")));
@@ -220,7 +220,7 @@ impl Registry {
 /// # Errors
 /// The file cannot be written.
 pub fn forbid_new_metadata_store(registry: &Path) -> Result<(), Error> {
-    Registry { path: registry.into(), entries: Vec::new() }.add_replica()
+    StoreRegistry { path: registry.into(), entries: Vec::new() }.add_replica()
 }
 
 /// Names the path in an I/O error.
@@ -258,7 +258,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn open(registry: &Path, store: &Path, finishes: bool) -> Result<SetupStage, String> {
-        let mut registry = Registry::load(registry.into(), &[(StoreKind::Objects, store)], false).unwrap();
+        let mut registry =
+            StoreRegistry::load(registry.into(), &[(StoreKind::Objects, store)], false).unwrap();
         let opened = registry.open(StoreKind::Objects, store, |stage| {
             fs::create_dir_all(store.join("objects/ff")).unwrap();
             if finishes { Ok(stage) } else { Err(Error::Stopped) }

@@ -14,6 +14,9 @@
 use base::NodeId;
 use std::ops::Range;
 
+#[doc(hidden)]
+pub use crate::compat::layout::*;
+
 /// Bytes of a stripe unless somebody chose otherwise.
 pub const STRIPE_BYTES_DEFAULT: u64 = 1 << 20;
 /// The smallest stripe, and what every stripe size is a multiple of: 64 KiB, as in Lustre.
@@ -36,7 +39,7 @@ pub struct Layout {
 
 /// How layouts of new files are chosen; a directory may carry one, and hands it down to what is made in it.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Pattern {
+pub struct StripePattern {
     /// Bytes in each stripe; 0: the default.
     #[prost(uint64, tag = "1")]
     pub stripe_size: u64,
@@ -50,7 +53,7 @@ pub struct Pattern {
 
 /// A run of bytes that lies in one object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct ObjectExtent {
     /// The stripe index of the run's object.
     pub stripe: u32,
     /// Where the run begins in the object.
@@ -61,7 +64,7 @@ pub struct Piece {
     pub length: u64,
 }
 
-impl Pattern {
+impl StripePattern {
     /// Whether files can be laid out with this pattern.
     pub fn is_valid(&self) -> bool {
         self.stripe_size == 0
@@ -104,7 +107,7 @@ impl Layout {
     }
 
     /// The runs that make up `length` bytes of the file from `offset` on, in the order of the file.
-    pub fn pieces(&self, offset: u64, length: u64) -> Vec<Piece> {
+    pub fn pieces(&self, offset: u64, length: u64) -> Vec<ObjectExtent> {
         let end = offset.saturating_add(length).min(FILE_BYTES_MAX);
         let mut pieces = Vec::new();
         let mut at = offset;
@@ -112,7 +115,7 @@ impl Layout {
             let stripe_number = at / self.stripe_size;
             let inside = at % self.stripe_size;
             let run = (self.stripe_size - inside).min(end - at);
-            pieces.push(Piece {
+            pieces.push(ObjectExtent {
                 stripe: (stripe_number % u64::from(self.count())) as u32,
                 object_offset: stripe_number / u64::from(self.count()) * self.stripe_size + inside,
                 file_offset: at,
@@ -124,12 +127,12 @@ impl Layout {
     }
 
     /// Merges neighbouring runs if the layout has only one object.
-    fn joined(&self, pieces: Vec<Piece>) -> Vec<Piece> {
+    fn joined(&self, pieces: Vec<ObjectExtent>) -> Vec<ObjectExtent> {
         if self.count() > 1 || pieces.len() < 2 {
             return pieces;
         }
         let length = pieces.iter().map(|piece| piece.length).sum();
-        vec![Piece { length, ..pieces[0] }]
+        vec![ObjectExtent { length, ..pieces[0] }]
     }
 
     /// Bytes of object `stripe` that belong to the first `size` bytes of the file.
@@ -200,10 +203,11 @@ mod tests {
     #[test]
     fn a_pattern_chooses_count_size_and_start() {
         let servers = [NodeId(1), NodeId(2), NodeId(3)];
-        let layout = Pattern { stripe_size: 65_536, stripe_count: 2, start: 3 }.layout(9, &servers).unwrap();
+        let layout =
+            StripePattern { stripe_size: 65_536, stripe_count: 2, start: 3 }.layout(9, &servers).unwrap();
         assert_eq!(layout, Layout { stripe_size: 65_536, osts: vec![3, 1] });
-        let all = Pattern::default().layout(4, &servers).unwrap();
+        let all = StripePattern::default().layout(4, &servers).unwrap();
         assert_eq!(all, Layout { stripe_size: STRIPE_BYTES_DEFAULT, osts: vec![2, 3, 1] });
-        assert_eq!(Pattern::default().layout(4, &[]), None);
+        assert_eq!(StripePattern::default().layout(4, &[]), None);
     }
 }

@@ -43,12 +43,15 @@ pub mod wire;
 
 pub use cache::CacheStats;
 pub use client::Client;
-pub use client::stripes::{Copies, Figures, ServerSpace, Striping};
+pub use client::stripes::{CopyStatus, FilesystemUsage, ServerSpace, Striping};
 pub use error::Error;
 pub use identity::forbid_new_metadata_store;
-pub use layout::{Layout, Pattern};
+pub use layout::{Layout, StripePattern};
 pub use mds::replica::recover_metadata;
 pub use mount::{fuse_config, mount_options};
 pub use options::Options;
-pub use ost::Traffic;
+pub use ost::TrafficCounters;
 pub use servers::{Config, Servers};
+
+#[doc(hidden)]
+pub use crate::compat::root::*;

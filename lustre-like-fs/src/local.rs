@@ -4,7 +4,7 @@
 
 mod server;
 
-pub use server::Files;
+pub use server::LocalFileService;
 
 use crate::admin as filesystem;
 use crate::health::{Health, RebalanceProgress};
@@ -40,7 +40,7 @@ pub enum Call {
     #[prost(message, tag = "7")]
     SetCopies(SetCopies),
     #[prost(message, tag = "8")]
-    Migrate(Migrate),
+    Migrate(MigrateRequest),
     #[prost(uint32, tag = "9")]
     ReplaceStores(u32),
     /// Get the filesystem's health, with this timeout in milliseconds for the metadata server.
@@ -54,20 +54,20 @@ pub enum Call {
     SetScrubInterval(u64),
     /// Usage and limits of one subject, or of all that the caller may see.
     #[prost(message, tag = "13")]
-    Quotas(QuotaOf),
+    Quotas(QuotaRequest),
     #[prost(message, tag = "14")]
-    SetQuota(QuotaOf),
+    SetQuota(QuotaRequest),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct QuotaOf {
+pub struct QuotaRequest {
     /// A user or a group.
     #[prost(message, optional, tag = "1")]
     pub subject: Option<Subject>,
     /// Instead of `subject`: a directory below the mount.
     #[prost(string, optional, tag = "2")]
     pub path: Option<String>,
-    /// See [`crate::Client::set_quota`].
+    /// The new limits to pass to [`crate::Client::set_quota`].
     #[prost(message, optional, tag = "3")]
     pub change: Option<Limits>,
 }
@@ -83,7 +83,7 @@ pub struct SetCopies {
 
 /// Changes a file, or what a directory gives to new files.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Migrate {
+pub struct MigrateRequest {
     #[prost(uint64, tag = "1")]
     pub ino: u64,
     /// The directory and name of a regular file.
@@ -92,12 +92,12 @@ pub struct Migrate {
     #[prost(uint32, optional, tag = "3")]
     pub copies: Option<u32>,
     #[prost(message, optional, tag = "4")]
-    pub pattern: Option<crate::Pattern>,
+    pub pattern: Option<crate::StripePattern>,
 }
 
 /// The nodes with a current copy of one object.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Nodes {
+pub struct CopyNodes {
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
 }
@@ -116,7 +116,7 @@ pub struct Response {
     pub copies: u32,
     /// The nodes with a current copy, by stripe.
     #[prost(message, repeated, tag = "103")]
-    pub stripes: Vec<Nodes>,
+    pub stripes: Vec<CopyNodes>,
     #[prost(bool, tag = "104")]
     pub replaced: bool,
     /// The number of the `error`, if the filesystem gave one.
@@ -130,7 +130,7 @@ pub struct Response {
     pub quotas: Vec<Quota>,
 }
 
-/// See [`crate::Traffic`] and [`crate::CacheStats`].
+/// This node's object server traffic ([`crate::TrafficCounters`]) and cache counters ([`crate::CacheStats`]).
 #[derive(Clone, PartialEq, prost::Message, serde::Serialize)]
 pub struct Stats {
     #[prost(uint32, tag = "1")]

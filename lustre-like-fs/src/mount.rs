@@ -17,17 +17,17 @@ mod privileges;
 mod processes;
 mod races;
 
-pub use processes::Processes;
+pub use processes::ProcessAccess;
 
 use crate::buffers::ONE_SIDED_BYTES_MIN;
 use crate::cache::{Cache, CacheStats};
 use crate::client::locks::Locks;
-use crate::client::{Caller, Client};
+use crate::client::{CallerContext, Client};
 use crate::error::Error;
 use crate::wire::Attr;
-use fuse::{Filesystem, Header, Operation, Received, Reply, Request, init_flags};
+use fuse::{Filesystem, Header, Operation, ReceiveOutcome, Reply, Request, init_flags};
 use futures_util::future::BoxFuture;
-use pending::{PendingRequest, Requests};
+use pending::{PendingRequest, PendingRequests};
 use rustix::io::Errno;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -39,6 +39,9 @@ use tokio::io::unix::{AsyncFd, AsyncFdReadyGuard};
 use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::task::JoinHandle;
+
+#[doc(hidden)]
+pub use crate::compat::mount::*;
 
 const LOCK_FLAGS: u64 = init_flags::POSIX_LOCKS | init_flags::FLOCK_LOCKS;
 /// How often a slow request checks whether its caller is being killed.
@@ -77,7 +80,7 @@ pub fn mount_options() -> fuse::MountOptions {
 
 /// Whether a mount with these negotiated FUSE parameters can be served. One from format 1 keeps its file locks in the
 /// kernel.
-pub fn can_serve(agreed: &fuse::Agreed) -> bool {
+pub fn can_serve(agreed: &fuse::NegotiatedParams) -> bool {
     agreed.flags & LOCK_FLAGS == LOCK_FLAGS
 }
 
@@ -92,10 +95,10 @@ pub struct Mount {
 struct MountState {
     client: Client,
     locks: Arc<Locks>,
-    requests: Arc<Requests>,
-    listings: listings::Listings,
+    requests: Arc<PendingRequests>,
+    listings: listings::ListingEndCookies,
     retries: races::SyscallRetries,
-    processes: Arc<dyn Processes>,
+    processes: Arc<dyn ProcessAccess>,
     /// Files that are open for direct I/O can have shared mappings: Linux 6.6 and later.
     maps_direct_files: AtomicBool,
     /// The kernel tells whether setting an ACL clears the set-group-id bit.
@@ -109,10 +112,10 @@ impl Mount {
     }
 
     /// Like [`Mount::new`], for a mount that was made in another pid namespace.
-    pub fn with_processes(client: Client, runtime: Handle, processes: Arc<dyn Processes>) -> Mount {
+    pub fn with_processes(client: Client, runtime: Handle, processes: Arc<dyn ProcessAccess>) -> Mount {
         let client = client.for_mount();
         let (locks, requests) =
-            (Arc::new(Locks::new(client.clone())), Requests::new(client.options.buffers_per_pool()));
+            (Arc::new(Locks::new(client.clone())), PendingRequests::new(client.options.buffers_per_pool()));
         let tasks = vec![runtime.spawn(locks.clone().take_over())].into();
         let shared = MountState {
             client,
@@ -164,9 +167,9 @@ impl Mount {
         loop {
             self.shared.requests.room().await;
             match session.receive().map_err(std::io::Error::other)? {
-                Received::Request => tokio::task::coop::consume_budget().await,
-                Received::Unmounted => return Ok(()),
-                Received::Nothing => {
+                ReceiveOutcome::Request => tokio::task::coop::consume_budget().await,
+                ReceiveOutcome::Unmounted => return Ok(()),
+                ReceiveOutcome::Nothing => {
                     ready.take().iter_mut().for_each(AsyncFdReadyGuard::clear_ready);
                     ready = Some(device.ready(Interest::READABLE | Interest::ERROR).await?);
                 }
@@ -182,7 +185,7 @@ impl Drop for Mount {
 }
 
 impl Filesystem for Mount {
-    fn inherit(&self, fuse::Inheritance { notifier, state, writes, unanswered }: fuse::Inheritance) {
+    fn inherit(&self, fuse::InheritedState { notifier, state, writes, unanswered }: fuse::InheritedState) {
         let client = &self.shared.client;
         let cache =
             Arc::new(Cache::new((*client.peers).clone(), &client.options, notifier, state, &unanswered));
@@ -194,7 +197,7 @@ impl Filesystem for Mount {
         }
     }
 
-    fn agreed(&self, agreed: &fuse::Agreed) {
+    fn agreed(&self, agreed: &fuse::NegotiatedParams) {
         self.shared.maps_direct_files.store(agreed.flags & init_flags::DIRECT_IO_ALLOW_MMAP != 0, Relaxed);
         self.shared.judges_acls.store(agreed.flags & init_flags::SETXATTR_EXT != 0, Relaxed);
     }
@@ -276,7 +279,7 @@ impl Drop for PendingReply {
 /// One request being answered.
 struct RequestTask {
     mount: Arc<MountState>,
-    caller: Caller,
+    caller: CallerContext,
     header: Header,
     slot: fuse::Slot,
     pending: PendingRequest,

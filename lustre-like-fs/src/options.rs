@@ -1,6 +1,6 @@
 //! Settings of a node's client and servers.
 
-use crate::waits::Waits;
+use crate::waits::SlowWaitTracker;
 use base::Incarnation;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub struct Options {
     /// The lease of the servers' node. Without it the object server serves nothing, because its copies may be out of date.
     pub lease: Option<membership::Lease>,
     /// The clients and servers that are made from clones of one value report their slow requests together.
-    pub(crate) waits: Arc<Waits>,
+    pub(crate) waits: Arc<SlowWaitTracker>,
 }
 
 impl Options {

@@ -27,7 +27,7 @@ mod upgrade;
 pub(crate) mod volume;
 pub(crate) mod watchdog;
 
-pub use server::{ObjectServer, Traffic};
+pub use server::{ObjectServer, TrafficCounters};
 pub use service::Hooks;
 pub use store::Store;
 #[cfg(test)]
@@ -38,7 +38,7 @@ use rustix::io::Errno;
 
 /// Why an operation on an object failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub enum Fault {
+pub enum ObjectError {
     #[error("{0}")]
     System(#[from] Errno),
     #[error("the object or its checksum file is missing")]
@@ -60,23 +60,23 @@ pub enum Fault {
     Other(String),
 }
 
-impl Fault {
+impl ObjectError {
     fn errno(&self) -> Errno {
-        if let Fault::System(errno) = self { *errno } else { Errno::IO }
+        if let ObjectError::System(errno) = self { *errno } else { Errno::IO }
     }
 }
 
-impl From<Error> for Fault {
-    fn from(error: Error) -> Fault {
+impl From<Error> for ObjectError {
+    fn from(error: Error) -> ObjectError {
         match error {
             Error::Errno(_) | Error::Stopped => error.errno().into(),
-            _ => Fault::Other(error.to_string()),
+            _ => ObjectError::Other(error.to_string()),
         }
     }
 }
 
-impl From<std::io::Error> for Fault {
-    fn from(error: std::io::Error) -> Fault {
+impl From<std::io::Error> for ObjectError {
+    fn from(error: std::io::Error) -> ObjectError {
         Errno::from_io_error(&error).unwrap_or(Errno::IO).into()
     }
 }

@@ -1,7 +1,7 @@
 //! Sends RPCs and retries them. A server that is restarting is waited for until the I/O timeout; one whose node is DOWN is
 //! not. Metadata requests follow the leader. A node without its lease sends nothing and waits without limit.
 
-use crate::buffers::Exposure;
+use crate::buffers::RemoteAccessGuard;
 use crate::error::Error;
 use crate::leader::Leader;
 use crate::options::Options;
@@ -9,11 +9,11 @@ use crate::rpc::{
     self, CALLBACKS, CacheRequest, Callback, CallbackRequest, CallbackResponse, ClientId, GROUP, GroupCall,
     GroupRequest, GroupResponse, LockAction, MetadataCall, MetadataRequest, MetadataResponse, ObjectCall,
     ObjectRef, ObjectRequest, ObjectResponse, PROTOCOL, Placement, PlacementRequest, QuotaCall, QuotaRequest,
-    Response, Sender,
+    Response, SenderInfo,
 };
 use crate::suspects::SuspectedServers;
 use crate::transport::Transport;
-use crate::waits::Waits;
+use crate::waits::SlowWaitTracker;
 use base::{Incarnation, NodeId};
 use bytes::Bytes;
 use fabric::{Endpoint, Message, Peer, Priority, Refusal, Role, ServiceId, service};
@@ -38,11 +38,11 @@ pub const BACKOFF: [Duration; 2] = [Duration::from_millis(5), Duration::from_mil
 #[derive(Clone)]
 pub struct Peers {
     pub transport: Transport,
-    pub waits: Arc<Waits>,
+    pub waits: Arc<SlowWaitTracker>,
     pub suspects: Arc<SuspectedServers>,
     pub lease: Option<Lease>,
     view: watch::Receiver<Arc<View>>,
-    sender: Sender,
+    sender: SenderInfo,
     timeout: Duration,
     leader: Arc<Leader>,
     /// Nodes whose failure is in the log already.
@@ -68,8 +68,10 @@ impl Peers {
         view: watch::Receiver<Arc<View>>,
         options: &Options,
     ) -> Peers {
-        let sender =
-            Sender { protocol: PROTOCOL, incarnation: incarnation.map_or(0, |incarnation| incarnation.0) };
+        let sender = SenderInfo {
+            protocol: PROTOCOL,
+            incarnation: incarnation.map_or(0, |incarnation| incarnation.0),
+        };
         Peers {
             transport,
             waits: options.waits.clone(),
@@ -121,7 +123,7 @@ impl Peers {
     }
 
     /// A server's check of a request. It fences clients that were declared DOWN, whose locks others may hold by now.
-    pub fn admit(&self, from: NodeId, sender: Sender) -> Result<(), Errno> {
+    pub fn admit(&self, from: NodeId, sender: SenderInfo) -> Result<(), Errno> {
         if sender.protocol != PROTOCOL {
             return Err(self.other_protocol(from));
         }
@@ -163,7 +165,7 @@ impl Peers {
         let message = Message { head, bulk: Bytes::new() };
         let call =
             Call { node: Some(node), service: CALLBACKS, priority: Priority::Lock, message, slow: true };
-        let nothing = Exposure::default();
+        let nothing = RemoteAccessGuard::default();
         tokio::select! {
             biased;
             reply = self.call(call, &nothing) => checked(reply?.0),
@@ -215,7 +217,7 @@ impl Peers {
             message: Message { head, bulk: Bytes::new() },
             slow,
         };
-        let nothing = Exposure::default();
+        let nothing = RemoteAccessGuard::default();
         let what = || match self.lacks_lease() {
             true => "this node's lease".into(),
             false => format!("the metadata server, last seen on node {}", self.leader.node(self)),
@@ -241,7 +243,7 @@ impl Peers {
         let head = GroupRequest { sender: self.sender, call: Some(call) }.encode_to_vec().into();
         let message = Message { head, bulk: Bytes::new() };
         let call = Call { node: Some(node), service: GROUP, priority: Priority::Lock, message, slow: false };
-        checked(self.attempt(node, &call, timeout, &Exposure::default()).await??.0)
+        checked(self.attempt(node, &call, timeout, &RemoteAccessGuard::default()).await??.0)
     }
 
     /// Calls an object server about a list of objects or its whole store. An errno in the response is an error.
@@ -257,7 +259,7 @@ impl Peers {
         call: ObjectCall,
     ) -> Result<ObjectResponse, Error> {
         let request = ObjectRequest { is_direct: true, ..ObjectRequest::new(object, call) };
-        let (response, _) = self.object(node, request, Bytes::new(), &Exposure::default()).await?;
+        let (response, _) = self.object(node, request, Bytes::new(), &RemoteAccessGuard::default()).await?;
         match response.cause.is_empty() {
             true => checked(response),
             false => Err(Error::Directory {
@@ -273,7 +275,7 @@ impl Peers {
         node: NodeId,
         mut request: ObjectRequest,
         bulk: Bytes,
-        exposure: &Exposure<'_>,
+        exposure: &RemoteAccessGuard<'_>,
     ) -> Result<(ObjectResponse, Bytes), Error> {
         use ObjectCall::{Append, Destroy, Invalidate, Rebuild, Scrub, Sync, SyncAndStat, SyncStore};
         let slow = matches!(
@@ -312,10 +314,14 @@ impl Peers {
         let message =
             Message { head: ObjectRequest { sender: self.sender, ..request }.encode_to_vec().into(), bulk };
         let call = Call { node: Some(node), service: service::OBJECTS, priority, message, slow: false };
-        self.attempt::<ObjectResponse>(node, &call, timeout, &Exposure::default()).await?.map(drop)
+        self.attempt::<ObjectResponse>(node, &call, timeout, &RemoteAccessGuard::default()).await?.map(drop)
     }
 
-    async fn call<R: Response>(&self, call: Call, exposure: &Exposure<'_>) -> Result<(R, Bytes), Error> {
+    async fn call<R: Response>(
+        &self,
+        call: Call,
+        exposure: &RemoteAccessGuard<'_>,
+    ) -> Result<(R, Bytes), Error> {
         let limit = self.limit();
         let timeout =
             limit.unwrap_or(ATTEMPT_TIMEOUT).max(if call.slow { SLOW_TIMEOUT } else { Duration::ZERO });
@@ -363,7 +369,7 @@ impl Peers {
         node: NodeId,
         call: &Call,
         timeout: Duration,
-        exposure: &Exposure<'_>,
+        exposure: &RemoteAccessGuard<'_>,
     ) -> Result<AttemptResult<R>, Error> {
         let service = match call.service {
             service::METADATA | GROUP => "metadata server",

@@ -5,7 +5,7 @@ use serde::Serialize;
 /// The kind of a quota's [`Subject`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Kind {
+pub enum SubjectKind {
     /// The files that a user owns.
     User = 0,
     /// The files of a group.
@@ -18,7 +18,7 @@ pub enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Message)]
 pub struct Subject {
     /// Whether `id` is a user, a group or a directory.
-    #[prost(enumeration = "Kind", tag = "1")]
+    #[prost(enumeration = "SubjectKind", tag = "1")]
     pub kind: i32,
     /// A uid, a gid, or the directory's inode number.
     #[prost(uint64, tag = "2")]
@@ -27,7 +27,7 @@ pub struct Subject {
 
 impl Subject {
     /// The subject of this kind and id.
-    pub fn new(kind: Kind, id: impl Into<u64>) -> Subject {
+    pub fn new(kind: SubjectKind, id: impl Into<u64>) -> Subject {
         Subject { kind: kind.into(), id: id.into() }
     }
 }

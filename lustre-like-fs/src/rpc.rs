@@ -1,5 +1,5 @@
 //! The RPCs between clients and servers. Every request may be sent twice: it is idempotent, or carries an
-//! [`Operation`](crate::wire::Operation) by which the server recognises it.
+//! [`OperationId`](crate::wire::OperationId) by which the server recognises it.
 //!
 //! The outer messages use tags from 32 on, which protocol 1 ignores, and the errno has tag 1 in both. So a daemon of either
 //! protocol refuses the other's requests without executing them.
@@ -29,7 +29,7 @@ pub const PROTOCOL: u32 = 2;
 
 /// The sender's protocol and incarnation, sent with every request.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Sender {
+pub struct SenderInfo {
     #[prost(uint32, tag = "1")]
     pub protocol: u32,
     /// The incarnation of the sender's node.

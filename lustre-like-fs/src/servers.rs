@@ -1,10 +1,10 @@
 //! The servers of one node, started and stopped together.
 
 use crate::error::Error;
-use crate::identity::{Registry, SetupStage, StoreKind};
+use crate::identity::{SetupStage, StoreKind, StoreRegistry};
 use crate::mds::replica::Replica;
 use crate::options::Options;
-use crate::ost::{Hooks, ObjectServer, Store, Traffic};
+use crate::ost::{Hooks, ObjectServer, Store, TrafficCounters};
 use crate::peers::Peers;
 use crate::rpc::{FORMAT, Registration};
 use crate::transport::Transport;
@@ -150,7 +150,7 @@ impl Servers {
     }
 
     /// What the object server has served.
-    pub fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> TrafficCounters {
         self.objects.traffic()
     }
 
@@ -188,7 +188,7 @@ async fn blocking<T: Send + 'static>(
 }
 
 /// Loads the node's registry of stores. Blocks.
-fn load_registry(config: &Config, options: &Options) -> Result<Registry, Error> {
+fn load_registry(config: &Config, options: &Options) -> Result<StoreRegistry, Error> {
     let Config { mdt_dir, ost_dir, .. } = config;
     let wanted = [
         (config.mds == config.node).then_some((StoreKind::Metadata, &**mdt_dir)),
@@ -200,10 +200,10 @@ fn load_registry(config: &Config, options: &Options) -> Result<Registry, Error> 
         beside.push(".stores");
         beside.into()
     });
-    Registry::load(path, &wanted, options.store_registry.is_none())
+    StoreRegistry::load(path, &wanted, options.store_registry.is_none())
 }
 
-fn replace_missing(registry: &mut Registry, config: &Config, replaced: &Notify) -> Result<bool, Error> {
+fn replace_missing(registry: &mut StoreRegistry, config: &Config, replaced: &Notify) -> Result<bool, Error> {
     let was_missing = registry.replace_if_missing(StoreKind::Metadata, &config.mdt_dir)?
         | registry.replace_if_missing(StoreKind::Objects, &config.ost_dir)?;
     if was_missing {
@@ -212,9 +212,9 @@ fn replace_missing(registry: &mut Registry, config: &Config, replaced: &Notify) 
     Ok(was_missing)
 }
 
-fn hooks(registry: Arc<Mutex<Registry>>, config: Config, replaced: Arc<Notify>) -> Hooks {
+fn hooks(registry: Arc<Mutex<StoreRegistry>>, config: Config, replaced: Arc<Notify>) -> Hooks {
     let adopting = (registry.clone(), config.clone());
-    let adopt = move |(registry, config): (Arc<Mutex<Registry>>, Config)| {
+    let adopt = move |(registry, config): (Arc<Mutex<StoreRegistry>>, Config)| {
         for (kind, directory) in
             [(StoreKind::Metadata, &config.mdt_dir), (StoreKind::Objects, &config.ost_dir)]
         {

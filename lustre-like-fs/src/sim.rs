@@ -28,7 +28,7 @@ const EPOCH: Duration = Duration::from_secs(1_800_000_000);
 
 /// A deliberately injected bug, to prove that the checks can fail.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Canary {
+pub enum CanaryBug {
     /// fsync succeeds although the servers have lost a write.
     IgnoresLostWrites,
     /// A rebuild begins by destroying the stale copy.
@@ -43,21 +43,21 @@ pub enum Canary {
     ReinstatesChanged,
 }
 
-const CANARIES: [Canary; 6] = [
-    Canary::IgnoresLostWrites,
-    Canary::EmptiesTarget,
-    Canary::IgnoresRollback,
-    Canary::AcknowledgesEarly,
-    Canary::TrustsOneCopy,
-    Canary::ReinstatesChanged,
+const CANARIES: [CanaryBug; 6] = [
+    CanaryBug::IgnoresLostWrites,
+    CanaryBug::EmptiesTarget,
+    CanaryBug::IgnoresRollback,
+    CanaryBug::AcknowledgesEarly,
+    CanaryBug::TrustsOneCopy,
+    CanaryBug::ReinstatesChanged,
 ];
 
 thread_local! {
-    static CANARY: Cell<Option<Canary>> = const { Cell::new(None) };
+    static CANARY: Cell<Option<CanaryBug>> = const { Cell::new(None) };
     static START: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-pub fn has(canary: Canary) -> bool {
+pub fn has(canary: CanaryBug) -> bool {
     CANARY.get() == Some(canary)
 }
 
@@ -80,7 +80,7 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: u32) -> is
     length as isize
 }
 
-fn run_of_this_process() -> Option<(u64, Option<Canary>)> {
+fn run_of_this_process() -> Option<(u64, Option<CanaryBug>)> {
     let text = std::env::var(RUN).ok()?;
     let (seed, canary) = text.split_once(' ')?;
     Some((seed.parse().ok()?, canary.parse().ok().map(|index: usize| CANARIES[index])))
@@ -91,7 +91,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// Returns the hash of the trace, or the output of a run that has failed.
-fn run(seed: u64, canary: Option<Canary>) -> Result<String, String> {
+fn run(seed: u64, canary: Option<CanaryBug>) -> Result<String, String> {
     let canary = CANARIES
         .iter()
         .position(|known| Some(*known) == canary)
@@ -118,7 +118,7 @@ fn start_log() {
         .init();
 }
 
-fn run_here(seed: u64, canary: Option<Canary>) {
+fn run_here(seed: u64, canary: Option<CanaryBug>) {
     // A panic in any task ends the run.
     std::panic::set_hook(Box::new(|panic| {
         println!("at {:?}: {panic}", now().unwrap_or(EPOCH) - EPOCH);
@@ -177,42 +177,43 @@ fn what_fsync_confirmed_is_read_back_and_all_heals() {
     }
 }
 
-fn assert_caught(canary: Canary, symptom: &str) {
+fn assert_caught(canary: CanaryBug, symptom: &str) {
     let is_caught = |seed| run(seed, Some(canary)).is_err_and(|output| output.contains(symptom));
     assert!((0..100).any(is_caught), "{canary:?} goes unnoticed");
 }
 
 #[test]
 fn an_fsync_that_hides_a_lost_write_is_caught() {
-    assert_caught(Canary::IgnoresLostWrites, "wrong data");
+    assert_caught(CanaryBug::IgnoresLostWrites, "wrong data");
 }
 
 #[test]
 fn a_rebuild_that_destroys_the_good_copy_is_caught() {
-    assert_caught(Canary::EmptiesTarget, "damaged");
+    assert_caught(CanaryBug::EmptiesTarget, "damaged");
 }
 
 #[test]
 fn an_old_disk_that_serves_is_caught() {
-    assert_caught(Canary::IgnoresRollback, "wrong data");
+    assert_caught(CanaryBug::IgnoresRollback, "wrong data");
 }
 
 #[test]
 fn acknowledging_before_the_second_copy_is_caught() {
-    assert_caught(Canary::AcknowledgesEarly, "wrong data");
+    assert_caught(CanaryBug::AcknowledgesEarly, "wrong data");
 }
 
 #[test]
 fn reinstating_a_copy_that_has_missed_a_write_is_caught() {
-    let is_caught =
-        |seed| run(seed, Some(Canary::ReinstatesChanged)).is_err_and(|output| output.contains("wrong data"));
+    let is_caught = |seed| {
+        run(seed, Some(CanaryBug::ReinstatesChanged)).is_err_and(|output| output.contains("wrong data"))
+    };
     assert!((2..1_600).step_by(16).any(is_caught));
 }
 
 #[test]
 fn requiring_an_object_that_only_one_copy_has_is_caught() {
     let is_caught = |seed| {
-        run(seed, Some(Canary::TrustsOneCopy)).is_err_and(|output| output.contains("first write fails"))
+        run(seed, Some(CanaryBug::TrustsOneCopy)).is_err_and(|output| output.contains("first write fails"))
     };
     assert!((4..1_600).step_by(16).any(is_caught));
 }

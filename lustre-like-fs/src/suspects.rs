@@ -45,7 +45,7 @@ impl Peers {
         }
         let peer = fabric::Peer { node, role: fabric::Role::Data };
         let (target, service, stage) =
-            (fabric::Target::Peer(peer), fabric::service::OBJECTS, fabric::Stage::Reply);
+            (fabric::CallTarget::Peer(peer), fabric::service::OBJECTS, fabric::TimeoutStage::Reply);
         let source = fabric::Error::Deadline { target, service, stage, after: started.elapsed() };
         Error::Unreachable { node, service: "object server", source }
     }

@@ -13,16 +13,16 @@ const REPORTED_MAX: usize = 32;
 const PATH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-pub struct Waits(Mutex<Slab<Wait>>);
+pub struct SlowWaitTracker(Mutex<Slab<SlowWait>>);
 
 #[derive(Debug)]
-struct Wait {
+struct SlowWait {
     ino: u64,
     what: String,
     since: Instant,
 }
 
-struct SlowWaitGuard<'a>(&'a Waits, usize);
+struct SlowWaitGuard<'a>(&'a SlowWaitTracker, usize);
 
 impl Drop for SlowWaitGuard<'_> {
     fn drop(&mut self) {
@@ -30,10 +30,10 @@ impl Drop for SlowWaitGuard<'_> {
     }
 }
 
-impl Waits {
+impl SlowWaitTracker {
     /// The longest wait for each file and cause.
     pub fn slow(&self) -> Vec<SlowRequest> {
-        let request = |(_, wait): (usize, &Wait)| SlowRequest {
+        let request = |(_, wait): (usize, &SlowWait)| SlowRequest {
             ino: wait.ino,
             seconds: wait.since.elapsed().as_secs(),
             waits_for: wait.what.clone(),
@@ -56,7 +56,7 @@ impl Peers {
             let mut waits = self.waits.0.lock();
             let is_first = waits.len() < REPORTED_MAX
                 && !waits.iter().any(|(_, wait)| (wait.ino, &wait.what) == (ino, &what));
-            (SlowWaitGuard(&self.waits, waits.insert(Wait { ino, what: what.clone(), since })), is_first)
+            (SlowWaitGuard(&self.waits, waits.insert(SlowWait { ino, what: what.clone(), since })), is_first)
         };
         if is_first {
             self.transport.spawn(self.clone().log_wait(ino, what));

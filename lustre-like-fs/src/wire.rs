@@ -1,6 +1,6 @@
 //! The requests and replies of the namespace, as [`crate::Client`] takes and returns them.
 //!
-//! Every request may be sent twice: a change carries an [`Operation`] by which the server recognises it.
+//! Every request may be sent twice: a change carries an [`OperationId`] by which the server recognises it.
 
 mod metadata;
 
@@ -11,7 +11,7 @@ pub use crate::compat::wire::*;
 
 /// The id of one change: the same for every attempt at it, also after a restart of the daemon that sends it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Message)]
-pub struct Operation {
+pub struct OperationId {
     /// The asking node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -25,7 +25,7 @@ pub struct Operation {
 
 /// Space on an object server's disk.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Space {
+pub struct DiskSpace {
     /// The disk's size in bytes.
     #[prost(uint64, tag = "1")]
     pub total: u64,

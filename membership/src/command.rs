@@ -96,10 +96,10 @@ pub enum Operation {
     DirectMax(u32),
     /// Sets a user's cluster-wide process limit.
     #[prost(message, tag = "30")]
-    LimitUser(LimitUser),
+    LimitUser(SetUserLimit),
     /// Sets a live incarnation's share of a user's process limit.
     #[prost(message, tag = "31")]
-    HoldShare(HoldShare),
+    HoldShare(SetLimitShare),
     /// Sets the lease, the failure timeout and the I/O timeout.
     #[prost(message, tag = "130")]
     Timeouts(crate::Timeouts),
@@ -107,7 +107,7 @@ pub enum Operation {
 
 /// A user's cluster-wide process limit.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct LimitUser {
+pub struct SetUserLimit {
     /// The user id.
     #[prost(uint32, tag = "1")]
     pub uid: u32,
@@ -118,7 +118,7 @@ pub struct LimitUser {
 
 /// A request to raise or lower a node's share of a user's process limit.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct HoldShare {
+pub struct SetLimitShare {
     /// The requesting incarnation.
     #[prost(message, required, tag = "1")]
     pub life: NodeIncarnation,
@@ -167,7 +167,7 @@ pub struct DaemonRun {
     /// The run's random id.
     #[prost(fixed64, tag = "2")]
     pub daemon: u64,
-    /// See [`crate::Node::lock_version`].
+    /// The newest lock manager protocol version that this run supports; 0 is the first version.
     #[prost(uint32, tag = "3")]
     pub lock_version: u32,
 }

@@ -2,16 +2,19 @@
 
 pub mod root {
     pub use crate::CommandOutcome as Outcome;
+    pub use crate::DrivenConfig as Setup;
     pub use crate::DrivenMembership as Driven;
-    pub use crate::DrivenSetup as Setup;
     pub use crate::ExitReason as Ended;
     pub use crate::HistoryError as Missed;
+    pub use crate::IdRangeTable as Ranges;
     pub use crate::LeaseReply as Echo;
     pub use crate::LeaseWriter as Lessor;
     pub use crate::NodeChange as Change;
     pub use crate::Operation as Act;
+    pub use crate::ProcessLimits as Quotas;
     pub use crate::TableUpdate as Feed;
     pub use crate::TokenJoinResult as Entered;
+    pub use crate::TransitionStream as Transitions;
     pub use crate::candidates as court;
     pub use crate::join_with_token as enter;
     pub use crate::observers as watch;
@@ -29,12 +32,15 @@ pub mod command {
     pub use crate::command::IncarnationList as Lives;
     pub use crate::command::NodeIncarnation as Life;
     pub use crate::command::Operation as Act;
+    pub use crate::command::SetLimitShare as HoldShare;
     pub use crate::command::SetProperty as Describe;
+    pub use crate::command::SetUserLimit as LimitUser;
     pub use crate::command::TokenJoin as Enter;
     pub use crate::command::VoterList as Voters;
 }
 
 pub mod core {
+    pub use crate::core::CanaryBug as Canary;
     pub use crate::core::StoredState as OnDisk;
 }
 
@@ -76,6 +82,7 @@ pub mod heartbeat {
 
 pub mod history {
     pub use crate::history::HistoryError as Missed;
+    pub use crate::history::TransitionStream as Transitions;
 }
 
 pub mod observers {
@@ -138,6 +145,7 @@ pub mod observers_timings {
 pub mod observers_tree_branch {
     pub use crate::observers::tree::branch::ChildReply as Answer;
     pub use crate::observers::tree::branch::RetryAction as Care;
+    pub use crate::observers::tree::branch::RoundState as Branch;
 }
 
 pub mod observers_wire {
@@ -145,6 +153,7 @@ pub mod observers_wire {
     pub use crate::observers::wire::Alert as Alarm;
     pub use crate::observers::wire::AlertBatch as Alarms;
     pub use crate::observers::wire::EncodedTransition as Transition;
+    pub use crate::observers::wire::HashRange as Span;
     pub use crate::observers::wire::MessageBody as Say;
     pub use crate::observers::wire::ObserverMessage as Note;
     pub use crate::observers::wire::TransitionBody as Body;
@@ -155,9 +164,11 @@ pub mod observers_wire {
 pub mod quota {
     pub use crate::quota::LimitShare as Portion;
     pub use crate::quota::LimitShareChange as PortionChange;
+    pub use crate::quota::ProcessLimits as Quotas;
 }
 
 pub mod ranges {
+    pub use crate::ranges::IdRangeTable as Ranges;
     pub use crate::ranges::RangeGrant as Grant;
 }
 

@@ -23,7 +23,7 @@ mod proposals;
 mod raft_log;
 mod voter_selection;
 
-pub use canary::Canary;
+pub use canary::CanaryBug;
 pub use event::{Config, Effect, Event, NodeStatus, RequestId, Status, StoredState};
 pub use master::CHANGES_MAX;
 
@@ -95,7 +95,7 @@ pub struct Core {
     started: Time,
     /// The last batch of heartbeats that has no lease replies yet, and when it was read.
     unreplied_heartbeats: (Vec<Heartbeat>, Time),
-    canary: Canary,
+    canary: CanaryBug,
 }
 
 impl Core {
@@ -149,7 +149,7 @@ impl Core {
             last_event: now,
             started: now,
             unreplied_heartbeats: (Vec::new(), now),
-            canary: Canary::None,
+            canary: CanaryBug::None,
             base_timings: config.timings,
             config,
         };
@@ -401,7 +401,7 @@ impl Core {
 
     /// Injects a bug, to prove that the simulation's checks catch it.
     #[cfg(test)]
-    pub(crate) fn inject_bug(&mut self, canary: Canary) {
+    pub(crate) fn inject_bug(&mut self, canary: CanaryBug) {
         self.canary = canary;
     }
 }

@@ -2,10 +2,10 @@
 
 use crate::Error;
 use crate::command::{
-    Command, Drain, HoldShare, LimitUser, NodeIncarnation, Operation, Rename, ReturnPids, SetProperty,
+    Command, Drain, NodeIncarnation, Operation, Rename, ReturnPids, SetLimitShare, SetProperty, SetUserLimit,
 };
 use crate::core::Status;
-use crate::history::{History, Transitions};
+use crate::history::{History, TransitionStream};
 use crate::lease::Lease;
 use crate::rpc::{ChangeReply, ChangeRequest, DataDaemonState, ReplaceVoter, ReplyBody, RequestBody};
 use crate::runtime::random_number;
@@ -54,7 +54,7 @@ impl Handle {
     }
 
     /// Streams every transition later than `after`, once and in order, each with the resulting view.
-    pub fn transitions(&self, after: Epoch) -> Transitions {
+    pub fn transitions(&self, after: Epoch) -> TransitionStream {
         self.shared.history.transitions(after).until(self.shared.over.clone())
     }
 
@@ -136,7 +136,7 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] for root, or if too many users have a limit; [`Error::Undecided`].
     pub async fn limit_user(&self, uid: u32, processes: u32) -> Result<(), Error> {
-        self.commit(Operation::LimitUser(LimitUser { uid, processes })).await.map(drop)
+        self.commit(Operation::LimitUser(SetUserLimit { uid, processes })).await.map(drop)
     }
 
     /// Sets this node's share of a user's limit to `processes`, or to as much as is free, and returns the epoch at which that
@@ -145,8 +145,9 @@ impl Handle {
     /// # Errors
     /// [`Error::Refused`] if this incarnation has ended; [`Error::Undecided`], after which the change may still commit.
     pub async fn hold_share(&self, uid: u32, processes: u32) -> Result<Epoch, Error> {
-        let decided =
-            self.commit(Operation::HoldShare(HoldShare { life: self.incarnation(), uid, processes })).await?;
+        let decided = self
+            .commit(Operation::HoldShare(SetLimitShare { life: self.incarnation(), uid, processes }))
+            .await?;
         Ok(Epoch(decided.outcome.map_or(0, |outcome| outcome.number)))
     }
 

@@ -1,6 +1,6 @@
 //! The newest membership view and the transitions that led to it, shared within a daemon.
 //!
-//! Invariant: a reader of [`Transitions`] gets every transition after its starting point, once and in order, or an error if they
+//! Invariant: a reader of [`TransitionStream`] gets every transition after its starting point, once and in order, or an error if they
 //! are no longer kept.
 
 use crate::table::{Table, TableUpdate};
@@ -88,8 +88,14 @@ impl History {
     }
 
     /// Streams every transition later than `after`.
-    pub fn transitions(&self, after: Epoch) -> Transitions {
-        Transitions { history: self.clone(), views: self.watch(), after: after.0, view: None, ended: None }
+    pub fn transitions(&self, after: Epoch) -> TransitionStream {
+        TransitionStream {
+            history: self.clone(),
+            views: self.watch(),
+            after: after.0,
+            view: None,
+            ended: None,
+        }
     }
 
     /// Transition `number` and the resulting view, which is derived from `before` if possible.
@@ -115,7 +121,7 @@ impl History {
 }
 
 /// A stream of transitions from a starting epoch.
-pub struct Transitions {
+pub struct TransitionStream {
     history: History,
     views: watch::Receiver<Arc<View>>,
     after: u64,
@@ -123,10 +129,10 @@ pub struct Transitions {
     ended: Option<watch::Receiver<bool>>,
 }
 
-impl Transitions {
+impl TransitionStream {
     /// Makes the stream end with [`HistoryError::Ended`] once `ended` is true.
     #[must_use]
-    pub fn until(mut self, ended: watch::Receiver<bool>) -> Transitions {
+    pub fn until(mut self, ended: watch::Receiver<bool>) -> TransitionStream {
         self.ended = Some(ended);
         self
     }

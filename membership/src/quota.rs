@@ -53,13 +53,13 @@ pub struct LimitShareChange {
 
 /// All limits and shares.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Quotas {
+pub struct ProcessLimits {
     /// Sorted by user, then by node.
     #[prost(message, repeated, tag = "1")]
     pub portions: Vec<LimitShare>,
 }
 
-impl Quotas {
+impl ProcessLimits {
     fn portion(&self, uid: u32, node: u32) -> u32 {
         let position = self.portions.binary_search_by_key(&(uid, node), |known| (known.uid, known.node));
         position.map_or(0, |at| self.portions[at].processes)
@@ -137,7 +137,7 @@ impl Quotas {
     }
 
     /// The differences between these quotas and `after`.
-    pub(crate) fn changes_to(&self, after: &Quotas) -> Vec<LimitShareChange> {
+    pub(crate) fn changes_to(&self, after: &ProcessLimits) -> Vec<LimitShareChange> {
         let mut changes: BTreeMap<(u32, u32), (u32, u32)> = BTreeMap::new();
         for old in &self.portions {
             changes.entry((old.uid, old.node)).or_default().0 = old.processes;
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_share_is_what_is_wanted_or_what_is_free() {
-        let mut quotas = Quotas::default();
+        let mut quotas = ProcessLimits::default();
         assert_eq!(quotas.hold(7, NodeId(1), 5), 0, "no limit, no share");
         quotas.set_limit(7, 10).unwrap();
         assert_eq!([quotas.hold(7, NodeId(1), 6), quotas.hold(7, NodeId(2), 6)], [6, 4]);
@@ -180,14 +180,14 @@ mod tests {
         quotas.forget(|node| node == NodeId(2));
         assert_eq!(quotas.free(7), 4);
         quotas.set_limit(7, 0).unwrap();
-        assert_eq!(quotas, Quotas::default());
+        assert_eq!(quotas, ProcessLimits::default());
         assert!(quotas.set_limit(0, 9).unwrap_err().contains("root"));
     }
 
     proptest! {
         #[test]
         fn shares_are_never_more_than_the_limit(steps in prop::collection::vec((1u32..3, 0u32..5, 0u32..90), 0..60)) {
-            let mut quotas = Quotas::default();
+            let mut quotas = ProcessLimits::default();
             for (uid, node, processes) in steps {
                 let before = quotas.clone();
                 match node {

@@ -28,7 +28,7 @@ pub const OBJECT_RANGE_BITS: u32 = 40;
 
 /// The owners of all allocated ranges.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-pub struct Ranges {
+pub struct IdRangeTable {
     /// Spare blocks of pids, by number.
     #[prost(message, repeated, tag = "1")]
     pub pids: Vec<RangeGrant>,
@@ -71,7 +71,7 @@ pub fn object_ids(number: u32) -> Range<u64> {
     first(number.into())..first(u64::from(number) + 1)
 }
 
-impl Ranges {
+impl IdRangeTable {
     /// The node that owns the spare block containing `pid`.
     pub fn pid_holder(&self, pid: Pid) -> Option<NodeId> {
         holder(&self.pids, PidBlock::of(pid).0)
@@ -100,7 +100,7 @@ impl Ranges {
 
     /// The highest unallocated block of the pool.
     pub(crate) fn free_block(&self, taken: u32) -> Option<PidBlock> {
-        Ranges::pool(taken).rev().find(|number| holder(&self.pids, *number).is_none()).map(PidBlock)
+        IdRangeTable::pool(taken).rev().find(|number| holder(&self.pids, *number).is_none()).map(PidBlock)
     }
 
     /// True if an allocated pid block overlaps `ids`.
@@ -112,7 +112,7 @@ impl Ranges {
     }
 
     /// The differences between these ranges and `after`.
-    pub(crate) fn changes_to(&self, after: &Ranges) -> Vec<RangeChange> {
+    pub(crate) fn changes_to(&self, after: &IdRangeTable) -> Vec<RangeChange> {
         let mut changes = differences(&self.pids, &after.pids, false);
         changes.extend(differences(&self.objects, &after.objects, true));
         changes
@@ -163,15 +163,17 @@ mod tests {
             .prop_map(|grants| grants.into_iter().map(|(number, node)| RangeGrant { number, node }).collect())
     }
 
-    fn ranges() -> impl Strategy<Value = Ranges> {
-        (grants(), grants()).prop_map(|(pids, objects)| Ranges { pids, objects })
+    fn ranges() -> impl Strategy<Value = IdRangeTable> {
+        (grants(), grants()).prop_map(|(pids, objects)| IdRangeTable { pids, objects })
     }
 
     #[test]
     fn a_number_says_who_has_it() {
         let grant = |number, node| RangeGrant { number, node };
-        let ranges =
-            Ranges { pids: vec![grant(4_000, 3), grant(4_095, 2)], objects: vec![grant(0, 1), grant(7, 2)] };
+        let ranges = IdRangeTable {
+            pids: vec![grant(4_000, 3), grant(4_095, 2)],
+            objects: vec![grant(0, 1), grant(7, 2)],
+        };
         assert_eq!(ranges.pid_holder(Pid(4_096_000)), Some(NodeId(3)));
         assert_eq!(ranges.pid_holder(Pid(4_097_024)), None);
         assert_eq!(ranges.pid_holder(Pid(4_194_303)), Some(NodeId(2)));
@@ -184,9 +186,9 @@ mod tests {
 
     #[test]
     fn the_pool_begins_above_the_last_home_region_and_in_the_upper_half() {
-        assert_eq!(Ranges::pool(49_152), 2_048..4_096);
-        assert_eq!(Ranges::pool(3_000_001), 2_930..4_096);
-        assert!(Ranges::pool(4_194_304).is_empty());
+        assert_eq!(IdRangeTable::pool(49_152), 2_048..4_096);
+        assert_eq!(IdRangeTable::pool(3_000_001), 2_930..4_096);
+        assert!(IdRangeTable::pool(4_194_304).is_empty());
     }
 
     proptest! {
@@ -202,7 +204,7 @@ mod tests {
 
         #[test]
         fn garbage_is_an_error_or_ranges(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
-            if let Ok(ranges) = <Ranges as prost::Message>::decode(bytes.as_slice()) {
+            if let Ok(ranges) = <IdRangeTable as prost::Message>::decode(bytes.as_slice()) {
                 let _ = (ranges.pid_holder(Pid(u32::MAX)), ranges.object_holder(ObjectId(u64::MAX)), ranges.free_block(u32::MAX));
                 prop_assert!(ranges.touches(&(0..u32::MAX)) || ranges.pids.iter().all(|grant| grant.number >= PID_BLOCKS));
             }

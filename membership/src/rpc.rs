@@ -102,7 +102,7 @@ pub struct NodeCondition {
     /// The id of this run of the node's `ssid`.
     #[prost(fixed64, tag = "2")]
     pub daemon: u64,
-    /// See [`Node::lock_version`].
+    /// The newest lock manager protocol version that the node supports; 0 is the first version.
     #[prost(uint32, tag = "3")]
     pub lock_version: u32,
     /// The state of the node's data daemon.

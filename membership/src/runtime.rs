@@ -14,7 +14,7 @@ mod driven;
 mod event_loop;
 mod inbox;
 
-pub use driven::{DrivenMembership, DrivenSetup};
+pub use driven::{DrivenConfig, DrivenMembership};
 pub use inbox::INBOX_MAX;
 pub(crate) use inbox::{Inbox, Input};
 
@@ -58,7 +58,7 @@ pub struct Config {
     pub key: [u8; 32],
     /// The cluster's name, for heartbeats.
     pub cluster: String,
-    /// See [`Timings`].
+    /// The protocol's intervals and timeouts.
     pub timings: Timings,
     /// How this node fences DOWN nodes when it is master. If empty, no agents run.
     pub fencing: FencePlan,

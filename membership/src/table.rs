@@ -18,7 +18,7 @@ pub use rules::{NAME_BYTES_MAX, check_row, initial_view, join, remove, row_after
 #[doc(hidden)]
 pub use crate::compat::table::*;
 
-use crate::command::{Command, CommandOutcome, LimitUser, Operation};
+use crate::command::{Command, CommandOutcome, Operation, SetUserLimit};
 use crate::transition::{ChangeKind, Transition};
 use crate::wire::{NodeState, View};
 use base::NodeId;
@@ -385,7 +385,7 @@ fn apply_allocation(draft: &mut View, operation: &Operation) -> Result<ChangeSum
             let number = allocation::take_objects(draft, *incarnation)?;
             done(incarnation.node, number, format!("takes range {number} of object ids"))
         }
-        Operation::LimitUser(LimitUser { uid, processes }) => {
+        Operation::LimitUser(SetUserLimit { uid, processes }) => {
             draft.quotas.set_limit(*uid, *processes)?;
             let why = match processes {
                 0 => format!("user {uid} has no limit"),

@@ -125,31 +125,31 @@ pub struct ViewHeader {
     /// The cluster's name.
     #[prost(string, tag = "1")]
     pub cluster: String,
-    /// See [`View::master`].
+    /// The master when the view was committed.
     #[prost(uint32, tag = "2")]
     pub master: u32,
-    /// See [`View::pid_region`].
+    /// The number of pids in each node's home region.
     #[prost(uint32, tag = "3")]
     pub pid_region: u32,
-    /// See [`View::mds`].
+    /// The node that created the filesystem.
     #[prost(uint32, tag = "4")]
     pub mds: u32,
-    /// See [`View::last_id`].
+    /// The highest node id ever allocated.
     #[prost(uint32, tag = "5")]
     pub last_id: u32,
-    /// See [`View::voters`].
+    /// The Raft voters, by id.
     #[prost(uint32, repeated, tag = "6")]
     pub voters: Vec<u32>,
-    /// See [`View::voters_wanted`].
+    /// The desired number of voters.
     #[prost(uint32, tag = "7")]
     pub voters_wanted: u32,
-    /// See [`View::era`].
+    /// The last epoch in which an incarnation, or a run of an `ssid`, started or ended.
     #[prost(uint64, tag = "8")]
     pub era: u64,
-    /// See [`View::direct_max`].
+    /// The largest cluster size that uses direct mode; 0 means the default.
     #[prost(uint32, tag = "25")]
     pub direct_max: u32,
-    /// See [`View::timeouts()`].
+    /// The cluster's lease, failure timeout and I/O timeout.
     #[prost(message, optional, tag = "130")]
     pub timeouts: Option<crate::Timeouts>,
 }

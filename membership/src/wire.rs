@@ -2,8 +2,8 @@
 
 use crate::Timeouts;
 use crate::observers::timings::DIRECT_MAX;
-use crate::quota::Quotas;
-use crate::ranges::Ranges;
+use crate::quota::ProcessLimits;
+use crate::ranges::IdRangeTable;
 use crate::token::Tickets;
 use base::regions::PID_LIMIT;
 use base::{Epoch, Incarnation, NodeId, Pid, PidRegions};
@@ -186,11 +186,11 @@ pub struct View {
     pub tickets: Tickets,
     /// The allocated spare pid blocks and object id ranges.
     #[prost(message, required, tag = "22")]
-    pub ranges: Ranges,
+    pub ranges: IdRangeTable,
     /// Users' cluster-wide process limits, and the nodes' shares of them.
     #[prost(message, required, tag = "30")]
-    pub quotas: Quotas,
-    /// See [`View::timeouts()`].
+    pub quotas: ProcessLimits,
+    /// The cluster's lease, failure timeout and I/O timeout. Read them with [`View::timeouts()`].
     #[prost(message, optional, tag = "130")]
     pub timeouts: Option<Timeouts>,
 }
@@ -252,7 +252,7 @@ impl View {
 
     /// The number of unallocated spare pid blocks.
     pub fn pid_blocks_free(&self) -> u32 {
-        let pool = Ranges::pool(self.homes_end());
+        let pool = IdRangeTable::pool(self.homes_end());
         let taken = self.ranges.pids.iter().filter(|grant| pool.contains(&grant.number)).count();
         (pool.len() - taken) as u32
     }
@@ -263,7 +263,7 @@ impl View {
     }
 }
 
-/// See [`View::is_watched`].
+/// Whether a cluster of this size runs in observer mode, which [`View::is_watched`] describes.
 pub(crate) fn is_observer_mode(nodes: usize, voters: usize, direct_max: u32) -> bool {
     let most = if direct_max == 0 { DIRECT_MAX } else { direct_max };
     u32::try_from(nodes).is_ok_and(|nodes| nodes > most) && voters >= OBSERVER_MODE_VOTERS_MIN

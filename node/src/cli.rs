@@ -153,9 +153,9 @@ table::commands! {
     #[command(name = "clusternode_setinfo", hide = true)]
     ClusternodeSetinfo(openssi::ClusternodeSetinfo) => run(dir),
     /// Write the man pages of every command and of libssi into a directory.
-    Man(Man) => run(),
+    ManArgs(ManArgs) => run(),
     /// Print the completion script for a shell.
-    Completion(Completion) => run() only_prints,
+    CompletionArgs(CompletionArgs) => run() only_prints,
     /// (internal) Run a daemon of a node.
     #[command(hide = true)]
     Daemon(commands::daemon::Daemon) => run(dir),
@@ -166,14 +166,14 @@ table::commands! {
 
 /// Arguments of `ssi man`.
 #[derive(Debug, Args)]
-pub struct Man {
+pub struct ManArgs {
     /// The output directory.
     directory: PathBuf,
 }
 
 /// Arguments of `ssi completion`.
 #[derive(Debug, Args)]
-pub struct Completion {
+pub struct CompletionArgs {
     /// The shell.
     shell: clap_complete::Shell,
 }
@@ -216,7 +216,7 @@ impl Cli {
     }
 }
 
-impl Man {
+impl ManArgs {
     fn run(self) -> CommandResult {
         std::fs::create_dir_all(&self.directory).map_err(crate::Error::step("make the directory"))?;
         let failed = || crate::Error::step("write man pages");
@@ -229,7 +229,7 @@ impl Man {
     }
 }
 
-impl Completion {
+impl CompletionArgs {
     fn run(self) -> CommandResult {
         // Buffered, because clap_complete panics on a write error.
         let mut out = Vec::new();

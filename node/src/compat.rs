@@ -25,6 +25,10 @@ pub mod capture_connections {
     pub use crate::capture::connections::EventKind as What;
 }
 
+pub mod capture_file {
+    pub use crate::capture::file::CaptureReader as Capture;
+}
+
 pub mod capture_stream {
     pub use crate::capture::stream::Reassembler as Stream;
     pub use crate::capture::stream::StreamChunk as Piece;
@@ -32,6 +36,8 @@ pub mod capture_stream {
 
 pub mod cli {
     pub use crate::cli::CliCommand as Verb;
+    pub use crate::cli::CompletionArgs as Completion;
+    pub use crate::cli::ManArgs as Man;
     pub use crate::programs::COMMANDS;
 }
 
@@ -126,6 +132,7 @@ pub mod commands_tracer {
 }
 
 pub mod config {
+    pub use crate::config::FenceDeviceConfig as Fence;
     pub use crate::config::RekeyStep as Step;
 }
 
@@ -172,6 +179,8 @@ pub mod supervisor {
 }
 
 pub mod sys {
+    pub use crate::sys::ForkResult as Fork;
+    pub use crate::sys::SignalFd as Signals;
     pub use crate::sys::exec as become_command;
     pub use crate::sys::init_process as begin;
 }

@@ -5,7 +5,7 @@ mod keys;
 mod links;
 mod rdma;
 
-pub use fences::{Fence, FenceAction, WatchdogConfig, plan as fence_plan, unfencing};
+pub use fences::{FenceAction, FenceDeviceConfig, WatchdogConfig, plan as fence_plan, unfencing};
 pub use keys::{KeyRing, RekeyStep};
 pub use links::{Provider, RAILS_MAX, Security, all_providers};
 pub use rdma::RdmaConfig;
@@ -99,7 +99,7 @@ pub struct NodeConfig {
     /// Fence devices for nodes that are DOWN: one table per device and node. The CLMS master uses its own file, so list them on
     /// every voter. If they contain passwords, the file must be readable only by its owner. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub fence: Vec<Fence>,
+    pub fence: Vec<FenceDeviceConfig>,
     /// Seconds that the slowest machine needs from power-on to a running node. After a cluster-wide power cut, missing nodes are
     /// not fenced for this long. Default 300.
     #[serde(default = "default_startup")]

@@ -143,10 +143,10 @@ impl FuseFds {
     ) -> Result<fuse::Session, Error> {
         let agreed = match agreed {
             [] => None,
-            bytes => Some(fuse::Agreed::from_bytes(bytes)?),
+            bytes => Some(fuse::NegotiatedParams::from_bytes(bytes)?),
         };
-        let on_agreed: Arc<dyn Fn(&fuse::Agreed) + Send + Sync> =
-            Arc::new(move |agreed: &fuse::Agreed| store(agreed.to_bytes()));
+        let on_agreed: Arc<dyn Fn(&fuse::NegotiatedParams) + Send + Sync> =
+            Arc::new(move |agreed: &fuse::NegotiatedParams| store(agreed.to_bytes()));
         let config =
             fuse::Config { on_agreed: Some(on_agreed), journal: self.journal.map(Arc::new), ..config };
         fuse::Session::adopt(self.device, agreed, filesystem, config).map_err(Error::from)
@@ -195,7 +195,7 @@ pub(crate) fn init_pid(state: &StateDir) -> std::io::Result<rustix::process::Pid
 }
 
 /// A connection to ssi-init, its welcome message, and the descriptors that it holds for this daemon.
-type InitConnection = (pm::link::Link, pm::wire::init::Welcome, Vec<OwnedFd>);
+type InitConnection = (pm::link::Link, pm::wire::init::HelloReply, Vec<OwnedFd>);
 
 /// Connects to ssi-init, which may be starting just now.
 ///

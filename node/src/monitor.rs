@@ -7,7 +7,7 @@ mod sample;
 
 use crate::Error;
 use admin::SocketPaths;
-use sample::{History, Sample};
+use sample::{GraphHistory, Sample};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ struct RenderedPages {
 /// # Errors
 /// The listener, a thread or the runtime cannot be set up.
 pub fn serve(sockets: SocketPaths, listener: TcpListener, interval: Duration) -> Result<(), Error> {
-    let mut history = History::default();
+    let mut history = GraphHistory::default();
     let mut refresh = move || {
         let sample = Sample::take(&sockets);
         history.add(&sample);

@@ -15,7 +15,8 @@ use crate::error::UsageError;
 use admin::SocketPaths;
 use base::NodeId;
 use pm::client::{
-    ForegroundOptions, ImageSender, PausedProcess, TaskOutcome, Tasks, environment, foreground, stdio_here,
+    ForegroundOptions, ImageSender, PausedProcess, TaskClient, TaskOutcome, environment, foreground,
+    stdio_here,
 };
 use pm::rfork::restorer;
 use pm::sys::restorer::inherited_descriptor;
@@ -95,7 +96,7 @@ fn follow(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     let connection = i32::try_from(connection).ok().and_then(inherited_descriptor).ok_or_else(usage)?;
     let node = u32::try_from(node).map_err(|_| usage())?;
     let tasks =
-        Tasks::taken_over(&SocketPaths::find(None)?.admin_socket(), connection, session, NodeId(node));
+        TaskClient::taken_over(&SocketPaths::find(None)?.admin_socket(), connection, session, NodeId(node));
     // The node already has the rest of the task's specification.
     run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
 }
@@ -103,7 +104,7 @@ fn follow(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
 fn follow_migrated(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     let [node, session] = numbers[..] else { return Err(usage()) };
     let node = u32::try_from(node).map_err(|_| usage())?;
-    let tasks = Tasks::of_migrated(&SocketPaths::find(None)?.admin_socket(), session, NodeId(node))?;
+    let tasks = TaskClient::of_migrated(&SocketPaths::find(None)?.admin_socket(), session, NodeId(node))?;
     run(node, tasks, TaskSpec { stdio: stdio_here().into(), ..TaskSpec::default() }, None)
 }
 
@@ -124,11 +125,16 @@ fn run_image(numbers: Vec<u64>) -> Result<TaskOutcome, Error> {
     run(node, tasks()?, spec, Some(parcel))
 }
 
-fn tasks() -> Result<Tasks, Error> {
-    Tasks::open(&SocketPaths::find(None)?.admin_socket()).map_err(Error::from)
+fn tasks() -> Result<TaskClient, Error> {
+    TaskClient::open(&SocketPaths::find(None)?.admin_socket()).map_err(Error::from)
 }
 
-fn run(node: u32, tasks: Tasks, spec: TaskSpec, parcel: Option<ImageSender>) -> Result<TaskOutcome, Error> {
+fn run(
+    node: u32,
+    tasks: TaskClient,
+    spec: TaskSpec,
+    parcel: Option<ImageSender>,
+) -> Result<TaskOutcome, Error> {
     let (node, node_name) = (NodeId(node), format!("node {node}"));
     let options = ForegroundOptions { tasks, node, node_name: &node_name, spec, shadow: true, parcel };
     foreground(options).map_err(Error::from)

@@ -38,7 +38,7 @@ use crate::daemon::control::{EVICTED, REMOVED};
 use crate::error::{DaemonError, Error};
 use crate::note;
 use crate::supervisor::watchdog::Watchdog;
-use crate::sys::{self, Signals};
+use crate::sys::{self, SignalFd};
 use base::Time;
 use daemon::{EARLY_EXIT, SupervisedDaemon};
 use fabric::Role;
@@ -175,7 +175,7 @@ impl Supervisor {
     pub fn run(mut self) -> Result<(), Error> {
         sys::set_name(c"ssi-keeper");
         crate::daemon::start_logging();
-        let signals = Signals::block(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
+        let signals = SignalFd::block(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
             .map_err(Error::step("block signals"))?;
         self.kill_previous_incarnation();
         if let Err(error) = pm::cgroup::record_origin(&self.state.0) {
@@ -190,7 +190,7 @@ impl Supervisor {
     }
 
     /// The incarnation loop. All of the node's processes are dead when it returns.
-    fn run_incarnations(&mut self, signals: &Signals) -> Result<(), Error> {
+    fn run_incarnations(&mut self, signals: &SignalFd) -> Result<(), Error> {
         let mut had_view = false;
         loop {
             let started = Instant::now();
@@ -222,7 +222,7 @@ impl Supervisor {
     }
 
     /// Retries starting ssi-init, since the state directory's disk may have failed for a while. False on a stop signal.
-    fn restart_init(&mut self, signals: &Signals) -> bool {
+    fn restart_init(&mut self, signals: &SignalFd) -> bool {
         let mut reported = None;
         loop {
             let started = self.state.key().and_then(|_| self.reclaim()).and_then(|()| self.start_init());
@@ -285,7 +285,7 @@ impl Supervisor {
     }
 
     /// Waits for a signal, a lease update or the next timer.
-    fn wait_for_event(&self, signals: &Signals) {
+    fn wait_for_event(&self, signals: &SignalFd) {
         let now = membership::now();
         let food = self.watchdog.as_ref().and_then(|watchdog| watchdog.due(now)).map(|due| due.since(now));
         let word = self.hang_detector.is_armed().then_some(hang_detector::CHECK_INTERVAL);
@@ -302,7 +302,7 @@ impl Supervisor {
     }
 
     /// Runs one incarnation until it ends.
-    fn run_incarnation(&mut self, signals: &Signals) -> EndReason {
+    fn run_incarnation(&mut self, signals: &SignalFd) -> EndReason {
         loop {
             self.start_due_daemons();
             self.wait_for_event(signals);

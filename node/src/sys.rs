@@ -55,7 +55,7 @@ pub fn exec(command: &mut Command) -> io::Error {
 }
 
 /// The result of [`fork`]: parent or child.
-pub enum Fork {
+pub enum ForkResult {
     /// The new process.
     Child,
     /// The parent, with the child's pid.
@@ -66,7 +66,7 @@ pub enum Fork {
 ///
 /// # Errors
 /// As fork(2); also if the process has more than one thread, because the child could not go on safely.
-pub fn fork() -> io::Result<Fork> {
+pub fn fork() -> io::Result<ForkResult> {
     let threads = std::fs::read_dir("/proc/self/task").map_or(1, Iterator::count);
     if threads > 1 {
         return Err(io::Error::other("fork with several threads"));
@@ -74,8 +74,8 @@ pub fn fork() -> io::Result<Fork> {
     // SAFETY: the process is single-threaded (checked above), so the child owns a consistent copy of everything.
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
-        0 => Ok(Fork::Child),
-        pid => Ok(Fork::Parent(pid)),
+        0 => Ok(ForkResult::Child),
+        pid => Ok(ForkResult::Parent(pid)),
     }
 }
 
@@ -153,16 +153,16 @@ pub fn set_name(name: &std::ffi::CStr) {
 }
 
 /// Signals as events on a descriptor (signalfd(2)); they are blocked for their usual delivery.
-pub struct Signals {
+pub struct SignalFd {
     fd: OwnedFd,
 }
 
-impl Signals {
+impl SignalFd {
     /// Blocks `signals` and opens the descriptor that delivers them.
     ///
     /// # Errors
     /// As sigprocmask(2) and signalfd(2).
-    pub fn block(signals: &[i32]) -> io::Result<Signals> {
+    pub fn block(signals: &[i32]) -> io::Result<SignalFd> {
         // SAFETY: the set is initialised by sigemptyset before use; signalfd gets a valid pointer to it, and the new descriptor
         // has no other owner.
         unsafe {
@@ -176,7 +176,7 @@ impl Signals {
             }
             match libc::signalfd(-1, &set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK) {
                 -1 => Err(io::Error::last_os_error()),
-                fd => Ok(Signals { fd: OwnedFd::from_raw_fd(fd) }),
+                fd => Ok(SignalFd { fd: OwnedFd::from_raw_fd(fd) }),
             }
         }
     }
@@ -189,13 +189,13 @@ impl Signals {
     }
 }
 
-impl AsFd for Signals {
+impl AsFd for SignalFd {
     fn as_fd(&self) -> rustix::fd::BorrowedFd<'_> {
         self.fd.as_fd()
     }
 }
 
-impl AsRawFd for Signals {
+impl AsRawFd for SignalFd {
     fn as_raw_fd(&self) -> i32 {
         self.fd.as_raw_fd()
     }

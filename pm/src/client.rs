@@ -6,7 +6,7 @@
 //! ```text
 //!   foreground, run_on_all, ssirun          what the user sees: terminal, signals, exit status
 //!        |            |
-//!      Tasks        OutputQueue, LineMux, Signals, RawMode
+//!    TaskClient     OutputQueue, LineMux, CaughtSignals, RawMode
 //!        |   \
 //!   Connection  Session (pure: offsets, windows, retransmission)
 //! ```
@@ -50,12 +50,12 @@ pub use input::InputSource;
 pub use lines::{LINE_BYTES_MAX, LineMux};
 pub use outcome::{TaskOutcome, signal_text};
 pub use output_queue::{OutputQueue, PendingAck};
-pub use outputs::Outputs;
+pub use outputs::OutputQueues;
 pub use rexec::RexecTask;
 pub use run_all::{RunAllOptions, run_on_all};
 pub use session::Session;
-pub use signals::Signals;
-pub use tasks::Tasks;
+pub use signals::CaughtSignals;
+pub use tasks::TaskClient;
 pub use terminal::{RawMode, in_foreground};
 pub use watch::PollEntry;
 

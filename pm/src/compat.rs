@@ -15,15 +15,18 @@ pub mod cgroup {
 }
 
 pub mod client {
+    pub use crate::client::CaughtSignals as Signals;
     pub use crate::client::ForegroundOptions as Foreground;
     pub use crate::client::ImageSender as Parcel;
     pub use crate::client::InputSource as Input;
     pub use crate::client::OutputQueue as Outlet;
+    pub use crate::client::OutputQueues as Outputs;
     pub use crate::client::PausedProcess as Still;
     pub use crate::client::PendingAck as Credit;
     pub use crate::client::PollEntry as Watch;
     pub use crate::client::RexecTask as Begun;
     pub use crate::client::RunAllOptions as Everywhere;
+    pub use crate::client::TaskClient as Tasks;
     pub use crate::client::TaskEventKind as News;
     pub use crate::client::TaskOutcome as Ending;
     pub use crate::client::run_on_all as everywhere;
@@ -78,12 +81,15 @@ pub mod control_nodes {
 pub mod control_ordered_channel {
     pub use crate::daemon::core::ordered_channel::ChannelReceiver as Inlet;
     pub use crate::daemon::core::ordered_channel::OrderedChannel as Lane;
+    pub use crate::daemon::core::ordered_channel::ReceiveDecision as Admission;
     pub use crate::daemon::core::ordered_channel::SendAttempt as Ticket;
     pub use crate::daemon::core::ordered_channel::TrafficClass as Track;
 }
 
 pub mod control_streams {
+    pub use crate::daemon::core::streams::InputQueue as Input;
     pub use crate::daemon::core::streams::OutputRelay as Relay;
+    pub use crate::daemon::core::streams::OutputWindow as Output;
     pub use crate::daemon::core::streams::end_offset as behind;
 }
 
@@ -179,9 +185,14 @@ pub mod view {
 pub mod wire {
     pub use crate::wire::CgroupLimits as Allowance;
     pub use crate::wire::Chunk as Piece;
+    pub use crate::wire::FlowWindow as Window;
     pub use crate::wire::InheritedAttributes as Standing;
+    pub use crate::wire::ProcessClocks as Clocks;
+    pub use crate::wire::ResourceLimit as Limit;
+    pub use crate::wire::SchedulingAttributes as Schedule;
     pub use crate::wire::StartedTask as Started;
     pub use crate::wire::StatusChange as Change;
+    pub use crate::wire::StdioMode as Stdio;
     pub use crate::wire::StreamOffset as Mark;
     pub use crate::wire::TaskFailure as Failed;
     pub use crate::wire::location as origin;
@@ -189,8 +200,14 @@ pub mod wire {
 }
 
 pub mod wire_call {
+    pub use crate::wire::call::ArgumentRole as Argument;
     pub use crate::wire::call::BufferSize as Span;
     pub use crate::wire::call::CallResult as Called;
+    pub use crate::wire::call::CallerCredentials as Caller;
+}
+
+pub mod wire_client {
+    pub use crate::wire::client::ResumeTask as Resume;
 }
 
 pub mod wire_group {
@@ -205,6 +222,8 @@ pub mod wire_image {
 
 pub mod wire_init {
     pub use crate::wire::init::HeartbeatConfig as Heartbeat;
+    pub use crate::wire::init::HelloReply as Welcome;
+    pub use crate::wire::init::InitReport as Report;
     pub use crate::wire::init::PidInterval as Pids;
     pub use crate::wire::init::ShadowUpdate as Shadow;
 }
@@ -219,6 +238,8 @@ pub mod wire_peer {
     pub use crate::wire::peer::PeerReply as Answer;
     pub use crate::wire::peer::RequestBody as Body;
     pub use crate::wire::peer::RunnerEvent as News;
+    pub use crate::wire::peer::SpawnBatch as SpawnMany;
+    pub use crate::wire::peer::SpawnBatchEntry as SpawnOne;
     pub use crate::wire::peer::TableRequest as TableFrom;
     pub use crate::wire::peer::TaskCommand as Command;
     pub use crate::wire::peer::TaskNotice as Notice;
@@ -252,7 +273,8 @@ pub mod init {
 }
 
 pub mod migrate_service {
-    pub use crate::daemon::{Migration, MigrationConfig};
+    pub use crate::daemon::{MigrationConfig, MigrationHandle as Migration};
+    pub use crate::migrate::MoveStatus as Move;
 }
 
 pub mod rights {

@@ -32,7 +32,7 @@ mod rpc;
 mod runtime;
 
 pub use core::event::{ClientId, CoreConfig, Effect, Event};
-pub use migration::{Migration, MigrationConfig};
+pub use migration::{MigrationConfig, MigrationHandle};
 pub use outbox::Outbox;
 pub(crate) use runtime::RuntimeState;
 pub use runtime::{Config, Error, Handle, Pm};
@@ -47,7 +47,7 @@ use crate::wire::placeholder::OrphanReason;
 use crate::wire::{Signal, TaskId, init};
 use base::{NodeId, Time};
 use core::location_reports::LocationReports;
-use core::ordered_channel::{Admission, ChannelReceiver, OrderedChannel, TrafficClass};
+use core::ordered_channel::{ChannelReceiver, OrderedChannel, ReceiveDecision, TrafficClass};
 use core::routes::Routes;
 use core::runner::HostedTask;
 use core::session::{Session, SessionId};
@@ -239,8 +239,8 @@ impl ProcessControl {
             (true, Some(body)) => {
                 let inlet = self.receivers.entry((from, class)).or_default();
                 match inlet.admit(request.lane, request.sequence) {
-                    Admission::Answer(errno) => errno,
-                    Admission::Next => {
+                    ReceiveDecision::Answer(errno) => errno,
+                    ReceiveDecision::Next => {
                         self.execute(from, body);
                         0
                     }

@@ -41,7 +41,7 @@ pub(crate) use process::{Procfs, Stat};
 pub use tasks::children::TASKS_MAX;
 
 use crate::sys::pending_calls::PendingCalls;
-use crate::wire::Limit;
+use crate::wire::ResourceLimit;
 use rustix::fs::Mode;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use rustix::process::Resource;
@@ -175,7 +175,7 @@ fn bind(config: &InitConfig) -> io::Result<UnixListener> {
 }
 
 /// Each task costs descriptors here; tasks themselves keep the limit that we were given.
-fn raise_own_limits() -> Vec<Limit> {
+fn raise_own_limits() -> Vec<ResourceLimit> {
     let given = rustix::process::getrlimit(Resource::Nofile);
     let number = |limit: Option<u64>| limit.unwrap_or(u64::MAX);
     let _ = rustix::process::setrlimit(
@@ -183,5 +183,5 @@ fn raise_own_limits() -> Vec<Limit> {
         rustix::process::Rlimit { current: given.maximum, maximum: given.maximum },
     );
     let resource = libc::RLIMIT_NOFILE;
-    vec![Limit { resource, soft: number(given.current), hard: number(given.maximum) }]
+    vec![ResourceLimit { resource, soft: number(given.current), hard: number(given.maximum) }]
 }

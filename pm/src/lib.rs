@@ -13,7 +13,7 @@
 //!
 //! Entry points for the node: [`init::main`] and [`init::spawn`] (`ssi-init` and its parent), [`Pm::start`] and [`Handle`] (in
 //! `ssid`), [`procfs::ProcFs`] (served at /proc), [`link::Link`] (a daemon's connection to `ssi-init`). For commands:
-//! [`client::foreground()`], `client::run_on_all`, [`client::Tasks`].
+//! [`client::foreground()`], `client::run_on_all`, [`client::TaskClient`].
 
 pub mod cgroup;
 pub mod client;

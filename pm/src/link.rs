@@ -1,8 +1,8 @@
 //! A daemon's connection to its node's `ssi-init`: the handshake and the descriptors that come with it.
 //!
-//! Invariant: a `Link` exists only after `ssi-init` has sent `Welcome` and all the descriptors that it announced.
+//! Invariant: a `Link` exists only after `ssi-init` has sent `HelloReply` and all the descriptors that it announced.
 
-use crate::wire::init::{FromInit, Hello, Report, Request, ToInit, VERSION, VERSION_OLDEST, Welcome};
+use crate::wire::init::{FromInit, Hello, HelloReply, InitReport, Request, ToInit, VERSION, VERSION_OLDEST};
 use base::{FrameError, FrameReader, encode_frame};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
 use std::io::{IoSliceMut, Read, Write};
@@ -42,7 +42,7 @@ pub enum Error {
         /// The protocol version of `ssi-init`.
         theirs: u32,
     },
-    /// The first reply was not `Welcome`, or its descriptors were missing.
+    /// The first reply was not `HelloReply`, or its descriptors were missing.
     #[error("incomplete handshake from ssi-init: {0}")]
     Welcome(&'static str),
 }
@@ -60,7 +60,7 @@ impl Link {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn connect(path: &Path, data: bool) -> Result<(Link, Welcome, Vec<OwnedFd>), Error> {
+    pub fn connect(path: &Path, data: bool) -> Result<(Link, HelloReply, Vec<OwnedFd>), Error> {
         let refused = |source| Error::Connect { path: path.to_owned(), source };
         Link::greet(UnixStream::connect(path).map_err(refused)?, data)
     }
@@ -69,7 +69,7 @@ impl Link {
     ///
     /// # Errors
     /// See [`Error`].
-    pub fn greet(mut stream: UnixStream, data: bool) -> Result<(Link, Welcome, Vec<OwnedFd>), Error> {
+    pub fn greet(mut stream: UnixStream, data: bool) -> Result<(Link, HelloReply, Vec<OwnedFd>), Error> {
         stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
         let hello = Request::Hello(Hello { version: VERSION, data });
         stream.write_all(&encode_frame(&ToInit { task: None, request_id: 0, request: Some(hello) }))?;
@@ -80,7 +80,7 @@ impl Link {
             }
             reader.push(&receive(&stream, &mut descriptors)?);
         };
-        let Some(Report::Welcome(welcome)) = first.report else {
+        let Some(InitReport::Welcome(welcome)) = first.report else {
             return Err(Error::Welcome("unexpected first message"));
         };
         if welcome.version < VERSION_OLDEST {
@@ -157,8 +157,8 @@ mod tests {
     use std::os::fd::AsFd;
 
     fn welcome(version: u32, descriptors: u32) -> Vec<u8> {
-        let welcome = Welcome { version, descriptors, incarnation: 5, fuse_state: vec![1, 2] };
-        encode_frame(&FromInit { task: None, request_id: 0, report: Some(Report::Welcome(welcome)) })
+        let welcome = HelloReply { version, descriptors, incarnation: 5, fuse_state: vec![1, 2] };
+        encode_frame(&FromInit { task: None, request_id: 0, report: Some(InitReport::Welcome(welcome)) })
     }
 
     fn send_with(stream: &UnixStream, bytes: &[u8], descriptors: &[std::os::fd::BorrowedFd<'_>]) {
@@ -173,7 +173,11 @@ mod tests {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         let null = std::fs::File::open("/dev/null").unwrap();
         let mut bytes = welcome(VERSION, 2);
-        bytes.extend(encode_frame(&FromInit { task: None, request_id: 9, report: Some(Report::Errno(3)) }));
+        bytes.extend(encode_frame(&FromInit {
+            task: None,
+            request_id: 9,
+            report: Some(InitReport::Errno(3)),
+        }));
         let (head, tail) = bytes.split_at(7);
         send_with(&theirs, head, &[null.as_fd(), null.as_fd()]);
         theirs.write_all(tail).unwrap();

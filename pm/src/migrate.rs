@@ -37,7 +37,7 @@ mod target;
 mod tracee;
 mod tracking;
 
-pub use api::{Client, ClientError, Move, MoveRequest, MoveState, Phase, SERVICE};
+pub use api::{Client, ClientError, MoveRequest, MoveState, MoveStatus, Phase, SERVICE};
 
 #[doc(hidden)]
 pub use crate::compat::migrate_service::*;

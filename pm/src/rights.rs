@@ -118,7 +118,7 @@ impl MovePolicy {
     }
 
     /// Opts a process into load levelling by changing `limit`, if that is its `RLIMIT_LOCKS`.
-    pub(crate) fn opt_in(limit: &mut crate::wire::Limit) {
+    pub(crate) fn opt_in(limit: &mut crate::wire::ResourceLimit) {
         if limit.resource == RESOURCE && limit.hard >= MovePolicy::LEVELLED {
             limit.soft = MovePolicy::LEVELLED;
         }

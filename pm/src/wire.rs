@@ -28,13 +28,13 @@ mod window;
 
 use rustix::io::Errno;
 pub use spec::{
-    CgroupLimits, Clocks, Credentials, InheritedAttributes, JobAgent, Limit, SPEC_BYTES_MAX, Schedule, Stdio,
-    TaskSpec,
+    CgroupLimits, Credentials, InheritedAttributes, JobAgent, ProcessClocks, ResourceLimit, SPEC_BYTES_MAX,
+    SchedulingAttributes, StdioMode, TaskSpec,
 };
 pub use stream::{
     CHANNEL, Chunk, OUTPUTS, REFUSED, SIGNALS, STDERR, STDIN, STDOUT, StreamOffset, TERMINAL, TO_THE_END,
 };
-pub use window::{WIDE_FROM, Window};
+pub use window::{FlowWindow, WIDE_FROM};
 
 #[doc(hidden)]
 pub use crate::compat::wire::*;
@@ -203,7 +203,7 @@ pub struct StartedTask {
     /// The task's bulk streams use the wide window. False at first; this message is sent again when it becomes true.
     #[prost(bool, tag = "8")]
     pub wide: bool,
-    /// See [`TaskSpec::agent`].
+    /// Set if the task is a job agent.
     #[prost(message, optional, tag = "110")]
     pub agent: Option<JobAgent>,
     /// The node from which the task has migrated, or 0.
@@ -212,7 +212,7 @@ pub struct StartedTask {
     /// The threads that it brought along, besides its leader. Their ids belong to other nodes.
     #[prost(uint32, repeated, tag = "121")]
     pub threads: Vec<u32>,
-    /// See [`TaskSpec::shares_input`].
+    /// Other processes on the home node hold the stdin pipe too; see [`TaskSpec::shares_input`].
     #[prost(bool, tag = "122")]
     pub shares_input: bool,
 }

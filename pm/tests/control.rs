@@ -4,8 +4,8 @@ use base::{FrameReader, NodeId, Pid, PidRegions, encode_frame};
 use fabric::{ClusterKey, Endpoint, Peer, Role};
 use membership::{Node, NodeState, View};
 use pm::link::Link;
-use pm::wire::client::{Event, Hello, Request, Resume, Spawn, ToClient, ToDaemon};
-use pm::wire::init::{FromInit, Report, Request as InitRequest, TaskState, ToInit, VERSION, Welcome};
+use pm::wire::client::{Event, Hello, Request, ResumeTask, Spawn, ToClient, ToDaemon};
+use pm::wire::init::{FromInit, HelloReply, InitReport, Request as InitRequest, TaskState, ToInit, VERSION};
 use pm::wire::{Chunk, STDIN, STDOUT, Signal, StartedTask, StatusChange, StreamOffset, TaskId, TaskSpec};
 use pm::{Config, Handle, Pm};
 use std::collections::BTreeMap;
@@ -73,14 +73,16 @@ impl FakeInit {
         let Some(id) = message.task else {
             return match message.request {
                 Some(InitRequest::Hello(_)) => {
-                    let welcome = Welcome { version: VERSION, ..Welcome::default() };
+                    let welcome = HelloReply { version: VERSION, ..HelloReply::default() };
                     let known = cats.iter().map(|(id, cat)| {
                         let state = TaskState { started: Some(self.started(cat)), ..TaskState::default() };
-                        about(Some(*id), Report::Task(state))
+                        about(Some(*id), InitReport::Task(state))
                     });
-                    std::iter::once(about(None, Report::Welcome(welcome))).chain(known).collect()
+                    std::iter::once(about(None, InitReport::Welcome(welcome))).chain(known).collect()
                 }
-                Some(InitRequest::Signal(signal)) => vec![about(None, Report::Errno(self.signal(signal)))],
+                Some(InitRequest::Signal(signal)) => {
+                    vec![about(None, InitReport::Errno(self.signal(signal)))]
+                }
                 _ => vec![],
             };
         };
@@ -88,7 +90,7 @@ impl FakeInit {
         let reports = match message.request {
             Some(InitRequest::Spawn(_)) => {
                 let cat = cats.entry(id).or_insert(EchoTask { pid: next, ..EchoTask::default() });
-                vec![Report::Started(self.started(cat))]
+                vec![InitReport::Started(self.started(cat))]
             }
             Some(InitRequest::Input(chunk)) => match cats.get_mut(&id) {
                 Some(cat) => cat.read(chunk),
@@ -131,20 +133,21 @@ impl FakeInit {
 }
 
 impl EchoTask {
-    fn print(&self, from: usize) -> Report {
+    fn print(&self, from: usize) -> InitReport {
         let data = self.text.get(from..).unwrap_or_default().to_vec();
-        Report::Output(Chunk { stream: STDOUT, offset: from as u64, data: data.into(), end: self.ended })
+        InitReport::Output(Chunk { stream: STDOUT, offset: from as u64, data: data.into(), end: self.ended })
     }
 
-    fn read(&mut self, chunk: Chunk) -> Vec<Report> {
+    fn read(&mut self, chunk: Chunk) -> Vec<InitReport> {
         let from = self.text.len();
         let known = (from - chunk.offset as usize).min(chunk.data.len());
         self.text.extend(&chunk.data[known..]);
         let ends = chunk.end && !std::mem::replace(&mut self.ended, chunk.end);
         let offset = self.text.len() as u64 + u64::from(self.ended);
-        let mut reports = vec![Report::Accepted(StreamOffset { stream: STDIN, offset }), self.print(from)];
+        let mut reports =
+            vec![InitReport::Accepted(StreamOffset { stream: STDIN, offset }), self.print(from)];
         if ends {
-            reports.push(Report::Changed(StatusChange {
+            reports.push(InitReport::Changed(StatusChange {
                 wait_status: 0x300,
                 ended: true,
                 ..StatusChange::default()
@@ -384,7 +387,7 @@ async fn both_daemons_are_restarted_under_a_running_task() {
     first.meet(&second);
     let mut client = Client::connect(&first.pm, true).await;
     let received = vec![StreamOffset { stream: STDOUT, offset: 8 }];
-    let resume = Resume { node: 2, received, ..Resume::default() };
+    let resume = ResumeTask { node: 2, received, ..ResumeTask::default() };
     client.say(0, vec![Request::Resume(resume), input(8, b"three", true)]).await;
     assert_eq!(client.hear_out(&mut text).await, 0x300);
     assert_eq!(text, b"one two three");

@@ -14,10 +14,10 @@ mod signals;
 mod streams;
 
 use node::{Daemon, Node, NodeOptions, is_root, pause, shell, spec, task};
-use pm::wire::init::{HeartbeatConfig, Report, Request};
+use pm::wire::init::{HeartbeatConfig, InitReport, Request};
 use pm::wire::{
-    CHANNEL, Chunk, Credentials, Limit, STDIN, STDOUT, Signal, Stdio, StreamOffset, TO_THE_END, TaskSpec,
-    WindowSize,
+    CHANNEL, Chunk, Credentials, ResourceLimit, STDIN, STDOUT, Signal, StdioMode, StreamOffset, TO_THE_END,
+    TaskSpec, WindowSize,
 };
 use std::net::UdpSocket;
 use std::time::Instant;
@@ -42,7 +42,7 @@ fn how_a_task_ends_comes_back_exactly() {
     assert_eq!(daemon.run(4, shell("exit 77")).0, 77 << 8);
     let scratch = tempfile::tempdir().unwrap();
     let cwd = scratch.path().to_str().unwrap().as_bytes().to_vec();
-    let limits = vec![Limit { resource: 4, soft: u64::MAX, hard: u64::MAX }];
+    let limits = vec![ResourceLimit { resource: 4, soft: u64::MAX, hard: u64::MAX }];
     let dumping = daemon.run(5, TaskSpec { cwd, limits, ..shell("kill -QUIT $$") }).0;
     assert!(dumping == 3 | 0x80 || dumping == 3, "{dumping:#x}: with the core bit where cores are allowed");
 }
@@ -91,8 +91,8 @@ fn a_task_inherits_what_its_caller_has() {
     let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let limits = vec![
-        Limit { resource: 7, soft: 100, hard: 200 },
-        Limit { resource: 3, soft: 1 << 20, hard: 1 << 21 },
+        ResourceLimit { resource: 7, soft: 100, hard: 200 },
+        ResourceLimit { resource: 3, soft: 1 << 20, hard: 1 << 21 },
     ];
     let script = "umask; pwd; ulimit -n; ulimit -s; hostname; kill -TERM $$; echo ignored; cat /proc/self/stat | cut -d' ' -f5; echo $$";
     let wanted = TaskSpec { umask: 0o27, limits, ignored_signals: 1 << 14, ..shell(script) };
@@ -131,7 +131,7 @@ fn bytes_go_through_a_task_whole_across_daemons() {
     drop(first);
     let mut second = node.daemon();
     let accepted = second.wait_for(|message| match &message.report {
-        Some(Report::Task(state)) => Some(state.accepted.clone()),
+        Some(InitReport::Task(state)) => Some(state.accepted.clone()),
         _ => None,
     });
     assert_eq!(accepted[0].stream, STDIN);
@@ -151,7 +151,7 @@ fn bytes_go_through_a_task_whole_across_daemons() {
     drop(second);
     let mut third = node.daemon();
     let change = third.wait_for(|message| match &message.report {
-        Some(Report::Task(state)) => state.change.clone(),
+        Some(InitReport::Task(state)) => state.change.clone(),
         _ => None,
     });
     assert_eq!((change.ended, change.wait_status), (true, 0), "an end is told until it is forgotten");
@@ -166,7 +166,7 @@ fn a_terminal_is_a_terminal() {
     let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let wanted = TaskSpec {
-        stdio: Stdio::Pty as i32,
+        stdio: StdioMode::Pty as i32,
         rows: 33,
         columns: 99,
         ..shell("tty >/dev/tty; stty size; read x; stty size; cat")
@@ -195,7 +195,7 @@ fn a_terminal_that_is_gone_hangs_up() {
     let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let script = "trap 'echo hung up; exit 7' HUP; echo ready; read x; read y; echo never";
-    daemon.spawn(1, TaskSpec { stdio: Stdio::Pty as i32, ..shell(script) }).unwrap();
+    daemon.spawn(1, TaskSpec { stdio: StdioMode::Pty as i32, ..shell(script) }).unwrap();
     assert_eq!(daemon.line(1, STDOUT), "ready\r\n");
     let typed = Chunk { stream: STDIN, offset: 0, data: b"the last line\n".to_vec().into(), end: true };
     daemon.send_request(Some(task(1)), Request::Input(typed));
@@ -206,7 +206,7 @@ fn a_terminal_that_is_gone_hangs_up() {
 fn a_task_on_a_terminal_is_suspended_by_the_key_for_it() {
     let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
-    let wanted = TaskSpec { stdio: Stdio::Pty as i32, ..shell("echo ready; exec sleep 1000") };
+    let wanted = TaskSpec { stdio: StdioMode::Pty as i32, ..shell("echo ready; exec sleep 1000") };
     daemon.spawn(1, wanted).unwrap();
     daemon.line(1, STDOUT);
     let key = Chunk { stream: STDIN, offset: 0, data: vec![0x1a].into(), end: false };
@@ -227,7 +227,7 @@ fn merged_streams_keep_their_order_and_a_channel_speaks_both_ways() {
     let node = node_or_skip!(NodeOptions::default());
     let mut daemon = node.daemon();
     let script = "echo one; echo two >&2; echo three; read x <&$PMI_FD; echo got $x >&$PMI_FD";
-    let wanted = TaskSpec { stdio: Stdio::Merged as i32, channel_env: "PMI_FD".into(), ..shell(script) };
+    let wanted = TaskSpec { stdio: StdioMode::Merged as i32, channel_env: "PMI_FD".into(), ..shell(script) };
     daemon.spawn(1, wanted).unwrap();
     let ping = Chunk { stream: CHANNEL, offset: 0, data: b"ping\n".to_vec().into(), end: false };
     daemon.send_request(Some(task(1)), Request::Input(ping));
@@ -309,7 +309,7 @@ fn a_request_of_a_later_version_is_refused_and_nothing_else_happens() {
     for about in [None, Some(task(1))] {
         daemon.send(about, None);
         let errno = daemon.wait_for(|message| match message.report {
-            Some(Report::Errno(errno)) if message.task == about => Some(errno),
+            Some(InitReport::Errno(errno)) if message.task == about => Some(errno),
             _ => None,
         });
         assert_eq!(errno, libc::ENOSYS as u32);

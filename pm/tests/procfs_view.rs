@@ -7,7 +7,7 @@
 
 use base::NodeId;
 use bytes::Bytes;
-use fuse::{Agreed, Errno, MountOptions, Session};
+use fuse::{Errno, MountOptions, NegotiatedParams, Session};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, pending, ready};
 use pm::procfs::{NodeRows, ProcFs, ProcessTable, read_row, session_config};
@@ -142,8 +142,8 @@ fn serve() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let table = Arc::new(FakeRemoteNode::new(&procfs, shadow));
     let filesystem = ProcFs::new(procfs, table, runtime.handle().clone());
-    let agreed = fs::read(AGREED).ok().map(|bytes| Agreed::from_bytes(&bytes).unwrap());
-    let on_agreed = Arc::new(|agreed: &Agreed| fs::write(AGREED, agreed.to_bytes()).unwrap());
+    let agreed = fs::read(AGREED).ok().map(|bytes| NegotiatedParams::from_bytes(&bytes).unwrap());
+    let on_agreed = Arc::new(|agreed: &NegotiatedParams| fs::write(AGREED, agreed.to_bytes()).unwrap());
     let config = fuse::Config { on_agreed: Some(on_agreed), ..session_config() };
     Session::adopt(device, agreed, filesystem, config).unwrap().run(2).unwrap();
 }

@@ -7,12 +7,17 @@ pub mod root {
     pub use crate::CommittedEntry as Committed;
     pub use crate::DiskOp as Order;
     pub use crate::DiskOutcome as Done;
+    pub use crate::DiskWrite as Write;
     pub use crate::LogId as Stamp;
     pub use crate::RecoveredState as Recovered;
     pub use crate::SessionLookup as Turn;
     pub use crate::StartOptions as Start;
     pub use crate::Transport as Exchange;
     pub use crate::WriteId as Ticket;
+}
+
+pub mod core {
+    pub use crate::core::CanaryBug as Canary;
 }
 
 pub mod store {

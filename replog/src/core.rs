@@ -16,7 +16,7 @@ mod read_index;
 mod reconfiguration;
 mod status;
 
-pub use canary::Canary;
+pub use canary::CanaryBug;
 pub use status::{Role, Status};
 
 use crate::config::Config;
@@ -29,10 +29,13 @@ use crate::message::{AckContext, Envelope, Message};
 use crate::voters::Voters;
 use crate::write_tracker::WriteTracker;
 use base::{Prng, Time};
-use election::Campaign;
+use election::CandidateState;
 use follower::IncomingSnapshot;
 use leader::LeaderState;
 use outgoing::UnsavedChanges;
+
+#[doc(hidden)]
+pub use crate::compat::core::*;
 
 /// The delay before a failed snapshot is retried, in multiples of `election_min`.
 const SNAPSHOT_RETRY_FACTOR: u32 = 10;
@@ -40,7 +43,7 @@ const SNAPSHOT_RETRY_FACTOR: u32 = 10;
 #[derive(Clone, Debug)]
 enum RoleState {
     Follower,
-    Candidate(Campaign),
+    Candidate(CandidateState),
     Leader(Box<LeaderState>),
 }
 
@@ -85,7 +88,7 @@ pub struct Core {
     reported_voters: Option<Voters>,
     halted: Option<String>,
     out: Vec<Effect>,
-    canary: Canary,
+    canary: CanaryBug,
 }
 
 impl Core {
@@ -122,7 +125,7 @@ impl Core {
             reported_voters: None,
             halted: None,
             out: Vec::new(),
-            canary: Canary::None,
+            canary: CanaryBug::None,
             snapshot: recovered.snapshot,
             heartbeat_interval: config.heartbeat,
             config,

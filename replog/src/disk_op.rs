@@ -1,6 +1,6 @@
 //! Operations on a log's store.
 
-use crate::entry::{SnapshotMeta, Write};
+use crate::entry::{DiskWrite, SnapshotMeta};
 use crate::ids::{Index, Member, Term, WriteId};
 use crate::message::AckContext;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 #[derive(Clone, Debug, PartialEq)]
 pub enum DiskOp {
     /// Make this durable, then report [`Event::Persisted`](crate::Event::Persisted). Later effects need not wait for it.
-    Write(Write),
+    Write(DiskWrite),
     /// Make the fully received snapshot the newest and empty the log, then report [`Event::Persisted`](crate::Event::Persisted).
     Install {
         /// The id to report on completion.

@@ -88,7 +88,7 @@ pub struct SnapshotMeta {
 /// One disk write. No part becomes durable before earlier writes. The parts are stored in the order hard state, truncation,
 /// entries; a crash may lose a suffix of them.
 #[derive(Clone, Debug, PartialEq, Default)]
-pub struct Write {
+pub struct DiskWrite {
     /// The id that [`Event::Persisted`](crate::Event::Persisted) reports on completion.
     pub ticket: WriteId,
     /// The hard state, if it changed.

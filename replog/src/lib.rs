@@ -29,7 +29,7 @@ pub use crate::core::{Core, Role, Status};
 pub use config::Config;
 pub use disk_op::DiskOp;
 pub use entry::{
-    ClientRequestId, CommittedEntry, Entry, HardState, Payload, RecoveredState, SnapshotMeta, Write,
+    ClientRequestId, CommittedEntry, DiskWrite, Entry, HardState, Payload, RecoveredState, SnapshotMeta,
 };
 pub use error::Error;
 pub use event::{Effect, Event, Proposal, Refusal};

@@ -21,7 +21,7 @@ pub use transport::Transport;
 
 use crate::config::Config;
 use crate::core::{Core, Status};
-use crate::entry::{ClientRequestId, Entry, HardState, Payload, Write};
+use crate::entry::{ClientRequestId, DiskWrite, Entry, HardState, Payload};
 use crate::error::Error;
 use crate::event::Event;
 use crate::ids::{DiskId, Index, LogId, Member, Term};
@@ -145,10 +145,10 @@ pub fn force_sole_voter(dir: &std::path::Path, node: NodeId) -> Result<(), Error
     let last = recovered.entries.last().map_or(recovered.snapshot.stamp, |entry| entry.stamp);
     let stamp = LogId { term: Term(recovered.hard.term.0 + 1), index: Index(last.index.0 + 1) };
     let voters = Voters::of([Member { node, disk: store.id() }]);
-    store.write(&Write {
+    store.write(&DiskWrite {
         hard: Some(HardState { term: stamp.term, vote: None, ..recovered.hard }),
         entries: vec![Entry { stamp, payload: Payload::Voters(voters) }],
-        ..Write::default()
+        ..DiskWrite::default()
     });
     store.commit()
 }

@@ -23,7 +23,7 @@ pub use execute::{CHUNK_BYTES, DiskOutcome};
 #[doc(hidden)]
 pub use crate::compat::store::*;
 
-use crate::entry::{HardState, SnapshotMeta, Write};
+use crate::entry::{DiskWrite, HardState, SnapshotMeta};
 use crate::error::Error;
 use crate::ids::{DiskId, Index, LogId};
 use crate::voters::Voters;
@@ -123,7 +123,7 @@ impl<D: Disk> Store<D> {
     }
 
     /// Buffers a write, which is durable after the next [`Store::commit`].
-    pub fn write(&mut self, write: &Write) {
+    pub fn write(&mut self, write: &DiskWrite) {
         if let Some(hard) = write.hard {
             self.hard = hard;
             self.put(&Record::Hard(hard));

@@ -11,7 +11,7 @@ use crate::run::Cmd;
 use crate::setup::{self, Prerequisites};
 use crate::summary::TestSummary;
 use crate::verbs;
-use crate::vm::{Arch, Cable, GuestScript, Machine, quoted};
+use crate::vm::{Arch, GuestScript, MachineConfig, VirtualCable, quoted};
 use cross::Sysroot;
 
 const TITLE: &str = "vm an x86-64 and an aarch64 node form one cluster";
@@ -41,13 +41,15 @@ pub fn test() -> Result<TestSummary, Error> {
 }
 
 /// Builds everything, and returns each machine with its script.
-fn prepare() -> Result<[(Machine, GuestScript); 2], Error> {
+fn prepare() -> Result<[(MachineConfig, GuestScript); 2], Error> {
     setup::packages_for(Prerequisites::Verbs)?;
     setup::packages_for(Prerequisites::Mixed)?;
     let cache = paths::target()?.join("mixed");
     let sysroot = Sysroot::ready(&cache)?;
-    let machines =
-        [Machine::emulated(Arch::X86_64, Path::new("/"))?, Machine::emulated(Arch::Aarch64, sysroot.path())?];
+    let machines = [
+        MachineConfig::emulated(Arch::X86_64, Path::new("/"))?,
+        MachineConfig::emulated(Arch::Aarch64, sysroot.path())?,
+    ];
     // A test target selects the features of the test build, so nothing is compiled twice.
     paths::build("build --workspace --bins --test cluster")?;
     sysroot.install_node(&cross::build_node(&cache)?)?;
@@ -78,9 +80,9 @@ fn build_programs(cache: &Path, sysroot: &Sysroot) -> Result<PathBuf, Error> {
 }
 
 /// Runs both machines. The test passes if both scripts do.
-fn run(guests: [(Machine, GuestScript); 2]) -> Result<TestSummary, Error> {
+fn run(guests: [(MachineConfig, GuestScript); 2]) -> Result<TestSummary, Error> {
     println!("test: booting an x86-64 and an aarch64 virtual machine");
-    let cable = Cable::new()?;
+    let cable = VirtualCable::new()?;
     let tallies: Vec<Result<TestSummary, Error>> = std::thread::scope(|scope| {
         let guests = guests.iter().zip(cable.plugs());
         let threads: Vec<_> = guests
@@ -98,7 +100,7 @@ fn run(guests: [(Machine, GuestScript); 2]) -> Result<TestSummary, Error> {
     Ok(all)
 }
 
-fn run_one(machine: &Machine, guest_script: &GuestScript) -> Result<TestSummary, Error> {
+fn run_one(machine: &MachineConfig, guest_script: &GuestScript) -> Result<TestSummary, Error> {
     let progress = &mut |_, line: &str| {
         if line.starts_with("test ") {
             println!("{line}");

@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::paths::{self, root};
 use crate::setup::{self, Prerequisites};
 use crate::summary::TestSummary;
-use crate::vm::{GuestScript, Machine, ScriptResult, quoted};
+use crate::vm::{GuestScript, MachineConfig, ScriptResult, quoted};
 use suite::Suite;
 
 /// Only a hung machine takes this long for the tests, even on a slow host.
@@ -93,11 +93,11 @@ pub fn conformance(filters: &[String], long: bool, timeout: Duration) -> Result<
 }
 
 /// Prepares a virtual machine, or returns why this host cannot run one.
-fn machine(nodes: u32) -> Result<Result<Machine, String>, Error> {
+fn machine(nodes: u32) -> Result<Result<MachineConfig, String>, Error> {
     if !cfg!(target_arch = "x86_64") {
         return Ok(Err(format!("the emulated machine is an x86-64, and this is {}", std::env::consts::ARCH)));
     }
-    match setup::packages_for(Prerequisites::Verbs).and_then(|()| Machine::ready(nodes)) {
+    match setup::packages_for(Prerequisites::Verbs).and_then(|()| MachineConfig::ready(nodes)) {
         Ok(machine) => Ok(Ok(machine)),
         Err(Error::Missing(why)) => Ok(Err(why.lines().map(str::trim).collect::<Vec<_>>().join("; "))),
         Err(error) => Err(error),
@@ -120,7 +120,7 @@ fn as_failure(error: Error) -> Result<TestSummary, Error> {
 
 /// Runs the fabric's tests in one machine, and a whole node in a second one in parallel.
 fn tests(
-    machine: &Machine,
+    machine: &MachineConfig,
     filters: &[String],
     long: bool,
     timeout: Duration,
@@ -149,14 +149,14 @@ pub fn run_as_test(script: &GuestScript) -> Result<TestSummary, Error> {
     }
 }
 
-fn on_one_processor(machine: &Machine, script: &GuestScript) -> Result<TestSummary, Error> {
+fn on_one_processor(machine: &MachineConfig, script: &GuestScript) -> Result<TestSummary, Error> {
     let timeout = script.timeout + 3 * BOOT_TIMEOUT;
     let outcomes = machine.uniprocessor().run(std::slice::from_ref(script), timeout, &mut |_, _| {});
     outcomes.map(|outcomes| as_one_test(script, &outcomes[0])).or_else(as_failure)
 }
 
 /// Runs the user's command in the machine.
-fn run_command(machine: &Machine, words: &[String]) -> Result<(), Error> {
+fn run_command(machine: &MachineConfig, words: &[String]) -> Result<(), Error> {
     let here = std::env::current_dir().unwrap_or_else(|_| root());
     let line: Vec<String> = words.iter().map(quoted).collect();
     // A single argument is a shell line; several are a command and its arguments.
@@ -198,7 +198,7 @@ pub fn bench_fabric() -> Result<(), Error> {
 }
 
 /// Runs one script, which must succeed, and prints its output.
-fn run_printing(machine: &Machine, script: GuestScript) -> Result<(), Error> {
+fn run_printing(machine: &MachineConfig, script: GuestScript) -> Result<(), Error> {
     let command = script.title.clone();
     let outcomes = machine.run(&[script], COMMAND_TIMEOUT, &mut |_, line| println!("{line}"))?;
     match outcomes.first().and_then(|outcome| outcome.code) {

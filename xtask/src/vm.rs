@@ -16,9 +16,9 @@ mod monitor;
 mod qemu;
 
 pub use arch::Arch;
-pub use cable::Cable;
+pub use cable::VirtualCable;
 pub use guest::{GuestScript, ScriptResult, quoted};
-pub use machine::Machine;
+pub use machine::MachineConfig;
 pub use qemu::qemu;
 
 use crate::error::Error;

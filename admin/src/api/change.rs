@@ -8,7 +8,7 @@
 //!  | number of the transition | position, from 1; 0xffff: the last, and the whole |
 //! ```
 
-use crate::wire::{Cause, Node, NodeState, State, Transition};
+use crate::wire::{ApiNodeState, ChangeCause, Node, NodeState, Transition};
 use std::fmt;
 use std::str::FromStr;
 
@@ -87,11 +87,11 @@ pub struct Change {
     /// The node; 0: the cluster as a whole.
     pub node: u32,
     /// The node's state before.
-    pub from: State,
+    pub from: ApiNodeState,
     /// The node's state after.
-    pub to: State,
+    pub to: ApiNodeState,
     /// The cause of the change.
-    pub cause: Cause,
+    pub cause: ChangeCause,
     /// Human-readable detail, such as the new name or the voters.
     pub text: String,
     /// The node's name at that time; empty if unknown.
@@ -101,7 +101,7 @@ pub struct Change {
 impl Change {
     /// True if the node entered or left the state UP.
     pub fn is_simple(&self) -> bool {
-        (self.from == State::Up) != (self.to == State::Up)
+        (self.from == ApiNodeState::Up) != (self.to == ApiNodeState::Up)
     }
 }
 
@@ -121,20 +121,20 @@ pub fn changes(transition: &Transition) -> impl Iterator<Item = Change> + '_ {
 }
 
 /// The API state of a row of the cluster table.
-pub fn state_of(row: &Node) -> State {
+pub fn state_of(row: &Node) -> ApiNodeState {
     state(row.state(), row.incarnation, row.draining)
 }
 
 /// Maps a membership state to the API's state.
-pub fn state(state: NodeState, incarnation: u64, draining: bool) -> State {
+pub fn state(state: NodeState, incarnation: u64, draining: bool) -> ApiNodeState {
     match state {
-        NodeState::Up if draining => State::Shutdown,
-        NodeState::Up => State::Up,
-        NodeState::Stalled => State::Stalled,
+        NodeState::Up if draining => ApiNodeState::Shutdown,
+        NodeState::Up => ApiNodeState::Up,
+        NodeState::Stalled => ApiNodeState::Stalled,
         // Both mean never started: a node that joins has incarnation 0, and the cluster's first node begins as DOWN in incarnation 1.
-        NodeState::Down if incarnation <= 1 => State::NeverUp,
-        NodeState::Down => State::Down,
-        NodeState::Fenced => State::Fenced,
+        NodeState::Down if incarnation <= 1 => ApiNodeState::NeverUp,
+        NodeState::Down => ApiNodeState::Down,
+        NodeState::Fenced => ApiNodeState::Fenced,
     }
 }
 
@@ -145,8 +145,12 @@ mod tests {
     use proptest::prelude::*;
 
     fn transition(number: u64, changes: usize) -> Transition {
-        let change =
-            wire::Change { node: 1, from: State::Up as i32, to: State::Down as i32, ..Default::default() };
+        let change = wire::Change {
+            node: 1,
+            from: ApiNodeState::Up as i32,
+            to: ApiNodeState::Down as i32,
+            ..Default::default()
+        };
         Transition { number, at_ms: 5, changes: vec![change; changes] }
     }
 
@@ -174,7 +178,9 @@ mod tests {
 
     #[test]
     fn a_machine_that_was_never_started_is_not_called_down() {
-        for (incarnation, expected) in [(0, State::NeverUp), (1, State::NeverUp), (2, State::Down)] {
+        for (incarnation, expected) in
+            [(0, ApiNodeState::NeverUp), (1, ApiNodeState::NeverUp), (2, ApiNodeState::Down)]
+        {
             assert_eq!(state(NodeState::Down, incarnation, false), expected);
         }
     }
@@ -194,8 +200,10 @@ mod tests {
             changes(&Transition { changes: vec![change], ..Default::default() }).next().unwrap().is_simple()
         };
         assert!(
-            all(State::Down, State::Up) && all(State::Up, State::Stalled) && all(State::Up, State::Shutdown)
+            all(ApiNodeState::Down, ApiNodeState::Up)
+                && all(ApiNodeState::Up, ApiNodeState::Stalled)
+                && all(ApiNodeState::Up, ApiNodeState::Shutdown)
         );
-        assert!(!all(State::Stalled, State::Down) && !all(State::Up, State::Up));
+        assert!(!all(ApiNodeState::Stalled, ApiNodeState::Down) && !all(ApiNodeState::Up, ApiNodeState::Up));
     }
 }

@@ -256,13 +256,13 @@ pub struct Change {
     #[prost(uint32, tag = "1")]
     pub node: u32,
     /// The node's state before.
-    #[prost(enumeration = "State", tag = "2")]
+    #[prost(enumeration = "ApiNodeState", tag = "2")]
     pub from: i32,
     /// The node's state after the change; equal to `from` if the change was not one of state.
-    #[prost(enumeration = "State", tag = "3")]
+    #[prost(enumeration = "ApiNodeState", tag = "3")]
     pub to: i32,
     /// What happened.
-    #[prost(enumeration = "Cause", tag = "4")]
+    #[prost(enumeration = "ChangeCause", tag = "4")]
     pub cause: i32,
     /// Human-readable detail, such as the new name or the voters.
     #[prost(string, tag = "5")]
@@ -276,7 +276,7 @@ pub struct Change {
 /// `<ssi/cluster.h>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
-pub enum State {
+pub enum ApiNodeState {
     /// No such node.
     None = 0,
     /// The node has joined, but was never started.
@@ -301,34 +301,36 @@ pub enum State {
     Fenced = 10,
 }
 
-impl State {
+impl ApiNodeState {
     /// The name, as in command output and `<ssi/cluster.h>`.
     pub fn name(self) -> &'static str {
         match self {
-            State::None => "NONE",
-            State::NeverUp => "NEVERUP",
-            State::ComingUp => "COMINGUP",
-            State::Up => "UP",
-            State::Shutdown => "SHUTDOWN",
-            State::GoingDown => "GOINGDOWN",
-            State::KernelCleanup => "KCLEANUP",
-            State::UserCleanup => "UCLEANUP",
-            State::Down => "DOWN",
-            State::Stalled => "STALLED",
-            State::Fenced => "FENCED",
+            ApiNodeState::None => "NONE",
+            ApiNodeState::NeverUp => "NEVERUP",
+            ApiNodeState::ComingUp => "COMINGUP",
+            ApiNodeState::Up => "UP",
+            ApiNodeState::Shutdown => "SHUTDOWN",
+            ApiNodeState::GoingDown => "GOINGDOWN",
+            ApiNodeState::KernelCleanup => "KCLEANUP",
+            ApiNodeState::UserCleanup => "UCLEANUP",
+            ApiNodeState::Down => "DOWN",
+            ApiNodeState::Stalled => "STALLED",
+            ApiNodeState::Fenced => "FENCED",
         }
     }
 
     /// Parses a state's name, ignoring case.
-    pub fn of_name(name: &str) -> Option<State> {
-        (0..=10).filter_map(|n| State::try_from(n).ok()).find(|state| state.name().eq_ignore_ascii_case(name))
+    pub fn of_name(name: &str) -> Option<ApiNodeState> {
+        (0..=10)
+            .filter_map(|n| ApiNodeState::try_from(n).ok())
+            .find(|state| state.name().eq_ignore_ascii_case(name))
     }
 }
 
 /// Why something changed. The numbers are those of `<ssi/cluster.h>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
-pub enum Cause {
+pub enum ChangeCause {
     /// A cause added by a newer version.
     Unknown = 0,
     /// The node joined the cluster.
@@ -359,24 +361,24 @@ pub enum Cause {
     Setting = 13,
 }
 
-impl Cause {
+impl ChangeCause {
     /// The name, as `<ssi/cluster.h>` writes it.
     pub fn name(self) -> &'static str {
         match self {
-            Cause::Unknown => "UNKNOWN",
-            Cause::Joined => "JOINED",
-            Cause::Started => "STARTED",
-            Cause::Stalled => "STALLED",
-            Cause::Failed => "FAILED",
-            Cause::Left => "LEFT",
-            Cause::Fenced => "FENCED",
-            Cause::Removed => "REMOVED",
-            Cause::Renamed => "RENAMED",
-            Cause::Drained => "DRAINED",
-            Cause::Described => "DESCRIBED",
-            Cause::Voters => "VOTERS",
-            Cause::Master => "MASTER",
-            Cause::Setting => "SETTING",
+            ChangeCause::Unknown => "UNKNOWN",
+            ChangeCause::Joined => "JOINED",
+            ChangeCause::Started => "STARTED",
+            ChangeCause::Stalled => "STALLED",
+            ChangeCause::Failed => "FAILED",
+            ChangeCause::Left => "LEFT",
+            ChangeCause::Fenced => "FENCED",
+            ChangeCause::Removed => "REMOVED",
+            ChangeCause::Renamed => "RENAMED",
+            ChangeCause::Drained => "DRAINED",
+            ChangeCause::Described => "DESCRIBED",
+            ChangeCause::Voters => "VOTERS",
+            ChangeCause::Master => "MASTER",
+            ChangeCause::Setting => "SETTING",
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// The status of one daemon's endpoint. Counters are cumulative since its start; rates need two samples.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Fabric {
+pub struct FabricStatus {
     /// The node.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -28,16 +28,16 @@ pub struct Fabric {
     pub half_open: u64,
     /// Connections refused since the start, by cause.
     #[prost(message, repeated, tag = "8")]
-    pub refused: Vec<Refused>,
+    pub refused: Vec<RefusalCount>,
     /// The daemon's use of RDMA; an older daemon sends none.
     #[prost(message, optional, tag = "130")]
-    pub rdma: Option<Rdma>,
+    pub rdma: Option<RdmaReport>,
 }
 
 /// Where a daemon uses RDMA, and why not elsewhere.
 #[derive(Clone, PartialEq, prost::Message)]
 #[non_exhaustive]
-pub struct Rdma {
+pub struct RdmaReport {
     /// The port (`mlx5_0:1`) of each listening address that has one.
     #[prost(btree_map = "string, string", tag = "1")]
     pub ports: BTreeMap<String, String>,
@@ -132,7 +132,7 @@ pub struct FabricChannel {
 
 /// Refused connections of one cause.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Refused {
+pub struct RefusalCount {
     /// The reason for the refusals.
     #[prost(string, tag = "1")]
     pub cause: String,
@@ -143,7 +143,7 @@ pub struct Refused {
 
 /// A request to rotate the cluster key.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Rekey {
+pub struct RekeyRequest {
     /// The new key, 32 bytes; if empty, generate one or complete the rotation in progress.
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,

@@ -36,7 +36,7 @@ pub struct Layout {
 
 /// The space of one object server.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Space {
+pub struct ObjectServerSpace {
     /// The object server's node.
     #[prost(uint32, tag = "1")]
     pub node: u32,

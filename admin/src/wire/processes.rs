@@ -18,7 +18,7 @@ pub struct ProcessesRequest {
 
 /// Processes in the order of their pids.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Processes {
+pub struct ProcessList {
     /// At most [`PROCESSES_MAX`].
     #[prost(message, repeated, tag = "1")]
     pub rows: Vec<Process>,

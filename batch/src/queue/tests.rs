@@ -1,6 +1,6 @@
 use super::*;
 use crate::wire::{JobExit, VERSION};
-use crate::{Array, Chunk, Limits, SettingsChange, fifo, listing};
+use crate::{Array, ResourceChunk, SettingsChange, UserLimits, fifo, listing};
 use membership::{Node, NodeState, View};
 use proptest::prelude::*;
 use replog::StateMachine;
@@ -20,7 +20,7 @@ fn upgraded() -> Queue {
 }
 
 fn cores(cores: u32) -> Job {
-    Job { chunks: vec![Chunk { count: 1, cores, ranks: 1, node: None }], ..Job::default() }
+    Job { chunks: vec![ResourceChunk { count: 1, cores, ranks: 1, node: None }], ..Job::default() }
 }
 
 fn after(condition: DependencyCondition, job: u64) -> Job {
@@ -30,7 +30,7 @@ fn after(condition: DependencyCondition, job: u64) -> Job {
 fn submission(job: Job) -> Operation {
     Operation::Submit(Box::new(Submission {
         job,
-        payload: Payload { script: "true".into(), ..Payload::default() },
+        payload: JobPayload { script: "true".into(), ..JobPayload::default() },
     }))
 }
 
@@ -115,7 +115,7 @@ fn a_failure_cancels_a_long_chain_and_unknown_jobs_are_refused() {
 fn jobs_that_may_not_or_cannot_run_are_passed_over_with_a_reason() {
     let mut queue = upgraded();
     for (uid, limits) in
-        [(1, Limits { jobs: Some(1), cores: None }), (2, Limits { jobs: None, cores: Some(1) })]
+        [(1, UserLimits { jobs: Some(1), cores: None }), (2, UserLimits { jobs: None, cores: Some(1) })]
     {
         run(
             &mut queue,

@@ -3,7 +3,7 @@
 //! An option that is not implemented is ignored if it does not affect when, where or how often the job runs, and is refused otherwise.
 
 use super::resources::count;
-use super::{Problem, Script, expected};
+use super::{Script, ScriptErrorKind, expected};
 use crate::array::Array;
 use crate::job::{DEPENDENCIES_MAX, Dependency, DependencyCondition, Id, NAME_BYTES_MAX};
 
@@ -30,7 +30,7 @@ fn protect_commas(line: &str) -> String {
 }
 
 /// The entries of `-v`. A value in quotes may have commas, and so may any after a backslash.
-fn variables(list: &str) -> Result<Vec<String>, Problem> {
+fn variables(list: &str) -> Result<Vec<String>, ScriptErrorKind> {
     let (mut entries, mut entry, mut letters) = (Vec::new(), String::new(), list.chars().peekable());
     while let Some(letter) = letters.next() {
         match letter {
@@ -39,7 +39,7 @@ fn variables(list: &str) -> Result<Vec<String>, Problem> {
             '\\' if letters.peek() == Some(&',') => entry.extend(letters.next()),
             '"' | '\'' if entry.find('=').is_some_and(|at| at + 1 == entry.len()) => {
                 entry.extend(std::iter::from_fn(|| letters.next_if(|next| *next != letter)));
-                letters.next().ok_or(Problem::Quote)?;
+                letters.next().ok_or(ScriptErrorKind::Quote)?;
             }
             _ => entry.push(letter),
         }
@@ -49,7 +49,7 @@ fn variables(list: &str) -> Result<Vec<String>, Problem> {
 }
 
 /// Parses a dependency such as `afterok:1:2`. Torque's array conditions are synonyms of the plain ones.
-fn dependencies(text: &str) -> Result<Vec<Dependency>, Problem> {
+fn dependencies(text: &str) -> Result<Vec<Dependency>, ScriptErrorKind> {
     let (kind, ids) =
         text.split_once(':').ok_or_else(|| expected(text, "a dependency such as afterok:12"))?;
     let name = if kind == "afterstartarray" { "after" } else { kind.strip_suffix("array").unwrap_or(kind) };
@@ -63,8 +63,8 @@ fn dependencies(text: &str) -> Result<Vec<Dependency>, Problem> {
 }
 
 impl Script<'_> {
-    pub(super) fn directive(&mut self, options: &str) -> Result<(), Problem> {
-        let mut words = shlex::split(&protect_commas(options)).ok_or(Problem::Quote)?.into_iter();
+    pub(super) fn directive(&mut self, options: &str) -> Result<(), ScriptErrorKind> {
+        let mut words = shlex::split(&protect_commas(options)).ok_or(ScriptErrorKind::Quote)?.into_iter();
         while let Some(word) = words.next() {
             let mut letters = word.chars();
             let (Some('-'), Some(mut letter)) = (letters.next(), letters.next()) else {
@@ -77,14 +77,14 @@ impl Script<'_> {
             }
             let mut value = letters.as_str().to_owned();
             while value.is_empty() && !FLAGS.contains(letter) || value.ends_with(',') {
-                value += &words.next().ok_or(Problem::NoValue(letter))?;
+                value += &words.next().ok_or(ScriptErrorKind::NoValue(letter))?;
             }
             self.apply(letter, &if letter == 'v' { value } else { value.replace(QUOTED_COMMA, ",") })?;
         }
         Ok(())
     }
 
-    pub(super) fn apply(&mut self, letter: char, value: &str) -> Result<(), Problem> {
+    pub(super) fn apply(&mut self, letter: char, value: &str) -> Result<(), ScriptErrorKind> {
         match (letter, value) {
             ('N', _)
                 if value.is_empty() || value.len() > NAME_BYTES_MAX || value.contains(char::is_control) =>
@@ -124,19 +124,19 @@ impl Script<'_> {
             ('S', _) => self.shell = value.into(),
             ('d', _) => self.directory = Some(value.into()),
             ('q', _) if value.split_once('@').is_some_and(|(_, server)| server != "ssi") => {
-                return Err(Problem::unsupported("server", value));
+                return Err(ScriptErrorKind::unsupported("server", value));
             }
             // There is one queue, no accounting and no mail, and output is written in place.
             ('q' | 'A' | 'P' | 'm' | 'M' | 'k' | 'z' | 'f', _) | ('r' | 'c', "n") | ('p', "0") => {}
             ('r', "y") => self.ignore("-r y: a job is never started again"),
             ('c' | 'R', _) => self.ignore(&format!("the unsupported option -{letter}")),
-            _ => return Err(Problem::unsupported("option", format!("-{letter} {value}").trim_end())),
+            _ => return Err(ScriptErrorKind::unsupported("option", format!("-{letter} {value}").trim_end())),
         }
         Ok(())
     }
 
     /// `-W`: an entry without a name continues the one before, as in `depend=afterok:1,afterany:2`.
-    fn attributes(&mut self, list: &str) -> Result<(), Problem> {
+    fn attributes(&mut self, list: &str) -> Result<(), ScriptErrorKind> {
         let mut name = "";
         for entry in list.split(',').map(str::trim) {
             let value;
@@ -157,7 +157,7 @@ impl Script<'_> {
                     let blocks = value.to_ascii_lowercase().parse();
                     self.blocks = blocks.map_err(|_| expected(value, "true or false"))?;
                 }
-                _ => return Err(Problem::unsupported("attribute", entry)),
+                _ => return Err(ScriptErrorKind::unsupported("attribute", entry)),
             }
         }
         if self.job.dependencies.len() > DEPENDENCIES_MAX {

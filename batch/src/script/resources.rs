@@ -1,7 +1,7 @@
 //! Parses the resource requests of `qsub -l`.
 
-use super::{Problem, Script, expected};
-use crate::job::{CHUNKS_MAX, Chunk};
+use super::{Script, ScriptErrorKind, expected};
+use crate::job::{CHUNKS_MAX, ResourceChunk};
 use launcher::RANKS_MAX;
 
 /// Resources that are not enforced, and change neither when nor where a job runs.
@@ -19,8 +19,8 @@ pub struct MemoryRequest {
 
 impl MemoryRequest {
     /// The bytes per set of cores, for each chunk. A request for the whole job is divided in proportion to cores.
-    pub fn by_chunk(&self, chunks: &[Chunk], cores: u32) -> Vec<u64> {
-        let bytes = |(index, chunk): (usize, &Chunk)| match self.chunks.get(index) {
+    pub fn by_chunk(&self, chunks: &[ResourceChunk], cores: u32) -> Vec<u64> {
+        let bytes = |(index, chunk): (usize, &ResourceChunk)| match self.chunks.get(index) {
             Some(&own @ 1..) => own,
             _ => {
                 let share = u128::from(self.whole_job) * u128::from(chunk.cores) / u128::from(cores.max(1));
@@ -32,14 +32,14 @@ impl MemoryRequest {
     }
 }
 
-pub fn count(text: &str) -> Result<u32, Problem> {
+pub fn count(text: &str) -> Result<u32, ScriptErrorKind> {
     text.parse()
         .ok()
         .filter(|count| (1..=RANKS_MAX).contains(count))
         .ok_or_else(|| expected(text, "a number from 1 to 65536"))
 }
 
-fn walltime(text: &str) -> Result<u64, Problem> {
+fn walltime(text: &str) -> Result<u64, ScriptErrorKind> {
     let parts = text.rsplitn(4, ':').zip([1, 60, 3_600, 86_400]);
     let seconds: Option<u64> =
         parts.map(|(part, unit)| Some(u64::from(part.parse::<u32>().ok()?) * unit)).sum();
@@ -47,7 +47,7 @@ fn walltime(text: &str) -> Result<u64, Problem> {
 }
 
 /// Parses a memory size: bytes or 8-byte words, with a binary prefix.
-fn size(text: &str) -> Result<u64, Problem> {
+fn size(text: &str) -> Result<u64, ScriptErrorKind> {
     let lower = text.to_ascii_lowercase();
     let (digits, unit) =
         lower.split_at(lower.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(lower.len()));
@@ -76,7 +76,7 @@ impl Script<'_> {
             .collect()
     }
 
-    pub(super) fn resource(&mut self, resource: &str) -> Result<(), Problem> {
+    pub(super) fn resource(&mut self, resource: &str) -> Result<(), ScriptErrorKind> {
         let (name, value) = resource.split_once('=').ok_or_else(|| expected(resource, "RESOURCE=VALUE"))?;
         match name.to_ascii_lowercase().as_str() {
             "walltime" => self.job.walltime = Some(walltime(value)?),
@@ -91,7 +91,8 @@ impl Script<'_> {
                 self.job.scatter = kind == "nodes";
             }
             "procs" => {
-                self.job.chunks = vec![Chunk { count: count(value)?, cores: 1, ranks: 1, node: None }];
+                self.job.chunks =
+                    vec![ResourceChunk { count: count(value)?, cores: 1, ranks: 1, node: None }];
                 (self.job.scatter, self.memory.chunks, self.threads) = (false, Vec::new(), Vec::new());
             }
             "ppn" | "ncpus" => {
@@ -106,7 +107,7 @@ impl Script<'_> {
         Ok(())
     }
 
-    fn other_resource(&mut self, resource: &str) -> Result<(), Problem> {
+    fn other_resource(&mut self, resource: &str) -> Result<(), ScriptErrorKind> {
         let lower = resource.to_ascii_lowercase();
         match lower.split_once('=') {
             Some(("ompthreads", threads)) => {
@@ -116,19 +117,19 @@ impl Script<'_> {
             Some((name, _)) if IGNORED.contains(&name) => {
                 self.ignore(&format!("{name}, which is not enforced"))
             }
-            _ => return Err(Problem::unsupported("resource", resource)),
+            _ => return Err(ScriptErrorKind::unsupported("resource", resource)),
         }
         Ok(())
     }
 
-    fn placement(&mut self, value: &str) -> Result<(), Problem> {
+    fn placement(&mut self, value: &str) -> Result<(), ScriptErrorKind> {
         (self.scatter, self.job.pack, self.job.exclusive) = (None, false, false);
         for part in value.to_ascii_lowercase().split(':') {
             match part {
                 "scatter" | "vscatter" => (self.scatter, self.job.pack) = (Some(true), false),
                 "free" | "pack" => (self.scatter, self.job.pack) = (Some(false), part == "pack"),
                 "excl" | "exclhost" | "shared" => self.job.exclusive = part != "shared",
-                _ => return Err(Problem::unsupported("placement", part)),
+                _ => return Err(ScriptErrorKind::unsupported("placement", part)),
             }
         }
         Ok(())
@@ -136,9 +137,13 @@ impl Script<'_> {
 
     /// Parses one chunk: `2:ppn=4` or `node1:ppn=4` of `nodes`, or `2:ncpus=4:mpiprocs=2` of `select`. Also returns the
     /// memory and the `ompthreads` of each of its sets of cores.
-    fn chunk(&mut self, text: &str, may_name_host: bool) -> Result<(Chunk, (u64, Option<u32>)), Problem> {
+    fn chunk(
+        &mut self,
+        text: &str,
+        may_name_host: bool,
+    ) -> Result<(ResourceChunk, (u64, Option<u32>)), ScriptErrorKind> {
         let (mut chunk, mut memory, mut threads) =
-            (Chunk { count: 1, cores: 1, ranks: 1, node: None }, 0, None);
+            (ResourceChunk { count: 1, cores: 1, ranks: 1, node: None }, 0, None);
         for (index, part) in text.to_ascii_lowercase().split(':').enumerate() {
             let mut node = |name: &str| self.resolver.list("host", name).map(|hosts| Some(hosts[0].node.0));
             match part.split_once('=') {

@@ -16,9 +16,9 @@ use super::cluster::cluster;
 use super::fabric::peers::perftest::{PerftestProgram, devices};
 use super::print;
 use crate::Error;
-use client::{Client, mib_per_second, run_workers};
+use client::{ClientMount, mib_per_second, run_workers};
 use ssi_benches::PerformanceGoal::{self, AtLeast, AtMost};
-use ssi_benches::{BLOCKS_MIN, BenchmarkResult, Blocks, Unit, alternate};
+use ssi_benches::{BLOCKS_MIN, BenchmarkResult, BlockMeasurements, Unit, alternate};
 use ssi_tests::Cluster;
 use std::path::Path;
 
@@ -29,7 +29,7 @@ const FILE_MIB: u64 = 128;
 const CLIENT_NODES: [u32; 2] = [2, 3];
 
 /// One run of a workload with the two clients of a filesystem: a value for each of its results.
-type Workload = fn(&[Client; 2]) -> Result<Vec<f64>, Error>;
+type Workload = fn(&[ClientMount; 2]) -> Result<Vec<f64>, Error>;
 
 /// A workload that also runs on MooseFS.
 struct ComparedWorkload {
@@ -149,8 +149,8 @@ fn tcp_cluster(nodes: u32, security: &str) -> Result<Cluster, Error> {
     Ok(cluster)
 }
 
-fn clients(cluster: &Cluster) -> [Client<'static>; 2] {
-    CLIENT_NODES.map(|node| Client::in_view(cluster.node_dir(node)))
+fn clients(cluster: &Cluster) -> [ClientMount<'static>; 2] {
+    CLIENT_NODES.map(|node| ClientMount::in_view(cluster.node_dir(node)))
 }
 
 fn compare(rows: &[&ComparedWorkload], with_encryption: bool, with_passthrough: bool) -> Result<(), Error> {
@@ -162,10 +162,10 @@ fn compare(rows: &[&ComparedWorkload], with_encryption: bool, with_passthrough: 
 
 fn compare_on(
     rows: &[&ComparedWorkload],
-    ours: &[Client; 2],
-    peer: &[Client; 2],
+    ours: &[ClientMount; 2],
+    peer: &[ClientMount; 2],
     with_encryption: bool,
-    bare: Option<&[Client; 2]>,
+    bare: Option<&[ClientMount; 2]>,
 ) -> Result<(), Error> {
     for row in rows {
         let runs = alternate(BLOCKS_MIN, || (row.workload)(ours), || (row.workload)(peer))?;
@@ -179,7 +179,7 @@ fn compare_on(
         let bare_runs: Vec<_> = bare_runs.collect::<Result<_, _>>()?;
         for (at, (name, target)) in row.results.iter().enumerate() {
             let column = |runs: &[Vec<f64>]| runs.iter().map(|run| run[at]).collect();
-            let beside = |ours| Blocks { ours: column(ours), peer: column(&runs.peer) };
+            let beside = |ours| BlockMeasurements { ours: column(ours), peer: column(&runs.peer) };
             print(&format!("fs.{name}"), &beside(&runs.ours), "moosefs", row.unit, *target);
             print(
                 &format!("fs.{name}.encrypted"),
@@ -201,7 +201,7 @@ fn compare_on(
 }
 
 /// Two processes write a file each; two on the other node, whose cache is cold, read them.
-fn stream([writer, reader]: &[Client; 2], file_mib: u64) -> Result<Vec<f64>, Error> {
+fn stream([writer, reader]: &[ClientMount; 2], file_mib: u64) -> Result<Vec<f64>, Error> {
     let dir = writer.scratch()?;
     let rate = |(client, verb)| {
         let tasks = [0, 1].map(|file| (client, format!("{verb} {dir}/{file} {MIB} {file_mib} 0 1")));
@@ -211,7 +211,7 @@ fn stream([writer, reader]: &[Client; 2], file_mib: u64) -> Result<Vec<f64>, Err
 }
 
 /// Two processes write alternate records of one file, as in IO500's ior-hard. The file is verified afterwards.
-fn interleaved(clients: [&Client; 2]) -> Result<f64, Error> {
+fn interleaved(clients: [&ClientMount; 2]) -> Result<f64, Error> {
     const RECORD: u64 = 47_008;
     const COUNT: u64 = 500;
     let dir = clients[0].scratch()?;
@@ -224,7 +224,7 @@ fn interleaved(clients: [&Client; 2]) -> Result<f64, Error> {
     Ok(rate)
 }
 
-fn random_read([writer, reader]: &[Client; 2]) -> Result<Vec<f64>, Error> {
+fn random_read([writer, reader]: &[ClientMount; 2]) -> Result<Vec<f64>, Error> {
     let dir = writer.scratch()?;
     run_workers(&[(writer, format!("write {dir}/file {MIB} {FILE_MIB} 0 1"))])?;
     Ok(run_workers(&[(reader, format!("random {dir}/file 2000"))])?.concat())
@@ -262,7 +262,7 @@ pub fn run_rdma(state_dir: &str, client_device: &str, server_device: &str) -> Re
     let ends = [device(server_device)?, device(client_device)?];
     let peer =
         PerftestProgram { name: "ib_write_bw", words: "-s 1048576 -n 32", column: "average", times: 1.0 };
-    let client = Client::in_view(state_dir.into());
+    let client = ClientMount::in_view(state_dir.into());
     let ours = || {
         let dir = client.scratch()?;
         client.shell(&format!("ssi fs setstripe -c 1 -i 2 {dir}"))?;

@@ -8,7 +8,7 @@ mod ssh;
 use super::cluster::{cluster, in_view};
 use super::print;
 use crate::Error;
-use ssh::Ssh;
+use ssh::SshSetup;
 use ssi_benches::{PerformanceGoal, Unit, alternate};
 
 const BLOCKS: usize = 7;
@@ -37,11 +37,11 @@ fn starts() -> Result<(), Error> {
     jobs::starts(&cluster)?;
     jobs::mpi_init(&cluster)?;
     jobs::under_slurm(&cluster)?;
-    if let Some(why) = Ssh::missing() {
+    if let Some(why) = SshSetup::missing() {
         println!("# skipped: launch.onnode.true: {why}");
         return Ok(());
     }
-    let ssh = Ssh::start(&cluster)?;
+    let ssh = SshSetup::start(&cluster)?;
     let blocks =
         alternate(BLOCKS, || in_view(&cluster, 1, &["time", "20", "onnode", "2", "true"]), || ssh.time())?;
     println!("# peer: ssh 10.77.0.2 true, between the same network namespaces");

@@ -10,7 +10,7 @@ mod ssi_cluster;
 use crate::Error;
 use corosync::CorosyncCluster;
 use ssi_benches::blocks::quantile;
-use ssi_benches::{BenchmarkResult, Blocks, MedianAndRange, PerformanceGoal, Unit, alternate};
+use ssi_benches::{BenchmarkResult, BlockMeasurements, MedianAndRange, PerformanceGoal, Unit, alternate};
 use ssi_cluster::SsiCluster;
 use ssi_tests::faults::CpuLoad;
 use std::time::Duration;
@@ -64,7 +64,7 @@ fn against_corosync(part: &str) -> Result<(), Error> {
         let (mut victims, mut theirs) = ((1..=3).cycle(), (1..=3).cycle());
         let ours = || victims.by_ref().take(RUNS).map(|victim| fault.ours(&mut cluster, victim)).collect();
         let peer = || theirs.by_ref().take(1).map(|victim| fault.peer(&mut corosync, victim)).collect();
-        let blocks: Blocks<Vec<f64>> = alternate(TURNS, ours, peer)?;
+        let blocks: BlockMeasurements<Vec<f64>> = alternate(TURNS, ours, peer)?;
         let ours = p99(&blocks.ours.concat())?;
         let name = fault.result_name(3);
         print(&BenchmarkResult {

@@ -6,7 +6,7 @@
 
 use crate::space::{CallKind, Callback, CallbackArg, Callbacks, LockspaceState, OpenLockspace, PendingCall};
 use dlm::client::status;
-use dlm::client::wire::{Blocking, Completion, Notice, NoticeKind};
+use dlm::client::wire::{BlockingNotice, Completion, Notice, NoticeKind};
 
 impl LockspaceState {
     /// Removes the request or conversion that a forced unlock ended, which gets no completion of its own.
@@ -46,7 +46,7 @@ impl OpenLockspace {
     pub(crate) fn deliver(&self, notice: Notice) {
         match notice.told {
             Some(NoticeKind::Completion(end)) => self.complete(&end),
-            Some(NoticeKind::Blocking(Blocking { lkid, .. })) => {
+            Some(NoticeKind::Blocking(BlockingNotice { lkid, .. })) => {
                 let state = self.state.lock();
                 let callbacks = state.locks.get(&lkid).copied();
                 self.end_reading(state);

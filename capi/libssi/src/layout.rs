@@ -3,7 +3,7 @@
 
 #![allow(unsafe_code)]
 
-use admin::{Change, State};
+use admin::{ApiNodeState, Change};
 use libc::{EINVAL, c_char, c_int, c_long, time_t};
 use std::mem::MaybeUninit;
 
@@ -71,7 +71,10 @@ pub struct TransInfo {
 impl From<&admin::NodeInfo> for NodeInfo {
     fn from(node: &admin::NodeInfo) -> NodeInfo {
         let row = &node.row;
-        let alive = matches!(node.state, State::Up | State::Shutdown | State::Stalled | State::GoingDown);
+        let alive = matches!(
+            node.state,
+            ApiNodeState::Up | ApiNodeState::Shutdown | ApiNodeState::Stalled | ApiNodeState::GoingDown
+        );
         let flags = [(node.local, 0x1), (node.master, 0x2), (row.voter, 0x4), (row.draining, 0x8)];
         let cpus = number(row.cpus);
         NodeInfo {

@@ -4,7 +4,7 @@
 
 use crate::errno::{from_error, guard};
 use crate::layout::{NodeInfo, NodeNumber, copy_in, copy_out, size};
-use admin::{Cluster, State};
+use admin::{ApiNodeState, Cluster};
 use libc::{EINVAL, c_char, c_int};
 use std::cell::RefCell;
 use std::ffi::{CStr, CString};
@@ -165,7 +165,7 @@ pub unsafe extern "C" fn clusternode_setinfo(
         }
         // SAFETY: the caller guarantees `bytes` readable bytes, at least the structure's size, and all its fields are integers.
         let wanted = unsafe { copy_in(nodeinfo) }.state;
-        let wanted = State::try_from(wanted).map_err(|_| EINVAL)?;
+        let wanted = ApiNodeState::try_from(wanted).map_err(|_| EINVAL)?;
         local_cluster()?.set_state(node, wanted).map_err(|error| from_error(&error))?;
         Ok(0)
     })

@@ -5,7 +5,7 @@
 use crate::errno::{from_error, guard};
 use crate::layout::NodeNumber;
 use crate::nodes::{local_cluster, number};
-use admin::{Cluster, SocketPaths, State};
+use admin::{ApiNodeState, Cluster, SocketPaths};
 use libc::{EINVAL, c_int, pid_t};
 use pm::migrate::{Client, ClientError};
 use std::ffi::{CStr, CString};
@@ -29,7 +29,7 @@ pub fn target(nodenum: NodeNumber) -> Result<(u32, bool), c_int> {
     }
     let info = cluster.node(node).map_err(|error| from_error(&error))?;
     match info.state {
-        State::Up | State::Shutdown => Ok((node, info.local)),
+        ApiNodeState::Up | ApiNodeState::Shutdown => Ok((node, info.local)),
         _ => Err(libc::EHOSTDOWN),
     }
 }

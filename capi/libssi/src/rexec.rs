@@ -17,7 +17,7 @@ use admin::SocketPaths;
 use base::NodeId;
 use bytes::Bytes;
 use libc::{EINVAL, c_char, c_int};
-use pm::client::{RexecTask, Tasks};
+use pm::client::{RexecTask, TaskClient};
 use pm::wire::TaskSpec;
 use rustix::io::Errno;
 use std::ffi::{CStr, CString};
@@ -121,7 +121,7 @@ fn start_task(
     let copy =
         |strings: &[&CStr]| strings.iter().map(|string| Bytes::copy_from_slice(string.to_bytes())).collect();
     // Connect first, so that the daemon identifies this process while the task is being prepared.
-    let tasks = Tasks::open(&place.admin_socket()).map_err(|error| error.errno())?;
+    let tasks = TaskClient::open(&place.admin_socket()).map_err(|error| error.errno())?;
     let spec =
         TaskSpec::to_execute(path.to_bytes(), copy(argv), copy(envp)).map_err(|error| error.errno())?;
     RexecTask::begin(tasks, NodeId(node), spec)

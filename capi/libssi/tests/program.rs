@@ -3,7 +3,7 @@
 #[path = "support/daemon.rs"]
 mod daemon;
 
-use admin::wire::{Cause, State};
+use admin::wire::{ApiNodeState, ChangeCause};
 use daemon::{FakeDaemon, change};
 use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
@@ -162,11 +162,15 @@ fn a_waiter_is_told_everything_in_order() {
     let Some(bench) = Fixture::make() else { return };
     let daemon = FakeDaemon::start();
     let mut waiting = WaitingProgram::start(&bench, "wait", &daemon);
-    daemon.push(vec![change(1, State::Up, State::Down, Cause::Failed)]);
+    daemon.push(vec![change(1, ApiNodeState::Up, ApiNodeState::Down, ChangeCause::Failed)]);
     assert_eq!(waiting.line(), "8.65535 node 1 3->8 why 4 text 1");
     // Five changes at once, for a program whose buffer holds three.
-    daemon.push((1..=5).map(|node| change(node, State::Up, State::Stalled, Cause::Stalled)).collect());
-    daemon.push(vec![change(99, State::None, State::NeverUp, Cause::Joined)]);
+    daemon.push(
+        (1..=5)
+            .map(|node| change(node, ApiNodeState::Up, ApiNodeState::Stalled, ChangeCause::Stalled))
+            .collect(),
+    );
+    daemon.push(vec![change(99, ApiNodeState::None, ApiNodeState::NeverUp, ChangeCause::Joined)]);
     for node in 1..=4 {
         assert_eq!(waiting.line(), format!("9.{node} node {node} 3->9 why 3 text {node}"));
     }
@@ -180,9 +184,9 @@ fn a_waiter_for_simple_changes_is_told_no_others() {
     let Some(bench) = Fixture::make() else { return };
     let daemon = FakeDaemon::start();
     let mut waiting = WaitingProgram::start(&bench, "wait-simple", &daemon);
-    daemon.push(vec![change(1, State::Down, State::Fenced, Cause::Fenced)]);
-    daemon.push(vec![change(0, State::None, State::None, Cause::Voters)]);
-    daemon.push(vec![change(99, State::Down, State::Up, Cause::Started)]);
+    daemon.push(vec![change(1, ApiNodeState::Down, ApiNodeState::Fenced, ChangeCause::Fenced)]);
+    daemon.push(vec![change(0, ApiNodeState::None, ApiNodeState::None, ChangeCause::Voters)]);
+    daemon.push(vec![change(99, ApiNodeState::Down, ApiNodeState::Up, ChangeCause::Started)]);
     assert_eq!(waiting.line(), "10.65535 node 99 8->3 why 2 text 99");
     waiting.end();
 }
@@ -194,9 +198,9 @@ fn a_waiter_misses_nothing_when_the_daemon_is_restarted() {
     let mut waiting = WaitingProgram::start(&bench, "wait", &daemon);
     daemon.wait_for_a_waiter();
     daemon.disconnect_all();
-    daemon.push(vec![change(1, State::Up, State::Down, Cause::Failed)]);
-    daemon.push(vec![change(1, State::Down, State::Up, Cause::Started)]);
-    daemon.push(vec![change(99, State::None, State::NeverUp, Cause::Joined)]);
+    daemon.push(vec![change(1, ApiNodeState::Up, ApiNodeState::Down, ChangeCause::Failed)]);
+    daemon.push(vec![change(1, ApiNodeState::Down, ApiNodeState::Up, ChangeCause::Started)]);
+    daemon.push(vec![change(99, ApiNodeState::None, ApiNodeState::NeverUp, ChangeCause::Joined)]);
     daemon.listen();
     assert_eq!(waiting.line(), "8.65535 node 1 3->8 why 4 text 1");
     assert_eq!(waiting.line(), "9.65535 node 1 8->3 why 2 text 1");

@@ -318,7 +318,7 @@ pub enum NoticeKind {
     Completion(Completion),
     /// A lock blocks another request.
     #[prost(message, tag = "2")]
-    Blocking(Blocking),
+    Blocking(BlockingNotice),
 }
 
 /// The final result of a call (the completion AST).
@@ -349,7 +349,7 @@ pub struct Completion {
 
 /// A lock blocks another request (the blocking AST).
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Blocking {
+pub struct BlockingNotice {
     /// The blocking lock.
     #[prost(uint32, tag = "1")]
     pub lkid: u32,

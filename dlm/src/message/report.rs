@@ -43,7 +43,7 @@ pub struct ScopedLockReport {
 
 /// Tells a node the id of one of its scoped (bit-set or range) locks at the new master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScopedPlacement {
+pub struct ScopedLockIdUpdate {
     /// The resource.
     pub key: Key,
     /// The lock's id in its node's local table.

@@ -4,7 +4,7 @@
 
 /// A bug to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Canary {
+pub enum CanaryBug {
     /// No bug.
     #[default]
     None,
@@ -40,10 +40,10 @@ pub enum Canary {
     ConfirmsNothing,
 }
 
-impl Canary {
+impl CanaryBug {
     /// True if `bug` is the injected bug.
     #[cfg(test)]
-    pub(super) fn has_bug(self, bug: Canary) -> bool {
+    pub(super) fn has_bug(self, bug: CanaryBug) -> bool {
         self == bug
     }
 }
@@ -52,9 +52,9 @@ impl Canary {
 macro_rules! has_bug {
     ($node:expr, $song:ident) => {{
         #[cfg(test)]
-        let has_bug = $node.canary.has_bug(crate::node::Canary::$song);
+        let has_bug = $node.canary.has_bug(crate::node::CanaryBug::$song);
         #[cfg(not(test))]
-        let has_bug = $node.canary != crate::node::Canary::None;
+        let has_bug = $node.canary != crate::node::CanaryBug::None;
         has_bug
     }};
 }
@@ -63,7 +63,7 @@ pub(super) use has_bug;
 #[cfg(test)]
 impl super::Node {
     /// Injects a bug into this node.
-    pub(crate) fn inject(&mut self, canary: Canary) {
+    pub(crate) fn inject(&mut self, canary: CanaryBug) {
         self.canary = canary;
     }
 }

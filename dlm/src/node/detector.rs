@@ -21,9 +21,9 @@ use super::local_table::PROXY_NODE;
 use super::values::ParkedRequest;
 use super::{Node, canary::has_bug};
 use crate::deadlock::{Cycle, ObservedEdge, cycles};
-use crate::event::{Actor, Event, LockId, Owner, Refusal};
+use crate::event::{Event, LockId, Owner, Refusal, WaitForActor};
 use crate::message::{DeadlockMessage, Key, Message};
-use crate::table::{BlockedBy, Edge};
+use crate::table::{Blocker, Edge};
 use base::{NodeId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,7 @@ const PARKED: LockId = LockId(u64::MAX);
 
 /// A node's deadlock detection state.
 #[derive(Clone, Debug, Default)]
-pub struct Detector {
+pub struct DeadlockDetector {
     /// Waiting locks of the local table; `master_waits` has those of the master table.
     local_waits: BTreeSet<LockId>,
     master_waits: BTreeSet<LockId>,
@@ -60,7 +60,7 @@ struct SearchRound {
     cycles: Vec<Cycle>,
 }
 
-impl Detector {
+impl DeadlockDetector {
     /// When the next check is due.
     pub fn check_at(&self) -> Option<Time> {
         self.check_at
@@ -225,7 +225,7 @@ impl Node {
     fn refuse_victims(&mut self, found_cycles: &[Cycle], seen: &[ObservedEdge]) {
         let seen: BTreeSet<ObservedEdge> = seen.iter().copied().collect();
         for victim in found_cycles.iter().filter_map(|cycle| cycle.victim(&seen)) {
-            if matches!(victim.actor, Actor::Owner(_) | Actor::Transaction(_)) {
+            if matches!(victim.actor, WaitForActor::Owner(_) | WaitForActor::Transaction(_)) {
                 let (lock, wait) = (victim.lock, victim.wait);
                 self.send(victim.site, Message::Search(DeadlockMessage::Victim { lock, wait }));
             }
@@ -260,15 +260,17 @@ impl Node {
     fn still_waits(&self, edge: &Edge) -> bool {
         match edge.waiter {
             _ if edge.lock == PARKED => match edge.blocker {
-                Actor::Asker(_, key) => self.parked_edges(&key).contains(edge),
+                WaitForActor::Asker(_, key) => self.parked_edges(&key).contains(edge),
                 _ => false,
             },
-            Actor::Asker(..) => self.master_edges(edge.lock).contains(edge),
-            Actor::Holder(_, key) => self.callback_edges(&key).contains(edge),
+            WaitForActor::Asker(..) => self.master_edges(edge.lock).contains(edge),
+            WaitForActor::Holder(_, key) => self.callback_edges(&key).contains(edge),
             _ if edge.lock.0 & AT_MASTER != 0 => {
                 self.master_edges(LockId(edge.lock.0 & !AT_MASTER)).contains(edge)
             }
-            Actor::Owner(_) | Actor::Transaction(_) => self.local_edges(edge.lock, false).contains(edge),
+            WaitForActor::Owner(_) | WaitForActor::Transaction(_) => {
+                self.local_edges(edge.lock, false).contains(edge)
+            }
         }
     }
 
@@ -280,11 +282,11 @@ impl Node {
         let me = self.me();
         let edges = self.users.edges_of_lock(lock, all).into_iter();
         let seen = |edge: Edge| match (edge.blocker, edge.held) {
-            (Actor::Owner(Owner { node: PROXY_NODE, .. }), BlockedBy::Grant { .. }) => {
-                Edge { blocker: Actor::Asker(me, key), ..edge }
+            (WaitForActor::Owner(Owner { node: PROXY_NODE, .. }), Blocker::Grant { .. }) => {
+                Edge { blocker: WaitForActor::Asker(me, key), ..edge }
             }
-            (Actor::Owner(Owner { node: PROXY_NODE, .. }), BlockedBy::Wait(_)) => {
-                Edge { blocker: Actor::Holder(me, key), ..edge }
+            (WaitForActor::Owner(Owner { node: PROXY_NODE, .. }), Blocker::Wait(_)) => {
+                Edge { blocker: WaitForActor::Holder(me, key), ..edge }
             }
             _ => edge,
         };
@@ -296,7 +298,7 @@ impl Node {
         let Some(token) = self.cached_locks.get(key) else { return Vec::new() };
         let Some(asked) = &token.outstanding else { return Vec::new() };
         let (blocker, held) =
-            (Actor::Asker(self.me(), *key), BlockedBy::Grant { lock: PARKED, token: asked.request.tag });
+            (WaitForActor::Asker(self.me(), *key), Blocker::Grant { lock: PARKED, token: asked.request.tag });
         let edge = |parked: &ParkedRequest| {
             let (waiter, wait) = (self.parked_actor(&parked.event)?, Self::parked_tag(&parked.event)?);
             Some(Edge { waiter, lock: PARKED, wait, blocker, held })
@@ -311,12 +313,14 @@ impl Node {
             return edges.map(|edge| Edge { lock: LockId(edge.lock.0 | AT_MASTER), ..edge }).collect();
         }
         let Some(key) = self.node_lock_keys.get(&lock).copied() else { return Vec::new() };
-        let node = |actor: Actor| if let Actor::Owner(owner) = actor { owner.node } else { PROXY_NODE };
+        let node = |actor: WaitForActor| {
+            if let WaitForActor::Owner(owner) = actor { owner.node } else { PROXY_NODE }
+        };
         let seen = |edge: Edge| {
-            let waiter = Actor::Asker(node(edge.waiter), key);
+            let waiter = WaitForActor::Asker(node(edge.waiter), key);
             let blocker = match edge.held {
-                BlockedBy::Grant { .. } => Actor::Holder(node(edge.blocker), key),
-                BlockedBy::Wait(_) => Actor::Asker(node(edge.blocker), key),
+                Blocker::Grant { .. } => WaitForActor::Holder(node(edge.blocker), key),
+                Blocker::Wait(_) => WaitForActor::Asker(node(edge.blocker), key),
             };
             Edge { waiter, blocker, ..edge }
         };
@@ -327,7 +331,7 @@ impl Node {
     fn callback_edges(&self, key: &Key) -> Vec<Edge> {
         let Some(token) = self.cached_locks.get(key) else { return Vec::new() };
         let Some(called) = token.callback_mode else { return Vec::new() };
-        let waiter = Actor::Holder(self.me(), *key);
+        let waiter = WaitForActor::Holder(self.me(), *key);
         let users = self.users.in_the_way(token.proxy, called).into_iter();
         users.map(|(blocker, held)| Edge { waiter, lock: token.proxy, wait: 0, blocker, held }).collect()
     }

@@ -12,22 +12,22 @@ use super::cached_locks::{CachedLock, proxy_mode_for};
 use super::values::ParkedRequest;
 use super::{Effect as NodeEffect, Node};
 use crate::event::{
-    Actor, Convert, Effect, Event, LockId, Owner, PurgeCause, Refusal, Request, Transaction, Unlock,
+    Convert, Effect, Event, LockId, Owner, PurgeCause, Refusal, Request, Transaction, Unlock, WaitForActor,
 };
 use crate::flags::Flags;
 use crate::message::{Key, LockRequest, Message};
 use crate::mode::{Mode, ValueTransfer, value_transfer};
-use crate::policy::{Policy, Scope, Span};
+use crate::policy::{Scope, ScopeKind, Span};
 use base::NodeId;
 
 /// The node id of the proxy locks' owners.
 pub const PROXY_NODE: NodeId = NodeId(0);
 
-fn whole(policy: Policy) -> Scope {
+fn whole(policy: ScopeKind) -> Scope {
     match policy {
-        Policy::Plain => Scope::Plain,
-        Policy::Bits => Scope::Bits(u64::MAX),
-        Policy::Extent => Scope::Extent { span: Span::ALL, desired: Span::ALL },
+        ScopeKind::Plain => Scope::Plain,
+        ScopeKind::Bits => Scope::Bits(u64::MAX),
+        ScopeKind::Extent => Scope::Extent { span: Span::ALL, desired: Span::ALL },
     }
 }
 
@@ -35,7 +35,7 @@ impl Node {
     /// Handles an operation of a local owner.
     pub(super) fn on_local_event(&mut self, event: Event) {
         match event {
-            Event::Request(request) if request.scope.policy() != Policy::Plain => {
+            Event::Request(request) if request.scope.policy() != ScopeKind::Plain => {
                 self.request_scoped(request);
             }
             Event::Request(request) => self.on_local_request(request),
@@ -234,7 +234,7 @@ impl Node {
     }
 
     /// The actor of a parked request or conversion.
-    pub(super) fn parked_actor(&self, event: &Event) -> Option<Actor> {
+    pub(super) fn parked_actor(&self, event: &Event) -> Option<WaitForActor> {
         match event {
             Event::Request(request) => Some(request.transaction.actor(request.owner)),
             Event::Convert(convert) => self.users.actor_of(convert.lock),

@@ -15,7 +15,7 @@ use super::remaster::TreeMove;
 use super::request_counts::RequestCounts;
 use super::scoped::ScopedHolder;
 use super::small_map::SmallMap;
-use super::values::ValueReader;
+use super::values::PendingValueRead;
 use crate::event::{Convert, Effect, Event, Grant, LockId, Owner, Refusal, Request, Transaction, Unlock};
 use crate::flags::Flags;
 use crate::message::{Key, LockRelease, LockRequest, Message};
@@ -42,7 +42,7 @@ pub struct NodeLock {
 
 /// The master's state for one resource tree.
 #[derive(Clone, Debug, Default)]
-pub struct MasterTree {
+pub struct MasterTreeState {
     /// The number of the tree's resources that have locks or requests.
     pub resource_count: u32,
     pub is_releasing: bool,
@@ -75,7 +75,7 @@ pub struct MasterResource {
     /// Requests that arrived before the `Drop` message that their node had sent earlier.
     pub early_requests: SmallMap<NodeId, LockRequest>,
     /// Requests that wait for the value block to be fetched from its writer.
-    pub readers: Vec<ValueReader>,
+    pub readers: Vec<PendingValueRead>,
     /// Scoped (bit-set or range) locks, by node and by id in that node's local table.
     pub scoped: BTreeMap<(NodeId, LockId), ScopedHolder>,
 }

@@ -190,7 +190,7 @@ impl Node {
     fn retry_tree_releases(&mut self) {
         let era = self.cluster.era();
         // Skip trees whose `Release` was sent in this membership era, as happens when purging a dead node's locks has just emptied them.
-        let is_old = |tree: &super::MasterTree| tree.is_releasing && tree.release_era != era;
+        let is_old = |tree: &super::MasterTreeState| tree.is_releasing && tree.release_era != era;
         for key in self.trees.keys_where(|_, tree| is_old(tree)) {
             if !self.cluster.moved_since(partition(&key), Epoch(era.0 - 1)) {
                 self.release_tree(key);

@@ -23,7 +23,7 @@ use super::master::TransferTarget;
 use super::request_counts::RequestCounts;
 use crate::event::{Event, LockId, Unlock};
 use crate::flags::Flags;
-use crate::message::{Key, LockRelease, LockReport, Message, ScopedLockReport, ScopedPlacement};
+use crate::message::{Key, LockRelease, LockReport, Message, ScopedLockIdUpdate, ScopedLockReport};
 use crate::resource::ValueBlock;
 use base::{Epoch, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -290,7 +290,7 @@ impl Node {
         for key in self.master_resources.of_tree(root) {
             self.freeze_transferred(key, era);
         }
-        let mut scoped: BTreeMap<NodeId, Vec<ScopedPlacement>> = BTreeMap::new();
+        let mut scoped: BTreeMap<NodeId, Vec<ScopedLockIdUpdate>> = BTreeMap::new();
         for (node, copy) in &transfer.scoped {
             let placed = self.restore_scoped(*node, copy, copy.mode);
             scoped.entry(*node).or_default().extend(placed);
@@ -327,7 +327,7 @@ impl Node {
         node: NodeId,
         root: Key,
         tokens: Vec<(Key, LockId)>,
-        scoped: Vec<ScopedPlacement>,
+        scoped: Vec<ScopedLockIdUpdate>,
     ) {
         let key = root;
         for part in tokens.chunks(TREE_MAX) {
@@ -384,13 +384,13 @@ impl Node {
     }
 
     /// One node's granted locks on a resource tree, with their ids in the master table.
-    fn locks_of(&self, node: NodeId, root: Key) -> (Vec<(Key, LockId)>, Vec<ScopedPlacement>) {
+    fn locks_of(&self, node: NodeId, root: Key) -> (Vec<(Key, LockId)>, Vec<ScopedLockIdUpdate>) {
         let (mut tokens, mut scoped) = (Vec::new(), Vec::new());
         for (key, resource) in self.resources_of(root) {
             let holder = resource.holders.get(&node).filter(|holder| holder.mode.is_some());
             tokens.extend(holder.map(|holder| (key, holder.lock)));
             for ((_, lock), held) in resource.scoped.iter().filter(|((at, _), _)| *at == node) {
-                let placed = self.master_table.mode_of(held.lock).map(|mode| ScopedPlacement {
+                let placed = self.master_table.mode_of(held.lock).map(|mode| ScopedLockIdUpdate {
                     key,
                     lock: *lock,
                     at_master: held.lock,

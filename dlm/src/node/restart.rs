@@ -20,7 +20,7 @@ use crate::event::{Convert, Effect, Event, LockId, Owner, PurgeCause, Reclaim, R
 use crate::flags::Flags;
 use crate::message::{Key, LockRelease, LockReport, Message, ReclaimResult};
 use crate::mode::Mode;
-use crate::policy::{Policy, Scope};
+use crate::policy::{Scope, ScopeKind};
 use crate::resource::ValueBlock;
 use base::{Epoch, Incarnation, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -72,7 +72,7 @@ impl Node {
             () if !self.restart.is_reclaiming => {
                 Err(Refusal::Invalid("the grace period for reclaiming locks has ended"))
             }
-            () if request.scope.policy() != Policy::Plain => {
+            () if request.scope.policy() != ScopeKind::Plain => {
                 Err(Refusal::Invalid("scoped locks do not survive a daemon restart"))
             }
             () => self.key_for(&request).and_then(|(key, above)| {

@@ -9,7 +9,7 @@
 //!
 //! Invariant: while a tree is in no table, its old master reports that to each owner of its partition, until one has rebuilt it.
 
-use super::master::{MasterTree, TransferTarget};
+use super::master::{MasterTreeState, TransferTarget};
 use super::{Node, partition};
 use crate::message::{Key, Message, RecoveryReport, TransferReport};
 use base::NodeId;
@@ -42,7 +42,7 @@ impl Node {
 
     /// Forgets lost transfers in `owner`'s directory partitions, which it has now rebuilt.
     pub(super) fn forget_lost_transfers(&mut self, owner: NodeId) {
-        let is_lost = |tree: &MasterTree| tree.transferred.is_some_and(|hand| hand.ended.is_some());
+        let is_lost = |tree: &MasterTreeState| tree.transferred.is_some_and(|hand| hand.ended.is_some());
         for key in self.trees.keys_where(|_, tree| is_lost(tree)) {
             if self.cluster.owner(partition(&key)) == Some(owner) {
                 self.forget_transfer(key);

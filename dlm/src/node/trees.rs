@@ -3,7 +3,7 @@
 //! Invariant: `empty_trees` holds the serving trees that have no resources.
 
 use super::canary::has_bug;
-use super::master::{MasterTree, NO_REPLY};
+use super::master::{MasterTreeState, NO_REPLY};
 use super::scoped::ScopedHolder;
 use super::sorted_hash_map::SortedHashMap;
 use super::{Node, partition};
@@ -84,7 +84,7 @@ impl Node {
     }
 
     /// Removes a resource tree's record from this master.
-    pub(super) fn remove_tree(&mut self, key: &Key) -> Option<MasterTree> {
+    pub(super) fn remove_tree(&mut self, key: &Key) -> Option<MasterTreeState> {
         let tree = self.trees.remove(key)?;
         if tree.empty_since.is_some() {
             self.empty_trees.leave();
@@ -92,7 +92,7 @@ impl Node {
         Some(tree)
     }
 
-    fn is_empty_since(trees: &SortedHashMap<Key, MasterTree>, number: u64, key: &Key) -> bool {
+    fn is_empty_since(trees: &SortedHashMap<Key, MasterTreeState>, number: u64, key: &Key) -> bool {
         trees.get(key).is_some_and(|tree| tree.empty_since == Some(number))
     }
 

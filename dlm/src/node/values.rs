@@ -20,7 +20,7 @@ use base::{NodeId, Time};
 
 /// A request at the master that waits for a fetched value block.
 #[derive(Clone, Copy, Debug)]
-pub struct ValueReader {
+pub struct PendingValueRead {
     pub from: NodeId,
     pub request: LockRequest,
     /// The node that the `Fetch` went to.
@@ -64,7 +64,7 @@ impl Node {
         self.last_fetch += 1;
         let number = self.last_fetch;
         if let Some(resource) = self.master_resources.get_mut(&request.key) {
-            resource.readers.push(ValueReader { from, request, writer, number });
+            resource.readers.push(PendingValueRead { from, request, writer, number });
         }
         // A frozen lock's holder is sent the `Fetch` only after it has reclaimed the lock.
         if !holder.is_frozen {
@@ -115,14 +115,14 @@ impl Node {
             return;
         }
         let Some(resource) = self.master_resources.get_mut(&key) else { return };
-        let is_asked = |reader: &ValueReader| reader.number == number && reader.writer == from;
+        let is_asked = |reader: &PendingValueRead| reader.number == number && reader.writer == from;
         let reader = resource.readers.iter().position(is_asked).map(|at| resource.readers.remove(at));
         if let Some((bytes, is_valid)) = value {
             let (lockspace, name) = key.flat();
             let serial = self.master_table.value(lockspace, name).map_or(0, |value| value.serial) + 1;
             self.set_master_value(key, ValueBlock { bytes, serial, is_valid });
         }
-        if let Some(ValueReader { from, request, .. }) = reader {
+        if let Some(PendingValueRead { from, request, .. }) = reader {
             self.on_request(from, LockRequest { reads: false, ..request });
         }
     }
@@ -136,14 +136,14 @@ impl Node {
         };
         let cluster = &self.cluster;
         let holders = &resource.holders;
-        let may_write = |reader: &ValueReader| {
+        let may_write = |reader: &PendingValueRead| {
             let writer = holders.get(&reader.writer);
             writer.is_some_and(|held| held.mode.is_some_and(Mode::writes_value))
                 && cluster.is_live(reader.writer)
         };
         let (waiting, ready): (Vec<_>, Vec<_>) = resource.readers.drain(..).partition(may_write);
         resource.readers = waiting;
-        for ValueReader { from, request, .. } in ready {
+        for PendingValueRead { from, request, .. } in ready {
             self.on_request(from, request);
         }
     }

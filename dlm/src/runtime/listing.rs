@@ -10,7 +10,7 @@
 use super::Runtime;
 use crate::client::status;
 use crate::client::wire::{LockRow, Reply};
-use crate::server::{Listing, LocalClients, PurgeRequest};
+use crate::server::{LocalClients, PurgeRequest, RemoteLockListing};
 use crate::wire::QUERY_MARKER;
 use base::NodeId;
 use bytes::Bytes;
@@ -76,11 +76,11 @@ fn encode_request(first: u32) -> Bytes {
 
 impl Runtime {
     /// The locks of all clients on other nodes.
-    pub(crate) async fn list_remote(&self) -> Listing {
+    pub(crate) async fn list_remote(&self) -> RemoteLockListing {
         let nodes = self.inspect(|state| state.core().live());
         let others = nodes.into_iter().filter(|node| *node != self.node);
         let asked = others.map(|node| async move { (node, self.list_of(node).await) });
-        let mut listing = Listing::default();
+        let mut listing = RemoteLockListing::default();
         for (node, rows) in futures_util::future::join_all(asked).await {
             match rows {
                 Some(rows) => listing.rows.extend(rows),

@@ -14,17 +14,17 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 /// Wakes the timer thread, or an external driver.
 #[derive(Default)]
-pub struct Timer {
+pub struct TimerWaker {
     is_woken: Mutex<bool>,
     wakeup: Condvar,
     /// The external driver that replaces the thread.
     driver: Option<Waker>,
 }
 
-impl Timer {
+impl TimerWaker {
     /// A timer without a thread, which wakes the given driver when a tick is due.
-    pub fn external(driver: Waker) -> Timer {
-        Timer { driver: Some(driver), ..Timer::default() }
+    pub fn external(driver: Waker) -> TimerWaker {
+        TimerWaker { driver: Some(driver), ..TimerWaker::default() }
     }
 
     /// Requests an immediate tick.

@@ -16,8 +16,8 @@ use crate::client::wire::LockRow;
 use crate::deadlock::ObservedEdge;
 use crate::event::LockId;
 use crate::message::{DeadlockMessage, Message};
-use crate::server::{Listing, WaitSnapshot};
-use crate::table::{BlockedBy, Edge};
+use crate::server::{RemoteLockListing, WaitSnapshot};
+use crate::table::{Blocker, Edge};
 use crate::wire::{self, QUERY_MARKER};
 use base::NodeId;
 use bytes::Bytes;
@@ -76,8 +76,7 @@ impl Runtime {
     /// This node's current wait-for edges.
     pub(crate) fn local_waits(&self) -> NodeWaits {
         let edges = self.inspect(|state| state.core().waits(EDGES_MAX));
-        let held =
-            |edge: &Edge| if let BlockedBy::Grant { lock, .. } = edge.held { Some(lock) } else { None };
+        let held = |edge: &Edge| if let Blocker::Grant { lock, .. } = edge.held { Some(lock) } else { None };
         let named: BTreeSet<LockId> =
             edges.iter().flat_map(|edge| [Some(edge.lock), held(edge)]).flatten().collect();
         let mut rows = self.lists.rows();
@@ -94,7 +93,7 @@ impl Runtime {
         let observed_edges = sightings(&second).filter(|seen| first.contains(seen)).collect();
         let elsewhere = second.into_iter().filter(|(node, _)| *node != self.node);
         let rows = elsewhere.flat_map(|(_, seen)| seen.rows).collect();
-        WaitSnapshot { sightings: observed_edges, elsewhere: Listing { rows, silent } }
+        WaitSnapshot { sightings: observed_edges, elsewhere: RemoteLockListing { rows, silent } }
     }
 
     /// One round: each node's edges, and the nodes that did not reply.
@@ -125,18 +124,18 @@ fn sightings(seen: &[(NodeId, NodeWaits)]) -> impl Iterator<Item = ObservedEdge>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::{Actor, Transaction};
+    use crate::event::{Transaction, WaitForActor};
     use proptest::collection::vec;
     use proptest::prelude::*;
 
     #[test]
     fn what_is_told_is_heard_and_nothing_else() {
         let edge = Edge {
-            waiter: Actor::Transaction(Transaction(1)),
+            waiter: WaitForActor::Transaction(Transaction(1)),
             lock: LockId(2),
             wait: 3,
-            blocker: Actor::Transaction(Transaction(4)),
-            held: BlockedBy::Wait(5),
+            blocker: WaitForActor::Transaction(Transaction(4)),
+            held: Blocker::Wait(5),
         };
         let row = LockRow { node: 9, lock: 2, ..LockRow::default() };
         let reply = NodeWaits { edges: vec![edge], rows: vec![row] }.encoded();

@@ -6,7 +6,7 @@
 use super::recovery_state::StateChange;
 use super::session::{CallKind, DeferredCall, PendingCall, Session, SessionLock};
 use crate::client::status;
-use crate::client::wire::{self, Blocking, Completion, Notice};
+use crate::client::wire::{self, BlockingNotice, Completion, Notice};
 use crate::event::{Effect, Event, Grant, LockId, Refusal, Unlock};
 use crate::mode::Mode;
 use base::Time;
@@ -40,7 +40,7 @@ pub fn apply(session: &mut Session, effect: Effect, now: Time) -> EffectOutcome 
         Effect::Done { tag, .. } => done(session, tag, &mut output),
         Effect::Blocking { lock, mode, .. } => {
             if let Some(lkid) = session.names.get(&lock) {
-                let blocking = Blocking { lkid: *lkid, mode: mode as u32 };
+                let blocking = BlockingNotice { lkid: *lkid, mode: mode as u32 };
                 output.notices.push(Notice { told: Some(wire::NoticeKind::Blocking(blocking)) });
             }
         }

@@ -9,7 +9,7 @@ mod resume;
 use super::connection_limits::ConnectionLimits;
 use super::records::{LockspaceRecords, RecordLookup};
 use super::recovery_state::{RecoveredState, RecoveryStore, StateChange};
-use super::registry::{CallOutcome, Registry};
+use super::registry::{CallOutcome, ClientRegistry};
 use super::session::PeerCredentials;
 use crate::client::status;
 use crate::client::wire::{Call, NodeStatus, Notice, Open, Operation, Reply, SERVICE, VERSION};
@@ -39,7 +39,7 @@ const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
 struct Server {
     locks: Handle,
-    registry: Mutex<Registry>,
+    registry: Mutex<ClientRegistry>,
     /// The mutex serializes joining and leaving lockspaces.
     records: tokio::sync::Mutex<LockspaceRecords>,
     store: Option<RecoveryStore>,
@@ -118,7 +118,7 @@ pub async fn run_persistent(listener: UnixListener, locks: Handle, keeping: Pers
 
 impl Server {
     fn new(locks: Handle, store: Option<RecoveryStore>, seed: u64) -> Arc<Server> {
-        let registry = Registry::new(locks.node(), rustix::process::geteuid().as_raw(), seed);
+        let registry = ClientRegistry::new(locks.node(), rustix::process::geteuid().as_raw(), seed);
         let (registry, deferred) = (Mutex::new(registry), Mutex::default());
         Arc::new(Server {
             locks,

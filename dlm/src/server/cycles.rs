@@ -12,9 +12,9 @@
 
 use crate::client::wire::{LockRow, WaitRow};
 use crate::deadlock::{ObservedEdge, cycles};
-use crate::event::{Actor, LockId, Owner, Transaction};
+use crate::event::{LockId, Owner, Transaction, WaitForActor};
 use crate::node::AT_MASTER;
-use crate::table::{BlockedBy, Edge};
+use crate::table::{Blocker, Edge};
 use base::NodeId;
 use std::collections::BTreeMap;
 
@@ -31,8 +31,8 @@ pub fn client_cycles(observed_edges: &[ObservedEdge], rows: &[LockRow]) -> Vec<W
     waits.collect()
 }
 
-fn is_user(actor: Actor) -> bool {
-    matches!(actor, Actor::Owner(_) | Actor::Transaction(_))
+fn is_user(actor: WaitForActor) -> bool {
+    matches!(actor, WaitForActor::Owner(_) | WaitForActor::Transaction(_))
 }
 
 /// Finds the rows that edges refer to.
@@ -62,8 +62,8 @@ impl<'a> RowIndex<'a> {
     fn blocker(&self, seen: &ObservedEdge) -> Option<&'a LockRow> {
         let Edge { lock, blocker, held, .. } = seen.edge;
         let in_the_way = match held {
-            BlockedBy::Grant { lock, .. } => lock,
-            BlockedBy::Wait(number) => *self.waiting.get(&(seen.site, number))?,
+            Blocker::Grant { lock, .. } => lock,
+            Blocker::Wait(number) => *self.waiting.get(&(seen.site, number))?,
         };
         let is_here = is_user(blocker) && lock.0 & AT_MASTER == 0;
         self.by_lock.get(&(seen.site, in_the_way)).filter(|_| is_here).copied()
@@ -99,12 +99,12 @@ impl<'a> RowIndex<'a> {
 }
 
 /// The actor of an explicit transaction, or else the lock's process.
-fn program(actor: Actor, row: Option<&LockRow>) -> Actor {
+fn program(actor: WaitForActor, row: Option<&LockRow>) -> WaitForActor {
     // A lock without a transaction gets an implicit one with the top bit set (see `Session::lock`).
-    let is_named = matches!(actor, Actor::Transaction(Transaction(number)) if number >> 63 == 0);
+    let is_named = matches!(actor, WaitForActor::Transaction(Transaction(number)) if number >> 63 == 0);
     match row {
         Some(row) if !is_named => {
-            Actor::Owner(Owner { node: NodeId(row.node), holder: PROCESS | u64::from(row.pid) })
+            WaitForActor::Owner(Owner { node: NodeId(row.node), holder: PROCESS | u64::from(row.pid) })
         }
         _ => actor,
     }
@@ -121,18 +121,24 @@ mod tests {
         Key::new(Lockspace(1), Name::new(name.as_bytes()).unwrap())
     }
 
-    fn grant(lock: u64) -> BlockedBy {
-        BlockedBy::Grant { lock: LockId(lock), token: lock }
+    fn grant(lock: u64) -> Blocker {
+        Blocker::Grant { lock: LockId(lock), token: lock }
     }
 
-    fn sighting(site: u32, waiter: Actor, lock: u64, blocker: Actor, held: BlockedBy) -> ObservedEdge {
+    fn sighting(
+        site: u32,
+        waiter: WaitForActor,
+        lock: u64,
+        blocker: WaitForActor,
+        held: Blocker,
+    ) -> ObservedEdge {
         let edge = Edge { waiter, lock: LockId(lock), wait: lock, blocker, held };
         ObservedEdge { site: NodeId(site), edge }
     }
 
     /// The implicit transaction of a client's lock.
-    fn alone(node: u32, lock: u64) -> Actor {
-        Actor::Transaction(Transaction(1 << 63 | u64::from(node) << 32 | lock))
+    fn alone(node: u32, lock: u64) -> WaitForActor {
+        WaitForActor::Transaction(Transaction(1 << 63 | u64::from(node) << 32 | lock))
     }
 
     fn row(node: u32, pid: u32, lock: u64) -> LockRow {
@@ -147,7 +153,7 @@ mod tests {
     /// Node 1 holds lock 1 and waits with 2; node 2 holds 3 and waits with 4. Node 3 masters both resources.
     fn over_two_nodes() -> Vec<ObservedEdge> {
         let (requester, holder) =
-            (|n, r| Actor::Asker(NodeId(n), key(r)), |n, r| Actor::Holder(NodeId(n), key(r)));
+            (|n, r| WaitForActor::Asker(NodeId(n), key(r)), |n, r| WaitForActor::Holder(NodeId(n), key(r)));
         vec![
             sighting(1, alone(1, 2), 2, requester(1, "b"), grant(90)),
             sighting(3, requester(1, "b"), 1, holder(2, "b"), grant(2)),
@@ -172,11 +178,11 @@ mod tests {
 
     #[test]
     fn processes_of_one_transaction_are_one() {
-        let transaction = |number| Actor::Transaction(Transaction(number));
+        let transaction = |number| WaitForActor::Transaction(Transaction(number));
         let named = |seen: ObservedEdge| {
             let name = |actor| match actor {
-                Actor::Transaction(_) if seen.site == NodeId(1) => transaction(1),
-                Actor::Transaction(_) => transaction(2),
+                WaitForActor::Transaction(_) if seen.site == NodeId(1) => transaction(1),
+                WaitForActor::Transaction(_) => transaction(2),
                 actor => actor,
             };
             let (waiter, blocker) = (name(seen.edge.waiter), name(seen.edge.blocker));
@@ -192,7 +198,7 @@ mod tests {
     #[test]
     fn who_is_ahead_in_a_queue_is_found_by_its_wait() {
         let observed_edges = [
-            sighting(1, alone(1, 5), 5, alone(1, 6), BlockedBy::Wait(6)),
+            sighting(1, alone(1, 5), 5, alone(1, 6), Blocker::Wait(6)),
             sighting(1, alone(1, 6), 6, alone(1, 7), grant(7)),
         ];
         let rows = [row(1, 50, 5), row(1, 60, 6), row(1, 50, 7)];

@@ -8,7 +8,7 @@ use base::Time;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug)]
-struct Orphan {
+struct OrphanLock {
     owner: Owner,
     row: LockRow,
     since: Time,
@@ -16,25 +16,25 @@ struct Orphan {
 
 /// This node's orphans.
 #[derive(Debug, Default)]
-pub struct Orphans {
-    by_name: BTreeMap<LockId, Orphan>,
+pub struct OrphanLocks {
+    by_name: BTreeMap<LockId, OrphanLock>,
     /// The lock ids that clients know them by.
     lkids: BTreeSet<u32>,
     /// The number of orphans per uid.
     of_users: BTreeMap<u32, usize>,
 }
 
-impl Orphans {
+impl OrphanLocks {
     /// Adds the locks of `owner`, which exited at `now`.
     pub fn add(&mut self, owner: Owner, rows: Vec<(LockId, LockRow)>, now: Time) {
         for (lock, row) in rows {
             self.lkids.insert(row.lkid);
             *self.of_users.entry(row.uid).or_default() += 1;
-            self.by_name.insert(lock, Orphan { owner, row, since: now });
+            self.by_name.insert(lock, OrphanLock { owner, row, since: now });
         }
     }
 
-    fn remove(&mut self, lock: LockId) -> Option<Orphan> {
+    fn remove(&mut self, lock: LockId) -> Option<OrphanLock> {
         let orphan = self.by_name.remove(&lock)?;
         self.lkids.remove(&orphan.row.lkid);
         match self.of_users.get_mut(&orphan.row.uid) {
@@ -53,7 +53,7 @@ impl Orphans {
     pub fn take(&mut self, wanted: impl Fn(&LockRow) -> bool) -> (Vec<Owner>, Vec<u32>) {
         let taken = self.by_name.iter().filter(|(_, orphan)| wanted(&orphan.row)).map(|(lock, _)| *lock);
         let taken: Vec<LockId> = taken.collect();
-        let taken: Vec<Orphan> = taken.into_iter().filter_map(|lock| self.remove(lock)).collect();
+        let taken: Vec<OrphanLock> = taken.into_iter().filter_map(|lock| self.remove(lock)).collect();
         let mut owners: Vec<Owner> = taken.iter().map(|orphan| orphan.owner).collect();
         owners.dedup();
         (owners, taken.iter().map(|orphan| orphan.row.lkid).collect())
@@ -74,7 +74,7 @@ impl Orphans {
         self.of_users.get(&uid).copied().unwrap_or_default()
     }
 
-    fn row(orphan: &Orphan, now: Time) -> LockRow {
+    fn row(orphan: &OrphanLock, now: Time) -> LockRow {
         let longer = u64::try_from(now.since(orphan.since).as_millis()).unwrap_or(u64::MAX);
         LockRow { since_ms: orphan.row.since_ms.saturating_add(longer), ..orphan.row.clone() }
     }

@@ -9,9 +9,9 @@ mod resume;
 
 use super::completions::EffectOutcome;
 use super::cycles::client_cycles;
-use super::orphans::Orphans;
+use super::orphans::OrphanLocks;
 use super::recovery_state::{ClientRecord, StateChange};
-use super::remote::{Listing, WaitSnapshot};
+use super::remote::{RemoteLockListing, WaitSnapshot};
 use super::session::{PeerCredentials, Session};
 use super::spaces::Lockspaces;
 use crate::client::status;
@@ -38,11 +38,11 @@ pub struct CallOutcome {
 
 /// The server's state for all local clients.
 #[derive(Debug)]
-pub struct Registry {
+pub struct ClientRegistry {
     node: NodeId,
     sessions: BTreeMap<u64, Session>,
     spaces: Lockspaces,
-    orphans: Orphans,
+    orphans: OrphanLocks,
     last_lkid: u32,
     /// Clients of the previous run that have not resumed, by ticket.
     expected: BTreeMap<u64, ClientRecord>,
@@ -53,14 +53,14 @@ pub struct Registry {
 /// An accepted call's client lock id and its events, or the status code of a refusal.
 type AcceptResult = Result<(u32, Vec<Event>), u32>;
 
-impl Registry {
+impl ClientRegistry {
     /// An empty registry. `owner` is the daemon's uid, and `seed` the secret for resume tickets.
-    pub fn new(node: NodeId, owner: u32, seed: u64) -> Registry {
-        Registry {
+    pub fn new(node: NodeId, owner: u32, seed: u64) -> ClientRegistry {
+        ClientRegistry {
             node,
             sessions: BTreeMap::new(),
             spaces: Lockspaces::new(owner),
-            orphans: Orphans::default(),
+            orphans: OrphanLocks::default(),
             last_lkid: 0,
             expected: BTreeMap::new(),
             tickets: Prng::new(seed),
@@ -204,7 +204,7 @@ impl Registry {
     }
 
     /// Builds the reply to `List` from the local locks and the other nodes' listing.
-    pub fn list(&self, tag: u64, elsewhere: Listing, now: Time) -> Vec<Reply> {
+    pub fn list(&self, tag: u64, elsewhere: RemoteLockListing, now: Time) -> Vec<Reply> {
         let mut rows = self.rows(now);
         rows.extend(elsewhere.rows);
         rows.sort_by(|a, b| (&a.space, &a.name, a.node, a.lkid).cmp(&(&b.space, &b.name, b.node, b.lkid)));

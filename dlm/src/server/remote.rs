@@ -6,7 +6,7 @@ use base::NodeId;
 
 /// The locks of the clients on other nodes.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Listing {
+pub struct RemoteLockListing {
     /// One row per lock.
     pub rows: Vec<LockRow>,
     /// Nodes that did not reply.
@@ -19,7 +19,7 @@ pub struct WaitSnapshot {
     /// Edges that all existed at one instant.
     pub sightings: Vec<ObservedEdge>,
     /// The locks of remote clients that the edges refer to.
-    pub elsewhere: Listing,
+    pub elsewhere: RemoteLockListing,
 }
 
 /// A request to purge those orphans of a lockspace that a user may purge.

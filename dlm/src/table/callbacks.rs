@@ -9,7 +9,7 @@ use crate::extents::RangeKind;
 use crate::flags::Flags;
 use crate::lock::{LockState, RequestedMode};
 use crate::mode::{Mode, ModeSet};
-use crate::policy::{Policy, Scope};
+use crate::policy::{Scope, ScopeKind};
 
 impl Table {
     /// Notifies every holder that conflicts with the request.
@@ -60,7 +60,7 @@ impl Table {
         if wanted.is_empty() {
             return;
         }
-        if held.policy == Policy::Plain {
+        if held.policy == ScopeKind::Plain {
             for mode in wanted.strongest_first() {
                 self.notify(lock, mode, Scope::Plain, effects);
             }

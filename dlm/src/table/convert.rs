@@ -5,7 +5,7 @@ use crate::event::{Convert, Effect, Refusal};
 use crate::flags::Flags;
 use crate::lock::{Lock, RequestedMode};
 use crate::mode::Mode;
-use crate::policy::Policy;
+use crate::policy::ScopeKind;
 
 /// A converting lock and its request, for the deadlock check.
 struct Conversion<'a> {
@@ -21,8 +21,8 @@ impl Conversion<'_> {
     }
 
     /// True if queue order keeps this conversion from being granted before `ahead`.
-    fn is_queued_behind(&self, ahead: &Conversion<'_>, policy: Policy) -> bool {
-        let in_the_way = policy == Policy::Plain
+    fn is_queued_behind(&self, ahead: &Conversion<'_>, policy: ScopeKind) -> bool {
+        let in_the_way = policy == ScopeKind::Plain
             || !self.request.mode.goes_with(ahead.request.mode)
                 && self.request.scope.meets(ahead.request.scope);
         in_the_way && !self.request.flags.has(Flags::NOORDER)

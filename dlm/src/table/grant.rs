@@ -3,13 +3,13 @@
 //! Invariant: a resource's mode counts, interval trees and queues change together, and only here.
 
 use super::Table;
-use super::timers::Timer;
+use super::timers::TimerKind;
 use crate::event::{Effect, Grant, GrantStatus, LockId, VALUE_BYTES};
 use crate::extents::{Extents, RangeKind};
 use crate::flags::Flags;
 use crate::lock::{LockState, PendingRequest, RequestedMode};
 use crate::mode::{Mode, ModeSet, ValueTransfer, value_transfer};
-use crate::policy::{Policy, Scope};
+use crate::policy::{Scope, ScopeKind};
 use crate::resource::{Resource, ValueBlock};
 use crate::slab::NONE;
 
@@ -34,7 +34,7 @@ impl Table {
     fn is_behind(&self, resource: u32, state: LockState, requested: &RequestedMode) -> bool {
         let held = &self.resources[resource];
         let queue = if state == LockState::Converting { held.converting } else { held.waiting };
-        if queue.is_empty() || held.policy == Policy::Plain {
+        if queue.is_empty() || held.policy == ScopeKind::Plain {
             return !queue.is_empty();
         }
         let conflicts = requested.mode.conflicts();
@@ -79,7 +79,7 @@ impl Table {
         let held = &self.resources[resource];
         let conflicts = mode.conflicts();
         let others = held.granted_count.modes_besides(self.locks[lock].granted).and(conflicts);
-        if others.is_empty() || held.policy == Policy::Plain {
+        if others.is_empty() || held.policy == ScopeKind::Plain {
             return others.is_empty();
         }
         if let Some(extents) = &held.extents {
@@ -248,7 +248,7 @@ impl Table {
         self.locks[lock].pending =
             Some(PendingRequest { request: *requested, since: self.now, number, position });
         if let Some(deadline) = requested.deadline {
-            self.timers.insert((deadline, Timer::Deadline(self.locks.id(lock))));
+            self.timers.insert((deadline, TimerKind::Deadline(self.locks.id(lock))));
         }
     }
 
@@ -265,7 +265,7 @@ impl Table {
             Extents::remove(extents, RangeKind::Wanted, requested.mode, requested.scope.span(), lock);
         }
         if let Some(deadline) = requested.deadline {
-            self.timers.remove(&(deadline, Timer::Deadline(id)));
+            self.timers.remove(&(deadline, TimerKind::Deadline(id)));
         }
         debug_assert!(resource != NONE);
     }

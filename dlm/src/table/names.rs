@@ -3,12 +3,12 @@
 //! Invariant: `names` indexes exactly the resources of the slab, by (lockspace, parent, name).
 
 use super::Table;
-use super::timers::Timer;
+use super::timers::TimerKind;
 use crate::event::{LockId, Lockspace};
 use crate::key::{Key, PathDigest};
 use crate::mode::ModeSet;
 use crate::name::Name;
-use crate::policy::Policy;
+use crate::policy::ScopeKind;
 use crate::queue::LockList;
 use crate::resource::{ModeCounts, Resource, ValueBlock};
 use crate::slab::NONE;
@@ -43,7 +43,7 @@ impl Table {
     }
 
     /// Finds a resource, or creates it with `policy`. Returns `None` at the resource limit.
-    pub(super) fn resource(&mut self, place: &ResourceName, policy: Policy) -> Option<u32> {
+    pub(super) fn resource(&mut self, place: &ResourceName, policy: ScopeKind) -> Option<u32> {
         let hash = self.name_hash(place);
         if let Some(found) = self.find_by_hash(hash, place) {
             return Some(found);
@@ -75,7 +75,7 @@ impl Table {
             alt_mode_count: 0,
             value: ValueBlock::NEW,
             invalid_until: None,
-            extents: (policy == Policy::Extent).then(Box::default),
+            extents: (policy == ScopeKind::Extent).then(Box::default),
         });
         let resources = &self.resources;
         self.names.insert_unique(hash, index, |other| resources[*other].hash);
@@ -119,7 +119,7 @@ impl Table {
     /// The value block is valid again, so an empty resource no longer has to be kept to report it.
     pub(super) fn cancel_invalid_timer(&mut self, index: u32) {
         if let Some(until) = self.resources[index].invalid_until.take() {
-            self.timers.remove(&(until, Timer::InvalidValue(self.resources.id(index))));
+            self.timers.remove(&(until, TimerKind::InvalidValue(self.resources.id(index))));
         }
     }
 

@@ -13,7 +13,7 @@
 //! Invariant: nothing is granted until all affected locks are purged.
 
 use super::Table;
-use super::timers::Timer;
+use super::timers::TimerKind;
 use crate::event::{Effect, PurgeCause};
 use crate::flags::Flags;
 use crate::mode::Mode;
@@ -80,7 +80,7 @@ impl Table {
         self.end_conversion(lock, effects);
         self.invalidate_value(lock);
         self.locks[lock].held_over = true;
-        self.timers.insert((until, Timer::HeldOver(self.locks.id(lock))));
+        self.timers.insert((until, TimerKind::HeldOver(self.locks.id(lock))));
     }
 
     /// Ends the pending conversion of a lock that outlives its owner. No owner is left to receive a refusal.
@@ -114,8 +114,8 @@ impl Table {
         held.value.is_valid = false;
         held.value.serial += 1;
         if let Some(earlier) = held.invalid_until.replace(until) {
-            self.timers.remove(&(earlier, Timer::InvalidValue(id)));
+            self.timers.remove(&(earlier, TimerKind::InvalidValue(id)));
         }
-        self.timers.insert((until, Timer::InvalidValue(id)));
+        self.timers.insert((until, TimerKind::InvalidValue(id)));
     }
 }

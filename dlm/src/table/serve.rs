@@ -13,7 +13,7 @@ use crate::extents::RangeKind;
 use crate::flags::Flags;
 use crate::lock::{LockState, PendingRequest, RequestedMode};
 use crate::mode::{Mode, ModeSet};
-use crate::policy::{Policy, Scope, Span};
+use crate::policy::{Scope, ScopeKind, Span};
 use crate::queue::{LockList, QUEUE};
 
 /// A summary of the blocked requests that a queue scan has passed so far, for whole-resource (PLAIN) and bit-set (IBITS) locks.
@@ -49,7 +49,7 @@ impl Table {
         if !self.resources[resource].has_pending() {
             return;
         }
-        if self.resources[resource].policy != Policy::Extent {
+        if self.resources[resource].policy != ScopeKind::Extent {
             return self.serve_queues(resource, effects);
         }
         let mut freed = freed.map_or(Span::ALL, Scope::span);
@@ -77,7 +77,7 @@ impl Table {
         ahead: &mut BlockedRequestSummary,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let is_plain = self.resources[resource].policy == Policy::Plain;
+        let is_plain = self.resources[resource].policy == ScopeKind::Plain;
         let mut next = self.resources[resource].queue(state).head();
         while let Some(lock) = next {
             if is_plain && ahead.any && self.resources[resource].noorder_count == 0 {

@@ -8,7 +8,7 @@ use base::Time;
 
 /// A timer's kind, with the id of its lock or resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Timer {
+pub enum TimerKind {
     /// A lock's wait times out.
     Deadline(u64),
     /// The lease of a dead node expires, which ends its retained guarded lock.
@@ -27,21 +27,21 @@ impl Table {
 
     /// When the next wait times out.
     pub fn next_expiry(&self) -> Option<Time> {
-        let is_wait = |timer: &Timer| matches!(timer, Timer::Deadline(_));
+        let is_wait = |timer: &TimerKind| matches!(timer, TimerKind::Deadline(_));
         self.timers.iter().find(|(_, timer)| is_wait(timer)).map(|(time, _)| *time)
     }
 
     /// Times out the expired waits without granting. The next tick serves the requests behind them.
     pub(super) fn expire(&mut self, effects: &mut Vec<Effect>) {
         let due = self.timers.iter().take_while(|(due, _)| *due <= self.now);
-        let is_wait = |timer: &&(Time, Timer)| matches!(timer.1, Timer::Deadline(_));
+        let is_wait = |timer: &&(Time, TimerKind)| matches!(timer.1, TimerKind::Deadline(_));
         for (due, timer) in due.filter(is_wait).copied().collect::<Vec<_>>() {
             self.timers.remove(&(due, timer));
-            let Timer::Deadline(id) = timer else { continue };
+            let TimerKind::Deadline(id) = timer else { continue };
             let Some(lock) = self.locks.find(id) else { continue };
             let resource = self.locks[lock].resource;
             self.end_wait(lock, Refusal::TimedOut, effects);
-            let unserved = Timer::Unserved(self.resources.id(resource));
+            let unserved = TimerKind::Unserved(self.resources.id(resource));
             self.timers.insert((self.now, unserved));
             self.drop_if_idle(resource);
         }
@@ -54,14 +54,14 @@ impl Table {
         }
     }
 
-    fn fire(&mut self, timer: Timer, effects: &mut Vec<Effect>) {
+    fn fire(&mut self, timer: TimerKind, effects: &mut Vec<Effect>) {
         match timer {
-            Timer::Deadline(id) => {
+            TimerKind::Deadline(id) => {
                 if let Some(lock) = self.locks.find(id) {
                     self.abort_wait(lock, Refusal::TimedOut, effects);
                 }
             }
-            Timer::HeldOver(id) => {
+            TimerKind::HeldOver(id) => {
                 if let Some(lock) = self.locks.find(id) {
                     let resource = self.locks[lock].resource;
                     self.purge(lock, effects);
@@ -69,12 +69,12 @@ impl Table {
                     self.drop_if_idle(resource);
                 }
             }
-            Timer::Unserved(id) => {
+            TimerKind::Unserved(id) => {
                 if let Some(resource) = self.resources.find(id) {
                     self.serve(resource, None, effects);
                 }
             }
-            Timer::InvalidValue(id) => {
+            TimerKind::InvalidValue(id) => {
                 if let Some(resource) = self.resources.find(id) {
                     self.resources[resource].invalid_until = None;
                     self.drop_if_idle(resource);

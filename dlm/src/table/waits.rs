@@ -4,12 +4,12 @@
 //! time between.
 
 use super::Table;
-use crate::event::{Actor, LockId, Lockspace, Owner, Transaction};
+use crate::event::{LockId, Lockspace, Owner, Transaction, WaitForActor};
 use crate::flags::Flags;
 use crate::lock::{Lock, LockState, PendingRequest, RequestedMode};
 use crate::mode::Mode;
 use crate::name::Name;
-use crate::policy::{Policy, Scope};
+use crate::policy::{Scope, ScopeKind};
 use base::Time;
 
 /// A snapshot of one lock, for listings and tests.
@@ -41,7 +41,7 @@ pub struct LockInfo {
 
 /// The grant or the earlier wait that blocks a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum BlockedBy {
+pub enum Blocker {
     /// A conflicting grant.
     Grant {
         /// The blocking lock.
@@ -57,15 +57,15 @@ pub enum BlockedBy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Edge {
     /// The waiting actor.
-    pub waiter: Actor,
+    pub waiter: WaitForActor,
     /// The waiting lock.
     pub lock: LockId,
     /// The wait's sequence number, unique in its table.
     pub wait: u64,
     /// The blocking actor.
-    pub blocker: Actor,
+    pub blocker: WaitForActor,
     /// The blocker's grant or wait.
-    pub held: BlockedBy,
+    pub held: Blocker,
 }
 
 /// A wait that is blocked by one lock only.
@@ -115,7 +115,7 @@ impl Table {
             let Some(pending) = &waiter.pending else { continue };
             let requested = &pending.request;
             let stops = |first: &&RequestedMode| {
-                held.policy == Policy::Plain
+                held.policy == ScopeKind::Plain
                     || !first.mode.goes_with(requested.mode) && first.scope.meets(requested.scope)
             };
             let blocks = |holder: u32| {
@@ -133,7 +133,7 @@ impl Table {
                 return Some(BlockedWait { lock, wait: pending.number, mode: requested.mode, converts });
             }
             ahead.push(requested);
-            if held.policy == Policy::Plain && held.noorder_count == 0 {
+            if held.policy == ScopeKind::Plain && held.noorder_count == 0 {
                 return None;
             }
         }
@@ -243,7 +243,7 @@ impl Table {
     }
 
     /// A lock's vertex in the wait-for graph.
-    pub fn actor_of(&self, lock: LockId) -> Option<Actor> {
+    pub fn actor_of(&self, lock: LockId) -> Option<WaitForActor> {
         Some(self.locks[self.locks.find(lock.0)?].actor())
     }
 
@@ -253,7 +253,7 @@ impl Table {
     }
 
     /// The other grants on the resource of `lock` that conflict with `mode`, excluding NODLCKBLK holders.
-    pub fn in_the_way(&self, lock: LockId, mode: Mode) -> Vec<(Actor, BlockedBy)> {
+    pub fn in_the_way(&self, lock: LockId, mode: Mode) -> Vec<(WaitForActor, Blocker)> {
         let Some(index) = self.locks.find(lock.0) else { return Vec::new() };
         let held = &self.resources[self.locks[index].resource];
         let holders = held.granted.iter(&self.locks).chain(held.converting.iter(&self.locks));
@@ -265,7 +265,7 @@ impl Table {
         };
         let named = |holder: u32| {
             let lock = &self.locks[holder];
-            (lock.actor(), BlockedBy::Grant { lock: self.id(holder), token: lock.token })
+            (lock.actor(), Blocker::Grant { lock: self.id(holder), token: lock.token })
         };
         holders.filter(blocks).map(named).collect()
     }
@@ -273,7 +273,7 @@ impl Table {
     fn edges_of(&self, index: u32, lock: &Lock, pending: &PendingRequest, edges: &mut Vec<Edge>) {
         let held = &self.resources[lock.resource];
         let requested = &pending.request;
-        let mut edge = |other: &Lock, held: BlockedBy| {
+        let mut edge = |other: &Lock, held: Blocker| {
             let (waiter, blocker) = (lock.actor(), other.actor());
             edges.push(Edge { waiter, lock: self.id(index), wait: pending.number, blocker, held });
         };
@@ -283,16 +283,16 @@ impl Table {
             let (id, other) = (self.id(other), &self.locks[other]);
             let blocks = other.granted.is_some_and(|mode| !mode.goes_with(requested.mode));
             if blocks && other.scope.meets(requested.scope) && !other.sticky_flags.has(Flags::NODLCKBLK) {
-                edge(other, BlockedBy::Grant { lock: id, token: other.token });
+                edge(other, Blocker::Grant { lock: id, token: other.token });
             }
             let Some(ahead) = other.pending else { continue };
             let is_ahead = (other.state == LockState::Waiting, ahead.position) < rank;
-            let in_the_way = held.policy == Policy::Plain
+            let in_the_way = held.policy == ScopeKind::Plain
                 || !ahead.request.mode.goes_with(requested.mode)
                     && ahead.request.scope.meets(requested.scope);
             let is_passed = lock.state == LockState::Converting && ahead.request.flags.has(Flags::YIELD);
             if is_ahead && in_the_way && !is_passed && !requested.flags.has(Flags::NOORDER) {
-                edge(other, BlockedBy::Wait(ahead.number));
+                edge(other, Blocker::Wait(ahead.number));
             }
         }
     }

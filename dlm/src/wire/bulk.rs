@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::event::{LockId, Transaction};
 use crate::key::Key;
 use crate::message::{
-    LockReport, Message, ReclaimResult, RecoveryReport, ScopedLockReport, ScopedPlacement, TransferReport,
+    LockReport, Message, ReclaimResult, RecoveryReport, ScopedLockIdUpdate, ScopedLockReport, TransferReport,
 };
 use crate::mode::Mode;
 use base::{Epoch, Incarnation, NodeId};
@@ -65,7 +65,7 @@ pub fn put_restored(writer: &mut Writer<'_>, tokens: &[ReclaimResult]) {
 pub fn put_recovered(
     writer: &mut Writer<'_>,
     trees: &[(Key, LockId)],
-    scoped: &[ScopedPlacement],
+    scoped: &[ScopedLockIdUpdate],
     done: bool,
 ) {
     let flags = if done { MORE } else { 0 };
@@ -76,7 +76,7 @@ pub fn put_moved(
     writer: &mut Writer<'_>,
     key: &Key,
     tokens: &[(Key, LockId)],
-    scoped: &[ScopedPlacement],
+    scoped: &[ScopedLockIdUpdate],
     more: bool,
 ) {
     let flags = if more { MORE } else { 0 };
@@ -120,7 +120,7 @@ fn put_place(writer: &mut Writer<'_>, (key, lock): &(Key, LockId)) {
     writer.listed(key).u64(lock.0);
 }
 
-fn put_placed(writer: &mut Writer<'_>, placed: &ScopedPlacement) {
+fn put_placed(writer: &mut Writer<'_>, placed: &ScopedLockIdUpdate) {
     writer.listed(&placed.key).u64(placed.lock.0).u64(placed.at_master.0).u8(placed.mode as u8);
 }
 
@@ -212,7 +212,7 @@ fn place(reader: &mut Reader<'_>) -> Result<(Key, LockId), Error> {
     Ok((reader.listed()?, LockId(reader.u64()?)))
 }
 
-fn placed(reader: &mut Reader<'_>) -> Result<ScopedPlacement, Error> {
+fn placed(reader: &mut Reader<'_>) -> Result<ScopedLockIdUpdate, Error> {
     let (key, lock) = (reader.listed()?, LockId(reader.u64()?));
-    Ok(ScopedPlacement { key, lock, at_master: LockId(reader.u64()?), mode: reader.mode()? })
+    Ok(ScopedLockIdUpdate { key, lock, at_master: LockId(reader.u64()?), mode: reader.mode()? })
 }

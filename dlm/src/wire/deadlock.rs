@@ -19,9 +19,9 @@
 use super::reader::Reader;
 use super::writer::Writer;
 use crate::error::Error;
-use crate::event::{Actor, LockId, Owner, Transaction};
+use crate::event::{LockId, Owner, Transaction, WaitForActor};
 use crate::message::DeadlockMessage;
-use crate::table::{BlockedBy, Edge};
+use crate::table::{Blocker, Edge};
 use base::NodeId;
 
 pub const WANTED: u8 = 17;
@@ -55,18 +55,18 @@ fn put_edges(writer: &mut Writer<'_>, kind: u8, round: u64, edges: &[Edge]) {
         writer.u64(edge.lock.0).u64(edge.wait);
         put_actor(writer, &edge.blocker);
         match edge.held {
-            BlockedBy::Grant { lock, token } => writer.u8(0).u64(lock.0).u64(token),
-            BlockedBy::Wait(wait) => writer.u8(1).u64(wait),
+            Blocker::Grant { lock, token } => writer.u8(0).u64(lock.0).u64(token),
+            Blocker::Wait(wait) => writer.u8(1).u64(wait),
         };
     });
 }
 
-fn put_actor(writer: &mut Writer<'_>, actor: &Actor) {
+fn put_actor(writer: &mut Writer<'_>, actor: &WaitForActor) {
     match actor {
-        Actor::Asker(node, key) => writer.u8(0).u32(node.0).listed(key),
-        Actor::Holder(node, key) => writer.u8(1).u32(node.0).listed(key),
-        Actor::Owner(owner) => writer.u8(2).u32(owner.node.0).u64(owner.holder),
-        Actor::Transaction(transaction) => writer.u8(3).u64(transaction.0),
+        WaitForActor::Asker(node, key) => writer.u8(0).u32(node.0).listed(key),
+        WaitForActor::Holder(node, key) => writer.u8(1).u32(node.0).listed(key),
+        WaitForActor::Owner(owner) => writer.u8(2).u32(owner.node.0).u64(owner.holder),
+        WaitForActor::Transaction(transaction) => writer.u8(3).u64(transaction.0),
     };
 }
 
@@ -99,20 +99,20 @@ fn edges(reader: &mut Reader<'_>) -> Result<Vec<Edge>, Error> {
     })
 }
 
-fn actor(reader: &mut Reader<'_>) -> Result<Actor, Error> {
+fn actor(reader: &mut Reader<'_>) -> Result<WaitForActor, Error> {
     Ok(match reader.u8()? {
-        0 => Actor::Asker(NodeId(reader.u32()?), reader.listed()?),
-        1 => Actor::Holder(NodeId(reader.u32()?), reader.listed()?),
-        2 => Actor::Owner(Owner { node: NodeId(reader.u32()?), holder: reader.u64()? }),
-        3 => Actor::Transaction(Transaction(reader.u64()?)),
+        0 => WaitForActor::Asker(NodeId(reader.u32()?), reader.listed()?),
+        1 => WaitForActor::Holder(NodeId(reader.u32()?), reader.listed()?),
+        2 => WaitForActor::Owner(Owner { node: NodeId(reader.u32()?), holder: reader.u64()? }),
+        3 => WaitForActor::Transaction(Transaction(reader.u64()?)),
         _ => return Err(Error::Wire("an actor of an unknown kind")),
     })
 }
 
-fn held(reader: &mut Reader<'_>) -> Result<BlockedBy, Error> {
+fn held(reader: &mut Reader<'_>) -> Result<Blocker, Error> {
     Ok(match reader.u8()? {
-        0 => BlockedBy::Grant { lock: LockId(reader.u64()?), token: reader.u64()? },
-        1 => BlockedBy::Wait(reader.u64()?),
+        0 => Blocker::Grant { lock: LockId(reader.u64()?), token: reader.u64()? },
+        1 => Blocker::Wait(reader.u64()?),
         _ => return Err(Error::Wire("invalid wait target")),
     })
 }

@@ -1,18 +1,18 @@
 //! Round trips of every message, and the decoder on malformed input.
 
 use super::*;
-use crate::event::{Actor, LockId, Lockspace, Owner, Refusal, Transaction};
+use crate::event::{LockId, Lockspace, Owner, Refusal, Transaction, WaitForActor};
 use crate::flags::Flags;
 use crate::key::{Key, PathDigest};
 use crate::message::{
-    DeadlockMessage, LockRelease, LockReport, LockRequest, ReclaimResult, RecoveryReport, ScopedLockReport,
-    ScopedPlacement, ScopedRequest, TransferReport,
+    DeadlockMessage, LockRelease, LockReport, LockRequest, ReclaimResult, RecoveryReport, ScopedLockIdUpdate,
+    ScopedLockReport, ScopedRequest, TransferReport,
 };
 use crate::mode::Mode;
 use crate::name::Name;
 use crate::policy::{Scope, Span};
 use crate::resource::ValueBlock;
-use crate::table::{BlockedBy, Edge};
+use crate::table::{Blocker, Edge};
 use base::NodeId;
 use proptest::collection::vec;
 use proptest::option;
@@ -78,8 +78,8 @@ fn copies() -> impl Strategy<Value = LockReport> {
     (keys(), modes(), values()).prop_map(|(key, mode, value)| LockReport { key, mode, value })
 }
 
-fn placed() -> impl Strategy<Value = ScopedPlacement> {
-    (keys(), locks(), locks(), modes()).prop_map(|(key, lock, at_master, mode)| ScopedPlacement {
+fn placed() -> impl Strategy<Value = ScopedLockIdUpdate> {
+    (keys(), locks(), locks(), modes()).prop_map(|(key, lock, at_master, mode)| ScopedLockIdUpdate {
         key,
         lock,
         at_master,
@@ -169,20 +169,20 @@ fn moves() -> impl Strategy<Value = Message> {
     )
 }
 
-fn actors() -> impl Strategy<Value = Actor> {
+fn actors() -> impl Strategy<Value = WaitForActor> {
     prop_oneof![
-        (any::<u32>(), keys()).prop_map(|(node, key)| Actor::Asker(NodeId(node), key)),
-        (any::<u32>(), keys()).prop_map(|(node, key)| Actor::Holder(NodeId(node), key)),
+        (any::<u32>(), keys()).prop_map(|(node, key)| WaitForActor::Asker(NodeId(node), key)),
+        (any::<u32>(), keys()).prop_map(|(node, key)| WaitForActor::Holder(NodeId(node), key)),
         (any::<u32>(), any::<u64>())
-            .prop_map(|(node, holder)| Actor::Owner(Owner { node: NodeId(node), holder })),
-        any::<u64>().prop_map(|number| Actor::Transaction(Transaction(number))),
+            .prop_map(|(node, holder)| WaitForActor::Owner(Owner { node: NodeId(node), holder })),
+        any::<u64>().prop_map(|number| WaitForActor::Transaction(Transaction(number))),
     ]
 }
 
 fn edges() -> impl Strategy<Value = Edge> {
     let held = prop_oneof![
-        (locks(), any::<u64>()).prop_map(|(lock, token)| BlockedBy::Grant { lock, token }),
-        any::<u64>().prop_map(BlockedBy::Wait),
+        (locks(), any::<u64>()).prop_map(|(lock, token)| Blocker::Grant { lock, token }),
+        any::<u64>().prop_map(Blocker::Wait),
     ];
     (actors(), locks(), any::<u64>(), actors(), held).prop_map(|(waiter, lock, wait, blocker, held)| Edge {
         waiter,

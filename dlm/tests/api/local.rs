@@ -2,7 +2,7 @@
 
 use dlm::client::status;
 use dlm::client::wire::{
-    Blocking, Completion, Convert, Lock, Notice, NoticeKind, Open, Operation, Purge, Release, Unlock,
+    BlockingNotice, Completion, Convert, Lock, Notice, NoticeKind, Open, Operation, Purge, Release, Unlock,
 };
 use dlm::client::{Connection, wire};
 use dlm::server::{self, OPEN_SPACE};
@@ -93,7 +93,7 @@ impl TestClient {
         }
     }
 
-    fn blocking(&mut self) -> Blocking {
+    fn blocking(&mut self) -> BlockingNotice {
         match self.next_notice() {
             NoticeKind::Blocking(blocking) => blocking,
             other => panic!("{other:?} instead of a blocking callback"),
@@ -111,7 +111,7 @@ fn a_holder_is_called_back_and_gives_way() {
     let (mut ann, mut bob) = (node.open("s"), node.open("s"));
     let (held, _) = ann.lock("r", Mode::EX);
     let (tag, waits) = bob.request("r", Mode::PR, Flags::NONE);
-    assert_eq!(ann.blocking(), Blocking { lkid: held, mode: Mode::PR as u32 });
+    assert_eq!(ann.blocking(), BlockingNotice { lkid: held, mode: Mode::PR as u32 });
     assert!(bob.has_no_notice());
     let gone = ann.unlock(held, Flags::NONE);
     assert_eq!(ann.completion(gone).status, status::UNLOCKED);

@@ -4,10 +4,10 @@ mod scopes;
 
 use base::{Epoch, NodeId, Time};
 use dlm::deadlock::{ObservedEdge, cycles};
-use dlm::table::{BlockedBy, first_token};
+use dlm::table::{Blocker, first_token};
 use dlm::{
-    Actor, Config, Convert, Effect, Event, Flags, Grant, LockId, Lockspace, Mode, Name, Owner, PurgeCause,
-    Refusal, Request, Scope, Span, Table, Transaction, Unlock, ValueBlock,
+    Config, Convert, Effect, Event, Flags, Grant, LockId, Lockspace, Mode, Name, Owner, PurgeCause, Refusal,
+    Request, Scope, Span, Table, Transaction, Unlock, ValueBlock, WaitForActor,
 };
 
 struct Fixture {
@@ -290,7 +290,7 @@ fn a_deadlock_over_two_resources_has_one_victim_and_is_gone_with_it() {
     let found = cycles(&first);
     assert_eq!(found.len(), 1);
     let victim = found[0].victim(&first.iter().copied().collect()).unwrap();
-    assert_eq!((victim.actor, victim.lock), (Actor::Owner(two.owner), youngest));
+    assert_eq!((victim.actor, victim.lock), (WaitForActor::Owner(two.owner), youngest));
     let verdict = Event::Victim { lock: victim.lock, wait: victim.wait, why: Refusal::Deadlock };
     let effects = bench.apply(verdict);
     assert_eq!(refused(&effects), Some(Refusal::Deadlock));
@@ -309,8 +309,8 @@ fn who_asks_to_be_left_out_of_deadlocks_is() {
     bench.submit(3, "r", Mode::EX, Flags::NODLCKWT);
     bench.submit(4, "r", Mode::EX, Flags::NONE);
     let edges = bench.table.edges(Time(u64::MAX));
-    assert!(edges.iter().all(|edge| edge.waiter == Actor::Owner(owner(4))));
-    assert!(edges.iter().all(|edge| matches!(edge.held, BlockedBy::Wait(_))));
+    assert!(edges.iter().all(|edge| edge.waiter == WaitForActor::Owner(owner(4))));
+    assert!(edges.iter().all(|edge| matches!(edge.held, Blocker::Wait(_))));
     // A wait that has just begun has no edges yet.
     assert!(bench.table.edges(Time(bench.now)).is_empty());
 }

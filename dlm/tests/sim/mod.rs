@@ -19,7 +19,7 @@ mod cycles {
     simkit::deadlock_oracle!(super::world::REORDER_WINDOW);
 }
 
-use crate::node::Canary;
+use crate::node::CanaryBug;
 use simkit::seeds::{self, number};
 use users::Workload;
 use world::{FaultSet, SimConfig, World};
@@ -130,7 +130,7 @@ fn a_large_cluster_survives_two_deaths() {
 }
 
 /// The first seed from `first` on in which an oracle or an assertion of the core catches the bug.
-fn caught(canary: Canary, plan: SimConfig, first: u64) -> (u64, String) {
+fn caught(canary: CanaryBug, plan: SimConfig, first: u64) -> (u64, String) {
     // Try seeds until the injected bug is caught, however many `DLM_SEEDS` asks for.
     for seed in first..3_000 {
         let run = || World::new(seed, SimConfig { canary, ..plan }, false).run();
@@ -148,18 +148,18 @@ fn canaries_are_heard() {
     let storm = SimConfig { faults: 12, fault_set: FaultSet::All, ..calm };
     let several = SimConfig { faults: 8, workload: Workload::Several, keys: 8, ..storm };
     for (canary, plan) in [
-        (Canary::ForgetsALock, storm),
-        (Canary::LosesADrop, storm),
-        (Canary::TrustsAnyValue, storm),
-        (Canary::TokensGoBack, calm),
-        (Canary::CountsOldReports, storm),
-        (Canary::RegrantsGuardedLocks, storm),
-        (Canary::AcceptsStaleDirectory, storm),
-        (Canary::KeepsCallbacks, several),
-        (Canary::ThawsAtOnce, SimConfig { restarts: 6, ..calm }),
+        (CanaryBug::ForgetsALock, storm),
+        (CanaryBug::LosesADrop, storm),
+        (CanaryBug::TrustsAnyValue, storm),
+        (CanaryBug::TokensGoBack, calm),
+        (CanaryBug::CountsOldReports, storm),
+        (CanaryBug::RegrantsGuardedLocks, storm),
+        (CanaryBug::AcceptsStaleDirectory, storm),
+        (CanaryBug::KeepsCallbacks, several),
+        (CanaryBug::ThawsAtOnce, SimConfig { restarts: 6, ..calm }),
     ] {
         // `AcceptsStaleDirectory` shows rarely, so its search begins shortly before the first seed that shows it.
-        let first = if canary == Canary::AcceptsStaleDirectory { 500 } else { 0 };
+        let first = if canary == CanaryBug::AcceptsStaleDirectory { 500 } else { 0 };
         let (seed, fault) = caught(canary, plan, first);
         println!("{canary:?}: seed {seed}: {fault}");
     }

@@ -10,11 +10,11 @@ mod scoped;
 use super::users::bytes;
 use crate::event::PurgeCause;
 use crate::message::DeadlockMessage;
-use crate::node::{Canary, Event};
-use crate::table::{BlockedBy, Edge};
+use crate::node::{CanaryBug, Event};
+use crate::table::{Blocker, Edge};
 use crate::{
-    Actor, Effect as UserEffect, Envelope, Event as UserEvent, Flags, Key, LockId, Lockspace, Message, Mode,
-    Name, Owner, Request, Scope, Transaction,
+    Effect as UserEffect, Envelope, Event as UserEvent, Flags, Key, LockId, Lockspace, Message, Mode, Name,
+    Owner, Request, Scope, Transaction, WaitForActor,
 };
 use base::{Incarnation, NodeId};
 use manual_cluster::{ManualCluster, ONE, THREE, TWO};
@@ -26,7 +26,7 @@ use std::time::Duration;
 fn a_conversion_between_pr_and_cw_in_flight_while_the_master_dies() {
     for answered in [false, true] {
         for rival in [Mode::PR, Mode::CW] {
-            let mut stage = ManualCluster::new(Canary::None);
+            let mut stage = ManualCluster::new(CanaryBug::None);
             let (key, first) = stage.tree(THREE, ONE);
             let mine = stage.lock(ONE, key, Mode::PR);
             stage.unlock(THREE, first.lock, 0);
@@ -56,7 +56,7 @@ fn a_conversion_between_pr_and_cw_in_flight_while_the_master_dies() {
 #[test]
 fn an_unlock_while_the_master_dies_is_not_lost() {
     for unlocks_before_the_view in [false, true] {
-        let mut stage = ManualCluster::new(Canary::None);
+        let mut stage = ManualCluster::new(CanaryBug::None);
         let (key, first) = stage.tree(THREE, ONE);
         stage.unlock(THREE, first.lock, 0);
         let mine = stage.lock(TWO, key, Mode::EX);
@@ -83,7 +83,7 @@ fn an_unlock_while_the_master_dies_is_not_lost() {
 /// recovery only in the latest view, and its messages are ignored once the partition has moved again.
 #[test]
 fn a_master_chosen_in_an_aborted_recovery_is_none() {
-    let mut stage = ManualCluster::new(Canary::None);
+    let mut stage = ManualCluster::new(CanaryBug::None);
     let (key, first) = stage.tree(THREE, THREE);
     stage.unlock(THREE, first.lock, 0);
     let mine = stage.lock(TWO, key, Mode::PR);
@@ -124,7 +124,7 @@ fn a_name_longer_than_names_are_is_no_name() {
 /// zeros, and a value lost with its writer is marked invalid.
 #[test]
 fn a_resource_that_begins_anew_has_no_old_value() {
-    let mut stage = ManualCluster::new(Canary::None);
+    let mut stage = ManualCluster::new(CanaryBug::None);
     let (key, first) = stage.tree(ONE, ONE);
     stage.unlock(ONE, first.lock, 0);
     let mine = stage.lock(TWO, key, Mode::EX);
@@ -153,7 +153,7 @@ fn a_resource_that_begins_anew_has_no_old_value() {
 /// and was granted by the local table with a stale value.
 #[test]
 fn a_try_beside_a_writer_reads_no_old_value() {
-    let mut stage = ManualCluster::new(Canary::None);
+    let mut stage = ManualCluster::new(CanaryBug::None);
     let (key, first) = stage.tree(THREE, THREE);
     stage.unlock(THREE, first.lock, 0);
     let writer = stage.lock(ONE, key, Mode::PW);
@@ -173,13 +173,13 @@ fn a_try_beside_a_writer_reads_no_old_value() {
 }
 
 fn wait(waiter: u64, blocker: u64) -> Edge {
-    let actor = |holder| Actor::Owner(Owner { node: TWO, holder });
-    let held = BlockedBy::Grant { lock: LockId(blocker), token: blocker };
+    let actor = |holder| WaitForActor::Owner(Owner { node: TWO, holder });
+    let held = Blocker::Grant { lock: LockId(blocker), token: blocker };
     Edge { waiter: actor(waiter), lock: LockId(waiter), wait: waiter, blocker: actor(blocker), held }
 }
 
 /// The deadlock messages that node 1, the detector, sends when it receives the edges `first` and then `again`.
-fn searched(canary: Canary, first: &[Edge], again: &[Edge]) -> Vec<DeadlockMessage> {
+fn searched(canary: CanaryBug, first: &[Edge], again: &[Edge]) -> Vec<DeadlockMessage> {
     let mut stage = ManualCluster::new(canary);
     let era = stage.nodes[&ONE].era();
     let mut said = Vec::new();
@@ -210,7 +210,7 @@ fn a_circle_of_which_an_edge_has_ended_has_no_victim() {
         let said = searched(canary, &cycle, again);
         said.iter().filter(|search| is_victim(search)).count()
     };
-    assert_eq!(count(Canary::None, &cycle), 1);
-    assert_eq!(count(Canary::None, &cycle[..1]), 0);
-    assert_eq!(count(Canary::ConfirmsNothing, &cycle[..1]), 1, "the canary must be heard");
+    assert_eq!(count(CanaryBug::None, &cycle), 1);
+    assert_eq!(count(CanaryBug::None, &cycle[..1]), 0);
+    assert_eq!(count(CanaryBug::ConfirmsNothing, &cycle[..1]), 1, "the canary must be heard");
 }

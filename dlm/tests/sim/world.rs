@@ -14,7 +14,7 @@ use super::cycles;
 use super::oracle::Oracle;
 use super::users::{User, UserState, Workload};
 use crate::Envelope;
-use crate::node::{Canary, Effect, Event, JournalEntry, Member};
+use crate::node::{CanaryBug, Effect, Event, JournalEntry, Member};
 use base::{Epoch, Incarnation, NodeId, Prng, Time};
 use faults::Fault;
 use machine::Machine;
@@ -59,7 +59,7 @@ pub struct SimConfig {
     pub keys: u64,
     /// Maximum idle cached locks, and empty trees, per node.
     pub idle_max: usize,
-    pub canary: Canary,
+    pub canary: CanaryBug,
 }
 
 impl Default for SimConfig {
@@ -73,7 +73,7 @@ impl Default for SimConfig {
             workload: Workload::One,
             keys: 6,
             idle_max: 3,
-            canary: Canary::None,
+            canary: CanaryBug::None,
         }
     }
 }

@@ -12,7 +12,8 @@
 use super::call;
 use super::shared::EndpointState;
 use crate::{
-    Error, Message, Peer, Priority, Refusal, Reply, Role, Service, ServiceId, Stage, Target, service,
+    CallTarget, Error, Message, Peer, Priority, Refusal, Reply, Role, Service, ServiceId, TimeoutStage,
+    service,
 };
 use base::NodeId;
 use base::limits::{BULK_BYTES_MAX, HEAD_BYTES_MAX};
@@ -191,7 +192,7 @@ async fn call_subtree_root(
 /// The reply is malformed.
 fn decode_outcomes(first: Peer, reply: Message) -> Result<BTreeMap<Peer, Result<Message, Error>>, Error> {
     let broken = || Error::Unreachable {
-        target: Target::Peer(first),
+        target: CallTarget::Peer(first),
         source: Arc::new(io::Error::new(io::ErrorKind::InvalidData, "malformed broadcast reply")),
     };
     let up = SubtreeReply::decode(reply.head).map_err(|_| broken())?;
@@ -272,14 +273,14 @@ fn encode_outcome(outcome: Result<Message, Error>) -> (u32, String, Message) {
 }
 
 fn decode_outcome(peer: Peer, number: u32, said: String, message: Message) -> Result<Message, Error> {
-    let target = Target::Peer(peer);
+    let target = CallTarget::Peer(peer);
     match number {
         0 => Ok(message),
         1 => Err(Error::NodeDown(peer)),
         3 => Err(Error::Deadline {
             target,
             service: service::TREE,
-            stage: Stage::Reply,
+            stage: TimeoutStage::Reply,
             after: Duration::ZERO,
         }),
         4 => Err(Error::Refused { target, why: Refusal::NoService }),

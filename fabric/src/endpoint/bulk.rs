@@ -5,7 +5,7 @@ use super::call::CallFuture;
 use super::shared::EndpointState;
 use crate::engine::Transfer;
 use crate::region::{Memory, RegionId, RemoteKey, Rights, Span};
-use crate::{Error, Peer, Target};
+use crate::{CallTarget, Error, Peer};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -144,7 +144,7 @@ impl Endpoint {
     ) -> Result<(), Error> {
         let shared = self.shared();
         if key.owner == shared.local {
-            let target = Target::Peer(key.owner);
+            let target = CallTarget::Peer(key.owner);
             return shared
                 .with(|engine, _| engine.transfer_local(write, key, offset, pieces, notify, target));
         }

@@ -4,8 +4,8 @@ use super::shared::EndpointState;
 use crate::engine::verdict_to_result;
 use crate::engine::{Engine, Request};
 use crate::services::StartedRequest;
-use crate::session::Ticket;
-use crate::{Error, Message, Peer, Priority, ServiceId, Target};
+use crate::session::CallId;
+use crate::{CallTarget, Error, Message, Peer, Priority, ServiceId};
 use base::limits::{BULK_BYTES_MAX, HEAD_BYTES_MAX};
 use base::time::Time;
 use std::future::Future;
@@ -35,7 +35,7 @@ pub fn request(
 /// A call or transfer in flight. Dropping it before completion cancels it.
 pub struct CallFuture<'a> {
     shared: &'a Arc<EndpointState>,
-    ticket: Option<Ticket>,
+    ticket: Option<CallId>,
 }
 
 impl<'a> CallFuture<'a> {
@@ -45,7 +45,7 @@ impl<'a> CallFuture<'a> {
     /// The engine rejected it; nothing was sent.
     pub fn begin(
         shared: &'a Arc<EndpointState>,
-        begin: impl FnOnce(&mut Engine, Time) -> Result<Ticket, Error>,
+        begin: impl FnOnce(&mut Engine, Time) -> Result<CallId, Error>,
     ) -> Result<CallFuture<'a>, Error> {
         shared.with(begin).map(|ticket| CallFuture { shared, ticket: Some(ticket) })
     }
@@ -134,7 +134,7 @@ async fn call_local(shared: &Arc<EndpointState>, from: Peer, request: Request) -
     if shared.is_closed() {
         return Err(Error::Closed);
     }
-    let target = Target::Peer(shared.local);
+    let target = CallTarget::Peer(shared.local);
     let (verdict, message) = match shared.services.find(request.service).start_alone(from, request.message) {
         StartedRequest::Done(outcome) => outcome,
         StartedRequest::Running(running) => {

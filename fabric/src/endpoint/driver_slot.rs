@@ -3,7 +3,7 @@
 //! One thread holds the driver slot and drives for all; the others park until their future is woken or the slot is free. An
 //! eventfd wakes the driver. Invariant: while any thread waits, one of them holds the slot or is about to take it.
 
-use super::Wait;
+use super::WaitMode;
 use super::shared::EndpointState;
 use crate::engine::DeferredWork;
 use crate::reactor::Reactor;
@@ -228,7 +228,7 @@ impl Drop for SlotGuard<'_> {
 }
 
 /// Runs a future on this thread, either driving the endpoint or parked while another thread does.
-pub fn block_on<F: Future>(shared: &Arc<EndpointState>, wait: Wait, future: F) -> F::Output {
+pub fn block_on<F: Future>(shared: &Arc<EndpointState>, wait: WaitMode, future: F) -> F::Output {
     let mut future = pin!(future);
     let driver_slot = &shared.driver_slot;
     let sleeper = Waker::from(Arc::new(ThreadWaker(std::thread::current())));
@@ -285,7 +285,7 @@ impl SpinPolicy {
 
 fn drive<F: Future>(
     shared: &Arc<EndpointState>,
-    wait: Wait,
+    wait: WaitMode,
     mut future: Pin<&mut F>,
     deferred: &mut DeferredWork,
 ) -> F::Output {
@@ -305,7 +305,7 @@ fn drive<F: Future>(
         // A periodic full event loop iteration, which checks all links, keeps continuously busy links from starving the others.
         fast_polls = (fast_polls + 1) % FAST_POLLS;
         let busy = shared.turn(deferred, fast_polls != 0);
-        if wait == Wait::Poll {
+        if wait == WaitMode::Poll {
             continue;
         }
         if busy || bell.woken.load(SeqCst) || timeout.spin(shared, deferred, &bell) {

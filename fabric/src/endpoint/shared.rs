@@ -7,7 +7,7 @@ use super::driver_slot::DriverSlot;
 use super::relay_forward::RelayForwarder;
 use crate::engine::{DeferredWork, Engine, IncomingRequest};
 use crate::services::{RequestOutcome, Services, StartedRequest};
-use crate::session::{RequestHandle, Ticket};
+use crate::session::{CallId, RequestHandle};
 use crate::sim::SimWire;
 use crate::{Config, Error, LinkEvent, Message, Peer, RdmaSettings};
 use base::time::Time;
@@ -138,7 +138,7 @@ impl EndpointState {
     }
 
     /// Polls for the result of a call.
-    pub fn poll_call(&self, ticket: Ticket, context: &mut Context<'_>) -> Poll<Result<Message, Error>> {
+    pub fn poll_call(&self, ticket: CallId, context: &mut Context<'_>) -> Poll<Result<Message, Error>> {
         self.engine.lock().poll_call(ticket, context)
     }
 

@@ -9,8 +9,8 @@ use super::setups::{ConnectionSetup, SetupError, SetupOrigin, SetupPhase};
 use super::{Engine, TimerEvent, TokenOwner};
 use crate::provider::Provider;
 use crate::reactor::Token;
-use crate::setup::Rail;
-use crate::{Error, Refusal, Refusals};
+use crate::setup::RailAddress;
+use crate::{Error, Refusal, RefusalCounts};
 use base::time::Time;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use std::collections::HashSet;
@@ -47,7 +47,7 @@ enum ListenAddress {
 #[derive(Default)]
 pub struct Acceptor {
     listeners: Vec<Listener>,
-    refused: Refusals,
+    refused: RefusalCounts,
     logged: HashSet<(String, Refusal)>,
 }
 
@@ -80,16 +80,18 @@ impl Acceptor {
     }
 
     /// The rails to advertise to peers, and which of them have RDMA.
-    pub fn rails(&self, devices: &Devices) -> Vec<Rail> {
-        let rail =
-            |address: SocketAddr| Rail { address: address.to_string(), verbs: devices.has(address.ip()) };
-        let rails: Vec<Rail> = self.inet_addresses().into_iter().map(rail).collect();
+    pub fn rails(&self, devices: &Devices) -> Vec<RailAddress> {
+        let rail = |address: SocketAddr| RailAddress {
+            address: address.to_string(),
+            verbs: devices.has(address.ip()),
+        };
+        let rails: Vec<RailAddress> = self.inet_addresses().into_iter().map(rail).collect();
         // A single TCP rail need not be advertised: the peer is already connected to it.
         if rails.len() > 1 || rails.iter().any(|rail| rail.verbs) { rails } else { Vec::new() }
     }
 
     /// Connections refused so far.
-    pub fn refused(&self) -> Refusals {
+    pub fn refused(&self) -> RefusalCounts {
         self.refused
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariant: each completes exactly once, and its ticket is valid only until the caller has taken the result.
 
-use crate::session::{Lane, Ticket};
+use crate::session::{CallId, Lane};
 use crate::{Error, Message, Priority, ServiceId};
 use base::time::Time;
 use slab::Slab;
@@ -59,28 +59,28 @@ impl PendingCalls {
     }
 
     /// Adds a call and returns its ticket.
-    pub fn open(&mut self, info: CallInfo) -> Ticket {
+    pub fn open(&mut self, info: CallInfo) -> CallId {
         self.generation = self.generation.wrapping_add(1);
         let generation = self.generation;
         self.earliest = Some(self.earliest.map_or(info.deadline, |earliest| earliest.min(info.deadline)));
         let index = self.calls.insert(PendingCall { generation, info, state: CallState::Waiting(None) });
-        Ticket((index as u64) << 32 | u64::from(generation))
+        CallId((index as u64) << 32 | u64::from(generation))
     }
 
-    fn call(&mut self, ticket: Ticket) -> Option<&mut PendingCall> {
+    fn call(&mut self, ticket: CallId) -> Option<&mut PendingCall> {
         let call = self.calls.get_mut((ticket.0 >> 32) as usize)?;
         (call.generation == ticket.0 as u32).then_some(call)
     }
 
     /// The call's metadata, while it is pending.
-    pub fn info(&self, ticket: Ticket) -> Option<&CallInfo> {
+    pub fn info(&self, ticket: CallId) -> Option<&CallInfo> {
         let call = self.calls.get((ticket.0 >> 32) as usize)?;
         let waits = call.generation == ticket.0 as u32 && matches!(call.state, CallState::Waiting(_));
         waits.then_some(&call.info)
     }
 
     /// Stores the call's result and queues its waker. Does nothing if the call was cancelled.
-    pub fn complete(&mut self, ticket: Ticket, outcome: Result<Message, Error>, wakes: &mut Vec<Waker>) {
+    pub fn complete(&mut self, ticket: CallId, outcome: Result<Message, Error>, wakes: &mut Vec<Waker>) {
         let Some(call) = self.call(ticket) else { return };
         if call.info.kind == CallKind::OneWay {
             self.calls.remove((ticket.0 >> 32) as usize);
@@ -93,7 +93,7 @@ impl PendingCalls {
     }
 
     /// Takes the call's result once it is there, which invalidates the ticket.
-    pub fn poll(&mut self, ticket: Ticket, context: &mut Context<'_>) -> Poll<Result<Message, Error>> {
+    pub fn poll(&mut self, ticket: CallId, context: &mut Context<'_>) -> Poll<Result<Message, Error>> {
         let Some(call) = self.call(ticket) else { return Poll::Ready(Err(Error::Closed)) };
         match &mut call.state {
             CallState::Waiting(Some(waker)) if waker.will_wake(context.waker()) => Poll::Pending,
@@ -109,7 +109,7 @@ impl PendingCalls {
     }
 
     /// Removes the call. True if it was still pending.
-    pub fn remove(&mut self, ticket: Ticket) -> bool {
+    pub fn remove(&mut self, ticket: CallId) -> bool {
         let Some(call) = self.call(ticket) else { return false };
         let waited = matches!(call.state, CallState::Waiting(_));
         self.calls.remove((ticket.0 >> 32) as usize);
@@ -125,7 +125,7 @@ impl PendingCalls {
     }
 
     /// The pending calls to one outbound peer.
-    pub fn to_peer(&self, remote: usize) -> Vec<(Ticket, CallInfo)> {
+    pub fn to_peer(&self, remote: usize) -> Vec<(CallId, CallInfo)> {
         self.waiting().filter(|(_, info)| info.remote == remote).collect()
     }
 
@@ -135,7 +135,7 @@ impl PendingCalls {
     }
 
     /// The pending calls whose deadline has passed.
-    pub fn due(&mut self, now: Time) -> Vec<(Ticket, CallInfo)> {
+    pub fn due(&mut self, now: Time) -> Vec<(CallId, CallInfo)> {
         if self.earliest.is_none_or(|earliest| now < earliest) {
             return Vec::new();
         }
@@ -151,11 +151,11 @@ impl PendingCalls {
         self.earliest
     }
 
-    fn waiting(&self) -> impl Iterator<Item = (Ticket, CallInfo)> + '_ {
+    fn waiting(&self) -> impl Iterator<Item = (CallId, CallInfo)> + '_ {
         self.calls
             .iter()
             .filter(|(_, call)| matches!(call.state, CallState::Waiting(_)))
-            .map(|(index, call)| (Ticket((index as u64) << 32 | u64::from(call.generation)), call.info))
+            .map(|(index, call)| (CallId((index as u64) << 32 | u64::from(call.generation)), call.info))
     }
 }
 

@@ -11,9 +11,9 @@ use super::{Engine, TimerEvent};
 use crate::RdmaStatus;
 use crate::provider::Provider;
 use crate::reactor::{Reactor, Token};
-use crate::region::{DeviceKey, Memory, RemoteKey};
+use crate::region::{Memory, RailMemoryKey, RemoteKey};
 use crate::session::{Lane, LinkId};
-use crate::setup::{Open, QueuePairParams};
+use crate::setup::{OpenRequest, QueuePairParams};
 use crate::verbs::{Adapter, PendingConnection, VerbsLink};
 use base::time::Time;
 use std::collections::BTreeMap;
@@ -114,7 +114,7 @@ impl Devices {
         for RdmaRail { number, adapter, .. } in &self.rails {
             match adapter.expose(memory, key.length, key.rights) {
                 // A key holds a limited number of rkeys. On further rails, transfers use frames instead of RDMA operations.
-                Ok(at) => drop(key.add_device(DeviceKey { rail: *number, at })),
+                Ok(at) => drop(key.add_device(RailMemoryKey { rail: *number, at })),
                 Err(error) => tracing::debug!(%error, "a region falls back from RDMA to message transfers"),
             }
         }
@@ -209,7 +209,7 @@ impl Engine {
     pub(super) fn offer_queue_pair(
         &mut self,
         setup: &ConnectionSetup,
-        open: &Open,
+        open: &OpenRequest,
     ) -> Result<Option<QueuePairParams>, SetupError> {
         if open.provider != super::handshake::provider_number(Provider::Verbs) {
             return Ok(None);
@@ -225,7 +225,7 @@ impl Engine {
     pub(super) fn accept_queue_pair(
         &mut self,
         setup: &ConnectionSetup,
-        open: &Open,
+        open: &OpenRequest,
     ) -> Result<QueuePairParams, io::Error> {
         if open.encrypted {
             return Err(io::Error::other("RDMA cannot be encrypted"));
@@ -239,7 +239,11 @@ impl Engine {
         Ok(terms)
     }
 
-    fn create_queue_pair(&self, setup: &ConnectionSetup, open: &Open) -> io::Result<PendingConnection> {
+    fn create_queue_pair(
+        &self,
+        setup: &ConnectionSetup,
+        open: &OpenRequest,
+    ) -> io::Result<PendingConnection> {
         let stream = setup.stream.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         let local = SocketAddr::try_from(rustix::net::getsockname(stream)?)?;
         let rail = self

@@ -6,7 +6,7 @@ use super::submit::target;
 use super::{Engine, TimerEvent, TokenOwner};
 use crate::provider::Provider;
 use crate::session::Lane;
-use crate::{Error, Refusal, Target};
+use crate::{CallTarget, Error, Refusal};
 use base::time::Time;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use std::io;
@@ -163,7 +163,7 @@ impl Engine {
 }
 
 /// Converts a dial failure to the error for calls, and returns whether it shows that the former peer is gone.
-fn classify_failure(target: Target, error: SetupError) -> (Error, bool) {
+fn classify_failure(target: CallTarget, error: SetupError) -> (Error, bool) {
     match error {
         SetupError::Io(error) => {
             let peer_gone =

@@ -1,7 +1,7 @@
 //! Dispatches a link's received frames to the state machines of its outbound or inbound peer.
 
-use crate::frame::{ACCESS_BYTES, Access, Header, Kind, WireError};
-use crate::provider::{LinkError, Placement, Sink};
+use crate::frame::{ACCESS_BYTES, FrameKind, Header, RegionAccessHeader, WireError};
+use crate::provider::{FrameSink, LinkError, PayloadDestination};
 use crate::region::{RegionId, Regions};
 use crate::session::{Callee, Caller, CompletedCall, LinkId, ReadyRequest};
 use crate::transfer::{Initiator, Target};
@@ -20,15 +20,15 @@ pub struct OutboundSink<'a> {
     pub goodbye: &'a mut bool,
 }
 
-impl Sink for OutboundSink<'_> {
+impl FrameSink for OutboundSink<'_> {
     fn frame(&mut self, header: Header, body: Bytes) -> Result<(), WireError> {
         *self.received = true;
         match header.kind {
-            Kind::Reply | Kind::Chunk | Kind::Credit => {
+            FrameKind::Reply | FrameKind::Chunk | FrameKind::Credit => {
                 self.caller.received(self.link, &header, body, self.completed)
             }
-            Kind::Done => self.initiator.received(&header),
-            Kind::Goodbye => {
+            FrameKind::Done => self.initiator.received(&header),
+            FrameKind::Goodbye => {
                 *self.goodbye = true;
                 Ok(())
             }
@@ -36,15 +36,19 @@ impl Sink for OutboundSink<'_> {
         }
     }
 
-    fn place(&mut self, header: &Header, access: &Access) -> Result<Placement, WireError> {
+    fn place(
+        &mut self,
+        header: &Header,
+        access: &RegionAccessHeader,
+    ) -> Result<PayloadDestination, WireError> {
         *self.received = true;
-        if header.kind != Kind::ReadData {
+        if header.kind != FrameKind::ReadData {
             return Err(WireError("a write came from the end that accepted"));
         }
         self.initiator.place(self.link, header, access)
     }
 
-    fn placed(&mut self, header: &Header, access: &Access) -> Result<(), WireError> {
+    fn placed(&mut self, header: &Header, access: &RegionAccessHeader) -> Result<(), WireError> {
         *self.received = true;
         {
             self.initiator.placed(self.link, header, access);
@@ -75,20 +79,20 @@ pub struct InboundSink<'a> {
     pub goodbye: &'a mut bool,
 }
 
-impl Sink for InboundSink<'_> {
+impl FrameSink for InboundSink<'_> {
     fn frame(&mut self, header: Header, body: Bytes) -> Result<(), WireError> {
         *self.received = true;
         match header.kind {
-            Kind::Request | Kind::Chunk | Kind::Cancel | Kind::Taken => {
+            FrameKind::Request | FrameKind::Chunk | FrameKind::Cancel | FrameKind::Taken => {
                 self.callee.received(self.link, &header, body, self.starts)
             }
-            Kind::Read | Kind::Write => {
+            FrameKind::Read | FrameKind::Write => {
                 let bytes = body
                     .first_chunk::<ACCESS_BYTES>()
                     .ok_or(WireError("a transfer without an access header"))?;
-                self.target.received(&header, &Access::decode(bytes)?, self.regions)
+                self.target.received(&header, &RegionAccessHeader::decode(bytes)?, self.regions)
             }
-            Kind::Goodbye => {
+            FrameKind::Goodbye => {
                 *self.goodbye = true;
                 Ok(())
             }
@@ -96,15 +100,19 @@ impl Sink for InboundSink<'_> {
         }
     }
 
-    fn place(&mut self, header: &Header, access: &Access) -> Result<Placement, WireError> {
+    fn place(
+        &mut self,
+        header: &Header,
+        access: &RegionAccessHeader,
+    ) -> Result<PayloadDestination, WireError> {
         *self.received = true;
-        if header.kind != Kind::Write {
+        if header.kind != FrameKind::Write {
             return Err(WireError("read data came from the end that dialled"));
         }
         self.target.place(self.link, header, access, self.regions)
     }
 
-    fn placed(&mut self, header: &Header, access: &Access) -> Result<(), WireError> {
+    fn placed(&mut self, header: &Header, access: &RegionAccessHeader) -> Result<(), WireError> {
         *self.received = true;
         self.target.placed(self.link, header, access, self.regions);
         Ok(())

@@ -5,7 +5,7 @@ use super::setups::{ConnectionSetup, HandshakeResult, SetupError, SetupOrigin, S
 use super::{Engine, TimerEvent};
 use crate::provider::Provider;
 use crate::setup::{
-    AcceptResult, DialHandshake, HandshakeStep, Identity, Open, RELAY_MAGIC, Security, Welcome,
+    AcceptResult, DialHandshake, HandshakeStep, Identity, OpenReply, OpenRequest, RELAY_MAGIC, Security,
     encode_relay_header, read_relay_header, refusal,
 };
 use crate::{Peer, Refusal};
@@ -51,7 +51,7 @@ impl Engine {
         }
         loop {
             let sent = setup.send()?;
-            // Stop reading once the `Welcome` is being sent: later bytes belong to the link, and on a Unix socket they carry
+            // Stop reading once the `OpenReply` is being sent: later bytes belong to the link, and on a Unix socket they carry
             // descriptors.
             if !matches!(setup.phase, SetupPhase::Welcoming(..)) {
                 setup.receive()?;
@@ -107,7 +107,7 @@ impl Engine {
         })
     }
 
-    pub(super) fn open_message(&mut self, at: usize, number: u64) -> Result<Open, SetupError> {
+    pub(super) fn open_message(&mut self, at: usize, number: u64) -> Result<OpenRequest, SetupError> {
         let (encrypted, host) = (self.security == Security::Encrypted, self.host.clone());
         let found = self.outbound.get_mut(at).and_then(|remote| {
             let (path, lane) = remote.path_of_setup(number)?;
@@ -115,7 +115,7 @@ impl Engine {
         });
         let (session, path, lane, provider) =
             found.ok_or_else(|| io::Error::other("the connection is no longer needed"))?;
-        Ok(Open {
+        Ok(OpenRequest {
             session,
             lane: lane as u32,
             provider: provider_number(provider),
@@ -161,8 +161,8 @@ impl Engine {
         }
     }
 
-    /// Builds the `Welcome`, the handshake's last message, for an authenticated peer.
-    fn welcome(&mut self, opened: &AcceptResult, setup: &ConnectionSetup) -> Result<Welcome, SetupError> {
+    /// Builds the `OpenReply`, the handshake's last message, for an authenticated peer.
+    fn welcome(&mut self, opened: &AcceptResult, setup: &ConnectionSetup) -> Result<OpenReply, SetupError> {
         let open = &opened.open;
         if open.lane > 1 {
             return Err(Refusal::Garbage.into());
@@ -183,11 +183,11 @@ impl Engine {
                 Err(error) => refused = error.to_string(),
             }
         }
-        Ok(Welcome { refused, queue_pair, ..self.grant_session(opened.peer, open) })
+        Ok(OpenReply { refused, queue_pair, ..self.grant_session(opened.peer, open) })
     }
 
-    /// Creates or resumes the inbound session, and returns a `Welcome` with its call slots and credit.
-    pub(super) fn grant_session(&mut self, peer: Peer, open: &Open) -> Welcome {
+    /// Creates or resumes the inbound session, and returns an `OpenReply` with its call slots and credit.
+    pub(super) fn grant_session(&mut self, peer: Peer, open: &OpenRequest) -> OpenReply {
         for former in self.inbound.abandoned(peer, open.session) {
             self.inbound.remove(former);
         }
@@ -197,7 +197,7 @@ impl Engine {
         if !resumed {
             self.start_session_timer(open.session);
         }
-        Welcome {
+        OpenReply {
             resumed,
             life: self.inbound.at(inbound).map_or(0, |inbound| inbound.incarnation),
             slots: self.grants.slots.map(u32::from).to_vec(),
@@ -284,7 +284,7 @@ impl Engine {
     }
 }
 
-/// The wire code of a transport in the [`Open`] handshake message.
+/// The wire code of a transport in the [`OpenRequest`] handshake message.
 pub(super) fn provider_number(provider: Provider) -> u32 {
     match provider {
         Provider::Sim => 0,
@@ -294,7 +294,7 @@ pub(super) fn provider_number(provider: Provider) -> u32 {
     }
 }
 
-/// Ends the handshake once the `Welcome` message has been sent.
+/// Ends the handshake once the `OpenReply` message has been sent.
 fn finish_welcome(setup: &mut ConnectionSetup) -> Option<HandshakeResult> {
     match std::mem::replace(&mut setup.phase, SetupPhase::Connecting) {
         SetupPhase::Welcoming(opened, inbound) => Some(HandshakeResult::Accepted(*opened, inbound)),

@@ -4,7 +4,7 @@
 
 use super::{Engine, TimerEvent};
 use crate::Peer;
-use crate::session::{Callee, Grants, Lane, LinkId};
+use crate::session::{Callee, FlowControlLimits, Lane, LinkId};
 use crate::transfer::Target;
 use base::time::Time;
 use slab::Slab;
@@ -39,7 +39,13 @@ pub struct InboundPeers {
 
 impl InboundPeers {
     /// The index of a session, which is created with the given incarnation if it is unknown.
-    pub fn find_or_insert(&mut self, peer: Peer, session: u64, grants: &Grants, incarnation: u64) -> usize {
+    pub fn find_or_insert(
+        &mut self,
+        peer: Peer,
+        session: u64,
+        grants: &FlowControlLimits,
+        incarnation: u64,
+    ) -> usize {
         if let Some(place) = self.by_session.get(&(peer, session)) {
             return *place;
         }

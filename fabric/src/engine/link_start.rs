@@ -1,4 +1,4 @@
-//! Turns an authenticated connection into a link, and applies the limits and addresses in the peer's `Welcome` message.
+//! Turns an authenticated connection into a link, and applies the limits and addresses in the peer's `OpenReply` message.
 
 use super::calls::CallKind;
 use super::links::LinkOwner;
@@ -7,8 +7,8 @@ use super::setups::{ConnectionSetup, HandshakeResult, SetupError, SetupOrigin, S
 use super::submit::target;
 use super::{Engine, TokenOwner};
 use crate::provider::{Link, Provider};
-use crate::session::{Grants, Lane, LinkId};
-use crate::setup::{DialResult, Security, Welcome};
+use crate::session::{FlowControlLimits, Lane, LinkId};
+use crate::setup::{DialResult, OpenReply, Security};
 use crate::shm;
 use crate::tcp::{Protection, TcpLink, tune};
 use crate::{Error, Refusal};
@@ -94,7 +94,7 @@ impl Engine {
         }
     }
 
-    /// Rejects the wrong peer, missing encryption, or a `Welcome` message that refuses the link.
+    /// Rejects the wrong peer, missing encryption, or an `OpenReply` message that refuses the link.
     pub(super) fn check_peer(
         &mut self,
         setup: &ConnectionSetup,
@@ -165,13 +165,13 @@ impl Engine {
         }
     }
 
-    /// Applies the peer's `Welcome` message on a new outbound link: session incarnation, slots, credit and further paths.
+    /// Applies the peer's `OpenReply` message on a new outbound link: session incarnation, slots, credit and further paths.
     fn apply_welcome(&mut self, at: usize, id: LinkId, dialled: &DialResult, now: Time) {
-        let Welcome { resumed, life: incarnation, slots, window_kib, host, shm, rails, .. } =
+        let OpenReply { resumed, life: incarnation, slots, window_kib, host, shm, rails, .. } =
             &dialled.welcome;
         let remote = &mut self.outbound[at];
         remote.version = dialled.version;
-        // Detect a peer restart. `Welcome` messages may arrive out of order, so the incarnation is more reliable than the `resumed` flag.
+        // Detect a peer restart. `OpenReply` messages may arrive out of order, so the incarnation is more reliable than the `resumed` flag.
         let other = if *incarnation == 0 { !resumed } else { *incarnation != remote.incarnation };
         remote.incarnation = *incarnation;
         if remote.caller.is_granted() && other {
@@ -222,7 +222,7 @@ impl Engine {
     }
 
     /// Handles a peer restart: calls already sent fail, as their outcome is unknown. If the new incarnation already knows the session id, a new id is
-    /// used: the peer may hold calls that this end forgot after a late `Welcome` message from an older incarnation.
+    /// used: the peer may hold calls that this end forgot after a late `OpenReply` message from an older incarnation.
     fn peer_restarted(&mut self, at: usize, id: LinkId, resumed: bool, now: Time) {
         let target = target(&self.outbound[at]);
         let source = Arc::new(io::Error::new(io::ErrorKind::ConnectionReset, "the peer restarted"));
@@ -279,8 +279,8 @@ fn ring_bytes(lane: Lane) -> usize {
     }
 }
 
-fn grants(slots: &[u32], window_kib: &[u32]) -> Grants {
-    let mut grants = Grants { slots: [0; 4], window_kib: [0; 4] };
+fn grants(slots: &[u32], window_kib: &[u32]) -> FlowControlLimits {
+    let mut grants = FlowControlLimits { slots: [0; 4], window_kib: [0; 4] };
     for (ours, theirs) in grants.slots.iter_mut().zip(slots) {
         *ours = u16::try_from(*theirs).unwrap_or(u16::MAX);
     }

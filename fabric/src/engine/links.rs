@@ -5,7 +5,7 @@
 
 use super::Engine;
 use super::poll_set::PollSet;
-use crate::provider::{Link, LinkError, Traffic};
+use crate::provider::{Link, LinkError, TrafficCounters};
 use crate::reactor::Token;
 use crate::session::{Lane, LinkId};
 use base::time::Time;
@@ -145,7 +145,7 @@ impl Links {
     /// Accounts for the bytes that a link has moved since `take` removed it from the table.
     pub fn account_traffic(&mut self, id: LinkId, link: &dyn Link) {
         let Some(linked) = self.links.get_mut(id.0 as usize) else { return };
-        let Traffic { bytes_sent, bytes_received, .. } = link.traffic();
+        let TrafficCounters { bytes_sent, bytes_received, .. } = link.traffic();
         let sent = bytes_sent - std::mem::replace(&mut linked.bytes_sent, bytes_sent);
         let received = bytes_received - std::mem::replace(&mut linked.bytes_received, bytes_received);
         match linked.lane {
@@ -344,8 +344,9 @@ impl Engine {
         let Some(mut linked) = self.links.links.try_remove(id.0 as usize) else { return };
         if let Some(link) = &mut linked.link {
             if goodbye {
-                let header = crate::frame::Header::new(crate::frame::Kind::Goodbye, crate::Priority::Control);
-                link.push(crate::provider::Frame { header, body: crate::provider::Body::Empty });
+                let header =
+                    crate::frame::Header::new(crate::frame::FrameKind::Goodbye, crate::Priority::Control);
+                link.push(crate::provider::Frame { header, body: crate::provider::FrameBody::Empty });
                 // If the flush fails, the peer still sees the close.
                 let _ = link.flush(&mut self.reactor);
             }

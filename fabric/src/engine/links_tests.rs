@@ -1,7 +1,7 @@
 //! Tests of link scheduling.
 
 use super::*;
-use crate::provider::{Frame, Provider, Sink};
+use crate::provider::{Frame, FrameSink, Provider};
 use crate::reactor::Reactor;
 use crate::{ClusterKey, Config, Peer, Role};
 
@@ -25,7 +25,7 @@ impl Link for SelfDrainingLink {
         Ok(())
     }
 
-    fn receive(&mut self, _: &mut Reactor, _: &mut dyn Sink, _: usize) -> Result<bool, LinkError> {
+    fn receive(&mut self, _: &mut Reactor, _: &mut dyn FrameSink, _: usize) -> Result<bool, LinkError> {
         Ok(false)
     }
 
@@ -36,8 +36,8 @@ impl Link for SelfDrainingLink {
 
     fn forsake(&mut self, _: u64) {}
 
-    fn traffic(&self) -> Traffic {
-        Traffic::default()
+    fn traffic(&self) -> TrafficCounters {
+        TrafficCounters::default()
     }
 
     fn close(&mut self, _: &mut Reactor) {}

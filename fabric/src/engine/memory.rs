@@ -2,9 +2,9 @@
 
 use super::Engine;
 use super::submit::verdict_to_result;
-use crate::frame::Access;
+use crate::frame::RegionAccessHeader;
 use crate::region::{Memory, RegionId, RemoteKey, Rights, Span};
-use crate::{Error, Message, Peer, Target};
+use crate::{CallTarget, Error, Message, Peer};
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -116,12 +116,12 @@ impl Engine {
         offset: u64,
         pieces: &[Span],
         notify: bool,
-        target: Target,
+        target: CallTarget,
     ) -> Result<(), Error> {
         let mut at = offset;
         for piece in pieces {
             let length = piece.length() as u64;
-            let access = Access {
+            let access = RegionAccessHeader {
                 region: key.region,
                 token: key.token,
                 epoch: key.epoch,

@@ -9,8 +9,8 @@
 //! Invariant: a lane's calls use one link at a time, its primary link, which is of the best rank that is up. Transfers use all
 //! links of that rank (the active links).
 
-use crate::provider::{Provider, Traffic};
-use crate::session::{Caller, Lane, LinkId, OutgoingRequest, Ticket};
+use crate::provider::{Provider, TrafficCounters};
+use crate::session::{CallId, Caller, Lane, LinkId, OutgoingRequest};
 use crate::transfer::Initiator;
 use crate::{Limits, Peer};
 use base::time::Time;
@@ -138,7 +138,7 @@ pub struct OutboundPeer {
     /// Total of submitted calls.
     pub calls: u64,
     /// Total traffic of the peer's closed links.
-    pub closed_traffic: Traffic,
+    pub closed_traffic: TrafficCounters,
     /// The session incarnation that the peer reported in the last handshake.
     pub incarnation: u64,
     /// The negotiated protocol version.
@@ -163,7 +163,7 @@ impl OutboundPeer {
             keep_connected: false,
             reported_connected: false,
             calls: 0,
-            closed_traffic: Traffic::default(),
+            closed_traffic: TrafficCounters::default(),
             incarnation: 0,
             version: 0,
             redial: None,
@@ -197,7 +197,7 @@ impl OutboundPeer {
     }
 
     /// Cancels a call.
-    pub fn withdraw(&mut self, ticket: Ticket) {
+    pub fn withdraw(&mut self, ticket: CallId) {
         if self.overflow.is_empty() {
             self.caller.cancel(ticket);
             return;

@@ -74,7 +74,7 @@ impl Engine {
         })
     }
 
-    fn traffic(&self, link: LinkId) -> crate::provider::Traffic {
+    fn traffic(&self, link: LinkId) -> crate::provider::TrafficCounters {
         self.links.at(link).and_then(|linked| linked.link()).map(|link| link.traffic()).unwrap_or_default()
     }
 }

@@ -24,7 +24,7 @@ pub enum SetupPhase {
     Dialling(Box<DialHandshake>),
     /// The accepting end's handshake.
     Accepting(Box<AcceptHandshake>),
-    /// The `Welcome` message is being sent to the inbound peer with this index; then the link starts.
+    /// The `OpenReply` message is being sent to the inbound peer with this index; then the link starts.
     Welcoming(Box<AcceptResult>, usize),
     /// The dialling end tests the RDMA path.
     PathTest(Box<HandshakeResult>),

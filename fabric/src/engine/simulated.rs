@@ -6,7 +6,7 @@ use super::setups::{ConnectionSetup, HandshakeResult, SetupError, SetupOrigin, S
 use super::{Engine, TimerEvent, TokenOwner};
 use crate::provider::Provider;
 use crate::session::Lane;
-use crate::setup::{DialResult, Open, RecordKeys, VERSION_MAX, Welcome};
+use crate::setup::{DialResult, OpenReply, OpenRequest, RecordKeys, VERSION_MAX};
 use crate::sim::{ConnectionEnd, Path, SimEvent, SimLink, SimWire};
 use crate::{Config, Error, Peer};
 use base::time::Time;
@@ -90,7 +90,7 @@ impl Engine {
         }
     }
 
-    fn dialled_by(&mut self, path: Path, peer: Peer, setup: u64, open: &Open) {
+    fn dialled_by(&mut self, path: Path, peer: Peer, setup: u64, open: &OpenRequest) {
         let welcome = self.grant_session(peer, open);
         let Some(wire) = self.simulated.as_ref().map(|simulated| simulated.wire.clone()) else { return };
         let end = wire.lock().welcome(path, setup, self.identity.local, welcome);
@@ -103,7 +103,7 @@ impl Engine {
         self.add_inbound_link(inbound, id);
     }
 
-    fn welcomed_by(&mut self, number: u64, peer: Peer, welcome: Welcome, end: ConnectionEnd, now: Time) {
+    fn welcomed_by(&mut self, number: u64, peer: Peer, welcome: OpenReply, end: ConnectionEnd, now: Time) {
         let Some(wire) = self.simulated.as_ref().map(|simulated| simulated.wire.clone()) else { return };
         let link = SimLink::new(wire, end);
         // If the setup has already timed out, the link is dropped.

@@ -3,12 +3,12 @@
 use super::Engine;
 use super::calls::{CallInfo, CallKind};
 use super::outbound::{OutboundPeer, PathAddress};
-use crate::frame::Verdict;
+use crate::frame::ReplyStatus;
 use crate::provider::Provider;
 use crate::region::{RemoteKey, Span};
-use crate::session::{Lane, OutgoingRequest, Ticket};
+use crate::session::{CallId, Lane, OutgoingRequest};
 use crate::transfer::{PIECES_MAX, SubmitError, TransferOp};
-use crate::{Error, Message, Peer, Priority, Refusal, ServiceId, Stage, Target};
+use crate::{CallTarget, Error, Message, Peer, Priority, Refusal, ServiceId, TimeoutStage};
 use base::time::Time;
 use std::io;
 use std::net::SocketAddr;
@@ -54,7 +54,7 @@ impl Engine {
     ///
     /// # Errors
     /// It was rejected before anything was sent.
-    pub fn call(&mut self, peer: Peer, request: Request, now: Time) -> Result<Ticket, Error> {
+    pub fn call(&mut self, peer: Peer, request: Request, now: Time) -> Result<CallId, Error> {
         let at = self.outbound_index(peer);
         self.call_remote(at, request, now)
     }
@@ -63,7 +63,7 @@ impl Engine {
     ///
     /// # Errors
     /// It was rejected before anything was sent.
-    pub fn call_remote(&mut self, at: usize, request: Request, now: Time) -> Result<Ticket, Error> {
+    pub fn call_remote(&mut self, at: usize, request: Request, now: Time) -> Result<CallId, Error> {
         let Request { service, channel, message, timeout, one_way } = request;
         let lane = Lane::of(channel);
         self.ensure_connected(at, lane, now)?;
@@ -85,7 +85,7 @@ impl Engine {
     }
 
     /// Tracks the deadline of a call of this endpoint to itself.
-    pub fn begin_local_call(&mut self, service: ServiceId, timeout: Duration, now: Time) -> Ticket {
+    pub fn begin_local_call(&mut self, service: ServiceId, timeout: Duration, now: Time) -> CallId {
         let (kind, channel) = (CallKind::Call, Priority::Data);
         self.calls.open(CallInfo {
             remote: LOCAL_PEER,
@@ -98,7 +98,7 @@ impl Engine {
     }
 
     /// Completes a call of this endpoint to itself.
-    pub fn complete_local_call(&mut self, ticket: Option<Ticket>, outcome: Result<Message, Error>) {
+    pub fn complete_local_call(&mut self, ticket: Option<CallId>, outcome: Result<Message, Error>) {
         if let Some(ticket) = ticket {
             self.calls.complete(ticket, outcome, &mut self.deferred.wakes);
         }
@@ -108,7 +108,7 @@ impl Engine {
     ///
     /// # Errors
     /// It was rejected before anything was sent.
-    pub fn transfer(&mut self, transfer: Transfer, now: Time) -> Result<Ticket, Error> {
+    pub fn transfer(&mut self, transfer: Transfer, now: Time) -> Result<CallId, Error> {
         let Transfer { write, key, offset, pieces, notify, timeout } = transfer;
         let key = key.turned(self.identity.local);
         let at = self.outbound_index(key.owner);
@@ -127,7 +127,7 @@ impl Engine {
         if let Err(why) = remote.initiator.submit(ticket, TransferOp { write, key, offset, pieces, notify }) {
             let error = match (target(remote), why) {
                 (target, SubmitError::Full) => Error::Busy(target),
-                (target, SubmitError::Refused(Verdict::OutOfBounds)) => Error::OutOfBounds { target },
+                (target, SubmitError::Refused(ReplyStatus::OutOfBounds)) => Error::OutOfBounds { target },
                 (target, SubmitError::Refused(_)) => Error::Denied { target },
                 (_, SubmitError::TooManyPieces) => {
                     Error::TooLong { part: "pieces", bytes: count, max: PIECES_MAX }
@@ -178,12 +178,12 @@ impl Engine {
     }
 
     /// Polls for the result of a call or transfer.
-    pub fn poll_call(&mut self, ticket: Ticket, context: &mut Context<'_>) -> Poll<Result<Message, Error>> {
+    pub fn poll_call(&mut self, ticket: CallId, context: &mut Context<'_>) -> Poll<Result<Message, Error>> {
         self.calls.poll(ticket, context)
     }
 
     /// Cancels a call or transfer whose future was dropped.
-    pub fn cancel(&mut self, ticket: Ticket) {
+    pub fn cancel(&mut self, ticket: CallId) {
         let Some(info) = self.calls.info(ticket).copied() else {
             self.calls.remove(ticket);
             return;
@@ -192,7 +192,7 @@ impl Engine {
         self.withdraw(ticket, &info);
     }
 
-    pub(super) fn withdraw(&mut self, ticket: Ticket, info: &CallInfo) {
+    pub(super) fn withdraw(&mut self, ticket: CallId, info: &CallInfo) {
         let Some(remote) = self.outbound.get_mut(info.remote) else { return };
         if info.kind == CallKind::Transfer {
             // An operation posted to a device can be cancelled only by closing its link.
@@ -214,20 +214,24 @@ impl Engine {
     }
 
     /// Fails a call whose deadline has passed.
-    pub(super) fn expire(&mut self, ticket: Ticket, info: CallInfo) {
+    pub(super) fn expire(&mut self, ticket: CallId, info: CallInfo) {
         let Some(remote) = self.outbound.get(info.remote) else {
-            let target = Target::Peer(self.identity.local);
-            let error =
-                Error::Deadline { target, service: info.service, stage: Stage::Reply, after: info.timeout };
+            let target = CallTarget::Peer(self.identity.local);
+            let error = Error::Deadline {
+                target,
+                service: info.service,
+                stage: TimeoutStage::Reply,
+                after: info.timeout,
+            };
             return self.calls.complete(ticket, Err(error), &mut self.deferred.wakes);
         };
         let (target, lane) = (target(remote), Lane::of(info.channel));
         let sent = info.kind == CallKind::Transfer || remote.caller.sent(ticket);
         let late = |stage| Error::Deadline { target, service: info.service, stage, after: info.timeout };
         let error = match (sent, remote.primary[lane as usize]) {
-            (_, None) if !sent => late(Stage::Connecting),
+            (_, None) if !sent => late(TimeoutStage::Connecting),
             (false, _) => Error::Busy(target),
-            (true, _) => late(Stage::Reply),
+            (true, _) => late(TimeoutStage::Reply),
         };
         self.withdraw(ticket, &info);
         self.calls.complete(ticket, Err(error), &mut self.deferred.wakes);
@@ -250,22 +254,26 @@ impl Engine {
 }
 
 /// How errors name this peer.
-pub(super) fn target(remote: &OutboundPeer) -> Target {
+pub(super) fn target(remote: &OutboundPeer) -> CallTarget {
     match (remote.peer, remote.paths.first().map(|path| &path.address)) {
-        (Some(peer), _) => Target::Peer(peer),
-        (None, Some(PathAddress::Inet(address))) => Target::Address(*address),
-        (None, _) => Target::Address(SocketAddr::from(([0, 0, 0, 0], 0))),
+        (Some(peer), _) => CallTarget::Peer(peer),
+        (None, Some(PathAddress::Inet(address))) => CallTarget::Address(*address),
+        (None, _) => CallTarget::Address(SocketAddr::from(([0, 0, 0, 0], 0))),
     }
 }
 
 /// Converts a reply's status to the caller's result.
-pub fn verdict_to_result(target: Target, verdict: Verdict, message: Message) -> Result<Message, Error> {
+pub fn verdict_to_result(
+    target: CallTarget,
+    verdict: ReplyStatus,
+    message: Message,
+) -> Result<Message, Error> {
     match verdict {
-        Verdict::Answered | Verdict::Unheard => Ok(message),
-        Verdict::NoService => Err(Error::Refused { target, why: Refusal::NoService }),
-        Verdict::Crashed => Err(Error::Refused { target, why: Refusal::Crashed }),
-        Verdict::Denied => Err(Error::Denied { target }),
-        Verdict::Revoked => Err(Error::Revoked { target }),
-        Verdict::OutOfBounds => Err(Error::OutOfBounds { target }),
+        ReplyStatus::Answered | ReplyStatus::Unheard => Ok(message),
+        ReplyStatus::NoService => Err(Error::Refused { target, why: Refusal::NoService }),
+        ReplyStatus::Crashed => Err(Error::Refused { target, why: Refusal::Crashed }),
+        ReplyStatus::Denied => Err(Error::Denied { target }),
+        ReplyStatus::Revoked => Err(Error::Revoked { target }),
+        ReplyStatus::OutOfBounds => Err(Error::OutOfBounds { target }),
     }
 }

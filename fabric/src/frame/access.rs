@@ -4,12 +4,12 @@ use super::WireError;
 use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
-/// Bytes of an [`Access`].
+/// Bytes of a [`RegionAccessHeader`].
 pub const ACCESS_BYTES: usize = 48;
 
 /// Names a range of the peer's region, with the credentials from a remote key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Access {
+pub struct RegionAccessHeader {
     /// The region's number at its owner.
     pub region: u64,
     /// The secret that the owner gave to this peer for this region.
@@ -28,7 +28,7 @@ pub struct Access {
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout)]
 #[repr(C)]
-struct RawAccess {
+struct RawRegionAccessHeader {
     region: U64,
     token: U64,
     epoch: U32,
@@ -40,10 +40,10 @@ struct RawAccess {
 
 const NOTIFY: u32 = 1;
 
-impl Access {
+impl RegionAccessHeader {
     /// The wire encoding.
     pub fn encode(&self) -> [u8; ACCESS_BYTES] {
-        let raw = RawAccess {
+        let raw = RawRegionAccessHeader {
             region: U64::new(self.region),
             token: U64::new(self.token),
             epoch: U32::new(self.epoch),
@@ -59,8 +59,8 @@ impl Access {
     ///
     /// # Errors
     /// An unknown flag, or a range that overflows or does not contain `at`.
-    pub fn decode(bytes: &[u8; ACCESS_BYTES]) -> Result<Access, WireError> {
-        let raw: RawAccess = zerocopy::transmute!(*bytes);
+    pub fn decode(bytes: &[u8; ACCESS_BYTES]) -> Result<RegionAccessHeader, WireError> {
+        let raw: RawRegionAccessHeader = zerocopy::transmute!(*bytes);
         if raw.flags.get() & !NOTIFY != 0 {
             return Err(WireError("invalid access flag"));
         }
@@ -68,7 +68,7 @@ impl Access {
         if offset.checked_add(length).is_none() || at > length {
             return Err(WireError("access out of bounds"));
         }
-        Ok(Access {
+        Ok(RegionAccessHeader {
             region: raw.region.get(),
             token: raw.token.get(),
             epoch: raw.epoch.get(),
@@ -87,8 +87,9 @@ mod tests {
 
     #[test]
     fn an_access_is_drawn_as_it_is_written() {
-        assert_eq!(size_of::<RawAccess>(), ACCESS_BYTES);
-        let access = Access { region: 1, token: 2, epoch: 3, notify: true, offset: 4, length: 6, at: 5 };
+        assert_eq!(size_of::<RawRegionAccessHeader>(), ACCESS_BYTES);
+        let access =
+            RegionAccessHeader { region: 1, token: 2, epoch: 3, notify: true, offset: 4, length: 6, at: 5 };
         let numbers: Vec<u8> = access.encode().iter().copied().filter(|byte| *byte != 0).collect();
         assert_eq!(numbers, [1, 2, 3, 1, 4, 6, 5]);
     }
@@ -104,7 +105,7 @@ mod tests {
                 bytes[39] = 0;
                 bytes[44..48].fill(0);
             }
-            if let Ok(access) = Access::decode(&bytes) {
+            if let Ok(access) = RegionAccessHeader::decode(&bytes) {
                 prop_assert_eq!(access.encode(), bytes);
                 prop_assert!(access.at <= access.length);
             }

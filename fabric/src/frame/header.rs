@@ -7,7 +7,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 /// Bytes of a [`Header`].
 pub const HEADER_BYTES: usize = 32;
-/// The most bytes of head and bulk that one frame carries. What is longer goes on in [`Kind::Chunk`] frames, so that a more urgent
+/// The most bytes of head and bulk that one frame carries. What is longer goes on in [`FrameKind::Chunk`] frames, so that a more urgent
 /// frame waits for one chunk at most.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
@@ -19,7 +19,7 @@ pub struct WireError(pub &'static str);
 /// The type of a frame. "Caller" is the end that dialled the link, "callee" the end that accepted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
-pub enum Kind {
+pub enum FrameKind {
     /// Caller: a request to a service. `slot`, `sequence` (of the channel), `service`, `deadline_ms`, `head`, `bulk` (whole
     /// lengths).
     Request = 0,
@@ -34,12 +34,12 @@ pub enum Kind {
     Taken = 4,
     /// Sent by the callee: a flow control update (`credit`) for this channel, when no reply carries it.
     Credit = 5,
-    /// Caller: a piece of a one-sided write. `slot` and `sequence` of the transfer; the head is an [`super::Access`], the bulk goes to the region at
+    /// Caller: a piece of a one-sided write. `slot` and `sequence` of the transfer; the head is an [`super::RegionAccessHeader`], the bulk goes to the region at
     /// `access.offset + access.at`.
     Write = 6,
-    /// Caller: requests a one-sided read. The head is an [`super::Access`]; no bulk.
+    /// Caller: requests a one-sided read. The head is an [`super::RegionAccessHeader`]; no bulk.
     Read = 7,
-    /// Callee: a piece of a read's data. The head is an [`super::Access`], whose `at` is the offset within the read.
+    /// Callee: a piece of a read's data. The head is an [`super::RegionAccessHeader`], whose `at` is the offset within the read.
     ReadData = 8,
     /// Callee: the transfer of this slot and sequence has finished, with the status in `verdict`.
     Done = 9,
@@ -50,7 +50,7 @@ pub enum Kind {
 /// The fabric-level status of a request or transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Verdict {
+pub enum ReplyStatus {
     /// The service replied, or the transfer succeeded.
     Answered = 0,
     /// There is no such service.
@@ -98,13 +98,13 @@ impl Flags {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The frame type.
-    pub kind: Kind,
+    pub kind: FrameKind,
     /// The channel; a reply uses that of its request.
     pub channel: Priority,
     /// The service that is called.
     pub service: ServiceId,
     /// The status, in a `Reply` or `Done` frame.
-    pub verdict: Verdict,
+    pub verdict: ReplyStatus,
     /// The flag bits.
     pub flags: Flags,
     /// Which slot of the channel (calls) or of the session (transfers).
@@ -138,37 +138,37 @@ struct RawHeader {
 }
 
 const CHANNELS: [Priority; 4] = [Priority::Control, Priority::Lock, Priority::Meta, Priority::Data];
-const KINDS: [Kind; 11] = [
-    Kind::Request,
-    Kind::Reply,
-    Kind::Chunk,
-    Kind::Cancel,
-    Kind::Taken,
-    Kind::Credit,
-    Kind::Write,
-    Kind::Read,
-    Kind::ReadData,
-    Kind::Done,
-    Kind::Goodbye,
+const KINDS: [FrameKind; 11] = [
+    FrameKind::Request,
+    FrameKind::Reply,
+    FrameKind::Chunk,
+    FrameKind::Cancel,
+    FrameKind::Taken,
+    FrameKind::Credit,
+    FrameKind::Write,
+    FrameKind::Read,
+    FrameKind::ReadData,
+    FrameKind::Done,
+    FrameKind::Goodbye,
 ];
-const VERDICTS: [Verdict; 7] = [
-    Verdict::Answered,
-    Verdict::NoService,
-    Verdict::Crashed,
-    Verdict::Unheard,
-    Verdict::Denied,
-    Verdict::Revoked,
-    Verdict::OutOfBounds,
+const VERDICTS: [ReplyStatus; 7] = [
+    ReplyStatus::Answered,
+    ReplyStatus::NoService,
+    ReplyStatus::Crashed,
+    ReplyStatus::Unheard,
+    ReplyStatus::Denied,
+    ReplyStatus::Revoked,
+    ReplyStatus::OutOfBounds,
 ];
 
 impl Header {
     /// A header of this kind whose other fields are empty.
-    pub fn new(kind: Kind, channel: Priority) -> Header {
+    pub fn new(kind: FrameKind, channel: Priority) -> Header {
         Header {
             kind,
             channel,
             service: ServiceId(0),
-            verdict: Verdict::Answered,
+            verdict: ReplyStatus::Answered,
             flags: Flags::default(),
             slot: 0,
             sequence: 0,
@@ -238,7 +238,7 @@ impl Header {
         let (head, bulk) = (self.head as usize, self.bulk as usize);
         let more = self.flags.has(Flags::MORE);
         match self.kind {
-            Kind::Request | Kind::Reply => {
+            FrameKind::Request | FrameKind::Reply => {
                 if head > HEAD_BYTES_MAX || bulk > BULK_BYTES_MAX {
                     return Err(WireError("message exceeds the size limit"));
                 }
@@ -247,18 +247,22 @@ impl Header {
                 }
                 Ok(())
             }
-            Kind::Chunk
+            FrameKind::Chunk
                 if head == 0 && (1..=CHUNK_BYTES).contains(&bulk) && !(more && bulk < CHUNK_BYTES) =>
             {
                 Ok(())
             }
-            Kind::Write | Kind::ReadData
+            FrameKind::Write | FrameKind::ReadData
                 if head == super::ACCESS_BYTES && bulk <= CHUNK_BYTES - super::ACCESS_BYTES && !more =>
             {
                 Ok(())
             }
-            Kind::Read if head == super::ACCESS_BYTES && bulk == 0 && !more => Ok(()),
-            Kind::Cancel | Kind::Taken | Kind::Credit | Kind::Done | Kind::Goodbye
+            FrameKind::Read if head == super::ACCESS_BYTES && bulk == 0 && !more => Ok(()),
+            FrameKind::Cancel
+            | FrameKind::Taken
+            | FrameKind::Credit
+            | FrameKind::Done
+            | FrameKind::Goodbye
                 if head == 0 && bulk == 0 && !more =>
             {
                 Ok(())
@@ -278,7 +282,7 @@ mod tests {
         assert_eq!(size_of::<RawHeader>(), HEADER_BYTES);
         let header = Header {
             service: ServiceId(0x0102),
-            verdict: Verdict::Crashed,
+            verdict: ReplyStatus::Crashed,
             flags: Flags(Flags::AGAIN),
             slot: 0x0304,
             sequence: 0x0807_0605_0403_0201,
@@ -286,7 +290,7 @@ mod tests {
             bulk: 0x22,
             deadline_ms: 0x33,
             credit: 0x44,
-            ..Header::new(Kind::Reply, Priority::Data)
+            ..Header::new(FrameKind::Reply, Priority::Data)
         };
         let mut drawn = vec![1, 3, 2, 1, 2, 4, 4, 3, 1, 2, 3, 4, 5, 6, 7, 8];
         drawn.extend([0x11, 0, 0, 0, 0x22, 0, 0, 0, 0x33, 0, 0, 0, 0x44, 0, 0, 0]);
@@ -295,7 +299,7 @@ mod tests {
 
     #[test]
     fn a_long_message_says_that_more_follows_and_a_short_one_does_not() {
-        let mut header = Header::new(Kind::Request, Priority::Meta);
+        let mut header = Header::new(FrameKind::Request, Priority::Meta);
         header.bulk = CHUNK_BYTES as u32 + 1;
         assert!(Header::decode(&header.encode()).is_err());
         header.flags = header.flags.with(Flags::MORE, true);

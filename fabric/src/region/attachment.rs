@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub const ATTACHMENTS_MAX: usize = 16;
 
 /// A device's registration of a memory. It must not hold the memory itself (an `Arc<Memory>` or a `Span`): the memory holds it.
-pub trait Attachment: Any + Send + Sync {
+pub trait DeviceRegistration: Any + Send + Sync {
     /// Deregisters the memory. True once the device certainly no longer touches it. Idempotent.
     fn end(&self) -> bool;
 }
@@ -28,15 +28,15 @@ pub struct RegistrationId {
 
 /// The registrations of one memory.
 #[derive(Default)]
-pub(super) struct AttachedRegistrations(Mutex<Vec<(RegistrationId, Arc<dyn Attachment>)>>);
+pub(super) struct AttachedRegistrations(Mutex<Vec<(RegistrationId, Arc<dyn DeviceRegistration>)>>);
 
 impl AttachedRegistrations {
-    pub(super) fn find(&self, which: RegistrationId) -> Option<Arc<dyn Attachment>> {
+    pub(super) fn find(&self, which: RegistrationId) -> Option<Arc<dyn DeviceRegistration>> {
         self.0.lock().iter().find(|(known, _)| *known == which).map(|(_, attachment)| attachment.clone())
     }
 
     /// Adds a registration. False if there is already one for this device and kind of access, or there are too many.
-    pub(super) fn add(&self, which: RegistrationId, attachment: Arc<dyn Attachment>) -> bool {
+    pub(super) fn add(&self, which: RegistrationId, attachment: Arc<dyn DeviceRegistration>) -> bool {
         let mut all = self.0.lock();
         if all.len() >= ATTACHMENTS_MAX || all.iter().any(|(known, _)| *known == which) {
             return false;

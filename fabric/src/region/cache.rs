@@ -100,7 +100,7 @@ fn class(length: usize) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::attachment::{Attachment, RegistrationId};
+    use super::super::attachment::{DeviceRegistration, RegistrationId};
     use super::super::memory::Span;
     use super::*;
 
@@ -143,7 +143,7 @@ mod tests {
 
     struct FailingDeregistration;
 
-    impl Attachment for FailingDeregistration {
+    impl DeviceRegistration for FailingDeregistration {
         fn end(&self) -> bool {
             false
         }

@@ -8,7 +8,7 @@
 //!
 //! Invariant: bytes decode to a key that encodes to the same bytes, or to a [`KeyError`].
 
-use crate::provider::DeviceAddress;
+use crate::provider::RemoteMemoryAddress;
 use crate::{Peer, Role};
 use base::NodeId;
 use zerocopy::little_endian::{U32, U64};
@@ -45,11 +45,11 @@ impl Rights {
 
 /// The RDMA address and rkey of a region on one rail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeviceKey {
+pub struct RailMemoryKey {
     /// The owner's rail on which the region is registered (0..=254).
     pub rail: u8,
     /// Where the region begins, for that device.
-    pub at: DeviceAddress,
+    pub at: RemoteMemoryAddress,
 }
 
 /// One peer's right to access one region, until the region's epoch changes. Possession alone is not enough: the owner checks the
@@ -69,7 +69,7 @@ pub struct RemoteKey {
     /// The permitted accesses.
     pub rights: Rights,
     /// The region's RDMA addresses; each rail at most once.
-    pub devices: [Option<DeviceKey>; KEY_DEVICES_MAX],
+    pub devices: [Option<RailMemoryKey>; KEY_DEVICES_MAX],
 }
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout)]
@@ -93,12 +93,12 @@ const NO_RAIL: u8 = 255;
 
 impl RemoteKey {
     /// The device key for this rail.
-    pub fn device(&self, rail: u8) -> Option<DeviceAddress> {
+    pub fn device(&self, rail: u8) -> Option<RemoteMemoryAddress> {
         self.devices.iter().flatten().find(|device| device.rail == rail).map(|device| device.at)
     }
 
     /// Adds a device key. False, with no change, if the key is full or already has this rail.
-    pub fn add_device(&mut self, device: DeviceKey) -> bool {
+    pub fn add_device(&mut self, device: RailMemoryKey) -> bool {
         if device.rail == NO_RAIL || self.device(device.rail).is_some() {
             return false;
         }
@@ -123,9 +123,9 @@ impl RemoteKey {
 
     /// The wire encoding.
     pub fn encode(&self) -> [u8; KEY_BYTES] {
-        let rail = |device: Option<DeviceKey>| device.map_or(NO_RAIL, |device| device.rail);
-        let address = |device: Option<DeviceKey>| U64::new(device.map_or(0, |device| device.at.address));
-        let rkey = |device: Option<DeviceKey>| U32::new(device.map_or(0, |device| device.at.rkey));
+        let rail = |device: Option<RailMemoryKey>| device.map_or(NO_RAIL, |device| device.rail);
+        let address = |device: Option<RailMemoryKey>| U64::new(device.map_or(0, |device| device.at.address));
+        let rkey = |device: Option<RailMemoryKey>| U32::new(device.map_or(0, |device| device.at.rkey));
         let [first, second] = self.devices;
         let raw = RawKey {
             node: U32::new(self.owner.node.0),
@@ -185,11 +185,11 @@ fn mixed(number: u64) -> u64 {
     number ^ number >> 31
 }
 
-fn device(rail: u8, address: u64, rkey: u32) -> Result<Option<DeviceKey>, KeyError> {
+fn device(rail: u8, address: u64, rkey: u32) -> Result<Option<RailMemoryKey>, KeyError> {
     match (rail, address, rkey) {
         (NO_RAIL, 0, 0) => Ok(None),
         (NO_RAIL, ..) => Err(KeyError("a device key without a rail")),
-        _ => Ok(Some(DeviceKey { rail, at: DeviceAddress { address, rkey } })),
+        _ => Ok(Some(RailMemoryKey { rail, at: RemoteMemoryAddress { address, rkey } })),
     }
 }
 
@@ -210,8 +210,8 @@ mod tests {
             rights: Rights { read: true, write: true },
             devices: [None; 2],
         };
-        assert!(key.add_device(DeviceKey { rail: 4, at: DeviceAddress { address: 10, rkey: 6 } }));
-        assert!(!key.add_device(DeviceKey { rail: 4, at: DeviceAddress { address: 1, rkey: 1 } }));
+        assert!(key.add_device(RailMemoryKey { rail: 4, at: RemoteMemoryAddress { address: 10, rkey: 6 } }));
+        assert!(!key.add_device(RailMemoryKey { rail: 4, at: RemoteMemoryAddress { address: 1, rkey: 1 } }));
         assert_eq!(key.device(4).map(|at| at.rkey), Some(6));
         assert_eq!(key.device(255), None);
         let bytes = key.encode();
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn device_keys_are_good_for_one_peer_and_token_only() {
         let [one, other] = [1, 2].map(|node| Peer { node: NodeId(node), role: Role::Data });
-        let at = DeviceAddress { address: 0x7f00_1234_5000, rkey: 0x1234 };
+        let at = RemoteMemoryAddress { address: 0x7f00_1234_5000, rkey: 0x1234 };
         let key = RemoteKey {
             owner: other,
             region: 7,
@@ -232,7 +232,7 @@ mod tests {
             epoch: 5,
             length: 9,
             rights: Rights::ALL,
-            devices: [Some(DeviceKey { rail: 0, at }), Some(DeviceKey { rail: 1, at })],
+            devices: [Some(RailMemoryKey { rail: 0, at }), Some(RailMemoryKey { rail: 1, at })],
         };
         let closed = key.turned(one);
         assert_eq!(closed.turned(one), key);

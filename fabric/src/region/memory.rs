@@ -1,7 +1,7 @@
 //! The memory of a region.
 #![allow(unsafe_code)]
 
-use super::attachment::{AttachedRegistrations, Attachment, RegistrationId};
+use super::attachment::{AttachedRegistrations, DeviceRegistration, RegistrationId};
 use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, ftruncate, memfd_create};
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
 use std::fmt;
@@ -101,13 +101,13 @@ impl Memory {
     }
 
     /// This memory's RDMA registration for the given device and kind of access.
-    pub fn attached(&self, which: RegistrationId) -> Option<Arc<dyn Attachment>> {
+    pub fn attached(&self, which: RegistrationId) -> Option<Arc<dyn DeviceRegistration>> {
         self.attachments.find(which)
     }
 
     /// Keeps a device's registration of this memory for as long as the memory lives or until [`Memory::conceal`]. False (and the
     /// registration is not kept, so the caller ends it) if there is one for this use already, or too many.
-    pub fn attach(&self, which: RegistrationId, attachment: Arc<dyn Attachment>) -> bool {
+    pub fn attach(&self, which: RegistrationId, attachment: Arc<dyn DeviceRegistration>) -> bool {
         self.attachments.add(which, attachment)
     }
 
@@ -229,7 +229,7 @@ mod tests {
 
     struct FakeRegistration(AtomicBool, AtomicBool);
 
-    impl Attachment for FakeRegistration {
+    impl DeviceRegistration for FakeRegistration {
         fn end(&self) -> bool {
             self.0.store(true, Relaxed);
             self.1.load(Relaxed)

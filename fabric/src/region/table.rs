@@ -6,7 +6,7 @@
 use super::key::{KEY_DEVICES_MAX, RemoteKey, Rights};
 use super::memory::{Memory, Span};
 use crate::Peer;
-use crate::frame::{Access, Verdict};
+use crate::frame::{RegionAccessHeader, ReplyStatus};
 use std::fmt;
 use std::sync::Arc;
 
@@ -143,28 +143,28 @@ impl Regions {
     ///
     /// # Errors
     /// The status that the initiator gets: `Denied`, `Revoked`, `OutOfBounds`.
-    pub fn check(&self, peer: Peer, access: &Access, write: bool) -> Result<Span, Verdict> {
+    pub fn check(&self, peer: Peer, access: &RegionAccessHeader, write: bool) -> Result<Span, ReplyStatus> {
         let Some(region) = self.region(RegionId(access.region)) else {
             let slot = self.slots.get(access.region as usize % REGIONS_MAX);
             let was = slot.is_some_and(|slot| access.region >> SLOT_BITS < slot.generation);
-            return Err(if was { Verdict::Revoked } else { Verdict::Denied });
+            return Err(if was { ReplyStatus::Revoked } else { ReplyStatus::Denied });
         };
         if access.epoch < region.epoch {
-            return Err(Verdict::Revoked);
+            return Err(ReplyStatus::Revoked);
         }
         let grant = region.grants.binary_search_by_key(&access.token, |grant| grant.token);
         let grant = grant.map_or(None, |at| region.grants.get(at));
         let good = grant.is_some_and(|grant| grant.peer == peer && grant.rights.allow(write));
         if !good || access.epoch > region.epoch {
-            return Err(Verdict::Denied);
+            return Err(ReplyStatus::Denied);
         }
-        let end = access.offset.checked_add(access.length).ok_or(Verdict::OutOfBounds)?;
+        let end = access.offset.checked_add(access.length).ok_or(ReplyStatus::OutOfBounds)?;
         if end > region.length as u64 {
-            return Err(Verdict::OutOfBounds);
+            return Err(ReplyStatus::OutOfBounds);
         }
         // Offset and length fit into `usize`: they are within the region's length.
         let (offset, length) = (access.offset as usize, access.length as usize);
-        Span::of(&region.memory, offset, length).ok_or(Verdict::OutOfBounds)
+        Span::of(&region.memory, offset, length).ok_or(ReplyStatus::OutOfBounds)
     }
 
     /// Starts a new epoch, which invalidates all keys, and returns it; `None` if there is no such region. Transfers in flight are
@@ -246,9 +246,9 @@ mod tests {
         Peer { node: NodeId(node), role: Role::Data }
     }
 
-    fn access(key: &RemoteKey, offset: u64, length: u64) -> Access {
+    fn access(key: &RemoteKey, offset: u64, length: u64) -> RegionAccessHeader {
         let (region, token, epoch) = (key.region, key.token, key.epoch);
-        Access { region, token, epoch, notify: false, offset, length, at: 0 }
+        RegionAccessHeader { region, token, epoch, notify: false, offset, length, at: 0 }
     }
 
     fn one() -> (Regions, RegionId) {
@@ -265,14 +265,18 @@ mod tests {
         assert_eq!(regions.grant(id, peer(2), read, 78), Ok(key), "asking again costs no second grant");
         let good = access(&key, 1, 4999);
         assert_eq!(regions.check(peer(2), &good, false).unwrap().length(), 4999);
-        let verdict = |peer, access: Access, write| regions.check(peer, &access, write).unwrap_err();
-        assert_eq!(verdict(peer(3), good, false), Verdict::Denied);
-        assert_eq!(verdict(peer(2), good, true), Verdict::Denied);
-        assert_eq!(verdict(peer(2), Access { token: 78, ..good }, false), Verdict::Denied);
-        assert_eq!(verdict(peer(2), Access { epoch: 9, ..good }, false), Verdict::Denied);
-        assert_eq!(verdict(peer(2), Access { region: id.0 + 1, ..good }, false), Verdict::Denied);
-        assert_eq!(verdict(peer(2), access(&key, 1, 5000), false), Verdict::OutOfBounds);
-        assert_eq!(verdict(peer(2), access(&key, u64::MAX, 5000), false), Verdict::OutOfBounds);
+        let verdict =
+            |peer, access: RegionAccessHeader, write| regions.check(peer, &access, write).unwrap_err();
+        assert_eq!(verdict(peer(3), good, false), ReplyStatus::Denied);
+        assert_eq!(verdict(peer(2), good, true), ReplyStatus::Denied);
+        assert_eq!(verdict(peer(2), RegionAccessHeader { token: 78, ..good }, false), ReplyStatus::Denied);
+        assert_eq!(verdict(peer(2), RegionAccessHeader { epoch: 9, ..good }, false), ReplyStatus::Denied);
+        assert_eq!(
+            verdict(peer(2), RegionAccessHeader { region: id.0 + 1, ..good }, false),
+            ReplyStatus::Denied
+        );
+        assert_eq!(verdict(peer(2), access(&key, 1, 5000), false), ReplyStatus::OutOfBounds);
+        assert_eq!(verdict(peer(2), access(&key, u64::MAX, 5000), false), ReplyStatus::OutOfBounds);
     }
 
     #[test]
@@ -281,13 +285,13 @@ mod tests {
         let old = regions.grant(id, peer(2), Rights::ALL, 1).unwrap();
         assert_eq!(regions.revoke(id), Some(2));
         let new = regions.grant(id, peer(2), Rights::ALL, 2).unwrap();
-        assert_eq!(regions.check(peer(2), &access(&old, 0, 1), true).unwrap_err(), Verdict::Revoked);
+        assert_eq!(regions.check(peer(2), &access(&old, 0, 1), true).unwrap_err(), ReplyStatus::Revoked);
         assert!(regions.check(peer(2), &access(&new, 0, 1), true).is_ok());
         assert!(regions.unregister(id).is_some() && regions.unregister(id).is_none());
         assert_eq!(regions.grant(id, peer(2), Rights::ALL, 1), Err(GrantError::Gone));
         let next = regions.register(Memory::new(1).unwrap(), 1).unwrap();
         assert_ne!(next, id);
-        assert_eq!(regions.check(peer(2), &access(&new, 0, 1), true).unwrap_err(), Verdict::Revoked);
+        assert_eq!(regions.check(peer(2), &access(&new, 0, 1), true).unwrap_err(), ReplyStatus::Revoked);
         assert_eq!(regions.count(), 1);
     }
 

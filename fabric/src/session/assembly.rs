@@ -122,19 +122,19 @@ impl PartialMessages {
 mod tests {
     use super::*;
     use crate::Priority;
-    use crate::frame::Kind;
+    use crate::frame::FrameKind;
 
     const A: LinkId = LinkId(1);
 
     fn first(sequence: u64, bytes: usize) -> Header {
         let flags = Flags(Flags::MORE);
-        Header { sequence, bulk: bytes as u32, flags, ..Header::new(Kind::Request, Priority::Data) }
+        Header { sequence, bulk: bytes as u32, flags, ..Header::new(FrameKind::Request, Priority::Data) }
     }
 
     fn chunk(sequence: u64, bytes: usize, more: bool) -> (Header, Bytes) {
         let flags = Flags::default().with(Flags::MORE, more);
         let header = Header { flags, ..first(sequence, bytes) };
-        (Header { kind: Kind::Chunk, ..header }, vec![0; bytes].into())
+        (Header { kind: FrameKind::Chunk, ..header }, vec![0; bytes].into())
     }
 
     fn begun(bytes: usize) -> PartialMessages {
@@ -163,7 +163,7 @@ mod tests {
         }
         let (header, body) = chunk(1, 10, false);
         let (first, message) = begun(whole).chunk(A, &header, &body).unwrap().unwrap();
-        assert_eq!((first.kind, message.bulk.len()), (Kind::Request, whole));
+        assert_eq!((first.kind, message.bulk.len()), (FrameKind::Request, whole));
         let short = first.bulk as usize - 11;
         assert!(PartialMessages::default().begin(A, &first, &vec![0; short].into()).is_err());
     }

@@ -6,8 +6,8 @@
 mod channel;
 mod slot;
 
-use super::{CHANNELS, Grants, Lane, LinkId};
-use crate::frame::{Header, Verdict, WireError};
+use super::{CHANNELS, FlowControlLimits, Lane, LinkId};
+use crate::frame::{Header, ReplyStatus, WireError};
 use crate::provider::Frame;
 use crate::{Message, Priority, ServiceId};
 use bytes::Bytes;
@@ -62,7 +62,7 @@ pub struct Callee {
 
 impl Callee {
     /// A session without requests.
-    pub fn new(grants: &Grants) -> Callee {
+    pub fn new(grants: &FlowControlLimits) -> Callee {
         let channel = |name: Priority| {
             Channel::new(name, grants.slots[name as usize], grants.window_kib[name as usize])
         };
@@ -91,7 +91,7 @@ impl Callee {
     /// Stores the reply to a started request; call it once for each. The message is dropped if the request was one-way or
     /// cancelled.
     #[inline]
-    pub fn answered(&mut self, turn: RequestHandle, verdict: Verdict, message: Message) {
+    pub fn answered(&mut self, turn: RequestHandle, verdict: ReplyStatus, message: Message) {
         self.in_service -= 1;
         self.channels[turn.channel as usize].answered(turn, verdict, message);
     }

@@ -6,8 +6,8 @@
 mod call;
 mod channel;
 
-use super::{CHANNELS, Grants, Lane, LinkId, Ticket};
-use crate::frame::{Header, Verdict, WireError};
+use super::{CHANNELS, CallId, FlowControlLimits, Lane, LinkId};
+use crate::frame::{Header, ReplyStatus, WireError};
 use crate::provider::Frame;
 use crate::{Message, Priority, ServiceId};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ const CONFIRMED_FROM: u16 = 3;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutgoingRequest {
     /// The engine's id for the call.
-    pub ticket: Ticket,
+    pub ticket: CallId,
     /// The service to call.
     pub service: ServiceId,
     /// The priority channel.
@@ -37,9 +37,9 @@ pub struct OutgoingRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompletedCall {
     /// The engine's id for the call.
-    pub ticket: Ticket,
+    pub ticket: CallId,
     /// The status; `Unheard` for a one-way request.
-    pub verdict: Verdict,
+    pub verdict: ReplyStatus,
     /// The reply.
     pub message: Message,
 }
@@ -62,7 +62,7 @@ impl Caller {
     }
 
     /// Applies the slots and credit that the callee grants. Only the first call in a session has an effect.
-    pub fn grant(&mut self, grants: &Grants) {
+    pub fn grant(&mut self, grants: &FlowControlLimits) {
         if !std::mem::replace(&mut self.granted, true) {
             let granted = grants.slots.iter().zip(grants.window_kib);
             self.channels.iter_mut().zip(granted).for_each(|(channel, (slots, kib))| {
@@ -152,19 +152,19 @@ impl Caller {
     }
 
     /// Cancels a call, which then never completes. Does nothing if there is no such call.
-    pub fn cancel(&mut self, ticket: Ticket) {
+    pub fn cancel(&mut self, ticket: CallId) {
         // At most one channel has the call.
         let _ = self.channels.iter_mut().any(|channel| channel.cancel(ticket));
     }
 
     /// True if any byte of this call was handed to a link.
-    pub fn sent(&self, ticket: Ticket) -> bool {
+    pub fn sent(&self, ticket: CallId) -> bool {
         self.channels.iter().any(|channel| channel.sent(ticket))
     }
 
     /// Ends the session. Returns all calls that have neither completed nor been cancelled, each with whether any byte of it was
     /// handed to a link. The caller is reset, and must get no more frames from the old links.
-    pub fn drain(&mut self) -> Vec<(Ticket, bool)> {
+    pub fn drain(&mut self) -> Vec<(CallId, bool)> {
         let old = std::mem::replace(self, Caller::new(self.waiting_max));
         old.channels.into_iter().flat_map(Channel::drain).collect()
     }

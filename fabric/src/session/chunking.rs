@@ -4,8 +4,8 @@
 
 use super::LinkId;
 use crate::Message;
-use crate::frame::{CHUNK_BYTES, Flags, Header, Kind};
-use crate::provider::{Body, Frame};
+use crate::frame::{CHUNK_BYTES, Flags, FrameKind, Header};
+use crate::provider::{Frame, FrameBody};
 
 /// Bytes of a message.
 #[inline]
@@ -21,17 +21,17 @@ pub(super) fn first(mut header: Header, message: &Message) -> (Frame, Option<usi
     header.bulk = message.bulk.len() as u32;
     let (head, bulk) = (message.head.clone(), message.bulk.clone());
     if length(message) <= CHUNK_BYTES {
-        return (Frame { header, body: Body::Message(head, bulk) }, None);
+        return (Frame { header, body: FrameBody::Message(head, bulk) }, None);
     }
     header.flags = header.flags.with(Flags::MORE, true);
     (Frame { header, body: part(message, 0, CHUNK_BYTES) }, Some(CHUNK_BYTES))
 }
 
-fn part(message: &Message, from: usize, to: usize) -> Body {
+fn part(message: &Message, from: usize, to: usize) -> FrameBody {
     let head = message.head.len();
     let of_head = message.head.slice(from.min(head)..to.min(head));
     let of_bulk = message.bulk.slice(from.saturating_sub(head)..to.saturating_sub(head));
-    Body::Message(of_head, of_bulk)
+    FrameBody::Message(of_head, of_bulk)
 }
 
 struct PartialSend {
@@ -75,7 +75,7 @@ impl PartialSends {
         let at = self.under_way.iter().position(|sending| sending.link == link)?;
         let (from, whole) = (self.under_way[at].sent, length(message));
         let to = whole.min(from + CHUNK_BYTES);
-        header.kind = Kind::Chunk;
+        header.kind = FrameKind::Chunk;
         header.bulk = (to - from) as u32;
         header.flags = Flags::default().with(Flags::MORE, to < whole);
         if to < whole {
@@ -105,16 +105,16 @@ mod tests {
     use super::*;
     use crate::Priority;
 
-    fn bytes(body: &Body) -> Vec<u8> {
+    fn bytes(body: &FrameBody) -> Vec<u8> {
         match body {
-            Body::Message(head, bulk) => [&head[..], &bulk[..]].concat(),
+            FrameBody::Message(head, bulk) => [&head[..], &bulk[..]].concat(),
             _ => Vec::new(),
         }
     }
 
     #[test]
     fn the_frames_of_a_message_are_the_message() {
-        let header = Header { slot: 3, sequence: 9, ..Header::new(Kind::Reply, Priority::Data) };
+        let header = Header { slot: 3, sequence: 9, ..Header::new(FrameKind::Reply, Priority::Data) };
         for (head, bulk) in [
             (0, 0),
             (10, CHUNK_BYTES - 10),

@@ -129,10 +129,10 @@ impl ReceiverCredit {
 mod tests {
     use super::*;
     use crate::Priority;
-    use crate::frame::Kind;
+    use crate::frame::FrameKind;
 
     fn request(bytes: u32) -> Header {
-        Header { bulk: bytes, ..Header::new(Kind::Request, Priority::Data) }
+        Header { bulk: bytes, ..Header::new(FrameKind::Request, Priority::Data) }
     }
 
     fn message(bytes: usize) -> Message {

@@ -1,9 +1,9 @@
 //! The two ends of the Noise handshake, as state machines without I/O.
 
 use super::preamble::{
-    HELLO_BYTES, Hello, PREAMBLE_BYTES, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, Versions,
+    HELLO_BYTES, Hello, PREAMBLE_BYTES, PREAMBLE_REPLY_BYTES, Preamble, PreambleReply, VersionRange,
 };
-use super::terms::{Open, Welcome};
+use super::terms::{OpenReply, OpenRequest};
 use crate::{ClusterKey, NEWCOMER, Peer, Refusal};
 use hmac::{Hmac, KeyInit, Mac};
 use prost::Message;
@@ -15,7 +15,7 @@ const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 const TAG_BYTES: usize = 16;
 /// Bytes of a Noise message: a public key, the sender's identity (`Hello`) and an authentication tag.
 pub const SEALED_HELLO_BYTES: usize = 32 + HELLO_BYTES + TAG_BYTES;
-/// The size limit of an encrypted `Open` or `Welcome`.
+/// The size limit of an encrypted `OpenRequest` or `OpenReply`.
 pub const TERMS_BYTES_MAX: usize = 16 << 10;
 
 /// The keys that an endpoint knows.
@@ -105,7 +105,7 @@ impl NoiseSession {
         NoiseSession { cipher, keys: RecordKeys { send, receive } }
     }
 
-    /// Encrypts this end's `Open` or `Welcome` message, the only one that it sends under the handshake's cipher.
+    /// Encrypts this end's `OpenRequest` or `OpenReply` message, the only one that it sends under the handshake's cipher.
     fn seal(&self, terms: &impl Message) -> Vec<u8> {
         let plain = terms.encode_to_vec();
         let length = plain.len() + TAG_BYTES;
@@ -117,7 +117,7 @@ impl NoiseSession {
         sealed
     }
 
-    /// Decrypts the other end's `Open` or `Welcome`, and removes it from `input`. `None` while it is incomplete.
+    /// Decrypts the other end's `OpenRequest` or `OpenReply`, and removes it from `input`. `None` while it is incomplete.
     fn open<T: Message + Default>(&self, input: &mut Vec<u8>) -> Result<Option<T>, Refusal> {
         let Some((length, rest)) = input.split_first_chunk::<2>() else { return Ok(None) };
         let length = usize::from(u16::from_le_bytes(*length));
@@ -149,7 +149,7 @@ fn take<const N: usize>(input: &mut Vec<u8>) -> Option<[u8; N]> {
 
 /// The handshake state of the dialling end.
 pub struct DialHandshake {
-    versions: Versions,
+    versions: VersionRange,
     noise: Option<HandshakeState>,
     session: Option<(Hello, NoiseSession)>,
 }
@@ -161,7 +161,7 @@ pub struct DialResult {
     /// The negotiated protocol version.
     pub version: u16,
     /// The accepting end's grants and link parameters.
-    pub welcome: Welcome,
+    pub welcome: OpenReply,
     /// The keys that encrypt the records.
     pub keys: RecordKeys,
 }
@@ -175,11 +175,11 @@ impl std::fmt::Debug for DialResult {
 impl DialHandshake {
     /// Starts a handshake, and returns the first bytes to send.
     pub fn begin(identity: &Identity) -> (DialHandshake, Vec<u8>) {
-        DialHandshake::speaking(identity, Versions::default())
+        DialHandshake::speaking(identity, VersionRange::default())
     }
 
     /// As `begin`, but offers only these versions.
-    pub fn speaking(identity: &Identity, versions: Versions) -> (DialHandshake, Vec<u8>) {
+    pub fn speaking(identity: &Identity, versions: VersionRange) -> (DialHandshake, Vec<u8>) {
         let key = &identity.keys.current;
         let preamble = Preamble::new(&identity.cluster, key, versions);
         let mut noise = noise(&identity.cluster, key, &preamble, true);
@@ -196,10 +196,10 @@ impl DialHandshake {
     pub fn advance(
         &mut self,
         input: &mut Vec<u8>,
-        open: &dyn Fn(Peer) -> Open,
+        open: &dyn Fn(Peer) -> OpenRequest,
     ) -> Result<HandshakeStep<DialResult>, Refusal> {
         let Some((hello, agreed)) = &self.session else { return self.answered(input, open) };
-        let Some(welcome) = agreed.open::<Welcome>(input)? else { return Ok(HandshakeStep::More) };
+        let Some(welcome) = agreed.open::<OpenReply>(input)? else { return Ok(HandshakeStep::More) };
         let (peer, version) = (hello.peer, hello.version);
         let keys = RecordKeys { send: agreed.keys.send, receive: agreed.keys.receive };
         Ok(HandshakeStep::Done(DialResult { peer, version, welcome, keys }))
@@ -208,7 +208,7 @@ impl DialHandshake {
     fn answered(
         &mut self,
         input: &mut Vec<u8>,
-        open: &dyn Fn(Peer) -> Open,
+        open: &dyn Fn(Peer) -> OpenRequest,
     ) -> Result<HandshakeStep<DialResult>, Refusal> {
         if let Some(answer) = input.first_chunk::<PREAMBLE_REPLY_BYTES>() {
             let answer: PreambleReply = zerocopy::transmute!(*answer);
@@ -235,7 +235,7 @@ impl DialHandshake {
 /// The handshake state of the accepting end.
 #[derive(Default)]
 pub struct AcceptHandshake {
-    versions: Versions,
+    versions: VersionRange,
     preamble: Option<Preamble>,
     session: Option<(Peer, u16, NoiseSession)>,
 }
@@ -247,7 +247,7 @@ pub struct AcceptResult {
     /// The negotiated protocol version.
     pub version: u16,
     /// The link parameters that the dialling end requests.
-    pub open: Open,
+    pub open: OpenRequest,
     /// The keys that encrypt the records.
     pub keys: RecordKeys,
     session: NoiseSession,
@@ -260,8 +260,8 @@ impl std::fmt::Debug for AcceptResult {
 }
 
 impl AcceptResult {
-    /// Encrypts the `Welcome` message for sending.
-    pub fn welcome(&self, welcome: &Welcome) -> Vec<u8> {
+    /// Encrypts the `OpenReply` message for sending.
+    pub fn welcome(&self, welcome: &OpenReply) -> Vec<u8> {
         self.session.seal(welcome)
     }
 }
@@ -273,7 +273,7 @@ pub fn refusal(why: Refusal) -> Vec<u8> {
 
 impl AcceptHandshake {
     /// An end that accepts only these versions.
-    pub fn speaking(versions: Versions) -> AcceptHandshake {
+    pub fn speaking(versions: VersionRange) -> AcceptHandshake {
         AcceptHandshake { versions, ..AcceptHandshake::default() }
     }
 
@@ -297,7 +297,7 @@ impl AcceptHandshake {
         identity: &Identity,
     ) -> Result<HandshakeStep<AcceptResult>, Refusal> {
         if let Some((peer, version, session)) = self.session.take() {
-            let Some(open) = session.open::<Open>(input)? else {
+            let Some(open) = session.open::<OpenRequest>(input)? else {
                 self.session = Some((peer, version, session));
                 return Ok(HandshakeStep::More);
             };

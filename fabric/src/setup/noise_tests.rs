@@ -11,8 +11,8 @@ fn identity(node: u32, key: u8, cluster: &str) -> Identity {
     Identity { local, keys: Keys::one(ClusterKey::from_bytes([key; 32])), cluster: cluster.into() }
 }
 
-fn open(_: Peer) -> Open {
-    Open { session: 5, ..Open::default() }
+fn open(_: Peer) -> OpenRequest {
+    OpenRequest { session: 5, ..OpenRequest::default() }
 }
 
 /// Runs both ends, delivering at most `cut` bytes at a time.
@@ -33,7 +33,7 @@ fn meet(
                 HandshakeStep::More => {}
                 HandshakeStep::Send(bytes) => to_us.extend(bytes),
                 HandshakeStep::Done(done) => {
-                    to_us.extend(done.welcome(&Welcome { resumed: true, ..Welcome::default() }));
+                    to_us.extend(done.welcome(&OpenReply { resumed: true, ..OpenReply::default() }));
                     opened = Some(done);
                 }
             }

@@ -21,23 +21,23 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
 /// The first eight bytes of a connection. The CR LF detects transports that alter text.
 pub const MAGIC: [u8; 8] = *b"SSIFAB\r\n";
-/// The oldest supported protocol version: 2, which has no [`crate::frame::Kind::Taken`].
+/// The oldest supported protocol version: 2, which has no [`crate::frame::FrameKind::Taken`].
 pub const VERSION_MIN: u16 = 2;
 /// The newest supported protocol version.
 pub const VERSION_MAX: u16 = 3;
 /// A range of supported protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Versions {
+pub struct VersionRange {
     /// The oldest.
     pub min: u16,
     /// The newest.
     pub max: u16,
 }
 
-impl Default for Versions {
+impl Default for VersionRange {
     /// All versions that this build supports.
-    fn default() -> Versions {
-        Versions { min: VERSION_MIN, max: VERSION_MAX }
+    fn default() -> VersionRange {
+        VersionRange { min: VERSION_MIN, max: VERSION_MAX }
     }
 }
 
@@ -61,7 +61,7 @@ pub struct Preamble {
 
 impl Preamble {
     /// The preamble of a member of `cluster` that will authenticate with this key.
-    pub fn new(cluster: &str, key: &ClusterKey, versions: Versions) -> Preamble {
+    pub fn new(cluster: &str, key: &ClusterKey, versions: VersionRange) -> Preamble {
         Preamble {
             magic: MAGIC,
             version_min: U16::new(versions.min),
@@ -75,7 +75,7 @@ impl Preamble {
     ///
     /// # Errors
     /// The reason to refuse its sender.
-    pub fn accept(&self, cluster: &str, ours: Versions) -> Result<u16, Refusal> {
+    pub fn accept(&self, cluster: &str, ours: VersionRange) -> Result<u16, Refusal> {
         if self.magic != MAGIC || self.version_min > self.version_max {
             return Err(Refusal::Garbage);
         }
@@ -216,8 +216,8 @@ mod tests {
     #[test]
     fn other_versions_and_clusters_are_told_apart() {
         let key = ClusterKey::from_bytes([7; 32]);
-        let accept = |preamble: &Preamble, cluster| preamble.accept(cluster, Versions::default());
-        let mut preamble = Preamble::new("blue", &key, Versions::default());
+        let accept = |preamble: &Preamble, cluster| preamble.accept(cluster, VersionRange::default());
+        let mut preamble = Preamble::new("blue", &key, VersionRange::default());
         assert!(preamble.means(&key) && !preamble.means(&ClusterKey::from_bytes([8; 32])));
         assert_eq!(accept(&preamble, "blue"), Ok(VERSION_MAX));
         assert_eq!(accept(&preamble, "red"), Err(Refusal::WrongCluster));

@@ -1,4 +1,4 @@
-//! The link parameters: the dialling end's `Open` and the accepting end's `Welcome`. They are protobuf, so that versions can add
+//! The link parameters: the dialling end's `OpenRequest` and the accepting end's `OpenReply`. They are protobuf, so that versions can add
 //! fields.
 
 use prost::Message;
@@ -44,7 +44,7 @@ pub struct QueuePairParams {
 
 /// The handshake message in which the dialling end requests a link and its parameters.
 #[derive(Clone, PartialEq, Message)]
-pub struct Open {
+pub struct OpenRequest {
     /// The link's session id: a random number that the dialling endpoint chose for this peer.
     #[prost(uint64, tag = "1")]
     pub session: u64,
@@ -70,7 +70,7 @@ pub struct Open {
 
 /// A network address of the accepting endpoint.
 #[derive(Clone, PartialEq, Message)]
-pub struct Rail {
+pub struct RailAddress {
     /// The listening address, such as `10.0.0.2:7000`.
     #[prost(string, tag = "1")]
     pub address: String,
@@ -79,9 +79,9 @@ pub struct Rail {
     pub verbs: bool,
 }
 
-/// The handshake's last message, the reply to [`Open`]: the accepting end's flow control limits and link parameters.
+/// The handshake's last message, the reply to [`OpenRequest`]: the accepting end's flow control limits and link parameters.
 #[derive(Clone, PartialEq, Message)]
-pub struct Welcome {
+pub struct OpenReply {
     /// True if the accepting end already had the session, with all its state.
     #[prost(bool, tag = "1")]
     pub resumed: bool,
@@ -105,7 +105,7 @@ pub struct Welcome {
     pub queue_pair: Option<QueuePairParams>,
     /// The accepting end's rails.
     #[prost(message, repeated, tag = "8")]
-    pub rails: Vec<Rail>,
+    pub rails: Vec<RailAddress>,
     /// If not empty, the reason why the accepting end cannot carry this link.
     #[prost(string, tag = "9")]
     pub refused: String,

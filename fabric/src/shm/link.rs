@@ -10,7 +10,7 @@
 use super::doorbell::Doorbell;
 use super::receiver::ShmReceiver;
 use super::sender::ShmSender;
-use crate::provider::{Frame, Link, LinkError, Provider, Sink, Traffic};
+use crate::provider::{Frame, FrameSink, Link, LinkError, Provider, TrafficCounters};
 use crate::reactor::{Reactor, Token};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -93,7 +93,7 @@ impl Link for ShmLink {
     fn receive(
         &mut self,
         reactor: &mut Reactor,
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
         most: usize,
     ) -> Result<bool, LinkError> {
         if std::mem::take(&mut self.armed) {
@@ -129,9 +129,9 @@ impl Link for ShmLink {
         // Nothing to stop: a one-sided payload is copied entirely within one `receive`.
     }
 
-    fn traffic(&self) -> Traffic {
+    fn traffic(&self) -> TrafficCounters {
         let (sent, received) = (self.sender.traffic(), self.receiver.traffic());
-        Traffic {
+        TrafficCounters {
             frames_sent: sent.0,
             frames_received: received.0,
             bytes_sent: sent.1,

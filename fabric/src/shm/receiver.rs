@@ -4,15 +4,15 @@
 //! body are copied out before they are used.
 //!
 //! Invariant: a record's lengths are checked against the ring and the frame header before use; a region's memory is touched only
-//! inside `take`, between `Sink::place` and `Sink::placed`.
+//! inside `take`, between `FrameSink::place` and `FrameSink::placed`.
 
 use super::doorbell::Doorbell;
 use super::lending::BorrowedMappings;
-use super::ring::{Consumer, Record};
+use super::ring::{Consumer, RecordHeader};
 use super::ring_layout::RecordKind;
 use super::sender::LENT_RECORD_BYTES;
-use crate::frame::{ACCESS_BYTES, Access, HEADER_BYTES, Header, Kind, WireError};
-use crate::provider::{LinkError, Placement, Sink};
+use crate::frame::{ACCESS_BYTES, FrameKind, HEADER_BYTES, Header, RegionAccessHeader, WireError};
+use crate::provider::{FrameSink, LinkError, PayloadDestination};
 use crate::region::Span;
 use bytes::{Bytes, BytesMut};
 use std::os::fd::BorrowedFd;
@@ -85,7 +85,7 @@ impl ShmReceiver {
         &mut self,
         socket: BorrowedFd<'_>,
         theirs: &Doorbell,
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
     ) -> Result<Option<usize>, LinkError> {
         let Some(record) = self.ring.next()? else { return Ok(None) };
         let bytes = match record.kind {
@@ -104,7 +104,7 @@ impl ShmReceiver {
     }
 
     #[inline]
-    fn frame(&mut self, record: &Record, sink: &mut dyn Sink) -> Result<usize, WireError> {
+    fn frame(&mut self, record: &RecordHeader, sink: &mut dyn FrameSink) -> Result<usize, WireError> {
         if self.partial.is_some() {
             return Err(WireError("a frame inside a frame"));
         }
@@ -121,7 +121,7 @@ impl ShmReceiver {
         }
         self.frames += 1;
         if is_piece(&header) {
-            let access = Access::decode(&self.ring.read(HEADER_BYTES))?;
+            let access = RegionAccessHeader::decode(&self.ring.read(HEADER_BYTES))?;
             place(&header, &access, sink, |span| self.ring.read_span(HEADER_BYTES + ACCESS_BYTES, span))?;
         } else {
             let body = self.body(carried);
@@ -132,7 +132,7 @@ impl ShmReceiver {
 
     /// Decodes the frame header of the next record.
     #[inline]
-    fn header(&self, record: &Record) -> Result<Header, WireError> {
+    fn header(&self, record: &RecordHeader) -> Result<Header, WireError> {
         if record.length < HEADER_BYTES {
             return Err(WireError("a record shorter than a header"));
         }
@@ -154,7 +154,7 @@ impl ShmReceiver {
         buffer.split().freeze()
     }
 
-    fn more(&mut self, record: &Record, sink: &mut dyn Sink) -> Result<usize, WireError> {
+    fn more(&mut self, record: &RecordHeader, sink: &mut dyn FrameSink) -> Result<usize, WireError> {
         let (header, missing) = self.partial.take().ok_or(WireError("continuation without a frame"))?;
         if record.length == 0 || record.length > missing {
             return Err(WireError("continuation beyond the end of a frame"));
@@ -169,7 +169,7 @@ impl ShmReceiver {
         if is_piece(&header) {
             let (access, bytes) =
                 body.split_first_chunk().ok_or(WireError("transfer data without an access header"))?;
-            place(&header, &Access::decode(access)?, sink, |span| span.fill(bytes))?;
+            place(&header, &RegionAccessHeader::decode(access)?, sink, |span| span.fill(bytes))?;
         } else {
             sink.frame(header, body)?;
         }
@@ -179,9 +179,9 @@ impl ShmReceiver {
     /// Copies a one-sided payload straight from the sender's mapped memory.
     fn lent(
         &mut self,
-        record: &Record,
+        record: &RecordHeader,
         socket: BorrowedFd<'_>,
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
     ) -> Result<usize, LinkError> {
         if self.partial.is_some() || record.length != LENT_RECORD_BYTES {
             return Err(WireError("unexpected shared buffer reference").into());
@@ -190,7 +190,7 @@ impl ShmReceiver {
         if !is_piece(&header) {
             return Err(WireError("shared buffer reference without transfer data").into());
         }
-        let access = Access::decode(&self.ring.read(HEADER_BYTES))?;
+        let access = RegionAccessHeader::decode(&self.ring.read(HEADER_BYTES))?;
         let number = u64::from_le_bytes(self.ring.read(LENT_RECORD_BYTES - 16));
         let offset = u64::from_le_bytes(self.ring.read(LENT_RECORD_BYTES - 8));
         let memory = self.borrower.memory(number, socket)?;
@@ -202,7 +202,7 @@ impl ShmReceiver {
         Ok(HEADER_BYTES + header.carried())
     }
 
-    fn forget(&mut self, record: &Record) -> Result<usize, WireError> {
+    fn forget(&mut self, record: &RecordHeader) -> Result<usize, WireError> {
         if record.length != 8 {
             return Err(WireError("shared buffer release without an id"));
         }
@@ -214,17 +214,17 @@ impl ShmReceiver {
 /// True if the frame's bulk goes into a region.
 #[inline]
 fn is_piece(header: &Header) -> bool {
-    matches!(header.kind, Kind::Write | Kind::ReadData) && header.bulk > 0
+    matches!(header.kind, FrameKind::Write | FrameKind::ReadData) && header.bulk > 0
 }
 
 /// Copies a one-sided payload to where the sink directs.
 fn place(
     header: &Header,
-    access: &Access,
-    sink: &mut dyn Sink,
+    access: &RegionAccessHeader,
+    sink: &mut dyn FrameSink,
     copy: impl FnOnce(&Span),
 ) -> Result<(), WireError> {
-    let Placement::Span(span) = sink.place(header, access)? else { return Ok(()) };
+    let PayloadDestination::Span(span) = sink.place(header, access)? else { return Ok(()) };
     assert_eq!(span.length(), header.bulk as usize, "a place is as long as its piece");
     copy(&span);
     sink.placed(header, access)

@@ -167,7 +167,7 @@ impl Producer {
 
 /// The validated control word of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct RecordHeader {
     pub kind: RecordKind,
     /// Bytes of the record's content.
     pub length: usize,
@@ -197,14 +197,16 @@ impl Consumer {
     /// # Errors
     /// Its control word is invalid.
     #[inline]
-    pub fn next(&self) -> Result<Option<Record>, WireError> {
+    pub fn next(&self) -> Result<Option<RecordHeader>, WireError> {
         let word = self.word();
         if word >> NUMBER_SHIFT != line_number(self.head) {
             return Ok(None);
         }
         let (form, length) = (word >> KIND_SHIFT & 7, usize::from(word as u16));
         match RECORD_KINDS.get((form as usize).wrapping_sub(1)) {
-            Some(form) if length <= self.layout.content_max() => Ok(Some(Record { kind: *form, length })),
+            Some(form) if length <= self.layout.content_max() => {
+                Ok(Some(RecordHeader { kind: *form, length }))
+            }
             _ => Err(WireError("invalid shared memory record")),
         }
     }
@@ -242,7 +244,7 @@ impl Consumer {
 
     /// Consumes this record. True if the head should now be published.
     #[inline]
-    pub fn advance(&mut self, record: &Record) -> bool {
+    pub fn advance(&mut self, record: &RecordHeader) -> bool {
         self.head += match record.kind {
             RecordKind::Jump => self.layout.to_end(self.head) as u64,
             _ => record_bytes(record.length) as u64,

@@ -10,7 +10,7 @@ use super::lending::LentMemoryTable;
 use super::ring::Producer;
 use super::ring_layout::{LINE_BYTES, RecordKind};
 use crate::frame::{ACCESS_BYTES, HEADER_BYTES, WireError};
-use crate::provider::{Body, Frame};
+use crate::provider::{Frame, FrameBody};
 use crate::region::Span;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -33,7 +33,7 @@ const SHORT_BYTES_MAX: usize = 4 << 10;
 struct QueuedFrame {
     prefix: [u8; PREFIX_BYTES],
     prefix_bytes: usize,
-    body: Body,
+    body: FrameBody,
     length: usize,
     done: usize,
 }
@@ -43,16 +43,16 @@ impl QueuedFrame {
         let mut prefix = [0; PREFIX_BYTES];
         prefix[..HEADER_BYTES].copy_from_slice(&frame.header.encode());
         let (prefix_bytes, rest) = match &frame.body {
-            Body::Message(head, bulk) => (HEADER_BYTES, head.len() + bulk.len()),
-            Body::Piece(access, span) => {
+            FrameBody::Message(head, bulk) => (HEADER_BYTES, head.len() + bulk.len()),
+            FrameBody::Piece(access, span) => {
                 prefix[HEADER_BYTES..].copy_from_slice(&access.encode());
                 (PREFIX_BYTES, span.length())
             }
-            Body::Access(access) => {
+            FrameBody::Access(access) => {
                 prefix[HEADER_BYTES..].copy_from_slice(&access.encode());
                 (PREFIX_BYTES, 0)
             }
-            Body::Empty => (HEADER_BYTES, 0),
+            FrameBody::Empty => (HEADER_BYTES, 0),
         };
         let length = prefix_bytes + rest;
         debug_assert_eq!(
@@ -66,7 +66,7 @@ impl QueuedFrame {
     /// The frame's payload, if the receiver is to copy it from the sender's memory instead of through the ring.
     fn lendable(&self) -> Option<&Span> {
         match &self.body {
-            Body::Piece(_, span) if span.length() >= LEND_BYTES_MIN && self.done == 0 => Some(span),
+            FrameBody::Piece(_, span) if span.length() >= LEND_BYTES_MIN && self.done == 0 => Some(span),
             _ => None,
         }
     }
@@ -111,7 +111,7 @@ impl ShmSender {
         }
     }
 
-    /// As [`crate::provider::Link::room`].
+    /// The bytes that may still be pushed; 0 while the send buffer is full. Implements [`crate::provider::Link::room`].
     pub fn room(&self) -> usize {
         // The ring may have more space than the cached head shows; the next frame finds out.
         if self.waiting.is_empty() { self.ring.free().max(1) } else { 0 }
@@ -141,9 +141,9 @@ impl ShmSender {
     #[inline]
     fn write_short(&mut self, frame: &Frame) -> bool {
         let (head, bulk): (&[u8], &[u8]) = match &frame.body {
-            Body::Message(head, bulk) => (head, bulk),
-            Body::Empty => (&[], &[]),
-            Body::Piece(..) | Body::Access(_) => return false,
+            FrameBody::Message(head, bulk) => (head, bulk),
+            FrameBody::Empty => (&[], &[]),
+            FrameBody::Piece(..) | FrameBody::Access(_) => return false,
         };
         let length = HEADER_BYTES + head.len() + bulk.len();
         // An error of `begin` can be ignored here: it recurs on the slow path, which records it.
@@ -253,10 +253,10 @@ impl ShmSender {
     /// Copies the next `length` bytes of a frame into the record that was begun.
     fn copy(&self, queued: &QueuedFrame, length: usize) {
         let (head, bulk): (&[u8], &[u8]) = match &queued.body {
-            Body::Message(head, bulk) => (head, bulk),
+            FrameBody::Message(head, bulk) => (head, bulk),
             _ => (&[], &[]),
         };
-        if let Body::Piece(_, span) = &queued.body {
+        if let FrameBody::Piece(_, span) = &queued.body {
             let prefix = queued.prefix_bytes.saturating_sub(queued.done).min(length);
             let from = queued.done.saturating_sub(queued.prefix_bytes);
             self.ring.write_span(prefix, span, from, length - prefix);

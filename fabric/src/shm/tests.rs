@@ -4,8 +4,8 @@ mod hostile;
 mod processes;
 
 use super::{SetupRole, SetupStep, ShmLink, ShmSetup, URGENT_RING_BYTES};
-use crate::frame::{ACCESS_BYTES, Access, CHUNK_BYTES, Flags, Header, Kind, WireError};
-use crate::provider::{Body, Frame, Link, LinkError, Placement, Sink};
+use crate::frame::{ACCESS_BYTES, CHUNK_BYTES, Flags, FrameKind, Header, RegionAccessHeader, WireError};
+use crate::provider::{Frame, FrameBody, FrameSink, Link, LinkError, PayloadDestination};
 use crate::reactor::{Reactor, Token};
 use crate::region::{Memory, Span};
 use crate::{Priority, ServiceId};
@@ -36,28 +36,32 @@ struct RecordingSink {
 }
 
 impl RecordingSink {
-    fn span(&self, header: &Header, access: &Access) -> Option<Span> {
+    fn span(&self, header: &Header, access: &RegionAccessHeader) -> Option<Span> {
         let at = usize::try_from(access.offset.checked_add(access.at)?).ok()?;
         Span::of(self.memory.as_ref()?, at, header.bulk as usize)
     }
 }
 
-impl Sink for RecordingSink {
+impl FrameSink for RecordingSink {
     fn frame(&mut self, header: Header, body: Bytes) -> Result<(), WireError> {
         assert_eq!(body.len(), header.carried());
         self.frames.push_back((header, body));
         Ok(())
     }
 
-    fn place(&mut self, header: &Header, access: &Access) -> Result<Placement, WireError> {
+    fn place(
+        &mut self,
+        header: &Header,
+        access: &RegionAccessHeader,
+    ) -> Result<PayloadDestination, WireError> {
         if self.skip {
             self.frames.push_back((*header, Bytes::new()));
-            return Ok(Placement::Skip);
+            return Ok(PayloadDestination::Skip);
         }
-        self.span(header, access).map(Placement::Span).ok_or(WireError("a piece out of bounds"))
+        self.span(header, access).map(PayloadDestination::Span).ok_or(WireError("a piece out of bounds"))
     }
 
-    fn placed(&mut self, header: &Header, access: &Access) -> Result<(), WireError> {
+    fn placed(&mut self, header: &Header, access: &RegionAccessHeader) -> Result<(), WireError> {
         let mut bytes = vec![0; header.bulk as usize];
         self.span(header, access).unwrap().copy_to(&mut bytes);
         self.frames.push_back((*header, [&access.encode()[..], &bytes].concat().into()));
@@ -144,19 +148,19 @@ fn pair(ring_bytes: usize) -> (TestEnd, TestEnd) {
 }
 
 fn request(sequence: u64, length: usize) -> Frame {
-    let mut header = Header::new(Kind::Request, Priority::Lock);
+    let mut header = Header::new(FrameKind::Request, Priority::Lock);
     (header.sequence, header.service, header.deadline_ms) = (sequence, ServiceId(7), 9);
     (header.head, header.bulk) = ((length / 3) as u32, (length - length / 3) as u32);
     header.flags = header.flags.with(Flags::MORE, length > CHUNK_BYTES);
     let bytes: Bytes = (0..length.min(CHUNK_BYTES)).map(|at| (at as u64 + sequence) as u8).collect();
     let cut = (length / 3).min(bytes.len());
-    Frame { header, body: Body::Message(bytes.slice(..cut), bytes.slice(cut..)) }
+    Frame { header, body: FrameBody::Message(bytes.slice(..cut), bytes.slice(cut..)) }
 }
 
-fn piece(kind: Kind, sequence: u64, span: Span) -> Frame {
+fn piece(kind: FrameKind, sequence: u64, span: Span) -> Frame {
     let mut header = Header::new(kind, Priority::Data);
     (header.sequence, header.head, header.bulk) = (sequence, ACCESS_BYTES as u32, span.length() as u32);
-    let access = Access {
+    let access = RegionAccessHeader {
         region: 1,
         token: sequence,
         epoch: 3,
@@ -165,20 +169,20 @@ fn piece(kind: Kind, sequence: u64, span: Span) -> Frame {
         length: 1 << 20,
         at: sequence % 999,
     };
-    Frame { header, body: Body::Piece(access, span) }
+    Frame { header, body: FrameBody::Piece(access, span) }
 }
 
 /// The bytes that follow the header.
 fn body(frame: &Frame) -> Vec<u8> {
     match &frame.body {
-        Body::Message(head, bulk) => [&head[..], bulk].concat(),
-        Body::Access(access) => access.encode().to_vec(),
-        Body::Piece(access, span) => {
+        FrameBody::Message(head, bulk) => [&head[..], bulk].concat(),
+        FrameBody::Access(access) => access.encode().to_vec(),
+        FrameBody::Piece(access, span) => {
             let mut bytes = vec![0; span.length()];
             span.copy_to(&mut bytes);
             [&access.encode()[..], &bytes].concat()
         }
-        Body::Empty => Vec::new(),
+        FrameBody::Empty => Vec::new(),
     }
 }
 
@@ -190,18 +194,20 @@ fn any_frame(rng: &mut Prng, sequence: u64, memories: &[Arc<Memory>]) -> Frame {
         1 => lengths[rng.below(lengths.len() as u64) as usize],
         _ => lengths[rng.below(8) as usize],
     };
-    let plain = |kind| Frame { header: Header::new(kind, Priority::Control), body: Body::Empty };
+    let plain = |kind| Frame { header: Header::new(kind, Priority::Control), body: FrameBody::Empty };
     match rng.below(8) {
-        0 => plain([Kind::Cancel, Kind::Taken, Kind::Credit, Kind::Done][rng.below(4) as usize]),
+        0 => plain(
+            [FrameKind::Cancel, FrameKind::Taken, FrameKind::Credit, FrameKind::Done][rng.below(4) as usize],
+        ),
         1 => {
-            let mut frame = piece(Kind::Read, sequence, Span::of(&memories[0], 0, 0).unwrap());
-            if let Body::Piece(access, _) = frame.body {
-                frame.body = Body::Access(access);
+            let mut frame = piece(FrameKind::Read, sequence, Span::of(&memories[0], 0, 0).unwrap());
+            if let FrameBody::Piece(access, _) = frame.body {
+                frame.body = FrameBody::Access(access);
             }
             frame
         }
         2 | 3 => {
-            let kind = if rng.below(2) == 0 { Kind::Write } else { Kind::ReadData };
+            let kind = if rng.below(2) == 0 { FrameKind::Write } else { FrameKind::ReadData };
             let memory = &memories[rng.below(memories.len() as u64) as usize];
             let length = length.min(CHUNK_BYTES - ACCESS_BYTES);
             let at = rng.below((memory.length() - length) as u64 + 1) as usize;
@@ -263,7 +269,7 @@ fn what_is_skipped_is_followed_by_the_next_frame() {
     accepted.sink.skip = true;
     let source = memory(CHUNK_BYTES, 1);
     for (sequence, length) in [(1, 10), (2, 4095), (3, 8000)] {
-        dialled.push(piece(Kind::Write, sequence, Span::of(&source, 5, length).unwrap()));
+        dialled.push(piece(FrameKind::Write, sequence, Span::of(&source, 5, length).unwrap()));
     }
     dialled.push(request(4, 10));
     let came: Vec<u64> = (0..4).map(|_| accepted.next().unwrap().0.sequence).collect();
@@ -280,7 +286,7 @@ fn a_full_ring_takes_no_more_and_rings_when_it_has_been_read() {
         while dialled.link.room() > 0 {
             pushed += 1;
             let span = Span::of(&source, 0, CHUNK_BYTES / 2).unwrap();
-            dialled.push(if large { piece(Kind::Write, pushed, span) } else { request(pushed, 100) });
+            dialled.push(if large { piece(FrameKind::Write, pushed, span) } else { request(pushed, 100) });
         }
         // A 100-byte request takes three cache lines (192 bytes) of the ring. Large writes stop at the 2 MiB limit on lent memory.
         assert_eq!(pushed, if large { 17 } else { RING_BYTES as u64 / 192 + 1 });
@@ -336,7 +342,7 @@ fn a_sleeping_sender_and_a_sleeping_receiver_get_a_stream_through_a_small_ring()
             }
             let length = [0, 3, 100, 3000, 9000, 100_000][rng.below(6) as usize];
             dialled.push(match rng.below(2) {
-                0 => piece(Kind::Write, sequence, Span::of(&source, 0, length).unwrap()),
+                0 => piece(FrameKind::Write, sequence, Span::of(&source, 0, length).unwrap()),
                 _ => request(sequence, length),
             });
         }
@@ -358,12 +364,13 @@ fn the_end_of_the_other_end_is_seen_after_all_that_it_had_sent() {
     for sequence in 1..=20 {
         dialled.push(request(sequence, 1000));
     }
-    dialled.push(Frame { header: Header::new(Kind::Goodbye, Priority::Control), body: Body::Empty });
+    dialled
+        .push(Frame { header: Header::new(FrameKind::Goodbye, Priority::Control), body: FrameBody::Empty });
     dialled.close();
     for sequence in 1..=20 {
         assert_eq!(accepted.next().unwrap().0.sequence, sequence);
     }
-    assert_eq!(accepted.next().unwrap().0.kind, Kind::Goodbye);
+    assert_eq!(accepted.next().unwrap().0.kind, FrameKind::Goodbye);
     assert!(matches!(accepted.next(), Err(LinkError::Lost(_))));
 }
 

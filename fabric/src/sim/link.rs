@@ -2,7 +2,9 @@
 
 use super::wire::{ConnectionEnd, SimWire};
 use crate::frame::{ACCESS_BYTES, HEADER_BYTES, Header};
-use crate::provider::{Body, Frame, Link, LinkError, Placement, Provider, Sink, Traffic};
+use crate::provider::{
+    Frame, FrameBody, FrameSink, Link, LinkError, PayloadDestination, Provider, TrafficCounters,
+};
 use crate::reactor::Reactor;
 use crate::region::Span;
 use bytes::{Bytes, BytesMut};
@@ -20,33 +22,33 @@ pub struct SimLink {
     end: ConnectionEnd,
     pushed: Vec<Frame>,
     pushed_bytes: usize,
-    traffic: Traffic,
+    traffic: TrafficCounters,
 }
 
 impl SimLink {
     pub fn new(wire: Arc<Mutex<SimWire>>, end: ConnectionEnd) -> SimLink {
-        SimLink { wire, end, pushed: Vec::new(), pushed_bytes: 0, traffic: Traffic::default() }
+        SimLink { wire, end, pushed: Vec::new(), pushed_bytes: 0, traffic: TrafficCounters::default() }
     }
 
-    fn deliver(&mut self, frame: Frame, sink: &mut dyn Sink) -> Result<(), LinkError> {
+    fn deliver(&mut self, frame: Frame, sink: &mut dyn FrameSink) -> Result<(), LinkError> {
         // Round-trip the header through its encoding, as a real link does.
         let header = Header::decode(&frame.header.encode())?;
         match frame.body {
-            Body::Piece(access, span) => {
-                if let Placement::Span(place) = sink.place(&header, &access)? {
+            FrameBody::Piece(access, span) => {
+                if let PayloadDestination::Span(place) = sink.place(&header, &access)? {
                     place.copy_from(&span);
                     sink.placed(&header, &access)?;
                 }
             }
-            Body::Message(head, bulk) if bulk.is_empty() => sink.frame(header, head)?,
-            Body::Message(head, bulk) => {
+            FrameBody::Message(head, bulk) if bulk.is_empty() => sink.frame(header, head)?,
+            FrameBody::Message(head, bulk) => {
                 let mut body = BytesMut::with_capacity(head.len() + bulk.len());
                 body.extend_from_slice(&head);
                 body.extend_from_slice(&bulk);
                 sink.frame(header, body.freeze())?;
             }
-            Body::Access(access) => sink.frame(header, Bytes::copy_from_slice(&access.encode()))?,
-            Body::Empty => sink.frame(header, Bytes::new())?,
+            FrameBody::Access(access) => sink.frame(header, Bytes::copy_from_slice(&access.encode()))?,
+            FrameBody::Empty => sink.frame(header, Bytes::new())?,
         }
         Ok(())
     }
@@ -55,22 +57,22 @@ impl SimLink {
 fn length(frame: &Frame) -> usize {
     HEADER_BYTES
         + match &frame.body {
-            Body::Message(head, bulk) => head.len() + bulk.len(),
-            Body::Piece(_, span) => ACCESS_BYTES + span.length(),
-            Body::Access(_) => ACCESS_BYTES,
-            Body::Empty => 0,
+            FrameBody::Message(head, bulk) => head.len() + bulk.len(),
+            FrameBody::Piece(_, span) => ACCESS_BYTES + span.length(),
+            FrameBody::Access(_) => ACCESS_BYTES,
+            FrameBody::Empty => 0,
         }
 }
 
 /// Copies a piece's payload, since its memory may change once the frame is sent.
 fn snapshot(frame: Frame) -> Frame {
-    let Body::Piece(access, span) = &frame.body else { return frame };
+    let FrameBody::Piece(access, span) = &frame.body else { return frame };
     let copy =
         crate::region::Memory::new(span.length()).ok().and_then(|memory| Span::of(&memory, 0, span.length()));
     // If the copy cannot be allocated, the payload is read at delivery, which the contract allows.
     let Some(copy) = copy else { return frame };
     copy.copy_from(span);
-    Frame { header: frame.header, body: Body::Piece(*access, copy) }
+    Frame { header: frame.header, body: FrameBody::Piece(*access, copy) }
 }
 
 impl Link for SimLink {
@@ -102,7 +104,7 @@ impl Link for SimLink {
     fn receive(
         &mut self,
         _reactor: &mut Reactor,
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
         most: usize,
     ) -> Result<bool, LinkError> {
         let begun = self.traffic.bytes_received;
@@ -141,7 +143,7 @@ impl Link for SimLink {
         // Nothing to stop: a one-sided payload is copied entirely within one `receive`.
     }
 
-    fn traffic(&self) -> Traffic {
+    fn traffic(&self) -> TrafficCounters {
         self.traffic
     }
 

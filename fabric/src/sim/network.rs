@@ -1,6 +1,6 @@
 //! The simulated network's endpoints, clock and executor.
 
-use super::wire::{Faults, SimWire};
+use super::wire::{FaultSettings, SimWire};
 use crate::endpoint::{Endpoint, SimEndpoint};
 use crate::{Config, Error};
 use base::time::Time;
@@ -36,7 +36,7 @@ pub struct Network {
 
 impl Network {
     /// An empty network; the same seed and the same calls give the same run.
-    pub fn new(seed: u64, faults: Faults) -> Network {
+    pub fn new(seed: u64, faults: FaultSettings) -> Network {
         Network {
             wire: Arc::new(Mutex::new(SimWire::new(seed, faults))),
             endpoints: Mutex::default(),
@@ -87,7 +87,7 @@ impl Network {
     }
 
     /// Changes the fault parameters from now on.
-    pub fn set_faults(&self, faults: Faults) {
+    pub fn set_faults(&self, faults: FaultSettings) {
         self.wire.lock().set_faults(faults);
     }
 
@@ -102,7 +102,7 @@ impl Network {
     }
 
     /// Opens or blocks one direction between two endpoints. Blocked data waits at the sender, as with TCP, until the direction
-    /// opens or the link times out ([`Faults::silence`]).
+    /// opens or the link times out ([`FaultSettings::silence`]).
     pub fn set_way(&self, from: SocketAddr, to: SocketAddr, is_open: bool) {
         self.wire.lock().set_way(from, to, is_open);
     }

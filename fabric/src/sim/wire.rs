@@ -3,7 +3,7 @@
 use super::reachability::{Path, Reachability};
 use crate::Peer;
 use crate::provider::Frame;
-use crate::setup::{Open, Welcome};
+use crate::setup::{OpenReply, OpenRequest};
 use base::prng::Prng;
 use base::time::Time;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The latency and fault parameters of a simulated network.
 #[derive(Clone, Debug)]
-pub struct Faults {
+pub struct FaultSettings {
     /// A frame's minimum latency.
     pub latency_min: Duration,
     /// A frame's maximum latency, excluding transmission time. Frames of one link still arrive in order.
@@ -25,9 +25,9 @@ pub struct Faults {
     pub silence: Duration,
 }
 
-impl Default for Faults {
-    fn default() -> Faults {
-        Faults {
+impl Default for FaultSettings {
+    fn default() -> FaultSettings {
+        FaultSettings {
             latency_min: Duration::from_micros(5),
             latency_max: Duration::from_micros(20),
             bytes_per_second: 10_000_000_000,
@@ -48,7 +48,7 @@ pub enum SimEvent {
         /// The dialling endpoint's setup number.
         setup: u64,
         /// The requested link parameters.
-        open: Open,
+        open: OpenRequest,
     },
     /// A dial of this endpoint was accepted.
     Welcomed {
@@ -56,7 +56,7 @@ pub enum SimEvent {
         setup: u64,
         /// The accepting endpoint.
         peer: Peer,
-        welcome: Welcome,
+        welcome: OpenReply,
         /// This endpoint's end of the new connection.
         end: ConnectionEnd,
     },
@@ -107,7 +107,7 @@ struct Pipe {
 pub struct SimWire {
     now: Time,
     prng: Prng,
-    faults: Faults,
+    faults: FaultSettings,
     events: BTreeMap<(Time, u64), (SocketAddr, SimEvent)>,
     number: u64,
     connections: u64,
@@ -116,7 +116,7 @@ pub struct SimWire {
 }
 
 impl SimWire {
-    pub fn new(seed: u64, faults: Faults) -> SimWire {
+    pub fn new(seed: u64, faults: FaultSettings) -> SimWire {
         SimWire {
             now: Time(0),
             prng: Prng::new(seed),
@@ -134,7 +134,7 @@ impl SimWire {
         self.now
     }
 
-    pub fn set_faults(&mut self, faults: Faults) {
+    pub fn set_faults(&mut self, faults: FaultSettings) {
         self.faults = faults;
     }
 
@@ -164,14 +164,14 @@ impl SimWire {
     }
 
     /// Sends a connection request, which is dropped if either direction is blocked.
-    pub fn dial(&mut self, path: Path, peer: Peer, setup: u64, open: Open) {
+    pub fn dial(&mut self, path: Path, peer: Peer, setup: u64, open: OpenRequest) {
         if self.reachability.is_open(path) && self.reachability.is_open(path.back()) {
             self.later(path.relay.unwrap_or(path.to), SimEvent::Dialled { path, peer, setup, open });
         }
     }
 
     /// Forwards a connection request from the relay to its destination.
-    pub fn forward_dial(&mut self, path: Path, peer: Peer, setup: u64, open: Open) {
+    pub fn forward_dial(&mut self, path: Path, peer: Peer, setup: u64, open: OpenRequest) {
         self.later(path.to, SimEvent::Dialled { path, peer, setup, open });
     }
 
@@ -194,7 +194,7 @@ impl SimWire {
     }
 
     /// Accepts a connection request, and returns the accepting end of the new connection.
-    pub fn welcome(&mut self, path: Path, setup: u64, peer: Peer, welcome: Welcome) -> ConnectionEnd {
+    pub fn welcome(&mut self, path: Path, setup: u64, peer: Peer, welcome: OpenReply) -> ConnectionEnd {
         self.connections += 1;
         let end = ConnectionEnd { connection: self.connections, dialled: false };
         for (end, path) in [(end, path), (end.other(), path.back())] {
@@ -325,7 +325,7 @@ impl SimWire {
     }
 
     fn delay(&mut self, bytes: usize) -> Duration {
-        let Faults { latency_min, latency_max, bytes_per_second, .. } = self.faults;
+        let FaultSettings { latency_min, latency_max, bytes_per_second, .. } = self.faults;
         let spread = latency_max.saturating_sub(latency_min).as_nanos() as u64;
         let jitter = self.prng.below(spread + 1);
         let length = (bytes as u64).saturating_mul(1_000_000_000) / bytes_per_second.max(1);

@@ -13,10 +13,10 @@
 //! `piece` refers to it.
 
 use super::cipher::{Decryptor, TAG_BYTES};
-use super::record::{DIRECT_BYTES_MIN, PREFIX_BYTES, Record, SHARED_BYTES_MAX};
+use super::record::{DIRECT_BYTES_MIN, PREFIX_BYTES, RecordPrefix, SHARED_BYTES_MAX};
 use super::sys::{self, ReadTarget};
-use crate::frame::{ACCESS_BYTES, Access, HEADER_BYTES, Header, Kind, WireError};
-use crate::provider::{Placement, Sink};
+use crate::frame::{ACCESS_BYTES, FrameKind, HEADER_BYTES, Header, RegionAccessHeader, WireError};
+use crate::provider::{FrameSink, PayloadDestination};
 use crate::reactor::{BufferPool, RECEIVE_BYTES, SPARE_BYTES_MIN};
 use crate::region::{Memory, Span};
 use bytes::{Buf, Bytes, BytesMut};
@@ -31,7 +31,7 @@ const LOOKAHEAD_BYTES: usize =
 /// A record whose body is received outside the shared buffer.
 struct DetachedRecord {
     prefix: [u8; PREFIX_BYTES],
-    record: Record,
+    record: RecordPrefix,
     filled: usize,
     destination: BodyDestination,
 }
@@ -44,14 +44,14 @@ enum BodyDestination {
 /// A one-sided frame whose payload is still arriving.
 struct PartialPayload {
     header: Header,
-    access: Access,
+    access: RegionAccessHeader,
     /// The payload's destination; `None` discards it.
     place: Option<Span>,
     done: usize,
 }
 
 /// The receive state of a link.
-pub struct Inbox {
+pub struct ReceiveState {
     buffer: BytesMut,
     detached: Option<DetachedRecord>,
     piece: Option<PartialPayload>,
@@ -68,15 +68,15 @@ pub struct ReadResult {
     pub drained: bool,
 }
 
-impl Inbox {
+impl ReceiveState {
     /// An inbox that starts with the bytes read beyond the handshake.
-    pub fn new(opener: Option<Decryptor>, early: &[u8], buffers: &BufferPool) -> Inbox {
+    pub fn new(opener: Option<Decryptor>, early: &[u8], buffers: &BufferPool) -> ReceiveState {
         let mut buffer = BytesMut::new();
         if !early.is_empty() {
             buffer = buffers.borrow_receive();
             buffer.extend_from_slice(early);
         }
-        Inbox { buffer, detached: None, piece: None, opener, frames: 0, bulk: false }
+        ReceiveState { buffer, detached: None, piece: None, opener, frames: 0, bulk: false }
     }
 
     /// The capacity of the receive buffer.
@@ -143,7 +143,7 @@ impl Inbox {
     ///
     /// # Errors
     /// The other end violated the protocol.
-    pub fn deliver(&mut self, sink: &mut dyn Sink) -> Result<(), WireError> {
+    pub fn deliver(&mut self, sink: &mut dyn FrameSink) -> Result<(), WireError> {
         let tag = if self.opener.is_some() { TAG_BYTES } else { 0 };
         loop {
             if let Some(mut apart) = self.detached.take() {
@@ -156,7 +156,7 @@ impl Inbox {
                 continue;
             }
             let Some(prefix) = self.buffer.first_chunk::<PREFIX_BYTES>().copied() else { return Ok(()) };
-            let record = Record::decode(prefix, tag)?;
+            let record = RecordPrefix::decode(prefix, tag)?;
             if record.direct || record.length > SHARED_BYTES_MAX {
                 self.begin_detached(prefix, record)?;
                 continue;
@@ -173,9 +173,9 @@ impl Inbox {
     fn shared(
         &mut self,
         prefix: [u8; PREFIX_BYTES],
-        record: Record,
+        record: RecordPrefix,
         tag: usize,
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
     ) -> Result<(), WireError> {
         let mut body = self.buffer.split_to(PREFIX_BYTES + record.length + tag);
         body.advance(PREFIX_BYTES);
@@ -187,7 +187,7 @@ impl Inbox {
         self.unpack(body.freeze(), sink)
     }
 
-    fn begin_detached(&mut self, prefix: [u8; PREFIX_BYTES], record: Record) -> Result<(), WireError> {
+    fn begin_detached(&mut self, prefix: [u8; PREFIX_BYTES], record: RecordPrefix) -> Result<(), WireError> {
         let destination = match (&self.piece, record.direct) {
             (Some(piece), true) => {
                 if record.length > piece.header.bulk as usize - piece.done {
@@ -213,7 +213,7 @@ impl Inbox {
     }
 
     /// Processes a record whose body was read outside the shared buffer; its authentication tag is in that buffer.
-    fn finish(&mut self, mut apart: DetachedRecord, sink: &mut dyn Sink) -> Result<(), WireError> {
+    fn finish(&mut self, mut apart: DetachedRecord, sink: &mut dyn FrameSink) -> Result<(), WireError> {
         if let Some(opener) = &mut self.opener {
             let tag = self.buffer.first_chunk().copied().unwrap_or_default();
             self.buffer.advance(TAG_BYTES);
@@ -239,7 +239,7 @@ impl Inbox {
         }
     }
 
-    fn piece_grown(&mut self, bytes: usize, sink: &mut dyn Sink) -> Result<(), WireError> {
+    fn piece_grown(&mut self, bytes: usize, sink: &mut dyn FrameSink) -> Result<(), WireError> {
         let Some(piece) = &mut self.piece else { return Ok(()) };
         piece.done += bytes;
         if piece.done < piece.header.bulk as usize {
@@ -253,7 +253,7 @@ impl Inbox {
     }
 
     /// Delivers the frames of a record.
-    fn unpack(&mut self, mut body: Bytes, sink: &mut dyn Sink) -> Result<(), WireError> {
+    fn unpack(&mut self, mut body: Bytes, sink: &mut dyn FrameSink) -> Result<(), WireError> {
         if self.piece.is_some() {
             return Err(WireError("a frame where transfer data was expected"));
         }
@@ -261,7 +261,7 @@ impl Inbox {
             let header = body.first_chunk().ok_or(WireError("a record that ends in a header"))?;
             let header = Header::decode(header)?;
             body.advance(HEADER_BYTES);
-            if matches!(header.kind, Kind::Write | Kind::ReadData) && header.bulk > 0 {
+            if matches!(header.kind, FrameKind::Write | FrameKind::ReadData) && header.bulk > 0 {
                 self.unpack_piece(header, &mut body, sink)?;
                 continue;
             }
@@ -278,10 +278,10 @@ impl Inbox {
         &mut self,
         header: Header,
         body: &mut Bytes,
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
     ) -> Result<(), WireError> {
         let access = body.first_chunk().ok_or(WireError("a record that ends in an access"))?;
-        let access = Access::decode(access)?;
+        let access = RegionAccessHeader::decode(access)?;
         body.advance(ACCESS_BYTES);
         let length = header.bulk as usize;
         let direct = length >= DIRECT_BYTES_MIN;
@@ -290,9 +290,9 @@ impl Inbox {
             return Err(WireError("missing transfer data"));
         }
         let place = match sink.place(&header, &access)? {
-            Placement::Span(span) if span.length() == length => Some(span),
-            Placement::Span(_) => return Err(WireError("transfer data length mismatch")),
-            Placement::Skip => None,
+            PayloadDestination::Span(span) if span.length() == length => Some(span),
+            PayloadDestination::Span(_) => return Err(WireError("transfer data length mismatch")),
+            PayloadDestination::Skip => None,
         };
         if direct {
             self.piece = Some(PartialPayload { header, access, place, done: 0 });
@@ -310,7 +310,7 @@ impl Inbox {
     }
 
     /// If the one-sided payload being received matches the predicate, stops storing it; the rest is read and discarded.
-    pub fn discard_piece(&mut self, predicate: impl Fn(&Access, &Arc<Memory>) -> bool) {
+    pub fn discard_piece(&mut self, predicate: impl Fn(&RegionAccessHeader, &Arc<Memory>) -> bool) {
         let Some(piece) = &mut self.piece else { return };
         if !piece.place.as_ref().is_some_and(|span| predicate(&piece.access, span.memory().0)) {
             return;

@@ -12,12 +12,12 @@
 
 use super::cipher::{Encryptor, TAG_BYTES};
 use super::record::{
-    DIRECT_BYTES_MIN, PREFIX_BYTES, RECORD_BYTES_MAX, Record, SHARED_BYTES_MAX, SMALL_BYTES_MAX,
+    DIRECT_BYTES_MIN, PREFIX_BYTES, RECORD_BYTES_MAX, RecordPrefix, SHARED_BYTES_MAX, SMALL_BYTES_MAX,
 };
 use super::send_buffer::{SendBuffer, SendPart};
 use super::sys::{self, IoVector};
-use crate::frame::{HEADER_BYTES, Kind};
-use crate::provider::{Body, Frame};
+use crate::frame::{FrameKind, HEADER_BYTES};
+use crate::provider::{Frame, FrameBody};
 use crate::reactor::BufferPool;
 use crate::region::Span;
 use bytes::Bytes;
@@ -39,7 +39,7 @@ struct OpenRecord {
 }
 
 /// The send state of a link.
-pub struct Outbox {
+pub struct SendState {
     buffer: SendBuffer,
     open: Option<OpenRecord>,
     sealer: Option<Encryptor>,
@@ -48,9 +48,9 @@ pub struct Outbox {
     buffers: Arc<BufferPool>,
 }
 
-impl Outbox {
-    pub fn new(sealer: Option<Encryptor>, buffers: Arc<BufferPool>) -> Outbox {
-        Outbox { buffer: SendBuffer::default(), open: None, sealer, queued: 0, blocked: false, buffers }
+impl SendState {
+    pub fn new(sealer: Option<Encryptor>, buffers: Arc<BufferPool>) -> SendState {
+        SendState { buffer: SendBuffer::default(), open: None, sealer, queued: 0, blocked: false, buffers }
     }
 
     /// Bytes that may still be pushed.
@@ -73,8 +73,8 @@ impl Outbox {
     pub fn push(&mut self, frame: Frame) {
         let header = frame.header.encode();
         match frame.body {
-            Body::Piece(access, span) => {
-                debug_assert!(matches!(frame.header.kind, Kind::Write | Kind::ReadData));
+            FrameBody::Piece(access, span) => {
+                debug_assert!(matches!(frame.header.kind, FrameKind::Write | FrameKind::ReadData));
                 debug_assert_eq!(span.length(), frame.header.bulk as usize, "a piece is as long as it says");
                 let inside = if span.length() < DIRECT_BYTES_MIN { span.length() } else { 0 };
                 let access = access.encode();
@@ -88,17 +88,17 @@ impl Outbox {
                     self.direct(span);
                 }
             }
-            Body::Access(access) => {
+            FrameBody::Access(access) => {
                 let access = access.encode();
                 self.room_in_record(HEADER_BYTES + access.len());
                 self.add(&header);
                 self.add(&access);
             }
-            Body::Message(head, bulk) => {
+            FrameBody::Message(head, bulk) => {
                 debug_assert_eq!(head.len() + bulk.len(), frame.header.carried(), "all that it carries");
                 self.message(&header, head, bulk);
             }
-            Body::Empty => {
+            FrameBody::Empty => {
                 self.room_in_record(HEADER_BYTES);
                 self.add(&header);
             }
@@ -149,7 +149,7 @@ impl Outbox {
     /// Closes the open record, if any: writes its length into the prefix, and encrypts it.
     pub fn end(&mut self) {
         let Some(open) = self.open.take() else { return };
-        let prefix = Record { length: open.length, direct: false }.encode(self.tag_bytes());
+        let prefix = RecordPrefix { length: open.length, direct: false }.encode(self.tag_bytes());
         let (front, body) = self.buffer.copied[open.at..].split_at_mut(PREFIX_BYTES);
         front.copy_from_slice(&prefix);
         if let Some(sealer) = &mut self.sealer {
@@ -191,7 +191,7 @@ impl Outbox {
     /// Appends a one-sided payload in records of its own (flag DIRECT).
     fn direct(&mut self, span: Span) {
         let Some(sealer) = &mut self.sealer else {
-            self.copy(&Record { length: span.length(), direct: true }.encode(0));
+            self.copy(&RecordPrefix { length: span.length(), direct: true }.encode(0));
             self.queued += span.length();
             self.buffer.parts.push_back(SendPart::Piece(span));
             return;
@@ -202,7 +202,7 @@ impl Outbox {
         for at in (0..span.length()).step_by(SEALED_PIECE_BYTES) {
             let length = SEALED_PIECE_BYTES.min(span.length() - at);
             let Some(part) = span.part(at, length) else { break };
-            let prefix = Record { length, direct: true }.encode(TAG_BYTES);
+            let prefix = RecordPrefix { length, direct: true }.encode(TAG_BYTES);
             self.buffer.copied.extend_from_slice(&prefix);
             let body = self.buffer.copied.len();
             sys::append(&part, &mut self.buffer.copied);

@@ -15,6 +15,9 @@
 
 use crate::frame::{ACCESS_BYTES, CHUNK_BYTES, HEADER_BYTES, WireError};
 
+#[doc(hidden)]
+pub use crate::compat::tcp_record::*;
+
 /// Bytes in front of a record's body.
 pub const PREFIX_BYTES: usize = 4;
 /// A one-sided payload of at least this size goes in records of its own (flag DIRECT).
@@ -31,14 +34,14 @@ const DIRECT: u32 = 1 << LENGTH_BITS;
 
 /// A decoded record prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct RecordPrefix {
     /// Bytes of the body, without a tag.
     pub length: usize,
     /// True if the body is one-sided payload instead of frames.
     pub direct: bool,
 }
 
-impl Record {
+impl RecordPrefix {
     /// Encodes the prefix, for a stream whose records end with `tag` bytes.
     pub fn encode(self, tag: usize) -> [u8; PREFIX_BYTES] {
         let length = (self.length + tag) as u32;
@@ -50,7 +53,7 @@ impl Record {
     ///
     /// # Errors
     /// An unknown flag, or an invalid length.
-    pub fn decode(bytes: [u8; PREFIX_BYTES], tag: usize) -> Result<Record, WireError> {
+    pub fn decode(bytes: [u8; PREFIX_BYTES], tag: usize) -> Result<RecordPrefix, WireError> {
         let word = u32::from_le_bytes(bytes);
         if word >> LENGTH_BITS > 1 {
             return Err(WireError("invalid record flag"));
@@ -59,7 +62,9 @@ impl Record {
         let length = (word & (DIRECT - 1)) as usize;
         let shortest = if direct { 1 } else { HEADER_BYTES };
         match length.checked_sub(tag) {
-            Some(length) if (shortest..=RECORD_BYTES_MAX).contains(&length) => Ok(Record { length, direct }),
+            Some(length) if (shortest..=RECORD_BYTES_MAX).contains(&length) => {
+                Ok(RecordPrefix { length, direct })
+            }
             _ => Err(WireError("invalid record length")),
         }
     }
@@ -72,27 +77,28 @@ mod tests {
 
     #[test]
     fn a_prefix_is_drawn_as_it_is_written() {
-        let record = Record { length: 0x0001_0203, direct: true };
+        let record = RecordPrefix { length: 0x0001_0203, direct: true };
         assert_eq!(record.encode(0), [3, 2, 1, 1]);
-        assert_eq!(Record { length: 0x40, direct: false }.encode(16), [0x50, 0, 0, 0]);
+        assert_eq!(RecordPrefix { length: 0x40, direct: false }.encode(16), [0x50, 0, 0, 0]);
     }
 
     #[test]
     fn a_record_longer_than_any_is_refused() {
-        let longest = Record { length: RECORD_BYTES_MAX, direct: false };
-        assert_eq!(Record::decode(longest.encode(16), 16), Ok(longest));
+        let longest = RecordPrefix { length: RECORD_BYTES_MAX, direct: false };
+        assert_eq!(RecordPrefix::decode(longest.encode(16), 16), Ok(longest));
         assert!(
-            Record::decode(Record { length: RECORD_BYTES_MAX + 1, direct: false }.encode(16), 16).is_err()
+            RecordPrefix::decode(RecordPrefix { length: RECORD_BYTES_MAX + 1, direct: false }.encode(16), 16)
+                .is_err()
         );
-        assert!(Record::decode([15, 0, 0, 1], 16).is_err());
-        assert!(Record::decode([16, 0, 0, 1], 16).is_err());
+        assert!(RecordPrefix::decode([15, 0, 0, 1], 16).is_err());
+        assert!(RecordPrefix::decode([16, 0, 0, 1], 16).is_err());
     }
 
     proptest! {
         #[test]
         fn any_bytes_are_a_prefix_or_none(bytes in any::<[u8; 4]>(), tag in prop::sample::select(vec![0usize, 16])) {
             let bytes = [bytes[0], bytes[1], bytes[2] & 7, bytes[3] & 3];
-            if let Ok(record) = Record::decode(bytes, tag) {
+            if let Ok(record) = RecordPrefix::decode(bytes, tag) {
                 prop_assert_eq!(record.encode(tag), bytes);
             }
         }

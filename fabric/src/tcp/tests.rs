@@ -6,8 +6,8 @@ mod malformed;
 mod shared;
 
 use super::{Protection, TcpLink};
-use crate::frame::{Access, Flags, HEADER_BYTES, Header, Kind, WireError};
-use crate::provider::{Body, Frame, Link, LinkError, Placement, Sink};
+use crate::frame::{Flags, FrameKind, HEADER_BYTES, Header, RegionAccessHeader, WireError};
+use crate::provider::{Frame, FrameBody, FrameSink, Link, LinkError, PayloadDestination};
 use crate::reactor::{Reactor, Token};
 use crate::region::{Memory, Span};
 use crate::{Priority, ServiceId};
@@ -29,7 +29,7 @@ fn protection(sealed: bool, first: bool) -> Protection {
 #[derive(Clone, Debug, PartialEq)]
 enum SinkDelivery {
     Frame(Header, Vec<u8>),
-    Placed(Header, Access),
+    Placed(Header, RegionAccessHeader),
 }
 
 /// A sink that records frames, and stores one-sided payloads in its regions.
@@ -55,25 +55,29 @@ impl RecordingSink {
     }
 }
 
-impl Sink for RecordingSink {
+impl FrameSink for RecordingSink {
     fn frame(&mut self, header: Header, body: Bytes) -> Result<(), WireError> {
         self.delivered.push(SinkDelivery::Frame(header, body.to_vec()));
         Ok(())
     }
 
-    fn place(&mut self, header: &Header, access: &Access) -> Result<Placement, WireError> {
+    fn place(
+        &mut self,
+        header: &Header,
+        access: &RegionAccessHeader,
+    ) -> Result<PayloadDestination, WireError> {
         let region = self.regions.get(&access.region);
         let at = usize::try_from(access.offset.saturating_add(access.at)).unwrap_or(usize::MAX);
         Ok(match region.and_then(|span| span.part(at, header.bulk as usize)) {
-            Some(span) => Placement::Span(span),
+            Some(span) => PayloadDestination::Span(span),
             None => {
                 self.skipped += 1;
-                Placement::Skip
+                PayloadDestination::Skip
             }
         })
     }
 
-    fn placed(&mut self, header: &Header, access: &Access) -> Result<(), WireError> {
+    fn placed(&mut self, header: &Header, access: &RegionAccessHeader) -> Result<(), WireError> {
         self.delivered.push(SinkDelivery::Placed(*header, *access));
         Ok(())
     }
@@ -161,11 +165,11 @@ fn records(wire: &[u8]) -> Vec<Vec<u8>> {
 
 /// A request whose head and bulk are these bytes.
 fn request(slot: u16, head: &[u8], bulk: &[u8]) -> Frame {
-    let mut header = Header::new(Kind::Request, Priority::Meta);
+    let mut header = Header::new(FrameKind::Request, Priority::Meta);
     (header.slot, header.sequence, header.service) = (slot, 1, ServiceId(3));
     (header.head, header.bulk) = (head.len() as u32, bulk.len() as u32);
     header.flags = Flags(0);
-    Frame { header, body: Body::Message(Bytes::copy_from_slice(head), Bytes::copy_from_slice(bulk)) }
+    Frame { header, body: FrameBody::Message(Bytes::copy_from_slice(head), Bytes::copy_from_slice(bulk)) }
 }
 
 /// A write frame for `region` at offset `at`, with `length` bytes of `fill`.
@@ -173,22 +177,29 @@ fn piece(region: u64, at: u64, length: usize, fill: u8) -> Frame {
     let memory = Memory::new(length.max(1)).unwrap();
     let span = Span::of(&memory, 0, length).unwrap();
     span.fill(&vec![fill; length]);
-    let mut header = Header::new(Kind::Write, Priority::Data);
+    let mut header = Header::new(FrameKind::Write, Priority::Data);
     (header.head, header.bulk) = (48, length as u32);
-    let access =
-        Access { region, token: 5, epoch: 1, notify: false, offset: at, length: length as u64, at: 0 };
-    Frame { header, body: Body::Piece(access, span) }
+    let access = RegionAccessHeader {
+        region,
+        token: 5,
+        epoch: 1,
+        notify: false,
+        offset: at,
+        length: length as u64,
+        at: 0,
+    };
+    Frame { header, body: FrameBody::Piece(access, span) }
 }
 
 /// What the sink should get for a frame that is not skipped.
 fn expected_delivery(frame: &Frame) -> SinkDelivery {
     match &frame.body {
-        Body::Message(head, bulk) => SinkDelivery::Frame(frame.header, [&head[..], &bulk[..]].concat()),
-        Body::Piece(access, span) if span.length() > 0 => SinkDelivery::Placed(frame.header, *access),
-        Body::Piece(access, _) | Body::Access(access) => {
+        FrameBody::Message(head, bulk) => SinkDelivery::Frame(frame.header, [&head[..], &bulk[..]].concat()),
+        FrameBody::Piece(access, span) if span.length() > 0 => SinkDelivery::Placed(frame.header, *access),
+        FrameBody::Piece(access, _) | FrameBody::Access(access) => {
             SinkDelivery::Frame(frame.header, access.encode().to_vec())
         }
-        Body::Empty => SinkDelivery::Frame(frame.header, Vec::new()),
+        FrameBody::Empty => SinkDelivery::Frame(frame.header, Vec::new()),
     }
 }
 
@@ -202,13 +213,13 @@ fn give(wire: &mut UnixStream, bytes: &[u8]) -> usize {
 }
 
 /// A frame without payload.
-fn empty(kind: Kind) -> Frame {
-    Frame { header: Header::new(kind, Priority::Control), body: Body::Empty }
+fn empty(kind: FrameKind) -> Frame {
+    Frame { header: Header::new(kind, Priority::Control), body: FrameBody::Empty }
 }
 
 #[test]
 fn the_wire_is_drawn_as_it_is_written() {
-    let bytes = wire(&[request(0, b"head", b""), empty(Kind::Credit), piece(7, 0, 5000, 9)], false);
+    let bytes = wire(&[request(0, b"head", b""), empty(FrameKind::Credit), piece(7, 0, 5000, 9)], false);
     let cut: Vec<usize> = records(&bytes).iter().map(Vec::len).collect();
     assert_eq!(cut, [4 + HEADER_BYTES + 4 + HEADER_BYTES + HEADER_BYTES + 48, 4 + 5000]);
     assert_eq!(&bytes[..4], [36 + 32 + 80, 0, 0, 0]);

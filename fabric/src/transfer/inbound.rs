@@ -5,7 +5,7 @@
 
 use super::ranges::RangeSet;
 use super::{PlacementInProgress, RANGES_MAX, take_placing};
-use crate::frame::{Access, Verdict, WireError};
+use crate::frame::{RegionAccessHeader, ReplyStatus, WireError};
 use crate::region::Span;
 use crate::session::LinkId;
 
@@ -13,8 +13,8 @@ use crate::session::LinkId;
 enum TransferState {
     Running,
     /// The transfer ends with this status once no link is still copying its payload into memory.
-    Ending(Verdict),
-    Ended(Verdict),
+    Ending(ReplyStatus),
+    Ended(ReplyStatus),
 }
 
 /// One transfer in its slot.
@@ -22,7 +22,7 @@ enum TransferState {
 pub(super) struct InboundTransfer {
     pub(super) write: bool,
     /// The range that the transfer may access; its `at` field is 0.
-    pub(super) access: Access,
+    pub(super) access: RegionAccessHeader,
     state: TransferState,
     /// The source of a running read.
     span: Option<Span>,
@@ -42,10 +42,10 @@ pub(super) struct InboundTransfer {
 
 impl InboundTransfer {
     /// A transfer whose access has not been checked yet.
-    pub(super) fn new(write: bool, access: &Access) -> InboundTransfer {
+    pub(super) fn new(write: bool, access: &RegionAccessHeader) -> InboundTransfer {
         InboundTransfer {
             write,
-            access: Access { at: 0, ..*access },
+            access: RegionAccessHeader { at: 0, ..*access },
             state: TransferState::Running,
             span: None,
             cursor: 0,
@@ -59,8 +59,8 @@ impl InboundTransfer {
     }
 
     /// True if a frame with this direction and access belongs to this transfer.
-    pub(super) fn matches(&self, write: bool, access: &Access) -> bool {
-        self.write == write && self.access == Access { at: 0, ..*access }
+    pub(super) fn matches(&self, write: bool, access: &RegionAccessHeader) -> bool {
+        self.write == write && self.access == RegionAccessHeader { at: 0, ..*access }
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -72,10 +72,10 @@ impl InboundTransfer {
     }
 
     /// The final status; `Answered` while the transfer runs.
-    pub(super) fn verdict(&self) -> Verdict {
+    pub(super) fn verdict(&self) -> ReplyStatus {
         match self.state {
             TransferState::Ended(verdict) => verdict,
-            TransferState::Running | TransferState::Ending(_) => Verdict::Answered,
+            TransferState::Running | TransferState::Ending(_) => ReplyStatus::Answered,
         }
     }
 
@@ -124,7 +124,7 @@ impl InboundTransfer {
     }
 
     /// Starts to end the transfer with this status.
-    pub(super) fn end(&mut self, verdict: Verdict) {
+    pub(super) fn end(&mut self, verdict: ReplyStatus) {
         if self.is_running() {
             self.state = TransferState::Ending(verdict);
             self.span = None;
@@ -138,7 +138,7 @@ impl InboundTransfer {
         }
         match self.state {
             TransferState::Running if self.write && self.placed.covers(0, self.access.length) => {
-                self.ended(Verdict::Answered);
+                self.ended(ReplyStatus::Answered);
                 true
             }
             TransferState::Ending(verdict) => {
@@ -149,7 +149,7 @@ impl InboundTransfer {
         }
     }
 
-    fn ended(&mut self, verdict: Verdict) {
+    fn ended(&mut self, verdict: ReplyStatus) {
         self.state = TransferState::Ended(verdict);
         self.done_pending = true;
         self.data_lost = false;
@@ -161,7 +161,7 @@ impl InboundTransfer {
     pub(super) fn abort(&mut self) {
         if !self.is_ended() {
             self.placing.clear();
-            self.ended(Verdict::Revoked);
+            self.ended(ReplyStatus::Revoked);
         }
     }
 
@@ -191,7 +191,7 @@ impl InboundTransfer {
 
     fn serve_end(&mut self) {
         if self.cursor >= self.access.length {
-            self.ended(Verdict::Answered);
+            self.ended(ReplyStatus::Answered);
         }
     }
 
@@ -208,7 +208,7 @@ impl InboundTransfer {
         let touched = self.done_on == Some(link) || self.links.contains(&link);
         if touched && (self.is_ended() || !self.write) {
             self.done_pending = true;
-            self.data_lost = !self.write && self.verdict() == Verdict::Answered;
+            self.data_lost = !self.write && self.verdict() == ReplyStatus::Answered;
         }
         complete
     }

@@ -8,9 +8,9 @@ use super::outbound::OutboundTransfer;
 use super::{
     FinishedTransfer, PIECE_BYTES, PIECES_MAX, RdmaOperation, SLOTS_MAX, SubmitError, TransferOp, WAITING_MAX,
 };
-use crate::frame::{Access, Header, Kind, Verdict, WireError};
-use crate::provider::{Frame, Placement};
-use crate::session::{LinkId, Ticket};
+use crate::frame::{FrameKind, Header, RegionAccessHeader, ReplyStatus, WireError};
+use crate::provider::{Frame, PayloadDestination};
+use crate::session::{CallId, LinkId};
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 
@@ -71,7 +71,7 @@ impl Initiator {
     ///
     /// # Errors
     /// See `SubmitError`; the ticket is then never returned.
-    pub fn submit(&mut self, ticket: Ticket, mut request: TransferOp) -> Result<(), SubmitError> {
+    pub fn submit(&mut self, ticket: CallId, mut request: TransferOp) -> Result<(), SubmitError> {
         if self.waiting.len() >= WAITING_MAX {
             return Err(SubmitError::Full);
         }
@@ -79,14 +79,21 @@ impl Initiator {
             return Err(SubmitError::TooManyPieces);
         }
         if !request.key.rights.allow(request.write) {
-            return Err(SubmitError::Refused(Verdict::Denied));
+            return Err(SubmitError::Refused(ReplyStatus::Denied));
         }
         let offset = request.offset;
         let end = offset.checked_add(request.length()).filter(|end| *end <= request.key.length);
-        let end = end.ok_or(SubmitError::Refused(Verdict::OutOfBounds))?;
+        let end = end.ok_or(SubmitError::Refused(ReplyStatus::OutOfBounds))?;
         request.pieces.retain(|span| span.length() > 0);
-        let op =
-            SubmittedOp { ticket, request, started: 0, running: 0, offset, end, verdict: Verdict::Answered };
+        let op = SubmittedOp {
+            ticket,
+            request,
+            started: 0,
+            running: 0,
+            offset,
+            end,
+            verdict: ReplyStatus::Answered,
+        };
         let at = match self.free_ops.pop() {
             Some(at) => at,
             None => {
@@ -171,18 +178,23 @@ impl Initiator {
     ///
     /// # Errors
     /// The data was not requested: the link closes.
-    pub fn place(&mut self, link: LinkId, header: &Header, access: &Access) -> Result<Placement, WireError> {
-        if header.kind != Kind::ReadData {
+    pub fn place(
+        &mut self,
+        link: LinkId,
+        header: &Header,
+        access: &RegionAccessHeader,
+    ) -> Result<PayloadDestination, WireError> {
+        if header.kind != FrameKind::ReadData {
             return Err(WireError("unexpected data for an initiator"));
         }
         match self.transfer_of(header)? {
             Some(transfer) => transfer.place(link, header, access),
-            None => Ok(Placement::Skip),
+            None => Ok(PayloadDestination::Skip),
         }
     }
 
     /// Reports that a `ReadData` frame's payload has been placed.
-    pub fn placed(&mut self, link: LinkId, header: &Header, access: &Access) {
+    pub fn placed(&mut self, link: LinkId, header: &Header, access: &RegionAccessHeader) {
         if let Ok(Some(transfer)) = self.transfer_of(header) {
             transfer.placed(link, access.at, u64::from(header.bulk));
             self.update_slot(header.slot);
@@ -194,7 +206,7 @@ impl Initiator {
     /// # Errors
     /// The peer violated the protocol: the link closes.
     pub fn received(&mut self, header: &Header) -> Result<(), WireError> {
-        if header.kind != Kind::Done {
+        if header.kind != FrameKind::Done {
             return Err(WireError("unexpected frame for an initiator"));
         }
         if let Some(transfer) = self.transfer_of(header)? {
@@ -216,14 +228,14 @@ impl Initiator {
 
     /// Cancels a transfer, unless it has finished. It finishes as `Unheard`: at once, or when the links in [`Initiator::placing`]
     /// have placed their current piece or are lost. Links that hold pieces of a write may still send them.
-    pub fn cancel(&mut self, ticket: Ticket) {
+    pub fn cancel(&mut self, ticket: CallId) {
         let Some(op) = self.ops.iter().position(|op| op.as_ref().is_some_and(|op| op.ticket == ticket))
         else {
             return;
         };
         self.waiting.retain(|waiting| *waiting != op);
         if let Some(op) = &mut self.ops[op] {
-            op.verdict = Verdict::Unheard;
+            op.verdict = ReplyStatus::Unheard;
             op.started = op.parts();
         }
         for at in 0..self.slots.len() as u16 {
@@ -240,7 +252,7 @@ impl Initiator {
     }
 
     /// The links that are currently accessing local memory for a ticket. Close them if a cancelled transfer cannot be waited for.
-    pub fn placing(&self, ticket: Ticket) -> Vec<LinkId> {
+    pub fn placing(&self, ticket: CallId) -> Vec<LinkId> {
         let mut links = Vec::new();
         for slot in &self.slots {
             let Some(transfer) = &slot.transfer else { continue };
@@ -260,7 +272,7 @@ impl Initiator {
     }
 
     /// Ends the session, all of whose links must be closed, and returns the unfinished tickets.
-    pub fn drain(&mut self) -> Vec<Ticket> {
+    pub fn drain(&mut self) -> Vec<CallId> {
         let tickets = self.ops.iter().flatten().map(|op| op.ticket).collect();
         let finished = std::mem::take(&mut self.finished);
         *self = Initiator {
@@ -327,10 +339,10 @@ impl Initiator {
         }
     }
 
-    fn part_ended(&mut self, at: usize, verdict: Verdict) {
+    fn part_ended(&mut self, at: usize, verdict: ReplyStatus) {
         let Some(op) = &mut self.ops[at] else { return };
         op.running -= 1;
-        if verdict != Verdict::Answered && op.verdict == Verdict::Answered {
+        if verdict != ReplyStatus::Answered && op.verdict == ReplyStatus::Answered {
             // One transfer of the operation has failed, so do not start its remaining ones.
             op.verdict = verdict;
             op.started = op.parts();

@@ -8,8 +8,8 @@ use super::ranges::RangeSet;
 use super::scatter_list::ScatterList;
 use super::{PlacementInProgress, RANGES_MAX, RDMA_OPERATION_BYTES, take_placing};
 use crate::Priority;
-use crate::frame::{ACCESS_BYTES, Access, Flags, Header, Kind, Verdict, WireError};
-use crate::provider::{Body, DeviceAddress, Frame, Placement};
+use crate::frame::{ACCESS_BYTES, Flags, FrameKind, Header, RegionAccessHeader, ReplyStatus, WireError};
+use crate::provider::{Frame, FrameBody, PayloadDestination, RemoteMemoryAddress};
 use crate::region::{RemoteKey, Span};
 use crate::session::LinkId;
 
@@ -40,7 +40,7 @@ pub(super) struct OutboundTransfer {
     /// Index of the operation that it belongs to, until its result is reported.
     pub(super) op: Option<usize>,
     pub(super) write: bool,
-    access: Access,
+    access: RegionAccessHeader,
     key: RemoteKey,
     pieces: ScatterList,
     route: TransferMethod,
@@ -58,7 +58,7 @@ pub(super) struct OutboundTransfer {
     placing: Vec<PlacementInProgress>,
     outstanding: Vec<PostedOperation>,
     native_links: Vec<LinkId>,
-    done: Option<Verdict>,
+    done: Option<ReplyStatus>,
 }
 
 impl OutboundTransfer {
@@ -66,7 +66,7 @@ impl OutboundTransfer {
         op: usize,
         write: bool,
         key: RemoteKey,
-        access: Access,
+        access: RegionAccessHeader,
         pieces: ScatterList,
     ) -> OutboundTransfer {
         OutboundTransfer {
@@ -135,21 +135,21 @@ impl OutboundTransfer {
             self.cursor += length;
         }
         self.sent_on(link).insert(at, at + length);
-        let mut header = self.header(Kind::Write, again);
+        let mut header = self.header(FrameKind::Write, again);
         header.bulk = length as u32;
-        Some(Frame { header, body: Body::Piece(Access { at, ..self.access }, span) })
+        Some(Frame { header, body: FrameBody::Piece(RegionAccessHeader { at, ..self.access }, span) })
     }
 
     fn control_frame(&mut self, link: LinkId) -> Frame {
         let again = std::mem::replace(&mut self.control_sent, true);
         (self.control_pending, self.control_link) = (false, Some(link));
-        let mut header = self.header(if self.write { Kind::Write } else { Kind::Read }, again);
+        let mut header = self.header(if self.write { FrameKind::Write } else { FrameKind::Read }, again);
         header.flags = header.flags.with(Flags::ONE_WAY, self.cancelled);
         let at = if self.write || self.cancelled { 0 } else { self.placed.first_missing() };
-        Frame { header, body: Body::Access(Access { at, ..self.access }) }
+        Frame { header, body: FrameBody::Access(RegionAccessHeader { at, ..self.access }) }
     }
 
-    fn header(&self, kind: Kind, again: bool) -> Header {
+    fn header(&self, kind: FrameKind, again: bool) -> Header {
         let mut header = Header::new(kind, Priority::Data);
         header.flags = header.flags.with(Flags::AGAIN, again);
         header.head = ACCESS_BYTES as u32;
@@ -168,7 +168,12 @@ impl OutboundTransfer {
     }
 
     /// The next RDMA operation for this link and rail, with the id `work`.
-    pub(super) fn native(&mut self, link: LinkId, rail: u8, work: u64) -> Option<(Span, DeviceAddress)> {
+    pub(super) fn native(
+        &mut self,
+        link: LinkId,
+        rail: u8,
+        work: u64,
+    ) -> Option<(Span, RemoteMemoryAddress)> {
         let base = self.key.device(rail).filter(|_| self.wants_device())?;
         let at = self.cursor;
         let span = self.pieces.at(at, RDMA_OPERATION_BYTES)?;
@@ -180,7 +185,7 @@ impl OutboundTransfer {
             self.native_links.push(link);
         }
         let address = base.address.wrapping_add(self.access.offset).wrapping_add(at);
-        Some((span, DeviceAddress { address, ..base }))
+        Some((span, RemoteMemoryAddress { address, ..base }))
     }
 
     /// Handles an RDMA completion. False if the operation is not, or no longer, one of this transfer.
@@ -223,8 +228,8 @@ impl OutboundTransfer {
         self.placed.covers(0, self.access.length)
     }
 
-    fn is_mine(&self, access: &Access) -> bool {
-        let Access { region, token, epoch, offset, length, .. } = self.access;
+    fn is_mine(&self, access: &RegionAccessHeader) -> bool {
+        let RegionAccessHeader { region, token, epoch, offset, length, .. } = self.access;
         (access.region, access.token, access.epoch) == (region, token, epoch)
             && (access.offset, access.length) == (offset, length)
     }
@@ -234,17 +239,17 @@ impl OutboundTransfer {
         &mut self,
         link: LinkId,
         header: &Header,
-        access: &Access,
-    ) -> Result<Placement, WireError> {
+        access: &RegionAccessHeader,
+    ) -> Result<PayloadDestination, WireError> {
         if self.write || !self.is_mine(access) || !self.control_sent {
             return Err(WireError("unsolicited read data"));
         }
         let (at, length) = (access.at, u64::from(header.bulk));
         let end = at.checked_add(length).filter(|end| *end <= self.access.length && length > 0);
         let end = end.ok_or(WireError("data beyond the end of a read"))?;
-        let over = self.cancelled || self.done.is_some_and(|verdict| verdict != Verdict::Answered);
+        let over = self.cancelled || self.done.is_some_and(|verdict| verdict != ReplyStatus::Answered);
         if over || self.placed.covers(at, end) {
-            return Ok(Placement::Skip);
+            return Ok(PayloadDestination::Skip);
         }
         if self.placed.count() + self.placing.len() >= RANGES_MAX {
             return Err(WireError("a read answered in too many pieces"));
@@ -252,7 +257,7 @@ impl OutboundTransfer {
         let span = self.pieces.at(at, length).filter(|span| span.length() as u64 == length);
         let span = span.ok_or(WireError("data beyond the end of a read"))?;
         self.placing.push(PlacementInProgress { link, at, length });
-        Ok(Placement::Span(span))
+        Ok(PayloadDestination::Span(span))
     }
 
     pub(super) fn placed(&mut self, link: LinkId, at: u64, length: u64) {
@@ -262,8 +267,8 @@ impl OutboundTransfer {
     }
 
     /// Handles a `Done` frame.
-    pub(super) fn done(&mut self, verdict: Verdict, again: bool) -> Result<(), WireError> {
-        use Verdict::{Answered, Denied, OutOfBounds, Revoked, Unheard};
+    pub(super) fn done(&mut self, verdict: ReplyStatus, again: bool) -> Result<(), WireError> {
+        use ReplyStatus::{Answered, Denied, OutOfBounds, Revoked, Unheard};
         let known = matches!(verdict, Answered | Denied | OutOfBounds | Revoked);
         if !(known || self.cancelled && verdict == Unheard) || !self.may_have_reached_target() {
             return Err(WireError("invalid transfer status"));
@@ -294,7 +299,7 @@ impl OutboundTransfer {
         self.native_links.retain(|known| *known != link);
         let asked = !self.write && !self.cancelled && self.control_sent;
         let lacking = asked && !(self.is_all_placed() && self.done.is_some());
-        let refused = self.done.is_some_and(|verdict| verdict != Verdict::Answered);
+        let refused = self.done.is_some_and(|verdict| verdict != ReplyStatus::Answered);
         if lacking && !refused {
             // Request the read again: the data in flight on the lost link is gone, and only this end knows what has arrived.
             (self.done, self.control_pending) = (None, true);
@@ -334,21 +339,21 @@ impl OutboundTransfer {
     }
 
     /// The result to report to the caller, once nothing writes local memory for this transfer any more.
-    pub(super) fn verdict(&self) -> Option<Verdict> {
+    pub(super) fn verdict(&self) -> Option<ReplyStatus> {
         let untouched = self.placing.is_empty() && self.outstanding.is_empty();
         if !self.write && !untouched {
             return None;
         }
         if self.cancelled {
-            return Some(Verdict::Unheard);
+            return Some(ReplyStatus::Unheard);
         }
         match self.route {
             TransferMethod::Framed => self
                 .done
-                .filter(|verdict| self.write || *verdict != Verdict::Answered || self.is_all_placed()),
+                .filter(|verdict| self.write || *verdict != ReplyStatus::Answered || self.is_all_placed()),
             TransferMethod::Rdma => {
                 let all = self.outstanding.is_empty() && self.is_all_placed() && !self.access.notify;
-                all.then_some(Verdict::Answered)
+                all.then_some(ReplyStatus::Answered)
             }
             TransferMethod::Undecided | TransferMethod::FallingBack => None,
         }

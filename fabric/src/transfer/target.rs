@@ -5,8 +5,8 @@
 
 use super::inbound::InboundTransfer;
 use super::{PIECE_BYTES, PlacementInProgress, SLOTS_MAX};
-use crate::frame::{ACCESS_BYTES, Access, Flags, Header, Kind, Verdict, WireError};
-use crate::provider::{Body, Frame, Placement};
+use crate::frame::{ACCESS_BYTES, Flags, FrameKind, Header, RegionAccessHeader, ReplyStatus, WireError};
+use crate::provider::{Frame, FrameBody, PayloadDestination};
 use crate::region::{RegionId, Regions};
 use crate::session::LinkId;
 use crate::{Peer, Priority};
@@ -63,10 +63,10 @@ impl Target {
         &mut self,
         link: LinkId,
         header: &Header,
-        access: &Access,
+        access: &RegionAccessHeader,
         regions: &Regions,
-    ) -> Result<Placement, WireError> {
-        if header.kind != Kind::Write || header.bulk == 0 || header.flags.has(Flags::ONE_WAY) {
+    ) -> Result<PayloadDestination, WireError> {
+        if header.kind != FrameKind::Write || header.bulk == 0 || header.flags.has(Flags::ONE_WAY) {
             return Err(WireError("unexpected data for a target"));
         }
         let (at, length) = (access.at, u64::from(header.bulk));
@@ -75,14 +75,14 @@ impl Target {
         }
         let again = header.flags.has(Flags::AGAIN);
         if self.match_slot(header, access, true)? == SlotMatch::Stale {
-            return Ok(Placement::Skip);
+            return Ok(PayloadDestination::Skip);
         }
         let index = usize::from(header.slot);
-        let Some(transfer) = &mut self.slots[index].transfer else { return Ok(Placement::Skip) };
+        let Some(transfer) = &mut self.slots[index].transfer else { return Ok(PayloadDestination::Skip) };
         if !transfer.is_running() {
             transfer.done_pending |= again && transfer.is_ended();
             self.enqueue(header.slot);
-            return Ok(Placement::Skip);
+            return Ok(PayloadDestination::Skip);
         }
         // Check the key for every frame, so that a revocation ends the transfer even if `Target::forsake` was not called.
         let span = match regions.check(self.peer, access, true) {
@@ -91,17 +91,23 @@ impl Target {
                 transfer.end(verdict);
                 transfer.try_end();
                 self.enqueue(header.slot);
-                return Ok(Placement::Skip);
+                return Ok(PayloadDestination::Skip);
             }
         };
         let wanted = transfer.take(PlacementInProgress { link, at, length }, again, &mut self.given_up)?;
         // Offset and length fit into `usize`: they are within the span's length.
         let part = span.part(at as usize, length as usize).filter(|_| wanted);
-        Ok(part.map_or(Placement::Skip, Placement::Span))
+        Ok(part.map_or(PayloadDestination::Skip, PayloadDestination::Span))
     }
 
     /// Reports that a `Write` frame's payload has been placed. The last piece completes the write.
-    pub fn placed(&mut self, link: LinkId, header: &Header, access: &Access, regions: &mut Regions) {
+    pub fn placed(
+        &mut self,
+        link: LinkId,
+        header: &Header,
+        access: &RegionAccessHeader,
+        regions: &mut Regions,
+    ) {
         let slot = self.slots.get_mut(usize::from(header.slot));
         let Some(slot) = slot.filter(|slot| slot.sequence == header.sequence) else { return };
         let Some(transfer) = &mut slot.transfer else { return };
@@ -119,12 +125,12 @@ impl Target {
     pub fn received(
         &mut self,
         header: &Header,
-        access: &Access,
+        access: &RegionAccessHeader,
         regions: &mut Regions,
     ) -> Result<(), WireError> {
         let write = match header.kind {
-            Kind::Write if header.bulk == 0 => true,
-            Kind::Read => false,
+            FrameKind::Write if header.bulk == 0 => true,
+            FrameKind::Read => false,
             _ => return Err(WireError("unexpected frame for a target")),
         };
         let cancel = header.flags.has(Flags::ONE_WAY);
@@ -140,7 +146,7 @@ impl Target {
         let again = header.flags.has(Flags::AGAIN);
         if cancel {
             transfer.done_pending |= transfer.is_ended();
-            transfer.end(Verdict::Unheard);
+            transfer.end(ReplyStatus::Unheard);
             transfer.try_end();
         } else if write {
             on_empty_write(transfer, self.peer, again, regions);
@@ -164,11 +170,11 @@ impl Target {
             let Some(transfer) = slot.transfer.as_mut().filter(|transfer| transfer.done_pending) else {
                 continue;
             };
-            let mut header = header(Kind::Done, at, slot.sequence);
+            let mut header = header(FrameKind::Done, at, slot.sequence);
             header.verdict = transfer.verdict();
             header.flags = header.flags.with(Flags::AGAIN, transfer.data_lost);
             transfer.done_sent(link);
-            return Some(Frame { header, body: Body::Empty });
+            return Some(Frame { header, body: FrameBody::Empty });
         }
         while let Some(at) = self.reading.pop_front() {
             let slot = &mut self.slots[usize::from(at)];
@@ -181,10 +187,13 @@ impl Target {
             let piece = transfer.next_piece(link, self.piece_bytes);
             self.enqueue(at);
             let Some((at_byte, span)) = piece else { continue };
-            let mut header = header(Kind::ReadData, at, sequence);
+            let mut header = header(FrameKind::ReadData, at, sequence);
             header.head = ACCESS_BYTES as u32;
             header.bulk = span.length() as u32;
-            return Some(Frame { header, body: Body::Piece(Access { at: at_byte, ..access }, span) });
+            return Some(Frame {
+                header,
+                body: FrameBody::Piece(RegionAccessHeader { at: at_byte, ..access }, span),
+            });
         }
         None
     }
@@ -233,7 +242,12 @@ impl Target {
     }
 
     /// Compares a frame's sequence number with its slot's, and starts a new transfer if it is newer.
-    fn match_slot(&mut self, header: &Header, access: &Access, write: bool) -> Result<SlotMatch, WireError> {
+    fn match_slot(
+        &mut self,
+        header: &Header,
+        access: &RegionAccessHeader,
+        write: bool,
+    ) -> Result<SlotMatch, WireError> {
         if header.slot >= SLOTS_MAX || header.sequence == 0 {
             return Err(WireError("a transfer in a slot that does not exist"));
         }
@@ -285,7 +299,7 @@ enum SlotMatch {
     New,
 }
 
-fn header(kind: Kind, slot: u16, sequence: u64) -> Header {
+fn header(kind: FrameKind, slot: u16, sequence: u64) -> Header {
     Header { slot, sequence, ..Header::new(kind, Priority::Data) }
 }
 
@@ -312,8 +326,8 @@ fn on_empty_write(transfer: &mut InboundTransfer, peer: Peer, again: bool, regio
 }
 
 /// Handles a read request, which starts at `access.at` if it is repeated.
-fn on_read(transfer: &mut InboundTransfer, peer: Peer, access: &Access, regions: &Regions) {
-    if !transfer.is_running() && transfer.verdict() != Verdict::Answered {
+fn on_read(transfer: &mut InboundTransfer, peer: Peer, access: &RegionAccessHeader, regions: &Regions) {
+    if !transfer.is_running() && transfer.verdict() != ReplyStatus::Answered {
         transfer.done_pending = true;
         return;
     }

@@ -9,13 +9,13 @@
 
 use super::attached::AttachedRegistration;
 use super::memory::{ProtectionDomain, RemoteAccess};
-use super::pool::{ReceivePools, Reservation};
+use super::pool::{ReceivePools, SlotReservation};
 use super::port::PortAddress;
 use super::receive_share::{DrainingConnection, QueuePairStatus};
 use super::selection::pkey_index;
 use super::{Device, DeviceEvent, Error, QueuePairConfig};
-use crate::provider::DeviceAddress;
-use crate::region::{Attachment, Memory, RegistrationId, Rights};
+use crate::provider::RemoteMemoryAddress;
+use crate::region::{DeviceRegistration, Memory, RegistrationId, Rights};
 use crate::{DevicePort, RdmaSettings, RdmaStatus};
 use parking_lot::Mutex;
 use std::any::Any;
@@ -154,7 +154,7 @@ impl Adapter {
         self.fail(|_| true);
     }
 
-    pub(super) fn reserve(&self, slots: u32) -> Result<Reservation, Error> {
+    pub(super) fn reserve(&self, slots: u32) -> Result<SlotReservation, Error> {
         self.pools.reserve(&self.domain, slots)
     }
 
@@ -232,11 +232,16 @@ impl Adapter {
     ///
     /// # Errors
     /// `Device` if the registration fails.
-    pub fn expose(&self, memory: &Arc<Memory>, length: u64, rights: Rights) -> Result<DeviceAddress, Error> {
+    pub fn expose(
+        &self,
+        memory: &Arc<Memory>,
+        length: u64,
+        rights: Rights,
+    ) -> Result<RemoteMemoryAddress, Error> {
         let access = RemoteAccess { read: rights.read, write: rights.write, ..RemoteAccess::LOCAL };
         let length = usize::try_from(length).unwrap_or(usize::MAX).min(memory.length());
         let (address, rkey) = self.attached(memory, length, access, true)?.place();
-        Ok(DeviceAddress { address, rkey })
+        Ok(RemoteMemoryAddress { address, rkey })
     }
 
     /// A memory's registration for local access.

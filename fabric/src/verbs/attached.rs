@@ -7,8 +7,8 @@
 
 use super::Error;
 use super::ffi::{ACCESS_RELAXED_ORDERING, Mr, Sge};
-use super::memory::{ProtectionDomain, RemoteAccess, Segment};
-use crate::region::{Attachment, Memory, Span};
+use super::memory::{ProtectionDomain, RemoteAccess, ScatterGatherEntry};
+use crate::region::{DeviceRegistration, Memory, Span};
 use parking_lot::Mutex;
 use std::ffi::c_int;
 use std::ptr::NonNull;
@@ -36,7 +36,7 @@ pub struct AttachedRegistration {
 }
 
 impl AttachedRegistration {
-    /// Registers the first `length` bytes of a memory. The caller must keep the memory until [`Attachment::end`] returns true,
+    /// Registers the first `length` bytes of a memory. The caller must keep the memory until [`DeviceRegistration::end`] returns true,
     /// best by [`Memory::attach`].
     ///
     /// # Errors
@@ -85,7 +85,7 @@ impl AttachedRegistration {
     ///
     /// # Errors
     /// `Outside` if the span is not within this registration.
-    pub(super) fn segment<'a>(&'a self, span: &'a Span) -> Result<Segment<'a>, Error> {
+    pub(super) fn segment<'a>(&'a self, span: &'a Span) -> Result<ScatterGatherEntry<'a>, Error> {
         let (address, length) = (span.address().addr() as u64, span.length());
         let offset = address.wrapping_sub(self.start);
         let inside = usize::try_from(offset).ok().and_then(|offset| offset.checked_add(length));
@@ -94,11 +94,11 @@ impl AttachedRegistration {
             return Err(outside());
         }
         let length = u32::try_from(length).map_err(|_| outside())?;
-        Ok(Segment::of(Sge { addr: address, length, lkey: self.local_key }))
+        Ok(ScatterGatherEntry::of(Sge { addr: address, length, lkey: self.local_key }))
     }
 }
 
-impl Attachment for AttachedRegistration {
+impl DeviceRegistration for AttachedRegistration {
     fn end(&self) -> bool {
         // The lock is held until the kernel has confirmed: a second caller must not return earlier.
         let mut state = self.state.lock();

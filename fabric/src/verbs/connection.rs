@@ -8,7 +8,7 @@ use super::ffi::{self, AhAttr, Gid, QpAttr, QpInitAttr};
 use super::memory::RemoteAccess;
 use super::port::{Mtu, PortAddress, PortStatus};
 use super::queue_pair::{PACKET_MASK, QueuePair, QueuePairConfig, RawQueuePair};
-use super::{Atomics, Device, Error};
+use super::{AtomicScope, Device, Error};
 
 /// The hop limit of packets.
 const HOPS_MAX: u8 = 64;
@@ -103,7 +103,7 @@ impl QueuePair {
     }
 
     pub(super) fn initialise(&self) -> Result<(), Error> {
-        let atomic = self.device().limits().atomics != Atomics::None;
+        let atomic = self.device().limits().atomics != AtomicScope::None;
         let attr = QpAttr {
             qp_state: ffi::QPS_INIT,
             qp_access_flags: RemoteAccess { atomic, ..RemoteAccess::READ_WRITE }.flags(),

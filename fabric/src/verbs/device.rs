@@ -6,7 +6,7 @@
 
 use super::Error;
 use super::ffi::{self, Context, DeviceAttr, DeviceEntry};
-use super::library::Library;
+use super::library::VerbsFunctions;
 use std::ffi::{CStr, c_int};
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// An open RDMA device.
 pub struct Device {
     context: NonNull<Context>,
-    library: &'static Library,
+    library: &'static VerbsFunctions,
     name: String,
     limits: DeviceLimits,
     is_gone: AtomicBool,
@@ -31,7 +31,7 @@ unsafe impl Sync for Device {}
 
 /// The scope of a device's atomic operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Atomics {
+pub enum AtomicScope {
     /// The device reports no atomics.
     None,
     /// Atomic against other operations through the same device.
@@ -68,7 +68,7 @@ pub struct DeviceLimits {
     /// Outstanding reads and atomics that one queue pair initiates.
     pub reads_sent: u8,
     /// The reported support for atomics; only `probe` shows whether they work.
-    pub atomics: Atomics,
+    pub atomics: AtomicScope,
 }
 
 impl Device {
@@ -77,7 +77,7 @@ impl Device {
     /// # Errors
     /// `Unavailable` if there is no library or the kernel knows nothing of RDMA.
     pub fn names() -> Result<Vec<String>, Error> {
-        let list = DeviceList::read(Library::of_this_machine()?)?;
+        let list = DeviceList::read(VerbsFunctions::of_this_machine()?)?;
         Ok(list.entries().iter().map(|entry| list.name(*entry)).collect())
     }
 
@@ -86,7 +86,7 @@ impl Device {
     /// # Errors
     /// `Unavailable` if there is no such device; `Device` if it does not open (often: no right to /dev/infiniband).
     pub fn open(name: &str) -> Result<Arc<Self>, Error> {
-        let library = Library::of_this_machine()?;
+        let library = VerbsFunctions::of_this_machine()?;
         let list = DeviceList::read(library)?;
         let found = list.entries().iter().find(|entry| list.name(**entry) == name);
         let Some(entry) = found else {
@@ -122,7 +122,7 @@ impl Device {
         self.context.as_ptr()
     }
 
-    pub(super) fn library(&self) -> &'static Library {
+    pub(super) fn library(&self) -> &'static VerbsFunctions {
         self.library
     }
 
@@ -232,7 +232,7 @@ impl DeviceLimits {
         shared_queue_depth: 0,
         reads_served: 0,
         reads_sent: 0,
-        atomics: Atomics::None,
+        atomics: AtomicScope::None,
     };
 
     fn of(attr: &DeviceAttr) -> Self {
@@ -251,9 +251,9 @@ impl DeviceLimits {
             reads_served: u8::try_from(count_of(attr.max_qp_rd_atom)).unwrap_or(u8::MAX),
             reads_sent: u8::try_from(count_of(attr.max_qp_init_rd_atom)).unwrap_or(u8::MAX),
             atomics: match attr.atomic_cap {
-                ffi::ATOMIC_NONE => Atomics::None,
-                ffi::ATOMIC_GLOB => Atomics::WithProcessor,
-                _ => Atomics::WithinDevice,
+                ffi::ATOMIC_NONE => AtomicScope::None,
+                ffi::ATOMIC_GLOB => AtomicScope::WithProcessor,
+                _ => AtomicScope::WithinDevice,
             },
         }
     }
@@ -263,11 +263,11 @@ impl DeviceLimits {
 struct DeviceList {
     first: NonNull<*mut DeviceEntry>,
     length: usize,
-    library: &'static Library,
+    library: &'static VerbsFunctions,
 }
 
 impl DeviceList {
-    fn read(library: &'static Library) -> Result<Self, Error> {
+    fn read(library: &'static VerbsFunctions) -> Result<Self, Error> {
         let mut length: c_int = 0;
         // SAFETY: a valid output pointer for the length.
         let first = unsafe { (library.device_list)(&mut length) };

@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 const NAME: &str = "libibverbs.so.1";
 
 /// The functions of the library that are not inline functions of its header. Their contracts are those of its manual.
-pub struct Library {
+pub struct VerbsFunctions {
     pub device_list: unsafe extern "C" fn(*mut c_int) -> *mut *mut DeviceEntry,
     pub free_device_list: unsafe extern "C" fn(*mut *mut DeviceEntry),
     pub open_device: unsafe extern "C" fn(*mut DeviceEntry) -> *mut Context,
@@ -44,13 +44,13 @@ pub struct Library {
     pub destroy_qp: unsafe extern "C" fn(*mut Qp) -> c_int,
 }
 
-impl Library {
+impl VerbsFunctions {
     /// The library, loaded at the first call.
     ///
     /// # Errors
     /// `Unavailable`, with the same message at each call.
     pub fn of_this_machine() -> Result<&'static Self, Error> {
-        static LOADED: OnceLock<Result<Library, String>> = OnceLock::new();
+        static LOADED: OnceLock<Result<VerbsFunctions, String>> = OnceLock::new();
         let loaded = LOADED.get_or_init(|| Self::open(NAME));
         loaded.as_ref().map_err(|why| Error::Unavailable { why: why.clone() })
     }
@@ -133,13 +133,13 @@ mod tests {
 
     #[test]
     fn a_machine_without_the_library_says_what_to_install() {
-        let why = Library::open("libibverbs-that-is-not-there.so.1").err();
+        let why = VerbsFunctions::open("libibverbs-that-is-not-there.so.1").err();
         assert!(why.is_some_and(|why| why.contains("install rdma-core")));
     }
 
     #[test]
     fn a_library_that_is_another_one_is_refused() {
-        let why = Library::open("libc.so.6").err();
+        let why = VerbsFunctions::open("libc.so.6").err();
         assert!(why.is_some_and(|why| why.contains("older than rdma-core 32")));
     }
 }

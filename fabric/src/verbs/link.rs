@@ -14,7 +14,9 @@ use super::receive::VerbsReceiver;
 use super::receive_share::ReceivePoolShare;
 use super::send::VerbsSender;
 use super::{COMPLETIONS_MAX, Error};
-use crate::provider::{DeviceAddress, Frame, Link, LinkError, OneSided, Provider, Sink, Traffic};
+use crate::provider::{
+    Frame, FrameSink, Link, LinkError, OneSidedOps, Provider, RemoteMemoryAddress, TrafficCounters,
+};
 use crate::reactor::{Reactor, Token};
 use crate::region::Span;
 use std::io;
@@ -109,7 +111,7 @@ impl VerbsLink {
         })
     }
 
-    fn process_completions(&mut self, sink: &mut dyn Sink) -> Result<bool, LinkError> {
+    fn process_completions(&mut self, sink: &mut dyn FrameSink) -> Result<bool, LinkError> {
         while !self.state.receive_share.backlog.is_empty() {
             let completion = self.state.receive_share.backlog.remove(0);
             self.state.completed(completion, sink)?;
@@ -155,7 +157,13 @@ impl VerbsLink {
         result
     }
 
-    fn post(&mut self, work: u64, write: bool, span: &Span, at: DeviceAddress) -> Result<(), LinkError> {
+    fn post(
+        &mut self,
+        work: u64,
+        write: bool,
+        span: &Span,
+        at: RemoteMemoryAddress,
+    ) -> Result<(), LinkError> {
         let known = match self.adapter.local_registration(span.memory().0) {
             Ok(known) => known,
             Err(error) => {
@@ -172,7 +180,7 @@ impl VerbsLink {
 }
 
 impl LinkState {
-    fn completed(&mut self, completion: Completion, sink: &mut dyn Sink) -> Result<(), LinkError> {
+    fn completed(&mut self, completion: Completion, sink: &mut dyn FrameSink) -> Result<(), LinkError> {
         let WorkId::Send { sequence } = completion.work() else {
             let received =
                 self.receive_share.queue().take(completion).map_err(|failure| lost_by(&failure))?;
@@ -239,7 +247,7 @@ impl Link for VerbsLink {
     fn receive(
         &mut self,
         reactor: &mut Reactor,
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
         _most: usize,
     ) -> Result<bool, LinkError> {
         if let Some(error) = &self.error {
@@ -280,15 +288,15 @@ impl Link for VerbsLink {
         self.state.receive.detach_region(region);
     }
 
-    fn one_sided(&mut self) -> Option<&mut dyn OneSided> {
+    fn one_sided(&mut self) -> Option<&mut dyn OneSidedOps> {
         Some(self)
     }
 
-    fn traffic(&self) -> Traffic {
+    fn traffic(&self) -> TrafficCounters {
         let (sent, received) = (self.state.send.traffic(), self.state.receive.traffic());
         let works = &self.state.operations;
         // An RDMA operation counts as a sent frame when posted, and as a received one when it completes.
-        Traffic {
+        TrafficCounters {
             frames_sent: sent.0 + works.posted,
             frames_received: received.0 + works.done,
             bytes_sent: sent.1 + works.written,
@@ -311,7 +319,7 @@ impl Link for VerbsLink {
     }
 }
 
-impl OneSided for VerbsLink {
+impl OneSidedOps for VerbsLink {
     fn room(&self) -> usize {
         if self.error.is_some() { 0 } else { self.state.send.work_room() }
     }
@@ -334,7 +342,7 @@ impl OneSided for VerbsLink {
         &mut self,
         work: u64,
         from: &Span,
-        to: DeviceAddress,
+        to: RemoteMemoryAddress,
         notify: Option<u32>,
     ) -> Result<(), LinkError> {
         if notify.is_some() {
@@ -345,7 +353,7 @@ impl OneSided for VerbsLink {
         self.post(work, true, from, to)
     }
 
-    fn read(&mut self, work: u64, from: DeviceAddress, into: &Span) -> Result<(), LinkError> {
+    fn read(&mut self, work: u64, from: RemoteMemoryAddress, into: &Span) -> Result<(), LinkError> {
         self.post(work, false, into, from)
     }
 }

@@ -105,13 +105,13 @@ impl RemoteAddress {
 
 /// A scatter/gather entry: the part of a region that a request reads or writes.
 #[derive(Clone, Copy)]
-pub struct Segment<'a> {
+pub struct ScatterGatherEntry<'a> {
     pub(super) raw: ffi::Sge,
     /// Keeps the region borrowed until the request is posted; after that the registration protects the memory.
     _region: std::marker::PhantomData<&'a MemoryRegion>,
 }
 
-impl Segment<'_> {
+impl ScatterGatherEntry<'_> {
     /// Wraps an entry whose memory the caller keeps registered.
     pub(super) fn of(raw: ffi::Sge) -> Self {
         Self { raw, _region: std::marker::PhantomData }
@@ -191,7 +191,7 @@ impl MemoryRegion {
     ///
     /// # Errors
     /// `Outside` if the span belongs to other memory, `Revoked` if the region has been revoked.
-    pub fn segment_of(&self, span: &Span) -> Result<Segment<'_>, Error> {
+    pub fn segment_of(&self, span: &Span) -> Result<ScatterGatherEntry<'_>, Error> {
         let (memory, offset) = span.memory();
         match Arc::ptr_eq(memory, &self.memory) {
             true => self.segment(offset, span.length()),
@@ -203,14 +203,14 @@ impl MemoryRegion {
     ///
     /// # Errors
     /// `Outside` if it is out of bounds, `Revoked` if the region has been revoked.
-    pub fn segment(&self, offset: usize, length: usize) -> Result<Segment<'_>, Error> {
+    pub fn segment(&self, offset: usize, length: usize) -> Result<ScatterGatherEntry<'_>, Error> {
         let start = self.part(offset, length)?;
         if self.registration.lock().is_none() {
             return Err(Error::Revoked);
         }
         let length = u32::try_from(length).map_err(|_| self.outside(offset, length))?;
         let raw = ffi::Sge { addr: start.as_ptr().addr() as u64, length, lkey: self.local_key };
-        Ok(Segment { raw, _region: std::marker::PhantomData })
+        Ok(ScatterGatherEntry { raw, _region: std::marker::PhantomData })
     }
 
     /// Deregisters the region. On return no local or remote operation can touch the memory. Later operations fail; those in

@@ -1,10 +1,10 @@
 //! A connection between two queue pairs that is being set up.
 //!
 //! ```text
-//!  dialling end                                          accepting end
-//!  created; Open { queue pair }     -- sealed, TCP -->   created, connected
-//!  connected                        <-- sealed, TCP --   Welcome { queue pair }
-//!  one packet of the full MTU       ------- RDMA ---->
+//!  dialling end                                              accepting end
+//!  created; OpenRequest { queue pair }  -- sealed, TCP -->   created, connected
+//!  connected                            <-- sealed, TCP --   OpenReply { queue pair }
+//!  one packet of the full MTU           ------- RDMA ---->
 //!  its acknowledgement: the path works, the link starts
 //! ```
 //!

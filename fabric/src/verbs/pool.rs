@@ -30,7 +30,7 @@ struct ReceivePool {
 pub struct ReceivePools(Mutex<Vec<Weak<ReceivePool>>>);
 
 /// Slots reserved for one link. They return to the pool on drop.
-pub struct Reservation {
+pub struct SlotReservation {
     pool: Arc<ReceivePool>,
     slots: u32,
 }
@@ -50,7 +50,7 @@ impl ReceivePools {
     ///
     /// # Errors
     /// `TooMuch` if there are too many links, `Device` if there is no memory for buffers.
-    pub fn reserve(&self, domain: &Arc<ProtectionDomain>, slots: u32) -> Result<Reservation, Error> {
+    pub fn reserve(&self, domain: &Arc<ProtectionDomain>, slots: u32) -> Result<SlotReservation, Error> {
         let mut pools = self.0.lock();
         pools.retain(|pool| pool.strong_count() > 0);
         if let Some(found) = pools.iter().filter_map(Weak::upgrade).find_map(|pool| pool.reserve(slots)) {
@@ -70,15 +70,15 @@ impl ReceivePools {
 }
 
 impl ReceivePool {
-    fn reserve(self: Arc<ReceivePool>, slots: u32) -> Option<Reservation> {
+    fn reserve(self: Arc<ReceivePool>, slots: u32) -> Option<SlotReservation> {
         let mut free = self.free.lock();
         *free = free.checked_sub(slots)?;
         drop(free);
-        Some(Reservation { pool: self, slots })
+        Some(SlotReservation { pool: self, slots })
     }
 }
 
-impl Reservation {
+impl SlotReservation {
     /// The queue that the slots belong to.
     pub fn queue(&self) -> &Arc<SharedReceiveQueue> {
         &self.pool.queue
@@ -95,7 +95,7 @@ impl Reservation {
     }
 }
 
-impl Drop for Reservation {
+impl Drop for SlotReservation {
     fn drop(&mut self) {
         *self.pool.free.lock() += self.slots;
     }

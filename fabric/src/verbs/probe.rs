@@ -8,7 +8,7 @@ use super::port::PortAddress;
 use super::queue_pair::{QueuePair, QueuePairConfig};
 use super::request::{DataSource, Operation, WorkRequest};
 use super::srq::{ReceivedMessage, SharedReceiveQueue};
-use super::{Atomics, Device, Error};
+use super::{AtomicScope, Device, Error};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use std::io::IoSlice;
 use std::os::fd::AsFd;
@@ -49,7 +49,7 @@ pub fn probe(device: &Arc<Device>, own: PortAddress) -> Result<Capabilities, Err
     }
     let write_immediate = LoopbackConnection::prepare(device, own, 0)?.write_immediate_is_right()?;
     // Use a separate connection, because a faulty atomic may break it.
-    let claims = device.limits().atomics != Atomics::None;
+    let claims = device.limits().atomics != AtomicScope::None;
     let atomics = claims && LoopbackConnection::prepare(device, own, 0)?.atomics_are_right()?;
     Ok(Capabilities { inline, atomics, write_immediate })
 }
@@ -81,7 +81,7 @@ impl LoopbackConnection {
         let far = QueuePair::create(&domain, &completions, &receives, own, config)?;
         near.connect(&far.coordinates())?;
         far.connect(&near.coordinates())?;
-        let atomic = device.limits().atomics != Atomics::None;
+        let atomic = device.limits().atomics != AtomicScope::None;
         let region =
             MemoryRegion::allocate(&domain, 4096, RemoteAccess { atomic, ..RemoteAccess::READ_WRITE })?;
         Ok(Self { near, far, region, receives, completions })

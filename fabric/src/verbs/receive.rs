@@ -4,11 +4,11 @@
 //! are never split. A message's immediate data is a credit update: the wrapping count of messages that its sender has consumed.
 //! An empty message carries only that.
 //!
-//! Invariant: the peer never exceeds its window; a region's memory is touched only where `Sink::place` directed, until the piece
+//! Invariant: the peer never exceeds its window; a region's memory is touched only where `FrameSink::place` directed, until the piece
 //! is placed or the region is detached.
 
-use crate::frame::{ACCESS_BYTES, Access, HEADER_BYTES, Header, Kind, WireError};
-use crate::provider::{Placement, Sink};
+use crate::frame::{ACCESS_BYTES, FrameKind, HEADER_BYTES, Header, RegionAccessHeader, WireError};
+use crate::provider::{FrameSink, PayloadDestination};
 use crate::region::Span;
 use bytes::{Bytes, BytesMut};
 
@@ -20,7 +20,7 @@ const BLOCK_BYTES: usize = 8 << 10;
 /// A partly received frame.
 enum PartialFrame {
     Frame { header: Header, body: BytesMut },
-    Piece { header: Header, access: Access, place: Option<Span>, done: usize },
+    Piece { header: Header, access: RegionAccessHeader, place: Option<Span>, done: usize },
 }
 
 /// The receiving half of a link.
@@ -64,7 +64,7 @@ impl VerbsReceiver {
     ///
     /// # Errors
     /// The other end violated the protocol.
-    pub fn take(&mut self, mut message: &[u8], sink: &mut dyn Sink) -> Result<(), WireError> {
+    pub fn take(&mut self, mut message: &[u8], sink: &mut dyn FrameSink) -> Result<(), WireError> {
         if message.is_empty() {
             return Ok(());
         }
@@ -85,20 +85,20 @@ impl VerbsReceiver {
         Ok(())
     }
 
-    fn begin<'a>(&mut self, message: &'a [u8], sink: &mut dyn Sink) -> Result<&'a [u8], WireError> {
+    fn begin<'a>(&mut self, message: &'a [u8], sink: &mut dyn FrameSink) -> Result<&'a [u8], WireError> {
         let (header, rest) = message
             .split_first_chunk::<HEADER_BYTES>()
             .ok_or(WireError("a message that ends in a header"))?;
         let header = Header::decode(header)?;
-        if matches!(header.kind, Kind::Write | Kind::ReadData) && header.bulk > 0 {
+        if matches!(header.kind, FrameKind::Write | FrameKind::ReadData) && header.bulk > 0 {
             let (access, rest) = rest
                 .split_first_chunk::<ACCESS_BYTES>()
                 .ok_or(WireError("a message that ends in an access"))?;
-            let access = Access::decode(access)?;
+            let access = RegionAccessHeader::decode(access)?;
             let place = match sink.place(&header, &access)? {
-                Placement::Span(span) if span.length() == header.bulk as usize => Some(span),
-                Placement::Span(_) => return Err(WireError("transfer data length mismatch")),
-                Placement::Skip => None,
+                PayloadDestination::Span(span) if span.length() == header.bulk as usize => Some(span),
+                PayloadDestination::Span(_) => return Err(WireError("transfer data length mismatch")),
+                PayloadDestination::Skip => None,
             };
             return self.piece(header, access, place, 0, rest, sink);
         }
@@ -121,7 +121,7 @@ impl VerbsReceiver {
         header: Header,
         mut body: BytesMut,
         message: &'a [u8],
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
     ) -> Result<&'a [u8], WireError> {
         let (more, rest) = message.split_at(message.len().min(header.carried() - body.len()));
         body.extend_from_slice(more);
@@ -137,11 +137,11 @@ impl VerbsReceiver {
     fn piece<'a>(
         &mut self,
         header: Header,
-        access: Access,
+        access: RegionAccessHeader,
         place: Option<Span>,
         done: usize,
         message: &'a [u8],
-        sink: &mut dyn Sink,
+        sink: &mut dyn FrameSink,
     ) -> Result<&'a [u8], WireError> {
         let length = header.bulk as usize;
         let (bytes, rest) = message.split_at(message.len().min(length - done));
@@ -177,7 +177,7 @@ impl VerbsReceiver {
     /// Stops writing into this local region.
     pub fn detach_region(&mut self, region: u64) {
         if let Some(PartialFrame::Piece { header, access, place, .. }) = &mut self.partial
-            && header.kind == Kind::Write
+            && header.kind == FrameKind::Write
             && access.region == region
         {
             *place = None;

@@ -5,7 +5,7 @@
 
 use super::adapter::Adapter;
 use super::completion::{Completion, CompletionBuffer, CompletionQueue};
-use super::pool::Reservation;
+use super::pool::SlotReservation;
 use super::queue_pair::{QueuePair, RawQueuePair};
 use super::srq::SharedReceiveQueue;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(super) struct ReceivePoolShare {
 struct ConnectionResources {
     pair: Arc<RawQueuePair>,
     completions: Arc<CompletionQueue>,
-    reservation: Reservation,
+    reservation: SlotReservation,
 }
 
 /// A closed connection that waits for its last completions.
@@ -54,7 +54,7 @@ impl ReceivePoolShare {
         adapter: &Arc<Adapter>,
         pair: &QueuePair,
         completions: &Arc<CompletionQueue>,
-        reservation: Reservation,
+        reservation: SlotReservation,
     ) -> ReceivePoolShare {
         ReceivePoolShare {
             adapter: adapter.clone(),

@@ -6,14 +6,14 @@
 use super::Error;
 use super::completion::WorkId;
 use super::ffi::{self, SendWr, SendWrRemote, Sge};
-use super::memory::{RemoteAddress, Segment};
+use super::memory::{RemoteAddress, ScatterGatherEntry};
 use std::io::IoSlice;
 
 /// Where the bytes of a request come from.
 #[derive(Clone, Copy)]
 pub enum DataSource<'a> {
     /// The device reads the bytes from registered memory, after the request is posted.
-    Regions(&'a [Segment<'a>]),
+    Regions(&'a [ScatterGatherEntry<'a>]),
     /// The CPU copies the bytes into the request. For short payloads only; their memory can be reused at once.
     Inline(&'a [IoSlice<'a>]),
 }
@@ -40,14 +40,14 @@ pub enum Operation<'a> {
     /// Reads from a peer's region.
     Read {
         /// The local destination.
-        into: &'a [Segment<'a>],
+        into: &'a [ScatterGatherEntry<'a>],
         /// The remote source.
         from: RemoteAddress,
     },
     /// Replaces an aligned word in a peer's region if it is `expected`, and stores its previous value in `old` (8 bytes).
     CompareSwap {
         /// Receives the previous value.
-        old: Segment<'a>,
+        old: ScatterGatherEntry<'a>,
         /// The word.
         at: RemoteAddress,
         /// The value to compare with.
@@ -58,7 +58,7 @@ pub enum Operation<'a> {
     /// Adds to an aligned word in a peer's region, and stores its previous value in `old` (8 bytes).
     FetchAdd {
         /// Receives the previous value.
-        old: Segment<'a>,
+        old: ScatterGatherEntry<'a>,
         /// The word.
         at: RemoteAddress,
         /// The wrapping addend.
@@ -137,7 +137,7 @@ impl<'a> WorkRequest<'a> {
 
     /// Writes the request's segments into `into`, which must have room, and returns their number.
     pub(super) fn write_segments(&self, into: &mut [Sge]) -> usize {
-        let registered = |segments: &[Segment<'_>], into: &mut [Sge]| {
+        let registered = |segments: &[ScatterGatherEntry<'_>], into: &mut [Sge]| {
             into.iter_mut().zip(segments).for_each(|(to, from)| *to = from.raw);
         };
         match self.operation {

@@ -14,7 +14,7 @@ use super::queue_pair::QueuePair;
 use super::request::{DataSource, Operation, WorkRequest};
 use super::{Error, SLOT_BYTES};
 use crate::frame::{ACCESS_BYTES, HEADER_BYTES};
-use crate::provider::{Body, Frame};
+use crate::provider::{Frame, FrameBody};
 use crate::region::Span;
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -228,8 +228,8 @@ impl VerbsSender {
                 Some(done) => done,
                 None => {
                     let access = match &frame.body {
-                        Body::Piece(access, _) | Body::Access(access) => Some(access),
-                        Body::Message(..) | Body::Empty => None,
+                        FrameBody::Piece(access, _) | FrameBody::Access(access) => Some(access),
+                        FrameBody::Message(..) | FrameBody::Empty => None,
                     };
                     let fixed = HEADER_BYTES + access.map_or(0, |_| ACCESS_BYTES);
                     if message.left() < fixed {
@@ -344,9 +344,9 @@ impl MessageBuffer<'_> {
 }
 
 /// Appends as much of a body, from offset `done`, as fits into a message. True if the body is complete.
-fn put_body(body: &Body, done: &mut usize, message: &mut MessageBuffer<'_>) -> bool {
+fn put_body(body: &FrameBody, done: &mut usize, message: &mut MessageBuffer<'_>) -> bool {
     match body {
-        Body::Message(head, bulk) => {
+        FrameBody::Message(head, bulk) => {
             for (part, begin) in [(head, 0), (bulk, head.len())] {
                 let from = done.saturating_sub(begin).min(part.len());
                 let length = (part.len() - from).min(message.left());
@@ -358,7 +358,7 @@ fn put_body(body: &Body, done: &mut usize, message: &mut MessageBuffer<'_>) -> b
             }
             true
         }
-        Body::Piece(_, span) => {
+        FrameBody::Piece(_, span) => {
             let length = (span.length() - *done).min(message.left());
             if let Some(part) = span.part(*done, length).filter(|part| part.length() > 0) {
                 message.put_span(&part);
@@ -366,6 +366,6 @@ fn put_body(body: &Body, done: &mut usize, message: &mut MessageBuffer<'_>) -> b
             *done += length;
             *done == span.length()
         }
-        Body::Access(_) | Body::Empty => true,
+        FrameBody::Access(_) | FrameBody::Empty => true,
     }
 }

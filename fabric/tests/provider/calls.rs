@@ -4,7 +4,7 @@ use crate::world::{
     ECHO, Fixture, PRIORITIES, TIMEOUT, ask, eventually, message, on_every_provider, pattern, peer, service,
 };
 use bytes::Bytes;
-use fabric::{Error, Message, Priority, Refusal, ServiceId, Stage};
+use fabric::{Error, Message, Priority, Refusal, ServiceId, TimeoutStage};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
@@ -94,7 +94,7 @@ async fn a_deadline_ends_a_call_and_nothing_else(world: Fixture) {
     let short = Duration::from_millis(50);
     let error =
         caller.call(peer(2), ServiceId(101), Priority::Control, message(b""), short).await.unwrap_err();
-    assert!(matches!(error, Error::Deadline { stage: Stage::Reply, .. }), "{error}");
+    assert!(matches!(error, Error::Deadline { stage: TimeoutStage::Reply, .. }), "{error}");
     assert!(started.elapsed() >= short && started.elapsed() < TIMEOUT);
     ask(&caller, b"still there").await.unwrap();
     assert_eq!(caller.status().peers[0].in_flight, 0);

@@ -1,7 +1,7 @@
 //! Clients from outside the cluster are refused and counted, and do not affect its members.
 
 use crate::world::{ECHO, Fixture, TIMEOUT, ask, eventually, message, peer, service};
-use fabric::{Endpoint, Error, Limits, Priority, Refusal, Refusals};
+use fabric::{Endpoint, Error, Limits, Priority, Refusal, RefusalCounts};
 use proptest::prelude::*;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -36,7 +36,7 @@ async fn another_key_is_refused_and_both_ends_know_why() {
     let (caller, server) = Fixture::default().pair().await;
     let error = intrude(Fixture { key: 8, ..Fixture::default() }, &server).await;
     assert!(matches!(error, Error::Refused { why: Refusal::WrongKey, .. }), "{error}");
-    assert_eq!(server.status().refused, Refusals { wrong_key: 1, ..Refusals::default() });
+    assert_eq!(server.status().refused, RefusalCounts { wrong_key: 1, ..RefusalCounts::default() });
     ask(&caller, b"the others are served").await.unwrap();
 }
 
@@ -45,7 +45,7 @@ async fn another_cluster_is_refused_even_with_the_same_key() {
     let (caller, server) = Fixture::default().pair().await;
     let error = intrude(Fixture { cluster: "red", ..Fixture::default() }, &server).await;
     assert!(matches!(error, Error::Refused { why: Refusal::WrongCluster, .. }), "{error}");
-    assert_eq!(server.status().refused, Refusals { wrong_cluster: 1, ..Refusals::default() });
+    assert_eq!(server.status().refused, RefusalCounts { wrong_cluster: 1, ..RefusalCounts::default() });
     ask(&caller, b"the others are served").await.unwrap();
 }
 

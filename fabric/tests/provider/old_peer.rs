@@ -6,8 +6,10 @@
 use crate::variant::TransportVariant;
 use crate::world::{ECHO, Fixture, eventually, message, peer, service};
 use base::NodeId;
-use fabric::frame::{HEADER_BYTES, Header, Kind};
-use fabric::setup::{AcceptHandshake, DialHandshake, HandshakeStep, Identity, Open, Versions, Welcome};
+use fabric::frame::{FrameKind, HEADER_BYTES, Header};
+use fabric::setup::{
+    AcceptHandshake, DialHandshake, HandshakeStep, Identity, OpenReply, OpenRequest, VersionRange,
+};
 use fabric::{ClusterKey, Keys, Limits, Message, Peer, Priority, Refusal, Role};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 const RECORDED: &str = include_str!("version2.hex");
 /// The timeout in the recorded requests that the current version sends to the old peer.
 const RECORDED_DEADLINE: Duration = Duration::from_secs(20);
-const OLD: Versions = Versions { min: 2, max: 2 };
+const OLD: VersionRange = VersionRange { min: 2, max: 2 };
 /// Bytes of a record's prefix, which holds its length and flags.
 const PREFIX_BYTES: usize = 4;
 
@@ -96,7 +98,7 @@ async fn an_old_peer_calls_a_new_one() {
     let (mut dialling, first) = DialHandshake::speaking(&identity(1), OLD);
     stream.write_all(&first).await.unwrap();
     let mut input = Vec::new();
-    let open = |_| Open { session: 5, lane: 0, provider: 3, ..Open::default() };
+    let open = |_| OpenRequest { session: 5, lane: 0, provider: 3, ..OpenRequest::default() };
     let dialled = loop {
         match dialling.advance(&mut input, &open).unwrap() {
             HandshakeStep::More => more(&mut stream, &mut input).await,
@@ -122,7 +124,7 @@ async fn accept(listener: &TcpListener) -> (TcpStream, Vec<u8>, u16) {
             HandshakeStep::Done(opened) => break opened,
         }
     };
-    let welcome = Welcome { slots: vec![4; 4], window_kib: vec![1 << 10; 4], ..Welcome::default() };
+    let welcome = OpenReply { slots: vec![4; 4], window_kib: vec![1 << 10; 4], ..OpenReply::default() };
     stream.write_all(&opened.welcome(&welcome)).await.unwrap();
     (stream, input, opened.version)
 }
@@ -155,11 +157,11 @@ async fn a_new_peer_calls_an_old_one_and_never_says_taken() {
 async fn a_peer_of_the_version_before_that_is_refused() {
     let server = world().endpoint(2).await;
     let mut stream = TcpStream::connect(server.address()).await.unwrap();
-    let (mut dialling, first) = DialHandshake::speaking(&identity(1), Versions { min: 1, max: 1 });
+    let (mut dialling, first) = DialHandshake::speaking(&identity(1), VersionRange { min: 1, max: 1 });
     stream.write_all(&first).await.unwrap();
     let mut input = Vec::new();
     stream.read_to_end(&mut input).await.unwrap();
-    assert_eq!(dialling.advance(&mut input, &|_| Open::default()).err(), Some(Refusal::Version));
+    assert_eq!(dialling.advance(&mut input, &|_| OpenRequest::default()).err(), Some(Refusal::Version));
     eventually("it is counted", || server.status().refused.version == 1).await;
 }
 
@@ -171,7 +173,7 @@ fn no_recorded_frame_is_a_taken() {
         for line in lines {
             let (RecordedStep::Sends(bytes) | RecordedStep::Receives(bytes)) = line;
             let header = bytes[PREFIX_BYTES..PREFIX_BYTES + HEADER_BYTES].try_into().unwrap();
-            assert_ne!(Header::decode(header).unwrap().kind, Kind::Taken);
+            assert_ne!(Header::decode(header).unwrap().kind, FrameKind::Taken);
         }
     }
 }

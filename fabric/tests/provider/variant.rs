@@ -11,7 +11,7 @@ pub enum TransportVariant {
     Tcp,
     TcpAuthenticated,
     TcpIpv6,
-    /// Encrypted TCP on two threads, configured with `Io::Uring`, which selects epoll.
+    /// Encrypted TCP on two threads, configured with `IoBackend::Uring`, which selects epoll.
     TcpUring,
     Shm,
     /// RDMA devices.

@@ -5,8 +5,8 @@
 use crate::variant::TransportVariant;
 use base::NodeId;
 use fabric::{
-    ClusterKey, Config, Endpoint, Error, Io, Limits, LinkEvent, Message, Peer, Priority, Provider, RailState,
-    Reply, Role, Security, Service, ServiceId, Wait,
+    ClusterKey, Config, Endpoint, Error, IoBackend, Limits, LinkEvent, Message, Peer, Priority, Provider,
+    RailState, Reply, Role, Security, Service, ServiceId, WaitMode,
 };
 use parking_lot::Mutex;
 use std::future::Future;
@@ -138,7 +138,7 @@ impl Fixture {
             config.security = Security::Authenticated;
         }
         if self.variant == TransportVariant::TcpUring {
-            config.io = Io::Uring;
+            config.io = IoBackend::Uring;
         }
         config
     }
@@ -157,7 +157,7 @@ impl Fixture {
         let (driven, runtime) = (endpoint.clone(), tokio::runtime::Handle::current());
         let thread = std::thread::spawn(move || {
             let _services_may_use_it = runtime.enter();
-            driven.block_on(Wait::Sleep, async move { drop(ended.await) });
+            driven.block_on(WaitMode::Sleep, async move { drop(ended.await) });
         });
         self.drivers.0.lock().push((end, thread));
         endpoint

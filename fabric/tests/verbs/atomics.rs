@@ -1,7 +1,7 @@
 //! Remote atomics, on devices where they work.
 
 use crate::world::{connected, rails};
-use fabric::verbs::{Atomics, Operation, WorkRequest, probe};
+use fabric::verbs::{AtomicScope, Operation, WorkRequest, probe};
 use std::sync::atomic::Ordering::SeqCst;
 
 /// True if probing shows that the near device's atomics work; otherwise prints why the test is skipped.
@@ -20,7 +20,7 @@ fn a_trial_tells_what_a_device_can() {
     let capabilities = probe(&near.device, near.address).unwrap();
     println!("{}: {capabilities:?}, limits {:?}", near.device.name(), near.device.limits());
     assert!(capabilities.write_immediate);
-    assert!(!capabilities.atomics || near.device.limits().atomics != Atomics::None);
+    assert!(!capabilities.atomics || near.device.limits().atomics != AtomicScope::None);
 }
 
 #[test]

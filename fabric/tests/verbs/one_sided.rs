@@ -1,10 +1,10 @@
 //! One-sided operations: writes, writes with immediate data, and reads; scattered, gathered and long.
 
 use crate::world::{CompletionEvent, ConnectionEnd, REGION, connected, pattern};
-use fabric::verbs::{DataSource, MemoryRegion, Operation, Segment, WorkRequest};
+use fabric::verbs::{DataSource, MemoryRegion, Operation, ScatterGatherEntry, WorkRequest};
 use std::io::IoSlice;
 
-fn segment(region: &MemoryRegion, offset: usize, length: usize) -> Segment<'_> {
+fn segment(region: &MemoryRegion, offset: usize, length: usize) -> ScatterGatherEntry<'_> {
     region.segment(offset, length).unwrap()
 }
 
@@ -105,7 +105,7 @@ fn one_completion_in_many_tells_of_all_before_it() {
     for at in 0..100_usize {
         near.fill(at * 8, &(at as u64 + 1).to_le_bytes());
     }
-    let parts: Vec<[Segment; 1]> = (0..100).map(|at| [segment(&near.region, at * 8, 8)]).collect();
+    let parts: Vec<[ScatterGatherEntry; 1]> = (0..100).map(|at| [segment(&near.region, at * 8, 8)]).collect();
     let requests: Vec<WorkRequest> = parts
         .iter()
         .zip(0..)

@@ -1,7 +1,7 @@
 //! The fixture of the verbs tests: two connected queue pairs, on two devices if the machine has them.
 
 use fabric::verbs::{
-    Atomics, Completion, CompletionBuffer, CompletionError, CompletionQueue, Device, MemoryRegion,
+    AtomicScope, Completion, CompletionBuffer, CompletionError, CompletionQueue, Device, MemoryRegion,
     PortAddress, ProtectionDomain, QueuePair, QueuePairConfig, ReceivedMessage, RemoteAccess,
     SharedReceiveQueue, WorkId, WorkRequest,
 };
@@ -88,7 +88,7 @@ impl ConnectionEnd {
         let completions = CompletionQueue::create(&rail.device, config.depth + slots, 0).unwrap();
         let receives = SharedReceiveQueue::create(&domain, slots, SLOT).unwrap();
         let pair = QueuePair::create(&domain, &completions, &receives, rail.address, config).unwrap();
-        let atomic = rail.device.limits().atomics != Atomics::None;
+        let atomic = rail.device.limits().atomics != AtomicScope::None;
         let access = RemoteAccess { atomic, ..RemoteAccess::READ_WRITE };
         let region = MemoryRegion::allocate(&domain, REGION, access).unwrap();
         Self { pair, region, receives, completions, domain, polled: CompletionBuffer::new() }

@@ -1,8 +1,8 @@
 //! Chooses the processors of this node's ranks, and holds them against other jobs.
 
 use super::{Error, hwloc};
-use crate::binding::{Cpus, Level, Locality, Topology};
-use crate::protocol::Plan;
+use crate::binding::{Cpus, Locality, Topology, TopologyLevel};
+use crate::protocol::LaunchPlan;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -25,9 +25,9 @@ fn claim(cpu: u32) -> Option<UnixDatagram> {
 }
 
 impl Affinity {
-    pub fn choose(plan: &Plan, node: u32, ranks: usize) -> Result<Affinity, Error> {
+    pub fn choose(plan: &LaunchPlan, node: u32, ranks: usize) -> Result<Affinity, Error> {
         let allocated = &plan.nodes[node as usize].cpus;
-        let binding = plan.binding.filter(|binding| binding.bind_to() != Level::Machine);
+        let binding = plan.binding.filter(|binding| binding.bind_to() != TopologyLevel::Machine);
         if binding.is_none() && allocated.is_empty() {
             return Ok(Affinity::default());
         }

@@ -1,7 +1,7 @@
 //! The variables that tell a rank its place in the job and how to reach PMI.
 
 use super::spawn::{PMI_FD, c_string};
-use crate::protocol::{Mpi, Plan, PlanNode};
+use crate::protocol::{LaunchPlan, PlanNode, PmiMode};
 use std::ffi::CString;
 use std::path::Path;
 
@@ -33,12 +33,12 @@ const OF_SPAWNED: [&str; 2] = ["PMI_SPAWNED=", "OMPI_PARENT_PORT="];
 
 const THREADS: &str = "OMP_NUM_THREADS=";
 
-pub fn has_pmi1(plan: &Plan) -> bool {
-    matches!(plan.mpi(), Mpi::Auto | Mpi::Pmi1)
+pub fn has_pmi1(plan: &LaunchPlan) -> bool {
+    matches!(plan.mpi(), PmiMode::Auto | PmiMode::Pmi1)
 }
 
 /// The environment that the local ranks of one program share. `added` does not override the user's settings.
-pub fn of_app(plan: &Plan, node: u32, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
+pub fn of_app(plan: &LaunchPlan, node: u32, app: usize, local_size: usize, added: &[String]) -> Vec<CString> {
     let PlanNode { env: of_node, threads, .. } = &plan.nodes[node as usize];
     let replaced = of_node.iter().filter_map(|pair| pair.split_inclusive('=').next());
     let replaced = replaced.chain((!threads.is_empty()).then_some(THREADS));
@@ -58,8 +58,8 @@ pub fn of_app(plan: &Plan, node: u32, app: usize, local_size: usize, added: &[St
     env.extend(ours.map(c_string));
     env.extend(has_pmi1(plan).then(|| c_string(format!("PMI_FD={PMI_FD}"))));
     // MPICH 5 refuses to start if it finds both PMI_SIZE and PMIx, unless it is told which to use.
-    env.extend((plan.mpi() != Mpi::Pmix).then(|| c_string(format!("PMI_SIZE={size}"))));
-    let version = (plan.mpi() == Mpi::Auto).then_some("MPIR_CVAR_PMI_VERSION=1");
+    env.extend((plan.mpi() != PmiMode::Pmix).then(|| c_string(format!("PMI_SIZE={size}"))));
+    let version = (plan.mpi() == PmiMode::Auto).then_some("MPIR_CVAR_PMI_VERSION=1");
     for pair in
         added.iter().map(String::as_str).chain(version).chain((plan.world != 0).then_some("PMI_SPAWNED=1"))
     {
@@ -71,7 +71,7 @@ pub fn of_app(plan: &Plan, node: u32, app: usize, local_size: usize, added: &[St
     env
 }
 
-pub fn of_rank(plan: &Plan, rank: u32, local: usize, has_pmix: bool) -> Vec<CString> {
+pub fn of_rank(plan: &LaunchPlan, rank: u32, local: usize, has_pmix: bool) -> Vec<CString> {
     let threads = &plan.nodes[plan.placement[rank as usize] as usize].threads;
     let threads = local.checked_rem(threads.len()).map(|index| format!("{THREADS}{}", threads[index]));
     let pairs = [

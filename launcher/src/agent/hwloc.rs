@@ -2,7 +2,7 @@
 #![allow(unsafe_code)]
 
 use super::Error;
-use crate::binding::{Cpus, L1_CACHES, L2_CACHES, Level, Topology};
+use crate::binding::{Cpus, L1_CACHES, L2_CACHES, Topology, TopologyLevel};
 use libloading::Library;
 use std::ffi::{c_int, c_uint, c_void};
 
@@ -36,13 +36,13 @@ struct HwlocObject {
 
 /// The `hwloc_obj_type_t` of each level.
 const TYPES: [(usize, c_int); 7] = [
-    (Level::Package as usize, 1),
-    (Level::Core as usize, 2),
-    (Level::Thread as usize, 3),
+    (TopologyLevel::Package as usize, 1),
+    (TopologyLevel::Core as usize, 2),
+    (TopologyLevel::Thread as usize, 3),
     (L1_CACHES, 4),
     (L2_CACHES, 5),
-    (Level::L3Cache as usize, 6),
-    (Level::Numa as usize, 13),
+    (TopologyLevel::L3Cache as usize, 6),
+    (TopologyLevel::Numa as usize, 13),
 ];
 
 /// The topology, and whether it is this machine's: `HWLOC_SYNTHETIC` and `HWLOC_XMLFILE` describe another.

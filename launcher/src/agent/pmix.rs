@@ -18,7 +18,7 @@ use super::{Error, descendants};
 use crate::binding::Locality;
 use crate::naming;
 use crate::peer::tcp_peer_uid;
-use crate::protocol::{Modex, Plan, WorldSize};
+use crate::protocol::{LaunchPlan, Modex, WorldSize};
 use exchanges::PendingOperations;
 use ffi::Library;
 use std::ffi::OsString;
@@ -30,7 +30,7 @@ use tempfile::TempDir;
 use types::{Proc, Value};
 
 /// The node's PMIx server, and the loopback port that starts it on demand.
-pub struct Pmix {
+pub struct PmixServer {
     listener: TcpListener,
     /// The connection that waits for the server to start.
     first: Option<TcpStream>,
@@ -47,8 +47,8 @@ pub struct Pmix {
     pub exchanges: PendingOperations,
 }
 
-impl Pmix {
-    pub fn listen(plan: &Plan, node: u32, localities: Vec<Locality>) -> Result<Pmix, Error> {
+impl PmixServer {
+    pub fn listen(plan: &LaunchPlan, node: u32, localities: Vec<Locality>) -> Result<PmixServer, Error> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         // All ranks may connect while the library loads.
         rustix::net::listen(&listener, libc::SOMAXCONN)?;
@@ -56,7 +56,7 @@ impl Pmix {
         let mut builder = tempfile::Builder::new();
         builder.prefix("ssi-job-").permissions(PermissionsExt::from_mode(0o700));
         let directory = builder.tempdir_in("/dev/shm").or_else(|_| builder.tempdir())?;
-        Ok(Pmix {
+        Ok(PmixServer {
             listener,
             first: None,
             directory,
@@ -75,7 +75,7 @@ impl Pmix {
     }
 
     /// What `PMIx_server_setup_fork` would set, with our port in place of the server's.
-    pub fn environment(&self, plan: &Plan) -> Result<Vec<String>, Error> {
+    pub fn environment(&self, plan: &LaunchPlan) -> Result<Vec<String>, Error> {
         let uri = format!("{}-agent.{};tcp4://{}", self.namespace, self.node, self.listener.local_addr()?);
         let mut env = vec![
             format!("PMIX_NAMESPACE={}", self.namespace),
@@ -89,13 +89,13 @@ impl Pmix {
         Ok(env)
     }
 
-    /// Readable when there is work for [`Pmix::accept`] or [`Pmix::upcalls`].
+    /// Readable when there is work for [`PmixServer::accept`] or [`PmixServer::upcalls`].
     pub fn fd(&self) -> BorrowedFd<'_> {
         self.library.as_ref().map_or(self.listener.as_fd(), |library| library.inbox.fd())
     }
 
     /// Starts the server if the job's user has connected.
-    pub fn accept(&mut self, plan: &Plan) -> Result<(), Error> {
+    pub fn accept(&mut self, plan: &LaunchPlan) -> Result<(), Error> {
         if self.library.is_none()
             && let Ok((stream, _)) = self.listener.accept()
             && tcp_peer_uid(&stream) == Some(rustix::process::geteuid().as_raw())
@@ -106,7 +106,7 @@ impl Pmix {
         Ok(())
     }
 
-    fn start(&mut self, plan: &Plan) -> Result<(), Error> {
+    fn start(&mut self, plan: &LaunchPlan) -> Result<(), Error> {
         let directory = self.directory().display().to_string();
         let library = Library::start(
             &library_name(),
@@ -135,7 +135,7 @@ impl Pmix {
         self.library.as_ref().map(|library| library.inbox.take()).unwrap_or_default()
     }
 
-    pub fn add_world(&mut self, plan: &Plan, world: WorldSize) -> Result<(), Error> {
+    pub fn add_world(&mut self, plan: &LaunchPlan, world: WorldSize) -> Result<(), Error> {
         let Some(library) = &self.library else {
             self.others.push(world);
             return Ok(());
@@ -143,7 +143,7 @@ impl Pmix {
         library.register(&naming::namespace(plan.job, world.world), &namespace::describe_other(world), &[])
     }
 
-    pub fn remove_world(&mut self, plan: &Plan, world: u32) -> Result<(), Error> {
+    pub fn remove_world(&mut self, plan: &LaunchPlan, world: u32) -> Result<(), Error> {
         self.others.retain(|other| other.world != world);
         let library = self.library.as_ref().filter(|_| world != plan.world);
         library.map_or(Ok(()), |library| library.deregister(&naming::namespace(plan.job, world)))

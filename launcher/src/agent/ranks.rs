@@ -4,8 +4,8 @@ use super::affinity::Affinity;
 use super::environment;
 use super::spawn::{InheritedAttributes, Program, StartFailure};
 use super::stdio::OutputCollector;
-use crate::pmi::Phase;
-use crate::protocol::{Plan, RankEvent};
+use crate::pmi::RankPhase;
+use crate::protocol::{LaunchPlan, RankEvent};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -14,17 +14,17 @@ use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
 
 /// The processes of this node's ranks. Methods take a local rank, which is an index into `numbers`.
-pub struct Ranks {
+pub struct RankProcesses {
     pub numbers: Vec<u32>,
-    pub phases: Vec<Phase>,
+    pub phases: Vec<RankPhase>,
     pids: Vec<u32>,
     running: HashMap<Pid, usize>,
 }
 
-impl Ranks {
-    pub fn new(numbers: Vec<u32>) -> Ranks {
-        Ranks {
-            phases: vec![Phase::Fresh; numbers.len()],
+impl RankProcesses {
+    pub fn new(numbers: Vec<u32>) -> RankProcesses {
+        RankProcesses {
+            phases: vec![RankPhase::Fresh; numbers.len()],
             pids: vec![0; numbers.len()],
             numbers,
             running: HashMap::new(),
@@ -81,7 +81,7 @@ pub struct RankStarter {
 impl RankStarter {
     pub fn start(
         &mut self,
-        plan: &Plan,
+        plan: &LaunchPlan,
         rank: u32,
         local: usize,
         output: &mut OutputCollector,
@@ -103,7 +103,7 @@ impl RankStarter {
         program.spawn(&env, streams, pmi, self.affinity.mask(local), self.inherited)
     }
 
-    fn stdin(&mut self, plan: &Plan, rank: u32) -> Result<Option<OwnedFd>, Errno> {
+    fn stdin(&mut self, plan: &LaunchPlan, rank: u32) -> Result<Option<OwnedFd>, Errno> {
         if plan.stdin_to_all {
             let (theirs, ours) = pipe_with(PipeFlags::CLOEXEC)?;
             self.inputs.push(ours.into());
@@ -115,7 +115,7 @@ impl RankStarter {
 }
 
 /// The job's exit code and the message for a rank that could not be started.
-pub fn explain(failure: StartFailure, plan: &Plan, rank: u32) -> (u32, String) {
+pub fn explain(failure: StartFailure, plan: &LaunchPlan, rank: u32) -> (u32, String) {
     let app = &plan.apps[plan.app_of(rank)];
     let (code, step, errno) = match failure {
         StartFailure::Exec(errno) => (

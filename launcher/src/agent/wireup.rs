@@ -1,11 +1,13 @@
 //! Connects this node's ranks to the PMI-1 and PMIx servers, and those to `ssirun`.
 
 use super::io::ReadSet;
-use super::pmix::{NOT_SUPPORTED, Pmix, Upcall};
-use super::ranks::Ranks;
+use super::pmix::{NOT_SUPPORTED, PmixServer, Upcall};
+use super::ranks::RankProcesses;
 use super::{Error, descendants};
-use crate::pmi::{Output, Phase, Server};
-use crate::protocol::{Collective, Fence, Operation, Outcome, Plan, Reply, Report, Request};
+use crate::pmi::{RankPhase, Server, ServerAction};
+use crate::protocol::{
+    AgentReport, CollectiveKind, Fence, LaunchPlan, Operation, Reply, Request, ResultCode,
+};
 use base::{JobId, NodeId, Time};
 use rustix::io::{Errno, read, write};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
@@ -13,11 +15,11 @@ use std::os::fd::OwnedFd;
 use std::time::Instant;
 
 /// The PMI-1 and PMIx servers through which this node's ranks find the other ranks.
-pub struct Wireup {
+pub struct PmiServers {
     pub sockets: ReadSet,
-    pub pmix: Option<Pmix>,
+    pub pmix: Option<PmixServer>,
     /// The reports that are queued for `ssirun`.
-    pub reports: Vec<Report>,
+    pub reports: Vec<AgentReport>,
     server: Server,
     open: Vec<Option<OwnedFd>>,
     has_joined: bool,
@@ -26,11 +28,11 @@ pub struct Wireup {
     epoch: Instant,
 }
 
-impl Wireup {
-    pub fn new(plan: &Plan, ranks: &Ranks) -> Result<Wireup, Error> {
+impl PmiServers {
+    pub fn new(plan: &LaunchPlan, ranks: &RankProcesses) -> Result<PmiServers, Error> {
         let placement: Vec<NodeId> = plan.placement.iter().copied().map(NodeId).collect();
         let apps: Vec<usize> = ranks.numbers.iter().map(|rank| plan.app_of(*rank)).collect();
-        Ok(Wireup {
+        Ok(PmiServers {
             sockets: ReadSet::new()?,
             pmix: None,
             reports: Vec::new(),
@@ -62,14 +64,14 @@ impl Wireup {
         self.server.deadline().map(|at| self.epoch + at.since(Time(0)))
     }
 
-    pub fn tick(&mut self, ranks: &mut Ranks) {
+    pub fn tick(&mut self, ranks: &mut RankProcesses) {
         let outputs =
             self.server.tick(self.now(), |local| descendants::uses_mpich_with_ucx(ranks.numbers[local]));
         self.apply(outputs, ranks);
     }
 
     /// Serves what a rank has written to its PMI-1 socket.
-    pub fn read(&mut self, local: usize, ranks: &mut Ranks) {
+    pub fn read(&mut self, local: usize, ranks: &mut RankProcesses) {
         let Some(socket) = &self.open[local] else { return };
         let mut buffer = [0; 4_096];
         match read(socket, &mut buffer) {
@@ -82,7 +84,7 @@ impl Wireup {
         }
     }
 
-    pub fn complete(&mut self, fence: Fence, ranks: &mut Ranks) {
+    pub fn complete(&mut self, fence: Fence, ranks: &mut RankProcesses) {
         match &mut self.pmix {
             Some(pmix) if fence.pmix => pmix.exchanges.complete_fence(fence),
             _ => {
@@ -92,7 +94,7 @@ impl Wireup {
         }
     }
 
-    pub fn complete_request(&mut self, reply: Reply, ranks: &Ranks) {
+    pub fn complete_request(&mut self, reply: Reply, ranks: &RankProcesses) {
         let for_pmi1 = match &mut self.pmix {
             Some(pmix) => pmix.exchanges.complete_request(reply),
             None => Some(reply),
@@ -100,60 +102,64 @@ impl Wireup {
         if let Some(reply) = for_pmi1.filter(|reply| reply.id < self.open.len() as u64) {
             self.reply(
                 reply.id as usize,
-                Server::spawn_result(reply.outcome() == Outcome::Done).as_bytes(),
+                Server::spawn_result(reply.outcome() == ResultCode::Done).as_bytes(),
                 ranks,
             );
         }
     }
 
     /// PMI-1 is lock-step, so a reply always fits into the socket.
-    pub fn reply(&mut self, local: usize, bytes: &[u8], ranks: &Ranks) {
+    pub fn reply(&mut self, local: usize, bytes: &[u8], ranks: &RankProcesses) {
         let Some(socket) = &self.open[local] else { return };
         if write(socket, bytes).map_or_else(|errno| errno == Errno::AGAIN, |written| written < bytes.len()) {
             self.open[local] = None;
-            self.reports.push(Report::Broken(ranks.event(local, 1, "it does not read the replies".into())));
+            self.reports.push(AgentReport::Broken(ranks.event(
+                local,
+                1,
+                "it does not read the replies".into(),
+            )));
         }
     }
 
-    fn apply(&mut self, outputs: Vec<Output>, ranks: &mut Ranks) {
+    fn apply(&mut self, outputs: Vec<ServerAction>, ranks: &mut RankProcesses) {
         for output in outputs {
             match output {
-                Output::Reply { rank, bytes } => self.reply(rank as usize, &bytes, ranks),
-                Output::Phase { rank, phase } => self.enter(rank as usize, phase, ranks),
-                Output::Abort { rank, code, message } => {
-                    self.reports.push(Report::Aborted(ranks.event(rank as usize, code.into(), message)))
+                ServerAction::Reply { rank, bytes } => self.reply(rank as usize, &bytes, ranks),
+                ServerAction::Phase { rank, phase } => self.enter(rank as usize, phase, ranks),
+                ServerAction::Abort { rank, code, message } => {
+                    self.reports.push(AgentReport::Aborted(ranks.event(rank as usize, code.into(), message)))
                 }
-                Output::Broken { rank, why } => {
-                    self.reports.push(Report::Broken(ranks.event(rank as usize, 1, why)))
+                ServerAction::Broken { rank, why } => {
+                    self.reports.push(AgentReport::Broken(ranks.event(rank as usize, 1, why)))
                 }
-                Output::Name { rank, line } => {
-                    self.reports.push(Report::NameRequest(ranks.event(rank as usize, 0, line)))
+                ServerAction::Name { rank, line } => {
+                    self.reports.push(AgentReport::NameRequest(ranks.event(rank as usize, 0, line)))
                 }
-                Output::Spawn { rank, .. } if !self.is_dynamic => {
+                ServerAction::Spawn { rank, .. } if !self.is_dynamic => {
                     self.reply(rank as usize, Server::spawn_result(false).as_bytes(), ranks)
                 }
-                Output::Spawn { rank, request } => self.reports.push(Report::Request(Request {
+                ServerAction::Spawn { rank, request } => self.reports.push(AgentReport::Request(Request {
                     id: rank.into(),
                     rank: ranks.numbers[rank as usize],
                     operation: Some(Operation::Spawn(request)),
                 })),
-                Output::Fence(data) => {
-                    self.reports.push(Report::Fence(Fence { data: data.into(), ..Fence::default() }))
+                ServerAction::Fence(data) => {
+                    self.reports.push(AgentReport::Fence(Fence { data: data.into(), ..Fence::default() }))
                 }
             }
         }
     }
 
-    fn enter(&mut self, local: usize, phase: Phase, ranks: &mut Ranks) {
+    fn enter(&mut self, local: usize, phase: RankPhase, ranks: &mut RankProcesses) {
         ranks.phases[local] = phase;
         if !std::mem::replace(&mut self.has_joined, true) {
-            self.reports.push(Report::Joined(ranks.numbers[local]));
+            self.reports.push(AgentReport::Joined(ranks.numbers[local]));
         }
     }
 
     /// Handles the PMIx server's queued upcalls.
-    pub fn serve_pmix(&mut self, ranks: &mut Ranks) {
-        for upcall in self.pmix.as_ref().map(Pmix::upcalls).unwrap_or_default() {
+    pub fn serve_pmix(&mut self, ranks: &mut RankProcesses) {
+        for upcall in self.pmix.as_ref().map(PmixServer::upcalls).unwrap_or_default() {
             let Some(pmix) = &mut self.pmix else { return };
             match upcall {
                 Upcall::Phase(rank, phase) => {
@@ -162,10 +168,12 @@ impl Wireup {
                     }
                 }
                 Upcall::Abort(rank, code, message) => self.reports.extend(
-                    ranks.local(rank).map(|local| Report::Aborted(ranks.event(local, code.into(), message))),
+                    ranks
+                        .local(rank)
+                        .map(|local| AgentReport::Aborted(ranks.event(local, code.into(), message))),
                 ),
                 Upcall::Fence(_, fence, completion)
-                    if !self.is_dynamic && fence.kind() != Collective::Fence =>
+                    if !self.is_dynamic && fence.kind() != CollectiveKind::Fence =>
                 {
                     completion.fail(NOT_SUPPORTED)
                 }
@@ -179,7 +187,7 @@ impl Wireup {
                 Upcall::Request(rank, operation, completion) => {
                     self.reports.push(pmix.exchanges.begin_request(rank, operation, completion))
                 }
-                Upcall::Fetched(modex) => self.reports.push(Report::ModexReply(modex)),
+                Upcall::Fetched(modex) => self.reports.push(AgentReport::ModexReply(modex)),
             }
         }
     }

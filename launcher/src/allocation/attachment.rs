@@ -5,7 +5,7 @@
 //! shown the allocated GPUs, and an idle job step tells us of signals and of the allocation's end.
 
 use super::{Allocation, BatchSystem, gpus, output_of, slurm, step, threads, variable};
-use crate::protocol::Plan;
+use crate::protocol::LaunchPlan;
 use base::NodeId;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ pub(crate) enum BatchNotice {
 /// The link between this launch and the PBS or Slurm job that it runs in.
 pub(crate) struct BatchAttachment<'a> {
     allocation: &'a Allocation,
-    /// See [`Plan::attach`].
+    /// The command that adds an agent to the batch job; it becomes [`LaunchPlan::attach`].
     attach: Vec<String>,
     /// The job's Slurm allocation on each node, by Slurm's name for the node.
     resources: HashMap<String, slurm::Resources>,
@@ -98,7 +98,7 @@ impl<'a> BatchAttachment<'a> {
     }
 
     /// Adds to the plan what its agents, which run on `nodes`, must do.
-    pub fn extend(&self, plan: &mut Plan, nodes: &[NodeId]) {
+    pub fn extend(&self, plan: &mut LaunchPlan, nodes: &[NodeId]) {
         plan.attach.clone_from(&self.attach);
         plan.report_host_pid = self.torque.is_some();
         let has_gpus = self.resources.values().any(|resources| !resources.gpus.is_empty());

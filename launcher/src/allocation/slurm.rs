@@ -1,7 +1,7 @@
 //! Slurm's environment variables, and the output of `scontrol`.
 
 use super::{Allocation, BatchSystem, CommandError, output_of, variable};
-use crate::hosts::{Error, Problem, Resolver, count, expand, split_list};
+use crate::hosts::{Error, HostListErrorKind, Resolver, count, expand, split_list};
 use std::collections::{BTreeSet, HashMap};
 use std::process::Command;
 
@@ -24,7 +24,7 @@ pub fn allocation(list: &str, resolver: &mut Resolver<'_>) -> Result<Allocation,
 }
 
 /// `2(x3),1` as one count for each node.
-fn counts(text: &str, nodes: usize) -> Result<Vec<u32>, Problem> {
+fn counts(text: &str, nodes: usize) -> Result<Vec<u32>, HostListErrorKind> {
     let mut counts = Vec::new();
     for part in text.split(',') {
         let (each, times) =
@@ -32,7 +32,7 @@ fn counts(text: &str, nodes: usize) -> Result<Vec<u32>, Problem> {
         counts.extend(std::iter::repeat_n(count(each)?, count(times)? as usize));
         counts.truncate(nodes + 1);
     }
-    if counts.len() == nodes { Ok(counts) } else { Err(Problem::Counts(nodes)) }
+    if counts.len() == nodes { Ok(counts) } else { Err(HostListErrorKind::Counts(nodes)) }
 }
 
 pub fn show_job(job: &str) -> Result<String, CommandError> {

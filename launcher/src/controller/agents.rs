@@ -1,12 +1,12 @@
 //! The launcher's connections to its job agents. Agent n is task n; those of the first world are in the order of its nodes.
 
 use super::input::StdinForwarder;
-use crate::protocol::{AgentCommand, AgentCommandFrame, Decoder, Plan, frame};
-use crate::{Error, Launch, agent};
+use crate::protocol::{AgentCommand, AgentCommandFrame, Decoder, LaunchPlan, frame};
+use crate::{Error, LaunchSpec, agent};
 use base::{NodeId, Rope};
 use bytes::Bytes;
-use pm::client::Tasks;
-use pm::wire::{CHANNEL, CgroupLimits, JobAgent, STDOUT, Stdio, TaskSpec};
+use pm::client::TaskClient;
+use pm::wire::{CHANNEL, CgroupLimits, JobAgent, STDOUT, StdioMode, TaskSpec};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -34,7 +34,7 @@ pub struct AgentLink {
 }
 
 pub struct Agents {
-    pub tasks: Tasks,
+    pub tasks: TaskClient,
     pub links: Vec<AgentLink>,
     pub alive: BTreeSet<u32>,
     /// What a child of this process would inherit.
@@ -43,11 +43,11 @@ pub struct Agents {
 
 impl Agents {
     pub fn open(socket: &Path, here: TaskSpec) -> Result<Agents, Error> {
-        Ok(Agents { tasks: Tasks::open(socket)?, links: Vec::new(), alive: BTreeSet::new(), here })
+        Ok(Agents { tasks: TaskClient::open(socket)?, links: Vec::new(), alive: BTreeSet::new(), here })
     }
 
     /// Adds a link for each node of a world.
-    pub fn add_world(&mut self, plan: &Plan, nodes: &[NodeId], first_rank: u32) {
+    pub fn add_world(&mut self, plan: &LaunchPlan, nodes: &[NodeId], first_rank: u32) {
         let first = self.links.len();
         self.links.extend(nodes.iter().zip(&plan.nodes).map(|(node, entry)| AgentLink {
             node: *node,
@@ -62,7 +62,12 @@ impl Agents {
     }
 
     /// Starts the agents of the world that was added last.
-    pub fn spawn(&mut self, launch: &Launch, plan: &Plan, input: &StdinForwarder) -> Result<(), Error> {
+    pub fn spawn(
+        &mut self,
+        launch: &LaunchSpec,
+        plan: &LaunchPlan,
+        input: &StdinForwarder,
+    ) -> Result<(), Error> {
         let here = self.here.clone();
         let is_shared =
             |pair: &&Bytes| SHARED_VARIABLES.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
@@ -80,7 +85,7 @@ impl Agents {
                 .chain(["HOME=/".into()])
                 .collect(),
             cwd: if here.cwd.is_empty() { Vec::new() } else { "/".into() },
-            stdio: Stdio::Pipes.into(),
+            stdio: StdioMode::Pipes.into(),
             channel_env: "SSI_AGENT_FD".into(),
             local_view: launch.local_view,
             allowance: launch.allowance.map(with_agent),

@@ -3,7 +3,7 @@
 //! Open MPI keeps its service names here. It also connects two groups of ranks this way: each publishes a value that is
 //! read once, and waits for that of the other.
 
-use crate::protocol::{Lookup, Outcome, Publish, PublishedValue, Reply, WorldRank};
+use crate::protocol::{Lookup, Publish, PublishedValue, Reply, ResultCode, WorldRank};
 use base::Time;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -37,7 +37,7 @@ struct PendingLookup {
 
 /// The job's published values, and the lookups that wait for them.
 #[derive(Default)]
-pub struct Directory {
+pub struct PublishedValues {
     /// The published values by key. No queue is empty, and only read-once values queue up: several clients may be
     /// connecting to one port.
     values: HashMap<String, VecDeque<StoredValue>>,
@@ -50,17 +50,17 @@ fn cost(entry: &PublishedValue) -> usize {
     ENTRY_OVERHEAD + entry.key.len() + entry.data.len()
 }
 
-impl Directory {
+impl PublishedValues {
     pub fn publish(
         &mut self,
         publisher: WorldRank,
         Publish { entries, read_once }: Publish,
-    ) -> Result<Outcome, DirectoryFull> {
+    ) -> Result<ResultCode, DirectoryFull> {
         let is_taken = |entry: &PublishedValue| {
             self.values.get(&entry.key).is_some_and(|queue| !(read_once && queue[0].read_once))
         };
         if entries.iter().any(is_taken) {
-            return Ok(Outcome::Duplicate);
+            return Ok(ResultCode::Duplicate);
         }
         self.bytes = Some(self.bytes + entries.iter().map(cost).sum::<usize>())
             .filter(|bytes| *bytes <= BYTES_MAX)
@@ -69,11 +69,11 @@ impl Directory {
             let entry = PublishedValue { publisher: Some(publisher), ..entry };
             self.values.entry(entry.key.clone()).or_default().push_back(StoredValue { entry, read_once });
         }
-        Ok(Outcome::Done)
+        Ok(ResultCode::Done)
     }
 
     /// Without keys, removes all that `rank` has published.
-    pub fn unpublish(&mut self, rank: WorldRank, keys: &[String]) -> Outcome {
+    pub fn unpublish(&mut self, rank: WorldRank, keys: &[String]) -> ResultCode {
         let is_known = keys.iter().all(|key| self.values.contains_key(key));
         let is_named = |entry: &PublishedValue| {
             if keys.is_empty() { entry.publisher == Some(rank) } else { keys.contains(&entry.key) }
@@ -88,10 +88,10 @@ impl Directory {
             queue.retain(|stored| !is_named(&stored.entry));
             !queue.is_empty()
         });
-        if is_known { Outcome::Done } else { Outcome::NotFound }
+        if is_known { ResultCode::Done } else { ResultCode::NotFound }
     }
 
-    /// Looks published values up. `None` if the reply will come later, from [`Directory::due`].
+    /// Looks published values up. `None` if the reply will come later, from [`PublishedValues::due`].
     pub fn lookup(&mut self, now: Time, caller: ReplyAddress, lookup: Lookup) -> Option<Reply> {
         if !lookup.wait {
             return Some(self.read(&lookup.keys));
@@ -119,7 +119,7 @@ impl Directory {
                 self.values.remove(key);
             }
         }
-        if entries.is_empty() { Outcome::NotFound.into() } else { Reply { entries, ..Reply::default() } }
+        if entries.is_empty() { ResultCode::NotFound.into() } else { Reply { entries, ..Reply::default() } }
     }
 
     pub fn deadline(&self) -> Option<Time> {
@@ -133,7 +133,7 @@ impl Directory {
             if waiter.keys.iter().all(|key| self.values.contains_key(key)) {
                 replies.push((waiter.caller, self.read(&waiter.keys)));
             } else if waiter.deadline.is_some_and(|deadline| deadline <= now) {
-                replies.push((waiter.caller, Outcome::TimedOut.into()));
+                replies.push((waiter.caller, ResultCode::TimedOut.into()));
             } else {
                 self.waiters.push(waiter);
             }
@@ -146,44 +146,44 @@ impl Directory {
 mod tests {
     use super::*;
 
-    fn publish(directory: &mut Directory, data: &'static str, read_once: bool) -> Outcome {
+    fn publish(directory: &mut PublishedValues, data: &'static str, read_once: bool) -> ResultCode {
         let entries =
             vec![PublishedValue { key: "key".into(), data: data.into(), ..PublishedValue::default() }];
         directory.publish(WorldRank::default(), Publish { entries, read_once }).unwrap()
     }
 
-    fn lookup(directory: &mut Directory, id: u64, wait: bool) -> Option<Reply> {
+    fn lookup(directory: &mut PublishedValues, id: u64, wait: bool) -> Option<Reply> {
         let lookup = Lookup { keys: vec!["key".into()], wait, timeout_seconds: 5 };
         directory.lookup(Time(0), ReplyAddress { agent: 0, id, member: WorldRank::default() }, lookup)
     }
 
     #[test]
     fn a_name_stays_until_it_is_unpublished() {
-        let mut directory = Directory::default();
-        assert_eq!(lookup(&mut directory, 0, false), Some(Outcome::NotFound.into()));
+        let mut directory = PublishedValues::default();
+        assert_eq!(lookup(&mut directory, 0, false), Some(ResultCode::NotFound.into()));
         assert_eq!(
             ["a", "b"].map(|data| publish(&mut directory, data, false)),
-            [Outcome::Done, Outcome::Duplicate]
+            [ResultCode::Done, ResultCode::Duplicate]
         );
         assert_eq!(
             [0, 1].map(|id| lookup(&mut directory, id, false).unwrap().entries.remove(0).data),
             ["a"; 2]
         );
         let outcomes = [0, 1].map(|_| directory.unpublish(WorldRank::default(), &["key".into()]));
-        assert_eq!((outcomes, directory.bytes), ([Outcome::Done, Outcome::NotFound], 0));
+        assert_eq!((outcomes, directory.bytes), ([ResultCode::Done, ResultCode::NotFound], 0));
     }
 
     #[test]
     fn values_that_are_read_once_go_to_the_waiters_in_order() {
-        let mut directory = Directory::default();
+        let mut directory = PublishedValues::default();
         assert_eq!([1, 2, 3].map(|id| lookup(&mut directory, id, true)), [None, None, None]);
-        assert_eq!(["a", "b"].map(|data| publish(&mut directory, data, true)), [Outcome::Done; 2]);
+        assert_eq!(["a", "b"].map(|data| publish(&mut directory, data, true)), [ResultCode::Done; 2]);
         let served = directory
             .due(Time(0))
             .into_iter()
             .map(|(caller, mut reply)| (caller.id, reply.entries.remove(0).data));
         assert_eq!(served.collect::<Vec<_>>(), [(1, "a".into()), (2, "b".into())]);
         let late = directory.due(directory.deadline().unwrap());
-        assert_eq!((late[0].0.id, late[0].1.outcome(), directory.bytes), (3, Outcome::TimedOut, 0));
+        assert_eq!((late[0].0.id, late[0].1.outcome(), directory.bytes), (3, ResultCode::TimedOut, 0));
     }
 }

@@ -1,7 +1,7 @@
 //! Gathers the agents' contributions to fences. Pure.
 
 use super::worlds::{NoSuchRank, Worlds};
-use crate::protocol::{Collective, FENCE_BYTES_MAX, Fence, WorldRank};
+use crate::protocol::{CollectiveKind, FENCE_BYTES_MAX, Fence, WorldRank};
 use bytes::Bytes;
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -18,14 +18,14 @@ pub enum Error {
 type Contributions = BTreeMap<u32, VecDeque<Bytes>>;
 
 #[derive(Default)]
-pub struct Fences {
+pub struct FenceTracker {
     /// The incomplete fences, keyed by [`Fence::identity`] with the members filled in.
     open: HashMap<Fence, Contributions>,
     pub completed: u64,
     groups: u64,
 }
 
-impl Fences {
+impl FenceTracker {
     /// Records an agent's contribution to a fence. After the last one, returns the completed fence and the agents that
     /// wait for it.
     pub fn contribute(
@@ -60,7 +60,7 @@ impl Fences {
         }
         self.completed += 1;
         let mut whole = Fence { data: parts.concat().into(), ..part };
-        if whole.kind() == Collective::GroupConstruct {
+        if whole.kind() == CollectiveKind::GroupConstruct {
             // Group context ids count down from the maximum, as in Open MPI's own launcher, because the library uses
             // small ids itself.
             whole.context = u64::from(u32::MAX) - self.groups;
@@ -73,14 +73,14 @@ impl Fences {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::{Plan, PlanNode};
+    use crate::protocol::{LaunchPlan, PlanNode};
 
     /// World 0 has four ranks on the agents 0 to 2, and world 1 has two on the agents 3 and 4.
     fn worlds() -> Worlds {
         let mut worlds = Worlds::default();
         for (placement, nodes, first_agent) in [(vec![0, 0, 1, 2], 3, 0), (vec![0, 1], 2, 3)] {
             worlds.add(
-                &Plan { placement, nodes: vec![PlanNode::default(); nodes], ..Plan::default() },
+                &LaunchPlan { placement, nodes: vec![PlanNode::default(); nodes], ..LaunchPlan::default() },
                 first_agent,
             );
         }
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn fences_wait_for_their_own_agents_and_keep_their_order() {
-        let (mut fences, worlds) = (Fences::default(), worlds());
+        let (mut fences, worlds) = (FenceTracker::default(), worlds());
         let mut send = |agent, members: &[u64], data: &'static str| {
             let part = Fence { pmix: true, members: members.into(), data: data.into(), ..Fence::default() };
             fences
@@ -117,10 +117,13 @@ mod tests {
 
     #[test]
     fn groups_of_the_same_ranks_stay_apart_and_get_different_ids() {
-        let (mut fences, worlds) = (Fences::default(), worlds());
+        let (mut fences, worlds) = (FenceTracker::default(), worlds());
         let mut send = |agent, group: &str| {
-            let part =
-                Fence { kind: Collective::GroupConstruct.into(), group: group.into(), ..Fence::default() };
+            let part = Fence {
+                kind: CollectiveKind::GroupConstruct.into(),
+                group: group.into(),
+                ..Fence::default()
+            };
             fences.contribute(agent, 1, part, &worlds).unwrap().map(|(fence, _)| fence.context)
         };
         assert_eq!([send(3, "a"), send(4, "b")], [None, None]);

@@ -1,8 +1,8 @@
 //! Forwards our standard input to the agents whose ranks read it.
 
-use crate::protocol::Plan;
+use crate::protocol::LaunchPlan;
 use bytes::Bytes;
-use pm::client::{InputSource, PollEntry, Tasks};
+use pm::client::{InputSource, PollEntry, TaskClient};
 use pm::wire::{STDIN, StartedTask};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ pub struct StdinForwarder {
 }
 
 impl StdinForwarder {
-    pub fn new(plan: &Plan) -> StdinForwarder {
+    pub fn new(plan: &LaunchPlan) -> StdinForwarder {
         let others =
             (1..plan.nodes.len() as u32).filter(|_| plan.stdin_to_all).map(|node| (node, Bytes::new()));
         let first =
@@ -41,7 +41,7 @@ impl StdinForwarder {
         }
     }
 
-    pub fn watch(&self, tasks: &Tasks) -> Option<PollEntry<'static>> {
+    pub fn watch(&self, tasks: &TaskClient) -> Option<PollEntry<'static>> {
         self.input.watch(tasks, self.first?).filter(|_| self.others.iter().all(|(_, rest)| rest.is_empty()))
     }
 
@@ -49,7 +49,7 @@ impl StdinForwarder {
         self.input.timeout()
     }
 
-    pub fn feed(&mut self, ready: &[i32], tasks: &mut Tasks) {
+    pub fn feed(&mut self, ready: &[i32], tasks: &mut TaskClient) {
         let Some(first) = self.first else { return };
         let new = self.input.feed(ready, tasks, first);
         self.others.retain_mut(|(node, rest)| {

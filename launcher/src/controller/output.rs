@@ -1,8 +1,8 @@
 //! Merges the ranks' output line by line into our stdout and stderr, or into files.
 
-use crate::Launch;
-use crate::protocol::{OutputChunk, Plan};
-use pm::client::{LineMux, Outputs};
+use crate::LaunchSpec;
+use crate::protocol::{LaunchPlan, OutputChunk};
+use pm::client::{LineMux, OutputQueues};
 use pm::wire::{STDERR, STDOUT};
 use std::collections::HashMap;
 use std::fs::File;
@@ -31,7 +31,7 @@ struct Sink {
 }
 
 pub struct OutputMerger {
-    pub outputs: Outputs,
+    pub outputs: OutputQueues,
     sinks: Vec<Sink>,
     /// The index of each stream's sink. A stream's number is twice its rank, plus one for stderr.
     routes: Vec<usize>,
@@ -69,11 +69,11 @@ fn create(path: &Path) -> io::Result<File> {
 }
 
 impl OutputMerger {
-    pub fn new(launch: &Launch, plan: &Plan) -> OutputMerger {
+    pub fn new(launch: &LaunchSpec, plan: &LaunchPlan) -> OutputMerger {
         let job =
             launch.allocation.as_ref().map_or(plan.job.to_string(), |allocation| allocation.job.clone());
         OutputMerger {
-            outputs: Outputs::here(),
+            outputs: OutputQueues::here(),
             sinks: vec![Sink::default(), Sink::default()],
             routes: Vec::new(),
             label: launch.label,
@@ -85,7 +85,7 @@ impl OutputMerger {
     }
 
     /// Adds the ranks of the next world, and creates or empties the output files that are new with them.
-    pub fn add_world(&mut self, launch: &Launch, plan: &Plan) -> Result<(), FileError> {
+    pub fn add_world(&mut self, launch: &LaunchSpec, plan: &LaunchPlan) -> Result<(), FileError> {
         let OutputMerger { sinks, routes, by_path, job, .. } = self;
         let known = sinks.len();
         for (rank, node) in (routes.len() as u32 / 2..).zip(&plan.placement) {

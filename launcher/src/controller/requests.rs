@@ -2,9 +2,11 @@
 
 use super::Controller;
 use super::directory::ReplyAddress;
-use super::spawn::{self, HINTS, Placer};
+use super::spawn::{self, HINTS, SpawnPlacer};
 use crate::naming::foreign_port;
-use crate::protocol::{AgentCommand, Operation, Outcome, Plan, Reply, Request, Spawn, WorldRank, WorldSize};
+use crate::protocol::{
+    AgentCommand, LaunchPlan, Operation, Reply, Request, ResultCode, Spawn, WorldRank, WorldSize,
+};
 use crate::universe::RanksByNode;
 use base::limits::TASKS_PER_CLIENT_MAX;
 use base::{NodeId, Time};
@@ -98,7 +100,7 @@ impl Controller<'_> {
     fn refuse(&mut self, caller: ReplyAddress, what: &str, why: impl Display) {
         let rank = self.agents.links[caller.agent as usize].first_rank + caller.member.rank;
         self.warn(caller.agent, format!("rank {rank} {what}: {why}"));
-        self.reply(caller, Outcome::Refused.into());
+        self.reply(caller, ResultCode::Refused.into());
     }
 
     fn try_spawn(&mut self, waiting: WaitingSpawn) {
@@ -129,10 +131,11 @@ impl Controller<'_> {
     fn spawn(&mut self, caller: ReplyAddress, request: &Spawn) -> Result<u32, spawn::Error> {
         let parent = self.worlds.get(caller.member.world).and_then(|world| world.app_of(caller.member.rank));
         let parent = (parent.ok_or(crate::Error::NoProgram)?, self.agents.links[caller.agent as usize].node);
-        let mut placer = Placer::new(self.launch, self.plan.job, self.socket, parent, self.running_ranks())?;
+        let mut placer =
+            SpawnPlacer::new(self.launch, self.plan.job, self.socket, parent, self.running_ranks())?;
         let apps = request.apps.iter().map(|app| placer.app(app)).collect::<Result<Vec<_>, _>>()?;
         let _reservation = placer.into_reservation();
-        let mut plan = Plan {
+        let mut plan = LaunchPlan {
             world: self.worlds.count,
             others: self.worlds.sizes().collect(),
             pairs: request.pairs.clone(),

@@ -2,10 +2,10 @@
 
 use crate::arch::{self, ProgramBuilds};
 use crate::hosts::{self, Host, Resolver};
-use crate::placement::{self, Policy, ProgramDemand};
+use crate::placement::{self, PlacementOptions, ProgramDemand};
 use crate::protocol::{PlanApp, SpawnApp};
 use crate::universe::{self, RanksByNode};
-use crate::{App, Launch, RANKS_MAX, registry, rpc};
+use crate::{App, LaunchSpec, RANKS_MAX, registry, rpc};
 use admin::wire::{NodeState, RequestKind, View};
 use base::NodeId;
 use base::limits::TASKS_PER_CLIENT_MAX;
@@ -47,8 +47,8 @@ pub enum Error {
 }
 
 /// Places the programs of one request. The cores that it chose by load stay reserved while it lives.
-pub struct Placer<'a> {
-    launch: &'a Launch,
+pub struct SpawnPlacer<'a> {
+    launch: &'a LaunchSpec,
     /// The program and the node of the rank that asks.
     parent: (&'a PlanApp, NodeId),
     running: RanksByNode,
@@ -62,10 +62,10 @@ fn os(bytes: &[u8]) -> OsString {
     OsStr::from_bytes(bytes).into()
 }
 
-impl<'a> Placer<'a> {
+impl<'a> SpawnPlacer<'a> {
     /// `job` is the id of `launch`.
     pub fn new(
-        launch: &'a Launch,
+        launch: &'a LaunchSpec,
         job: u64,
         socket: &Path,
         parent: (&'a PlanApp, NodeId),
@@ -76,7 +76,7 @@ impl<'a> Placer<'a> {
         let turn =
             launch.allocation.as_ref().map(|allocation| registry.take_turn(socket, allocation, Some(job)));
         let others = turn.transpose()?.unwrap_or_default();
-        Ok(Placer { launch, parent, running, others, view, registry })
+        Ok(SpawnPlacer { launch, parent, running, others, view, registry })
     }
 
     pub fn into_reservation(self) -> registry::Client {
@@ -138,13 +138,13 @@ impl<'a> Placer<'a> {
         builds: Option<&ProgramBuilds>,
         wdir: &Path,
     ) -> Result<Vec<NodeId>, Error> {
-        let Launch { allocation, universe, binding, .. } = self.launch;
+        let LaunchSpec { allocation, universe, binding, .. } = self.launch;
         let suitable = arch::suitable(&self.view, builds, None)?;
         let cores_per_rank = binding.map_or(1, |binding| binding.width.max(1));
         let mut hosts = self.hosts(wanted, wdir)?;
         if hosts.is_empty() {
             let (per_node, nodes, cyclic, oversubscribe) = Default::default();
-            let policy = Policy {
+            let policy = PlacementOptions {
                 view: &self.view,
                 allocation: None,
                 per_node,

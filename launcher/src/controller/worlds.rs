@@ -2,7 +2,7 @@
 //!
 //! Agents number the ranks within their world. The job numbers those of a new world on from the last.
 
-use crate::protocol::{Plan, PlanApp, WorldRank, WorldSize};
+use crate::protocol::{LaunchPlan, PlanApp, WorldRank, WorldSize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -38,7 +38,7 @@ pub struct Worlds {
 
 impl Worlds {
     /// Adds the next world, whose agents are numbered from `first_agent`.
-    pub fn add(&mut self, plan: &Plan, first_agent: u32) {
+    pub fn add(&mut self, plan: &LaunchPlan, first_agent: u32) {
         let world = World {
             agents: first_agent..first_agent + plan.nodes.len() as u32,
             placement: plan.placement.clone(),

@@ -7,9 +7,9 @@ const NAMES_MAX: usize = 65_536;
 
 /// The published port of each service name.
 #[derive(Debug, Default)]
-pub(crate) struct Names(HashMap<String, String>);
+pub(crate) struct ServiceNameTable(HashMap<String, String>);
 
-impl Names {
+impl ServiceNameTable {
     /// The reply to a publish, unpublish or lookup request, or what is wrong with it.
     pub fn serve(&mut self, request: &str) -> Result<String, String> {
         let line = Line::parse(request.as_bytes())?;

@@ -16,11 +16,11 @@ const ADDRESS_KEYS: [&str; 2] = ["-allgather-shm-", "bc-"];
 
 /// An action that the PMI-1 server asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Output {
+pub enum ServerAction {
     /// All local ranks are in the barrier: send what they have put, as lines of key, space and value.
     Fence(String),
     /// The rank has initialised or finalized.
-    Phase { rank: u32, phase: Phase },
+    Phase { rank: u32, phase: RankPhase },
     /// Pass this request on to the job's name service.
     Name { rank: u32, line: String },
     /// Pass this request on to `ssirun`, and answer with [`Server::spawn_result`].
@@ -52,7 +52,7 @@ pub enum Output {
 
 /// How far a rank's use of PMI has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-pub enum Phase {
+pub enum RankPhase {
     /// The rank has sent no PMI message; it may not be an MPI program.
     Fresh = 0,
     /// The rank has sent `init` but not yet `finalize`, so the other ranks depend on it.
@@ -130,7 +130,7 @@ impl Server {
     }
 
     /// Applies the finalize workaround (see `barrier`) when it is due, to the ranks that `uses_ucx` picks.
-    pub fn tick(&mut self, now: Time, uses_ucx: impl FnMut(usize) -> bool) -> Vec<Output> {
+    pub fn tick(&mut self, now: Time, uses_ucx: impl FnMut(usize) -> bool) -> Vec<ServerAction> {
         if self.deadline().is_none_or(|deadline| now < deadline) {
             return Vec::new();
         }
@@ -139,7 +139,7 @@ impl Server {
     }
 
     /// All nodes have joined the fence; `data` is what they sent.
-    pub fn complete_fence(&mut self, now: Time, data: &[u8]) -> Vec<Output> {
+    pub fn complete_fence(&mut self, now: Time, data: &[u8]) -> Vec<ServerAction> {
         for (key, value) in String::from_utf8_lossy(data).split('\n').filter_map(|line| line.split_once(' '))
         {
             self.is_wired_up |= ADDRESS_KEYS.iter().any(|prefix| key.starts_with(prefix));
@@ -150,15 +150,15 @@ impl Server {
         barrier_out(self.barrier.complete_fence()).chain(self.begin_fence()).collect()
     }
 
-    fn begin_fence(&mut self) -> Option<Output> {
+    fn begin_fence(&mut self) -> Option<ServerAction> {
         self.barrier.begin_fence().then(|| {
             self.is_sending = !self.unsent.is_empty();
-            Output::Fence(std::mem::take(&mut self.unsent))
+            ServerAction::Fence(std::mem::take(&mut self.unsent))
         })
     }
 
-    /// Handles bytes from `rank`, which need not be whole lines. After [`Output::Broken`] the rank's input is ignored.
-    pub fn receive(&mut self, now: Time, rank: u32, bytes: &[u8]) -> Vec<Output> {
+    /// Handles bytes from `rank`, which need not be whole lines. After [`ServerAction::Broken`] the rank's input is ignored.
+    pub fn receive(&mut self, now: Time, rank: u32, bytes: &[u8]) -> Vec<ServerAction> {
         let Some(from) = self.ranks.get_mut(rank as usize).filter(|from| !from.broken) else {
             return Vec::new();
         };
@@ -169,15 +169,21 @@ impl Server {
         };
         if let Some(why) = broken {
             self.ranks[rank as usize].broken = true;
-            outputs.push(Output::Broken { rank, why });
+            outputs.push(ServerAction::Broken { rank, why });
         }
         outputs
     }
 
-    fn line(&mut self, now: Time, rank: u32, bytes: &[u8], outputs: &mut Vec<Output>) -> Result<(), String> {
+    fn line(
+        &mut self,
+        now: Time,
+        rank: u32,
+        bytes: &[u8],
+        outputs: &mut Vec<ServerAction>,
+    ) -> Result<(), String> {
         let spawn = &mut self.ranks[rank as usize].spawn;
         if spawn.takes(bytes) {
-            outputs.extend(spawn.push(bytes)?.map(|request| Output::Spawn { rank, request }));
+            outputs.extend(spawn.push(bytes)?.map(|request| ServerAction::Spawn { rank, request }));
             return Ok(());
         }
         let line = Line::parse(bytes)?;
@@ -190,26 +196,31 @@ impl Server {
                 outputs.extend(self.begin_fence());
             }
             "publish_name" | "unpublish_name" | "lookup_name" => {
-                outputs.push(Output::Name { rank, line: String::from_utf8_lossy(bytes).into_owned() })
+                outputs.push(ServerAction::Name { rank, line: String::from_utf8_lossy(bytes).into_owned() })
             }
             "abort" => outputs.push(abort(rank, &line)),
             _ => {
                 let answer = self.answer(rank, &line, outputs)? + "\n";
-                outputs.push(Output::Reply { rank, bytes: answer.into_bytes() });
+                outputs.push(ServerAction::Reply { rank, bytes: answer.into_bytes() });
             }
         }
         Ok(())
     }
 
-    fn answer(&mut self, rank: u32, line: &Line<'_>, outputs: &mut Vec<Output>) -> Result<String, String> {
+    fn answer(
+        &mut self,
+        rank: u32,
+        line: &Line<'_>,
+        outputs: &mut Vec<ServerAction>,
+    ) -> Result<String, String> {
         Ok(match line.command {
             "init" => {
-                outputs.push(Output::Phase { rank, phase: Phase::Joined });
+                outputs.push(ServerAction::Phase { rank, phase: RankPhase::Joined });
                 // Reply with version 1.1 whichever version the client asks for: newer clients understand it.
                 "cmd=response_to_init pmi_version=1 pmi_subversion=1 rc=0".to_owned()
             }
             "finalize" => {
-                outputs.push(Output::Phase { rank, phase: Phase::Finalized });
+                outputs.push(ServerAction::Phase { rank, phase: RankPhase::Finalized });
                 "cmd=finalize_ack".to_owned()
             }
             "get_maxes" => {
@@ -256,16 +267,16 @@ impl Server {
     }
 }
 
-fn barrier_out(ranks: Vec<u32>) -> impl Iterator<Item = Output> {
-    ranks.into_iter().map(|rank| Output::Reply { rank, bytes: b"cmd=barrier_out\n".to_vec() })
+fn barrier_out(ranks: Vec<u32>) -> impl Iterator<Item = ServerAction> {
+    ranks.into_iter().map(|rank| ServerAction::Reply { rank, bytes: b"cmd=barrier_out\n".to_vec() })
 }
 
-fn abort(rank: u32, line: &Line<'_>) -> Output {
+fn abort(rank: u32, line: &Line<'_>) -> ServerAction {
     let code: i64 = line.field("exitcode").and_then(|code| code.trim().parse().ok()).unwrap_or(1);
     // Keep the low 8 bits, as exit(3) does.
     let code = (code & 0xff) as u8;
     let message = line.field("message").or(line.field("error_msg")).unwrap_or_default().to_owned();
-    Output::Abort { rank, code, message }
+    ServerAction::Abort { rank, code, message }
 }
 
 #[cfg(test)]

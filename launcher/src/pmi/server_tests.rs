@@ -14,7 +14,8 @@ fn server(ranks: u32) -> Server {
 /// Sends a line from `rank`, and returns the server's one-line reply.
 fn ask(server: &mut Server, rank: u32, line: &str) -> String {
     match &server.receive(Time(0), rank, format!("{line}\n").as_bytes())[..] {
-        [Output::Reply { rank: to, bytes }] | [Output::Phase { .. }, Output::Reply { rank: to, bytes }]
+        [ServerAction::Reply { rank: to, bytes }]
+        | [ServerAction::Phase { .. }, ServerAction::Reply { rank: to, bytes }]
             if *to == rank =>
         {
             String::from_utf8_lossy(bytes).trim_end_matches('\n').to_owned()
@@ -77,8 +78,8 @@ fn the_barrier_opens_for_all_when_the_last_arrives_and_again() {
         assert_eq!(server.receive(Time(0), 2, b"cmd=barrier_in\n"), []);
         assert_eq!(server.receive(Time(0), 0, b"cmd=barr"), []);
         assert_eq!(server.receive(Time(0), 0, b"ier_in\n"), []);
-        let out = |rank| Output::Reply { rank, bytes: b"cmd=barrier_out\n".to_vec() };
-        assert_eq!(server.receive(Time(0), 1, b"cmd=barrier_in\n"), [Output::Fence(String::new())]);
+        let out = |rank| ServerAction::Reply { rank, bytes: b"cmd=barrier_out\n".to_vec() };
+        assert_eq!(server.receive(Time(0), 1, b"cmd=barrier_in\n"), [ServerAction::Fence(String::new())]);
         assert_eq!(server.complete_fence(Time(0), b"far a b\n"), [out(0), out(1), out(2)]);
         assert!(ask(&mut server, 0, "cmd=get kvsname=kvs_7 key=far").ends_with("value=a b"));
     }
@@ -109,9 +110,9 @@ fn only_mpich_over_ucx_leaves_a_barrier_early_and_only_after_wire_up() {
 #[test]
 fn abort_carries_its_code() {
     let mut server = server(2);
-    let abort = Output::Abort { rank: 1, code: 3, message: "no more memory".into() };
+    let abort = ServerAction::Abort { rank: 1, code: 3, message: "no more memory".into() };
     assert_eq!(server.receive(Time(0), 1, b"cmd=abort exitcode=3 message=no more memory\n"), [abort]);
-    assert!(matches!(server.receive(Time(0), 1, b"cmd=abort\n")[..], [Output::Abort { code: 1, .. }]));
+    assert!(matches!(server.receive(Time(0), 1, b"cmd=abort\n")[..], [ServerAction::Abort { code: 1, .. }]));
     assert!(ask(&mut server, 0, "cmd=spawn nprocs=2 execname=a").starts_with("cmd=spawn_result rc=-1"));
 }
 
@@ -122,7 +123,7 @@ fn a_spawn_of_two_programs_is_one_request() {
                  preput_val_0=p endcmd mcmd=spawn nprocs=1 execname=b totspawns=2 spawnssofar=2 info_num=1 info_key_0=host \
                  info_val_0=node2 endcmd ";
     let outputs = server.receive(Time(0), 0, lines.replace(' ', "\n").as_bytes());
-    let [Output::Spawn { rank: 0, request }] = &outputs[..] else { panic!("{outputs:?}") };
+    let [ServerAction::Spawn { rank: 0, request }] = &outputs[..] else { panic!("{outputs:?}") };
     let apps: Vec<_> =
         request.apps.iter().map(|app| (app.ranks, app.argv.join(&b' '), app.hint("host"))).collect();
     assert_eq!(apps, [(2, b"a x=1".into(), None), (1, b"b".into(), Some("node2"))]);
@@ -135,11 +136,14 @@ fn a_spawn_of_two_programs_is_one_request() {
 fn a_rank_that_talks_nonsense_is_named_once() {
     let mut server = server(2);
     let outputs = server.receive(Time(0), 1, b"GET / HTTP/1.0\n");
-    assert!(matches!(&outputs[..], [Output::Broken { rank: 1, why }] if why.contains("GET")), "{outputs:?}");
+    assert!(
+        matches!(&outputs[..], [ServerAction::Broken { rank: 1, why }] if why.contains("GET")),
+        "{outputs:?}"
+    );
     assert_eq!(server.receive(Time(0), 1, b"cmd=init\n"), []);
     assert!(ask(&mut server, 0, "cmd=init").contains("rc=0"));
     server.receive(Time(0), 0, b"cmd=barrier_in\n");
-    assert!(matches!(server.receive(Time(0), 0, b"cmd=barrier_in\n")[..], [Output::Broken { .. }]));
+    assert!(matches!(server.receive(Time(0), 0, b"cmd=barrier_in\n")[..], [ServerAction::Broken { .. }]));
     assert_eq!(server.receive(Time(0), 9, b"cmd=init\n"), []);
 }
 
@@ -169,7 +173,7 @@ proptest! {
         let mut server = server(3);
         for (rank, bytes) in pieces {
             for output in server.receive(Time(0), rank, &bytes) {
-                if let Output::Reply { rank, bytes } = output {
+                if let ServerAction::Reply { rank, bytes } = output {
                     prop_assert!(rank < 3 && bytes.ends_with(b"\n"));
                 }
             }

@@ -112,7 +112,7 @@ pub struct KeyValue {
 /// The result code of a [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
 #[repr(i32)]
-pub enum Outcome {
+pub enum ResultCode {
     Done = 0,
     NotFound = 1,
     Duplicate = 2,
@@ -125,7 +125,7 @@ pub enum Outcome {
 pub struct Reply {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(enumeration = "Outcome", tag = "2")]
+    #[prost(enumeration = "ResultCode", tag = "2")]
     pub outcome: i32,
     /// The values that a lookup has found.
     #[prost(message, repeated, tag = "3")]
@@ -135,8 +135,8 @@ pub struct Reply {
     pub world: u32,
 }
 
-impl From<Outcome> for Reply {
-    fn from(outcome: Outcome) -> Reply {
+impl From<ResultCode> for Reply {
+    fn from(outcome: ResultCode) -> Reply {
         Reply { outcome: outcome.into(), ..Reply::default() }
     }
 }

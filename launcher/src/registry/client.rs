@@ -24,7 +24,7 @@ impl Client {
     }
 
     /// Connects for a launch with `width` cores a rank, and orders the slots of its allocation so that the free ones come
-    /// first. Pass the client to [`crate::Launch::run`] soon: the batch job's other launches wait for that.
+    /// first. Pass the client to [`crate::LaunchSpec::run`] soon: the batch job's other launches wait for that.
     pub fn for_launch(
         socket: &Path,
         allocation: Option<&mut Allocation>,

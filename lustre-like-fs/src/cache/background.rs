@@ -1,11 +1,13 @@
 //! A cache's start and end, and its periodic work: flushing, eviction, forgetting expired names.
 
 use super::revoke::CallbackService;
-use super::state::State;
+use super::state::CacheState;
 use super::{Cache, InstalledReply, checked, now};
 use crate::client::{Client, must_retry};
 use crate::error::Error;
-use crate::rpc::{Access, CALLBACKS, CacheRequest, Grant, MetadataCall, RequestNumber, Resume};
+use crate::rpc::{
+    CALLBACKS, CacheRequest, IoAccessMode, LockGrant, MetadataCall, RequestNumber, ResumeLocks,
+};
 use dlm::Mode;
 use fuse::RetainedWrite;
 use rustix::io::Errno;
@@ -45,9 +47,10 @@ impl Cache {
     async fn resume(self: &Arc<Self>, client: &Client, mut writes: Vec<RetainedWrite>) -> Result<(), Error> {
         let mut modes = self.state().log.contents.page_locks.clone();
         modes.extend(writes.iter().map(|write| (write.ino(), Mode::EX as u32)));
-        let locks = modes.iter().map(|(&ino, &mode)| Grant { ino, mode, ..Grant::default() }).collect();
-        let call = MetadataCall::Resume(Resume { locks });
-        let take_over = |state: &mut State, InstalledReply { response, .. }| {
+        let locks =
+            modes.iter().map(|(&ino, &mode)| LockGrant { ino, mode, ..LockGrant::default() }).collect();
+        let call = MetadataCall::Resume(ResumeLocks { locks });
+        let take_over = |state: &mut CacheState, InstalledReply { response, .. }| {
             checked(response)?;
             modes.keys().for_each(|&ino| state.resume_pages(ino));
             Ok(())
@@ -69,7 +72,7 @@ impl Cache {
             if self.is_repeated(last) && !self.was_executed(last) {
                 write = write.roll_back();
             }
-            match self.try_io(write.ino(), Access::Write, true) {
+            match self.try_io(write.ino(), IoAccessMode::Write, true) {
                 _ if write.range().is_empty() => write.finish(),
                 Some(lock) => self.resend(client, lock, write),
                 // The server no longer has the file's handle.

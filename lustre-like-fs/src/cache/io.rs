@@ -1,10 +1,10 @@
 //! Holding a file's lock for the duration of a read, a write or a truncation.
 
-use super::state::{Admission, LockDemand, State};
+use super::state::{CacheState, LockAdmission, LockDemand};
 use super::{Cache, InstalledReply, checked, now};
 use crate::client::Client;
 use crate::error::Error;
-use crate::rpc::{Access, Acquire, MetadataCall};
+use crate::rpc::{Acquire, IoAccessMode, MetadataCall};
 use dlm::Mode;
 use std::ops::Range;
 use std::pin::pin;
@@ -65,21 +65,26 @@ impl Cache {
         IoGuard { cache: self.clone(), ino, mode, turn: None, is_reserved: false }
     }
 
-    fn admit(self: &Arc<Self>, need: LockDemand) -> Result<IoGuard, Admission> {
+    fn admit(self: &Arc<Self>, need: LockDemand) -> Result<IoGuard, LockAdmission> {
         let mut state = self.state();
         match state.admission(now().steady, need) {
-            Admission::Now => Ok(self.used(need.ino, state.admit(now().steady, need))),
+            LockAdmission::Now => Ok(self.used(need.ino, state.admit(now().steady, need))),
             other => Err(other),
         }
     }
 
     /// The lock on a file for I/O, if it can be had at once. See [`LockDemand::is_urgent`].
-    pub fn try_io(self: &Arc<Self>, ino: u64, access: Access, is_urgent: bool) -> Option<IoGuard> {
+    pub fn try_io(self: &Arc<Self>, ino: u64, access: IoAccessMode, is_urgent: bool) -> Option<IoGuard> {
         self.admit(LockDemand { ino, access, is_urgent, since: now().steady }).ok()
     }
 
     /// Waits for the lock on a file for I/O.
-    pub async fn io(self: &Arc<Self>, ino: u64, access: Access, is_urgent: bool) -> Result<IoGuard, Error> {
+    pub async fn io(
+        self: &Arc<Self>,
+        ino: u64,
+        access: IoAccessMode,
+        is_urgent: bool,
+    ) -> Result<IoGuard, Error> {
         self.resumed.wait().await;
         let need = LockDemand { ino, access, is_urgent, since: now().steady };
         loop {
@@ -104,7 +109,7 @@ impl Cache {
             changed.as_mut().enable();
             match self.admit(need) {
                 Ok(io) => return Some(io),
-                Err(Admission::Wait(time)) => drop(tokio::time::timeout(time, changed).await),
+                Err(LockAdmission::Wait(time)) => drop(tokio::time::timeout(time, changed).await),
                 Err(_) if may_end => return None,
                 Err(_) => changed.await,
             }
@@ -116,18 +121,18 @@ impl Cache {
         let LockDemand { ino, access, .. } = need;
         // One acquisition per file at a time, so that the several requests of a read-ahead take one place in the server's queue.
         let _first = self.acquiring.lock(ino).await;
-        if self.state().admission(now().steady, need) != Admission::Acquire {
+        if self.state().admission(now().steady, need) != LockAdmission::Acquire {
             return Ok(None);
         }
         self.counters.misses.fetch_add(1, Relaxed);
         let call = MetadataCall::Acquire(Acquire { ino, access: access.into() });
-        let finish = |state: &mut State, InstalledReply { response, ignored, .. }| {
+        let finish = |state: &mut CacheState, InstalledReply { response, ignored, .. }| {
             checked(response)?;
             if ignored.iter().any(|lock| lock.ino == ino) || state.is_reserved(ino) {
                 return Ok(None);
             }
             let mut io = self.used(ino, state.admit(now().steady, need));
-            if access == Access::Pages {
+            if access == IoAccessMode::Pages {
                 state.begin_turn(ino);
                 io.turn = Some(now().steady);
             }
@@ -139,7 +144,7 @@ impl Cache {
     /// Waits until no other read or write of the file is under way on any node, and keeps it so. `None` if the leader runs
     /// a build that cannot grant that.
     pub async fn io_alone(self: &Arc<Self>, client: &Client, ino: u64) -> Result<Option<IoGuard>, Error> {
-        let mut io = self.io(ino, Access::Exclusive, false).await?;
+        let mut io = self.io(ino, IoAccessMode::Exclusive, false).await?;
         if !io.is_exclusive() {
             return Ok(None);
         }

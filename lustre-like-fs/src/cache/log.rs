@@ -8,7 +8,7 @@
 //! A record is committed once the length in the first word includes it. When one half is full, the state is compacted into the other.
 
 use crate::mds::store::Batch;
-use crate::rpc::{ObjectId, Row};
+use crate::rpc::{MetadataRow, ObjectId};
 use crate::wire::MetaReply;
 use prost::Message;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,7 +25,7 @@ pub type LogMemory = Box<dyn AsMut<[u8]> + Send>;
 #[derive(Clone, PartialEq, Message)]
 pub struct Record {
     #[prost(message, repeated, tag = "1")]
-    pub rows: Vec<Row>,
+    pub rows: Vec<MetadataRow>,
     /// A flush has started that includes all rows logged earlier.
     #[prost(bool, tag = "3")]
     pub flush_started: bool,
@@ -151,8 +151,8 @@ impl ReplayedState {
     }
 }
 
-pub fn rows_of(batch: &Batch) -> Vec<Row> {
-    batch.iter().map(|(key, value)| Row { key: key.clone(), value: value.clone() }).collect()
+pub fn rows_of(batch: &Batch) -> Vec<MetadataRow> {
+    batch.iter().map(|(key, value)| MetadataRow { key: key.clone(), value: value.clone() }).collect()
 }
 
 pub struct Log {
@@ -240,7 +240,7 @@ mod tests {
             let mut log = Log::open(Box::new(vec![0; 800]));
             for (kind, key, value) in steps {
                 let mut record = Record { flush_started: kind == 0, flush_ended: kind == 1, ..Record::default() };
-                record.rows.extend((kind > 3).then(|| Row { key: vec![key], value: value.map(|byte| vec![byte]) }));
+                record.rows.extend((kind > 3).then(|| MetadataRow { key: vec![key], value: value.map(|byte| vec![byte]) }));
                 record.page_locks.extend((kind == 2).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
                 record.failures.extend((kind == 3).then_some((u64::from(key), u32::from(value.unwrap_or(0)))));
                 record.unsynced.extend((kind == 2).then_some(UnsyncedObject { ino: key.into(), stripe: 0, losses: value.map(u64::from) }));

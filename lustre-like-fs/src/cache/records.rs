@@ -2,9 +2,9 @@
 //! does not know, so the server's operations run on them unchanged.
 
 use crate::error::Error;
-use crate::mds::record::{self, Counters, Inode, Link, Listed};
+use crate::mds::record::{self, DentryRecord, Inode, InodeCounters, ListingRecord};
 use crate::mds::store::{Batch, Row, Store};
-use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, Grant};
+use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant};
 use dlm::Mode;
 use prost::Message;
 use std::collections::{BTreeMap, HashMap};
@@ -17,7 +17,7 @@ const ROW_BYTES: usize = 128;
 
 /// Size, blocks and time of last change of a file, where they are newer than its inode.
 #[derive(Clone, Copy)]
-pub struct Extent {
+pub struct SizeAndMtime {
     pub size: u64,
     pub blocks: u64,
     pub mtime: i64,
@@ -50,7 +50,7 @@ pub struct CachedInode {
     pub is_mapped: bool,
     /// Until when the kernel may use the attributes.
     pub valid_until: Duration,
-    pub extent: Option<Extent>,
+    pub extent: Option<SizeAndMtime>,
     /// Changes whenever `extent` does, and is never the same for two entries.
     pub extent_version: u64,
 }
@@ -133,13 +133,13 @@ impl CachedInode {
     }
 
     /// Adds what a grant has and this entry lacks. What is here already may have been changed since the server read it.
-    pub fn merge(&mut self, grant: Grant, own_node: u32) {
+    pub fn merge(&mut self, grant: LockGrant, own_node: u32) {
         let (mode, had_records) = (rpc::mode_of(grant.mode), self.caches());
         let becomes_exclusive = mode == Mode::EX && self.mode != Mode::EX;
         if mode.covers(self.mode) {
             self.mode = mode;
         }
-        for rpc::Row { key, value } in grant.rows {
+        for rpc::MetadataRow { key, value } in grant.rows {
             let is_new = match record::open_of_key(&key) {
                 Some(handle) if handle.node == own_node && handle.handle & CACHING_HANDLE != 0 => {
                     !had_records
@@ -150,11 +150,15 @@ impl CachedInode {
             if !is_new {
                 continue;
             }
-            let listed = value.as_deref().filter(|_| key[..1] == *record::LISTINGS).map(Listed::decode);
-            if let Some(Ok(Listed { ino, kind, name })) = listed {
+            let listed =
+                value.as_deref().filter(|_| key[..1] == *record::LISTINGS).map(ListingRecord::decode);
+            if let Some(Ok(ListingRecord { ino, kind, name })) = listed {
                 let name = record::name_key(grant.ino, &name);
                 if self.get(&name).is_none() {
-                    self.set(name, Some(Link { ino, kind, cookie: record::cookie_of(&key) }.encode_to_vec()));
+                    self.set(
+                        name,
+                        Some(DentryRecord { ino, kind, cookie: record::cookie_of(&key) }.encode_to_vec()),
+                    );
                 }
             }
             self.set(key, value);
@@ -167,13 +171,13 @@ impl CachedInode {
 }
 
 #[derive(Default)]
-pub struct Records {
+pub struct InodeCache {
     pub entries: HashMap<u64, CachedInode>,
     /// The numbers for new inodes.
     pub inos: Range<u64>,
 }
 
-impl Records {
+impl InodeCache {
     pub fn cached(&self, ino: u64) -> Option<&CachedInode> {
         self.entries.get(&ino).filter(|entry| entry.caches())
     }
@@ -183,10 +187,12 @@ impl Records {
     }
 }
 
-impl Store for Records {
+impl Store for InodeCache {
     fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         if key == record::COUNTERS {
-            return Ok(Some(Counters { next_ino: self.inos.start, ..Counters::default() }.encode_to_vec()));
+            return Ok(Some(
+                InodeCounters { next_ino: self.inos.start, ..InodeCounters::default() }.encode_to_vec(),
+            ));
         }
         Ok(self.covering(key)?.get(key).ok_or(Error::Uncached)?.map(<[u8]>::to_vec))
     }
@@ -206,7 +212,7 @@ impl Store for Records {
         if is_known { Ok(rows) } else { Err(Error::Uncached) }
     }
 
-    /// Changes go through [`super::state::State`], which logs them.
+    /// Changes go through [`super::state::CacheState`], which logs them.
     fn commit(&mut self, _: Batch) -> Result<(), Error> {
         Err(Error::Uncached)
     }

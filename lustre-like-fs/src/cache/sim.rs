@@ -7,16 +7,16 @@
 mod data;
 
 use super::InstalledReply;
-use super::state::{CacheAttempt, RevocationStep, State};
+use super::state::{CacheAttempt, CacheState, RevocationStep};
 use crate::client::idempotent;
 use crate::mds::Namespace;
 use crate::mds::coordinator::{Coordinator, RequestTime};
-use crate::mds::record::{self, Inode, Link, REGULAR, ROOT};
-use crate::mds::store::{Batch, Memory, Store};
+use crate::mds::record::{self, DentryRecord, Inode, REGULAR, ROOT};
+use crate::mds::store::{Batch, MemoryStore, Store};
 use crate::rpc::{
     self, CacheRequest, Callback, ClientId, KERNEL_VALID, MetadataCall, MetadataResponse, MountCreate,
 };
-use crate::wire::{Create, EntryName, MetaRequest, NamespaceOp, Operation, Rename, Setattr};
+use crate::wire::{Create, EntryName, MetaRequest, NamespaceOp, OperationId, Rename, Setattr};
 use base::{NodeId, Prng};
 use prost::Message;
 use std::collections::{BTreeMap, HashMap};
@@ -54,7 +54,7 @@ struct Call {
 
 struct Client {
     id: ClientId,
-    state: State,
+    state: CacheState,
     calls: Vec<Call>,
     flush: Option<(CacheRequest, MetadataCall)>,
     /// A callback or an eviction, whether it is for all locks, and the inodes still to be given up.
@@ -68,7 +68,7 @@ struct Client {
 struct World {
     random: Prng,
     now: RequestTime,
-    server: Coordinator<Memory>,
+    server: Coordinator<MemoryStore>,
     starts: u64,
     callbacks: BTreeMap<u64, (ClientId, Callback)>,
     /// Requests that wait for a revocation.
@@ -89,7 +89,7 @@ fn place(name: u64) -> EntryName {
 fn new_client(node: u32, incarnation: u64) -> Client {
     Client {
         id: ClientId { node: NodeId(node), incarnation },
-        state: State::new(NodeId(node), Box::new(vec![0; 256 << 10])),
+        state: CacheState::new(NodeId(node), Box::new(vec![0; 256 << 10])),
         calls: Vec::new(),
         flush: None,
         revocations: Vec::new(),
@@ -99,7 +99,7 @@ fn new_client(node: u32, incarnation: u64) -> Client {
     }
 }
 
-fn start_server(store: Memory) -> Coordinator<Memory> {
+fn start_server(store: MemoryStore) -> Coordinator<MemoryStore> {
     let mut namespace = Namespace::open(store, 0).unwrap();
     namespace.set_servers(vec![NodeId(1)]);
     Coordinator::new(namespace)
@@ -120,7 +120,7 @@ impl World {
             held_back.cloned().unwrap_or_else(|| self.server.namespace.store().read(key).unwrap())
         };
         let file = |name: Vec<u8>| {
-            let ino = Link::decode(&read(&record::name_key(ROOT, &name))?[..]).unwrap().ino;
+            let ino = DentryRecord::decode(&read(&record::name_key(ROOT, &name))?[..]).unwrap().ino;
             let inode = read(&record::inode_key(ino)).expect("a name has an inode");
             Some((name[0], (ino, Inode::decode(&inode[..]).unwrap().uid)))
         };
@@ -180,7 +180,7 @@ impl World {
         let (name, other) = (self.random.below(NAMES), self.random.below(NAMES));
         let id = self.clients[at].id;
         let operation =
-            Some(Operation { node: id.node.0, source: id.incarnation, sequence: self.serial.into() });
+            Some(OperationId { node: id.node.0, source: id.incarnation, sequence: self.serial.into() });
         let request = |verb| MetaRequest { operation, uid: self.serial, gid: 0, verb: Some(verb) };
         let file = self.history.last().unwrap().get(&place(name).name[0]);
         let call = match (self.random.below(10), file) {
@@ -420,13 +420,13 @@ impl World {
         match self.random.below(8) {
             0 | 1 => client.is_cut_off = true,
             2 | 3 => {
-                client.state = State::new(client.id.node, client.state.log.copy_area());
+                client.state = CacheState::new(client.id.node, client.state.log.copy_area());
                 (client.inherited_until, client.flush) = (client.state.log.valid_until(), None);
                 client.revocations.clear();
                 client.calls.iter_mut().for_each(|call| (call.request, call.is_repeated) = (None, true));
             }
             4 => {
-                let mut store = Memory::default();
+                let mut store = MemoryStore::default();
                 store.commit(self.stored()).unwrap();
                 (self.server, self.starts) = (start_server(store), self.starts + 1);
                 self.callbacks.clear();
@@ -493,7 +493,7 @@ fn simulate(seed: u64, skips_a_revocation: bool) -> Result<u64, String> {
     let mut world = World {
         random: Prng::new(seed),
         now: RequestTime { wall: 1, steady: Duration::from_secs(1) },
-        server: start_server(Memory::default()),
+        server: start_server(MemoryStore::default()),
         starts: 0,
         callbacks: BTreeMap::new(),
         waiting: Vec::new(),

@@ -9,22 +9,22 @@ mod revocation;
 mod usage;
 
 pub use revocation::RevocationStep;
-pub use usage::{Admission, LockDemand};
+pub use usage::{LockAdmission, LockDemand};
 
 use super::inodes::KernelInodes;
 use super::log::{Log, LogMemory, Record, StoredReply, rows_of};
 use super::names::KernelDentries;
-use super::records::{CachedInode, Records};
+use super::records::{CachedInode, InodeCache};
 use super::sightings::RecentLookups;
 use crate::error::Error;
-use crate::mds::change::Change;
+use crate::mds::change::MetadataTransaction;
 use crate::mds::coordinator::RequestTime;
-use crate::mds::record::{self, Counters};
+use crate::mds::record::{self, InodeCounters};
 use crate::mds::store::Batch;
 use crate::racks::Racks;
 use crate::rpc::{
-    self, CacheRequest, CacheResponse, Flush, Grant, LockRef, MetadataCall, MetadataResponse, RequestNumber,
-    Row,
+    self, CacheRequest, CacheResponse, Flush, LockGrant, LockRef, MetadataCall, MetadataResponse,
+    MetadataRow, RequestNumber,
 };
 use crate::wire::{MetaReply, NamespaceOp};
 use base::NodeId;
@@ -58,9 +58,9 @@ struct VoidedGrants {
     inos: HashSet<u64>,
 }
 
-pub struct State {
+pub struct CacheState {
     node: NodeId,
-    pub records: Records,
+    pub records: InodeCache,
     pub log: Log,
     pub names: KernelDentries,
     pub inodes: KernelInodes,
@@ -84,12 +84,12 @@ pub struct State {
     extent_versions: u64,
 }
 
-impl State {
-    pub fn new(node: NodeId, area: LogMemory) -> State {
+impl CacheState {
+    pub fn new(node: NodeId, area: LogMemory) -> CacheState {
         let log = Log::open(area);
-        State {
+        CacheState {
             node,
-            records: Records::default(),
+            records: InodeCache::default(),
             racks: Racks::default(),
             copies: 1,
             log,
@@ -119,7 +119,7 @@ impl State {
         if self.records.inos.is_empty() && call.creates() {
             return CacheAttempt::Miss;
         }
-        let mut change = Change::new(&self.records, now.wall, (0, 0), &self.servers);
+        let mut change = MetadataTransaction::new(&self.records, now.wall, (0, 0), &self.servers);
         (change.keeps_replaced, change.copies, change.racks) = (true, self.copies, &self.racks);
         let (result, mut writes) = (change.execute(call), change.into_batch());
         let response = match result {
@@ -135,8 +135,10 @@ impl State {
         if writes.is_empty() {
             return CacheAttempt::Done(Ok(response.into()));
         }
-        let counters =
-            writes.remove(record::COUNTERS).flatten().and_then(|value| Counters::decode(&value[..]).ok());
+        let counters = writes
+            .remove(record::COUNTERS)
+            .flatten()
+            .and_then(|value| InodeCounters::decode(&value[..]).ok());
         let created = self.records.inos.start..counters.map_or(0, |counters| counters.next_ino);
         for (key, ino) in writes.keys().filter_map(|key| Some((key, record::lock_of(key)?))) {
             let needed = if key[..1] == *record::OPENS { Mode::PR } else { Mode::EX };
@@ -158,7 +160,7 @@ impl State {
             self.records.inos.start += 1;
             self.insert(ino, Mode::EX, now.steady, CachedInode::complete);
         }
-        let stored = |operation: &crate::wire::Operation| StoredReply {
+        let stored = |operation: &crate::wire::OperationId| StoredReply {
             sequence: operation.sequence,
             reply: response.reply.clone(),
         };
@@ -192,7 +194,7 @@ impl State {
                 entry.set(key.clone(), value.clone());
                 self.bytes += entry.bytes;
             }
-            rows.push(Row { key, value });
+            rows.push(MetadataRow { key, value });
         }
         self.log.append(Record { rows, replies: Vec::from_iter(reply), ..Record::default() });
         cancelled.iter().for_each(|key| _ = self.log.contents.dirty.remove(key));
@@ -252,7 +254,7 @@ impl State {
         if involves_others { self.has_changes() } else { self.is_dirty(call.subject()) }
     }
 
-    /// Starts a request, which must be ended by [`State::end_request`].
+    /// Starts a request, which must be ended by [`CacheState::end_request`].
     pub fn begin_request(&mut self, now: Duration, call: &MetadataCall) -> CacheRequest {
         self.last_number = (self.last_number + 1).max(now.as_nanos() as u64);
         self.requests.insert(self.last_number, VoidedGrants::default());
@@ -297,7 +299,7 @@ impl State {
         ignored
     }
 
-    fn install(&mut self, now: Duration, grant: Grant) -> bool {
+    fn install(&mut self, now: Duration, grant: LockGrant) -> bool {
         let ino = grant.ino;
         if !self.records.entries.contains_key(&ino) {
             // The inode was destroyed by a cached change that is not flushed yet.

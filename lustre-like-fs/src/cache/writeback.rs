@@ -2,7 +2,7 @@
 //! writes are gathered there. The buffers of a file never overlap, so they can be sent in any order.
 
 use super::{Cache, IoGuard, now};
-use crate::buffers::Payload;
+use crate::buffers::WritePayload;
 use crate::client::Client;
 use crate::error::Error;
 use crate::rpc::{GrantRequest, TRANSFER_BYTES_MAX};
@@ -229,7 +229,7 @@ impl Cache {
         files.by_ino.entry(ino).or_default().sending.push((number, range.clone()));
         tokio::spawn(async move {
             let (slot, bytes) = buffer.write.data();
-            let payload = Payload::in_slot(client.peers.endpoint(), &slot, bytes);
+            let payload = WritePayload::in_slot(client.peers.endpoint(), &slot, bytes);
             let bytes = (client.options.writeback_buffers() * TRANSFER_BYTES_MAX) as u64;
             let grant = GrantRequest { node: client.peers.local().0, bytes, is_buffered: !waits };
             let result =

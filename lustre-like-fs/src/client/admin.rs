@@ -1,12 +1,12 @@
 //! Administrative operations. The caller checks permissions.
 
 use super::{Client, ReleaseOnDrop, once};
-use crate::admin::{Call, Findings, Request, Response, Survey};
+use crate::admin::{Call, Request, Response, SurveyFindings, SurveyRequest};
 use crate::error::Error;
-use crate::health::{CauseKind, Health, RebalanceProgress};
-use crate::layout::Pattern;
+use crate::health::{Health, HealthProblemKind, RebalanceProgress};
+use crate::layout::StripePattern;
 use crate::mds::record::REGULAR;
-use crate::rpc::{MetadataCall, MountCreate, ObjectCall, SetCopies, Substitute, TRANSFER_BYTES_MAX};
+use crate::rpc::{MetadataCall, MountCreate, ObjectCall, ReplaceFile, SetCopies, TRANSFER_BYTES_MAX};
 use crate::wire::{Create, EntryName, NamespaceOp};
 use base::NodeId;
 use bytes::Bytes;
@@ -33,19 +33,21 @@ impl Client {
         };
         tokio::time::timeout(timeout, ask).await.ok().and_then(Result::ok).unwrap_or_else(|| {
             let (mut health, remedy) = (Health::default(), "a majority of its nodes must be UP and have working disks; see `ssi nodes` and their ssid-data.log");
-            health.add(CauseKind::NoMetadata, 0, "the metadata server does not answer".into(), remedy);
+            health.add(HealthProblemKind::NoMetadata, 0, "the metadata server does not answer".into(), remedy);
             health.add_slow(self.peers.local().0, &self.peers.waits.slow());
             health
         })
     }
 
     async fn health_of_format_2(&self) -> Result<Health, Error> {
-        let mut findings = Findings { next: Some(Default::default()), ..Findings::default() };
+        let mut findings = SurveyFindings { next: Some(Default::default()), ..SurveyFindings::default() };
         while let Some(from) = findings.next {
             findings.add(
-                self.administer(Request { call: Some(Call::Survey(Survey { from, ..Survey::default() })) })
-                    .await?
-                    .findings,
+                self.administer(Request {
+                    call: Some(Call::Survey(SurveyRequest { from, ..SurveyRequest::default() })),
+                })
+                .await?
+                .findings,
             );
         }
         let overview = self.administer(Request { call: Some(Call::Overview(())) }).await?.overview;
@@ -91,7 +93,7 @@ impl Client {
     ///
     /// # Errors
     /// EBUSY if it is open or changes meanwhile, EMLINK if it has several names, EINVAL if it is no regular file; ENOSPC.
-    pub async fn restripe(&self, place: EntryName, pattern: Pattern) -> Result<(), Error> {
+    pub async fn restripe(&self, place: EntryName, pattern: StripePattern) -> Result<(), Error> {
         let found = self.call(super::idempotent(NamespaceOp::Lookup(place.clone()))).await?;
         let old = self.current(super::File::of(&found)?.attr.ino).await?;
         if old.attr.nlink > 1 {
@@ -121,7 +123,7 @@ impl Client {
         let set = crate::wire::Setattr { ino: new, ..Default::default() };
         self.call(MetadataCall::SetTimes(crate::rpc::SetTimes { set, stats })).await?;
         let (version, mtime) = (old.map.version, old.attr.mtime);
-        self.call(MetadataCall::Substitute(Substitute { place, old: old.attr.ino, version, mtime, new }))
+        self.call(MetadataCall::Substitute(ReplaceFile { place, old: old.attr.ino, version, mtime, new }))
             .await
             .map(drop)
     }

@@ -1,7 +1,7 @@
 //! Attributes. The metadata server has all of them, except size and mtime of a file that is being written.
 
 use super::file::File;
-use super::{Caller, Client, idempotent};
+use super::{CallerContext, Client, idempotent};
 use crate::cache::IoGuard;
 use crate::error::Error;
 use crate::rpc::{MetadataCall, MetadataResponse, ObjectCall, ObjectList, SetTimes};
@@ -95,7 +95,12 @@ impl Client {
     ///
     /// # Errors
     /// A server's errno, or it cannot be reached. The size may have changed.
-    pub async fn setattr(&self, caller: Caller, set: Setattr, size: Option<u64>) -> Result<Attr, Error> {
+    pub async fn setattr(
+        &self,
+        caller: CallerContext,
+        set: Setattr,
+        size: Option<u64>,
+    ) -> Result<Attr, Error> {
         match size {
             None => self.set_attributes(Setattr { resized: false, ..set }).await,
             Some(size) => self.resize(caller, self.io_alone(set.ino).await?.as_ref(), set, size).await,
@@ -105,7 +110,7 @@ impl Client {
     /// Truncates or extends a file, under the `lock` from [`Client::io_alone`].
     pub(crate) async fn resize(
         &self,
-        caller: Caller,
+        caller: CallerContext,
         lock: Option<&IoGuard>,
         mut set: Setattr,
         size: u64,

@@ -1,10 +1,10 @@
 //! A regular file as the client sees it, and RPCs about its objects.
 
 use super::Client;
-use crate::buffers::Exposure;
+use crate::buffers::RemoteAccessGuard;
 use crate::checksum::BLOCK;
 use crate::error::Error;
-use crate::layout::{Layout, Piece};
+use crate::layout::{Layout, ObjectExtent};
 use crate::peers::BACKOFF;
 use crate::rpc::{
     self, Extent, MISDIRECTED, MetadataCall, MetadataResponse, ObjectCall, ObjectId, ObjectMap, ObjectRef,
@@ -29,7 +29,7 @@ pub struct File {
     pub layout: Layout,
     pub map: ObjectMap,
     pub may_have_xattrs: bool,
-    /// See [`crate::mds::record::Inode::tree`].
+    /// The nearest directory with a quota that contains the file; 0: none.
     pub tree: u64,
     pub fetched: Instant,
 }
@@ -61,7 +61,7 @@ impl File {
     }
 
     /// How many bytes of `piece` its object had when it was last seen.
-    pub fn stored(&self, piece: &Piece) -> u64 {
+    pub fn stored(&self, piece: &ObjectExtent) -> u64 {
         let length = self.map.get(piece.stripe).map_or(0, |object| object.stat.length);
         length.saturating_sub(piece.object_offset).min(piece.length)
     }
@@ -102,7 +102,7 @@ pub(super) struct ObjectIo<'a> {
     pub bulk: Bytes,
     /// The part of the exposed buffer that a remote server may use for the data.
     pub buffer: Option<Range<usize>>,
-    pub exposure: &'a Exposure<'a>,
+    pub exposure: &'a RemoteAccessGuard<'a>,
     /// Start this many copies further down the list. The earlier ones are tried last.
     pub skip: usize,
 }
@@ -319,7 +319,7 @@ impl Client {
         file: &File,
         call: impl Fn(ObjectRef) -> Option<ObjectCall>,
     ) -> Result<Vec<(u32, ObjectResponse)>, Error> {
-        let (mut calls, nothing) = (Vec::new(), &Exposure::default());
+        let (mut calls, nothing) = (Vec::new(), &RemoteAccessGuard::default());
         for record in &file.map.objects {
             let object = record.reference(file.attr.ino);
             calls.extend(call(object).map(|call| async move {

@@ -1,13 +1,13 @@
 //! Charging creates and writes against quota credit from the leader, and administering quotas.
 
-use super::{Caller, Client, idempotent};
+use super::{CallerContext, Client, idempotent};
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
 use crate::mds::record::SETGID;
 use crate::quota::{Limits, Quota, Subject, Usage};
 use crate::rpc::{
-    CREDIT_VALID, MetadataResponse, Owner, QuotaCall, QuotaResponse, Reserve, Round, SETTLED_VALID, SetQuota,
-    Subjects,
+    CREDIT_VALID, MetadataResponse, QuotaCall, QuotaOwner, QuotaResponse, ReserveCredit, Round,
+    SETTLED_VALID, SetQuota, Subjects,
 };
 use crate::wire::NamespaceOp;
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ const BLOCK: u64 = 4_096;
 const NO_USER: u32 = u32::MAX;
 
 /// Quota credit that a create or write has taken. Dropped when that has finished; a settlement (the leader's recall of all credit) waits for this.
-pub struct Charge {
+pub struct QuotaCharge {
     _use: watch::Receiver<()>,
 }
 
@@ -34,7 +34,7 @@ pub struct Credits {
 
 #[derive(Default)]
 struct HeldCredit {
-    by_owner: HashMap<Owner, (Usage, Instant)>,
+    by_owner: HashMap<QuotaOwner, (Usage, Instant)>,
     /// Set while there are no limits at all: when the leader was last asked about that.
     unlimited_at: Option<Instant>,
     round: Round,
@@ -44,12 +44,12 @@ struct HeldCredit {
 }
 
 impl Credits {
-    fn take(&self, owner: Owner, needed: Usage) -> Option<Charge> {
+    fn take(&self, owner: QuotaOwner, needed: Usage) -> Option<QuotaCharge> {
         let held = &mut *self.held.lock();
         let (credit, asked) = held.by_owner.get_mut(&owner)?;
         (credit.covers(needed) && asked.elapsed() < CREDIT_VALID).then(|| {
             *credit = credit.minus(needed);
-            Charge { _use: held.uses.subscribe() }
+            QuotaCharge { _use: held.uses.subscribe() }
         })
     }
 
@@ -57,10 +57,10 @@ impl Credits {
     /// `asked`. `None` if a later settlement has made the credit invalid.
     fn add(
         &self,
-        Reserve { owner, needed }: Reserve,
+        ReserveCredit { owner, needed }: ReserveCredit,
         (round, asked): (Round, Instant),
         reply: QuotaResponse,
-    ) -> Option<Charge> {
+    ) -> Option<QuotaCharge> {
         let held = &mut *self.held.lock();
         if ![round, reply.round].contains(&held.round) {
             return None;
@@ -70,7 +70,7 @@ impl Credits {
             Some(credit) => drop(held.by_owner.insert(owner, (credit.minus(needed), asked))),
             None => held.unlimited_at = Some(asked),
         }
-        Some(Charge { _use: held.uses.subscribe() })
+        Some(QuotaCharge { _use: held.uses.subscribe() })
     }
 
     /// Gives up all credit, and returns when the creates and writes already charged have ended.
@@ -110,9 +110,10 @@ impl Client {
             *asked = Instant::now();
             let client = self.clone();
             self.peers.transport.spawn(async move {
-                let owner = Owner { uid: NO_USER, gid: NO_USER, tree: 0 };
-                let reply =
-                    client.call_quota(QuotaCall::Reserve(Reserve { owner, needed: Usage::default() })).await;
+                let owner = QuotaOwner { uid: NO_USER, gid: NO_USER, tree: 0 };
+                let reply = client
+                    .call_quota(QuotaCall::Reserve(ReserveCredit { owner, needed: Usage::default() }))
+                    .await;
                 if reply.is_ok_and(|reply| reply.credit.is_some()) {
                     client.credits.held.lock().unlimited_at = None;
                 }
@@ -121,12 +122,12 @@ impl Client {
         true
     }
 
-    async fn charge(&self, owner: Owner, needed: Usage) -> Result<Option<Charge>, Error> {
+    async fn charge(&self, owner: QuotaOwner, needed: Usage) -> Result<Option<QuotaCharge>, Error> {
         if let Some(charge) = self.credits.take(owner, needed) {
             return Ok(Some(charge));
         }
         let (_turn, reserve, mut has_flushed) =
-            (self.credits.asking.lock(owner.uid.into()).await, Reserve { owner, needed }, false);
+            (self.credits.asking.lock(owner.uid.into()).await, ReserveCredit { owner, needed }, false);
         while !self.is_unlimited() {
             if let Some(charge) = self.credits.take(owner, needed) {
                 return Ok(Some(charge));
@@ -160,14 +161,14 @@ impl Client {
     pub(crate) async fn charge_create(
         &self,
         directory: u64,
-        caller: Caller,
-    ) -> Result<Option<Charge>, Error> {
+        caller: CallerContext,
+    ) -> Result<Option<QuotaCharge>, Error> {
         if self.is_unlimited() {
             return Ok(None);
         }
         let MetadataResponse { reply, tree, .. } = self.inode_of(directory).await?;
         let gid = reply.attr.filter(|attr| attr.mode & SETGID != 0).map_or(caller.gid, |attr| attr.gid);
-        self.charge(Owner { uid: caller.uid, gid, tree }, Usage { bytes: 0, inodes: 1 }).await
+        self.charge(QuotaOwner { uid: caller.uid, gid, tree }, Usage { bytes: 0, inodes: 1 }).await
     }
 
     /// Charges a write at `offset`, or else at the end. Overwriting a file without holes is free.
@@ -176,7 +177,7 @@ impl Client {
         ino: u64,
         offset: Option<u64>,
         length: u64,
-    ) -> Result<Option<Charge>, Error> {
+    ) -> Result<Option<QuotaCharge>, Error> {
         if length == 0 || self.is_unlimited() {
             return Ok(None);
         }
@@ -189,21 +190,22 @@ impl Client {
             return Ok(None);
         }
         let bytes = (end.div_ceil(BLOCK) - start.max(filled) / BLOCK).saturating_mul(BLOCK);
-        self.charge(Owner { uid: attr.uid, gid: attr.gid, tree: file.tree }, Usage { bytes, inodes: 0 }).await
+        self.charge(QuotaOwner { uid: attr.uid, gid: attr.gid, tree: file.tree }, Usage { bytes, inodes: 0 })
+            .await
     }
 
     /// Charges an extended attribute of this size.
-    pub(crate) async fn charge_xattr(&self, ino: u64, bytes: u64) -> Result<Option<Charge>, Error> {
+    pub(crate) async fn charge_xattr(&self, ino: u64, bytes: u64) -> Result<Option<QuotaCharge>, Error> {
         if self.is_unlimited() {
             return Ok(None);
         }
         let MetadataResponse { reply, tree, .. } = self.inode_of(ino).await?;
         let attr = reply.attr.ok_or(Errno::IO)?;
-        self.charge(Owner { uid: attr.uid, gid: attr.gid, tree }, Usage { bytes, inodes: 0 }).await
+        self.charge(QuotaOwner { uid: attr.uid, gid: attr.gid, tree }, Usage { bytes, inodes: 0 }).await
     }
 
     /// Charges a file to its new group `gid`.
-    pub(crate) async fn charge_group(&self, ino: u64, gid: u32) -> Result<Option<Charge>, Error> {
+    pub(crate) async fn charge_group(&self, ino: u64, gid: u32) -> Result<Option<QuotaCharge>, Error> {
         if self.is_unlimited() {
             return Ok(None);
         }
@@ -213,7 +215,7 @@ impl Client {
             return Ok(None);
         }
         let bytes = response.objects.map_or(0, |_| attr.blocks * 512);
-        self.charge(Owner { uid: NO_USER, gid, tree: 0 }, Usage { bytes, inodes: 1 }).await
+        self.charge(QuotaOwner { uid: NO_USER, gid, tree: 0 }, Usage { bytes, inodes: 1 }).await
     }
 
     /// The quotas of the directories that contain `ino`, innermost first.

@@ -2,10 +2,10 @@
 
 use super::Client;
 use super::file::{File, ObjectIo};
-use crate::buffers::{Buffer, Exposure, ONE_SIDED_BYTES_MIN};
+use crate::buffers::{Buffer, ONE_SIDED_BYTES_MIN, RemoteAccessGuard};
 use crate::checksum;
 use crate::error::Error;
-use crate::layout::Piece;
+use crate::layout::ObjectExtent;
 use crate::rpc::{
     Extent, InlineIo, MetadataCall, ObjectCall, ObjectRequest, ObjectResponse, TRANSFER_BYTES_MAX,
 };
@@ -68,7 +68,7 @@ impl Client {
         let mut round = 0;
         loop {
             let mut parts = self.read_pieces(&before, &pieces).await?;
-            let lacks = |expected: &dyn Fn(&Piece) -> u64| {
+            let lacks = |expected: &dyn Fn(&ObjectExtent) -> u64| {
                 pieces.iter().zip(&parts).position(|(piece, part)| (part.len() as u64) < expected(piece))
             };
             let Some(short) = lacks(&|piece| piece.length) else { return Ok(parts) };
@@ -97,7 +97,7 @@ impl Client {
         }
     }
 
-    async fn read_pieces(&self, file: &File, pieces: &[Piece]) -> Result<Vec<Bytes>, Error> {
+    async fn read_pieces(&self, file: &File, pieces: &[ObjectExtent]) -> Result<Vec<Bytes>, Error> {
         let (start, length) = (
             pieces.first().map_or(0, |first| first.file_offset),
             pieces.iter().map(|piece| piece.length).sum::<u64>(),
@@ -152,9 +152,9 @@ impl Client {
     async fn read_piece(
         &self,
         file: &File,
-        piece: &Piece,
+        piece: &ObjectExtent,
         at: usize,
-        exposure: &Exposure<'_>,
+        exposure: &RemoteAccessGuard<'_>,
         skip: usize,
     ) -> Result<(NodeId, ObjectResponse, Bytes), Error> {
         let Some(request) = read_request(file, piece) else { return Ok(Default::default()) };
@@ -202,13 +202,13 @@ fn seek_inline(data: &[u8], offset: u64, hole: bool) -> Option<u64> {
 }
 
 /// The request that reads `piece`; `None` for a hole.
-fn read_request(file: &File, piece: &Piece) -> Option<ObjectRequest> {
+fn read_request(file: &File, piece: &ObjectExtent) -> Option<ObjectRequest> {
     let extent = Extent { offset: piece.object_offset, length: piece.length };
     Some(ObjectRequest::new(file.object(piece.stripe)?, ObjectCall::Read(extent)))
 }
 
 /// Cuts the parts at the file offset `end`, and pads those before it with zeros.
-fn fill(pieces: &[Piece], parts: Vec<Bytes>, end: u64) -> Vec<Bytes> {
+fn fill(pieces: &[ObjectExtent], parts: Vec<Bytes>, end: u64) -> Vec<Bytes> {
     let mut filled = Vec::new();
     for (piece, mut part) in pieces.iter().zip(parts) {
         let length = end.saturating_sub(piece.file_offset).min(piece.length) as usize;

@@ -3,14 +3,17 @@
 use super::{Client, idempotent};
 use crate::admin::{Call, Request};
 use crate::error::Error;
-use crate::layout::{Layout, Pattern};
+use crate::layout::{Layout, StripePattern};
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, ROOT};
 use crate::rpc::{MetadataCall, ObjectCall, PlacementRequest};
-use crate::wire::{Attr, Create, EntryName, MetaReply, NamespaceOp, SetPattern, Space};
+use crate::wire::{Attr, Create, DiskSpace, EntryName, MetaReply, NamespaceOp, SetPattern};
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;
 use std::time::Duration;
+
+#[doc(hidden)]
+pub use crate::compat::client_stripes::*;
 
 /// `df` reports a server that does not respond instead of waiting for it.
 const STATFS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -21,13 +24,13 @@ pub enum Striping {
     /// A regular file's layout.
     File(Layout),
     /// What a directory hands to new files; `None`: the default.
-    Directory(Option<Pattern>),
+    Directory(Option<StripePattern>),
 }
 
 /// The copies of a file's data.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
-pub struct Copies {
+pub struct CopyStatus {
     /// How many copies the file should have, or new files in a directory get.
     pub wanted: u32,
     /// By stripe, the nodes with a current copy, its primary first. None for an object that does not exist.
@@ -40,14 +43,14 @@ pub struct ServerSpace {
     /// The server's node.
     pub node: NodeId,
     /// The server's space, or why it is not known.
-    pub space: Result<Space, Error>,
+    pub space: Result<DiskSpace, Error>,
 }
 
 /// Space and inodes of the whole filesystem, for statfs(2).
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Figures {
+pub struct FilesystemUsage {
     /// Room on all object servers that answer, together.
-    pub space: Space,
+    pub space: DiskSpace,
     /// Inodes in use.
     pub inodes: u64,
 }
@@ -91,7 +94,13 @@ impl Client {
     ///
     /// # Errors
     /// EEXIST for a file (its layout never changes), EACCES, EPERM, EINVAL for a pattern that cannot be.
-    pub async fn setstripe(&self, path: &str, pattern: Pattern, uid: u32, gid: u32) -> Result<(), Error> {
+    pub async fn setstripe(
+        &self,
+        path: &str,
+        pattern: StripePattern,
+        uid: u32,
+        gid: u32,
+    ) -> Result<(), Error> {
         match self.resolve(path, uid, gid).await {
             Ok(reply) => {
                 let attr = reply.attr.ok_or(Errno::IO)?;
@@ -110,7 +119,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::resolve`].
-    pub async fn copies(&self, path: &str, uid: u32, gid: u32) -> Result<Copies, Error> {
+    pub async fn copies(&self, path: &str, uid: u32, gid: u32) -> Result<CopyStatus, Error> {
         let ino = self.resolve(path, uid, gid).await?.attr.ok_or(Errno::IO)?.ino;
         let response = self.call(idempotent(NamespaceOp::Getattr(ino))).await?;
         let mut current = vec![Vec::new(); response.reply.layout.map_or(0, |layout| layout.osts.len())];
@@ -126,7 +135,7 @@ impl Client {
             }
             own => own,
         };
-        Ok(Copies { wanted, current })
+        Ok(CopyStatus { wanted, current })
     }
 
     /// [`Client::set_copies_of`] by path. One that does not exist becomes an empty file.
@@ -135,13 +144,19 @@ impl Client {
     /// As that and [`Client::setstripe`].
     pub async fn set_copies(&self, path: &str, copies: u32, uid: u32, gid: u32) -> Result<(), Error> {
         if let Err(Error::Errno(Errno::NOENT)) = self.resolve(path, uid, gid).await {
-            self.create_striped(path, Pattern::default(), uid, gid).await?;
+            self.create_striped(path, StripePattern::default(), uid, gid).await?;
         }
         let ino = self.resolve(path, uid, gid).await?.attr.ok_or(Errno::IO)?.ino;
         self.set_copies_of(ino, copies, uid).await
     }
 
-    async fn create_striped(&self, path: &str, pattern: Pattern, uid: u32, gid: u32) -> Result<(), Error> {
+    async fn create_striped(
+        &self,
+        path: &str,
+        pattern: StripePattern,
+        uid: u32,
+        gid: u32,
+    ) -> Result<(), Error> {
         let path = path.trim_end_matches('/');
         let (above, name) = path.rsplit_once('/').unwrap_or(("", path));
         let parent = self.resolve(above, uid, gid).await?.attr.ok_or(Errno::IO)?;
@@ -158,7 +173,7 @@ impl Client {
     ///
     /// # Errors
     /// ENODEV if the node stores nothing; its store was refused, or it cannot be reached.
-    pub async fn space(&self, node: NodeId) -> Result<Space, Error> {
+    pub async fn space(&self, node: NodeId) -> Result<DiskSpace, Error> {
         let response =
             tokio::time::timeout(STATFS_TIMEOUT, self.peers.store(node, ObjectCall::Statfs(()))).await;
         Ok(response.map_err(|_| Errno::TIMEDOUT)??.space.unwrap_or_default())
@@ -176,7 +191,7 @@ impl Client {
         all
     }
 
-    /// The live nodes that accept new objects, in the order that [`Pattern::start`] refers to.
+    /// The live nodes that accept new objects, in the order that [`StripePattern::start`] refers to.
     ///
     /// # Errors
     /// The metadata server cannot be reached.
@@ -205,9 +220,9 @@ impl Client {
     ///
     /// # Errors
     /// The metadata server's errno, or it cannot be reached.
-    pub async fn statfs(&self) -> Result<Figures, Error> {
+    pub async fn statfs(&self) -> Result<FilesystemUsage, Error> {
         let (spaces, inodes) = tokio::join!(self.df(), self.ask(NamespaceOp::Statfs(())));
-        let mut figures = Figures { inodes: inodes?.inodes, ..Figures::default() };
+        let mut figures = FilesystemUsage { inodes: inodes?.inodes, ..FilesystemUsage::default() };
         for space in spaces.into_iter().flat_map(|server| server.space) {
             figures.space.total += space.total;
             figures.space.free += space.free;

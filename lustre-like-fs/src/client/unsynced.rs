@@ -1,9 +1,9 @@
-//! The objects that this node has written and not synced, each with the [`Verifier`] of its first such write. If a later reply
+//! The objects that this node has written and not synced, each with the [`WriteVerifier`] of its first such write. If a later reply
 //! has another, the servers may have lost that write, and the next fsync or close has to fail.
 
 use super::Client;
 use crate::error::Error;
-use crate::rpc::{ObjectCall, ObjectId, ObjectList, ObjectRef, Verifier};
+use crate::rpc::{ObjectCall, ObjectId, ObjectList, ObjectRef, WriteVerifier};
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -62,14 +62,14 @@ impl Client {
     }
 
     /// Checks the verifiers in a reply about a file's objects for lost writes.
-    pub(super) fn verify(&self, ino: u64, verifiers: &[Verifier], is_change: bool) {
+    pub(super) fn verify(&self, ino: u64, verifiers: &[WriteVerifier], is_change: bool) {
         let unsynced = &mut *self.unsynced.lock();
-        for &Verifier { stripe, losses } in verifiers {
+        for &WriteVerifier { stripe, losses } in verifiers {
             let object = ObjectId { ino, stripe };
             let known = unsynced.objects.get(&object).map(|entry| entry.losses);
             let has_lost = known.is_some_and(|known| known < losses);
             #[cfg(test)]
-            let has_lost = has_lost && !crate::sim::has(crate::sim::Canary::IgnoresLostWrites);
+            let has_lost = has_lost && !crate::sim::has(crate::sim::CanaryBug::IgnoresLostWrites);
             // A write is also lost if its reply arrives late, with a lower loss count than the one already known.
             if has_lost || (is_change && known > Some(losses)) {
                 self.report_loss(unsynced, ino);
@@ -142,11 +142,11 @@ impl Client {
     }
 
     /// Forgets the file's writes, and returns their verifiers: it is empty now, or they were made for another node.
-    pub(crate) fn take_unsynced(&self, ino: u64) -> Vec<Verifier> {
+    pub(crate) fn take_unsynced(&self, ino: u64) -> Vec<WriteVerifier> {
         let unsynced = &mut *self.unsynced.lock();
-        let all: Vec<Verifier> = unsynced
+        let all: Vec<WriteVerifier> = unsynced
             .of(ino)
-            .map(|(object, entry)| Verifier { stripe: object.stripe, losses: entry.losses })
+            .map(|(object, entry)| WriteVerifier { stripe: object.stripe, losses: entry.losses })
             .collect();
         all.iter()
             .for_each(|verifier| self.forget_unsynced(unsynced, ObjectId { ino, stripe: verifier.stripe }));

@@ -3,11 +3,11 @@
 //! The `_open` methods need a handle that is open for writing; the public ones open one for the call.
 
 use super::file::{File, ObjectIo};
-use super::{Caller, Client};
-use crate::buffers::{Exposure, Payload};
+use super::{CallerContext, Client};
+use crate::buffers::{RemoteAccessGuard, WritePayload};
 use crate::checksum;
 use crate::error::Error;
-use crate::layout::{FILE_BYTES_MAX, Piece};
+use crate::layout::{FILE_BYTES_MAX, ObjectExtent};
 use crate::rpc::{
     Allocate, AllocateMode, Callback, ClientId, Extent, GrantRequest, InlineIo, MetadataCall, ObjectCall,
     ObjectRef, ObjectRequest, TRANSFER_BYTES_MAX,
@@ -58,7 +58,12 @@ impl Client {
         write().await
     }
 
-    pub(crate) async fn write_open(&self, ino: u64, offset: u64, payload: &Payload) -> Result<u64, Error> {
+    pub(crate) async fn write_open(
+        &self,
+        ino: u64,
+        offset: u64,
+        payload: &WritePayload,
+    ) -> Result<u64, Error> {
         self.write_at_time(ino, offset, payload, 0, None).await
     }
 
@@ -67,7 +72,7 @@ impl Client {
         &self,
         ino: u64,
         offset: u64,
-        payload: &Payload,
+        payload: &WritePayload,
     ) -> Result<u64, Error> {
         self.write_pieces(ino, offset, payload, ObjectRequest::default(), 1).await
     }
@@ -77,7 +82,7 @@ impl Client {
         &self,
         ino: u64,
         offset: u64,
-        payload: &Payload,
+        payload: &WritePayload,
         time: i64,
         grant: Option<GrantRequest>,
     ) -> Result<u64, Error> {
@@ -96,12 +101,12 @@ impl Client {
         &self,
         ino: u64,
         offset: u64,
-        payload: &Payload,
+        payload: &WritePayload,
         request: ObjectRequest,
         at_once: usize,
     ) -> Result<u64, Error> {
         let end = end_of(offset, payload.bytes.len() as u64)?;
-        let (mut file, mut pieces) = (self.file(ino).await?, Vec::<Piece>::new());
+        let (mut file, mut pieces) = (self.file(ino).await?, Vec::<ObjectExtent>::new());
         let mut written = 0;
         if file.map.inline.growable || offset < file.map.inline.length {
             written = Box::pin(self.write_head(&mut file, offset..end, &payload.bytes, request.time)).await?;
@@ -165,7 +170,7 @@ impl Client {
     /// Whether the servers keep room for a write to `range`, so that it may be answered before it is stored.
     pub(crate) async fn has_room_for(&self, ino: u64, range: &Range<u64>) -> Result<bool, Error> {
         let file = self.file(ino).await?;
-        let has_room = |piece: &Piece| {
+        let has_room = |piece: &ObjectExtent| {
             let (nodes, has_room) = (self.copies_of(&file, piece.stripe), self.has_room.lock());
             // An object that does not exist yet will get the same replicas as other objects with its primary, so use their grant.
             let granted = match file.object(piece.stripe) {
@@ -183,7 +188,7 @@ impl Client {
     ///
     /// # Errors
     /// Nothing was written: a server's errno, or it cannot be reached.
-    pub async fn append(&self, caller: Caller, ino: u64, bytes: Bytes) -> Result<u64, Error> {
+    pub async fn append(&self, caller: CallerContext, ino: u64, bytes: Bytes) -> Result<u64, Error> {
         let payload = bytes.into();
         self.making_room(ino, || {
             self.while_open(caller, ino, None, Box::pin(self.append_open(caller, ino, &payload)))
@@ -193,9 +198,9 @@ impl Client {
 
     pub(crate) async fn append_open(
         &self,
-        caller: Caller,
+        caller: CallerContext,
         ino: u64,
-        payload: &Payload,
+        payload: &WritePayload,
     ) -> Result<u64, Error> {
         let mut file = self.file(ino).await?;
         if payload.bytes.is_empty() {
@@ -214,7 +219,11 @@ impl Client {
     }
 
     /// Where an earlier [`Client::append_open`] of this caller was placed.
-    pub(crate) async fn recorded_append(&self, caller: Caller, ino: u64) -> Result<Option<u64>, Error> {
+    pub(crate) async fn recorded_append(
+        &self,
+        caller: CallerContext,
+        ino: u64,
+    ) -> Result<Option<u64>, Error> {
         let call =
             |object: ObjectRef| (object.stripe == 0).then_some(ObjectCall::FindAppend(caller.operation));
         Ok(self
@@ -230,9 +239,9 @@ impl Client {
         file: &File,
         stripe: u32,
         mut request: ObjectRequest,
-        payload: &Payload,
+        payload: &WritePayload,
         range: Range<usize>,
-        exposure: &Exposure<'_>,
+        exposure: &RemoteAccessGuard<'_>,
     ) -> Result<u64, Error> {
         let bulk = payload.bytes.slice(range.clone());
         request.checksums = checksum::of_range(

@@ -1,9 +1,9 @@
 //! The data daemon's end of the service `files`.
 
-use super::{Call, Migrate, Nodes, QuotaOf, Request, Response, Stats};
-use crate::admin::{self, Depth};
+use super::{Call, CopyNodes, MigrateRequest, QuotaRequest, Request, Response, Stats};
+use crate::admin::{self, SurveyDepth};
 use crate::mount::Mount;
-use crate::quota::{Kind, Quota, Subject};
+use crate::quota::{Quota, Subject, SubjectKind};
 use crate::wire::{NamespaceOp, SetPattern};
 use crate::{Client, Error, Servers};
 use base::NodeId;
@@ -18,7 +18,7 @@ use tokio::net::unix::UCred;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const HEALTH_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-pub struct Files {
+pub struct LocalFileService {
     pub node: NodeId,
     pub started: Instant,
     pub client: Client,
@@ -26,7 +26,7 @@ pub struct Files {
     pub mount: Option<Arc<Mount>>,
 }
 
-impl Files {
+impl LocalFileService {
     pub async fn serve(self: Arc<Self>, mut connection: Connection) {
         let peer = connection.peer;
         if let Ok(Some(request)) = tokio::time::timeout(REQUEST_TIMEOUT, connection.receive()).await {
@@ -57,7 +57,8 @@ impl Files {
             }
             Call::Copies(path) => {
                 let copies = self.client.copies(&path, peer.uid(), peer.gid()).await?;
-                let nodes = |nodes: &Vec<NodeId>| Nodes { nodes: nodes.iter().map(|node| node.0).collect() };
+                let nodes =
+                    |nodes: &Vec<NodeId>| CopyNodes { nodes: nodes.iter().map(|node| node.0).collect() };
                 (response.copies, response.stripes) =
                     (copies.wanted, copies.current.iter().map(nodes).collect());
             }
@@ -121,18 +122,18 @@ impl Files {
         Ok(response)
     }
 
-    async fn subject(&self, of: &QuotaOf, peer: UCred) -> Result<Option<Subject>, Error> {
+    async fn subject(&self, of: &QuotaRequest, peer: UCred) -> Result<Option<Subject>, Error> {
         let Some(path) = &of.path else { return Ok(of.subject) };
         let attr = self.client.resolve(path, peer.uid(), peer.gid()).await?.attr.ok_or(Errno::IO)?;
-        Ok(Some(Subject::new(Kind::Directory, attr.ino)))
+        Ok(Some(Subject::new(SubjectKind::Directory, attr.ino)))
     }
 
     /// A user sees its own usage, that of its groups, and that of the directories that it can reach.
-    async fn quotas(&self, of: &QuotaOf, peer: UCred) -> Result<Vec<Quota>, Error> {
+    async fn quotas(&self, of: &QuotaRequest, peer: UCred) -> Result<Vec<Quota>, Error> {
         let mut groups = peer.pid().map(supplementary_groups).unwrap_or_default();
         groups.insert(peer.gid());
-        let mut own = vec![Subject::new(Kind::User, peer.uid())];
-        own.extend(groups.into_iter().map(|gid| Subject::new(Kind::Group, gid)));
+        let mut own = vec![Subject::new(SubjectKind::User, peer.uid())];
+        own.extend(groups.into_iter().map(|gid| Subject::new(SubjectKind::Group, gid)));
         let subjects = match self.subject(of, peer).await? {
             Some(subject) if is_administrator(peer.uid()) || of.path.is_some() || own.contains(&subject) => {
                 vec![subject]
@@ -144,7 +145,10 @@ impl Files {
         self.client.quotas(subjects).await
     }
 
-    async fn migrate(&self, Migrate { ino, place, copies, pattern }: Migrate) -> Result<(), Error> {
+    async fn migrate(
+        &self,
+        MigrateRequest { ino, place, copies, pattern }: MigrateRequest,
+    ) -> Result<(), Error> {
         let client = &self.client;
         if let Some(copies) = copies {
             client.set_copies_of(ino, copies, 0).await?;
@@ -169,7 +173,7 @@ fn supplementary_groups(pid: i32) -> BTreeSet<u32> {
 /// Whether any user may send this request.
 fn is_public(request: &admin::Request) -> bool {
     match &request.call {
-        Some(admin::Call::Survey(survey)) => survey.depth() == Depth::Count,
+        Some(admin::Call::Survey(survey)) => survey.depth() == SurveyDepth::Count,
         call => matches!(call, Some(admin::Call::Overview(()))),
     }
 }

@@ -1,13 +1,15 @@
 //! The metadata server's background work. Its queues are in the store, so a new leader forgets nothing.
 
 use super::copies::{CopyObservation, StoreCallFailure, StoreReplies};
-use super::namespace::Copies;
+use super::namespace::ObjectCopies;
 use super::record::Inode;
 use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{self, Callback, FORMAT, Moved, ObjectCall, ObjectId, ObjectList, ObjectStat, ObjectState};
+use crate::rpc::{
+    self, Callback, FORMAT, MovedDirectories, ObjectCall, ObjectId, ObjectList, ObjectStat, ObjectState,
+};
 use base::NodeId;
 use std::collections::HashSet;
 use std::time::Duration;
@@ -112,7 +114,8 @@ async fn announce_moves(server: &MetadataServer) {
             logged(server.namespace(|namespace| Ok(namespace.moved.replace(Vec::new()).unwrap_or_default())));
         for directories in moved.chunks(FILES_PER_ROUND) {
             for client in logged(server.live_clients()) {
-                let (peers, moved) = (server.peers.clone(), Moved { directories: directories.to_vec() });
+                let (peers, moved) =
+                    (server.peers.clone(), MovedDirectories { directories: directories.to_vec() });
                 tokio::spawn(async move { peers.callback(client, Callback::Moved(moved)).await.is_ok() });
             }
         }
@@ -185,7 +188,7 @@ async fn confirm_objects(server: &MetadataServer) {
     }
 }
 
-fn copies_in(server: &MetadataServer, inode: &Inode) -> Result<Vec<Copies>, Error> {
+fn copies_in(server: &MetadataServer, inode: &Inode) -> Result<Vec<ObjectCopies>, Error> {
     server.namespace(|namespace| Ok(namespace.copies_in(inode).collect()))
 }
 
@@ -197,7 +200,7 @@ pub(super) async fn ask(
 ) -> Result<StoreReplies, Error> {
     let mut asked = Vec::new();
     for inode in inodes {
-        for Copies { object, current, .. } in copies_in(server, inode)? {
+        for ObjectCopies { object, current, .. } in copies_in(server, inode)? {
             let serving = current.into_iter().filter(|node| server.store_state(*node) == StoreState::Up);
             asked.extend(serving.map(|node| (node, object)));
         }
@@ -208,7 +211,7 @@ pub(super) async fn ask(
 /// Of open files whose objects are known to be durable, keeps those that have changed since the objects' versions were set.
 async fn changed_among(server: &MetadataServer, mut inodes: Vec<Inode>) -> Result<Vec<Inode>, Error> {
     let answers = ask(server, &inodes, ObjectCall::Stat).await?;
-    let is_changed = |copies: &Copies| {
+    let is_changed = |copies: &ObjectCopies| {
         let mut seen =
             copies.current.iter().filter_map(|node| answers.get(copies.object.into(), *node)?.ok());
         copies.current != copies.listed || seen.any(|seen| seen.stamp.is_changed)
@@ -252,7 +255,8 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
             // may have reached only one of them. Once it is closed, a copy that differs is out of date.
             let may_differ = !sync;
             #[cfg(test)]
-            let may_differ = may_differ || (!is_final && crate::sim::has(crate::sim::Canary::TrustsOneCopy));
+            let may_differ =
+                may_differ || (!is_final && crate::sim::has(crate::sim::CanaryBug::TrustsOneCopy));
             agrees &= may_differ
                 || differing.is_empty()
                 || (is_final && server.mark_stale(object, &differing).await?);
@@ -261,7 +265,7 @@ async fn refresh(server: &MetadataServer, inos: &[u64], sync: bool) -> Result<()
                 || !is_final;
         }
         let wanted = server.namespace(|namespace| Ok(namespace.wanted_copies(inode)))?;
-        let is_in_place = |copies: &Copies| {
+        let is_in_place = |copies: &ObjectCopies| {
             server.namespace(|namespace| {
                 Ok(copies.current.iter().all(|node| namespace.servers().contains(node)))
             })
@@ -321,7 +325,7 @@ fn record_version(
 }
 
 /// The stat of the best current copy, and the nodes whose copies differ or were not seen. `None`: decide later.
-fn judge(copies: &Copies, answers: &StoreReplies) -> Option<(ObjectStat, Vec<NodeId>)> {
+fn judge(copies: &ObjectCopies, answers: &StoreReplies) -> Option<(ObjectStat, Vec<NodeId>)> {
     let result =
         |node: &NodeId| answers.get(copies.object.into(), *node).map(|seen| seen.map(|seen| seen.stat));
     let stats = || copies.current.iter().filter_map(|node| result(node)?.ok());

@@ -1,6 +1,6 @@
 //! One request's view of the store: it reads through its own writes, and all of them are committed together or dropped.
 
-use super::record::{self, COUNTERS, Counters, Inode, Link, Listed, Purge};
+use super::record::{self, COUNTERS, DentryRecord, Inode, InodeCounters, ListingRecord, PurgeRecord};
 use super::store::{Batch, Row, Store};
 use crate::error::Error;
 use crate::layout::Layout;
@@ -24,7 +24,7 @@ pub struct ReadSet {
 }
 
 /// A request being carried out.
-pub struct Change<'a, S> {
+pub struct MetadataTransaction<'a, S> {
     store: &'a S,
     writes: Batch,
     /// What the request reads, if that is being recorded.
@@ -40,14 +40,19 @@ pub struct Change<'a, S> {
     pub(crate) racks: &'a Racks,
     /// The default number of copies of new files.
     pub(crate) copies: u32,
-    /// See [`super::Namespace::keep_replaced_files`].
+    /// Whether a file that a rename replaces stays for a few seconds; see [`super::Namespace::keep_replaced_files`].
     pub keeps_replaced: bool,
 }
 
-impl<'a, S: Store> Change<'a, S> {
+impl<'a, S: Store> MetadataTransaction<'a, S> {
     /// A request without writes yet.
-    pub fn new(store: &'a S, now: i64, caller: (u32, u32), servers: &'a [NodeId]) -> Change<'a, S> {
-        Change {
+    pub fn new(
+        store: &'a S,
+        now: i64,
+        caller: (u32, u32),
+        servers: &'a [NodeId],
+    ) -> MetadataTransaction<'a, S> {
+        MetadataTransaction {
             store,
             writes: Batch::new(),
             reads: None,
@@ -128,7 +133,7 @@ impl<'a, S: Store> Change<'a, S> {
     }
 
     /// What `name` stands for in `directory`.
-    pub fn link_at(&self, directory: u64, name: &[u8]) -> Result<Option<Link>, Error> {
+    pub fn link_at(&self, directory: u64, name: &[u8]) -> Result<Option<DentryRecord>, Error> {
         self.record(&record::name_key(directory, name))
     }
 
@@ -142,8 +147,12 @@ impl<'a, S: Store> Change<'a, S> {
         Ok(ino)
     }
 
-    pub(super) fn counters(&self) -> Result<Counters, Error> {
-        Ok(self.record(COUNTERS)?.unwrap_or(Counters { next_ino: record::ROOT + 1, inodes: 1, reserved: 0 }))
+    pub(super) fn counters(&self) -> Result<InodeCounters, Error> {
+        Ok(self.record(COUNTERS)?.unwrap_or(InodeCounters {
+            next_ino: record::ROOT + 1,
+            inodes: 1,
+            reserved: 0,
+        }))
     }
 
     /// Puts a name into `directory` and stamps the directory (in memory: the caller puts it).
@@ -152,14 +161,14 @@ impl<'a, S: Store> Change<'a, S> {
         directory.next_cookie += 1;
         directory.entries += 1;
         self.stamp(directory);
-        let link = Link { ino, kind, cookie };
+        let link = DentryRecord { ino, kind, cookie };
         self.write(record::name_key(directory.ino, name), link.encode_to_vec());
-        let listed = Listed { ino, kind, name: name.to_vec() };
+        let listed = ListingRecord { ino, kind, name: name.to_vec() };
         self.write(record::listing_key(directory.ino, cookie), listed.encode_to_vec());
     }
 
     /// Takes a name out of `directory` and stamps the directory (in memory).
-    pub(super) fn remove_name(&mut self, directory: &mut Inode, name: &[u8], link: &Link) {
+    pub(super) fn remove_name(&mut self, directory: &mut Inode, name: &[u8], link: &DentryRecord) {
         directory.entries = directory.entries.saturating_sub(1);
         self.stamp(directory);
         self.erase(record::name_key(directory.ino, name));
@@ -167,13 +176,20 @@ impl<'a, S: Store> Change<'a, S> {
     }
 
     /// Points an existing name at another inode. The name keeps its place in listings.
-    pub(super) fn turn_name(&mut self, directory: &mut Inode, name: &[u8], link: &Link, ino: u64, kind: u32) {
+    pub(super) fn turn_name(
+        &mut self,
+        directory: &mut Inode,
+        name: &[u8],
+        link: &DentryRecord,
+        ino: u64,
+        kind: u32,
+    ) {
         // `next_cookie - entries` counts the names that were removed or replaced.
         directory.next_cookie += 1;
         self.stamp(directory);
-        let turned = Link { ino, kind, cookie: link.cookie };
+        let turned = DentryRecord { ino, kind, cookie: link.cookie };
         self.write(record::name_key(directory.ino, name), turned.encode_to_vec());
-        let listed = Listed { ino, kind, name: name.to_vec() };
+        let listed = ListingRecord { ino, kind, name: name.to_vec() };
         self.write(record::listing_key(directory.ino, link.cookie), listed.encode_to_vec());
     }
 
@@ -204,7 +220,7 @@ impl<'a, S: Store> Change<'a, S> {
         }
         if let Some(layout) = inode.layout.as_ref().filter(|_| !inode.inline().growable) {
             let osts = vec![0; layout.osts.len()];
-            let mut purge = Purge { stripe_size: layout.stripe_size, osts, replicas: Vec::new() };
+            let mut purge = PurgeRecord { stripe_size: layout.stripe_size, osts, replicas: Vec::new() };
             for (object, nodes) in inode.placed_objects() {
                 purge.osts[object.stripe as usize] = nodes[0].0;
                 purge.replicas.extend(nodes[1..].iter().flat_map(|node| [object.stripe, node.0]));

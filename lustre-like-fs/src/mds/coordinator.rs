@@ -9,7 +9,7 @@
 mod clients;
 mod grants;
 
-use super::change::{Change, ReadSet};
+use super::change::{MetadataTransaction, ReadSet};
 use super::lock_table::{Holder, LockTable};
 use super::namespace::Namespace;
 use super::record;
@@ -79,7 +79,7 @@ impl<S: Store> Coordinator<S> {
     pub fn run<T>(
         &mut self,
         now: RequestTime,
-        work: impl FnOnce(&mut Change<'_, S>) -> Result<T, Error>,
+        work: impl FnOnce(&mut MetadataTransaction<'_, S>) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
         if self.has_unknown_caches() {
             return Ok(None);

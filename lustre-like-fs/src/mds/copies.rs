@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::file_mutex::FileMutex;
 use crate::rpc::{
     ClientId, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectStat, ObjectState, Placement,
-    PlacementRequest, Rebuild, Stamp,
+    PlacementRequest, RebuildAttempt, VersionStamp,
 };
 use base::NodeId;
 use futures_util::future::join_all;
@@ -20,11 +20,11 @@ use std::collections::{BTreeMap, HashMap};
 use tokio::sync::OwnedMutexGuard;
 
 #[derive(Default)]
-pub struct Placements {
+pub struct PlacementTracker {
     /// A per-file lock, held from invalidating a placement until it has changed, and while a placement is sent to a server.
     files: FileMutex,
     /// Any change of an object's placement ends its rebuild.
-    pub(super) rebuilds: Mutex<HashMap<ObjectId, Rebuild>>,
+    pub(super) rebuilds: Mutex<HashMap<ObjectId, RebuildAttempt>>,
     pub(super) registering: tokio::sync::Mutex<()>,
 }
 
@@ -32,7 +32,7 @@ pub struct Placements {
 #[derive(Clone, Copy)]
 pub struct CopyObservation {
     pub stat: ObjectStat,
-    pub stamp: Stamp,
+    pub stamp: VersionStamp,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -166,9 +166,9 @@ impl MetadataServer {
         &self,
         object: ObjectId,
         target: NodeId,
-    ) -> Result<(Placement, Rebuild), Error> {
+    ) -> Result<(Placement, RebuildAttempt), Error> {
         let _file = self.lock_placement(object).await?;
-        let rebuild = Rebuild { target: target.0, started: now_ns() };
+        let rebuild = RebuildAttempt { target: target.0, started: now_ns() };
         self.placements.rebuilds.lock().insert(object, rebuild);
         Ok((self.placement(object)?, rebuild))
     }
@@ -177,7 +177,7 @@ impl MetadataServer {
     pub(super) async fn end_rebuild(
         &self,
         object: ObjectId,
-        rebuild: Rebuild,
+        rebuild: RebuildAttempt,
         is_complete: bool,
     ) -> Result<(), Error> {
         let target = NodeId(rebuild.target);
@@ -235,7 +235,8 @@ impl MetadataServer {
             match response {
                 Ok(response) => {
                     self.note_generation(node, list.run, response.generation)?;
-                    let stamps = response.stamps.into_iter().chain(std::iter::repeat(Stamp::default()));
+                    let stamps =
+                        response.stamps.into_iter().chain(std::iter::repeat(VersionStamp::default()));
                     answers.0.extend(
                         copies.zip(
                             response

@@ -4,9 +4,9 @@ use super::background::logged;
 use super::namespace::CensusInputs;
 use super::reports::is_full;
 use super::server::MetadataServer;
-use crate::admin::{Findings, NodeStatus, StoreState};
+use crate::admin::{NodeStatus, StoreState, SurveyFindings};
 use crate::error::Error;
-use crate::health::{CauseKind, Health, ScrubStatus, SoleCopies};
+use crate::health::{Health, HealthProblemKind, ScrubStatus, SoleCopies};
 use crate::rpc::FORMAT;
 use base::NodeId;
 use std::time::Duration;
@@ -106,7 +106,7 @@ impl MetadataServer {
             };
             problems.0.extend(slow.into_iter().map(|slow| (slow.ino, what(slow.seconds, slow.waits_for))));
         }
-        let mut findings = Findings::default();
+        let mut findings = SurveyFindings::default();
         problems
             .0
             .into_iter()
@@ -124,18 +124,20 @@ impl MetadataServer {
         let mut add = |kind, what: String, remedy: String| health.add(kind, number, what, remedy);
         let out = |why: &str| format!("the store of node {node} is out of service: {why}");
         match (status.store(), self.reports.must_reach(node).first()) {
-            (StoreState::Down, _) if self.peers.is_alive(node) => {
-                add(CauseKind::StoreOut, out("it is starting"), "if that lasts, see its ssid-data.log".into())
-            }
+            (StoreState::Down, _) if self.peers.is_alive(node) => add(
+                HealthProblemKind::StoreOut,
+                out("it is starting"),
+                "if that lasts, see its ssid-data.log".into(),
+            ),
             (StoreState::Down, _) => add(
-                CauseKind::StoreOut,
+                HealthProblemKind::StoreOut,
                 out("the node is DOWN"),
                 format!("start it, or remove it with `ssi rmnode {node}`"),
             ),
             (StoreState::Failed, Some(other)) if report.trouble.is_empty() => {
                 let why = format!("large messages do not pass between it and node {other}");
                 add(
-                    CauseKind::StoreOut,
+                    HealthProblemKind::StoreOut,
                     out(&why),
                     "check the MTU and the firewall on that path; it returns by itself".into(),
                 )
@@ -145,17 +147,17 @@ impl MetadataServer {
                 let remedy = format!(
                     "check its disk and `dmesg`. A disk that works again returns by itself, a remounted one after `ssi node reload`; for a new one run `ssi fs replace {node}`"
                 );
-                add(CauseKind::StoreOut, out(why), remedy)
+                add(HealthProblemKind::StoreOut, out(why), remedy)
             }
             (StoreState::Up, _) => {
-                let is_low = |space: &crate::wire::Space| {
+                let is_low = |space: &crate::wire::DiskSpace| {
                     is_full(space) || space.available < (space.total / 10).min(AMPLE_BYTES)
                 };
                 if let Some(space) = report.space.filter(is_low) {
                     let what =
                         format!("the store of node {node} has only {} MiB left", space.available >> 20);
                     add(
-                        CauseKind::LowSpace,
+                        HealthProblemKind::LowSpace,
                         what,
                         "remove files, add a node, or run `ssi fs rebalance`".into(),
                     );
@@ -167,14 +169,18 @@ impl MetadataServer {
             self.group.lock().spare_bytes.get(&node).filter(|spare| **spare < METADATA_LOW_BYTES)
         {
             let what = format!("the metadata on node {node} can grow by only {} MiB", spare >> 20);
-            add(CauseKind::LowSpace, what, "remove files, or make room on the disk of its mdt_dir".into());
+            add(
+                HealthProblemKind::LowSpace,
+                what,
+                "remove files, or make room on the disk of its mdt_dir".into(),
+            );
         }
         if record.is_unverified {
             let what = format!(
                 "the store of node {node} has returned with older contents, and its copies are being checked"
             );
             add(
-                CauseKind::RolledBack,
+                HealthProblemKind::RolledBack,
                 what,
                 "if that was a mistake, put the newer directory back; otherwise wait for the rebuild".into(),
             );
@@ -183,7 +189,7 @@ impl MetadataServer {
             let what =
                 format!("format {FORMAT}, which protects against rollbacks and rot, waits for node {node}");
             add(
-                CauseKind::OldFormat,
+                HealthProblemKind::OldFormat,
                 what,
                 "upgrade it and run `ssi node reload` there, or remove it".into(),
             );

@@ -1,23 +1,23 @@
 //! What the leader needs of the Raft log and the database that it feeds, so that the simulator can stand in for both.
 
-use super::replica::Member;
-use super::replica::machine::{ACCEPTED, Entry, MetadataStateMachine};
-use super::store::{Batch, Disk, Row, Store};
+use super::replica::RunningMember;
+use super::replica::machine::{ACCEPTED, LogEntry, MetadataStateMachine};
+use super::store::{Batch, DiskStore, Row, Store};
 use crate::error::Error;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use std::path::PathBuf;
 
 /// The log during one term as leader.
-pub trait Log: Send + Sync {
+pub trait LeaderLog: Send + Sync {
     /// Returns the entry's index once it is committed and applied; `None` if the term is over.
-    fn append(&self, entry: Entry) -> BoxFuture<'_, Option<u64>>;
+    fn append(&self, entry: LogEntry) -> BoxFuture<'_, Option<u64>>;
     /// Whether a majority still follows this leader.
     fn confirm(&self) -> BoxFuture<'_, bool>;
 }
 
-pub struct Term {
-    pub log: Box<dyn Log>,
+pub struct LeaderTerm {
+    pub log: Box<dyn LeaderLog>,
     /// The records that the log has applied.
     pub applied: Box<dyn Store>,
     /// The log's index at the start of the term.
@@ -25,12 +25,17 @@ pub struct Term {
     pub directory: PathBuf,
 }
 
-impl Term {
+impl LeaderTerm {
     /// Waits until the member has applied all entries of earlier leaders.
-    pub async fn begin(member: &Member, term: replog::Term) -> Result<Term, Error> {
+    pub async fn begin(member: &RunningMember, term: replog::Term) -> Result<LeaderTerm, Error> {
         let base = member.log.read(MetadataStateMachine::index).await.ok().flatten().ok_or(Error::Stopped)?;
-        let (log, applied): (_, Disk) = (RaftLog { log: member.log.clone(), term }, member.disk.clone());
-        Ok(Term { log: Box::new(log), applied: Box::new(applied), base, directory: member.directory.clone() })
+        let (log, applied): (_, DiskStore) = (RaftLog { log: member.log.clone(), term }, member.disk.clone());
+        Ok(LeaderTerm {
+            log: Box::new(log),
+            applied: Box::new(applied),
+            base,
+            directory: member.directory.clone(),
+        })
     }
 }
 
@@ -39,8 +44,8 @@ struct RaftLog {
     term: replog::Term,
 }
 
-impl Log for RaftLog {
-    fn append(&self, entry: Entry) -> BoxFuture<'_, Option<u64>> {
+impl LeaderLog for RaftLog {
+    fn append(&self, entry: LogEntry) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async move {
             let outcome = self.log.propose(None, entry.encode_to_vec().into()).await.ok()?;
             (outcome.bytes == ACCEPTED).then_some(outcome.index.0)

@@ -1,7 +1,7 @@
 //! The core of the metadata server: requests in, replies out, over a [`Store`].
 //!
 //! Invariants: each request is one batch, so a crash leaves all of it or nothing; a change that carries an
-//! [`Operation`] happens once, however often it is asked, because its reply is kept in the same batch.
+//! [`OperationId`] happens once, however often it is asked, because its reply is kept in the same batch.
 
 mod census;
 mod copies;
@@ -9,16 +9,16 @@ mod index;
 mod usage;
 
 pub(crate) use census::CensusInputs;
-pub(crate) use copies::Copies;
+pub(crate) use copies::ObjectCopies;
 
-use super::change::{Change, ReadSet};
-use super::record::{self, DIRECTORY, Inode, NodeRecord, Purge, ROOT};
+use super::change::{MetadataTransaction, ReadSet};
+use super::record::{self, DIRECTORY, Inode, NodeRecord, PurgeRecord, ROOT};
 use super::store::{Batch, Store};
 use crate::error::Error;
 use crate::layout::Layout;
 use crate::racks::Racks;
 use crate::rpc::{Extent, FileLock, MetadataCall, MetadataResponse, MovedDirectory, ObjectId};
-use crate::wire::{Handle, MetaReply, MetaRequest, Operation};
+use crate::wire::{Handle, MetaReply, MetaRequest, OperationId};
 use base::NodeId;
 use index::Index;
 use prost::Message;
@@ -37,7 +37,7 @@ pub struct Namespace<S> {
     servers: Vec<NodeId>,
     pub(super) racks: Racks,
     /// Counts of degraded files, kept from the first [`Namespace::count`] on.
-    pub(super) census: Option<census::Census>,
+    pub(super) census: Option<census::RedundancyCensus>,
     /// The kept replies of each source, oldest first.
     kept: HashMap<(u32, u64), VecDeque<u64>>,
     pub(super) index: Index,
@@ -205,9 +205,9 @@ impl<S: Store> Namespace<S> {
     pub(super) fn attempt<T>(
         &self,
         now: i64,
-        work: impl FnOnce(&mut Change<'_, S>) -> Result<T, Error>,
+        work: impl FnOnce(&mut MetadataTransaction<'_, S>) -> Result<T, Error>,
     ) -> (Result<T, Error>, ReadSet, Batch) {
-        let mut change = Change::new(&self.store, now, (0, 0), &self.servers);
+        let mut change = MetadataTransaction::new(&self.store, now, (0, 0), &self.servers);
         (change.keeps_replaced, change.reads) = (self.keeps_replaced, Some(Default::default()));
         (change.copies, change.racks) = (self.index.settings.copies(), &self.racks);
         let result = work(&mut change);
@@ -233,9 +233,9 @@ impl<S: Store> Namespace<S> {
     pub(super) fn change<T>(
         &mut self,
         now: i64,
-        work: impl FnOnce(&mut Change<'_, S>) -> Result<T, Error>,
+        work: impl FnOnce(&mut MetadataTransaction<'_, S>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut change = Change::new(&self.store, now, (0, 0), &self.servers);
+        let mut change = MetadataTransaction::new(&self.store, now, (0, 0), &self.servers);
         let result = work(&mut change)?;
         let batch = change.into_batch();
         self.commit(batch).map(|()| result)
@@ -314,7 +314,7 @@ impl<S: Store> Namespace<S> {
         self.commit(rows).map(|()| changed)
     }
 
-    fn remembered(&self, operation: Option<&Operation>) -> Result<Option<MetaReply>, Error> {
+    fn remembered(&self, operation: Option<&OperationId>) -> Result<Option<MetaReply>, Error> {
         let Some(operation) = operation else { return Ok(None) };
         let key = record::reply_key(operation);
         let reply = self.store.read(&key)?;
@@ -322,14 +322,14 @@ impl<S: Store> Namespace<S> {
     }
 
     /// Adds the reply to the batch of its change, and drops the source's oldest beyond the maximum.
-    fn keep(&mut self, operation: &Operation, reply: &MetaReply, batch: &mut Batch) {
+    fn keep(&mut self, operation: &OperationId, reply: &MetaReply, batch: &mut Batch) {
         batch.insert(record::reply_key(operation), Some(reply.encode_to_vec()));
         let kept = self.kept.entry((operation.node, operation.source)).or_default();
         kept.push_back(operation.sequence);
         if kept.len() > REPLIES_PER_SOURCE_MAX
             && let Some(sequence) = kept.pop_front()
         {
-            batch.insert(record::reply_key(&Operation { sequence, ..*operation }), None);
+            batch.insert(record::reply_key(&OperationId { sequence, ..*operation }), None);
         }
     }
 
@@ -357,7 +357,7 @@ impl<S: Store> Namespace<S> {
         for ((node, source), sequences) in ended.collect::<Vec<_>>() {
             let keys = sequences
                 .into_iter()
-                .map(|sequence| record::reply_key(&Operation { node, source, sequence }));
+                .map(|sequence| record::reply_key(&OperationId { node, source, sequence }));
             self.commit(keys.map(|key| (key, None)).collect())?;
         }
         let ends = |lock: &FileLock| is_over(NodeId(lock.owner.node), lock.owner.incarnation);
@@ -392,11 +392,11 @@ impl<S: Store> Namespace<S> {
     /// # Errors
     /// The store cannot be read.
     pub fn take_purges(&mut self, limit: usize) -> Result<Vec<(u64, Layout)>, Error> {
-        let layout = |(ino, Purge { stripe_size, osts, .. })| (ino, Layout { stripe_size, osts });
+        let layout = |(ino, PurgeRecord { stripe_size, osts, .. })| (ino, Layout { stripe_size, osts });
         Ok(self.take_purged_copies(limit)?.into_iter().map(layout).collect())
     }
 
-    pub(super) fn take_purged_copies(&mut self, limit: usize) -> Result<Vec<(u64, Purge)>, Error> {
+    pub(super) fn take_purged_copies(&mut self, limit: usize) -> Result<Vec<(u64, PurgeRecord)>, Error> {
         let inos = self.index.purges.take(limit);
         self.change(0, |change| {
             inos.into_iter()
@@ -418,7 +418,7 @@ impl<S: Store> Namespace<S> {
     pub fn purged(&mut self, inos: &[u64]) -> Result<(), Error> {
         self.change(0, |change| {
             for &ino in inos {
-                let purge: Purge = change.record(&record::purge_key(ino))?.unwrap_or_default();
+                let purge: PurgeRecord = change.record(&record::purge_key(ino))?.unwrap_or_default();
                 change.erase(record::purge_key(ino));
                 for (stripe, _) in (0..).zip(purge.osts).filter(|(_, node)| *node != 0) {
                     for key in [record::HISTORIES, record::DAMAGE]
@@ -435,7 +435,7 @@ impl<S: Store> Namespace<S> {
     }
 }
 
-/// The incarnation in an [`Operation::source`]: a mount uses its node's incarnation, and the daemon itself the bitwise complement.
+/// The incarnation in an [`OperationId::source`]: a mount uses its node's incarnation, and the daemon itself the bitwise complement.
 fn incarnation_of(source: u64) -> u64 {
     if source >> 63 == 1 { !source } else { source }
 }

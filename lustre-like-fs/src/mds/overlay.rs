@@ -19,12 +19,12 @@ pub type BatchNumber = u64;
 pub struct Overlay<S> {
     applied: S,
     /// The uncommitted batches, merged into log entries, oldest first.
-    groups: VecDeque<PendingEntry>,
+    groups: VecDeque<UnappliedLogEntry>,
     last: BatchNumber,
 }
 
 #[derive(Default)]
-struct PendingEntry {
+struct UnappliedLogEntry {
     rows: Batch,
     bytes: usize,
     last: BatchNumber,
@@ -106,7 +106,7 @@ impl<S: Store> Store for Overlay<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mds::store::Memory;
+    use crate::mds::store::MemoryStore;
     use proptest::prelude::*;
 
     fn batches() -> impl Strategy<Value = Batch> {
@@ -117,7 +117,7 @@ mod tests {
     proptest! {
         #[test]
         fn it_reads_like_a_store_that_has_every_batch(steps in prop::collection::vec((batches(), 0..4, 0u8..3, 1usize..4), 1..20)) {
-            let (mut overlay, mut model) = (Overlay::new(Memory::default()), Memory::default());
+            let (mut overlay, mut model) = (Overlay::new(MemoryStore::default()), MemoryStore::default());
             for (batch, progress, prefix, limit) in steps {
                 model.commit(batch.clone()).unwrap();
                 overlay.commit(batch).unwrap();

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 /// Inode numbers that wait for background work.
 #[derive(Default)]
-pub struct Queue {
+pub struct InodeWorkQueue {
     due: BTreeSet<u64>,
     /// Inodes that were handed out and are not removed yet.
     taken: BTreeSet<u64>,
 }
 
-impl Queue {
+impl InodeWorkQueue {
     /// Adds or removes a file.
     pub fn set(&mut self, ino: u64, queued: bool) {
         self.taken.remove(&ino);
@@ -34,7 +34,7 @@ impl Queue {
         self.due.union(&self.taken).copied().collect()
     }
 
-    /// Hands out up to `limit` files. They are not handed out again before [`Queue::retry`] or [`Queue::set`].
+    /// Hands out up to `limit` files. They are not handed out again before [`InodeWorkQueue::retry`] or [`InodeWorkQueue::set`].
     pub fn take(&mut self, limit: usize) -> Vec<u64> {
         let inos: Vec<u64> = std::iter::from_fn(|| self.due.pop_first()).take(limit).collect();
         self.taken.extend(&inos);

@@ -9,9 +9,10 @@ use super::record::{QuotaRecord, ROOT};
 use super::server::MetadataServer;
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
-use crate::quota::{Kind, Limits, Quota, Subject, Usage};
+use crate::quota::{Limits, Quota, Subject, SubjectKind, Usage};
 use crate::rpc::{
-    Callback, ClientId, FORMAT, ObjectCall, QuotaCall, QuotaResponse, Reserve, Round, SETTLED_VALID, SetQuota,
+    Callback, ClientId, FORMAT, ObjectCall, QuotaCall, QuotaResponse, ReserveCredit, Round, SETTLED_VALID,
+    SetQuota,
 };
 use futures_util::future::join_all;
 use ledger::{Ledger, UsageBySubject};
@@ -67,7 +68,7 @@ impl MetadataServer {
         Ok(QuotaResponse { quotas, ..QuotaResponse::default() })
     }
 
-    async fn reserve(&self, client: ClientId, reserve: Reserve) -> Result<QuotaResponse, Error> {
+    async fn reserve(&self, client: ClientId, reserve: ReserveCredit) -> Result<QuotaResponse, Error> {
         let (arrived, round) = (steady_now(), self.quotas.round.load(SeqCst));
         let (has_quotas, is_limited) = self.namespace(|namespace| {
             let quotas = &namespace.index.quotas;
@@ -105,7 +106,7 @@ impl MetadataServer {
         }
     }
 
-    fn room(&self, ledger: &Ledger, reserve: Reserve) -> Result<QuotaHeadroom, Error> {
+    fn room(&self, ledger: &Ledger, reserve: ReserveCredit) -> Result<QuotaHeadroom, Error> {
         self.namespace(|namespace| {
             let mut room =
                 QuotaHeadroom { subjects: Vec::new(), at_most: Usage::UNLIMITED, at_least: Usage::UNLIMITED };
@@ -190,7 +191,8 @@ impl MetadataServer {
 
     async fn set_quota(&self, SetQuota { subject, change }: SetQuota) -> Result<(), Error> {
         self.count_usage().await?;
-        let is_tree = Kind::try_from(subject.kind).map_err(|_| Errno::INVAL)? == Kind::Directory;
+        let is_tree =
+            SubjectKind::try_from(subject.kind).map_err(|_| Errno::INVAL)? == SubjectKind::Directory;
         let mut outer = 0;
         if is_tree && subject.id != ROOT {
             outer = self.run(|change| Ok(change.inode(change.directory(subject.id)?.parent)?.tree)).await?;
@@ -247,14 +249,15 @@ impl MetadataServer {
             if subjects.is_empty() {
                 subjects.extend(index.usage.keys().chain(index.quotas.keys()).collect::<BTreeSet<_>>());
             }
-            subjects
-                .retain(|subject| subject.kind() != Kind::Directory || index.quotas.contains_key(subject));
+            subjects.retain(|subject| {
+                subject.kind() != SubjectKind::Directory || index.quotas.contains_key(subject)
+            });
             Ok(())
         })?;
         let exact = |subject: Subject| {
             let mut quota = self.recorded_quota(subject)?;
             quota.usage = quota.usage.plus(ledger.unrecorded(subject));
-            if subject.kind() == Kind::Directory {
+            if subject.kind() == SubjectKind::Directory {
                 let path = self.namespace(|namespace| namespace.change(0, |change| change.path(subject.id)));
                 quota.path = path.unwrap_or_default().data;
             }

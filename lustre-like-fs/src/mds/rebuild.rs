@@ -7,7 +7,7 @@ pub mod plan;
 mod reinstate;
 
 use super::background::logged;
-use super::namespace::Copies;
+use super::namespace::ObjectCopies;
 use super::record::Inode;
 use super::server::MetadataServer;
 use crate::admin::StoreState;
@@ -18,7 +18,7 @@ use crate::rpc::{Damage, ObjectCall, ObjectId, ObjectList, RebuildStep};
 use base::NodeId;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use plan::{RebuildAction, StoreHealth, Stores};
+use plan::{RebuildAction, StoreHealth, StoreStates};
 use rustix::io::Errno;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
@@ -38,7 +38,7 @@ const MARKS_PER_PAGE: usize = 256;
 
 /// The files whose copies may have to be added, moved or removed.
 #[derive(Default)]
-pub struct Backlog {
+pub struct RebuildBacklog {
     due: Mutex<InodeSet>,
     changed: Notify,
     /// Since when stores have been out of service, as far as this leader knows.
@@ -66,7 +66,7 @@ impl InodeSet {
     }
 }
 
-impl Backlog {
+impl RebuildBacklog {
     pub fn add(&self, ino: u64) {
         self.due.lock().add(ino);
         self.wake();
@@ -88,9 +88,9 @@ impl Backlog {
 }
 
 impl MetadataServer {
-    pub(super) fn stores(&self) -> Result<Stores, Error> {
+    pub(super) fn stores(&self) -> Result<StoreStates, Error> {
         let view = self.peers.view();
-        let mut stores = Stores { racks: Racks::of(&view), ..Stores::default() };
+        let mut stores = StoreStates { racks: Racks::of(&view), ..StoreStates::default() };
         for node in view.nodes.iter().map(membership::Node::node_id) {
             let record = self.namespace(|namespace| Ok(namespace.node(node)))?;
             stores.health.insert(node, self.store_health(node)?.0);
@@ -163,7 +163,7 @@ impl MetadataServer {
         self.namespace(|namespace| {
             for inode in &inodes {
                 let wanted = namespace.wanted_copies(inode);
-                let is_due = |copies: &Copies| {
+                let is_due = |copies: &ObjectCopies| {
                     stores.next_step(&copies.listed, &copies.current, wanted, &[], 0).is_some()
                 };
                 objects.extend(
@@ -234,7 +234,12 @@ impl MetadataServer {
     }
 
     /// Copies an object to `target`. Returns the damage that no copy could repair.
-    async fn copy(&self, copies: &Copies, target: NodeId, is_throttled: bool) -> Result<Vec<Damage>, Error> {
+    async fn copy(
+        &self,
+        copies: &ObjectCopies,
+        target: NodeId,
+        is_throttled: bool,
+    ) -> Result<Vec<Damage>, Error> {
         let (object, stores) = (ObjectId::from(copies.object), self.stores()?);
         let (lost, rest) =
             copies.current.split_at(copies.current.iter().take_while(|node| !stores.serves(**node)).count());
@@ -335,7 +340,7 @@ impl MetadataServer {
 
 /// Works through the backlog of rebuilds until it is dropped.
 pub async fn run(server: &MetadataServer) {
-    let (mut stores, mut retry_at, mut pause) = (Stores::default(), Instant::now(), RETRY[0]);
+    let (mut stores, mut retry_at, mut pause) = (StoreStates::default(), Instant::now(), RETRY[0]);
     loop {
         let mut due = std::mem::take(&mut *server.backlog.due.lock());
         let before = std::mem::replace(&mut stores, logged(server.stores()));

@@ -2,34 +2,37 @@
 //!
 //! ```text
 //!  'i' ino:8                                          -> Inode
-//!  'd' directory:8 name                               -> Link           a name
-//!  'c' directory:8 cookie:8                           -> Listed         the same name, in the directory's order
-//!  'x' ino:8 name                                     -> value          an extended attribute
-//!  'b' ino:8                                          -> data crc32c:4  inline data
-//!  'o' ino:8 node:4 incarnation:8 handle:8            -> "w" or empty   an open file; node 0: kept from time `handle`
-//!  'q' ino:8                                          -> Purge          objects of a file that is gone, to be destroyed
-//!  's' ino:8 stripe:4 node:4                          -> empty          a stale copy
+//!  'd' directory:8 name                               -> DentryRecord     a name
+//!  'c' directory:8 cookie:8                           -> ListingRecord    the same name, in the directory's order
+//!  'x' ino:8 name                                     -> value            an extended attribute
+//!  'b' ino:8                                          -> data crc32c:4    inline data
+//!  'o' ino:8 node:4 incarnation:8 handle:8            -> "w" or empty     an open file; node 0: kept from time `handle`
+//!  'q' ino:8                                          -> PurgeRecord      objects of a file that is gone, to be destroyed
+//!  's' ino:8 stripe:4 node:4                          -> empty            a stale copy
 //!  'v' ino:8 stripe:4                                 -> ObjectHistory
-//!  'e' ino:8 stripe:4                                 -> DamageRecord   damage that could not be repaired
-//!  'u' ino:8                                          -> "c" or empty   written and not yet seen on disk; c: closed
-//!  'l' ino:8                                          -> Locks
+//!  'e' ino:8 stripe:4                                 -> DamageRecord     damage that could not be repaired
+//!  'u' ino:8                                          -> "c" or empty     written and not yet seen on disk; c: closed
+//!  'l' ino:8                                          -> FileLocksRecord
 //!  'n' node:8                                         -> NodeRecord
-//!  'r' node:4 source:8 sequence:8                     -> MetaReply      what a change was answered with
-//!  'm'                                                -> Counters
+//!  'r' node:4 source:8 sequence:8                     -> MetaReply        what a change was answered with
+//!  'm'                                                -> InodeCounters
 //!  'g'                                                -> Settings
-//!  'f'                                                -> varint         the format in effect; absent: 2
+//!  'f'                                                -> varint           the format in effect; absent: 2
 //!  'w'                                                -> ScrubRecord
 //!  'Q' id:8 kind:1                                    -> QuotaRecord
-//!  'U' id:8 kind:1                                    -> Usage          of the inodes counted; a tree's own
-//!  'A'                                                -> varint         the inodes below this number are counted
-//!  'a'                                                -> Applied        this member's place in the Raft log
+//!  'U' id:8 kind:1                                    -> Usage            of the inodes counted; a tree's own
+//!  'A'                                                -> varint           the inodes below this number are counted
+//!  'a'                                                -> AppliedPosition  this member's place in the Raft log
 //! ```
 
-use crate::layout::{Layout, Pattern};
+use crate::layout::{Layout, StripePattern};
 use crate::quota::{Limits, Subject};
-use crate::rpc::{FileLock, Inline, NamesVersion, ObjectId, ObjectMap, ObjectRef};
-use crate::wire::{Attr, EntryName, Operation};
+use crate::rpc::{FileLock, InlineData, NamesVersion, ObjectId, ObjectMap, ObjectRef};
+use crate::wire::{Attr, EntryName, OperationId};
 use base::NodeId;
+
+#[doc(hidden)]
+pub use crate::compat::mds_record::*;
 
 /// The inode number of the root directory.
 pub const ROOT: u64 = 1;
@@ -86,7 +89,7 @@ pub struct Inode {
     pub layout: Option<Layout>,
     /// How files made in this directory are laid out.
     #[prost(message, optional, tag = "12")]
-    pub pattern: Option<Pattern>,
+    pub pattern: Option<StripePattern>,
     /// The directory above this directory.
     #[prost(uint64, tag = "13")]
     pub parent: u64,
@@ -139,7 +142,7 @@ pub(crate) struct QuotaRecord {
 
 /// The copies that a removed file has left. Its first two fields are a [`Layout`], which is all that format 1 has.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Purge {
+pub(crate) struct PurgeRecord {
     #[prost(uint64, tag = "1")]
     pub stripe_size: u64,
     /// The node of each object's first copy; 0: there is no such object.
@@ -150,7 +153,7 @@ pub(crate) struct Purge {
     pub replicas: Vec<u32>,
 }
 
-impl Purge {
+impl PurgeRecord {
     /// The stripe index and node of each copy to be destroyed.
     pub fn copies(&self) -> impl Iterator<Item = (u32, NodeId)> {
         let replicas = self.replicas.as_chunks().0.iter().map(|&[stripe, node]| (stripe, node));
@@ -160,7 +163,7 @@ impl Purge {
 
 /// The locks on one file.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Locks {
+pub(crate) struct FileLocksRecord {
     #[prost(message, repeated, tag = "1")]
     pub granted: Vec<FileLock>,
 }
@@ -253,12 +256,12 @@ pub(crate) struct ScrubRecord {
     pub finished_s: u64,
     /// Where the running scrub continues.
     #[prost(message, optional, tag = "4")]
-    pub next: Option<crate::admin::Cursor>,
+    pub next: Option<crate::admin::SurveyCursor>,
 }
 
 /// The inode that a directory entry refers to.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Link {
+pub struct DentryRecord {
     /// The inode.
     #[prost(uint64, tag = "1")]
     pub ino: u64,
@@ -272,7 +275,7 @@ pub struct Link {
 
 /// A directory entry, stored under its cookie for listings.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Listed {
+pub struct ListingRecord {
     /// The inode.
     #[prost(uint64, tag = "1")]
     pub ino: u64,
@@ -286,7 +289,7 @@ pub struct Listed {
 
 /// The inode counters of the whole filesystem.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Counters {
+pub struct InodeCounters {
     /// The inode number to be given out next.
     #[prost(uint64, tag = "1")]
     pub next_ino: u64,
@@ -318,7 +321,7 @@ impl Inode {
         NamesVersion { added: self.next_cookie, removed: self.next_cookie.saturating_sub(self.entries) }
     }
 
-    pub(crate) fn inline(&self) -> Inline {
+    pub(crate) fn inline(&self) -> InlineData {
         self.objects.as_ref().map(|map| map.inline).unwrap_or_default()
     }
 
@@ -365,7 +368,7 @@ fn key(kind: u8, number: u64, rest: &[u8]) -> Vec<u8> {
     [&[kind], &number.to_be_bytes()[..], rest].concat()
 }
 
-/// Key of [`Counters`].
+/// Key of [`InodeCounters`].
 pub const COUNTERS: &[u8] = b"m";
 /// Prefix of all open files.
 pub const OPENS: &[u8] = b"o";
@@ -466,17 +469,17 @@ pub fn inode_key(ino: u64) -> Vec<u8> {
     key(b'i', ino, &[])
 }
 
-/// Key of a [`Link`].
+/// Key of a [`DentryRecord`].
 pub fn name_key(directory: u64, name: &[u8]) -> Vec<u8> {
     key(b'd', directory, name)
 }
 
-/// Key of a [`Listed`]; all of a directory sort behind [`listing_prefix`].
+/// Key of a [`ListingRecord`]; all of a directory sort behind [`listing_prefix`].
 pub fn listing_key(directory: u64, cookie: u64) -> Vec<u8> {
     key(b'c', directory, &cookie.to_be_bytes())
 }
 
-/// Prefix of a directory's [`Listed`]s.
+/// Prefix of a directory's [`ListingRecord`]s.
 pub fn listing_prefix(directory: u64) -> Vec<u8> {
     key(b'c', directory, &[])
 }
@@ -515,7 +518,7 @@ pub fn open_of_key(key: &[u8]) -> Option<crate::wire::Handle> {
 }
 
 /// Key of a kept reply.
-pub fn reply_key(operation: &Operation) -> Vec<u8> {
+pub fn reply_key(operation: &OperationId) -> Vec<u8> {
     let mut key = REPLIES.to_vec();
     key.extend_from_slice(&operation.node.to_be_bytes());
     key.extend_from_slice(&operation.source.to_be_bytes());
@@ -524,12 +527,12 @@ pub fn reply_key(operation: &Operation) -> Vec<u8> {
 }
 
 /// The change whose reply's key this is; `None` if it is none.
-pub fn operation_of_key(key: &[u8]) -> Option<Operation> {
+pub fn operation_of_key(key: &[u8]) -> Option<OperationId> {
     let rest = key.strip_prefix(REPLIES)?;
     let (node, rest) = rest.split_first_chunk::<4>()?;
     let (source, rest) = rest.split_first_chunk::<8>()?;
     let sequence: [u8; 8] = rest.try_into().ok()?;
-    Some(Operation {
+    Some(OperationId {
         node: u32::from_be_bytes(*node),
         source: u64::from_be_bytes(*source),
         sequence: u64::from_be_bytes(sequence),
@@ -547,7 +550,7 @@ mod tests {
         fn keys_tell_what_they_were_made_from(ino in any::<u64>(), node in any::<u32>(), incarnation in any::<u64>(), handle in any::<u64>()) {
             let open = Handle { ino, node, incarnation, handle };
             prop_assert_eq!(open_of_key(&open_key(&open)), Some(open));
-            let operation = Operation { node, source: incarnation, sequence: handle };
+            let operation = OperationId { node, source: incarnation, sequence: handle };
             prop_assert_eq!(operation_of_key(&reply_key(&operation)), Some(operation));
             let object = ObjectId { ino, stripe: handle as u32 };
             prop_assert_eq!(stale_of_key(&stale_key(object, NodeId(node))), Some((object, NodeId(node))));

@@ -4,14 +4,14 @@
 //! the store is new or has been rolled back.
 
 use super::copies::StoreReplies;
-use super::namespace::Copies;
+use super::namespace::ObjectCopies;
 use super::record::{self, Inode, NodeRecord, ObjectHistory};
 use super::server::MetadataServer;
 use super::store::Batch;
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::rpc::{
-    ClientId, FORMAT, ObjectCall, ObjectId, ObjectState, Registration, RegistrationStatus, Stamp,
+    ClientId, FORMAT, ObjectCall, ObjectId, ObjectState, Registration, RegistrationStatus, VersionStamp,
 };
 use base::NodeId;
 use prost::Message;
@@ -152,7 +152,7 @@ impl MetadataServer {
     /// Asks about all current copies whose servers run.
     async fn look_at(
         &self,
-        objects: &[Copies],
+        objects: &[ObjectCopies],
         absence: StoreRestart,
         running: &mut BTreeMap<NodeId, bool>,
     ) -> Result<StoreReplies, Error> {
@@ -172,13 +172,13 @@ impl MetadataServer {
     /// copy's server runs; those are checked when they return.
     async fn review_object(
         &self,
-        copies: &Copies,
+        copies: &ObjectCopies,
         absence: StoreRestart,
         answers: &StoreReplies,
     ) -> Result<(), Error> {
         let (object, node) = (ObjectId::from(copies.object), absence.node);
         let history = self.namespace(|namespace| namespace.history(object))?;
-        let stamp = |node: NodeId| -> Option<Stamp> {
+        let stamp = |node: NodeId| -> Option<VersionStamp> {
             answers
                 .get(object, node)?
                 .ok()
@@ -257,7 +257,7 @@ impl MetadataServer {
     }
 
     /// The objects in these files of which `node` has a current copy.
-    pub(super) fn copies_on(&self, node: NodeId, inodes: &[Inode]) -> Result<Vec<Copies>, Error> {
+    pub(super) fn copies_on(&self, node: NodeId, inodes: &[Inode]) -> Result<Vec<ObjectCopies>, Error> {
         self.namespace(|namespace| {
             let copies = inodes.iter().flat_map(|inode| namespace.copies_in(inode));
             Ok(copies.filter(|copies| copies.current.contains(&node)).collect())

@@ -14,14 +14,14 @@ pub use storage::recover_metadata;
 
 use super::departures::DepartureTimes;
 use super::server::{self, MetadataServer};
-use super::store::Disk;
+use super::store::DiskStore;
 use crate::error::Error;
-use crate::identity::{Registry, StoreKind};
+use crate::identity::{StoreKind, StoreRegistry};
 use crate::peers::Peers;
 use crate::rpc::{self, GroupCall, GroupRequest, GroupResponse, MetadataRequest, MetadataResponse, PROTOCOL};
 use base::NodeId;
 use fabric::{Message, Peer, Reply, Service};
-use machine::{Applied, MetadataStateMachine};
+use machine::{AppliedPosition, MetadataStateMachine};
 use parking_lot::Mutex;
 use prost::Message as _;
 use replog::{Handle, Transport};
@@ -58,13 +58,13 @@ fn tune(config: &mut replog::Config) {
 pub struct Replica {
     peers: Peers,
     directory: PathBuf,
-    registry: Arc<Mutex<Registry>>,
+    registry: Arc<Mutex<StoreRegistry>>,
     exchange: Arc<Transport>,
     departures: Arc<DepartureTimes>,
     /// The latest generation of the group that this node was asked to join.
     invited: watch::Sender<u64>,
     /// The error is why the store is out of service.
-    member: watch::Sender<Result<Option<Arc<Member>>, String>>,
+    member: watch::Sender<Result<Option<Arc<RunningMember>>, String>>,
     server: Mutex<Option<Arc<MetadataServer>>>,
     is_stopping: watch::Sender<bool>,
     /// The store has applied entries that the group has lost. It is not opened again.
@@ -74,9 +74,9 @@ pub struct Replica {
 }
 
 /// An open store, and its running log.
-pub struct Member {
+pub struct RunningMember {
     pub log: Handle<MetadataStateMachine>,
-    pub disk: Disk,
+    pub disk: DiskStore,
     pub directory: PathBuf,
     reserve: Arc<SpaceReserve>,
     witness: RollbackDetector,
@@ -86,7 +86,7 @@ pub struct Member {
     closing: watch::Sender<()>,
 }
 
-impl Drop for Member {
+impl Drop for RunningMember {
     fn drop(&mut self) {
         self.log.stop();
     }
@@ -97,7 +97,7 @@ impl Replica {
     pub async fn start(
         peers: Peers,
         directory: PathBuf,
-        registry: Arc<Mutex<Registry>>,
+        registry: Arc<Mutex<StoreRegistry>>,
     ) -> (Arc<Replica>, Result<(), Error>) {
         let replica = Arc::new(Replica {
             exchange: Transport::new(peers.endpoint().clone()),
@@ -193,7 +193,7 @@ impl Replica {
     }
 
     /// Opens the store and starts its Raft log. Blocks.
-    fn open_member(&self, runtime: tokio::runtime::Handle) -> Result<Option<Member>, Error> {
+    fn open_member(&self, runtime: tokio::runtime::Handle) -> Result<Option<RunningMember>, Error> {
         let (directory, node, invited) = (self.directory.clone(), self.peers.local(), *self.invited.borrow());
         let has_failed = self.problem().is_some();
         reserve::release_if_needed(&directory, has_failed);
@@ -219,7 +219,7 @@ impl Replica {
         let log = log.map_err(Error::log(&dir))?;
         let _ = voters.set(log.voters());
         let reserve = Arc::new(SpaceReserve::new(directory.clone(), disk.clone()));
-        Ok(Some(Member {
+        Ok(Some(RunningMember {
             log,
             disk,
             directory,
@@ -232,7 +232,7 @@ impl Replica {
     }
 
     /// The database is closed when this returns.
-    async fn close(&self, member: Arc<Member>) {
+    async fn close(&self, member: Arc<RunningMember>) {
         self.stop_server();
         let _ = self.member.send_replace(Ok(None));
         member.closing.send_replace(());
@@ -250,7 +250,7 @@ impl Replica {
     }
 
     /// Leads whenever the member is elected. Returns why its log has ended.
-    async fn take_part(&self, member: Option<&Arc<Member>>) -> String {
+    async fn take_part(&self, member: Option<&Arc<RunningMember>>) -> String {
         let Some(member) = member else { return std::future::pending().await };
         let (mut leadership, mut ended) = (member.log.leadership(), member.log.ended());
         let lead = async {
@@ -301,13 +301,13 @@ impl Replica {
     }
 
     /// Serves as leader for one term. Returns why it could not go on.
-    async fn lead(&self, member: &Arc<Member>, term: replog::Term) -> Error {
+    async fn lead(&self, member: &Arc<RunningMember>, term: replog::Term) -> Error {
         if term.0 > 1 {
             sleep(server::TAKEOVER_DELAY).await;
         }
         let (peers, departures) = (self.peers.clone(), self.departures.clone());
         let opened = async {
-            let term = super::log::Term::begin(member, term).await?;
+            let term = super::log::LeaderTerm::begin(member, term).await?;
             spawn_blocking(|| MetadataServer::open(term, peers, departures))
                 .await
                 .map_err(|_| Error::Stopped)?
@@ -361,13 +361,13 @@ impl Replica {
     async fn join(&self, generation: u64) -> Result<GroupResponse, Error> {
         self.invited
             .send_if_modified(|invited| std::mem::replace(invited, generation.max(*invited)) < generation);
-        let is_decided = |member: &Result<Option<Arc<Member>>, String>| {
+        let is_decided = |member: &Result<Option<Arc<RunningMember>>, String>| {
             member.as_ref().map_or(true, |member| member.iter().any(|member| member.generation >= generation))
         };
         let member = self.member.subscribe().wait_for(is_decided).await.map_err(|_| Error::Stopped)?.clone();
         let member =
             member.ok().flatten().filter(|member| member.generation == generation).ok_or(Errno::IO)?;
-        let applied = Applied::of(&member.disk)?.filter(|applied| applied.generation == generation);
+        let applied = AppliedPosition::of(&member.disk)?.filter(|applied| applied.generation == generation);
         let (disk, index) =
             (member.log.member().disk.0.to_le_bytes().into(), applied.map(|applied| applied.index));
         Ok(GroupResponse {
@@ -380,13 +380,13 @@ impl Replica {
 }
 
 /// Increments the rollback-detection counter (see `witness`) whenever the store has changed.
-async fn keep_witness(member: &Arc<Member>) -> Infallible {
+async fn keep_witness(member: &Arc<RunningMember>) -> Infallible {
     let mut seen = None;
     loop {
         sleep(WITNESS_INTERVAL).await;
         let member = member.clone();
         let advance = move || {
-            let applied = Applied::of(&member.disk).ok().flatten();
+            let applied = AppliedPosition::of(&member.disk).ok().flatten();
             if applied != seen {
                 member.witness.advance();
             }
@@ -397,14 +397,14 @@ async fn keep_witness(member: &Arc<Member>) -> Infallible {
 }
 
 /// Maintains the store's reserve of disk space until the store fails.
-async fn keep_space(member: &Arc<Member>) -> Result<Infallible, Error> {
+async fn keep_space(member: &Arc<RunningMember>) -> Result<Infallible, Error> {
     // Opening the database may have started a flush, which needs the space that the reserve would take.
     let opened = member.clone();
     spawn_blocking(move || opened.disk.await_idle()).await.map_err(|_| Error::Stopped)??;
     loop {
         let this = member.clone();
         let maintained = spawn_blocking(move || {
-            if Applied::of(&this.disk)?.is_some() {
+            if AppliedPosition::of(&this.disk)?.is_some() {
                 salvage::discard_damaged(&this.directory);
             }
             this.reserve.maintain()

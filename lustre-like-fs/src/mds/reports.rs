@@ -4,8 +4,8 @@ use super::record::NodeRecord;
 use super::server::MetadataServer;
 use crate::admin::StoreState;
 use crate::error::Error;
-use crate::rpc::{ClientId, RegistrationStatus, Report};
-use crate::wire::Space;
+use crate::rpc::{ClientId, RegistrationStatus, StoreReport};
+use crate::wire::DiskSpace;
 use base::NodeId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,11 +19,11 @@ const VALID: Duration = Duration::from_secs(30);
 const FULL_BYTES: [u64; 2] = [16 << 20, 1 << 30];
 
 #[derive(Default)]
-pub struct Reports(Mutex<BTreeMap<NodeId, NodeReports>>);
+pub struct StoreReports(Mutex<BTreeMap<NodeId, NodeReports>>);
 
 #[derive(Default)]
 struct NodeReports {
-    report: Option<(Instant, Report)>,
+    report: Option<(Instant, StoreReport)>,
     /// The stores that this node has reported as unreachable, and when.
     accused: BTreeMap<NodeId, Instant>,
     /// This node's store was taken out of service because large messages did not pass between it and these nodes.
@@ -35,12 +35,12 @@ pub fn headroom(total: u64) -> u64 {
     (total / 50).clamp(FULL_BYTES[0], FULL_BYTES[1])
 }
 
-pub fn is_full(space: &Space) -> bool {
+pub fn is_full(space: &DiskSpace) -> bool {
     space.available < headroom(space.total)
 }
 
-impl Reports {
-    pub fn latest(&self, node: NodeId) -> Option<Report> {
+impl StoreReports {
+    pub fn latest(&self, node: NodeId) -> Option<StoreReport> {
         let heard = self.0.lock();
         heard
             .get(&node)?
@@ -51,7 +51,7 @@ impl Reports {
     }
 
     /// The store's space, as last reported.
-    pub fn space(&self, node: NodeId) -> Option<Space> {
+    pub fn space(&self, node: NodeId) -> Option<DiskSpace> {
         self.0.lock().get(&node)?.report.as_ref()?.1.space
     }
 
@@ -64,14 +64,14 @@ impl Reports {
     }
 
     /// Records the store's space. True if it has become full, or is full no longer.
-    pub fn set_space(&self, node: NodeId, space: Space) -> bool {
+    pub fn set_space(&self, node: NodeId, space: DiskSpace) -> bool {
         let was_full = self.is_full(node);
         let mut heard = self.0.lock();
         heard
             .entry(node)
             .or_default()
             .report
-            .get_or_insert_with(|| (Instant::now(), Report::default()))
+            .get_or_insert_with(|| (Instant::now(), StoreReport::default()))
             .1
             .space = Some(space);
         was_full != is_full(&space)
@@ -79,7 +79,7 @@ impl Reports {
 }
 
 impl MetadataServer {
-    pub(super) fn report(&self, from: ClientId, report: Report) -> Result<RegistrationStatus, Error> {
+    pub(super) fn report(&self, from: ClientId, report: StoreReport) -> Result<RegistrationStatus, Error> {
         self.require_alive(from)?;
         let (run, was_full) = (report.run, self.reports.is_full(from.node));
         self.note_generation(from.node, run, report.generation)?;

@@ -5,7 +5,7 @@ use super::background::logged;
 use super::record::{self, NodeRecord, ScrubRecord};
 use super::server::MetadataServer;
 use super::store::Batch;
-use crate::admin::{Cursor, Depth, StoreState, Survey};
+use crate::admin::{StoreState, SurveyCursor, SurveyDepth, SurveyRequest};
 use crate::checksum::BLOCK;
 use crate::clock::now_ns;
 use crate::error::Error;
@@ -108,11 +108,13 @@ impl MetadataServer {
             }
             return self
                 .update_scrub(|scrub| {
-                    (scrub.started_s, scrub.next) = (now_s, (!is_first).then(Cursor::default))
+                    (scrub.started_s, scrub.next) = (now_s, (!is_first).then(SurveyCursor::default))
                 })
                 .map(|()| None);
         };
-        let findings = self.survey(Survey { from, depth: Depth::Repair.into(), ..Survey::default() }).await?;
+        let findings = self
+            .survey(SurveyRequest { from, depth: SurveyDepth::Repair.into(), ..SurveyRequest::default() })
+            .await?;
         for problem in &findings.problems {
             tracing::warn!(path = ?String::from_utf8_lossy(&problem.path), problem.repaired, "the scrub has found: {}", problem.what);
         }

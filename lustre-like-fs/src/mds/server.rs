@@ -1,30 +1,30 @@
 //! The leader's RPC handler: it runs one request at a time on the namespace, and replies once the Raft log has committed
 //! all that the request saw. It lasts for one term at most.
 
-use super::change::Change;
+use super::change::MetadataTransaction;
 use super::coordinator::{Coordinator, RequestTime};
-use super::copies::Placements;
+use super::copies::PlacementTracker;
 use super::departures::DepartureTimes;
-use super::log::{Log, Term};
+use super::log::{LeaderLog, LeaderTerm};
 use super::namespace::Namespace;
 use super::overlay::{BatchNumber, Overlay};
 use super::quotas::Quotas;
-use super::rebuild::Backlog;
+use super::rebuild::RebuildBacklog;
 use super::record::Inode;
 use super::replica::group::GroupStatus;
-use super::replica::machine::Entry;
-use super::reports::Reports;
+use super::replica::machine::LogEntry;
+use super::reports::StoreReports;
 use super::scrubber::ScrubberState;
 use super::store::Store;
 use super::wait_queue::{Ticket, WaitQueue};
-use super::waiters::Waiters;
+use super::waiters::LockWaiters;
 use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
 use crate::peers::Peers;
 use crate::racks::Racks;
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, LockAction, LockRequest, MetadataCall,
-    MetadataRequest, MetadataResponse, Row,
+    MetadataRequest, MetadataResponse, MetadataRow,
 };
 use crate::wire::NamespaceOp;
 use base::NodeId;
@@ -56,7 +56,7 @@ pub struct MetadataServer {
     pub(super) view_changed: Notify,
     /// The namespace and its locks; `None` once the server has stopped.
     core: Mutex<Option<LeaderState>>,
-    log: Box<dyn Log>,
+    log: Box<dyn LeaderLog>,
     /// The log's index at the start of the term.
     base: u64,
     commit_due: Notify,
@@ -72,9 +72,9 @@ pub struct MetadataServer {
     /// An object server has registered, or the settings have changed.
     pub(super) servers_changed: Notify,
     pub(super) group: Mutex<GroupStatus>,
-    pub(super) placements: Placements,
-    pub(super) backlog: Backlog,
-    pub(super) reports: Reports,
+    pub(super) placements: PlacementTracker,
+    pub(super) backlog: RebuildBacklog,
+    pub(super) reports: StoreReports,
     pub(super) scrubs: ScrubberState,
     pub(super) quotas: Quotas,
 }
@@ -82,7 +82,7 @@ pub struct MetadataServer {
 pub(super) struct LeaderState {
     pub coordinator: Coordinator<LeaderStore>,
     queue: WaitQueue,
-    waiters: Waiters,
+    waiters: LockWaiters,
     /// When a descriptor of a handle (node, number) that may hold locks was closed.
     closing: HashMap<(u32, u64), Instant>,
 }
@@ -113,11 +113,11 @@ impl Drop for WaitQueueGuard<'_> {
 impl MetadataServer {
     /// Opens the namespace for one term as leader. Blocks.
     pub fn open(
-        term: Term,
+        term: LeaderTerm,
         peers: Peers,
         departures: Arc<DepartureTimes>,
     ) -> Result<Arc<MetadataServer>, Error> {
-        let Term { log, applied, base, directory } = term;
+        let LeaderTerm { log, applied, base, directory } = term;
         let mut namespace = Namespace::open(Overlay::new(applied), now_ns())?;
         namespace.forget_unsynced_sizes(now_ns())?;
         namespace.keep_replaced_files();
@@ -125,7 +125,7 @@ impl MetadataServer {
         let core = LeaderState {
             coordinator: Coordinator::new(namespace),
             queue: WaitQueue::default(),
-            waiters: Waiters::default(),
+            waiters: LockWaiters::default(),
             closing: HashMap::new(),
         };
         let server = Arc::new_cyclic(|this| MetadataServer {
@@ -145,9 +145,9 @@ impl MetadataServer {
             directories_moved: Notify::new(),
             servers_changed: Notify::new(),
             group: Mutex::default(),
-            placements: Placements::default(),
-            backlog: Backlog::default(),
-            reports: Reports::default(),
+            placements: PlacementTracker::default(),
+            backlog: RebuildBacklog::default(),
+            reports: StoreReports::default(),
             scrubs: ScrubberState::default(),
             quotas: Quotas::default(),
         });
@@ -171,8 +171,10 @@ impl MetadataServer {
         loop {
             let next = self.namespace(|namespace| {
                 Ok(namespace.store_mut().propose().map(|(rows, last)| {
-                    let rows = rows.iter().map(|(key, value)| Row { key: key.clone(), value: value.clone() });
-                    (Entry { previous, rows: rows.collect() }, last)
+                    let rows = rows
+                        .iter()
+                        .map(|(key, value)| MetadataRow { key: key.clone(), value: value.clone() });
+                    (LogEntry { previous, rows: rows.collect() }, last)
                 }))
             });
             let Ok(Some((entry, last))) = next else {
@@ -289,7 +291,7 @@ impl MetadataServer {
     /// Runs an idempotent change that the server makes on its own behalf.
     pub(super) async fn run<T>(
         &self,
-        work: impl Fn(&mut Change<'_, LeaderStore>) -> Result<T, Error>,
+        work: impl Fn(&mut MetadataTransaction<'_, LeaderStore>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.when_clear(|coordinator, now| coordinator.run(now, &work)).await
     }
@@ -332,7 +334,7 @@ impl MetadataServer {
         self.with(|LeaderState { coordinator: Coordinator { namespace, .. }, waiters, .. }| {
             let view = self.peers.view();
             namespace.retry_background_work();
-            *waiters = Waiters::default();
+            *waiters = LockWaiters::default();
             self.view_changed.notify_one();
             namespace.forget_ended(|node, incarnation| rpc::has_ended(&view, node, incarnation))
         })
@@ -429,7 +431,7 @@ impl MetadataServer {
     async fn serve(
         &self,
         client: ClientId,
-        sender: rpc::Sender,
+        sender: rpc::SenderInfo,
         cache: Option<CacheRequest>,
         call: MetadataCall,
     ) -> Result<MetadataResponse, Error> {
@@ -460,7 +462,7 @@ impl MetadataServer {
     fn manage_cache(
         &self,
         client: ClientId,
-        sender: rpc::Sender,
+        sender: rpc::SenderInfo,
         request: CacheRequest,
         call: MetadataCall,
     ) -> Result<CacheResponse, Error> {
@@ -491,7 +493,7 @@ impl MetadataServer {
     async fn lock(
         &self,
         from: NodeId,
-        sender: rpc::Sender,
+        sender: rpc::SenderInfo,
         request: LockRequest,
     ) -> Result<MetadataResponse, Error> {
         let (wanted, action) = (request.lock, request.action());

@@ -1,6 +1,6 @@
 //! The metadata store: an ordered map of small records, changed by atomic batches.
 //!
-//! Two of them: [`Memory`] for tests of the core, [`Disk`] (fjall) for the server. A batch is in the operating system's
+//! Two of them: [`MemoryStore`] for tests of the core, [`DiskStore`] (fjall) for the server. A batch is in the operating system's
 //! hands when `commit` returns (it survives SIGKILL of the daemon) and on disk after `persist`.
 
 mod journal;
@@ -13,6 +13,9 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
 use upkeep::WriteActivity;
+
+#[doc(hidden)]
+pub use crate::compat::mds_store::*;
 
 /// The records to write (`Some`) and to remove (`None`) together.
 pub type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -43,11 +46,11 @@ pub trait Store: Send + 'static {
 
 /// A store in memory, for tests.
 #[derive(Debug, Default)]
-pub struct Memory {
+pub struct MemoryStore {
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl Store for Memory {
+impl Store for MemoryStore {
     fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.rows.get(key).cloned())
     }
@@ -70,33 +73,33 @@ impl Store for Memory {
 
 /// A fjall database in a directory of its own.
 #[derive(Clone)]
-pub struct Disk {
+pub struct DiskStore {
     database: fjall::Database,
     rows: fjall::Keyspace,
     activity: Arc<WriteActivity>,
 }
 
-/// A handle that makes a [`Disk`]'s commits durable from another thread.
+/// A handle that makes a [`DiskStore`]'s commits durable from another thread.
 #[derive(Clone)]
-pub struct Persist {
+pub struct SyncHandle {
     database: fjall::Database,
 }
 
-impl Disk {
+impl DiskStore {
     /// Opens (or makes) the database in `directory`. Batches that a power cut has torn are dropped, with all later ones.
     ///
     /// # Errors
     /// It cannot be opened, or somebody else has it open.
-    pub fn open(directory: &Path) -> Result<Disk, Error> {
+    pub fn open(directory: &Path) -> Result<DiskStore, Error> {
         journal::prepare(directory)?;
         let database = fjall::Database::builder(directory).open()?;
         let rows = database.keyspace("metadata", fjall::KeyspaceCreateOptions::default)?;
-        Ok(Disk { database, rows, activity: Arc::default() })
+        Ok(DiskStore { database, rows, activity: Arc::default() })
     }
 
     /// Makes durable what was committed, from any thread.
-    pub fn persist(&self) -> Persist {
-        Persist { database: self.database.clone() }
+    pub fn persist(&self) -> SyncHandle {
+        SyncHandle { database: self.database.clone() }
     }
 
     pub(crate) fn snapshot(&self) -> Snapshot {
@@ -104,7 +107,7 @@ impl Disk {
     }
 }
 
-/// A [`Disk`] as it was at one moment.
+/// A [`DiskStore`] as it was at one moment.
 pub(crate) struct Snapshot {
     view: fjall::Snapshot,
     rows: fjall::Keyspace,
@@ -137,7 +140,7 @@ fn end_of(prefix: &[u8]) -> Bound<Vec<u8>> {
     Bound::Excluded(end)
 }
 
-impl Persist {
+impl SyncHandle {
     /// Returns when every commit that ended before this call is on disk. Blocks.
     ///
     /// # Errors
@@ -147,7 +150,7 @@ impl Persist {
     }
 }
 
-impl Store for Disk {
+impl Store for DiskStore {
     fn read(&self, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let value = self.rows.get(key).map_err(|error| self.activity.note_error(error))?;
         Ok(value.map(|value| value.to_vec()))
@@ -184,7 +187,7 @@ mod tests {
     #[test]
     fn a_scan_ends_where_its_prefix_ends() {
         let directory = tempfile::tempdir().unwrap();
-        let mut disk = Disk::open(directory.path()).unwrap();
+        let mut disk = DiskStore::open(directory.path()).unwrap();
         let keys: [&[u8]; 5] = [b"a", b"a\xff", b"a\xff\xff", b"b", b"\xff\x01"];
         disk.commit(keys.iter().map(|key| (key.to_vec(), Some(Vec::new()))).collect()).unwrap();
         let found = |prefix: &[u8], from: &[u8]| disk.scan(prefix, from, 10).unwrap().len();

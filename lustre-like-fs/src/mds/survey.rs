@@ -1,14 +1,14 @@
 //! The server's side of [`crate::admin`].
 
 use super::copies::StoreReplies;
-use super::namespace::Copies;
-use super::rebuild::plan::Stores;
+use super::namespace::ObjectCopies;
+use super::rebuild::plan::StoreStates;
 use super::record::{self, Inode, NodeRecord};
 use super::server::MetadataServer;
 use super::store::Batch;
 use crate::admin::{
-    Call, Cursor, Depth, Findings, MetadataRole, NodeStatus, Overview, Problem, Request, Response, Settings,
-    Survey,
+    Call, FileProblem, MetadataRole, NodeStatus, Overview, Request, Response, Settings, SurveyCursor,
+    SurveyDepth, SurveyFindings, SurveyRequest,
 };
 use crate::error::Error;
 use crate::rpc::{InlineIo, ObjectCall};
@@ -96,9 +96,9 @@ impl MetadataServer {
         Ok(Overview { settings, nodes, inodes, has_metadata_copies, settled_epoch })
     }
 
-    pub(super) async fn survey(&self, survey: Survey) -> Result<Findings, Error> {
+    pub(super) async fn survey(&self, survey: SurveyRequest) -> Result<SurveyFindings, Error> {
         let (started, stores, mut findings, mut at) =
-            (Instant::now(), self.stores()?, Findings::default(), survey.from);
+            (Instant::now(), self.stores()?, SurveyFindings::default(), survey.from);
         loop {
             let inodes = self.namespace(|namespace| match survey.single {
                 true => namespace.inodes(&[survey.from.ino]),
@@ -107,13 +107,13 @@ impl MetadataServer {
             let others = self.copies_beside(NodeId(survey.node), &inodes, &stores).await?;
             for inode in &inodes {
                 if inode.ino != at.ino {
-                    at = Cursor { ino: inode.ino, ..Cursor::default() };
+                    at = SurveyCursor { ino: inode.ino, ..SurveyCursor::default() };
                 }
                 while at.ino == inode.ino {
                     if at != survey.from
                         && (started.elapsed() >= STEP_TIME || findings.problems.len() >= STEP_PROBLEMS)
                     {
-                        return Ok(Findings { next: Some(at), ..findings });
+                        return Ok(SurveyFindings { next: Some(at), ..findings });
                     }
                     at = self.survey_file(inode, at, &survey, (&stores, &others), &mut findings).await?;
                 }
@@ -130,7 +130,7 @@ impl MetadataServer {
         &self,
         node: NodeId,
         inodes: &[Inode],
-        stores: &Stores,
+        stores: &StoreStates,
     ) -> Result<StoreReplies, Error> {
         let mut asked = Vec::new();
         for copies in self.copies_on(node, inodes)? {
@@ -141,8 +141,12 @@ impl MetadataServer {
     }
 
     /// Why a file is unavailable; `None` if every object has a copy in service.
-    pub(super) fn why_unavailable(&self, inode: &Inode, stores: &Stores) -> Result<Option<String>, Error> {
-        let lacks = |copies: &Copies| !copies.current.iter().any(|node| stores.serves(*node));
+    pub(super) fn why_unavailable(
+        &self,
+        inode: &Inode,
+        stores: &StoreStates,
+    ) -> Result<Option<String>, Error> {
+        let lacks = |copies: &ObjectCopies| !copies.current.iter().any(|node| stores.serves(*node));
         Ok(self.namespace(|namespace| Ok(namespace.copies_in(inode).find(lacks)))?.map(|copies| {
             let nodes: Vec<String> = copies.current.iter().map(|node| format!("node {node}")).collect();
             format!("no copy is in service; it needs {}", nodes.join(" or "))
@@ -153,18 +157,19 @@ impl MetadataServer {
     async fn survey_file(
         &self,
         inode: &Inode,
-        at: Cursor,
-        survey: &Survey,
-        (stores, others): (&Stores, &StoreReplies),
-        findings: &mut Findings,
-    ) -> Result<Cursor, Error> {
-        let (objects, wanted): (Vec<Copies>, _) = self.namespace(|namespace| {
+        at: SurveyCursor,
+        survey: &SurveyRequest,
+        (stores, others): (&StoreStates, &StoreReplies),
+        findings: &mut SurveyFindings,
+    ) -> Result<SurveyCursor, Error> {
+        let (objects, wanted): (Vec<ObjectCopies>, _) = self.namespace(|namespace| {
             Ok((namespace.copies_in(inode).collect(), namespace.wanted_copies(inode)))
         })?;
-        let serving = |copies: &Copies| copies.current.iter().filter(|node| stores.serves(**node)).count();
+        let serving =
+            |copies: &ObjectCopies| copies.current.iter().filter(|node| stores.serves(**node)).count();
         if (at.stripe, at.offset) == (0, 0) {
             let node = NodeId(survey.node);
-            let is_only = |copies: &Copies| {
+            let is_only = |copies: &ObjectCopies| {
                 copies.current.contains(&node)
                     && !copies.current.iter().any(|other| others.has(copies.object.into(), *other))
             };
@@ -178,7 +183,7 @@ impl MetadataServer {
             } else if objects.iter().any(|copies| serving(copies) < stores.possible(wanted)) {
                 findings.degraded += 1;
             }
-            if survey.depth() != Depth::Count && inode.inline().length > 0 {
+            if survey.depth() != SurveyDepth::Count && inode.inline().length > 0 {
                 let read = InlineIo { ino: inode.ino, ..InlineIo::default() };
                 let result =
                     self.namespace(|namespace| namespace.change(0, |change| change.read_inline(&read)));
@@ -190,22 +195,26 @@ impl MetadataServer {
         }
         let remaining =
             objects.iter().filter(|copies| copies.object.stripe >= at.stripe && serving(copies) > 0);
-        let next =
-            remaining.min_by_key(|copies| copies.object.stripe).filter(|_| survey.depth() != Depth::Count);
-        let Some(Copies { object, .. }) = next else {
-            return Ok(Cursor { ino: at.ino + 1, ..Cursor::default() });
+        let next = remaining
+            .min_by_key(|copies| copies.object.stripe)
+            .filter(|_| survey.depth() != SurveyDepth::Count);
+        let Some(ObjectCopies { object, .. }) = next else {
+            return Ok(SurveyCursor { ino: at.ino + 1, ..SurveyCursor::default() });
         };
         let offset = if object.stripe == at.stripe { at.offset } else { 0 };
-        let mut next = Cursor { ino: at.ino, stripe: object.stripe + 1, offset: 0 };
-        match self.scrub_step((*object).into(), offset, survey.depth() == Depth::Repair).await {
+        let mut next = SurveyCursor { ino: at.ino, stripe: object.stripe + 1, offset: 0 };
+        match self.scrub_step((*object).into(), offset, survey.depth() == SurveyDepth::Repair).await {
             Ok(Some(response)) => {
                 findings.bytes += response.length;
                 for damage in response.damage {
                     let what = format!("stripe {} on node {}: {}", object.stripe, damage.node, damage.what);
                     self.note(findings, inode.ino, what, damage.repaired);
                 }
-                next =
-                    response.offset.map_or(next, |offset| Cursor { stripe: object.stripe, offset, ..next });
+                next = response.offset.map_or(next, |offset| SurveyCursor {
+                    stripe: object.stripe,
+                    offset,
+                    ..next
+                });
             }
             // The object has been removed or moved meanwhile.
             Ok(None) | Err(Error::Errno(crate::rpc::MISDIRECTED)) => {}
@@ -221,11 +230,11 @@ impl MetadataServer {
     }
 
     /// Adds a problem to the findings, unless the file is gone.
-    pub(super) fn note(&self, findings: &mut Findings, ino: u64, what: String, repaired: bool) {
+    pub(super) fn note(&self, findings: &mut SurveyFindings, ino: u64, what: String, repaired: bool) {
         let path = self.namespace(|namespace| {
             let exists = namespace.inode(ino)?.is_some();
             Ok(exists.then(|| namespace.change(0, |change| change.path(ino)).unwrap_or_default().data))
         });
-        findings.problems.extend(path.ok().flatten().map(|path| Problem { path, ino, what, repaired }));
+        findings.problems.extend(path.ok().flatten().map(|path| FileProblem { path, ino, what, repaired }));
     }
 }

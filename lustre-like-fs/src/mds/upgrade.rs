@@ -3,8 +3,8 @@
 //! Format 1 did not know which objects exist. Every file gets all objects of its layout and is marked stale; the ordinary
 //! background refresh then records the sizes, and absent objects as holes.
 
-use super::change::{Change, decode};
-use super::record::{self, Inode, Link};
+use super::change::{MetadataTransaction, decode};
+use super::record::{self, DentryRecord, Inode};
 use super::store::{Row, Store};
 use crate::error::Error;
 use crate::rpc::{ObjectMap, ObjectRecord};
@@ -37,7 +37,7 @@ pub fn from_format_1<S: Store>(store: &mut S, now: i64) -> Result<(), Error> {
         Ok(())
     })?;
     for_each(store, now, record::NAMES, |change, (key, value)| {
-        let inode = change.inode(decode::<Link>(&key, &value)?.ino)?;
+        let inode = change.inode(decode::<DentryRecord>(&key, &value)?.ino)?;
         let place = key[1..]
             .split_first_chunk()
             .map(|(parent, name)| EntryName { parent: u64::from_be_bytes(*parent), name: name.to_vec() });
@@ -50,14 +50,14 @@ fn for_each<S: Store>(
     store: &mut S,
     now: i64,
     prefix: &[u8],
-    step: impl Fn(&mut Change<'_, S>, Row) -> Result<(), Error>,
+    step: impl Fn(&mut MetadataTransaction<'_, S>, Row) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut from = prefix.to_vec();
     loop {
         let rows = store.scan(prefix, &from, ROWS_PER_BATCH)?;
         let Some((last, _)) = rows.last() else { return Ok(()) };
         from = [last, &[0][..]].concat();
-        let mut change = Change::new(store, now, (0, 0), &[]);
+        let mut change = MetadataTransaction::new(store, now, (0, 0), &[]);
         rows.into_iter().try_for_each(|row| step(&mut change, row))?;
         let batch = change.into_batch();
         store.commit(batch)?;

@@ -7,7 +7,7 @@ use rustix::io::Errno;
 use std::collections::HashMap;
 use tokio::sync::oneshot;
 
-struct Waiter {
+struct LockWaiter {
     wanted: FileLock,
     blocked_by: LockOwner,
     /// Dropping this sender wakes the waiter.
@@ -16,9 +16,9 @@ struct Waiter {
 
 /// The processes that wait for file locks, by inode number, oldest first.
 #[derive(Default)]
-pub struct Waiters(HashMap<u64, Vec<Waiter>>);
+pub struct LockWaiters(HashMap<u64, Vec<LockWaiter>>);
 
-impl Waiters {
+impl LockWaiters {
     /// The result ends when the lock is worth trying again. EDEADLK if it never would be.
     pub fn add(&mut self, wanted: FileLock, blocked_by: LockOwner) -> Result<oneshot::Receiver<()>, Errno> {
         let waits_for = |owner| {
@@ -30,7 +30,7 @@ impl Waiters {
             return Err(Errno::DEADLK);
         }
         let (wake, woken) = oneshot::channel();
-        self.0.entry(wanted.ino).or_default().push(Waiter { wanted, blocked_by, wake });
+        self.0.entry(wanted.ino).or_default().push(LockWaiter { wanted, blocked_by, wake });
         Ok(woken)
     }
 

@@ -2,18 +2,18 @@
 
 use super::open::opened_by;
 use super::{ReplyResult, RequestTask};
-use crate::buffers::Payload;
+use crate::buffers::WritePayload;
 use crate::cache::{Cache, IoGuard, Write, now};
 use crate::error::Error;
 use crate::layout::FILE_BYTES_MAX;
-use crate::rpc::{Access, InlineIo, MetadataCall, TRANSFER_BYTES_MAX};
+use crate::rpc::{InlineIo, IoAccessMode, MetadataCall, TRANSFER_BYTES_MAX};
 use bytes::Bytes;
 use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::Arc;
 
 impl RequestTask {
-    async fn lock(&self, access: Access, urgent: bool) -> Result<Option<IoGuard>, Error> {
+    async fn lock(&self, access: IoAccessMode, urgent: bool) -> Result<Option<IoGuard>, Error> {
         let Some(cache) = self.client().cache() else { return Ok(None) };
         if cache.is_serving()
             && let Some(lock) = cache.try_io(self.header.nodeid, access, urgent)
@@ -27,7 +27,7 @@ impl RequestTask {
     /// Handles a FUSE read. `paged`: the read fills the page cache.
     pub(super) async fn read(&self, handle: u64, offset: u64, mut size: u32, paged: bool) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
-        let lock = self.lock(if paged { Access::Pages } else { Access::Read }, false).await?;
+        let lock = self.lock(if paged { IoAccessMode::Pages } else { IoAccessMode::Read }, false).await?;
         if let Some(lock) = lock.as_ref().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             self.mount.write_error(ino, handle)?;
@@ -98,7 +98,7 @@ impl RequestTask {
         urgent: bool,
     ) -> Result<(Option<IoGuard>, Range<u64>), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
-        let lock = self.lock(Access::Write, urgent).await?;
+        let lock = self.lock(IoAccessMode::Write, urgent).await?;
         // Writing back a mapping does not clear set-id bits or capabilities.
         if !urgent {
             self.drop_privileges(self.clears_set_id).await?;
@@ -127,7 +127,7 @@ impl RequestTask {
 
     async fn write_shared(&self, offset: u64, data: Bytes, flags: i32) -> Result<u64, Error> {
         let (client, ino) = (self.client(), self.header.nodeid);
-        let payload = Payload::in_slot(client.peers.endpoint(), &self.slot, data);
+        let payload = WritePayload::in_slot(client.peers.endpoint(), &self.slot, data);
         match flags & libc::O_APPEND {
             0 => client.write_in_order(ino, offset, &payload).await,
             _ => Box::pin(client.append_open(self.caller, ino, &payload)).await,

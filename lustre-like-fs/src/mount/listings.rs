@@ -22,9 +22,9 @@ const NAMES_MAX: u32 = 1_024;
 
 /// For each directory handle, the cookie at which its running listing ends. After a daemon restart, a later cookie is taken.
 #[derive(Default)]
-pub struct Listings(Mutex<HashMap<u64, u64>>);
+pub struct ListingEndCookies(Mutex<HashMap<u64, u64>>);
 
-impl Listings {
+impl ListingEndCookies {
     pub fn end(&self, handle: u64) {
         self.0.lock().remove(&handle);
     }

@@ -3,7 +3,7 @@
 //! The kernel answers both from its own tree of names, and moves a directory there only when its new name is looked up. So
 //! that is done here, by a child process: a daemon that is killed in a call to its own mount would never exit.
 
-use super::Processes;
+use super::ProcessAccess;
 use crate::cache::Cache;
 use crate::client::Client;
 use crate::rpc::{MetadataCall, MovedDirectory};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 const PATHS_PER_CHILD: usize = 64;
 
 /// Follows the renames of directories until it is dropped.
-pub async fn follow(client: Client, cache: Arc<Cache>, processes: Arc<dyn Processes>) {
+pub async fn follow(client: Client, cache: Arc<Cache>, processes: Arc<dyn ProcessAccess>) {
     loop {
         let mut moved = cache.take_moved().await;
         let Some(root) = processes.mount_point() else { continue };

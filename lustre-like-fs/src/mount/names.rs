@@ -2,7 +2,7 @@
 
 use super::{ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::now;
-use crate::client::{Caller, Charge, idempotent, once};
+use crate::client::{CallerContext, QuotaCharge, idempotent, once};
 use crate::error::Error;
 use crate::mds::ops::rename::{EXCHANGE, WHITEOUT};
 use crate::mds::record::{DIRECTORY, KIND_MASK, REGULAR, SYMLINK};
@@ -99,7 +99,7 @@ impl RequestTask {
         MetadataCall::Make(MountCreate { request, umask, unnamed })
     }
 
-    async fn charge_create(&self, place: &EntryName) -> Result<Option<Charge>, Error> {
+    async fn charge_create(&self, place: &EntryName) -> Result<Option<QuotaCharge>, Error> {
         // The previous daemon has charged a repeated request to the quota, and may have executed it.
         match self.client().cache().is_some_and(|cache| cache.is_repeated(self.caller.operation.sequence)) {
             true => Ok(None),
@@ -202,7 +202,9 @@ impl RequestTask {
                 // Unless the kernel decides whether set-group-id is cleared, the server does so by the caller's first
                 // group.
                 let uid = if self.mount.judges_acls.load(Relaxed) { 0 } else { self.caller.uid };
-                self.client().change(Caller { uid, ..self.caller }, NamespaceOp::Setxattr(set)).await?;
+                self.client()
+                    .change(CallerContext { uid, ..self.caller }, NamespaceOp::Setxattr(set))
+                    .await?;
                 self.client().forget_file(ino);
                 return empty_answer();
             }

@@ -4,7 +4,7 @@ use super::{MountState, ReplyResult, RequestTask, empty_answer, unknown};
 use crate::cache::Cache;
 use crate::client::idempotent;
 use crate::error::Error;
-use crate::rpc::{Access, CACHING_HANDLE, EXECUTING_HANDLE, MetadataCall, WRITING_HANDLE};
+use crate::rpc::{CACHING_HANDLE, EXECUTING_HANDLE, IoAccessMode, MetadataCall, WRITING_HANDLE};
 use crate::wire::NamespaceOp;
 use fuse::{Operation, open_flags};
 use rustix::io::Errno;
@@ -54,7 +54,7 @@ impl RequestTask {
             Operation::Fsync { fh, .. } => Box::pin(self.sync(fh)).await?,
             Operation::FsyncDir { .. } => Box::pin(client.sync_metadata()).await?,
             Operation::Fallocate { offset, length, mode, .. } => {
-                let _lock = client.io(ino, Access::Write).await?;
+                let _lock = client.io(ino, IoAccessMode::Write).await?;
                 self.drop_privileges(self.caller.uid != 0).await?;
                 let takes_space = mode & libc::FALLOC_FL_PUNCH_HOLE.cast_unsigned() == 0;
                 let _charge =

@@ -18,7 +18,7 @@ struct RequestTable {
     large: usize,
 }
 
-pub struct Requests {
+pub struct PendingRequests {
     table: Mutex<RequestTable>,
     large_max: usize,
     ended: Notify,
@@ -26,16 +26,16 @@ pub struct Requests {
 
 /// One request. Dropping it removes the request from the table.
 pub struct PendingRequest {
-    requests: Arc<Requests>,
+    requests: Arc<PendingRequests>,
     unique: u64,
     signal: Arc<SetOnce<()>>,
     /// The request uses its journal slot as an I/O buffer.
     is_large: bool,
 }
 
-impl Requests {
-    pub fn new(large_max: usize) -> Arc<Requests> {
-        Arc::new(Requests { table: Mutex::default(), large_max, ended: Notify::new() })
+impl PendingRequests {
+    pub fn new(large_max: usize) -> Arc<PendingRequests> {
+        Arc::new(PendingRequests { table: Mutex::default(), large_max, ended: Notify::new() })
     }
 
     pub fn add(self: &Arc<Self>, unique: u64, is_large: bool) -> PendingRequest {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
 /// Access to the processes of the pid namespace in which the filesystem was mounted.
-pub trait Processes: Send + Sync {
+pub trait ProcessAccess: Send + Sync {
     /// The path of a procfs of the mount's pid namespace.
     fn procfs(&self) -> PathBuf;
 
@@ -26,7 +26,7 @@ pub trait Processes: Send + Sync {
 /// For a setup in which all nodes share this process's pid namespace.
 pub(super) struct SameNamespace;
 
-impl Processes for SameNamespace {
+impl ProcessAccess for SameNamespace {
     fn procfs(&self) -> PathBuf {
         "/proc".into()
     }
@@ -37,7 +37,7 @@ impl Processes for SameNamespace {
 }
 
 /// Whether a fatal signal is waiting for this thread's system call to end; `None` if the thread cannot be seen.
-pub(super) fn is_dying(processes: &dyn Processes, thread: u32) -> Option<bool> {
+pub(super) fn is_dying(processes: &dyn ProcessAccess, thread: u32) -> Option<bool> {
     let status = std::fs::read(processes.procfs().join(format!("{thread}/status"))).ok()?;
     let status = String::from_utf8_lossy(&status);
     let set =
@@ -58,13 +58,13 @@ pub(super) fn is_dying(processes: &dyn Processes, thread: u32) -> Option<bool> {
 }
 
 /// Whether the thread has begun to exit.
-pub(super) fn is_exiting(processes: &dyn Processes, thread: u32) -> bool {
+pub(super) fn is_exiting(processes: &dyn ProcessAccess, thread: u32) -> bool {
     Stat::from_file(processes.procfs().join(format!("{thread}/stat")))
         .is_ok_and(|stat| stat.flags & libc::PF_EXITING.cast_unsigned() != 0)
 }
 
 /// False if the thread is known to be in a system call other than a rename.
-pub(super) fn may_be_renaming(processes: &dyn Processes, thread: u32) -> bool {
+pub(super) fn may_be_renaming(processes: &dyn ProcessAccess, thread: u32) -> bool {
     #[cfg(target_arch = "x86_64")]
     // 38, 302 and 353 are rename, renameat and renameat2 of 32-bit programs.
     const RENAMES: [libc::c_long; 6] =
@@ -79,7 +79,7 @@ pub(super) fn may_be_renaming(processes: &dyn Processes, thread: u32) -> bool {
 }
 
 /// Whether the thread is known to have this supplementary group.
-pub(super) fn has_group(processes: &dyn Processes, thread: u32, gid: u32) -> bool {
+pub(super) fn has_group(processes: &dyn ProcessAccess, thread: u32, gid: u32) -> bool {
     let status = std::fs::read(processes.procfs().join(format!("{thread}/status"))).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
@@ -88,7 +88,7 @@ pub(super) fn has_group(processes: &dyn Processes, thread: u32, gid: u32) -> boo
 
 /// The kernel's cached attributes of an inode that the thread has open, or as its working directory. Blocks, but sends no
 /// request to the mount.
-pub(super) fn held_attributes(processes: &dyn Processes, thread: u32, ino: u64) -> Option<Attr> {
+pub(super) fn held_attributes(processes: &dyn ProcessAccess, thread: u32, ino: u64) -> Option<Attr> {
     let cached = |path: &Path| statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS).ok();
     let (root, task) = (cached(&processes.mount_point()?)?, processes.procfs().join(thread.to_string()));
     let descriptors = std::fs::read_dir(task.join("fd")).ok()?.flatten().map(|entry| entry.path());

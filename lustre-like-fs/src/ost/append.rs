@@ -3,15 +3,15 @@
 //! Before it writes, it records the append's offset in an extended attribute of every copy of object 0. A resent append gets the same
 //! offset, and a later one never starts before the end of a recorded one, also after a restart or failover.
 
-use super::Fault;
-use super::copies::Copies;
+use super::ObjectError;
+use super::copies::ObjectReplicator;
 use super::store::{OpenObject, Store};
-use crate::buffers::Payload;
+use crate::buffers::WritePayload;
 use crate::client::Client;
 use crate::error::Error;
 use crate::file_mutex::FileMutex;
 use crate::rpc::{MISDIRECTED, ObjectCall, ObjectRef, ObjectRequest, ObjectResponse};
-use crate::wire::Operation;
+use crate::wire::OperationId;
 use bytes::Bytes;
 use prost::Message;
 use rustix::io::Errno;
@@ -24,7 +24,7 @@ const RECORDS_MAX: usize = 64;
 #[derive(Clone, PartialEq, Message)]
 struct AppendRecord {
     #[prost(message, required, tag = "1")]
-    operation: Operation,
+    operation: OperationId,
     #[prost(uint64, tag = "2")]
     offset: u64,
     #[prost(uint64, tag = "3")]
@@ -39,7 +39,7 @@ struct AppendHistory {
 }
 
 impl AppendHistory {
-    fn offset_of(&self, operation: Operation) -> Option<u64> {
+    fn offset_of(&self, operation: OperationId) -> Option<u64> {
         self.records.iter().find(|record| record.operation == operation).map(|record| record.offset)
     }
 
@@ -47,7 +47,7 @@ impl AppendHistory {
         self.records.iter().map(|record| record.offset.saturating_add(record.length)).max().unwrap_or(0)
     }
 
-    fn record(&mut self, operation: Operation, offset: u64, length: u64) {
+    fn record(&mut self, operation: OperationId, offset: u64, length: u64) {
         self.records.retain(|record| record.operation != operation);
         self.records.push(AppendRecord { operation, offset, length });
         let own: Vec<usize> =
@@ -59,23 +59,23 @@ impl AppendHistory {
         }
     }
 
-    async fn load(store: &Store, first: &OpenObject) -> Result<AppendHistory, Fault> {
+    async fn load(store: &Store, first: &OpenObject) -> Result<AppendHistory, ObjectError> {
         Ok(AppendHistory::decode(&load_history(store, first).await?[..]).map_err(|_| Errno::IO)?)
     }
 
-    async fn save(&self, copies: &Copies, object: ObjectRef) -> Result<(), Fault> {
+    async fn save(&self, copies: &ObjectReplicator, object: ObjectRef) -> Result<(), ObjectError> {
         let request = ObjectRequest::new(object, ObjectCall::RecordAppends(self.encode_to_vec()));
         copies.change(request, Bytes::new().into()).await.map(drop)
     }
 }
 
-pub async fn load_history(store: &Store, first: &OpenObject) -> Result<Vec<u8>, Fault> {
+pub async fn load_history(store: &Store, first: &OpenObject) -> Result<Vec<u8>, ObjectError> {
     let file = first.data.clone();
     store.disk.run(move || Ok(file.attribute()?)).await
 }
 
 /// On a filesystem without extended attributes nothing is saved, and a resent append is written twice.
-pub async fn save_history(store: &Store, first: &OpenObject, value: Vec<u8>) -> Result<(), Fault> {
+pub async fn save_history(store: &Store, first: &OpenObject, value: Vec<u8>) -> Result<(), ObjectError> {
     let file = first.data.clone();
     store.disk.run(move || Ok(file.set_attribute(&value)?)).await
 }
@@ -83,8 +83,8 @@ pub async fn save_history(store: &Store, first: &OpenObject, value: Vec<u8>) -> 
 pub async fn recorded_offset(
     store: &Store,
     first: &OpenObject,
-    operation: Operation,
-) -> Result<Option<u64>, Fault> {
+    operation: OperationId,
+) -> Result<Option<u64>, ObjectError> {
     Ok(AppendHistory::load(store, first).await?.offset_of(operation))
 }
 
@@ -100,11 +100,11 @@ impl AppendSequencer {
 
     pub async fn append(
         &self,
-        copies: &Copies,
+        copies: &ObjectReplicator,
         object: ObjectRef,
-        operation: Operation,
-        payload: &Payload,
-    ) -> Result<ObjectResponse, Fault> {
+        operation: OperationId,
+        payload: &WritePayload,
+    ) -> Result<ObjectResponse, ObjectError> {
         let _turn = self.files.lock(object.ino).await;
         let known = copies.require_primary(&copies.placements.entry(object.into()), object).await?;
         let mut history = match copies.store.get(known.placement.reference(object)).await {
@@ -142,7 +142,11 @@ impl AppendSequencer {
     }
 
     /// Truncates an object between two appends, and forgets the earlier ones.
-    pub async fn truncate(&self, copies: &Copies, request: ObjectRequest) -> Result<ObjectResponse, Fault> {
+    pub async fn truncate(
+        &self,
+        copies: &ObjectReplicator,
+        request: ObjectRequest,
+    ) -> Result<ObjectResponse, ObjectError> {
         let _turn = self.files.lock(request.object.ino).await;
         copies.change(request, Bytes::new().into()).await
     }
@@ -154,7 +158,7 @@ mod tests {
 
     #[test]
     fn a_busy_node_does_not_push_out_the_record_of_another() {
-        let operation = |node, sequence| Operation { node, source: 2, sequence };
+        let operation = |node, sequence| OperationId { node, source: 2, sequence };
         let mut history = AppendHistory::default();
         history.record(operation(1, 0), 0, 10);
         for sequence in 1..=100 {

@@ -2,10 +2,10 @@
 //! that missed it marked stale before the client hears of success.
 
 use super::object::ChangeOrder;
-use super::placement::{CachedPlacement, PlacementEntry, Placements};
+use super::placement::{CachedPlacement, PlacementCache, PlacementEntry};
 use super::store::Store;
-use super::{Fault, append};
-use crate::buffers::{Payload, Pool};
+use super::{ObjectError, append};
+use crate::buffers::{Pool, WritePayload};
 use crate::layout::FILE_BYTES_MAX;
 use crate::peers::Peers;
 use crate::rpc::{
@@ -21,19 +21,19 @@ use std::sync::Arc;
 
 pub const WHOLE: Range<u64> = 0..u64::MAX;
 
-type CopyReply = (NodeId, Result<ObjectResponse, Fault>);
+type CopyReply = (NodeId, Result<ObjectResponse, ObjectError>);
 
-pub struct Copies {
+pub struct ObjectReplicator {
     pub store: Arc<Store>,
     pub peers: Peers,
-    pub placements: Placements,
+    pub placements: PlacementCache,
     /// The object server's buffer pool.
     pub buffers: Arc<Pool>,
 }
 
-impl Copies {
+impl ObjectReplicator {
     /// Fails unless this server's copy is current.
-    pub async fn require_current(&self, object: ObjectRef) -> Result<Arc<Placement>, Fault> {
+    pub async fn require_current(&self, object: ObjectRef) -> Result<Arc<Placement>, ObjectError> {
         let (entry, local) = (self.placements.entry(object.into()), self.peers.local());
         let known = entry.placement(&self.peers, object, false, |placement| placement.has(local)).await?;
         self.peers.lease().await;
@@ -45,7 +45,7 @@ impl Copies {
         &self,
         entry: &PlacementEntry,
         object: ObjectRef,
-    ) -> Result<CachedPlacement, Fault> {
+    ) -> Result<CachedPlacement, ObjectError> {
         let is_primary = |placement: &Placement| placement.primary() == Some(self.peers.local());
         let mut known = entry.placement(&self.peers, object, false, is_primary).await?;
         if !is_primary(&known.placement) && known.placement.has(self.peers.local()) {
@@ -60,8 +60,8 @@ impl Copies {
     pub async fn change(
         &self,
         mut request: ObjectRequest,
-        mut payload: Payload,
-    ) -> Result<ObjectResponse, Fault> {
+        mut payload: WritePayload,
+    ) -> Result<ObjectResponse, ObjectError> {
         let (object, entry, local) =
             (request.object, self.placements.entry(request.object.into()), self.peers.local());
         let (range, needs_space) = affected(&request, &payload)?;
@@ -75,7 +75,8 @@ impl Copies {
         }
         let others: Vec<NodeId> = placement.nodes().skip(1).collect();
         #[cfg(test)]
-        let others = if crate::sim::has(crate::sim::Canary::AcknowledgesEarly) { Vec::new() } else { others };
+        let others =
+            if crate::sim::has(crate::sim::CanaryBug::AcknowledgesEarly) { Vec::new() } else { others };
         if !others.is_empty() && !payload.is_registered() {
             payload = self.buffers.share(payload.bytes);
         }
@@ -96,7 +97,7 @@ impl Copies {
                 Ok(open) => self.store.claim(&open, range, is_buffered).await,
                 Err(fault) => Err(fault),
             };
-            if let Err(Fault::System(Errno::NOSPC)) = claim {
+            if let Err(ObjectError::System(Errno::NOSPC)) = claim {
                 return Err(Errno::NOSPC.into());
             }
             outcomes = join_all(others.iter().copied().map(on)).await;
@@ -118,8 +119,8 @@ impl Copies {
         &self,
         from: NodeId,
         mut request: ObjectRequest,
-        payload: Payload,
-    ) -> Result<ObjectResponse, Fault> {
+        payload: WritePayload,
+    ) -> Result<ObjectResponse, ObjectError> {
         let (object, entry, local) =
             (request.object, self.placements.entry(request.object.into()), self.peers.local());
         let is_follower = |placement: &Placement| {
@@ -142,7 +143,7 @@ impl Copies {
         object: ObjectRef,
         placement: &Placement,
         outcomes: Vec<CopyReply>,
-    ) -> Result<ObjectResponse, Fault> {
+    ) -> Result<ObjectResponse, ObjectError> {
         let (mut responses, mut failures) = (Vec::new(), Vec::new());
         for (node, result) in outcomes {
             match result {
@@ -168,7 +169,7 @@ impl Copies {
     }
 
     /// Has the copies on `nodes` marked stale. False if one of them is still current.
-    pub async fn mark_stale(&self, object: ObjectRef, nodes: &[NodeId]) -> Result<bool, Fault> {
+    pub async fn mark_stale(&self, object: ObjectRef, nodes: &[NodeId]) -> Result<bool, ObjectError> {
         let failed = nodes.iter().map(|node| node.0).collect();
         let placement =
             self.peers.placement(PlacementRequest { object, failed, ..PlacementRequest::default() }).await?;
@@ -180,8 +181,8 @@ impl Copies {
         &self,
         node: NodeId,
         request: ObjectRequest,
-        payload: &Payload,
-    ) -> Result<ObjectResponse, Fault> {
+        payload: &WritePayload,
+    ) -> Result<ObjectResponse, ObjectError> {
         if node == self.peers.local() {
             return self.apply(request, payload.bytes.clone()).await;
         }
@@ -198,7 +199,7 @@ impl Copies {
     }
 
     /// Applies a change to this server's copy alone.
-    async fn apply(&self, request: ObjectRequest, bytes: Bytes) -> Result<ObjectResponse, Fault> {
+    async fn apply(&self, request: ObjectRequest, bytes: Bytes) -> Result<ObjectResponse, ObjectError> {
         let ObjectRequest { object, checksums, time, sequence, grant, is_repair, call, .. } = request;
         let (store, grant, mut response) =
             (&*self.store, grant.unwrap_or_default(), ObjectResponse::default());
@@ -223,7 +224,12 @@ impl Copies {
         Ok(response)
     }
 
-    async fn apply_rare(&self, object: ObjectRef, call: ObjectCall, mark: ChangeOrder) -> Result<(), Fault> {
+    async fn apply_rare(
+        &self,
+        object: ObjectRef,
+        call: ObjectCall,
+        mark: ChangeOrder,
+    ) -> Result<(), ObjectError> {
         let store = &*self.store;
         let _changing = store.superblock.begin_change().await?;
         let changed = match call {
@@ -247,7 +253,9 @@ impl Copies {
                     Ok(None) if length == 0 => return Ok(()),
                     Ok(None) => store.get_or_create(object).await?,
                     // Truncating a lost object to 0 needs none of its data, so recreate it; the file can then be written again.
-                    Err(Fault::Missing | Fault::BadHeader | Fault::Outdated) if length == 0 => {
+                    Err(ObjectError::Missing | ObjectError::BadHeader | ObjectError::Outdated)
+                        if length == 0 =>
+                    {
                         store.destroy(object).await?;
                         let open = store.get_or_create(ObjectId::from(object).into()).await?;
                         store.confirm(std::slice::from_ref(&open), object.version).await.map(|()| open)?
@@ -265,7 +273,7 @@ impl Copies {
 }
 
 /// The bytes that a change has to lock, and whether it fills them.
-fn affected(request: &ObjectRequest, payload: &Payload) -> Result<(Range<u64>, bool), Errno> {
+fn affected(request: &ObjectRequest, payload: &WritePayload) -> Result<(Range<u64>, bool), Errno> {
     Ok(match request.call {
         Some(ObjectCall::Write(offset)) => {
             (range_of(Extent { offset, length: payload.bytes.len() as u64 })?, true)
@@ -281,12 +289,12 @@ fn affected(request: &ObjectRequest, payload: &Payload) -> Result<(Range<u64>, b
 }
 
 /// Turns an error in another server's response into a local fault.
-pub fn checked(response: ObjectResponse) -> Result<ObjectResponse, Fault> {
+pub fn checked(response: ObjectResponse) -> Result<ObjectResponse, ObjectError> {
     match response.errno {
         0 => Ok(response),
         code if response.cause.is_empty() => Err(rpc::errno_of(code).into()),
-        _ if response.is_out_of_service => Err(Fault::OutOfService(response.cause)),
-        _ => Err(Fault::Other(response.cause)),
+        _ if response.is_out_of_service => Err(ObjectError::OutOfService(response.cause)),
+        _ => Err(ObjectError::Other(response.cause)),
     }
 }
 

@@ -1,9 +1,9 @@
 //! File I/O that does not make a thread of the runtime wait for a disk, monitored by a [`Watchdog`].
 
-use super::Fault;
+use super::ObjectError;
 use super::ring::Ring;
 use super::volume::SharedFile;
-use super::watchdog::{Kind, Watchdog};
+use super::watchdog::{SyscallKind, Watchdog};
 use crate::buffers::Buffer;
 use crate::error::Error;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use std::path::Path;
 use std::sync::Arc;
 
-pub enum Engine {
+pub enum IoBackend {
     /// Reads and writes through io_uring; the rest as `Threads`.
     Ring(Ring),
     /// The runtime's pool of blocking threads.
@@ -22,33 +22,33 @@ pub enum Engine {
     Simulated(crate::sim::DiskQueue),
 }
 
-impl Engine {
+impl IoBackend {
     /// The best engine for the filesystem of `directory`.
-    pub fn for_directory(directory: &Path) -> Engine {
+    pub fn for_directory(directory: &Path) -> IoBackend {
         if super::space::is_in_memory(directory) {
-            return Engine::Memory;
+            return IoBackend::Memory;
         }
-        Ring::new().map(Engine::Ring).unwrap_or_else(|error| {
+        Ring::new().map(IoBackend::Ring).unwrap_or_else(|error| {
             tracing::info!(%error, "io_uring is not available; the object server uses a thread pool");
-            Engine::Threads
+            IoBackend::Threads
         })
     }
 }
 
-pub struct Disk {
-    engine: Engine,
+pub struct DiskIo {
+    engine: IoBackend,
     pub watchdog: Arc<Watchdog>,
 }
 
-impl Disk {
-    pub fn new(engine: Engine) -> Arc<Disk> {
-        Arc::new(Disk { engine, watchdog: Arc::default() })
+impl DiskIo {
+    pub fn new(engine: IoBackend) -> Arc<DiskIo> {
+        Arc::new(DiskIo { engine, watchdog: Arc::default() })
     }
 
     pub fn name(&self) -> &'static str {
         match self.engine {
-            Engine::Ring(_) => "io_uring",
-            Engine::Threads => "threads",
+            IoBackend::Ring(_) => "io_uring",
+            IoBackend::Threads => "threads",
             _ => "memory",
         }
     }
@@ -56,34 +56,34 @@ impl Disk {
     /// Runs blocking system calls.
     pub async fn run<T: Send + 'static>(
         &self,
-        calls: impl FnOnce() -> Result<T, Fault> + Send + 'static,
-    ) -> Result<T, Fault> {
-        self.run_as(Kind::Transfer, calls).await
+        calls: impl FnOnce() -> Result<T, ObjectError> + Send + 'static,
+    ) -> Result<T, ObjectError> {
+        self.run_as(SyscallKind::Transfer, calls).await
     }
 
     /// Runs calls that sync. Linux reports a failed write-back once and forgets the data, so the whole store fails with it.
     pub async fn sync(
         &self,
         calls: impl FnOnce() -> Result<(), Errno> + Send + 'static,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let watchdog = self.watchdog.clone();
-        self.run_as(Kind::Sync, move || Ok(calls().inspect_err(|errno| watchdog.fail(*errno))?)).await
+        self.run_as(SyscallKind::Sync, move || Ok(calls().inspect_err(|errno| watchdog.fail(*errno))?)).await
     }
 
     pub async fn run_as<T: Send + 'static>(
         &self,
-        kind: Kind,
-        calls: impl FnOnce() -> Result<T, Fault> + Send + 'static,
-    ) -> Result<T, Fault> {
+        kind: SyscallKind,
+        calls: impl FnOnce() -> Result<T, ObjectError> + Send + 'static,
+    ) -> Result<T, ObjectError> {
         // Freeing a large file takes long on tmpfs too.
-        if matches!(self.engine, Engine::Memory) && kind != Kind::Long {
+        if matches!(self.engine, IoBackend::Memory) && kind != SyscallKind::Long {
             return calls();
         }
         let running = self.watchdog.begin(kind);
         let watched = move || (calls(), drop(running)).0;
         let task = match &self.engine {
             #[cfg(test)]
-            Engine::Simulated(queue) => queue.spawn(kind, watched),
+            IoBackend::Simulated(queue) => queue.spawn(kind, watched),
             _ => tokio::task::spawn_blocking(watched),
         };
         task.await.map_err(|_| Error::Stopped.errno())?
@@ -96,11 +96,11 @@ impl Disk {
         offset: u64,
         mut buffer: Buffer,
         length: usize,
-    ) -> Result<(Buffer, usize), Fault> {
-        if let Engine::Ring(ring) = &self.engine {
+    ) -> Result<(Buffer, usize), ObjectError> {
+        if let IoBackend::Ring(ring) = &self.engine {
             let result;
             (buffer, result) =
-                ring.read(file, offset, buffer, length, self.watchdog.begin(Kind::Transfer)).await;
+                ring.read(file, offset, buffer, length, self.watchdog.begin(SyscallKind::Transfer)).await;
             if let Some(read) = result.ok().filter(|read| [0, length].contains(read)) {
                 return Ok((buffer, read));
             }
@@ -109,9 +109,9 @@ impl Disk {
         self.run(move || Ok(file.read_fully(offset, &mut buffer[..length]).map(|read| (buffer, read))?)).await
     }
 
-    pub async fn write(&self, file: &SharedFile, offset: u64, bytes: Bytes) -> Result<(), Fault> {
-        if let Engine::Ring(ring) = &self.engine
-            && ring.write(file, offset, bytes.clone(), self.watchdog.begin(Kind::Transfer)).await
+    pub async fn write(&self, file: &SharedFile, offset: u64, bytes: Bytes) -> Result<(), ObjectError> {
+        if let IoBackend::Ring(ring) = &self.engine
+            && ring.write(file, offset, bytes.clone(), self.watchdog.begin(SyscallKind::Transfer)).await
                 == Ok(bytes.len())
         {
             return Ok(());

@@ -12,14 +12,14 @@ const ROOM_BYTES: u64 = 1 << 30;
 const HELD: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
-pub struct Grants {
+pub struct SpaceGrants {
     /// Bytes claimed by changes that are under way.
     pub claimed: u64,
     /// Bytes and expiry, by node.
     held: BTreeMap<u32, (u64, Duration)>,
 }
 
-impl Grants {
+impl SpaceGrants {
     /// How much of the `usable` space a change may take. A write that was buffered may take what was granted.
     pub fn room(&mut self, now: Duration, usable: u64, is_buffered: bool) -> u64 {
         self.held.retain(|_, (_, until)| now < *until);
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn granted_space_is_kept_for_buffered_writes_until_it_expires() {
-        let (mut grants, usable, now) = (Grants::default(), ROOM_BYTES + 300, Duration::ZERO);
+        let (mut grants, usable, now) = (SpaceGrants::default(), ROOM_BYTES + 300, Duration::ZERO);
         let request = |node| GrantRequest { node, bytes: 100, is_buffered: false };
         assert!(grants.renew(now, usable, request(1)) && !grants.renew(now, usable, request(2)));
         grants.claimed = ROOM_BYTES;

@@ -11,10 +11,10 @@
 //! they may differ after a crash: those past the stable length, and those in the intent range. It is widened durably before
 //! such a write and narrowed after a sync. An empty file is a valid header: nothing is stable.
 //!
-//! The second line is the copy's [`Stamp`]. Format 2 has zeros there, and ignores it.
+//! The second line is the copy's [`VersionStamp`]. Format 2 has zeros there, and ignores it.
 
 use crate::checksum::{self, BLOCK};
-use crate::rpc::Stamp;
+use crate::rpc::VersionStamp;
 use std::ops::Range;
 
 pub const HEADER_BYTES: usize = 32;
@@ -67,19 +67,19 @@ impl Header {
 /// A stamp with the time of the last change. fdatasync(2) skips the data file's own time, and makes this one durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct TimedStamp {
-    pub stamp: Stamp,
+    pub stamp: VersionStamp,
     pub mtime: i64,
 }
 
 impl TimedStamp {
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
-        let Stamp { version, sequence, is_changed } = self.stamp;
+        let VersionStamp { version, sequence, is_changed } = self.stamp;
         encode_line([version, sequence, self.mtime.cast_unsigned(), is_changed.into()])
     }
 
     pub fn decode(bytes: &[u8; HEADER_BYTES]) -> Option<TimedStamp> {
         let word = |index: usize| u64::from_le_bytes(bytes.as_chunks().0[index]);
-        let stamp = Stamp { version: word(0), sequence: word(1), is_changed: word(3) as u32 != 0 };
+        let stamp = VersionStamp { version: word(0), sequence: word(1), is_changed: word(3) as u32 != 0 };
         Some(TimedStamp { stamp, mtime: word(2).cast_signed() }).filter(|timed| timed.encode() == *bytes)
     }
 }
@@ -119,7 +119,7 @@ mod tests {
 
         #[test]
         fn so_does_a_stamp(version: u64, sequence: u64, mtime: i64, is_changed: bool, bit in 0..HEADER_BYTES * 8) {
-            let timed = TimedStamp { stamp: Stamp { version, sequence, is_changed }, mtime };
+            let timed = TimedStamp { stamp: VersionStamp { version, sequence, is_changed }, mtime };
             let mut bytes = timed.encode();
             prop_assert_eq!(TimedStamp::decode(&bytes), Some(timed));
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -6,15 +6,15 @@
 mod repair;
 mod sync;
 
-use super::Fault;
-use super::disk::Disk;
+use super::ObjectError;
+use super::disk::DiskIo;
 use super::header::{self, HEADER_BYTES, Header, STAMP_AT, TimedStamp};
 use super::volume::{SharedFile, StoredFile};
-use super::watchdog::Kind;
+use super::watchdog::SyscallKind;
 use crate::buffers::Buffer;
 use crate::checksum::{self, BLOCK, ZEROS};
 use crate::clock::now_ns;
-use crate::rpc::{AllocateMode, ObjectStat, ObjectState, Stamp};
+use crate::rpc::{AllocateMode, ObjectStat, ObjectState, VersionStamp};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, SeekFrom};
@@ -25,10 +25,10 @@ use tokio::sync::RwLock;
 pub struct Object {
     pub data: SharedFile,
     pub checksums: SharedFile,
-    disk: Arc<Disk>,
-    state: RwLock<State>,
+    disk: Arc<DiskIo>,
+    state: RwLock<ObjectMetadata>,
     /// Changed only under the write lock of the `state`, and read without waiting for it.
-    stamp: Mutex<Stamp>,
+    stamp: Mutex<VersionStamp>,
 }
 
 /// The time and sequence number that the primary gives a change.
@@ -41,7 +41,7 @@ pub struct ChangeOrder {
 }
 
 #[derive(Default)]
-struct State {
+struct ObjectMetadata {
     length: u64,
     header: Header,
     /// Blocks whose checksums have to be recomputed from the data, after a crash or a failed write.
@@ -63,10 +63,10 @@ struct State {
     /// Counts the [`ChangeOrder`]s with a sequence number.
     marks: u64,
     /// A sync has failed and data may be lost. The kernel reports that only once.
-    sync_error: Option<Fault>,
+    sync_error: Option<ObjectError>,
 }
 
-impl State {
+impl ObjectMetadata {
     fn is_verified(&self, block: u64) -> bool {
         !self.unverified.iter().any(|range| range.contains(&block))
     }
@@ -87,7 +87,7 @@ pub struct ReadResult {
 
 impl Object {
     /// Finds out what a crash may have left inconsistent. Blocks.
-    pub fn load(data: SharedFile, checksums: SharedFile, disk: Arc<Disk>) -> Result<Object, Fault> {
+    pub fn load(data: SharedFile, checksums: SharedFile, disk: Arc<DiskIo>) -> Result<Object, ObjectError> {
         let (stat, cached) = (data.stat()?, read_header(&*checksums)?);
         // A sync may have failed while the object was last open, so drop cached pages, which may hold data that the disk lacks.
         if !cached.intent.is_empty() || stat.length > cached.stable_length {
@@ -114,8 +114,9 @@ impl Object {
         let mut unverified = vec![header.intent.start..header.intent.end.min(end), first..end];
         unverified.retain(|blocks| !blocks.is_empty());
         let version = u64::from(stable == 0 || !unverified.is_empty());
-        let stamp = Mutex::new(Stamp { is_changed: timed.stamp.is_changed || version > 0, ..timed.stamp });
-        let state = RwLock::new(State {
+        let stamp =
+            Mutex::new(VersionStamp { is_changed: timed.stamp.is_changed || version > 0, ..timed.stamp });
+        let state = RwLock::new(ObjectMetadata {
             length,
             header,
             unverified,
@@ -124,18 +125,18 @@ impl Object {
             mtime: timed.mtime,
             written_stamp: timed,
             synced_stamp: timed,
-            ..State::default()
+            ..ObjectMetadata::default()
         });
         Ok(Object { data, checksums, disk, state, stamp })
     }
 
-    pub fn stamp(&self) -> Stamp {
+    pub fn stamp(&self) -> VersionStamp {
         *self.stamp.lock()
     }
 
     /// Reads `wanted`, as far as the object reaches, into a buffer with room for all blocks that it touches. Whole blocks
     /// come with their stored checksums, for the client to verify. Partial ones are verified here.
-    pub async fn read(&self, wanted: Range<u64>, buffer: Buffer) -> Result<ReadResult, Fault> {
+    pub async fn read(&self, wanted: Range<u64>, buffer: Buffer) -> Result<ReadResult, ObjectError> {
         let state = self.state.read().await;
         let wanted = wanted.start..wanted.end.min(state.length);
         if wanted.is_empty() {
@@ -163,7 +164,7 @@ impl Object {
         bytes: Bytes,
         checksums: Vec<u32>,
         mark: ChangeOrder,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let mut state = self.state.write().await;
         let earlier = state.changed_at;
         self.write_locked(&mut state, offset, bytes, checksums).await?;
@@ -174,11 +175,11 @@ impl Object {
 
     async fn write_locked(
         &self,
-        state: &mut State,
+        state: &mut ObjectMetadata,
         offset: u64,
         bytes: Bytes,
         mut checksums: Vec<u32>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let range = offset..offset + bytes.len() as u64;
         let blocks = checksum::blocks(&range);
         for block in [blocks.start, blocks.end - 1].into_iter().take(checksums.len()) {
@@ -206,7 +207,7 @@ impl Object {
         Ok(())
     }
 
-    pub async fn truncate(&self, length: u64) -> Result<(), Fault> {
+    pub async fn truncate(&self, length: u64) -> Result<(), ObjectError> {
         let mut state = self.state.write().await;
         let (block, kept) = (length / BLOCK, (length % BLOCK) as usize);
         let mut tail = Vec::new();
@@ -227,7 +228,7 @@ impl Object {
     }
 
     /// fallocate(2) of a range that is not empty.
-    pub async fn allocate(&self, mode: AllocateMode, range: Range<u64>) -> Result<(), Fault> {
+    pub async fn allocate(&self, mode: AllocateMode, range: Range<u64>) -> Result<(), ObjectError> {
         let mut state = self.state.write().await;
         if mode == AllocateMode::PunchHole {
             return self.punch(&mut state, range).await;
@@ -243,7 +244,7 @@ impl Object {
         Ok(())
     }
 
-    async fn punch(&self, state: &mut State, range: Range<u64>) -> Result<(), Fault> {
+    async fn punch(&self, state: &mut ObjectMetadata, range: Range<u64>) -> Result<(), ObjectError> {
         let start = range.start.next_multiple_of(BLOCK).min(range.end);
         let whole = start..(range.end / BLOCK * BLOCK).max(start);
         if !whole.is_empty() {
@@ -270,15 +271,15 @@ impl Object {
     }
 
     /// SEEK_DATA or SEEK_HOLE; `None` if there is none before the end.
-    pub async fn seek(&self, from: SeekFrom) -> Result<Option<u64>, Fault> {
+    pub async fn seek(&self, from: SeekFrom) -> Result<Option<u64>, ObjectError> {
         let state = self.state.read().await;
         match self.data.stat()?.length < state.length {
-            true => Err(Fault::Truncated),
+            true => Err(ObjectError::Truncated),
             false => self.seek_in(&self.data, from).await,
         }
     }
 
-    pub async fn stat(&self, stripe: u32) -> Result<ObjectStat, Fault> {
+    pub async fn stat(&self, stripe: u32) -> Result<ObjectStat, ObjectError> {
         let mut state = self.state.write().await;
         self.store_time(&mut state).await?;
         let stat = self.data.stat()?;
@@ -296,7 +297,7 @@ impl Object {
         self.note(&mut *self.state.write().await, mark);
     }
 
-    fn note(&self, state: &mut State, ChangeOrder { time, sequence }: ChangeOrder) {
+    fn note(&self, state: &mut ObjectMetadata, ChangeOrder { time, sequence }: ChangeOrder) {
         if time != 0 {
             state.changed_at = Some(time);
         }
@@ -308,11 +309,11 @@ impl Object {
     }
 
     /// Stores the time of the last change, so that it outlasts this daemon.
-    pub async fn keep_time(&self) -> Result<(), Fault> {
+    pub async fn keep_time(&self) -> Result<(), ObjectError> {
         self.store_time(&mut *self.state.write().await).await
     }
 
-    async fn store_time(&self, state: &mut State) -> Result<(), Fault> {
+    async fn store_time(&self, state: &mut ObjectMetadata) -> Result<(), ObjectError> {
         if let Some(at) = state.changed_at.take() {
             state.mtime = at;
             let data = self.data.clone();
@@ -321,7 +322,7 @@ impl Object {
         Ok(())
     }
 
-    async fn begin_change(&self, state: &mut State, range: &Range<u64>) -> Result<(), Fault> {
+    async fn begin_change(&self, state: &mut ObjectMetadata, range: &Range<u64>) -> Result<(), ObjectError> {
         if let Some(header) = state.header.covering(range) {
             state.intents = state.intents.saturating_add(state.header.intent.is_empty().into());
             self.store_header_durably(state, header).await?;
@@ -330,7 +331,11 @@ impl Object {
         Ok(())
     }
 
-    async fn store_header_durably(&self, state: &mut State, header: Header) -> Result<(), Fault> {
+    async fn store_header_durably(
+        &self,
+        state: &mut ObjectMetadata,
+        header: Header,
+    ) -> Result<(), ObjectError> {
         let (file, bytes) = (self.checksums.clone(), header.encode());
         self.disk.sync(move || file.write_durably(0, &bytes)).await?;
         state.header = header;
@@ -338,7 +343,7 @@ impl Object {
     }
 
     /// The space that filling `range` takes, at most.
-    pub async fn space_for(&self, range: Range<u64>) -> Result<u64, Fault> {
+    pub async fn space_for(&self, range: Range<u64>) -> Result<u64, ObjectError> {
         let hole = self.seek_in(&self.data, SeekFrom::Hole(range.start)).await?.unwrap_or(range.start);
         // Space from fallocate(2) looks like a hole until it is written.
         let stat = self.data.stat()?;
@@ -347,7 +352,7 @@ impl Object {
     }
 
     /// A block's contents, padded with zeros.
-    async fn verified_block(&self, state: &State, block: u64) -> Result<Buffer, Fault> {
+    async fn verified_block(&self, state: &ObjectMetadata, block: u64) -> Result<Buffer, ObjectError> {
         let (buffer, blocks) = (Buffer::heap(BLOCK as usize), block..block + 1);
         if block * BLOCK >= state.length {
             return Ok(buffer);
@@ -359,16 +364,16 @@ impl Object {
 
     async fn read_blocks(
         &self,
-        state: &State,
+        state: &ObjectMetadata,
         blocks: &Range<u64>,
         buffer: Buffer,
-    ) -> Result<(Buffer, usize), Fault> {
+    ) -> Result<(Buffer, usize), ObjectError> {
         let length = (state.length.min(blocks.end * BLOCK) - blocks.start * BLOCK) as usize;
         let (buffer, read) = self.disk.read(&self.data, blocks.start * BLOCK, buffer, length).await?;
-        if read == length { Ok((buffer, length)) } else { Err(Fault::Truncated) }
+        if read == length { Ok((buffer, length)) } else { Err(ObjectError::Truncated) }
     }
 
-    async fn stored_checksums(&self, blocks: &Range<u64>) -> Result<Vec<u32>, Fault> {
+    async fn stored_checksums(&self, blocks: &Range<u64>) -> Result<Vec<u32>, ObjectError> {
         let length = (blocks.end - blocks.start) as usize * 4;
         let (bytes, _) = self
             .disk
@@ -377,17 +382,19 @@ impl Object {
         Ok(bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())
     }
 
-    async fn store_checksums(&self, first: u64, checksums: &[u32]) -> Result<(), Fault> {
+    async fn store_checksums(&self, first: u64, checksums: &[u32]) -> Result<(), ObjectError> {
         self.disk
             .write(&self.checksums, header::position(first), header::encode_checksums(checksums).into())
             .await
     }
 
-    async fn set_lengths(&self, length: u64) -> Result<(), Fault> {
+    async fn set_lengths(&self, length: u64) -> Result<(), ObjectError> {
         let (data, checksums) = (self.data.clone(), self.checksums.clone());
         let end = header::position(length.div_ceil(BLOCK));
         self.disk
-            .run_as(Kind::Long, move || Ok(data.resize(length).and_then(|()| checksums.resize(end))?))
+            .run_as(SyscallKind::Long, move || {
+                Ok(data.resize(length).and_then(|()| checksums.resize(end))?)
+            })
             .await
     }
 
@@ -396,27 +403,27 @@ impl Object {
         file: &SharedFile,
         flags: FallocateFlags,
         range: Range<u64>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let file = file.clone();
-        self.disk.run_as(Kind::Long, move || Ok(file.allocate(flags, range)?)).await
+        self.disk.run_as(SyscallKind::Long, move || Ok(file.allocate(flags, range)?)).await
     }
 
-    async fn seek_in(&self, file: &SharedFile, from: SeekFrom) -> Result<Option<u64>, Fault> {
+    async fn seek_in(&self, file: &SharedFile, from: SeekFrom) -> Result<Option<u64>, ObjectError> {
         let file = file.clone();
         self.disk.run(move || Ok(file.find(from)?)).await
     }
 }
 
 /// Reads the header of a checksum file. Blocks.
-pub fn read_header(checksums: &dyn StoredFile) -> Result<Header, Fault> {
+pub fn read_header(checksums: &dyn StoredFile) -> Result<Header, ObjectError> {
     let mut bytes = [0; HEADER_BYTES];
     checksums.read_fully(0, &mut bytes)?;
-    Header::decode(&bytes).ok_or(Fault::BadHeader)
+    Header::decode(&bytes).ok_or(ObjectError::BadHeader)
 }
 
-fn verify(state: &State, block: u64, bytes: &[u8], stored: u32) -> Result<(), Fault> {
+fn verify(state: &ObjectMetadata, block: u64, bytes: &[u8], stored: u32) -> Result<(), ObjectError> {
     if state.is_verified(block) && checksum::of_block(bytes) != stored {
-        Err(Fault::Corrupt(block))
+        Err(ObjectError::Corrupt(block))
     } else {
         Ok(())
     }

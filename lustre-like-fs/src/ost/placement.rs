@@ -2,7 +2,7 @@
 //!
 //! A placement is valid until the metadata server invalidates it.
 
-use super::Fault;
+use super::ObjectError;
 use crate::clock::now_ns;
 use crate::peers::Peers;
 use crate::rpc::{MISDIRECTED, ObjectId, ObjectRef, Placement, PlacementRequest};
@@ -17,9 +17,9 @@ use tokio::sync::Notify;
 const ENTRIES_MAX: usize = 1 << 16;
 
 #[derive(Default)]
-pub struct Placements(Mutex<HashMap<ObjectId, Arc<PlacementEntry>>>);
+pub struct PlacementCache(Mutex<HashMap<ObjectId, Arc<PlacementEntry>>>);
 
-impl Placements {
+impl PlacementCache {
     pub fn entry(&self, object: ObjectId) -> Arc<PlacementEntry> {
         let mut entries = self.0.lock();
         if entries.len() >= ENTRIES_MAX {
@@ -55,13 +55,13 @@ impl Placements {
 
 #[derive(Default)]
 pub struct PlacementEntry {
-    state: Mutex<State>,
+    state: Mutex<PlacementEntryState>,
     loading: tokio::sync::Mutex<()>,
     unlocked: Notify,
 }
 
 #[derive(Default)]
-struct State {
+struct PlacementEntryState {
     placement: Option<Arc<Placement>>,
     invalidations: u64,
     /// The range locks, granted or waiting, in the order of arrival.
@@ -85,7 +85,7 @@ impl PlacementEntry {
         object: ObjectRef,
         takes_over: bool,
         will_do: impl Fn(&Placement) -> bool,
-    ) -> Result<CachedPlacement, Fault> {
+    ) -> Result<CachedPlacement, ObjectError> {
         let cached = || {
             let state = self.state.lock();
             let placement =

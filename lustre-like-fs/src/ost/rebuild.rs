@@ -1,13 +1,13 @@
 //! A primary's part in rebuilding a stale copy, in place. The copy gets every change, while it is reconciled with the others
 //! piece by piece under the range lock. So the object stays in use, and the work ends however busy it is.
 
-use super::copies::{Copies, WHOLE};
+use super::copies::{ObjectReplicator, WHOLE};
 use super::placement::{CachedPlacement, PlacementEntry};
 use super::reconcile::{PIECE_BYTES, ReconcileTask};
-use super::{Fault, append};
+use super::{ObjectError, append};
 use crate::rpc::{
-    Extent, MISDIRECTED, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest, ObjectResponse, Rebuild,
-    RebuildStep,
+    Extent, MISDIRECTED, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest, ObjectResponse,
+    RebuildAttempt, RebuildStep,
 };
 use base::NodeId;
 use bytes::Bytes;
@@ -15,9 +15,9 @@ use rustix::io::Errno;
 
 const PIECES_PER_STEP: usize = 4;
 
-impl Copies {
+impl ObjectReplicator {
     /// The response has the bytes that were compared, and the damage that the current copies have.
-    pub async fn rebuild(&self, object: ObjectRef, step: RebuildStep) -> Result<ObjectResponse, Fault> {
+    pub async fn rebuild(&self, object: ObjectRef, step: RebuildStep) -> Result<ObjectResponse, ObjectError> {
         let (entry, target) = (self.placements.entry(object.into()), NodeId(step.rebuild.target));
         let mut response = ObjectResponse { offset: step.offset, ..ObjectResponse::default() };
         if step.offset.is_none() {
@@ -54,27 +54,27 @@ impl Copies {
     }
 
     /// Gives the target the length of this copy. False if the object was never written, and the target has nothing now.
-    async fn prepare(&self, object: ObjectRef, target: NodeId) -> Result<bool, Fault> {
+    async fn prepare(&self, object: ObjectRef, target: NodeId) -> Result<bool, ObjectError> {
         let (copy, source) = (ObjectRef::from(ObjectId::from(object)), self.store.get(object).await?);
         let theirs = self.peers.store(target, ObjectCall::Stat(ObjectList::of([copy]))).await?.stamps.pop();
         if theirs
             .is_some_and(|theirs| theirs.version > source.as_ref().map_or(0, |source| source.stamp().version))
         {
-            return Err(Fault::Other(format!(
+            return Err(ObjectError::Other(format!(
                 "the copy on node {target} is newer than the current one, so it is kept"
             )));
         }
         let destroy = || self.peers.store(target, ObjectCall::Destroy(ObjectList::of([copy])));
         let Some(source) = source else { return Ok(destroy().await.map(|_| false)?) };
         #[cfg(test)]
-        if crate::sim::has(crate::sim::Canary::EmptiesTarget) {
+        if crate::sim::has(crate::sim::CanaryBug::EmptiesTarget) {
             destroy().await?;
         }
         let (length, nothing) = (source.length().await, Bytes::new().into());
         let send = |call| self.apply_on(target, ObjectRequest::new(copy, call), &nothing);
         match send(ObjectCall::Prepare(length)).await {
             // The target runs format 2, which lacks this call.
-            Err(Fault::System(Errno::NOSYS)) => {
+            Err(ObjectError::System(Errno::NOSYS)) => {
                 destroy().await?;
                 send(ObjectCall::Truncate(length)).await.map(|_| true)
             }
@@ -83,10 +83,15 @@ impl Copies {
     }
 
     /// Sends the target the object's length, mtime, sequence number and append history, and syncs the target.
-    async fn finish(&self, entry: &PlacementEntry, object: ObjectRef, rebuild: Rebuild) -> Result<(), Fault> {
+    async fn finish(
+        &self,
+        entry: &PlacementEntry,
+        object: ObjectRef,
+        rebuild: RebuildAttempt,
+    ) -> Result<(), ObjectError> {
         let (nothing, lock) = (Bytes::new().into(), entry.lock(WHOLE).await);
         let known = self.require_rebuild(entry, object, rebuild).await?;
-        let source = self.store.get(known.placement.reference(object)).await?.ok_or(Fault::Missing)?;
+        let source = self.store.get(known.placement.reference(object)).await?.ok_or(ObjectError::Missing)?;
         let (stat, copy) = (source.stat(object.stripe).await?, ObjectRef::from(ObjectId::from(object)));
         let send = |request| self.apply_on(NodeId(rebuild.target), request, &nothing);
         let truncate = ObjectRequest::new(copy, ObjectCall::Truncate(stat.length));
@@ -104,8 +109,8 @@ impl Copies {
         &self,
         entry: &PlacementEntry,
         object: ObjectRef,
-        rebuild: Rebuild,
-    ) -> Result<CachedPlacement, Fault> {
+        rebuild: RebuildAttempt,
+    ) -> Result<CachedPlacement, ObjectError> {
         let known = self.require_primary(entry, object).await?;
         if known.placement.rebuild == Some(rebuild) { Ok(known) } else { Err(MISDIRECTED.into()) }
     }

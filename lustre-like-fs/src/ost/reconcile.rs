@@ -2,15 +2,15 @@
 //!
 //! Invariant: a block is overwritten only with bytes that are in hand and verified.
 
-use super::copies::{Copies, checked};
-use super::summary::{self, CopyTrust, Verdict};
-use super::{Fault, store::Store};
-use crate::buffers::Exposure;
+use super::copies::{ObjectReplicator, checked};
+use super::summary::{self, BlockVerdict, CopyTrust};
+use super::{ObjectError, store::Store};
+use crate::buffers::RemoteAccessGuard;
 use crate::checksum::{self, BLOCK};
 use crate::error::Error;
 use crate::rpc::{
-    Damage, Extent, MarkLost, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest, ObjectResponse,
-    Placement, Summarize, Summary, TRANSFER_BYTES_MAX,
+    Damage, Extent, ExtentSummary, MarkLost, ObjectCall, ObjectId, ObjectList, ObjectRef, ObjectRequest,
+    ObjectResponse, Placement, Summarize, TRANSFER_BYTES_MAX,
 };
 use base::NodeId;
 use bytes::Bytes;
@@ -40,7 +40,7 @@ pub struct ReconcileOutcome {
     pub next: Option<u64>,
     pub damage: Vec<Damage>,
     /// Current copies that cannot be read or rewritten.
-    pub broken: Vec<(NodeId, Fault)>,
+    pub broken: Vec<(NodeId, ObjectError)>,
     /// Some current copy could be read.
     pub has_source: bool,
 }
@@ -48,7 +48,7 @@ pub struct ReconcileOutcome {
 struct CopySummary {
     node: NodeId,
     trust: CopyTrust,
-    summary: Summary,
+    summary: ExtentSummary,
 }
 
 /// How one copy's block has to be repaired.
@@ -61,9 +61,9 @@ enum BlockRepair {
     Lost,
 }
 
-impl Copies {
+impl ObjectReplicator {
     /// Fails if the target cannot be brought up to date.
-    pub async fn reconcile(&self, task: &ReconcileTask<'_>) -> Result<ReconcileOutcome, Fault> {
+    pub async fn reconcile(&self, task: &ReconcileTask<'_>) -> Result<ReconcileOutcome, ObjectError> {
         let (mut outcome, Extent { offset, length }) = (ReconcileOutcome::default(), task.extent);
         let mut copies = self.gather(task, &mut outcome).await?;
         let Some(first) = copies.first().filter(|first| first.trust == CopyTrust::Current) else {
@@ -75,7 +75,7 @@ impl Copies {
             (copies.iter().map(|copy| copy.summary.blocks.len()).max().unwrap_or(0), copies.len());
         (outcome.has_source, outcome.compared) = (true, end.saturating_sub(offset).min(count as u64 * BLOCK));
         let mut verdicts = judge_all(&copies, count);
-        if verdicts.contains(&Verdict::Lost) {
+        if verdicts.contains(&BlockVerdict::Lost) {
             let others = task
                 .placement
                 .stale
@@ -108,7 +108,7 @@ impl Copies {
         &self,
         task: &ReconcileTask<'_>,
         outcome: &mut ReconcileOutcome,
-    ) -> Result<Vec<CopySummary>, Fault> {
+    ) -> Result<Vec<CopySummary>, ObjectError> {
         let (object, local) = (task.placement.reference(task.object), self.peers.local());
         let own =
             summarize(&self.store, object, &Summarize { extent: task.extent, digest: Vec::new() }).await;
@@ -133,7 +133,7 @@ impl Copies {
         if copies.iter().any(|copy| copy.summary.length > Some(0)) && !task.primary_wins {
             let emptied = copies
                 .extract_if(.., |copy| copy.summary.length == Some(0) && copy.summary.stamp.sequence == 0);
-            outcome.broken.extend(emptied.map(|copy| (copy.node, Fault::Truncated)));
+            outcome.broken.extend(emptied.map(|copy| (copy.node, ObjectError::Truncated)));
         }
         if let Some((first, others)) = copies.split_first_mut() {
             for other in others {
@@ -179,24 +179,26 @@ impl Copies {
         node: NodeId,
         object: ObjectRef,
         extent: Extent,
-        own: Option<&Summary>,
-    ) -> Result<Option<Summary>, Fault> {
-        let summarize = Summarize { extent, digest: own.map(Summary::digest).unwrap_or_default() };
+        own: Option<&ExtentSummary>,
+    ) -> Result<Option<ExtentSummary>, ObjectError> {
+        let summarize = Summarize { extent, digest: own.map(ExtentSummary::digest).unwrap_or_default() };
         let summary = match self.read_from(node, object, ObjectCall::Summarize(summarize)).await {
-            Err(Fault::OutOfService(_)) => return Ok(None),
+            Err(ObjectError::OutOfService(_)) => return Ok(None),
             // That server runs format 2, which lacks this call.
-            Err(Fault::System(Errno::NOSYS)) => {
+            Err(ObjectError::System(Errno::NOSYS)) => {
                 let (response, bytes) = self.read_from(node, object, ObjectCall::Read(extent)).await?;
                 let blocks = bytes.chunks(BLOCK as usize).map(summary::describe).zip(response.checksums);
-                Summary {
-                    blocks: blocks.map(|(block, stored)| crate::rpc::Block { stored, ..block }).collect(),
-                    ..Summary::default()
+                ExtentSummary {
+                    blocks: blocks
+                        .map(|(block, stored)| crate::rpc::BlockChecksums { stored, ..block })
+                        .collect(),
+                    ..ExtentSummary::default()
                 }
             }
             reply => reply?.0.summary.unwrap_or_default(),
         };
         Ok(Some(match own.filter(|_| summary.is_same) {
-            Some(own) => Summary { blocks: own.blocks.clone(), ..summary },
+            Some(own) => ExtentSummary { blocks: own.blocks.clone(), ..summary },
             None => summary,
         }))
     }
@@ -206,12 +208,12 @@ impl Copies {
         node: NodeId,
         object: ObjectRef,
         call: ObjectCall,
-    ) -> Result<(ObjectResponse, Bytes), Fault> {
+    ) -> Result<(ObjectResponse, Bytes), ObjectError> {
         let request = ObjectRequest { is_direct: true, ..ObjectRequest::new(object, call) };
-        match self.peers.object(node, request, Bytes::new(), &Exposure::default()).await {
+        match self.peers.object(node, request, Bytes::new(), &RemoteAccessGuard::default()).await {
             Ok((response, bytes)) => Ok((checked(response)?, bytes)),
             Err(error @ (Error::Down { .. } | Error::Unreachable { .. })) => {
-                Err(Fault::OutOfService(error.to_string()))
+                Err(ObjectError::OutOfService(error.to_string()))
             }
             Err(error) => Err(error.into()),
         }
@@ -225,7 +227,7 @@ impl Copies {
         copy: &CopySummary,
         needs: &[BlockRepair],
         end: u64,
-    ) -> Result<bool, Fault> {
+    ) -> Result<bool, ObjectError> {
         let (nothing, is_target) = (Bytes::new().into(), copy.trust != CopyTrust::Current);
         let (mut at, mut time, mut is_complete) = (0, None, true);
         for run in needs.chunk_by(BlockRepair::eq) {
@@ -282,7 +284,7 @@ impl Copies {
         task: &ReconcileTask<'_>,
         source: &CopySummary,
         blocks: Range<usize>,
-    ) -> Result<Bytes, Fault> {
+    ) -> Result<Bytes, ObjectError> {
         let extent = Extent {
             offset: task.extent.offset + blocks.start as u64 * BLOCK,
             length: blocks.len() as u64 * BLOCK,
@@ -296,12 +298,12 @@ impl Copies {
         if checksum::of_range(0, &bytes).into_iter().eq(expected) {
             Ok(bytes)
         } else {
-            Err(Fault::CorruptInTransit)
+            Err(ObjectError::CorruptInTransit)
         }
     }
 
     /// The mtime of the copy on `node`, which a repair has to preserve.
-    async fn time_of(&self, node: NodeId, object: ObjectRef) -> Result<i64, Fault> {
+    async fn time_of(&self, node: NodeId, object: ObjectRef) -> Result<i64, ObjectError> {
         let (response, _) = self.read_from(node, object, ObjectCall::Stat(ObjectList::of([object]))).await?;
         Ok(response.stats.first().map_or(0, |stat| stat.mtime))
     }
@@ -312,25 +314,25 @@ pub async fn summarize(
     store: &Store,
     object: ObjectRef,
     Summarize { extent, digest }: &Summarize,
-) -> Result<Summary, Fault> {
+) -> Result<ExtentSummary, ObjectError> {
     if extent.length > PIECE_BYTES || !(extent.offset | extent.length).is_multiple_of(BLOCK) {
         return Err(Errno::INVAL.into());
     }
     let summary = match store.get(object).await? {
         Some(open) => open.summarize(extent.offset..extent.offset.saturating_add(extent.length)).await?,
-        None => Summary { length: Some(0), ..Summary::default() },
+        None => ExtentSummary { length: Some(0), ..ExtentSummary::default() },
     };
     let is_same = !digest.is_empty() && summary.digest() == *digest;
-    Ok(if is_same { Summary { is_same, blocks: Vec::new(), ..summary } } else { summary })
+    Ok(if is_same { ExtentSummary { is_same, blocks: Vec::new(), ..summary } } else { summary })
 }
 
-fn stale_copy(node: NodeId, summary: Summary, current: &CopySummary) -> CopySummary {
+fn stale_copy(node: NodeId, summary: ExtentSummary, current: &CopySummary) -> CopySummary {
     let stamp = summary.stamp;
     let is_complete = stamp == current.summary.stamp && stamp.version != 0 && !stamp.is_changed;
     CopySummary { node, trust: if is_complete { CopyTrust::Complete } else { CopyTrust::Stale }, summary }
 }
 
-fn judge_all(copies: &[CopySummary], count: usize) -> Vec<Verdict> {
+fn judge_all(copies: &[CopySummary], count: usize) -> Vec<BlockVerdict> {
     let block = |at| copies.iter().map(|copy| (copy.trust, copy.summary.block(at))).collect::<Vec<_>>();
     (0..count).map(|at| summary::judge(&block(at))).collect()
 }
@@ -340,9 +342,11 @@ fn need(
     copies: &[CopySummary],
     copy: &CopySummary,
     at: usize,
-    verdict: Verdict,
+    verdict: BlockVerdict,
 ) -> BlockRepair {
-    let (Verdict::Right(source) | Verdict::Conflict(source)) = verdict else { return BlockRepair::Lost };
+    let (BlockVerdict::Right(source) | BlockVerdict::Conflict(source)) = verdict else {
+        return BlockRepair::Lost;
+    };
     let own = copy.summary.block(at);
     match own.is_valid() {
         true if own.has_bytes_of(&copies[source].summary.block(at)) => BlockRepair::Nothing,

@@ -1,15 +1,15 @@
 //! Compares the copies of an object. The primary can rewrite bad blocks from any copy that has them, and has a copy that
 //! cannot be read or rewritten marked stale, so that it is rebuilt.
 
-use super::Fault;
-use super::copies::Copies;
+use super::ObjectError;
+use super::copies::ObjectReplicator;
 use super::reconcile::{PIECE_BYTES, ReconcileOutcome, ReconcileTask};
 use crate::checksum::BLOCK;
 use crate::rpc::{Damage, Extent, ObjectRef, ObjectResponse, Scrub};
 use base::NodeId;
 
-impl Copies {
-    pub async fn scrub(&self, object: ObjectRef, scrub: Scrub) -> Result<ObjectResponse, Fault> {
+impl ObjectReplicator {
+    pub async fn scrub(&self, object: ObjectRef, scrub: Scrub) -> Result<ObjectResponse, ObjectError> {
         let (entry, mut response) = (self.placements.entry(object.into()), ObjectResponse::default());
         let mut left = (scrub.extent.length + scrub.extent.offset % BLOCK).next_multiple_of(BLOCK);
         response.offset = Some(scrub.extent.offset / BLOCK * BLOCK);
@@ -41,7 +41,7 @@ impl Copies {
         task: &ReconcileTask<'_>,
         outcome: ReconcileOutcome,
         damage: &mut Vec<Damage>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let nodes: Vec<NodeId> = outcome.broken.iter().map(|(node, _)| *node).collect();
         let repaired = task.repairs
             && outcome.has_source

@@ -1,12 +1,12 @@
 //! The object server's RPC handler. It moves large payloads itself, so its buffer pool bounds its memory and its queue.
 
 use super::append::AppendSequencer;
-use super::copies::{Copies, range_of};
+use super::copies::{ObjectReplicator, range_of};
 use super::object::ReadResult;
-use super::service::{Hooks, State};
+use super::service::{Hooks, ServingState};
 use super::store::Store;
-use super::{Fault, reconcile};
-use crate::buffers::{Buffer, ONE_SIDED_BYTES_MIN, Payload, Pool};
+use super::{ObjectError, reconcile};
+use crate::buffers::{Buffer, ONE_SIDED_BYTES_MIN, Pool, WritePayload};
 use crate::checksum::{self, BLOCK};
 use crate::client::Client;
 use crate::error::Error;
@@ -30,7 +30,7 @@ use tokio::sync::watch;
 /// What an object server has served since its daemon started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Traffic {
+pub struct TrafficCounters {
     /// RPCs of all kinds.
     pub requests: u64,
     /// Payload to and from the client on the same node.
@@ -44,12 +44,12 @@ pub struct Traffic {
 }
 
 pub struct ObjectServer {
-    pub(super) copies: Result<Copies, Fault>,
+    pub(super) copies: Result<ObjectReplicator, ObjectError>,
     pub(super) peers: Peers,
     /// The registration that the server sends next, or has sent.
     pub(super) registration: Mutex<Registration>,
     /// Every change of the state cancels the requests that are under way.
-    pub(super) state: watch::Sender<State>,
+    pub(super) state: watch::Sender<ServingState>,
     pub(super) hooks: Hooks,
     buffers: Arc<Pool>,
     /// A separate pool, because an append holds its buffer while its writes wait for one on their primaries, and those hold
@@ -57,7 +57,7 @@ pub struct ObjectServer {
     append_buffers: Pool,
     copy_buffers: Pool,
     appends: AppendSequencer,
-    traffic: Mutex<Traffic>,
+    traffic: Mutex<TrafficCounters>,
 }
 
 impl ObjectServer {
@@ -71,12 +71,12 @@ impl ObjectServer {
     ) -> ObjectServer {
         peers.lease = options.lease.clone();
         let store = store
-            .map_err(|error| Fault::Other(error.to_string()))
+            .map_err(|error| ObjectError::Other(error.to_string()))
             .and_then(|store| store.ok_or(Errno::NODEV.into()));
         let pool = |share| Pool::new(peers.transport.fabric().cloned(), options.buffers_per_pool() / share);
         let (buffers, disk_io) =
             (Arc::new(pool(1)), store.as_ref().map_or("none", |store| store.disk.name()));
-        let copies = store.map(|store| Copies {
+        let copies = store.map(|store| ObjectReplicator {
             store,
             peers: peers.clone(),
             placements: Default::default(),
@@ -85,22 +85,22 @@ impl ObjectServer {
         ObjectServer {
             copies,
             registration: Mutex::new(registration),
-            state: watch::Sender::new(State::Registering),
+            state: watch::Sender::new(ServingState::Registering),
             hooks,
             buffers,
             append_buffers: pool(2),
             copy_buffers: pool(2),
             appends: AppendSequencer::new(Client::over(peers.clone(), options)),
-            traffic: Mutex::new(Traffic { disk_io, ..Traffic::default() }),
+            traffic: Mutex::new(TrafficCounters { disk_io, ..TrafficCounters::default() }),
             peers,
         }
     }
 
-    pub fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> TrafficCounters {
         *self.traffic.lock()
     }
 
-    async fn execute(&self, from: NodeId, message: Message) -> Result<(ObjectResponse, Bytes), Fault> {
+    async fn execute(&self, from: NodeId, message: Message) -> Result<(ObjectResponse, Bytes), ObjectError> {
         let request = ObjectRequest::decode(message.head).map_err(|_| Errno::PROTO)?;
         self.peers.admit(from, request.sender)?;
         self.traffic.lock().requests += 1;
@@ -113,13 +113,13 @@ impl ObjectServer {
             if let ObjectCall::Stat(list) | ObjectCall::SyncAndStat(list) = call { list.run } else { 0 };
         // The metadata server looks at the copies of a store that is registering.
         let is_early = run != 0 && matches!(call, ObjectCall::Stat(_));
-        let ready = state.wait_for(|state| *state != State::Registering || is_early);
+        let ready = state.wait_for(|state| *state != ServingState::Registering || is_early);
         let trouble =
             ready.await.map_err(|_| Error::Stopped)?.refusal(call.is_read_only() && !request.is_direct);
-        let copies = self.copies.as_ref().map_err(Fault::clone)?;
+        let copies = self.copies.as_ref().map_err(ObjectError::clone)?;
         trouble.map_or(Ok(()), Err)?;
         if run != 0 && run != self.registration.lock().run {
-            return Err(Fault::OutOfService("it has restarted".into()));
+            return Err(ObjectError::OutOfService("it has restarted".into()));
         }
         tokio::select! {
             biased;
@@ -130,15 +130,15 @@ impl ObjectServer {
 
     async fn serve(
         &self,
-        copies: &Copies,
+        copies: &ObjectReplicator,
         from: NodeId,
         mut request: ObjectRequest,
         bulk: Bytes,
-    ) -> Result<(ObjectResponse, Bytes), Fault> {
+    ) -> Result<(ObjectResponse, Bytes), ObjectError> {
         let (mut verifiers, mut is_only_copy) = (Vec::new(), true);
         if request.call.as_ref().is_some_and(ObjectCall::is_read_only) && !request.is_direct {
             let placement = copies.require_current(request.object).await?;
-            let is_read_only = matches!(*self.state.borrow(), State::ReadOnly(_));
+            let is_read_only = matches!(*self.state.borrow(), ServingState::ReadOnly(_));
             if is_read_only && self.registration.lock().has_lost_writes {
                 Box::pin(self.defer_to_others(request.object, &placement)).await?;
             }
@@ -173,7 +173,7 @@ impl ObjectServer {
         };
         // Fail for a lost copy, so that the client tries another.
         if !is_only_copy && response.stats.iter().any(|stat| stat.state() == ObjectState::Lost) {
-            return Err(Fault::Missing);
+            return Err(ObjectError::Missing);
         }
         response.verifiers.append(&mut verifiers);
         Ok((response, Bytes::new()))
@@ -184,7 +184,7 @@ impl ObjectServer {
         &self,
         object: crate::rpc::ObjectRef,
         placement: &crate::rpc::Placement,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let Some(refusal) = self.state.borrow().refusal(false) else { return Ok(()) };
         for node in placement.nodes().filter(|node| *node != self.peers.local() && self.peers.is_alive(*node))
         {
@@ -198,7 +198,7 @@ impl ObjectServer {
     }
 
     /// The calls that are answered whatever the state of the store.
-    fn about_server(&self, call: &ObjectCall) -> Result<Option<ObjectResponse>, Fault> {
+    fn about_server(&self, call: &ObjectCall) -> Result<Option<ObjectResponse>, ObjectError> {
         let mut response = ObjectResponse::default();
         match call {
             ObjectCall::Identify(()) => response.registration = Some(*self.registration.lock()),
@@ -208,7 +208,7 @@ impl ObjectServer {
                 }
             }
             ObjectCall::Statfs(()) => {
-                let store = &self.copies.as_ref().map_err(Fault::clone)?.store;
+                let store = &self.copies.as_ref().map_err(ObjectError::clone)?.store;
                 self.state.borrow().refusal(false).map_or(Ok(()), Err)?;
                 (response.space, response.room) =
                     (Some(store.volume.space()?), Some(store.room()?.available));
@@ -225,7 +225,7 @@ impl ObjectServer {
         from: NodeId,
         request: &ObjectRequest,
         wanted: Range<u64>,
-    ) -> Result<(ObjectResponse, Bytes), Fault> {
+    ) -> Result<(ObjectResponse, Bytes), ObjectError> {
         if wanted.end - wanted.start > TRANSFER_BYTES_MAX as u64 {
             return Err(Errno::INVAL.into());
         }
@@ -268,7 +268,7 @@ impl ObjectServer {
         request: &ObjectRequest,
         offset: u64,
         bulk: Bytes,
-    ) -> Result<Option<Payload>, Fault> {
+    ) -> Result<Option<WritePayload>, ObjectError> {
         let payload = match &request.buffer {
             None => Some(bulk.into()),
             Some(source) => pool.take().await.pull(self.peers.endpoint(), source).await,
@@ -280,7 +280,7 @@ impl ObjectServer {
             return Err(Errno::INVAL.into());
         }
         if from != self.peers.local() && checksum::of_range(offset, &payload.bytes) != request.checksums {
-            return Err(Fault::CorruptInTransit);
+            return Err(ObjectError::CorruptInTransit);
         }
         self.count(from, request.buffer.is_some(), payload.bytes.len());
         Ok(Some(payload))
@@ -298,10 +298,10 @@ impl ObjectServer {
     /// The calls without a payload.
     async fn manage(
         &self,
-        copies: &Copies,
+        copies: &ObjectReplicator,
         from: NodeId,
         request: ObjectRequest,
-    ) -> Result<ObjectResponse, Fault> {
+    ) -> Result<ObjectResponse, ObjectError> {
         let (store, object, mut response) = (&*copies.store, request.object, ObjectResponse::default());
         let seek = async |whence| match store.get(object).await? {
             Some(open) => open.seek(whence).await,
@@ -355,7 +355,7 @@ impl Service for ObjectServer {
                     ObjectResponse {
                         errno: errno.raw_os_error().unsigned_abs(),
                         cause,
-                        is_out_of_service: matches!(fault, Fault::OutOfService(_)),
+                        is_out_of_service: matches!(fault, ObjectError::OutOfService(_)),
                         ..ObjectResponse::default()
                     },
                     Bytes::new(),
@@ -366,7 +366,7 @@ impl Service for ObjectServer {
     }
 }
 
-async fn stat(store: &Store, list: &ObjectList, sync: bool) -> Result<ObjectResponse, Fault> {
+async fn stat(store: &Store, list: &ObjectList, sync: bool) -> Result<ObjectResponse, ObjectError> {
     let (mut response, mut found) = (ObjectResponse::default(), Vec::new());
     for &object in &list.objects {
         let without = |state: ObjectState| ObjectStat {
@@ -378,7 +378,9 @@ async fn stat(store: &Store, list: &ObjectList, sync: bool) -> Result<ObjectResp
         response.stats.push(match &open {
             Ok(Some(open)) => open.stat(object.stripe).await?,
             Ok(None) => without(ObjectState::Absent),
-            Err(Fault::Missing | Fault::BadHeader | Fault::Outdated) => without(ObjectState::Lost),
+            Err(ObjectError::Missing | ObjectError::BadHeader | ObjectError::Outdated) => {
+                without(ObjectState::Lost)
+            }
             Err(fault) => return Err(fault.clone()),
         });
         found.push(open.ok().flatten());

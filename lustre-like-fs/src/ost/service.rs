@@ -1,13 +1,13 @@
 //! Keeps a store in service while it works: it registers, proves that its disk works, reports, and after any trouble starts
 //! over as a new daemon would.
 
-use super::Fault;
+use super::ObjectError;
 use super::server::ObjectServer;
 use super::store::Store;
 use super::watchdog::DiskFailure;
 use crate::clock::now_ns;
 use crate::error::Error;
-use crate::rpc::{FORMAT, MetadataCall, Registration, RegistrationStatus, Report};
+use crate::rpc::{FORMAT, MetadataCall, Registration, RegistrationStatus, StoreReport};
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -33,7 +33,7 @@ pub struct Hooks {
 }
 
 #[derive(Clone, PartialEq)]
-pub enum State {
+pub enum ServingState {
     /// Requests wait: the metadata server may not know yet that copies here are stale.
     Registering,
     Serving,
@@ -43,14 +43,14 @@ pub enum State {
     ReadOnly(String),
 }
 
-impl State {
-    pub fn refusal(&self, is_read: bool) -> Option<Fault> {
+impl ServingState {
+    pub fn refusal(&self, is_read: bool) -> Option<ObjectError> {
         match self {
-            State::ReadOnly(_) if is_read => None,
-            State::Out(why) | State::ReadOnly(why) => {
-                Some(Fault::OutOfService(format!("its store is out of service: {why}")))
+            ServingState::ReadOnly(_) if is_read => None,
+            ServingState::Out(why) | ServingState::ReadOnly(why) => {
+                Some(ObjectError::OutOfService(format!("its store is out of service: {why}")))
             }
-            State::Registering | State::Serving => None,
+            ServingState::Registering | ServingState::Serving => None,
         }
     }
 }
@@ -62,7 +62,7 @@ impl ObjectServer {
 
     /// Why the store has gone out of service since it was opened.
     pub fn trouble(&self) -> Option<String> {
-        if let State::Out(why) | State::ReadOnly(why) = &*self.state.borrow() {
+        if let ServingState::Out(why) | ServingState::ReadOnly(why) = &*self.state.borrow() {
             Some(why.clone())
         } else {
             None
@@ -70,7 +70,7 @@ impl ObjectServer {
     }
 
     pub async fn registered(&self) {
-        let _ = self.state.subscribe().wait_for(|state| *state != State::Registering).await;
+        let _ = self.state.subscribe().wait_for(|state| *state != ServingState::Registering).await;
     }
 
     /// Makes the objects durable. If nothing changes them afterwards, a crash loses nothing, and the next daemon knows that.
@@ -79,9 +79,9 @@ impl ObjectServer {
         let (mut state, store) = (self.state.subscribe(), &copies.store);
         let now = state.borrow_and_update().clone();
         match now {
-            State::Registering => Ok(()),
-            State::Out(_) | State::ReadOnly(_) => Err(Errno::IO),
-            State::Serving => tokio::select! {
+            ServingState::Registering => Ok(()),
+            ServingState::Out(_) | ServingState::ReadOnly(_) => Err(Errno::IO),
+            ServingState::Serving => tokio::select! {
                 biased;
                 _ = state.changed() => Err(Errno::IO),
                 synced = store.sync_and_mark_clean(store.superblock.quiet()) => synced.map_err(|fault| fault.errno()),
@@ -105,7 +105,7 @@ impl ObjectServer {
                 trouble = self.watch(store) => Some(trouble),
                 () = self.serve_until_recalled(store) => None,
             };
-            let had_registered = self.state.send_replace(State::Registering) == State::Serving;
+            let had_registered = self.state.send_replace(ServingState::Registering) == ServingState::Serving;
             let Some(store) = store else { continue };
             if started.elapsed() >= STABLE {
                 pause = Duration::ZERO;
@@ -124,7 +124,7 @@ impl ObjectServer {
             let mut registration = self.registration.lock();
             (registration.has_failed, registration.is_stalled) = (true, false);
         }
-        self.state.send_replace(State::Out(why.into()));
+        self.state.send_replace(ServingState::Out(why.into()));
         self.report_trouble(&copies.store).await;
     }
 
@@ -138,7 +138,7 @@ impl ObjectServer {
         let mut standing = self.register(store).await;
         // Report the new generation before serving, so that a rollback to a snapshot from before this start is always detected.
         let _ = self.report(store).await;
-        self.state.send_replace(State::Serving);
+        self.state.send_replace(ServingState::Serving);
         let reports = async {
             let mut has_adopted = false;
             loop {
@@ -198,9 +198,13 @@ impl ObjectServer {
     }
 
     async fn report(&self, store: Option<&Store>) -> Result<RegistrationStatus, Error> {
-        let refused =
-            self.copies.as_ref().err().filter(|_| self.registration.lock().has_failed).map(Fault::to_string);
-        let report = Report {
+        let refused = self
+            .copies
+            .as_ref()
+            .err()
+            .filter(|_| self.registration.lock().has_failed)
+            .map(ObjectError::to_string);
+        let report = StoreReport {
             run: self.registration.lock().run,
             generation: store.map_or(0, |store| store.superblock.contents().generation),
             space: store.and_then(|store| store.room().ok()),
@@ -270,7 +274,7 @@ impl ObjectServer {
                 () = self.report_trouble(store), if was_out => {}
             }
         }
-        if self.state.send_replace(State::Registering) != State::Registering {
+        if self.state.send_replace(ServingState::Registering) != ServingState::Registering {
             tracing::info!("the object store works again");
         }
         was_out
@@ -282,7 +286,11 @@ impl ObjectServer {
         registration.is_stalled = matches!(trouble, DiskFailure::Hung(_));
         registration.has_lost_writes |= has_lost_writes;
         let why = trouble.to_string();
-        let new = if may_read && !registration.is_stalled { State::ReadOnly(why) } else { State::Out(why) };
+        let new = if may_read && !registration.is_stalled {
+            ServingState::ReadOnly(why)
+        } else {
+            ServingState::Out(why)
+        };
         drop(registration);
         if *self.state.borrow() != new {
             tracing::error!("the object store is out of service until it works again: {trouble}");

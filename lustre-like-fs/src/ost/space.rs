@@ -1,6 +1,6 @@
 //! Free space on a store's disk.
 
-use crate::wire::Space;
+use crate::wire::DiskSpace;
 use rustix::io::Errno;
 use std::path::Path;
 
@@ -8,13 +8,13 @@ const SMALL_RESERVE_BYTES: u64 = 64 << 20;
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
 
 /// The space of the disk that holds `directory`.
-pub fn of(directory: &Path) -> Result<Space, Errno> {
+pub fn of(directory: &Path) -> Result<DiskSpace, Errno> {
     rustix::fs::statvfs(directory).map(|stat| from_statvfs(&stat))
 }
 
-pub fn from_statvfs(stat: &rustix::fs::StatVfs) -> Space {
+pub fn from_statvfs(stat: &rustix::fs::StatVfs) -> DiskSpace {
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-    Space { total: bytes(stat.f_blocks), free: bytes(stat.f_bfree), available: bytes(stat.f_bavail) }
+    DiskSpace { total: bytes(stat.f_blocks), free: bytes(stat.f_bfree), available: bytes(stat.f_bavail) }
 }
 
 /// What objects leave free on a disk of `total` bytes, so that a metadata store on the same disk can still grow: 5% of a

@@ -3,19 +3,19 @@
 
 mod durability;
 
-use super::disk::{Disk, Engine};
-use super::grants::Grants;
+use super::disk::{DiskIo, IoBackend};
+use super::grants::SpaceGrants;
 use super::header::HEADER_BYTES;
 use super::object::{Object, read_header};
 use super::superblock::Superblock;
-use super::volume::{Directory, Volume};
-use super::watchdog::Kind;
-use super::{Fault, space};
+use super::volume::{DirectoryVolume, Volume};
+use super::watchdog::SyscallKind;
+use super::{ObjectError, space};
 use crate::clock::steady_now;
 use crate::error::Error;
 use crate::identity::{SetupStage, failed};
 use crate::rpc::{GrantRequest, ObjectId, ObjectRef};
-use crate::wire::Space;
+use crate::wire::DiskSpace;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
@@ -46,11 +46,11 @@ impl std::ops::Deref for OpenObject {
 
 pub struct Store {
     pub(super) volume: Arc<dyn Volume>,
-    pub(super) disk: Arc<Disk>,
+    pub(super) disk: Arc<DiskIo>,
     pub(super) superblock: Superblock,
     /// An earlier daemon has seen a sync fail, and the metadata server may not know.
     pub(super) has_inherited_failure: bool,
-    grants: Mutex<Grants>,
+    grants: Mutex<SpaceGrants>,
     open: Mutex<HashMap<ObjectId, Arc<OpenObject>>>,
     open_max: usize,
     /// Held while an object is opened or destroyed, by the low bits of its inode number.
@@ -95,15 +95,15 @@ impl Store {
         if stage == SetupStage::Upgrade {
             super::upgrade::from_format_1(directory)?;
         }
-        let volume = Arc::new(Directory::open(directory).map_err(failed(directory))?);
-        Store::on(volume, Engine::for_directory(directory), stage != SetupStage::Ready)
+        let volume = Arc::new(DirectoryVolume::open(directory).map_err(failed(directory))?);
+        Store::on(volume, IoBackend::for_directory(directory), stage != SetupStage::Ready)
             .map_err(|errno| failed(directory)(errno.into()))
     }
 
     /// Opens the store on a volume. `is_new`: it has no unsynced writes. Blocks.
-    pub fn on(volume: Arc<dyn Volume>, engine: Engine, is_new: bool) -> Result<Store, Errno> {
+    pub fn on(volume: Arc<dyn Volume>, engine: IoBackend, is_new: bool) -> Result<Store, Errno> {
         let (disk, descriptors) =
-            (Disk::new(engine), rustix::process::getrlimit(rustix::process::Resource::Nofile));
+            (DiskIo::new(engine), rustix::process::getrlimit(rustix::process::Resource::Nofile));
         let (superblock, has_inherited_failure) = Superblock::open(&*volume, disk.clone(), is_new)?;
         Ok(Store {
             volume,
@@ -120,26 +120,26 @@ impl Store {
     }
 
     /// Opens an object; `None` if it was never written.
-    pub(super) async fn get(&self, object: ObjectRef) -> Result<Option<Arc<OpenObject>>, Fault> {
+    pub(super) async fn get(&self, object: ObjectRef) -> Result<Option<Arc<OpenObject>>, ObjectError> {
         self.find(object, false).await
     }
 
-    pub(super) async fn get_or_create(&self, object: ObjectRef) -> Result<Arc<OpenObject>, Fault> {
-        self.find(object, true).await?.ok_or(Fault::Missing)
+    pub(super) async fn get_or_create(&self, object: ObjectRef) -> Result<Arc<OpenObject>, ObjectError> {
+        self.find(object, true).await?.ok_or(ObjectError::Missing)
     }
 
-    async fn find(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<OpenObject>>, Fault> {
+    async fn find(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<OpenObject>>, ObjectError> {
         let open = match self.cached(object.into())? {
             None => Box::pin(self.load(object, create)).await?,
             open => open,
         };
         let is_outdated = open.as_ref().is_some_and(|open| open.stamp().version < object.version);
         #[cfg(test)]
-        let is_outdated = is_outdated && !crate::sim::has(crate::sim::Canary::IgnoresRollback);
-        if is_outdated { Err(Fault::Outdated) } else { Ok(open) }
+        let is_outdated = is_outdated && !crate::sim::has(crate::sim::CanaryBug::IgnoresRollback);
+        if is_outdated { Err(ObjectError::Outdated) } else { Ok(open) }
     }
 
-    async fn load(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<OpenObject>>, Fault> {
+    async fn load(&self, object: ObjectRef, create: bool) -> Result<Option<Arc<OpenObject>>, ObjectError> {
         let name = ObjectId::from(object);
         if self.is_full() {
             self.checkpoint(true).await;
@@ -159,11 +159,11 @@ impl Store {
         Ok(Some(open))
     }
 
-    fn cached(&self, name: ObjectId) -> Result<Option<Arc<OpenObject>>, Fault> {
+    fn cached(&self, name: ObjectId) -> Result<Option<Arc<OpenObject>>, ObjectError> {
         let Some(open) = self.open.lock().get(&name).cloned() else { return Ok(None) };
         // Writes to a file that was removed behind our back would vanish.
         if !open.data.stat()?.is_linked {
-            return Err(Fault::Missing);
+            return Err(ObjectError::Missing);
         }
         open.used.store(true, Relaxed);
         Ok(Some(open))
@@ -178,13 +178,13 @@ impl Store {
     }
 
     /// Removes the object if it exists.
-    pub(super) async fn destroy(&self, object: ObjectRef) -> Result<(), Fault> {
+    pub(super) async fn destroy(&self, object: ObjectRef) -> Result<(), ObjectError> {
         self.with_closed(object.into(), |volume, names| names.iter().try_for_each(|name| volume.remove(name)))
             .await
     }
 
     /// Opens an object that is about to be repaired, whatever is left of it. Its data stays.
-    pub(super) async fn salvage(&self, name: ObjectId) -> Result<Arc<OpenObject>, Fault> {
+    pub(super) async fn salvage(&self, name: ObjectId) -> Result<Arc<OpenObject>, ObjectError> {
         if let Ok(open) = self.get_or_create(name.into()).await {
             return Ok(open);
         }
@@ -200,11 +200,11 @@ impl Store {
         &self,
         name: ObjectId,
         work: fn(&dyn Volume, &[String; 2]) -> Result<(), Errno>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let _name = self.lock_name(name).await;
         let (open, volume) = (self.open.lock().remove(&name), self.volume.clone());
         self.disk
-            .run_as(Kind::Long, move || {
+            .run_as(SyscallKind::Long, move || {
                 drop(open);
                 Ok(work(&*volume, &file_names(name))?)
             })
@@ -213,20 +213,20 @@ impl Store {
 
     /// The disk's space, where `available` is what objects may still take: a metadata store on the same disk must never
     /// find it full.
-    fn usable_space(&self) -> Result<Space, Errno> {
+    fn usable_space(&self) -> Result<DiskSpace, Errno> {
         let disk = self.volume.space()?;
         let available = if disk.total == 0 {
             u64::MAX
         } else {
             disk.available.saturating_sub(space::reserve(disk.total))
         };
-        Ok(Space { available, ..disk })
+        Ok(DiskSpace { available, ..disk })
     }
 
     /// The usable space, less what is claimed or granted.
-    pub(super) fn room(&self) -> Result<Space, Errno> {
+    pub(super) fn room(&self) -> Result<DiskSpace, Errno> {
         let usable = self.usable_space()?;
-        Ok(Space { available: self.grants.lock().room(steady_now(), usable.available, false), ..usable })
+        Ok(DiskSpace { available: self.grants.lock().room(steady_now(), usable.available, false), ..usable })
     }
 
     /// ENOSPC unless there is room to fill `range` of an object.
@@ -235,7 +235,7 @@ impl Store {
         open: &OpenObject,
         range: Range<u64>,
         is_buffered: bool,
-    ) -> Result<SpaceClaim<'_>, Fault> {
+    ) -> Result<SpaceClaim<'_>, ObjectError> {
         let claim = |bytes: u64| {
             let mut grants = self.grants.lock();
             let usable = self.usable_space()?.available;
@@ -260,16 +260,18 @@ fn load(
     name: ObjectId,
     must_exist: bool,
     create: bool,
-    disk: Arc<Disk>,
-) -> Result<Option<Object>, Fault> {
+    disk: Arc<DiskIo>,
+) -> Result<Option<Object>, ObjectError> {
     let [checksums, data] = &file_names(name);
     let (data, checksums) = match (volume.open(data, false)?, volume.open(checksums, false)?) {
         (Some(data), Some(checksums)) => (Some(data), Some(checksums)),
-        _ if must_exist => return Err(Fault::Missing),
-        (None, Some(checksums)) if read_header(&*checksums)?.stable_length > 0 => return Err(Fault::Missing),
+        _ if must_exist => return Err(ObjectError::Missing),
+        (None, Some(checksums)) if read_header(&*checksums)?.stable_length > 0 => {
+            return Err(ObjectError::Missing);
+        }
         (None, _) if !create => return Ok(None),
         _ => (volume.open(data, true)?, volume.open(checksums, true)?),
     };
-    let (data, checksums) = data.zip(checksums).ok_or(Fault::Missing)?;
+    let (data, checksums) = data.zip(checksums).ok_or(ObjectError::Missing)?;
     Object::load(data, checksums, disk).map(Some)
 }

@@ -8,10 +8,10 @@
 //! The generation grows while the store is written, and the metadata server records it. So a store that returns with a
 //! smaller one has been rolled back. A store that returns without `dirty` has lost no write.
 
-use super::Fault;
-use super::disk::Disk;
+use super::ObjectError;
+use super::disk::DiskIo;
 use super::volume::{SharedFile, Volume};
-use super::watchdog::Kind;
+use super::watchdog::SyscallKind;
 use crate::checksum;
 use crate::clock::now_ns;
 use parking_lot::Mutex;
@@ -26,13 +26,13 @@ const BYTES: usize = 16;
 const FAILED_AT: usize = 512;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Contents {
+pub struct SuperblockRecord {
     pub generation: u64,
     /// There may be changes that are not synced.
     pub is_dirty: bool,
 }
 
-impl Contents {
+impl SuperblockRecord {
     fn encode(&self) -> [u8; BYTES] {
         let mut bytes = [0; BYTES];
         bytes[..8].copy_from_slice(&self.generation.to_le_bytes());
@@ -42,24 +42,26 @@ impl Contents {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Option<Contents> {
-        let contents =
-            Contents { generation: u64::from_le_bytes(*bytes.first_chunk()?), is_dirty: *bytes.get(8)? != 0 };
+    fn decode(bytes: &[u8]) -> Option<SuperblockRecord> {
+        let contents = SuperblockRecord {
+            generation: u64::from_le_bytes(*bytes.first_chunk()?),
+            is_dirty: *bytes.get(8)? != 0,
+        };
         bytes.starts_with(&contents.encode()).then_some(contents)
     }
 }
 
-struct State {
+struct SuperblockState {
     /// The superblock's contents. `is_dirty` is set, and the generation raised, only once that is durable on disk.
-    contents: Contents,
+    contents: SuperblockRecord,
     changes_begun: u64,
     changes_running: u64,
 }
 
 pub struct Superblock {
     file: SharedFile,
-    disk: Arc<Disk>,
-    state: Mutex<State>,
+    disk: Arc<DiskIo>,
+    state: Mutex<SuperblockState>,
     writing: tokio::sync::Mutex<()>,
     /// The store has become dirty, so the metadata server should learn its generation soon.
     pub dirtied: Notify,
@@ -80,10 +82,11 @@ pub struct IdleChangeCount(u64);
 
 impl Superblock {
     /// Also returns whether an earlier daemon has seen a sync fail. A store of format 2 gets the file. Blocks.
-    pub fn open(volume: &dyn Volume, disk: Arc<Disk>, is_new: bool) -> Result<(Superblock, bool), Errno> {
+    pub fn open(volume: &dyn Volume, disk: Arc<DiskIo>, is_new: bool) -> Result<(Superblock, bool), Errno> {
         let (file, mut bytes) = (volume.open(NAME, true)?.ok_or(Errno::NOENT)?, [0; FAILED_AT + 1]);
         let length = file.read_fully(0, &mut bytes)?;
-        let contents = Contents::decode(&bytes).unwrap_or(Contents { generation: 0, is_dirty: !is_new });
+        let contents =
+            SuperblockRecord::decode(&bytes).unwrap_or(SuperblockRecord { generation: 0, is_dirty: !is_new });
         if length < bytes.len() {
             bytes[..BYTES].copy_from_slice(&contents.encode());
             file.write_durably(0, &bytes)?;
@@ -92,18 +95,18 @@ impl Superblock {
         let marked = file.clone();
         let _ =
             disk.watchdog.on_failure.set(Box::new(move || _ = marked.write_fully(FAILED_AT as u64, &[1])));
-        let state = Mutex::new(State { contents, changes_begun: 0, changes_running: 0 });
+        let state = Mutex::new(SuperblockState { contents, changes_begun: 0, changes_running: 0 });
         let superblock =
             Superblock { file, disk, state, writing: Default::default(), dirtied: Notify::new() };
         Ok((superblock, bytes[FAILED_AT] != 0))
     }
 
-    pub fn contents(&self) -> Contents {
+    pub fn contents(&self) -> SuperblockRecord {
         self.state.lock().contents
     }
 
     /// To be held during every change of an object.
-    pub async fn begin_change(&self) -> Result<ChangeGuard<'_>, Fault> {
+    pub async fn begin_change(&self) -> Result<ChangeGuard<'_>, ObjectError> {
         let (changing, is_dirty) = {
             let mut state = self.state.lock();
             state.changes_begun += 1;
@@ -113,7 +116,8 @@ impl Superblock {
         if !is_dirty {
             let _alone = self.writing.lock().await;
             if !self.contents().is_dirty {
-                Box::pin(self.write(Contents { generation: self.next_generation(), is_dirty: true })).await?;
+                Box::pin(self.write(SuperblockRecord { generation: self.next_generation(), is_dirty: true }))
+                    .await?;
                 self.dirtied.notify_one();
             }
         }
@@ -126,7 +130,7 @@ impl Superblock {
     }
 
     /// All objects have been synced after `since`. Unless one has changed again, a crash now loses nothing.
-    pub async fn mark_clean(&self, since: IdleChangeCount) -> Result<(), Fault> {
+    pub async fn mark_clean(&self, since: IdleChangeCount) -> Result<(), ObjectError> {
         let _alone = self.writing.lock().await;
         let was_dirty = {
             let mut state = self.state.lock();
@@ -136,20 +140,20 @@ impl Superblock {
     }
 
     /// Makes the generation greater than it was, and than `floor`.
-    pub async fn advance(&self, floor: u64) -> Result<(), Fault> {
+    pub async fn advance(&self, floor: u64) -> Result<(), ObjectError> {
         let _alone = self.writing.lock().await;
         let generation = self.next_generation().max(floor.saturating_add(1));
-        self.write(Contents { generation, ..self.contents() }).await
+        self.write(SuperblockRecord { generation, ..self.contents() }).await
     }
 
     /// A small synced write that changes nothing.
-    pub async fn probe(&self) -> Result<(), Fault> {
+    pub async fn probe(&self) -> Result<(), ObjectError> {
         let _alone = self.writing.lock().await;
         self.write(self.contents()).await
     }
 
     /// Clears the flag for a failed sync, once the metadata server knows of it.
-    pub async fn forget_failure(&self) -> Result<(), Fault> {
+    pub async fn forget_failure(&self) -> Result<(), ObjectError> {
         self.disk.write(&self.file, FAILED_AT as u64, vec![0].into()).await
     }
 
@@ -158,14 +162,14 @@ impl Superblock {
         self.contents().generation.saturating_add(1).max(now_ns().unsigned_abs())
     }
 
-    async fn write(&self, contents: Contents) -> Result<(), Fault> {
+    async fn write(&self, contents: SuperblockRecord) -> Result<(), ObjectError> {
         let (file, watchdog) = (self.file.clone(), self.disk.watchdog.clone());
         // Where an overwrite needs space, a full disk is still not a failed one.
         let write = move || match file.write_durably(0, &contents.encode()) {
             Err(errno) if errno != Errno::NOSPC => Err(errno).inspect_err(|_| watchdog.fail(errno))?,
             written => Ok(written?),
         };
-        self.disk.run_as(Kind::Sync, write).await?;
+        self.disk.run_as(SyscallKind::Sync, write).await?;
         self.state.lock().contents = contents;
         Ok(())
     }
@@ -179,11 +183,11 @@ mod tests {
     proptest! {
         #[test]
         fn it_round_trips_and_a_flipped_bit_is_noticed(generation: u64, is_dirty: bool, bit in 0..BYTES * 8) {
-            let contents = Contents { generation, is_dirty };
+            let contents = SuperblockRecord { generation, is_dirty };
             let mut bytes = contents.encode();
-            prop_assert_eq!(Contents::decode(&bytes), Some(contents));
+            prop_assert_eq!(SuperblockRecord::decode(&bytes), Some(contents));
             bytes[bit / 8] ^= 1 << (bit % 8);
-            prop_assert_eq!((Contents::decode(&bytes), Contents::decode(&[0; BYTES])), (None, None));
+            prop_assert_eq!((SuperblockRecord::decode(&bytes), SuperblockRecord::decode(&[0; BYTES])), (None, None));
         }
     }
 }

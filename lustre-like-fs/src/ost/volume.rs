@@ -1,7 +1,7 @@
 //! The system calls that an object store makes, as two traits, so that the simulator can supply a disk. All of them block.
 
 use super::space;
-use crate::wire::Space;
+use crate::wire::DiskSpace;
 use rustix::fs::{Advice, FallocateFlags, SeekFrom, Timespec, Timestamps, XattrFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use std::fs::{self, File};
@@ -29,7 +29,7 @@ pub trait Volume: Send + Sync {
     fn sync_entry(&self, name: &str) -> Result<(), Errno>;
     /// Fails if any write-back on the disk has failed since the last call.
     fn sync_all(&self) -> Result<(), Errno>;
-    fn space(&self) -> Result<Space, Errno>;
+    fn space(&self) -> Result<DiskSpace, Errno>;
     /// A count of the writes that the device has completed, for any program. `None` if it keeps none.
     fn completed_writes(&self) -> Option<u64>;
 }
@@ -66,18 +66,18 @@ pub trait StoredFile: Send + Sync {
     fn descriptor(&self) -> Option<BorrowedFd<'_>>;
 }
 
-pub struct Directory {
+pub struct DirectoryVolume {
     path: PathBuf,
     top: File,
 }
 
-impl Directory {
-    pub fn open(path: &Path) -> io::Result<Directory> {
-        Ok(Directory { path: path.into(), top: File::open(path)? })
+impl DirectoryVolume {
+    pub fn open(path: &Path) -> io::Result<DirectoryVolume> {
+        Ok(DirectoryVolume { path: path.into(), top: File::open(path)? })
     }
 }
 
-impl Volume for Directory {
+impl Volume for DirectoryVolume {
     fn open(&self, name: &str, create: bool) -> Result<Option<SharedFile>, Errno> {
         let mut options = File::options();
         options.read(true).write(true).create(create).truncate(false).mode(0o600);
@@ -98,12 +98,12 @@ impl Volume for Directory {
         rustix::fs::syncfs(&self.top)
     }
 
-    fn space(&self) -> Result<Space, Errno> {
+    fn space(&self) -> Result<DiskSpace, Errno> {
         let stat = rustix::fs::fstatvfs(&self.top)?;
         // Some filesystems count no inodes.
         let is_out_of_inodes = stat.f_files > 0 && stat.f_favail < INODES_RESERVED;
         let space = space::from_statvfs(&stat);
-        Ok(Space { available: if is_out_of_inodes { 0 } else { space.available }, ..space })
+        Ok(DiskSpace { available: if is_out_of_inodes { 0 } else { space.available }, ..space })
     }
 
     fn completed_writes(&self) -> Option<u64> {

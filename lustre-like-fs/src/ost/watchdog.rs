@@ -23,7 +23,7 @@ pub enum DiskFailure {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub enum Kind {
+pub enum SyscallKind {
     /// A read or write. It may only reach the page cache, so its end does not prove that the disk works.
     Transfer,
     /// A call that may take as long as there is data to write back, or to free.
@@ -35,7 +35,7 @@ pub enum Kind {
 #[derive(Default)]
 struct RunningSyscalls {
     /// Each call's kind, and the tick at which it started.
-    running: Slab<(Kind, u64)>,
+    running: Slab<(SyscallKind, u64)>,
     tick: u64,
     last_progress: u64,
 }
@@ -58,14 +58,14 @@ pub struct SyscallGuard {
 impl Drop for SyscallGuard {
     fn drop(&mut self) {
         let mut calls = self.watchdog.calls.lock();
-        if calls.running.remove(self.key).0 == Kind::Sync {
+        if calls.running.remove(self.key).0 == SyscallKind::Sync {
             calls.last_progress = calls.tick;
         }
     }
 }
 
 impl Watchdog {
-    pub fn begin(self: &Arc<Self>, kind: Kind) -> SyscallGuard {
+    pub fn begin(self: &Arc<Self>, kind: SyscallKind) -> SyscallGuard {
         let calls = &mut *self.calls.lock();
         SyscallGuard { watchdog: self.clone(), key: calls.running.insert((kind, calls.tick)) }
     }
@@ -104,11 +104,11 @@ impl Watchdog {
             }
             let (calls, limit) = (&mut *self.calls.lock(), limit().as_secs());
             calls.tick += 1;
-            let age = |is_counted: fn(Kind) -> bool| {
+            let age = |is_counted: fn(SyscallKind) -> bool| {
                 let counted = calls.running.iter().filter(|(_, (kind, _))| is_counted(*kind));
                 counted.map(|(_, (_, started))| calls.tick - started).max().unwrap_or(0)
             };
-            let (oldest, oldest_transfer) = (age(|_| true), age(|kind| kind == Kind::Transfer));
+            let (oldest, oldest_transfer) = (age(|_| true), age(|kind| kind == SyscallKind::Transfer));
             let now = (oldest > 1).then(&completed_writes).flatten();
             if std::mem::replace(&mut completed, now).zip(now).is_some_and(|(before, now)| before != now) {
                 calls.last_progress = calls.tick;
@@ -132,7 +132,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_sync_may_take_long_while_the_device_completes_writes() {
         let (watchdog, start) = (Arc::new(Watchdog::default()), Instant::now());
-        let _sync = watchdog.begin(Kind::Sync);
+        let _sync = watchdog.begin(SyscallKind::Sync);
         let completed = || Some(start.elapsed().as_secs().min(300) / 5);
         assert_eq!(watchdog.trouble(|| LIMIT, completed).await, DiskFailure::Hung(313));
     }
@@ -141,10 +141,10 @@ mod tests {
     async fn one_read_that_never_ends_counts_although_syncs_do() {
         let watchdog = Arc::new(Watchdog::default());
         assert!(timeout(LIMIT * 10, watchdog.trouble(|| LIMIT, || None)).await.is_err());
-        let _read = watchdog.begin(Kind::Transfer);
+        let _read = watchdog.begin(SyscallKind::Transfer);
         let busy = async {
             loop {
-                let _sync = watchdog.begin(Kind::Sync);
+                let _sync = watchdog.begin(SyscallKind::Sync);
                 tokio::time::sleep(LIMIT / 2).await;
             }
         };

@@ -1,7 +1,7 @@
 //! The cache protocol: what a caching client adds to its metadata requests, the locks it gets, and the server's callbacks.
 
-use super::{Extent, Response, Sender};
-use crate::wire::{EntryName, MetaRequest, Operation};
+use super::{Extent, Response, SenderInfo};
+use crate::wire::{EntryName, MetaRequest, OperationId};
 use base::NodeId;
 use dlm::Mode;
 use fabric::ServiceId;
@@ -64,7 +64,7 @@ pub struct LockRef {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CacheResponse {
     #[prost(message, repeated, tag = "1")]
-    pub grants: Vec<Grant>,
+    pub grants: Vec<LockGrant>,
     /// The server executed nothing, and granted the locks with which the client can execute the request.
     #[prost(bool, tag = "2")]
     pub delegated: bool,
@@ -87,13 +87,13 @@ pub struct CacheResponse {
 
 /// A lock on one inode. PR and EX come with records.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Grant {
+pub struct LockGrant {
     #[prost(uint64, tag = "1")]
     pub ino: u64,
     #[prost(uint32, tag = "2")]
     pub mode: u32,
     #[prost(message, repeated, tag = "3")]
-    pub rows: Vec<Row>,
+    pub rows: Vec<MetadataRow>,
     /// The rows include all extended attributes.
     #[prost(bool, tag = "4")]
     pub all_xattrs: bool,
@@ -111,7 +111,7 @@ pub fn mode_of(number: u32) -> Mode {
 
 /// A record of the metadata store, or its absence.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Row {
+pub struct MetadataRow {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
     #[prost(bytes = "vec", optional, tag = "2")]
@@ -122,7 +122,7 @@ pub struct Row {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Flush {
     #[prost(message, repeated, tag = "1")]
-    pub rows: Vec<Row>,
+    pub rows: Vec<MetadataRow>,
 }
 
 /// A lock for I/O on a regular file.
@@ -130,12 +130,12 @@ pub struct Flush {
 pub struct Acquire {
     #[prost(uint64, tag = "1")]
     pub ino: u64,
-    #[prost(enumeration = "Access", tag = "2")]
+    #[prost(enumeration = "IoAccessMode", tag = "2")]
     pub access: i32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-pub enum Access {
+pub enum IoAccessMode {
     /// Reading, which needs lock mode CR (concurrent read) or stronger.
     Read = 0,
     /// Writing, which needs lock mode CW (concurrent write) or stronger.
@@ -148,9 +148,9 @@ pub enum Access {
 
 /// The locks under which a dead daemon left pages or data. Those of files that are still open are granted again.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Resume {
+pub struct ResumeLocks {
     #[prost(message, repeated, tag = "1")]
-    pub locks: Vec<Grant>,
+    pub locks: Vec<LockGrant>,
 }
 
 /// A create from a mount.
@@ -183,13 +183,13 @@ pub struct InlineIo {
     pub time: i64,
     /// The id of an append, which must not be repeated.
     #[prost(message, optional, tag = "6")]
-    pub operation: Option<Operation>,
+    pub operation: Option<OperationId>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CallbackRequest {
     #[prost(message, required, tag = "32")]
-    pub sender: Sender,
+    pub sender: SenderInfo,
     /// The incarnation of the client that the callback is for.
     #[prost(uint64, tag = "33")]
     pub incarnation: u64,
@@ -218,14 +218,14 @@ pub enum Callback {
     #[prost(message, tag = "38")]
     RevokeCaching(()),
     #[prost(message, tag = "39")]
-    Moved(Moved),
+    Moved(MovedDirectories),
     /// Give up all quota credit from before this [`super::Round`], and then as `Flush`.
     #[prost(uint64, tag = "40")]
     Settle(super::Round),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Moved {
+pub struct MovedDirectories {
     #[prost(message, repeated, tag = "1")]
     pub directories: Vec<MovedDirectory>,
 }

@@ -1,6 +1,6 @@
 //! To and from the members of the metadata's Raft group. Every node answers.
 
-use super::{Response, Row, Sender};
+use super::{MetadataRow, Response, SenderInfo};
 use fabric::ServiceId;
 
 pub const GROUP: ServiceId = service::numbers::METADATA_GROUP;
@@ -8,7 +8,7 @@ pub const GROUP: ServiceId = service::numbers::METADATA_GROUP;
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct GroupRequest {
     #[prost(message, required, tag = "32")]
-    pub sender: Sender,
+    pub sender: SenderInfo,
     #[prost(oneof = "GroupCall", tags = "33, 34, 35, 36")]
     pub call: Option<GroupCall>,
 }
@@ -59,7 +59,7 @@ pub struct GroupResponse {
     pub index: Option<u64>,
     /// The next records of the snapshot; empty at its end.
     #[prost(message, repeated, tag = "37")]
-    pub rows: Vec<Row>,
+    pub rows: Vec<MetadataRow>,
     /// How many bytes of records its store may still take. Absent from an older daemon.
     #[prost(uint64, optional, tag = "38")]
     pub spare_bytes: Option<u64>,

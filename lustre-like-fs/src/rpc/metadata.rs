@@ -2,12 +2,13 @@
 
 use super::{
     Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MountCreate, ObjectRef, ObjectStat, QuotaRequest,
-    QuotaResponse, Registration, RegistrationStatus, Report, Response, Resume, Sender, Verifier,
+    QuotaResponse, Registration, RegistrationStatus, Response, ResumeLocks, SenderInfo, StoreReport,
+    WriteVerifier,
 };
 use crate::admin;
 use crate::health::{Health, RebalanceProgress};
 use crate::layout::Layout;
-use crate::wire::{EntryName, Handle, MetaReply, MetaRequest, NamespaceOp, Operation, Setattr};
+use crate::wire::{EntryName, Handle, MetaReply, MetaRequest, NamespaceOp, OperationId, Setattr};
 use base::NodeId;
 
 /// The most bytes of file data that are stored with an inode.
@@ -16,7 +17,7 @@ pub const INLINE_BYTES_MAX: u64 = 32 << 10;
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MetadataRequest {
     #[prost(message, required, tag = "32")]
-    pub sender: Sender,
+    pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
         tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65"
@@ -75,7 +76,7 @@ pub enum MetadataCall {
     #[prost(message, tag = "50")]
     Flush(Flush),
     #[prost(message, tag = "51")]
-    Resume(Resume),
+    Resume(ResumeLocks),
     /// The client holds no cache lock of an earlier request.
     #[prost(message, tag = "52")]
     ReleaseAll(()),
@@ -91,9 +92,9 @@ pub enum MetadataCall {
     #[prost(message, tag = "56")]
     SetCopies(SetCopies),
     #[prost(message, tag = "57")]
-    Substitute(Substitute),
+    Substitute(ReplaceFile),
     #[prost(message, tag = "58")]
-    Report(Report),
+    Report(StoreReport),
     /// The sender cannot exchange large messages with this node's object server.
     #[prost(uint32, tag = "59")]
     Accuse(u32),
@@ -128,7 +129,7 @@ impl MetadataCall {
     }
 
     /// The operation id, for a change that must happen once.
-    pub fn operation(&self) -> Option<&Operation> {
+    pub fn operation(&self) -> Option<&OperationId> {
         match self {
             MetadataCall::WriteInline(write) => write.operation.as_ref(),
             _ => self.request()?.operation.as_ref(),
@@ -253,8 +254,8 @@ pub struct Placement {
     pub current: Vec<u32>,
     /// A stale copy that gets all changes too.
     #[prost(message, optional, tag = "2")]
-    pub rebuild: Option<Rebuild>,
-    /// See [`ObjectRecord::assigned`].
+    pub rebuild: Option<RebuildAttempt>,
+    /// The version of the file's object map that added the object.
     #[prost(uint64, tag = "3")]
     pub assigned: u64,
     /// Every current copy has at least this [`super::Stamp::version`], unless it has been rolled back.
@@ -289,8 +290,8 @@ impl Placement {
         ObjectRef { version: self.version, ..object }
     }
 
-    pub fn verifiers(&self, object: ObjectRef) -> Vec<Verifier> {
-        vec![Verifier { stripe: object.stripe, losses: self.losses }]
+    pub fn verifiers(&self, object: ObjectRef) -> Vec<WriteVerifier> {
+        vec![WriteVerifier { stripe: object.stripe, losses: self.losses }]
     }
 
     pub fn target(&self) -> Option<NodeId> {
@@ -300,7 +301,7 @@ impl Placement {
 
 /// One attempt to bring a copy up to date.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Rebuild {
+pub struct RebuildAttempt {
     #[prost(uint32, tag = "1")]
     pub target: u32,
     #[prost(sint64, tag = "2")]
@@ -320,7 +321,7 @@ pub struct SetCopies {
 
 /// Replaces a file by an unnamed copy of its data, which takes over the old file's name and attributes.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Substitute {
+pub struct ReplaceFile {
     #[prost(message, required, tag = "1")]
     pub place: EntryName,
     #[prost(uint64, tag = "2")]
@@ -437,12 +438,12 @@ pub struct ObjectMap {
     #[prost(bool, tag = "3")]
     pub stale: bool,
     #[prost(message, required, tag = "4")]
-    pub inline: Inline,
+    pub inline: InlineData,
 }
 
 /// The bytes at the start of a file that are stored with its inode.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Inline {
+pub struct InlineData {
     #[prost(uint64, tag = "1")]
     pub length: u64,
     /// The file has never had an object.
@@ -453,7 +454,7 @@ pub struct Inline {
     pub written: i64,
 }
 
-impl Inline {
+impl InlineData {
     /// Whether a file of this size needs no object.
     pub fn fits(&self, size: u64) -> bool {
         self.growable && size <= INLINE_BYTES_MAX

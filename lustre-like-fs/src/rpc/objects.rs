@@ -1,9 +1,10 @@
 //! Requests to the object servers, and their responses.
 
 use super::{
-    GrantRequest, MarkLost, Rebuild, Registration, Response, Sender, Stamp, Summarize, Summary, Verifier,
+    ExtentSummary, GrantRequest, MarkLost, RebuildAttempt, Registration, Response, SenderInfo, Summarize,
+    VersionStamp, WriteVerifier,
 };
-use crate::wire::{Operation, Space};
+use crate::wire::{DiskSpace, OperationId};
 use rustix::io::Errno;
 
 /// The answer of a server whose copy is not current, or that is not the primary for a change. Nothing is promised.
@@ -14,7 +15,7 @@ pub const TRANSFER_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ObjectRequest {
     #[prost(message, required, tag = "32")]
-    pub sender: Sender,
+    pub sender: SenderInfo,
     /// Unused by the calls on a list or on the whole store.
     #[prost(message, required, tag = "33")]
     pub object: ObjectRef,
@@ -61,7 +62,7 @@ pub enum ObjectCall {
     Write(u64),
     /// Write the payload at the end of the file. Sent to the primary of object 0, which orders all appends.
     #[prost(message, tag = "38")]
-    Append(Operation),
+    Append(OperationId),
     #[prost(uint64, tag = "39")]
     Truncate(u64),
     #[prost(message, tag = "40")]
@@ -86,7 +87,7 @@ pub enum ObjectCall {
     SyncStore(()),
     /// The offset that this append was given, if it is recorded.
     #[prost(message, tag = "49")]
-    FindAppend(Operation),
+    FindAppend(OperationId),
     /// Replaces the record of the latest appends.
     #[prost(bytes, tag = "50")]
     RecordAppends(Vec<u8>),
@@ -125,7 +126,7 @@ impl ObjectCall {
 #[derive(Clone, Copy, PartialEq, prost::Message)]
 pub struct RebuildStep {
     #[prost(message, required, tag = "1")]
-    pub rebuild: Rebuild,
+    pub rebuild: RebuildAttempt,
     /// Where to continue copying; absent in the first step.
     #[prost(uint64, optional, tag = "2")]
     pub offset: Option<u64>,
@@ -185,10 +186,10 @@ pub struct ObjectRef {
     /// If the object is absent, fail instead of creating it or reading a hole.
     #[prost(bool, tag = "3")]
     pub must_exist: bool,
-    /// See [`super::ObjectRecord::assigned`].
+    /// The version of the file's object map that added the object.
     #[prost(uint64, tag = "4")]
     pub assigned: u64,
-    /// A copy with a smaller [`Stamp::version`] has been rolled back. Servers fill it in.
+    /// A copy with a smaller [`VersionStamp::version`] has been rolled back. Servers fill it in.
     #[prost(uint64, tag = "5")]
     pub version: u64,
 }
@@ -200,7 +201,7 @@ pub struct ObjectList {
     /// If not 0, the store refuses the call unless this is its current [`Registration::run`].
     #[prost(uint64, tag = "2")]
     pub run: u64,
-    /// For `SyncAndStat`, if not 0: the [`Stamp::version`] to give the objects.
+    /// For `SyncAndStat`, if not 0: the [`VersionStamp::version`] to give the objects.
     #[prost(uint64, tag = "3")]
     pub new_version: u64,
 }
@@ -271,7 +272,7 @@ pub struct ObjectResponse {
     #[prost(uint64, optional, tag = "38")]
     pub offset: Option<u64>,
     #[prost(message, optional, tag = "39")]
-    pub space: Option<Space>,
+    pub space: Option<DiskSpace>,
     /// After a write: there is so much space that further writes may be buffered.
     #[prost(bool, tag = "40")]
     pub has_room: bool,
@@ -284,12 +285,12 @@ pub struct ObjectResponse {
     pub is_out_of_service: bool,
     /// The object's verifier; after an append, those of all objects that it wrote.
     #[prost(message, repeated, tag = "44")]
-    pub verifiers: Vec<Verifier>,
+    pub verifiers: Vec<WriteVerifier>,
     #[prost(message, optional, tag = "45")]
-    pub summary: Option<Summary>,
+    pub summary: Option<ExtentSummary>,
     /// After `Stat`, in the same order. Unlike the stats they are not stored in the inode.
     #[prost(message, repeated, tag = "46")]
-    pub stamps: Vec<Stamp>,
+    pub stamps: Vec<VersionStamp>,
     /// The store's generation, after it has given out a version.
     #[prost(uint64, tag = "47")]
     pub generation: u64,

@@ -15,12 +15,12 @@ pub type Round = u64;
 
 /// The user, group and directory tree that a file is charged to.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
-pub struct Owner {
+pub struct QuotaOwner {
     #[prost(uint32, tag = "1")]
     pub uid: u32,
     #[prost(uint32, tag = "2")]
     pub gid: u32,
-    /// See [`crate::mds::record::Inode::tree`].
+    /// The nearest directory with a quota that contains the file; 0: none.
     #[prost(uint64, tag = "3")]
     pub tree: u64,
 }
@@ -35,7 +35,7 @@ pub struct QuotaRequest {
 pub enum QuotaCall {
     /// Returns credit for at least the needed amount, or EDQUOT.
     #[prost(message, tag = "1")]
-    Reserve(Reserve),
+    Reserve(ReserveCredit),
     #[prost(message, tag = "2")]
     Set(SetQuota),
     /// Returns the exact usage of these subjects.
@@ -50,9 +50,9 @@ pub enum QuotaCall {
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Reserve {
+pub struct ReserveCredit {
     #[prost(message, required, tag = "1")]
-    pub owner: Owner,
+    pub owner: QuotaOwner,
     #[prost(message, required, tag = "2")]
     pub needed: Usage,
 }
@@ -75,7 +75,7 @@ pub struct Subjects {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct QuotaResponse {
-    /// Absent after `Reserve`: there are no limits at all.
+    /// Absent after `ReserveCredit`: there are no limits at all.
     #[prost(message, optional, tag = "1")]
     pub credit: Option<Usage>,
     /// The latest settlement at the time when the credit was given.

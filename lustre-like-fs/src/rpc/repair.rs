@@ -2,7 +2,7 @@
 
 use super::Extent;
 
-/// Asks for a [`Summary`] of whole blocks.
+/// Asks for an [`ExtentSummary`] of whole blocks.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Summarize {
     #[prost(message, required, tag = "1")]
@@ -14,7 +14,7 @@ pub struct Summarize {
 
 /// A piece of one copy, without its data.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Summary {
+pub struct ExtentSummary {
     /// The length of the whole copy. A server of format 2 does not send it.
     #[prost(uint64, optional, tag = "1")]
     pub length: Option<u64>,
@@ -22,18 +22,18 @@ pub struct Summary {
     #[prost(uint64, optional, tag = "2")]
     pub next_data: Option<u64>,
     #[prost(message, required, tag = "3")]
-    pub stamp: Stamp,
+    pub stamp: VersionStamp,
     /// The copy's blocks equal the requester's, and are left out.
     #[prost(bool, tag = "4")]
     pub is_same: bool,
     /// The piece's blocks, up to the end of the copy.
     #[prost(message, repeated, tag = "5")]
-    pub blocks: Vec<Block>,
+    pub blocks: Vec<BlockChecksums>,
 }
 
 /// The checksums and hash of one block. The default describes a hole.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Block {
+pub struct BlockChecksums {
     /// The block's stored checksum; the next field has that of its actual contents.
     #[prost(fixed32, tag = "1")]
     pub stored: u32,
@@ -50,7 +50,7 @@ pub struct Block {
 
 /// How new a copy is. It is stored with its checksums.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Stamp {
+pub struct VersionStamp {
     /// The version, assigned by the metadata server and stored only after a sync. The copy has every change acknowledged before it was assigned.
     #[prost(uint64, tag = "1")]
     pub version: u64,

@@ -1,6 +1,6 @@
 //! What object servers tell the metadata server about their stores.
 
-use crate::wire::Space;
+use crate::wire::DiskSpace;
 
 /// The on-disk format that this build can keep. It takes effect once every node has registered with it.
 pub const FORMAT: u32 = 3;
@@ -25,7 +25,7 @@ pub struct Registration {
     /// Names one uninterrupted period of service.
     #[prost(uint64, tag = "6")]
     pub run: u64,
-    /// See `ost::superblock`.
+    /// The store's generation, which grows while it is written and so reveals a rollback; see `ost::superblock`.
     #[prost(uint64, tag = "7")]
     pub generation: u64,
     /// An earlier daemon had not synced all of its changes.
@@ -41,14 +41,14 @@ pub struct Registration {
 
 /// A store's status, sent by every node every few seconds.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Report {
+pub struct StoreReport {
     #[prost(uint64, tag = "1")]
     pub run: u64,
     #[prost(uint64, tag = "2")]
     pub generation: u64,
     /// `available` is what objects may still take.
     #[prost(message, optional, tag = "3")]
-    pub space: Option<Space>,
+    pub space: Option<DiskSpace>,
     /// Why the store is out of service.
     #[prost(string, tag = "4")]
     pub trouble: String,
@@ -68,7 +68,7 @@ pub struct SlowRequest {
     pub waits_for: String,
 }
 
-/// The reply to a [`Registration`] or a [`Report`].
+/// The reply to a [`Registration`] or a [`StoreReport`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RegistrationStatus {
     /// The format that is in effect.
@@ -100,10 +100,10 @@ pub struct GrantRequest {
 
 /// Comes with every reply about an object. If `losses` grows between a write and its sync, that write may be lost.
 #[derive(Clone, Copy, PartialEq, prost::Message)]
-pub struct Verifier {
+pub struct WriteVerifier {
     #[prost(uint32, tag = "1")]
     pub stripe: u32,
-    /// See [`super::Placement::losses`].
+    /// How often all copies of the object may have lost writes that were not synced.
     #[prost(uint64, tag = "2")]
     pub losses: u64,
 }

@@ -2,8 +2,8 @@
 
 use super::Link;
 use crate::ost::volume::{FileStat, SharedFile, StoredFile, Volume};
-use crate::ost::watchdog::Kind;
-use crate::wire::Space;
+use crate::ost::watchdog::SyscallKind;
+use crate::wire::DiskSpace;
 use base::Prng;
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, SeekFrom};
@@ -85,7 +85,7 @@ impl Inode {
 
 /// What a disk holds without power.
 #[derive(Clone, Default)]
-pub struct Image(pub BTreeMap<String, FileContents>);
+pub struct DurableImage(pub BTreeMap<String, FileContents>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum DiskCondition {
@@ -101,7 +101,7 @@ pub enum DiskCondition {
     Full,
 }
 
-pub struct State {
+pub struct DiskState {
     pub files: BTreeMap<String, Arc<Mutex<Inode>>>,
     pub condition: DiskCondition,
     /// The space that other programs use.
@@ -111,7 +111,7 @@ pub struct State {
     completed: u64,
 }
 
-impl State {
+impl DiskState {
     fn works(&self) -> Result<(), Errno> {
         if self.condition == DiskCondition::Dead { Err(Errno::IO) } else { Ok(()) }
     }
@@ -129,12 +129,12 @@ impl State {
 }
 
 #[derive(Clone)]
-pub struct Disk(pub Arc<Mutex<State>>);
+pub struct Disk(pub Arc<Mutex<DiskState>>);
 
 impl Disk {
     pub fn new(seed: u64) -> Disk {
         let (files, condition, random) = (BTreeMap::new(), DiskCondition::Good, Prng::new(seed));
-        Disk(Arc::new(Mutex::new(State {
+        Disk(Arc::new(Mutex::new(DiskState {
             files,
             condition,
             used: 0,
@@ -145,17 +145,17 @@ impl Disk {
     }
 
     /// What a power cut would leave now.
-    pub fn snapshot(&self) -> Image {
-        let State { files, random, .. } = &mut *self.0.lock();
+    pub fn snapshot(&self) -> DurableImage {
+        let DiskState { files, random, .. } = &mut *self.0.lock();
         let survivor = |(name, inode): (&String, &Arc<Mutex<Inode>>)| {
             let inode = inode.lock();
             (inode.is_entry_durable || random.one_in(2))
                 .then(|| (name.clone(), inode.written_back(|| random.one_in(2))))
         };
-        Image(files.iter().filter_map(survivor).collect())
+        DurableImage(files.iter().filter_map(survivor).collect())
     }
 
-    pub fn restore(&self, image: &Image) {
+    pub fn restore(&self, image: &DurableImage) {
         let inode = |contents: &FileContents| Inode {
             cached: contents.clone(),
             durable: contents.clone(),
@@ -209,10 +209,10 @@ impl Volume for Disk {
         if std::mem::take(&mut state.has_error) { Err(Errno::IO) } else { state.works() }
     }
 
-    fn space(&self) -> Result<Space, Errno> {
+    fn space(&self) -> Result<DiskSpace, Errno> {
         let state = self.0.lock();
         let free = if state.condition == DiskCondition::Full { 0 } else { TOTAL - state.used };
-        Ok(Space { total: TOTAL, free, available: free })
+        Ok(DiskSpace { total: TOTAL, free, available: free })
     }
 
     fn completed_writes(&self) -> Option<u64> {
@@ -226,7 +226,7 @@ struct File {
 }
 
 impl File {
-    fn with<T>(&self, work: impl FnOnce(&mut State, &mut Inode) -> Result<T, Errno>) -> Result<T, Errno> {
+    fn with<T>(&self, work: impl FnOnce(&mut DiskState, &mut Inode) -> Result<T, Errno>) -> Result<T, Errno> {
         let state = &mut *self.disk.0.lock();
         state.works()?;
         work(state, &mut self.inode.lock())
@@ -385,7 +385,7 @@ pub struct DiskQueue {
 impl DiskQueue {
     pub fn spawn<T: Send + 'static>(
         &self,
-        kind: Kind,
+        kind: SyscallKind,
         calls: impl FnOnce() -> T + Send + 'static,
     ) -> JoinHandle<T> {
         let disk = self.disk.clone();
@@ -393,9 +393,9 @@ impl DiskQueue {
             let milliseconds = {
                 let state = &mut *disk.0.lock();
                 match (state.condition, kind) {
-                    (DiskCondition::Slow, Kind::Sync) => state.random.below(4_000),
+                    (DiskCondition::Slow, SyscallKind::Sync) => state.random.below(4_000),
                     (DiskCondition::Slow, _) => state.random.below(100),
-                    (_, Kind::Sync) => state.random.below(8),
+                    (_, SyscallKind::Sync) => state.random.below(8),
                     _ => state.random.below(8) / 7,
                 }
             };
@@ -405,7 +405,7 @@ impl DiskQueue {
             while disk.0.lock().condition == DiskCondition::Hung {
                 sleep(Duration::from_millis(250)).await;
             }
-            disk.0.lock().completed += u64::from(kind == Kind::Sync);
+            disk.0.lock().completed += u64::from(kind == SyscallKind::Sync);
             calls()
         })
     }

@@ -5,18 +5,18 @@
 
 mod disasters;
 
-use super::Canary;
-use super::disk::{DiskCondition, Image, PAGE};
+use super::CanaryBug;
+use super::disk::{DiskCondition, DurableImage, PAGE};
 use super::workload::{AccessPattern, File, Model, Phase, Program, UNITS};
 use super::world::{FAILURE_TIMEOUT, OBSERVER, STORES, World};
-use crate::admin::{Call, Depth, Findings, Request, Settings, Survey};
-use crate::health::{CauseKind, Health};
+use crate::admin::{Call, Request, Settings, SurveyDepth, SurveyFindings, SurveyRequest};
+use crate::health::{Health, HealthProblemKind};
 use crate::mds::store::Store;
 use crate::mds::{Namespace, record};
 use crate::ost::header::{self, Header};
 use crate::rpc::{MetadataCall, ObjectId};
 use crate::wire::{EntryName, NamespaceOp};
-use crate::{Client, Pattern};
+use crate::{Client, StripePattern};
 use base::NodeId;
 use parking_lot::Mutex;
 use prost::Message;
@@ -66,14 +66,14 @@ const FAULTS: [Fault; 17] = [
     Fault::Rebalance,
 ];
 
-struct Run {
+struct FaultRun {
     world: Arc<World>,
     client: Client,
     copies: u32,
     /// The nodes on which a fault is in progress.
     busy: Mutex<BTreeSet<NodeId>>,
     /// Each node's disk snapshot, and its store's generation at that time.
-    snapshots: Mutex<BTreeMap<NodeId, (Image, u64)>>,
+    snapshots: Mutex<BTreeMap<NodeId, (DurableImage, u64)>>,
     /// Blocks that have rotted in one copy.
     rotten: Mutex<BTreeSet<(ObjectId, u64)>>,
     /// A disk has been rolled back or replaced by an empty one, and the metadata server may not know yet.
@@ -87,7 +87,7 @@ pub async fn run(seed: u64) -> u64 {
             [seed as usize % 8];
     let world = World::new(seed, Model::new(is_strict));
     let (busy, snapshots, rotten, has_destroyed) = Default::default();
-    let run = Arc::new(Run {
+    let run = Arc::new(FaultRun {
         client: world.observer(),
         world: world.clone(),
         copies,
@@ -106,7 +106,9 @@ pub async fn run(seed: u64) -> u64 {
     );
     kinds.retain(|kind| !is_strict || *kind != Fault::PowerCutOfAll);
     // Inject only the fault that exposes the injected bug, so that a few seeds find it.
-    for (canary, fault) in [(Canary::EmptiesTarget, Fault::Rot), (Canary::IgnoresRollback, Fault::Rollback)] {
+    for (canary, fault) in
+        [(CanaryBug::EmptiesTarget, Fault::Rot), (CanaryBug::IgnoresRollback, Fault::Rollback)]
+    {
         kinds = if super::has(canary) { vec![fault] } else { kinds };
     }
     tracing::info!(is_strict, copies, ?kinds);
@@ -148,18 +150,22 @@ async fn until(mut condition: impl AsyncFnMut() -> bool) {
     }
 }
 
-impl Run {
-    async fn administer(&self, call: Call) -> Result<Findings, crate::Error> {
+impl FaultRun {
+    async fn administer(&self, call: Call) -> Result<SurveyFindings, crate::Error> {
         Ok(self.client.administer(Request { call: Some(call) }).await?.findings)
     }
 
-    async fn survey(&self, depth: Depth) -> Findings {
-        let mut findings = Findings { next: Some(Default::default()), ..Findings::default() };
+    async fn survey(&self, depth: SurveyDepth) -> SurveyFindings {
+        let mut findings = SurveyFindings { next: Some(Default::default()), ..SurveyFindings::default() };
         while let Some(from) = findings.next {
             findings.add(
-                self.administer(Call::Survey(Survey { from, depth: depth.into(), ..Survey::default() }))
-                    .await
-                    .unwrap(),
+                self.administer(Call::Survey(SurveyRequest {
+                    from,
+                    depth: depth.into(),
+                    ..SurveyRequest::default()
+                }))
+                .await
+                .unwrap(),
             );
         }
         findings
@@ -168,11 +174,11 @@ impl Run {
     /// The filesystem's health, without the state of the metadata's Raft group, which is not simulated.
     async fn health(&self) -> Health {
         let mut health = self.client.health(Duration::from_secs(5)).await;
-        health.causes.retain(|cause| cause.kind() != CauseKind::MetadataDegraded);
+        health.causes.retain(|cause| cause.kind() != HealthProblemKind::MetadataDegraded);
         health
     }
 
-    async fn await_health(&self, is_tolerated: impl Fn(CauseKind) -> bool) -> Health {
+    async fn await_health(&self, is_tolerated: impl Fn(HealthProblemKind) -> bool) -> Health {
         let started = Instant::now();
         loop {
             let health = self.health().await;
@@ -224,7 +230,7 @@ impl Run {
         {
             let (name, pattern) = (
                 index.to_string(),
-                Pattern { stripe_size: 64 << 10, stripe_count: 1 + index as u32 % 2, start: 0 },
+                StripePattern { stripe_size: 64 << 10, stripe_count: 1 + index as u32 % 2, start: 0 },
             );
             self.client.setstripe(&name, pattern, 0, 0).await.unwrap();
             let ino = self.client.resolve(&name, 0, 0).await.unwrap().attr.unwrap().ino;
@@ -284,7 +290,7 @@ impl Run {
         self.await_health(|_| false).await;
         if fault == Fault::Rot {
             assert!(
-                self.survey(Depth::Repair).await.problems.iter().all(|problem| problem.repaired),
+                self.survey(SurveyDepth::Repair).await.problems.iter().all(|problem| problem.repaired),
                 "rot is left damaged"
             );
             self.await_health(|_| false).await;
@@ -402,7 +408,7 @@ impl Run {
     }
 
     /// The disk image that a node restarts with, if the fault replaces its disk.
-    fn replacement(&self, fault: Fault, node: NodeId) -> Option<Image> {
+    fn replacement(&self, fault: Fault, node: NodeId) -> Option<DurableImage> {
         let is_safe = (self.is_redundant() && self.rotten.lock().is_empty())
             || (self.copies == 1 && fault == Fault::Rollback);
         let image = match fault {
@@ -414,7 +420,7 @@ impl Run {
             Fault::NewDisk if is_safe => {
                 self.world.machine(node).store_id += 1 << 8;
                 self.snapshots.lock().remove(&node);
-                Image::default()
+                DurableImage::default()
             }
             _ => return None,
         };
@@ -496,15 +502,17 @@ impl Run {
 
     async fn check_the_end(&self) {
         let may_have_lost = self.copies == 1 && *self.has_destroyed.lock();
-        let is_tolerated = |kind| may_have_lost && kind == CauseKind::Damaged;
+        let is_tolerated = |kind| may_have_lost && kind == HealthProblemKind::Damaged;
         self.await_health(is_tolerated).await;
         // The background scrub has to find the rot by itself.
         let since = super::now().unwrap().as_secs();
         self.client.set_scrub_interval(Duration::from_secs(15)).await.unwrap();
         within("the scrub", until(async || self.health().await.scrub.finished_s > since + 20)).await;
         self.client.set_scrub_interval(Duration::ZERO).await.unwrap();
-        let (health, findings) =
-            (self.await_health(is_tolerated).await, within("the check", self.survey(Depth::Check)).await);
+        let (health, findings) = (
+            self.await_health(is_tolerated).await,
+            within("the check", self.survey(SurveyDepth::Check)).await,
+        );
         assert!(may_have_lost || findings.problems.is_empty(), "left damaged: {:?}", findings.problems);
         assert_eq!(
             (health.files, health.degraded, health.unavailable),

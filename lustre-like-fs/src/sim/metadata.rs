@@ -2,10 +2,10 @@
 
 use super::Link;
 use crate::error::Error;
-use crate::mds::log::{Log, Term};
-use crate::mds::replica::machine::Entry;
+use crate::mds::log::{LeaderLog, LeaderTerm};
+use crate::mds::replica::machine::LogEntry;
 use crate::mds::server::MetadataServer;
-use crate::mds::store::{Batch, Memory, Row, Store};
+use crate::mds::store::{Batch, MemoryStore, Row, Store};
 use crate::peers::Peers;
 use crate::rpc::{self, GroupResponse, MetadataRequest, MetadataResponse, PROTOCOL};
 use fabric::{Message, Peer, Reply, Service};
@@ -21,7 +21,7 @@ const ELECTION_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct GroupState {
-    pub rows: Memory,
+    pub rows: MemoryStore,
     index: u64,
     term: u64,
     leader: Option<(Link, Arc<MetadataServer>)>,
@@ -51,7 +51,8 @@ impl Group {
             (shared.term, shared.index)
         };
         let log = Box::new(Leadership { group: self.clone(), link: link.clone(), term });
-        let term = Term { log, applied: Box::new(self.clone()), base, directory: "/nonexistent".into() };
+        let term =
+            LeaderTerm { log, applied: Box::new(self.clone()), base, directory: "/nonexistent".into() };
         let server = MetadataServer::open(term, peers, Arc::default()).unwrap();
         self.0.lock().leader = Some((link.clone(), server.clone()));
         link.spawn(async move {
@@ -91,8 +92,8 @@ struct Leadership {
     term: u64,
 }
 
-impl Log for Leadership {
-    fn append(&self, entry: Entry) -> BoxFuture<'_, Option<u64>> {
+impl LeaderLog for Leadership {
+    fn append(&self, entry: LogEntry) -> BoxFuture<'_, Option<u64>> {
         Box::pin(async move {
             self.confirm().await.then_some(())?;
             let shared = &mut *self.group.0.lock();

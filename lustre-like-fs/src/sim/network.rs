@@ -2,7 +2,7 @@
 //! and run to their end also if the caller has gone.
 
 use base::{NodeId, Prng};
-use fabric::{Error, Message, Peer, Priority, Reply, Role, Service, ServiceId, Stage, Target};
+use fabric::{CallTarget, Error, Message, Peer, Priority, Reply, Role, Service, ServiceId, TimeoutStage};
 use membership::View;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -168,7 +168,8 @@ impl Link {
         message: Message,
         timeout: Duration,
     ) -> Result<Message, Error> {
-        let ((done, reply), mut view, target) = (oneshot::channel(), self.view.clone(), Target::Peer(peer));
+        let ((done, reply), mut view, target) =
+            (oneshot::channel(), self.view.clone(), CallTarget::Peer(peer));
         tokio::spawn(self.clone().exchange(peer.node, service, priority, message, done));
         let is_down = |view: &Arc<View>| {
             peer.node != self.node && !view.node(peer.node).is_some_and(membership::Node::is_alive)
@@ -177,7 +178,7 @@ impl Link {
             biased;
             reply = reply => reply.map_err(|_| Error::Unreachable { target, source: Arc::new(std::io::ErrorKind::ConnectionRefused.into()) }),
             Ok(_) = view.wait_for(is_down) => Err(Error::NodeDown(peer)),
-            () = sleep(timeout) => Err(Error::Deadline { target, service, stage: Stage::Reply, after: timeout }),
+            () = sleep(timeout) => Err(Error::Deadline { target, service, stage: TimeoutStage::Reply, after: timeout }),
         }
     }
 

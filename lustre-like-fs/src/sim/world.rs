@@ -4,7 +4,7 @@ use super::disk::{Disk, DiskQueue};
 use super::metadata::Group;
 use super::network::{Link, Network};
 use super::workload::{self, Model};
-use crate::ost::disk::Engine;
+use crate::ost::disk::IoBackend;
 use crate::ost::{Hooks, ObjectServer, Store};
 use crate::peers::Peers;
 use crate::rpc::{FORMAT, Registration};
@@ -141,7 +141,7 @@ impl World {
         let open = || {
             Store::on(
                 Arc::new(disk.clone()),
-                Engine::Simulated(DiskQueue { disk, link: link.clone() }),
+                IoBackend::Simulated(DiskQueue { disk, link: link.clone() }),
                 is_new,
             )
         };

@@ -1,14 +1,14 @@
 //! Namespace requests to the metadata server, and its replies.
 
-use super::Operation;
-use crate::layout::{Layout, Pattern};
+use super::OperationId;
+use crate::layout::{Layout, StripePattern};
 
 /// A request to the metadata server.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MetaRequest {
     /// The id of the change; unset for read-only requests.
     #[prost(message, optional, tag = "1")]
-    pub operation: Option<Operation>,
+    pub operation: Option<OperationId>,
     /// The caller's user.
     #[prost(uint32, tag = "2")]
     pub uid: u32,
@@ -153,7 +153,7 @@ pub struct Create {
     pub handle: Option<Handle>,
     /// A pattern chosen for this file alone.
     #[prost(message, optional, tag = "6")]
-    pub pattern: Option<Pattern>,
+    pub pattern: Option<StripePattern>,
 }
 
 /// An open file.
@@ -234,7 +234,7 @@ pub struct SetPattern {
     pub ino: u64,
     /// How files made in it from now on are laid out.
     #[prost(message, optional, tag = "2")]
-    pub pattern: Option<Pattern>,
+    pub pattern: Option<StripePattern>,
 }
 
 /// What the metadata server knows of an inode.
@@ -315,7 +315,7 @@ pub struct MetaReply {
     pub parent: u64,
     /// The pattern that a directory hands down.
     #[prost(message, optional, tag = "7")]
-    pub pattern: Option<Pattern>,
+    pub pattern: Option<StripePattern>,
     /// Inodes in use.
     #[prost(uint64, tag = "8")]
     pub inodes: u64,

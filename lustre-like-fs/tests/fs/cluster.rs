@@ -5,7 +5,7 @@ use lustre_like_fs::admin::{Call, MetadataRole, Settings};
 use lustre_like_fs::wire::{
     EntryName, MetaReply, MetaRequest, NamespaceOp, Rename, SetTime, Setattr, Setxattr,
 };
-use lustre_like_fs::{Error, Layout, Pattern, Striping};
+use lustre_like_fs::{Error, Layout, StripePattern, Striping};
 use membership::NodeState;
 use proptest::prelude::*;
 use prost::Message;
@@ -93,7 +93,7 @@ fn slice(model: &[u8], at: u64, length: u64) -> &[u8] {
 async fn agrees(ops: Vec<Op>) {
     let cluster = Cluster::start(3).await;
     let clients = [cluster.client(1), cluster.client(2), cluster.client(3)];
-    let small = Pattern { stripe_size: 65_536, ..Pattern::default() };
+    let small = StripePattern { stripe_size: 65_536, ..StripePattern::default() };
     clients[0].setstripe("/file", small, 0, 0).await.unwrap();
     let ino = clients[0].resolve("file", 0, 0).await.unwrap().attr.unwrap().ino;
     let mut model: Vec<u8> = Vec::new();
@@ -145,7 +145,7 @@ proptest! {
 async fn appends_of_three_nodes_neither_overlap_nor_tear() {
     let cluster = Cluster::start(3).await;
     let first = cluster.client(1);
-    let small = Pattern { stripe_size: 65_536, ..Pattern::default() };
+    let small = StripePattern { stripe_size: 65_536, ..StripePattern::default() };
     first.setstripe("log", small, 0, 0).await.unwrap();
     let ino = first.resolve("log", 0, 0).await.unwrap().attr.unwrap().ino;
     let writers = (1..=3u8).map(|node| {
@@ -174,7 +174,7 @@ async fn appends_of_three_nodes_neither_overlap_nor_tear() {
 async fn an_append_asked_twice_is_written_once_also_after_a_restart_of_its_server() {
     let mut cluster = Cluster::start(2).await;
     let client = cluster.client(2);
-    let on_first = Pattern { stripe_count: 1, start: 1, ..Pattern::default() };
+    let on_first = StripePattern { stripe_count: 1, start: 1, ..StripePattern::default() };
     client.setstripe("log", on_first, 0, 0).await.unwrap();
     let ino = client.resolve("log", 0, 0).await.unwrap().attr.unwrap().ino;
     let caller = client.caller(0, 0);
@@ -209,7 +209,7 @@ async fn an_unlinked_file_lives_until_its_release_then_its_objects_go() {
 async fn a_node_that_goes_down_closes_its_files() {
     let cluster = Cluster::start(3).await;
     let (one, three) = (cluster.client(1), cluster.client(3));
-    let on_first = Pattern { stripe_count: 1, start: 1, ..Pattern::default() };
+    let on_first = StripePattern { stripe_count: 1, start: 1, ..StripePattern::default() };
     one.setstripe("file", on_first, 0, 0).await.unwrap();
     let ino = one.resolve("file", 0, 0).await.unwrap().attr.unwrap().ino;
     one.write(ino, 0, "x".into()).await.unwrap();
@@ -309,16 +309,16 @@ async fn stripes_are_as_asked() {
     let client = cluster.client(1);
     create(&client, "dir", DIRECTORY).await.unwrap();
     assert_eq!(client.getstripe("/dir", 0, 0).await.unwrap(), Striping::Directory(None));
-    let pattern = Pattern { stripe_size: 131_072, stripe_count: 2, start: 2 };
+    let pattern = StripePattern { stripe_size: 131_072, stripe_count: 2, start: 2 };
     client.setstripe("/dir", pattern.clone(), 0, 0).await.unwrap();
     assert_eq!(client.getstripe("/dir/", 0, 0).await.unwrap(), Striping::Directory(Some(pattern.clone())));
-    client.setstripe("/dir/file", Pattern { start: 3, ..pattern.clone() }, 0, 0).await.unwrap();
+    client.setstripe("/dir/file", StripePattern { start: 3, ..pattern.clone() }, 0, 0).await.unwrap();
     let layout = Layout { stripe_size: 131_072, osts: vec![3, 1] };
     assert_eq!(client.getstripe("dir/file", 0, 0).await.unwrap(), Striping::File(layout));
     assert_eq!(errno(client.setstripe("/dir/file", pattern.clone(), 0, 0).await), Errno::EXIST);
     assert_eq!(errno(client.setstripe("/dir", pattern.clone(), 9, 9).await), Errno::PERM);
     assert_eq!(errno(client.setstripe("/dir/other", pattern.clone(), 9, 9).await), Errno::ACCESS);
-    let odd = Pattern { stripe_size: 5, ..pattern };
+    let odd = StripePattern { stripe_size: 5, ..pattern };
     assert_eq!(errno(client.setstripe("/dir", odd, 0, 0).await), Errno::INVAL);
     assert_eq!(errno(client.getstripe("/nothing", 0, 0).await), Errno::NOENT);
     let ino = client.resolve("dir", 0, 0).await.unwrap().attr.unwrap().ino;
@@ -361,7 +361,7 @@ async fn a_name_that_another_node_turned_has_the_size_of_what_it_means_now() {
     let (here, there) = (cluster.client(1), cluster.client(2));
     let place = |name: &str| EntryName { parent: 1, name: name.into() };
     for (name, length) in [("old", 100_000), ("new", 7)] {
-        here.setstripe(name, Pattern::default(), 0, 0).await.unwrap();
+        here.setstripe(name, StripePattern::default(), 0, 0).await.unwrap();
         let ino = here.lookup(place(name)).await.unwrap().ino;
         here.write(ino, 0, vec![1; length].into()).await.unwrap();
     }
@@ -381,7 +381,7 @@ async fn a_name_that_another_node_turned_has_the_size_of_what_it_means_now() {
 async fn a_small_file_needs_one_server_and_grows_onto_those_that_are_left() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client(1);
-    client.setstripe("file", Pattern { start: 2, ..Pattern::default() }, 0, 0).await.unwrap();
+    client.setstripe("file", StripePattern { start: 2, ..StripePattern::default() }, 0, 0).await.unwrap();
     client.set_copies("file", 1, 0, 0).await.unwrap();
     let ino = client.resolve("file", 0, 0).await.unwrap().attr.unwrap().ino;
     client.write(ino, 0, pattern(MIB).into()).await.unwrap();
@@ -398,7 +398,10 @@ async fn a_small_file_needs_one_server_and_grows_onto_those_that_are_left() {
 async fn a_reader_at_the_end_of_a_growing_file_sees_no_zeros() {
     let cluster = Cluster::start(3).await;
     let (writer, reader) = (cluster.client(2), cluster.client(3));
-    writer.setstripe("log", Pattern { stripe_size: 65_536, ..Pattern::default() }, 0, 0).await.unwrap();
+    writer
+        .setstripe("log", StripePattern { stripe_size: 65_536, ..StripePattern::default() }, 0, 0)
+        .await
+        .unwrap();
     let ino = writer.resolve("log", 0, 0).await.unwrap().attr.unwrap().ino;
     tokio::spawn(async move {
         for block in 0..128 {
@@ -504,7 +507,7 @@ async fn daemons_of_different_protocols_execute_nothing_for_each_other() {
     client.lookup(place.clone()).await.unwrap();
     cluster.endpoints[0].serve(fabric::service::METADATA, std::sync::Arc::new(OldServer));
     assert_eq!(errno(client.lookup(place).await), Errno::PROTO);
-    let agreed = |flags| fuse::Agreed { minor: 40, flags, max_write: 1 << 20 };
+    let agreed = |flags| fuse::NegotiatedParams { minor: 40, flags, max_write: 1 << 20 };
     assert_eq!(
         [fuse::Config::FLAGS, lustre_like_fs::fuse_config().flags]
             .map(|flags| lustre_like_fs::mount::can_serve(&agreed(flags))),

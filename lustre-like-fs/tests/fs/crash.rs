@@ -77,7 +77,7 @@ async fn every_synced_file_is_whole_after_sigkill_of_all_servers() {
     let writer = client(&servers).await;
     for number in 0..FILES {
         // Three objects, so that the fourth "node", which has no object server, gets none.
-        let pattern = lustre_like_fs::Pattern { stripe_count: 3, start: 1, ..Default::default() };
+        let pattern = lustre_like_fs::StripePattern { stripe_count: 3, start: 1, ..Default::default() };
         let name = format!("file{number}");
         writer.setstripe(&name, pattern, 0, 0).await.unwrap();
         let ino = writer.resolve(&name, 0, 0).await.unwrap().attr.unwrap().ino;

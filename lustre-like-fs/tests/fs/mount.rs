@@ -57,14 +57,14 @@ struct MountedCluster {
 }
 
 struct Session {
-    stopper: fuse::Stopper,
+    stopper: fuse::StopHandle,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Session {
     fn adopt(
         device: &rustix::fd::OwnedFd,
-        agreed: Option<fuse::Agreed>,
+        agreed: Option<fuse::NegotiatedParams>,
         client: &Client,
         config: fuse::Config,
     ) -> Session {
@@ -243,7 +243,7 @@ fn a_program_does_not_see_the_daemon_being_replaced() {
         let agreed = Arc::new(parking_lot::Mutex::new(None));
         let heard = agreed.clone();
         let config = fuse::Config {
-            on_agreed: Some(Arc::new(move |agreed: &fuse::Agreed| *heard.lock() = Some(*agreed))),
+            on_agreed: Some(Arc::new(move |agreed: &fuse::NegotiatedParams| *heard.lock() = Some(*agreed))),
             ..lustre_like_fs::fuse_config()
         };
         let cluster = mounted.cluster.as_ref().unwrap();

@@ -2,7 +2,7 @@
 
 use base::NodeId;
 use lustre_like_fs::mds::Namespace;
-use lustre_like_fs::mds::store::{Disk, Memory, Store};
+use lustre_like_fs::mds::store::{DiskStore, MemoryStore, Store};
 use lustre_like_fs::wire::*;
 use proptest::prelude::*;
 use rustix::io::Errno;
@@ -280,7 +280,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
     #[test]
     fn the_namespace_does_what_the_model_does(ops in prop::collection::vec(ops(), 1..60)) {
-        agrees(Memory::default(), ops);
+        agrees(MemoryStore::default(), ops);
     }
 }
 
@@ -289,7 +289,7 @@ proptest! {
     #[test]
     fn so_it_does_on_disk(ops in prop::collection::vec(ops(), 20..60)) {
         let directory = tempfile::tempdir().unwrap();
-        agrees(Disk::open(directory.path()).unwrap(), ops);
+        agrees(DiskStore::open(directory.path()).unwrap(), ops);
     }
 }
 
@@ -300,10 +300,10 @@ fn create(name: u8) -> NamespaceOp {
 #[test]
 fn a_change_asked_twice_happens_once_also_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
-    let operation = Some(Operation { node: 1, source: 5, sequence: 9 });
+    let operation = Some(OperationId { node: 1, source: 5, sequence: 9 });
     let request = MetaRequest { operation, verb: Some(create(0)), ..MetaRequest::default() };
     let open = || {
-        let mut namespace = Namespace::open(Disk::open(directory.path()).unwrap(), 1).unwrap();
+        let mut namespace = Namespace::open(DiskStore::open(directory.path()).unwrap(), 1).unwrap();
         namespace.set_servers(vec![NodeId(1)]);
         namespace
     };
@@ -312,7 +312,7 @@ fn a_change_asked_twice_happens_once_also_after_a_restart() {
     assert_eq!(first.errno, 0);
     assert_eq!(namespace.handle(2, request.clone()), first);
     let unlink = MetaRequest {
-        operation: Some(Operation { node: 1, source: 5, sequence: 10 }),
+        operation: Some(OperationId { node: 1, source: 5, sequence: 10 }),
         verb: Some(NamespaceOp::Unlink(place(1, 0))),
         ..MetaRequest::default()
     };
@@ -329,7 +329,7 @@ fn a_change_asked_twice_happens_once_also_after_a_restart() {
 
 #[test]
 fn a_node_that_is_gone_has_nothing_open() {
-    let mut namespace = Namespace::open(Memory::default(), 1).unwrap();
+    let mut namespace = Namespace::open(MemoryStore::default(), 1).unwrap();
     namespace.set_servers(vec![NodeId(1)]);
     let handle = Some(Handle { ino: 0, node: 1, incarnation: 3, handle: 7 });
     let written = Create { place: Some(place(1, 0)), mode: REGULAR, handle, ..Create::default() };
@@ -355,7 +355,7 @@ fn a_node_that_is_gone_has_nothing_open() {
 
 #[test]
 fn a_setgid_directory_hands_down_its_group_and_pattern() {
-    let mut namespace = Namespace::open(Memory::default(), 1).unwrap();
+    let mut namespace = Namespace::open(MemoryStore::default(), 1).unwrap();
     namespace.set_servers(vec![NodeId(1), NodeId(2), NodeId(3)]);
     let make = |parent, name, mode| {
         NamespaceOp::Create(Create { place: Some(place(parent, name)), mode, ..Create::default() })
@@ -363,7 +363,7 @@ fn a_setgid_directory_hands_down_its_group_and_pattern() {
     let top = ask(&mut namespace, make(1, 0, DIRECTORY | 0o755)).attr.unwrap().ino;
     let set = Setattr { ino: top, mode: Some(0o2775), gid: Some(77), ..Setattr::default() };
     assert_eq!(ask(&mut namespace, NamespaceOp::Setattr(set)).errno, 0);
-    let pattern = lustre_like_fs::Pattern { stripe_size: 65_536, stripe_count: 1, start: 2 };
+    let pattern = lustre_like_fs::StripePattern { stripe_size: 65_536, stripe_count: 1, start: 2 };
     let set = SetPattern { ino: top, pattern: Some(pattern) };
     assert_eq!(ask(&mut namespace, NamespaceOp::SetPattern(set)).errno, 0);
     let below = ask(&mut namespace, make(top, 1, DIRECTORY | 0o755)).attr.unwrap();
@@ -375,7 +375,7 @@ fn a_setgid_directory_hands_down_its_group_and_pattern() {
 
 #[test]
 fn names_that_cannot_be_are_refused() {
-    let mut namespace = Namespace::open(Memory::default(), 1).unwrap();
+    let mut namespace = Namespace::open(MemoryStore::default(), 1).unwrap();
     namespace.set_servers(vec![NodeId(1)]);
     let named = |name: &[u8]| {
         let place = Some(EntryName { parent: 1, name: name.to_vec() });

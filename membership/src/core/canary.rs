@@ -4,7 +4,7 @@
 
 /// The bug to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Canary {
+pub enum CanaryBug {
     /// No bug.
     #[default]
     None,
@@ -28,38 +28,38 @@ pub enum Canary {
     IsOlder,
 }
 
-impl Canary {
+impl CanaryBug {
     pub(super) fn grants_beyond_own_lease(self) -> bool {
         #[cfg(test)]
-        return self == Canary::GrantsBeyondOwnLease;
+        return self == CanaryBug::GrantsBeyondOwnLease;
         #[cfg(not(test))]
         false
     }
 
     pub(super) fn keeps_expired_lease(self) -> bool {
         #[cfg(test)]
-        return self == Canary::KeepsExpiredLease;
+        return self == CanaryBug::KeepsExpiredLease;
         #[cfg(not(test))]
         false
     }
 
     pub(super) fn skips_early_election_wait(self) -> bool {
         #[cfg(test)]
-        return self == Canary::SkipsEarlyElectionWait;
+        return self == CanaryBug::SkipsEarlyElectionWait;
         #[cfg(not(test))]
         false
     }
 
     pub(super) fn ignores_mode_switch(self) -> bool {
         #[cfg(test)]
-        return self == Canary::IgnoresModeSwitch;
+        return self == CanaryBug::IgnoresModeSwitch;
         #[cfg(not(test))]
         false
     }
 
     pub(super) fn bypasses_log(self) -> bool {
         #[cfg(test)]
-        return self == Canary::BypassesLog;
+        return self == CanaryBug::BypassesLog;
         #[cfg(not(test))]
         false
     }
@@ -68,7 +68,7 @@ impl Canary {
     pub(super) fn is_older_than(self, command: &[u8]) -> bool {
         use prost::Message as _;
         let operation = crate::Command::decode(command).ok().and_then(|command| command.act);
-        self == Canary::IsOlder && matches!(operation, Some(crate::Operation::DirectMax(_)))
+        self == CanaryBug::IsOlder && matches!(operation, Some(crate::Operation::DirectMax(_)))
     }
 
     #[cfg(not(test))]

@@ -18,7 +18,7 @@ pub struct Config {
     pub row: Node,
     /// The id of this run of `ssid`, which changes with each start.
     pub daemon: u64,
-    /// See [`Timings`].
+    /// The protocol's intervals and timeouts.
     pub timings: Timings,
     /// This node's Raft identity.
     pub member: Member,

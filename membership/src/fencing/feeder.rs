@@ -50,7 +50,7 @@ pub enum Effect {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum FeederState {
     Idle,
     Serving,
     Starved,
@@ -60,7 +60,7 @@ enum State {
 /// The state machine that feeds one watchdog device.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchdogFeeder {
-    state: State,
+    state: FeederState,
     interval: Duration,
     gap: Duration,
     lease: Time,
@@ -70,7 +70,7 @@ pub struct WatchdogFeeder {
 impl WatchdogFeeder {
     /// For a device that resets the machine after `timeout`, on a node that may lack a lease for up to `gap`.
     pub fn new(timeout: Duration, gap: Duration) -> WatchdogFeeder {
-        WatchdogFeeder { state: State::Idle, interval: timeout / FEEDS, gap, lease: Time(0), fed: None }
+        WatchdogFeeder { state: FeederState::Idle, interval: timeout / FEEDS, gap, lease: Time(0), fed: None }
     }
 
     /// How long a node with such a device may stay alive after its lease ends.
@@ -82,44 +82,44 @@ impl WatchdogFeeder {
     pub fn due(&self, now: Time) -> Option<Time> {
         let update = self.fed.map_or(now, |at| at + self.interval);
         match self.state {
-            State::Idle => Some(update),
-            State::Serving => Some(update.min(self.lease + self.gap)),
-            State::Starved | State::Disarmed => None,
+            FeederState::Idle => Some(update),
+            FeederState::Serving => Some(update.min(self.lease + self.gap)),
+            FeederState::Starved | FeederState::Disarmed => None,
         }
     }
 
     /// True while the device is not fed.
     pub fn is_starving(&self) -> bool {
-        self.state == State::Starved
+        self.state == FeederState::Starved
     }
 
     /// Handles one event and appends its effects to `effects`.
     pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
         self.starve(now, effects);
         match (event, self.state) {
-            (_, State::Disarmed) => return,
+            (_, FeederState::Disarmed) => return,
             (Event::Stop, _) => {
-                self.state = State::Disarmed;
+                self.state = FeederState::Disarmed;
                 return effects.push(Effect::Disarm);
             }
             // A lease that arrives after the gap does not end starvation.
-            (Event::Lease(until), State::Idle | State::Serving) => {
-                (self.state, self.lease) = (State::Serving, self.lease.max(until));
+            (Event::Lease(until), FeederState::Idle | FeederState::Serving) => {
+                (self.state, self.lease) = (FeederState::Serving, self.lease.max(until));
             }
-            (Event::Ended, State::Serving | State::Starved) => self.state = State::Idle,
+            (Event::Ended, FeederState::Serving | FeederState::Starved) => self.state = FeederState::Idle,
             _ => {}
         }
         self.starve(now, effects);
         let due = self.fed.is_none_or(|at| now.since(at) >= self.interval);
-        if due && self.state != State::Starved {
+        if due && self.state != FeederState::Starved {
             self.fed = Some(now);
             effects.push(Effect::Feed);
         }
     }
 
     fn starve(&mut self, now: Time, effects: &mut Vec<Effect>) {
-        if self.state == State::Serving && now >= self.lease + self.gap {
-            self.state = State::Starved;
+        if self.state == FeederState::Serving && now >= self.lease + self.gap {
+            self.state = FeederState::Starved;
             effects.push(Effect::Starve);
         }
     }

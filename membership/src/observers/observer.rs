@@ -62,7 +62,7 @@ pub enum Effect {
 
 /// The state of a subject: one node that this observer monitors.
 #[derive(Clone, Debug)]
-struct Subject {
+struct MonitoredNode {
     node: NodeId,
     incarnation: Incarnation,
     replay: ReplayGuard,
@@ -77,7 +77,7 @@ pub struct Observer {
     timings: ObserverTimings,
     health: LocalHealth,
     roster: Option<Arc<Roster>>,
-    subjects: Vec<Subject>,
+    subjects: Vec<MonitoredNode>,
     /// Every heartbeat that arrived before this time has been read or lost.
     drained_at: Time,
     ticked: Time,
@@ -138,7 +138,7 @@ impl Observer {
                 old.iter().position(|subject| subject.node == node && subject.incarnation == incarnation);
             self.subjects.push(match known {
                 Some(at) => old.swap_remove(at),
-                None => Subject {
+                None => MonitoredNode {
                     node,
                     incarnation,
                     replay: ReplayGuard::default(),
@@ -194,7 +194,7 @@ impl Observer {
 
     fn suspects(&self) -> Vec<Suspect> {
         let timeout = self.health.stretched(self.timings.silence);
-        let silent = |subject: &&Subject, timeout: Duration| {
+        let silent = |subject: &&MonitoredNode, timeout: Duration| {
             let later = subject.replay.incarnation().is_some_and(|newest| newest > subject.incarnation);
             later || self.drained_at.since(subject.last_heartbeat) >= timeout
         };
@@ -203,7 +203,7 @@ impl Observer {
             found.retain(|subject| silent(subject, timeout.max(self.timings.silence * 2)));
         }
         let suspect =
-            |subject: &Subject| Suspect { node: subject.node.0, incarnation: subject.incarnation.0 };
+            |subject: &MonitoredNode| Suspect { node: subject.node.0, incarnation: subject.incarnation.0 };
         found.into_iter().take(SUSPECTS_MAX).map(suspect).collect()
     }
 

@@ -27,9 +27,9 @@ pub use event::{Effect, Event};
 use super::lease::NodeLease;
 use super::roster::Roster;
 use super::timings::ObserverTimings;
-use super::wire::{EncodedTransition, Span, TRANSITIONS_MAX, TreeAck, TreeHeartbeat};
+use super::wire::{EncodedTransition, HashRange, TRANSITIONS_MAX, TreeAck, TreeHeartbeat};
 use base::{NodeId, Time};
-use branch::{Branch, ChildReply, RetryAction, WHOLE};
+use branch::{ChildReply, RetryAction, RoundState, WHOLE};
 use root::RootState;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub struct Tree {
     root: Option<RootState>,
     /// The last round that this node started, in any term, so that round numbers only increase.
     round: u64,
-    branch: Option<Branch>,
+    branch: Option<RoundState>,
     /// A heartbeat whose transitions are being applied. It is handled when the roster of the resulting view arrives.
     awaiting: Option<(NodeId, TreeHeartbeat, Time)>,
     /// The round in which this node noticed that it lacks a view.
@@ -185,7 +185,7 @@ impl Tree {
     /// starts early too, to renew the leases before those of the previous term expire.
     fn maybe_start_round(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let (Some(master_state), Some(roster)) = (&self.root, &self.roster) else { return };
-        let complete = self.branch.as_ref().is_some_and(Branch::is_complete);
+        let complete = self.branch.as_ref().is_some_and(RoundState::is_complete);
         let young =
             self.branch.as_ref().is_some_and(|branch| now.since(branch.opened) < self.timings.round / 2);
         let news = self.epoch > master_state.sent_epoch && roster.epoch.0 == self.epoch;
@@ -299,7 +299,7 @@ impl Tree {
 
     fn open(&mut self, now: Time, from: NodeId, heartbeat: TreeHeartbeat, effects: &mut Vec<Effect>) {
         self.delegate(now, heartbeat, vec![from], effects);
-        if self.branch.as_ref().is_some_and(Branch::is_complete) {
+        if self.branch.as_ref().is_some_and(RoundState::is_complete) {
             self.report(now, effects);
         }
     }
@@ -314,9 +314,9 @@ impl Tree {
     ) {
         let Some(roster) = self.roster.clone() else { return };
         let transitions = std::mem::take(&mut heartbeat.transitions);
-        let span = heartbeat.span.unwrap_or(Span { low: 0, high: Some(0) });
+        let span = heartbeat.span.unwrap_or(HashRange { low: 0, high: Some(0) });
         let leader = (!parents.is_empty()).then_some(self.me);
-        let mut branch = Branch::new(heartbeat, parents, now);
+        let mut branch = RoundState::new(heartbeat, parents, now);
         if let Some(leader) = leader.filter(|_| roster.epoch.0 < branch.beat.epoch) {
             branch.cover_only(leader, span);
         }
@@ -433,7 +433,7 @@ impl Tree {
 /// The heartbeat for a child.
 fn heartbeat_for_child(
     heartbeat: &TreeHeartbeat,
-    span: Span,
+    span: HashRange,
     transitions: Vec<EncodedTransition>,
 ) -> TreeHeartbeat {
     TreeHeartbeat { span: Some(span), transitions, ..heartbeat.clone() }

@@ -255,7 +255,7 @@ mod garbage {
             tree.handle(now, Event::Roster(roster(1, 30, &[])), &mut Vec::new());
             for (from, term, round, low, high, up) in said {
                 now = now + MS * 25;
-                let span = crate::observers::wire::Span { low, high };
+                let span = crate::observers::wire::HashRange { low, high };
                 let from = NodeId(from);
                 let event = if up {
                     Event::Ack { from, ack: TreeAck { term, round, epoch: 1, oldest: 1, complete: up, missing: vec![span] } }

@@ -77,7 +77,7 @@ pub struct EncodedTransition {
 
 /// An interval of hashed node positions: the nodes that one subtree covers.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Span {
+pub struct HashRange {
     /// The first position.
     #[prost(fixed64, tag = "1")]
     pub low: u64,
@@ -100,7 +100,7 @@ pub struct TreeHeartbeat {
     pub epoch: u64,
     /// The nodes that the receiver is responsible for, besides itself.
     #[prost(message, optional, tag = "4")]
-    pub span: Option<Span>,
+    pub span: Option<HashRange>,
     /// The round whose acknowledgements this heartbeat confirms; 0 for none.
     #[prost(uint64, tag = "5")]
     pub heard: u64,
@@ -135,7 +135,7 @@ pub struct TreeAck {
     pub complete: bool,
     /// The parts of the sender's span that have not acknowledged.
     #[prost(message, repeated, tag = "6")]
-    pub missing: Vec<Span>,
+    pub missing: Vec<HashRange>,
 }
 
 /// One message between two `ObserverNode`s.
@@ -203,7 +203,7 @@ mod tests {
     fn what_was_sent_is_read() {
         let suspect = Suspect { node: 7, incarnation: 3 };
         let alert = Alert { watcher: 2, incarnation: 1, sequence: 5, epoch: 9, suspects: vec![suspect] };
-        let span = Span { low: 5, high: None };
+        let span = HashRange { low: 5, high: None };
         let heartbeat = TreeHeartbeat {
             term: 1,
             round: 2,
@@ -242,7 +242,10 @@ mod tests {
                 transitions: vec![EncodedTransition::default(); TRANSITIONS_MAX + 1],
                 ..TreeHeartbeat::default()
             }),
-            MessageBody::Ack(TreeAck { missing: vec![Span::default(); SPANS_MAX + 1], ..TreeAck::default() }),
+            MessageBody::Ack(TreeAck {
+                missing: vec![HashRange::default(); SPANS_MAX + 1],
+                ..TreeAck::default()
+            }),
         ] {
             assert!(MessageBody::read(&body.write()).is_err());
         }

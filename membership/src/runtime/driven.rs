@@ -24,7 +24,7 @@ use std::task::Waker;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// The settings and devices of a driven membership.
-pub struct DrivenSetup<D> {
+pub struct DrivenConfig<D> {
     /// The core's settings.
     pub config: Config,
     /// The last saved table.
@@ -59,10 +59,10 @@ impl<D: Disk> DrivenMembership<D> {
     /// # Errors
     /// The store cannot be read.
     pub fn start(
-        setup: DrivenSetup<D>,
+        setup: DrivenConfig<D>,
         endpoint: &Endpoint,
     ) -> Result<(DrivenMembership<D>, crate::Handle), Error> {
-        let DrivenSetup { config, table, disk, save, clock, bell: waker, seed } = setup;
+        let DrivenConfig { config, table, disk, save, clock, bell: waker, seed } = setup;
         let (store, log) = Store::open(disk)?;
         let mut local = config.row.clone();
         local.daemon = config.daemon;

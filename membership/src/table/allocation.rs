@@ -2,7 +2,7 @@
 //!
 //! Invariant: only a live incarnation can do either, so a late or duplicate command of an earlier one has no effect.
 
-use crate::command::{HoldShare, NodeIncarnation, ReturnPids};
+use crate::command::{NodeIncarnation, ReturnPids, SetLimitShare};
 use crate::ranges::{OBJECT_RANGES_MAX, PID_BLOCKS_MAX, RangeChange, RangeGrant, object_ids};
 use crate::wire::View;
 use base::{NodeId, PidBlock};
@@ -60,7 +60,7 @@ pub fn take_objects(view: &mut View, incarnation: NodeIncarnation) -> Result<u32
 ///
 /// # Errors
 /// The incarnation has ended.
-pub fn hold_share(view: &mut View, wanted: HoldShare) -> Result<u32, String> {
+pub fn hold_share(view: &mut View, wanted: SetLimitShare) -> Result<u32, String> {
     let node = live_node(view, wanted.life)?;
     Ok(view.quotas.hold(wanted.uid, node, wanted.processes))
 }

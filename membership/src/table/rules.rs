@@ -5,8 +5,8 @@
 
 use crate::command::{DaemonRun, FenceReport, NodeIncarnation, TokenJoin};
 use crate::observers::timings::{DIRECT_MAX, DIRECT_MAX_RANGE};
-use crate::quota::Quotas;
-use crate::ranges::{RangeGrant, Ranges};
+use crate::quota::ProcessLimits;
+use crate::ranges::{IdRangeTable, RangeGrant};
 use crate::token::{MachineId, Ticket, TicketId, Tickets, TokenError};
 use crate::transition::shortened;
 use crate::wire::{FenceResult, Node, NodeState, Property, View};
@@ -44,8 +44,8 @@ pub fn initial_view(cluster: &str, first: &Node, pid_region: u32) -> View {
         direct_max: DIRECT_MAX,
         tickets: Tickets::default(),
         // The metadata server allocates object ids from range 0.
-        ranges: Ranges { pids: Vec::new(), objects: vec![RangeGrant { number: 0, node: 1 }] },
-        quotas: Quotas::default(),
+        ranges: IdRangeTable { pids: Vec::new(), objects: vec![RangeGrant { number: 0, node: 1 }] },
+        quotas: ProcessLimits::default(),
         timeouts: None,
     }
 }

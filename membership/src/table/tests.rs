@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::command::{
-    Drain, FenceReport, HoldShare, IncarnationList, LimitUser, NodeIncarnation, Rename, ReturnPids, TokenJoin,
+    Drain, FenceReport, IncarnationList, NodeIncarnation, Rename, ReturnPids, SetLimitShare, SetUserLimit,
+    TokenJoin,
 };
 use crate::token::{Ticket, TicketId};
 use crate::wire::Node;
@@ -122,12 +123,12 @@ fn any_operation() -> impl Strategy<Value = Operation> {
         life.clone().prop_map(Operation::TakeObjects),
         (life.clone(), 4_090u32..4_096)
             .prop_map(|(life, block)| Operation::ReturnPids(ReturnPids { life, block })),
-        (life.clone(), 0..50u32).prop_map(|(life, processes)| Operation::HoldShare(HoldShare {
+        (life.clone(), 0..50u32).prop_map(|(life, processes)| Operation::HoldShare(SetLimitShare {
             life,
             uid: 7,
             processes
         })),
-        (0..50u32).prop_map(|processes| Operation::LimitUser(LimitUser { uid: 7, processes })),
+        (0..50u32).prop_map(|processes| Operation::LimitUser(SetUserLimit { uid: 7, processes })),
         life.prop_map(Operation::Leave),
         (1..6u32).prop_map(Operation::Remove),
         (1..6u32, 1..9u32).prop_map(|(node, n)| Operation::Rename(Rename { node, name: format!("n{n}") })),
@@ -243,8 +244,9 @@ fn what_is_granted_is_told_and_a_life_that_left_is_known_to_have() {
 fn the_share_of_a_dead_node_is_free_again() {
     let mut table = founded_table();
     let incarnation = NodeIncarnation { node: 1, life: 5 };
-    table.apply(&command(Operation::LimitUser(LimitUser { uid: 7, processes: 9 })));
-    let hold = |processes| command(Operation::HoldShare(HoldShare { life: incarnation, uid: 7, processes }));
+    table.apply(&command(Operation::LimitUser(SetUserLimit { uid: 7, processes: 9 })));
+    let hold =
+        |processes| command(Operation::HoldShare(SetLimitShare { life: incarnation, uid: 7, processes }));
     assert!(table.apply(&hold(4)).refused.contains("has ended"));
     table.apply(&command(Operation::Rise(Node { id: 1, incarnation: 5, ..machine(1) })));
     assert_eq!((table.apply(&hold(4)).granted, table.view().quotas.free(7)), (4, 5));

@@ -6,7 +6,7 @@
 
 use base::NodeId;
 use membership::observers::timings::MESSAGES_PER_SECOND_MAX;
-use simkit::scale::{MASTER, Run, World};
+use simkit::scale::{MASTER, ScaleScenario, World};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ fn seed() -> u64 {
 }
 
 /// A run with the seed and size from the environment, by default `few` nodes.
-fn run_of(name: &'static str, few: u32) -> Run {
-    Run::new(name, seed(), nodes(few))
+fn run_of(name: &'static str, few: u32) -> ScaleScenario {
+    ScaleScenario::new(name, seed(), nodes(few))
 }
 
 #[test]

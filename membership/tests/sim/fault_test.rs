@@ -3,7 +3,7 @@
 use super::check;
 use super::world::World;
 use crate::Operation;
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use base::Prng;
 use simkit::network::NetworkFaults;
 
@@ -27,7 +27,7 @@ pub enum ClusterKind {
 const SETTINGS: [u32; 2] = [3, 200];
 
 /// Injects random faults for a while, then heals them all.
-pub fn run_with_faults(seed: u64, kind: ClusterKind, canary: Canary) -> World {
+pub fn run_with_faults(seed: u64, kind: ClusterKind, canary: CanaryBug) -> World {
     let (sizes, direct_max) = match kind {
         ClusterKind::Direct => ([3, 3, 4, 5], SETTINGS[1]),
         ClusterKind::Observers => ([4, 5, 7, 9], SETTINGS[0]),
@@ -147,7 +147,7 @@ fn inject_fault(world: &mut World, size: u32) {
 
 /// Runs one seed through faults and recovery, and asserts the invariants.
 pub fn check_seed(seed: u64, kind: ClusterKind) -> World {
-    let mut world = run_with_faults(seed, kind, Canary::None);
+    let mut world = run_with_faults(seed, kind, CanaryBug::None);
     check(&world, seed);
     assert!(
         world.run_until(CONVERGE_MS, World::has_converged),

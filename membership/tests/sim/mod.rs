@@ -23,7 +23,7 @@ mod oracle {
     simkit::membership_oracle!(crate);
 }
 
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use fault_test::{ClusterKind, check_seed, run_with_faults};
 use simkit::seeds;
 use world::World;
@@ -95,20 +95,20 @@ fn storms_over_a_cluster_that_crosses_the_size_2() {
 }
 
 /// The first seed for which the oracle detects the injected bug.
-fn first_failing_seed(kind: ClusterKind, canary: Canary, within: u64) -> Option<u64> {
+fn first_failing_seed(kind: ClusterKind, canary: CanaryBug, within: u64) -> Option<u64> {
     (0..within).find(|&seed| !run_with_faults(seed, kind, canary).oracle.faults.is_empty())
 }
 
 #[test]
 fn the_oracle_hears_every_canary() {
     let small = [
-        Canary::GrantsBeyondOwnLease,
-        Canary::KeepsExpiredLease,
-        Canary::BypassesLog,
-        Canary::SkipsEarlyElectionWait,
+        CanaryBug::GrantsBeyondOwnLease,
+        CanaryBug::KeepsExpiredLease,
+        CanaryBug::BypassesLog,
+        CanaryBug::SkipsEarlyElectionWait,
     ];
-    let watched = [Canary::KeepsExpiredLease, Canary::BypassesLog];
-    let crossing = [Canary::IgnoresModeSwitch];
+    let watched = [CanaryBug::KeepsExpiredLease, CanaryBug::BypassesLog];
+    let crossing = [CanaryBug::IgnoresModeSwitch];
     let all = small.map(|canary| (ClusterKind::Direct, canary)).into_iter();
     let all = all.chain(watched.map(|canary| (ClusterKind::Observers, canary)));
     for (kind, canary) in all.chain(crossing.map(|canary| (ClusterKind::Switching, canary))) {
@@ -120,6 +120,6 @@ fn the_oracle_hears_every_canary() {
 
 #[test]
 fn a_seed_is_a_run() {
-    let run = |seed| run_with_faults(seed, ClusterKind::Switching, Canary::None).describe();
+    let run = |seed| run_with_faults(seed, ClusterKind::Switching, CanaryBug::None).describe();
     assert_eq!(run(11), run(11));
 }

@@ -2,11 +2,11 @@
 
 use super::scenarios::all_see;
 use super::world::World;
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use crate::{NodeState, Operation};
 
 fn observer_world(seed: u64, size: u32) -> World {
-    World::settled_to(seed, size, 3, Canary::None)
+    World::settled_to(seed, size, 3, CanaryBug::None)
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::scenarios::all_see;
 use super::world::World;
 use crate::command::SetProperty;
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use crate::{NodeState, Operation, Property};
 
 /// A voter that was absent while the log grew makes a snapshot as soon as it returns. It must read the previous one first, or it
@@ -46,7 +46,7 @@ fn a_voter_of_an_older_version_keeps_the_table_of_the_others() {
         let mut world = World::settled(seed, 5);
         let master = world.master().unwrap();
         let older = *world.view(1).voters.iter().find(|&&id| id != master).unwrap();
-        world.inject_bug(older, Canary::IsOlder);
+        world.inject_bug(older, CanaryBug::IsOlder);
         world.change(master, Operation::DirectMax(60));
         assert!(world.run_until(200, |world| world.view(older).direct_max == 60), "seed {seed}");
         world.kill_node(master);

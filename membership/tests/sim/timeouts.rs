@@ -3,13 +3,13 @@
 use super::fault_test::ClusterKind;
 use super::scenarios::all_see;
 use super::world::World;
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use crate::{NodeState, Operation, Timeouts};
 
 /// Returns a five-node cluster with these timeouts, and the node to fail. Ten consecutive seeds cover each node in direct and
 /// observer mode.
 fn cluster(seed: u64, timeouts: Timeouts) -> (World, u32) {
-    let mut world = World::settled_to(seed, 5, [32, 3][(seed % 2) as usize], Canary::None);
+    let mut world = World::settled_to(seed, 5, [32, 3][(seed % 2) as usize], CanaryBug::None);
     world.change(world.master().unwrap(), Operation::Timeouts(timeouts));
     world.run(2_000);
     (world, 1 + (seed % 5) as u32)
@@ -53,7 +53,7 @@ fn with_rare_heartbeats_the_masters_death_costs_nobody_a_lease() {
     ];
     for seed in super::seeds(0, 12) {
         let (timeouts, interval) = settings[seed as usize % settings.len()];
-        let mut world = World::settled_to(seed, 5, 32, Canary::None);
+        let mut world = World::settled_to(seed, 5, 32, CanaryBug::None);
         let master = world.master().unwrap();
         world.change(master, Operation::Timeouts(timeouts));
         world.run(2_000);

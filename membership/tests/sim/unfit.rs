@@ -2,7 +2,7 @@
 
 use super::scenarios::all_see;
 use super::world::World;
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use crate::{DataDaemonState, Event, NodeState, Operation, Timeouts};
 
 /// Twice the failure timeout of `Timeouts::TOLERANT`.
@@ -13,7 +13,7 @@ const DOWN_WITHIN_MS: u32 = 30_000;
 fn expect_removal(down_within_ms: u32, fault: impl Fn(&mut World, u32)) {
     for seed in super::seeds(0, 12) {
         let (size, direct_max) = [(3, 32), (5, 32), (4, 3), (8, 3)][seed as usize % 4];
-        let mut world = World::settled_to(seed, size, direct_max, Canary::None);
+        let mut world = World::settled_to(seed, size, direct_max, CanaryBug::None);
         let master = world.master().unwrap();
         world.change(master, Operation::Timeouts(Timeouts::TOLERANT));
         let offset = world.prng.below(4_000) as u32;
@@ -81,7 +81,7 @@ fn a_node_whose_data_daemon_has_failed_is_down_until_it_works() {
 #[test]
 fn an_ssid_that_is_replaced_after_a_hang_ends_no_node() {
     for seed in super::seeds(0, 6) {
-        let mut world = World::settled_to(seed, 7, [32, 3][seed as usize % 2], Canary::None);
+        let mut world = World::settled_to(seed, 7, [32, 3][seed as usize % 2], CanaryBug::None);
         let node = 1 + seed as u32 % 7;
         world.kill_daemon(node);
         world.start_daemon(node, 15_000);

@@ -9,7 +9,7 @@ use super::event::SimEvent;
 use super::fixtures::row;
 use super::machine::Machine;
 use super::oracle::Oracle;
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use crate::observers::timings::DIRECT_MAX;
 use crate::rpc::{ChangeRequest, Request, RequestBody};
 use crate::table::rules;
@@ -36,7 +36,7 @@ pub struct World {
     /// How long a daemon takes to pass new heartbeat targets to `ssi-init`.
     pub retarget_ms: u32,
     pub fencing: bool,
-    pub canary: Canary,
+    pub canary: CanaryBug,
     pub steps: u64,
     cuts: CutLinks,
     queue: EventQueue<SimEvent>,
@@ -69,7 +69,7 @@ impl World {
             disk_us_max: 2_000,
             retarget_ms: 1,
             fencing: false,
-            canary: Canary::None,
+            canary: CanaryBug::None,
             steps: 0,
             cuts: CutLinks::default(),
             queue: EventQueue::default(),
@@ -85,14 +85,14 @@ impl World {
 
     /// A world whose nodes are all UP and have the same view.
     pub fn settled(seed: u64, size: u32) -> World {
-        World::settled_with(seed, size, Canary::None)
+        World::settled_with(seed, size, CanaryBug::None)
     }
 
-    pub fn settled_with(seed: u64, size: u32, canary: Canary) -> World {
+    pub fn settled_with(seed: u64, size: u32, canary: CanaryBug) -> World {
         World::settled_to(seed, size, DIRECT_MAX, canary)
     }
 
-    pub fn settled_to(seed: u64, size: u32, direct_max: u32, canary: Canary) -> World {
+    pub fn settled_to(seed: u64, size: u32, direct_max: u32, canary: CanaryBug) -> World {
         let mut world = World::set_to(seed, size, direct_max);
         world.canary = canary;
         assert!(world.run_until(10_000, World::has_converged), "seed {seed}: {}", world.describe());
@@ -163,7 +163,7 @@ impl World {
     }
 
     /// Injects a bug into a node's `ssid`, until it restarts.
-    pub fn inject_bug(&mut self, node: u32, canary: Canary) {
+    pub fn inject_bug(&mut self, node: u32, canary: CanaryBug) {
         let daemon = self.machine(node).daemon.as_mut();
         daemon.expect("it runs").core.inject_bug(canary);
     }

@@ -5,7 +5,7 @@
 
 use super::packet::Segment;
 use super::stream::{Reassembler, StreamChunk};
-use fabric::decoder::{ConnectionSide, Decoded, StreamDecoder};
+use fabric::decoder::{ConnectionSide, DecodedElement, StreamDecoder};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -19,7 +19,7 @@ const CONNECTIONS_MAX: usize = 4_096;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventKind {
     /// A decoded part of the fabric protocol.
-    Seen(Decoded),
+    Seen(DecodedElement),
     /// This many bytes are missing from the capture; the rest of this direction cannot be decoded.
     Missing(u64),
     /// A FIN or RST.
@@ -88,8 +88,8 @@ impl DirectionState {
                 }
                 StreamChunk::Bytes(bytes) => {
                     for seen in decoder.hear(&bytes) {
-                        is_foreign |= !self.is_fabric && matches!(seen, Decoded::Broken(_));
-                        self.is_fabric |= !matches!(seen, Decoded::Broken(_));
+                        is_foreign |= !self.is_fabric && matches!(seen, DecodedElement::Broken(_));
+                        self.is_fabric |= !matches!(seen, DecodedElement::Broken(_));
                         what.extend((!is_foreign).then_some(EventKind::Seen(seen)));
                     }
                 }

@@ -6,6 +6,9 @@ use pcap_parser::traits::PcapNGPacketBlock;
 use pcap_parser::{Block, EPB_MAGIC, IDB_MAGIC, PcapError, SHB_MAGIC, SPB_MAGIC, nom};
 use std::io::{self, Read};
 
+#[doc(hidden)]
+pub use crate::compat::capture_file::*;
+
 /// A longer packet length means that the file is corrupt.
 const PACKET_BYTES_MAX: usize = 16 << 20;
 const PCAP_HEADER_BYTES: usize = 24;
@@ -58,7 +61,7 @@ enum Format {
 }
 
 /// A capture that is being read.
-pub struct Capture<R> {
+pub struct CaptureReader<R> {
     source: R,
     big_endian: bool,
     format: Format,
@@ -68,13 +71,13 @@ fn broken(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("not a valid pcap or pcapng capture: {what}"))
 }
 
-impl<R: Read> Capture<R> {
+impl<R: Read> CaptureReader<R> {
     /// Reads the file header.
     ///
     /// # Errors
     /// It cannot be read, or is neither pcap nor pcapng.
-    pub fn open(source: R) -> io::Result<Capture<R>> {
-        let mut capture = Capture { source, big_endian: false, format: Format::Pcapng(Vec::new()) };
+    pub fn open(source: R) -> io::Result<CaptureReader<R>> {
+        let mut capture = CaptureReader { source, big_endian: false, format: Format::Pcapng(Vec::new()) };
         let mut head = Vec::new();
         capture.read_more(&mut head, 4)?;
         if head == SHB_MAGIC.to_le_bytes() {
@@ -205,7 +208,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn all(bytes: &[u8]) -> io::Result<Vec<Packet>> {
-        let mut capture = Capture::open(bytes)?;
+        let mut capture = CaptureReader::open(bytes)?;
         let mut packets = Vec::new();
         while let Some(packet) = capture.next_packet()? {
             packets.push(packet);

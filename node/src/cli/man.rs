@@ -52,7 +52,7 @@ mod tests {
     #[test]
     fn main_pages_have_examples_and_exit_codes() {
         let directory = tempfile::tempdir().unwrap();
-        crate::cli::Man { directory: directory.path().into() }.run().unwrap();
+        crate::cli::ManArgs { directory: directory.path().into() }.run().unwrap();
         for name in ["ssi.1", "onnode.1", "ssi-lock.1", "ssi-cluster.1"] {
             let page = std::fs::read_to_string(directory.path().join(name)).unwrap();
             for section in [".SH EXAMPLES\n", ".SH \"EXIT STATUS\"\n"] {

@@ -108,7 +108,7 @@ impl JobSources {
 /// The caller's jobs, and the error if the queue could not be listed.
 pub fn list(
     sockets: &SocketPaths,
-    filter: batch::Filter,
+    filter: batch::ListingFilter,
 ) -> Result<(Vec<JobRow>, Option<rpc::Error>), Error> {
     let mut sources = JobSources::open(sockets)?;
     let launches = sources.launches(None, None)?;
@@ -124,6 +124,6 @@ pub fn list(
 
 /// The caller's jobs that have not ended.
 pub fn current(sockets: &SocketPaths) -> Result<Vec<JobRow>, Error> {
-    let (rows, error) = list(sockets, batch::Filter::default())?;
+    let (rows, error) = list(sockets, batch::ListingFilter::default())?;
     error.map_or(Ok(rows), |error| Err(error.into()))
 }

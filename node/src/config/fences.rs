@@ -30,7 +30,7 @@ pub enum FenceAction {
 /// A `[[fence]]` table: one fence device for one node.
 #[derive(Clone, Serialize, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
-pub struct Fence {
+pub struct FenceDeviceConfig {
     /// The node's name, or `"*"` for all nodes without a table of their own.
     pub node: String,
     /// Levels are tried from the lowest on. All devices of one level must succeed. Default 1.
@@ -99,13 +99,13 @@ fn default_watchdog() -> u64 {
     10
 }
 
-impl std::fmt::Debug for Fence {
+impl std::fmt::Debug for FenceDeviceConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Fence(node {:?}, level {}, {:?})", self.node, self.level, self.device())
+        write!(f, "FenceDeviceConfig(node {:?}, level {}, {:?})", self.node, self.level, self.device())
     }
 }
 
-impl Fence {
+impl FenceDeviceConfig {
     fn device(&self) -> Device {
         Device {
             agent: self.agent.clone(),
@@ -121,7 +121,7 @@ impl Fence {
 }
 
 /// Builds the fencing plan from the tables.
-pub fn plan(fences: &[Fence]) -> FencePlan {
+pub fn plan(fences: &[FenceDeviceConfig]) -> FencePlan {
     let mut nodes: BTreeMap<String, BTreeMap<u32, Vec<Device>>> = BTreeMap::new();
     for fence in fences {
         nodes.entry(fence.node.clone()).or_default().entry(fence.level).or_default().push(fence.device());
@@ -130,17 +130,17 @@ pub fn plan(fences: &[Fence]) -> FencePlan {
 }
 
 /// The devices that the node called `name` must switch on for itself.
-pub fn unfencing(fences: &[Fence], name: &str) -> Vec<Device> {
+pub fn unfencing(fences: &[FenceDeviceConfig], name: &str) -> Vec<Device> {
     let key = if fences.iter().any(|fence| fence.node == name) { name } else { ANY };
-    fences.iter().filter(|fence| fence.node == key && fence.unfence).map(Fence::device).collect()
+    fences.iter().filter(|fence| fence.node == key && fence.unfence).map(FenceDeviceConfig::device).collect()
 }
 
 /// Validates the tables. Errors never quote a parameter's value.
 ///
 /// # Errors
 /// [`Error::Config`] that names the table.
-pub fn check(fences: &[Fence], watchdog: Option<&WatchdogConfig>) -> Result<(), Error> {
-    if let Some(Fence { node, .. }) =
+pub fn check(fences: &[FenceDeviceConfig], watchdog: Option<&WatchdogConfig>) -> Result<(), Error> {
+    if let Some(FenceDeviceConfig { node, .. }) =
         fences.iter().find(|fence| fence.unfence && fence.action != FenceAction::Off)
     {
         return Err(Error::Config(format!(

@@ -10,7 +10,7 @@ use crate::daemon::admin::server;
 use crate::error::{DaemonError, Error};
 use base::{Incarnation, NodeId};
 use fabric::{Peer, Role};
-use lustre_like_fs::local::{self, Files};
+use lustre_like_fs::local::{self, LocalFileService};
 use membership::View;
 use pm::wire::init::Request;
 use service::local::{Access, Registry, listen};
@@ -35,7 +35,7 @@ pub fn run(state: StateDir) -> Result<(), Error> {
 async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let started = Instant::now();
     let (link, welcome, fds) = super::connect_init(&state, true).await?;
-    if fuse::Agreed::from_bytes(&welcome.fuse_state)
+    if fuse::NegotiatedParams::from_bytes(&welcome.fuse_state)
         .is_ok_and(|agreed| !lustre_like_fs::mount::can_serve(&agreed))
     {
         data_watch::send_one_heartbeat(&state.admin_socket()).await;
@@ -72,7 +72,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
         .map(|mount| serve_mount(&state, &config, mount, &welcome.fuse_state, &client, link))
         .transpose()?;
     let listener = listen(&state.data_socket()).map_err(Error::step("open the data socket"))?;
-    let files = Arc::new(Files { node: config.node_id(), started, client, servers, mount });
+    let files = Arc::new(LocalFileService { node: config.node_id(), started, client, servers, mount });
     tokio::spawn(restart_when_replaced(files.clone()));
     let registry = Registry::new(super::admin::handlers::sees_cluster);
     server::register(&registry, Arc::new(DataHandler { files: files.clone(), keyed_endpoint, started }))?;
@@ -83,7 +83,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
 
 /// Exits after `ssi fs replace`, so that the supervisor restarts this daemon: stores are created only at start-up. Buffered changes
 /// stay in the journal.
-async fn restart_when_replaced(files: Arc<Files>) {
+async fn restart_when_replaced(files: Arc<LocalFileService>) {
     files.servers.replaced().await;
     tracing::info!("restarting to create empty stores in place of the lost ones");
     tokio::time::sleep(REPLY_TIME).await;

@@ -7,7 +7,7 @@ use super::{
 use crate::config::StateDir;
 use crate::error::{Error, LocalError};
 use crate::supervisor::fuse_connection::FuseConnection;
-use crate::sys::{self, Fork, Signals};
+use crate::sys::{self, ForkResult, SignalFd};
 use admin::Client;
 use admin::wire::NodeState;
 use admin::wire::RequestKind;
@@ -132,12 +132,12 @@ fn launch(plan: &LocalConfig, tied: bool) -> Result<ClusterGuard, Error> {
     let (alive, hold) =
         rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC).map_err(Error::step("make a pipe"))?;
     match sys::fork().map_err(Error::step("fork"))? {
-        Fork::Child => {
+        ForkResult::Child => {
             drop((ready, hold));
             let code = child(plan, File::from(told), tied.then_some(alive));
             std::process::exit(code);
         }
-        Fork::Parent(pid) => {
+        ForkResult::Parent(pid) => {
             drop((told, alive));
             let mut running = None;
             let mut ready = BufReader::new(File::from(ready));
@@ -199,8 +199,8 @@ fn child(plan: &LocalConfig, mut told: File, guard: Option<OwnedFd>) -> i32 {
             let _ = writeln!(told, "{error}");
             1
         }
-        Ok(Fork::Parent(pid)) => i32::from(writeln!(told, "pid {pid}").is_err()),
-        Ok(Fork::Child) => {
+        Ok(ForkResult::Parent(pid)) => i32::from(writeln!(told, "pid {pid}").is_err()),
+        Ok(ForkResult::Child) => {
             let code = LocalInit {
                 plan: plan.clone(),
                 binary,
@@ -254,8 +254,8 @@ impl LocalInit {
         self.status_pipe.as_mut().is_some_and(|told| writeln!(told, "{line}").is_ok())
     }
 
-    fn start(&mut self) -> Result<Signals, Error> {
-        let signals = Signals::block(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
+    fn start(&mut self) -> Result<SignalFd, Error> {
+        let signals = SignalFd::block(&[libc::SIGCHLD, libc::SIGTERM, libc::SIGINT, libc::SIGHUP])
             .map_err(Error::step("block signals"))?;
         self.leave_the_terminal()?;
         mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)
@@ -311,7 +311,7 @@ impl LocalInit {
             .map_err(Error::step("mount the object store"))
     }
 
-    fn wait_until_up(&mut self, signals: &Signals) -> Result<(), Error> {
+    fn wait_until_up(&mut self, signals: &SignalFd) -> Result<(), Error> {
         let within = UP_TIMEOUT + UP_TIMEOUT_PER_NODE * self.plan.nodes;
         let until = Instant::now() + within;
         let mut last = String::from("no ssid answered");
@@ -377,12 +377,12 @@ impl LocalInit {
     }
 
     /// Runs until the cluster is to shut down.
-    fn hold(&mut self, signals: &Signals) {
+    fn hold(&mut self, signals: &SignalFd) {
         while !self.wait(signals, None) {}
     }
 
     /// Waits for events and reaps children. True if the cluster must shut down.
-    fn wait(&mut self, signals: &Signals, timeout: Option<Duration>) -> bool {
+    fn wait(&mut self, signals: &SignalFd, timeout: Option<Duration>) -> bool {
         let mut fds = vec![PollFd::new(signals, PollFlags::IN)];
         fds.extend(self.guard_pipe.as_ref().map(|pipe| PollFd::new(pipe, PollFlags::IN)));
         // poll(2) always reports POLLERR, which here means that the starting command is gone.

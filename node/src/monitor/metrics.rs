@@ -1,7 +1,7 @@
 //! A sample in Prometheus's text format.
 
 use super::sample::{Sample, busy_cores};
-use lustre_like_fs::health::{CauseKind, Health, Verdict};
+use lustre_like_fs::health::{Health, HealthLevel, HealthProblemKind};
 use prometheus::core::{Atomic, GenericCounterVec};
 use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
 use std::time::SystemTime;
@@ -111,16 +111,18 @@ fn filesystem(metrics: &Metrics, sample: &Sample) {
 fn health(metrics: &Metrics, health: &Health) {
     let gauge = |name, help, value: f64| add(&metrics.gauge(name, help, &[]), &[], value);
     let verdict = metrics.gauge("ssi_fs_health", "1 for the verdict of `ssi fs status`.", &["verdict"]);
-    for (known, name) in [(Verdict::Ok, "ok"), (Verdict::Warning, "warning"), (Verdict::Error, "error")] {
+    for (known, name) in
+        [(HealthLevel::Ok, "ok"), (HealthLevel::Warning, "warning"), (HealthLevel::Error, "error")]
+    {
         add(&verdict, &[name], health.verdict() == known);
     }
     let causes =
         metrics.gauge("ssi_fs_health_causes", "How many causes of this kind the verdict has.", &["cause"]);
-    for kind in CauseKind::all() {
+    for kind in HealthProblemKind::all() {
         let found = health.causes.iter().filter(|cause| cause.kind() == kind).count();
         add(&causes, &[serde_json::json!(kind).as_str().unwrap_or_default()], found as f64);
     }
-    if health.causes.iter().any(|cause| cause.kind() == CauseKind::NoMetadata) {
+    if health.causes.iter().any(|cause| cause.kind() == HealthProblemKind::NoMetadata) {
         return;
     }
     gauge("ssi_fs_files", "Regular files.", health.files as f64);

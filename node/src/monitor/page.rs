@@ -1,9 +1,9 @@
 //! The status page: HTML with inline SVG, no script and no outside asset.
 
-use super::sample::{History, POINTS_MAX, Sample, busy_cores};
+use super::sample::{GraphHistory, POINTS_MAX, Sample, busy_cores};
 use crate::client::jobs::JobRow;
 use crate::units::format_bytes;
-use lustre_like_fs::health::Verdict;
+use lustre_like_fs::health::HealthLevel;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -50,14 +50,14 @@ fn section(title: &str, head: &[&str], rows: impl Iterator<Item = Vec<Html>>) ->
     format!("<section><h2>{}</h2>{body}</section>\n", text(title).0)
 }
 
-pub fn render(sample: &Sample, history: &History, interval: Duration) -> String {
+pub fn render(sample: &Sample, history: &GraphHistory, interval: Duration) -> String {
     let (cluster, node) = (text(&sample.view.cluster).0, text(sample.view.name_of(sample.local)).0);
     let quorum = status(sample.quorum, if sample.quorum { "quorum" } else { "no quorum" }).0;
     let unread =
         sample.sources.iter().filter_map(|(name, error)| Some(format!("{name}: {}", error.as_ref()?)));
     let stores = sample.stats.iter().flat_map(|stats| stats.errors.iter().cloned());
     let causes = sample.health.iter().flat_map(|health| &health.causes).map(|cause| {
-        let severity = if cause.kind().verdict() == Verdict::Error { "Error" } else { "Warning" };
+        let severity = if cause.kind().verdict() == HealthLevel::Error { "Error" } else { "Warning" };
         format!("{severity}: {}. Remedy: {}.", cause.what, cause.remedy)
     });
     let errors: String = unread
@@ -78,7 +78,7 @@ pub fn render(sample: &Sample, history: &History, interval: Duration) -> String 
     )
 }
 
-fn nodes(sample: &Sample, history: &History) -> String {
+fn nodes(sample: &Sample, history: &GraphHistory) -> String {
     let row = |node: &admin::wire::Node| {
         let load = sample.loads.iter().find(|load| load.node == node.id);
         let (state, drained) = (sample.state(node), if node.draining { ", drained" } else { "" });
@@ -111,8 +111,8 @@ fn jobs(sample: &Sample) -> String {
     section(&title, &JobRow::HEAD, rows)
 }
 
-fn filesystem(sample: &Sample, history: &History) -> String {
-    let row = |space: &admin::wire::Space| {
+fn filesystem(sample: &Sample, history: &GraphHistory) -> String {
+    let row = |space: &admin::wire::ObjectServerSpace| {
         let rate = history.throughput.back().filter(|_| space.node == sample.local);
         let is_up = space.error.is_empty();
         vec![

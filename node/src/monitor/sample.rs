@@ -2,7 +2,7 @@
 
 use crate::client::jobs::{self, JobRow};
 use admin::SocketPaths;
-use admin::wire::{Fabric, Load, RequestKind, Space, View};
+use admin::wire::{FabricStatus, Load, ObjectServerSpace, RequestKind, View};
 use lustre_like_fs::health::Health;
 use lustre_like_fs::local::{self as files, Call, Stats};
 use std::collections::{BTreeMap, VecDeque};
@@ -21,12 +21,12 @@ pub struct Sample {
     pub quorum: bool,
     pub loads: Vec<Load>,
     pub jobs: Vec<JobRow>,
-    pub space: Vec<Space>,
+    pub space: Vec<ObjectServerSpace>,
     pub health: Option<Health>,
     /// Counters of this node's object server.
     pub stats: Option<Stats>,
     /// Fabric status of this node's two daemons.
-    pub fabrics: Vec<Fabric>,
+    pub fabrics: Vec<FabricStatus>,
     /// Each source, and why it could not be read.
     pub sources: Vec<(&'static str, Option<String>)>,
 }
@@ -89,7 +89,7 @@ pub fn busy_cores(load: &Load) -> f64 {
 
 /// The last [`POINTS_MAX`] values of each graph.
 #[derive(Default)]
-pub struct History {
+pub struct GraphHistory {
     /// Busy cores, by node.
     pub loads: BTreeMap<u32, VecDeque<f64>>,
     /// Bytes per second through this node's object server.
@@ -104,7 +104,7 @@ fn push(points: &mut VecDeque<f64>, value: f64) {
     points.push_back(value);
 }
 
-impl History {
+impl GraphHistory {
     pub fn add(&mut self, sample: &Sample) {
         for node in &sample.view.nodes {
             let load = sample.loads.iter().find(|load| load.node == node.id);

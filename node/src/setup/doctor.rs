@@ -9,7 +9,7 @@ use serde::Serialize;
 /// The outcome of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Status {
+pub enum CheckStatus {
     /// The check passed.
     Ok,
     /// The node runs, but lacks a feature.
@@ -23,7 +23,7 @@ pub enum Status {
 pub struct Finding {
     /// The check's name.
     pub check: &'static str,
-    pub status: Status,
+    pub status: CheckStatus,
     /// A description of the result.
     pub detail: String,
     /// The remedy, if the check did not pass.
@@ -32,7 +32,7 @@ pub struct Finding {
 
 impl Finding {
     pub(crate) fn ok(check: &'static str, detail: impl Into<String>) -> Finding {
-        Finding { check, status: Status::Ok, detail: detail.into(), remedy: None }
+        Finding { check, status: CheckStatus::Ok, detail: detail.into(), remedy: None }
     }
 
     pub(crate) fn warning(
@@ -40,7 +40,7 @@ impl Finding {
         detail: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Finding {
-        Finding { check, status: Status::Warning, detail: detail.into(), remedy: Some(remedy.into()) }
+        Finding { check, status: CheckStatus::Warning, detail: detail.into(), remedy: Some(remedy.into()) }
     }
 
     pub(crate) fn failed(
@@ -48,7 +48,7 @@ impl Finding {
         detail: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Finding {
-        Finding { status: Status::Failed, ..Finding::warning(check, detail, remedy) }
+        Finding { status: CheckStatus::Failed, ..Finding::warning(check, detail, remedy) }
     }
 
     /// The finding and its remedy in one line.
@@ -62,7 +62,7 @@ impl Finding {
 
 /// Prints the problems among `findings` to standard error.
 pub fn warn(findings: &[Finding]) {
-    for finding in findings.iter().filter(|finding| finding.status != Status::Ok) {
+    for finding in findings.iter().filter(|finding| finding.status != CheckStatus::Ok) {
         note!("ssi: warning: {}", finding.line());
     }
 }

@@ -7,7 +7,8 @@ use super::signals::FORWARDED;
 use super::suspension::suspend;
 use super::terminal::of_session;
 use super::{
-    Error, ImageSender, Outputs, PendingAck, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome, Tasks,
+    CaughtSignals, Error, ImageSender, OutputQueues, PendingAck, PollEntry, TaskClient, TaskEvent,
+    TaskEventKind, TaskOutcome,
 };
 use crate::sys::clone::fork_whole;
 use crate::sys::memory::keep_for_streams;
@@ -15,7 +16,7 @@ use crate::sys::null;
 use crate::sys::signal::{block_all, block_only};
 use crate::wire::stream::has;
 use crate::wire::{
-    CHANNEL, STDERR, STDIN, STDOUT, StatusChange, Stdio, TERMINAL, TaskSpec, Window, WindowSize,
+    CHANNEL, FlowWindow, STDERR, STDIN, STDOUT, StatusChange, StdioMode, TERMINAL, TaskSpec, WindowSize,
 };
 use base::NodeId;
 use bytes::Bytes;
@@ -36,7 +37,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(2_000);
 pub struct ForegroundOptions<'a> {
     /// The connection to the local `ssid`, opened early so that `ssid` looks up our credentials while we prepare the task. If the connection already
     /// has a task (`RexecTask`), that task is used.
-    pub tasks: Tasks,
+    pub tasks: TaskClient,
     /// Where the task shall run.
     pub node: NodeId,
     /// The target node's name, for messages.
@@ -83,15 +84,15 @@ pub fn foreground(options: ForegroundOptions<'_>) -> Result<TaskOutcome, Error> 
 
 /// The state of one call of [`foreground`].
 struct ForegroundRun<'a> {
-    tasks: Tasks,
+    tasks: TaskClient,
     index: u32,
     node_name: &'a str,
     shadow: bool,
     image: Option<ImageSender>,
     pty: bool,
     inputs: TaskInputs,
-    signals: Signals,
-    outputs: Outputs,
+    signals: CaughtSignals,
+    outputs: OutputQueues,
     /// Output streams that have not ended.
     open: BTreeSet<u32>,
     started: bool,
@@ -114,14 +115,14 @@ impl<'a> ForegroundRun<'a> {
     fn start(options: ForegroundOptions<'a>) -> Result<ForegroundRun<'a>, Error> {
         let ForegroundOptions { mut tasks, node, node_name, mut spec, shadow, parcel: image_sender } =
             options;
-        let open = if spec.stdio() == Stdio::Pipes { vec![STDOUT, STDERR] } else { vec![STDOUT] };
+        let open = if spec.stdio() == StdioMode::Pipes { vec![STDOUT, STDERR] } else { vec![STDOUT] };
         let IoSetup { pty, terminal, inputs } = IoSetup::here(&mut spec, shadow);
         let shared = inputs.has_neighbours();
-        let outputs =
-            terminal.map_or_else(Outputs::here, |terminal| Outputs::with_terminal(terminal, shared));
+        let outputs = terminal
+            .map_or_else(OutputQueues::here, |terminal| OutputQueues::with_terminal(terminal, shared));
         let mut caught = vec![libc::SIGWINCH, libc::SIGCONT];
         caught.extend(FORWARDED.iter().filter(|_| !shadow));
-        let signals = Signals::catch(&caught)?;
+        let signals = CaughtSignals::catch(&caught)?;
         if shadow {
             // Block signals until the task runs: they are meant for it, and some could not reach it yet.
             block_all();
@@ -330,7 +331,7 @@ impl<'a> ForegroundRun<'a> {
     fn send_image(&mut self) {
         let Some(image_sender) = self.image.as_mut().filter(|_| self.started) else { return };
         while !image_sender.is_told() {
-            let room = self.tasks.input_room(self.index, CHANNEL).min(Window::WIDE.piece);
+            let room = self.tasks.input_room(self.index, CHANNEL).min(FlowWindow::WIDE.piece);
             let bytes = if room > 0 { Bytes::from(image_sender.next(room)) } else { Bytes::new() };
             if bytes.is_empty() {
                 return;

@@ -5,7 +5,7 @@ use super::terminal::window_size;
 use crate::sys::kernel_file::{mask_in, read_text};
 use crate::sys::session;
 use crate::sys::signal::inherited;
-use crate::wire::{STDERR, STDIN, STDOUT, Stdio, TaskSpec};
+use crate::wire::{STDERR, STDIN, STDOUT, StdioMode, TaskSpec};
 use bytes::Bytes;
 use rustix::fd::BorrowedFd;
 use rustix::fs::{Access, AtFlags, CWD, Stat, accessat, fstat};
@@ -94,13 +94,13 @@ impl TaskSpec {
 
 /// How the standard streams of a task must be made to look like ours: a pty if all three are terminals, one pipe for
 /// output if stdout and stderr are the same file, three pipes otherwise.
-pub fn stdio_here() -> Stdio {
+pub fn stdio_here() -> StdioMode {
     if isatty(stdin()) && isatty(stdout()) && isatty(stderr()) {
-        return Stdio::Pty;
+        return StdioMode::Pty;
     }
     match (fstat(stdout()), fstat(stderr())) {
-        (Ok(out), Ok(err)) if same_file(&out, &err) => Stdio::Merged,
-        _ => Stdio::Pipes,
+        (Ok(out), Ok(err)) if same_file(&out, &err) => StdioMode::Merged,
+        _ => StdioMode::Pipes,
     }
 }
 

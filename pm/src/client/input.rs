@@ -1,10 +1,10 @@
 //! Where a task's input comes from: our stdin, and what is typed on our terminal.
 
 use super::terminal::{has_foreground, of_session};
-use super::{PollEntry, Tasks};
+use super::{PollEntry, TaskClient};
 use crate::sys::pipe;
 use crate::wire::stream::has;
-use crate::wire::{STDIN, StartedTask, TERMINAL, Window};
+use crate::wire::{FlowWindow, STDIN, StartedTask, TERMINAL};
 use base::rope::take_read;
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
@@ -144,7 +144,7 @@ impl InputSource {
     }
 
     /// The descriptor to poll, while the task's input window has room and a read would not stop this process with SIGTTIN.
-    pub fn watch(&self, tasks: &Tasks, index: u32) -> Option<PollEntry<'static>> {
+    pub fn watch(&self, tasks: &TaskClient, index: u32) -> Option<PollEntry<'static>> {
         let is_open = self.state == InputState::Open
             && self.ahead.is_empty()
             && self.gathers.is_none()
@@ -168,9 +168,9 @@ impl InputSource {
     }
 
     /// Sends task `index` the available input if the descriptor is in `ready`, and end of file when due. Returns the bytes sent.
-    pub fn feed(&mut self, ready: &[i32], tasks: &mut Tasks, index: u32) -> Bytes {
+    pub fn feed(&mut self, ready: &[i32], tasks: &mut TaskClient, index: u32) -> Bytes {
         let room = tasks.input_room(index, self.stream);
-        if [Window::NARROW.bytes, Window::WIDE.bytes].contains(&room) {
+        if [FlowWindow::NARROW.bytes, FlowWindow::WIDE.bytes].contains(&room) {
             self.read += self.ahead.len() as u64;
             self.consume(self.ahead.len());
         }
@@ -191,7 +191,7 @@ impl InputSource {
         if self.sips && (self.is_shared || self.read < pipe::PEEK_BYTES as u64) {
             return self.peek(room).into();
         }
-        let window = if room > Window::NARROW.bytes { Window::WIDE } else { Window::NARROW };
+        let window = if room > FlowWindow::NARROW.bytes { FlowWindow::WIDE } else { FlowWindow::NARROW };
         let room = room.min(window.batch);
         if self.buffer.capacity() != room {
             self.buffer = Vec::with_capacity(room);
@@ -208,7 +208,7 @@ impl InputSource {
                 0
             }
         };
-        let is_bulk = window == Window::WIDE && length >= BULK_BYTES_MIN;
+        let is_bulk = window == FlowWindow::WIDE && length >= BULK_BYTES_MIN;
         let is_large = (is_bulk || length >= pipe::USUAL_BYTES) && pipe::enlarge(self.fd, window);
         if is_bulk && is_large && length < window.piece {
             self.gathers = Some(Instant::now() + COALESCE_DELAY);

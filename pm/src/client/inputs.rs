@@ -4,7 +4,7 @@ use super::inherit::streams_that_are;
 use super::input::{FOREGROUND_CHECK, InputSource};
 use super::keys::SignalKeys;
 use super::terminal::{is_of_session, window_size};
-use super::{PollEntry, RawMode, Tasks};
+use super::{PollEntry, RawMode, TaskClient};
 use crate::wire::modes::TerminalModes;
 use crate::wire::stream::has;
 use crate::wire::{STDIN, STDOUT, StartedTask, StatusChange, WindowSize};
@@ -78,7 +78,7 @@ impl TaskInputs {
     }
 
     /// Adds poll entries for the sources from which task `index` can take input now.
-    pub fn watch<'a>(&self, tasks: &Tasks, index: u32, watches: &mut Vec<PollEntry<'a>>) {
+    pub fn watch<'a>(&self, tasks: &TaskClient, index: u32, watches: &mut Vec<PollEntry<'a>>) {
         watches.extend(self.list.iter().filter_map(|input| input.watch(tasks, index)));
     }
 
@@ -90,7 +90,7 @@ impl TaskInputs {
     }
 
     /// Sends task `index` the input from the descriptors in `ready`, and any end of file that is due.
-    pub fn feed(&mut self, ready: &[i32], tasks: &mut Tasks, index: u32) {
+    pub fn feed(&mut self, ready: &[i32], tasks: &mut TaskClient, index: u32) {
         for input in &mut self.list {
             let bytes = input.feed(ready, tasks, index);
             if input.is_pty() {

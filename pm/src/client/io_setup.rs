@@ -8,7 +8,7 @@ use crate::sys::null;
 use crate::sys::restorer::inherited_descriptor;
 use crate::sys::signal::bit;
 use crate::wire::placeholder::PARENT_DEATH;
-use crate::wire::{STDIN, Stdio, TaskSpec};
+use crate::wire::{STDIN, StdioMode, TaskSpec};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use rustix::stdio::{stdin, stdout};
 use rustix::termios::isatty;
@@ -28,7 +28,7 @@ pub(super) struct IoSetup {
 impl IoSetup {
     /// Derives the setup from this process, and records it in `spec`.
     pub fn here(spec: &mut TaskSpec, shadow: bool) -> IoSetup {
-        let pty = spec.stdio() == Stdio::Pty;
+        let pty = spec.stdio() == StdioMode::Pty;
         // A task with a shadow has a separate stream for terminal output, so its other streams may use the wide window.
         spec.may_widen = !pty && (shadow || !isatty(stdout()));
         spec.keep_pid = if shadow { std::process::id() } else { 0 };

@@ -4,7 +4,7 @@
 //! broken and the bytes have nowhere to go). So what waits here is bounded by the windows of the streams it comes from.
 
 use crate::sys::{null, pipe};
-use crate::wire::Window;
+use crate::wire::FlowWindow;
 use base::Rope;
 use bytes::Bytes;
 use rustix::fs::{FileType, fstat};
@@ -91,7 +91,7 @@ impl<Fd: AsFd> OutputQueue<Fd> {
         let (fd, front) = (self.fd(), self.queue.front());
         let at_most = |bytes: usize| write(fd, &front[..front.len().min(bytes)]);
         match self.kind {
-            FileType::RegularFile | FileType::BlockDevice => at_most(Window::WIDE.piece),
+            FileType::RegularFile | FileType::BlockDevice => at_most(FlowWindow::WIDE.piece),
             FileType::Socket => match send(fd, front, SendFlags::DONTWAIT) {
                 // The descriptor is a datagram socket, or has been replaced by /dev/null.
                 Err(Errno::MSGSIZE | Errno::NOTSOCK) => at_most(PIPE_BUF),
@@ -100,7 +100,7 @@ impl<Fd: AsFd> OutputQueue<Fd> {
             FileType::Fifo => {
                 if front.len() >= pipe::USUAL_BYTES {
                     // Enlarge only to the narrow window: all of a user's pipes share 64 MiB, see pipe(7).
-                    pipe::enlarge(fd, Window::NARROW);
+                    pipe::enlarge(fd, FlowWindow::NARROW);
                 }
                 // Offset -1 makes pwritev2 behave like writev(2).
                 match pwritev2(fd, &self.queue.slices(), u64::MAX, ReadWriteFlags::NOWAIT) {

@@ -1,7 +1,7 @@
 //! This process's stdout and stderr, and its terminal, as the places where tasks' output goes.
 
 use super::line_feed::LineFeedTranslator;
-use super::{OutputQueue, PendingAck, PollEntry, Tasks};
+use super::{OutputQueue, PendingAck, PollEntry, TaskClient};
 use crate::sys::null;
 use crate::wire::{STDERR, STDOUT, TERMINAL};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ const STREAMS: [u32; 3] = [STDOUT, STDERR, TERMINAL];
 
 /// A command's output queues.
 #[derive(Debug)]
-pub struct Outputs {
+pub struct OutputQueues {
     /// The queues for stdout, stderr and, if the task uses it for only some streams, the terminal.
     queues: Vec<OutputQueue<BorrowedFd<'static>>>,
     closed: [bool; 2],
@@ -22,10 +22,10 @@ pub struct Outputs {
     feed: Option<(u32, LineFeedTranslator)>,
 }
 
-impl Outputs {
+impl OutputQueues {
     /// Our own stdout and stderr.
-    pub fn here() -> Outputs {
-        Outputs {
+    pub fn here() -> OutputQueues {
+        OutputQueues {
             queues: vec![OutputQueue::new(stdout()), OutputQueue::new(stderr())],
             closed: [false; 2],
             feed: None,
@@ -33,8 +33,8 @@ impl Outputs {
     }
 
     /// Our stdout, stderr and controlling terminal. `shared`: the terminal keeps its output modes, because other processes use it.
-    pub(super) fn with_terminal(terminal: BorrowedFd<'static>, shared: bool) -> Outputs {
-        let mut outputs = Outputs::here();
+    pub(super) fn with_terminal(terminal: BorrowedFd<'static>, shared: bool) -> OutputQueues {
+        let mut outputs = OutputQueues::here();
         outputs.queues.push(OutputQueue::new(terminal));
         if shared {
             outputs.share(TERMINAL);
@@ -102,7 +102,7 @@ impl Outputs {
     ///
     /// # Errors
     /// A descriptor is broken (EPIPE, ENOSPC, ...). Reported once, with its stream; later output for it is dropped.
-    pub fn write(&mut self, ready: &[i32], tasks: &mut Tasks) -> Result<(), (u32, std::io::Error)> {
+    pub fn write(&mut self, ready: &[i32], tasks: &mut TaskClient) -> Result<(), (u32, std::io::Error)> {
         let mut outcome = Ok(());
         for (stream, queue) in STREAMS.into_iter().zip(&mut self.queues) {
             if ready.contains(&queue.fd().as_raw_fd()) {

@@ -11,7 +11,7 @@
 //! Invariant: signals are blocked from the request on. They go to the task, or to the program if the task fails to start.
 
 use super::io_setup::IoSetup;
-use super::{Error, Tasks, open_files};
+use super::{Error, TaskClient, open_files};
 use crate::rfork::restorer;
 use crate::sys::clone::exit_at_once;
 use crate::sys::signal::{block_all, block_only};
@@ -49,7 +49,7 @@ impl TaskSpec {
 /// A task whose client is to become its shadow (home-node stand-in).
 #[derive(Debug)]
 pub struct RexecTask {
-    tasks: Tasks,
+    tasks: TaskClient,
     _before: SavedSignalState,
 }
 
@@ -58,7 +58,7 @@ impl RexecTask {
     ///
     /// # Errors
     /// The errors of execve(2) on `node`; EINVAL if there is no such node, EHOSTDOWN if it is DOWN. The process is then unchanged.
-    pub fn begin(mut tasks: Tasks, node: NodeId, mut spec: TaskSpec) -> Result<RexecTask, Errno> {
+    pub fn begin(mut tasks: TaskClient, node: NodeId, mut spec: TaskSpec) -> Result<RexecTask, Errno> {
         if spec.encoded_len() > SPEC_BYTES_MAX {
             return Err(Errno::TOOBIG);
         }
@@ -78,7 +78,7 @@ impl RexecTask {
         }
     }
 
-    /// Calls `exec` to execute `ssi-begun` with the connection and session id (`Tasks::taken_over`). Returns only on failure; the
+    /// Calls `exec` to execute `ssi-begun` with the connection and session id (`TaskClient::taken_over`). Returns only on failure; the
     /// task is then killed and the process unchanged.
     pub fn hand_over(mut self, exec: impl FnOnce(RawFd, u64) -> Errno) -> Errno {
         let ready = self.tasks.connection().ok_or(Errno::NOTCONN).and_then(|(connection, session)| {

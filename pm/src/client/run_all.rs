@@ -1,9 +1,10 @@
 //! One command on many nodes at once: what `onall COMMAND` does.
 
 use super::{
-    Error, LineMux, Outputs, PendingAck, PollEntry, Signals, TaskEvent, TaskEventKind, TaskOutcome, Tasks,
+    CaughtSignals, Error, LineMux, OutputQueues, PendingAck, PollEntry, TaskClient, TaskEvent, TaskEventKind,
+    TaskOutcome,
 };
-use crate::wire::{STDERR, STDIN, STDOUT, Stdio, TaskSpec};
+use crate::wire::{STDERR, STDIN, STDOUT, StdioMode, TaskSpec};
 use base::NodeId;
 use rustix::event::PollFlags;
 use std::collections::BTreeSet;
@@ -58,9 +59,9 @@ const CAUGHT: [i32; 4] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQU
 /// The state of one call of [`run_on_all`].
 struct RunAllState<'a> {
     options: &'a RunAllOptions<'a>,
-    tasks: Tasks,
-    signals: Signals,
-    outputs: Outputs,
+    tasks: TaskClient,
+    signals: CaughtSignals,
+    outputs: OutputQueues,
     muxes: [LineMux; 2],
     running: BTreeSet<u32>,
     /// Streams that have not ended, as (task, stream).
@@ -75,16 +76,16 @@ struct RunAllState<'a> {
 impl<'a> RunAllState<'a> {
     fn start(options: &'a RunAllOptions<'a>) -> Result<RunAllState<'a>, Error> {
         let mut spec = options.spec.clone();
-        if spec.stdio() == Stdio::Pty {
+        if spec.stdio() == StdioMode::Pty {
             // Several tasks cannot share our terminal, so they get pipes.
-            spec.set_stdio(Stdio::Merged);
+            spec.set_stdio(StdioMode::Merged);
         }
-        let signals = Signals::catch(&CAUGHT)?;
+        let signals = CaughtSignals::catch(&CAUGHT)?;
         let mut all = RunAllState {
             options,
-            tasks: Tasks::open(options.socket)?,
+            tasks: TaskClient::open(options.socket)?,
             signals,
-            outputs: Outputs::here(),
+            outputs: OutputQueues::here(),
             muxes: Default::default(),
             running: BTreeSet::new(),
             open: BTreeSet::new(),
@@ -99,7 +100,7 @@ impl<'a> RunAllState<'a> {
     }
 
     fn add(&mut self, node: NodeId, name: &str, spec: TaskSpec) -> Result<(), Error> {
-        let streams = if spec.stdio() == Stdio::Pipes { &[STDOUT, STDERR][..] } else { &[STDOUT] };
+        let streams = if spec.stdio() == StdioMode::Pipes { &[STDOUT, STDERR][..] } else { &[STDOUT] };
         let index = self.tasks.spawn(node, spec)?;
         self.tasks.end_input(index, STDIN);
         self.running.insert(index);

@@ -11,8 +11,10 @@
 //! reported after all its output, although the two travel on different channels and one may stall.
 
 use super::{Error, TaskEvent, TaskEventKind};
-use crate::wire::client::{Event, Hello, Request, Resume, Spawn, ToClient, ToDaemon};
-use crate::wire::{Chunk, REFUSED, StartedTask, StatusChange, StreamOffset, TaskSpec, Window, WindowSize};
+use crate::wire::client::{Event, Hello, Request, ResumeTask, Spawn, ToClient, ToDaemon};
+use crate::wire::{
+    Chunk, FlowWindow, REFUSED, StartedTask, StatusChange, StreamOffset, TaskSpec, WindowSize,
+};
 use base::limits::TASKS_PER_CLIENT_MAX;
 use base::{NodeId, Rope};
 use bytes::Bytes;
@@ -132,9 +134,9 @@ impl Session {
     pub fn input_room(&self, index: u32, stream: u32) -> usize {
         let Some(task) = self.tasks.get(&index) else { return 0 };
         match task.inputs.get(&stream) {
-            None => Window::NARROW.bytes,
+            None => FlowWindow::NARROW.bytes,
             Some(input) if input.ended => 0,
-            Some(input) => Window::of(task.wide, stream, input.accepted).bytes - input.kept.len(),
+            Some(input) => FlowWindow::of(task.wide, stream, input.accepted).bytes - input.kept.len(),
         }
     }
 
@@ -173,7 +175,7 @@ impl Session {
         let task = self.tasks.get_mut(&index)?;
         let output = task.outputs.get_mut(&stream)?;
         output.written = (output.written + bytes as u64).min(output.received);
-        let credit = Window::of(task.wide, stream, output.acknowledged).credit;
+        let credit = FlowWindow::of(task.wide, stream, output.acknowledged).credit;
         let is_due = output.written - output.acknowledged >= credit as u64;
         is_due.then(|| {
             output.acknowledged = output.written;
@@ -278,7 +280,7 @@ impl SessionTask {
 
     fn resume(&self, index: u32) -> ToDaemon {
         let received = self.outputs.iter().map(|(&stream, output)| output.received(stream)).collect();
-        let resume = Resume { node: self.node.0, pid: self.pid, received, shadow: self.shadow };
+        let resume = ResumeTask { node: self.node.0, pid: self.pid, received, shadow: self.shadow };
         to_daemon(index, Request::Resume(resume))
     }
 
@@ -357,7 +359,7 @@ impl SessionTask {
         }
         let accepted = mark.offset.min(sent);
         let before = input.kept.len();
-        let was_full = before == Window::of(self.wide, mark.stream, input.accepted).bytes;
+        let was_full = before == FlowWindow::of(self.wide, mark.stream, input.accepted).bytes;
         if accepted > input.accepted {
             input.kept.advance((accepted - input.accepted) as usize);
             input.accepted = accepted;
@@ -372,7 +374,7 @@ impl SessionTask {
 impl RetainedInput {
     /// The chunks that carry the retained input from offset `from` on, including end of stream.
     fn chunks(&self, index: u32, stream: u32, wide: bool, from: u64) -> Vec<ToDaemon> {
-        let window = Window::of(wide, stream, self.accepted);
+        let window = FlowWindow::of(wide, stream, self.accepted);
         let mut chunks: Vec<Chunk> = Vec::new();
         let mut offset = from;
         loop {

@@ -44,9 +44,9 @@ fn output_that_comes_again_is_told_once() {
 #[test]
 fn what_is_written_is_acknowledged_when_it_is_worth_a_message() {
     let mut session = running();
-    session.receive(output(0, &vec![1; Window::NARROW.bytes], true)).unwrap();
-    assert_eq!(session.written(0, 1, Window::NARROW.credit - 1), None);
-    let offset = Window::NARROW.credit as u64;
+    session.receive(output(0, &vec![1; FlowWindow::NARROW.bytes], true)).unwrap();
+    assert_eq!(session.written(0, 1, FlowWindow::NARROW.credit - 1), None);
+    let offset = FlowWindow::NARROW.credit as u64;
     assert_eq!(
         session.written(0, 1, 1),
         Some(to_daemon(0, Request::Acknowledge(StreamOffset { stream: 1, offset })))
@@ -75,7 +75,7 @@ fn a_task_not_known_to_run_is_asked_for_again() {
 
 #[test]
 fn whoever_waits_for_room_hears_that_the_task_has_become_wide() {
-    let (mut session, window) = (running(), Bytes::from(vec![0; Window::NARROW.bytes]));
+    let (mut session, window) = (running(), Bytes::from(vec![0; FlowWindow::NARROW.bytes]));
     let told = |event| ToClient { index: 0, event: Some(event) };
     for offset in (0..=WIDE_FROM).step_by(window.len()) {
         session.receive(told(Event::Accepted(StreamOffset { stream: 0, offset }))).unwrap();
@@ -84,15 +84,15 @@ fn whoever_waits_for_room_hears_that_the_task_has_become_wide() {
     }
     let events = session.receive(told(Event::Started(StartedTask { wide: true, ..StartedTask::default() })));
     assert_eq!(events.unwrap(), [TaskEvent { index: 0, news: TaskEventKind::InputRoom { stream: 0 } }]);
-    assert_eq!(session.input_room(0, 0), Window::WIDE.bytes - window.len());
+    assert_eq!(session.input_room(0, 0), FlowWindow::WIDE.bytes - window.len());
 }
 
 #[test]
 fn input_is_kept_until_accepted_and_never_beyond_the_window() {
     let mut session = running();
-    let (taken, chunks) = session.input(0, 0, &vec![1; Window::NARROW.bytes + 5].into());
-    assert_eq!(taken, Window::NARROW.bytes);
-    assert_eq!(chunks.len(), Window::NARROW.bytes / Window::NARROW.piece);
+    let (taken, chunks) = session.input(0, 0, &vec![1; FlowWindow::NARROW.bytes + 5].into());
+    assert_eq!(taken, FlowWindow::NARROW.bytes);
+    assert_eq!(chunks.len(), FlowWindow::NARROW.bytes / FlowWindow::NARROW.piece);
     assert_eq!(session.input_room(0, 0), 0);
     let accepted = Event::Accepted(StreamOffset { stream: 0, offset: 100 });
     let accepted = ToClient { index: 0, event: Some(accepted) };

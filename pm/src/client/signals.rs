@@ -20,27 +20,27 @@ pub(super) const FORWARDED: [i32; 8] = [
 ];
 
 /// A set of caught signals, delivered through a descriptor. Their default actions are never restored.
-pub struct Signals {
+pub struct CaughtSignals {
     delivery: SignalDelivery<UnixStream, SignalOnly>,
 }
 
-impl std::fmt::Debug for Signals {
+impl std::fmt::Debug for CaughtSignals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Signals")
     }
 }
 
-impl Signals {
+impl CaughtSignals {
     /// Catches the signals `numbers`, except those that this process ignores.
     ///
     /// # Errors
     /// A signal that cannot be caught, or no descriptors.
-    pub fn catch(numbers: &[i32]) -> Result<Signals, Error> {
+    pub fn catch(numbers: &[i32]) -> Result<CaughtSignals, Error> {
         let (read, write) = UnixStream::pair().map_err(Error::system("socketpair for signals"))?;
         let wanted = numbers.iter().filter(|number| !is_ignored(**number));
         let delivery =
             SignalDelivery::with_pipe(read, write, SignalOnly, wanted).map_err(Error::system("sigaction"))?;
-        Ok(Signals { delivery })
+        Ok(CaughtSignals { delivery })
     }
 
     /// The signals that came since the last call, each once.
@@ -49,7 +49,7 @@ impl Signals {
     }
 }
 
-impl AsFd for Signals {
+impl AsFd for CaughtSignals {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.delivery.get_read().as_fd()
     }
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn a_signal_makes_the_descriptor_readable() {
         // SIGPIPE is not caught, because Rust's runtime ignores it.
-        let mut signals = Signals::catch(&[libc::SIGPIPE, libc::SIGWINCH]).unwrap();
+        let mut signals = CaughtSignals::catch(&[libc::SIGPIPE, libc::SIGWINCH]).unwrap();
         rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::PIPE).unwrap();
         rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::WINCH).unwrap();
         let deadline = Timespec { tv_sec: 5, tv_nsec: 0 };

@@ -4,14 +4,14 @@
 //! forks a copy, which reads nothing from the connection and reconnects if needed. On continuing, the client kills the copy and
 //! finds its own connection broken or unchanged. If the client is killed, the kernel kills the copy.
 
-use super::Tasks;
+use super::TaskClient;
 use crate::sys::clone::fork_whole;
 use rustix::process::{
     Signal, WaitOptions, getppid, kill_process, set_parent_process_death_signal, setpgid, waitpid,
 };
 
 /// Stops this process until it is continued.
-pub(super) fn suspend(tasks: &mut Tasks) {
+pub(super) fn suspend(tasks: &mut TaskClient) {
     let client = rustix::process::getpid();
     let copy = match fork_whole() {
         Ok(None) => {

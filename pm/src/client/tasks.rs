@@ -19,7 +19,7 @@ const STABLE: Duration = Duration::from_millis(1_000);
 
 /// Tasks of this process, run through the `ssid` of its node.
 #[derive(Debug)]
-pub struct Tasks {
+pub struct TaskClient {
     path: PathBuf,
     session: Session,
     link: LinkState,
@@ -37,31 +37,31 @@ enum LinkState {
 /// Most signals and terminal sizes held for the next connection; the oldest are dropped first.
 const HELD_MAX: usize = 256;
 
-impl Tasks {
+impl TaskClient {
     /// Connects to the `ssid` that listens at `socket`; waits for one that is just being restarted.
     ///
     /// # Errors
     /// [`Error::NoAnswer`], [`Error::Connect`], or no randomness.
-    pub fn open(socket: &Path) -> Result<Tasks, Error> {
+    pub fn open(socket: &Path) -> Result<TaskClient, Error> {
         let mut id = [0; 8];
         // Call getrandom(2) directly: in a static program the `getrandom` crate reads a file instead.
         rustix::rand::getrandom(&mut id, GetRandomFlags::empty())
             .map_err(Error::system("random number for the session"))?;
-        Tasks::connected(socket, Session::new(u64::from_ne_bytes(id).max(1)), false)
+        TaskClient::connected(socket, Session::new(u64::from_ne_bytes(id).max(1)), false)
     }
 
     /// Claims the task that this process became by migrating to `node`, as its shadow.
     ///
     /// # Errors
-    /// As [`Tasks::open`].
-    pub fn of_migrated(socket: &Path, session: u64, node: NodeId) -> Result<Tasks, Error> {
-        Tasks::connected(socket, Session::taken_over(session, node), true)
+    /// As [`TaskClient::open`].
+    pub fn of_migrated(socket: &Path, session: u64, node: NodeId) -> Result<TaskClient, Error> {
+        TaskClient::connected(socket, Session::taken_over(session, node), true)
     }
 
-    fn connected(socket: &Path, session: Session, again: bool) -> Result<Tasks, Error> {
+    fn connected(socket: &Path, session: Session, again: bool) -> Result<TaskClient, Error> {
         let now = Instant::now();
         let link = LinkState::Down { grace_end: now + grace(), next_attempt: now, why: String::new() };
-        let mut tasks = Tasks { path: socket.to_owned(), session, link, held: Vec::new() };
+        let mut tasks = TaskClient { path: socket.to_owned(), session, link, held: Vec::new() };
         while let LinkState::Down { next_attempt, .. } = &tasks.link {
             pause_until(*next_attempt)?;
             tasks.connect(again)?;
@@ -70,11 +70,11 @@ impl Tasks {
     }
 
     /// Adopts the connection and session inherited over exec, with one task started on `node`.
-    pub fn taken_over(socket: &Path, connection: OwnedFd, session: u64, node: NodeId) -> Tasks {
+    pub fn taken_over(socket: &Path, connection: OwnedFd, session: u64, node: NodeId) -> TaskClient {
         let (connection, since) = (Connection::taken_over(connection), Instant::now());
         let link = LinkState::Up { connection, since, grace_end: since + grace() };
         let session = Session::taken_over(session, node);
-        Tasks { path: socket.to_owned(), session, link, held: Vec::new() }
+        TaskClient { path: socket.to_owned(), session, link, held: Vec::new() }
     }
 
     /// The inherited task, if any.
@@ -82,7 +82,7 @@ impl Tasks {
         self.session.tasks().next()
     }
 
-    /// The connection's state, for [`Tasks::taken_over`].
+    /// The connection's state, for [`TaskClient::taken_over`].
     pub(super) fn connection(&self) -> Option<(BorrowedFd<'_>, u64)> {
         match &self.link {
             LinkState::Up { connection, .. } => Some((connection.as_fd(), self.session.id())),
@@ -94,7 +94,7 @@ impl Tasks {
     /// specification, because after vfork(2) the memory is the parent's.
     ///
     /// # Errors
-    /// The errors of [`Tasks::wait`].
+    /// The errors of [`TaskClient::wait`].
     pub(super) fn peek_first_event(&mut self) -> Result<Event, Error> {
         loop {
             self.send_queued();
@@ -115,7 +115,7 @@ impl Tasks {
         }
     }
 
-    /// Starts a task; its number is its place in the order of the calls, from 0. Sent by the next [`Tasks::wait`].
+    /// Starts a task; its number is its place in the order of the calls, from 0. Sent by the next [`TaskClient::wait`].
     ///
     /// # Errors
     /// [`Error::TooMany`].

@@ -1,8 +1,8 @@
-//! Tests of `Tasks` against a fake `ssid`: a thread that follows a script on a Unix socket.
+//! Tests of `TaskClient` against a fake `ssid`: a thread that follows a script on a Unix socket.
 
 use super::*;
 use crate::client::TaskEventKind;
-use crate::wire::Window;
+use crate::wire::FlowWindow;
 use crate::wire::client::{Event, Request, ToClient};
 use crate::wire::{Chunk, StartedTask, StatusChange, StreamOffset};
 use base::{FrameReader, ServiceHello, encode_frame};
@@ -101,7 +101,7 @@ fn a_restart_in_the_middle_of_output_loses_and_doubles_nothing() {
             }
         }
         let left = sent.len() as u64 - acknowledged;
-        assert!(left < Window::NARROW.credit as u64, "{left} bytes are not acknowledged");
+        assert!(left < FlowWindow::NARROW.credit as u64, "{left} bytes are not acknowledged");
     });
     let (got, code) = run_to_end(&path);
     daemon.join().unwrap();
@@ -110,7 +110,7 @@ fn a_restart_in_the_middle_of_output_loses_and_doubles_nothing() {
 }
 
 fn run_to_end(path: &Path) -> (Vec<u8>, u32) {
-    let mut tasks = Tasks::open(path).unwrap();
+    let mut tasks = TaskClient::open(path).unwrap();
     let index = tasks.spawn(NodeId(2), spec()).unwrap();
     let mut got = Vec::new();
     loop {
@@ -155,7 +155,7 @@ fn input_that_was_not_accepted_and_held_signals_go_to_the_next_daemon() {
         second.send_event(exited(0));
         second.request();
     });
-    let mut tasks = Tasks::open(&path).unwrap();
+    let mut tasks = TaskClient::open(&path).unwrap();
     tasks.spawn(NodeId(2), spec()).unwrap();
     tasks.wait(&mut [], Some(Duration::from_secs(10))).unwrap();
     assert_eq!(tasks.input(0, 0, &Bytes::from_static(b"hello")), 5);
@@ -176,7 +176,7 @@ fn without_a_daemon_the_error_says_so_and_where() {
         next_attempt: Instant::now(),
         why: "refused".to_owned(),
     };
-    let mut tasks = Tasks { path: path.clone(), session: Session::new(1), link, held: Vec::new() };
+    let mut tasks = TaskClient { path: path.clone(), session: Session::new(1), link, held: Vec::new() };
     let error = tasks.wait(&mut [], None).unwrap_err().to_string();
     assert!(
         error.starts_with("ssid on this node does not answer") && error.contains("nobody.sock"),
@@ -208,7 +208,7 @@ fn other_descriptors_wake_the_wait() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("admin.sock");
     let _listener = UnixListener::bind(&path).unwrap();
-    let mut tasks = Tasks::open(&path).unwrap();
+    let mut tasks = TaskClient::open(&path).unwrap();
     let (reader, mut writer) = std::io::pipe().unwrap();
     writer.write_all(b"x").unwrap();
     let mut watches = [PollEntry::new(reader.as_fd(), PollFlags::IN)];

@@ -3,7 +3,7 @@
 use rustix::event::PollFlags;
 use std::os::fd::BorrowedFd;
 
-/// A descriptor that [`Tasks::wait`](super::Tasks::wait) shall watch beside its own.
+/// A descriptor that [`TaskClient::wait`](super::TaskClient::wait) shall watch beside its own.
 #[derive(Debug)]
 pub struct PollEntry<'a> {
     /// The descriptor.

@@ -13,7 +13,7 @@ use crate::sys::socket::peer_groups;
 use crate::sys::stream::LocalStream;
 use crate::wire::client::{Hello, Request, ToDaemon};
 use crate::wire::placeholder::Ancestry;
-use crate::wire::{CgroupLimits, Credentials, InheritedAttributes, Schedule};
+use crate::wire::{CgroupLimits, Credentials, InheritedAttributes, SchedulingAttributes};
 use base::FrameReader;
 use rustix::io::Errno;
 use rustix::process::{Pid, getpriority_process};
@@ -219,7 +219,8 @@ impl InheritedAttributes {
     /// Refreshes the attributes of process `pid` that other processes can change.
     fn now(self, pid: u32) -> InheritedAttributes {
         let nice = Pid::from_raw(pid.cast_signed()).and_then(|pid| getpriority_process(Some(pid)).ok());
-        let schedule = Some(Schedule::of(pid)).filter(|schedule| *schedule != Schedule::default());
+        let schedule = Some(SchedulingAttributes::of(pid))
+            .filter(|schedule| *schedule != SchedulingAttributes::default());
         InheritedAttributes { nice: nice.unwrap_or(0), schedule, ..self }
     }
 }

@@ -10,7 +10,7 @@ use super::runtime::RuntimeState;
 use super::syscalls::forward::UNKNOWN;
 use crate::sys::stream::LocalStream;
 use crate::wire::call::CallResult;
-use crate::wire::init::{FromInit, Report, Request, ToInit};
+use crate::wire::init::{FromInit, InitReport, Request, ToInit};
 use crate::wire::placeholder::{PlaceholderEvent, PlaceholderReport};
 use base::FrameReader;
 use rustix::net::sockopt::socket_peercred;
@@ -44,9 +44,9 @@ impl RuntimeState {
     fn take_report(self: &Arc<Self>, report: FromInit) {
         let Some(report) = self.movers.take_reply(report) else { return };
         let called = match report.report {
-            Some(Report::Errno(errno)) => Some(CallResult::failed(errno)),
-            Some(Report::Called(ref called)) => Some(called.clone()),
-            Some(Report::Kin(PlaceholderReport { news: Some(PlaceholderEvent::Held(number)) })) => {
+            Some(InitReport::Errno(errno)) => Some(CallResult::failed(errno)),
+            Some(InitReport::Called(ref called)) => Some(called.clone()),
+            Some(InitReport::Kin(PlaceholderReport { news: Some(PlaceholderEvent::Held(number)) })) => {
                 Some(CallResult { value: number.into(), ..CallResult::default() })
             }
             _ => None,
@@ -58,13 +58,15 @@ impl RuntimeState {
         }
         if matches!(
             report.report,
-            Some(Report::Started(_) | Report::Changed(_) | Report::Task(_) | Report::Left(()))
+            Some(
+                InitReport::Started(_) | InitReport::Changed(_) | InitReport::Task(_) | InitReport::Left(())
+            )
         ) {
             self.regrouped.notify_one();
         }
         match report.report {
-            Some(Report::Kin(event)) => self.take_placeholder_report(event),
-            Some(Report::Pids(pids)) => drop(self.pids.send_replace(Some(pids))),
+            Some(InitReport::Kin(event)) => self.take_placeholder_report(event),
+            Some(InitReport::Pids(pids)) => drop(self.pids.send_replace(Some(pids))),
             _ => drop(self.take(Event::Init(report))),
         }
     }

@@ -5,8 +5,10 @@ pub(super) mod movers;
 mod pages;
 
 use super::{Event, Handle, RuntimeState};
-use crate::migrate::api::{MigrationCall, MigrationCallKind, MigrationReply, Move, MoveRequest, MoveState};
-use crate::wire::migration::{MoveKind, Step, StepReply, StepRequest};
+use crate::migrate::api::{
+    MigrationCall, MigrationCallKind, MigrationReply, MoveRequest, MoveState, MoveStatus,
+};
+use crate::wire::migration::{MoveKind, MoveStep, StepReply, StepRequest};
 use base::NodeId;
 use bytes::Bytes;
 use driver::MoveDriver;
@@ -45,7 +47,7 @@ pub trait MigrationConfig: Send + Sync + 'static {
 
 /// The observable state of one outgoing move, and who requested it.
 struct MoveProgress {
-    state: watch::Sender<Move>,
+    state: watch::Sender<MoveStatus>,
     requester: Option<u32>,
 }
 
@@ -65,17 +67,17 @@ struct MigrationService {
 
 /// A shared handle to the running service.
 #[derive(Clone)]
-pub struct Migration(Arc<MigrationService>);
+pub struct MigrationHandle(Arc<MigrationService>);
 
-impl std::fmt::Debug for Migration {
+impl std::fmt::Debug for MigrationHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Migration service of node {}", self.0.shared.node)
     }
 }
 
-impl Migration {
+impl MigrationHandle {
     /// Starts the service, and finishes the moves that the previous daemon left.
-    pub fn start(pm: &Handle, config: impl MigrationConfig) -> Migration {
+    pub fn start(pm: &Handle, config: impl MigrationConfig) -> MigrationHandle {
         let shared = pm.shared.clone();
         let service = Arc::new(MigrationService {
             shared,
@@ -86,7 +88,7 @@ impl Migration {
         let _ = pm.shared.movers.service.set(Arc::downgrade(&service));
         pm.shared.endpoint.serve(numbers::MIGRATION, service.clone());
         pm.shared.spawn(service.clone().recover());
-        Migration(service)
+        MigrationHandle(service)
     }
 
     /// Serves a connection to [`crate::migrate::api::SERVICE`]. Only an administrator may move other users' processes.
@@ -95,7 +97,7 @@ impl Migration {
         connection.reply_to_each(|call| self.0.for_command(MigrationCall { requester, ..call })).await;
     }
 
-    /// See [`MigrationConfig::allocation`].
+    /// The nodes of the batch job that a process belongs to, if any. `process` is its directory in a procfs. It may block.
     pub fn allocation(&self, process: &Path) -> Option<Vec<NodeId>> {
         self.0.config.allocation(process)
     }
@@ -104,7 +106,7 @@ impl Migration {
     ///
     /// # Errors
     /// The move could not begin, or its source stopped answering.
-    pub async fn run(&self, request: MoveRequest) -> Result<Move, Errno> {
+    pub async fn run(&self, request: MoveRequest) -> Result<MoveStatus, Errno> {
         let outcome = self
             .0
             .start_and_wait(MigrationCall {
@@ -120,8 +122,9 @@ impl Migration {
 impl RuntimeState {
     /// A write to `/proc/PID/goto` by the thread `writer`, whose user is `uid`.
     pub(crate) async fn goto(&self, pid: u32, word: &str, uid: u32, writer: u32) -> Result<(), Errno> {
-        let service =
-            Migration(self.movers.service.get().and_then(std::sync::Weak::upgrade).ok_or(Errno::AGAIN)?);
+        let service = MigrationHandle(
+            self.movers.service.get().and_then(std::sync::Weak::upgrade).ok_or(Errno::AGAIN)?,
+        );
         let target = service.0.config.find_node(word).ok_or(Errno::INVAL)?;
         let requester = (uid != 0).then_some(uid);
         let request =
@@ -134,7 +137,8 @@ impl RuntimeState {
             // A process that moves itself cannot be stopped inside this write, and must close the file first. So retry in the
             // background.
             self.spawn(async move {
-                let is_still_open = |done: Move| done.reasons.iter().any(|reason| reason.ends_with("/goto"));
+                let is_still_open =
+                    |done: MoveStatus| done.reasons.iter().any(|reason| reason.ends_with("/goto"));
                 for pause in (2..12).map(|exponent| Duration::from_millis(1 << exponent)) {
                     tokio::time::sleep(pause).await;
                     if !service.run(request.clone()).await.is_ok_and(is_still_open) {
@@ -148,7 +152,7 @@ impl RuntimeState {
     }
 }
 
-impl Move {
+impl MoveStatus {
     /// What a system call would report for this outcome.
     pub fn errno(&self) -> Option<Errno> {
         let is_forbidden = |reason: &String| {
@@ -241,7 +245,8 @@ impl MigrationService {
                     nodes.into_iter().map(|node| self.request(node, &call, Bytes::new(), FOLLOW_WITHIN * 4)),
                 )
                 .await;
-                let mut moves: Vec<Move> = outcomes.into_iter().flat_map(|outcome| outcome.moves).collect();
+                let mut moves: Vec<MoveStatus> =
+                    outcomes.into_iter().flat_map(|outcome| outcome.moves).collect();
                 moves.sort_by_key(|found| found.began_ms);
                 MigrationReply {
                     moves: moves.split_off(moves.len().saturating_sub(HISTORY_MAX)),
@@ -364,7 +369,7 @@ impl MigrationService {
     }
 
     fn register(&self, id: u64, request: &MoveRequest) -> Arc<MoveProgress> {
-        let state = Move {
+        let state = MoveStatus {
             id,
             pid: request.pid,
             source: self.shared.node.0,
@@ -376,7 +381,7 @@ impl MigrationService {
                 .take(CAUSE_CHARS_MAX)
                 .collect(),
             began_ms: SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64,
-            ..Move::default()
+            ..MoveStatus::default()
         };
         let progress =
             Arc::new(MoveProgress { state: watch::Sender::new(state), requester: request.requester });
@@ -391,8 +396,8 @@ impl MigrationService {
         progress
     }
 
-    fn record(&self, done: &Move, is_check: bool) {
-        let Move { pid, name, target, cause, .. } = done;
+    fn record(&self, done: &MoveStatus, is_check: bool) {
+        let MoveStatus { pid, name, target, cause, .. } = done;
         let reasons = done.reasons.iter().take(3).cloned().collect::<Vec<_>>().join("; ");
         match done.state() {
             _ if is_check => {}
@@ -430,15 +435,15 @@ impl MigrationService {
         if let Some(reason) = order.offer.as_ref().and_then(|offer| self.config.refusal(offer.memory_bytes)) {
             return StepReply::refusal(reason);
         }
-        if matches!(step, Step::Restore | Step::Abort) {
+        if matches!(step, MoveStep::Restore | MoveStep::Abort) {
             self.arriving.lock().remove(&id);
         }
-        if step == Step::Activate {
+        if step == MoveStep::Activate {
             // Check that the mover is alive, since its death kills the copy. Found out now, that still lets the original resume.
-            self.shared.step(&StepRequest::new(id, Step::KeepAlive)).await;
+            self.shared.step(&StepRequest::new(id, MoveStep::KeepAlive)).await;
         }
         let mut reply = self.shared.step(&order).await;
-        if step == Step::Stage && reply.reasons.is_empty() {
+        if step == MoveStep::Stage && reply.reasons.is_empty() {
             let memory = match ProcessMemory::open(&self.shared, reply.stub).await {
                 Ok(memory) => Arc::new(memory),
                 Err(error) => return StepReply::refusal(format!("cannot open the stub's memory: {error}")),
@@ -448,11 +453,11 @@ impl MigrationService {
             arriving.insert(id, IncomingMove { memory, kept_alive: Instant::now() });
         }
         // Resume the copy only after activation, when this daemon knows of it and so routes the signals that it sends to itself correctly.
-        if step == Step::Activate
+        if step == MoveStep::Activate
             && reply.activated
             && order.plan.is_some_and(|plan| plan.hop() != MoveKind::Home)
         {
-            reply.reasons = self.shared.step(&StepRequest::new(id, Step::Resume)).await.reasons;
+            reply.reasons = self.shared.step(&StepRequest::new(id, MoveStep::Resume)).await.reasons;
         }
         reply
     }
@@ -470,7 +475,7 @@ impl MigrationService {
             return MigrationReply::failed(Errno::STALE, format!("on node {node}: the move was abandoned"));
         };
         if is_due {
-            self.shared.step(&StepRequest::new(call.id, Step::KeepAlive)).await;
+            self.shared.step(&StepRequest::new(call.id, MoveStep::KeepAlive)).await;
         }
         crate::sys::memory::keep_for_streams();
         let written = tokio::task::spawn_blocking(move || memory.write(&call.pages, &content)).await;
@@ -485,7 +490,7 @@ impl MigrationService {
 }
 
 /// A copy of the move with at most `reasons_max` reasons.
-fn brief(whole: &Move, reasons_max: usize) -> Move {
+fn brief(whole: &MoveStatus, reasons_max: usize) -> MoveStatus {
     let mut brief = whole.clone();
     if brief.reasons.len() > reasons_max {
         brief.reasons.truncate(reasons_max);

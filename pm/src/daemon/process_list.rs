@@ -9,7 +9,7 @@ use crate::daemon::RuntimeState;
 use crate::daemon::limits::TABLE_TIMEOUT;
 use crate::procfs::{HidePid, ReaderIds, groups_in, pids, read_summary};
 use crate::wire::peer::{PeerReply, RequestBody};
-use admin::wire::{PROCESSES_MAX, Process, Processes, ProcessesRequest};
+use admin::wire::{PROCESSES_MAX, Process, ProcessList, ProcessesRequest};
 use base::NodeId;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
@@ -26,8 +26,8 @@ pub(crate) async fn local(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) 
 }
 
 /// A page of this node's processes.
-async fn own(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) -> Processes {
-    let Some(procfs) = shared.procfs.clone() else { return Processes::default() };
+async fn own(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) -> ProcessList {
+    let Some(procfs) = shared.procfs.clone() else { return ProcessList::default() };
     let routes = shared.routes();
     let (node, first) = (shared.node().0, routes.regions().node_local().end);
     let shadows = routes.shadows();
@@ -41,7 +41,7 @@ async fn own(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) -> Processes 
                 break;
             }
         }
-        Processes { rows, more: pids.next().is_some(), silent: Vec::new() }
+        ProcessList { rows, more: pids.next().is_some(), silent: Vec::new() }
     });
     let mut page = read.await.unwrap_or_default();
     for row in &mut page.rows {
@@ -83,7 +83,7 @@ pub(crate) async fn cluster_page(
     shared: &Arc<RuntimeState>,
     mut wanted: ProcessesRequest,
     requester: Requester,
-) -> Processes {
+) -> ProcessList {
     let hiding = shared.procfs.as_ref().map(|procfs| HidePid::of_view(procfs.as_fd())).unwrap_or_default();
     let status = std::fs::read(format!("/proc/{}/status", requester.pid)).unwrap_or_default();
     let (reader, groups) = (ReaderIds { uid: requester.uid, gid: requester.gid }, groups_in(&status));
@@ -99,7 +99,7 @@ pub(crate) async fn cluster_page(
     }
 }
 
-async fn all(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) -> Processes {
+async fn all(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) -> ProcessList {
     let routes = shared.routes();
     let ask = async |node: NodeId| {
         let page = if node == shared.node() {
@@ -112,11 +112,11 @@ async fn all(shared: &Arc<RuntimeState>, wanted: ProcessesRequest) -> Processes 
     };
     let pages = join_all(routes.nodes().alive().map(ask)).await;
     let silent = pages.iter().filter(|(_, page)| page.is_none()).map(|(node, _)| node.0).collect();
-    Processes { silent, ..merge(pages.into_iter().filter_map(|(_, page)| page)) }
+    ProcessList { silent, ..merge(pages.into_iter().filter_map(|(_, page)| page)) }
 }
 
 /// Merges the nodes' pages.
-fn merge(pages: impl Iterator<Item = Processes>) -> Processes {
+fn merge(pages: impl Iterator<Item = ProcessList>) -> ProcessList {
     let (mut rows, mut shadows) = (BTreeMap::new(), BTreeMap::new());
     // A node with more pages has unlisted processes beyond its last pid.
     let mut end = u32::MAX;
@@ -144,19 +144,19 @@ fn merge(pages: impl Iterator<Item = Processes>) -> Processes {
             }
         }
     }
-    Processes { rows: merged, more, silent: Vec::new() }
+    ProcessList { rows: merged, more, silent: Vec::new() }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn page(node: u32, pids: &[u32], more: bool) -> Processes {
+    fn page(node: u32, pids: &[u32], more: bool) -> ProcessList {
         let row = |pid: &u32| Process { node, pid: *pid, parent: 1, ..Process::default() };
-        Processes { rows: pids.iter().map(row).collect(), more, silent: Vec::new() }
+        ProcessList { rows: pids.iter().map(row).collect(), more, silent: Vec::new() }
     }
 
-    fn pids(page: &Processes) -> Vec<u32> {
+    fn pids(page: &ProcessList) -> Vec<u32> {
         page.rows.iter().map(|row| row.pid).collect()
     }
 

@@ -7,7 +7,7 @@ use super::limits::{ATTEMPT_TIMEOUT, TABLE_TIMEOUT};
 use super::runtime::RuntimeState;
 use super::syscalls::forward::{Backoff, UNKNOWN};
 use crate::sys::memory::keep_for_streams;
-use crate::wire::Window;
+use crate::wire::FlowWindow;
 use crate::wire::peer::{PeerReply, Request, RequestBody};
 use base::NodeId;
 use fabric::{Message, Peer, Priority, Reply, Role, Service, service};
@@ -239,7 +239,7 @@ impl Service for ProcessService {
 
 /// Enables buffer retention in the allocator once a bulk stream appears.
 fn notice_bulk(request: &Message) {
-    if request.head.len() + request.bulk.len() >= Window::NARROW.piece {
+    if request.head.len() + request.bulk.len() >= FlowWindow::NARROW.piece {
         keep_for_streams();
     }
 }

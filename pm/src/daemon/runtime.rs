@@ -27,7 +27,7 @@ use crate::wire::call::CallResult;
 use crate::wire::init::PidInterval;
 use crate::wire::peer::PeerReply;
 use crate::wire::usage::{UsageRecord, UsageRequest};
-use admin::wire::{Processes, ProcessesRequest};
+use admin::wire::{ProcessList, ProcessesRequest};
 use base::{FrameReader, NodeId, Pid, PidRegions, Time};
 use fabric::{Endpoint, service};
 use membership::View;
@@ -42,7 +42,7 @@ use std::time::{Duration, Instant};
 use tokio::net::UnixStream;
 use tokio::sync::{Notify, oneshot, watch};
 
-/// The runtime's configuration. The descriptors come from `ssi-init`'s `Welcome`.
+/// The runtime's configuration. The descriptors come from `ssi-init`'s `HelloReply`.
 #[derive(Debug)]
 pub struct Config {
     /// The node.
@@ -104,7 +104,7 @@ pub(crate) struct RuntimeState {
     armed: AtomicU64,
     alarm: Notify,
     pub(super) stop: watch::Sender<bool>,
-    /// See [`ProcessControl::knows_processes`].
+    /// Publishes whether start-up has learnt where this node's processes run; see [`ProcessControl::knows_processes`].
     knows: watch::Sender<bool>,
     /// Notified when a task starts or exits, which may change the set of process groups.
     pub(super) regrouped: Notify,
@@ -294,7 +294,7 @@ impl RuntimeState {
         });
     }
 
-    /// See [`ProcessControl::started_by`].
+    /// The running tasks of this node's clients that have no shadow here, each with its client's pid.
     pub(crate) fn started_by(&self) -> Vec<(u32, u32)> {
         self.core.lock().started_by()
     }
@@ -378,7 +378,7 @@ impl Handle {
     }
 
     /// A page of the cluster's processes in pid order, limited to those that the requester sees in /proc.
-    pub async fn census(&self, wanted: ProcessesRequest, requester: Requester) -> Processes {
+    pub async fn census(&self, wanted: ProcessesRequest, requester: Requester) -> ProcessList {
         crate::daemon::process_list::cluster_page(&self.shared, wanted, requester).await
     }
 

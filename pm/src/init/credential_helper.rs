@@ -9,11 +9,11 @@
 //!
 //! Invariant: every call gets one reply, on the connection that it came from, and no helper outlives `HELPER_TIMEOUT`.
 
-use super::poller::{PollKey, Readiness, Registration};
+use super::poller::{EpollRegistration, PollKey, Readiness};
 use super::server::{EventSource, Server};
 use crate::sys::{credential_helper, native, signal};
 use crate::wire::call::{Call, CallResult};
-use crate::wire::init::{FromInit, Report};
+use crate::wire::init::{FromInit, InitReport};
 use rustix::pipe::PipeFlags;
 use std::collections::BTreeMap;
 use std::io;
@@ -38,7 +38,7 @@ pub(super) struct CredentialHelper {
     attempt: u32,
     process: OwnedFd,
     report: OwnedFd,
-    registration: Registration,
+    registration: EpollRegistration,
     due: Instant,
 }
 
@@ -91,7 +91,7 @@ impl Server {
         }
     }
 
-    fn start_helper(&mut self, call: &Call) -> io::Result<(OwnedFd, OwnedFd, Registration)> {
+    fn start_helper(&mut self, call: &Call) -> io::Result<(OwnedFd, OwnedFd, EpollRegistration)> {
         let (report, reply) = rustix::pipe::pipe_with(PipeFlags::CLOEXEC)?;
         let mut registration = self.poller.register();
         self.poller.watch(&mut registration, &report, Readiness::READ)?;
@@ -128,7 +128,7 @@ impl Server {
     }
 
     fn reply_to_call(&mut self, daemon: PollKey, request_id: u64, called: CallResult) {
-        let reply = FromInit { task: None, request_id, report: Some(Report::Called(called)) };
+        let reply = FromInit { task: None, request_id, report: Some(InitReport::Called(called)) };
         if let Some(daemon) = self.daemons.get_mut(&daemon) {
             daemon.connection.send(&reply);
         }

@@ -25,7 +25,7 @@ const SCANS_MAX: usize = 100;
 pub(super) struct Freezer {
     /// This node's cgroup; `None` if there is no version 2 hierarchy.
     group: Option<PathBuf>,
-    /// See [`CgroupTree::detached`].
+    /// The cgroup of the processes with limits, if it must be frozen separately; see [`CgroupTree::detached`].
     detached: Option<PathBuf>,
     on: bool,
     /// The processes stopped by SIGSTOP.

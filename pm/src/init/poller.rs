@@ -33,12 +33,12 @@ impl Readiness {
 
 /// A descriptor's current epoll interest. It is deregistered when there is none, because epoll always reports hang-ups.
 #[derive(Debug)]
-pub struct Registration {
+pub struct EpollRegistration {
     key: PollKey,
     interest: Option<Readiness>,
 }
 
-impl Registration {
+impl EpollRegistration {
     /// The key that this descriptor's events carry.
     pub fn key(&self) -> PollKey {
         self.key
@@ -61,16 +61,16 @@ impl Poller {
     }
 
     /// A registration that is not watched for anything yet.
-    pub fn register(&mut self) -> Registration {
+    pub fn register(&mut self) -> EpollRegistration {
         self.last_key += 1;
-        Registration { key: PollKey(self.last_key), interest: None }
+        EpollRegistration { key: PollKey(self.last_key), interest: None }
     }
 
     /// Watches `fd` for `wanted` from now on. Nothing wanted: it is not watched at all, not even for hang-ups.
     ///
     /// # Errors
     /// epoll_ctl(2) failed.
-    pub fn watch(&self, place: &mut Registration, fd: impl AsFd, wanted: Readiness) -> io::Result<()> {
+    pub fn watch(&self, place: &mut EpollRegistration, fd: impl AsFd, wanted: Readiness) -> io::Result<()> {
         let wanted = (wanted != Readiness::default()).then_some(wanted);
         let data = EventData::new_u64(place.key.0);
         match (place.interest, wanted) {

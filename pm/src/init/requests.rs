@@ -8,7 +8,7 @@ use super::streams::endpoint::StreamEndpoint;
 use super::tasks::launch::window_size;
 use crate::wire::call::CallResult;
 use crate::wire::init::{
-    FromInit, Hello, JOURNAL_VERSION, Report, Request, ShadowUpdate, ToInit, VERSION, Welcome,
+    FromInit, Hello, HelloReply, InitReport, JOURNAL_VERSION, Request, ShadowUpdate, ToInit, VERSION,
 };
 use crate::wire::{Chunk, REFUSED, SIGNALS, Signal, StartedTask, StreamOffset, TaskId, WindowSize};
 use rustix::mount::UnmountFlags;
@@ -45,7 +45,7 @@ impl Server {
     /// Rejects a request of a newer protocol version.
     fn refuse_unknown(&mut self, key: PollKey, task: Option<TaskId>, request_id: u64) {
         tracing::warn!("unsupported request from a newer daemon");
-        let report = Some(Report::Errno(libc::ENOSYS as u32));
+        let report = Some(InitReport::Errno(libc::ENOSYS as u32));
         if let Some(daemon) = self.daemons.get_mut(&key).filter(|_| request_id != 0) {
             daemon.connection.send(&FromInit { task, request_id, report });
         }
@@ -88,7 +88,7 @@ impl Server {
             Ok(descriptors) => descriptors,
             Err(error) => return self.hang_up(key, &ConnectionError::Io(error)),
         };
-        let welcome = Welcome {
+        let welcome = HelloReply {
             version: VERSION,
             descriptors: descriptors.len() as u32,
             incarnation: self.config.incarnation.0,
@@ -102,7 +102,7 @@ impl Server {
         }
         let Some(daemon) = self.daemons.get_mut(&key) else { return };
         daemon.role = role;
-        let report = Some(Report::Welcome(welcome));
+        let report = Some(InitReport::Welcome(welcome));
         daemon.connection.welcome(&FromInit { task: None, request_id: 0, report }, descriptors);
         if role == DaemonRole::Control {
             self.tracer.forget_daemon();
@@ -175,7 +175,7 @@ impl Server {
                 errno
             }
         };
-        let reply = FromInit { task, request_id, report: Some(Report::Errno(errno)) };
+        let reply = FromInit { task, request_id, report: Some(InitReport::Errno(errno)) };
         if let Some(daemon) = self.daemons.get_mut(&key) {
             daemon.connection.send(&reply);
         }
@@ -196,7 +196,7 @@ impl Server {
         let _ = endpoint.watch(&self.poller);
         let event = endpoint.take_ack();
         if let Some(mark) = event {
-            self.report(id, Report::Accepted(mark));
+            self.report(id, InitReport::Accepted(mark));
         }
         if hung_up {
             self.hang_up_on(id);
@@ -301,7 +301,7 @@ impl Server {
             None if shadow.release || shadow.pid == 0 => self.tracer.release(id),
             // The pid may have been reused by another user, or the process may have changed user.
             None if self.procfs.owner(shadow.pid).is_none_or(|owner| owner.saved_uid != id.uid) => {
-                vec![Report::ShadowGone(0)]
+                vec![InitReport::ShadowGone(0)]
             }
             None => {
                 let parent = self.procfs.stat(shadow.pid).map_or(0, |stat| stat.parent);

@@ -9,7 +9,7 @@ use super::pid_cursor::PidCursor;
 use super::placeholders::pidfd_proxies::PidfdProxies;
 use super::placeholders::reserved_pids::ReservedPids;
 use super::placeholders::table::Placeholders;
-use super::poller::{PollKey, Poller, Readiness, Registration};
+use super::poller::{EpollRegistration, PollKey, Poller, Readiness};
 use super::process::Procfs;
 use super::reply_cache::ReplyCache;
 use super::shadows::tracer::Tracer;
@@ -21,8 +21,8 @@ use super::tasks::task::Task;
 use super::{Error, InitConfig};
 use crate::cgroup::CgroupTree;
 use crate::sys::signal;
-use crate::wire::init::{FromInit, PidInterval, Report};
-use crate::wire::{Limit, TaskId};
+use crate::wire::init::{FromInit, InitReport, PidInterval};
+use crate::wire::{ResourceLimit, TaskId};
 use base::Time;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, OwnedFd};
@@ -68,7 +68,7 @@ pub(super) enum EventSource {
 pub(super) struct DaemonConnection {
     pub(super) role: DaemonRole,
     pub(super) connection: Connection,
-    pub(super) registration: Registration,
+    pub(super) registration: EpollRegistration,
 }
 
 /// The descriptors and state that outlive daemons and are passed to each new one.
@@ -124,14 +124,14 @@ pub(super) struct Server {
     /// Tasks that could not take all signals of their shadows.
     pub(super) undelivered: BTreeSet<TaskId>,
     /// Limits that tasks get where their description names none.
-    pub(super) limits: Vec<Limit>,
+    pub(super) limits: Vec<ResourceLimit>,
     pub(super) ending: bool,
     /// The last round of reaping stopped at its limit, so more wait results may be pending.
     pub(super) unreaped: bool,
     socket: UnixListener,
     signals: OwnedFd,
     /// The poller registrations of the listening socket and the signalfd.
-    _registrations: [Registration; 2],
+    _registrations: [EpollRegistration; 2],
     maintenance_due: Instant,
 }
 
@@ -143,7 +143,7 @@ impl Server {
         retained: RetainedFds,
         socket: UnixListener,
         signals: OwnedFd,
-        limits: Vec<Limit>,
+        limits: Vec<ResourceLimit>,
         tree: CgroupTree,
     ) -> Result<Server, Error> {
         let failed = |source| Error::Start { what: "watch the sockets".into(), source };
@@ -326,7 +326,7 @@ impl Server {
     }
 
     /// Sends the control daemon a report about a task. Without a daemon it is dropped; a new one receives the whole state.
-    pub(super) fn report(&mut self, task: TaskId, report: Report) {
+    pub(super) fn report(&mut self, task: TaskId, report: InitReport) {
         self.send_to_control(FromInit { task: Some(task), request_id: 0, report: Some(report) });
     }
 
@@ -347,7 +347,7 @@ impl Server {
     /// Reports the current pid range to the control daemon.
     pub(super) fn report_pid_range(&mut self) {
         let range = self.cursor.range();
-        let report = Some(Report::Pids(PidInterval { first: range.start, end: range.end }));
+        let report = Some(InitReport::Pids(PidInterval { first: range.start, end: range.end }));
         if let Some(daemon) = self.daemons.values_mut().find(|d| d.role == DaemonRole::Control) {
             daemon.connection.send(&FromInit { task: None, request_id: 0, report });
         }

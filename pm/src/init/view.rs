@@ -50,7 +50,7 @@ pub struct ViewConfig {
     pub admin_socket: PathBuf,
     /// The executable.
     pub binary: PathBuf,
-    /// See [`crate::init::InitConfig::quick`].
+    /// The small, fast-starting executable for `ssi-init` and the commands that it supports, if there is one.
     pub quick: Option<PathBuf>,
     /// The command names to link in `/run/ssi/bin`.
     pub commands: Vec<String>,
@@ -58,7 +58,7 @@ pub struct ViewConfig {
     pub fs_mount: Option<PathBuf>,
     /// Whether /proc is the cluster's.
     pub cluster_proc: bool,
-    /// See [`crate::init::InitConfig::setuid_stub`].
+    /// Whether the migration stub is set-user-id root, so that the processes of all users can return to this node.
     pub setuid_stub: bool,
 }
 

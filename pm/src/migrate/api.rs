@@ -86,7 +86,7 @@ pub enum MoveState {
 
 /// A move, under way or over.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Move {
+pub struct MoveStatus {
     /// The move's random id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
@@ -102,7 +102,7 @@ pub struct Move {
     /// The node that the process goes to.
     #[prost(uint32, tag = "5")]
     pub target: u32,
-    /// See [`MoveRequest::cause`].
+    /// The reason for the move, for the log.
     #[prost(string, tag = "6")]
     pub cause: String,
     /// A `MoveState` value.
@@ -186,7 +186,7 @@ pub struct MigrationReply {
     #[prost(uint32, tag = "2")]
     pub errno: u32,
     #[prost(message, repeated, tag = "3")]
-    pub moves: Vec<Move>,
+    pub moves: Vec<MoveStatus>,
     /// An encoded `StepReply`.
     #[prost(bytes = "vec", tag = "4")]
     pub reply: Vec<u8>,
@@ -243,7 +243,7 @@ impl Client {
     ///
     /// # Errors
     /// No such process or node, or no reply. An obstacle is no error: it ends the move as [`MoveState::Refused`].
-    pub fn start(&mut self, request: MoveRequest) -> Result<Move, ClientError> {
+    pub fn start(&mut self, request: MoveRequest) -> Result<MoveStatus, ClientError> {
         self.one(&MigrationCall { request: Some(request), ..MigrationCall::of(MigrationCallKind::Start, 0) })
     }
 
@@ -251,7 +251,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::start`].
-    pub fn move_self(&mut self, target: u32) -> Result<Move, ClientError> {
+    pub fn move_self(&mut self, target: u32) -> Result<MoveStatus, ClientError> {
         let (pid, caller) = (std::process::id(), Some(self.0.as_fd().as_raw_fd().cast_unsigned()));
         self.start(MoveRequest { pid, target, caller, cause: "migrate(3)".into(), ..MoveRequest::default() })
     }
@@ -260,7 +260,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::start`].
-    pub fn follow(&mut self, known: &Move) -> Result<Move, ClientError> {
+    pub fn follow(&mut self, known: &MoveStatus) -> Result<MoveStatus, ClientError> {
         self.one(&MigrationCall {
             node: known.source,
             ..MigrationCall::of(MigrationCallKind::Follow, known.id)
@@ -271,7 +271,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::start`].
-    pub fn proceed(&mut self, known: &Move) -> Result<Move, ClientError> {
+    pub fn proceed(&mut self, known: &MoveStatus) -> Result<MoveStatus, ClientError> {
         self.one(&MigrationCall {
             node: known.source,
             ..MigrationCall::of(MigrationCallKind::Proceed, known.id)
@@ -282,15 +282,15 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Connection`].
-    pub fn history(&mut self) -> Result<Vec<Move>, ClientError> {
+    pub fn history(&mut self) -> Result<Vec<MoveStatus>, ClientError> {
         self.call(&MigrationCall::of(MigrationCallKind::History, 0))
     }
 
-    fn one(&mut self, call: &MigrationCall) -> Result<Move, ClientError> {
+    fn one(&mut self, call: &MigrationCall) -> Result<MoveStatus, ClientError> {
         Ok(self.call(call)?.pop().ok_or(std::io::Error::from(std::io::ErrorKind::InvalidData))?)
     }
 
-    fn call(&mut self, call: &MigrationCall) -> Result<Vec<Move>, ClientError> {
+    fn call(&mut self, call: &MigrationCall) -> Result<Vec<MoveStatus>, ClientError> {
         match self.0.call(call)? {
             MigrationReply { error, moves, .. } if error.is_empty() => Ok(moves),
             MigrationReply { error, errno, .. } => {

@@ -7,7 +7,7 @@ use super::process::{Process, StatusFile};
 use super::tracee::Tracee;
 use super::{Error, ErrorContext, arch, memory};
 use crate::sys::inject;
-use crate::wire::Schedule;
+use crate::wire::SchedulingAttributes;
 
 pub const ACTION_BYTES: usize = 32;
 pub const TIMER_BYTES: usize = 32;
@@ -99,7 +99,7 @@ fn query_thread(tracee: &mut Tracee, thread: &mut Thread, times: &mut Vec<CpuTim
     thread.clear_tid = tracee.read_word(clear_tid)?;
     thread.death_signal = tracee.read_word(death_signal)? as u32;
     thread.robust_list = vec![tracee.read_word(list)?, tracee.read_word(list_length)?];
-    thread.schedule = Some(Schedule {
+    thread.schedule = Some(SchedulingAttributes {
         policy: results[policy] as u32,
         priority: tracee.read_word(priority)? as u32,
         io_priority: u32::try_from(results[io_priority]).unwrap_or(0),

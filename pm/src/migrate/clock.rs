@@ -4,7 +4,7 @@ use super::process::Process;
 use super::{Error, ErrorContext};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::inject;
-use crate::wire::Clocks;
+use crate::wire::ProcessClocks;
 use rustix::time::{ClockId, clock_gettime};
 use std::os::fd::AsFd;
 
@@ -33,9 +33,9 @@ fn machine_clocks() -> [i64; 2] {
 }
 
 /// The clocks of the process `pid` of this node.
-pub fn read(pid: u32) -> Clocks {
+pub fn read(pid: u32) -> ProcessClocks {
     let (offsets, machine) = (offsets(Process(pid)), machine_clocks());
-    Clocks {
+    ProcessClocks {
         boot_id: boot_id(),
         offsets_ns: offsets.into(),
         values_ns: vec![machine[0] + offsets[0], machine[1] + offsets[1]],
@@ -43,12 +43,12 @@ pub fn read(pid: u32) -> Clocks {
 }
 
 /// Accounts for the time since `clocks` were read.
-pub fn advance(clocks: &mut Clocks, elapsed: std::time::Duration) {
+pub fn advance(clocks: &mut ProcessClocks, elapsed: std::time::Duration) {
     clocks.values_ns.iter_mut().for_each(|value| *value = value.saturating_add(elapsed.as_nanos() as i64));
 }
 
 /// What to write to `timens_offsets` so that `clocks` continue in the process `pid`; `None` if they do already.
-pub fn adjustment(clocks: &Clocks, pid: u32) -> Option<String> {
+pub fn adjustment(clocks: &ProcessClocks, pid: u32) -> Option<String> {
     let wanted = wanted_offsets(clocks, &boot_id(), machine_clocks())?;
     let line = |clock: ClockId, offset: i64| {
         format!("{} {} {}\n", clock as i32, offset.div_euclid(SECOND), offset.rem_euclid(SECOND))
@@ -57,7 +57,7 @@ pub fn adjustment(clocks: &Clocks, pid: u32) -> Option<String> {
         .then(|| line(ClockId::Monotonic, wanted[0]) + &line(ClockId::Boottime, wanted[1]))
 }
 
-fn wanted_offsets(clocks: &Clocks, boot_id: &str, machine: [i64; 2]) -> Option<[i64; 2]> {
+fn wanted_offsets(clocks: &ProcessClocks, boot_id: &str, machine: [i64; 2]) -> Option<[i64; 2]> {
     if clocks.boot_id == boot_id {
         return clocks.offsets_ns.first_chunk().copied();
     }
@@ -66,7 +66,7 @@ fn wanted_offsets(clocks: &Clocks, boot_id: &str, machine: [i64; 2]) -> Option<[
 }
 
 /// Continues `clocks` in this process, which has one thread and CAP_SYS_ADMIN.
-pub fn continue_here(clocks: &Clocks) -> Result<(), Error> {
+pub fn continue_here(clocks: &ProcessClocks) -> Result<(), Error> {
     let own = Process::own();
     let Some(text) = adjustment(clocks, own.0) else { return Ok(()) };
     let enter = || {
@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn clocks_continue_on_a_machine_booted_at_another_time() {
-        let clocks = Clocks { boot_id: "a".into(), offsets_ns: vec![5, 6], values_ns: vec![1_000, 2_000] };
+        let clocks =
+            ProcessClocks { boot_id: "a".into(), offsets_ns: vec![5, 6], values_ns: vec![1_000, 2_000] };
         assert_eq!(wanted_offsets(&clocks, "a", [0, 0]), Some([5, 6]));
         assert_eq!(wanted_offsets(&clocks, "b", [300, 9_000]), Some([700, -7_000]));
     }

@@ -1,7 +1,7 @@
 //! The state of a frozen process, except the content of its memory.
 
 use super::ranges::Range;
-use crate::wire::{Limit, Schedule};
+use crate::wire::{ResourceLimit, SchedulingAttributes};
 
 /// A file that the process has open or mapped.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -144,7 +144,7 @@ pub struct Thread {
     #[prost(sint32, tag = "11")]
     pub nice: i32,
     #[prost(message, optional, tag = "12")]
-    pub schedule: Option<Schedule>,
+    pub schedule: Option<SchedulingAttributes>,
     #[prost(uint64, tag = "13")]
     pub timer_slack: u64,
     #[prost(uint32, tag = "14")]
@@ -215,7 +215,7 @@ pub struct Image {
     #[prost(message, optional, tag = "11")]
     pub credentials: Option<Credentials>,
     #[prost(message, repeated, tag = "12")]
-    pub limits: Vec<Limit>,
+    pub limits: Vec<ResourceLimit>,
     #[prost(message, optional, tag = "13")]
     pub directory: Option<FileId>,
     #[prost(message, optional, tag = "14")]

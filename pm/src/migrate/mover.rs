@@ -4,7 +4,7 @@ use super::Error;
 use super::files::FileResolver;
 use super::source::SourceMover;
 use super::target::TargetMover;
-use crate::wire::migration::{Step, StepReply, StepRequest};
+use crate::wire::migration::{MoveStep, StepReply, StepRequest};
 use base::{FrameReader, encode_frame};
 use prost::Message;
 use std::io::{Read, Write};
@@ -21,7 +21,7 @@ pub fn serve(socket: &UnixStream, first: StepRequest, mount: Option<PathBuf>) {
     // Raise the priority, because a frozen process waits for this one. Only root may do so.
     let _ = rustix::process::setpriority_process(None, -10);
     let files = FileResolver::new(mount);
-    if first.step() == Step::Begin {
+    if first.step() == MoveStep::Begin {
         let mut source = SourceMover::new(&first, files);
         serve_steps(socket, first, |order| source.step(order));
     } else {
@@ -37,7 +37,7 @@ fn serve_steps(
 ) -> Option<()> {
     let (mut frames, mut buffer) = (FrameReader::default(), vec![0; 64 << 10]);
     loop {
-        let is_last = matches!(order.step(), Step::Abort | Step::Finish | Step::Resume);
+        let is_last = matches!(order.step(), MoveStep::Abort | MoveStep::Finish | MoveStep::Resume);
         let reply = step(order)
             .unwrap_or_else(|error| StepReply { reasons: error.reasons(), ..StepReply::default() });
         let reply = if reply.encoded_len() <= REPLY_BYTES_MAX {

@@ -13,7 +13,7 @@ use super::source::word;
 use super::tracee::{SavedThread, SyscallBatch, Tracee};
 use super::{Error, ErrorContext, clock};
 use crate::sys::inject;
-use crate::wire::Clocks;
+use crate::wire::ProcessClocks;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 const THREAD_FLAGS: i32 = libc::CLONE_VM
@@ -42,7 +42,7 @@ pub fn restore(
     tracee: &mut Tracee,
     image: &Image,
     opened: &OpenedFiles,
-    clocks: &Clocks,
+    clocks: &ProcessClocks,
 ) -> Result<(), Error> {
     let credentials = image.credentials.clone().unwrap_or_default();
     if credentials.uids.len() != 4 || credentials.gids.len() != 4 || credentials.capabilities.len() != 5 {
@@ -99,7 +99,7 @@ pub fn restore(
     tracee.restore_threads()
 }
 
-fn continue_clocks(tracee: &mut Tracee, clocks: &Clocks) -> Result<(), Error> {
+fn continue_clocks(tracee: &mut Tracee, clocks: &ProcessClocks) -> Result<(), Error> {
     let Some(offsets) = clock::adjustment(clocks, tracee.leader()) else { return Ok(()) };
     tracee.call("create a time namespace", libc::SYS_unshare, [libc::CLONE_NEWTIME as u64, 0, 0, 0, 0, 0])?;
     std::fs::write(tracee.process.path("timens_offsets"), offsets).context("set the clocks")?;

@@ -14,10 +14,10 @@ use super::tracking::DirtyPageTracker;
 use super::{Error, ErrorContext, SHADOW_FLAG, call_sites, capture, clock, device, hooks, refuse_if_any};
 use crate::procfs::stat::{FOREGROUND, GROUP, PARENT, SESSION, START_TIME, TERMINAL};
 use crate::sys::{inject, native};
-use crate::wire::migration::{MoveKind, MovePlan, ProcessRequirements, Step, StepReply, StepRequest};
+use crate::wire::migration::{MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest};
 use crate::wire::modes::TerminalModes;
 use crate::wire::placeholder::Ancestry;
-use crate::wire::{Credentials, Signal, Stdio, TaskSpec};
+use crate::wire::{Credentials, Signal, StdioMode, TaskSpec};
 use prost::Message;
 use rustix::fs::{FileType, OFlags, fstat};
 use rustix::termios::{isatty, tcgetattr, tcgetwinsize};
@@ -60,7 +60,7 @@ impl SourceMover {
         let process = Process(plan.pid);
         let streams = begin.spec.as_ref().map_or(StandardStreams::Own, |spec| StandardStreams::OfTask {
             pipes: begin.pipes.clone(),
-            on_terminal: if spec.stdio() == Stdio::Pty { 0b111 } else { spec.on_terminal() },
+            on_terminal: if spec.stdio() == StdioMode::Pty { 0b111 } else { spec.on_terminal() },
         });
         SourceMover {
             plan,
@@ -86,28 +86,28 @@ impl SourceMover {
             tracker.unsent(&order.ranges);
         }
         match order.step() {
-            Step::Begin => self.offer(order.requester),
-            Step::Digest => {
+            MoveStep::Begin => self.offer(order.requester),
+            MoveStep::Digest => {
                 self.files.compares_content = true;
                 self.offer(None)
             }
-            Step::Track => {
+            MoveStep::Track => {
                 self.check_identity()?;
                 self.tracker = DirtyPageTracker::start(self.process, &self.areas)?;
                 let mappings = self.tracker.as_ref().map(|tracker| tracker.mappings.clone());
                 Ok(StepReply { mappings: mappings.unwrap_or_default(), ..StepReply::default() })
             }
-            Step::Scan => {
+            MoveStep::Scan => {
                 self.unlisted = self.tracker.as_mut().map_or(Ok(Vec::new()), DirtyPageTracker::scan)?;
                 Ok(self.next_pages())
             }
-            Step::More => Ok(self.next_pages()),
-            Step::Freeze => self.freeze(&order.missing),
-            Step::Commit => {
+            MoveStep::More => Ok(self.next_pages()),
+            MoveStep::Freeze => self.freeze(&order.missing),
+            MoveStep::Commit => {
                 self.frozen.as_ref().ok_or(Error::Ended)?.0.kill_on_exit(true).map(|()| StepReply::default())
             }
-            Step::Finish => self.finish(),
-            Step::Abort => {
+            MoveStep::Finish => self.finish(),
+            MoveStep::Abort => {
                 self.frozen.take().into_iter().for_each(|(tracee, _)| tracee.release());
                 Ok(StepReply::default())
             }
@@ -234,9 +234,9 @@ impl SourceMover {
         let stats = streams.each_ref().map(|stream| stream.as_ref().and_then(|stream| fstat(stream).ok()));
         let identity = |number: usize| stats[number].map(|stat| (stat.st_dev, stat.st_ino));
         let stdio = match streams.iter().all(|stream| stream.as_ref().is_some_and(isatty)) {
-            true => Stdio::Pty,
-            false if identity(1) == identity(2) => Stdio::Merged,
-            false => Stdio::Pipes,
+            true => StdioMode::Pty,
+            false if identity(1) == identity(2) => StdioMode::Merged,
+            false => StdioMode::Pipes,
         };
         let of_terminal = image
             .descriptors
@@ -245,7 +245,7 @@ impl SourceMover {
         let on_terminal =
             of_terminal.clone().filter(|open| open.number <= 2).map(|open| 1 << open.number).sum();
         let terminal: Option<OwnedFd> = match stdio {
-            Stdio::Pty => copy(0),
+            StdioMode::Pty => copy(0),
             _ => of_terminal.clone().next().and_then(|open| copy(open.number)),
         };
         let size = terminal.as_ref().and_then(|terminal| tcgetwinsize(terminal).ok());
@@ -257,11 +257,11 @@ impl SourceMover {
             keep_pid: self.process.0,
             family: Some(ancestry),
             detached: ancestry.session > 1 && !ancestry.terminal,
-            on_terminal: (ancestry.terminal && stdio != Stdio::Pty).then_some(on_terminal),
+            on_terminal: (ancestry.terminal && stdio != StdioMode::Pty).then_some(on_terminal),
             sips: stats[0].is_some_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo),
             shares_input: self.input == InputSharing::InTurn,
             on_null: !relayed & 0b111,
-            may_widen: stdio != Stdio::Pty,
+            may_widen: stdio != StdioMode::Pty,
             may_return: true,
             ..TaskSpec::default()
         })

@@ -13,8 +13,8 @@ use super::restore::{self, OpenedFiles, SPARE_DESCRIPTORS};
 use super::{Error, ErrorContext, STUB, clock, refuse_if_any, survey};
 use crate::procfs::LOCAL_PROC;
 use crate::sys::{inject, native, signal};
-use crate::wire::migration::{MoveKind, MovePlan, ProcessRequirements, Step, StepReply, StepRequest};
-use crate::wire::{Clocks, Credentials};
+use crate::wire::migration::{MoveKind, MovePlan, MoveStep, ProcessRequirements, StepReply, StepRequest};
+use crate::wire::{Credentials, ProcessClocks};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags, SeekFrom};
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub struct TargetMover {
     image: Image,
     mapped: BTreeMap<Vec<u8>, OwnedFd>,
     opened: Option<OpenedFiles>,
-    clocks: Option<(Clocks, Instant)>,
+    clocks: Option<(ProcessClocks, Instant)>,
 }
 
 impl TargetMover {
@@ -61,8 +61,8 @@ impl TargetMover {
 
     pub fn step(&mut self, order: StepRequest) -> Result<StepReply, Error> {
         match order.step() {
-            Step::Offer => return self.check(order.offer.unwrap_or_default()),
-            Step::Stage => {
+            MoveStep::Offer => return self.check(order.offer.unwrap_or_default()),
+            MoveStep::Stage => {
                 let process = Process(order.stub);
                 let pidfd = native::pidfd_open(process.0).context("open the stub")?;
                 await_stub(process, &pidfd, Some(Instant::now() + STUB_WITHIN))?;
@@ -71,7 +71,7 @@ impl TargetMover {
                 stub.stage(&order.mappings)?;
                 return Ok(StepReply { stub: process.0, ..StepReply::default() });
             }
-            Step::Layout => {
+            MoveStep::Layout => {
                 self.image = order.image.unwrap_or_default();
                 self.open_files()?;
                 self.stub.as_mut().ok_or(Error::Ended)?.lay_out(
@@ -80,11 +80,11 @@ impl TargetMover {
                     &self.mapped,
                 )?;
             }
-            Step::KeepAlive => {}
-            Step::Restore => self.restore(order.clocks.unwrap_or_default())?,
-            Step::Resume if self.plan.hop() == MoveKind::Home => self.replace_shadow()?,
-            Step::Resume => self.stub.take().ok_or(Error::Ended)?.tracee.release(),
-            Step::Abort => self.stub.take().into_iter().for_each(|stub| stub.tracee.kill()),
+            MoveStep::KeepAlive => {}
+            MoveStep::Restore => self.restore(order.clocks.unwrap_or_default())?,
+            MoveStep::Resume if self.plan.hop() == MoveKind::Home => self.replace_shadow()?,
+            MoveStep::Resume => self.stub.take().ok_or(Error::Ended)?.tracee.release(),
+            MoveStep::Abort => self.stub.take().into_iter().for_each(|stub| stub.tracee.kill()),
             step => return Err(Error::refused(format!("{step:?} is no step of the target"))),
         }
         Ok(StepReply::default())
@@ -235,7 +235,7 @@ impl TargetMover {
         }
     }
 
-    fn restore(&mut self, clocks: Clocks) -> Result<(), Error> {
+    fn restore(&mut self, clocks: ProcessClocks) -> Result<(), Error> {
         let timers = self.image.timers.last().map_or(0, |timer| timer.id + 1);
         let mut reasons =
             self.obstacles(timers, self.image.descriptors.last().map_or(0, |last| last.number))?;

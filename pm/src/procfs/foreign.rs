@@ -48,22 +48,22 @@ impl RemoteCache {
         }
     }
 
-    /// See [`ProcessTable::goto`].
+    /// Moves a process to `node`, on behalf of the thread that made the FUSE request.
     pub(crate) async fn goto(&self, pid: u32, node: String, header: &Header) -> Result<(), Errno> {
         self.table.goto(pid, node, header.uid, header.pid).await
     }
 
-    /// See [`ProcessTable::is_shadow`].
+    /// True for a local pid that is only the shadow of a process elsewhere.
     pub(crate) fn is_shadow(&self, pid: u32) -> bool {
         self.table.is_shadow(pid)
     }
 
-    /// See [`ProcessTable::launcher_of`].
+    /// The parent to show for a local pid, if that is a job agent.
     pub(crate) fn launcher_of(&self, pid: u32) -> Option<u32> {
         self.table.launcher_of(pid)
     }
 
-    /// See [`ProcessTable::is_away`].
+    /// True if this node allocated the pid, and its process is known to run elsewhere.
     pub(crate) fn is_away(&self, pid: u32) -> bool {
         self.table.is_away(pid)
     }

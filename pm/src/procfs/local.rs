@@ -26,7 +26,7 @@ pub(crate) struct LocalProc {
     task_names: OnceLock<Vec<Vec<u8>>>,
     /// The names in a process's directory, which are the same for all.
     process_names: OnceLock<Vec<Vec<u8>>>,
-    /// See `ProcInode::ProcessLink`.
+    /// Counts lookups of foreign symlinks, so that each gets a new inode; see `ProcInode::ProcessLink`.
     salts: AtomicU32,
 }
 

@@ -10,20 +10,20 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 /// The fields that we use of a `mountinfo` line, with their escapes.
-struct Mount<'a> {
+struct MountInfoLine<'a> {
     point: &'a [u8],
     kind: &'a [u8],
     source: &'a [u8],
     options: &'a [u8],
 }
 
-impl Mount<'_> {
+impl MountInfoLine<'_> {
     /// Parses a line like `36 35 98:0 /root /point rw,noatime master:1 - ext3 /dev/root rw,errors=continue`.
-    fn of_line(line: &[u8]) -> Option<Mount<'_>> {
+    fn of_line(line: &[u8]) -> Option<MountInfoLine<'_>> {
         let mut fields = line.split(|&byte| byte == b' ');
         let point = fields.nth(4)?;
         fields.find(|field| *field == b"-")?;
-        Some(Mount {
+        Some(MountInfoLine {
             point,
             kind: fields.next()?,
             source: fields.next()?,
@@ -48,8 +48,8 @@ impl Mount<'_> {
     }
 }
 
-fn parse(mountinfo: &[u8]) -> impl DoubleEndedIterator<Item = Mount<'_>> {
-    mountinfo.split(|&byte| byte == b'\n').filter_map(Mount::of_line)
+fn parse(mountinfo: &[u8]) -> impl DoubleEndedIterator<Item = MountInfoLine<'_>> {
+    mountinfo.split(|&byte| byte == b'\n').filter_map(MountInfoLine::of_line)
 }
 
 /// The mount point of the shared filesystem in the view of `procfs`.

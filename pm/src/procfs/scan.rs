@@ -25,7 +25,7 @@ pub(crate) struct ScannedProcess {
     pub(crate) pid: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    /// See [`ProcessRow::start_time`].
+    /// The process's start time, in clock ticks since boot.
     pub(crate) start_time: u64,
     node: NodeId,
 }

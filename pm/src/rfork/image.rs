@@ -27,11 +27,11 @@ const PRESENT: u64 = 0b11 << 62;
 pub struct PausedProcess {
     /// The process's pid; it is our child.
     pub pid: u32,
-    /// See [`Image::entry`].
+    /// The address at which the copy resumes.
     pub entry: u64,
-    /// See [`Image::argument`].
+    /// The first argument of the entry point.
     pub argument: u64,
-    /// See [`Image::thread`].
+    /// The copy's thread pointer.
     pub thread: u64,
     /// Yields a byte once the process has paused.
     pub ready: File,

@@ -12,7 +12,9 @@
 #![allow(unsafe_code)]
 
 use super::native::{self, ARGUMENTS};
-use crate::wire::call::{Argument, BufferSize, Call, CallKind, CallResult, Caller, MEMORY_MAX};
+use crate::wire::call::{
+    ArgumentRole, BufferSize, Call, CallKind, CallResult, CallerCredentials, MEMORY_MAX,
+};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 
@@ -84,14 +86,14 @@ fn build_arguments(call: &Call, memory: &mut CallBuffers) -> [u64; ARGUMENTS] {
     let mut words = [0; ARGUMENTS];
     for ((word, argument), given) in words.iter_mut().zip(call.kind().shape()).zip(&call.arguments) {
         *word = match (argument, &call.input) {
-            (Argument::Target | Argument::Number, _) => *given,
-            (Argument::Length, _) => (*given).min(BUFFER_BYTES as u64),
-            (Argument::In(_), Some(input)) => {
+            (ArgumentRole::Target | ArgumentRole::Number, _) => *given,
+            (ArgumentRole::Length, _) => (*given).min(BUFFER_BYTES as u64),
+            (ArgumentRole::In(_), Some(input)) => {
                 memory.input.iter_mut().zip(input).for_each(|(place, byte)| *place = *byte);
                 memory.input.as_ptr() as u64
             }
-            (Argument::Out(_), _) if *given != 0 => memory.output.as_mut_ptr() as u64,
-            (Argument::In(_) | Argument::Out(_), _) => (*given).min(Call::POINTER),
+            (ArgumentRole::Out(_), _) if *given != 0 => memory.output.as_mut_ptr() as u64,
+            (ArgumentRole::In(_) | ArgumentRole::Out(_), _) => (*given).min(Call::POINTER),
         };
     }
     words
@@ -109,7 +111,7 @@ fn encode(
         Err(errno) => (errno as u32, 0),
     };
     let span = call.kind().shape().iter().zip(&call.arguments).find_map(|(argument, given)| match argument {
-        Argument::Out(span) if *given != 0 => Some(*span),
+        ArgumentRole::Out(span) if *given != 0 => Some(*span),
         _ => None,
     });
     let filled = match span {
@@ -143,7 +145,7 @@ fn checked(result: libc::c_long) -> Result<(), i32> {
 
 /// Assumes the caller's ids and effective capabilities, or fails if the machine or user namespace forbids it. Uses raw system
 /// calls in a single-threaded child. Supplementary groups are dropped, since no forwarded call depends on them.
-fn become_caller(caller: &Caller) -> Result<(), i32> {
+fn become_caller(caller: &CallerCredentials) -> Result<(), i32> {
     // SAFETY: the set is initialised by sigfillset; prctl, setres*id and setgroups of none take plain numbers.
     unsafe {
         let mut all = std::mem::zeroed();
@@ -204,7 +206,15 @@ mod tests {
         let me = u64::from(std::process::id());
         // SAFETY: all three take or give plain numbers.
         let (uid, gid, session) = unsafe { (libc::getuid(), libc::getgid(), libc::getsid(0)) };
-        let who = Caller { uid, euid: uid, suid: uid, gid, egid: gid, sgid: gid, ..Caller::default() };
+        let who = CallerCredentials {
+            uid,
+            euid: uid,
+            suid: uid,
+            gid,
+            egid: gid,
+            sgid: gid,
+            ..CallerCredentials::default()
+        };
         let ask = |kind, arguments: &[u64]| {
             let (report, reply) = rustix::pipe::pipe().unwrap();
             let call = Call { caller: Some(who.clone()), ..call(kind, arguments, None) };
@@ -292,7 +302,15 @@ mod tests {
             return;
         }
         let [uid, gid] = [TEST_UID; 2];
-        let who = Caller { uid, euid: uid, suid: uid, gid, egid: gid, sgid: gid, ..Caller::default() };
+        let who = CallerCredentials {
+            uid,
+            euid: uid,
+            suid: uid,
+            gid,
+            egid: gid,
+            sgid: gid,
+            ..CallerCredentials::default()
+        };
         assert_eq!(attach(|| become_caller(&who)), libc::EPERM);
         // Control case: a process that drops its capabilities with its ids can be traced, so the check above can fail.
         let plainly = || {

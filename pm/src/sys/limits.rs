@@ -2,7 +2,7 @@
 
 use crate::sys::kernel_file::read_text;
 use crate::sys::native::limit;
-use crate::wire::Limit;
+use crate::wire::ResourceLimit;
 
 /// How many resources have limits: RLIM_NLIMITS of all Linux machines.
 const RESOURCES: u32 = 16;
@@ -10,7 +10,7 @@ const RESOURCES: u32 = 16;
 const NUMBERS: usize = 26;
 
 /// All limits of a process in the caller's pid namespace; empty if it is gone.
-pub fn of(pid: u32) -> Vec<Limit> {
+pub fn of(pid: u32) -> Vec<ResourceLimit> {
     // prlimit on another user's process needs CAP_SYS_RESOURCE, which a container's root may lack. The /proc file is
     // world-readable.
     let asked: Result<Vec<_>, _> = (0..RESOURCES).map(|resource| limit(pid, resource)).collect();
@@ -24,11 +24,11 @@ pub fn hard(pid: u32, resource: u32) -> Option<u64> {
 }
 
 /// Parses the text of `/proc/PID/limits`: a header, then one line per resource in numerical order.
-pub fn in_text(text: &str) -> Vec<Limit> {
+pub fn in_text(text: &str) -> Vec<ResourceLimit> {
     let number = |word: &str| if word == "unlimited" { Some(u64::MAX) } else { word.parse().ok() };
     let limit = |(resource, line): (u32, &str)| {
         let mut words = line.get(NUMBERS..)?.split_ascii_whitespace().map(number);
-        Some(Limit { resource, soft: words.next()??, hard: words.next()?? })
+        Some(ResourceLimit { resource, soft: words.next()??, hard: words.next()?? })
     };
     (0..RESOURCES).zip(text.lines().skip(1)).filter_map(limit).collect()
 }

@@ -29,7 +29,7 @@ pub fn keep_for_streams() {
     #[cfg(target_env = "gnu")]
     // SAFETY: mallopt(3) takes two numbers. These are the two that free(3) adjusts itself, from any thread.
     unsafe {
-        let crate::wire::Window { bytes, batch, .. } = crate::wire::Window::WIDE;
+        let crate::wire::FlowWindow { bytes, batch, .. } = crate::wire::FlowWindow::WIDE;
         libc::mallopt(libc::M_MMAP_THRESHOLD, 2 * batch as libc::c_int);
         libc::mallopt(libc::M_TRIM_THRESHOLD, (bytes + batch) as libc::c_int);
     }

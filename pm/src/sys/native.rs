@@ -3,7 +3,7 @@
 #![allow(unsafe_code)]
 
 use crate::filter::{NATIVE, NATIVE_ARGUMENT};
-use crate::wire::Limit;
+use crate::wire::ResourceLimit;
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
 
@@ -64,12 +64,12 @@ pub fn limit_core(pid: u32, bytes: u64) -> io::Result<()> {
 ///
 /// # Errors
 /// prlimit(2): ESRCH, EPERM.
-pub fn limit(pid: u32, resource: u32) -> io::Result<Limit> {
+pub fn limit(pid: u32, resource: u32) -> io::Result<ResourceLimit> {
     let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     let arguments = [u64::from(pid), u64::from(resource), 0, &raw mut limit as u64, 0];
     // SAFETY: the third argument is null, the fourth points to a live rlimit of 64 bits, which is written.
     unsafe { call(libc::SYS_prlimit64, arguments) }.map_err(io::Error::from_raw_os_error)?;
-    Ok(Limit { resource, soft: limit.rlim_cur, hard: limit.rlim_max })
+    Ok(ResourceLimit { resource, soft: limit.rlim_cur, hard: limit.rlim_max })
 }
 
 /// ptrace(2) with a plain number as its data.

@@ -2,7 +2,7 @@
 //! chunk a message.
 
 use crate::sys::null;
-use crate::wire::{STDOUT, Window};
+use crate::wire::{FlowWindow, STDOUT};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
@@ -86,7 +86,7 @@ pub(crate) fn widen(end: impl AsFd) {
 }
 
 /// Enlarges the pipe to hold one batch of `window`. False if the user has too many large pipes, or `end` is not a pipe.
-pub(crate) fn enlarge(end: impl AsFd, window: Window) -> bool {
+pub(crate) fn enlarge(end: impl AsFd, window: FlowWindow) -> bool {
     let end = end.as_fd();
     fcntl_getpipe_size(end)
         .is_ok_and(|bytes| bytes >= window.batch || fcntl_setpipe_size(end, window.batch).is_ok())
@@ -130,9 +130,9 @@ mod tests {
     #[test]
     fn a_pipe_grows_and_never_shrinks_and_nothing_else_grows() {
         let (read, write) = rustix::pipe::pipe().unwrap();
-        assert!(enlarge(&write, Window::WIDE) && enlarge(&read, Window::NARROW));
-        let much = vec![0; Window::WIDE.batch];
+        assert!(enlarge(&write, FlowWindow::WIDE) && enlarge(&read, FlowWindow::NARROW));
+        let much = vec![0; FlowWindow::WIDE.batch];
         assert_eq!(rustix::io::write(&write, &much).unwrap(), much.len());
-        assert!(!enlarge(std::fs::File::open("/dev/null").unwrap(), Window::NARROW));
+        assert!(!enlarge(std::fs::File::open("/dev/null").unwrap(), FlowWindow::NARROW));
     }
 }

@@ -1,14 +1,14 @@
 //! Reading and applying a process's scheduling attributes.
 #![allow(unsafe_code)]
 
-use crate::wire::Schedule;
+use crate::wire::SchedulingAttributes;
 
 /// linux/ioprio.h: the id is a process.
 const IOPRIO_WHO_PROCESS: libc::c_int = 1;
 
-impl Schedule {
+impl SchedulingAttributes {
     /// The attributes of process `pid`, in the caller's pid namespace.
-    pub fn of(pid: u32) -> Schedule {
+    pub fn of(pid: u32) -> SchedulingAttributes {
         let mut param = libc::sched_param { sched_priority: 0 };
         let id = pid.cast_signed();
         // SAFETY: `param` is live; the others take plain numbers.
@@ -18,7 +18,7 @@ impl Schedule {
         };
         // A process that is gone yields the defaults.
         let number = |reply: i64| u32::try_from(reply).unwrap_or(0);
-        Schedule {
+        SchedulingAttributes {
             policy: number(policy.into()),
             priority: number(param.sched_priority.into()),
             io_priority: number(io_priority),

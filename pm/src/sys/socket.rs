@@ -40,7 +40,7 @@ pub fn peer_groups(socket: impl AsFd) -> io::Result<Vec<u32>> {
 
 /// Enlarges the send buffer to one stream batch, up to `net.core.wmem_max`.
 pub fn enlarge_send_buffer(socket: impl AsFd) {
-    let _ = rustix::net::sockopt::set_socket_send_buffer_size(socket, crate::wire::Window::WIDE.batch);
+    let _ = rustix::net::sockopt::set_socket_send_buffer_size(socket, crate::wire::FlowWindow::WIDE.batch);
 }
 
 #[cfg(test)]

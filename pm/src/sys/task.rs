@@ -11,7 +11,7 @@ pub use crate::compat::sys_task::*;
 
 use super::clone::exit_at_once;
 use super::mount::bind;
-use crate::wire::Limit;
+use crate::wire::ResourceLimit;
 use plan::strings;
 use std::borrow::Borrow;
 use std::ffi::{CStr, c_char};
@@ -275,7 +275,7 @@ fn mount_local_view() -> Result<(), LaunchFailure> {
 
 /// Applies the client's resource limits, clamped to what this node allows.
 fn set_limits(params: &ExecParams) {
-    for Limit { resource, soft, hard } in &params.limits {
+    for ResourceLimit { resource, soft, hard } in &params.limits {
         let wanted = libc::rlimit { rlim_cur: *soft, rlim_max: *hard };
         let mut here = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
         // SAFETY: both structs are live; a resource the kernel does not know is refused with EINVAL.

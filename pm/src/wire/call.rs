@@ -22,7 +22,7 @@ pub(crate) const IOPRIO_WHO_USER: i32 = 3;
 
 /// The credentials that the kernel of the target's node checks the call with.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Caller {
+pub struct CallerCredentials {
     /// The caller's pid in the node view (the node's namespaces); 0 if it runs outside.
     #[prost(uint32, tag = "1")]
     pub pid: u32,
@@ -78,7 +78,7 @@ pub enum CallKind {
 
 /// The role of a system call argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Argument {
+pub enum ArgumentRole {
     /// The target process, or the group if the first argument selects one.
     Target,
     /// A plain number.
@@ -152,8 +152,8 @@ impl CallKind {
     }
 
     /// The roles of the call's arguments.
-    pub const fn shape(self) -> &'static [Argument] {
-        use Argument::{In, Length, Number, Out, Target};
+    pub const fn shape(self) -> &'static [ArgumentRole] {
+        use ArgumentRole::{In, Length, Number, Out, Target};
         const SCHED_PARAM: BufferSize = BufferSize::Bytes(4);
         const RLIMIT: BufferSize = BufferSize::Bytes(16);
         match self {
@@ -176,7 +176,7 @@ impl CallKind {
 
     /// The index of the target argument.
     pub fn target_place(self) -> usize {
-        self.shape().iter().position(|argument| *argument == Argument::Target).unwrap_or(0)
+        self.shape().iter().position(|argument| *argument == ArgumentRole::Target).unwrap_or(0)
     }
 }
 
@@ -208,7 +208,7 @@ pub struct Call {
     pub id: Option<CallId>,
     /// The caller's credentials.
     #[prost(message, optional, tag = "2")]
-    pub caller: Option<Caller>,
+    pub caller: Option<CallerCredentials>,
     /// A `CallKind`.
     #[prost(enumeration = "CallKind", tag = "3")]
     pub kind: i32,
@@ -293,15 +293,14 @@ mod tests {
         for kind in CallKind::ALL {
             assert_eq!(CallKind::of_number(kind.number()), Some(kind));
             assert_eq!(CallKind::try_from(kind as i32), Ok(kind));
-            let count = |is: fn(&Argument) -> bool| kind.shape().iter().filter(|a| is(a)).count();
-            assert_eq!(count(|a| *a == Argument::Target), 1, "{kind:?}");
-            assert!(count(|a| matches!(a, Argument::In(_))) <= 1, "{kind:?}");
-            assert!(count(|a| matches!(a, Argument::Out(_))) <= 1, "{kind:?}");
-            let spans = kind
-                .shape()
-                .iter()
-                .any(|a| matches!(a, Argument::In(BufferSize::Length) | Argument::Out(BufferSize::Length)));
-            assert!(!spans || kind.shape().contains(&Argument::Length), "{kind:?}");
+            let count = |is: fn(&ArgumentRole) -> bool| kind.shape().iter().filter(|a| is(a)).count();
+            assert_eq!(count(|a| *a == ArgumentRole::Target), 1, "{kind:?}");
+            assert!(count(|a| matches!(a, ArgumentRole::In(_))) <= 1, "{kind:?}");
+            assert!(count(|a| matches!(a, ArgumentRole::Out(_))) <= 1, "{kind:?}");
+            let spans = kind.shape().iter().any(|a| {
+                matches!(a, ArgumentRole::In(BufferSize::Length) | ArgumentRole::Out(BufferSize::Length))
+            });
+            assert!(!spans || kind.shape().contains(&ArgumentRole::Length), "{kind:?}");
         }
         assert_eq!(CallKind::of_number(libc::SYS_getpid), None);
         assert_eq!(CallKind::of_number(-1), None);

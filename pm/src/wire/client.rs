@@ -6,6 +6,9 @@
 
 use super::{Chunk, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskSpec, WindowSize};
 
+#[doc(hidden)]
+pub use crate::compat::wire_client::*;
+
 /// How long a session outlives its connection, milliseconds.
 pub const GRACE_MS: u64 = 5_000;
 
@@ -33,7 +36,7 @@ pub struct Spawn {
 
 /// After a reconnect: the state of one task, for an `ssid` that has restarted.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Resume {
+pub struct ResumeTask {
     /// The node that the task was started on.
     #[prost(uint32, tag = "1")]
     pub node: u32,
@@ -82,7 +85,7 @@ pub enum Request {
     Resize(WindowSize),
     /// Restores a task's state after a reconnect.
     #[prost(message, tag = "8")]
-    Resume(Resume),
+    Resume(ResumeTask),
     /// The client has received the task's exit status; drop its record.
     #[prost(message, tag = "9")]
     Forget(()),

@@ -1,6 +1,6 @@
 //! The protocol between `ssid` and the node's `ssi-init`: frames (`base::codec`) on a Unix stream socket.
 //!
-//! A daemon connects and sends `Hello`. `ssi-init` replies `Welcome` and attaches the descriptors that outlive daemons
+//! A daemon connects and sends `Hello`. `ssi-init` replies `HelloReply` and attaches the descriptors that outlive daemons
 //! (SCM_RIGHTS, on the first byte of that frame), in this order:
 //!
 //! - control: user-notification listener, /dev/fuse of /proc, procfs root directory (O_PATH), table of pending calls (memfd);
@@ -42,7 +42,7 @@ pub struct Hello {
 
 /// The reply to `Hello`.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Welcome {
+pub struct HelloReply {
     /// [`VERSION`] of `ssi-init`.
     #[prost(uint32, tag = "1")]
     pub version: u32,
@@ -135,10 +135,10 @@ pub enum Request {
     /// Start `task`. A repeated request returns the task's current state.
     #[prost(message, boxed, tag = "4")]
     Spawn(Box<TaskSpec>),
-    /// Deliver a signal; the reply is `Report::Errno`.
+    /// Deliver a signal; the reply is `InitReport::Errno`.
     #[prost(message, tag = "5")]
     Signal(Signal),
-    /// Input for the task; bytes below the accepted offset are dropped. Acknowledged periodically by `Report::Accepted`.
+    /// Input for the task; bytes below the accepted offset are dropped. Acknowledged periodically by `InitReport::Accepted`.
     #[prost(message, tag = "6")]
     Input(Chunk),
     /// The client has this much output; it need not be kept.
@@ -168,24 +168,24 @@ pub enum Request {
     /// Sign heartbeats with this cluster key (32 bytes) from now on.
     #[prost(bytes = "vec", tag = "15")]
     Key(Vec<u8>),
-    /// Make this system call with its caller's credentials; the reply is `Report::Called`.
+    /// Make this system call with its caller's credentials; the reply is `InitReport::Called`.
     #[prost(message, tag = "16")]
     Call(Call),
-    /// An operation on placeholders (local holders of remote pids) or pidfds; some get `Report::Kin` or `Report::Errno` as a reply.
+    /// An operation on placeholders (local holders of remote pids) or pidfds; some get `InitReport::Kin` or `InitReport::Errno` as a reply.
     #[prost(message, tag = "17")]
     Kin(PlaceholderRequest),
-    /// Allocate new pids from this range; the reply is `Report::Pids`.
+    /// Allocate new pids from this range; the reply is `InitReport::Pids`.
     #[prost(message, tag = "23")]
     Pids(PidInterval),
     /// The task has lost its home for good. A detached task continues without streams; any other is killed, and its exit
     /// reported. Also sent when the shadow (home-node stand-in) was killed: a task that survives that continues likewise, and is reported
-    /// again (`Report::Task`).
+    /// again (`InitReport::Task`).
     #[prost(message, tag = "24")]
     Orphan(OrphanReason),
     /// The node's lease expiry: CLOCK_BOOTTIME in nanoseconds. The latest message wins.
     #[prost(uint64, tag = "25")]
     Lease(u64),
-    /// An encoded migration step; the reply is `Report::Migration`.
+    /// An encoded migration step; the reply is `InitReport::Migration`.
     #[prost(bytes = "bytes", tag = "120")]
     Migration(bytes::Bytes),
 }
@@ -211,16 +211,16 @@ pub struct FromInit {
     #[prost(uint64, tag = "2")]
     pub request_id: u64,
     /// The report.
-    #[prost(oneof = "Report", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17, 18, 120, 121")]
-    pub report: Option<Report>,
+    #[prost(oneof = "InitReport", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 17, 18, 120, 121")]
+    pub report: Option<InitReport>,
 }
 
 /// Replies and events from `ssi-init`.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum Report {
+pub enum InitReport {
     /// The reply to `Hello`.
     #[prost(message, tag = "3")]
-    Welcome(Welcome),
+    Welcome(HelloReply),
     /// A task that was already here when the daemon connected.
     #[prost(message, tag = "4")]
     Task(TaskState),

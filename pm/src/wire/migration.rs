@@ -4,11 +4,11 @@ use crate::migrate::directory::LocalDirectory;
 use crate::migrate::image::{FileId, Image, MachineFeatures, Mapping};
 use crate::migrate::ranges::Range;
 use crate::wire::modes::TerminalModes;
-use crate::wire::{Chunk, Clocks, Signal, TaskId, TaskSpec, WindowSize};
+use crate::wire::{Chunk, ProcessClocks, Signal, TaskId, TaskSpec, WindowSize};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum Step {
+pub enum MoveStep {
     /// Either side: undo everything. The reply says whether the copy had been activated.
     Abort = 0,
     /// Source: start a mover and inspect the running process.
@@ -165,7 +165,7 @@ pub struct StreamPipe {
 pub struct StepRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(enumeration = "Step", tag = "2")]
+    #[prost(enumeration = "MoveStep", tag = "2")]
     pub step: i32,
     #[prost(message, optional, tag = "3")]
     pub plan: Option<MovePlan>,
@@ -199,7 +199,7 @@ pub struct StepRequest {
     #[prost(message, repeated, tag = "15")]
     pub output: Vec<Chunk>,
     #[prost(message, optional, tag = "16")]
-    pub clocks: Option<Clocks>,
+    pub clocks: Option<ProcessClocks>,
     #[prost(uint32, tag = "17")]
     pub stub: u32,
 }
@@ -238,7 +238,7 @@ pub struct StepReply {
     #[prost(bool, tag = "14")]
     pub more: bool,
     #[prost(message, optional, tag = "15")]
-    pub clocks: Option<Clocks>,
+    pub clocks: Option<ProcessClocks>,
     #[prost(uint32, tag = "16")]
     pub stub: u32,
     #[prost(bool, tag = "17")]
@@ -260,7 +260,7 @@ pub struct StepReply {
 }
 
 impl StepRequest {
-    pub fn new(id: u64, step: Step) -> StepRequest {
+    pub fn new(id: u64, step: MoveStep) -> StepRequest {
         StepRequest { id, step: step.into(), ..StepRequest::default() }
     }
 }

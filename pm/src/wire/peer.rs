@@ -6,9 +6,10 @@ use super::location::{LocationReport, LocationUpdate};
 use super::placeholder::{ExitWatch, OrphanReason, RemoteProcess};
 use super::usage::{UsageRecord, UsageRequest};
 use super::{
-    Chunk, Signal, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskId, TaskSpec, Window, WindowSize,
+    Chunk, FlowWindow, Signal, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskId, TaskSpec,
+    WindowSize,
 };
-use admin::wire::{Processes, ProcessesRequest};
+use admin::wire::{ProcessList, ProcessesRequest};
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -17,7 +18,7 @@ pub use crate::compat::wire_peer::*;
 
 /// One task of a batch.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct SpawnOne {
+pub struct SpawnBatchEntry {
     /// The task's id.
     #[prost(message, optional, tag = "1")]
     pub task: Option<TaskId>,
@@ -28,10 +29,10 @@ pub struct SpawnOne {
 
 /// All tasks of one client's request that belong on the receiving node.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct SpawnMany {
+pub struct SpawnBatch {
     /// The tasks.
     #[prost(message, repeated, tag = "1")]
-    pub tasks: Vec<SpawnOne>,
+    pub tasks: Vec<SpawnBatchEntry>,
 }
 
 /// A message about one task, from its home to its runner.
@@ -62,7 +63,7 @@ pub enum TaskOp {
     Signal(Signal),
     /// The client has reconnected with these offsets; resend the remaining output and the task's state.
     #[prost(message, tag = "6")]
-    Resume(super::client::Resume),
+    Resume(super::client::ResumeTask),
     /// Drop the task, and kill it if it still runs.
     #[prost(message, tag = "7")]
     Forget(OrphanReason),
@@ -162,7 +163,7 @@ pub struct TableRequest {
     /// Also list the id and owner of the rows that exceed the `bytes` limit.
     #[prost(bool, tag = "8")]
     pub rest: bool,
-    /// See `FileRequest::booted_ms`.
+    /// Boot time of the reader's node in milliseconds since the epoch, the base for start times; 0: not given.
     #[prost(uint64, tag = "9")]
     pub booted_ms: u64,
 }
@@ -193,7 +194,7 @@ impl Request {
     /// Converts to a fabric message. A long chunk's data travels as bulk to avoid a copy; only peers that agreed to a wide window
     /// get one. A final chunk never does: after a downgrade, an older peer must not see the end of the stream without its data.
     pub fn into_message(mut self) -> fabric::Message {
-        let long = self.piece().filter(|chunk| chunk.data.len() > Window::NARROW.piece && !chunk.end);
+        let long = self.piece().filter(|chunk| chunk.data.len() > FlowWindow::NARROW.piece && !chunk.end);
         let bulk = long.map(|chunk| std::mem::take(&mut chunk.data)).unwrap_or_default();
         fabric::Message { head: self.encode_to_vec().into(), bulk }
     }
@@ -224,7 +225,7 @@ impl Request {
 pub enum RequestBody {
     /// Start these tasks.
     #[prost(message, tag = "1")]
-    Spawn(SpawnMany),
+    Spawn(SpawnBatch),
     /// From a task's home to its runner.
     #[prost(message, tag = "2")]
     Command(TaskCommand),
@@ -321,5 +322,5 @@ pub struct PeerReply {
     pub finished: Vec<UsageRecord>,
     /// `Census`: a page of processes.
     #[prost(message, optional, tag = "20")]
-    pub census: Option<Processes>,
+    pub census: Option<ProcessList>,
 }

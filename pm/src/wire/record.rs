@@ -74,12 +74,12 @@ impl SignalRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::Window;
+    use crate::wire::FlowWindow;
     use proptest::prelude::*;
 
     #[test]
     fn pieces_of_streams_hold_whole_records() {
-        assert_eq!(Window::NARROW.piece % BYTES, 0);
+        assert_eq!(FlowWindow::NARROW.piece % BYTES, 0);
     }
 
     proptest! {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 /// A resource limit, as setrlimit(2) takes it. `u64::MAX` is infinity.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Limit {
+pub struct ResourceLimit {
     /// `RLIMIT_*` (the numbers of Linux's generic ABI).
     #[prost(uint32, tag = "1")]
     pub resource: u32,
@@ -22,7 +22,7 @@ pub struct Limit {
 /// How a task's standard streams are made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
 #[repr(i32)]
-pub enum Stdio {
+pub enum StdioMode {
     /// Three pipes.
     Pipes = 0,
     /// A pseudo-terminal that is the task's controlling terminal.
@@ -98,12 +98,12 @@ pub struct TaskSpec {
     pub umask: u32,
     /// Resource limits; others keep the node's values. `ssid` fills in the client's.
     #[prost(message, repeated, tag = "5")]
-    pub limits: Vec<Limit>,
+    pub limits: Vec<ResourceLimit>,
     /// The client's credentials, filled in by `ssid`.
     #[prost(message, optional, tag = "6")]
     pub credentials: Option<Credentials>,
-    /// A `Stdio` value.
-    #[prost(enumeration = "Stdio", tag = "7")]
+    /// A `StdioMode` value.
+    #[prost(enumeration = "StdioMode", tag = "7")]
     pub stdio: i32,
     /// Terminal rows, with a pty.
     #[prost(uint32, tag = "8")]
@@ -189,7 +189,7 @@ pub struct TaskSpec {
     pub may_return: bool,
     /// Clocks that continue in the task.
     #[prost(message, optional, tag = "121")]
-    pub clocks: Option<Clocks>,
+    pub clocks: Option<ProcessClocks>,
     /// Only with `sips`: other processes on the home node hold the stdin pipe, so every chunk, not only the first, stays in it until the task has
     /// read it.
     #[prost(bool, tag = "122")]
@@ -198,7 +198,7 @@ pub struct TaskSpec {
 
 /// CLOCK_MONOTONIC and CLOCK_BOOTTIME of a process.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Clocks {
+pub struct ProcessClocks {
     /// The boot id of the machine that the process ran on.
     #[prost(string, tag = "1")]
     pub boot_id: String,
@@ -230,12 +230,12 @@ impl TaskSpec {
     /// (`StatusChange::wants_terminal`).
     pub fn has_keys(&self) -> bool {
         const BOTH: u32 = 1 << STDIN | 1 << STDOUT;
-        self.stdio() == Stdio::Pty || self.on_terminal() & BOTH == BOTH
+        self.stdio() == StdioMode::Pty || self.on_terminal() & BOTH == BOTH
     }
 
     /// True if this standard stream is /dev/null.
     pub fn has_null(&self, stream: u32) -> bool {
-        self.stdio() != Stdio::Pty && stream::has(self.on_null, stream)
+        self.stdio() != StdioMode::Pty && stream::has(self.on_null, stream)
     }
 }
 
@@ -253,7 +253,7 @@ pub struct InheritedAttributes {
     pub bounding: u64,
     /// The CPU and I/O scheduling attributes.
     #[prost(message, optional, tag = "4")]
-    pub schedule: Option<Schedule>,
+    pub schedule: Option<SchedulingAttributes>,
     /// The real uid, to which a set-user-id program may switch back.
     #[prost(uint32, optional, tag = "5")]
     pub real_uid: Option<u32>,
@@ -264,7 +264,7 @@ pub struct InheritedAttributes {
 
 /// CPU and I/O scheduling attributes. All zero: the defaults.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-pub struct Schedule {
+pub struct SchedulingAttributes {
     /// sched_setscheduler(2): the policy and its flags.
     #[prost(uint32, tag = "1")]
     pub policy: u32,

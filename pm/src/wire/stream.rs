@@ -36,7 +36,7 @@ pub struct Chunk {
     /// The stream offset of the first byte of `data`.
     #[prost(uint64, tag = "2")]
     pub offset: u64,
-    /// The bytes, at most `Window::piece`.
+    /// The bytes, at most `FlowWindow::piece`.
     #[prost(bytes = "bytes", tag = "3")]
     pub data: Bytes,
     /// The stream ends after `data`.

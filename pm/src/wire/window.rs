@@ -17,7 +17,7 @@ pub const WIDE_FROM: u64 = 4 << 20;
 
 /// A stream's flow-control limits, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Window {
+pub struct FlowWindow {
     /// The most unacknowledged data that the sender retains.
     pub bytes: usize,
     /// Data that may arrive before an acknowledgement is due, so that short output needs none.
@@ -28,19 +28,19 @@ pub struct Window {
     pub batch: usize,
 }
 
-impl Window {
+impl FlowWindow {
     /// Every stream's initial window, and the only one that older versions support.
-    pub const NARROW: Window =
-        Window { bytes: 256 << 10, credit: 32 << 10, piece: 128 << 10, batch: 256 << 10 };
+    pub const NARROW: FlowWindow =
+        FlowWindow { bytes: 256 << 10, credit: 32 << 10, piece: 128 << 10, batch: 256 << 10 };
     /// For bulk data. A chunk and its envelope fit in one fabric frame, which avoids reassembly.
-    pub const WIDE: Window = {
+    pub const WIDE: FlowWindow = {
         let piece = 252 << 10;
-        Window { bytes: 16 * piece, credit: 4 * piece, piece, batch: 4 * piece }
+        FlowWindow { bytes: 16 * piece, credit: 4 * piece, piece, batch: 4 * piece }
     };
 
     /// The window of a stream acknowledged up to `offset`; for `wide`, see `StartedTask::wide`. Signals and the terminal stay
     /// narrow, because data in flight is still shown after ^C.
-    pub fn of(wide: bool, stream: u32, offset: u64) -> Window {
-        if wide && stream <= CHANNEL && offset >= WIDE_FROM { Window::WIDE } else { Window::NARROW }
+    pub fn of(wide: bool, stream: u32, offset: u64) -> FlowWindow {
+        if wide && stream <= CHANNEL && offset >= WIDE_FROM { FlowWindow::WIDE } else { FlowWindow::NARROW }
     }
 }

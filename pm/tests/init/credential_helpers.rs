@@ -2,8 +2,8 @@
 
 use super::node::{Daemon, NodeOptions, is_root, pause, shell, spec};
 use super::{Node, node_or_skip};
-use pm::wire::call::{Call, CallKind, CallResult, Caller};
-use pm::wire::init::{Report, Request};
+use pm::wire::call::{Call, CallKind, CallResult, CallerCredentials};
+use pm::wire::init::{InitReport, Request};
 use pm::wire::{Credentials, STDOUT, TaskSpec};
 use std::time::Instant;
 
@@ -11,14 +11,14 @@ use std::time::Instant;
 const ALL: u64 = u64::MAX;
 const USER: u32 = 4242;
 
-fn caller(id: u32, capabilities: u64) -> Caller {
+fn caller(id: u32, capabilities: u64) -> CallerCredentials {
     let [uid, euid, suid, gid, egid, sgid] = [id; 6];
-    Caller { pid: 40_000, uid, euid, suid, gid, egid, sgid, capabilities, session: 40_000 }
+    CallerCredentials { pid: 40_000, uid, euid, suid, gid, egid, sgid, capabilities, session: 40_000 }
 }
 
 fn send_call(
     daemon: &mut Daemon,
-    caller: &Caller,
+    caller: &CallerCredentials,
     kind: CallKind,
     arguments: &[u64],
     input: Option<Vec<u8>>,
@@ -32,12 +32,12 @@ fn send_call(
 
 fn next_result(daemon: &mut Daemon) -> CallResult {
     daemon.wait_for(|message| match &message.report {
-        Some(Report::Called(called)) if message.request_id == 7 => Some(called.clone()),
+        Some(InitReport::Called(called)) if message.request_id == 7 => Some(called.clone()),
         _ => None,
     })
 }
 
-fn call(daemon: &mut Daemon, caller: &Caller, kind: CallKind, arguments: &[u64]) -> CallResult {
+fn call(daemon: &mut Daemon, caller: &CallerCredentials, kind: CallKind, arguments: &[u64]) -> CallResult {
     send_call(daemon, caller, kind, arguments, None);
     next_result(daemon)
 }

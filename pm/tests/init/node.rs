@@ -2,7 +2,7 @@
 
 use base::{FrameReader, Incarnation, NodeId, PidRegions, encode_frame};
 use pm::init::InitConfig;
-use pm::wire::init::{FromInit, Hello, Report, Request, ToInit, VERSION, Welcome};
+use pm::wire::init::{FromInit, Hello, HelloReply, InitReport, Request, ToInit, VERSION};
 use pm::wire::{Credentials, Signal, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskId, TaskSpec};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use std::collections::VecDeque;
@@ -119,7 +119,7 @@ pub struct Daemon {
     stream: UnixStream,
     reader: FrameReader,
     backlog: VecDeque<FromInit>,
-    pub welcome: Welcome,
+    pub welcome: HelloReply,
     pub descriptors: Vec<OwnedFd>,
 }
 
@@ -131,12 +131,12 @@ impl Daemon {
             stream,
             reader: FrameReader::default(),
             backlog: VecDeque::new(),
-            welcome: Welcome::default(),
+            welcome: HelloReply::default(),
             descriptors: Vec::new(),
         };
         daemon.send_request(None, Request::Hello(Hello { version: VERSION, data }));
         daemon.receive_descriptors();
-        let Some(Report::Welcome(welcome)) = daemon.next().report else { panic!("no welcome") };
+        let Some(InitReport::Welcome(welcome)) = daemon.next().report else { panic!("no welcome") };
         daemon.welcome = welcome;
         assert_eq!(daemon.welcome.descriptors as usize, daemon.descriptors.len());
         daemon
@@ -207,8 +207,8 @@ impl Daemon {
         let id = task(index);
         self.send_request(Some(id), Request::Spawn(Box::new(spec)));
         self.wait_for(|message| match (&message.report, message.task) {
-            (Some(Report::Started(started)), Some(of)) if of == id => Some(Ok(started.clone())),
-            (Some(Report::Failed(failed)), Some(of)) if of == id => Some(Err(failed.clone())),
+            (Some(InitReport::Started(started)), Some(of)) if of == id => Some(Ok(started.clone())),
+            (Some(InitReport::Failed(failed)), Some(of)) if of == id => Some(Err(failed.clone())),
             _ => None,
         })
     }
@@ -216,7 +216,7 @@ impl Daemon {
     pub fn change(&mut self, index: u32) -> StatusChange {
         let id = task(index);
         self.wait_for(|message| match (&message.report, message.task) {
-            (Some(Report::Changed(change)), Some(of)) if of == id => Some(change.clone()),
+            (Some(InitReport::Changed(change)), Some(of)) if of == id => Some(change.clone()),
             _ => None,
         })
     }
@@ -240,7 +240,7 @@ impl Daemon {
     pub fn chunk(&mut self, index: u32, stream: u32) -> pm::wire::Chunk {
         let id = task(index);
         self.wait_for(|message| match (&message.report, message.task) {
-            (Some(Report::Output(chunk)), Some(of)) if of == id && chunk.stream == stream => {
+            (Some(InitReport::Output(chunk)), Some(of)) if of == id && chunk.stream == stream => {
                 Some(chunk.clone())
             }
             _ => None,
@@ -265,7 +265,7 @@ impl Daemon {
     pub fn signal(&mut self, signal: Signal) -> u32 {
         self.send_request(None, Request::Signal(signal));
         self.wait_for(|message| match message.report {
-            Some(Report::Errno(errno)) if message.request_id == 7 => Some(errno),
+            Some(InitReport::Errno(errno)) if message.request_id == 7 => Some(errno),
             _ => None,
         })
     }
@@ -283,7 +283,7 @@ pub fn spec(argv: &[&str]) -> TaskSpec {
         cwd: b"/tmp".to_vec(),
         umask: 0o22,
         credentials: Some(Credentials::default()),
-        limits: vec![pm::wire::Limit { resource: 4, soft: 0, hard: u64::MAX }],
+        limits: vec![pm::wire::ResourceLimit { resource: 4, soft: 0, hard: u64::MAX }],
         ..TaskSpec::default()
     }
 }

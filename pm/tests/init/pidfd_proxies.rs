@@ -2,7 +2,7 @@
 
 use super::node::{Daemon, NodeOptions, shell, spec};
 use super::{Node, node_or_skip};
-use pm::wire::init::{Report, Request};
+use pm::wire::init::{InitReport, Request};
 use pm::wire::placeholder::{
     PlaceholderEvent, PlaceholderOp, PlaceholderReport, PlaceholderRequest, ProxyExit, RemoteProcess,
 };
@@ -20,8 +20,8 @@ fn send_op(daemon: &mut Daemon, op: PlaceholderOp) {
 
 fn next_event(daemon: &mut Daemon) -> PlaceholderEvent {
     daemon.wait_for(|message| match &message.report {
-        Some(Report::Kin(PlaceholderReport { news: event })) => event.clone(),
-        Some(Report::Errno(errno)) => panic!("errno {errno}"),
+        Some(InitReport::Kin(PlaceholderReport { news: event })) => event.clone(),
+        Some(InitReport::Errno(errno)) => panic!("errno {errno}"),
         _ => None,
     })
 }

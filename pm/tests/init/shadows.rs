@@ -2,7 +2,7 @@
 
 use crate::node::{Daemon, Node, NodeOptions, spec, task};
 use crate::node_or_skip;
-use pm::wire::init::{Report, Request, ShadowUpdate};
+use pm::wire::init::{InitReport, Request, ShadowUpdate};
 use pm::wire::record::SignalRecord;
 use pm::wire::{Chunk, STDIN, STDOUT, Signal, StatusChange, TaskId};
 
@@ -46,7 +46,9 @@ fn send(daemon: &mut Daemon, target: i32, number: i32) {
 
 fn reported(daemon: &mut Daemon) -> (u32, u32) {
     let record = daemon.wait_for(|message| match &message.report {
-        Some(Report::ShadowSignals(chunk)) => Some(SignalRecord::decode(chunk.data[..].try_into().unwrap())),
+        Some(InitReport::ShadowSignals(chunk)) => {
+            Some(SignalRecord::decode(chunk.data[..].try_into().unwrap()))
+        }
         _ => None,
     });
     (record.signal.number, record.signal.sender)
@@ -54,7 +56,7 @@ fn reported(daemon: &mut Daemon) -> (u32, u32) {
 
 fn gone(daemon: &mut Daemon) -> u32 {
     daemon.wait_for(|message| match message.report {
-        Some(Report::ShadowGone(status)) => Some(status),
+        Some(InitReport::ShadowGone(status)) => Some(status),
         _ => None,
     })
 }

@@ -2,8 +2,8 @@
 
 use crate::node::{Node, NodeOptions, shell, task};
 use crate::node_or_skip;
-use pm::wire::init::{Report, Request};
-use pm::wire::{STDOUT, StreamOffset, TaskSpec, WIDE_FROM, Window};
+use pm::wire::init::{InitReport, Request};
+use pm::wire::{FlowWindow, STDOUT, StreamOffset, TaskSpec, WIDE_FROM};
 
 #[test]
 fn a_task_that_nobody_listens_to_waits() {
@@ -11,10 +11,10 @@ fn a_task_that_nobody_listens_to_waits() {
     let mut daemon = node.daemon();
     daemon.spawn(1, shell("head -c 2000000 /dev/zero; echo done >&2")).unwrap();
     let mut got = 0;
-    while got < Window::NARROW.bytes {
+    while got < FlowWindow::NARROW.bytes {
         got += daemon.chunk(1, STDOUT).data.len();
     }
-    assert_eq!(got, Window::NARROW.bytes, "exactly one window without an acknowledgement");
+    assert_eq!(got, FlowWindow::NARROW.bytes, "exactly one window without an acknowledgement");
     daemon.send_request(
         Some(task(1)),
         Request::Acknowledge(StreamOffset { stream: STDOUT, offset: got as u64 }),
@@ -34,10 +34,10 @@ fn a_task_that_writes_much_becomes_wide_and_says_so() {
         daemon.send_request(Some(task(1)), Request::Acknowledge(StreamOffset { stream: STDOUT, offset }));
     }
     daemon.wait_for(|told| {
-        matches!(&told.report, Some(Report::Started(started)) if started.wide).then_some(())
+        matches!(&told.report, Some(InitReport::Started(started)) if started.wide).then_some(())
     });
-    while ahead < Window::WIDE.bytes {
+    while ahead < FlowWindow::WIDE.bytes {
         ahead += daemon.chunk(1, STDOUT).data.len();
     }
-    assert_eq!(ahead, Window::WIDE.bytes);
+    assert_eq!(ahead, FlowWindow::WIDE.bytes);
 }

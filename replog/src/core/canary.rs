@@ -4,7 +4,7 @@
 
 /// The bug to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Canary {
+pub enum CanaryBug {
     /// No bug.
     #[default]
     None,
@@ -31,52 +31,52 @@ pub enum Canary {
     ReadsByLease,
 }
 
-impl Canary {
+impl CanaryBug {
     pub(super) fn counts_old_terms(self) -> bool {
         #[cfg(test)]
-        return self == Canary::CountsOldTerms;
+        return self == CanaryBug::CountsOldTerms;
         #[cfg(not(test))]
         false
     }
 
     pub(super) fn replies_before_sync(self) -> bool {
         #[cfg(test)]
-        return self == Canary::RepliesBeforeSync;
+        return self == CanaryBug::RepliesBeforeSync;
         #[cfg(not(test))]
         false
     }
 
     pub(super) fn votes_during_lease(self) -> bool {
         #[cfg(test)]
-        return self == Canary::VotesDuringLease;
+        return self == CanaryBug::VotesDuringLease;
         #[cfg(not(test))]
         false
     }
 
     pub(super) fn reads_without_quorum(self) -> bool {
         #[cfg(test)]
-        return self == Canary::ReadsWithoutQuorum;
+        return self == CanaryBug::ReadsWithoutQuorum;
         #[cfg(not(test))]
         false
     }
 
     pub(super) fn lease_after_early_election(self) -> bool {
         #[cfg(test)]
-        return self == Canary::LeaseAfterEarlyElection;
+        return self == CanaryBug::LeaseAfterEarlyElection;
         #[cfg(not(test))]
         false
     }
 
     pub(super) fn reads_by_lease(self) -> bool {
         #[cfg(test)]
-        return self == Canary::ReadsByLease;
+        return self == CanaryBug::ReadsByLease;
         #[cfg(not(test))]
         false
     }
 
     pub(super) fn skips_joint_consensus(self) -> bool {
         #[cfg(test)]
-        return self == Canary::SkipsJointConsensus;
+        return self == CanaryBug::SkipsJointConsensus;
         #[cfg(not(test))]
         false
     }
@@ -85,7 +85,7 @@ impl Canary {
 #[cfg(test)]
 impl super::Core {
     /// Injects a bug into this core.
-    pub(crate) fn inject_bug(&mut self, canary: Canary) {
+    pub(crate) fn inject_bug(&mut self, canary: CanaryBug) {
         self.canary = canary;
     }
 }

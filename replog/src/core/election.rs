@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// A candidate's state.
 #[derive(Clone, Debug)]
-pub(super) struct Campaign {
+pub(super) struct CandidateState {
     pre_vote: bool,
     early: bool,
     granted: BTreeSet<Member>,
@@ -26,7 +26,7 @@ impl Core {
         let me = self.config.me;
         let term = self.hard.term.next();
         self.leader = None;
-        self.role = RoleState::Candidate(Campaign {
+        self.role = RoleState::Candidate(CandidateState {
             pre_vote,
             early: self.leader_disconnected.is_some() || transfer,
             granted: BTreeSet::new(),

@@ -4,7 +4,7 @@
 
 use super::{Core, RoleState};
 use crate::disk_op::DiskOp;
-use crate::entry::{Entry, Write};
+use crate::entry::{DiskWrite, Entry};
 use crate::event::Effect;
 use crate::ids::{Index, Member, WriteId};
 use crate::message::{Envelope, Message};
@@ -44,7 +44,7 @@ impl Core {
             let ticket = self.writes.issue(last);
             // A crash may keep this hard state but lose the entries, so the stored commit index must not cover them.
             self.hard.commit = from.map_or(self.commit, |from| self.commit.min(from.before()));
-            self.out.push(Effect::Disk(DiskOp::Write(Write {
+            self.out.push(Effect::Disk(DiskOp::Write(DiskWrite {
                 ticket,
                 truncate,
                 entries,

@@ -18,9 +18,9 @@ fn entry(index: u64, term: u64) -> Entry {
     Entry { stamp, payload: Payload::Command { origin: None, bytes: vec![index as u8; 20].into() } }
 }
 
-fn write(from: u64, to: u64, term: u64) -> Write {
+fn write(from: u64, to: u64, term: u64) -> DiskWrite {
     let hard = Some(HardState { term: Term(term), vote: None, commit: Index(from - 1) });
-    Write {
+    DiskWrite {
         ticket: WriteId(0),
         hard,
         truncate: None,
@@ -46,7 +46,7 @@ fn indices(recovered: &RecoveredState) -> Vec<u64> {
 fn what_was_committed_is_read_again() {
     let mut store = fresh();
     store.write(&write(1, 3, 1));
-    store.write(&Write { truncate: Some(Index(3)), ..write(3, 5, 2) });
+    store.write(&DiskWrite { truncate: Some(Index(3)), ..write(3, 5, 2) });
     store.commit().unwrap();
     let (store, recovered) = reopen(store);
     assert_eq!(store.id(), ID);
@@ -169,9 +169,9 @@ fn segments_behind_a_snapshot_go_and_the_promises_stay() {
     };
     let hard =
         HardState { term: Term(7), vote: Some(Member { node: NodeId(3), disk: ID }), commit: Index(0) };
-    store.write(&Write { hard: Some(hard), ..Write::default() });
+    store.write(&DiskWrite { hard: Some(hard), ..DiskWrite::default() });
     for index in 1..=30 {
-        store.write(&Write { entries: vec![heavy(index)], ..Write::default() });
+        store.write(&DiskWrite { entries: vec![heavy(index)], ..DiskWrite::default() });
         store.commit().unwrap();
     }
     let logs =

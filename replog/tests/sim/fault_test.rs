@@ -3,7 +3,7 @@
 //! Invariant: a run wipes no more disks than the voters can spare, because data that a majority loses is unrecoverable.
 
 use super::world::{SimEvent, World, millis};
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use crate::{Event, Member, RequestId};
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ pub enum FaultMix {
 }
 
 /// Runs a group of `voters` voters under random faults.
-pub fn run_with_faults(seed: u64, voters: u32, faults: FaultMix, canary: Canary, traced: bool) -> World {
+pub fn run_with_faults(seed: u64, voters: u32, faults: FaultMix, canary: CanaryBug, traced: bool) -> World {
     let mut world = World::started(seed, voters);
     world.canary = canary;
     for machine in world.machines.values_mut() {
@@ -169,7 +169,7 @@ fn change(world: &mut World) {
 
 /// Stops all faults. The group must converge, and a new request must reach every voter.
 pub fn heal_and_converge(world: &mut World) -> Result<(), String> {
-    world.network = super::network::Network::default();
+    world.network = super::network::NetworkConditions::default();
     let now = world.now;
     for machine in world.machines.values_mut() {
         machine.disk_us_max = 500;
@@ -238,7 +238,7 @@ fn replace_wiped_voters(world: &mut World) -> Result<(), String> {
 
 /// Runs one seed through faults and recovery, and asserts the invariants.
 pub fn check_seed(seed: u64, voters: u32, weather: FaultMix) -> World {
-    let mut world = run_with_faults(seed, voters, weather, Canary::None, false);
+    let mut world = run_with_faults(seed, voters, weather, CanaryBug::None, false);
     let rest = heal_and_converge(&mut world);
     let faults = &world.oracle.faults;
     assert!(

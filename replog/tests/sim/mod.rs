@@ -17,7 +17,7 @@ mod state;
 mod store;
 mod world;
 
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use fault_test::{FaultMix, check_seed, heal_and_converge, run_with_faults};
 use simkit::seeds;
 use world::{World, millis};
@@ -28,7 +28,7 @@ fn seeds(count: u64) -> seeds::SeedSweep {
 
 /// Event counts summed over a test's seeds, which show that the runs exercised enough.
 #[derive(Default, Debug)]
-struct Totals {
+struct CoverageCounters {
     acknowledged: u64,
     reads: u64,
     elections: u64,
@@ -38,7 +38,7 @@ struct Totals {
 }
 
 fn check_seeds(few: u64, faults: FaultMix, voters: &[u32]) {
-    let mut sum = Totals::default();
+    let mut sum = CoverageCounters::default();
     let mut count = 0;
     for seed in seeds(few) {
         let voters = voters[(seed % voters.len() as u64) as usize];
@@ -78,7 +78,7 @@ fn storms_with_changing_voters_lose_nothing_and_end_in_peace() {
 fn a_seed_is_a_run() {
     for seed in [3, 14] {
         let run = || {
-            let mut world = run_with_faults(seed, 3, FaultMix::Changes, Canary::None, true);
+            let mut world = run_with_faults(seed, 3, FaultMix::Changes, CanaryBug::None, true);
             let rest = heal_and_converge(&mut world);
             (world.trace, rest, world.steps, world.now)
         };
@@ -89,7 +89,7 @@ fn a_seed_is_a_run() {
 }
 
 /// The first seed for which the oracle detects the injected bug.
-fn caught(canary: Canary, voters: u32, faults: FaultMix) -> (u64, String) {
+fn caught(canary: CanaryBug, voters: u32, faults: FaultMix) -> (u64, String) {
     for seed in 0..6_000 {
         let world = run_with_faults(seed, voters, faults, canary, false);
         if let Some(fault) = world.oracle.faults.first() {
@@ -102,11 +102,11 @@ fn caught(canary: Canary, voters: u32, faults: FaultMix) -> (u64, String) {
 #[test]
 fn canaries_are_heard() {
     for (canary, voters, faults) in [
-        (Canary::RepliesBeforeSync, 3, FaultMix::Faults),
-        (Canary::VotesDuringLease, 3, FaultMix::Faults),
-        (Canary::ReadsWithoutQuorum, 3, FaultMix::Faults),
-        (Canary::SkipsJointConsensus, 3, FaultMix::Changes),
-        (Canary::LeaseAfterEarlyElection, 3, FaultMix::Faults),
+        (CanaryBug::RepliesBeforeSync, 3, FaultMix::Faults),
+        (CanaryBug::VotesDuringLease, 3, FaultMix::Faults),
+        (CanaryBug::ReadsWithoutQuorum, 3, FaultMix::Faults),
+        (CanaryBug::SkipsJointConsensus, 3, FaultMix::Changes),
+        (CanaryBug::LeaseAfterEarlyElection, 3, FaultMix::Faults),
     ] {
         let (seed, fault) = caught(canary, voters, faults);
         println!("{canary:?}: seed {seed}: {fault}");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 /// The network's current faults.
 #[derive(Clone, Debug)]
-pub struct Network {
+pub struct NetworkConditions {
     /// The maximum delay in microseconds. Messages may be reordered.
     pub delay_us_max: u64,
     pub lost_per_mille: u64,
@@ -14,13 +14,18 @@ pub struct Network {
     pub cut: BTreeSet<(u32, u32)>,
 }
 
-impl Default for Network {
-    fn default() -> Network {
-        Network { delay_us_max: 1_000, lost_per_mille: 0, duplicated_per_mille: 0, cut: BTreeSet::new() }
+impl Default for NetworkConditions {
+    fn default() -> NetworkConditions {
+        NetworkConditions {
+            delay_us_max: 1_000,
+            lost_per_mille: 0,
+            duplicated_per_mille: 0,
+            cut: BTreeSet::new(),
+        }
     }
 }
 
-impl Network {
+impl NetworkConditions {
     /// The delay, in nanoseconds, of each delivered copy of a message: none, one or two.
     pub fn delivery_delays(&self, prng: &mut Prng, from: u32, to: u32) -> Vec<u64> {
         if self.cut.contains(&(from, to)) || prng.below(1_000) < self.lost_per_mille {

@@ -3,7 +3,7 @@
 use super::fault_test::{FaultMix, check_seed};
 use super::scenarios::{all, with_leader};
 use super::world::{World, millis};
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use crate::message::{AckContext, Message};
 use crate::{Envelope, Event, Index, LogId};
 
@@ -28,8 +28,8 @@ fn a_lease_does_not_answer_reads_after_an_early_election() {
         world.machines.get_mut(&leader).unwrap().core.as_mut().unwrap().inject_bug(canary);
         has_stale_read(&read_from_deposed(world, leader))
     };
-    assert!((0..20).any(|seed| is_stale(seed, Canary::ReadsByLease)));
-    assert_eq!((0..20).find(|seed| is_stale(*seed, Canary::None)), None);
+    assert!((0..20).any(|seed| is_stale(seed, CanaryBug::ReadsByLease)));
+    assert_eq!((0..20).find(|seed| is_stale(*seed, CanaryBug::None)), None);
 }
 
 #[test]

@@ -2,15 +2,15 @@
 
 use super::fault_test::{FaultMix, heal_and_converge};
 use super::world::{World, member, millis};
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use crate::{
-    DiskOp, Entry, Event, HardState, Index, LogId, Member, Payload, RequestId, Term, Write, WriteId,
+    DiskOp, DiskWrite, Entry, Event, HardState, Index, LogId, Member, Payload, RequestId, Term, WriteId,
 };
 use std::collections::BTreeSet;
 
 /// Figure 8 of Ongaro's paper: an entry of an old term is on a majority, and may still be overwritten. Node 1 or 2 leads again
 /// and replicates it to 3. Then both crash, and 5, which has an entry of a later term at that index, is elected.
-fn figure_8(seed: u64, canary: Canary) -> World {
+fn figure_8(seed: u64, canary: CanaryBug) -> World {
     let mut world = World::new(seed, 5);
     world.canary = canary;
     world.append_bytes_max = 1;
@@ -29,7 +29,7 @@ fn figure_8(seed: u64, canary: Canary) -> World {
         let machine = world.machines.get_mut(&node).unwrap();
         let store = &mut machine.store;
         store.open().unwrap();
-        let write = Write { ticket: WriteId(1), hard, truncate: None, entries };
+        let write = DiskWrite { ticket: WriteId(1), hard, truncate: None, entries };
         store.queue(WriteId(1), DiskOp::Write(write));
         store.sync(WriteId(1), machine.me).unwrap();
         store.crash(&mut world.prng);
@@ -49,7 +49,7 @@ fn figure_8(seed: u64, canary: Canary) -> World {
 #[test]
 fn an_entry_of_an_old_term_is_not_agreed_because_many_have_it() {
     for seed in 0..20 {
-        let world = figure_8(seed, Canary::None);
+        let world = figure_8(seed, CanaryBug::None);
         assert!(
             world.leader() == Some(5) && world.machines[&5].state.index >= Index(2),
             "{}",
@@ -58,7 +58,7 @@ fn an_entry_of_an_old_term_is_not_agreed_because_many_have_it() {
         check(&world, seed);
     }
     let heard =
-        (0..20).find_map(|seed| figure_8(seed, Canary::CountsOldTerms).oracle.faults.first().cloned());
+        (0..20).find_map(|seed| figure_8(seed, CanaryBug::CountsOldTerms).oracle.faults.first().cloned());
     assert!(
         heard.is_some_and(|fault| fault.contains("is given")),
         "a leader that counts old terms must be caught"

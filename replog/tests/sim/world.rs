@@ -6,9 +6,9 @@ mod clients;
 mod effects;
 
 use super::machine::Machine;
-use super::network::Network;
+use super::network::NetworkConditions;
 use super::oracle::Oracle;
-use crate::core::Canary;
+use crate::core::CanaryBug;
 use crate::{Config, Core, Envelope, Event, Index, Member, SnapshotMeta, Voters, WriteId};
 use base::{NodeId, Prng, Time};
 use bytes::Bytes;
@@ -35,10 +35,10 @@ pub struct World {
     pub now: Time,
     pub prng: Prng,
     pub machines: BTreeMap<u32, Machine>,
-    pub network: Network,
+    pub network: NetworkConditions,
     pub oracle: Oracle,
     pub clients: Vec<Client>,
-    pub canary: Canary,
+    pub canary: CanaryBug,
     pub append_bytes_max: usize,
     /// The event trace, if tracing is enabled.
     pub trace: Option<Vec<String>>,
@@ -71,10 +71,10 @@ impl World {
             now: Time(1),
             prng,
             machines,
-            network: Network::default(),
+            network: NetworkConditions::default(),
             oracle: Oracle::default(),
             clients,
-            canary: Canary::None,
+            canary: CanaryBug::None,
             append_bytes_max: 1_000,
             trace: None,
             steps: 0,

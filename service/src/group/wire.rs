@@ -11,7 +11,7 @@ pub struct Request {
     /// The group's id, for `Join` and `Create`.
     #[prost(uint64, tag = "20")]
     pub group: u64,
-    /// See [`super::RequestId`].
+    /// The id that every retry of the request carries, so that the log applies it once; see [`super::RequestId`].
     #[prost(fixed64, tag = "23")]
     pub id: u64,
     #[prost(bytes = "bytes", optional, tag = "100")]

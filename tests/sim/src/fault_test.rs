@@ -1,7 +1,7 @@
 //! Random fault tests: faults are injected for a while, then stop, and the cluster must converge.
 
 use crate::world::{SimConfig, World};
-use fabric::sim::Faults;
+use fabric::sim::FaultSettings;
 use simkit::network::NetworkFaults;
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ fn inject_fault(world: &mut World) {
                 NetworkFaults { delay_us_max, lost_per_mille: often, duplicated_per_mille: often };
             let latency_max = Duration::from_micros(delay_us_max);
             let cut_one_in = 50 + world.prng.below(1_000);
-            world.set_faults(Faults { latency_max, cut_one_in, ..World::no_faults() });
+            world.set_faults(FaultSettings { latency_max, cut_one_in, ..World::no_faults() });
         }
         8 | 9 => world.pause(one, length * 2),
         10 => world.disk_us_max = 1 + world.prng.below(200_000),

@@ -14,7 +14,7 @@ use crate::{locks, views};
 use base::{Epoch, Incarnation, NodeId, Prng, Time};
 use dlm::{Effect, Key};
 use event::SimEvent;
-use fabric::sim::{Faults, Network};
+use fabric::sim::{FaultSettings, Network};
 use inspection::Trace;
 use machine::{Machine, address, row};
 use membership::table::{self, rules};
@@ -159,13 +159,18 @@ impl World {
     }
 
     /// The network without faults.
-    pub fn no_faults() -> Faults {
+    pub fn no_faults() -> FaultSettings {
         let (latency_min, latency_max) = (Duration::from_micros(50), Duration::from_micros(500));
-        Faults { latency_min, latency_max, silence: Duration::from_secs(4), ..Faults::default() }
+        FaultSettings {
+            latency_min,
+            latency_max,
+            silence: Duration::from_secs(4),
+            ..FaultSettings::default()
+        }
     }
 
     /// Sets the fabric's faults from now on.
-    pub fn set_faults(&mut self, faults: Faults) {
+    pub fn set_faults(&mut self, faults: FaultSettings) {
         self.network.set_faults(faults);
     }
 

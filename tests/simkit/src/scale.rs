@@ -7,6 +7,6 @@ mod traffic;
 mod world;
 
 pub use machine::Machine;
-pub use run::Run;
+pub use run::ScaleScenario;
 pub use traffic::{Traffic, TrafficSample};
 pub use world::{MASTER, World};

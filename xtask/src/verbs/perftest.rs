@@ -8,11 +8,11 @@ use super::as_one_test;
 use crate::error::Error;
 use crate::paths;
 use crate::summary::TestSummary;
-use crate::vm::{GuestScript, Machine, quoted};
+use crate::vm::{GuestScript, MachineConfig, quoted};
 
 /// Prints one line per result: wall time with both ends polling, then instruction counts with both ends sleeping. Counting uses
 /// one processor, on which a polling process would spin for its whole time slice.
-pub fn run(machine: &Machine, timeout: Duration) -> Result<TestSummary, Error> {
+pub fn run(machine: &MachineConfig, timeout: Duration) -> Result<TestSummary, Error> {
     paths::build(crate::bench::BUILD)?;
     println!("in time: noisy, for the processors are emulated");
     let mut all = run_pass(machine, "poll", timeout)?;
@@ -23,7 +23,7 @@ pub fn run(machine: &Machine, timeout: Duration) -> Result<TestSummary, Error> {
     Ok(all)
 }
 
-fn run_pass(machine: &Machine, wait: &str, timeout: Duration) -> Result<TestSummary, Error> {
+fn run_pass(machine: &MachineConfig, wait: &str, timeout: Duration) -> Result<TestSummary, Error> {
     let program = paths::target()?.join("release/ssi-benches");
     let line = format!("exec {} fabric-verbs {wait} rxe1a rxe2a", quoted(&program));
     let script = GuestScript { title: format!("verbs beside perftest, {wait}"), line, timeout };

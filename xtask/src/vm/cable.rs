@@ -6,7 +6,7 @@ use super::machine::RunDirectory;
 use crate::error::Error;
 
 /// The directory of the sockets, removed on drop.
-pub struct Cable(RunDirectory);
+pub struct VirtualCable(RunDirectory);
 
 /// One end of a cable. The guest sees it as `eth0`, down and without an address.
 #[derive(Clone)]
@@ -17,7 +17,7 @@ pub struct CableEnd {
     other: u8,
 }
 
-impl Cable {
+impl VirtualCable {
     /// Creates the directory for the sockets.
     pub fn new() -> Result<Self, Error> {
         RunDirectory::new(&super::cache()?).map(Self)

@@ -12,7 +12,7 @@ use super::Arch;
 use super::cable::CableEnd;
 use super::guest::{self, GuestScript, ReportParser, ScriptResult};
 use super::kernel;
-use super::monitor::Monitor;
+use super::monitor::QemuMonitor;
 use crate::error::Error;
 use crate::paths;
 use crate::run::{Cmd, RunningCmd};
@@ -42,7 +42,7 @@ const COUNTING: &str = "tcg,thread=single,tb-size=512";
 
 /// The configuration of a virtual machine.
 #[derive(Clone)]
-pub struct Machine {
+pub struct MachineConfig {
     arch: Arch,
     root: PathBuf,
     plug: Option<CableEnd>,
@@ -54,7 +54,7 @@ pub struct Machine {
     processors: u32,
 }
 
-impl Machine {
+impl MachineConfig {
     /// Prepares a machine with RDMA devices for this many nodes: gets the kernel, and probes for KVM.
     pub fn ready(nodes: u32) -> Result<Self, Error> {
         let mut machine = Self::emulated(Arch::X86_64, Path::new("/"))?;
@@ -145,7 +145,7 @@ impl Machine {
         let kept: &[&Path] = if self.root == Path::new("/") { &[&root, &target] } else { &[] };
         let first = guest::initramfs(&self.kernel, self.nodes, scripts, kept)?;
         fs::write(run_dir.0.join("first-files"), first).map_err(Error::io("write the first file system"))?;
-        let monitor = Monitor::new(&run_dir.0)?;
+        let monitor = QemuMonitor::new(&run_dir.0)?;
         let mut running = self.command(&run_dir.0).args(monitor.arguments()).start()?;
         let begin = Instant::now();
         let mut report = ReportParser::new(scripts.len());
@@ -315,8 +315,8 @@ fn remove_leftovers(cache: &Path) {
 mod tests {
     use super::*;
 
-    fn machine(cache: &Path) -> Machine {
-        Machine {
+    fn machine(cache: &Path) -> MachineConfig {
+        MachineConfig {
             arch: Arch::X86_64,
             root: "/".into(),
             plug: None,

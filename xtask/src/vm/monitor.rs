@@ -14,9 +14,9 @@ const COMMANDS: &[u8] = b"info registers -a\nsendkey alt-sysrq-8\nsendkey alt-sy
 const DUMP_TIME: Duration = Duration::from_secs(10);
 
 /// A FIFO for commands and a file for the replies.
-pub struct Monitor(PathBuf);
+pub struct QemuMonitor(PathBuf);
 
-impl Monitor {
+impl QemuMonitor {
     /// Creates the FIFO and the file in `directory`.
     pub fn new(directory: &Path) -> Result<Self, Error> {
         let monitor = Self(directory.join("monitor"));

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use fabric::session::Lane;
 use fabric::{
     ClusterKey, Config, Endpoint, Message, Peer, Priority, Provider, RailState, Region, RemoteKey, Reply,
-    Rights, Role, Security, Service, ServiceId, Wait,
+    Rights, Role, Security, Service, ServiceId, WaitMode,
 };
 use futures_util::future::try_join_all;
 use ssi_benches::MedianAndRange;
@@ -72,7 +72,7 @@ struct WorkerSettings {
     /// The address to listen on. An RDMA device carries only connections that were set up at its own address.
     address: IpAddr,
     security: Security,
-    wait: Wait,
+    wait: WaitMode,
 }
 
 impl WorkerSettings {
@@ -92,8 +92,8 @@ impl WorkerSettings {
                 _ => return Err(format!("no security {security}").into()),
             },
             wait: match wait {
-                "poll" => Wait::Poll,
-                "sleep" => Wait::Sleep,
+                "poll" => WaitMode::Poll,
+                "sleep" => WaitMode::Sleep,
                 _ => return Err(format!("no wait {wait}").into()),
             },
         })

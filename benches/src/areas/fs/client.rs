@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 /// One node's mount of the filesystem that is measured.
-pub struct Client<'a> {
+pub struct ClientMount<'a> {
     /// Makes a command that runs its further arguments where the mount is visible.
     pub enter: Box<dyn Fn() -> Command + 'a>,
     pub mount: PathBuf,
@@ -17,19 +17,19 @@ pub struct Client<'a> {
 
 /// A directory that is removed when this is dropped. It prints as its path relative to the mount.
 pub struct ScratchDirectory<'a> {
-    client: &'a Client<'a>,
+    client: &'a ClientMount<'a>,
     number: u32,
 }
 
-impl Client<'_> {
+impl ClientMount<'_> {
     /// /ssi in the view of the node with this state directory.
-    pub fn in_view(state_dir: PathBuf) -> Client<'static> {
+    pub fn in_view(state_dir: PathBuf) -> ClientMount<'static> {
         let enter = move || {
             let mut ssi = Command::new(ssi_tests::ssi_binary());
             ssi.arg("--dir").arg(&state_dir).args(["shell", "--"]);
             ssi
         };
-        Client { enter: Box::new(enter), mount: "/ssi".into() }
+        ClientMount { enter: Box::new(enter), mount: "/ssi".into() }
     }
 
     fn command(&self, program: &str) -> Command {
@@ -71,7 +71,7 @@ impl Drop for ScratchDirectory<'_> {
 }
 
 /// Runs one [worker](super::worker) for each task, all at once, and returns the numbers that each printed.
-pub fn run_workers(tasks: &[(&Client, String)]) -> Result<Vec<Vec<f64>>, Error> {
+pub fn run_workers(tasks: &[(&ClientMount, String)]) -> Result<Vec<Vec<f64>>, Error> {
     let mut workers = Vec::new();
     for (client, task) in tasks {
         let mut command = client.command(&own_path()?);
@@ -92,12 +92,12 @@ pub fn run_workers(tasks: &[(&Client, String)]) -> Result<Vec<Vec<f64>>, Error> 
 }
 
 /// `amount` divided by the time from the first worker's start to the last one's end.
-pub fn per_second(amount: u64, tasks: &[(&Client, String)]) -> Result<f64, Error> {
+pub fn per_second(amount: u64, tasks: &[(&ClientMount, String)]) -> Result<f64, Error> {
     let times = ssi_benches::MedianAndRange::of(&run_workers(tasks)?.concat()).ok_or("no worker")?;
     Ok(amount as f64 / (times.greatest - times.least))
 }
 
 /// As [`per_second`], for bytes, in MiB/s.
-pub fn mib_per_second(bytes: u64, tasks: &[(&Client, String)]) -> Result<f64, Error> {
+pub fn mib_per_second(bytes: u64, tasks: &[(&ClientMount, String)]) -> Result<f64, Error> {
     Ok(per_second(bytes, tasks)? / super::MIB as f64)
 }

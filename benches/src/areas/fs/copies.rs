@@ -1,6 +1,6 @@
 //! What replication costs: two copies of the data and three of the metadata, beside MooseFS with two copies of the data.
 
-use super::client::{Client, per_second, run_workers};
+use super::client::{ClientMount, per_second, run_workers};
 use super::{ComparedWorkload, FILE_MIB, clients, compare_on, moosefs, small, stream};
 use crate::Error;
 use crate::areas::cluster::cluster;
@@ -45,7 +45,7 @@ pub fn run() -> Result<(), Error> {
 }
 
 /// Two processes overwrite 4 KiB of a file each, and fsync after every write.
-fn commits([client, _]: &[Client; 2]) -> Result<Vec<f64>, Error> {
+fn commits([client, _]: &[ClientMount; 2]) -> Result<Vec<f64>, Error> {
     const COUNT: u64 = 500;
     let dir = client.scratch()?;
     run_workers(&[0, 1].map(|file| (client, format!("write {dir}/{file} 1048576 4 0 1"))))?;
@@ -56,8 +56,9 @@ fn commits([client, _]: &[Client; 2]) -> Result<Vec<f64>, Error> {
 pub fn failover() -> Result<(), Error> {
     for victim in 1..=3 {
         let cluster = replicated(&["--failure-timeout", &format!("{}ms", FAILURE_TIMEOUT.as_millis())])?;
-        let load =
-            |node| run_workers(&[(&Client::in_view(cluster.node_dir(node)), format!("stall . {node} 10"))]);
+        let load = |node| {
+            run_workers(&[(&ClientMount::in_view(cluster.node_dir(node)), format!("stall . {node} 10"))])
+        };
         let stalls = std::thread::scope(|scope| {
             let workers = [1, 2, 3]
                 .map(|node| (node, scope.spawn(move || load(node).map_err(|error| error.to_string()))));

@@ -1,10 +1,10 @@
 //! What partial failures cost: a disk or a data daemon that hangs, and a copy that has missed a few writes.
 
-use super::client::{Client, run_workers};
+use super::client::{ClientMount, run_workers};
 use super::copies::replicated;
 use crate::Error;
 use rustix::process::Signal;
-use ssi_benches::{BenchmarkResult, Blocks, PerformanceGoal, Unit};
+use ssi_benches::{BenchmarkResult, BlockMeasurements, PerformanceGoal, Unit};
 use ssi_tests::{Cluster, sleep_for, wait_until};
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ pub fn hangs() -> Result<(), Error> {
 fn stall(cluster: &Cluster, name: &str, hang: impl FnOnce()) -> Result<(), Error> {
     let stalls = std::thread::scope(|scope| {
         let workers = scope.spawn(|| {
-            let [one, two] = [1, 2].map(|node| Client::in_view(cluster.node_dir(node)));
+            let [one, two] = [1, 2].map(|node| ClientMount::in_view(cluster.node_dir(node)));
             run_workers(&[(&one, "stall . 1 40".into()), (&two, "stall . 2 40".into())])
                 .map_err(|error| error.to_string())
         });
@@ -82,7 +82,10 @@ pub fn repair() -> Result<(), Error> {
         cluster.ok(1, "cd /ssi; for i in $(seq 0 255); do dd if=/dev/urandom of=f bs=4K seek=$((i * 1024)) count=1 conv=notrunc status=none; done; sync f");
         before = carried();
     });
-    let kib = Blocks { ours: vec![(carried() - before) / 1024.0], peer: vec![FILE_BYTES as f64 / 1024.0] };
+    let kib = BlockMeasurements {
+        ours: vec![(carried() - before) / 1024.0],
+        peer: vec![FILE_BYTES as f64 / 1024.0],
+    };
     crate::areas::print("fs.repair.bytes", &kib, "file", Unit::Kib, PerformanceGoal::AtMost(0.05));
     Ok(())
 }

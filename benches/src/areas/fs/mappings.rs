@@ -1,6 +1,6 @@
 //! Mapped files: a page that two nodes store into by turns, and a large library that a second process maps.
 
-use super::client::Client;
+use super::client::ClientMount;
 use super::copies::replicated;
 use crate::Error;
 use crate::areas::print;
@@ -56,7 +56,7 @@ pub fn run() -> Result<(), Error> {
 
     let local = tempfile::NamedTempFile::new_in("/var/tmp")?;
     let local = local.path().to_str().ok_or("a path is not UTF-8")?;
-    Client::in_view(cluster.node_dir(1))
+    ClientMount::in_view(cluster.node_dir(1))
         .shell(&format!("head -c 48M /dev/urandom | tee {local} > library; sync library {local}"))?;
     let blocks =
         alternate(21, || python(&cluster, 2, SECOND, "/ssi/library"), || python(&cluster, 2, SECOND, local))?;

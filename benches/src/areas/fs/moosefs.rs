@@ -1,7 +1,7 @@
 //! MooseFS with its defaults, but for the number of copies and no trash. It runs in a local cluster's namespaces and ends with them.
 
 use super::CLIENT_NODES;
-use super::client::Client;
+use super::client::ClientMount;
 use crate::Error;
 use ssi_tests::Cluster;
 use std::fs;
@@ -9,7 +9,7 @@ use std::fs;
 const MASTER: &str = "10.77.0.1";
 
 /// Starts a master on node 1 and a chunk server on nodes 1 to 3, and mounts it on the client nodes.
-pub fn start(cluster: &Cluster, copies: u32) -> Result<[Client<'_>; 2], Error> {
+pub fn start(cluster: &Cluster, copies: u32) -> Result<[ClientMount<'_>; 2], Error> {
     let home = |node, name: &str| cluster.node_dir(node).join(name);
     let daemon = |node, program: &str, settings: &str, files: &[(&str, &str)]| -> Result<(), Error> {
         let dir = home(node, program);
@@ -29,7 +29,7 @@ pub fn start(cluster: &Cluster, copies: u32) -> Result<[Client<'_>; 2], Error> {
     let clients = CLIENT_NODES.map(|node| {
         let (network, mount) = (cluster.network(node), home(node, "mfsmount"));
         cluster.inside_ok(Some(&network), &format!("mkdir {0} && mfsmount -H {MASTER} {0}", mount.display()));
-        Client { enter: Box::new(move || cluster.inside(Some(&network))), mount }
+        ClientMount { enter: Box::new(move || cluster.inside(Some(&network))), mount }
     });
     // The chunk servers take a moment to register; a file with three copies shows that all have.
     clients[0].shell(&format!(

@@ -1,10 +1,10 @@
 //! One file striped over 1, 2 and 4 servers whose links are shaped, beside the sum of those links' rates.
 
-use super::client::{Client, mib_per_second};
+use super::client::{ClientMount, mib_per_second};
 use super::{MIB, tcp_cluster};
 use crate::Error;
 use crate::areas::print;
-use ssi_benches::{BLOCKS_MIN, Blocks, PerformanceGoal, Unit};
+use ssi_benches::{BLOCKS_MIN, BlockMeasurements, PerformanceGoal, Unit};
 
 const LINK_MBIT: u64 = 400;
 const PROCESSES: u64 = 8;
@@ -22,7 +22,7 @@ pub fn run() -> Result<(), Error> {
         cluster.inside_ok(Some(&cluster.network(node)), &shape("eth0"));
     }
     let phases =
-        [(5, "write"), (6, "read")].map(|(node, verb)| (Client::in_view(cluster.node_dir(node)), verb));
+        [(5, "write"), (6, "read")].map(|(node, verb)| (ClientMount::in_view(cluster.node_dir(node)), verb));
     for servers in [1, 2, 4] {
         let dir = phases[0].0.scratch()?;
         phases[0].0.shell(&format!("ssi fs setstripe -S 1M -c {servers} -i 1 {dir}"))?;
@@ -35,7 +35,13 @@ pub fn run() -> Result<(), Error> {
             let ours = (0..BLOCKS_MIN).map(once).collect::<Result<_, _>>()?;
             let peer = vec![(servers * LINK_MBIT) as f64 * 1e6 / 8.0 / MIB as f64];
             let name = format!("fs.scaling.{verb}.{servers}_servers");
-            print(&name, &Blocks { ours, peer }, "links", Unit::MibPerSecond, PerformanceGoal::AtLeast(0.8));
+            print(
+                &name,
+                &BlockMeasurements { ours, peer },
+                "links",
+                Unit::MibPerSecond,
+                PerformanceGoal::AtLeast(0.8),
+            );
         }
     }
     Ok(())

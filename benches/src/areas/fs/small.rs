@@ -1,6 +1,6 @@
 //! Workloads of metadata and small files. A phase that changes something ends with an fsync of its directory.
 
-use super::client::{Client, per_second, run_workers};
+use super::client::{ClientMount, per_second, run_workers};
 use super::{peak_rss_kib, tcp_cluster};
 use crate::Error;
 use ssi_benches::{BenchmarkResult, PerformanceGoal, Unit};
@@ -12,7 +12,7 @@ const SMALL_BYTES: u64 = 3_901;
 const TREE: &str = "-C /usr/include linux asm-generic";
 
 /// Two processes on one node, each in its own directory.
-pub fn metadata([client, _]: &[Client; 2]) -> Result<Vec<f64>, Error> {
+pub fn metadata([client, _]: &[ClientMount; 2]) -> Result<Vec<f64>, Error> {
     const FILES: u64 = 2_000;
     let dirs = [client.scratch()?, client.scratch()?];
     let rate = |verb| {
@@ -22,7 +22,7 @@ pub fn metadata([client, _]: &[Client; 2]) -> Result<Vec<f64>, Error> {
 }
 
 /// Two processes fill one directory, then read each other's files: on one node, and on two.
-pub fn small_files([one, other]: &[Client; 2]) -> Result<Vec<f64>, Error> {
+pub fn small_files([one, other]: &[ClientMount; 2]) -> Result<Vec<f64>, Error> {
     const FILES: u64 = 500;
     let mut rates = Vec::new();
     for clients in [[one, one], [one, other]] {
@@ -38,7 +38,7 @@ pub fn small_files([one, other]: &[Client; 2]) -> Result<Vec<f64>, Error> {
 }
 
 /// Microseconds to unpack a tree, to search it for the second time, and to list it on another node.
-pub fn tree([one, other]: &[Client; 2]) -> Result<Vec<f64>, Error> {
+pub fn tree([one, other]: &[ClientMount; 2]) -> Result<Vec<f64>, Error> {
     let (dir, archive) = (one.scratch()?, tempfile::NamedTempFile::new_in("/tmp")?);
     let archive = archive.path().display();
     one.shell(&format!("tar cf {archive} {TREE}"))?;
@@ -73,9 +73,9 @@ pub fn million() -> Result<(), Error> {
         eprintln!("ssi-benches: {} files", (pair + 2) * 100_000);
     }
     let full = create(&["large/more".into()], TIMED)?;
-    let rates = ssi_benches::Blocks { ours: vec![full], peer: vec![empty] };
+    let rates = ssi_benches::BlockMeasurements { ours: vec![full], peer: vec![empty] };
     crate::areas::print("fs.million.create", &rates, "empty", Unit::PerSecond, PerformanceGoal::AtLeast(0.7));
-    let times = ssi_benches::Blocks { ours: status_times(&cluster), peer: status_of_few };
+    let times = ssi_benches::BlockMeasurements { ours: status_times(&cluster), peer: status_of_few };
     crate::areas::print("fs.million.status", &times, "thousand", Unit::Micros, PerformanceGoal::AtMost(2.0));
     let peak = BenchmarkResult::alone("fs.million.daemon_peak_rss", &[peak_rss_kib(&cluster)?], Unit::Kib)
         .ok_or("no result")?;
@@ -96,7 +96,7 @@ fn status_times(cluster: &Cluster) -> Vec<f64> {
 }
 
 /// Two other nodes stream the metadata from the server while it serves a client.
-fn snapshot(cluster: &Cluster, client: &Client) -> Result<(), Error> {
+fn snapshot(cluster: &Cluster, client: &ClientMount) -> Result<(), Error> {
     let server_peak =
         || cluster.process(1, "ssid-data").into_iter().find_map(super::peak_kib).ok_or("no ssid-data");
     let before = server_peak()?;
@@ -114,7 +114,8 @@ fn snapshot(cluster: &Cluster, client: &Client) -> Result<(), Error> {
         figure("fs.million.snapshot.stall", results[0][0] * 1e6, Unit::Micros)?
             .with_target(PerformanceGoal::Limit(2e5))
     );
-    let peaks = ssi_benches::Blocks { ours: vec![server_peak()? as f64], peer: vec![before as f64] };
+    let peaks =
+        ssi_benches::BlockMeasurements { ours: vec![server_peak()? as f64], peer: vec![before as f64] };
     crate::areas::print(
         "fs.million.snapshot.peak_rss",
         &peaks,

@@ -4,7 +4,7 @@ use super::BLOCKS;
 use crate::Error;
 use crate::areas::cluster::cluster;
 use crate::areas::print;
-use batch::{Chunk, Client, Job, Submission};
+use batch::{Client, Job, ResourceChunk, Submission};
 use ssi_benches::{PerformanceGoal, Unit, alternate};
 use ssi_tests::Cluster;
 use ssi_tests::wiki::Wikid;
@@ -22,7 +22,7 @@ impl QueueBenchmark {
     fn with(jobs: usize) -> Result<QueueBenchmark, Error> {
         let cluster = cluster(3, &[])?;
         let wikid = Wikid::start(&cluster, &[]);
-        let chunks = vec![Chunk { count: 1, cores: 1, ranks: 1, node: None }];
+        let chunks = vec![ResourceChunk { count: 1, cores: 1, ranks: 1, node: None }];
         let submission = Submission {
             job: Job { name: "waiting".into(), chunks, ..Job::default() },
             ..Submission::default()

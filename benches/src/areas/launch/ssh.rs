@@ -24,14 +24,14 @@ exec "$(command -v sshd)" -D -e -f /dev/null -h "$PWD/host_key" -o "AuthorizedKe
     -o 'ListenAddress 10.77.0.2' -o 'PidFile none' -o 'StrictModes no' -o 'PasswordAuthentication no'"#;
 
 /// An sshd on node 2, and the keys with which node 1 logs in there.
-pub struct Ssh {
+pub struct SshSetup {
     dir: tempfile::TempDir,
     daemon: Child,
     /// A process in the network namespace of node 1.
     client: i32,
 }
 
-impl Ssh {
+impl SshSetup {
     /// Why this machine cannot run the ssh benchmark, if it cannot.
     pub fn missing() -> Option<&'static str> {
         let has_sshd = ssi_tests::run(shell("command -v sshd")).code == 0;
@@ -40,14 +40,14 @@ impl Ssh {
     }
 
     /// Starts the server, and waits until a login succeeds.
-    pub fn start(cluster: &Cluster) -> Result<Ssh, Error> {
+    pub fn start(cluster: &Cluster) -> Result<SshSetup, Error> {
         let dir = tempfile::tempdir()?;
         let keeper = |node| cluster.process(node, "ssi-keeper").first().copied().ok_or("no keeper");
         let (client, log) = (keeper(1)?, dir.path().join("log"));
         let mut command = in_network(keeper(2)?);
         command.args(["unshare", "--mount", "sh", "-c", SERVER]).current_dir(dir.path());
         let daemon = command.stdin(Stdio::null()).stderr(std::fs::File::create(&log)?).spawn()?;
-        let mut ssh = Ssh { dir, daemon, client };
+        let mut ssh = SshSetup { dir, daemon, client };
         let deadline = Instant::now() + START_TIMEOUT;
         while let Err(error) = ssh.time() {
             if Instant::now() > deadline || ssh.daemon.try_wait()?.is_some() {
@@ -68,7 +68,7 @@ impl Ssh {
     }
 }
 
-impl Drop for Ssh {
+impl Drop for SshSetup {
     fn drop(&mut self) {
         let _ = self.daemon.kill();
         let _ = self.daemon.wait();

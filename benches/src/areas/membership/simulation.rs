@@ -3,7 +3,7 @@
 
 use crate::Error;
 use membership::observers::timings::MESSAGES_PER_SECOND_MAX;
-use simkit::scale::Run;
+use simkit::scale::ScaleScenario;
 use ssi_benches::{BenchmarkResult, PerformanceGoal, Unit};
 
 const NODES: u32 = 10_000;
@@ -24,7 +24,7 @@ pub fn run(part: &str) -> Result<(), Error> {
         "# {NODES} simulated nodes, {LOST} of them cut off at once: transitions, virtual time until all others know, and the most messages \
          that one node sent and received in a second"
     );
-    let mut run = Run::new("cut", 1, NODES);
+    let mut run = ScaleScenario::new("cut", 1, NODES);
     run.cut(LOST);
     run.world.run(LENGTH_MS);
     if run.down() != run.victims || !run.world.faults.is_empty() {

@@ -1,8 +1,8 @@
 //! A fake daemon that serves admin requests from a fixed node table and a list of transitions that the test controls.
 
 use admin::wire::{
-    Cause, Change, ChangeRequest, ErrorKind, Node, NodeState, Request, RequestKind, Response, State,
-    TRANSITIONS_MAX, TableChange, Transition, TransitionsRequest, View,
+    ApiNodeState, Change, ChangeCause, ChangeRequest, ErrorKind, Node, NodeState, Request, RequestKind,
+    Response, TRANSITIONS_MAX, TableChange, Transition, TransitionsRequest, View,
 };
 use base::codec::ServiceHello;
 use base::{FrameReader, encode_frame};
@@ -99,7 +99,7 @@ impl FakeDaemon {
 }
 
 /// A change of a node's state.
-pub fn change(node: u32, from: State, to: State, cause: Cause) -> Change {
+pub fn change(node: u32, from: ApiNodeState, to: ApiNodeState, cause: ChangeCause) -> Change {
     Change {
         node,
         from: from as i32,
@@ -113,17 +113,17 @@ pub fn change(node: u32, from: State, to: State, cause: Cause) -> Change {
 fn first_steps() -> Vec<Transition> {
     let one = |number, changes| Transition { number, at_ms: number * 1_000, changes };
     vec![
-        one(3, vec![change(3, State::NeverUp, State::Up, Cause::Started)]),
-        one(4, vec![change(3, State::Up, State::Stalled, Cause::Stalled)]),
-        one(5, vec![change(0, State::None, State::None, Cause::Voters)]),
+        one(3, vec![change(3, ApiNodeState::NeverUp, ApiNodeState::Up, ChangeCause::Started)]),
+        one(4, vec![change(3, ApiNodeState::Up, ApiNodeState::Stalled, ChangeCause::Stalled)]),
+        one(5, vec![change(0, ApiNodeState::None, ApiNodeState::None, ChangeCause::Voters)]),
         one(
             6,
             vec![
-                change(3, State::Stalled, State::Down, Cause::Failed),
-                change(5, State::Down, State::Up, Cause::Started),
+                change(3, ApiNodeState::Stalled, ApiNodeState::Down, ChangeCause::Failed),
+                change(5, ApiNodeState::Down, ApiNodeState::Up, ChangeCause::Started),
             ],
         ),
-        one(7, vec![change(5, State::Up, State::Shutdown, Cause::Drained)]),
+        one(7, vec![change(5, ApiNodeState::Up, ApiNodeState::Shutdown, ChangeCause::Drained)]),
     ]
 }
 

@@ -5,7 +5,7 @@
 use super::super::canary::has_bug;
 use super::REPORT_MAX;
 use crate::event::{Effect, Event, LockId};
-use crate::message::{Key, LockReport, Message, ScopedLockReport, ScopedPlacement};
+use crate::message::{Key, LockReport, Message, ScopedLockIdUpdate, ScopedLockReport};
 use crate::mode::Mode;
 use crate::node::Node;
 use crate::resource::ValueBlock;
@@ -25,7 +25,7 @@ pub struct SurvivingLock {
 #[derive(Debug, Default)]
 pub struct RebuildResults {
     trees: BTreeMap<NodeId, Vec<(Key, LockId)>>,
-    scoped: BTreeMap<NodeId, Vec<ScopedPlacement>>,
+    scoped: BTreeMap<NodeId, Vec<ScopedLockIdUpdate>>,
     restored: BTreeMap<NodeId, Vec<(Key, Option<LockId>)>>,
 }
 

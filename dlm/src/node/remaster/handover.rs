@@ -5,7 +5,7 @@
 
 use super::FORGOTTEN;
 use crate::event::LockId;
-use crate::message::{Key, Message, ScopedPlacement};
+use crate::message::{Key, Message, ScopedLockIdUpdate};
 use crate::node::Node;
 use base::NodeId;
 
@@ -47,7 +47,7 @@ impl Node {
         &mut self,
         from: NodeId,
         tokens: &[(Key, LockId)],
-        scoped: &[ScopedPlacement],
+        scoped: &[ScopedLockIdUpdate],
     ) {
         for (key, lock) in tokens {
             self.rebind_cached_lock(from, *key, *lock);

@@ -10,7 +10,7 @@ use super::ScopedLock;
 use crate::event::{Effect, Event, LockId, Refusal};
 use crate::flags::Flags;
 use crate::message::{
-    Key, LockRelease, LockRequest, Message, ScopedLockReport, ScopedPlacement, ScopedRequest,
+    Key, LockRelease, LockRequest, Message, ScopedLockIdUpdate, ScopedLockReport, ScopedRequest,
 };
 use crate::mode::Mode;
 use crate::node::cached_locks::MasterGrant;
@@ -62,7 +62,7 @@ impl Node {
         &mut self,
         key: Key,
         copies: &[(NodeId, ScopedLockReport)],
-        output: &mut BTreeMap<NodeId, Vec<ScopedPlacement>>,
+        output: &mut BTreeMap<NodeId, Vec<ScopedLockIdUpdate>>,
     ) {
         self.take_tree(key);
         let is_certain = |(_, copy): &&(NodeId, ScopedLockReport)| copy.wanted.is_none();
@@ -87,7 +87,7 @@ impl Node {
         node: NodeId,
         copy: &ScopedLockReport,
         mode: Mode,
-    ) -> Option<ScopedPlacement> {
+    ) -> Option<ScopedLockIdUpdate> {
         let ScopedLockReport { key, lock, holder, transaction, scope, .. } = *copy;
         let scoped = ScopedRequest { lock, holder, transaction, flags: Flags::NOQUEUE, scope };
         let ask = LockRequest {
@@ -104,7 +104,7 @@ impl Node {
         self.master_table.handle(self.now, Event::Request(request), &mut effects);
         let Some(Effect::Granted(grant)) = effects.first() else { return None };
         self.record_scoped(key, (node, lock), grant.lock, NO_REPLY);
-        Some(ScopedPlacement { key, lock, at_master: grant.lock, mode })
+        Some(ScopedLockIdUpdate { key, lock, at_master: grant.lock, mode })
     }
 
     /// Rebinds scoped locks to their new master, and resends requests once recovery is done.
@@ -112,7 +112,7 @@ impl Node {
         &mut self,
         from: NodeId,
         era: Epoch,
-        placed: &[ScopedPlacement],
+        placed: &[ScopedLockIdUpdate],
         done: bool,
     ) {
         for placed in placed {
@@ -172,8 +172,8 @@ impl Node {
         Some(ScopedLockReport { key, lock, holder, transaction, mode, scope, wanted: None, value })
     }
 
-    fn rebind_scoped(&mut self, from: NodeId, placed: &ScopedPlacement) {
-        let ScopedPlacement { key, lock, at_master, mode } = *placed;
+    fn rebind_scoped(&mut self, from: NodeId, placed: &ScopedLockIdUpdate) {
+        let ScopedLockIdUpdate { key, lock, at_master, mode } = *placed;
         let floor = self.users.last_token();
         let is_lost = |entry: &&mut ScopedLock| entry.mode.is_some() && entry.master.is_none();
         let Some(entry) = self.scoped.get_mut(&lock).filter(is_lost) else {

@@ -3,7 +3,7 @@
 //! Invariant: this node is a member of a lockspace while its local creations outnumber its releases, or a local client or orphan
 //! uses it.
 
-use super::{AcceptResult, CallOutcome, Registry};
+use super::{AcceptResult, CallOutcome, ClientRegistry};
 use crate::client::status;
 use crate::client::wire::{Open, Release, Reply};
 use crate::event::{Event, Owner, PurgeCause};
@@ -11,7 +11,7 @@ use crate::server::recovery_state::{ClientRecord, StateChange};
 use crate::server::session::Session;
 use crate::server::spaces::{LockspacePermissions, is_builtin, is_valid_name};
 
-impl Registry {
+impl ClientRegistry {
     /// Prepares the lookup of a lockspace's cluster-wide record. Returns the attributes to create it with, or `None` if the call
     /// does not create.
     ///
@@ -38,7 +38,7 @@ impl Registry {
 
     /// Forgets the lockspaces that this node no longer uses, and returns the changes to save.
     pub fn forget_spaces(&mut self) -> Vec<StateChange> {
-        let Registry { spaces, sessions, orphans, expected, .. } = self;
+        let ClientRegistry { spaces, sessions, orphans, expected, .. } = self;
         let is_in =
             |session: &Session, name: &[u8]| session.space.as_ref().is_some_and(|(_, space)| space == name);
         let gone = spaces.forget_unused(|name| {

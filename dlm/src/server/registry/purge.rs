@@ -2,7 +2,7 @@
 //!
 //! Invariant: only root and the daemon's user may purge another user's orphans.
 
-use super::{AcceptResult, Registry};
+use super::{AcceptResult, ClientRegistry};
 use crate::client::status;
 use crate::client::wire::{Lock, LockRow, Purge};
 use crate::event::{Event, Owner, PurgeCause};
@@ -11,7 +11,7 @@ use crate::server::PurgeRequest;
 use crate::server::recovery_state::StateChange;
 use base::NodeId;
 
-impl Registry {
+impl ClientRegistry {
     /// If the purge targets another node, returns that node and the request for it.
     ///
     /// # Errors

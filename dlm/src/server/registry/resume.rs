@@ -2,7 +2,7 @@
 //!
 //! Invariant: a ticket is valid once, and only for the user that it was issued to.
 
-use super::{AcceptResult, Registry};
+use super::{AcceptResult, ClientRegistry};
 use crate::client::status;
 use crate::client::wire::{self, LockRow};
 use crate::event::{Event, Owner};
@@ -11,7 +11,7 @@ use crate::server::recovery_state::{ClientRecord, RecoveredState};
 use crate::server::session::PeerCredentials;
 use base::Time;
 
-impl Registry {
+impl ClientRegistry {
     /// Loads the previous run's lockspaces and clients. `reclaim_orphan` handles its orphans.
     pub fn restore(&mut self, left: &RecoveredState) {
         left.spaces.iter().for_each(|space| self.spaces.restore(space.clone()));

@@ -11,23 +11,23 @@ use crate::server::spaces::OPEN_SPACE;
 
 const NOW: Time = Time(1);
 
-fn enter(registry: &mut Registry, holder: u64, uid: u32) {
+fn enter(registry: &mut ClientRegistry, holder: u64, uid: u32) {
     registry.enter(Owner { node: NodeId(1), holder }, PeerCredentials { pid: holder as u32, uid, gid: 0 });
     let open = Open { name: OPEN_SPACE.into(), ..Open::default() };
     assert_eq!(status_of(registry, holder, Operation::Open(open)), status::OK);
 }
 
-fn status_of(registry: &mut Registry, holder: u64, what: Operation) -> u32 {
+fn status_of(registry: &mut ClientRegistry, holder: u64, what: Operation) -> u32 {
     registry.call(holder, Call { tag: 1, what: Some(what) }, false, NOW).replies[0].status
 }
 
-fn lock(registry: &mut Registry, holder: u64) -> u32 {
+fn lock(registry: &mut ClientRegistry, holder: u64) -> u32 {
     let flags = Flags::PERSISTENT.0;
     status_of(registry, holder, Operation::Lock(Lock { name: b"x".to_vec(), flags, ..Lock::default() }))
 }
 
 /// Grants the connection's first request.
-fn grant(registry: &mut Registry, holder: u64) {
+fn grant(registry: &mut ClientRegistry, holder: u64) {
     let owner = Owner { node: NodeId(1), holder };
     let (lock, mode, scope, status) = (LockId(holder), Mode::NL, Scope::Plain, GrantStatus::default());
     let grant = Grant { tag: 1, lock, owner, mode, scope, token: 1, status, value: None };
@@ -36,7 +36,7 @@ fn grant(registry: &mut Registry, holder: u64) {
 
 #[test]
 fn a_user_has_so_many_locks_whatever_he_leaves_behind_and_root_has_more() {
-    let mut registry = Registry::new(NodeId(1), 0, 0);
+    let mut registry = ClientRegistry::new(NodeId(1), 0, 0);
     enter(&mut registry, 1, 1000);
     assert_eq!(lock(&mut registry, 1), status::OK);
     grant(&mut registry, 1);
@@ -55,7 +55,7 @@ fn a_user_has_so_many_locks_whatever_he_leaves_behind_and_root_has_more() {
 
 #[test]
 fn only_root_takes_away_what_others_have_left() {
-    let mut registry = Registry::new(NodeId(1), 0, 0);
+    let mut registry = ClientRegistry::new(NodeId(1), 0, 0);
     for (holder, uid) in [(1, 1000), (2, 2000)] {
         enter(&mut registry, holder, uid);
         lock(&mut registry, holder);
@@ -83,7 +83,7 @@ fn a_list_tells_numbers_of_the_host_from_those_of_the_view() {
         ((70, 16_390), (16_390, false)),
     ];
     for ((pid, own), listed) in cases {
-        let mut registry = Registry::new(NodeId(1), 0, 0);
+        let mut registry = ClientRegistry::new(NodeId(1), 0, 0);
         registry.enter(Owner { node: NodeId(1), holder: 1 }, PeerCredentials { pid, uid: 0, gid: 0 });
         let open = Open { name: OPEN_SPACE.into(), pid: own, ..Open::default() };
         assert_eq!(status_of(&mut registry, 1, Operation::Open(open)), status::OK);

@@ -4,7 +4,7 @@
 
 use base::{NodeId, Prng, Time};
 use dlm::{
-    Convert, Event, Flags, Key, LockId, Lockspace, Mode, Name, Owner, Policy, Request, Scope, Span,
+    Convert, Event, Flags, Key, LockId, Lockspace, Mode, Name, Owner, Request, Scope, ScopeKind, Span,
     Transaction, Unlock,
 };
 
@@ -42,7 +42,7 @@ pub struct User {
 
 /// A PERSISTENT lock whose user has exited.
 #[derive(Clone, Copy, Debug)]
-pub struct Orphan {
+pub struct OrphanLock {
     pub owner: Owner,
     pub key: Key,
     pub mode: Mode,
@@ -91,9 +91,9 @@ impl User {
     fn request(&mut self, prng: &mut Prng, now: Time, tag: u64) -> Event {
         let number = prng.below(if self.ancestors.is_empty() { KEYS } else { KEYS / 2 });
         let space = if number < KEYS / 2 { Lockspace(1) } else { GUARDED };
-        let kind = [None, None, None, Some(Policy::Extent), Some(Policy::Bits)][prng.below(5) as usize];
+        let kind = [None, None, None, Some(ScopeKind::Extent), Some(ScopeKind::Bits)][prng.below(5) as usize];
         let scope = kind.map_or(Scope::Plain, |policy| some_scope(policy, prng));
-        let kind = ["r", "b", "e"][kind.map_or(0, |kind| 1 + usize::from(kind == Policy::Extent))];
+        let kind = ["r", "b", "e"][kind.map_or(0, |kind| 1 + usize::from(kind == ScopeKind::Extent))];
         let number = if kind == "r" { number } else { number / 2 };
         let name = Name::new(format!("{kind}{number}").as_bytes()).unwrap();
         let parent = self.ancestors.last().copied();
@@ -126,16 +126,16 @@ impl User {
     }
 
     /// Replaces the user with a new one, and returns the orphan that it leaves, if any.
-    pub fn exit(&mut self, holder: u64) -> Option<Orphan> {
+    pub fn exit(&mut self, holder: u64) -> Option<OrphanLock> {
         let held = self.lock.zip(self.mode).zip(self.key);
         let stays = self.is_persistent && matches!(self.state, UserState::Holding | UserState::Converting);
         let owner = self.owner;
         *self = User::new(owner.node, holder);
-        held.filter(|_| stays).map(|((lock, mode), key)| Orphan { owner, key, mode, lock })
+        held.filter(|_| stays).map(|((lock, mode), key)| OrphanLock { owner, key, mode, lock })
     }
 
     /// Requests the adoption of an orphan.
-    pub fn adopt(&mut self, tag: u64, orphan: &Orphan) -> Event {
+    pub fn adopt(&mut self, tag: u64, orphan: &OrphanLock) -> Event {
         let Key { lockspace, name, .. } = orphan.key;
         (self.state, self.key, self.tag) = (UserState::Requesting, Some(orphan.key), tag);
         (self.is_persistent, self.adopts) = (false, true);
@@ -188,8 +188,8 @@ impl User {
 }
 
 /// A random scope. An extent's required range is short, and its desired range is larger.
-fn some_scope(policy: Policy, prng: &mut Prng) -> Scope {
-    if policy == Policy::Bits {
+fn some_scope(policy: ScopeKind, prng: &mut Prng) -> Scope {
+    if policy == ScopeKind::Bits {
         return Scope::Bits(1 + prng.below(15));
     }
     let first = 10 + prng.below(30);

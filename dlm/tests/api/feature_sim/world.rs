@@ -7,7 +7,7 @@ mod orphans;
 mod stalls;
 
 use crate::feature_sim::oracle::Oracle;
-use crate::feature_sim::users::{Orphan, User, UserState};
+use crate::feature_sim::users::{OrphanLock, User, UserState};
 use base::{Epoch, Incarnation, NodeId, Prng, Time};
 use dlm::node::{Effect, Event, Member, MemberState};
 use dlm::{Effect as UserEffect, Envelope, Key, Node, Owner};
@@ -74,7 +74,7 @@ struct SimNode {
     node: Node,
     incarnation: Incarnation,
     users: Vec<User>,
-    orphans: Vec<Orphan>,
+    orphans: Vec<OrphanLock>,
     /// The node is running, even if it is partitioned.
     runs: bool,
     is_cut: bool,

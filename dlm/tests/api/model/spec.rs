@@ -5,7 +5,7 @@
 mod operations;
 
 use dlm::mode::{ValueTransfer, value_transfer};
-use dlm::{Event, Flags, GrantStatus, Mode, Name, Owner, Policy, Refusal, Scope, Span};
+use dlm::{Event, Flags, GrantStatus, Mode, Name, Owner, Refusal, Scope, ScopeKind, Span};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -152,7 +152,7 @@ impl ReferenceModel {
     }
 
     fn in_the_way(ahead: &PendingRequest, requested: &PendingRequest) -> bool {
-        requested.scope.policy() == Policy::Plain
+        requested.scope.policy() == ScopeKind::Plain
             || !ahead.mode.goes_with(requested.mode) && meets(ahead.scope, requested.scope)
     }
 

@@ -20,7 +20,7 @@ enum AbandonCause {
 
 /// Node 2 holds PR and gets a callback for node 1's EX request, whose user then leaves. Returns true if a new reader on node 2 is
 /// granted.
-fn new_readers_go_on(canary: Canary, goes: AbandonCause) -> bool {
+fn new_readers_go_on(canary: CanaryBug, goes: AbandonCause) -> bool {
     let mut stage = ManualCluster::new(canary);
     let (key, first) = stage.tree(THREE, THREE);
     stage.unlock(THREE, first.lock, 0);
@@ -53,8 +53,8 @@ fn new_readers_go_on(canary: Canary, goes: AbandonCause) -> bool {
 #[test]
 fn a_call_is_taken_back_when_its_asker_goes() {
     for goes in [AbandonCause::Cancels, AbandonCause::ItsProcessEnds, AbandonCause::ItsNodeDies] {
-        assert!(new_readers_go_on(Canary::None, goes), "{goes:?}: the reader waits for nobody");
-        assert!(!new_readers_go_on(Canary::KeepsCallbacks, goes), "{goes:?}: the canary must be heard");
+        assert!(new_readers_go_on(CanaryBug::None, goes), "{goes:?}: the reader waits for nobody");
+        assert!(!new_readers_go_on(CanaryBug::KeepsCallbacks, goes), "{goes:?}: the canary must be heard");
     }
 }
 
@@ -62,7 +62,7 @@ fn a_call_is_taken_back_when_its_asker_goes() {
 /// new requests forever, invisibly to the deadlock detector.
 #[test]
 fn a_call_ends_with_its_master() {
-    let mut stage = ManualCluster::new(Canary::None);
+    let mut stage = ManualCluster::new(CanaryBug::None);
     let (key, first) = stage.tree(THREE, ONE);
     stage.unlock(THREE, first.lock, 0);
     stage.lock(TWO, key, Mode::PR);
@@ -81,7 +81,7 @@ fn a_call_ends_with_its_master() {
 /// Two nodes wait for node 2's lock, and the one with the stronger request cancels. The callback then covers only the weaker one.
 #[test]
 fn a_call_becomes_less_when_the_strongest_asker_goes() {
-    let mut stage = ManualCluster::new(Canary::None);
+    let mut stage = ManualCluster::new(CanaryBug::None);
     let (key, first) = stage.tree(THREE, THREE);
     stage.unlock(THREE, first.lock, 0);
     let held = stage.lock(TWO, key, Mode::PR);
@@ -107,7 +107,7 @@ fn a_call_becomes_less_when_the_strongest_asker_goes() {
 /// The withdrawal of a callback crosses the release that it caused. No lock or value may be lost.
 #[test]
 fn a_call_that_is_taken_back_crosses_what_it_called_for() {
-    let mut stage = ManualCluster::new(Canary::None);
+    let mut stage = ManualCluster::new(CanaryBug::None);
     let (key, first) = stage.tree(THREE, THREE);
     stage.unlock(THREE, first.lock, 0);
     let held = stage.lock(TWO, key, Mode::EX);
@@ -131,7 +131,7 @@ fn a_call_that_is_taken_back_crosses_what_it_called_for() {
 /// not cover. Behind a remote reader it waited forever.
 #[test]
 fn an_ask_for_something_else_than_users_want_is_taken_back() {
-    let mut stage = ManualCluster::new(Canary::None);
+    let mut stage = ManualCluster::new(CanaryBug::None);
     let (key, _reads) = stage.tree(THREE, THREE);
     let writer = stage.request(ONE, key, Mode::CW);
     stage.settle();
@@ -147,8 +147,8 @@ fn an_ask_for_something_else_than_users_want_is_taken_back() {
 /// queued after the lease and stayed forever. Its node, still awaiting a reply, ignored callbacks.
 #[test]
 fn an_ask_that_a_lease_holds_back_can_be_taken_back() {
-    let mut stage = ManualCluster::new(Canary::None);
-    let mut afterwards = ManualCluster::new(Canary::None);
+    let mut stage = ManualCluster::new(CanaryBug::None);
+    let mut afterwards = ManualCluster::new(CanaryBug::None);
     afterwards.dies(ONE, false);
     afterwards.next_epoch();
     afterwards.view(THREE);
@@ -183,7 +183,7 @@ fn an_ask_that_a_lease_holds_back_can_be_taken_back() {
 /// replaced that one, and the node waited forever.
 #[test]
 fn an_old_ask_that_comes_again_takes_nothing_away() {
-    let mut stage = ManualCluster::new(Canary::None);
+    let mut stage = ManualCluster::new(CanaryBug::None);
     let (key, first) = stage.tree(THREE, THREE);
     stage.unlock(THREE, first.lock, 0);
     let writer = stage.lock(TWO, key, Mode::CW);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: undelivered messages stay in flight, in order.
 
-use crate::node::{Canary, Config, Effect, Event, Member, MemberState, RemasterPolicy};
+use crate::node::{CanaryBug, Config, Effect, Event, Member, MemberState, RemasterPolicy};
 use crate::sim::users::{GUARDED, bytes};
 use crate::{
     Convert, Effect as UserEffect, Envelope, Event as UserEvent, Flags, Grant, Key, LockId, Lockspace, Mode,
@@ -30,12 +30,12 @@ pub const TWO: NodeId = NodeId(2);
 pub const THREE: NodeId = NodeId(3);
 
 impl ManualCluster {
-    pub fn new(canary: Canary) -> ManualCluster {
+    pub fn new(canary: CanaryBug) -> ManualCluster {
         ManualCluster::with(canary, |_| {})
     }
 
     /// As `new`, with `set` adjusting each node's settings.
-    pub fn with(canary: Canary, set: impl Fn(&mut Config)) -> ManualCluster {
+    pub fn with(canary: CanaryBug, set: impl Fn(&mut Config)) -> ManualCluster {
         let node = |number: u32| {
             let mut config = Config {
                 node: NodeId(number),

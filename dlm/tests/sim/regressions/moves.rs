@@ -8,7 +8,7 @@ use crate::sim::users::GUARDED;
 
 /// A cluster that remasters after a few requests and caches no idle locks.
 fn eager_remastering() -> ManualCluster {
-    ManualCluster::with(Canary::None, |config| {
+    ManualCluster::with(CanaryBug::None, |config| {
         config.tokens_idle_max = 0;
         let (halved, watched, rests) = (Duration::from_secs(1), Duration::ZERO, Duration::from_secs(1));
         config.remaster = RemasterPolicy { asks_min: 8, halved, watched, rests };

@@ -41,7 +41,7 @@ impl ManualCluster {
 
 /// Two users each request the resource that the other holds.
 fn crossed(scope: Scope) {
-    let mut stage = ManualCluster::new(Canary::None);
+    let mut stage = ManualCluster::new(CanaryBug::None);
     let named = |name: &str| Key::new(Lockspace(1), Name::new(name.as_bytes()).unwrap());
     let (one, other) = (named("one"), named("other"));
     let first = stage.request_part(TWO, one, Mode::EX, scope);

@@ -5,8 +5,8 @@
 
 use super::slot::{RequestSlot, SlotState};
 use super::{ReadyRequest, RequestHandle};
-use crate::frame::{Flags, Header, Kind, Verdict, WireError};
-use crate::provider::{Body, Frame};
+use crate::frame::{Flags, FrameKind, Header, ReplyStatus, WireError};
+use crate::provider::{Frame, FrameBody};
 use crate::session::LinkId;
 use crate::session::assembly::{PartialMessages, split_message};
 use crate::session::chunking::{self, PartialSends, length};
@@ -37,7 +37,7 @@ impl Request {
             message,
             deadline_ms: header.deadline_ms,
             one_way: header.flags.has(Flags::ONE_WAY),
-            cancelled: header.kind == Kind::Cancel,
+            cancelled: header.kind == FrameKind::Cancel,
         }
     }
 }
@@ -89,13 +89,13 @@ impl Channel {
         out: &mut Vec<ReadyRequest>,
     ) -> Result<(), WireError> {
         match header.kind {
-            Kind::Request => self.request(link, header, body, out),
-            Kind::Chunk => match self.assemblies.chunk(link, header, &body)? {
+            FrameKind::Request => self.request(link, header, body, out),
+            FrameKind::Chunk => match self.assemblies.chunk(link, header, &body)? {
                 Some((first, message)) => self.on_complete(Request::new(&first, message), out),
                 None => Ok(()),
             },
-            Kind::Cancel => self.cancel(header, out),
-            Kind::Taken => self.on_taken(header),
+            FrameKind::Cancel => self.cancel(header, out),
+            FrameKind::Taken => self.on_taken(header),
             _ => Err(WireError("unexpected frame from a caller")),
         }
     }
@@ -209,7 +209,7 @@ impl Channel {
         slot.state = SlotState::Serving;
         let price = slot.price;
         if cancelled || one_way {
-            slot.answer(Verdict::Unheard, Message::default());
+            slot.answer(ReplyStatus::Unheard, Message::default());
             self.ready.push_back(at);
         }
         if cancelled {
@@ -234,11 +234,11 @@ impl Channel {
                 }
             }
             SlotState::Serving | SlotState::Sending(_) => {
-                slot.answer(Verdict::Unheard, Message::default());
+                slot.answer(ReplyStatus::Unheard, Message::default());
                 self.partial_sends.abandon(header.slot);
                 self.ready.push_back(header.slot);
             }
-            SlotState::Ready | SlotState::Sent(_) => slot.drop_reply(Verdict::Unheard),
+            SlotState::Ready | SlotState::Sent(_) => slot.drop_reply(ReplyStatus::Unheard),
             SlotState::Taken | SlotState::Vacant => {}
         }
         Ok(())
@@ -252,7 +252,7 @@ impl Channel {
         if !slot.replied {
             return Err(WireError("acknowledgement of an unsent reply"));
         }
-        slot.drop_reply(Verdict::Answered);
+        slot.drop_reply(ReplyStatus::Answered);
         let waits = !matches!(slot.state, SlotState::Sent(_));
         slot.state = SlotState::Taken;
         if waits {
@@ -271,7 +271,7 @@ impl Channel {
     }
 
     #[inline]
-    pub(super) fn answered(&mut self, turn: RequestHandle, verdict: Verdict, message: Message) {
+    pub(super) fn answered(&mut self, turn: RequestHandle, verdict: ReplyStatus, message: Message) {
         self.credit.refund(turn.price);
         let slot = &mut self.slots[usize::from(turn.slot)];
         if slot.sequence == turn.sequence && slot.state == SlotState::Serving {
@@ -294,8 +294,8 @@ impl Channel {
         if !self.credit.is_due() || !self.ready.is_empty() {
             return None;
         }
-        let header = Header { credit: self.credit.advertise(), ..Header::new(Kind::Credit, self.name) };
-        Some(Frame { header, body: Body::Empty })
+        let header = Header { credit: self.credit.advertise(), ..Header::new(FrameKind::Credit, self.name) };
+        Some(Frame { header, body: FrameBody::Empty })
     }
 
     /// The reply that has waited longest among those that may go on this link.
@@ -324,7 +324,7 @@ impl Channel {
     fn chunk(&mut self, at: u16, link: LinkId) -> Option<Frame> {
         let slot = &mut self.slots[usize::from(at)];
         let credit = self.credit.advertise();
-        let header = Header { verdict: Verdict::Answered, ..slot.header(self.name, at, credit) };
+        let header = Header { verdict: ReplyStatus::Answered, ..slot.header(self.name, at, credit) };
         let (frame, last) = self.partial_sends.chunk(link, header, slot.reply())?;
         if last {
             slot.state = SlotState::Sent(link);

@@ -9,7 +9,7 @@
 
 use crate::Message;
 use crate::Priority;
-use crate::frame::{Header, Kind, Verdict};
+use crate::frame::{FrameKind, Header, ReplyStatus};
 use crate::session::LinkId;
 use crate::session::chunking::length;
 
@@ -44,7 +44,7 @@ pub(super) struct RequestSlot {
     pub(super) link: Option<LinkId>,
     /// The reply's first frame was handed to a link, so the caller may know the outcome.
     pub(super) replied: bool,
-    verdict: Verdict,
+    verdict: ReplyStatus,
     reply: Message,
 }
 
@@ -56,7 +56,7 @@ impl RequestSlot {
             state: SlotState::Vacant,
             link: None,
             replied: false,
-            verdict: Verdict::Answered,
+            verdict: ReplyStatus::Answered,
             reply: Message::default(),
         }
     }
@@ -64,7 +64,7 @@ impl RequestSlot {
     /// Assigns the slot to a new request.
     #[inline]
     pub(super) fn begin(&mut self, sequence: u64, price: u32, link: LinkId) {
-        self.drop_reply(Verdict::Answered);
+        self.drop_reply(ReplyStatus::Answered);
         (self.sequence, self.price, self.link) = (sequence, price, Some(link));
         (self.state, self.replied) = (SlotState::Arriving, false);
     }
@@ -76,14 +76,14 @@ impl RequestSlot {
     }
 
     #[inline]
-    pub(super) fn answer(&mut self, verdict: Verdict, reply: Message) {
+    pub(super) fn answer(&mut self, verdict: ReplyStatus, reply: Message) {
         (self.verdict, self.reply) = (verdict, reply);
         self.state = SlotState::Ready;
     }
 
     /// Frees the reply's body.
     #[inline]
-    pub(super) fn drop_reply(&mut self, verdict: Verdict) {
+    pub(super) fn drop_reply(&mut self, verdict: ReplyStatus) {
         (self.verdict, self.reply) = (verdict, Message::default());
     }
 
@@ -103,7 +103,7 @@ impl RequestSlot {
             slot,
             sequence: self.sequence,
             credit,
-            ..Header::new(Kind::Reply, channel)
+            ..Header::new(FrameKind::Reply, channel)
         }
     }
 }

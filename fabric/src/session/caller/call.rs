@@ -9,8 +9,8 @@
 
 use super::OutgoingRequest;
 use crate::Message;
-use crate::frame::{Flags, Header, Kind};
-use crate::session::{LinkId, Ticket};
+use crate::frame::{Flags, FrameKind, Header};
+use crate::session::{CallId, LinkId};
 
 /// The progress of a slot's call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Call {
     }
 
     /// True if the slot holds this call, in flight and not cancelled.
-    pub(super) fn is(&self, ticket: Ticket) -> bool {
+    pub(super) fn is(&self, ticket: CallId) -> bool {
         !self.is_free() && !self.cancelled && self.request.ticket == ticket
     }
 
@@ -59,7 +59,7 @@ impl Call {
             slot,
             sequence: self.sequence,
             deadline_ms: self.request.deadline_ms,
-            ..Header::new(Kind::Request, self.request.channel)
+            ..Header::new(FrameKind::Request, self.request.channel)
         }
     }
 }

@@ -5,12 +5,12 @@
 
 use super::call::{Call, CallState};
 use super::{CompletedCall, OutgoingRequest};
-use crate::frame::{Flags, Header, Kind, WireError};
-use crate::provider::{Body, Frame};
+use crate::frame::{Flags, FrameKind, Header, WireError};
+use crate::provider::{Frame, FrameBody};
 use crate::session::assembly::{PartialMessages, split_message};
 use crate::session::chunking::{self, PartialSends};
 use crate::session::credit::SenderCredit;
-use crate::session::{LinkId, Ticket};
+use crate::session::{CallId, LinkId};
 use crate::{Message, Priority};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ const WAITING_KEPT: usize = 64;
 
 /// A control frame about a call: `Cancel` or `Taken`.
 struct ControlFrame {
-    kind: Kind,
+    kind: FrameKind,
     slot: u16,
     sequence: u64,
     /// The link on which the frame must be sent: a cancel must not overtake its request.
@@ -120,12 +120,12 @@ impl Channel {
         let at = self.control_frames.iter().position(|notice| notice.link.is_none_or(|only| only == link))?;
         let notice = self.control_frames.remove(at)?;
         let call = &mut self.calls[usize::from(notice.slot)];
-        if notice.kind == Kind::Taken && call.sequence == notice.sequence {
+        if notice.kind == FrameKind::Taken && call.sequence == notice.sequence {
             call.state = CallState::Free(Some(link));
         }
         let header =
             Header { slot: notice.slot, sequence: notice.sequence, ..Header::new(notice.kind, self.name) };
-        Some(Frame { header, body: Body::Empty })
+        Some(Frame { header, body: FrameBody::Empty })
     }
 
     /// The next chunk of the request that is partly sent on this link.
@@ -133,7 +133,7 @@ impl Channel {
     pub(super) fn next_chunk(&mut self, link: LinkId) -> Option<Frame> {
         let slot = self.partial_sends.on(link)?;
         let call = &self.calls[usize::from(slot)];
-        let header = Header { slot, sequence: call.sequence, ..Header::new(Kind::Chunk, self.name) };
+        let header = Header { slot, sequence: call.sequence, ..Header::new(FrameKind::Chunk, self.name) };
         self.partial_sends.chunk(link, header, &call.request.message).map(|(frame, _)| frame)
     }
 
@@ -182,7 +182,7 @@ impl Channel {
             // A cancelled request is still sent, since the callee must see every sequence number. Its first frame is enough; a `Cancel` follows.
             let sequence = call.sequence;
             self.control_frames.push_back(ControlFrame {
-                kind: Kind::Cancel,
+                kind: FrameKind::Cancel,
                 slot,
                 sequence,
                 link: Some(link),
@@ -202,13 +202,13 @@ impl Channel {
         out: &mut Vec<CompletedCall>,
     ) -> Result<(), WireError> {
         match header.kind {
-            Kind::Reply => self.reply(link, header, body, out)?,
-            Kind::Chunk => {
+            FrameKind::Reply => self.reply(link, header, body, out)?,
+            FrameKind::Chunk => {
                 if let Some((header, message)) = self.assemblies.chunk(link, header, &body)? {
                     self.complete(&header, message, out);
                 }
             }
-            Kind::Credit => {}
+            FrameKind::Credit => {}
             _ => return Err(WireError("unexpected frame from a callee")),
         }
         self.credit.update(header.credit)
@@ -259,7 +259,12 @@ impl Channel {
         self.partial_sends.abandon(slot);
         self.assemblies.forget(slot, sequence);
         if self.confirms && header.head as usize + header.bulk as usize > KEPT_BYTES_MAX {
-            self.control_frames.push_back(ControlFrame { kind: Kind::Taken, slot, sequence, link: None });
+            self.control_frames.push_back(ControlFrame {
+                kind: FrameKind::Taken,
+                slot,
+                sequence,
+                link: None,
+            });
         }
     }
 
@@ -274,7 +279,12 @@ impl Channel {
             } else if call.state == CallState::Free(Some(link)) {
                 call.state = CallState::Free(None);
                 let sequence = call.sequence;
-                self.control_frames.push_back(ControlFrame { kind: Kind::Taken, slot, sequence, link: None });
+                self.control_frames.push_back(ControlFrame {
+                    kind: FrameKind::Taken,
+                    slot,
+                    sequence,
+                    link: None,
+                });
             }
         }
         let calls = &self.calls;
@@ -282,7 +292,7 @@ impl Channel {
     }
 
     /// Cancels a call. True if this channel had it.
-    pub(super) fn cancel(&mut self, ticket: Ticket) -> bool {
+    pub(super) fn cancel(&mut self, ticket: CallId) -> bool {
         if let Some(at) = self.waiting.iter().position(|request| request.ticket == ticket) {
             self.waiting.remove(at);
             return true;
@@ -295,7 +305,7 @@ impl Channel {
         if let CallState::Sent(link) = call.state {
             let sequence = call.sequence;
             self.control_frames.push_back(ControlFrame {
-                kind: Kind::Cancel,
+                kind: FrameKind::Cancel,
                 slot,
                 sequence,
                 link: Some(link),
@@ -305,7 +315,7 @@ impl Channel {
         true
     }
 
-    pub(super) fn sent(&self, ticket: Ticket) -> bool {
+    pub(super) fn sent(&self, ticket: CallId) -> bool {
         self.calls.iter().any(|call| call.is(ticket))
     }
 
@@ -314,7 +324,7 @@ impl Channel {
         std::mem::take(&mut self.waiting)
     }
 
-    pub(super) fn drain(self) -> impl Iterator<Item = (Ticket, bool)> {
+    pub(super) fn drain(self) -> impl Iterator<Item = (CallId, bool)> {
         let sent = self.calls.into_iter().filter(|call| !call.is_free() && !call.cancelled);
         let sent = sent.map(|call| (call.request.ticket, true));
         sent.chain(self.waiting.into_iter().map(|request| (request.ticket, false)))

@@ -1,6 +1,6 @@
 //! The simulation's checker: records calls, starts and replies, and verifies the session's guarantees.
 
-use crate::frame::Verdict;
+use crate::frame::ReplyStatus;
 use crate::session::{CHANNELS, CompletedCall, ReadyRequest};
 use crate::{Message, Priority};
 use base::Prng;
@@ -125,9 +125,9 @@ impl Checker {
         let id = done.ticket.0;
         let call = self.calls[id as usize];
         let is_right = if call.one_way {
-            done.verdict == Verdict::Unheard && done.message == Message::default()
+            done.verdict == ReplyStatus::Unheard && done.message == Message::default()
         } else {
-            done.verdict == Verdict::Answered && self.is_reply(id, &done.message)
+            done.verdict == ReplyStatus::Answered && self.is_reply(id, &done.message)
         };
         match () {
             () if call.completed => Err(format!("call {id} completed twice")),

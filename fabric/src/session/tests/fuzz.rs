@@ -1,13 +1,20 @@
 //! Fuzzing with arbitrary frames: nothing panics, and no more is buffered than was granted.
 
-use crate::frame::{CHUNK_BYTES, Flags, Header, Kind, Verdict};
-use crate::session::{CHANNELS, Callee, Caller, Grants, Lane, LinkId, OutgoingRequest, Ticket};
+use crate::frame::{CHUNK_BYTES, Flags, FrameKind, Header, ReplyStatus};
+use crate::session::{CHANNELS, CallId, Callee, Caller, FlowControlLimits, Lane, LinkId, OutgoingRequest};
 use crate::{Message, ServiceId};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-const GRANTS: Grants = Grants { slots: [1, 2, 3, 4], window_kib: [1, 100, 300, 1000] };
-const KINDS: [Kind; 6] = [Kind::Request, Kind::Reply, Kind::Chunk, Kind::Cancel, Kind::Taken, Kind::Credit];
+const GRANTS: FlowControlLimits = FlowControlLimits { slots: [1, 2, 3, 4], window_kib: [1, 100, 300, 1000] };
+const KINDS: [FrameKind; 6] = [
+    FrameKind::Request,
+    FrameKind::Reply,
+    FrameKind::Chunk,
+    FrameKind::Cancel,
+    FrameKind::Taken,
+    FrameKind::Credit,
+];
 
 /// A well-formed frame with plausible field values.
 fn frame() -> impl Strategy<Value = (LinkId, Header, bool)> {
@@ -18,12 +25,12 @@ fn frame() -> impl Strategy<Value = (LinkId, Header, bool)> {
         let mut header = Header::new(KINDS[kind], CHANNELS[channel]);
         (header.slot, header.sequence, header.credit) = (slot, sequence, credit);
         match header.kind {
-            Kind::Request | Kind::Reply => {
+            FrameKind::Request | FrameKind::Reply => {
                 (header.head, header.bulk) = (head, bulk);
                 let more = head as usize + bulk as usize > CHUNK_BYTES;
                 header.flags = Flags(flags).with(Flags::MORE, more);
             }
-            Kind::Chunk => {
+            FrameKind::Chunk => {
                 let more = flags & 1 == 1;
                 header.bulk = if more { CHUNK_BYTES as u32 } else { bulk.clamp(1, CHUNK_BYTES as u32) };
                 header.flags = header.flags.with(Flags::MORE, more);
@@ -66,7 +73,7 @@ proptest! {
             if serve && let Some(start) = starts.pop() {
                 let at = start.turn.channel() as usize;
                 started[at] = started[at].max(start.turn.sequence());
-                callee.answered(start.turn, Verdict::Answered, Message { bulk: zeroes(100), ..Message::default() });
+                callee.answered(start.turn, ReplyStatus::Answered, Message { bulk: zeroes(100), ..Message::default() });
             }
             prop_assert!(callee.stored_bytes() <= bound(3, 100));
             prop_assert_eq!(callee.in_service(), starts.len());
@@ -81,11 +88,11 @@ proptest! {
         for (ticket, ((link, header, cut), what)) in (0..).zip(frames) {
             if what < 3 {
                 let message = Message { bulk: zeroes(header.carried()), ..Message::default() };
-                let (ticket, service) = (Ticket(ticket), ServiceId(1));
+                let (ticket, service) = (CallId(ticket), ServiceId(1));
                 let one_way = what == 1;
                 let _ = caller.submit(OutgoingRequest { ticket, service, channel: header.channel, message, deadline_ms: 1, one_way });
             } else if what == 3 {
-                caller.cancel(Ticket(ticket / 2));
+                caller.cancel(CallId(ticket / 2));
             }
             let _ = caller.received(link, &header, zeroes(header.carried()), &mut completed);
             if cut {

@@ -1,7 +1,7 @@
 //! Simulated links, with delays and with failures that each end detects at a different time.
 
 use crate::frame::Header;
-use crate::provider::{Body, Frame};
+use crate::provider::{Frame, FrameBody};
 use crate::session::{Lane, LinkId};
 use base::Prng;
 use bytes::Bytes;
@@ -90,9 +90,9 @@ impl Link {
             return;
         }
         let body = match frame.body {
-            Body::Message(head, bulk) if bulk.is_empty() => head,
-            Body::Message(head, bulk) if head.is_empty() => bulk,
-            Body::Message(head, bulk) => [head, bulk].concat().into(),
+            FrameBody::Message(head, bulk) if bulk.is_empty() => head,
+            FrameBody::Message(head, bulk) if head.is_empty() => bulk,
+            FrameBody::Message(head, bulk) => [head, bulk].concat().into(),
             _ => Bytes::new(),
         };
         pipe.frames.push_back((now + prng.below(weather.delay_max + 1), frame.header, body));

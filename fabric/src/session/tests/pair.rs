@@ -1,9 +1,9 @@
 //! A caller and a callee that a test connects by hand.
 
-use crate::frame::{Flags, Header, Verdict};
-use crate::provider::{Body, Frame};
+use crate::frame::{Flags, Header, ReplyStatus};
+use crate::provider::{Frame, FrameBody};
 use crate::session::{
-    Callee, Caller, CompletedCall, Grants, Lane, LinkId, OutgoingRequest, ReadyRequest, Ticket,
+    CallId, Callee, Caller, CompletedCall, FlowControlLimits, Lane, LinkId, OutgoingRequest, ReadyRequest,
 };
 use crate::{Message, Priority, ServiceId};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ pub fn describe(frame: &Frame) -> String {
 
 pub fn body(frame: &Frame) -> Bytes {
     match &frame.body {
-        Body::Message(head, bulk) => [&head[..], &bulk[..]].concat().into(),
+        FrameBody::Message(head, bulk) => [&head[..], &bulk[..]].concat().into(),
         _ => Bytes::new(),
     }
 }
@@ -39,7 +39,7 @@ pub struct SessionPair {
 
 impl SessionPair {
     pub fn new(slots: u16, window_kib: u32) -> SessionPair {
-        let grants = Grants { slots: [slots; 4], window_kib: [window_kib; 4] };
+        let grants = FlowControlLimits { slots: [slots; 4], window_kib: [window_kib; 4] };
         let mut caller = Caller::new(8);
         caller.grant(&grants);
         SessionPair { caller, callee: Callee::new(&grants), completed: Vec::new(), started: Vec::new() }
@@ -51,7 +51,7 @@ impl SessionPair {
 
     pub fn submit_as(&mut self, ticket: u64, channel: Priority, bytes: usize, one_way: bool) {
         let message = Message { bulk: vec![ticket as u8; bytes].into(), ..Message::default() };
-        let (ticket, service) = (Ticket(ticket), ServiceId(1));
+        let (ticket, service) = (CallId(ticket), ServiceId(1));
         let request = OutgoingRequest { ticket, service, channel, message, deadline_ms: 9, one_way };
         self.caller.submit(request).unwrap();
     }
@@ -102,7 +102,7 @@ impl SessionPair {
     pub fn serve(&mut self, bytes: usize) {
         let start = self.started.remove(0);
         let reply = Message { head: start.message.bulk.slice(..0), bulk: vec![5; bytes].into() };
-        self.callee.answered(start.turn, Verdict::Answered, reply);
+        self.callee.answered(start.turn, ReplyStatus::Answered, reply);
     }
 
     pub fn tickets(&self) -> Vec<u64> {

@@ -1,8 +1,8 @@
 //! Scripted tests that check the frames exchanged after each step.
 
 use super::pair::{A, B, C, SessionPair, describe};
-use crate::frame::{CHUNK_BYTES, Header, Kind, Verdict, WireError};
-use crate::session::{Callee, Caller, CompletedCall, Grants, Lane, OutgoingRequest, Ticket};
+use crate::frame::{CHUNK_BYTES, FrameKind, Header, ReplyStatus, WireError};
+use crate::session::{CallId, Callee, Caller, CompletedCall, FlowControlLimits, Lane, OutgoingRequest};
 use crate::{Message, Priority, ServiceId};
 use Priority::{Control, Data, Meta};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ fn a_call_goes_there_and_back() {
     let reply = Message { bulk: vec![5; 3].into(), ..Message::default() };
     assert_eq!(
         ends.completed,
-        [CompletedCall { ticket: Ticket(7), verdict: Verdict::Answered, message: reply }]
+        [CompletedCall { ticket: CallId(7), verdict: ReplyStatus::Answered, message: reply }]
     );
     assert_eq!((ends.caller.in_flight(), ends.caller.credit_left(Meta)), (0, 64));
     assert!(!ends.callee.has_next(Lane::Bulk));
@@ -29,7 +29,7 @@ fn a_call_goes_there_and_back() {
 fn nothing_is_sent_before_the_grant_and_no_more_waits_than_may() {
     let mut caller = Caller::new(2);
     let request = |ticket| OutgoingRequest {
-        ticket: Ticket(ticket),
+        ticket: CallId(ticket),
         service: ServiceId(1),
         channel: Data,
         message: Message::default(),
@@ -39,9 +39,9 @@ fn nothing_is_sent_before_the_grant_and_no_more_waits_than_may() {
     assert!(caller.submit(request(1)).is_ok() && caller.submit(request(2)).is_ok());
     assert_eq!(caller.submit(request(3)), Err(request(3)));
     assert!(!caller.has_next(Lane::Bulk) && caller.next(Lane::Bulk, A).is_none());
-    caller.grant(&Grants { slots: [1; 4], window_kib: [1; 4] });
+    caller.grant(&FlowControlLimits { slots: [1; 4], window_kib: [1; 4] });
     assert!(caller.next(Lane::Bulk, A).is_some() && caller.next(Lane::Bulk, A).is_none());
-    assert_eq!(caller.drain(), [(Ticket(1), true), (Ticket(2), false)]);
+    assert_eq!(caller.drain(), [(CallId(1), true), (CallId(2), false)]);
     assert!(!caller.is_granted());
 }
 
@@ -140,7 +140,7 @@ fn a_reply_keeps_to_the_link_of_its_request_while_that_lives() {
     ends.submit(1, Data, 0);
     ends.deliver_requests(A);
     ends.serve(0);
-    assert!(ends.callee.next(Lane::Bulk, B).is_none_or(|frame| frame.header.kind == Kind::Credit));
+    assert!(ends.callee.next(Lane::Bulk, B).is_none_or(|frame| frame.header.kind == FrameKind::Credit));
     ends.callee.link_lost(A);
     let lines = ends.deliver_replies(B);
     assert_eq!(lines[0], "reply data 0/1 0");
@@ -161,7 +161,7 @@ fn a_reply_that_a_late_copy_drew_to_a_dead_link_goes_again() {
         ends.deliver_requests(C);
         ends.reach_callee(B, &on_b);
         ends.serve(bytes);
-        assert_eq!(ends.callee.next(Lane::Bulk, B).map(|frame| frame.header.kind), Some(Kind::Reply));
+        assert_eq!(ends.callee.next(Lane::Bulk, B).map(|frame| frame.header.kind), Some(FrameKind::Reply));
         assert!(ends.callee.next(Lane::Bulk, C).is_none());
         ends.callee.link_lost(B);
         assert_eq!(ends.deliver_replies(C).len(), lines);
@@ -231,7 +231,7 @@ fn the_first_whole_copy_of_a_long_request_counts_and_late_chunks_of_another_do_n
 fn a_call_that_is_cancelled_before_it_is_sent_never_was() {
     let mut ends = SessionPair::new(1, 64);
     (1..=3).for_each(|ticket| ends.submit(ticket, Data, 0));
-    ends.caller.cancel(Ticket(2));
+    ends.caller.cancel(CallId(2));
     assert_eq!((ends.deliver_requests(A).len(), ends.caller.waiting()), (1, 1));
     ends.serve(0);
     ends.deliver_replies(A);
@@ -244,7 +244,7 @@ fn a_cancelled_call_gives_its_slot_back_at_once_and_its_credit_when_it_is_served
     let mut ends = SessionPair::new(1, 10);
     ends.submit(1, Data, 5000);
     ends.deliver_requests(A);
-    ends.caller.cancel(Ticket(1));
+    ends.caller.cancel(CallId(1));
     assert!(ends.caller.next(Lane::Bulk, B).is_none(), "a cancel must not overtake its request");
     assert_eq!(ends.deliver_requests(A), ["cancel data 0/1 0"]);
     assert_eq!(ends.deliver_replies(A), ["reply data 0/1 0"]);
@@ -261,7 +261,7 @@ fn a_half_sent_request_that_is_cancelled_is_never_started_and_the_next_one_is() 
     ends.submit(1, Data, 3 * CHUNK_BYTES);
     let first = [ends.caller.next(Lane::Bulk, A).unwrap()];
     ends.reach_callee(A, &first);
-    ends.caller.cancel(Ticket(1));
+    ends.caller.cancel(CallId(1));
     ends.submit(2, Data, 1);
     assert_eq!(ends.deliver_requests(A), ["cancel data 0/1 0", "request data 1/2 1"]);
     assert_eq!((ends.started.len(), ends.callee.stored_bytes()), (1, 0));
@@ -274,7 +274,7 @@ fn a_cancelled_call_of_a_lost_link_is_shown_again_and_cancelled_at_once() {
     let mut ends = SessionPair::new(2, 1 << 20);
     ends.submit(1, Data, 2 * CHUNK_BYTES);
     assert_eq!(ends.caller_frames(A).len(), 2);
-    ends.caller.cancel(Ticket(1));
+    ends.caller.cancel(CallId(1));
     ends.caller.link_lost(A);
     assert_eq!(ends.deliver_requests(B), ["request data 0/1 262144 more again", "cancel data 0/1 0"]);
     assert_eq!(ends.deliver_replies(B), ["reply data 0/1 0"]);
@@ -287,7 +287,7 @@ fn what_is_one_way_completes_when_it_is_started() {
     (1..=3).for_each(|ticket| ends.submit_as(ticket, Data, 0, true));
     assert_eq!(ends.deliver_requests(A), ["request data 0/1 0 one-way"]);
     assert_eq!(ends.deliver_replies(A), ["reply data 0/1 0"]);
-    assert_eq!(ends.completed[0].verdict, Verdict::Unheard);
+    assert_eq!(ends.completed[0].verdict, ReplyStatus::Unheard);
     ends.deliver_requests(A);
     ends.deliver_replies(A);
     assert_eq!((ends.deliver_requests(A).len(), ends.callee.in_service()), (0, 2));
@@ -330,7 +330,8 @@ fn a_long_reply_is_kept_until_it_is_taken_and_a_lost_confirmation_is_repeated() 
 
 #[test]
 fn who_breaks_the_protocol_is_told_how() {
-    let request = |slot, sequence, bulk| Header { slot, sequence, bulk, ..Header::new(Kind::Request, Data) };
+    let request =
+        |slot, sequence, bulk| Header { slot, sequence, bulk, ..Header::new(FrameKind::Request, Data) };
     let frames: [(Header, &str); 9] = [
         (request(2, 3, 0), "a request in a slot that was not granted"),
         (request(1, 0, 0), "a request in a slot that was not granted"),
@@ -339,8 +340,8 @@ fn who_breaks_the_protocol_is_told_how() {
         (request(1, 1, 0), "sequence number out of order"),
         (request(1, 2, 9000), "a request beyond the credit"),
         (request(0, 1, 9000), "a retransmitted request changed length"),
-        (Header { sequence: 1, ..Header::new(Kind::Taken, Data) }, "acknowledgement of an unsent reply"),
-        (Header::new(Kind::Reply, Data), "unexpected frame from a caller"),
+        (Header { sequence: 1, ..Header::new(FrameKind::Taken, Data) }, "acknowledgement of an unsent reply"),
+        (Header::new(FrameKind::Reply, Data), "unexpected frame from a caller"),
     ];
     for (header, complaint) in frames {
         let mut ends = SessionPair::new(2, 9);
@@ -349,12 +350,13 @@ fn who_breaks_the_protocol_is_told_how() {
         let body = vec![0; header.carried()].into();
         assert_eq!(ends.callee.received(A, &header, body, &mut ends.started), Err(WireError(complaint)));
     }
-    let reply = |slot, sequence, credit| Header { slot, sequence, credit, ..Header::new(Kind::Reply, Data) };
+    let reply =
+        |slot, sequence, credit| Header { slot, sequence, credit, ..Header::new(FrameKind::Reply, Data) };
     let frames: [(Header, &str); 4] = [
         (reply(1, 1, 0), "a reply in a slot that was never used"),
         (reply(0, 2, 0), "reply to an unknown request"),
         (reply(0, 1, 11), "credit for more than was sent"),
-        (Header::new(Kind::Cancel, Data), "unexpected frame from a callee"),
+        (Header::new(FrameKind::Cancel, Data), "unexpected frame from a callee"),
     ];
     for (header, complaint) in frames {
         let mut ends = SessionPair::new(2, 9);

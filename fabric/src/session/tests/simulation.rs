@@ -5,9 +5,9 @@ use super::checker::{Call, Checker, channel};
 use super::network::{CALLEE, CALLER, Link, LinkParams};
 use super::scenario::{CoverageCounters, InjectedBug, Workload};
 use crate::ServiceId;
-use crate::frame::{CHUNK_BYTES, Flags, Header, Kind, Verdict};
+use crate::frame::{CHUNK_BYTES, Flags, FrameKind, Header, ReplyStatus};
 use crate::provider::Frame;
-use crate::session::{Callee, Caller, Grants, Lane, OutgoingRequest, RequestHandle, Ticket};
+use crate::session::{CallId, Callee, Caller, FlowControlLimits, Lane, OutgoingRequest, RequestHandle};
 use base::Prng;
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ const REST_STEPS: u64 = 20_000;
 pub struct Simulation {
     prng: Prng,
     bug: InjectedBug,
-    grants: Grants,
+    grants: FlowControlLimits,
     workload: Workload,
     link_params: LinkParams,
     caller: Caller,
@@ -38,7 +38,7 @@ pub struct Simulation {
 impl Simulation {
     pub fn new(seed: u64, bug: InjectedBug) -> Simulation {
         let mut prng = Prng::new(seed);
-        let grants = Grants {
+        let grants = FlowControlLimits {
             slots: [0; 4].map(|_: u16| 1 + prng.below(6) as u16),
             window_kib: [0; 4]
                 .map(|_: u32| 1 + prng.below(if seed.is_multiple_of(2) { 12 } else { 1200 }) as u32),
@@ -115,7 +115,7 @@ impl Simulation {
         self.checker.calls.push(Call::new(channel, one_way, lengths));
         let message = self.checker.request(id);
         let request = OutgoingRequest {
-            ticket: Ticket(id),
+            ticket: CallId(id),
             service: ServiceId(7),
             channel,
             message,
@@ -152,7 +152,7 @@ impl Simulation {
                 break;
             };
             check_frame(&frame, lane)?;
-            if from == CALLEE || matches!(frame.header.kind, Kind::Request | Kind::Chunk) {
+            if from == CALLEE || matches!(frame.header.kind, FrameKind::Request | FrameKind::Chunk) {
                 if last.is_some_and(|last| last > frame.header.channel) {
                     return Err(format!("{:?} was behind {last:?}", frame.header.channel));
                 }
@@ -165,7 +165,7 @@ impl Simulation {
 
     fn push(&mut self, at: usize, from: usize, frame: Frame) {
         self.coverage.frames += 1;
-        self.coverage.chunks += u64::from(frame.header.kind == Kind::Chunk);
+        self.coverage.chunks += u64::from(frame.header.kind == FrameKind::Chunk);
         self.coverage.again += u64::from(frame.header.flags.has(Flags::AGAIN));
         if self.bug != InjectedBug::FrameLost || !self.prng.one_in(50) {
             self.links[at].push(from, frame, self.now, &self.link_params, &mut self.prng);
@@ -206,7 +206,7 @@ impl Simulation {
         let (mut starts, sabotaged) = (Vec::new(), body.clone());
         let link = self.links[at].id(CALLEE);
         self.callee.received(link, header, body, &mut starts).map_err(|e| e.to_string())?;
-        if self.bug == InjectedBug::StartedAgain && starts.is_empty() && header.kind == Kind::Request {
+        if self.bug == InjectedBug::StartedAgain && starts.is_empty() && header.kind == FrameKind::Request {
             // Inject the bug of a callee that has forgotten this sequence number.
             let mut oblivious = Callee::new(&self.grants);
             let header = Header { sequence: 1, ..*header };
@@ -231,7 +231,7 @@ impl Simulation {
         self.checker.served(id);
         let mixed_up = self.bug == InjectedBug::WrongReply && self.prng.one_in(20);
         let reply = self.checker.reply(if mixed_up { id / 2 } else { id });
-        self.callee.answered(turn, Verdict::Answered, reply);
+        self.callee.answered(turn, ReplyStatus::Answered, reply);
     }
 
     fn cancel(&mut self) {
@@ -239,8 +239,8 @@ impl Simulation {
         if !open.is_empty() {
             let id = open[self.prng.below(open.len() as u64) as usize];
             self.coverage.cancelled += 1;
-            self.checker.cancelled(id, self.caller.sent(Ticket(id)));
-            self.caller.cancel(Ticket(id));
+            self.checker.cancelled(id, self.caller.sent(CallId(id)));
+            self.caller.cancel(CallId(id));
         }
     }
 
@@ -372,7 +372,7 @@ impl Simulation {
 fn check_frame(frame: &Frame, lane: Lane) -> Result<(), String> {
     let header = &frame.header;
     let carried = match &frame.body {
-        crate::provider::Body::Message(head, bulk) => head.len() + bulk.len(),
+        crate::provider::FrameBody::Message(head, bulk) => head.len() + bulk.len(),
         _ => 0,
     };
     let decoded = Header::decode(&header.encode());

@@ -80,8 +80,8 @@ fn lend(length: u64, seals: SealFlags, offset: u64) -> Result<(Header, Bytes), L
     let file = memory_file(8192, seals);
     let message = [&0u64.to_le_bytes()[..], &length.to_le_bytes()].concat();
     fd_passing::send(&socket, &message, &[file.as_fd()]).unwrap();
-    let Frame { header, body: Body::Piece(access, _) } =
-        piece(Kind::Write, 1, Span::of(&Memory::new(8192).unwrap(), 0, 4096).unwrap())
+    let Frame { header, body: FrameBody::Piece(access, _) } =
+        piece(FrameKind::Write, 1, Span::of(&Memory::new(8192).unwrap(), 0, 4096).unwrap())
     else {
         unreachable!("a piece is one")
     };
@@ -119,7 +119,7 @@ fn word() -> impl Strategy<Value = u64> {
 /// A plausible frame header, as a record's content.
 fn header_bytes() -> impl Strategy<Value = [u8; 32]> {
     (0u8..11, 0u32..300, any::<bool>()).prop_map(|(kind, bulk, access)| {
-        let mut bytes = Header::new(Kind::Done, Priority::Data).encode();
+        let mut bytes = Header::new(FrameKind::Done, Priority::Data).encode();
         bytes[0] = kind;
         bytes[16..20].copy_from_slice(&(if access { ACCESS_BYTES as u32 } else { 0 }).to_le_bytes());
         bytes[20..24].copy_from_slice(&bulk.to_le_bytes());

@@ -42,10 +42,10 @@ fn echo() {
     while let Ok((header, bytes)) = side.next() {
         let length = header.bulk as usize;
         side.push(match header.kind {
-            Kind::Write => {
+            FrameKind::Write => {
                 let span = Span::of(&own, 0, length).unwrap();
                 span.fill(&bytes[ACCESS_BYTES..]);
-                piece(Kind::ReadData, header.sequence, span)
+                piece(FrameKind::ReadData, header.sequence, span)
             }
             _ => request(header.sequence, length),
         });
@@ -66,10 +66,10 @@ fn another_process_answers_and_its_death_is_seen_at_once() {
         let sequence = sequence as u64;
         side.push(request(sequence, length));
         assert_eq!(side.next().unwrap().0.sequence, sequence);
-        let sent = piece(Kind::Write, sequence, Span::of(&source, 7, length).unwrap());
+        let sent = piece(FrameKind::Write, sequence, Span::of(&source, 7, length).unwrap());
         side.push(sent.clone());
         let (header, bytes) = side.next().unwrap();
-        assert!(header.kind == Kind::ReadData && bytes == body(&sent));
+        assert!(header.kind == FrameKind::ReadData && bytes == body(&sent));
     }
     // Both ends are asleep when the child is killed.
     let mut ready = Vec::new();
@@ -109,7 +109,7 @@ fn no_descriptor_and_no_mapping_is_left_when_links_and_memories_are_gone() {
         for sequence in 0..200 {
             // Use a new `Memory` in each round, so that each one is mapped by the other end.
             let span = Span::of(&memory(8192, 1), 0, 8192).unwrap();
-            dialled.push(piece(Kind::Write, sequence, span));
+            dialled.push(piece(FrameKind::Write, sequence, span));
             assert_eq!(accepted.next().unwrap().0.sequence, sequence);
         }
         dialled.link.arm(&mut dialled.reactor).unwrap();

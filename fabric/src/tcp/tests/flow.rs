@@ -110,15 +110,19 @@ fn a_link_that_rests_holds_no_buffer() {
 fn small_bodies_are_slices_of_one_buffer() {
     #[derive(Default)]
     struct BodySink(Vec<Bytes>);
-    impl Sink for BodySink {
+    impl FrameSink for BodySink {
         fn frame(&mut self, _header: Header, body: Bytes) -> Result<(), WireError> {
             self.0.push(body);
             Ok(())
         }
-        fn place(&mut self, _header: &Header, _access: &Access) -> Result<Placement, WireError> {
-            Ok(Placement::Skip)
+        fn place(
+            &mut self,
+            _header: &Header,
+            _access: &RegionAccessHeader,
+        ) -> Result<PayloadDestination, WireError> {
+            Ok(PayloadDestination::Skip)
         }
-        fn placed(&mut self, _header: &Header, _access: &Access) -> Result<(), WireError> {
+        fn placed(&mut self, _header: &Header, _access: &RegionAccessHeader) -> Result<(), WireError> {
             Ok(())
         }
         fn posted(&mut self, _work: u64, _outcome: Result<(), LinkError>) {}

@@ -22,15 +22,16 @@ fn one_sided() -> impl Strategy<Value = Frame> {
 }
 
 fn bare() -> impl Strategy<Value = Frame> {
-    let kinds = vec![Kind::Cancel, Kind::Taken, Kind::Credit, Kind::Done, Kind::Goodbye];
+    let kinds =
+        vec![FrameKind::Cancel, FrameKind::Taken, FrameKind::Credit, FrameKind::Done, FrameKind::Goodbye];
     let read = piece(1, 0, 0, 0).body;
     prop_oneof![
         4 => prop::sample::select(kinds).prop_map(empty),
         1 => Just(()).prop_map(move |()| {
-            let Body::Piece(access, _) = read.clone() else { unreachable!("a piece has an access") };
-            let mut header = Header::new(Kind::Read, Priority::Data);
+            let FrameBody::Piece(access, _) = read.clone() else { unreachable!("a piece has an access") };
+            let mut header = Header::new(FrameKind::Read, Priority::Data);
             header.head = 48;
-            Frame { header, body: Body::Access(access) }
+            Frame { header, body: FrameBody::Access(access) }
         }),
     ]
 }
@@ -53,7 +54,7 @@ fn deliver(end: &mut TestEnd, wire: &mut UnixStream, mut bytes: &[u8], cuts: &[u
 fn expected(frames: &[Frame], region: &Span) -> Vec<SinkDelivery> {
     let mut expected = Vec::new();
     for frame in frames {
-        if let Body::Piece(access, span) = &frame.body
+        if let FrameBody::Piece(access, span) = &frame.body
             && span.length() > 0
         {
             let place = region.part(access.offset as usize, span.length());

@@ -1,6 +1,6 @@
 //! The simulation's checker: the permitted memory contents, transfer results and arrival counts.
 
-use crate::frame::Verdict;
+use crate::frame::ReplyStatus;
 use crate::region::{Memory, Span};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl ByteSet {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpectedResult {
     Good,
-    Refused(Verdict),
+    Refused(ReplyStatus),
 }
 
 pub struct TransferRecord {
@@ -52,7 +52,7 @@ pub struct TransferRecord {
     /// The transfer's buffer at the initiator.
     pub local: Span,
     pub spans: Vec<Span>,
-    pub verdict: Option<Verdict>,
+    pub verdict: Option<ReplyStatus>,
     pub is_cancelled: bool,
     /// The contents of `local` when the transfer finished.
     after: Vec<u8>,
@@ -108,23 +108,23 @@ impl Checker {
     }
 
     /// Checks the result of a finished transfer.
-    pub fn finish(&mut self, ticket: u64, verdict: Verdict) -> Result<(), String> {
+    pub fn finish(&mut self, ticket: u64, verdict: ReplyStatus) -> Result<(), String> {
         let revoked = self.revocations > 0;
         let entry = self.entries.get_mut(ticket as usize).ok_or(format!("ticket {ticket} from nowhere"))?;
         if let Some(before) = entry.verdict.replace(verdict) {
             return Err(format!("ticket {ticket} finished as {before:?} and as {verdict:?}"));
         }
         let fits = match verdict {
-            Verdict::Answered => entry.expected == ExpectedResult::Good,
-            Verdict::Unheard => entry.is_cancelled,
-            Verdict::Revoked => revoked,
+            ReplyStatus::Answered => entry.expected == ExpectedResult::Good,
+            ReplyStatus::Unheard => entry.is_cancelled,
+            ReplyStatus::Revoked => revoked,
             _ => entry.expected == ExpectedResult::Refused(verdict),
         };
         if !fits {
             return Err(format!("ticket {ticket}, {:?}, finished as {verdict:?}", entry.expected));
         }
         entry.after = entry.local_bytes();
-        if verdict == Verdict::Answered {
+        if verdict == ReplyStatus::Answered {
             let there = bytes(&self.theirs, entry.offset, entry.content.len());
             let wanted = if entry.write { &entry.content } else { &gathered(&entry.spans) };
             if there != *wanted {
@@ -169,8 +169,8 @@ impl Checker {
             }
             self.check_local(ticket, entry)?;
             match (verdict, entry.write && entry.notify) {
-                (Verdict::Answered, true) => surely += 1,
-                (Verdict::Unheard | Verdict::Revoked, true) => {
+                (ReplyStatus::Answered, true) => surely += 1,
+                (ReplyStatus::Unheard | ReplyStatus::Revoked, true) => {
                     perhaps += u64::from(entry.expected == ExpectedResult::Good);
                 }
                 _ => {}

@@ -1,9 +1,9 @@
 //! Fuzzing: arbitrary frames cause an error at worst.
 
-use crate::frame::{Access, Flags, Header, Kind, Verdict};
-use crate::provider::Placement;
+use crate::frame::{Flags, FrameKind, Header, RegionAccessHeader, ReplyStatus};
+use crate::provider::PayloadDestination;
 use crate::region::{Memory, Regions, Rights, Span};
-use crate::session::{LinkId, Ticket};
+use crate::session::{CallId, LinkId};
 use crate::transfer::{Initiator, Target, TransferOp};
 use crate::{Peer, Priority, Role};
 use base::NodeId;
@@ -17,8 +17,8 @@ fn number() -> impl Strategy<Value = u64> {
 
 prop_compose! {
     fn header()(
-        kind in prop::sample::select(vec![Kind::Write, Kind::Read, Kind::ReadData, Kind::Done]),
-        verdict in prop::sample::select(vec![Verdict::Answered, Verdict::Denied, Verdict::Unheard, Verdict::Crashed]),
+        kind in prop::sample::select(vec![FrameKind::Write, FrameKind::Read, FrameKind::ReadData, FrameKind::Done]),
+        verdict in prop::sample::select(vec![ReplyStatus::Answered, ReplyStatus::Denied, ReplyStatus::Unheard, ReplyStatus::Crashed]),
         flags in 0u8..8, slot in prop_oneof![0u16..3, any::<u16>()], sequence in prop_oneof![0u64..4, any::<u64>()],
         bulk in prop_oneof![0u32..40, any::<u32>()],
     ) -> Header {
@@ -30,8 +30,8 @@ prop_compose! {
     fn access()(
         region in 0u64..2, token in 6u64..8, epoch in 0u32..3, notify in any::<bool>(),
         offset in number(), length in number(), at in number(),
-    ) -> Access {
-        Access { region, token, epoch, notify, offset, length, at }
+    ) -> RegionAccessHeader {
+        RegionAccessHeader { region, token, epoch, notify, offset, length, at }
     }
 }
 
@@ -45,7 +45,7 @@ proptest! {
         let mut target = Target::with_pieces(PEER, 9);
         for (header, access, link, lost) in frames {
             let link = LinkId(link);
-            if let Ok(Placement::Span(span)) = target.place(link, &header, &access, &regions) {
+            if let Ok(PayloadDestination::Span(span)) = target.place(link, &header, &access, &regions) {
                 prop_assert_eq!(span.length(), header.bulk as usize);
                 span.fill(&vec![1; span.length()]);
                 if lost {
@@ -74,15 +74,15 @@ proptest! {
         for ticket in 0..4 {
             let pieces = vec![Span::of(&memory, 0, 20).unwrap()];
             let op = TransferOp { write: ticket % 2 == 0, key, offset: 3, pieces, notify: false };
-            initiator.submit(Ticket(ticket), op).unwrap();
+            initiator.submit(CallId(ticket), op).unwrap();
         }
         let link = LinkId(1);
         for (mut header, mut access, tame) in frames {
             if tame {
                 (header.slot, header.sequence, header.bulk) = (header.slot % 4, 1, header.bulk % 21);
-                access = Access { region: region.0, token: 7, epoch: 1, notify: false, offset: 3, length: 20, at: access.at % 21 };
+                access = RegionAccessHeader { region: region.0, token: 7, epoch: 1, notify: false, offset: 3, length: 20, at: access.at % 21 };
             }
-            if let Ok(Placement::Span(span)) = initiator.place(link, &header, &access) {
+            if let Ok(PayloadDestination::Span(span)) = initiator.place(link, &header, &access) {
                 prop_assert_eq!(span.length(), header.bulk as usize);
                 initiator.placed(link, &header, &access);
             }

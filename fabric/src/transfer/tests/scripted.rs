@@ -1,9 +1,9 @@
 //! Scripted tests of single transfers, step by step.
 
 use super::super::*;
-use crate::frame::{Access, Flags, Header, Kind};
-use crate::provider::{Body, DeviceAddress, Frame, Placement};
-use crate::region::{DeviceKey, Memory, RegionId, Regions, Rights};
+use crate::frame::{Flags, FrameKind, Header, RegionAccessHeader};
+use crate::provider::{Frame, FrameBody, PayloadDestination, RemoteMemoryAddress};
+use crate::region::{Memory, RailMemoryKey, RegionId, Regions, Rights};
 use crate::{Peer, Role};
 use base::NodeId;
 use std::sync::Arc;
@@ -32,9 +32,9 @@ fn ends() -> TransferPair {
     TransferPair { initiator, target, regions, region, key, theirs, ours }
 }
 
-fn access(frame: &Frame) -> Access {
+fn access(frame: &Frame) -> RegionAccessHeader {
     match &frame.body {
-        Body::Piece(access, _) | Body::Access(access) => *access,
+        FrameBody::Piece(access, _) | FrameBody::Access(access) => *access,
         body => panic!("no access in {body:?}"),
     }
 }
@@ -44,7 +44,7 @@ impl TransferPair {
         let pieces = vec![Span::of(&self.ours, 0, length).unwrap()];
         let notify = write;
         let op = TransferOp { write, key: self.key, offset: 8, pieces, notify };
-        self.initiator.submit(Ticket(ticket), op).unwrap();
+        self.initiator.submit(CallId(ticket), op).unwrap();
     }
 
     fn sent(&mut self, link: LinkId) -> Vec<Frame> {
@@ -55,17 +55,17 @@ impl TransferPair {
         std::iter::from_fn(|| self.target.next(link)).collect()
     }
 
-    fn place(&mut self, link: LinkId, frame: &Frame) -> Placement {
+    fn place(&mut self, link: LinkId, frame: &Frame) -> PayloadDestination {
         self.target.place(link, &frame.header, &access(frame), &self.regions).unwrap()
     }
 
     /// A frame arrives whole at the target; true if it was placed.
     fn arrive(&mut self, link: LinkId, frame: &Frame) -> bool {
-        let Body::Piece(access, from) = &frame.body else {
+        let FrameBody::Piece(access, from) = &frame.body else {
             self.target.received(&frame.header, &access(frame), &mut self.regions).unwrap();
             return true;
         };
-        let Placement::Span(span) = self.place(link, frame) else { return false };
+        let PayloadDestination::Span(span) = self.place(link, frame) else { return false };
         span.copy_from(from);
         self.target.placed(link, &frame.header, access, &mut self.regions);
         true
@@ -73,11 +73,12 @@ impl TransferPair {
 
     /// A frame arrives whole at the initiator; true if it was placed.
     fn come(&mut self, link: LinkId, frame: &Frame) -> bool {
-        let Body::Piece(access, from) = &frame.body else {
+        let FrameBody::Piece(access, from) = &frame.body else {
             self.initiator.received(&frame.header).unwrap();
             return true;
         };
-        let Placement::Span(span) = self.initiator.place(link, &frame.header, access).unwrap() else {
+        let PayloadDestination::Span(span) = self.initiator.place(link, &frame.header, access).unwrap()
+        else {
             return false;
         };
         span.copy_from(from);
@@ -85,7 +86,7 @@ impl TransferPair {
         true
     }
 
-    fn finished(&mut self) -> Vec<(u64, Verdict)> {
+    fn finished(&mut self) -> Vec<(u64, ReplyStatus)> {
         std::iter::from_fn(|| self.initiator.finished()).map(|over| (over.ticket.0, over.verdict)).collect()
     }
 
@@ -115,11 +116,11 @@ fn a_write_over_two_links_is_there_when_it_is_done_and_counts_once() {
     let done = ends.answered(B);
     assert_eq!(
         (done.len(), done[0].header.kind, ends.regions.arrivals(ends.region)),
-        (1, Kind::Done, Some(1))
+        (1, FrameKind::Done, Some(1))
     );
     assert!(!ends.arrive(A, &first), "it is done: nothing is placed any more");
     ends.come(B, &done[0]);
-    assert_eq!(ends.finished(), [(1, Verdict::Answered)]);
+    assert_eq!(ends.finished(), [(1, ReplyStatus::Answered)]);
     assert!(
         TransferPair::is_filled(&ends.theirs, 8, 250, 7)
             && TransferPair::is_filled(&ends.theirs, 258, 100, 0)
@@ -149,7 +150,7 @@ fn a_link_that_breaks_between_two_pieces_loses_none_and_no_arrival_is_counted_tw
     ends.come(A, &repeated[0]);
     assert_eq!(
         (ends.finished(), ends.regions.arrivals(ends.region)),
-        (vec![(1, Verdict::Answered)], Some(1))
+        (vec![(1, ReplyStatus::Answered)], Some(1))
     );
 }
 
@@ -158,7 +159,7 @@ fn a_write_does_not_end_while_a_dead_link_may_still_place_a_piece_of_it() {
     let mut ends = ends();
     ends.submit(1, true, 100);
     let piece = ends.sent(A).remove(0);
-    let Placement::Span(_half) = ends.place(A, &piece) else { panic!("it has a place") };
+    let PayloadDestination::Span(_half) = ends.place(A, &piece) else { panic!("it has a place") };
     ends.initiator.link_lost(A);
     let again = ends.sent(B).remove(0);
     assert!(ends.arrive(B, &again));
@@ -176,7 +177,7 @@ fn a_late_copy_on_a_dead_link_does_not_come_between() {
     let late = ends.sent(A).remove(0);
     ends.initiator.link_lost(A);
     let again = ends.sent(B).remove(0);
-    let Placement::Span(_) = ends.place(B, &again) else { panic!("it has a place") };
+    let PayloadDestination::Span(_) = ends.place(B, &again) else { panic!("it has a place") };
     assert!(!ends.arrive(A, &late) && ends.target.given_up().is_none());
     ends.target.placed(B, &again.header, &access(&again), &mut ends.regions);
     assert_eq!(ends.answered(B).len(), 1);
@@ -197,7 +198,7 @@ fn a_read_is_over_when_all_is_here_and_a_lost_part_is_asked_for_again() {
     // Only the target has noticed that link A broke; the frame `on_a` is lost.
     ends.target.link_lost(A, &mut ends.regions);
     let hint = ends.answered(B).remove(0);
-    assert!(hint.header.kind == Kind::Done && hint.header.flags.has(Flags::AGAIN));
+    assert!(hint.header.kind == FrameKind::Done && hint.header.flags.has(Flags::AGAIN));
     ends.come(B, &hint);
     let again = ends.sent(B).remove(0);
     ends.arrive(B, &again);
@@ -205,7 +206,7 @@ fn a_read_is_over_when_all_is_here_and_a_lost_part_is_asked_for_again() {
     assert_eq!(access(&data[0]).at, access(&on_a).at);
     let placed: Vec<bool> = data.iter().map(|frame| ends.come(B, frame)).collect();
     assert_eq!(placed, [true, false, false, true]);
-    assert_eq!(ends.finished(), [(1, Verdict::Answered)]);
+    assert_eq!(ends.finished(), [(1, ReplyStatus::Answered)]);
     assert!(TransferPair::is_filled(&ends.ours, 0, 250, 9));
 }
 
@@ -227,13 +228,13 @@ fn nothing_is_placed_after_a_region_was_revoked() {
     let mut ends = ends();
     ends.submit(1, true, 200);
     let frames = ends.sent(A);
-    let Placement::Span(_) = ends.place(A, &frames[0]) else { panic!("it has a place") };
+    let PayloadDestination::Span(_) = ends.place(A, &frames[0]) else { panic!("it has a place") };
     ends.regions.revoke(ends.region);
     ends.target.forsake(ends.region);
     let done = ends.answered(A).remove(0);
     assert!(!ends.arrive(A, &frames[1]) && ends.answered(A).is_empty(), "one Done is enough");
     ends.come(A, &done);
-    assert_eq!(ends.finished(), [(1, Verdict::Revoked)]);
+    assert_eq!(ends.finished(), [(1, ReplyStatus::Revoked)]);
     assert_eq!(ends.regions.arrivals(ends.region), Some(0));
 }
 
@@ -244,15 +245,15 @@ fn a_cancelled_read_is_placed_no_more_and_its_slot_comes_back() {
     let ask = ends.sent(A).remove(0);
     ends.arrive(A, &ask);
     let data = ends.answered(A);
-    let Body::Piece(piece, _) = &data[0].body else { panic!("it is data") };
-    let Placement::Span(_) = ends.initiator.place(A, &data[0].header, piece).unwrap() else {
+    let FrameBody::Piece(piece, _) = &data[0].body else { panic!("it is data") };
+    let PayloadDestination::Span(_) = ends.initiator.place(A, &data[0].header, piece).unwrap() else {
         panic!("wanted")
     };
-    ends.initiator.cancel(Ticket(1));
+    ends.initiator.cancel(CallId(1));
     assert!(ends.finished().is_empty(), "a link is just placing");
-    assert_eq!(ends.initiator.placing(Ticket(1)), [A]);
+    assert_eq!(ends.initiator.placing(CallId(1)), [A]);
     ends.initiator.placed(A, &data[0].header, piece);
-    assert_eq!(ends.finished(), [(1, Verdict::Unheard)]);
+    assert_eq!(ends.finished(), [(1, ReplyStatus::Unheard)]);
     assert!(!ends.come(A, &data[1]));
     let cancel = ends.sent(A).remove(0);
     assert!(cancel.header.flags.has(Flags::ONE_WAY) && !ends.initiator.is_idle());
@@ -267,15 +268,15 @@ fn where_a_cancelled_write_may_be_at_work_the_next_one_waits() {
     let mut ends = ends();
     ends.submit(1, true, 250);
     let late = ends.initiator.next(A).unwrap();
-    ends.initiator.cancel(Ticket(1));
-    assert_eq!(ends.finished(), [(1, Verdict::Unheard)]);
+    ends.initiator.cancel(CallId(1));
+    assert_eq!(ends.finished(), [(1, ReplyStatus::Unheard)]);
     ends.submit(2, true, 10);
     let cancel = ends.sent(B);
     assert_eq!((cancel.len(), cancel[0].header.bulk), (1, 0), "the second waits");
     ends.arrive(B, &cancel[0]);
     assert!(!ends.arrive(A, &late), "it came after the cancel");
     let done = ends.answered(B).remove(0);
-    assert_eq!(done.header.verdict, Verdict::Unheard);
+    assert_eq!(done.header.verdict, ReplyStatus::Unheard);
     ends.come(B, &done);
     let second = ends.sent(B);
     assert!(second.len() == 1 && ends.arrive(B, &second[0]));
@@ -285,7 +286,9 @@ fn where_a_cancelled_write_may_be_at_work_the_next_one_waits() {
 #[test]
 fn a_device_carries_a_transfer_and_frames_take_over_when_it_fails() {
     let mut ends = ends();
-    assert!(ends.key.add_device(DeviceKey { rail: 3, at: DeviceAddress { address: 1000, rkey: 5 } }));
+    assert!(
+        ends.key.add_device(RailMemoryKey { rail: 3, at: RemoteMemoryAddress { address: 1000, rkey: 5 } })
+    );
     ends.submit(1, true, 200);
     assert!(ends.initiator.take_native(A, 4).is_none(), "no device on that rail");
     let piece = ends.initiator.take_native(A, 3).unwrap();
@@ -300,7 +303,7 @@ fn a_device_carries_a_transfer_and_frames_take_over_when_it_fails() {
     ends.come(B, &done);
     assert_eq!(
         (ends.finished(), ends.regions.arrivals(ends.region)),
-        (vec![(1, Verdict::Answered)], Some(1))
+        (vec![(1, ReplyStatus::Answered)], Some(1))
     );
 
     ends.submit(2, true, 200);
@@ -317,17 +320,17 @@ fn what_is_full_is_refused_and_what_the_key_forbids_is_not_even_sent() {
         ends.submit(ticket, false, 1);
     }
     let op = TransferOp { write: true, key: ends.key, offset: 0, pieces: Vec::new(), notify: false };
-    let mut refused = |op: TransferOp| ends.initiator.submit(Ticket(0), op).unwrap_err();
+    let mut refused = |op: TransferOp| ends.initiator.submit(CallId(0), op).unwrap_err();
     assert_eq!(refused(op.clone()), SubmitError::Full);
     assert_eq!(ends.initiator.drain().len(), 1088);
     assert!(ends.initiator.is_idle());
-    let mut refused = |op: TransferOp| ends.initiator.submit(Ticket(0), op).unwrap_err();
+    let mut refused = |op: TransferOp| ends.initiator.submit(CallId(0), op).unwrap_err();
     assert_eq!(
         refused(TransferOp { offset: 4097, ..op.clone() }),
-        SubmitError::Refused(Verdict::OutOfBounds)
+        SubmitError::Refused(ReplyStatus::OutOfBounds)
     );
     let key = RemoteKey { rights: Rights { read: true, write: false }, ..ends.key };
-    assert_eq!(refused(TransferOp { key, ..op.clone() }), SubmitError::Refused(Verdict::Denied));
+    assert_eq!(refused(TransferOp { key, ..op.clone() }), SubmitError::Refused(ReplyStatus::Denied));
     let pieces = vec![Span::of(&ends.ours, 0, 0).unwrap(); PIECES_MAX + 1];
     assert_eq!(refused(TransferOp { pieces, ..op }), SubmitError::TooManyPieces);
 }
@@ -337,7 +340,7 @@ fn a_header_that_no_transfer_can_have_ends_the_link() {
     let mut ends = ends();
     ends.submit(1, true, 50);
     let mut frame = ends.sent(A).remove(0);
-    let of = |header: Header, access: Access, ends: &mut TransferPair| {
+    let of = |header: Header, access: RegionAccessHeader, ends: &mut TransferPair| {
         ends.target.place(A, &header, &access, &ends.regions).is_err()
     };
     let (good, claim) = (frame.header, access(&frame));
@@ -345,9 +348,9 @@ fn a_header_that_no_transfer_can_have_ends_the_link() {
     assert!(of(Header { sequence: 0, ..good }, claim, &mut ends));
     assert!(of(Header { bulk: 51, ..good }, claim, &mut ends));
     assert!(ends.arrive(A, &frame));
-    assert!(of(good, Access { offset: 0, ..claim }, &mut ends), "it becomes another transfer");
-    frame.header.kind = Kind::Done;
+    assert!(of(good, RegionAccessHeader { offset: 0, ..claim }, &mut ends), "it becomes another transfer");
+    frame.header.kind = FrameKind::Done;
     assert!(ends.initiator.received(&Header { sequence: 2, ..frame.header }).is_err());
     assert!(ends.initiator.received(&Header { slot: 1, ..frame.header }).is_err());
-    assert!(ends.initiator.received(&Header { verdict: Verdict::Crashed, ..frame.header }).is_err());
+    assert!(ends.initiator.received(&Header { verdict: ReplyStatus::Crashed, ..frame.header }).is_err());
 }

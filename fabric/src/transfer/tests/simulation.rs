@@ -2,10 +2,10 @@
 
 use super::checker::{BAD, Checker, GUARD_BYTES, REGION_BYTES};
 use super::wire::{EncodedFrame, PartialPayload, SimLink};
-use crate::frame::{Kind, Verdict};
-use crate::provider::Placement;
+use crate::frame::{FrameKind, ReplyStatus};
+use crate::provider::PayloadDestination;
 use crate::region::{Memory, RegionId, Regions, Span};
-use crate::session::{LinkId, Ticket};
+use crate::session::{CallId, LinkId};
 use crate::transfer::{Initiator, RdmaOperation, Target};
 use crate::{Peer, Role};
 use base::NodeId;
@@ -146,7 +146,7 @@ impl Simulation {
             link.owner.coming.extend(wire);
         } else if !link.owner.is_lost && link.initiator.coming.len() < 5 {
             let Some(frame) = self.target.next(link.id) else { return };
-            if frame.header.kind == Kind::Done {
+            if frame.header.kind == FrameKind::Done {
                 self.checker.done.insert((frame.header.slot, frame.header.sequence));
             }
             let arrives = !loses && !link.initiator.is_lost;
@@ -186,8 +186,8 @@ impl Simulation {
                 .map_err(|error| error.to_string());
         }
         match self.target.place(link.id, &header, &access, &self.regions).expect("a good piece") {
-            Placement::Skip => self.coverage.skipped += 1,
-            Placement::Span(span) => {
+            PayloadDestination::Skip => self.coverage.skipped += 1,
+            PayloadDestination::Span(span) => {
                 link.owner.placing =
                     Some(PartialPayload { header, access, span, bytes: wire.bytes, is_half_done: false });
             }
@@ -211,8 +211,8 @@ impl Simulation {
             return self.initiator.received(&header).expect("a good frame");
         };
         match self.initiator.place(link.id, &header, &access).expect("a good piece") {
-            Placement::Skip => self.coverage.skipped += 1,
-            Placement::Span(span) => {
+            PayloadDestination::Skip => self.coverage.skipped += 1,
+            PayloadDestination::Span(span) => {
                 link.initiator.placing =
                     Some(PartialPayload { header, access, span, bytes: wire.bytes, is_half_done: false });
             }
@@ -322,8 +322,8 @@ impl Simulation {
         let ticket = running[self.prng.below(running.len() as u64) as usize];
         let entry = &mut self.checker.entries[ticket];
         entry.is_cancelled = true;
-        let is_quiet = self.initiator.placing(Ticket(ticket as u64)).is_empty();
-        self.initiator.cancel(Ticket(ticket as u64));
+        let is_quiet = self.initiator.placing(CallId(ticket as u64)).is_empty();
+        self.initiator.cancel(CallId(ticket as u64));
         if entry.write && is_quiet {
             // Reuse the buffer: its new contents must not be sent as part of the cancelled write.
             entry.local.fill(&[BAD; LOCAL_BYTES]);
@@ -353,10 +353,10 @@ impl Simulation {
         }
         while let Some(over) = self.initiator.finished() {
             match over.verdict {
-                Verdict::Answered => self.coverage.answered += 1,
-                Verdict::Unheard => self.coverage.cancelled += 1,
-                Verdict::Revoked => self.coverage.revoked += 1,
-                Verdict::Denied => self.coverage.denied += 1,
+                ReplyStatus::Answered => self.coverage.answered += 1,
+                ReplyStatus::Unheard => self.coverage.cancelled += 1,
+                ReplyStatus::Revoked => self.coverage.revoked += 1,
+                ReplyStatus::Denied => self.coverage.denied += 1,
                 _ => self.coverage.out_of_bounds += 1,
             }
             self.checker.finish(over.ticket.0, over.verdict)?;

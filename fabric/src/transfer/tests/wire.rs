@@ -1,8 +1,8 @@
 //! A simulated link: two queues of encoded frames, and two ends that detect a failure at different times. Pieces are placed in
 //! two halves, so that other events can occur in between.
 
-use crate::frame::{ACCESS_BYTES, Access, HEADER_BYTES, Header};
-use crate::provider::{Body, Frame};
+use crate::frame::{ACCESS_BYTES, HEADER_BYTES, Header, RegionAccessHeader};
+use crate::provider::{Frame, FrameBody};
 use crate::region::Span;
 use crate::session::LinkId;
 use crate::transfer::RdmaOperation;
@@ -18,13 +18,13 @@ pub struct EncodedFrame {
 impl EncodedFrame {
     pub fn of(frame: &Frame) -> EncodedFrame {
         let (access, bytes) = match &frame.body {
-            Body::Piece(access, span) => {
+            FrameBody::Piece(access, span) => {
                 let mut bytes = vec![0; span.length()];
                 span.copy_to(&mut bytes);
                 (Some(access.encode()), bytes)
             }
-            Body::Access(access) => (Some(access.encode()), Vec::new()),
-            Body::Message(..) | Body::Empty => (None, Vec::new()),
+            FrameBody::Access(access) => (Some(access.encode()), Vec::new()),
+            FrameBody::Message(..) | FrameBody::Empty => (None, Vec::new()),
         };
         let carried = access.map_or(0, |access| access.len()) + bytes.len();
         assert_eq!(frame.header.carried(), carried, "a header says what follows it");
@@ -35,15 +35,15 @@ impl EncodedFrame {
         Header::decode(&self.header).expect("a header of ours is good")
     }
 
-    pub fn access(&self) -> Option<Access> {
-        self.access.map(|access| Access::decode(&access).expect("an access of ours is good"))
+    pub fn access(&self) -> Option<RegionAccessHeader> {
+        self.access.map(|access| RegionAccessHeader::decode(&access).expect("an access of ours is good"))
     }
 }
 
 /// The payload of a one-sided frame that is partly copied to its destination.
 pub struct PartialPayload {
     pub header: Header,
-    pub access: Access,
+    pub access: RegionAccessHeader,
     pub span: Span,
     pub bytes: Vec<u8>,
     pub is_half_done: bool,

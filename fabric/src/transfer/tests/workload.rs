@@ -2,10 +2,10 @@
 
 use super::checker::{BAD, BLANK, CELL_BYTES, ExpectedResult, REGION_BYTES, TransferRecord};
 use super::simulation::{DEVICE_START, INITIATOR, LOCAL_BYTES, Simulation, TICKETS_MAX};
-use crate::frame::Verdict;
-use crate::provider::DeviceAddress;
-use crate::region::{DeviceKey, RemoteKey, Rights, Span};
-use crate::session::Ticket;
+use crate::frame::ReplyStatus;
+use crate::provider::RemoteMemoryAddress;
+use crate::region::{RailMemoryKey, RemoteKey, Rights, Span};
+use crate::session::CallId;
 use crate::transfer::TransferOp;
 use crate::{Peer, Role};
 use base::NodeId;
@@ -37,8 +37,9 @@ impl Simulation {
         let notify = self.prng.one_in(2);
         let mut entry = TransferRecord::new(write, offset, content, local, spans.clone());
         (entry.notify, entry.expected) = (notify, expected);
-        let ticket = Ticket(self.checker.begin(entry));
-        let reach = if expected == ExpectedResult::Refused(Verdict::OutOfBounds) { REGION_BYTES } else { 0 };
+        let ticket = CallId(self.checker.begin(entry));
+        let reach =
+            if expected == ExpectedResult::Refused(ReplyStatus::OutOfBounds) { REGION_BYTES } else { 0 };
         let offset = (offset + reach) as u64;
         let op = TransferOp { write, key, offset, pieces: spans, notify };
         self.initiator.submit(ticket, op).expect("there is room for it");
@@ -47,7 +48,7 @@ impl Simulation {
     /// A key that is valid, or invalid in one respect, and the expected result.
     fn key(&mut self, offset: usize, length: usize) -> (RemoteKey, ExpectedResult) {
         let (denied, beyond) =
-            (ExpectedResult::Refused(Verdict::Denied), ExpectedResult::Refused(Verdict::OutOfBounds));
+            (ExpectedResult::Refused(ReplyStatus::Denied), ExpectedResult::Refused(ReplyStatus::OutOfBounds));
         let [mine, read_only, other] =
             [(INITIATOR, true, 1), (INITIATOR, false, 2), (OTHER, true, 3)].map(|(peer, write, token)| {
                 self.regions.grant(self.region, peer, Rights { read: write, write }, token).unwrap()
@@ -73,8 +74,8 @@ impl Simulation {
             _ => ExpectedResult::Good,
         };
         if expected == ExpectedResult::Good && self.prng.one_in(2) {
-            let at = DeviceAddress { address: DEVICE_START, rkey: key.epoch };
-            key.add_device(DeviceKey { rail: 0, at });
+            let at = RemoteMemoryAddress { address: DEVICE_START, rkey: key.epoch };
+            key.add_device(RailMemoryKey { rail: 0, at });
         }
         (key, expected)
     }

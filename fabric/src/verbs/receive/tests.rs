@@ -39,24 +39,30 @@ impl RecordingSink {
     }
 }
 
-impl Sink for RecordingSink {
+impl FrameSink for RecordingSink {
     fn frame(&mut self, header: Header, body: Bytes) -> Result<(), WireError> {
         assert_eq!(body.len(), header.carried(), "a frame is whole");
         self.frames.push((header, body));
         Ok(())
     }
 
-    fn place(&mut self, header: &Header, access: &Access) -> Result<Placement, WireError> {
+    fn place(
+        &mut self,
+        header: &Header,
+        access: &RegionAccessHeader,
+    ) -> Result<PayloadDestination, WireError> {
         if access.region.is_multiple_of(4) {
-            return Ok(Placement::Skip);
+            return Ok(PayloadDestination::Skip);
         }
         let at = usize::try_from(access.offset).ok().filter(|at| *at <= OPEN);
         let length = at.map(|at| (at, header.bulk as usize)).filter(|(at, length)| at + length <= OPEN);
         let (at, length) = length.ok_or(WireError("out of bounds"))?;
-        Span::of(&self.memory, FENCE + at, length).map(Placement::Span).ok_or(WireError("out of bounds"))
+        Span::of(&self.memory, FENCE + at, length)
+            .map(PayloadDestination::Span)
+            .ok_or(WireError("out of bounds"))
     }
 
-    fn placed(&mut self, _header: &Header, _access: &Access) -> Result<(), WireError> {
+    fn placed(&mut self, _header: &Header, _access: &RegionAccessHeader) -> Result<(), WireError> {
         self.placed += 1;
         Ok(())
     }
@@ -78,13 +84,13 @@ struct EncodedFrame {
 }
 
 fn request(slot: u16, body: Vec<u8>) -> EncodedFrame {
-    let mut header = Header::new(Kind::Request, Priority::Meta);
+    let mut header = Header::new(FrameKind::Request, Priority::Meta);
     (header.slot, header.bulk) = (slot, body.len() as u32);
     EncodedFrame { fixed: header.encode().to_vec(), loose: body }
 }
 
 fn write(region: u64, offset: usize, bytes: Vec<u8>) -> EncodedFrame {
-    let mut header = Header::new(Kind::Write, Priority::Data);
+    let mut header = Header::new(FrameKind::Write, Priority::Data);
     (header.head, header.bulk) = (ACCESS_BYTES as u32, bytes.len() as u32);
     let mut access = [0; ACCESS_BYTES];
     access[..8].copy_from_slice(&region.to_le_bytes());

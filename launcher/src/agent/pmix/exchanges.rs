@@ -3,7 +3,9 @@
 use super::types::{DUPLICATE_KEY, FAILED, NOT_FOUND, Proc, RANK_WILDCARD, SUCCESS, TIMEOUT};
 use super::upcalls::{Completion, UpcallResult};
 use crate::naming;
-use crate::protocol::{Fence, Modex, Operation, Outcome, PublishedValue, Reply, Report, Request, WorldRank};
+use crate::protocol::{
+    AgentReport, Fence, Modex, Operation, PublishedValue, Reply, Request, ResultCode, WorldRank,
+};
 use std::collections::HashMap;
 
 /// The first id of a PMIx request. Lower ids belong to PMI-1 requests, whose id is the local rank.
@@ -32,7 +34,12 @@ impl PendingOperations {
     }
 
     /// Records a fence and returns the report for `ssirun`; `None` if the fence has failed at once.
-    pub fn begin_fence(&mut self, procs: &[Proc], fence: Fence, completion: Completion) -> Option<Report> {
+    pub fn begin_fence(
+        &mut self,
+        procs: &[Proc],
+        fence: Fence,
+        completion: Completion,
+    ) -> Option<AgentReport> {
         let Some(mut members) =
             procs.iter().map(|proc| self.member(proc).map(WorldRank::pack)).collect::<Option<Vec<_>>>()
         else {
@@ -46,7 +53,7 @@ impl PendingOperations {
         }
         let fence = Fence { pmix: true, members, ..fence };
         self.fences.push((fence.identity(), completion));
-        Some(Report::Fence(fence))
+        Some(AgentReport::Fence(fence))
     }
 
     pub fn complete_fence(&mut self, fence: Fence) {
@@ -62,14 +69,14 @@ impl PendingOperations {
 
     /// Records a fetch of a remote rank's data and returns the report for `ssirun`; `None` if the fetch has failed at
     /// once.
-    pub fn begin_fetch(&mut self, proc: &Proc, completion: Completion) -> Option<Report> {
+    pub fn begin_fetch(&mut self, proc: &Proc, completion: Completion) -> Option<AgentReport> {
         // Every server has all job-level data already.
         let Some(member) = self.member(proc).filter(|member| member.rank < crate::RANKS_MAX) else {
             completion.fail(NOT_FOUND);
             return None;
         };
         self.fetches.push((member, completion));
-        Some(Report::ModexRequest(Modex {
+        Some(AgentReport::ModexRequest(Modex {
             world: member.world,
             rank: member.rank,
             node: self.node,
@@ -87,21 +94,21 @@ impl PendingOperations {
         }
     }
 
-    pub fn begin_request(&mut self, rank: u32, operation: Operation, completion: Completion) -> Report {
+    pub fn begin_request(&mut self, rank: u32, operation: Operation, completion: Completion) -> AgentReport {
         self.next_request += 1;
         self.requests.insert(self.next_request, completion);
-        Report::Request(Request { id: self.next_request, rank, operation: Some(operation) })
+        AgentReport::Request(Request { id: self.next_request, rank, operation: Some(operation) })
     }
 
     /// Completes the PMIx request that `reply` is for. Returns the reply if there is no such request.
     pub fn complete_request(&mut self, reply: Reply) -> Option<Reply> {
         let Some(completion) = self.requests.remove(&reply.id) else { return Some(reply) };
         let status = match reply.outcome() {
-            Outcome::Done => SUCCESS,
-            Outcome::NotFound => NOT_FOUND,
-            Outcome::Duplicate => DUPLICATE_KEY,
-            Outcome::TimedOut => TIMEOUT,
-            Outcome::Refused => FAILED,
+            ResultCode::Done => SUCCESS,
+            ResultCode::NotFound => NOT_FOUND,
+            ResultCode::Duplicate => DUPLICATE_KEY,
+            ResultCode::TimedOut => TIMEOUT,
+            ResultCode::Refused => FAILED,
         };
         let with_publisher = |entry: PublishedValue| {
             let WorldRank { world, rank } = entry.publisher.unwrap_or_default();

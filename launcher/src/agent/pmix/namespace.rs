@@ -3,7 +3,7 @@
 use super::types::Info;
 use super::types::Value::{Flag, List, Rank, Text, U16, U32};
 use crate::binding::Locality;
-use crate::protocol::{Plan, WorldSize};
+use crate::protocol::{LaunchPlan, WorldSize};
 
 /// Describes another world of the job. Its ranks have their own servers, so even on this node they count as remote:
 /// Open MPI needs all ranks to agree on who is local, and uses shared memory only within a world.
@@ -12,7 +12,7 @@ pub fn describe_other(world: WorldSize) -> Vec<Info> {
 }
 
 /// `localities` are those of this node's ranks, if they are bound.
-pub fn describe(plan: &Plan, node: u32, directory: &str, localities: &[Locality]) -> Vec<Info> {
+pub fn describe(plan: &LaunchPlan, node: u32, directory: &str, localities: &[Locality]) -> Vec<Info> {
     let mut by_node = vec![Vec::new(); plan.nodes.len()];
     let mut processes = Vec::new();
     for (rank, &at) in (0..).zip(&plan.placement) {

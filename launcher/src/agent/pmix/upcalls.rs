@@ -9,9 +9,9 @@ use super::types::{
     App, Arena, NOT_SUPPORTED, OPERATION_SUCCEEDED, Opaque, Proc, RawInfo, RawPublishedValue, SUCCESS,
     Status, find, slice, string, strings,
 };
-use crate::pmi::Phase;
+use crate::pmi::RankPhase;
 use crate::protocol::{
-    Collective, Fence, KeyValue, Lookup, Modex, Operation, Publish, PublishedValue, Spawn, SpawnApp,
+    CollectiveKind, Fence, KeyValue, Lookup, Modex, Operation, Publish, PublishedValue, Spawn, SpawnApp,
     Unpublish,
 };
 use bytes::Bytes;
@@ -47,7 +47,7 @@ const HINTS: [(&str, &str); 11] = [
 
 /// A call from the PMIx server library to the agent. Bare rank numbers refer to the agent's world.
 pub enum Upcall {
-    Phase(u32, Phase),
+    Phase(u32, RankPhase),
     Abort(u32, u8, String),
     /// A fence and its participants, which are not yet filled into [`Fence::members`].
     Fence(Vec<Proc>, Fence, Completion),
@@ -161,20 +161,20 @@ pub fn module() -> [Opaque; 64] {
         lookup as Opaque,
         unpublish as Opaque,
         spawn as Opaque,
-        connect::<{ Collective::Connect as i32 }> as Opaque,
-        connect::<{ Collective::Disconnect as i32 }> as Opaque,
+        connect::<{ CollectiveKind::Connect as i32 }> as Opaque,
+        connect::<{ CollectiveKind::Disconnect as i32 }> as Opaque,
     ]);
     module[25] = group as Opaque;
     module
 }
 
 extern "C" fn connected(proc: &Proc, _: Opaque, _: Opaque, _: Opaque) -> Status {
-    queue(Upcall::Phase(proc.rank, Phase::Joined));
+    queue(Upcall::Phase(proc.rank, RankPhase::Joined));
     OPERATION_SUCCEEDED
 }
 
 extern "C" fn finalized(proc: &Proc, _: Opaque, _: Opaque, _: Opaque) -> Status {
-    queue(Upcall::Phase(proc.rank, Phase::Finalized));
+    queue(Upcall::Phase(proc.rank, RankPhase::Finalized));
     OPERATION_SUCCEEDED
 }
 
@@ -247,8 +247,8 @@ unsafe extern "C" fn group(
     let is_open =
         procs.is_empty() || ["pmix.grp.add", "pmix.grp.btstrp"].iter().any(|key| find(infos, key).is_some());
     let kind = match operation {
-        0 if !is_open => Collective::GroupConstruct,
-        1 if !is_open => Collective::GroupDestruct,
+        0 if !is_open => CollectiveKind::GroupConstruct,
+        1 if !is_open => CollectiveKind::GroupDestruct,
         _ => return NOT_SUPPORTED,
     };
     let (group, data) = GroupOperation::new(procs, infos);

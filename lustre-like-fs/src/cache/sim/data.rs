@@ -5,12 +5,12 @@
 //! must end soon.
 
 use super::{CLIENTS, start_server};
-use crate::cache::state::{Admission, LockDemand, RevocationStep, State};
+use crate::cache::state::{CacheState, LockAdmission, LockDemand, RevocationStep};
 use crate::mds::coordinator::{Coordinator, RequestTime};
 use crate::mds::record::{REGULAR, ROOT};
-use crate::mds::store::Memory;
+use crate::mds::store::MemoryStore;
 use crate::rpc::{
-    Access, Acquire, CACHING_HANDLE, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall,
+    Acquire, CACHING_HANDLE, CacheRequest, CacheResponse, Callback, ClientId, IoAccessMode, MetadataCall,
     RequestNumber,
 };
 use crate::wire::{Create, EntryName, Handle, NamespaceOp};
@@ -25,7 +25,7 @@ const TICK: Duration = Duration::from_micros(10);
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq)]
-enum Canary {
+enum CanaryBug {
     /// The injected bug: a request that waits for the server does not check the cached lock again.
     WaitsForTheServer,
     TruncatesUnderSharedLock,
@@ -68,7 +68,7 @@ struct Request {
 
 struct Node {
     id: ClientId,
-    state: State,
+    state: CacheState,
     pages: [Page; PAGES],
     /// Each thread's operation, its start time, and whether its request has been sent.
     threads: Vec<(Operation, Duration, bool)>,
@@ -89,14 +89,14 @@ struct World {
     random: Prng,
     now: RequestTime,
     ino: u64,
-    server: Coordinator<Memory>,
+    server: Coordinator<MemoryStore>,
     waiting: Vec<(usize, CacheRequest, MetadataCall)>,
     nodes: Vec<Node>,
     network: Vec<(usize, Packet)>,
     objects: [u64; PAGES],
     latest: [u64; PAGES],
     finished: u64,
-    canary: Option<Canary>,
+    canary: Option<CanaryBug>,
 }
 
 impl Operation {
@@ -113,9 +113,9 @@ impl Operation {
 }
 
 impl World {
-    fn new(seed: u64, canary: Option<Canary>) -> World {
+    fn new(seed: u64, canary: Option<CanaryBug>) -> World {
         let (mut server, now) =
-            (start_server(Memory::default()), RequestTime { wall: 1, steady: Duration::from_secs(1) });
+            (start_server(MemoryStore::default()), RequestTime { wall: 1, steady: Duration::from_secs(1) });
         let ids = (1..=CLIENTS as u32).map(|node| ClientId { node: NodeId(node), incarnation: 1 });
         let mut serve =
             |id, call| server.serve(now, id, None, &call).unwrap().unwrap().reply.attr.unwrap().ino;
@@ -135,7 +135,7 @@ impl World {
                     handle: CACHING_HANDLE | 1,
                 }),
             );
-            let state = State::new(id.node, Box::new(vec![0; 256 << 10]));
+            let state = CacheState::new(id.node, Box::new(vec![0; 256 << 10]));
             Node {
                 id,
                 state,
@@ -164,14 +164,14 @@ impl World {
 
     fn send(&mut self, at: usize, kind: KernelRequestKind) {
         let access = match kind {
-            KernelRequestKind::Fill(_) => Access::Pages,
-            KernelRequestKind::Direct(Operation::Read(_), _) => Access::Read,
+            KernelRequestKind::Fill(_) => IoAccessMode::Pages,
+            KernelRequestKind::Direct(Operation::Read(_), _) => IoAccessMode::Read,
             KernelRequestKind::Direct(Operation::Truncate, _)
-                if self.canary != Some(Canary::TruncatesUnderSharedLock) =>
+                if self.canary != Some(CanaryBug::TruncatesUnderSharedLock) =>
             {
-                Access::Exclusive
+                IoAccessMode::Exclusive
             }
-            _ => Access::Write,
+            _ => IoAccessMode::Write,
         };
         if let KernelRequestKind::Fill(page) | KernelRequestKind::WriteBack(page, _) = kind {
             self.nodes[at].pages[page] = Page::Locked;
@@ -257,13 +257,13 @@ impl World {
             return self.execute(at, index);
         }
         match state.admission(now, request.need) {
-            _ if request.acquiring.is_some() && self.canary == Some(Canary::WaitsForTheServer) => {}
-            Admission::Now => {
+            _ if request.acquiring.is_some() && self.canary == Some(CanaryBug::WaitsForTheServer) => {}
+            LockAdmission::Now => {
                 request.acquiring.take().inspect(|number| _ = state.end_request(now, *number, None));
                 state.admit(now, request.need);
                 request.using = Some((now, false));
             }
-            Admission::Acquire if request.acquiring.is_none() => {
+            LockAdmission::Acquire if request.acquiring.is_none() => {
                 let call =
                     MetadataCall::Acquire(Acquire { ino: self.ino, access: request.need.access.into() });
                 let sent = state.begin_request(now, &call);
@@ -292,7 +292,7 @@ impl World {
                 pages[page] = if pages[page] == Page::Locked { Page::Locked } else { Page::Absent };
             }
             KernelRequestKind::Direct(Operation::Truncate, next) => {
-                state.set_reserved(ino, need.access == Access::Exclusive);
+                state.set_reserved(ino, need.access == IoAccessMode::Exclusive);
                 if next == 0 && state.users(ino) > 1 {
                     return Ok(());
                 }
@@ -385,8 +385,8 @@ impl World {
                 request.acquiring = None;
                 if is_granted {
                     state.admit(now, request.need);
-                    request.using = Some((now, request.need.access == Access::Pages));
-                    if request.need.access == Access::Pages {
+                    request.using = Some((now, request.need.access == IoAccessMode::Pages));
+                    if request.need.access == IoAccessMode::Pages {
                         state.begin_turn(self.ino);
                     }
                 }
@@ -438,7 +438,7 @@ impl World {
 }
 
 /// Returns how many operations have ended.
-fn simulate(seed: u64, canary: Option<Canary>) -> Result<u64, String> {
+fn simulate(seed: u64, canary: Option<CanaryBug>) -> Result<u64, String> {
     let mut world = World::new(seed, canary);
     (0..STEPS).try_for_each(|_| world.step()).map(|()| world.finished)
 }
@@ -454,7 +454,7 @@ fn no_page_is_stale_and_every_node_gets_its_turn() {
 #[test]
 fn the_canaries_are_caught() {
     for (canary, sign) in
-        [(Canary::WaitsForTheServer, "no progress"), (Canary::TruncatesUnderSharedLock, "stale")]
+        [(CanaryBug::WaitsForTheServer, "no progress"), (CanaryBug::TruncatesUnderSharedLock, "stale")]
     {
         let mut faults = (0..40).filter_map(|seed| simulate(seed, Some(canary)).err());
         assert!(faults.any(|fault| fault.contains(sign)), "{sign}");

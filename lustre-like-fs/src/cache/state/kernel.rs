@@ -1,10 +1,10 @@
 //! What the kernel is allowed to cache, and the sizes that go with it.
 
-use super::State;
+use super::CacheState;
 use crate::cache::log::Record;
-use crate::cache::records::{CachedInode, Extent};
+use crate::cache::records::{CachedInode, SizeAndMtime};
 use crate::mds::coordinator::RequestTime;
-use crate::mds::record::{self, Inode, Link};
+use crate::mds::record::{self, DentryRecord, Inode};
 use crate::rpc::{KERNEL_DELAY, KERNEL_VALID};
 use crate::wire::{Attr, EntryName};
 use std::ops::Range;
@@ -32,7 +32,7 @@ pub struct PageCachePolicy {
 fn attributes_of(entry: &CachedInode, inode: &Inode) -> Option<Attr> {
     let attr = inode.attr();
     match entry.extent {
-        Some(Extent { size, blocks, mtime }) => {
+        Some(SizeAndMtime { size, blocks, mtime }) => {
             Some(Attr { size, blocks, mtime, ctime: attr.ctime.max(mtime), ..attr })
         }
         None => inode.objects.as_ref().is_none_or(|map| !map.stale).then_some(attr),
@@ -43,7 +43,7 @@ fn is_read_through_pages(inode: &Inode) -> bool {
     inode.writers == 0 && inode.attr().size <= PAGED_BYTES_MAX
 }
 
-impl State {
+impl CacheState {
     fn lasting(&mut self, ino: u64) -> Option<&mut CachedInode> {
         self.records.entries.get_mut(&ino).filter(|entry| entry.caches() && !entry.is_being_revoked)
     }
@@ -74,7 +74,9 @@ impl State {
         let key = record::name_key(*parent, name);
         let is_contended = self.names.is_contended(*parent, now.steady);
         let valid = match self.lasting(*parent).filter(|_| !is_contended) {
-            Some(entry) if ino != 0 && entry.decoded::<Link>(&key).is_some_and(|link| link.ino == ino) => {
+            Some(entry)
+                if ino != 0 && entry.decoded::<DentryRecord>(&key).is_some_and(|link| link.ino == ino) =>
+            {
                 KERNEL_VALID
             }
             Some(entry) if ino == 0 && entry.get(&key) == Some(None) => {
@@ -122,7 +124,7 @@ impl State {
             let Some(given) = given else { continue };
             let link = self
                 .lasting(*parent)
-                .and_then(|entry| entry.decoded::<Link>(&record::name_key(*parent, name)));
+                .and_then(|entry| entry.decoded::<DentryRecord>(&record::name_key(*parent, name)));
             let is_right = link.is_some_and(|link| link.ino == given.ino);
             self.names.put(*parent, name, given, is_right);
             doubtful.extend((!is_right).then_some(*parent));
@@ -204,7 +206,7 @@ impl State {
             .is_some_and(|inode| inode.inline().fits(size))
     }
 
-    /// The version to pass to [`State::remember_extent`].
+    /// The version to pass to [`CacheState::remember_extent`].
     pub fn extent_version(&self, ino: u64) -> Option<u64> {
         self.records.cached(ino).map(|entry| entry.extent_version)
     }
@@ -214,7 +216,7 @@ impl State {
         if let Some(entry) =
             self.records.entries.get_mut(&attr.ino).filter(|entry| Some(entry.extent_version) == version)
         {
-            entry.extent = Some(Extent { size: attr.size, blocks: attr.blocks, mtime: attr.mtime });
+            entry.extent = Some(SizeAndMtime { size: attr.size, blocks: attr.blocks, mtime: attr.mtime });
         }
     }
 
@@ -224,12 +226,12 @@ impl State {
             let size = attr.size.max(range.end);
             let blocks = attr.blocks + range.end.saturating_sub(attr.size.max(range.start)).div_ceil(512);
             self.inodes.update(&Attr { size, mtime: time, ..attr });
-            Extent { size, blocks, mtime: time }
+            SizeAndMtime { size, blocks, mtime: time }
         });
         self.set_extent(ino, extent);
     }
 
-    pub fn set_extent(&mut self, ino: u64, extent: Option<Extent>) {
+    pub fn set_extent(&mut self, ino: u64, extent: Option<SizeAndMtime>) {
         self.extent_versions += 1;
         if let Some(entry) = self.records.entries.get_mut(&ino) {
             (entry.extent, entry.extent_version) = (extent, self.extent_versions);

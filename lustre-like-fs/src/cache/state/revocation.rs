@@ -1,6 +1,6 @@
 //! The steps by which a client gives up its cache locks.
 
-use super::State;
+use super::CacheState;
 use crate::cache::log::Record;
 use crate::cache::records::CachedInode;
 use crate::rpc::{KeptLock, LockRef, RequestNumber};
@@ -15,13 +15,13 @@ pub enum RevocationStep {
     Wait,
     /// Wait until this time, so that the program that has just been given pages can use them.
     Hold(Duration),
-    /// Drop these pages, then call [`State::pages_invalidated`]. `read_only`: this is the first pass under a shared lock.
+    /// Drop these pages, then call [`CacheState::pages_invalidated`]. `read_only`: this is the first pass under a shared lock.
     InvalidatePages {
         range: Range<u64>,
         read_only: bool,
     },
     /// Drop the attributes, which are valid until then, and the listing if there is one. Then call
-    /// [`State::attributes_invalidated`].
+    /// [`CacheState::attributes_invalidated`].
     InvalidateAttributes {
         until: Duration,
         listing: bool,
@@ -30,7 +30,7 @@ pub enum RevocationStep {
     Done,
 }
 
-impl State {
+impl CacheState {
     /// Whether a revocation is waiting for the file's write-back buffers. False while it invalidates pages, so that the
     /// kernel's single-page writes are merged in those buffers.
     pub fn awaits_writes(&self, ino: u64) -> bool {

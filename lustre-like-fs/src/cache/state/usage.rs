@@ -3,9 +3,9 @@
 //! An invalidation of pages waits for the requests that keep one of them locked, and for the write-back of the dirty ones,
 //! which a truncation holds up. So such a request must never wait for the end of the revocation, here or at the server.
 
-use super::State;
+use super::CacheState;
 use crate::mds::record;
-use crate::rpc::Access;
+use crate::rpc::IoAccessMode;
 use dlm::Mode;
 use std::time::Duration;
 
@@ -22,15 +22,15 @@ const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(2
 #[derive(Clone, Copy)]
 pub struct LockDemand {
     pub ino: u64,
-    pub access: Access,
+    pub access: IoAccessMode,
     /// The request writes pages back, which a revocation waits for.
     pub is_urgent: bool,
     pub since: Duration,
 }
 
 #[derive(Debug, PartialEq)]
-pub enum Admission {
-    /// The lock can be used at once: call [`State::admit`].
+pub enum LockAdmission {
+    /// The lock can be used at once: call [`CacheState::admit`].
     Now,
     /// Ask again after a change, and after this time at the latest.
     Wait(Duration),
@@ -39,17 +39,17 @@ pub enum Admission {
     Acquire,
 }
 
-impl State {
+impl CacheState {
     /// Whether the lock on `ino` allows this access without the server.
-    fn allows(&self, ino: u64, access: Access) -> bool {
+    fn allows(&self, ino: u64, access: IoAccessMode) -> bool {
         let Some(entry) = self.records.entries.get(&ino) else { return false };
         let least = match access {
-            Access::Read => Mode::CR,
-            Access::Write => Mode::CW,
+            IoAccessMode::Read => Mode::CR,
+            IoAccessMode::Write => Mode::CW,
             // The kernel has pages under CR or CW only if some writer of the file takes no cache locks.
-            Access::Pages if entry.invalidations.0 > 0 => Mode::CR,
-            Access::Pages => Mode::PR,
-            Access::Exclusive => Mode::EX,
+            IoAccessMode::Pages if entry.invalidations.0 > 0 => Mode::CR,
+            IoAccessMode::Pages => Mode::PR,
+            IoAccessMode::Exclusive => Mode::EX,
         };
         // A request for the inline data could wait for the revocation of this very lock.
         let has_data = || {
@@ -63,25 +63,25 @@ impl State {
         &self,
         now: Duration,
         LockDemand { ino, access, is_urgent, since }: LockDemand,
-    ) -> Admission {
-        let Some(entry) = self.records.entries.get(&ino) else { return Admission::Acquire };
+    ) -> LockAdmission {
+        let Some(entry) = self.records.entries.get(&ino) else { return LockAdmission::Acquire };
         let (is_allowed, (running, passes)) = (self.allows(ino, access), entry.invalidations);
         let grace = GRACE * (1 << passes.min(GRACE_DOUBLINGS_MAX));
         let due = entry.written_back_at.clamp(since, since + GRACES_MAX * grace) + grace;
         // Admit further page faults during the hold time, because one machine instruction may touch several pages.
-        let is_in_turn = access == Access::Pages && now < entry.held_until;
+        let is_in_turn = access == IoAccessMode::Pages && now < entry.held_until;
         match (is_allowed, entry.is_being_revoked) {
-            (true, _) if is_urgent => Admission::Now,
-            _ if entry.is_reserved => Admission::Wait(Duration::MAX),
-            (true, false) => Admission::Now,
-            (false, false) => Admission::Acquire,
-            (true, true) if is_in_turn || (running > 0 && now >= due) => Admission::Now,
-            (true, true) if running > 0 => Admission::Wait(due - now),
-            (_, true) => Admission::Wait(Duration::MAX),
+            (true, _) if is_urgent => LockAdmission::Now,
+            _ if entry.is_reserved => LockAdmission::Wait(Duration::MAX),
+            (true, false) => LockAdmission::Now,
+            (false, false) => LockAdmission::Acquire,
+            (true, true) if is_in_turn || (running > 0 && now >= due) => LockAdmission::Now,
+            (true, true) if running > 0 => LockAdmission::Wait(due - now),
+            (_, true) => LockAdmission::Wait(Duration::MAX),
         }
     }
 
-    /// [`State::begin_use`] for a request that is admitted.
+    /// [`CacheState::begin_use`] for a request that is admitted.
     pub fn admit(&mut self, now: Duration, need: LockDemand) -> Mode {
         if let Some(entry) = self.records.entries.get_mut(&need.ino).filter(|_| need.is_urgent) {
             entry.written_back_at = now;
@@ -89,7 +89,7 @@ impl State {
         self.begin_use(now, need.ino)
     }
 
-    /// Keeps the lock on `ino`, which is held, until [`State::end_use`].
+    /// Keeps the lock on `ino`, which is held, until [`CacheState::end_use`].
     pub fn begin_use(&mut self, now: Duration, ino: u64) -> Mode {
         self.records.entries.get_mut(&ino).map_or(Mode::NL, |entry| {
             (entry.users, entry.last_used) = (entry.users + 1, now);
@@ -106,7 +106,7 @@ impl State {
     }
 
     /// For a lock that was fetched to fill pages: a revocation leaves the pages alone until shortly after
-    /// [`State::end_turn`].
+    /// [`CacheState::end_turn`].
     pub fn begin_turn(&mut self, ino: u64) {
         self.records.entries.entry(ino).and_modify(|entry| entry.held_until = Duration::MAX);
     }

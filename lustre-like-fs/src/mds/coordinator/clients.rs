@@ -11,7 +11,7 @@ use crate::mds::record::{self, NodeRecord};
 use crate::mds::store::Store;
 use crate::rpc::{
     self, CacheRequest, CacheResponse, Callback, ClientId, Flush, KERNEL_DELAY, KERNEL_VALID, KeptLock,
-    LockRef, RequestNumber, Resume,
+    LockRef, RequestNumber, ResumeLocks,
 };
 use dlm::Mode;
 use std::collections::BTreeMap;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub struct Session {
-    recovery: Recovery,
+    recovery: RecoveryState,
     /// The callback for the current step of the recovery has been sent.
     is_requested: bool,
     /// When the kernel of a dead node has forgotten what it cached.
@@ -27,7 +27,7 @@ pub struct Session {
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
-enum Recovery {
+enum RecoveryState {
     #[default]
     Done,
     MayCache,
@@ -38,24 +38,26 @@ pub fn recorded_in<S: Store>(namespace: &Namespace<S>) -> BTreeMap<ClientId, Ses
     let clients = namespace.index.nodes.iter();
     let clients =
         clients.filter_map(|(&node, record)| Some(ClientId { node, incarnation: record.cache_user? }));
-    clients.map(|client| (client, Session { recovery: Recovery::MayCache, ..Session::default() })).collect()
+    clients
+        .map(|client| (client, Session { recovery: RecoveryState::MayCache, ..Session::default() }))
+        .collect()
 }
 
 impl<S: Store> Coordinator<S> {
     pub(super) fn has_unknown_caches(&self) -> bool {
-        self.sessions.values().any(|session| session.recovery == Recovery::MayCache)
+        self.sessions.values().any(|session| session.recovery == RecoveryState::MayCache)
     }
 
     pub(super) fn has_unknown_locks(&self) -> bool {
-        self.sessions.values().any(|session| session.recovery != Recovery::Done)
+        self.sessions.values().any(|session| session.recovery != RecoveryState::Done)
     }
 
     pub(super) fn take_resets(&mut self) -> Vec<(ClientId, Callback)> {
         let reset = |(client, session): (&ClientId, &mut Session)| {
             let callback = match session.recovery {
-                Recovery::Done => return None,
-                Recovery::MayCache => Callback::RevokeCaching(()),
-                Recovery::MayHoldLocks => Callback::RevokeAll(()),
+                RecoveryState::Done => return None,
+                RecoveryState::MayCache => Callback::RevokeCaching(()),
+                RecoveryState::MayHoldLocks => Callback::RevokeAll(()),
             };
             (!std::mem::replace(&mut session.is_requested, true)).then_some((*client, callback))
         };
@@ -63,7 +65,11 @@ impl<S: Store> Coordinator<S> {
     }
 
     pub(super) fn reset_confirmed(&mut self, client: ClientId, callback: &Callback) {
-        let next = if *callback == Callback::RevokeAll(()) { Recovery::Done } else { Recovery::MayHoldLocks };
+        let next = if *callback == Callback::RevokeAll(()) {
+            RecoveryState::Done
+        } else {
+            RecoveryState::MayHoldLocks
+        };
         self.sessions
             .entry(client)
             .and_modify(|session| (session.recovery, session.is_requested) = (next, false));
@@ -149,7 +155,7 @@ impl<S: Store> Coordinator<S> {
                     true if self
                         .sessions
                         .get(&client)
-                        .is_some_and(|session| session.recovery != Recovery::Done) => {}
+                        .is_some_and(|session| session.recovery != RecoveryState::Done) => {}
                     true => self.table.grant(ino, client, Mode::EX, request.number),
                     false => self.table.release(client, LockRef { ino, number: RequestNumber::MAX }),
                 }
@@ -166,7 +172,7 @@ impl<S: Store> Coordinator<S> {
         &mut self,
         client: ClientId,
         number: RequestNumber,
-        resume: &Resume,
+        resume: &ResumeLocks,
     ) -> Result<CacheResponse, Error> {
         let mut response = CacheResponse::default();
         self.complete(&CacheRequest::default(), &mut response)?;

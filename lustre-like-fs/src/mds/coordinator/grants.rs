@@ -5,11 +5,11 @@ use crate::error::Error;
 use crate::mds::change::ReadSet;
 use crate::mds::lock_table::Holder;
 use crate::mds::ops::acl;
-use crate::mds::record::{self, Inode, Link, Listed};
+use crate::mds::record::{self, DentryRecord, Inode, ListingRecord};
 use crate::mds::store::{Batch, Store};
 use crate::rpc::{
-    Access, Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, Grant, MetadataCall,
-    MetadataResponse, Row,
+    Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, IoAccessMode, LockGrant, MetadataCall,
+    MetadataResponse, MetadataRow,
 };
 use crate::wire::{Handle, NamespaceOp};
 use dlm::Mode;
@@ -125,14 +125,14 @@ impl<S: Store> Coordinator<S> {
         let inode = self.namespace.inode(ino)?.ok_or(Errno::STALE)?;
         let users = self.users(client, ino);
         let least = match acquire.access() {
-            Access::Write => Mode::CW,
-            Access::Read => Mode::CR,
-            Access::Exclusive => Mode::EX,
+            IoAccessMode::Write => Mode::CW,
+            IoAccessMode::Read => Mode::CR,
+            IoAccessMode::Exclusive => Mode::EX,
             // With a writer that takes no cache locks, no mode keeps the client's pages valid, so grant the weakest that allows the I/O.
-            Access::Pages if users.unlocked_writer && users.own_writer => Mode::CW,
-            Access::Pages if users.unlocked_writer => Mode::CR,
-            Access::Pages if users.own_writer || inode.nlink == 0 => Mode::EX,
-            Access::Pages => Mode::PR,
+            IoAccessMode::Pages if users.unlocked_writer && users.own_writer => Mode::CW,
+            IoAccessMode::Pages if users.unlocked_writer => Mode::CR,
+            IoAccessMode::Pages if users.own_writer || inode.nlink == 0 => Mode::EX,
+            IoAccessMode::Pages => Mode::PR,
         };
         let held = self.table.holder(ino, client).map(|held| held.mode).filter(|held| held.covers(least));
         // An earlier request waits for all locks on the inode to be revoked. Granting a new one now could starve it.
@@ -173,7 +173,7 @@ impl<S: Store> Coordinator<S> {
         call: &MetadataCall,
         plan: GrantPlan,
         reads: &ReadSet,
-    ) -> Result<Option<Vec<Grant>>, Error> {
+    ) -> Result<Option<Vec<LockGrant>>, Error> {
         let mut is_clear = true;
         for &ino in reads.inos.iter().filter(|ino| !plan.contains_key(ino)) {
             let hides_changes =
@@ -244,14 +244,14 @@ impl<S: Store> Coordinator<S> {
         mode: Mode,
         keys: &[Vec<u8>],
         after: Option<u64>,
-    ) -> Result<Option<Grant>, Error> {
-        let mut grant = Grant { ino, mode: mode as u32, ..Grant::default() };
+    ) -> Result<Option<LockGrant>, Error> {
+        let mut grant = LockGrant { ino, mode: mode as u32, ..LockGrant::default() };
         if !mode.covers(Mode::PR) {
             return Ok(Some(grant));
         }
         let Some(inode) = self.namespace.inode(ino)? else { return Ok(None) };
         let store = self.namespace.store();
-        let present = |(key, value)| Row { key, value: Some(value) };
+        let present = |(key, value)| MetadataRow { key, value: Some(value) };
         grant.rows.push(present((record::inode_key(ino), inode.encode_to_vec())));
         let mut keys: Vec<Vec<u8>> = keys.to_vec();
         keys.retain(|key| match &key[..1] {
@@ -270,7 +270,7 @@ impl<S: Store> Coordinator<S> {
             }
         }
         for key in keys {
-            grant.rows.push(Row { value: store.read(&key)?, key });
+            grant.rows.push(MetadataRow { value: store.read(&key)?, key });
         }
         let handles = self.namespace.index.all_handles_of(ino);
         for (handle, writes) in handles.filter(|(handle, _)| mode == Mode::EX || is_own(client, handle)) {
@@ -289,7 +289,12 @@ impl<S: Store> Coordinator<S> {
         Ok(Some(grant))
     }
 
-    fn names_after(&self, directory: u64, cookie: u64, limit: usize) -> Result<Vec<(u64, Listed)>, Error> {
+    fn names_after(
+        &self,
+        directory: u64,
+        cookie: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, ListingRecord)>, Error> {
         let from = record::listing_key(directory, cookie.saturating_add(1));
         let rows = self.namespace.store().scan(&record::listing_prefix(directory), &from, limit)?;
         rows.iter()
@@ -334,7 +339,7 @@ impl<S: Store> Coordinator<S> {
             }
             _ => Vec::new(),
         };
-        for (_, Listed { ino, .. }) in names {
+        for (_, ListingRecord { ino, .. }) in names {
             let held = self.table.holder(ino, client).map(|held| held.mode);
             // A file's inline data may be missing although the client holds its lock.
             let is_wanted = match held {
@@ -359,7 +364,7 @@ impl<S: Store> Coordinator<S> {
             return Ok(None);
         };
         let link = self.namespace.store().read(&record::name_key(place.parent, &place.name))?;
-        Ok(link.and_then(|link| Link::decode(&link[..]).ok()).map(|link| (place.parent, link.cookie)))
+        Ok(link.and_then(|link| DentryRecord::decode(&link[..]).ok()).map(|link| (place.parent, link.cookie)))
     }
 }
 

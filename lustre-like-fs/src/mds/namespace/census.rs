@@ -26,7 +26,7 @@ struct FileRedundancy {
 }
 
 #[derive(Default)]
-pub struct Census {
+pub struct RedundancyCensus {
     basis: CensusInputs,
     /// The inode at which counting continues.
     next: Option<u64>,
@@ -40,7 +40,7 @@ pub struct Census {
     pub sole: BTreeMap<NodeId, u64>,
 }
 
-impl Census {
+impl RedundancyCensus {
     fn set(&mut self, ino: u64, is_regular: bool, new: FileRedundancy) {
         let (word, bit) = (self.regular.get(&(ino / 64)).copied().unwrap_or(0), 1 << (ino % 64));
         if is_regular != (word & bit != 0) {
@@ -69,7 +69,9 @@ impl Census {
 impl<S: Store> Namespace<S> {
     /// Counts some more files. True if the numbers are final.
     pub(crate) fn count(&mut self, basis: CensusInputs) -> Result<bool, Error> {
-        let census = self.census.get_or_insert_with(|| Census { next: Some(0), ..Census::default() });
+        let census = self
+            .census
+            .get_or_insert_with(|| RedundancyCensus { next: Some(0), ..RedundancyCensus::default() });
         if census.basis != basis {
             (census.basis, census.next) = (basis, Some(0));
         }
@@ -102,7 +104,7 @@ impl<S: Store> Namespace<S> {
     }
 
     fn assess(&mut self, ino: u64, inode: Option<&Inode>) {
-        let Some(Census { basis, .. }) = &self.census else { return };
+        let Some(RedundancyCensus { basis, .. }) = &self.census else { return };
         let mut condition = FileRedundancy::default();
         for (inode, copies) in
             inode.iter().flat_map(|inode| self.copies_in(inode).map(move |copies| (inode, copies)))

@@ -14,23 +14,23 @@ use std::ops::Range;
 
 /// An object with its copies, in order.
 #[derive(Clone)]
-pub struct Copies {
+pub struct ObjectCopies {
     pub object: ObjectRef,
     pub listed: Vec<NodeId>,
     pub current: Vec<NodeId>,
 }
 
 impl<S: Store> Namespace<S> {
-    fn with_current(&self, (object, listed): (ObjectRef, Vec<NodeId>)) -> Copies {
+    fn with_current(&self, (object, listed): (ObjectRef, Vec<NodeId>)) -> ObjectCopies {
         let is_current = |node: &NodeId| !self.index.stale.contains(&(object.into(), *node));
-        Copies { object, current: listed.iter().copied().filter(is_current).collect(), listed }
+        ObjectCopies { object, current: listed.iter().copied().filter(is_current).collect(), listed }
     }
 
-    pub(crate) fn copies_in(&self, inode: &Inode) -> impl Iterator<Item = Copies> {
+    pub(crate) fn copies_in(&self, inode: &Inode) -> impl Iterator<Item = ObjectCopies> {
         inode.placed_objects().map(|placed| self.with_current(placed))
     }
 
-    pub(crate) fn copies_of(&self, object: ObjectId) -> Result<Option<Copies>, Error> {
+    pub(crate) fn copies_of(&self, object: ObjectId) -> Result<Option<ObjectCopies>, Error> {
         let placed = self.inode(object.ino)?.and_then(|inode| inode.placed_object(object.stripe));
         Ok(placed.map(|placed| self.with_current(placed)))
     }

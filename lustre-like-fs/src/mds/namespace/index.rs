@@ -1,8 +1,8 @@
 //! What the namespace keeps in memory about its store. It is rebuilt at the start and follows every committed batch.
 
 use crate::admin::Settings;
-use crate::mds::queue::Queue;
-use crate::mds::record::{self, Counters, DamageRecord, NodeRecord, QuotaRecord, ScrubRecord};
+use crate::mds::queue::InodeWorkQueue;
+use crate::mds::record::{self, DamageRecord, InodeCounters, NodeRecord, QuotaRecord, ScrubRecord};
 use crate::quota::{Subject, Usage};
 use crate::rpc::ObjectId;
 use crate::wire::Handle;
@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub struct Index {
     /// Removed files whose objects still exist.
-    pub purges: Queue,
+    pub purges: InodeWorkQueue,
     /// Files whose objects have not been seen on disk since they were last written.
-    pub unsynced: Queue,
+    pub unsynced: InodeWorkQueue,
     /// The `unsynced` files whose last writer has just gone.
     pub closed: BTreeSet<u64>,
     /// Files with locks.
@@ -96,7 +96,7 @@ impl Index {
                 );
             }
             record::COUNTERS => {
-                let counters = Counters::decode(value.unwrap_or_default()).unwrap_or_default();
+                let counters = InodeCounters::decode(value.unwrap_or_default()).unwrap_or_default();
                 self.inos_left = counters.reserved.saturating_sub(counters.next_ino);
             }
             record::STALE => record::stale_of_key(key)

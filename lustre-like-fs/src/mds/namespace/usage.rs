@@ -5,8 +5,8 @@ use super::Namespace;
 use crate::error::Error;
 use crate::mds::record::{self, Inode, QuotaRecord};
 use crate::mds::store::{Batch, Store};
-use crate::quota::{Kind, Subject, Usage};
-use crate::rpc::Owner;
+use crate::quota::{Subject, SubjectKind, Usage};
+use crate::rpc::QuotaOwner;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const FREE_XATTR_BYTES: u64 = 4_096;
 
 impl Inode {
-    pub(crate) fn owner(&self) -> Owner {
-        Owner { uid: self.uid, gid: self.gid, tree: self.tree }
+    pub(crate) fn owner(&self) -> QuotaOwner {
+        QuotaOwner { uid: self.uid, gid: self.gid, tree: self.tree }
     }
 
     pub(crate) fn usage(&self) -> Usage {
@@ -24,9 +24,9 @@ impl Inode {
     }
 }
 
-fn own_subjects(Owner { uid, gid, tree }: Owner) -> impl Iterator<Item = Subject> {
-    let tree = (tree != 0).then(|| Subject::new(Kind::Directory, tree));
-    [Subject::new(Kind::User, uid), Subject::new(Kind::Group, gid)].into_iter().chain(tree)
+fn own_subjects(QuotaOwner { uid, gid, tree }: QuotaOwner) -> impl Iterator<Item = Subject> {
+    let tree = (tree != 0).then(|| Subject::new(SubjectKind::Directory, tree));
+    [Subject::new(SubjectKind::User, uid), Subject::new(SubjectKind::Group, gid)].into_iter().chain(tree)
 }
 
 impl<S: Store> Namespace<S> {
@@ -49,7 +49,7 @@ impl<S: Store> Namespace<S> {
             }
             if let (Some(root), None) = (old.filter(|old| old.tree == old.ino), new) {
                 batch.insert(
-                    record::subject_key(record::QUOTAS, Subject::new(Kind::Directory, root.ino)),
+                    record::subject_key(record::QUOTAS, Subject::new(SubjectKind::Directory, root.ino)),
                     None,
                 );
             }
@@ -82,10 +82,11 @@ impl<S: Store> Namespace<S> {
 
     /// The usage according to the inodes, which lack the writes to open files.
     pub(crate) fn recorded_usage(&self, subject: Subject) -> Usage {
-        if subject.kind() != Kind::Directory {
+        if subject.kind() != SubjectKind::Directory {
             return self.own_usage(subject);
         }
-        let trees = self.index.quotas.range(Subject::new(Kind::Directory, 0u64)..).map(|(tree, _)| *tree);
+        let trees =
+            self.index.quotas.range(Subject::new(SubjectKind::Directory, 0u64)..).map(|(tree, _)| *tree);
         let inner = trees.filter(|tree| self.trees_from(tree.id).any(|outer| outer == subject));
         inner.fold(Usage::default(), |sum, tree| sum.plus(self.own_usage(tree)))
     }
@@ -93,15 +94,16 @@ impl<S: Store> Namespace<S> {
     /// A tree and those that contain it.
     pub(crate) fn trees_from(&self, tree: u64) -> impl Iterator<Item = Subject> {
         let existing = |tree: u64| {
-            Some(Subject::new(Kind::Directory, tree)).filter(|tree| self.index.quotas.contains_key(tree))
+            Some(Subject::new(SubjectKind::Directory, tree))
+                .filter(|tree| self.index.quotas.contains_key(tree))
         };
         std::iter::successors(existing(tree), move |tree| existing(self.index.quotas[tree].outer))
             .take(self.index.quotas.len())
     }
 
     /// The quota subjects that a file of this owner is charged to.
-    pub(crate) fn subjects_of(&self, owner: Owner) -> Vec<Subject> {
-        own_subjects(Owner { tree: 0, ..owner }).chain(self.trees_from(owner.tree)).collect()
+    pub(crate) fn subjects_of(&self, owner: QuotaOwner) -> Vec<Subject> {
+        own_subjects(QuotaOwner { tree: 0, ..owner }).chain(self.trees_from(owner.tree)).collect()
     }
 
     /// Whether a file has no name, and no client has it open.

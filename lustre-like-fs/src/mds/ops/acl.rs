@@ -1,7 +1,7 @@
 //! POSIX ACLs. The kernel enforces them; the server keeps them in step with the mode and hands default ACLs down.
 
 use crate::error::Error;
-use crate::mds::change::Change;
+use crate::mds::change::MetadataTransaction;
 use crate::mds::record::{self, Inode, SETGID, SYMLINK};
 use crate::mds::store::Store;
 use rustix::io::Errno;
@@ -51,7 +51,7 @@ impl Acl {
     }
 }
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     fn acl(&self, inode: &Inode, name: &[u8]) -> Result<Option<Acl>, Error> {
         Ok(self.xattr(inode, name)?.map(Acl::parse).transpose()?)
     }

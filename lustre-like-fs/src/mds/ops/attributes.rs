@@ -1,13 +1,13 @@
 //! Attributes: getattr, setattr, the striping pattern of a directory.
 
 use crate::error::Error;
-use crate::mds::change::Change;
+use crate::mds::change::MetadataTransaction;
 use crate::mds::record::KIND_MASK;
 use crate::mds::store::Store;
 use crate::wire::{MetaReply, SetPattern, SetTime, Setattr};
 use rustix::io::Errno;
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     /// Attributes, and the layout of a regular file.
     pub(crate) fn getattr(&mut self, ino: u64) -> Result<MetaReply, Error> {
         Ok(Self::reply(&self.inode(ino)?))

@@ -2,15 +2,15 @@
 
 use crate::admin::COPIES_MAX;
 use crate::error::Error;
-use crate::mds::change::Change;
+use crate::mds::change::MetadataTransaction;
 use crate::mds::record::{self, Inode};
 use crate::mds::store::Store;
-use crate::rpc::{ObjectId, SetCopies, Substitute};
+use crate::rpc::{ObjectId, ReplaceFile, SetCopies};
 use crate::wire::MetaReply;
 use base::NodeId;
 use rustix::io::Errno;
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     pub(crate) fn set_copies(&mut self, set: &SetCopies) -> Result<MetaReply, Error> {
         let mut inode = self.inode(set.ino)?;
         if set.uid != 0 && set.uid != inode.uid {
@@ -48,8 +48,8 @@ impl<S: Store> Change<'_, S> {
 
     /// Replaces a file by its restriped copy. EBUSY if the old file is open or has changed, EMLINK if it has several names.
     /// Idempotent.
-    pub(crate) fn substitute(&mut self, substitute: &Substitute) -> Result<MetaReply, Error> {
-        let Substitute { place, version, .. } = substitute;
+    pub(crate) fn substitute(&mut self, substitute: &ReplaceFile) -> Result<MetaReply, Error> {
+        let ReplaceFile { place, version, .. } = substitute;
         let link = self.link_at(place.parent, &place.name)?.ok_or(Errno::NOENT)?;
         if link.ino == substitute.new {
             return Ok(MetaReply::default());

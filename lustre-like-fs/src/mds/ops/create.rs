@@ -1,7 +1,7 @@
 //! New inodes and new names: create, mkdir, mknod, symlink, link.
 
 use crate::error::Error;
-use crate::mds::change::{Change, named};
+use crate::mds::change::{MetadataTransaction, named};
 use crate::mds::record::{self, DIRECTORY, Inode, KIND_MASK, REGULAR, SETGID, SYMLINK};
 use crate::mds::store::Store;
 use crate::rpc::{MountCreate, ObjectMap};
@@ -15,7 +15,7 @@ const LINKS_MAX: u32 = 65_000;
 /// Device, pipe and socket nodes.
 const SPECIAL: [u32; 4] = [0o020_000, 0o060_000, 0o010_000, 0o140_000];
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     /// Makes an inode under a new name; EEXIST if the name is there.
     pub(crate) fn create(&mut self, create: &Create) -> Result<MetaReply, Error> {
         self.create_with(create, None)

@@ -1,14 +1,14 @@
 //! From a request to its operation. The server runs this on its store, and a client on the records that it has cached.
 
 use crate::error::Error;
-use crate::mds::change::Change;
+use crate::mds::change::MetadataTransaction;
 use crate::mds::record::{self, Inode};
 use crate::mds::store::Store;
 use crate::rpc::{MetadataCall, MetadataResponse};
 use crate::wire::{MetaReply, MetaRequest, NamespaceOp};
 use rustix::io::Errno;
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     pub(crate) fn execute(&mut self, call: &MetadataCall) -> Result<MetadataResponse, Error> {
         if let Some(request) = call.request() {
             (self.uid, self.gid) = (request.uid, request.gid);

@@ -4,13 +4,13 @@
 //! and the rest is in objects. So data never has to move.
 
 use crate::error::Error;
-use crate::mds::change::Change;
+use crate::mds::change::MetadataTransaction;
 use crate::mds::record::{self, Inode};
 use crate::mds::store::Store;
-use crate::rpc::{INLINE_BYTES_MAX, Inline, InlineIo, MetadataResponse};
+use crate::rpc::{INLINE_BYTES_MAX, InlineData, InlineIo, MetadataResponse};
 use rustix::io::Errno;
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     fn inline_data(&self, inode: &Inode) -> Result<Vec<u8>, Error> {
         let length = inode.inline().length as usize;
         if length == 0 {
@@ -28,7 +28,7 @@ impl<S: Store> Change<'_, S> {
 
     fn put_inline(&mut self, inode: &mut Inode, mut data: Vec<u8>, time: i64) -> Result<(), Error> {
         let map = inode.objects.as_mut().ok_or(Errno::INVAL)?;
-        map.inline = Inline { length: data.len() as u64, written: time, ..map.inline };
+        map.inline = InlineData { length: data.len() as u64, written: time, ..map.inline };
         map.advance(self.now);
         (inode.mtime, inode.ctime) = (time, inode.ctime.max(time));
         self.put(inode);

@@ -1,11 +1,11 @@
 //! File locks. The rules are those of [`dlm::posix`]; the granted locks are records, so they outlast both daemons.
 
 use crate::error::Error;
-use crate::mds::change::Change;
-use crate::mds::record::{self, Locks};
+use crate::mds::change::MetadataTransaction;
+use crate::mds::record::{self, FileLocksRecord};
 use crate::mds::store::Store;
 use crate::rpc::{FileLock, LockAction, LockOwner, LockRequest, MetadataResponse};
-use dlm::posix::{Access, RangeLock, RangeLocks};
+use dlm::posix::{RangeLock, RangeLockKind, RangeLocks};
 use prost::Message;
 use rustix::io::Errno;
 
@@ -15,7 +15,7 @@ const LOCKS_MAX: usize = 16_384;
 type Lock = RangeLock<LockOwner, FileLock>;
 
 fn to_dlm(lock: &FileLock) -> Lock {
-    let access = if lock.exclusive { Access::Exclusive } else { Access::Shared };
+    let access = if lock.exclusive { RangeLockKind::Exclusive } else { RangeLockKind::Shared };
     RangeLock { owner: lock.owner, access, first: lock.first, last: lock.last, data: *lock }
 }
 
@@ -28,15 +28,15 @@ pub fn conflict(one: &FileLock, other: &FileLock) -> bool {
     one.flock == other.flock && to_dlm(one).conflicts_with(&to_dlm(other))
 }
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     pub(crate) fn locks(&self, ino: u64) -> Result<Vec<FileLock>, Error> {
-        Ok(self.record::<Locks>(&record::locks_key(ino))?.unwrap_or_default().granted)
+        Ok(self.record::<FileLocksRecord>(&record::locks_key(ino))?.unwrap_or_default().granted)
     }
 
     fn put_locks(&mut self, ino: u64, granted: Vec<FileLock>) {
         match granted.is_empty() {
             true => self.erase(record::locks_key(ino)),
-            false => self.write(record::locks_key(ino), Locks { granted }.encode_to_vec()),
+            false => self.write(record::locks_key(ino), FileLocksRecord { granted }.encode_to_vec()),
         }
     }
 

@@ -1,8 +1,8 @@
 //! Read-only operations: lookup, readdir, readlink, statfs.
 
 use crate::error::Error;
-use crate::mds::change::{Change, check_name, decode};
-use crate::mds::record::{self, Listed, SYMLINK};
+use crate::mds::change::{MetadataTransaction, check_name, decode};
+use crate::mds::record::{self, ListingRecord, SYMLINK};
 use crate::mds::store::Store;
 use crate::wire::{Entry, EntryName, MetaReply, Readdir};
 use rustix::io::Errno;
@@ -10,7 +10,7 @@ use rustix::io::Errno;
 /// Names in one reply, at most.
 const NAMES_PER_REPLY_MAX: u32 = 4_096;
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     /// The inode behind a name; `.` and `..` mean what they say.
     pub(crate) fn lookup(&mut self, place: &EntryName) -> Result<MetaReply, Error> {
         let directory = self.directory(place.parent)?;
@@ -30,7 +30,7 @@ impl<S: Store> Change<'_, S> {
         let limit = readdir.limit.clamp(1, NAMES_PER_REPLY_MAX) as usize;
         let rows = self.scan(&record::listing_prefix(directory.ino), &from, limit)?;
         let entries = rows.iter().map(|(key, value)| {
-            let listed: Listed = decode(key, value)?;
+            let listed: ListingRecord = decode(key, value)?;
             Ok(Entry {
                 ino: listed.ino,
                 kind: listed.kind,

@@ -2,7 +2,7 @@
 
 use crate::error::Error;
 use crate::layout::Layout;
-use crate::mds::change::Change;
+use crate::mds::change::MetadataTransaction;
 use crate::mds::record::{self, Inode};
 use crate::mds::store::Store;
 use crate::rpc::{ObjectId, ObjectRecord, ObjectStat, ObjectState, SetTimes};
@@ -12,7 +12,7 @@ use rustix::io::Errno;
 /// A growing file gets its objects in steps of this factor (1, 4, 16, ...), because each step costs a sync.
 const GROWTH: u32 = 4;
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     /// Notes that size and mtime have to be fetched from the objects. The caller stores the inode.
     pub(crate) fn mark_stale(&mut self, inode: &mut Inode) {
         let Some(map) = inode.objects.as_mut().filter(|map| !map.inline.growable) else { return };

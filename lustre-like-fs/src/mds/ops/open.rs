@@ -1,14 +1,14 @@
 //! Open files: a file lives until its last name and its last handle are gone, whichever comes later.
 
 use crate::error::Error;
-use crate::mds::change::Change;
+use crate::mds::change::MetadataTransaction;
 use crate::mds::record::{self, Inode};
 use crate::mds::store::{Row, Store};
 use crate::rpc::{CACHING_HANDLE, EXECUTING_HANDLE};
 use crate::wire::{Handle, MetaReply};
 use rustix::io::Errno;
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     /// Records a handle. Idempotent. A reader leaves the inode as it is, so a client can do this under a shared lock.
     pub(crate) fn open(&mut self, handle: &Handle, writes: bool) -> Result<MetaReply, Error> {
         let mut inode = self.inode(handle.ino)?;

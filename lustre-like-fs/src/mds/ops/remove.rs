@@ -1,12 +1,12 @@
 //! Removing names: unlink, rmdir.
 
 use crate::error::Error;
-use crate::mds::change::{Change, named};
+use crate::mds::change::{MetadataTransaction, named};
 use crate::mds::store::Store;
 use crate::wire::{EntryName, MetaReply};
 use rustix::io::Errno;
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     /// Removes a name of something that is no directory.
     pub(crate) fn unlink(&mut self, place: &EntryName) -> Result<MetaReply, Error> {
         let place = named(Some(place))?;

@@ -1,8 +1,8 @@
 //! Rename: one batch, so that every observer sees the old names or the new ones.
 
 use crate::error::Error;
-use crate::mds::change::{Change, named};
-use crate::mds::record::{self, Inode, Link, ROOT};
+use crate::mds::change::{MetadataTransaction, named};
+use crate::mds::record::{self, DentryRecord, Inode, ROOT};
 use crate::mds::store::Store;
 use crate::wire::{Create, EntryName, MetaReply, Rename};
 use rustix::io::Errno;
@@ -17,11 +17,11 @@ pub(crate) const WHITEOUT: u32 = 4;
 /// A directory entry and the inode that it refers to.
 struct ResolvedName<'a> {
     place: &'a EntryName,
-    link: Link,
+    link: DentryRecord,
     inode: Inode,
 }
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     /// rename(2), renameat2(2).
     pub(crate) fn rename(&mut self, rename: &Rename) -> Result<MetaReply, Error> {
         let (from, to) = (named(rename.from.as_ref())?, named(rename.to.as_ref())?);

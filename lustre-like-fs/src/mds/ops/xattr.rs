@@ -2,7 +2,7 @@
 
 use super::acl;
 use crate::error::Error;
-use crate::mds::change::{Change, NAME_BYTES_MAX};
+use crate::mds::change::{MetadataTransaction, NAME_BYTES_MAX};
 use crate::mds::record::{self, Inode};
 use crate::mds::store::{Row, Store};
 use crate::wire::{EntryName, MetaReply, Setxattr};
@@ -17,7 +17,7 @@ const CREATE: u32 = 1;
 /// `setxattr` flag: the attribute must exist.
 const REPLACE: u32 = 2;
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     /// setxattr(2).
     pub(crate) fn setxattr(&mut self, set: &Setxattr) -> Result<MetaReply, Error> {
         let place = set.place.as_ref().ok_or(Errno::INVAL)?;

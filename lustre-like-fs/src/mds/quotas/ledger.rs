@@ -78,14 +78,15 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::quota::{Kind, Limits};
+    use crate::quota::{Limits, SubjectKind};
     use base::{NodeId, Prng};
 
     /// Clients write with their credit, some miss the settlements, and none of that lets the usage pass the limit.
     #[test]
     fn usage_reaches_the_limit_and_never_passes_it() {
         const LIMIT: u64 = 100_000;
-        let (subject, limits) = (Subject::new(Kind::User, 7u32), Limits { bytes: Some(LIMIT), inodes: None });
+        let (subject, limits) =
+            (Subject::new(SubjectKind::User, 7u32), Limits { bytes: Some(LIMIT), inodes: None });
         let clients = [1, 2, 3].map(|node| ClientId { node: NodeId(node), incarnation: 1 });
         let bytes = |bytes| Usage { bytes, inodes: 0 };
         for seed in 0..50 {

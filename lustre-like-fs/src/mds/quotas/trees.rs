@@ -2,11 +2,11 @@
 
 use crate::error::Error;
 use crate::mds::background::logged;
-use crate::mds::change::Change;
+use crate::mds::change::MetadataTransaction;
 use crate::mds::record::{self, Inode, QuotaRecord};
 use crate::mds::server::MetadataServer;
 use crate::mds::store::Store;
-use crate::quota::{Kind, Subject};
+use crate::quota::{Subject, SubjectKind};
 use crate::wire::{Entry, Readdir};
 use rustix::io::Errno;
 use std::time::Duration;
@@ -84,7 +84,7 @@ async fn walk(server: &MetadataServer, root: u64, tree: u64) -> Result<bool, Err
 fn skip_inner_trees(server: &MetadataServer, entries: &mut Vec<Entry>, outer: u64) -> Result<(), Error> {
     server.namespace(|namespace| {
         for entry in std::mem::take(entries) {
-            let inner = Subject::new(Kind::Directory, entry.ino);
+            let inner = Subject::new(SubjectKind::Directory, entry.ino);
             match namespace.index.quotas.get(&inner).copied() {
                 Some(quota) if quota.outer != outer => {
                     namespace.put_quota(inner, Some(QuotaRecord { outer, ..quota }))?
@@ -97,7 +97,7 @@ fn skip_inner_trees(server: &MetadataServer, entries: &mut Vec<Entry>, outer: u6
     })
 }
 
-impl<S: Store> Change<'_, S> {
+impl<S: Store> MetadataTransaction<'_, S> {
     /// Assigns the inodes to `tree`. True if one of them was in another tree.
     fn set_tree(&mut self, inos: &[u64], tree: u64) -> Result<bool, Error> {
         let mut has_changed = false;

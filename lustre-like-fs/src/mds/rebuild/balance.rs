@@ -2,7 +2,7 @@
 
 use crate::mds::reports::headroom;
 use crate::racks::Racks;
-use crate::wire::Space;
+use crate::wire::DiskSpace;
 use base::NodeId;
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ const EVEN: f64 = 0.05;
 
 pub struct StoreCapacities {
     /// The space of the stores in service. `available` is what objects may take.
-    pub rooms: BTreeMap<NodeId, Space>,
+    pub rooms: BTreeMap<NodeId, DiskSpace>,
     /// The stores that take new copies.
     pub targets: Vec<NodeId>,
     pub racks: Racks,
@@ -70,7 +70,7 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     fn spaces(available_gib: &[u64], racks: &[(u32, u32)]) -> StoreCapacities {
-        let room = |gib: &u64| Space { total: 100 * GIB, free: gib * GIB, available: gib * GIB };
+        let room = |gib: &u64| DiskSpace { total: 100 * GIB, free: gib * GIB, available: gib * GIB };
         let rooms: BTreeMap<_, _> = (1..).map(NodeId).zip(available_gib.iter().map(room)).collect();
         StoreCapacities {
             targets: rooms.keys().copied().collect(),

@@ -5,12 +5,12 @@ use super::plan::StoreHealth;
 use crate::admin::StoreState;
 use crate::error::Error;
 use crate::health::RebalanceProgress;
-use crate::mds::namespace::Copies;
+use crate::mds::namespace::ObjectCopies;
 use crate::mds::record::Inode;
 use crate::mds::reports::is_full;
 use crate::mds::server::MetadataServer;
 use crate::rpc::{ObjectCall, ObjectId, ObjectList};
-use crate::wire::Space;
+use crate::wire::DiskSpace;
 use base::NodeId;
 use futures_util::future::join_all;
 use rustix::io::Errno;
@@ -29,9 +29,10 @@ impl MetadataServer {
             let response =
                 timeout(STATFS_TIMEOUT, self.peers.store(node, ObjectCall::Statfs(()))).await.ok()?.ok()?;
             let space = response.space?;
-            Some((node, Space { available: response.room.unwrap_or(space.available), ..space }))
+            Some((node, DiskSpace { available: response.room.unwrap_or(space.available), ..space }))
         };
-        let rooms: Vec<(NodeId, Space)> = join_all(serving.map(ask)).await.into_iter().flatten().collect();
+        let rooms: Vec<(NodeId, DiskSpace)> =
+            join_all(serving.map(ask)).await.into_iter().flatten().collect();
         if rooms.iter().filter(|(node, space)| self.reports.set_space(*node, *space)).count() > 0 {
             self.choose_servers()?;
         }
@@ -121,7 +122,7 @@ impl MetadataServer {
     }
 
     /// The copies of a file's objects, with their sizes as last recorded.
-    fn sized_copies(&self, inode: &Inode) -> Result<Vec<(Copies, u64)>, Error> {
+    fn sized_copies(&self, inode: &Inode) -> Result<Vec<(ObjectCopies, u64)>, Error> {
         let sizes = inode.objects.iter().flat_map(|map| &map.objects).map(|object| object.stat.blocks * 512);
         self.namespace(|namespace| Ok(namespace.copies_in(inode).zip(sizes).collect()))
     }

@@ -16,7 +16,7 @@ pub enum StoreHealth {
 
 /// The object servers.
 #[derive(Clone, Default, PartialEq)]
-pub struct Stores {
+pub struct StoreStates {
     /// A node that is not here has been removed.
     pub health: BTreeMap<NodeId, StoreHealth>,
     /// The stores that take new copies, or will when they are back.
@@ -32,7 +32,7 @@ pub enum RebuildAction {
     Remove(NodeId),
 }
 
-impl Stores {
+impl StoreStates {
     pub fn health(&self, node: NodeId) -> StoreHealth {
         self.health.get(&node).copied().unwrap_or(StoreHealth::Lost)
     }
@@ -91,11 +91,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn stores(health: &[StoreHealth]) -> Stores {
+    fn stores(health: &[StoreHealth]) -> StoreStates {
         let health: BTreeMap<_, _> = (1..).map(NodeId).zip(health.iter().copied()).collect();
         let eligible =
             health.iter().filter(|(_, health)| **health != Draining).map(|(node, _)| *node).collect();
-        Stores { health, eligible, ..Stores::default() }
+        StoreStates { health, eligible, ..StoreStates::default() }
     }
 
     #[test]

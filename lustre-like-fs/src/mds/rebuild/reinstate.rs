@@ -3,7 +3,7 @@
 
 use crate::admin::StoreState;
 use crate::error::Error;
-use crate::mds::namespace::Copies;
+use crate::mds::namespace::ObjectCopies;
 use crate::mds::server::MetadataServer;
 use crate::rpc::{ObjectCall, ObjectId};
 use base::NodeId;
@@ -31,13 +31,13 @@ impl MetadataServer {
     }
 
     /// The object's copies, the node of a stale one that has missed no change, and the object's version.
-    fn unchanged_copy(&self, object: ObjectId) -> Result<Option<(Copies, NodeId, u64)>, Error> {
+    fn unchanged_copy(&self, object: ObjectId) -> Result<Option<(ObjectCopies, NodeId, u64)>, Error> {
         self.namespace(|namespace| {
             let history = namespace.history(object)?;
             // If the object has no version, a copy that is still rolled back cannot be detected.
             let is_known = history.version != 0 && !namespace.index.unsynced.contains(object.ino);
             #[cfg(test)]
-            let is_known = is_known || crate::sim::has(crate::sim::Canary::ReinstatesChanged);
+            let is_known = is_known || crate::sim::has(crate::sim::CanaryBug::ReinstatesChanged);
             let node = history.unchanged_on.map(NodeId).filter(|_| is_known);
             let found = namespace.copies_of(object)?.zip(node);
             let stale =

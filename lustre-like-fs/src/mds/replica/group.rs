@@ -1,7 +1,7 @@
 //! The leader keeps the group at its size. It prefers the cluster's voters, so that both have a quorum or lack it together.
 
-use super::Member;
-use super::machine::{Applied, MetadataStateMachine};
+use super::RunningMember;
+use super::machine::{AppliedPosition, MetadataStateMachine};
 use super::reserve::{self, SpaceBudget, SpaceReserve};
 use crate::admin::MetadataRole;
 use crate::error::Error;
@@ -57,8 +57,8 @@ struct MemberCandidate {
 }
 
 /// Maintains the membership of the Raft group until it is dropped.
-pub async fn maintain(server: &MetadataServer, member: &Member) {
-    let applied = || Applied::of(&member.disk).ok().flatten().map(|applied| applied.index);
+pub async fn maintain(server: &MetadataServer, member: &RunningMember) {
+    let applied = || AppliedPosition::of(&member.disk).ok().flatten().map(|applied| applied.index);
     let (mut views, mut pause, mut index) = (server.peers.watch(), PAUSE[0], applied());
     server.group.lock().leader = Arc::downgrade(&member.reserve);
     loop {
@@ -81,7 +81,7 @@ pub async fn maintain(server: &MetadataServer, member: &Member) {
 
 /// True if it changed the group. A copy counts if it has reached `index`, where the leader was at its last look: an older one
 /// may be about to be fetched again.
-async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) -> Result<bool, Error> {
+async fn adjust(server: &MetadataServer, member: &RunningMember, index: Option<u64>) -> Result<bool, Error> {
     let (view, present) = (server.peers.view(), member.log.voters().borrow().clone());
     let (size, mut nodes) = server.with(|core| {
         let namespace = &core.coordinator.namespace;
@@ -141,10 +141,10 @@ async fn adjust(server: &MetadataServer, member: &Member, index: Option<u64>) ->
 
 /// Whether another member has `applied` entries that this leader's log lacks. A leader has all committed entries, unless a voter
 /// was rolled back before its election.
-async fn is_beyond_log(leader: &Member, applied: Option<u64>) -> Result<bool, Error> {
+async fn is_beyond_log(leader: &RunningMember, applied: Option<u64>) -> Result<bool, Error> {
     let is_ahead = |own: Option<u64>| applied > own;
     // The read confirms that this node still leads, and waits for all committed entries.
-    Ok(is_ahead(Applied::of(&leader.disk)?.map(|own| own.index))
+    Ok(is_ahead(AppliedPosition::of(&leader.disk)?.map(|own| own.index))
         && is_ahead(leader.log.read(MetadataStateMachine::index).await.map_err(|_| Error::Stopped)?))
 }
 

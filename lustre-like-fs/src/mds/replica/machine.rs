@@ -7,8 +7,8 @@ use super::transfer::SnapshotFetcher;
 use crate::error::Error;
 use crate::mds::change::decode;
 use crate::mds::record::APPLIED;
-use crate::mds::store::{Batch, Disk, Store};
-use crate::rpc::Row;
+use crate::mds::store::{Batch, DiskStore, Store};
+use crate::rpc::MetadataRow;
 use bytes::Bytes;
 use prost::Message;
 use replog::{Index, StateMachine};
@@ -21,17 +21,17 @@ pub const DIVERGED: &str = "this node has synced changes that the other members 
 
 /// A log entry.
 #[derive(Clone, PartialEq, Message)]
-pub struct Entry {
+pub struct LogEntry {
     /// The index of the entry that the rows were computed on. If another came between, they are dropped.
     #[prost(uint64, tag = "1")]
     pub previous: u64,
     #[prost(message, repeated, tag = "2")]
-    pub rows: Vec<Row>,
+    pub rows: Vec<MetadataRow>,
 }
 
 /// The last log entry that a complete database has applied.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct Applied {
+pub struct AppliedPosition {
     /// The generation of the Raft group. Forced recovery starts a new one, with a new log.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
@@ -42,8 +42,8 @@ pub struct Applied {
     pub checksum: Option<u32>,
 }
 
-impl Applied {
-    pub fn of(store: &impl Store) -> Result<Option<Applied>, Error> {
+impl AppliedPosition {
+    pub fn of(store: &impl Store) -> Result<Option<AppliedPosition>, Error> {
         store.read(APPLIED)?.map(|value| decode(APPLIED, &value)).transpose()
     }
 
@@ -59,7 +59,7 @@ impl Applied {
             return Ok(false);
         }
         self.checksum = Some(crc_fast::crc32_iscsi(entry));
-        let entry: Entry = decode(APPLIED, entry)?;
+        let entry: LogEntry = decode(APPLIED, entry)?;
         let fits = entry.previous == self.index;
         let rows = entry.rows.into_iter().filter(|_| fits).map(|row| (row.key, row.value));
         self.index = index.0;
@@ -77,7 +77,7 @@ pub struct LogReplay {
 
 impl LogReplay {
     /// False if the entry at `index` shows another history than the one that was `applied`.
-    pub fn follow(&mut self, applied: Applied, index: u64, entry: &[u8]) -> bool {
+    pub fn follow(&mut self, applied: AppliedPosition, index: u64, entry: &[u8]) -> bool {
         let is_passing = self.reached < applied.index && applied.index <= index;
         self.reached = self.reached.max(index);
         let is_same = |checksum| index == applied.index && checksum == crc_fast::crc32_iscsi(entry);
@@ -86,16 +86,16 @@ impl LogReplay {
 }
 
 pub struct MetadataStateMachine {
-    disk: Disk,
+    disk: DiskStore,
     /// `None` while the database is incomplete, or of another generation.
-    applied: Option<Applied>,
+    applied: Option<AppliedPosition>,
     replay: LogReplay,
     fetcher: SnapshotFetcher,
 }
 
 impl MetadataStateMachine {
-    pub fn new(disk: Disk, fetcher: SnapshotFetcher) -> Result<MetadataStateMachine, Error> {
-        let applied = Applied::of(&disk)?.filter(|applied| applied.generation == fetcher.generation);
+    pub fn new(disk: DiskStore, fetcher: SnapshotFetcher) -> Result<MetadataStateMachine, Error> {
+        let applied = AppliedPosition::of(&disk)?.filter(|applied| applied.generation == fetcher.generation);
         Ok(MetadataStateMachine { disk, applied, replay: LogReplay::default(), fetcher })
     }
 
@@ -142,13 +142,13 @@ impl StateMachine for MetadataStateMachine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mds::store::Memory;
+    use crate::mds::store::MemoryStore;
 
     #[test]
     fn a_log_that_has_lost_an_applied_entry_is_noticed() {
-        let entry = |previous| Entry { previous, rows: Vec::new() }.encode_to_vec();
-        let mut applied = Applied::default();
-        applied.advance(&mut Memory::default(), Index(5), &entry(3)).unwrap();
+        let entry = |previous| LogEntry { previous, rows: Vec::new() }.encode_to_vec();
+        let mut applied = AppliedPosition::default();
+        applied.advance(&mut MemoryStore::default(), Index(5), &entry(3)).unwrap();
         let fits = |reached, log: &[(u64, u64)]| {
             let mut replay = LogReplay { reached };
             log.iter().all(|&(index, previous)| replay.follow(applied, index, &entry(previous)))
@@ -160,9 +160,10 @@ mod tests {
     #[test]
     fn replayed_entries_and_those_of_a_deposed_leader_change_nothing() {
         let entry = |previous, value: u8| {
-            Entry { previous, rows: vec![Row { key: b"k".into(), value: Some(vec![value]) }] }.encode_to_vec()
+            LogEntry { previous, rows: vec![MetadataRow { key: b"k".into(), value: Some(vec![value]) }] }
+                .encode_to_vec()
         };
-        let (mut store, mut applied) = (Memory::default(), Applied::default());
+        let (mut store, mut applied) = (MemoryStore::default(), AppliedPosition::default());
         for (index, previous, fits, value) in
             [(2, 0, true, 2), (3, 2, true, 3), (2, 0, false, 3), (5, 2, false, 3)]
         {
@@ -172,6 +173,6 @@ mod tests {
             );
             assert_eq!(store.read(b"k").unwrap(), Some(vec![value]));
         }
-        assert_eq!(Applied::of(&store).unwrap().unwrap().index, 5);
+        assert_eq!(AppliedPosition::of(&store).unwrap().unwrap().index, 5);
     }
 }

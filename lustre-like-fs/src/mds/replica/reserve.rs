@@ -5,7 +5,7 @@
 
 use crate::error::Error;
 use crate::identity::failed;
-use crate::mds::store::Disk;
+use crate::mds::store::DiskStore;
 use crate::ost::space;
 use parking_lot::Mutex;
 use rustix::fs::FallocateFlags;
@@ -43,7 +43,7 @@ impl SpaceBudget {
 
 pub struct SpaceReserve {
     directory: PathBuf,
-    disk: Disk,
+    disk: DiskStore,
     /// Stands in for a measurement while a flush or compaction borrows space.
     budget: Mutex<Option<SpaceBudget>>,
     /// The database's removals before the last compaction, and the earliest time for the next.
@@ -103,7 +103,7 @@ pub fn estimate_spare_bytes(directory: &Path) -> u64 {
 }
 
 impl SpaceReserve {
-    pub fn new(directory: PathBuf, disk: Disk) -> SpaceReserve {
+    pub fn new(directory: PathBuf, disk: DiskStore) -> SpaceReserve {
         SpaceReserve { directory, disk, budget: Mutex::default(), compacted: Mutex::default() }
     }
 

@@ -3,7 +3,7 @@
 
 use crate::error::Error;
 use crate::identity::failed;
-use crate::mds::store::{Disk, upkeep};
+use crate::mds::store::{DiskStore, upkeep};
 use base::NodeId;
 use replog::Payload;
 use std::fs::{self, File};
@@ -16,9 +16,9 @@ const DAMAGED: &str = "damaged";
 const MARKER: &str = "replacing";
 
 /// Opens the database; with `verify` it reads all records too. It is replaced only if `log` has other members.
-pub fn open(directory: &Path, log: Option<&Path>, node: NodeId, verify: bool) -> Result<Disk, Error> {
-    let opened = Disk::open(directory);
-    let verified = opened.as_ref().ok().filter(|_| verify).map(Disk::verify);
+pub fn open(directory: &Path, log: Option<&Path>, node: NodeId, verify: bool) -> Result<DiskStore, Error> {
+    let opened = DiskStore::open(directory);
+    let verified = opened.as_ref().ok().filter(|_| verify).map(DiskStore::verify);
     let error = opened.as_ref().err().or(verified.as_ref().and_then(|verified| verified.as_ref().err()));
     let Some((error, log)) = error.filter(|error| upkeep::is_damage(error)).zip(log) else { return opened };
     if !has_other_members(log, node)? {
@@ -28,7 +28,7 @@ pub fn open(directory: &Path, log: Option<&Path>, node: NodeId, verify: bool) ->
     drop(opened);
     File::create(directory.join(MARKER)).and_then(|_| sync(directory)).map_err(failed(directory))?;
     resume(directory)?;
-    Disk::open(directory)
+    DiskStore::open(directory)
 }
 
 fn has_other_members(log: &Path, node: NodeId) -> Result<bool, Error> {
@@ -47,7 +47,7 @@ pub fn resume(directory: &Path) -> Result<(), Error> {
         return Ok(());
     }
     set_aside(directory).map_err(failed(directory))?;
-    Disk::open(directory)?.persist().all()?;
+    DiskStore::open(directory)?.persist().all()?;
     fs::remove_file(directory.join(MARKER)).and_then(|()| sync(directory)).map_err(failed(directory))
 }
 

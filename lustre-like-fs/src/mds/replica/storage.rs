@@ -1,13 +1,13 @@
 //! A member's directory: the database, and the Raft log in `raft-GENERATION`. All functions block.
 
-use super::machine::{Applied, Entry, LogReplay};
+use super::machine::{AppliedPosition, LogEntry, LogReplay};
 use super::salvage;
 use crate::clock::now_ns;
 use crate::error::Error;
 use crate::identity::{SetupStage, failed};
 use crate::mds::change::decode;
-use crate::mds::record::{COUNTERS, Counters};
-use crate::mds::store::{Batch, Disk, Store};
+use crate::mds::record::{COUNTERS, InodeCounters};
+use crate::mds::store::{Batch, DiskStore, Store};
 use crate::mds::{Namespace, upgrade};
 use base::NodeId;
 use prost::Message;
@@ -41,7 +41,7 @@ pub fn open(
     node: NodeId,
     wanted: u64,
     has_failed: bool,
-) -> Result<(Disk, Option<u64>), Error> {
+) -> Result<(DiskStore, Option<u64>), Error> {
     let generation = generations(directory)?.pop();
     let log = generation.map(|generation| log_dir(directory, generation));
     let mut disk = salvage::open(directory, log.as_deref(), node, has_failed)?;
@@ -66,8 +66,14 @@ pub fn open(
     Ok((disk, generation))
 }
 
-fn found(directory: &Path, disk: &mut Disk, node: NodeId, generation: u64, rows: Batch) -> Result<(), Error> {
-    Applied { generation, index: 0, checksum: None }.commit(disk, rows)?;
+fn found(
+    directory: &Path,
+    disk: &mut DiskStore,
+    node: NodeId,
+    generation: u64,
+    rows: Batch,
+) -> Result<(), Error> {
+    AppliedPosition { generation, index: 0, checksum: None }.commit(disk, rows)?;
     disk.persist().all()?;
     create_log(directory, generation, node, true)
 }
@@ -90,15 +96,15 @@ fn create_log(directory: &Path, generation: u64, node: NodeId, is_founder: bool)
 pub fn recover_metadata(directory: &Path, node: NodeId) -> Result<(), Error> {
     let no_copy = || refused(directory, "no complete copy of the metadata is here; recover on another node");
     let generation = generations(directory).unwrap_or_default().pop().ok_or_else(no_copy)?;
-    let (mut disk, log) = (Disk::open(directory)?, log_dir(directory, generation));
+    let (mut disk, log) = (DiskStore::open(directory)?, log_dir(directory, generation));
     let mut applied =
-        Applied::of(&disk)?.filter(|applied| applied.generation >= generation).ok_or_else(no_copy)?;
+        AppliedPosition::of(&disk)?.filter(|applied| applied.generation >= generation).ok_or_else(no_copy)?;
     // If the generations differ, an earlier attempt has applied the log already.
     if applied.generation == generation {
         let files = replog::Directory::at(&log).map_err(failed(&log))?;
         let (_, recovered) = replog::Store::open(files).map_err(Error::log(&log))?;
         let first = recovered.entries.iter().find_map(|entry| match &entry.payload {
-            Payload::Command { bytes, .. } => Entry::decode(&bytes[..]).ok(),
+            Payload::Command { bytes, .. } => LogEntry::decode(&bytes[..]).ok(),
             _ => None,
         });
         let mut replay = LogReplay { reached: first.map_or(0, |first| first.previous) };
@@ -115,7 +121,7 @@ pub fn recover_metadata(directory: &Path, node: NodeId) -> Result<(), Error> {
             }
         }
     }
-    let mut counters: Counters = decode(COUNTERS, &disk.read(COUNTERS)?.ok_or_else(no_copy)?)?;
+    let mut counters: InodeCounters = decode(COUNTERS, &disk.read(COUNTERS)?.ok_or_else(no_copy)?)?;
     counters.reserved += INOS_SKIPPED;
     let rows = Batch::from([(COUNTERS.to_vec(), Some(counters.encode_to_vec()))]);
     found(directory, &mut disk, node, generation + 1, rows)

@@ -1,12 +1,12 @@
 //! Streams a snapshot of the database from one member to another. It takes no lock, and memory for one page.
 
-use super::machine::Applied;
+use super::machine::AppliedPosition;
 use crate::error::Error;
 use crate::mds::change::decode;
 use crate::mds::record::APPLIED;
-use crate::mds::store::{Batch, Disk, Snapshot, Store};
+use crate::mds::store::{Batch, DiskStore, Snapshot, Store};
 use crate::peers::Peers;
-use crate::rpc::{GroupCall, GroupResponse, Row, SnapshotCursor};
+use crate::rpc::{GroupCall, GroupResponse, MetadataRow, SnapshotCursor};
 use base::NodeId;
 use parking_lot::Mutex;
 use replog::Voters;
@@ -35,10 +35,15 @@ struct SnapshotExport {
 
 impl SnapshotExports {
     /// ESTALE if this member has no such snapshot. Blocks.
-    pub fn page(&self, disk: &Disk, reader: NodeId, cursor: &SnapshotCursor) -> Result<GroupResponse, Error> {
+    pub fn page(
+        &self,
+        disk: &DiskStore,
+        reader: NodeId,
+        cursor: &SnapshotCursor,
+    ) -> Result<GroupResponse, Error> {
         let export = if cursor.from.is_empty() {
             let snapshot = Arc::new(disk.snapshot());
-            let applied: Applied = decode(APPLIED, &snapshot.read(APPLIED)?.ok_or(Errno::STALE)?)?;
+            let applied: AppliedPosition = decode(APPLIED, &snapshot.read(APPLIED)?.ok_or(Errno::STALE)?)?;
             let will_do = applied.generation == cursor.generation && applied.index >= cursor.index;
             will_do.then(|| SnapshotExport { snapshot, index: applied.index, used: Instant::now() })
         } else {
@@ -49,7 +54,7 @@ impl SnapshotExports {
         if !rows.is_empty() {
             self.0.lock().insert(reader, SnapshotExport { used: Instant::now(), ..export });
         }
-        let rows = rows.into_iter().map(|(key, value)| Row { key, value: Some(value) }).collect();
+        let rows = rows.into_iter().map(|(key, value)| MetadataRow { key, value: Some(value) }).collect();
         Ok(GroupResponse { rows, index, ..GroupResponse::default() })
     }
 
@@ -71,7 +76,7 @@ pub struct SnapshotFetcher {
 
 impl SnapshotFetcher {
     /// Replaces the records by another member's of at least this index, however long that takes. Blocks.
-    pub fn fetch(&self, disk: &mut Disk, least: u64) -> Result<Applied, Error> {
+    pub fn fetch(&self, disk: &mut DiskStore, least: u64) -> Result<AppliedPosition, Error> {
         tracing::info!("fetching a copy of the metadata");
         loop {
             let members = self.voters.wait().borrow().members();
@@ -102,7 +107,12 @@ impl SnapshotFetcher {
     }
 
     /// Fetches a snapshot from one member; `None` if `source` cannot serve it to the end.
-    fn fetch_from(&self, source: NodeId, disk: &mut Disk, least: u64) -> Result<Option<Applied>, Error> {
+    fn fetch_from(
+        &self,
+        source: NodeId,
+        disk: &mut DiskStore,
+        least: u64,
+    ) -> Result<Option<AppliedPosition>, Error> {
         let mut cursor = SnapshotCursor { generation: self.generation, index: least, from: Vec::new() };
         loop {
             let (peers, call) = (self.peers.clone(), GroupCall::ReadSnapshot(cursor.clone()));
@@ -114,7 +124,7 @@ impl SnapshotFetcher {
             let end = rows.last().map(|row| [&row.key[..], &[0]].concat());
             remove_range(disk, cursor.from, end.as_deref())?;
             let Some(from) = end else {
-                let applied = Applied { generation: self.generation, index, checksum: None };
+                let applied = AppliedPosition { generation: self.generation, index, checksum: None };
                 applied.commit(disk, Batch::new())?;
                 return disk.persist().all().map(|()| Some(applied));
             };

@@ -161,14 +161,14 @@ fn rewrite(file: &File, length: u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mds::store::{Batch, Disk, Store};
+    use crate::mds::store::{Batch, DiskStore, Store};
     use base::Prng;
 
     const BATCHES: usize = 12;
 
     /// Returns the journal, and the values in order. Some are compressed.
     fn fill(directory: &Path, prng: &mut Prng) -> (PathBuf, Vec<Vec<u8>>) {
-        let mut disk = Disk::open(directory).unwrap();
+        let mut disk = DiskStore::open(directory).unwrap();
         let mut commit = |number: usize| {
             let (length, range) = (prng.below(12_000), [2, 255][number % 2]);
             let value: Vec<u8> = (0..length).map(|_| 1 + prng.below(range) as u8).collect();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     fn values(directory: &Path) -> Vec<Vec<u8>> {
-        let rows = Disk::open(directory).unwrap().scan(b"k", b"k", 100).unwrap();
+        let rows = DiskStore::open(directory).unwrap().scan(b"k", b"k", 100).unwrap();
         rows.into_iter().map(|(_, value)| value).collect()
     }
 
@@ -204,7 +204,7 @@ mod tests {
     fn damage_before_a_later_journal_is_refused_and_an_open_database_is_left_alone() {
         let directory = tempfile::tempdir().unwrap();
         let (path, _) = fill(directory.path(), &mut Prng::new(1));
-        let disk = Disk::open(directory.path()).unwrap();
+        let disk = DiskStore::open(directory.path()).unwrap();
         assert!(matches!(prepare(directory.path()), Err(fjall::Error::Locked)));
         drop(disk);
         let mut bytes =

@@ -1,6 +1,6 @@
 //! What a member of the group needs to keep its database sound and small. All functions but the async ones block.
 
-use super::{Batch, Disk, journal};
+use super::{Batch, DiskStore, journal};
 use crate::error::Error;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// [`Disk::grown`] returns each time the database has grown by this many bytes.
+/// [`DiskStore::grown`] returns each time the database has grown by this many bytes.
 const GROWTH_STEP: u64 = 256 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A key that no record has.
@@ -62,7 +62,7 @@ pub fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(journal::journals(directory)?.into_iter().chain(others).filter(|path| path.exists()).collect())
 }
 
-impl Disk {
+impl DiskStore {
     pub(crate) fn written_bytes(&self) -> u64 {
         self.activity.written.load(Relaxed)
     }

@@ -1,10 +1,10 @@
 //! What an object does when its copies are compared and repaired. Nothing here trusts its checksums.
 
-use super::{ChangeOrder, Object, State};
+use super::{ChangeOrder, Object, ObjectMetadata};
 use crate::buffers::Buffer;
 use crate::checksum::{self, BLOCK};
-use crate::ost::{Fault, summary};
-use crate::rpc::{Block, Summary};
+use crate::ost::{ObjectError, summary};
+use crate::rpc::{BlockChecksums, ExtentSummary};
 use bytes::Bytes;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
@@ -16,13 +16,13 @@ impl Object {
     }
 
     /// Describes `wanted`, which are whole blocks.
-    pub async fn summarize(&self, wanted: Range<u64>) -> Result<Summary, Fault> {
+    pub async fn summarize(&self, wanted: Range<u64>) -> Result<ExtentSummary, ObjectError> {
         let state = self.state.read().await;
         let blocks = checksum::blocks(&(wanted.start..wanted.end.min(state.length).max(wanted.start)));
         let mut found = self.describe(&state, &blocks).await.unwrap_or_default();
         // Read block by block, so that a bad sector does not make its neighbours unreadable.
         for block in blocks.clone().skip(found.len()) {
-            let unreadable = |_| vec![Block { is_unreadable: true, ..Block::default() }];
+            let unreadable = |_| vec![BlockChecksums { is_unreadable: true, ..BlockChecksums::default() }];
             found.extend(self.describe(&state, &(block..block + 1)).await.unwrap_or_else(unreadable));
         }
         for ((block, found), stored) in
@@ -35,7 +35,7 @@ impl Object {
             false => self.next_used(wanted.end / BLOCK).await?.map(|block| block * BLOCK),
         };
         let next_data = next_data.filter(|next| *next < state.length);
-        Ok(Summary {
+        Ok(ExtentSummary {
             length: Some(state.length),
             next_data,
             stamp: self.stamp(),
@@ -44,7 +44,11 @@ impl Object {
         })
     }
 
-    async fn describe(&self, state: &State, blocks: &Range<u64>) -> Result<Vec<Block>, Fault> {
+    async fn describe(
+        &self,
+        state: &ObjectMetadata,
+        blocks: &Range<u64>,
+    ) -> Result<Vec<BlockChecksums>, ObjectError> {
         if blocks.is_empty() {
             return Ok(Vec::new());
         }
@@ -54,7 +58,7 @@ impl Object {
     }
 
     /// The first block from `start` on that has data or a checksum.
-    pub(super) async fn next_used(&self, start: u64) -> Result<Option<u64>, Fault> {
+    pub(super) async fn next_used(&self, start: u64) -> Result<Option<u64>, ObjectError> {
         let position = crate::ost::header::position;
         let data = self.seek_in(&self.data, SeekFrom::Data(start * BLOCK)).await?;
         let stored = self.seek_in(&self.checksums, SeekFrom::Data(position(start))).await?;
@@ -72,7 +76,7 @@ impl Object {
         bytes: Bytes,
         checksums: Vec<u32>,
         time: i64,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let (mut state, end) = (self.state.write().await, offset + bytes.len() as u64);
         if !offset.is_multiple_of(BLOCK) || (!end.is_multiple_of(BLOCK) && end < state.length) {
             return Err(Errno::INVAL.into());
@@ -91,7 +95,7 @@ impl Object {
     }
 
     /// Like a truncation, but a last block that is corrupt stays so.
-    pub async fn resize(&self, length: u64) -> Result<(), Fault> {
+    pub async fn resize(&self, length: u64) -> Result<(), ObjectError> {
         while self.recover_step().await?.is_some() {}
         if length == self.length().await {
             return Ok(());
@@ -105,7 +109,7 @@ impl Object {
     }
 
     /// Gives blocks checksums that they do not match, so that reading them fails.
-    pub async fn mark_lost(&self, first: u64, checksums: &[u32]) -> Result<(), Fault> {
+    pub async fn mark_lost(&self, first: u64, checksums: &[u32]) -> Result<(), ObjectError> {
         let mut state = self.state.write().await;
         state.version += 1;
         let existing = state.length.div_ceil(BLOCK).saturating_sub(first);

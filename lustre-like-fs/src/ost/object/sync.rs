@@ -1,9 +1,9 @@
 //! What an object does before and after its files are synced, and after a crash.
 
-use super::{Object, State};
+use super::{Object, ObjectMetadata};
 use crate::buffers::Buffer;
 use crate::checksum::{self, BLOCK};
-use crate::ost::Fault;
+use crate::ost::ObjectError;
 use crate::ost::header::{Header, STAMP_AT, TimedStamp};
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ use std::ops::Range;
 const RECOVERY_BLOCKS: u64 = 256;
 
 /// An object at the start of a sync.
-pub struct Snapshot {
+pub struct SyncSnapshot {
     version: u64,
     /// The header that holds once the sync has ended; `None` while checksums are being recomputed.
     header: Option<Header>,
@@ -29,7 +29,7 @@ pub struct ChangeCount(u64);
 
 impl Object {
     /// Recomputes some of the checksums that a crash left in doubt. Returns how many differed; `None` if none are left.
-    pub async fn recover_step(&self) -> Result<Option<usize>, Fault> {
+    pub async fn recover_step(&self) -> Result<Option<usize>, ObjectError> {
         let mut state = self.state.write().await;
         let Some(Range { start, end }) = state.unverified.last().cloned() else { return Ok(None) };
         let end = end.min(state.length.div_ceil(BLOCK));
@@ -59,7 +59,7 @@ impl Object {
     }
 
     /// To be called before its files are synced.
-    pub async fn begin_sync(&self) -> Result<Snapshot, Fault> {
+    pub async fn begin_sync(&self) -> Result<SyncSnapshot, ObjectError> {
         let mut state = self.state.write().await;
         let (length, is_dirty) = (state.length, state.version != state.synced_version);
         let mut tail = state.header.tail;
@@ -72,7 +72,7 @@ impl Object {
             state.written_stamp = stamp;
         }
         state.sync_started = (state.version, u64::MAX);
-        Ok(Snapshot {
+        Ok(SyncSnapshot {
             version: state.version,
             header: state.unverified.is_empty().then_some(Header {
                 stable_length: length,
@@ -89,10 +89,10 @@ impl Object {
     /// Narrows the header after a sync. `idle`: no more overwrites are expected.
     pub async fn end_sync(
         &self,
-        snapshot: Snapshot,
-        result: Result<(), Fault>,
+        snapshot: SyncSnapshot,
+        result: Result<(), ObjectError>,
         idle: bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let mut state = self.state.write().await;
         state.synced_version = state.synced_version.max(snapshot.version);
         state.sync_error = state.sync_error.take().or(result.err());
@@ -133,7 +133,7 @@ impl Object {
         })
     }
 
-    fn timed_stamp(&self, state: &State) -> TimedStamp {
+    fn timed_stamp(&self, state: &ObjectMetadata) -> TimedStamp {
         TimedStamp { stamp: self.stamp(), mtime: state.changed_at.unwrap_or(state.mtime) }
     }
 }

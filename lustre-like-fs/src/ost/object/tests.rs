@@ -1,5 +1,5 @@
 use super::*;
-use crate::ost::disk::Engine;
+use crate::ost::disk::IoBackend;
 use crate::ost::ring::Ring;
 use base::Prng;
 use rustix::io::Errno;
@@ -7,7 +7,7 @@ use std::fs::File;
 
 const LENGTH_MAX: u64 = 12 * BLOCK;
 
-fn load(data: &[u8], checksums: &[u8], disk: &Arc<Disk>) -> Object {
+fn load(data: &[u8], checksums: &[u8], disk: &Arc<DiskIo>) -> Object {
     let [data, checksums] = [data, checksums].map(|bytes| {
         let file = File::from(rustix::fs::memfd_create("object", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
         file.write_fully(0, bytes).unwrap();
@@ -29,7 +29,7 @@ async fn read(object: &Object, range: Range<u64>) -> Option<Vec<u8>> {
     (checksum::of_range(range.start, &bytes) == data.checksums).then_some(bytes)
 }
 
-async fn write(object: &Object, offset: u64, bytes: Vec<u8>) -> Result<(), Fault> {
+async fn write(object: &Object, offset: u64, bytes: Vec<u8>) -> Result<(), ObjectError> {
     object
         .write(offset, bytes.clone().into(), checksum::of_range(offset, &bytes), ChangeOrder::default())
         .await
@@ -47,7 +47,7 @@ fn mix(states: &[[Vec<u8>; 2]], file: usize, unit: usize, random: &mut Prng) -> 
     bytes
 }
 
-async fn run_with_power_cuts(seed: u64, disk: &Arc<Disk>) {
+async fn run_with_power_cuts(seed: u64, disk: &Arc<DiskIo>) {
     let (mut random, mut model) = (Prng::new(seed), Vec::new());
     let object = load(&[], &[], disk);
     let (mut states, mut syncing) = (vec![[Vec::new(), Vec::new()]], None);
@@ -104,22 +104,22 @@ async fn run_with_power_cuts(seed: u64, disk: &Arc<Disk>) {
 #[tokio::test]
 async fn a_power_cut_at_any_step_causes_no_checksum_error() {
     for seed in 0..100 {
-        run_with_power_cuts(seed, &Disk::new(Engine::Memory)).await;
+        run_with_power_cuts(seed, &DiskIo::new(IoBackend::Memory)).await;
     }
 }
 
 #[tokio::test]
 async fn the_thread_pool_and_io_uring_behave_alike() {
-    run_with_power_cuts(1, &Disk::new(Engine::Threads)).await;
+    run_with_power_cuts(1, &DiskIo::new(IoBackend::Threads)).await;
     match Ring::new() {
-        Ok(ring) => run_with_power_cuts(1, &Disk::new(Engine::Ring(ring))).await,
+        Ok(ring) => run_with_power_cuts(1, &DiskIo::new(IoBackend::Ring(ring))).await,
         Err(_) => println!("skipped: this kernel does not allow io_uring"),
     }
 }
 
 #[tokio::test]
 async fn recovery_does_not_hide_damage_to_synced_bytes() {
-    let disk = Disk::new(Engine::Memory);
+    let disk = DiskIo::new(IoBackend::Memory);
     let object = load(&[], &[], &disk);
     write(&object, 0, vec![1; 10_000]).await.unwrap();
     object.end_sync(object.begin_sync().await.unwrap(), Ok(()), false).await.unwrap();
@@ -132,7 +132,7 @@ async fn recovery_does_not_hide_damage_to_synced_bytes() {
         while survivor.recover_step().await.unwrap().is_some() {}
         assert_eq!(read(&survivor, 0..15_000).await, None);
         assert_eq!(read(&survivor, offset..offset + 1).await, None);
-        assert_eq!(write(&survivor, offset - 1, vec![4]).await, Err(Fault::Corrupt(offset / BLOCK)));
+        assert_eq!(write(&survivor, offset - 1, vec![4]).await, Err(ObjectError::Corrupt(offset / BLOCK)));
     }
     let short = load(&contents(&object.data)[..BLOCK as usize], &contents(&object.checksums), &disk);
     assert_eq!(read(&short, BLOCK..BLOCK + 1).await, None);
@@ -140,7 +140,7 @@ async fn recovery_does_not_hide_damage_to_synced_bytes() {
 
 #[tokio::test]
 async fn a_failed_background_sync_fails_the_next_fsync() {
-    let object = load(b"x", &[], &Disk::new(Engine::Memory));
+    let object = load(b"x", &[], &DiskIo::new(IoBackend::Memory));
     for result in [Err(Errno::IO.into()), Ok(())] {
         assert_eq!(
             object.end_sync(object.begin_sync().await.unwrap(), result, true).await,
@@ -151,7 +151,7 @@ async fn a_failed_background_sync_fails_the_next_fsync() {
 
 #[tokio::test]
 async fn a_sync_makes_the_time_of_an_overwrite_durable() {
-    let (disk, time) = (Disk::new(Engine::Memory), now_ns() + 86_400_000_000_000);
+    let (disk, time) = (DiskIo::new(IoBackend::Memory), now_ns() + 86_400_000_000_000);
     let object = load(b"old", &[], &disk);
     object
         .write(0, b"new"[..].into(), checksum::of_range(0, b"new"), ChangeOrder { time, sequence: 7 })
@@ -164,7 +164,7 @@ async fn a_sync_makes_the_time_of_an_overwrite_durable() {
 
 #[tokio::test]
 async fn repairing_a_copy_that_was_cut_short_restores_its_holes_and_hides_no_loss() {
-    let (disk, block) = (Disk::new(Engine::Memory), |byte| vec![byte; BLOCK as usize]);
+    let (disk, block) = (DiskIo::new(IoBackend::Memory), |byte| vec![byte; BLOCK as usize]);
     let object = load(&[], &[], &disk);
     for at in [0, 2, 5] {
         write(&object, at * BLOCK, block(7)).await.unwrap();

@@ -1,9 +1,9 @@
 //! Syncing a store's objects: on request, periodically, and after its disk has hung or failed.
 
 use super::{OpenObject, Store, file_names};
-use crate::ost::Fault;
+use crate::ost::ObjectError;
 use crate::ost::superblock::IdleChangeCount;
-use crate::ost::watchdog::Kind;
+use crate::ost::watchdog::SyscallKind;
 use crate::rpc::ObjectId;
 use futures_util::future::{join_all, try_join_all};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ impl Store {
         &self,
         objects: &[Arc<OpenObject>],
         idle: impl Fn(&OpenObject) -> bool,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let (mut snapshots, mut outcome) = (Vec::new(), Ok(()));
         for open in objects {
             match open.begin_sync().await {
@@ -34,7 +34,7 @@ impl Store {
         let volume = self.volume.clone();
         // An error of syncfs(2) may be that of another program's file. The sync of each object then tells.
         let all_synced = due > SINGLE_SYNCS_MAX
-            && self.disk.run_as(Kind::Sync, move || Ok(volume.sync_all()?)).await.is_ok();
+            && self.disk.run_as(SyscallKind::Sync, move || Ok(volume.sync_all()?)).await.is_ok();
         let each = snapshots.into_iter().map(|(open, snapshot)| {
             let idle = idle(open);
             let files = if snapshot.is_dirty { 2 } else { usize::from(snapshot.has_new_stamp) };
@@ -46,14 +46,14 @@ impl Store {
         let outcome = join_all(each).await.into_iter().fold(outcome, Result::and);
         // Linux reports a failed write-back to only one of two concurrent syncs.
         if self.disk.watchdog.has_failed() {
-            Err(Fault::OutOfService("a sync has failed".into()))
+            Err(ObjectError::OutOfService("a sync has failed".into()))
         } else {
             outcome
         }
     }
 
     /// Syncs the first `count` of the object's files: the checksum file, then the data file.
-    async fn sync_files(&self, open: &OpenObject, count: usize, is_new: bool) -> Result<(), Fault> {
+    async fn sync_files(&self, open: &OpenObject, count: usize, is_new: bool) -> Result<(), ObjectError> {
         if count == 0 {
             return Ok(());
         }
@@ -72,7 +72,7 @@ impl Store {
         &self,
         objects: &[Arc<OpenObject>],
         version: u64,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         let changes = join_all(objects.iter().map(|open| open.changes())).await;
         self.sync(objects, |_| true).await?;
         if version == 0 || objects.is_empty() {
@@ -85,16 +85,16 @@ impl Store {
     }
 
     /// Makes durable what this daemon wrote.
-    pub(in crate::ost) async fn sync_open(&self) -> Result<(), Fault> {
+    pub(in crate::ost) async fn sync_open(&self) -> Result<(), ObjectError> {
         self.sync(&self.all_open(), |_| true).await
     }
 
     /// Makes durable what an earlier daemon wrote.
-    pub(in crate::ost) async fn sync_inherited(&self) -> Result<(), Fault> {
+    pub(in crate::ost) async fn sync_inherited(&self) -> Result<(), ObjectError> {
         self.inherited.get_or_try_init(|| self.sync_disk()).await.copied()
     }
 
-    async fn sync_disk(&self) -> Result<(), Fault> {
+    async fn sync_disk(&self) -> Result<(), ObjectError> {
         let volume = self.volume.clone();
         self.disk.sync(move || volume.sync_all()).await
     }
@@ -103,7 +103,7 @@ impl Store {
     pub(in crate::ost) async fn sync_and_mark_clean(
         &self,
         since: Option<IdleChangeCount>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ObjectError> {
         self.sync_open().await?;
         match since.filter(|_| self.inherited.initialized()) {
             Some(since) => self.superblock.mark_clean(since).await,
@@ -150,7 +150,7 @@ impl Store {
 
     /// After all requests were dropped in mid-flight: waits for their system calls, forgets what it knew of the objects, as
     /// a new daemon would, and syncs them. Fails if the disk still does not work.
-    pub(in crate::ost) async fn reset(&self) -> Result<(), Fault> {
+    pub(in crate::ost) async fn reset(&self) -> Result<(), ObjectError> {
         self.disk.watchdog.idle().await;
         self.open.lock().clear();
         self.sync_disk().await?;

@@ -1,13 +1,13 @@
 //! Sequences of faults that a random schedule almost never produces. They strike at the end of a run, when all files are closed.
 
-use super::{Run, until};
-use crate::health::CauseKind;
+use super::{FaultRun, until};
+use crate::health::HealthProblemKind;
 use crate::mds::record::ROOT;
 use crate::rpc::MetadataCall;
-use crate::sim::disk::{DiskCondition, Image};
+use crate::sim::disk::{DiskCondition, DurableImage};
 use crate::sim::world::STORES;
 use crate::wire::{EntryName, NamespaceOp};
-use crate::{Client, Pattern};
+use crate::{Client, StripePattern};
 use base::NodeId;
 use bytes::Bytes;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 /// Enough for a store to go out of service, and for a closed file to get its last version.
 const SETTLE: Duration = Duration::from_secs(40);
 
-impl Run {
+impl FaultRun {
     /// While all other disks are dead, a store is started from an old snapshot, and then with its newer contents again. Those
     /// must serve, except for a file that was written in between.
     pub(super) async fn roll_back_by_mistake(&self) {
@@ -61,7 +61,7 @@ impl Run {
         let (world, client, name) = (&self.world, &self.client, "first");
         let primary = NodeId(1 + world.below(STORES.into()) as u32);
         client
-            .setstripe(name, Pattern { stripe_size: 64 << 10, stripe_count: 1, start: primary.0 }, 0, 0)
+            .setstripe(name, StripePattern { stripe_size: 64 << 10, stripe_count: 1, start: primary.0 }, 0, 0)
             .await
             .unwrap();
         let ino = client.resolve(name, 0, 0).await.unwrap().attr.unwrap().ino;
@@ -106,21 +106,22 @@ impl Run {
         }
         sleep(SETTLE).await;
         if condition == DiskCondition::Good {
-            let is_out =
-                |cause: &crate::health::Cause| cause.kind() == CauseKind::StoreOut && cause.node != node.0;
+            let is_out = |cause: &crate::health::HealthProblem| {
+                cause.kind() == HealthProblemKind::StoreOut && cause.node != node.0
+            };
             until(async || !self.health().await.causes.iter().any(is_out)).await;
         }
     }
 
     /// Powers the node off, and returns what is left on its disk.
-    fn switch_off(&self, node: NodeId) -> Image {
+    fn switch_off(&self, node: NodeId) -> DurableImage {
         self.world.kill_daemon(node);
         self.world.silence(node);
         self.world.declare_down(node);
         self.world.machine(node).disk.snapshot()
     }
 
-    async fn switch_on(&self, node: NodeId, image: &Image) {
+    async fn switch_on(&self, node: NodeId, image: &DurableImage) {
         self.world.machine(node).disk.restore(image);
         self.world.boot(node);
         sleep(SETTLE).await;

@@ -7,7 +7,7 @@
 //! `uncovered`, so no node wrongly counts as having acknowledged. There are at most [`CHILDREN_MAX`] children.
 
 use crate::observers::roster::{Roster, line_position};
-use crate::observers::wire::{SPANS_MAX, Span, TreeHeartbeat};
+use crate::observers::wire::{HashRange, SPANS_MAX, TreeHeartbeat};
 use base::{NodeId, Time};
 use std::time::Duration;
 
@@ -27,9 +27,9 @@ pub enum ChildReply {
     /// No reply yet.
     Waiting,
     /// A partial acknowledgement: the spans still missing, and the oldest epoch so far.
-    Partial(Vec<Span>, u64),
+    Partial(Vec<HashRange>, u64),
     /// The final acknowledgement: the missing spans, and the oldest epoch.
-    Complete(Vec<Span>, u64),
+    Complete(Vec<HashRange>, u64),
     /// The child was silent, and its span was reassigned.
     PassedOver,
 }
@@ -40,7 +40,7 @@ pub struct Child {
     /// The child's node.
     pub node: NodeId,
     /// The span delegated to the child.
-    pub span: Span,
+    pub span: HashRange,
     /// When the child was last contacted, or last replied.
     pub touched: Time,
     /// The number of attempts so far.
@@ -53,18 +53,18 @@ pub struct Child {
 
 /// One node's state for one round.
 #[derive(Clone, Debug)]
-pub struct Branch {
+pub struct RoundState {
     /// The round's heartbeat as this node received it, without its transitions.
     pub beat: TreeHeartbeat,
     /// The spans that this node is responsible for. There are several if a span's leader was bypassed although it is alive, so that two
     /// parents delegate to this node.
-    pub spans: Vec<Span>,
+    pub spans: Vec<HashRange>,
     /// The nodes that expect an acknowledgement.
     pub parents: Vec<NodeId>,
     /// The nodes that spans were delegated to.
     pub children: Vec<Child>,
     /// Spans that no child covers, which always count as missing.
-    pub uncovered: Vec<Span>,
+    pub uncovered: Vec<HashRange>,
     /// When the branch was opened.
     pub opened: Time,
     /// When the last acknowledgement was sent.
@@ -74,15 +74,20 @@ pub struct Branch {
 }
 
 /// The span that covers all nodes.
-pub const WHOLE: Span = Span { low: 0, high: None };
+pub const WHOLE: HashRange = HashRange { low: 0, high: None };
 
 /// The span that holds exactly one position.
-fn point(position: u64) -> Span {
-    Span { low: position, high: position.checked_add(1) }
+fn point(position: u64) -> HashRange {
+    HashRange { low: position, high: position.checked_add(1) }
 }
 
 /// Splits the part of `span` after `leader` into at most `fan_out` spans, each with its own leader.
-pub fn parts(roster: &Roster, span: Span, leader: Option<NodeId>, fan_out: u64) -> Vec<(NodeId, Span)> {
+pub fn parts(
+    roster: &Roster,
+    span: HashRange,
+    leader: Option<NodeId>,
+    fan_out: u64,
+) -> Vec<(NodeId, HashRange)> {
     let low = leader.map_or(span.low, |leader| line_position(leader).saturating_add(1).max(span.low));
     let inside = roster.between(low, span.high);
     if inside.len() as u64 <= fan_out {
@@ -91,7 +96,8 @@ pub fn parts(roster: &Roster, span: Span, leader: Option<NodeId>, fan_out: u64) 
     let end = span.high.map_or(1 << 64, u128::from);
     let length = end - u128::from(low);
     let edge = |at: u64| u128::from(low) + length * u128::from(at) / u128::from(fan_out);
-    let cut = (0..fan_out).map(|at| Span { low: edge(at) as u64, high: u64::try_from(edge(at + 1)).ok() });
+    let cut =
+        (0..fan_out).map(|at| HashRange { low: edge(at) as u64, high: u64::try_from(edge(at + 1)).ok() });
     cut.filter_map(|part| roster.between(part.low, part.high).first().map(|(_, node)| (*node, part)))
         .collect()
 }
@@ -126,16 +132,16 @@ impl Child {
 }
 
 /// The node that takes over `span` when its leader `node` is bypassed, and the remaining span.
-pub fn rest(roster: &Roster, node: NodeId, span: Span) -> Option<(NodeId, Span)> {
-    let rest = Span { low: line_position(node).checked_add(1)?, high: span.high };
+pub fn rest(roster: &Roster, node: NodeId, span: HashRange) -> Option<(NodeId, HashRange)> {
+    let rest = HashRange { low: line_position(node).checked_add(1)?, high: span.high };
     roster.between(rest.low, rest.high).first().map(|(_, next)| (*next, rest))
 }
 
-impl Branch {
+impl RoundState {
     /// Opens a branch with no children yet.
-    pub fn new(heartbeat: TreeHeartbeat, parents: Vec<NodeId>, now: Time) -> Branch {
+    pub fn new(heartbeat: TreeHeartbeat, parents: Vec<NodeId>, now: Time) -> RoundState {
         let spans = heartbeat.span.into_iter().collect();
-        Branch {
+        RoundState {
             beat: heartbeat,
             spans,
             parents,
@@ -152,10 +158,10 @@ impl Branch {
     pub fn hand_on(
         &mut self,
         roster: &Roster,
-        parts: Vec<(NodeId, Span)>,
+        parts: Vec<(NodeId, HashRange)>,
         silent: impl Fn(NodeId) -> bool,
         now: Time,
-    ) -> Vec<(NodeId, Span)> {
+    ) -> Vec<(NodeId, HashRange)> {
         let mut asked = Vec::new();
         let mut open = parts;
         while let Some((node, span)) = open.pop() {
@@ -179,17 +185,17 @@ impl Branch {
     }
 
     /// True if `span` lies within this branch's spans.
-    pub fn covers(&self, span: Span) -> bool {
-        let end = |span: &Span| span.high.unwrap_or(u64::MAX);
+    pub fn covers(&self, span: HashRange) -> bool {
+        let end = |span: &HashRange| span.high.unwrap_or(u64::MAX);
         self.spans.iter().any(|own| own.low <= span.low && end(&span) <= end(own))
     }
 
     /// Marks all of `span` except `leader` as missing. A leader that lacks the heartbeat's view cannot know that it reached every
     /// node.
-    pub fn cover_only(&mut self, leader: NodeId, span: Span) {
+    pub fn cover_only(&mut self, leader: NodeId, span: HashRange) {
         let position = line_position(leader);
-        self.uncovered.push(Span { low: span.low, high: Some(position) });
-        self.uncovered.extend(position.checked_add(1).map(|low| Span { low, high: span.high }));
+        self.uncovered.push(HashRange { low: span.low, high: Some(position) });
+        self.uncovered.extend(position.checked_add(1).map(|low| HashRange { low, high: span.high }));
     }
 
     /// True if no acknowledgement is outstanding.
@@ -199,7 +205,7 @@ impl Branch {
     }
 
     /// The spans that have not acknowledged, as far as is known.
-    pub fn missing(&self) -> Vec<Span> {
+    pub fn missing(&self) -> Vec<HashRange> {
         let mut missing = self.uncovered.clone();
         for child in &self.children {
             match &child.answer {
@@ -223,7 +229,7 @@ impl Branch {
 }
 
 /// The members of `spans`, ascending.
-pub fn members(roster: &Roster, spans: &[Span]) -> Vec<NodeId> {
+pub fn members(roster: &Roster, spans: &[HashRange]) -> Vec<NodeId> {
     let all = spans.iter().flat_map(|span| roster.between(span.low, span.high));
     let mut nodes: Vec<_> = all.map(|(_, node)| *node).collect();
     nodes.sort_unstable();
@@ -244,7 +250,7 @@ mod tests {
     }
 
     /// The nodes that the subtree reaches, and its depth.
-    fn reached(roster: &Roster, span: Span, leader: Option<NodeId>, depth: u32) -> (Vec<NodeId>, u32) {
+    fn reached(roster: &Roster, span: HashRange, leader: Option<NodeId>, depth: u32) -> (Vec<NodeId>, u32) {
         let (mut all, mut deepest): (Vec<_>, _) = (leader.into_iter().collect(), depth);
         for (node, part) in parts(roster, span, leader, 8) {
             let (below, deep) = reached(roster, part, Some(node), depth + 1);
@@ -283,7 +289,7 @@ mod tests {
     #[test]
     fn what_nobody_answered_is_missing() {
         let roster = roster(1..=100);
-        let mut branch = Branch::new(TreeHeartbeat::default(), Vec::new(), Time(0));
+        let mut branch = RoundState::new(TreeHeartbeat::default(), Vec::new(), Time(0));
         let all = parts(&roster, WHOLE, None, 8);
         let (first, span) = all[0];
         let asked = branch.hand_on(&roster, all, |node| node == first, Time(0));
@@ -313,7 +319,7 @@ mod tests {
         #[test]
         fn any_span_is_cut(low in any::<u64>(), high in any::<Option<u64>>(), leader in prop::option::of(1u32..50)) {
             let roster = roster(1..=50);
-            let span = Span { low, high };
+            let span = HashRange { low, high };
             for (_, part) in parts(&roster, span, leader.map(NodeId), 8) {
                 prop_assert!(part.low >= low && (high.is_none() || part.high <= high));
             }

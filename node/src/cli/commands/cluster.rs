@@ -20,7 +20,7 @@ use crate::config::{self, NodeConfig, StateDir};
 use crate::error::SetupError;
 use crate::local::{self, LocalConfig, local_init};
 use crate::setup::create;
-use crate::setup::doctor::{self, Status, host};
+use crate::setup::doctor::{self, CheckStatus, host};
 use crate::{Error, say};
 use clap::{Args, Subcommand};
 use membership::Timeouts;
@@ -150,7 +150,7 @@ impl NodeOptions {
     pub(super) fn check(&self, needs_address: bool) -> Result<(), Error> {
         for &address in [self.address].iter().chain(&self.rails) {
             let finding = host::address(address);
-            if finding.status == Status::Failed && (needs_address || !host::is_unicast(address)) {
+            if finding.status == CheckStatus::Failed && (needs_address || !host::is_unicast(address)) {
                 return Err(SetupError::Address(finding.line()).into());
             }
             doctor::warn(&[finding]);
@@ -309,7 +309,7 @@ impl Up {
 /// Returns at the end of standard input, or on SIGINT, SIGTERM or SIGHUP.
 fn wait_for_the_end() -> Result<(), Error> {
     use rustix::event::{PollFd, PollFlags, poll};
-    let signals = crate::sys::Signals::block(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
+    let signals = crate::sys::SignalFd::block(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
         .map_err(Error::step("block signals"))?;
     let stdin = std::io::stdin();
     let mut buffer = [0; 256];

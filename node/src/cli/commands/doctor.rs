@@ -2,13 +2,13 @@
 
 use super::{CommandResult, print_json};
 use crate::config::{NodeConfig, StateDir};
-use crate::setup::doctor::network::{self, Peer, ProbeReport};
-use crate::setup::doctor::{self, Finding, Status, host};
+use crate::setup::doctor::network::{self, ProbeReport, ProbeTarget};
+use crate::setup::doctor::{self, CheckStatus, Finding, host};
 use crate::{Error, say};
 use admin::SocketPaths;
 use admin::wire::{RequestKind, Response};
 use clap::Args;
-use lustre_like_fs::health::{Cause, Verdict};
+use lustre_like_fs::health::{HealthLevel, HealthProblem};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub struct Doctor {
 
 /// Prints the problems that keep the node in `state` from reaching the running nodes.
 pub(super) fn warn_of_network(state: &StateDir, local: u32) {
-    let peers = Peer::saved(&state.0, local).into_iter().take(STARTUP_PEERS_MAX).collect();
+    let peers = ProbeTarget::saved(&state.0, local).into_iter().take(STARTUP_PEERS_MAX).collect();
     let mut reports = network::probe(peers).unwrap_or_default();
     // It is normal for some nodes to be off.
     if reports.iter().any(ProbeReport::is_running) {
@@ -60,15 +60,15 @@ impl Doctor {
         } else {
             findings.iter().try_for_each(print)?;
         }
-        Ok(findings.iter().any(|finding| finding.status == Status::Failed).into())
+        Ok(findings.iter().any(|finding| finding.status == CheckStatus::Failed).into())
     }
 }
 
 fn print(finding: &Finding) -> Result<(), Error> {
     let status = match finding.status {
-        Status::Ok => "ok",
-        Status::Warning => "WARNING",
-        Status::Failed => "FAILED",
+        CheckStatus::Ok => "ok",
+        CheckStatus::Warning => "WARNING",
+        CheckStatus::Failed => "FAILED",
     };
     say!("{status:<8} {:<11} {}", finding.check, finding.detail)?;
     finding.remedy.iter().try_for_each(|remedy| say!("{:<20} remedy: {remedy}", ""))
@@ -88,7 +88,7 @@ fn of_node(sockets: &SocketPaths) -> Result<Vec<Finding>, Error> {
     let Some((address, peers)) = found else { return Ok(findings) };
     let own = host::address(address);
     let is_local_cluster = state.is_some_and(|state| state.0.with_file_name("cluster.json").exists());
-    if own.status == Status::Ok {
+    if own.status == CheckStatus::Ok {
         findings.push(own);
         findings.extend(network::findings(&network::probe(peers).map_err(Error::step("probe the nodes"))?));
     } else if is_local_cluster {
@@ -100,16 +100,17 @@ fn of_node(sockets: &SocketPaths) -> Result<Vec<Finding>, Error> {
 }
 
 /// This node's address, and the other nodes.
-fn live_peers(reply: Response) -> Option<(IpAddr, Vec<Peer>)> {
+fn live_peers(reply: Response) -> Option<(IpAddr, Vec<ProbeTarget>)> {
     let (own, others): (Vec<_>, Vec<_>) =
         reply.view?.nodes.into_iter().partition(|node| node.id == reply.local);
-    let peers =
-        others.iter().filter_map(|node| Peer::new(&node.name, &node.control_address, &node.data_address));
+    let peers = others
+        .iter()
+        .filter_map(|node| ProbeTarget::new(&node.name, &node.control_address, &node.data_address));
     Some((own.first()?.control_address.parse::<SocketAddr>().ok()?.ip(), peers.collect()))
 }
 
-fn saved_peers(state: &StateDir, config: &NodeConfig) -> (IpAddr, Vec<Peer>) {
-    (config.address, Peer::saved(&state.0, config.id))
+fn saved_peers(state: &StateDir, config: &NodeConfig) -> (IpAddr, Vec<ProbeTarget>) {
+    (config.address, ProbeTarget::saved(&state.0, config.id))
 }
 
 fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec<Finding> {
@@ -141,8 +142,8 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
 }
 
 fn filesystem(sockets: &SocketPaths) -> Vec<Finding> {
-    let finding = |cause: Cause| match cause.kind().verdict() {
-        Verdict::Error => Finding::failed("filesystem", cause.what, cause.remedy),
+    let finding = |cause: HealthProblem| match cause.kind().verdict() {
+        HealthLevel::Error => Finding::failed("filesystem", cause.what, cause.remedy),
         _ => Finding::warning("filesystem", cause.what, cause.remedy),
     };
     match crate::client::files::health(sockets, HEALTH_TIMEOUT) {

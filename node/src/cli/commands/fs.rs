@@ -20,7 +20,7 @@ use crate::error::FilesError;
 use crate::units::format_bytes;
 use crate::{Error, say};
 use admin::SocketPaths;
-use admin::wire::{RequestKind, SetStripe, Space};
+use admin::wire::{ObjectServerSpace, RequestKind, SetStripe};
 use clap::Subcommand;
 use lustre_like_fs::local::{self as files, Call, SetCopies};
 use std::os::unix::ffi::OsStringExt;
@@ -203,10 +203,10 @@ fn getstripe(sockets: &SocketPaths, paths: Vec<PathBuf>, json: bool) -> CommandR
 fn df(sockets: &SocketPaths, json: bool) -> CommandResult {
     let space = sockets.ask_data(RequestKind::Space(()))?.space;
     if json {
-        let row = |s: &Space| serde_json::json!({"node": s.node, "total": s.total, "free": s.free, "error": s.error});
+        let row = |s: &ObjectServerSpace| serde_json::json!({"node": s.node, "total": s.total, "free": s.free, "error": s.error});
         return print_json(&serde_json::Value::Array(space.iter().map(row).collect()));
     }
-    let row = |s: &Space| match s.error.as_str() {
+    let row = |s: &ObjectServerSpace| match s.error.as_str() {
         "" => vec![
             s.node.to_string(),
             format_bytes(s.total),

@@ -128,7 +128,7 @@ impl Jobs {
     /// Prints the list.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
         let (rows, error) =
-            list(&SocketPaths::find(dir)?, batch::Filter { ended: self.all, subjobs: self.subjobs })?;
+            list(&SocketPaths::find(dir)?, batch::ListingFilter { ended: self.all, subjobs: self.subjobs })?;
         if self.json {
             print_json(&serde_json::json!(rows))?;
         } else {

@@ -8,7 +8,7 @@ use super::{CommandResult, find_node, print_json};
 use crate::client::view;
 use crate::error::UsageError;
 use crate::{Error, say};
-use admin::{Cluster, NodeInfo, SocketPaths, State, TransId, TransitionSelector};
+use admin::{ApiNodeState, Cluster, NodeInfo, SocketPaths, TransId, TransitionSelector};
 use clap::{Args, ValueEnum};
 use serde_json::json;
 use std::path::Path;
@@ -70,7 +70,7 @@ pub struct ClusternodeSetinfo {
     node: String,
     /// SHUTDOWN, UP or GOINGDOWN.
     #[arg(value_parser = state)]
-    state: State,
+    state: ApiNodeState,
 }
 
 /// Print the next transition of a node to or from UP.
@@ -126,9 +126,9 @@ pub enum SelectorArg {
     Last,
 }
 
-fn state(text: &str) -> Result<State, String> {
-    State::of_name(text)
-        .filter(|state| *state != State::None)
+fn state(text: &str) -> Result<ApiNodeState, String> {
+    ApiNodeState::of_name(text)
+        .filter(|state| *state != ApiNodeState::None)
         .ok_or_else(|| format!("unknown node state {text:?}"))
 }
 
@@ -254,7 +254,7 @@ impl ClusternodeSetinfo {
             let sockets = SocketPaths::find(dir)?;
             let (table, local) = view(&sockets)?;
             let node = find_node(&table, &self.node)?.id;
-            if self.state == State::GoingDown && node != local {
+            if self.state == ApiNodeState::GoingDown && node != local {
                 members::stop(&sockets, &table, node)?;
             } else {
                 Cluster::at(sockets).set_state(node, self.state)?;

@@ -3,7 +3,7 @@
 use super::survey::survey;
 use crate::Error;
 use admin::SocketPaths;
-use lustre_like_fs::admin::Depth;
+use lustre_like_fs::admin::SurveyDepth;
 use lustre_like_fs::health::Health;
 use lustre_like_fs::local::{self as files, Call, CallError};
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub fn health(sockets: &SocketPaths, timeout: Duration) -> Result<Health, Error>
         Err(CallError::Failed { errno: libc::ENOSYS, .. }) => {
             let has_metadata_copies =
                 crate::client::files::overview_within(sockets, timeout)?.has_metadata_copies;
-            Ok(Health::of_older_build(survey(sockets, Depth::Count, 0)?, has_metadata_copies))
+            Ok(Health::of_older_build(survey(sockets, SurveyDepth::Count, 0)?, has_metadata_copies))
         }
         response => Ok(response?.health),
     }

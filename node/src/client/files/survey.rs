@@ -4,7 +4,9 @@ use super::{PROGRESS_INTERVAL, WAITING, call};
 use crate::Error;
 use crate::units::format_bytes;
 use admin::SocketPaths;
-use lustre_like_fs::admin::{Call, Depth, Findings, Overview, Problem, Request, Response, Survey};
+use lustre_like_fs::admin::{
+    Call, FileProblem, Overview, Request, Response, SurveyDepth, SurveyFindings, SurveyRequest,
+};
 use lustre_like_fs::local as files;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
@@ -37,14 +39,17 @@ pub fn overview(sockets: &SocketPaths) -> Result<Overview, Error> {
 }
 
 /// Scans all files of the filesystem. The findings also count the files that have data on `node`.
-pub fn survey(sockets: &SocketPaths, depth: Depth, node: u32) -> Result<Findings, Error> {
+pub fn survey(sockets: &SocketPaths, depth: SurveyDepth, node: u32) -> Result<SurveyFindings, Error> {
     let (mut findings, mut progress, total) =
-        (Findings::default(), Progress::start(), overview(sockets)?.inodes);
+        (SurveyFindings::default(), Progress::start(), overview(sockets)?.inodes);
     let mut next = Some(Default::default());
     while let Some(from) = next {
         findings.add(
-            administer(sockets, Call::Survey(Survey { from, depth: depth.into(), node, single: false }))?
-                .findings,
+            administer(
+                sockets,
+                Call::Survey(SurveyRequest { from, depth: depth.into(), node, single: false }),
+            )?
+            .findings,
         );
         progress
             .show(|| format!("{} of {total} inodes, {} read", findings.inodes, format_bytes(findings.bytes)));
@@ -69,7 +74,7 @@ pub fn wait<T>(mut look: impl FnMut() -> Result<Result<T, String>, Error>) -> Re
 }
 
 /// The affected file's path in a node view, or its inode number if it has no path.
-pub fn path_of(problem: &Problem) -> String {
+pub fn path_of(problem: &FileProblem) -> String {
     match problem.path.is_empty() {
         true => format!("inode {}", problem.ino),
         false => format!("/ssi{}", String::from_utf8_lossy(&problem.path)),
@@ -77,13 +82,13 @@ pub fn path_of(problem: &Problem) -> String {
 }
 
 /// Describes a problem in one line. Control characters in a file's name do not reach the terminal.
-pub fn describe(problem: &Problem) -> String {
+pub fn describe(problem: &FileProblem) -> String {
     let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
     let path: String = path_of(problem).chars().map(escape).collect();
     format!("{path}: {}{}", problem.what, if problem.repaired { " (repaired)" } else { "" })
 }
 
-pub fn as_json(problems: &[Problem]) -> serde_json::Value {
-    let row = |problem: &Problem| serde_json::json!({"path": path_of(problem), "inode": problem.ino, "problem": problem.what, "repaired": problem.repaired});
+pub fn as_json(problems: &[FileProblem]) -> serde_json::Value {
+    let row = |problem: &FileProblem| serde_json::json!({"path": path_of(problem), "inode": problem.ino, "problem": problem.what, "repaired": problem.repaired});
     problems.iter().map(row).collect()
 }

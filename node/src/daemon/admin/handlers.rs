@@ -5,11 +5,13 @@ use super::{changes, history, table};
 use crate::daemon::admin::server::{Handler, ReplyFuture, is_owner, not_permitted, refuse, refuse_because};
 use crate::daemon::keys::key_rotation::KeyRotation;
 use crate::daemon::keys::keyed_endpoint::KeyedEndpoint;
-use admin::wire::{ErrorKind, Layout, Load, PlacementRequest, RequestKind, Response, SetStripe, Space};
+use admin::wire::{
+    ErrorKind, Layout, Load, ObjectServerSpace, PlacementRequest, RequestKind, Response, SetStripe,
+};
 use base::{NodeId, Pid};
 use fabric::Endpoint;
 use lustre_like_fs::layout::{STRIPE_BYTES_DEFAULT, STRIPE_BYTES_MAX, STRIPE_BYTES_MIN};
-use lustre_like_fs::{Pattern, ServerSpace, Striping};
+use lustre_like_fs::{ServerSpace, StripePattern, Striping};
 use pm::rights::{Right, Rights};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -167,7 +169,7 @@ impl ControlHandler {
 
 /// The handler of `ssid --data`.
 pub struct DataHandler {
-    pub files: Arc<lustre_like_fs::local::Files>,
+    pub files: Arc<lustre_like_fs::local::LocalFileService>,
     pub keyed_endpoint: KeyedEndpoint,
     /// When this daemon started.
     pub started: Instant,
@@ -225,7 +227,7 @@ impl DataHandler {
             Err(why) => return refuse(why),
         };
         let count = if request.count == u32::MAX { 0 } else { request.count };
-        let pattern = Pattern { stripe_size: request.size, stripe_count: count, start };
+        let pattern = StripePattern { stripe_size: request.size, stripe_count: count, start };
         if !pattern.is_valid() {
             return refuse(format!(
                 "a stripe size of {} bytes: multiples of {STRIPE_BYTES_MIN} up to {STRIPE_BYTES_MAX} can be",
@@ -252,10 +254,15 @@ impl DataHandler {
 
     async fn space(&self) -> Response {
         let row = |server: ServerSpace| match server.space {
-            Ok(space) => {
-                Space { node: server.node.0, total: space.total, free: space.available, error: String::new() }
+            Ok(space) => ObjectServerSpace {
+                node: server.node.0,
+                total: space.total,
+                free: space.available,
+                error: String::new(),
+            },
+            Err(error) => {
+                ObjectServerSpace { node: server.node.0, total: 0, free: 0, error: error.to_string() }
             }
-            Err(error) => Space { node: server.node.0, total: 0, free: 0, error: error.to_string() },
         };
         Response { space: self.files.client.df().await.into_iter().map(row).collect(), ..Response::default() }
     }

@@ -1,8 +1,10 @@
 //! Converts the fabric's status and the accounting records to admin protocol messages.
 
-use admin::wire::{Fabric, FabricChannel, FabricPeer, FabricRail, FinishedCommand, Rdma, Refused, Response};
+use admin::wire::{
+    FabricChannel, FabricPeer, FabricRail, FabricStatus, FinishedCommand, RdmaReport, RefusalCount, Response,
+};
 use fabric::session::Lane;
-use fabric::{ChannelStatus, Endpoint, LinkStatus, PeerStatus, Priority, RailState, Refusals, Role};
+use fabric::{ChannelStatus, Endpoint, LinkStatus, PeerStatus, Priority, RailState, RefusalCounts, Role};
 use pm::wire::usage::UsageRecord;
 use std::time::Instant;
 
@@ -26,13 +28,13 @@ pub fn usage(records: Vec<UsageRecord>) -> Response {
 }
 
 /// A snapshot of `endpoint`, whose daemon started at `started`.
-pub fn fabric(endpoint: &Endpoint, started: Instant) -> Fabric {
+pub fn fabric(endpoint: &Endpoint, started: Instant) -> FabricStatus {
     let status = endpoint.status();
     let daemon = match status.local.role {
         Role::Control => "ssid",
         Role::Data => "ssid-data",
     };
-    Fabric {
+    FabricStatus {
         node: status.local.node.0,
         daemon: daemon.into(),
         address: status.address.to_string(),
@@ -45,8 +47,8 @@ pub fn fabric(endpoint: &Endpoint, started: Instant) -> Fabric {
     }
 }
 
-fn rdma(status: fabric::RdmaStatus) -> Rdma {
-    let mut rdma = Rdma::default();
+fn rdma(status: fabric::RdmaStatus) -> RdmaReport {
+    let mut rdma = RdmaReport::default();
     rdma.ports = status.ports.iter().map(|(ip, port)| (ip.to_string(), port.to_string())).collect();
     rdma.problems = status.problems;
     rdma.fallbacks = status.fallbacks.into_iter().map(|(peer, why)| (peer.to_string(), why)).collect();
@@ -119,8 +121,8 @@ fn channel(status: &ChannelStatus) -> FabricChannel {
     FabricChannel { channel: channel.into(), slots: status.slots.into(), credit_kib: status.credit_kib }
 }
 
-fn refused(refusals: Refusals) -> Vec<Refused> {
-    let Refusals { stranger: other, wrong_key, wrong_cluster, version, garbage, too_slow, crowded } =
+fn refused(refusals: RefusalCounts) -> Vec<RefusalCount> {
+    let RefusalCounts { stranger: other, wrong_key, wrong_cluster, version, garbage, too_slow, crowded } =
         refusals;
     let causes = [
         ("stranger", other),
@@ -131,5 +133,5 @@ fn refused(refusals: Refusals) -> Vec<Refused> {
         ("too slow", too_slow),
         ("crowded", crowded),
     ];
-    causes.into_iter().map(|(cause, count)| Refused { cause: cause.into(), count }).collect()
+    causes.into_iter().map(|(cause, count)| RefusalCount { cause: cause.into(), count }).collect()
 }

@@ -2,8 +2,8 @@
 
 use admin::api::state_of;
 use admin::wire::{
-    Cause, Change, FenceResult, IdRange, Node, NodeState, Property, State, Transition, UserLimit, UserShare,
-    View,
+    ApiNodeState, Change, ChangeCause, FenceResult, IdRange, Node, NodeState, Property, Transition,
+    UserLimit, UserShare, View,
 };
 use base::PidBlock;
 use membership::ChangeKind;
@@ -103,8 +103,9 @@ fn state(state: membership::NodeState) -> NodeState {
 
 pub fn transition(step: &membership::Transition) -> Transition {
     let changes = step.changes.iter().map(|change| {
-        let state =
-            |row: &Option<membership::Node>| row.as_ref().map_or(State::None, |row| state_of(&node(row)));
+        let state = |row: &Option<membership::Node>| {
+            row.as_ref().map_or(ApiNodeState::None, |row| state_of(&node(row)))
+        };
         Change {
             node: change.node,
             from: state(&change.before) as i32,
@@ -123,26 +124,26 @@ fn name(change: &membership::NodeChange) -> String {
     row.map_or_else(String::new, |row| row.name.clone())
 }
 
-fn cause(kind: ChangeKind) -> Cause {
+fn cause(kind: ChangeKind) -> ChangeCause {
     match kind {
-        ChangeKind::Founded | ChangeKind::Joined => Cause::Joined,
-        ChangeKind::Up | ChangeKind::Recovered | ChangeKind::Restarted => Cause::Started,
-        ChangeKind::Stalled => Cause::Stalled,
-        ChangeKind::Down => Cause::Failed,
-        ChangeKind::Fenced | ChangeKind::NotFenced => Cause::Fenced,
-        ChangeKind::Left => Cause::Left,
-        ChangeKind::Removed => Cause::Removed,
-        ChangeKind::Renamed => Cause::Renamed,
-        ChangeKind::Drained | ChangeKind::Undrained => Cause::Drained,
-        ChangeKind::Described => Cause::Described,
-        ChangeKind::Voters => Cause::Voters,
-        ChangeKind::Master => Cause::Master,
+        ChangeKind::Founded | ChangeKind::Joined => ChangeCause::Joined,
+        ChangeKind::Up | ChangeKind::Recovered | ChangeKind::Restarted => ChangeCause::Started,
+        ChangeKind::Stalled => ChangeCause::Stalled,
+        ChangeKind::Down => ChangeCause::Failed,
+        ChangeKind::Fenced | ChangeKind::NotFenced => ChangeCause::Fenced,
+        ChangeKind::Left => ChangeCause::Left,
+        ChangeKind::Removed => ChangeCause::Removed,
+        ChangeKind::Renamed => ChangeCause::Renamed,
+        ChangeKind::Drained | ChangeKind::Undrained => ChangeCause::Drained,
+        ChangeKind::Described => ChangeCause::Described,
+        ChangeKind::Voters => ChangeCause::Voters,
+        ChangeKind::Master => ChangeCause::Master,
         ChangeKind::Setting
         | ChangeKind::Invited
         | ChangeKind::Revoked
         | ChangeKind::Ranges
         | ChangeKind::Limited
-        | ChangeKind::Shared => Cause::Setting,
+        | ChangeKind::Shared => ChangeCause::Setting,
     }
 }
 
@@ -206,8 +207,8 @@ mod tests {
         let told = step(&before, &after, ChangeKind::Down);
         assert_eq!((told.number, told.at_ms, told.changes.len()), (5, 7, 1));
         let change = &told.changes[0];
-        assert_eq!((change.node, change.from(), change.to()), (2, State::Up, State::Down));
-        assert_eq!((change.cause(), change.text.as_str()), (Cause::Failed, "because"));
+        assert_eq!((change.node, change.from(), change.to()), (2, ApiNodeState::Up, ApiNodeState::Down));
+        assert_eq!((change.cause(), change.text.as_str()), (ChangeCause::Failed, "because"));
     }
 
     #[test]
@@ -215,9 +216,15 @@ mod tests {
         let (before, mut after) = views();
         after.nodes[0].drained = true;
         let told = step(&before, &after, ChangeKind::Drained);
-        assert_eq!((told.changes[0].from(), told.changes[0].to()), (State::Up, State::Shutdown));
+        assert_eq!(
+            (told.changes[0].from(), told.changes[0].to()),
+            (ApiNodeState::Up, ApiNodeState::Shutdown)
+        );
         let told = step(&after, &membership::View { epoch: 5, ..before }, ChangeKind::Undrained);
-        assert_eq!((told.changes[0].from(), told.changes[0].to()), (State::Shutdown, State::Up));
+        assert_eq!(
+            (told.changes[0].from(), told.changes[0].to()),
+            (ApiNodeState::Shutdown, ApiNodeState::Up)
+        );
     }
 
     #[test]
@@ -229,7 +236,7 @@ mod tests {
         after.voters = vec![1, 2];
         let told = step(&before, &after, ChangeKind::Voters);
         assert_eq!(told.changes[0].text, "voters 1, 2");
-        assert_eq!((told.changes[0].from(), told.changes[0].to()), (State::None, State::None));
+        assert_eq!((told.changes[0].from(), told.changes[0].to()), (ApiNodeState::None, ApiNodeState::None));
         assert_eq!(view(&after).nodes.iter().filter(|node| node.voter).count(), 2);
     }
 
@@ -240,6 +247,6 @@ mod tests {
         let outcome = table.apply(&Command { at_ms: 9, act: Some(membership::Operation::Drain(drain)) });
         assert_eq!(outcome.refused, "");
         let told = transition(table.transition(5).unwrap());
-        assert_eq!((told.changes[0].node, told.changes[0].to()), (2, State::Shutdown));
+        assert_eq!((told.changes[0].node, told.changes[0].to()), (2, ApiNodeState::Shutdown));
     }
 }

@@ -17,7 +17,7 @@ use crate::config::{RekeyStep, StateDir};
 use crate::daemon::admin::server::refuse;
 use crate::error::{Error, RekeyError};
 use admin::Client;
-use admin::wire::{Rekey, RequestKind, Response};
+use admin::wire::{RekeyRequest, RequestKind, Response};
 use base::NodeId;
 use bytes::Bytes;
 use fabric::{ClusterKey, Message, Peer, Priority, Reply, Role, Service, service};
@@ -134,7 +134,7 @@ impl KeyRotation {
     }
 
     /// Coordinates a rotation, and replies with the nodes that took part.
-    pub async fn rotate(&self, requested: &Rekey) -> Response {
+    pub async fn rotate(&self, requested: &RekeyRequest) -> Response {
         match self.coordinate(&requested.key).await {
             Ok(nodes) => {
                 let nodes = nodes.into_iter().map(|node| node.0).collect();

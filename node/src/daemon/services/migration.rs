@@ -2,7 +2,7 @@
 
 use base::NodeId;
 use launcher::hosts::Resolver;
-use pm::daemon::{Migration, MigrationConfig};
+use pm::daemon::{MigrationConfig, MigrationHandle};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use std::io::Read;
 use std::path::Path;
@@ -22,8 +22,8 @@ pub fn start(
     load: &loadlevel::Handle,
     membership: &membership::Handle,
     node: NodeId,
-) -> Migration {
-    Migration::start(pm, MigrationContext { load: load.clone(), membership: membership.clone(), node })
+) -> MigrationHandle {
+    MigrationHandle::start(pm, MigrationContext { load: load.clone(), membership: membership.clone(), node })
 }
 
 impl MigrationConfig for MigrationContext {

@@ -37,7 +37,7 @@ impl ViewProcesses {
     }
 }
 
-impl lustre_like_fs::mount::Processes for ViewProcesses {
+impl lustre_like_fs::mount::ProcessAccess for ViewProcesses {
     fn procfs(&self) -> PathBuf {
         format!("/proc/{}/root/run/ssi/localproc", self.init).into()
     }

@@ -141,13 +141,13 @@ pub fn is_unicast(address: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::setup::doctor::Status;
+    use crate::setup::doctor::CheckStatus;
 
     #[test]
     fn a_kernel_is_judged_by_its_features_and_version() {
         let full = |_: &str| Some("kill_process user_notif allow".to_owned());
-        assert_eq!(kernel("6.1.0-59-amd64", &full).status, Status::Ok);
-        assert_eq!(kernel("5.14.0-427.el9", &full).status, Status::Warning);
+        assert_eq!(kernel("6.1.0-59-amd64", &full).status, CheckStatus::Ok);
+        assert_eq!(kernel("5.14.0-427.el9", &full).status, CheckStatus::Warning);
         assert!(kernel("4.18.0", &|_| Some("allow".into())).detail.contains("seccomp"));
         let without = |path: &str| full(path).filter(|_| !path.ends_with("ns_last_pid"));
         assert!(kernel("6.8.0", &without).detail.contains("CHECKPOINT_RESTORE"));
@@ -158,9 +158,9 @@ mod tests {
         let devices = ["mlx5_0".to_owned()];
         assert!(rdma(&devices, &|_| false, None).line().contains("subnet manager"));
         assert!(rdma(&devices, &|_| true, Some(Security::Encrypted)).line().contains("authenticated"));
-        assert_eq!(rdma(&devices, &|_| true, Some(Security::Authenticated)).status, Status::Ok);
+        assert_eq!(rdma(&devices, &|_| true, Some(Security::Authenticated)).status, CheckStatus::Ok);
         let limits = [(Some(8 << 20), true), (Some(8 << 20), false), (None, true)];
         let statuses = limits.map(|(limit, has_rdma)| memlock(limit, has_rdma).status);
-        assert_eq!(statuses, [Status::Warning, Status::Ok, Status::Ok]);
+        assert_eq!(statuses, [CheckStatus::Warning, CheckStatus::Ok, CheckStatus::Ok]);
     }
 }

@@ -19,7 +19,7 @@ const OFFSET_MAX_S: f64 = 1.0;
 
 /// A node to probe.
 #[derive(Clone, Debug)]
-pub struct Peer {
+pub struct ProbeTarget {
     pub name: String,
     /// The TCP and UDP address of `ssid`.
     pub control: SocketAddr,
@@ -27,20 +27,20 @@ pub struct Peer {
     pub data: SocketAddr,
 }
 
-impl Peer {
+impl ProbeTarget {
     /// From a row of the cluster table.
-    pub fn new(name: &str, control: &str, data: &str) -> Option<Peer> {
-        Some(Peer { name: name.into(), control: control.parse().ok()?, data: data.parse().ok()? })
+    pub fn new(name: &str, control: &str, data: &str) -> Option<ProbeTarget> {
+        Some(ProbeTarget { name: name.into(), control: control.parse().ok()?, data: data.parse().ok()? })
     }
 
     /// The nodes other than `local` in the table saved in a state directory, the voters first.
-    pub fn saved(state: &std::path::Path, local: u32) -> Vec<Peer> {
+    pub fn saved(state: &std::path::Path, local: u32) -> Vec<ProbeTarget> {
         let view = membership::saved_view(state).unwrap_or_default();
         let mut nodes: Vec<_> = view.nodes.iter().filter(|node| node.id != local).collect();
         nodes.sort_by_key(|node| !view.voters.contains(&node.id));
         nodes
             .iter()
-            .filter_map(|node| Peer::new(&node.name, &node.control_address, &node.data_address))
+            .filter_map(|node| ProbeTarget::new(&node.name, &node.control_address, &node.data_address))
             .collect()
     }
 }
@@ -75,7 +75,7 @@ struct ClockOffset {
 /// The result of probing one node.
 #[derive(Clone, Debug)]
 pub struct ProbeReport {
-    peer: Peer,
+    peer: ProbeTarget,
     control: PortState,
     data: PortState,
     heartbeat: PortState,
@@ -113,8 +113,8 @@ async fn ping(address: SocketAddr) -> io::Result<ClockOffset> {
 }
 
 /// Probes the peers, many at a time.
-pub fn probe(peers: Vec<Peer>) -> io::Result<Vec<ProbeReport>> {
-    let one = async |peer: Peer| {
+pub fn probe(peers: Vec<ProbeTarget>) -> io::Result<Vec<ProbeReport>> {
+    let one = async |peer: ProbeTarget| {
         let (control, data, ping) =
             tokio::join!(connect(peer.control), connect(peer.data), ping(peer.control));
         ProbeReport { peer, control, data, heartbeat: PortState::of(&ping), offset: ping.ok() }
@@ -130,7 +130,7 @@ impl ProbeReport {
     }
 
     fn problems(&self) -> Vec<Finding> {
-        let Peer { name, control, data } = &self.peer;
+        let ProbeTarget { name, control, data } = &self.peer;
         let node = format!("{name} ({})", control.ip());
         let ports = [
             (self.control, format!("TCP port {}", control.port())),
@@ -201,7 +201,7 @@ mod tests {
             socket.send_to(&reply, from).unwrap();
             socket
         });
-        let reports = probe(vec![Peer { name: "slow".into(), control, data }]).unwrap();
+        let reports = probe(vec![ProbeTarget { name: "slow".into(), control, data }]).unwrap();
         peer.join().unwrap();
         let offset = reports[0].offset.unwrap();
         assert!((offset.estimate + 3_600.0).abs() <= offset.error + 0.001, "{offset:?}");

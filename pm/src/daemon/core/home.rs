@@ -5,9 +5,9 @@ use super::streams::InputError;
 use crate::daemon::limits::{CLIENT_QUEUE_BYTES_MAX, SPAWN_BYTES_MAX, SPAWN_TIMEOUT};
 use crate::daemon::{ClientId, Effect, ProcessControl, TimerKind};
 use crate::wire::client::{
-    Event as ClientEvent, GRACE_MS, Hello, Request, Resume, Spawn, ToClient, ToDaemon,
+    Event as ClientEvent, GRACE_MS, Hello, Request, ResumeTask, Spawn, ToClient, ToDaemon,
 };
-use crate::wire::peer::{RequestBody, SpawnMany, SpawnOne, TaskCommand, TaskOp};
+use crate::wire::peer::{RequestBody, SpawnBatch, SpawnBatchEntry, TaskCommand, TaskOp};
 use crate::wire::placeholder::OrphanReason;
 use crate::wire::{
     CHANNEL, Chunk, Credentials, SIGNALS, SPEC_BYTES_MAX, STDIN, Signal, StreamOffset, TERMINAL, TaskFailure,
@@ -24,7 +24,7 @@ use std::time::Duration;
 pub(in crate::daemon) const GRACE: Duration = Duration::from_millis(GRACE_MS);
 
 /// Spawns that arrived together, by the node they belong on.
-type SpawnsByNode = BTreeMap<NodeId, Vec<SpawnOne>>;
+type SpawnsByNode = BTreeMap<NodeId, Vec<SpawnBatchEntry>>;
 
 pub(in crate::daemon) fn failed(errno: Errno, what: impl Into<String>, node: NodeId) -> TaskFailure {
     TaskFailure { errno: errno.raw_os_error() as u32, what: what.into(), node: node.0 }
@@ -99,7 +99,7 @@ impl ProcessControl {
         let node = NodeId(spawn.node);
         if self.task(id).is_some() {
             // A reconnected client repeated the spawn: report the task's state.
-            return self.resume(id, Resume { node: node.0, ..Resume::default() });
+            return self.resume(id, ResumeTask { node: node.0, ..ResumeTask::default() });
         }
         match self.check_spawn(session, node, spawn.spec) {
             Err(failed) => {
@@ -119,11 +119,14 @@ impl ProcessControl {
                 if bearer != 0 {
                     self.seize_with_barrier(id, bearer, node);
                 }
-                let one = SpawnOne { task: Some(id), spec: Some(spec) };
+                let one = SpawnBatchEntry { task: Some(id), spec: Some(spec) };
                 if self.sessions.get(&session).is_some_and(|session| session.again) {
                     // The task may already run, and its earlier output may have been lost.
-                    self.post(node, RequestBody::Spawn(SpawnMany { tasks: vec![one] }));
-                    self.send_to_runner(id, TaskOp::Resume(Resume { node: node.0, ..Resume::default() }));
+                    self.post(node, RequestBody::Spawn(SpawnBatch { tasks: vec![one] }));
+                    self.send_to_runner(
+                        id,
+                        TaskOp::Resume(ResumeTask { node: node.0, ..ResumeTask::default() }),
+                    );
                 } else {
                     spawns.entry(node).or_default().push(one);
                 }
@@ -179,7 +182,7 @@ impl ProcessControl {
 
     pub(in crate::daemon) fn send_spawns(&mut self, spawns: SpawnsByNode) {
         for (node, tasks) in spawns {
-            let (mut many, mut bytes) = (SpawnMany::default(), 0);
+            let (mut many, mut bytes) = (SpawnBatch::default(), 0);
             for task in tasks {
                 let size = task.encoded_len();
                 if bytes + size > SPAWN_BYTES_MAX && !many.tasks.is_empty() {
@@ -236,7 +239,7 @@ impl ProcessControl {
     }
 
     /// Resumes a task at the offsets that its reconnected client reports.
-    fn resume(&mut self, id: TaskId, resume: Resume) {
+    fn resume(&mut self, id: TaskId, resume: ResumeTask) {
         self.unclaimed.remove(&id);
         // The client does not follow migrations; `ssi-init` does.
         let recorded = self.found_shadows.get(&id).and_then(|pid| self.routes.seized.get(pid));
@@ -262,7 +265,7 @@ impl ProcessControl {
         for mark in received.iter().filter(|mark| mark.offset > 0) {
             self.send_to_runner(id, TaskOp::Acknowledge(mark.clone()));
         }
-        self.send_to_runner(id, TaskOp::Resume(Resume { received, ..resume }));
+        self.send_to_runner(id, TaskOp::Resume(ResumeTask { received, ..resume }));
     }
 
     /// Handles the client's `Forget`.
@@ -357,7 +360,8 @@ impl ProcessControl {
             let id = self.task_id(number, index);
             let Some(task) = self.task(id) else { continue };
             task.lagging = false;
-            let resume = Resume { node: task.node.0, received: task.sent_marks(), ..Resume::default() };
+            let resume =
+                ResumeTask { node: task.node.0, received: task.sent_marks(), ..ResumeTask::default() };
             self.send_to_runner(id, TaskOp::Resume(resume));
         }
     }

@@ -1,7 +1,7 @@
 //! Process control's copy of the membership view: the live nodes and their incarnations.
 
 use base::{NodeId, Pid, PidRegions};
-use membership::{Ranges, View};
+use membership::{IdRangeTable, View};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub struct Nodes {
     epoch: u64,
     known: BTreeMap<NodeId, NodeInfo>,
     /// Spare blocks of pids beyond the home regions.
-    spare: Ranges,
+    spare: IdRangeTable,
 }
 
 /// The changes in a new membership view that matter to process control.

@@ -214,7 +214,7 @@ impl OrderedChannel {
 
 /// The receiver's decision about an ordered request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub enum ReceiveDecision {
     /// The request is next in sequence: execute it and reply 0.
     Next,
     /// Reply with this errno without executing it.
@@ -230,19 +230,19 @@ pub struct ChannelReceiver {
 
 impl ChannelReceiver {
     /// Checks a request's channel id and sequence number.
-    pub fn admit(&mut self, channel: u64, sequence: u64) -> Admission {
+    pub fn admit(&mut self, channel: u64, sequence: u64) -> ReceiveDecision {
         if channel > self.lane && sequence == 1 {
             *self = ChannelReceiver { lane: channel, next: 1 };
         }
         if channel != self.lane {
-            return Admission::Answer(Errno::STALE.raw_os_error() as u32);
+            return ReceiveDecision::Answer(Errno::STALE.raw_os_error() as u32);
         }
         match sequence.cmp(&self.next) {
-            std::cmp::Ordering::Less => Admission::Answer(0),
-            std::cmp::Ordering::Greater => Admission::Answer(Errno::AGAIN.raw_os_error() as u32),
+            std::cmp::Ordering::Less => ReceiveDecision::Answer(0),
+            std::cmp::Ordering::Greater => ReceiveDecision::Answer(Errno::AGAIN.raw_os_error() as u32),
             std::cmp::Ordering::Equal => {
                 self.next += 1;
-                Admission::Next
+                ReceiveDecision::Next
             }
         }
     }

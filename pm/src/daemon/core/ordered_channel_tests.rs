@@ -52,11 +52,11 @@ fn admit(
     received: &mut Vec<u32>,
 ) -> u32 {
     match inlet.admit(ticket.lane, ticket.sequence) {
-        Admission::Next => {
+        ReceiveDecision::Next => {
             received.push(number(body));
             0
         }
-        Admission::Answer(errno) => errno,
+        ReceiveDecision::Answer(errno) => errno,
     }
 }
 
@@ -93,12 +93,12 @@ fn a_receiver_that_was_restarted_gets_what_was_not_answered() {
         channel.push(RequestBody::Where(n));
     }
     let (first, _) = channel.poll(Time(0)).unwrap();
-    assert_eq!(old.admit(first.lane, first.sequence), Admission::Next);
+    assert_eq!(old.admit(first.lane, first.sequence), ReceiveDecision::Next);
     channel.answered(Time(0), first, 0);
     let mut new = ChannelReceiver::default();
     let (second, _) = channel.poll(Time(0)).unwrap();
     assert!(channel.poll(Time(0)).is_some(), "more than one may be under way once the lane is known");
-    let Admission::Answer(errno) = new.admit(second.lane, second.sequence) else { panic!("not known") };
+    let ReceiveDecision::Answer(errno) = new.admit(second.lane, second.sequence) else { panic!("not known") };
     channel.answered(Time(0), second, errno);
     assert_eq!(rest(&mut channel, &mut new, Time(0)), [2, 3]);
 }
@@ -117,12 +117,14 @@ fn a_late_copy_of_the_first_request_misleads_a_receiver_that_was_restarted_only_
     (1..=4).for_each(|n| channel.push(RequestBody::Where(n)));
     for _ in 1..=2 {
         let (ticket, _) = channel.poll(Time(0)).unwrap();
-        assert_eq!(old.admit(ticket.lane, ticket.sequence), Admission::Next);
+        assert_eq!(old.admit(ticket.lane, ticket.sequence), ReceiveDecision::Next);
         channel.answered(Time(0), ticket, 0);
     }
-    assert_eq!(new.admit(1, 1), Admission::Next, "the copy");
+    assert_eq!(new.admit(1, 1), ReceiveDecision::Next, "the copy");
     let (third, _) = channel.poll(Time(0)).unwrap();
-    let Admission::Answer(errno) = new.admit(third.lane, third.sequence) else { panic!("there is a gap") };
+    let ReceiveDecision::Answer(errno) = new.admit(third.lane, third.sequence) else {
+        panic!("there is a gap")
+    };
     channel.answered(Time(0), third, errno);
     // One EAGAIN may come from reordering, so the sender only retries. EAGAIN for the first request of a round proves a gap.
     let later = Time(0) + RETRY_MAX;
@@ -150,8 +152,8 @@ fn a_receiver_that_does_not_take_this_node_for_alive_is_not_pestered() {
 #[test]
 fn a_sender_that_was_restarted_is_heard() {
     let mut inlet = ChannelReceiver::default();
-    assert_eq!(inlet.admit(10, 1), Admission::Next);
-    assert_eq!(inlet.admit(10, 2), Admission::Next);
-    assert_eq!(inlet.admit(20, 1), Admission::Next);
-    assert_ne!(inlet.admit(10, 3), Admission::Next, "a late request of the earlier life");
+    assert_eq!(inlet.admit(10, 1), ReceiveDecision::Next);
+    assert_eq!(inlet.admit(10, 2), ReceiveDecision::Next);
+    assert_eq!(inlet.admit(20, 1), ReceiveDecision::Next);
+    assert_ne!(inlet.admit(10, 3), ReceiveDecision::Next, "a late request of the earlier life");
 }

@@ -1,8 +1,8 @@
 //! A session id is not a capability: it is scoped to the uid that the kernel reports.
 
 use crate::daemon::*;
-use crate::wire::client::{self, Hello, Resume, ToDaemon};
-use crate::wire::init::{FromInit, Report, TaskState};
+use crate::wire::client::{self, Hello, ResumeTask, ToDaemon};
+use crate::wire::init::{FromInit, InitReport, TaskState};
 use crate::wire::location::LocationReport;
 use crate::wire::peer::RunnerEvent;
 use crate::wire::{Credentials, StartedTask, TaskSpec};
@@ -25,9 +25,9 @@ fn restarted() -> ProcessControl {
     core.handle(Time(0), view());
     let started = StartedTask { pid: 16_500, start_time: 9, node: 1, ..StartedTask::default() };
     let state = TaskState { started: Some(started), ..TaskState::default() };
-    let found = FromInit { task: Some(task(OWNER)), request_id: 0, report: Some(Report::Task(state)) };
+    let found = FromInit { task: Some(task(OWNER)), request_id: 0, report: Some(InitReport::Task(state)) };
     core.handle(Time(0), Event::Init(found));
-    let settled = FromInit { task: None, request_id: FENCE, report: Some(Report::Errno(0)) };
+    let settled = FromInit { task: None, request_id: FENCE, report: Some(InitReport::Errno(0)) };
     core.handle(Time(0), Event::Init(settled));
     // Clients are admitted once the other node has sent its location report.
     let report = RequestBody::Roll(LocationReport { origin: 1, ..LocationReport::default() });
@@ -55,7 +55,7 @@ fn send_request(core: &mut ProcessControl, client: u64, request: client::Request
 }
 
 fn resume(node: u32) -> client::Request {
-    client::Request::Resume(Resume { node, ..Resume::default() })
+    client::Request::Resume(ResumeTask { node, ..ResumeTask::default() })
 }
 
 fn client_events(effects: &[Effect]) -> Vec<&client::Event> {

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use crate::wire::StartedTask;
     use crate::wire::location::LocationUpdate;
-    use membership::ranges::{RangeGrant, Ranges};
+    use membership::ranges::{IdRangeTable, RangeGrant};
     use membership::{Node, NodeState, View};
     use std::sync::Arc;
 
@@ -206,7 +206,7 @@ mod tests {
         let node = |id, state: NodeState| Node { id, state: state as i32, ..Node::default() };
         let nodes = vec![node(1, NodeState::Up), node(2, NodeState::Stalled), node(3, NodeState::Down)];
         let grant = |number, node| RangeGrant { number, node };
-        let ranges = Ranges { pids: vec![grant(4_094, 1), grant(4_095, 2)], objects: Vec::new() };
+        let ranges = IdRangeTable { pids: vec![grant(4_094, 1), grant(4_095, 2)], objects: Vec::new() };
         routes.nodes.update(&Arc::new(View { epoch: 1, nodes, ranges, ..View::default() }));
         for pid in [1030, 3080] {
             routes

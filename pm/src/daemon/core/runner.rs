@@ -6,9 +6,9 @@ use super::ordered_channel::TrafficClass;
 use super::streams::OutputRelay;
 use crate::daemon::limits::{CHANNEL_QUEUE_BYTES_MAX, HOSTED_MAX};
 use crate::daemon::{FENCE, ProcessControl};
-use crate::wire::client::Resume;
-use crate::wire::init::{FromInit, Report, Request, TaskState};
-use crate::wire::peer::{RequestBody, RunnerEvent, SpawnMany, TaskNotice, TaskOp};
+use crate::wire::client::ResumeTask;
+use crate::wire::init::{FromInit, InitReport, Request, TaskState};
+use crate::wire::peer::{RequestBody, RunnerEvent, SpawnBatch, TaskNotice, TaskOp};
 use crate::wire::placeholder::OrphanReason;
 use crate::wire::{Chunk, OUTPUTS, Signal, StartedTask, StatusChange, StreamOffset, TaskId};
 use base::NodeId;
@@ -35,7 +35,7 @@ impl HostedTask {
 
 impl ProcessControl {
     /// Handles a home's spawn request.
-    pub(in crate::daemon) fn host(&mut self, home: NodeId, many: SpawnMany) {
+    pub(in crate::daemon) fn host(&mut self, home: NodeId, many: SpawnBatch) {
         for one in many.tasks {
             let (Some(task), Some(mut spec)) = (one.task, one.spec) else { continue };
             let is_borne = self.routes.directory.place(spec.keep_pid).is_some()
@@ -85,7 +85,7 @@ impl ProcessControl {
         self.send_to_init(task, Request::Signal(signal));
     }
 
-    fn resume_hosted(&mut self, task: TaskId, resume: &Resume) {
+    fn resume_hosted(&mut self, task: TaskId, resume: &ResumeTask) {
         let Some(hosted) = self.hosted.get_mut(&task) else {
             let what = format!("node {} does not know the task any more", self.config.node);
             return self.report(task, RunnerEvent::Failed(failed(Errno::SRCH, what, self.config.node)));
@@ -158,18 +158,18 @@ impl ProcessControl {
             return;
         };
         match report {
-            Report::Task(state) => self.found(task, state),
-            Report::Left(()) => {
+            InitReport::Task(state) => self.found(task, state),
+            InitReport::Left(()) => {
                 if let Some(HostedTask { started: Some(started), .. }) = self.hosted.remove(&task) {
                     self.leave_route(&started);
                 }
             }
-            Report::ShadowSignals(chunk) => self.shadow_signals(task, chunk),
-            Report::ShadowGone(status) => {
+            InitReport::ShadowSignals(chunk) => self.shadow_signals(task, chunk),
+            InitReport::ShadowGone(status) => {
                 self.shadow_gone(task, OrphanReason { killed: status & 0x7f == libc::SIGKILL as u32 });
             }
-            Report::Shadow(shadow) => self.found_shadow(task, &shadow),
-            Report::Errno(_) => self.take_barrier_reply(task, from_init.request_id),
+            InitReport::Shadow(shadow) => self.found_shadow(task, &shadow),
+            InitReport::Errno(_) => self.take_barrier_reply(task, from_init.request_id),
             report => self.hosted_report(task, report),
         }
     }
@@ -196,29 +196,29 @@ impl ProcessControl {
         }
     }
 
-    fn hosted_report(&mut self, task: TaskId, report: Report) {
+    fn hosted_report(&mut self, task: TaskId, report: InitReport) {
         // A task that was launching when this daemon started is first reported now.
-        let first = matches!(report, Report::Started(_) | Report::Failed(_));
+        let first = matches!(report, InitReport::Started(_) | InitReport::Failed(_));
         if !first && !self.hosted.contains_key(&task) {
             return;
         }
         let hosted = self.hosted.entry(task).or_default();
         let event = match report {
-            Report::Started(started) => {
+            InitReport::Started(started) => {
                 hosted.started = Some(started.clone());
                 self.enter_route(&started);
                 RunnerEvent::Started(started)
             }
-            Report::Failed(failed) => {
+            InitReport::Failed(failed) => {
                 self.hosted.remove(&task);
                 RunnerEvent::Failed(failed)
             }
-            Report::Output(chunk) => return self.relay_output(task, chunk),
-            Report::Accepted(mark) => {
+            InitReport::Output(chunk) => return self.relay_output(task, chunk),
+            InitReport::Accepted(mark) => {
                 hosted.accepted.insert(mark.stream, mark.offset);
                 RunnerEvent::Accepted(mark)
             }
-            Report::Changed(change) => {
+            InitReport::Changed(change) => {
                 hosted.change = Some(change.clone());
                 let (orphan, started) = (hosted.orphan, hosted.started.clone());
                 if let (true, Some(started)) = (change.ended, started) {
@@ -229,15 +229,15 @@ impl ProcessControl {
                 }
                 RunnerEvent::Changed(change)
             }
-            Report::Welcome(_)
-            | Report::Task(_)
-            | Report::Errno(_)
-            | Report::Called(_)
-            | Report::Kin(_)
-            | Report::Migration(_)
-            | Report::Left(())
-            | Report::Pids(_) => return,
-            Report::ShadowSignals(_) | Report::ShadowGone(_) | Report::Shadow(_) => return,
+            InitReport::Welcome(_)
+            | InitReport::Task(_)
+            | InitReport::Errno(_)
+            | InitReport::Called(_)
+            | InitReport::Kin(_)
+            | InitReport::Migration(_)
+            | InitReport::Left(())
+            | InitReport::Pids(_) => return,
+            InitReport::ShadowSignals(_) | InitReport::ShadowGone(_) | InitReport::Shadow(_) => return,
         };
         self.report(task, event);
     }

@@ -3,9 +3,9 @@
 use super::home::{GRACE, failed};
 use super::session::HomeTask;
 use crate::daemon::{Effect, ProcessControl, TimerKind, UnclaimedTask};
-use crate::wire::client::{Event as ClientEvent, Resume};
+use crate::wire::client::{Event as ClientEvent, ResumeTask};
 use crate::wire::init::Request;
-use crate::wire::peer::{PeerReply, RequestBody, RunnerEvent, SpawnOne, TaskCommand, TaskOp};
+use crate::wire::peer::{PeerReply, RequestBody, RunnerEvent, SpawnBatchEntry, TaskCommand, TaskOp};
 use crate::wire::placeholder::OrphanReason;
 use crate::wire::{Chunk, SIGNALS, StartedTask, StatusChange, StreamOffset, TaskFailure, TaskId};
 use base::NodeId;
@@ -38,7 +38,7 @@ impl ProcessControl {
             .iter()
             .map(|(stream, output)| StreamOffset { stream: *stream, offset: output.mark() })
             .collect();
-        let resume = Resume { node: node.0, received: task.sent_marks(), ..Resume::default() };
+        let resume = ResumeTask { node: node.0, received: task.sent_marks(), ..ResumeTask::default() };
         if let Some(pid) = task.shadow {
             self.seize(id, pid, node);
         }
@@ -154,7 +154,8 @@ impl ProcessControl {
                 task.node,
                 chunk.offset
             );
-            let resume = Resume { node: task.node.0, received: task.sent_marks(), ..Resume::default() };
+            let resume =
+                ResumeTask { node: task.node.0, received: task.sent_marks(), ..ResumeTask::default() };
             return self.send_to_runner(id, TaskOp::Resume(resume));
         }
         if let Some(new) = output.forward(chunk) {
@@ -208,11 +209,11 @@ impl ProcessControl {
 
     /// Resends what the previous daemon of `node` may have lost.
     pub(in crate::daemon) fn resend_to_runner(&mut self, node: NodeId) {
-        let mut spawns: BTreeMap<NodeId, Vec<SpawnOne>> = BTreeMap::new();
+        let mut spawns: BTreeMap<NodeId, Vec<SpawnBatchEntry>> = BTreeMap::new();
         for id in self.tasks_on(node).collect::<Vec<_>>() {
             let Some(task) = self.task(id) else { continue };
             if let Some(spec) = task.spec.clone() {
-                spawns.entry(node).or_default().push(SpawnOne { task: Some(id), spec: Some(spec) });
+                spawns.entry(node).or_default().push(SpawnBatchEntry { task: Some(id), spec: Some(spec) });
                 continue;
             }
             let marks: Vec<StreamOffset> = task

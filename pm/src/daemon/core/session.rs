@@ -11,7 +11,7 @@
 //!
 //! Invariant: a task is kept until its client sends `Forget`, or the session ends.
 
-use super::streams::{Input, Output};
+use super::streams::{InputQueue, OutputWindow};
 use super::usage::SessionUsage;
 use crate::daemon::ClientId;
 use crate::wire::client::Event;
@@ -92,9 +92,9 @@ pub(in crate::daemon) struct HomeTask {
     /// The pending `Failed` or `Lost` event.
     pub over: Option<Event>,
     /// Input by stream.
-    pub input: BTreeMap<u32, Input>,
+    pub input: BTreeMap<u32, InputQueue>,
     /// Output by stream.
-    pub output: BTreeMap<u32, Output>,
+    pub output: BTreeMap<u32, OutputWindow>,
     /// Output that overtook the `StartedTask` event; bounded by the stream windows.
     pub early: Vec<Chunk>,
     /// Output was left out because the client reads too slowly.

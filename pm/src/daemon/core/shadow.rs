@@ -195,8 +195,8 @@ mod tests {
     use crate::daemon::core::home::GRACE;
     use crate::daemon::limits::LAZY_SEND_INTERVAL;
     use crate::daemon::{ClientId, CoreConfig, Event, FENCE};
-    use crate::wire::client::{Hello, Request, Resume, Spawn, ToDaemon};
-    use crate::wire::init::{FromInit, Report, TaskState};
+    use crate::wire::client::{Hello, Request, ResumeTask, Spawn, ToDaemon};
+    use crate::wire::init::{FromInit, InitReport, TaskState};
     use crate::wire::peer::{self, RequestBody, RunnerEvent, TaskNotice};
     use crate::wire::{Credentials, StartedTask, TaskSpec};
     use base::{PidRegions, Time};
@@ -207,7 +207,7 @@ mod tests {
     const TASK: TaskId = TaskId { home: 1, session: 7, index: 0, uid: 0 };
 
     /// The core of a single node, after `ssi-init` has sent these initial reports.
-    fn core(told: Vec<Report>) -> ProcessControl {
+    fn core(told: Vec<InitReport>) -> ProcessControl {
         let config = CoreConfig { node: NodeId(1), regions: PidRegions::new(16_384).unwrap(), life: 1 };
         let (mut core, _) = ProcessControl::start(config, Time(0));
         let node = Node { id: 1, state: NodeState::Up as i32, ..Node::default() };
@@ -215,12 +215,12 @@ mod tests {
         for report in told {
             tell(&mut core, 0, report);
         }
-        let settled = FromInit { task: None, request_id: FENCE, report: Some(Report::Errno(0)) };
+        let settled = FromInit { task: None, request_id: FENCE, report: Some(InitReport::Errno(0)) };
         core.handle(Time(0), Event::Init(settled));
         core
     }
 
-    fn tell(core: &mut ProcessControl, request_id: u64, report: Report) -> Vec<init::Request> {
+    fn tell(core: &mut ProcessControl, request_id: u64, report: InitReport) -> Vec<init::Request> {
         ordered(
             core.handle(
                 Time(0),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     /// How many messages to clients follow a report of `ssi-init`.
-    fn client_message_count(core: &mut ProcessControl, request_id: u64, report: Report) -> usize {
+    fn client_message_count(core: &mut ProcessControl, request_id: u64, report: InitReport) -> usize {
         let report = FromInit { task: Some(TASK), request_id, report: Some(report) };
         let effects = core.handle(Time(0), Event::Init(report)).into_iter();
         effects.filter(|effect| matches!(effect, Effect::Client { .. })).count()
@@ -306,9 +306,9 @@ mod tests {
             panic!("{asked:?}")
         };
         let mut told = |request_id, report| client_message_count(&mut core, request_id, report);
-        assert_eq!(told(0, Report::Started(StartedTask::default())), 0);
-        assert_eq!(told(SEIZED, Report::Errno(0)), 1);
-        assert_eq!(told(SEIZED, Report::Errno(0)), 0);
+        assert_eq!(told(0, InitReport::Started(StartedTask::default())), 0);
+        assert_eq!(told(SEIZED, InitReport::Errno(0)), 1);
+        assert_eq!(told(SEIZED, InitReport::Errno(0)), 0);
     }
 
     #[test]
@@ -317,17 +317,17 @@ mod tests {
         let (client, hello) = (ClientId(1), Hello { session: TASK.session, again: true });
         let credentials = Credentials::default();
         core.handle(Time(0), Event::ClientOpened { client, hello, credentials, pid: PID, confined: false });
-        let claim = Request::Resume(Resume { node: 1, shadow: true, ..Resume::default() });
+        let claim = Request::Resume(ResumeTask { node: 1, shadow: true, ..ResumeTask::default() });
         let batch = vec![ToDaemon { index: 0, request: Some(claim) }];
         core.handle(Time(0), Event::ClientSaid { client, batch });
-        assert_eq!(client_message_count(&mut core, 0, Report::Started(StartedTask::default())), 0);
-        assert_eq!(client_message_count(&mut core, SEIZED, Report::Errno(0)), 1);
+        assert_eq!(client_message_count(&mut core, 0, InitReport::Started(StartedTask::default())), 0);
+        assert_eq!(client_message_count(&mut core, SEIZED, InitReport::Errno(0)), 1);
     }
 
     /// The refused client may be a program that called rexec(3) and keeps running, so it must be released.
     #[test]
     fn who_is_refused_after_a_restart_is_no_shadow_any_more() {
-        let mut core = core(vec![Report::Shadow(init::ShadowUpdate {
+        let mut core = core(vec![InitReport::Shadow(init::ShadowUpdate {
             pid: PID,
             node: 9,
             ..init::ShadowUpdate::default()
@@ -340,15 +340,15 @@ mod tests {
     #[test]
     fn a_task_is_nobodys_only_when_its_shadow_is_gone() {
         let started = Some(StartedTask { pid: PID + 1, start_time: 9, node: 1, ..StartedTask::default() });
-        let task = Report::Task(TaskState { started, ..TaskState::default() });
+        let task = InitReport::Task(TaskState { started, ..TaskState::default() });
         let shadow =
-            Report::Shadow(init::ShadowUpdate { pid: PID, node: 1, ..init::ShadowUpdate::default() });
+            InitReport::Shadow(init::ShadowUpdate { pid: PID, node: 1, ..init::ShadowUpdate::default() });
         for (status, killed) in [(0, false), (libc::SIGKILL as u32, true)] {
             let mut core = core(vec![task.clone(), shadow.clone()]);
             assert_eq!(core.routes().seized.get(&PID), Some(&NodeId(1)));
             let later = ordered(core.handle(Time(0) + GRACE * 3, Event::Tick));
             assert!(later.is_empty(), "its client may be stopped: {later:?}");
-            let end = tell(&mut core, 0, Report::ShadowGone(status));
+            let end = tell(&mut core, 0, InitReport::ShadowGone(status));
             match &end[..] {
                 [init::Request::Forget(())] => assert!(!killed),
                 [init::Request::Orphan(reason)] => assert!(killed && reason.killed),

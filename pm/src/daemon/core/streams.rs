@@ -1,10 +1,10 @@
 //! The daemons' state for the two directions of a task's stream. Offsets count bytes from the start of the stream; its end counts
 //! as one more.
 //!
-//! Invariant: `Output::forward` passes exactly the stream, without duplicates or gaps. `Input` holds exactly what the client sent
+//! Invariant: `OutputWindow::forward` passes exactly the stream, without duplicates or gaps. `InputQueue` holds exactly what the client sent
 //! and `ssi-init` has not accepted.
 
-use crate::wire::{Chunk, Window};
+use crate::wire::{Chunk, FlowWindow};
 use base::rope;
 use bytes::Buf;
 use std::collections::VecDeque;
@@ -41,14 +41,14 @@ pub enum InputError {
 
 /// Input on its way to a task.
 #[derive(Debug, Default)]
-pub struct Input {
+pub struct InputQueue {
     pieces: VecDeque<Chunk>,
     bytes: usize,
     next: Option<u64>,
     accepted: u64,
 }
 
-impl Input {
+impl InputQueue {
     /// Takes a chunk from the client and returns its new part.
     ///
     /// # Errors
@@ -61,7 +61,7 @@ impl Input {
         }
         let Some(new) = rest_from(chunk, next) else { return Ok(None) };
         // Allow the wide window: a new daemon does not yet know whether the task is wide, or what was accepted.
-        if self.bytes + new.data.len() > Window::of(true, new.stream, next).bytes {
+        if self.bytes + new.data.len() > FlowWindow::of(true, new.stream, next).bytes {
             return Err(InputError::Window);
         }
         // Retained data may live long, and must not pin a much larger message buffer.
@@ -101,14 +101,14 @@ impl Input {
 
 /// Output on its way to the client.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Output {
+pub struct OutputWindow {
     sent: u64,
     acknowledged: u64,
     /// One more than the offset of the last gap that was reported; 0 if there was none.
     gap: u64,
 }
 
-impl Output {
+impl OutputWindow {
     /// True if bytes are missing before the chunk; reported once for each gap.
     pub fn misses(&mut self, chunk: &Chunk) -> bool {
         chunk.offset > self.sent && std::mem::replace(&mut self.gap, self.sent + 1) != self.sent + 1
@@ -216,7 +216,7 @@ mod tests {
     /// A restarted daemon may learn the accepted offset before the sender retransmits those bytes; the retransmission must not count as a gap.
     #[test]
     fn what_was_accepted_and_comes_again_leaves_no_gap() {
-        let mut input = Input::default();
+        let mut input = InputQueue::default();
         assert!(input.accepted(20));
         assert_eq!(input.offer(piece(10, &[7; 10], false)), Ok(None));
         assert!(input.offer(piece(20, b"new", false)).is_ok_and(|new| new.is_some()));
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn input_is_held_until_accepted_and_never_twice() {
-        let mut input = Input::default();
+        let mut input = InputQueue::default();
         assert_eq!(input.offer(piece(0, b"abc", false)), Ok(Some(piece(0, b"abc", false))));
         assert_eq!(input.offer(piece(1, b"bcde", true)), Ok(Some(piece(3, b"de", true))));
         assert_eq!(input.offer(piece(5, b"", true)), Ok(None), "the end again");
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn a_gap_in_the_output_is_noticed_once() {
-        let mut output = Output::default();
+        let mut output = OutputWindow::default();
         assert!(
             !output.misses(&piece(0, b"abc", false)) && output.forward(piece(0, b"abc", false)).is_some()
         );
@@ -249,18 +249,18 @@ mod tests {
 
     #[test]
     fn a_client_that_ignores_the_window_is_refused() {
-        let mut input = Input::default();
-        assert!(input.offer(piece(0, &vec![0; Window::NARROW.bytes], false)).is_ok());
-        assert_eq!(input.offer(piece(Window::NARROW.bytes as u64, b"x", false)), Err(InputError::Window));
+        let mut input = InputQueue::default();
+        assert!(input.offer(piece(0, &vec![0; FlowWindow::NARROW.bytes], false)).is_ok());
+        assert_eq!(input.offer(piece(FlowWindow::NARROW.bytes as u64, b"x", false)), Err(InputError::Window));
     }
 
     #[test]
     fn a_window_opens_by_as_much_as_was_accepted() {
-        let (mut input, half) = (Input::default(), Window::NARROW.bytes / 2);
-        assert!(input.offer(piece(0, &vec![0; Window::NARROW.bytes], false)).is_ok());
+        let (mut input, half) = (InputQueue::default(), FlowWindow::NARROW.bytes / 2);
+        assert!(input.offer(piece(0, &vec![0; FlowWindow::NARROW.bytes], false)).is_ok());
         assert!(input.accepted(half as u64));
-        assert!(input.offer(piece(Window::NARROW.bytes as u64, &vec![1; half], true)).is_ok());
-        assert_eq!(input.unaccepted().map(|chunk| chunk.data.len()).sum::<usize>(), Window::NARROW.bytes);
+        assert!(input.offer(piece(FlowWindow::NARROW.bytes as u64, &vec![1; half], true)).is_ok());
+        assert_eq!(input.unaccepted().map(|chunk| chunk.data.len()).sum::<usize>(), FlowWindow::NARROW.bytes);
         assert!(input.accepted(u64::MAX - 1));
         assert_eq!((input.unaccepted().count(), input.bytes), (0, 0));
     }
@@ -271,7 +271,7 @@ mod tests {
             length in 0usize..300, cuts in prop::collection::vec((0usize..300, 0usize..80), 0..40)
         ) {
             let whole: Vec<u8> = (0..length).map(|n| n as u8).collect();
-            let (mut output, mut received, mut ended) = (Output::default(), Vec::new(), false);
+            let (mut output, mut received, mut ended) = (OutputWindow::default(), Vec::new(), false);
             let sequential = (0..=length).step_by(7).map(|start| (start, 50));
             for (start, size) in cuts.into_iter().chain(sequential) {
                 let (start, stop) = (start.min(length), (start + size).min(length));

@@ -7,12 +7,12 @@ use super::pages::ProcessMemory;
 use super::{MigrationService, MoveProgress};
 use crate::cgroup::{self, limits_in};
 use crate::daemon::UNKNOWN;
-use crate::migrate::api::{MigrationCall, MigrationCallKind, Move, MoveRequest, MoveState, Phase};
+use crate::migrate::api::{MigrationCall, MigrationCallKind, MoveRequest, MoveState, MoveStatus, Phase};
 use crate::migrate::clock;
 use crate::migrate::ranges::{self, Range};
 use crate::rights::MovePolicy;
 use crate::sys::kernel_file::read_text;
-use crate::wire::migration::{MoveKind, MovePlan, Step, StepReply, StepRequest};
+use crate::wire::migration::{MoveKind, MovePlan, MoveStep, StepReply, StepRequest};
 use base::NodeId;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -55,7 +55,7 @@ impl MoveDriver {
         progress: Arc<MoveProgress>,
         request: MoveRequest,
     ) -> MoveDriver {
-        let Move { id, pid, source, target, .. } = *progress.state.borrow();
+        let MoveStatus { id, pid, source, target, .. } = *progress.state.borrow();
         let plan = MovePlan { pid, source, target, ..MovePlan::default() };
         MoveDriver { service, progress, request, id, plan, is_offered: false, frozen_at: None }
     }
@@ -97,7 +97,7 @@ impl MoveDriver {
         self.service.record(&self.progress.state.borrow(), self.request.check);
     }
 
-    fn order(&self, step: Step) -> StepRequest {
+    fn order(&self, step: MoveStep) -> StepRequest {
         StepRequest::new(self.id, step)
     }
 
@@ -150,7 +150,7 @@ impl MoveDriver {
     /// Runs the move's steps up to and including the commit point.
     async fn prepare(&mut self) -> Result<(), FailureReasons> {
         let MoveRequest { requester, caller, .. } = self.request;
-        let begin = StepRequest { plan: Some(self.plan), requester, caller, ..self.order(Step::Begin) };
+        let begin = StepRequest { plan: Some(self.plan), requester, caller, ..self.order(MoveStep::Begin) };
         let mut found = self.service.shared.step(&begin).await;
         let (Some(plan), Some(offer)) = (found.plan, &found.offer) else { return Err(found.reasons) };
         self.plan = plan;
@@ -186,15 +186,15 @@ impl MoveDriver {
         }
         self.enter(Phase::Stage).await;
         let mappings = match memory_bytes >= PRECOPY_FROM && !self.request.stop_and_copy {
-            true => self.at_source(self.order(Step::Track)).await?.mappings,
+            true => self.at_source(self.order(MoveStep::Track)).await?.mappings,
             false => Vec::new(),
         };
         let is_tracked = !mappings.is_empty();
-        self.at_target(StepRequest { mappings, ..self.order(Step::Stage) }).await?;
+        self.at_target(StepRequest { mappings, ..self.order(MoveStep::Stage) }).await?;
         let unsent = if is_tracked { self.precopy(&memory).await? } else { Vec::new() };
         self.stop_and_copy(&memory, accepted.missing, unsent).await?;
         self.plan.incarnation = accepted.incarnation;
-        self.at_source(StepRequest { plan: Some(self.plan), ..self.order(Step::Commit) }).await.map(drop)
+        self.at_source(StepRequest { plan: Some(self.plan), ..self.order(MoveStep::Commit) }).await.map(drop)
     }
 
     async fn offer(&mut self, found: StepReply, memory: &ProcessMemory) -> Result<StepReply, FailureReasons> {
@@ -221,14 +221,14 @@ impl MoveDriver {
             plan: Some(self.plan),
             offer: found.offer,
             spec: found.spec.map(|spec| crate::wire::TaskSpec { allowance: cgroup_limits, ..spec }),
-            ..StepRequest::new(self.id, Step::Offer)
+            ..StepRequest::new(self.id, MoveStep::Offer)
         };
         self.is_offered = true;
         let accepted = self.at_target(order(found)).await?;
         if !accepted.wants_digests {
             return Ok(accepted);
         }
-        let mut found = self.service.shared.step(&self.order(Step::Digest)).await;
+        let mut found = self.service.shared.step(&self.order(MoveStep::Digest)).await;
         match found.offer.is_some() {
             true => self.at_target(order(found)).await,
             false => Err(std::mem::take(&mut found.reasons)),
@@ -250,7 +250,8 @@ impl MoveDriver {
         self.enter(Phase::Precopy).await;
         let (mut unsent, mut previous) = (Vec::new(), u64::MAX);
         for _ in 0..ROUNDS_MAX {
-            let scanned = self.at_source(StepRequest { ranges: unsent, ..self.order(Step::Scan) }).await?;
+            let scanned =
+                self.at_source(StepRequest { ranges: unsent, ..self.order(MoveStep::Scan) }).await?;
             let bytes;
             (bytes, unsent) = self.send_all(memory, scanned).await?;
             if bytes <= LAST_ROUND_BYTES || bytes > previous / 4 * 3 {
@@ -270,7 +271,7 @@ impl MoveDriver {
         self.enter(Phase::Freeze).await;
         self.frozen_at = Some(Instant::now());
         let mut frozen =
-            self.at_source(StepRequest { missing, ranges: unsent, ..self.order(Step::Freeze) }).await?;
+            self.at_source(StepRequest { missing, ranges: unsent, ..self.order(MoveStep::Freeze) }).await?;
         let (mut clocks, read_at) = (frozen.clocks.take(), Instant::now());
         let limits = frozen.image.iter_mut().flat_map(|image| &mut image.limits);
         limits.filter(|_| self.request.levelled).for_each(MovePolicy::opt_in);
@@ -281,7 +282,7 @@ impl MoveDriver {
             task: frozen.task.take(),
             ranges,
             output,
-            ..self.order(Step::Layout)
+            ..self.order(MoveStep::Layout)
         })
         .await?;
         self.enter(Phase::Copy).await;
@@ -290,7 +291,7 @@ impl MoveDriver {
         }
         self.enter(Phase::Restore).await;
         clocks.iter_mut().for_each(|clocks| clock::advance(clocks, read_at.elapsed()));
-        self.at_target(StepRequest { clocks, ..self.order(Step::Restore) }).await.map(drop)
+        self.at_target(StepRequest { clocks, ..self.order(MoveStep::Restore) }).await.map(drop)
     }
 
     /// Sends the pages and output of `reply` and its continuations. Returns the bytes of pages, and ranges that cover those it could not read.
@@ -309,12 +310,12 @@ impl MoveDriver {
                 unsent.extend(outcome?);
             }
             if !reply.output.is_empty() {
-                self.at_target(StepRequest { output: reply.output, ..self.order(Step::Output) }).await?;
+                self.at_target(StepRequest { output: reply.output, ..self.order(MoveStep::Output) }).await?;
             }
             if !reply.more {
                 return Ok((bytes, unsent));
             }
-            reply = self.at_source(self.order(Step::More)).await?;
+            reply = self.at_source(self.order(MoveStep::More)).await?;
         }
     }
 
@@ -349,17 +350,17 @@ impl MoveDriver {
     }
 
     async fn abort(&self) {
-        self.service.shared.step(&self.order(Step::Abort)).await;
+        self.service.shared.step(&self.order(MoveStep::Abort)).await;
         self.note_thaw();
         if self.is_offered {
             // A target that misses this discards its copy after a timeout.
-            let _ = self.request_target(&self.order(Step::Abort), STEP_WITHIN / 5).await;
+            let _ = self.request_target(&self.order(MoveStep::Abort), STEP_WITHIN / 5).await;
         }
     }
 
     /// Repeats `Activate` until the target replies. `None` if its processes have ended since the commit point.
     async fn activate(&self) -> Option<StepReply> {
-        let order = StepRequest { plan: Some(self.plan), ..self.order(Step::Activate) };
+        let order = StepRequest { plan: Some(self.plan), ..self.order(MoveStep::Activate) };
         loop {
             match self.request_target(&order, STEP_WITHIN).await {
                 Ok(reply) => return (reply.incarnation == self.plan.incarnation).then_some(reply),
@@ -386,7 +387,7 @@ impl MoveDriver {
         self.note_thaw();
         self.enter(Phase::Finish).await;
         let lost = lost || hop == MoveKind::Onward && !self.plan.orphan && !self.await_home().await;
-        let finished = self.service.shared.step(&StepRequest { lost, ..self.order(Step::Finish) }).await;
+        let finished = self.service.shared.step(&StepRequest { lost, ..self.order(MoveStep::Finish) }).await;
         if lost {
             return (MoveState::Lost, went_down);
         }
@@ -394,7 +395,7 @@ impl MoveDriver {
         if hop == MoveKind::Home {
             // Resuming at home may outlast the timeout, because the shadow first writes all output.
             reasons.extend(
-                self.request_target(&self.order(Step::Resume), STEP_WITHIN)
+                self.request_target(&self.order(MoveStep::Resume), STEP_WITHIN)
                     .await
                     .into_iter()
                     .flat_map(|reply| reply.reasons),

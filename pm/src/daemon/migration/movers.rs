@@ -1,7 +1,7 @@
 //! The daemon's requests to its node's movers, through `ssi-init`.
 
 use crate::daemon::RuntimeState;
-use crate::wire::init::{FromInit, Report, Request, ToInit};
+use crate::wire::init::{FromInit, InitReport, Request, ToInit};
 use crate::wire::migration::{StepReply, StepRequest};
 use parking_lot::Mutex;
 use prost::Message;
@@ -27,7 +27,7 @@ impl MoverRequests {
         let waiting =
             (message.request_id != 0).then(|| self.waiting.lock().remove(&message.request_id)).flatten();
         let reply = match (&message.report, &waiting) {
-            (Some(Report::Migration(reply)), _) => StepReply::decode(reply.clone())
+            (Some(InitReport::Migration(reply)), _) => StepReply::decode(reply.clone())
                 .unwrap_or_else(|_| StepReply::refusal("ssi-init sent a malformed reply")),
             (_, Some(_)) => StepReply::refusal("ssi-init predates migration; restart the node"),
             (_, None) => return Some(message),

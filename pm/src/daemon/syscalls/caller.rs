@@ -24,7 +24,7 @@ pub struct CallerStatus {
     /// The caller's process group in the view; 0 if the group was created outside.
     pub group: u32,
     /// The caller's credentials, as forwarded to other nodes.
-    pub who: call::Caller,
+    pub who: call::CallerCredentials,
     /// PR_SET_NO_NEW_PRIVS is set.
     pub no_new_privs: bool,
     /// The caller's capability bounding set.
@@ -72,8 +72,17 @@ impl CallerStatus {
         let in_view = |text: Option<&str>| text.and_then(|text| numbers(text).nth(1)).unwrap_or(0);
         let (pid, group, session) = (in_view(ids), in_view(groups), in_view(sessions));
         let nested = numbers(ids?).count() > 2;
-        let who =
-            call::Caller { pid, uid, euid, suid, gid, egid, sgid, capabilities: capabilities?, session };
+        let who = call::CallerCredentials {
+            pid,
+            uid,
+            euid,
+            suid,
+            gid,
+            egid,
+            sgid,
+            capabilities: capabilities?,
+            session,
+        };
         Some(CallerStatus { nested, group, who, no_new_privs, bounding })
     }
 
@@ -109,7 +118,7 @@ mod tests {
 
     #[test]
     fn a_status_is_understood() {
-        let who = call::Caller {
+        let who = call::CallerCredentials {
             pid: 16400,
             uid: 1000,
             euid: 1001,

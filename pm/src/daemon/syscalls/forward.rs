@@ -17,7 +17,7 @@ use crate::daemon::rpc::raw;
 use crate::daemon::runtime::RuntimeState;
 use crate::init::check_permission;
 use crate::wire::Signal;
-use crate::wire::call::{Call, CallId, CallKind, CallResult, Caller};
+use crate::wire::call::{Call, CallId, CallKind, CallResult, CallerCredentials};
 use crate::wire::init::Request;
 use crate::wire::peer::{PeerReply, RequestBody};
 use base::NodeId;
@@ -94,7 +94,7 @@ fn outcome(reply: PeerReply) -> CallResult {
 
 impl RuntimeState {
     /// The caller's cluster-wide session id; 0 if the session is node-local.
-    pub(crate) fn session_of(&self, caller: &Caller) -> u32 {
+    pub(crate) fn session_of(&self, caller: &CallerCredentials) -> u32 {
         self.routes().origin(caller.session).map_or(0, |_| caller.session)
     }
 

@@ -13,9 +13,9 @@ use crate::init::tasks::launch::{LaunchError, PreparedLaunch, window_size};
 use crate::init::tasks::task::Task;
 use crate::migrate::STUB;
 use crate::sys::{native, signal};
-use crate::wire::init::Report;
-use crate::wire::migration::{MoveKind, MovePlan, Step, StepReply, StepRequest, TaskState};
-use crate::wire::{Chunk, Credentials, Stdio, TaskId, TaskSpec};
+use crate::wire::init::InitReport;
+use crate::wire::migration::{MoveKind, MovePlan, MoveStep, StepReply, StepRequest, TaskState};
+use crate::wire::{Chunk, Credentials, StdioMode, TaskId, TaskSpec};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
@@ -64,7 +64,7 @@ impl Server {
         if self.moves.activated.contains(&id) {
             return self.step_after_activation(request, order);
         }
-        if step == Step::Offer && !self.moves.has_mover(id) {
+        if step == MoveStep::Offer && !self.moves.has_mover(id) {
             return self.begin_arrival(order);
         }
         let Some(arrival) =
@@ -75,9 +75,9 @@ impl Server {
         arrival.due = Instant::now() + SILENCE_MAX;
         arrival.output.append(&mut order.output);
         match step {
-            Step::Abort => arrival.state = IncomingMoveState::Aborting,
-            Step::Output => return StepDisposition::answer(StepReply::default()),
-            Step::Stage => match self.start_stub(id) {
+            MoveStep::Abort => arrival.state = IncomingMoveState::Aborting,
+            MoveStep::Output => return StepDisposition::answer(StepReply::default()),
+            MoveStep::Stage => match self.start_stub(id) {
                 Ok(pid) => order.stub = pid,
                 Err(LaunchError { errno, what }) => {
                     return StepDisposition::refuse(format!(
@@ -86,7 +86,7 @@ impl Server {
                     ));
                 }
             },
-            Step::Layout => {
+            MoveStep::Layout => {
                 arrival.task = order.task.take();
                 if let Some((task, stub)) = arrival.task.as_ref().zip(arrival.stub.as_ref())
                     && !stub
@@ -106,8 +106,8 @@ impl Server {
                 arrival.threads.clone().into_iter().for_each(|tid| self.unreserve_pid(tid));
                 self.make_room_for_threads();
             }
-            Step::Activate => return self.activate(id),
-            Step::Offer | Step::Restore | Step::KeepAlive => {}
+            MoveStep::Activate => return self.activate(id),
+            MoveStep::Offer | MoveStep::Restore | MoveStep::KeepAlive => {}
             _ => return StepDisposition::refuse("the step is out of order"),
         }
         StepDisposition::Forward(Box::new(order))
@@ -134,7 +134,7 @@ impl Server {
         earlier
             .collect::<Vec<_>>()
             .into_iter()
-            .for_each(|id| self.take_step(0, StepRequest::new(id, Step::Abort)));
+            .for_each(|id| self.take_step(0, StepRequest::new(id, MoveStep::Abort)));
         let arrival = IncomingMove {
             plan,
             threads: Vec::new(),
@@ -183,15 +183,15 @@ impl Server {
         self.cursor.make_room_for_threads(highest.copied().unwrap_or(0));
     }
 
-    pub(in crate::init) fn arrival_reply(&mut self, id: u64, step: Step, reply: &StepReply) {
+    pub(in crate::init) fn arrival_reply(&mut self, id: u64, step: MoveStep, reply: &StepReply) {
         let Some(arrival) = self.moves.arrivals.get_mut(&id) else { return };
         arrival.due = Instant::now() + SILENCE_MAX;
         match step {
-            Step::Restore if reply.reasons.is_empty() && arrival.state == IncomingMoveState::Building => {
+            MoveStep::Restore if reply.reasons.is_empty() && arrival.state == IncomingMoveState::Building => {
                 arrival.state = IncomingMoveState::Restored
             }
-            Step::Resume | Step::Abort => {
-                if step == Step::Resume && !reply.reasons.is_empty() {
+            MoveStep::Resume | MoveStep::Abort => {
+                if step == MoveStep::Resume && !reply.reasons.is_empty() {
                     tracing::error!(
                         "process {} was lost on arrival: {}",
                         arrival.plan.pid,
@@ -213,7 +213,7 @@ impl Server {
             arrival.state == IncomingMoveState::Restored && arrival.stub.as_ref().is_some_and(lives);
         let is_home = arrival.plan.hop() == MoveKind::Home;
         if !(is_ready && (is_home || self.make_task(id).is_some())) {
-            self.take_step(0, StepRequest::new(id, Step::Abort));
+            self.take_step(0, StepRequest::new(id, MoveStep::Abort));
             return StepDisposition::refuse("the copy has died");
         }
         if let Some(arrival) = self.moves.arrivals.get_mut(&id) {
@@ -262,7 +262,7 @@ impl Server {
             if task.orphan {
                 endpoint.detach();
             }
-            if let Some(master) = endpoint.terminal().filter(|_| spec.stdio() == Stdio::Pty)
+            if let Some(master) = endpoint.terminal().filter(|_| spec.stdio() == StdioMode::Pty)
                 && let Ok(modes) = rustix::termios::tcgetattr(master)
             {
                 set_modes(master, modes, spec);
@@ -280,18 +280,18 @@ impl Server {
 
     fn step_after_activation(&mut self, request: u64, order: StepRequest) -> StepDisposition {
         match (order.step(), self.moves.arrivals.get(&order.id).map(|arrival| arrival.state)) {
-            (Step::Resume, Some(IncomingMoveState::Activated)) => {
+            (MoveStep::Resume, Some(IncomingMoveState::Activated)) => {
                 self.moves
                     .arrivals
                     .entry(order.id)
                     .and_modify(|arrival| arrival.state = IncomingMoveState::Resumed);
                 return StepDisposition::Forward(Box::new(order));
             }
-            (Step::Resume, Some(_)) if self.moves.join(order.id, request).is_some() => {
+            (MoveStep::Resume, Some(_)) if self.moves.join(order.id, request).is_some() => {
                 return StepDisposition::Wait;
             }
             // The task's home may have missed the first report.
-            (Step::Activate, _) => {
+            (MoveStep::Activate, _) => {
                 order.plan.and_then(|plan| plan.task).into_iter().for_each(|task| self.report_task(task))
             }
             _ => {}
@@ -314,12 +314,12 @@ impl Server {
         for (id, plan, state, due) in all.collect::<Vec<_>>() {
             match (state, plan.task) {
                 (IncomingMoveState::Activated, _) if now >= due => {
-                    self.take_step(0, StepRequest::new(id, Step::Resume))
+                    self.take_step(0, StepRequest::new(id, MoveStep::Resume))
                 }
                 (IncomingMoveState::Building | IncomingMoveState::Restored, _)
                     if now >= due && !self.moves.is_busy(id) =>
                 {
-                    self.take_step(0, StepRequest::new(id, Step::Abort));
+                    self.take_step(0, StepRequest::new(id, MoveStep::Abort));
                 }
                 // The shadow has executed the stub, but the daemon that it notified has died.
                 (IncomingMoveState::Resumed, Some(task))
@@ -328,7 +328,7 @@ impl Server {
                     let reports = self.tracer.release(task);
                     reports
                         .into_iter()
-                        .chain([Report::ShadowGone(0)])
+                        .chain([InitReport::ShadowGone(0)])
                         .for_each(|report| self.report(task, report));
                 }
                 _ => {}

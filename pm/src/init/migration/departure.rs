@@ -3,8 +3,8 @@
 use super::moves::StepDisposition;
 use crate::init::server::Server;
 use crate::init::streams::endpoint::StreamEndpoint;
-use crate::wire::init::{Report, ShadowUpdate};
-use crate::wire::migration::{MoveKind, MovePlan, Step, StepReply, StepRequest, TaskState};
+use crate::wire::init::{InitReport, ShadowUpdate};
+use crate::wire::migration::{MoveKind, MovePlan, MoveStep, StepReply, StepRequest, TaskState};
 use crate::wire::modes::TerminalModes;
 use crate::wire::{Chunk, StatusChange, StreamOffset, TaskId, WindowSize};
 use std::collections::VecDeque;
@@ -96,21 +96,21 @@ impl Server {
             return StepDisposition::refuse("no such move");
         };
         match (order.step(), departure.state) {
-            (Step::Abort | Step::Finish, OutgoingMoveState::Finishing) => {
+            (MoveStep::Abort | MoveStep::Finish, OutgoingMoveState::Finishing) => {
                 return StepDisposition::answer(StepReply::default());
             }
-            (Step::Abort, _) => departure.state = OutgoingMoveState::Aborting,
-            (Step::Freeze, OutgoingMoveState::Undecided) => {
+            (MoveStep::Abort, _) => departure.state = OutgoingMoveState::Aborting,
+            (MoveStep::Freeze, OutgoingMoveState::Undecided) => {
                 let task = departure.task().and_then(|id| self.tasks.get_mut(&id));
                 task.into_iter().for_each(|task| task.pause(true, &self.poller));
             }
-            (Step::Commit, OutgoingMoveState::Undecided) => {
+            (MoveStep::Commit, OutgoingMoveState::Undecided) => {
                 departure.state = OutgoingMoveState::Committed;
                 departure.plan.incarnation = order.plan.map_or(0, |plan| plan.incarnation);
                 let plan = departure.plan;
                 self.announce_shadow(&plan);
             }
-            (Step::Finish, OutgoingMoveState::Committed) => {
+            (MoveStep::Finish, OutgoingMoveState::Committed) => {
                 departure.state = OutgoingMoveState::Finishing;
                 let (hop, unread) = (departure.plan.hop(), std::mem::take(&mut departure.unread));
                 match departure.task() {
@@ -120,22 +120,25 @@ impl Server {
                     None => {}
                 }
             }
-            (Step::Digest | Step::Track | Step::Scan | Step::More, OutgoingMoveState::Undecided) => {}
+            (
+                MoveStep::Digest | MoveStep::Track | MoveStep::Scan | MoveStep::More,
+                OutgoingMoveState::Undecided,
+            ) => {}
             _ => return StepDisposition::refuse("the move was abandoned"),
         }
         StepDisposition::Forward(Box::new(order))
     }
 
-    pub(in crate::init) fn departure_reply(&mut self, id: u64, step: Step, reply: &mut StepReply) {
+    pub(in crate::init) fn departure_reply(&mut self, id: u64, step: MoveStep, reply: &mut StepReply) {
         let Some(departure) = self.moves.departures.get_mut(&id) else { return };
         match step {
-            Step::Abort => return self.undo_departure(id),
-            Step::Finish => {
+            MoveStep::Abort => return self.undo_departure(id),
+            MoveStep::Finish => {
                 let plan = departure.plan;
                 self.moves.departures.remove(&id);
                 return self.seize_new_shadow(&plan);
             }
-            Step::Freeze if reply.reasons.is_empty() => {
+            MoveStep::Freeze if reply.reasons.is_empty() => {
                 let input = reply.image.as_ref().and_then(|image| image.input.as_ref());
                 departure.unread = input.map(|input| input.content.clone()).unwrap_or_default();
                 if let Some(task) = departure.task().and_then(|id| self.tasks.get_mut(&id)) {
@@ -157,7 +160,9 @@ impl Server {
         match (departure.task(), departure.plan.task) {
             (Some(task), _) => self.resume_task(task),
             // Withdraw the shadow that was announced at the commit point. Only a committed plan has an incarnation.
-            (None, Some(task)) if departure.plan.incarnation != 0 => self.report(task, Report::ShadowGone(0)),
+            (None, Some(task)) if departure.plan.incarnation != 0 => {
+                self.report(task, InitReport::ShadowGone(0))
+            }
             _ => {}
         }
     }
@@ -196,10 +201,10 @@ impl Server {
         self.share_terminal(id, None);
         self.take_terminal(id);
         if change.returned.is_some() {
-            self.report(id, Report::Changed(change));
+            self.report(id, InitReport::Changed(change));
         } else {
             self.drop_task(id);
-            self.report(id, Report::Left(()));
+            self.report(id, InitReport::Left(()));
         }
     }
 
@@ -208,7 +213,11 @@ impl Server {
         if let Some(task) = plan.task.filter(|_| plan.hop() == MoveKind::First) {
             self.report(
                 task,
-                Report::Shadow(ShadowUpdate { pid: plan.pid, node: plan.target, ..ShadowUpdate::default() }),
+                InitReport::Shadow(ShadowUpdate {
+                    pid: plan.pid,
+                    node: plan.target,
+                    ..ShadowUpdate::default()
+                }),
             );
         }
     }
@@ -222,7 +231,7 @@ impl Server {
         let shadow = ShadowUpdate { pid: plan.pid, node: plan.target, ..ShadowUpdate::default() };
         let reports = match self.procfs.stat(plan.pid).filter(|stat| !stat.ended) {
             Some(stat) => self.tracer.seize_unclaimed(task, &shadow, stat.parent),
-            None => vec![Report::ShadowGone(libc::SIGKILL as u32)],
+            None => vec![InitReport::ShadowGone(libc::SIGKILL as u32)],
         };
         reports.into_iter().for_each(|report| self.report(task, report));
     }

@@ -5,13 +5,13 @@
 use super::arrival::IncomingMove;
 use super::departure::OutgoingMove;
 use crate::init::connection::Connection;
-use crate::init::poller::{Readiness, Registration};
+use crate::init::poller::{EpollRegistration, Readiness};
 use crate::init::server::{EventSource, Server};
 use crate::migrate::mover;
 use crate::sys::placeholder;
 use crate::wire::TaskId;
-use crate::wire::init::{FromInit, Report};
-use crate::wire::migration::{MovePlan, Step, StepReply, StepRequest};
+use crate::wire::init::{FromInit, InitReport};
+use crate::wire::migration::{MovePlan, MoveStep, StepReply, StepRequest};
 use crate::wire::placeholder::PlaceholderEvent;
 use bytes::Bytes;
 use prost::Message;
@@ -26,9 +26,9 @@ const MOVERS_MAX: usize = 32;
 #[derive(Debug)]
 struct MoverConnection {
     connection: Connection,
-    registration: Registration,
+    registration: EpollRegistration,
     /// Outstanding steps and the ids of the daemon's requests for them; 0 if no reply is expected.
-    waiting: VecDeque<(Step, u64)>,
+    waiting: VecDeque<(MoveStep, u64)>,
 }
 
 /// The migrations in progress to and from this node.
@@ -106,10 +106,10 @@ impl Server {
     pub(in crate::init) fn take_step(&mut self, request: u64, order: StepRequest) {
         let (id, step) = (order.id, order.step());
         let next = match step {
-            Step::Begin => self.begin_departure(order),
+            MoveStep::Begin => self.begin_departure(order),
             _ if self.moves.departures.contains_key(&id) => self.departure_step(order),
             // The previous daemon has already finished this move.
-            Step::Finish => StepDisposition::answer(StepReply::default()),
+            MoveStep::Finish => StepDisposition::answer(StepReply::default()),
             _ => self.arrival_step(request, order),
         };
         let sent = match next {
@@ -170,7 +170,7 @@ impl Server {
         }
     }
 
-    fn take_reply(&mut self, id: u64, step: Step, request: u64, mut reply: StepReply) {
+    fn take_reply(&mut self, id: u64, step: MoveStep, request: u64, mut reply: StepReply) {
         self.departure_reply(id, step, &mut reply);
         self.arrival_reply(id, step, &reply);
         self.reply_to_step(request, reply);
@@ -197,7 +197,7 @@ impl Server {
     }
 
     fn send_step_reply(&mut self, request_id: u64, reply: StepReply) {
-        let report = Some(Report::Migration(reply.encode_to_vec().into()));
+        let report = Some(InitReport::Migration(reply.encode_to_vec().into()));
         self.send_to_control(FromInit { task: None, request_id, report });
     }
 
@@ -219,7 +219,7 @@ impl Server {
         let ids: Vec<u64> =
             undecided.iter().map(|found| found.0).chain(self.moves.arrivals.keys().copied()).collect();
         self.moves.abandoned.extend(undecided);
-        ids.into_iter().for_each(|id| self.take_step(0, StepRequest::new(id, Step::Abort)));
+        ids.into_iter().for_each(|id| self.take_step(0, StepRequest::new(id, MoveStep::Abort)));
     }
 
     /// Reports the unfinished moves to a new daemon.

@@ -14,7 +14,7 @@ use crate::init::streams::terminal::Terminal;
 use crate::init::tasks::launch::{self, LaunchError, PreparedLaunch};
 use crate::sys::task::SessionRole;
 use crate::wire::placeholder::{Ancestry, PlaceholderEvent};
-use crate::wire::{Stdio, TaskSpec};
+use crate::wire::{StdioMode, TaskSpec};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -62,7 +62,7 @@ impl Server {
         let ancestry = spec.family.filter(|_| spec.keep_pid > INIT);
         let Some(ancestry) = ancestry else {
             let role = match spec.stdio() {
-                Stdio::Pty => SessionRole::Leader { terminal: true },
+                StdioMode::Pty => SessionRole::Leader { terminal: true },
                 _ if spec.agent.is_some() => SessionRole::Leader { terminal: false },
                 _ => SessionRole::Member { group: 0, terminal: None },
             };
@@ -75,7 +75,7 @@ impl Server {
         let terminal = self.terminals.get(&place.session).map(|terminal| &terminal.master);
         let role = match group {
             Some(group) => SessionRole::Member { group, terminal: None },
-            None => SessionRole::Leader { terminal: spec.stdio() == Stdio::Pty },
+            None => SessionRole::Leader { terminal: spec.stdio() == StdioMode::Pty },
         };
         let launch = PreparedLaunch::prepare(
             spec,
@@ -89,7 +89,7 @@ impl Server {
         } else {
             let cgroup_files = launch.plan.doors.len() as u32;
             let foreground = ancestry.foreground && spec.has_keys();
-            let pty = spec.stdio() == Stdio::Pty || launch.is_on_terminal();
+            let pty = spec.stdio() == StdioMode::Pty || launch.is_on_terminal();
             let params = ForkParams { pid: spec.keep_pid, group, foreground, pty, cgroup_files };
             self.fork_from_placeholder(&launch, &place, params)
                 .map_err(refused("start a process in its group and session"))?
@@ -113,7 +113,7 @@ impl Server {
         ancestry: Ancestry,
     ) -> io::Result<(LocalAncestry, Option<u32>)> {
         let own = spec.keep_pid;
-        let leads = ancestry.session == own || (spec.stdio() == Stdio::Pty && !ancestry.terminal);
+        let leads = ancestry.session == own || (spec.stdio() == StdioMode::Pty && !ancestry.terminal);
         let session = if leads { INIT } else { ancestry.session.max(INIT) };
         if session != INIT {
             self.lead_session(session, spec, ancestry.terminal)?;

@@ -20,7 +20,7 @@ use crate::sys::wait::{self, WaitResult};
 use crate::sys::{native, pidfd_proxy, ptrace, signal};
 use crate::wire::Signal;
 use crate::wire::call::CallId;
-use crate::wire::init::{FromInit, Report};
+use crate::wire::init::{FromInit, InitReport};
 use crate::wire::placeholder::{
     PlaceholderEvent, PlaceholderOp, PlaceholderReport, PlaceholderRequest, ProxyExit, RemoteProcess,
 };
@@ -123,8 +123,8 @@ impl Server {
             None => Err(io::Error::from_raw_os_error(libc::EINVAL)),
         };
         let report = match held {
-            Ok(number) => Report::Kin(PlaceholderReport { news: Some(PlaceholderEvent::Held(number)) }),
-            Err(error) => Report::Errno(error.raw_os_error().unwrap_or(libc::EIO) as u32),
+            Ok(number) => InitReport::Kin(PlaceholderReport { news: Some(PlaceholderEvent::Held(number)) }),
+            Err(error) => InitReport::Errno(error.raw_os_error().unwrap_or(libc::EIO) as u32),
         };
         if let Some(daemon) = self.daemons.get_mut(&daemon) {
             daemon.connection.send(&FromInit { task: None, request_id, report: Some(report) });
@@ -263,7 +263,7 @@ impl Server {
         self.send_to_control(FromInit {
             task: None,
             request_id: 0,
-            report: Some(Report::Kin(PlaceholderReport { news: Some(event) })),
+            report: Some(InitReport::Kin(PlaceholderReport { news: Some(event) })),
         });
     }
 }

@@ -9,7 +9,7 @@
 use super::placeholder::{
     self, ForkParams, Placeholder, PlaceholderAction, PlaceholderCommand, PlaceholderMessage,
 };
-use crate::init::poller::{PollKey, Readiness, Registration};
+use crate::init::poller::{EpollRegistration, PollKey, Readiness};
 use crate::init::server::{EventSource, Server};
 use crate::init::tasks::launch;
 use crate::wire::placeholder::PlaceholderEvent;
@@ -41,7 +41,7 @@ struct PlaceholderEntry {
     /// The remote pid and key of its parent placeholder.
     parent: (u32, Option<PollKey>),
     socket: OwnedFd,
-    registration: Registration,
+    registration: EpollRegistration,
     /// The number of tasks and placeholders that use it.
     users: usize,
     /// When the placeholder's last user released it.

@@ -12,8 +12,8 @@
 //! tasks' children have no shadows, and get it through the group's first task (`job`).
 
 use crate::init::server::Server;
-use crate::init::streams::stream::{Input, Output};
-use crate::wire::init::Report;
+use crate::init::streams::stream::{InputStream, OutputStream};
+use crate::wire::init::InitReport;
 use crate::wire::migration::StreamState;
 use crate::wire::record::{self, SignalRecord};
 use crate::wire::{Chunk, SIGNALS, Signal, StreamOffset, TaskId};
@@ -24,14 +24,14 @@ const REAL_TIME: u32 = 32;
 /// The sending end of the signal stream from a shadow (home-node stand-in) to its task.
 #[derive(Debug)]
 pub struct SignalOutput {
-    output: Output,
+    output: OutputStream,
     /// The current daemon has claimed the shadow, and so can route its signals.
     wanted: bool,
 }
 
 impl Default for SignalOutput {
     fn default() -> SignalOutput {
-        SignalOutput { output: Output::new(SIGNALS), wanted: true }
+        SignalOutput { output: OutputStream::new(SIGNALS), wanted: true }
     }
 }
 
@@ -80,18 +80,18 @@ impl SignalOutput {
 
 /// The receiving end of a task's signal stream.
 #[derive(Debug)]
-pub struct SignalInput(Input);
+pub struct SignalInput(InputStream);
 
 impl Default for SignalInput {
     fn default() -> SignalInput {
-        SignalInput(Input::new(SIGNALS))
+        SignalInput(InputStream::new(SIGNALS))
     }
 }
 
 impl SignalInput {
     /// For a task that has received `offset` bytes of signals on other nodes.
     pub fn resumed(offset: u64) -> SignalInput {
-        SignalInput(Input::resumed(&StreamState {
+        SignalInput(InputStream::resumed(&StreamState {
             input: Some(SIGNALS),
             accepted: offset,
             ..StreamState::default()
@@ -147,7 +147,7 @@ impl Server {
         } else {
             self.undelivered.remove(&id);
         }
-        self.report(id, Report::Accepted(mark));
+        self.report(id, InitReport::Accepted(mark));
     }
 
     /// Retries delivery to tasks whose signal queue was full.

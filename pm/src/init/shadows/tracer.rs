@@ -7,7 +7,7 @@ use crate::init::process::Procfs;
 use crate::sys::ptrace::SignalSender;
 use crate::sys::wait::{CONTINUED, WaitResult};
 use crate::sys::{native, ptrace, signal};
-use crate::wire::init::{self, Report};
+use crate::wire::init::{self, InitReport};
 use crate::wire::placeholder::{PARENT_DEATH, stops, wants_terminal};
 use crate::wire::record::SignalRecord;
 use crate::wire::{Signal, StatusChange, TaskId};
@@ -74,10 +74,10 @@ impl Tracer {
     }
 
     /// The reports about all shadows for a new control daemon.
-    pub fn states(&self) -> Vec<(TaskId, Report)> {
+    pub fn states(&self) -> Vec<(TaskId, InitReport)> {
         let living = self.shadows.iter().filter(|(_, seized)| !seized.shadow.is_released());
         let state =
-            |pid, node| Report::Shadow(init::ShadowUpdate { pid, node, ..init::ShadowUpdate::default() });
+            |pid, node| InitReport::Shadow(init::ShadowUpdate { pid, node, ..init::ShadowUpdate::default() });
         living.map(|(pid, seized)| (seized.task, state(*pid, seized.node))).collect()
     }
 
@@ -85,7 +85,7 @@ impl Tracer {
     /// or its unaccepted signals.
     ///
     /// A process that has another tracer (strace, gdb) is left alone; its task runs unmirrored.
-    pub fn seize(&mut self, task: TaskId, wanted: &init::ShadowUpdate, parent: u32) -> Vec<Report> {
+    pub fn seize(&mut self, task: TaskId, wanted: &init::ShadowUpdate, parent: u32) -> Vec<InitReport> {
         let init::ShadowUpdate { pid, node, .. } = *wanted;
         if let Some(seized) = self.shadows.get_mut(&pid).filter(|seized| seized.task == task) {
             seized.node = node;
@@ -118,7 +118,7 @@ impl Tracer {
                 );
                 Vec::new()
             }
-            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => vec![Report::ShadowGone(0)],
+            Err(error) if error.raw_os_error() == Some(libc::ESRCH) => vec![InitReport::ShadowGone(0)],
             Err(error) => {
                 tracing::warn!("cannot seize the shadow {pid}: {error}; its task is not mirrored");
                 Vec::new()
@@ -127,7 +127,12 @@ impl Tracer {
     }
 
     /// Seizes a process that has just become the shadow of `task`. Its signals are kept until the daemon asks for it.
-    pub fn seize_unclaimed(&mut self, task: TaskId, wanted: &init::ShadowUpdate, parent: u32) -> Vec<Report> {
+    pub fn seize_unclaimed(
+        &mut self,
+        task: TaskId,
+        wanted: &init::ShadowUpdate,
+        parent: u32,
+    ) -> Vec<InitReport> {
         let reports = self.seize(task, wanted, parent);
         self.find(task).into_iter().for_each(|(_, seized)| seized.signals.forget_daemon());
         reports
@@ -139,14 +144,14 @@ impl Tracer {
     }
 
     /// The runner has accepted the shadow's signals before `offset`.
-    pub fn acknowledge(&mut self, task: TaskId, offset: u64) -> Vec<Report> {
+    pub fn acknowledge(&mut self, task: TaskId, offset: u64) -> Vec<InitReport> {
         let Some((pid, seized)) = self.find(task) else { return Vec::new() };
         seized.signals.acknowledge(offset);
         self.resume_held(pid)
     }
 
     /// Lets the shadow of `task` mirror what the task did, unless it has already.
-    pub fn mirror(&mut self, task: TaskId, change: &StatusChange) -> Vec<Report> {
+    pub fn mirror(&mut self, task: TaskId, change: &StatusChange) -> Vec<InitReport> {
         let status = change.wait_status;
         if let Some((_, seized)) = self.find(task) {
             if change.sequence != 0
@@ -173,7 +178,7 @@ impl Tracer {
     }
 
     /// Continues in the foreground a task that stopped for terminal access while its shadow has the terminal.
-    pub fn continue_in_foreground(&mut self, task: TaskId) -> Vec<Report> {
+    pub fn continue_in_foreground(&mut self, task: TaskId) -> Vec<InitReport> {
         let number = libc::SIGCONT as u32;
         let (kindred, foreground, privileged) = (true, true, true);
         let signal = Signal { number, kindred, foreground, privileged, ..Signal::default() };
@@ -185,7 +190,7 @@ impl Tracer {
     }
 
     /// Detaches from the shadow of a task that does not exist, and delivers to it the signals that it received for that task.
-    pub fn release(&mut self, task: TaskId) -> Vec<Report> {
+    pub fn release(&mut self, task: TaskId) -> Vec<InitReport> {
         let found = self.find(task).filter(|(_, seized)| !seized.shadow.is_released());
         let sent = found.map(|(pid, seized)| (pid, seized.signals.take_back()));
         let reports = self.handle_event(task, Event::NoTask);
@@ -199,7 +204,7 @@ impl Tracer {
         self.shadows.iter_mut().find(|(_, seized)| seized.task == task).map(|(pid, seized)| (*pid, seized))
     }
 
-    fn handle_event(&mut self, task: TaskId, event: Event) -> Vec<Report> {
+    fn handle_event(&mut self, task: TaskId, event: Event) -> Vec<InitReport> {
         let Some((pid, seized)) = self.find(task) else { return Vec::new() };
         let effects = seized.shadow.handle(event);
         self.execute(pid, effects);
@@ -207,7 +212,7 @@ impl Tracer {
     }
 
     /// Resumes a held signal delivery if there is room, and returns the new reports.
-    fn resume_held(&mut self, pid: u32) -> Vec<Report> {
+    fn resume_held(&mut self, pid: u32) -> Vec<InitReport> {
         let Some(seized) = self.shadows.get_mut(&pid) else { return Vec::new() };
         match seized.held.take_if(|_| !seized.signals.is_full() || seized.shadow.is_released()) {
             Some(waited) => self.changed(&waited).map(|(_, reports)| reports).unwrap_or_default(),
@@ -216,7 +221,7 @@ impl Tracer {
     }
 
     /// Handles a status change. For a shadow, returns its task and the reports to send.
-    pub fn changed(&mut self, waited: &WaitResult) -> Option<(TaskId, Vec<Report>)> {
+    pub fn changed(&mut self, waited: &WaitResult) -> Option<(TaskId, Vec<InitReport>)> {
         let pid = waited.pid;
         let seized = self.shadows.get_mut(&pid)?;
         let task = seized.task;
@@ -225,7 +230,7 @@ impl Tracer {
             if waited.status & 0x7f != 0 {
                 empty_cores();
             }
-            return Some((task, vec![Report::ShadowGone(waited.status)]));
+            return Some((task, vec![InitReport::ShadowGone(waited.status)]));
         }
         if waited.status == CONTINUED {
             return Some((task, Vec::new()));
@@ -283,8 +288,8 @@ impl Tracer {
 
 impl TracedShadow {
     /// The signal chunks to send to the daemon.
-    fn take_reports(&mut self) -> Vec<Report> {
-        std::iter::from_fn(|| self.signals.next_chunk()).map(Report::ShadowSignals).collect()
+    fn take_reports(&mut self) -> Vec<InitReport> {
+        std::iter::from_fn(|| self.signals.next_chunk()).map(InitReport::ShadowSignals).collect()
     }
 
     /// Queues a signal that the shadow received. Its parent-death signal becomes an `orphaned` record.

@@ -1,11 +1,11 @@
 //! Our end of one of a task's descriptors: a pipe, a terminal's master, or a channel's socket.
 
-use super::stream::{Input, Output};
-use crate::init::poller::{Poller, Readiness, Registration};
+use super::stream::{InputStream, OutputStream};
+use crate::init::poller::{EpollRegistration, Poller, Readiness};
 use crate::init::process::Procfs;
 use crate::sys::pipe;
 use crate::wire::migration::{StreamPipe, StreamState};
-use crate::wire::{Chunk, StreamOffset, TO_THE_END, Window};
+use crate::wire::{Chunk, FlowWindow, StreamOffset, TO_THE_END};
 use base::rope::take_read;
 use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -34,7 +34,7 @@ const END_OF_TRANSMISSION: u8 = 4;
 pub struct StreamEndpoint {
     kind: EndpointKind,
     fd: Option<OwnedFd>,
-    registration: Registration,
+    registration: EpollRegistration,
     closing: bool,
     /// This endpoint does not read the shared terminal; only one of those sharing it does.
     silent: bool,
@@ -61,9 +61,9 @@ pub struct StreamEndpoint {
     /// Identifies the task's end of the pipe.
     inode: u64,
     /// The stream that is written to the task.
-    pub input: Option<Input>,
+    pub input: Option<InputStream>,
     /// The stream that is read from the task.
-    pub output: Option<Output>,
+    pub output: Option<OutputStream>,
 }
 
 impl StreamEndpoint {
@@ -75,8 +75,8 @@ impl StreamEndpoint {
         poller: &mut Poller,
         kind: EndpointKind,
         fd: OwnedFd,
-        input: Option<Input>,
-        output: Option<Output>,
+        input: Option<InputStream>,
+        output: Option<OutputStream>,
     ) -> io::Result<StreamEndpoint> {
         rustix::io::ioctl_fionbio(&fd, true)?;
         let mut endpoint = StreamEndpoint {
@@ -150,7 +150,7 @@ impl StreamEndpoint {
         if self.is_shared_input { self.accepted() } else { Some(mark) }
     }
 
-    pub fn registration(&self) -> &Registration {
+    pub fn registration(&self) -> &EpollRegistration {
         &self.registration
     }
 
@@ -173,7 +173,8 @@ impl StreamEndpoint {
         }
         let read =
             !self.silent && !self.gathers && self.output.as_ref().is_some_and(|output| output.room() > 0);
-        let sips = |input: &Input| self.ack_on_read && input.written() > self.drained && !input.is_broken();
+        let sips =
+            |input: &InputStream| self.ack_on_read && input.written() > self.drained && !input.is_broken();
         let write = self.input.as_ref().is_some_and(|input| !input.next_bytes().is_empty() || sips(input));
         poller.watch(
             &mut self.registration,
@@ -195,7 +196,7 @@ impl StreamEndpoint {
             Ok(length) => {
                 self.output_since_input = self.output_since_input.saturating_add(length);
                 let is_bulk =
-                    output.window() == Window::WIDE && self.output_since_input >= Window::WIDE.batch;
+                    output.window() == FlowWindow::WIDE && self.output_since_input >= FlowWindow::WIDE.batch;
                 if self.kind == EndpointKind::Pipe && (is_bulk || length >= pipe::USUAL_BYTES) {
                     let is_large = pipe::enlarge(fd, output.window());
                     self.gathers = is_large && length < room.min(pipe::USUAL_BYTES);
@@ -304,7 +305,7 @@ impl StreamEndpoint {
         }
         self.last = true;
         if self.silent {
-            self.output.iter_mut().for_each(Output::finish);
+            self.output.iter_mut().for_each(OutputStream::finish);
         }
         while self.read() {}
     }
@@ -363,13 +364,14 @@ impl StreamEndpoint {
 
     /// Total bytes transferred, in both directions.
     pub fn carried(&self) -> u64 {
-        self.input.as_ref().map_or(0, Input::written) + self.output.as_ref().map_or(0, Output::length)
+        self.input.as_ref().map_or(0, InputStream::written)
+            + self.output.as_ref().map_or(0, OutputStream::length)
     }
 
     /// Enables the wide window.
     pub fn widen(&mut self, poller: &Poller) {
-        self.input.iter_mut().for_each(Input::widen);
-        self.output.iter_mut().for_each(Output::widen);
+        self.input.iter_mut().for_each(InputStream::widen);
+        self.output.iter_mut().for_each(OutputStream::widen);
         let _ = self.watch(poller);
     }
 
@@ -378,7 +380,7 @@ impl StreamEndpoint {
         let stream = self
             .output
             .as_ref()
-            .map(Output::number)
+            .map(OutputStream::number)
             .or(self.input.as_ref().map(|input| input.mark().stream))?;
         (self.kind == EndpointKind::Pipe).then_some(StreamPipe { stream, inode: self.inode })
     }
@@ -396,7 +398,7 @@ impl StreamEndpoint {
         {
             // The loop is bounded, because other processes may keep writing to a terminal.
             for _ in 0..64 {
-                let mut buffer = Vec::with_capacity(Window::WIDE.batch);
+                let mut buffer = Vec::with_capacity(FlowWindow::WIDE.batch);
                 let Ok(1..) = rustix::io::read(fd, spare_capacity(&mut buffer)) else { break };
                 output.push(take_read(&mut buffer));
             }
@@ -410,8 +412,8 @@ impl StreamEndpoint {
 
     /// Continues what [`StreamEndpoint::save`] described on another node.
     pub fn restore(&mut self, state: &StreamState, chunks: &[Chunk], procfs: &Procfs) {
-        self.input = state.input.map(|_| Input::resumed(state));
-        self.output = state.output.map(|_| Output::resumed(state));
+        self.input = state.input.map(|_| InputStream::resumed(state));
+        self.output = state.output.map(|_| OutputStream::resumed(state));
         (self.ack_on_read, self.drained) = (state.drained.is_some(), state.drained());
         if let Some(output) = &mut self.output {
             chunks

@@ -1,11 +1,11 @@
 //! Schedules the tasks' streams in the event loop: when they are read, and when output goes to the daemon.
 
 use super::endpoint::StreamEndpoint;
-use super::stream::Output;
+use super::stream::OutputStream;
 use crate::init::poller::{PollKey, Readiness};
 use crate::init::server::{DaemonRole, Server};
 use crate::wire::TaskId;
-use crate::wire::init::{FromInit, Report};
+use crate::wire::init::{FromInit, InitReport};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -47,7 +47,7 @@ impl Server {
         let found = task.endpoints.iter_mut().find(|end| end.registration().key() == key);
         let Some(endpoint) = found else { return };
         if ready.read && endpoint.read() {
-            let only_ends = endpoint.output.as_ref().is_some_and(Output::only_ends);
+            let only_ends = endpoint.output.as_ref().is_some_and(OutputStream::only_ends);
             if only_ends && !has_ended {
                 self.closing.add(id, EOF_DELAY);
             } else {
@@ -68,7 +68,7 @@ impl Server {
             self.hang_up_on(id);
         }
         if let Some(mark) = event {
-            self.report(id, Report::Accepted(mark));
+            self.report(id, InitReport::Accepted(mark));
         }
         self.count_carried(id);
     }
@@ -82,7 +82,7 @@ impl Server {
             task.endpoints.iter_mut().for_each(|endpoint| endpoint.widen(&self.poller));
             task.started.wide = true;
             let started = task.started.clone();
-            self.report(id, Report::Started(started));
+            self.report(id, InitReport::Started(started));
         }
     }
 
@@ -115,7 +115,7 @@ impl Server {
             };
             for output in task.endpoints.iter_mut().filter_map(|end| end.output.as_mut()) {
                 while let Some(chunk) = output.next_chunk() {
-                    let report = Some(Report::Output(chunk));
+                    let report = Some(InitReport::Output(chunk));
                     daemon.connection.send(&FromInit { task: Some(id), request_id: 0, report });
                 }
             }

@@ -8,13 +8,13 @@
 //! ```
 
 use crate::wire::migration::StreamState;
-use crate::wire::{Chunk, StreamOffset, Window};
+use crate::wire::{Chunk, FlowWindow, StreamOffset};
 use base::Rope;
 use bytes::Bytes;
 
 /// An output stream, from the task to its client.
 #[derive(Debug)]
-pub struct Output {
+pub struct OutputStream {
     stream: u32,
     wide: bool,
     kept: Rope,
@@ -24,10 +24,10 @@ pub struct Output {
     end_sent: bool,
 }
 
-impl Output {
+impl OutputStream {
     /// An empty stream with this number.
-    pub fn new(stream: u32) -> Output {
-        Output {
+    pub fn new(stream: u32) -> OutputStream {
+        OutputStream {
             stream,
             wide: false,
             kept: Rope::default(),
@@ -38,10 +38,10 @@ impl Output {
         }
     }
 
-    /// The stream that [`Output::save`] described, without its bytes.
-    pub fn resumed(state: &StreamState) -> Output {
+    /// The stream that [`OutputStream::save`] described, without its bytes.
+    pub fn resumed(state: &StreamState) -> OutputStream {
         let StreamState { acknowledged, ended, .. } = *state;
-        Output { acknowledged, sent: acknowledged, ended, ..Output::new(state.output()) }
+        OutputStream { acknowledged, sent: acknowledged, ended, ..OutputStream::new(state.output()) }
     }
 
     /// Saves the stream's state for another node, and returns the retained bytes.
@@ -49,7 +49,7 @@ impl Output {
         (state.output, state.acknowledged, state.ended) = (Some(self.stream), self.acknowledged, self.ended);
         let mut from = 0;
         let next = || {
-            let data = self.kept.piece(from, Window::NARROW.piece);
+            let data = self.kept.piece(from, FlowWindow::NARROW.piece);
             from += data.len();
             (!data.is_empty()).then_some(Chunk { stream: self.stream, data, ..Chunk::default() })
         };
@@ -67,8 +67,8 @@ impl Output {
     }
 
     /// The current window.
-    pub fn window(&self) -> Window {
-        Window::of(self.wide, self.stream, self.acknowledged)
+    pub fn window(&self) -> FlowWindow {
+        FlowWindow::of(self.wide, self.stream, self.acknowledged)
     }
 
     /// How many bytes may be read from the task now.
@@ -129,7 +129,7 @@ impl Output {
 
 /// An input stream, from the client to the task.
 #[derive(Debug)]
-pub struct Input {
+pub struct InputStream {
     stream: u32,
     wide: bool,
     kept: Rope,
@@ -145,10 +145,10 @@ pub struct Input {
     broken: bool,
 }
 
-impl Input {
+impl InputStream {
     /// An empty stream with this number.
-    pub fn new(stream: u32) -> Input {
-        Input {
+    pub fn new(stream: u32) -> InputStream {
+        InputStream {
             stream,
             wide: false,
             kept: Rope::default(),
@@ -168,14 +168,14 @@ impl Input {
     }
 
     /// The current window.
-    pub fn window(&self) -> Window {
-        Window::of(self.wide, self.stream, self.accepted)
+    pub fn window(&self) -> FlowWindow {
+        FlowWindow::of(self.wide, self.stream, self.accepted)
     }
 
-    /// The stream that [`Input::save`] described. The home node sends again what was not accepted.
-    pub fn resumed(state: &StreamState) -> Input {
+    /// The stream that [`InputStream::save`] described. The home node sends again what was not accepted.
+    pub fn resumed(state: &StreamState) -> InputStream {
         let StreamState { accepted, written, closed, broken, .. } = *state;
-        Input { accepted, written, ends: closed, closed, broken, ..Input::new(state.input()) }
+        InputStream { accepted, written, ends: closed, closed, broken, ..InputStream::new(state.input()) }
     }
 
     /// Saves the stream's state for another node.
@@ -244,7 +244,7 @@ impl Input {
         self.broken = true;
     }
 
-    /// True after [`Input::discard`].
+    /// True after [`InputStream::discard`].
     pub fn is_broken(&self) -> bool {
         self.broken
     }
@@ -263,7 +263,7 @@ impl Input {
 
     /// The accepted offset, if an acknowledgement is due.
     pub fn take_ack(&mut self) -> Option<StreamOffset> {
-        let credit = Window::of(self.wide, self.stream, self.acknowledged).credit;
+        let credit = FlowWindow::of(self.wide, self.stream, self.acknowledged).credit;
         let is_due = self.is_urgent || self.accepted - self.acknowledged >= credit as u64;
         is_due.then(|| {
             (self.acknowledged, self.is_urgent) = (self.accepted, false);
@@ -285,7 +285,7 @@ mod tests {
 
     #[test]
     fn a_new_daemon_hears_everything_that_was_not_acknowledged_once_more() {
-        let mut output = Output::new(1);
+        let mut output = OutputStream::new(1);
         output.push("hello world".into());
         assert_eq!(output.next_chunk().unwrap().data, b"hello world"[..]);
         assert_eq!(output.next_chunk(), None);
@@ -305,8 +305,8 @@ mod tests {
 
     #[test]
     fn a_full_window_stops_reading_until_it_is_acknowledged() {
-        let mut output = Output::new(1);
-        output.push(vec![7; Window::NARROW.bytes].into());
+        let mut output = OutputStream::new(1);
+        output.push(vec![7; FlowWindow::NARROW.bytes].into());
         assert_eq!(output.room(), 0);
         output.acknowledge(10);
         assert_eq!(output.room(), 10);
@@ -314,19 +314,19 @@ mod tests {
 
     #[test]
     fn input_with_a_gap_or_beyond_the_window_is_not_taken() {
-        let mut input = Input::new(0);
+        let mut input = InputStream::new(0);
         input.push(&Chunk { stream: 0, offset: 5, data: Bytes::from_static(b"x"), end: true });
         assert_eq!(input.next_bytes(), b"");
-        let much = vec![1; Window::NARROW.bytes + 9];
+        let much = vec![1; FlowWindow::NARROW.bytes + 9];
         input.push(&Chunk { stream: 0, offset: 0, data: much.into(), end: true });
-        input.wrote(Window::NARROW.bytes);
+        input.wrote(FlowWindow::NARROW.bytes);
         assert!(!input.take_end(), "nine bytes and the end have to come again");
-        assert_eq!(input.mark().offset, Window::NARROW.bytes as u64);
+        assert_eq!(input.mark().offset, FlowWindow::NARROW.bytes as u64);
     }
 
     #[test]
     fn what_is_accepted_is_told_when_it_is_worth_a_message_and_to_whoever_sends_it_again() {
-        let (mut input, credit) = (Input::new(0), Window::NARROW.credit);
+        let (mut input, credit) = (InputStream::new(0), FlowWindow::NARROW.credit);
         let chunk = |offset: usize| Chunk {
             stream: 0,
             offset: offset as u64,
@@ -344,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_stream_that_nobody_reads_swallows_everything() {
-        let mut input = Input::new(0);
+        let mut input = InputStream::new(0);
         input.push(&Chunk { stream: 0, offset: 0, data: Bytes::from_static(b"abc"), end: false });
         input.discard();
         input.push(&Chunk { stream: 0, offset: 3, data: Bytes::from_static(b"de"), end: true });
@@ -355,15 +355,15 @@ mod tests {
     #[test]
     fn only_bulk_of_a_wide_task_gets_a_wide_window() {
         let room = |stream, wide, arrived: u64| {
-            let mut output = Output { wide, ..Output::new(stream) };
+            let mut output = OutputStream { wide, ..OutputStream::new(stream) };
             output.push(vec![0; arrived as usize].into());
             output.acknowledge(arrived);
             output.room()
         };
-        assert_eq!(room(1, true, WIDE_FROM), Window::WIDE.bytes);
+        assert_eq!(room(1, true, WIDE_FROM), FlowWindow::WIDE.bytes);
         let others =
             [room(1, true, WIDE_FROM - 1), room(1, false, WIDE_FROM), room(TERMINAL, true, WIDE_FROM)];
-        assert_eq!(others, [Window::NARROW.bytes; 3]);
+        assert_eq!(others, [FlowWindow::NARROW.bytes; 3]);
     }
 
     proptest! {
@@ -371,7 +371,7 @@ mod tests {
         fn sender_and_receiver_never_wait_for_each_other_while_the_window_widens(
             steps in prop::collection::vec((20_000usize..300_000, 20_000usize..300_000), 1..8),
         ) {
-            let (mut sender, mut receiver) = (Output::new(0), Input::new(0));
+            let (mut sender, mut receiver) = (OutputStream::new(0), InputStream::new(0));
             sender.widen();
             receiver.widen();
             let zeros = Bytes::from(vec![0; 300_000]);
@@ -383,7 +383,7 @@ mod tests {
                 receiver.wrote(taken.min(receiver.kept.len()));
                 receiver.take_ack().into_iter().for_each(|mark| sender.acknowledge(mark.offset));
             }
-            prop_assert_eq!(sender.window(), Window::WIDE);
+            prop_assert_eq!(sender.window(), FlowWindow::WIDE);
         }
 
         #[test]
@@ -391,7 +391,7 @@ mod tests {
             data in prop::collection::vec(any::<u8>(), 0..200),
             cuts in prop::collection::vec((0usize..200, 0usize..60), 0..40),
         ) {
-            let (mut input, mut written) = (Input::new(0), Vec::new());
+            let (mut input, mut written) = (InputStream::new(0), Vec::new());
             let whole = Chunk { stream: 0, offset: 0, data: data.clone().into(), end: true };
             let chunks = cuts.into_iter().map(|(at, len)| {
                 let at = at.min(data.len());

@@ -6,7 +6,7 @@ use crate::init::placeholders::ancestry::LocalAncestry;
 use crate::init::server::{EventSource, Server};
 use crate::sys::memory;
 use crate::sys::wait::{self, CONTINUED, WaitResult};
-use crate::wire::init::Report;
+use crate::wire::init::InitReport;
 use crate::wire::{StartedTask, TaskFailure, TaskId, TaskSpec, WIDE_FROM};
 use std::time::Instant;
 
@@ -20,8 +20,10 @@ impl Server {
     pub(in crate::init) fn spawn(&mut self, id: TaskId, spec: TaskSpec) {
         if let Some(task) = self.tasks.get(&id) {
             if task.launching.is_none() {
-                let reports =
-                    [Some(Report::Started(task.started.clone())), task.change.clone().map(Report::Changed)];
+                let reports = [
+                    Some(InitReport::Started(task.started.clone())),
+                    task.change.clone().map(InitReport::Changed),
+                ];
                 reports.into_iter().flatten().for_each(|report| self.report(id, report));
             }
             return;
@@ -35,7 +37,7 @@ impl Server {
             }
             Err(LaunchError { errno, what }) => {
                 let node = self.config.node.0;
-                self.report(id, Report::Failed(TaskFailure { errno: errno as u32, what, node }));
+                self.report(id, InitReport::Failed(TaskFailure { errno: errno as u32, what, node }));
             }
         }
     }
@@ -101,7 +103,7 @@ impl Server {
             LaunchOutcome::Unknown => {}
             LaunchOutcome::Failed(failed) => {
                 self.drop_task(id);
-                self.report(id, Report::Failed(failed));
+                self.report(id, InitReport::Failed(failed));
             }
             LaunchOutcome::Runs => {
                 if let Some(key) = task.finish_launch(&self.poller) {
@@ -109,9 +111,9 @@ impl Server {
                 }
                 let (started, change) = (task.started.clone(), task.change.clone());
                 self.pending_output.insert(id);
-                self.report(id, Report::Started(started));
+                self.report(id, InitReport::Started(started));
                 if let Some(change) = change {
-                    self.report(id, Report::Changed(change));
+                    self.report(id, InitReport::Changed(change));
                 }
             }
         }
@@ -225,7 +227,7 @@ impl Server {
             self.take_terminal(id);
         }
         if let Some(change) = change {
-            self.report(id, Report::Changed(change));
+            self.report(id, InitReport::Changed(change));
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use crate::init::poller::Poller;
 use crate::init::streams::endpoint::{EndpointKind, StreamEndpoint};
-use crate::init::streams::stream::{Input, Output};
+use crate::init::streams::stream::{InputStream, OutputStream};
 use crate::init::streams::terminal::set_modes;
 use crate::sys::null;
 use crate::sys::task::{ExecParams, InteriorNul, LaunchPlan, LaunchStep, SessionRole, join};
 use crate::wire::stream::has;
-use crate::wire::{CHANNEL, Limit, STDERR, STDIN, STDOUT, Stdio, TERMINAL, TaskSpec};
+use crate::wire::{CHANNEL, ResourceLimit, STDERR, STDIN, STDOUT, StdioMode, TERMINAL, TaskSpec};
 use bytes::Bytes;
 use rustix::fs::{Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
@@ -68,7 +68,7 @@ impl PreparedLaunch {
     /// No descriptors or ptys are left, or the specification is invalid.
     pub fn prepare(
         spec: &TaskSpec,
-        limits: &[Limit],
+        limits: &[ResourceLimit],
         cgroup_files: Vec<OwnedFd>,
         role: SessionRole,
         terminal: Option<&OwnedFd>,
@@ -112,7 +112,7 @@ impl PreparedLaunch {
     /// A descriptor cannot be registered.
     pub fn attach(self, poller: &mut Poller) -> std::io::Result<(Vec<StreamEndpoint>, OwnedFd)> {
         let attach = |end: UnregisteredEndpoint| {
-            let (input, output) = (end.input.map(Input::new), end.output.map(Output::new));
+            let (input, output) = (end.input.map(InputStream::new), end.output.map(OutputStream::new));
             StreamEndpoint::new(poller, end.kind, end.fd, input, output)
         };
         let endpoints = self.ends.into_iter().map(attach).collect::<Result<_, _>>()?;
@@ -138,7 +138,11 @@ fn environment(spec: &TaskSpec, descriptors: usize) -> Vec<Bytes> {
 }
 
 /// The child's exec parameters, without its descriptors.
-fn exec_params(spec: &TaskSpec, limits: &[Limit], descriptors: usize) -> Result<ExecParams, LaunchError> {
+fn exec_params(
+    spec: &TaskSpec,
+    limits: &[ResourceLimit],
+    descriptors: usize,
+) -> Result<ExecParams, LaunchError> {
     let Some(program) = program(spec) else {
         return Err(LaunchError::new(libc::ENOENT, "exec: no program is named"));
     };
@@ -207,7 +211,7 @@ fn standard_streams(
     spec: &TaskSpec,
     session: Option<&OwnedFd>,
 ) -> Result<(Vec<OwnedFd>, Vec<UnregisteredEndpoint>), LaunchError> {
-    if spec.stdio() == Stdio::Pty {
+    if spec.stdio() == StdioMode::Pty {
         return terminal(spec, session);
     }
     let mut ends = Vec::new();
@@ -230,7 +234,7 @@ fn standard_streams(
                 making("open /", rustix::fs::open("/", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()))?
             }
             None if spec.has_null(stream) => making("open /dev/null", null::open(stream))?,
-            None if stream == STDERR && spec.stdio() == Stdio::Merged => copy(&streams[STDOUT as usize])?,
+            None if stream == STDERR && spec.stdio() == StdioMode::Merged => copy(&streams[STDOUT as usize])?,
             None => {
                 let (read, write) = pipe()?;
                 let reads = stream == STDIN;

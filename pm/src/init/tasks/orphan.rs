@@ -11,7 +11,7 @@ use super::task::Task;
 use crate::init::kill::{self, SignalTargets};
 use crate::init::process::Stat;
 use crate::init::server::Server;
-use crate::wire::init::Report;
+use crate::wire::init::InitReport;
 use crate::wire::placeholder::OrphanReason;
 use crate::wire::{Signal, StartedTask, TaskFailure, TaskId};
 
@@ -22,7 +22,7 @@ impl Server {
             let what = "the task is not known any more".into();
             return self.report(
                 id,
-                Report::Failed(TaskFailure { errno: libc::ESRCH as u32, what, node: self.config.node.0 }),
+                InitReport::Failed(TaskFailure { errno: libc::ESRCH as u32, what, node: self.config.node.0 }),
             );
         };
         task.orphan = true;

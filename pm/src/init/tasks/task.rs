@@ -7,12 +7,12 @@
 
 use super::launch;
 use crate::init::placeholders::ancestry::LocalAncestry;
-use crate::init::poller::{PollKey, Poller, Readiness, Registration};
+use crate::init::poller::{EpollRegistration, PollKey, Poller, Readiness};
 use crate::init::shadows::signals::SignalInput;
 use crate::init::streams::endpoint::StreamEndpoint;
 use crate::sys::task::{LaunchStep, REPORT_BYTES};
 use crate::sys::wait::WaitResult;
-use crate::wire::init::{Report, TaskState};
+use crate::wire::init::{InitReport, TaskState};
 use crate::wire::{StartedTask, StatusChange, StreamOffset, TaskFailure, TaskSpec};
 use rustix::io::Errno;
 use std::os::fd::OwnedFd;
@@ -34,7 +34,7 @@ pub enum LaunchOutcome {
 pub struct PendingLaunch {
     /// The pipe on which the child reports a failure.
     pub error_pipe: OwnedFd,
-    pub registration: Registration,
+    pub registration: EpollRegistration,
     /// The task's specification, kept to describe a failure.
     pub spec: TaskSpec,
 }
@@ -57,13 +57,13 @@ pub struct Task {
     born: Instant,
     /// The task has its terminal, or has asked for it: see [`TaskSpec::has_keys`].
     pub has_keys: bool,
-    /// See [`TaskSpec::detached`].
+    /// The client has detached from its terminal, so the loss of its node does not hang up the task.
     pub detached: bool,
-    /// See [`TaskSpec::may_widen`].
+    /// The task may switch to the wide flow-control window; see [`TaskSpec::may_widen`].
     pub may_widen: bool,
     /// A process has sent the task SIGTTIN or SIGTTOU, which will stop it.
     pub asked_to_stop: bool,
-    /// See `StatusChange::key`.
+    /// The last signal that a key on the task's terminal generated; 0: none.
     pub key: u32,
     /// The task's home node is gone for good.
     pub orphan: bool,
@@ -194,8 +194,8 @@ impl Task {
     }
 
     /// The task's state, as reported to a new daemon.
-    pub fn state(&self) -> Report {
-        Report::Task(TaskState {
+    pub fn state(&self) -> InitReport {
+        InitReport::Task(TaskState {
             started: Some(self.started.clone()),
             change: self.change.clone(),
             accepted: self.accepted(),

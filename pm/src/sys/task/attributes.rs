@@ -3,12 +3,12 @@
 //! Invariant: if a restriction cannot be applied, the task does not start.
 
 use super::{ExecParams, LaunchFailure, LaunchStep, checked};
-use crate::wire::Schedule;
+use crate::wire::SchedulingAttributes;
 
 /// Sets the nice value, scheduling attributes and bounding set, which need privilege.
 pub(super) fn apply(params: &ExecParams) -> Result<(), LaunchFailure> {
     let Some(attributes) = params.standing else { return Ok(()) };
-    attributes.schedule.iter().for_each(Schedule::take);
+    attributes.schedule.iter().for_each(SchedulingAttributes::take);
     // SAFETY: plain numbers.
     unsafe {
         // If this node's root may not set it, the default stays.

@@ -1,6 +1,6 @@
 //! The launch parameters of a task, prepared before its fork.
 
-use crate::wire::{InheritedAttributes, Limit};
+use crate::wire::{InheritedAttributes, ResourceLimit};
 use bytes::Bytes;
 use std::ffi::CStr;
 use std::os::fd::OwnedFd;
@@ -39,7 +39,7 @@ pub struct ExecParams {
     pub umask: u32,
     /// Limits to set.
     #[prost(message, repeated, tag = "6")]
-    pub limits: Vec<Limit>,
+    pub limits: Vec<ResourceLimit>,
     /// User id.
     #[prost(uint32, tag = "7")]
     pub uid: u32,
@@ -67,7 +67,7 @@ pub struct ExecParams {
     /// The parent-death signal; 0: none.
     #[prost(uint32, tag = "15")]
     pub death_signal: u32,
-    /// See [`TaskSpec::needs`](crate::wire::TaskSpec::needs).
+    /// If not empty, a file that must exist and be executable; see [`TaskSpec::needs`](crate::wire::TaskSpec::needs).
     #[prost(bytes = "bytes", tag = "16")]
     pub needs: Bytes,
     /// personality(2).
@@ -75,7 +75,7 @@ pub struct ExecParams {
     pub personality: u32,
     /// Clocks that continue in the task.
     #[prost(message, optional, tag = "18")]
-    pub clocks: Option<crate::wire::Clocks>,
+    pub clocks: Option<crate::wire::ProcessClocks>,
 }
 
 /// Which session and process group a task is in.

@@ -11,7 +11,7 @@ use dlm::{Effect, Owner};
 use fabric::sim::Network;
 use fabric::{ClusterKey, Endpoint, Peer, Role};
 use membership::observers::{HeartbeatSchedule, HeartbeatTargets, ObserverTimings};
-use membership::{Clock, DrivenMembership, DrivenSetup, Heartbeat, Node, Table, Timings, View};
+use membership::{Clock, DrivenConfig, DrivenMembership, Heartbeat, Node, Table, Timings, View};
 use replog::{DiskId, Member, Store, Voters};
 use simkit::clock::DriftingClock;
 use simkit::disk::SimDisk;
@@ -149,7 +149,7 @@ impl Machine {
         let (turn_flag, tick_flag) = (WakeFlag::new(all), WakeFlag::new(all));
         let table = self.saved.lock().unwrap().clone();
         let saved = self.saved.clone();
-        let setup = DrivenSetup {
+        let setup = DrivenConfig {
             config: self.config(plan, prng),
             table: table.clone(),
             disk,

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// A world, and the nodes that were cut off in it.
-pub struct Run {
+pub struct ScaleScenario {
     name: &'static str,
     seed: u64,
     /// The cluster, already past its start-up.
@@ -20,12 +20,12 @@ pub struct Run {
     pub victims: BTreeSet<NodeId>,
 }
 
-impl Run {
+impl ScaleScenario {
     /// Starts a cluster of `size` nodes. `name` labels the printed measurements.
-    pub fn new(name: &'static str, seed: u64, size: u32) -> Run {
+    pub fn new(name: &'static str, seed: u64, size: u32) -> ScaleScenario {
         let began = Instant::now();
         let world = World::new(seed, size);
-        Run { name, seed, cut_at: world.now, world, size, began, victims: BTreeSet::new() }
+        ScaleScenario { name, seed, cut_at: world.now, world, size, began, victims: BTreeSet::new() }
     }
 
     /// Cuts `count` more nodes off, both ways.

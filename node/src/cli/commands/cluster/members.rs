@@ -6,7 +6,7 @@ use crate::client::view;
 use crate::error::ClusterError;
 use crate::{Error, say};
 use admin::wire::{DescribeRequest, DrainRequest, NodeState, Property, RenameRequest, TableChange, View};
-use admin::{Cluster, SocketPaths, State};
+use admin::{ApiNodeState, Cluster, SocketPaths};
 use clap::Args;
 use pm::client::TaskOutcome;
 use std::path::Path;
@@ -152,7 +152,7 @@ pub fn stop(sockets: &SocketPaths, table: &View, node: u32) -> Result<(), Error>
     let until = Instant::now() + STOP_TIMEOUT;
     loop {
         let state = cluster.node(node)?.state;
-        if matches!(state, State::Down | State::Fenced) {
+        if matches!(state, ApiNodeState::Down | ApiNodeState::Fenced) {
             return Ok(());
         }
         let left = until.saturating_duration_since(Instant::now());

@@ -6,7 +6,7 @@ use crate::cli::commands::CommandResult;
 use crate::config::{StateDir, read_key};
 use crate::error::{SetupError, UsageError};
 use crate::setup;
-use crate::setup::doctor::{self, Status, host};
+use crate::setup::doctor::{self, CheckStatus, host};
 use crate::supervisor::Supervisor;
 use crate::{Error, say};
 use admin::SocketPaths;
@@ -115,7 +115,7 @@ fn start(state: StateDir) -> Result<(), Error> {
     let supervisor = Supervisor::new(state.clone())?;
     pm::cgroup::claim_origin();
     let address = host::address(config.address);
-    let is_reachable = address.status == Status::Ok;
+    let is_reachable = address.status == CheckStatus::Ok;
     doctor::warn(&[host::essentials(), vec![address]].concat());
     // Probing takes seconds if a port is blocked, so a child does it. The supervisor reaps it.
     if let Some(ssi) = std::env::current_exe().ok().filter(|_| is_reachable) {

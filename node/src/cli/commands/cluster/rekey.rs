@@ -5,7 +5,7 @@ use crate::config::read_key;
 use crate::error::ClusterError;
 use crate::say;
 use admin::SocketPaths;
-use admin::wire::{Rekey as Wanted, RequestKind};
+use admin::wire::{RekeyRequest as Wanted, RequestKind};
 use clap::Args;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -2,12 +2,12 @@
 
 use crate::Error;
 use crate::capture::connections::{CaptureEvent, ConnectionTracker, EventKind};
-use crate::capture::file::Capture;
+use crate::capture::file::CaptureReader;
 use crate::capture::packet::Segment;
 use crate::cli::commands::CommandResult;
 use clap::Args;
-use fabric::decoder::Decoded;
-use fabric::frame::{Access, Flags, Header, Kind, Verdict};
+use fabric::decoder::DecodedElement;
+use fabric::frame::{Flags, FrameKind, Header, RegionAccessHeader, ReplyStatus};
 use fabric::{Priority, ServiceId, service};
 use serde_json::{Value, json};
 use std::fs::File;
@@ -46,7 +46,7 @@ impl Dump {
 
 /// Prints a capture. Returns the number of streams that could not be decoded.
 fn dump(source: impl Read, out: &mut impl Write, as_json: bool) -> io::Result<u64> {
-    let mut capture = Capture::open(source)?;
+    let mut capture = CaptureReader::open(source)?;
     let mut conversations = ConnectionTracker::default();
     let mut print = |happened: Vec<CaptureEvent>| {
         for one in happened {
@@ -84,33 +84,33 @@ fn line(happened: &CaptureEvent) -> String {
     format!("{} {} > {} {what}", time(happened.time_ns), happened.from, happened.to)
 }
 
-fn text(seen: &Decoded) -> String {
+fn text(seen: &DecodedElement) -> String {
     match seen {
-        Decoded::Preamble(preamble) => {
+        DecodedElement::Preamble(preamble) => {
             let ((min, max), (key, cluster)) = (preamble.versions(), preamble.tags());
             format!("preamble versions {min}-{max} key {key:08x} cluster {cluster:016x}")
         }
-        Decoded::Answer(reply) => {
+        DecodedElement::Answer(reply) => {
             let (min, max) = reply.versions();
             let why = reply.check().err().map(|why| format!(" refused: {why}")).unwrap_or_default();
             format!("answer versions {min}-{max}{why}")
         }
-        Decoded::Hello(bytes) => format!("hello, sealed {bytes} bytes"),
-        Decoded::Terms(bytes) => format!("terms, sealed {bytes} bytes"),
-        Decoded::Sealed(bytes) => format!("record, sealed {bytes} bytes"),
-        Decoded::Piece(bytes) => format!("piece {bytes} bytes"),
-        Decoded::Broken(error) => error.to_string(),
-        Decoded::Frame(header, access) => frame(header, access.as_ref()),
+        DecodedElement::Hello(bytes) => format!("hello, sealed {bytes} bytes"),
+        DecodedElement::Terms(bytes) => format!("terms, sealed {bytes} bytes"),
+        DecodedElement::Sealed(bytes) => format!("record, sealed {bytes} bytes"),
+        DecodedElement::Piece(bytes) => format!("piece {bytes} bytes"),
+        DecodedElement::Broken(error) => error.to_string(),
+        DecodedElement::Frame(header, access) => frame(header, access.as_ref()),
     }
 }
 
-fn frame(header: &Header, access: Option<&Access>) -> String {
+fn frame(header: &Header, access: Option<&RegionAccessHeader>) -> String {
     let mut text = format!("{} {}", kind(header.kind), channel(header.channel));
     text.push_str(&format!(" slot {} sequence {}", header.slot, header.sequence));
-    if matches!(header.kind, Kind::Request) {
+    if matches!(header.kind, FrameKind::Request) {
         text.push_str(&format!(" service {}", service_name(header.service)));
     }
-    if matches!(header.kind, Kind::Reply | Kind::Done) {
+    if matches!(header.kind, FrameKind::Reply | FrameKind::Done) {
         text.push_str(&format!(" {}", verdict(header.verdict)));
     }
     for (name, value) in [
@@ -153,22 +153,22 @@ fn object(happened: &CaptureEvent) -> Value {
     object
 }
 
-fn seen_object(seen: &Decoded) -> Value {
+fn seen_object(seen: &DecodedElement) -> Value {
     match seen {
-        Decoded::Preamble(preamble) => {
+        DecodedElement::Preamble(preamble) => {
             let ((min, max), (key, cluster)) = (preamble.versions(), preamble.tags());
             json!({"what": "preamble", "version_min": min, "version_max": max, "key": format!("{key:08x}"), "cluster": format!("{cluster:016x}")})
         }
-        Decoded::Answer(reply) => {
+        DecodedElement::Answer(reply) => {
             let (min, max) = reply.versions();
             json!({"what": "answer", "version_min": min, "version_max": max, "refused": reply.check().err().map(|why| why.to_string())})
         }
-        Decoded::Hello(bytes) => json!({"what": "hello", "sealed": bytes}),
-        Decoded::Terms(bytes) => json!({"what": "terms", "sealed": bytes}),
-        Decoded::Sealed(bytes) => json!({"what": "record", "sealed": bytes}),
-        Decoded::Piece(bytes) => json!({"what": "piece", "bytes": bytes}),
-        Decoded::Broken(error) => json!({"what": "broken", "why": error.to_string()}),
-        Decoded::Frame(header, access) => json!({
+        DecodedElement::Hello(bytes) => json!({"what": "hello", "sealed": bytes}),
+        DecodedElement::Terms(bytes) => json!({"what": "terms", "sealed": bytes}),
+        DecodedElement::Sealed(bytes) => json!({"what": "record", "sealed": bytes}),
+        DecodedElement::Piece(bytes) => json!({"what": "piece", "bytes": bytes}),
+        DecodedElement::Broken(error) => json!({"what": "broken", "why": error.to_string()}),
+        DecodedElement::Frame(header, access) => json!({
             "what": "frame", "kind": kind(header.kind), "channel": channel(header.channel), "slot": header.slot,
             "sequence": header.sequence, "service": header.service.0, "verdict": verdict(header.verdict), "head": header.head,
             "bulk": header.bulk, "deadline_ms": header.deadline_ms, "credit_kib": header.credit, "flags": flags(header),
@@ -178,19 +178,19 @@ fn seen_object(seen: &Decoded) -> Value {
     }
 }
 
-fn kind(kind: Kind) -> &'static str {
+fn kind(kind: FrameKind) -> &'static str {
     match kind {
-        Kind::Request => "request",
-        Kind::Reply => "reply",
-        Kind::Chunk => "chunk",
-        Kind::Cancel => "cancel",
-        Kind::Taken => "taken",
-        Kind::Credit => "credit",
-        Kind::Write => "write",
-        Kind::Read => "read",
-        Kind::ReadData => "read-data",
-        Kind::Done => "done",
-        Kind::Goodbye => "goodbye",
+        FrameKind::Request => "request",
+        FrameKind::Reply => "reply",
+        FrameKind::Chunk => "chunk",
+        FrameKind::Cancel => "cancel",
+        FrameKind::Taken => "taken",
+        FrameKind::Credit => "credit",
+        FrameKind::Write => "write",
+        FrameKind::Read => "read",
+        FrameKind::ReadData => "read-data",
+        FrameKind::Done => "done",
+        FrameKind::Goodbye => "goodbye",
     }
 }
 
@@ -203,15 +203,15 @@ fn channel(channel: Priority) -> &'static str {
     }
 }
 
-fn verdict(verdict: Verdict) -> &'static str {
+fn verdict(verdict: ReplyStatus) -> &'static str {
     match verdict {
-        Verdict::Answered => "answered",
-        Verdict::NoService => "no-service",
-        Verdict::Crashed => "crashed",
-        Verdict::Unheard => "unheard",
-        Verdict::Denied => "denied",
-        Verdict::Revoked => "revoked",
-        Verdict::OutOfBounds => "out-of-bounds",
+        ReplyStatus::Answered => "answered",
+        ReplyStatus::NoService => "no-service",
+        ReplyStatus::Crashed => "crashed",
+        ReplyStatus::Unheard => "unheard",
+        ReplyStatus::Denied => "denied",
+        ReplyStatus::Revoked => "revoked",
+        ReplyStatus::OutOfBounds => "out-of-bounds",
     }
 }
 

@@ -6,7 +6,7 @@ use crate::cli::commands::{CommandResult, print_json, print_table};
 use crate::units::format_bytes;
 use crate::{Error, say};
 use admin::SocketPaths;
-use admin::wire::{Fabric, FabricPeer, FabricRail, Rdma, RequestKind, Response};
+use admin::wire::{FabricPeer, FabricRail, FabricStatus, RdmaReport, RequestKind, Response};
 use clap::Args;
 use rustix::event::{Timespec, poll};
 use serde_json::{Map, Value, json};
@@ -25,8 +25,8 @@ pub struct Status {
 
 /// One daemon's counters at the end and the start of the measured interval.
 struct RateSample {
-    now: Fabric,
-    before: Fabric,
+    now: FabricStatus,
+    before: FabricStatus,
 }
 
 impl Status {
@@ -60,7 +60,7 @@ impl Status {
 }
 
 /// The status of each daemon that responds, and the errors of those that do not.
-fn query_daemons(sockets: &SocketPaths) -> Result<(Vec<Fabric>, Vec<String>), Error> {
+fn query_daemons(sockets: &SocketPaths) -> Result<(Vec<FabricStatus>, Vec<String>), Error> {
     let (mut daemons, mut silent) = (Vec::new(), Vec::new());
     let answers = [sockets.ask(RequestKind::Fabric(())), sockets.ask_data(RequestKind::Fabric(()))];
     let mut first = None;
@@ -87,8 +87,8 @@ fn rate(now: u64, before: u64, us: u64) -> u64 {
 
 impl RateSample {
     /// Pairs a daemon's status with its earlier one. Without one, or after a restart, rates count from the daemon's start.
-    fn new(now: Fabric, former: &[Fabric]) -> RateSample {
-        let same = |before: &&Fabric| before.daemon == now.daemon && before.age_us <= now.age_us;
+    fn new(now: FabricStatus, former: &[FabricStatus]) -> RateSample {
+        let same = |before: &&FabricStatus| before.daemon == now.daemon && before.age_us <= now.age_us;
         let before = former.iter().find(same).cloned().unwrap_or_default();
         RateSample { now, before }
     }
@@ -115,7 +115,7 @@ impl RateSample {
     }
 
     fn print(&self) -> Result<(), Error> {
-        let Fabric { node, daemon, address, accepted, half_open, .. } = &self.now;
+        let FabricStatus { node, daemon, address, accepted, half_open, .. } = &self.now;
         say!(
             "node {node} {daemon} at {address}: {accepted} links of others, {half_open} more not proved yet; rates over {:.1} s",
             self.us() as f64 / 1e6
@@ -218,7 +218,7 @@ impl RateSample {
     }
 }
 
-fn print_rdma(rdma: &Rdma) -> Result<(), Error> {
+fn print_rdma(rdma: &RdmaReport) -> Result<(), Error> {
     let ports: Vec<String> = rdma.ports.iter().map(|(ip, port)| format!("{port} for {ip}")).collect();
     if !ports.is_empty() {
         let (read, written) = (format_bytes(rdma.read_bytes), format_bytes(rdma.write_bytes));
@@ -229,7 +229,7 @@ fn print_rdma(rdma: &Rdma) -> Result<(), Error> {
     rdma.fallbacks.iter().try_for_each(|(peer, why)| say!("RDMA fallback for {peer}: {why}"))
 }
 
-fn rdma_json(rdma: &Rdma) -> Value {
+fn rdma_json(rdma: &RdmaReport) -> Value {
     json!({
         "ports": rdma.ports, "problems": rdma.problems, "fallbacks": rdma.fallbacks,
         "read_bytes": rdma.read_bytes, "write_bytes": rdma.write_bytes,
@@ -250,9 +250,9 @@ fn as_json(samples: &[RateSample], silent: &[String]) -> Value {
 mod tests {
     use super::*;
 
-    fn daemon(age_us: u64, sent: u64) -> Fabric {
+    fn daemon(age_us: u64, sent: u64) -> FabricStatus {
         let peer = FabricPeer { peer: "node 2".into(), sent, ..FabricPeer::default() };
-        Fabric { daemon: "ssid".into(), age_us, peers: vec![peer], ..Fabric::default() }
+        FabricStatus { daemon: "ssid".into(), age_us, peers: vec![peer], ..FabricStatus::default() }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::say;
 use crate::units::format_bytes;
 use admin::SocketPaths;
 use clap::Args;
-use lustre_like_fs::admin::Depth;
+use lustre_like_fs::admin::SurveyDepth;
 use lustre_like_fs::local::Call;
 use std::collections::HashSet;
 
@@ -26,7 +26,8 @@ impl Check {
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         // Flush first, so that buffered changes are checked too. If a store fails, the findings show that.
         let _ = call(sockets, Call::SyncCluster(()), "waiting for the disks");
-        let findings = survey(sockets, if self.repair { Depth::Repair } else { Depth::Check }, 0)?;
+        let findings =
+            survey(sockets, if self.repair { SurveyDepth::Repair } else { SurveyDepth::Check }, 0)?;
         let files = |repaired: bool| -> HashSet<u64> {
             findings
                 .problems

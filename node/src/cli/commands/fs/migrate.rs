@@ -8,8 +8,8 @@ use crate::error::FilesError;
 use crate::{Error, say};
 use admin::SocketPaths;
 use clap::{ArgGroup, Args};
-use lustre_like_fs::Pattern;
-use lustre_like_fs::admin::{Call, Cursor, Survey};
+use lustre_like_fs::StripePattern;
+use lustre_like_fs::admin::{Call, SurveyCursor, SurveyRequest};
 use lustre_like_fs::layout::{STRIPE_BYTES_MAX, STRIPE_BYTES_MIN};
 use lustre_like_fs::local::{self as files, CallError};
 use std::os::unix::ffi::OsStrExt;
@@ -43,7 +43,7 @@ pub struct Migrate {
 /// The state of a walk over the files to be migrated.
 struct MigrationWalk<'a> {
     sockets: &'a SocketPaths,
-    change: files::Migrate,
+    change: files::MigrateRequest,
     /// The inodes of the files that were changed.
     done: Vec<u64>,
     skipped: Vec<(PathBuf, String)>,
@@ -53,12 +53,13 @@ struct MigrationWalk<'a> {
 impl Migrate {
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         let stripe_count = self.stripe_count.map_or(0, |count| count.try_into().unwrap_or(0));
-        let pattern = Pattern { stripe_size: self.stripe_size.unwrap_or(0), stripe_count, start: 0 };
+        let pattern = StripePattern { stripe_size: self.stripe_size.unwrap_or(0), stripe_count, start: 0 };
         if !pattern.is_valid() {
             return Err(FilesError::StripeSize { min: STRIPE_BYTES_MIN, max: STRIPE_BYTES_MAX }.into());
         }
         let pattern = (self.stripe_size.is_some() || self.stripe_count.is_some()).then_some(pattern);
-        let change = files::Migrate { copies: self.copies, pattern, ..files::Migrate::default() };
+        let change =
+            files::MigrateRequest { copies: self.copies, pattern, ..files::MigrateRequest::default() };
         let mut walk = MigrationWalk {
             sockets,
             change,
@@ -133,7 +134,7 @@ impl MigrationWalk<'_> {
         ino: u64,
         entry: Option<lustre_like_fs::wire::EntryName>,
     ) -> Result<bool, Error> {
-        let call = files::Call::Migrate(files::Migrate { ino, place: entry, ..self.change.clone() });
+        let call = files::Call::Migrate(files::MigrateRequest { ino, place: entry, ..self.change.clone() });
         let why = match try_call(self.sockets, call, &format!("migrating {path:?}"))? {
             Ok(_) => return Ok(true),
             Err(CallError::Failed { errno: libc::ENOENT, .. }) => return Ok(false),
@@ -154,10 +155,10 @@ impl MigrationWalk<'_> {
         let mut left = &self.done[..];
         wait(|| {
             while let [ino, rest @ ..] = left {
-                let survey = Survey {
-                    from: Cursor { ino: *ino, ..Cursor::default() },
+                let survey = SurveyRequest {
+                    from: SurveyCursor { ino: *ino, ..SurveyCursor::default() },
                     single: true,
-                    ..Survey::default()
+                    ..SurveyRequest::default()
                 };
                 if administer(self.sockets, Call::Survey(survey))?.findings.degraded > 0 {
                     return Ok(Err(format!("{} files wait for their copies", left.len())));

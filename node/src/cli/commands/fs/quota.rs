@@ -8,8 +8,8 @@ use crate::units::format_bytes;
 use crate::{Error, sys};
 use admin::SocketPaths;
 use clap::{Arg, Args, Subcommand, value_parser};
-use lustre_like_fs::local::{Call, CallError, QuotaOf};
-use lustre_like_fs::quota::{self, Kind, Limits, Subject};
+use lustre_like_fs::local::{Call, CallError, QuotaRequest};
+use lustre_like_fs::quota::{self, Limits, Subject, SubjectKind};
 use std::path::{Path, PathBuf};
 
 const COUNTING: &str = "counting files";
@@ -85,13 +85,13 @@ impl QuotaSubjectArgs {
     fn ask(
         &self,
         sockets: &SocketPaths,
-        call: fn(QuotaOf) -> Call,
+        call: fn(QuotaRequest) -> Call,
         change: Option<Limits>,
     ) -> Result<Vec<quota::Quota>, Error> {
-        let subject = self.user.map(|uid| Subject::new(Kind::User, uid));
-        let subject = subject.or(self.group.map(|gid| Subject::new(Kind::Group, gid)));
+        let subject = self.user.map(|uid| Subject::new(SubjectKind::User, uid));
+        let subject = subject.or(self.group.map(|gid| Subject::new(SubjectKind::Group, gid)));
         let path = self.directory.as_deref().map(directory_below_mount).transpose()?;
-        match (try_call(sockets, call(QuotaOf { subject, path, change }), COUNTING)?, &self.directory) {
+        match (try_call(sockets, call(QuotaRequest { subject, path, change }), COUNTING)?, &self.directory) {
             (Ok(response), _) => Ok(response.quotas),
             (
                 Err(error @ CallError::Failed { errno: libc::ENOENT | libc::ENOTDIR | libc::EACCES, .. }),
@@ -151,9 +151,9 @@ impl Du {
 fn name_of(quota: &quota::Quota) -> String {
     let id = quota.subject.id as u32;
     match quota.subject.kind() {
-        Kind::User => sys::user_name(id).unwrap_or_else(|| id.to_string()),
-        Kind::Group => sys::group_name(id).unwrap_or_else(|| id.to_string()),
-        Kind::Directory => format!("/ssi{}", String::from_utf8_lossy(&quota.path)),
+        SubjectKind::User => sys::user_name(id).unwrap_or_else(|| id.to_string()),
+        SubjectKind::Group => sys::group_name(id).unwrap_or_else(|| id.to_string()),
+        SubjectKind::Directory => format!("/ssi{}", String::from_utf8_lossy(&quota.path)),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `ssi fs drain` and `ssi fs replace`, and the filesystem checks of the commands that change the membership.
 
-use super::status::Report;
+use super::status::StatusReport;
 use crate::cli::commands::{CommandResult, find_node, print_json};
 use crate::client::files::survey::{administer, overview, survey, wait};
 use crate::client::files::{call, health, overview_within};
@@ -10,8 +10,8 @@ use crate::{Error, note, say};
 use admin::SocketPaths;
 use admin::wire::View;
 use clap::Args;
-use lustre_like_fs::admin::{Call, Depth, MetadataRole, NodeStatus, Overview, Request, StoreState};
-use lustre_like_fs::health::CauseKind;
+use lustre_like_fs::admin::{Call, MetadataRole, NodeStatus, Overview, Request, StoreState, SurveyDepth};
+use lustre_like_fs::health::HealthProblemKind;
 use lustre_like_fs::local::{self as files, CallError};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -90,7 +90,7 @@ pub fn has_only_metadata(sockets: &SocketPaths, node: u32) -> bool {
 /// The metadata server cannot be reached.
 pub fn only_on(sockets: &SocketPaths, node: u32) -> Result<u64, Error> {
     overview_soon(sockets)?;
-    Ok(survey(sockets, Depth::Count, node)?.only_on_node)
+    Ok(survey(sockets, SurveyDepth::Count, node)?.only_on_node)
 }
 
 impl Drain {
@@ -123,7 +123,7 @@ fn drain(sockets: &SocketPaths, node: u32) -> Result<u64, Error> {
     if !overview(sockets)?.nodes.iter().any(is_other) {
         return Err(FilesError::NoOtherStore { node }.into());
     }
-    let files = survey(sockets, Depth::Count, node)?.on_node;
+    let files = survey(sockets, SurveyDepth::Count, node)?.on_node;
     let request = files::Call::Admin(Request { call: Some(Call::Drain(node)) });
     match crate::client::files::try_call(sockets, request, "checking that the other stores have room")? {
         Err(CallError::Failed { errno: libc::ENOSPC, .. }) => {
@@ -138,13 +138,15 @@ fn drain(sockets: &SocketPaths, node: u32) -> Result<u64, Error> {
     wait(|| {
         // The drain waits for as long as the other stores are full.
         for cause in health(sockets, LEADER_TIMEOUT)?.causes {
-            if cause.kind() == CauseKind::LowSpace && cause.node != node && warned.insert(cause.node) {
+            if cause.kind() == HealthProblemKind::LowSpace && cause.node != node && warned.insert(cause.node)
+            {
                 note!("warning: {}, so the drain may wait: {}", cause.what, cause.remedy);
             }
         }
         // Clients learn where new objects may go when they next call the server.
         let _ = call(sockets, files::Call::SyncCluster(()), "waiting for the disks");
-        let (findings, status) = (survey(sockets, Depth::Count, node)?, status_of(&overview(sockets)?, node));
+        let (findings, status) =
+            (survey(sockets, SurveyDepth::Count, node)?, status_of(&overview(sockets)?, node));
         let serves = status.store() == StoreState::Up;
         if !serves && findings.only_on_node > 0 {
             let files = findings.only_on_node;
@@ -180,7 +182,7 @@ impl Replace {
             return Err(FilesError::NoMissingStore { node }.into());
         }
         let report = wait(|| {
-            let report = Report::fetch(sockets)?;
+            let report = StatusReport::fetch(sockets)?;
             let is_done = status_of(&report.overview, node).store() != StoreState::Failed
                 && report.overview.has_metadata_copies
                 && report.health.degraded == 0;

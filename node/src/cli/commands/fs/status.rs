@@ -6,8 +6,8 @@ use crate::client::files::survey::{as_json, describe, overview, survey, wait};
 use crate::{Error, say};
 use admin::SocketPaths;
 use clap::Args;
-use lustre_like_fs::admin::{Depth, MetadataRole, NodeStatus, Overview, StoreState};
-use lustre_like_fs::health::{Cause, CauseKind, Health, Verdict};
+use lustre_like_fs::admin::{MetadataRole, NodeStatus, Overview, StoreState, SurveyDepth};
+use lustre_like_fs::health::{Health, HealthLevel, HealthProblem, HealthProblemKind};
 use std::time::Duration;
 
 /// Long enough for the metadata servers to elect a leader.
@@ -29,13 +29,13 @@ pub struct Status {
 }
 
 /// The filesystem's state, as `ssi fs status` shows it.
-pub struct Report {
+pub struct StatusReport {
     pub overview: Overview,
     pub health: Health,
 }
 
-impl Report {
-    pub fn fetch(sockets: &SocketPaths) -> Result<Report, Error> {
+impl StatusReport {
+    pub fn fetch(sockets: &SocketPaths) -> Result<StatusReport, Error> {
         // Connecting waits for a data daemon that is restarting.
         admin::Client::connect(&sockets.data_socket())?;
         let health = wait(|| {
@@ -46,7 +46,7 @@ impl Report {
                 Ok(health)
             })
         })?;
-        let mut report = Report { overview: Overview::default(), health };
+        let mut report = StatusReport { overview: Overview::default(), health };
         if report.has_metadata() {
             report.overview = overview(sockets)?;
         }
@@ -54,11 +54,11 @@ impl Report {
     }
 
     fn has_metadata(&self) -> bool {
-        !self.health.causes.iter().any(|cause| cause.kind() == CauseKind::NoMetadata)
+        !self.health.causes.iter().any(|cause| cause.kind() == HealthProblemKind::NoMetadata)
     }
 
     fn is_healthy(&self) -> bool {
-        self.overview.has_metadata_copies && self.health.verdict() < Verdict::Error
+        self.overview.has_metadata_copies && self.health.verdict() < HealthLevel::Error
     }
 
     pub fn summary(&self) -> String {
@@ -77,13 +77,13 @@ impl Report {
     }
 
     pub fn print(&self, json: bool) -> CommandResult {
-        let Report { overview, health } = self;
+        let StatusReport { overview, health } = self;
         if json {
             let row = |node: &NodeStatus| {
                 serde_json::json!({"node": node.node, "metadata": node.metadata(), "store": node.store(),
                     "draining": node.draining, "stale_copies": node.stale_copies})
             };
-            let cause = |cause: &Cause| {
+            let cause = |cause: &HealthProblem| {
                 serde_json::json!({"cause": cause.kind(), "severity": cause.kind().verdict(),
                     "node": (cause.node != 0).then_some(cause.node), "what": cause.what, "remedy": cause.remedy})
             };
@@ -103,7 +103,7 @@ impl Report {
             )?;
             health.problems.iter().take(LISTED_MAX).try_for_each(|problem| say!("{}", describe(problem)))?;
             for cause in &health.causes {
-                let severity = if cause.kind().verdict() == Verdict::Error { "error" } else { "warning" };
+                let severity = if cause.kind().verdict() == HealthLevel::Error { "error" } else { "warning" };
                 say!("{severity}: {}\n  remedy: {}", cause.what, cause.remedy)?;
             }
             say!("{}", self.summary())?;
@@ -126,12 +126,12 @@ fn row(node: &NodeStatus) -> Vec<String> {
 impl Status {
     pub fn run(self, sockets: &SocketPaths) -> CommandResult {
         let report = wait(|| {
-            let report = Report::fetch(sockets)?;
+            let report = StatusReport::fetch(sockets)?;
             Ok(if self.wait && !report.is_healthy() { Err(report.summary()) } else { Ok(report) })
         });
         let mut report = report?;
         if self.json && !report.health.problems.is_empty() && report.health.unavailable > LISTED_MAX as u64 {
-            let all = survey(sockets, Depth::Count, 0)?.problems;
+            let all = survey(sockets, SurveyDepth::Count, 0)?.problems;
             report.health.problems.retain(|problem| !problem.what.starts_with("no copy is in service"));
             report.health.problems.extend(all);
         }

@@ -10,7 +10,7 @@ use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::Args;
 use lustre_like_fs::admin::{MetadataRole, StoreState};
-use lustre_like_fs::health::CauseKind;
+use lustre_like_fs::health::HealthProblemKind;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
@@ -89,7 +89,7 @@ fn reasons(sockets: &SocketPaths, node: u32, timeout: Duration) -> Result<Option
             Ok(health)
         })
     })?;
-    if health.is_counting || health.causes.iter().any(|cause| cause.kind() == CauseKind::NoMetadata) {
+    if health.is_counting || health.causes.iter().any(|cause| cause.kind() == HealthProblemKind::NoMetadata) {
         return Ok(None);
     }
     let overview = overview_within(sockets, timeout)?;

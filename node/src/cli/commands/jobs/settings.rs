@@ -4,7 +4,7 @@ use crate::cli::commands::{CommandResult, print_json, print_table};
 use crate::client::jobs::{connect, user};
 use crate::{Error, say};
 use admin::SocketPaths;
-use batch::{Limits, Settings, SettingsChange};
+use batch::{Settings, SettingsChange, UserLimits};
 use clap::Args;
 use serde_json::json;
 use std::path::Path;
@@ -61,7 +61,7 @@ fn apply(dir: Option<&Path>, setting: SettingsChange) -> Result<Settings, Error>
 
 impl Limit {
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        let limits = Limits { jobs: self.jobs, cores: self.cores };
+        let limits = UserLimits { jobs: self.jobs, cores: self.cores };
         let settings = apply(
             dir,
             SettingsChange { uid: self.user, limits, reset: self.reset, ..SettingsChange::default() },
@@ -69,7 +69,7 @@ impl Limit {
         let others = settings.user_limits.keys().filter(|_| self.user.is_none()).map(|uid| Some(*uid));
         let rows = [self.user].into_iter().chain(others).map(|uid| (uid, settings.limits(uid)));
         if self.json {
-            let row = |(uid, limits): (Option<u32>, Limits)| json!({ "uid": uid, "user": uid.map(user), "jobs": limits.jobs, "cores": limits.cores });
+            let row = |(uid, limits): (Option<u32>, UserLimits)| json!({ "uid": uid, "user": uid.map(user), "jobs": limits.jobs, "cores": limits.cores });
             return print_json(&rows.map(row).collect());
         }
         let cell = |limit: Option<u32>| limit.map_or("none".into(), |most| most.to_string());

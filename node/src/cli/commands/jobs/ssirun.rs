@@ -16,9 +16,9 @@ use base::NodeId;
 use launcher::allocation::Allocation;
 use launcher::arch::{self, ProgramBuilds};
 use launcher::hosts::{Host, Resolver};
-use launcher::placement::{Policy, ProgramDemand};
-use launcher::{App, Binding, Launch, Level, Stdin, Universe, registry};
-use options::Program;
+use launcher::placement::{PlacementOptions, ProgramDemand};
+use launcher::{App, Binding, LaunchSpec, StdinTarget, TopologyLevel, Universe, registry};
+use options::ProgramArgs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -44,7 +44,7 @@ impl Ssirun {
             cores_per_rank,
         )?;
         let map_by = self.map_by.unwrap_or_default();
-        let policy = Policy {
+        let policy = PlacementOptions {
             view: &table,
             allocation: launch.allocation.as_ref(),
             per_node: self.ppn.filter(|count| *count > 0).or(map_by.per_node).or(self.pernode.then_some(1)),
@@ -63,7 +63,7 @@ impl Ssirun {
         policy.restrict(&mut parts, &suitable)?;
         let placed = policy.place(&parts, &mut |demand| registry.place(demand))?;
         let size: usize = placed.iter().map(Vec::len).sum();
-        if let Stdin::Rank(rank) = self.stdin
+        if let StdinTarget::Rank(rank) = self.stdin
             && rank as usize >= size
         {
             return Err(UsageError::StdinRank { last: size - 1, rank }.into());
@@ -81,14 +81,14 @@ impl Ssirun {
         Ok(launch.run(&sockets.admin_socket(), Some(registry)))
     }
 
-    fn launch(&self) -> Launch {
+    fn launch(&self) -> LaunchSpec {
         let in_directory = |stream: &str| {
             self.output_filename
                 .as_ref()
                 .map(|directory| format!("{}/1/rank.%r/{stream}", directory.replace('%', "%%")))
         };
         let from_environment = || values::duration(&std::env::var("MPIEXEC_TIMEOUT").ok()?).ok();
-        let mut launch = Launch::default();
+        let mut launch = LaunchSpec::default();
         launch.mpi = self.mpi;
         launch.binding = self.binding();
         launch.report_bindings = self.report_bindings;
@@ -106,7 +106,7 @@ impl Ssirun {
     }
 
     /// Spawned ranks stay on the nodes that the command line names.
-    fn universe(&self, policy: &Policy<'_>, parts: &[ProgramDemand]) -> Universe {
+    fn universe(&self, policy: &PlacementOptions<'_>, parts: &[ProgramDemand]) -> Universe {
         let mut universe = Universe::default();
         universe.oversubscribe = policy.oversubscribe;
         if parts.first().is_some_and(|first| !first.hosts.is_empty()) {
@@ -131,10 +131,10 @@ impl Ssirun {
     fn binding(&self) -> Option<Binding> {
         let map_by = self.map_by.unwrap_or_default();
         let width = self.cpus_per_task.or(map_by.width).or(self.bind_to.and_then(|bind_to| bind_to.width));
-        let unit = if self.use_hwthread_cpus || map_by.level == Some(Level::Thread) {
-            Level::Thread
+        let unit = if self.use_hwthread_cpus || map_by.level == Some(TopologyLevel::Thread) {
+            TopologyLevel::Thread
         } else {
-            Level::Core
+            TopologyLevel::Core
         };
         let bind_to = self.bind_to.map(|bind_to| bind_to.level).or(width.map(|_| unit)).or(map_by.level)?;
         let binding = Binding {
@@ -142,10 +142,10 @@ impl Ssirun {
             bind_to: bind_to.into(),
             width: width.unwrap_or(1),
         };
-        (bind_to != Level::Machine || width.is_some()).then_some(binding)
+        (bind_to != TopologyLevel::Machine || width.is_some()).then_some(binding)
     }
 
-    fn environment(&self, program: &Program, inherited: &Environment) -> Environment {
+    fn environment(&self, program: &ProgramArgs, inherited: &Environment) -> Environment {
         let only = |none: bool, list: &[OsString]| (none || !list.is_empty()).then(|| list.to_vec());
         let exports_all =
             self.export.is_empty() || self.export.iter().any(|word| word.eq_ignore_ascii_case("ALL"));
@@ -175,7 +175,7 @@ impl Ssirun {
     }
 }
 
-impl Program {
+impl ProgramArgs {
     /// Checks that all chosen nodes have the architecture of `--arch`, which a host list may contradict.
     fn check_arch(&self, table: &View, nodes: &[NodeId]) -> Result<(), arch::Error> {
         let Some(wanted) = self.arch.clone() else { return Ok(()) };

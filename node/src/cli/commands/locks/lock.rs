@@ -14,7 +14,7 @@ use dlm::client::wire::{self, Completion, Operation, Unlock};
 use dlm::server::{GUARDING_SPACE, OPEN_SPACE};
 use dlm::{Flags, Mode, NAME_BYTES_MAX};
 pub use failure::USAGE;
-use failure::{Failure, LOST, SYSTEM, UNAVAILABLE};
+use failure::{ExitError, LOST, SYSTEM, UNAVAILABLE};
 use session::LockSession;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -113,20 +113,20 @@ fn seconds(text: &str) -> Result<Duration, String> {
 impl Lock {
     /// Takes the lock, runs the command, and releases the lock.
     pub fn run(self, dir: Option<&Path>) -> CommandResult {
-        self.attempt(dir).or_else(|Failure { code, message }| {
+        self.attempt(dir).or_else(|ExitError { code, message }| {
             eprintln!("ssi lock: {message}");
             Ok(code)
         })
     }
 
-    fn attempt(&self, dir: Option<&Path>) -> Result<u8, Failure> {
+    fn attempt(&self, dir: Option<&Path>) -> Result<u8, ExitError> {
         let length = self.name.len();
         if !(1..=NAME_BYTES_MAX).contains(&length) {
             let words = format!("a lock's name has 1 to {NAME_BYTES_MAX} bytes, and this one has {length}");
-            return Err(Failure::new(USAGE, words));
+            return Err(ExitError::new(USAGE, words));
         }
         let command = self.what_to_run()?;
-        let sockets = SocketPaths::find(dir).map_err(|error| Failure::new(UNAVAILABLE, error))?;
+        let sockets = SocketPaths::find(dir).map_err(|error| ExitError::new(UNAVAILABLE, error))?;
         // Unlocking needs no recoverable connection, and so no space on the node's disk.
         let mut session = LockSession::open(&sockets, self.space(), &self.name, !self.unlock)?;
         if self.unlock {
@@ -165,21 +165,21 @@ impl Lock {
     }
 
     /// The failure for a lock that was lost while the command ran.
-    fn lost(&self, code: u8) -> Failure {
+    fn lost(&self, code: u8) -> ExitError {
         let name = self.name.to_string_lossy();
         let words = format!(
             "{name}: the lock was lost while the command ran: others may have acquired it (the command's own exit \
                 code is {code})"
         );
-        Failure::new(LOST, words)
+        ExitError::new(LOST, words)
     }
 
     fn space(&self) -> &OsStr {
         if self.guard { GUARDING_SPACE.as_ref() } else { &self.space }
     }
 
-    fn refused(&self, code: u32) -> Failure {
-        Failure::of_status(&self.name.to_string_lossy(), code)
+    fn refused(&self, code: u32) -> ExitError {
+        ExitError::of_status(&self.name.to_string_lossy(), code)
     }
 
     fn wanted_mode(&self) -> Mode {
@@ -196,13 +196,13 @@ impl Lock {
     }
 
     /// The command as an argument list. flock(1) also accepts `-c LINE` after the lock's name.
-    fn what_to_run(&self) -> Result<Option<Vec<OsString>>, Failure> {
+    fn what_to_run(&self) -> Result<Option<Vec<OsString>>, ExitError> {
         let line = match (&self.command_line, self.command.split_first()) {
             (Some(line), None) => line,
-            (Some(_), Some(_)) => return Err(Failure::new(USAGE, "a command or -c COMMAND, not both")),
+            (Some(_), Some(_)) => return Err(ExitError::new(USAGE, "a command or -c COMMAND, not both")),
             (None, Some((flag, rest))) if flag == "-c" || flag == "--command" => match rest {
                 [line] => line,
-                _ => return Err(Failure::new(USAGE, "-c takes one COMMAND, in quotes")),
+                _ => return Err(ExitError::new(USAGE, "-c takes one COMMAND, in quotes")),
             },
             (None, Some(_)) => return Ok(Some(self.command.clone())),
             (None, None) => return Ok(None),
@@ -218,7 +218,7 @@ impl Lock {
         mode: Mode,
         flags: Flags,
         transaction: u64,
-    ) -> Result<Completion, Failure> {
+    ) -> Result<Completion, ExitError> {
         let at_once = self.nonblock || self.wait.is_some_and(|wait| wait.is_zero());
         let timeout = self.wait.map_or(0, |wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1));
         let lock = wire::Lock {
@@ -239,9 +239,9 @@ impl Lock {
         session: &mut LockSession,
         command: Vec<OsString>,
         told: [(&str, u64); 2],
-    ) -> Result<u8, Failure> {
+    ) -> Result<u8, ExitError> {
         let failed =
-            |what: &str, error: &dyn std::fmt::Display| Failure::new(SYSTEM, format!("{what}: {error}"));
+            |what: &str, error: &dyn std::fmt::Display| ExitError::new(SYSTEM, format!("{what}: {error}"));
         if !self.close {
             let shared = session.connection.let_inherit();
             shared.map_err(|error| failed("share the lock", &error))?;
@@ -252,7 +252,7 @@ impl Lock {
             Ok(child) => child,
             Err(error) => {
                 let words = format!("failed to execute {}: {error}", command[0].to_string_lossy());
-                return Err(Failure::new(UNAVAILABLE, words));
+                return Err(ExitError::new(UNAVAILABLE, words));
             }
         };
         if !self.close {

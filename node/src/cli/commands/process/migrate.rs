@@ -7,7 +7,7 @@ use crate::units::format_bytes;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::Args;
-use pm::migrate::{Client, ClientError, Move, MoveRequest, MoveState};
+use pm::migrate::{Client, ClientError, MoveRequest, MoveState, MoveStatus};
 use pm::rights::MovePolicy;
 use std::io::IsTerminal;
 use std::path::Path;
@@ -103,7 +103,7 @@ impl Migrate {
 }
 
 /// Prints the warnings about a process that has moved, or could.
-pub fn warn(done: &Move) {
+pub fn warn(done: &MoveStatus) {
     for warning in done.warnings.iter().filter(|_| done.errno().is_none()) {
         note!("warning: process {}: {warning}", done.pid);
     }
@@ -122,7 +122,7 @@ pub fn set_placement(sockets: &SocketPaths, pid: u32, placement: MovePolicy) -> 
 }
 
 /// Starts a move and follows it to its end, also over a restart of a daemon.
-pub fn run_move(sockets: &SocketPaths, request: MoveRequest) -> Result<Move, Error> {
+pub fn run_move(sockets: &SocketPaths, request: MoveRequest) -> Result<MoveStatus, Error> {
     let pid = request.pid;
     let failed = |error: ClientError| Error::from(ProcessError::Move { pid, error });
     let mut client = Client::connect(&sockets.admin_socket()).map_err(failed)?;
@@ -173,7 +173,7 @@ struct Progress {
 }
 
 impl Progress {
-    fn show(&mut self, known: &Move) {
+    fn show(&mut self, known: &MoveStatus) {
         if Instant::now() < self.due || known.sent_bytes == 0 {
             return;
         }
@@ -202,16 +202,16 @@ impl Drop for Progress {
     }
 }
 
-fn phase(known: &Move) -> String {
+fn phase(known: &MoveStatus) -> String {
     format!("{:?}", known.phase()).to_lowercase()
 }
 
-fn state(known: &Move) -> String {
+fn state(known: &MoveStatus) -> String {
     format!("{:?}", known.state()).to_lowercase()
 }
 
 /// The move's cause, with any refusal reasons and warnings.
-fn reason(known: &Move) -> String {
+fn reason(known: &MoveStatus) -> String {
     [&known.cause]
         .into_iter()
         .chain(&known.reasons)
@@ -221,13 +221,13 @@ fn reason(known: &Move) -> String {
         .join("; ")
 }
 
-fn began(known: &Move) -> String {
+fn began(known: &MoveStatus) -> String {
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(known.began_ms)).to_string()
 }
 
 /// One line about a move.
-pub fn summary(known: &Move) -> String {
-    let Move { pid, name, source, target, .. } = known;
+pub fn summary(known: &MoveStatus) -> String {
+    let MoveStatus { pid, name, source, target, .. } = known;
     format!(
         "{} {} {pid} ({name}) from node {source} to {target}: {}",
         &began(known)[11..19],
@@ -236,7 +236,7 @@ pub fn summary(known: &Move) -> String {
     )
 }
 
-fn as_json(known: &Move) -> serde_json::Value {
+fn as_json(known: &MoveStatus) -> serde_json::Value {
     serde_json::json!({
         "pid": known.pid, "command": known.name, "from": known.source, "to": known.target, "state": state(known),
         "cause": known.cause, "reasons": known.reasons, "began_ms": known.began_ms, "memory_bytes": known.memory_bytes,
@@ -250,7 +250,7 @@ fn history(sockets: &SocketPaths, json: bool) -> CommandResult {
     if json {
         return print_json(&moves.iter().map(as_json).collect());
     }
-    let row = |known: &Move| {
+    let row = |known: &MoveStatus| {
         let [pid, source, target] = [known.pid, known.source, known.target].map(|number| number.to_string());
         let frozen = format!("{}ms", known.frozen_us / 1_000);
         vec![

@@ -9,7 +9,7 @@ use admin::SocketPaths;
 use admin::wire::{RequestKind, View};
 use clap::Args;
 use launcher::arch::{self, ProgramBuilds};
-use pm::client::{ForegroundOptions, TaskOutcome, Tasks, foreground};
+use pm::client::{ForegroundOptions, TaskClient, TaskOutcome, foreground};
 use pm::wire::TaskSpec;
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -105,7 +105,7 @@ fn is_plain(arguments: &[OsString]) -> bool {
 }
 
 impl Fast {
-    /// As [`Onnode::plain`].
+    /// Parses a command line without options, bypassing clap; `None` for any other.
     pub fn plain(arguments: &[OsString]) -> Option<Fast> {
         is_plain(arguments).then(|| Fast { arch: None, command: arguments.to_vec() })
     }
@@ -242,7 +242,13 @@ pub fn run_shadowed(
 
 /// Runs a task on a node (number and name) with our streams, terminal and signals, and exits the same way. With `shadow`, the
 /// task shares our pid.
-pub fn run_spec(name: &str, tasks: Tasks, there: (u32, &str), spec: TaskSpec, shadow: bool) -> CommandResult {
+pub fn run_spec(
+    name: &str,
+    tasks: TaskClient,
+    there: (u32, &str),
+    spec: TaskSpec,
+    shadow: bool,
+) -> CommandResult {
     let (node, node_name) = there;
     let ending = foreground(ForegroundOptions {
         tasks,
@@ -285,8 +291,8 @@ pub fn try_on(
 ///
 /// # Errors
 /// The daemon does not respond.
-pub fn tasks(sockets: &SocketPaths) -> Result<Tasks, Error> {
-    Tasks::open(&sockets.admin_socket()).map_err(Error::from)
+pub fn tasks(sockets: &SocketPaths) -> Result<TaskClient, Error> {
+    TaskClient::open(&sockets.admin_socket()).map_err(Error::from)
 }
 
 /// The task specification for `command`, inheriting from this process. From the host, the cluster's commands are put first in

@@ -17,7 +17,7 @@ use crate::error::UsageError;
 use admin::SocketPaths;
 use clap::Args;
 use keys::keys;
-use pm::client::Signals;
+use pm::client::CaughtSignals;
 use poller::Poller;
 use ratatui::DefaultTerminal;
 use rustix::event::{PollFd, PollFlags, poll};
@@ -55,7 +55,7 @@ impl Top {
         if !isatty(std::io::stdin()) || !isatty(std::io::stdout()) {
             return Err(UsageError::NoTerminal.into());
         }
-        let signals = Signals::catch(&CAUGHT)?;
+        let signals = CaughtSignals::catch(&CAUGHT)?;
         let poller = Poller::start(sockets.clone(), Duration::from_secs_f64(self.delay))?;
         let mut shown = EventLoop { sockets, signals, poller, screen: Screen::default() };
         let mut terminal = ratatui::try_init().map_err(Error::step("set up the terminal"))?;
@@ -71,7 +71,7 @@ const CAUGHT: [i32; 5] = [libc::SIGWINCH, libc::SIGCONT, libc::SIGTERM, libc::SI
 /// Waits for keys, snapshots and signals, and redraws the screen.
 struct EventLoop {
     sockets: SocketPaths,
-    signals: Signals,
+    signals: CaughtSignals,
     poller: Poller,
     screen: Screen,
 }

@@ -4,7 +4,7 @@ use super::model::ModelTask;
 use super::world::{SimEvent, World};
 use super::{NODES, REGION};
 use crate::daemon::Event;
-use crate::wire::init::Report;
+use crate::wire::init::InitReport;
 use crate::wire::{StatusChange, TaskId};
 use std::collections::BTreeMap;
 
@@ -99,6 +99,6 @@ impl World {
         for pids in self.reserved.values_mut() {
             pids.remove(&pid);
         }
-        self.report(node, id, Report::Changed(change));
+        self.report(node, id, InitReport::Changed(change));
     }
 }

@@ -4,9 +4,9 @@ use super::model::ModelTask;
 use super::world::{SimEvent, World};
 use crate::daemon::{ClientId, Event, FENCE};
 use crate::wire::client::{
-    Event as ClientEvent, Hello, Request as ClientRequest, Resume, Spawn, ToClient, ToDaemon,
+    Event as ClientEvent, Hello, Request as ClientRequest, ResumeTask, Spawn, ToClient, ToDaemon,
 };
-use crate::wire::init::{FromInit, Report, Request as InitRequest, ToInit};
+use crate::wire::init::{FromInit, InitReport, Request as InitRequest, ToInit};
 use crate::wire::{Credentials, STDIN, STDOUT, StartedTask, StreamOffset, TaskSpec};
 
 impl World {
@@ -14,7 +14,7 @@ impl World {
     pub(super) fn init(&mut self, node: u32, message: ToInit) {
         if message.request_id == FENCE {
             let Some((incarnation, _)) = self.cores.get(&node) else { return };
-            let report = FromInit { task: None, request_id: FENCE, report: Some(Report::Errno(0)) };
+            let report = FromInit { task: None, request_id: FENCE, report: Some(InitReport::Errno(0)) };
             let (incarnation, event) = (*incarnation, Event::Init(report));
             return self.send(
                 format!("init {node} {incarnation}"),
@@ -35,9 +35,9 @@ impl World {
                 let process = &self.processes[&node][&id];
                 let started = StartedTask { pid: process.pid, start_time: 1, node, ..StartedTask::default() };
                 let change = process.change.clone();
-                self.report(node, id, Report::Started(started));
+                self.report(node, id, InitReport::Started(started));
                 if let Some(change) = change {
-                    self.report(node, id, Report::Changed(change));
+                    self.report(node, id, InitReport::Changed(change));
                 }
             }
             InitRequest::Input(chunk) => {
@@ -49,7 +49,7 @@ impl World {
                 }
                 let offset = process.read.len() as u64 + u64::from(process.read_end);
                 self.read.insert(id, process.read.clone());
-                self.report(node, id, Report::Accepted(StreamOffset { stream: STDIN, offset }));
+                self.report(node, id, InitReport::Accepted(StreamOffset { stream: STDIN, offset }));
             }
             InitRequest::Acknowledge(mark) => {
                 let Some(process) = processes.get_mut(&id) else { return };
@@ -61,7 +61,7 @@ impl World {
             }
             InitRequest::Signal(_) if request_id != 0 => {
                 let Some((incarnation, _)) = self.cores.get(&node) else { return };
-                let report = FromInit { task, request_id, report: Some(Report::Errno(0)) };
+                let report = FromInit { task, request_id, report: Some(InitReport::Errno(0)) };
                 let (incarnation, event) = (*incarnation, Event::Init(report));
                 self.send(
                     format!("init {node} {incarnation}"),
@@ -82,10 +82,10 @@ impl World {
         for (id, process) in self.processes.get_mut(&node).unwrap() {
             let ended = process.live(self.scripts[id].1);
             while let Some(chunk) = process.unsent(1 + self.prng.below(30) as usize) {
-                reports.push((*id, Report::Output(chunk)));
+                reports.push((*id, InitReport::Output(chunk)));
             }
             if ended {
-                reports.push((*id, Report::Changed(process.change.clone().unwrap())));
+                reports.push((*id, InitReport::Changed(process.change.clone().unwrap())));
             }
         }
         for (id, report) in reports {
@@ -112,7 +112,7 @@ impl World {
             let shadow = index == 0 && pid != 0 && seen.node != node;
             let received = vec![StreamOffset { stream: STDOUT, offset: seen.received() }];
             let request = if seen.started {
-                ClientRequest::Resume(Resume { node: seen.node, received, pid, shadow })
+                ClientRequest::Resume(ResumeTask { node: seen.node, received, pid, shadow })
             } else {
                 let spec = TaskSpec {
                     argv: vec!["task".into()],

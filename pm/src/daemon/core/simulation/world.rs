@@ -6,7 +6,7 @@ use super::{MILLISECOND, NODES, REGION};
 use crate::daemon::core::ordered_channel::{SendAttempt, TrafficClass};
 use crate::daemon::{ClientId, CoreConfig, Effect, Event, ProcessControl};
 use crate::wire::client::ToClient;
-use crate::wire::init::{FromInit, Report, TaskState, ToInit};
+use crate::wire::init::{FromInit, InitReport, TaskState, ToInit};
 use crate::wire::peer::Request;
 use crate::wire::{STDIN, StartedTask, StreamOffset, TaskId};
 use base::{NodeId, PidRegions, Prng, Time};
@@ -232,7 +232,7 @@ impl World {
             })
             .collect();
         for (id, state) in known {
-            self.report(node, id, Report::Task(state));
+            self.report(node, id, InitReport::Task(state));
         }
         for process in self.processes.get_mut(&node).unwrap().values_mut() {
             process.sent = process.acknowledged as usize;
@@ -243,7 +243,7 @@ impl World {
         self.run_processes(node);
     }
 
-    pub(super) fn report(&mut self, node: u32, task: TaskId, report: Report) {
+    pub(super) fn report(&mut self, node: u32, task: TaskId, report: InitReport) {
         let Some((incarnation, _)) = self.cores.get(&node) else { return };
         let (incarnation, event) =
             (*incarnation, Event::Init(FromInit { task: Some(task), request_id: 0, report: Some(report) }));

@@ -44,11 +44,11 @@ pub(super) struct SignalArgs {
     pub(super) signal: i32,
     /// Address of a siginfo_t in the caller, if the call has one.
     pub(super) info: Option<u64>,
-    /// See [`crate::wire::Signal::thread`].
+    /// The target thread, as for tgkill(2); 0: any thread.
     pub(super) thread: u32,
-    /// See [`crate::wire::Signal::leads`].
+    /// The target must be a process id, not the id of another of its threads.
     pub(super) leads: bool,
-    /// See [`crate::wire::Signal::start_time`].
+    /// The target's start time, in clock ticks since boot; 0: any process with that pid.
     pub(super) start_time: u64,
 }
 

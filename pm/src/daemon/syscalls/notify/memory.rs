@@ -3,7 +3,7 @@
 //! Invariant: each buffer is read once, because the caller may change it at any time. After opening the memory, check that the
 //! call is still blocked: only that proves that the file is the caller's. It remains so even if the pid is reused.
 
-use crate::wire::call::{Argument, BufferSize, Call, MEMORY_MAX};
+use crate::wire::call::{ArgumentRole, BufferSize, Call, MEMORY_MAX};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -38,12 +38,12 @@ impl CallerMemory {
     /// Reads the call's input buffer and replaces its pointers with markers. Returns the address of the output buffer, or 0.
     pub(super) fn take_pointers(memory: Option<&CallerMemory>, call: &mut Call) -> u64 {
         let shape = call.kind().shape();
-        let length = shape.iter().position(|argument| *argument == Argument::Length);
+        let length = shape.iter().position(|argument| *argument == ArgumentRole::Length);
         let length = length.map_or(0, |place| usize::try_from(call.arguments[place]).unwrap_or(usize::MAX));
         let mut filled = 0;
         for (argument, word) in shape.iter().zip(&mut call.arguments) {
             match argument {
-                Argument::In(span) => {
+                ArgumentRole::In(span) => {
                     let read = memory.filter(|_| *word != 0).and_then(|memory| match span {
                         BufferSize::Bytes(bytes) => {
                             memory.read(*word, *bytes).filter(|read| read.len() == *bytes)
@@ -55,8 +55,8 @@ impl CallerMemory {
                     });
                     call.input = read;
                 }
-                Argument::Out(_) => filled = *word,
-                Argument::Target | Argument::Number | Argument::Length => continue,
+                ArgumentRole::Out(_) => filled = *word,
+                ArgumentRole::Target | ArgumentRole::Number | ArgumentRole::Length => continue,
             }
             *word = (*word).min(Call::POINTER);
         }
@@ -71,8 +71,8 @@ impl CallerMemory {
 
 /// True if `call` has a non-null pointer argument.
 pub(super) fn has_pointers(call: &Call) -> bool {
-    let points = |(argument, word): (&Argument, &u64)| {
-        matches!(argument, Argument::In(_) | Argument::Out(_)) && *word != 0
+    let points = |(argument, word): (&ArgumentRole, &u64)| {
+        matches!(argument, ArgumentRole::In(_) | ArgumentRole::Out(_)) && *word != 0
     };
     call.kind().shape().iter().zip(&call.arguments).any(points)
 }

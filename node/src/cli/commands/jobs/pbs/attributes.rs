@@ -99,7 +99,7 @@ pub fn joined(parts: impl Iterator<Item = String>, separator: &str) -> Option<St
 }
 
 fn select(job: &Job, view: &View) -> Option<String> {
-    let chunk = |(index, chunk): (usize, &batch::Chunk)| {
+    let chunk = |(index, chunk): (usize, &batch::ResourceChunk)| {
         let mut text = format!("{}:ncpus={}", chunk.count, chunk.cores);
         text.extend((chunk.ranks > 1).then(|| format!(":mpiprocs={}", chunk.ranks)));
         text.extend(

@@ -7,7 +7,7 @@ use crate::client::view;
 use crate::say;
 use admin::SocketPaths;
 use admin::wire::{Node, NodeState};
-use batch::{Filter, Job, NodeUsage};
+use batch::{Job, ListingFilter, NodeUsage};
 use clap::Args;
 use serde_json::json;
 use std::path::Path;
@@ -118,7 +118,7 @@ impl Pbsnodes {
         let sockets = SocketPaths::find(dir)?;
         let (view, mut queue) = (view(&sockets)?.0, connect(&sockets)?);
         let usage = queue.usage()?;
-        let mut jobs = queue.list(Filter { ended: false, subjobs: true })?;
+        let mut jobs = queue.list(ListingFilter { ended: false, subjobs: true })?;
         jobs.retain(|job| !job.slots.is_empty());
         let mut nodes =
             self.nodes.iter().map(|name| find_node(&view, name)).collect::<Result<Vec<_>, _>>()?;

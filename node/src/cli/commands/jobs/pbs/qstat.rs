@@ -8,7 +8,7 @@ use crate::client::view;
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use admin::wire::View;
-use batch::{Filter, Job};
+use batch::{Job, ListingFilter};
 use clap::Args;
 use std::path::Path;
 
@@ -116,7 +116,7 @@ impl Qstat {
     fn fetch(&self, queue: &mut batch::Client) -> Result<(Vec<Job>, u8), launcher::rpc::Error> {
         let ended = self.ended || self.history;
         if self.jobs.iter().all(|operand| operand == if self.server { SERVER } else { QUEUE }) {
-            return Ok((queue.list(Filter { ended, subjobs: self.subjobs })?, 0));
+            return Ok((queue.list(ListingFilter { ended, subjobs: self.subjobs })?, 0));
         }
         let (mut jobs, mut code) = (Vec::new(), 0);
         for id in &self.jobs {

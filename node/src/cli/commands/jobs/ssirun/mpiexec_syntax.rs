@@ -1,6 +1,6 @@
 //! The mpiexec syntax that clap lacks: long options with one dash, and programs separated by colons.
 
-use super::options::{Program, Ssirun};
+use super::options::{ProgramArgs, Ssirun};
 use clap::{Arg, Args, Command, FromArgMatches};
 use std::ffi::OsString;
 
@@ -59,7 +59,7 @@ fn classify(definition: &Command, word: &str) -> (bool, usize) {
 }
 
 /// The programs of `A : B : C`, each with its own options.
-pub(super) fn split_programs(options: &Ssirun) -> Result<Vec<Program>, clap::Error> {
+pub(super) fn split_programs(options: &Ssirun) -> Result<Vec<ProgramArgs>, clap::Error> {
     let (mut programs, mut program) = (Vec::new(), options.first.clone());
     loop {
         let inner = 1..program.command.len() - 1;
@@ -73,8 +73,8 @@ pub(super) fn split_programs(options: &Ssirun) -> Result<Vec<Program>, clap::Err
         let usage = "ssirun [OPTIONS] PROGRAM [ARGS]... : [-n N] [-host LIST] [-wdir DIR] [-env NAME VALUE] PROGRAM [ARGS]...\n       \
                      ssirun [OPTIONS] -- PROGRAM [ARGS]...    (if ':' is an argument)";
         let definition =
-            Program::augment_args(Command::new("ssirun")).no_binary_name(true).override_usage(usage);
-        program = Program::from_arg_matches(&definition.try_get_matches_from(normalize(rest))?)?;
+            ProgramArgs::augment_args(Command::new("ssirun")).no_binary_name(true).override_usage(usage);
+        program = ProgramArgs::from_arg_matches(&definition.try_get_matches_from(normalize(rest))?)?;
     }
 }
 

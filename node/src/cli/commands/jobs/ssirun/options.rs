@@ -3,7 +3,7 @@
 use super::values::{self, BindTo, MapBy};
 use crate::cli::commands::jobs::resource_limits::ResourceLimits;
 use clap::{Args, value_parser};
-use launcher::{Mpi, Stdin};
+use launcher::{PmiMode, StdinTarget};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,7 +29,7 @@ Exit code: that of the first rank that failed; 128 + n after signal n; 124 time 
 pub struct Ssirun {
     /// The interface offered to the MPI library: auto, pmi1, pmix or none.
     #[arg(long, value_name = "KIND", default_value = "auto", value_parser = values::mpi)]
-    pub(super) mpi: Mpi,
+    pub(super) mpi: PmiMode,
     /// Abort the job after this time: 90, 15m, 2h or 1:30:00 [default: $MPIEXEC_TIMEOUT].
     #[arg(long, value_name = "SECONDS", value_parser = values::duration)]
     pub(super) timeout: Option<Duration>,
@@ -42,7 +42,7 @@ pub struct Ssirun {
     #[arg(short, long)]
     pub(super) verbose: bool,
     #[command(flatten)]
-    pub(super) first: Program,
+    pub(super) first: ProgramArgs,
 
     /// Ranks on each node.
     #[arg(long, visible_aliases = ["perhost", "npernode", "ntasks-per-node"], value_name = "N", help_heading = PLACEMENT)]
@@ -114,7 +114,7 @@ pub struct Ssirun {
     pub(super) output_filename: Option<String>,
     /// Who reads standard input: a rank, all or none.
     #[arg(long, visible_alias = "input", short_alias = 'i', value_name = "RANK", default_value = "0", value_parser = values::stdin, help_heading = STREAMS)]
-    pub(super) stdin: Stdin,
+    pub(super) stdin: StdinTarget,
 
     /// Accepted for compatibility with other launchers; these options ask for the default behaviour.
     #[arg(long, hide = true, aliases = ["genvall", "envall"])]
@@ -127,7 +127,7 @@ pub struct Ssirun {
 
 /// One program of the job.
 #[derive(Clone, Debug, Args)]
-pub(super) struct Program {
+pub(super) struct ProgramArgs {
     /// Ranks to start [default: one for each slot, or 1].
     #[arg(short = 'n', long, visible_aliases = ["np", "ntasks"], alias = "n", value_name = "N", help_heading = PROGRAM)]
     pub ranks: Option<u32>,

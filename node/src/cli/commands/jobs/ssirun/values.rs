@@ -1,11 +1,11 @@
 //! Parsers for the values of `ssirun`'s options. Their errors become clap's messages.
 
-use launcher::{Level, Mpi, RANKS_MAX, Stdin};
+use launcher::{PmiMode, RANKS_MAX, StdinTarget, TopologyLevel};
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MapBy {
-    pub level: Option<Level>,
+    pub level: Option<TopologyLevel>,
     pub cyclic: bool,
     pub per_node: Option<u32>,
     pub width: Option<u32>,
@@ -14,7 +14,7 @@ pub struct MapBy {
 
 #[derive(Clone, Copy, Debug)]
 pub struct BindTo {
-    pub level: Level,
+    pub level: TopologyLevel,
     pub width: Option<u32>,
 }
 
@@ -25,14 +25,14 @@ pub fn count(text: &str) -> Result<u32, String> {
         .ok_or_else(|| format!("{text:?} is not a number from 1 to {RANKS_MAX}"))
 }
 
-fn level(name: &str, others: &str) -> Result<Level, String> {
+fn level(name: &str, others: &str) -> Result<TopologyLevel, String> {
     match name.strip_suffix('s').unwrap_or(name) {
-        "none" | "no" => Ok(Level::Machine),
-        "socket" | "package" => Ok(Level::Package),
-        "numa" | "ldom" => Ok(Level::Numa),
-        "l3cache" => Ok(Level::L3Cache),
-        "core" => Ok(Level::Core),
-        "hwthread" | "thread" => Ok(Level::Thread),
+        "none" | "no" => Ok(TopologyLevel::Machine),
+        "socket" | "package" => Ok(TopologyLevel::Package),
+        "numa" | "ldom" => Ok(TopologyLevel::Numa),
+        "l3cache" => Ok(TopologyLevel::L3Cache),
+        "core" => Ok(TopologyLevel::Core),
+        "hwthread" | "thread" => Ok(TopologyLevel::Thread),
         _ => Err(format!("expected {others}, socket, numa, l3cache, core or hwthread")),
     }
 }
@@ -71,28 +71,28 @@ pub fn bind_to(text: &str) -> Result<BindTo, String> {
     let level = level(name, "none")?;
     let width = match (modifier, level) {
         ("" | "overload-allowed", _) => None,
-        (width, Level::Core | Level::Thread) => Some(count(width)?),
+        (width, TopologyLevel::Core | TopologyLevel::Thread) => Some(count(width)?),
         _ => return Err("only core and hwthread take a count".into()),
     };
     Ok(BindTo { level, width })
 }
 
-pub fn mpi(text: &str) -> Result<Mpi, &'static str> {
+pub fn mpi(text: &str) -> Result<PmiMode, &'static str> {
     match text {
-        "auto" => Ok(Mpi::Auto),
+        "auto" => Ok(PmiMode::Auto),
         // Accept `pmi2` too: in Slurm, that is the name of the plugin that serves PMI-1.
-        "pmi1" | "pmi2" => Ok(Mpi::Pmi1),
-        "pmix" | "pmix_v3" | "pmix_v4" | "pmix_v5" => Ok(Mpi::Pmix),
-        "none" => Ok(Mpi::None),
+        "pmi1" | "pmi2" => Ok(PmiMode::Pmi1),
+        "pmix" | "pmix_v3" | "pmix_v4" | "pmix_v5" => Ok(PmiMode::Pmix),
+        "none" => Ok(PmiMode::None),
         _ => Err("expected auto, pmi1, pmix or none"),
     }
 }
 
-pub fn stdin(text: &str) -> Result<Stdin, &'static str> {
+pub fn stdin(text: &str) -> Result<StdinTarget, &'static str> {
     match text {
-        "all" => Ok(Stdin::All),
-        "none" => Ok(Stdin::None),
-        rank => rank.parse().map(Stdin::Rank).map_err(|_| "expected a rank, all or none"),
+        "all" => Ok(StdinTarget::All),
+        "none" => Ok(StdinTarget::None),
+        rank => rank.parse().map(StdinTarget::Rank).map_err(|_| "expected a rank, all or none"),
     }
 }
 

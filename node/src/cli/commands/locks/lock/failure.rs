@@ -21,19 +21,19 @@ const NOT_PERMITTED: u8 = 77;
 
 /// An error message with its exit code.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct ExitError {
     pub code: u8,
     /// The error message: the failure, its cause and the remedy.
     pub message: String,
 }
 
-impl Failure {
-    pub fn new(code: u8, words: impl std::fmt::Display) -> Failure {
-        Failure { code, message: words.to_string() }
+impl ExitError {
+    pub fn new(code: u8, words: impl std::fmt::Display) -> ExitError {
+        ExitError { code, message: words.to_string() }
     }
 
     /// The lock manager refused a request about `what` with `status`.
-    pub fn of_status(what: &str, status: u32) -> Failure {
+    pub fn of_status(what: &str, status: u32) -> ExitError {
         let code = match status {
             status::NOT_FOUND => NOT_FOUND,
             status::NOT_PERMITTED | status::NO_ACCESS => NOT_PERMITTED,
@@ -43,14 +43,14 @@ impl Failure {
             status::LIMIT_REACHED | status::NOT_PERSISTED => SYSTEM,
             _ => SOFTWARE,
         };
-        Failure::new(code, format!("{what}: {}", status::describe(status)))
+        ExitError::new(code, format!("{what}: {}", status::describe(status)))
     }
 
     /// A call about `what` has failed.
-    pub fn of_call(what: &str, error: dlm::Error) -> Failure {
+    pub fn of_call(what: &str, error: dlm::Error) -> ExitError {
         match error {
-            dlm::Error::Refused { status } => Failure::of_status(what, status),
-            error => Failure::new(UNAVAILABLE, error),
+            dlm::Error::Refused { status } => ExitError::of_status(what, status),
+            error => ExitError::new(UNAVAILABLE, error),
         }
     }
 }
@@ -62,11 +62,11 @@ mod tests {
     #[test]
     fn no_failure_is_taken_for_a_busy_lock() {
         for status in 1..200 {
-            let failure = Failure::of_status("lockspace s on node 3", status);
+            let failure = ExitError::of_status("lockspace s on node 3", status);
             assert!((USAGE..78).contains(&failure.code), "{failure:?}");
             assert!(failure.message.starts_with("lockspace s on node 3: "));
         }
-        let code = |status| Failure::of_status("x", status).code;
+        let code = |status| ExitError::of_status("x", status).code;
         assert_eq!(
             [code(status::NO_ACCESS), code(status::NO_QUORUM), code(status::LIMIT_REACHED)],
             [77, 69, 71]

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a waiter that cannot be granted anything, for lack of quorum or during an upgrade, gets one warning.
 
-use super::failure::{Failure, SYSTEM, UNAVAILABLE};
+use super::failure::{ExitError, SYSTEM, UNAVAILABLE};
 use admin::SocketPaths;
 use dlm::client::wire::{Completion, NodeStatus, NoticeKind, Open, Operation, Reply};
 use dlm::client::{Connection, status};
@@ -37,10 +37,10 @@ impl LockSession {
         space: &OsStr,
         name: &OsStr,
         keeps: bool,
-    ) -> Result<LockSession, Failure> {
+    ) -> Result<LockSession, ExitError> {
         let connect = if keeps { Connection::keep } else { Connection::connect };
         let connected = connect(&sockets.lock_socket());
-        let connection = connected.map_err(|error| Failure::new(UNAVAILABLE, error))?;
+        let connection = connected.map_err(|error| ExitError::new(UNAVAILABLE, error))?;
         let mut session =
             LockSession { connection, lock_name: name.to_string_lossy().into_owned(), has_warned: false };
         let pid = std::process::id();
@@ -57,9 +57,9 @@ impl LockSession {
             dlm::Error::Refused { status: refused @ status::NOT_PERMITTED } if !is_there => {
                 let words =
                     format!("there is no lockspace {space} on {}, and creating it failed", session.node());
-                Failure::of_status(&words, refused)
+                ExitError::of_status(&words, refused)
             }
-            error => Failure::of_call(&format!("lockspace {space} on {}", session.node()), error),
+            error => ExitError::of_call(&format!("lockspace {space} on {}", session.node()), error),
         })?;
         Ok(session)
     }
@@ -80,15 +80,15 @@ impl LockSession {
     }
 
     /// Sends a request and waits for its immediate reply.
-    pub fn call(&mut self, what: Operation) -> Result<Reply, Failure> {
-        self.request(what).map_err(|error| Failure::of_call(&self.lock_name, error))
+    pub fn call(&mut self, what: Operation) -> Result<Reply, ExitError> {
+        self.request(what).map_err(|error| ExitError::of_call(&self.lock_name, error))
     }
 
     /// Sends a request and waits for its asynchronous completion.
-    pub fn complete(&mut self, what: Operation) -> Result<Completion, Failure> {
+    pub fn complete(&mut self, what: Operation) -> Result<Completion, ExitError> {
         let tag = self.connection.calls.next_tag();
         let called = self.connection.calls.call(tag, what);
-        called.map_err(|error| Failure::of_call(&self.lock_name, error))?;
+        called.map_err(|error| ExitError::of_call(&self.lock_name, error))?;
         loop {
             while let Some(notice) = self.connection.notices.poll().map_err(|_| self.is_gone())? {
                 match notice.told {
@@ -100,13 +100,13 @@ impl LockSession {
             match poll(&mut ready, Some(&WARN_AFTER)) {
                 Ok(0) => self.warn_if_blocked("waits"),
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
-                Err(error) => return Err(Failure::new(SYSTEM, error)),
+                Err(error) => return Err(ExitError::new(SYSTEM, error)),
             }
         }
     }
 
-    fn is_gone(&self) -> Failure {
-        Failure::of_status(&self.lock_name, status::DISCONNECTED)
+    fn is_gone(&self) -> ExitError {
+        ExitError::of_status(&self.lock_name, status::DISCONNECTED)
     }
 
     /// Warns, once, if the lock manager cannot grant locks. `how` describes the lock's state in the message.

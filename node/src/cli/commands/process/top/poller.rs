@@ -5,7 +5,7 @@ use crate::cli::commands::process::ps::process_list::{ProcessList, fetch};
 use crate::client::view;
 use admin::SocketPaths;
 use admin::wire::{Load, RequestKind, View};
-use pm::migrate::{Client, Move};
+use pm::migrate::{Client, MoveStatus};
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
@@ -22,7 +22,7 @@ pub struct Snapshot {
     /// The processes.
     pub census: ProcessList,
     /// The latest migrations, oldest first.
-    pub moves: Vec<Move>,
+    pub moves: Vec<MoveStatus>,
 }
 
 /// A snapshot, or why there is none.
