@@ -146,7 +146,8 @@ impl Core {
     /// The time of the leader's next tick.
     pub(super) fn leader_deadline(&self, leader_state: &LeaderState) -> Time {
         let lapse = self.quorum_acked_at(leader_state).max(leader_state.since) + self.config.lease;
-        let change = leader_state.change.as_ref().map(|change| change.until);
+        // A change that outlasts its deadline is waiting for a commit, which no tick can bring.
+        let change = leader_state.change.as_ref().map(|change| change.until).filter(|&at| at > self.now);
         let transfer = leader_state.transfer.as_ref().map(|transfer| transfer.until);
         [Some(leader_state.heartbeat_at), change, transfer].into_iter().flatten().fold(lapse, Time::min)
     }

@@ -284,3 +284,9 @@ fn one_voter_grows_to_three_and_all_three_are_replaced() {
         assert!(world.oracle.acknowledgements > 50, "{faults:?} {}", world.oracle.acknowledgements);
     }
 }
+
+#[test]
+fn a_leader_does_not_spin_when_a_change_outlasts_its_deadline() {
+    // In this run the catch-up deadline passes while a configuration is uncommitted.
+    super::check_seed(1_227_001_861, 1, FaultMix::Changes);
+}

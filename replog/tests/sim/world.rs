@@ -218,7 +218,11 @@ impl World {
         let own = machine.clock(self.now);
         let Some(core) = machine.core.as_mut() else { return };
         let mut effects = Vec::new();
+        let is_tick = matches!(event, Event::Tick);
         core.handle(own, event, &mut effects);
+        if is_tick && core.next_deadline().is_some_and(|deadline| deadline <= own) {
+            self.oracle.fault(self.now, format!("node {node} spins: a tick left its deadline in the past"));
+        }
         self.check(node);
         for effect in effects {
             self.execute(node, effect);
