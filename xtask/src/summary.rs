@@ -39,9 +39,9 @@ impl TestSummary {
         Self { failed: 1, failures: vec![(name.to_owned(), output.to_owned())], ..Self::default() }
     }
 
-    /// One line per reason for skipping, then the end of each failed test's output.
+    /// One line per reason for skipping, then the beginning and the end of each failed test's output.
     pub fn report(&self) -> String {
-        const SHOWN_LINES_MAX: usize = 200;
+        const SHOWN_LINES: usize = 120;
         let mut lines = Vec::new();
         for (reason, names) in grouped(self.reasons.iter().map(|(name, reason)| (reason, name))) {
             lines.push(match names[..] {
@@ -54,8 +54,11 @@ impl TestSummary {
                 1 => format!("FAILED {name}\n"),
                 times => format!("FAILED {name}, {times} times; the first:\n"),
             });
-            let omitted = outputs[0].lines().count().saturating_sub(SHOWN_LINES_MAX);
-            lines.extend(outputs[0].lines().skip(omitted).map(|line| format!("    {line}\n")));
+            let mut shown: Vec<&str> = outputs[0].lines().collect();
+            if shown.len() > 2 * SHOWN_LINES {
+                shown.splice(SHOWN_LINES..shown.len() - SHOWN_LINES, ["..."]);
+            }
+            lines.extend(shown.iter().map(|line| format!("    {line}\n")));
         }
         lines.concat()
     }
@@ -144,6 +147,13 @@ mod tests {
             summary.report(),
             "skipped: needs root (2 tests)\nskipped: no gcc (b)\nFAILED d\n    panicked\n"
         );
+    }
+
+    #[test]
+    fn a_failure_keeps_its_first_message_before_long_logs() {
+        let report = TestSummary::failure("a", &format!("panicked\n{}last\n", "log\n".repeat(1000))).report();
+        assert!(report.starts_with("FAILED a\n    panicked\n") && report.ends_with("    last\n"), "{report}");
+        assert_eq!(report.lines().count(), 242);
     }
 
     const LIBTEST: &str = "
