@@ -247,7 +247,9 @@ fn a_disk_that_hangs_or_dies_goes_out_of_service_and_the_other_copies_serve() {
     wait_until("an idle disk is found dead", PATIENCE, || store() == "failed");
     cluster.ok(2, &rewrite(3));
     let status = status(&cluster, 1);
-    assert!(status["verdict"] == "error" && has_cause(&status, "store_out"), "{status}");
+    // The other two stores may already have rebuilt the missing copies.
+    let verdict = if has_cause(&status, "degraded") { "error" } else { "warning" };
+    assert!(status["verdict"] == verdict && has_cause(&status, "store_out"), "{status}");
 }
 
 #[test]
