@@ -153,9 +153,9 @@ table::commands! {
     #[command(name = "clusternode_setinfo", hide = true)]
     ClusternodeSetinfo(openssi::ClusternodeSetinfo) => run(dir),
     /// Write the man pages of every command and of libssi into a directory.
-    ManArgs(ManArgs) => run(),
+    Man(ManArgs) => run(),
     /// Print the completion script for a shell.
-    CompletionArgs(CompletionArgs) => run() only_prints,
+    Completion(CompletionArgs) => run() only_prints,
     /// (internal) Run a daemon of a node.
     #[command(hide = true)]
     Daemon(commands::daemon::Daemon) => run(dir),
