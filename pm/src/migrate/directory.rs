@@ -21,7 +21,7 @@ const NETWORK_FILESYSTEMS: [u32; 10] = [
 
 /// A directory outside the cluster filesystem.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct LocalDirectory {
+pub struct LocalWorkingDirectory {
     #[prost(bytes = "vec", tag = "1")]
     pub path: Vec<u8>,
     #[prost(uint64, tag = "2")]
@@ -32,30 +32,35 @@ pub struct LocalDirectory {
     filesystem: u32,
 }
 
-impl LocalDirectory {
+impl LocalWorkingDirectory {
     /// `directory`, if it is outside the cluster filesystem and `user` can create files in it.
-    pub fn if_writable(directory: &FileId, user: &Credentials) -> Option<LocalDirectory> {
+    pub fn if_writable(directory: &FileId, user: &Credentials) -> Option<LocalWorkingDirectory> {
         let access =
             || rustix::fs::accessat(CWD, as_path(&directory.path), Access::WRITE_OK, AtFlags::EACCESS);
         (!directory.shared && as_user(user, access).is_ok())
-            .then(|| LocalDirectory::at(&directory.path, user))?
+            .then(|| LocalWorkingDirectory::at(&directory.path, user))?
     }
 
-    fn at(path: &[u8], user: &Credentials) -> Option<LocalDirectory> {
+    fn at(path: &[u8], user: &Credentials) -> Option<LocalWorkingDirectory> {
         as_user(user, || {
             let (stat, filesystem) =
                 (rustix::fs::stat(as_path(path)).ok()?, rustix::fs::statfs(as_path(path)).ok()?);
             let filesystem = filesystem.f_type as u32;
-            Some(LocalDirectory { path: path.to_vec(), device: stat.st_dev, inode: stat.st_ino, filesystem })
+            Some(LocalWorkingDirectory {
+                path: path.to_vec(),
+                device: stat.st_dev,
+                inode: stat.st_ino,
+                filesystem,
+            })
         })
     }
 
     /// True if the same path on this node names the same directory.
     pub fn is_here(&self, user: &Credentials, is_same_machine: bool) -> bool {
-        LocalDirectory::at(&self.path, user).is_some_and(|own| self.is_same(&own, is_same_machine))
+        LocalWorkingDirectory::at(&self.path, user).is_some_and(|own| self.is_same(&own, is_same_machine))
     }
 
-    fn is_same(&self, other: &LocalDirectory, is_same_machine: bool) -> bool {
+    fn is_same(&self, other: &LocalWorkingDirectory, is_same_machine: bool) -> bool {
         (self.inode, self.filesystem) == (other.inode, other.filesystem)
             && (is_same_machine && self.device == other.device
                 || NETWORK_FILESYSTEMS.contains(&self.filesystem))
@@ -68,7 +73,8 @@ mod tests {
 
     #[test]
     fn only_a_network_filesystem_has_the_same_directory_on_two_machines() {
-        let on = |filesystem, device, inode| LocalDirectory { path: Vec::new(), device, inode, filesystem };
+        let on =
+            |filesystem, device, inode| LocalWorkingDirectory { path: Vec::new(), device, inode, filesystem };
         let (ext4, nfs) = (0xef53, 0x6969);
         assert!(on(ext4, 1, 7).is_same(&on(ext4, 1, 7), true));
         assert!(!on(ext4, 1, 7).is_same(&on(ext4, 1, 7), false));

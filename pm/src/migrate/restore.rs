@@ -26,7 +26,7 @@ const CAPABILITY_VERSION_3: u64 = 0x2008_0522;
 /// Descriptors that a stub needs above the highest of the process.
 pub const SPARE_DESCRIPTORS: u32 = 8;
 
-/// Files that the mover has opened for the stub.
+/// Files that the migration helper has opened on this node for the process being restored.
 #[derive(Debug)]
 pub struct OpenedFiles {
     /// One for each description; none for streams and terminals.

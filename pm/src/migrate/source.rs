@@ -1,7 +1,7 @@
 //! The mover on the node that a process leaves.
 
 use super::descriptors::{DescriptorClassifier, StandardStreams};
-use super::directory::LocalDirectory;
+use super::directory::LocalWorkingDirectory;
 use super::files::FileResolver;
 use super::image::{CallSite, DescriptionKind, Image};
 use super::memory::{self, MemoryArea};
@@ -43,7 +43,7 @@ pub struct SourceMover {
     offered: Option<TaskSpec>,
     /// The user and the writable node-local working directory that were offered to the target.
     user: Credentials,
-    directory: Option<LocalDirectory>,
+    directory: Option<LocalWorkingDirectory>,
     /// How the process's standard input is shared, when it first leaves its home.
     input: InputSharing,
     areas: Vec<MemoryArea>,
@@ -195,8 +195,8 @@ impl SourceMover {
         })
     }
 
-    fn local_directory(&self, image: &Image) -> Option<LocalDirectory> {
-        LocalDirectory::if_writable(image.directory.as_ref()?, &self.user)
+    fn local_directory(&self, image: &Image) -> Option<LocalWorkingDirectory> {
+        LocalWorkingDirectory::if_writable(image.directory.as_ref()?, &self.user)
     }
 
     fn clock_warning(&self, image: &Image) -> Option<String> {

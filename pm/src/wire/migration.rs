@@ -1,6 +1,6 @@
 //! The steps of a move. The driver in the source's `ssid` sends each to a mover, through the `ssi-init` of the mover's node.
 
-use crate::migrate::directory::LocalDirectory;
+use crate::migrate::directory::LocalWorkingDirectory;
 use crate::migrate::image::{FileId, Image, MachineFeatures, Mapping};
 use crate::migrate::ranges::Range;
 use crate::wire::modes::TerminalModes;
@@ -107,7 +107,7 @@ pub struct ProcessRequirements {
     pub descriptor_max: u32,
     /// The working directory, if it is writable and outside the cluster filesystem.
     #[prost(message, optional, tag = "11")]
-    pub directory: Option<LocalDirectory>,
+    pub directory: Option<LocalWorkingDirectory>,
 }
 
 /// The offsets of one endpoint's streams.

@@ -152,7 +152,7 @@ impl OutputWindow {
 pub struct OutputRelay {
     /// The offset of the first skipped chunk.
     hole: Option<u64>,
-    /// `ssi-init` has been asked to rewind to the hole.
+    /// `ssi-init` has been asked to resend the output from the first skipped chunk.
     is_rewound: bool,
     acknowledged: u64,
 }
