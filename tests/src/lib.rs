@@ -25,8 +25,6 @@ use std::process::{Child, ChildStdin, Command, Output, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-/// How long a single command of a test may take.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The processes that make up a node.
 const DAEMONS: [&str; 4] = ["ssi-keeper", "ssi-init", "ssid", "ssid-data"];
 
@@ -324,9 +322,7 @@ pub fn run(mut command: Command) -> CommandOutput {
     let pid = child.id() as i32;
     let (done, ended) = std::sync::mpsc::channel::<()>();
     let watch = std::thread::spawn(move || {
-        if ended.recv_timeout(timing::deadline(COMMAND_TIMEOUT))
-            == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
-        {
+        if ended.recv_timeout(timing::command_timeout()) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
             kill(pid);
         }
     });

@@ -31,6 +31,11 @@ pub(crate) fn deadline(limit: Duration) -> Duration {
     limit * scaled(3, 1)
 }
 
+/// How long a command may run before it counts as hung. This is no promised latency: the long run's commands do far more work.
+pub(crate) fn command_timeout() -> Duration {
+    Duration::from_secs(scaled(180, 600))
+}
+
 /// The lease of a cluster whose test sets no timeout.
 pub fn lease() -> Duration {
     Duration::from_millis(scaled(2_000, 400))
