@@ -96,8 +96,11 @@ fn nodes_that_watch_one_another_stall_and_lose_their_master() {
 #[ignore = "long"]
 fn thirty_four_nodes_watch_one_another_by_themselves() {
     let cluster = cluster!(34, "--no-shm");
+    // While 34 data daemons start on a few cores, any node may be starved and STALLED.
+    cluster.ok(1, "ssi fs status --wait");
     let mut watch = ViewWatcher::on(&cluster, 1..=28, WAIT_LIMIT);
     watch.wait("all are UP and watch one another", WAIT_LIMIT, |view| all_up(view) && view.watched);
+    watch.forget_earlier_views();
     for (above, watched) in [(64, false), (32, true)] {
         set(&cluster, &mut watch, above, watched);
         watch.listen(2 * SECOND);
