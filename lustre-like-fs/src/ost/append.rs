@@ -1,7 +1,8 @@
 //! Appends from all nodes, one after the other. The primary of a file's object 0 finds the end and writes there, as a client.
 //!
 //! Before it writes, it records the append's offset in an extended attribute of every copy of object 0. A resent append gets the same
-//! offset, and a later one never starts before the end of a recorded one, also after a restart or failover.
+//! offset, and a later one never starts before the end of a recorded one, also after a restart or failover. If that has interrupted
+//! an append, later ones are refused until it has been resent, since readers would see zeros in the gap.
 
 use super::ObjectError;
 use super::copies::ObjectReplicator;
@@ -12,14 +13,21 @@ use crate::error::Error;
 use crate::file_mutex::FileMutex;
 use crate::rpc::{MISDIRECTED, ObjectCall, ObjectRef, ObjectRequest, ObjectResponse};
 use crate::wire::OperationId;
+use base::NodeId;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prost::Message;
 use rustix::io::Errno;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// A node's kernel sends one append to a file at a time, so other nodes' appends must not push its record out.
 const RECORDS_PER_NODE: usize = 2;
 /// This many records fit into the 4 KiB that ext4 has for extended attributes.
 const RECORDS_MAX: usize = 64;
+/// How long a live node has to resend an interrupted append. It never does if it has restarted since.
+const RESEND_WAIT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, PartialEq, Message)]
 struct AppendRecord {
@@ -45,6 +53,12 @@ impl AppendHistory {
 
     fn end(&self) -> u64 {
         self.records.iter().map(|record| record.offset.saturating_add(record.length)).max().unwrap_or(0)
+    }
+
+    /// The first append that a file of `size` bytes does not hold in full.
+    fn incomplete(&self, size: u64) -> Option<OperationId> {
+        let lacks = |record: &&AppendRecord| record.length > size.saturating_sub(record.offset);
+        self.records.iter().filter(lacks).min_by_key(|record| record.offset).map(|record| record.operation)
     }
 
     fn record(&mut self, operation: OperationId, offset: u64, length: u64) {
@@ -91,11 +105,13 @@ pub async fn recorded_offset(
 pub struct AppendSequencer {
     client: Client,
     files: FileMutex,
+    /// Since when later appends have been waiting for each interrupted one.
+    interrupted: Mutex<BTreeMap<OperationId, Instant>>,
 }
 
 impl AppendSequencer {
     pub fn new(client: Client) -> AppendSequencer {
-        AppendSequencer { client, files: FileMutex::default() }
+        AppendSequencer { client, files: FileMutex::default(), interrupted: Mutex::default() }
     }
 
     pub async fn append(
@@ -117,7 +133,12 @@ impl AppendSequencer {
             Err(fault) => return Err(fault),
         };
         let size = self.client.size_on_servers(object.ino).await.map_err(|error| error.errno())?;
-        let offset = history.offset_of(operation).unwrap_or(size.max(history.end()));
+        let recorded = history.offset_of(operation);
+        if recorded.is_none() && history.incomplete(size).is_some_and(|other| self.expects_resend(other)) {
+            // The client retries after a pause.
+            return Err(MISDIRECTED.into());
+        }
+        let offset = recorded.unwrap_or(size.max(history.end()));
         let length = payload.bytes.len() as u64;
         history.record(operation, offset, length);
         history.save(copies, object).await?;
@@ -134,6 +155,13 @@ impl AppendSequencer {
             verifiers,
             ..ObjectResponse::default()
         })
+    }
+
+    fn expects_resend(&self, operation: OperationId) -> bool {
+        let mut interrupted = self.interrupted.lock();
+        let since = *interrupted.entry(operation).or_insert_with(Instant::now);
+        interrupted.retain(|other, since| *other == operation || since.elapsed() < 2 * RESEND_WAIT);
+        since.elapsed() < RESEND_WAIT && self.client.peers.is_alive(NodeId(operation.node))
     }
 
     /// Returns when the appends to a file that are under way or waiting have ended.
@@ -155,6 +183,18 @@ impl AppendSequencer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_append_is_incomplete_until_the_file_reaches_its_end() {
+        let operation = |node| OperationId { node, source: 2, sequence: 1 };
+        let mut history = AppendHistory::default();
+        history.record(operation(1), 0, 10);
+        history.record(operation(2), 10, 10);
+        // A full disk has refused this one.
+        history.record(operation(3), 30, 0);
+        let incomplete = [0, 9, 10, 19, 20].map(|size| history.incomplete(size).map(|found| found.node));
+        assert_eq!(incomplete, [Some(1), Some(1), Some(2), Some(2), None]);
+    }
 
     #[test]
     fn a_busy_node_does_not_push_out_the_record_of_another() {

@@ -187,6 +187,38 @@ async fn an_append_asked_twice_is_written_once_also_after_a_restart_of_its_serve
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_append_that_lost_its_server_is_completed_before_the_next_one() {
+    let mut cluster = Cluster::start(3).await;
+    let client = cluster.client(1);
+    let striped = StripePattern { stripe_count: 2, stripe_size: 65_536, start: 2 };
+    client.setstripe("log", striped, 0, 0).await.unwrap();
+    client.set_copies("log", 1, 0, 0).await.unwrap();
+    let ino = client.resolve("log", 0, 0).await.unwrap().attr.unwrap().ino;
+    let append = |caller, bytes: Vec<u8>| {
+        let client = client.clone();
+        tokio::spawn(async move { client.append(caller, ino, bytes.into()).await.unwrap() })
+    };
+    // The first stripe is written, and then the append's server dies while it waits for the second.
+    cluster.stop(3).await;
+    let (caller, first) = (client.caller(0, 0), vec![1; 100_000]);
+    let interrupted = append(caller, first.clone());
+    let has_stripe = |path: &std::path::PathBuf| std::fs::read(path).is_ok_and(|data| data.len() >= 65_536);
+    until("the first stripe is written", async || cluster.objects(2).iter().any(has_stripe)).await;
+    interrupted.abort();
+    cluster.stop(2).await;
+    cluster.resume(2).await;
+    cluster.resume(3).await;
+    assert_eq!(client.getattr(ino).await.unwrap().size, 65_536);
+
+    let (requests, second) = (cluster.requests(2), append(client.caller(0, 0), vec![2; 10]));
+    let has_tried = async || second.is_finished() || cluster.requests(2) > requests + 10;
+    until("the second append has been tried", has_tried).await;
+    assert!(!read(&client, ino, 0, 200_000).await.unwrap().contains(&0), "the file shows a gap");
+    assert_eq!([append(caller, first.clone()).await.unwrap(), second.await.unwrap()], [100_000, 10]);
+    assert!(read(&client, ino, 0, 200_000).await.unwrap() == [first, vec![2; 10]].concat());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_unlinked_file_lives_until_its_release_then_its_objects_go() {
     let cluster = Cluster::start(2).await;
     let (one, two) = (cluster.client(1), cluster.client(2));

@@ -123,6 +123,11 @@ impl Cluster {
         });
     }
 
+    /// How many requests the object server of `node` has received since its start.
+    pub fn requests(&self, node: u32) -> u64 {
+        self.servers[node as usize - 1].as_ref().unwrap().traffic().requests
+    }
+
     /// The files that hold objects on `node`.
     pub fn objects(&self, node: u32) -> Vec<PathBuf> {
         let top = self.directory.join(node.to_string()).join("ost/objects");
