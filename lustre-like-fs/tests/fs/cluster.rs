@@ -132,13 +132,13 @@ async fn agrees(ops: Vec<Op>) {
     assert_eq!(read(&clients[0], ino, 0, 1 << 20).await.unwrap(), slice(&model, 0, 1 << 20));
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 3, ..ProptestConfig::default() })]
-    #[test]
-    fn a_file_holds_what_a_vector_would(ops in prop::collection::vec(ops(), 5..40)) {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+#[test]
+fn a_file_holds_what_a_vector_would() {
+    check_cases(3, prop::collection::vec(ops(), 5..40), |ops| {
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(agrees(ops));
-    }
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

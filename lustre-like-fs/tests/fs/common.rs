@@ -6,6 +6,8 @@ use lustre_like_fs::admin::{Call, Overview, Request};
 use lustre_like_fs::wire::{Create, EntryName, NamespaceOp};
 use lustre_like_fs::{Client, Config, Error, Servers};
 use membership::{Node, NodeState, View};
+use proptest::prelude::{ProptestConfig, Strategy};
+use proptest::test_runner::TestRunner;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -135,6 +137,17 @@ impl Cluster {
             std::fs::read_dir(top).unwrap().flat_map(|dir| std::fs::read_dir(dir.unwrap().path()).unwrap());
         below.map(|entry| entry.unwrap().path()).collect()
     }
+}
+
+/// Runs a property whose cases are costly: `cases` of them, or 30 times as many in the long run. `proptest!` would obey that
+/// run's `PROPTEST_CASES`, which is meant for parsers.
+pub fn check_cases<S: Strategy>(cases: u32, strategy: S, check: impl Fn(S::Value)) {
+    let cases = if std::env::var_os("SSI_TEST_LONG").is_some() { 30 * cases } else { cases };
+    let result = TestRunner::new(ProptestConfig::with_cases(cases)).run(&strategy, |value| {
+        check(value);
+        Ok(())
+    });
+    result.unwrap();
 }
 
 /// Makes `name` in the root and returns its inode number.

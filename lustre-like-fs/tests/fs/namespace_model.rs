@@ -284,13 +284,12 @@ proptest! {
     }
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 8, ..ProptestConfig::default() })]
-    #[test]
-    fn so_it_does_on_disk(ops in prop::collection::vec(ops(), 20..60)) {
+#[test]
+fn so_it_does_on_disk() {
+    crate::common::check_cases(8, prop::collection::vec(ops(), 20..60), |ops| {
         let directory = tempfile::tempdir().unwrap();
         agrees(DiskStore::open(directory.path()).unwrap(), ops);
-    }
+    });
 }
 
 fn create(name: u8) -> NamespaceOp {
