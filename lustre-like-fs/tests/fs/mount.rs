@@ -24,7 +24,7 @@ fn in_a_namespace(name: &str) {
         return;
     }
     let output = Command::new("timeout")
-        .args(["-k", "1", "100", "unshare"])
+        .args(["-k", "1", &hang_limit(100), "unshare"])
         .args(flags())
         .arg(std::env::current_exe().unwrap())
         .args(["--exact", &format!("mount::{name}"), "--nocapture"])
@@ -123,7 +123,7 @@ impl MountedCluster {
     fn try_sh(&self, script: &str) -> Output {
         let script = format!("set -e; cd {}; {script}", self.one.display());
         let mut command = Command::new("timeout");
-        command.args(["-k", "1", "60", "bash", "-c", &script]).stdin(Stdio::null());
+        command.args(["-k", "1", &hang_limit(60), "bash", "-c", &script]).stdin(Stdio::null());
         command.env("TWO", &self.two).env("HOME", "/nonexistent").output().unwrap()
     }
 }
@@ -146,6 +146,11 @@ fn run(name: &str, inner: impl FnOnce(&mut MountedCluster)) {
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     inner(&mut MountedCluster::start());
     println!("\n{DONE}");
+}
+
+/// The argument of timeout(1) for a step of the default run. The long run's steps do far more work.
+fn hang_limit(seconds: u32) -> String {
+    (if std::env::var_os("SSI_TEST_LONG").is_some() { 10 * seconds } else { seconds }).to_string()
 }
 
 #[test]
