@@ -15,10 +15,11 @@ pub(super) struct StoreParameters {
     is_founder: bool,
 }
 
-/// Lengthens the Raft heartbeat interval, so that idle nodes wake less often. The lease keeps its short default, because members that run
-/// release 0.1 start an election after 400 ms.
+/// Lengthens the Raft heartbeat interval, so that idle nodes wake less often. A leader resigns if no quorum answers within the
+/// lease, so that spans several heartbeats. Nothing else may rely on the lease: members that run release 0.1 start an election after 400 ms.
 fn tune(config: &mut replog::Config) {
     config.heartbeat = Duration::from_millis(400);
+    config.lease = Duration::from_millis(1_300);
     config.election_min = Duration::from_millis(1_500);
     config.election_spread = Duration::from_millis(500);
 }
@@ -131,5 +132,16 @@ impl<M: Replicated> Group<M> {
         context.claim(Duplicate::Log(group))?;
         let log = replog::start(options, context.transport.clone(), M::default());
         Ok((group, log.inspect_err(|_| context.release(&Duplicate::Log(group))).map_err(store.log_error())?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_idle_leader_keeps_its_quorum_although_two_heartbeats_are_lost() {
+        let me = replog::Member { node: base::NodeId(1), disk: replog::DiskId(1) };
+        let mut config = replog::Config::new(me, 0);
+        super::tune(&mut config);
+        assert!(3 * config.heartbeat < config.lease && config.lease < config.election_min, "{config:?}");
     }
 }
