@@ -406,7 +406,9 @@ impl LocalInit {
 
     /// Ends every process of the cluster and removes its directory.
     fn end(&self) {
+        let connections = fuse_connections(&self.plan, "/proc".as_ref());
         sys::kill_namespace();
+        connections.iter().for_each(FuseConnection::abort);
         while wait(WaitOptions::empty()).is_ok() {}
         for k in 1..=self.plan.nodes {
             pm::cgroup::sweep(&self.plan.state(k).0);
@@ -437,6 +439,11 @@ pub fn down(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
+/// The nodes' connections. `procfs` belongs to ssi-local's pid namespace.
+fn fuse_connections(plan: &LocalConfig, procfs: &Path) -> Vec<FuseConnection> {
+    (1..=plan.nodes).filter_map(|k| FuseConnection::of_node(&plan.state(k), procfs)).collect()
+}
+
 /// Ends ssi-local and waits until it is gone.
 fn end(running: &RunningCluster) -> Result<(), Error> {
     end_by(running, &[Signal::TERM, Signal::KILL])
@@ -448,10 +455,7 @@ fn end_by(running: &RunningCluster, signals: &[Signal]) -> Result<(), Error> {
     if start_time(running.pid) != Some(running.start_time) {
         return Ok(());
     }
-    let procfs = format!("/proc/{pid}/root/proc");
-    let states = (1..=running.plan.nodes).map(|k| running.plan.state(k));
-    let connections: Vec<_> =
-        states.filter_map(|state| FuseConnection::of_node(&state, procfs.as_ref())).collect();
+    let connections = fuse_connections(&running.plan, format!("/proc/{pid}/root/proc").as_ref());
     for &signal in signals {
         match pidfd_send_signal(&fd, signal) {
             Ok(()) | Err(Errno::SRCH) => {}
