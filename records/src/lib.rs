@@ -6,8 +6,11 @@
 //! Invariant: a version is never used twice, so a condition on a record fails after any change of it, even if it was deleted
 //! and created again.
 
+mod notices;
 mod state;
+mod table;
 mod transaction;
 
 pub use state::{Changes, Record, Records, TABLE_BYTES_MAX};
+pub use table::{Error, Table};
 pub use transaction::{Refusal, Transaction, Version};

@@ -7,6 +7,16 @@ use fabric::ServiceId;
 pub const JOBS: ServiceId = ServiceId(20);
 /// The batch queue.
 pub const QUEUE: ServiceId = ServiceId(21);
+/// The table of records.
+pub const RECORDS: ServiceId = ServiceId(22);
+/// Notices that the table of records has changed.
+pub const RECORD_NOTICES: ServiceId = ServiceId(23);
+/// The logs of supervised services.
+pub const SERVICE_LOGS: ServiceId = ServiceId(24);
+/// The polls of a cluster address's director.
+pub const ADDRESS_POLLS: ServiceId = ServiceId(25);
+/// Checks whether a node can have an address.
+pub const ADDRESS_INSPECTIONS: ServiceId = ServiceId(26);
 /// Process migration.
 pub const MIGRATION: ServiceId = ServiceId(28);
 /// The load leveller.
