@@ -1,0 +1,15 @@
+//! Cluster addresses (OpenSSI's CVIP and LVS): an IP address that is always on a live node, its *director*, which can level TCP
+//! connections over the nodes that listen.
+//!
+//! `election`, `levelling` and `rules` are pure; `host` drives the kernel. docs/design/addresses.md describes the design.
+//!
+//! Invariant: a node answers for an address only while an element of an nftables set exists. The element expires with the node's
+//! lease, so the kernel withdraws the address without any daemon.
+
+pub mod client;
+mod network;
+mod record;
+pub mod wire;
+
+pub use network::{Cidr, InvalidCidr};
+pub use record::{InUse, Reservations};
