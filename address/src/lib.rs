@@ -7,6 +7,7 @@
 //! lease, so the kernel withdraws the address without any daemon.
 
 pub mod client;
+mod election;
 mod network;
 mod record;
 pub mod wire;
