@@ -8,8 +8,10 @@
 
 pub mod client;
 mod election;
+mod levelling;
 mod network;
 mod record;
+mod rules;
 pub mod wire;
 
 pub use network::{Cidr, InvalidCidr};
