@@ -8,11 +8,15 @@
 
 pub mod client;
 mod election;
+mod holding;
+mod host;
 mod levelling;
 mod network;
 mod record;
 mod rules;
 pub mod wire;
 
+pub use holding::Holding;
+pub use host::{Problem, withdraw_all};
 pub use network::{Cidr, InvalidCidr};
 pub use record::{InUse, Reservations};
