@@ -7,6 +7,7 @@
 //! lease, so the kernel withdraws the address without any daemon.
 
 pub mod client;
+mod daemon;
 mod election;
 mod holding;
 mod host;
@@ -16,6 +17,7 @@ mod record;
 mod rules;
 pub mod wire;
 
+pub use daemon::start;
 pub use holding::Holding;
 pub use host::{Problem, withdraw_all};
 pub use network::{Cidr, InvalidCidr};
