@@ -1,0 +1,21 @@
+//! Supervised services (OpenSSI's keepalive): programs that are restarted when they exit, fail their check or lose their node.
+//!
+//! ```text
+//!  command --> change --> table of records <-- plan (on the table's leader)
+//!                              ^  |
+//!                       report |  v instance
+//!                          agent (ssid) <--Unix--> runner (node view) --> the service's processes
+//! ```
+//!
+//! `change`, `plan` and `status` are pure. docs/design/keepalive.md describes the design.
+//!
+//! Invariant: an instance is replaced only after its runner has reported that all its processes are gone, or after its node's
+//! incarnation has ended.
+
+mod definition;
+mod model;
+mod schedule;
+pub mod wire;
+
+pub use definition::{Definition, InvalidDefinition, Program};
+pub use model::{Phase, Report, Settings};

@@ -1,0 +1,72 @@
+//! Cron schedules, in the machine's time zone. Times are seconds since 1970.
+
+use chrono::{DateTime, Local, TimeZone};
+use croner::Cron;
+use std::time::SystemTime;
+
+/// The first due time of a schedule after a given time.
+pub type Calendar = fn(&str, u64) -> Option<u64>;
+
+/// The wall clock.
+pub fn now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+fn parse(schedule: &str) -> Result<Cron, String> {
+    if !schedule.is_ascii() {
+        return Err("it has characters outside ASCII".into());
+    }
+    Cron::new(schedule).with_seconds_optional().parse().map_err(|error| error.to_string())
+}
+
+fn local(seconds: u64) -> Option<DateTime<Local>> {
+    Local.timestamp_opt(seconds.try_into().ok()?, 0).single()
+}
+
+/// Checks that a schedule is well-formed and ever due.
+pub fn check(schedule: &str) -> Result<(), String> {
+    parse(schedule)?;
+    next_due(schedule, 0).map(drop).ok_or_else(|| "it is never due".into())
+}
+
+/// The [`Calendar`] of this machine.
+pub fn next_due(schedule: &str, after: u64) -> Option<u64> {
+    let cron = parse(schedule).ok()?;
+    // While the clock repeats an hour, the next local time can lie in the past.
+    let times = cron.iter_after(local(after)?).filter_map(|time| u64::try_from(time.timestamp()).ok());
+    times.take(3_601).find(|time| *time > after)
+}
+
+/// A time as people read it.
+pub fn format(seconds: u64) -> String {
+    local(seconds).map_or_else(String::new, |time| time.naive_local().to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_schedule_is_due_after_the_given_time_or_refused() {
+        assert_eq!(next_due("* * * * *", 1_800_000_000), Some(1_800_000_060));
+        assert_eq!(next_due("*/2 * * * * *", 1_800_000_001), Some(1_800_000_002));
+        assert_eq!(check("@daily"), Ok(()));
+        for bad in ["", "* * *", "61 * * * *", "0 0 30 2 *", "*/0 * * * *"] {
+            assert!(check(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn no_text_makes_the_parser_panic() {
+        let words = ["*", "0", "7", "31", "255", "-", "/", ",", "#", "L", "W", "?", "mon", "é", "@"];
+        let mut random = base::Prng::new(1);
+        for _ in 0..2_000 {
+            let mut fields = ["*"; 5].map(String::from);
+            let field = (0..=random.below(3)).map(|_| words[random.below(words.len() as u64) as usize]);
+            let field = field.collect();
+            fields[random.below(5) as usize] = field;
+            let schedule = fields.join(" ");
+            assert!(next_due(&schedule, 1_800_000_000).is_none_or(|due| due > 1_800_000_000));
+        }
+    }
+}
