@@ -14,7 +14,9 @@
 
 mod definition;
 mod model;
+mod plan;
 mod schedule;
+mod situation;
 pub mod wire;
 
 pub use definition::{Definition, InvalidDefinition, Program};

@@ -1,0 +1,117 @@
+//! The placement core: which instances to create, stop and forget. It is pure, and keeps no state between two plans.
+//!
+//! Invariant: a transaction that creates an instance also writes the service's record, and deletes the instance that it
+//! replaces. So a plan made from outdated records, as by a paused former leader, is refused.
+
+use crate::model::{Entry, Instance, Report, State, Stored, create_instance};
+use crate::schedule::Calendar;
+use crate::situation::{Fate, Situation};
+use base::NodeId;
+use membership::View;
+use records::Transaction;
+
+/// A scheduled run that cannot start within this many seconds is skipped.
+const LATENESS_MAX: u64 = 60;
+
+#[derive(Debug, Default)]
+pub struct Plan {
+    /// At most one for each service, and independent of each other.
+    pub transactions: Vec<Transaction>,
+    /// When to plan again if nothing changes, in seconds since 1970.
+    pub next_due: Option<u64>,
+}
+
+/// Plans the next step of every service. `now` is in seconds since 1970.
+pub fn plan(state: &State, view: &View, now: u64, calendar: Calendar) -> Plan {
+    let (mut situation, mut plan) = (Situation::new(state, view), Plan::default());
+    for entry in state.entries.values() {
+        let mut transaction = Transaction::default();
+        stop_outgoing(&situation, entry, &mut transaction);
+        if entry.service.is_removed {
+            forget(&situation, entry, &mut transaction);
+        } else if situation.is_wanted(entry) {
+            let mut is_due = true;
+            if let Some(cron) = &entry.service.definition.program.cron {
+                let handled = entry.service.handled_until;
+                is_due = calendar(cron, handled.max(now.saturating_sub(LATENESS_MAX)))
+                    .is_some_and(|due| due <= now);
+                plan.next_due = plan.next_due.into_iter().chain(calendar(cron, handled.max(now))).min();
+            }
+            if is_due {
+                fill(&mut situation, entry, now, &mut transaction);
+            }
+        }
+        if !transaction.is_empty() {
+            plan.transactions.push(transaction);
+        }
+    }
+    plan
+}
+
+/// Tells instances to stop, in the reverse order of `--after`, and moves on one that keeps failing.
+fn stop_outgoing<'a>(situation: &Situation<'a>, entry: &'a Entry, transaction: &mut Transaction) {
+    let outgoing = situation.outgoing(entry);
+    if outgoing.is_empty() {
+        let live = situation.with_fate(entry, Fate::Live);
+        let stuck = live.into_iter().find(|instance| instance.report.is_stuck);
+        if let Some(stuck) = stuck.filter(|_| situation.missing(entry) == 0) {
+            // The nodes take turns, so that a good one is found.
+            let next =
+                situation.free_nodes(entry).into_iter().min_by_key(|node| (node.0 < stuck.node, *node));
+            if let Some(NodeId(next)) = next {
+                stuck.update(transaction, |instance| instance.target = Some(next));
+            }
+        }
+    } else if situation.dependents(entry).all(|dependent| situation.outgoing(dependent).is_empty()) {
+        for instance in outgoing.into_iter().filter(|instance| !instance.must_stop) {
+            entry.service.require(transaction);
+            instance.update(transaction, |instance| instance.must_stop = true);
+        }
+    }
+}
+
+/// Deletes a removed service once nothing of it runs.
+fn forget<'a>(situation: &Situation<'a>, entry: &'a Entry, transaction: &mut Transaction) {
+    if situation.with_fate(entry, Fate::Live).is_empty() {
+        entry.instances.iter().for_each(|instance| instance.delete(transaction));
+        situation.state.addresses.clone().release(transaction, &entry.name);
+        entry.service.delete(transaction);
+    }
+}
+
+/// Creates the missing instances. One that has ended stays until it is replaced, because it says where its successor goes.
+fn fill<'a>(situation: &mut Situation<'a>, entry: &'a Entry, now: u64, transaction: &mut Transaction) {
+    let (service, missing) = (&entry.service, situation.missing(entry));
+    let mut past: Vec<&Stored<Instance>> =
+        [situation.with_fate(entry, Fate::Lost), situation.with_fate(entry, Fate::Ended)].concat();
+    let is_cron = service.definition.program.cron.is_some();
+    let can_start = missing > 0 && situation.awaited(entry).is_none();
+    let mut free = if can_start { situation.free_nodes(entry) } else { Vec::new() };
+    let count = missing.min(free.len());
+    for number in (service.launches + 1..).take(count) {
+        let predecessor = past.pop();
+        let preferred = predecessor.filter(|_| !is_cron).map(|old| NodeId(old.target.unwrap_or(old.node)));
+        let node = free.remove(free.iter().position(|node| Some(*node) == preferred).unwrap_or(0));
+        let failures = predecessor.filter(|old| old.report.is_stuck).map_or(0, |old| old.report.failures);
+        let instance = Instance {
+            node: node.0,
+            incarnation: situation.view.node(node).expect("a free node is in the view").incarnation,
+            generation: service.generation,
+            report: Report { failures, since: now, ..Report::default() },
+            ..Instance::default()
+        };
+        predecessor.iter().for_each(|old| old.delete(transaction));
+        create_instance(transaction, &entry.name, number, &instance);
+        situation.loads.entry(node).and_modify(|load| *load += 1);
+    }
+    if count == missing {
+        past.iter().for_each(|old| old.delete(transaction));
+    }
+    // A due time at which the previous run goes on is skipped.
+    if count > 0 || is_cron && missing == 0 {
+        service.update(transaction, |service| {
+            service.launches += count as u64;
+            service.handled_until = service.handled_until.max(now);
+        });
+    }
+}
