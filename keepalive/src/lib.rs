@@ -12,11 +12,13 @@
 //! Invariant: an instance is replaced only after its runner has reported that all its processes are gone, or after its node's
 //! incarnation has ended.
 
+mod change;
 mod definition;
 mod model;
 mod plan;
 mod schedule;
 mod situation;
+mod status;
 pub mod wire;
 
 pub use definition::{Definition, InvalidDefinition, Program};
