@@ -17,6 +17,8 @@ mod definition;
 mod model;
 mod plan;
 mod schedule;
+#[cfg(test)]
+mod sim;
 mod situation;
 mod status;
 pub mod wire;

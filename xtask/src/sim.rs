@@ -46,7 +46,7 @@ struct ScaleTest {
 /// Selects the simulations among a crate's unit tests.
 const UNIT_TESTS: &str = "--lib sim::";
 
-const ALL: [Simulation; 5] = [
+const ALL: [Simulation; 7] = [
     Simulation {
         name: "replog",
         package: "replog",
@@ -97,6 +97,22 @@ const ALL: [Simulation; 5] = [
         large: None,
         nodes_max: None,
     },
+    Simulation {
+        name: "services",
+        package: "keepalive",
+        selector: UNIT_TESTS,
+        prefix: "KEEPALIVE",
+        large: None,
+        nodes_max: None,
+    },
+    Simulation {
+        name: "address",
+        package: "address",
+        selector: UNIT_TESTS,
+        prefix: "ADDRESS",
+        large: None,
+        nodes_max: None,
+    },
 ];
 
 /// One invocation of `cargo test`.
@@ -114,14 +130,14 @@ struct SimRun {
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// replog, membership, dlm, cluster (whole nodes), fs, or all [default: all]
+    /// replog, membership, dlm, cluster (whole nodes), fs, services, address, or all [default: all]
     #[arg(value_name = "SIMULATION")]
     simulations: Vec<String>,
     /// The number of seeds for each simulation [default: 2000; with --nodes: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     seeds: Option<u32>,
-    /// Simulate clusters of M nodes: up to 10,000 for membership's failure detector, 1,000 for dlm and 100 for cluster; replog and
-    /// fs ignore it
+    /// Simulate clusters of M nodes: up to 10,000 for membership's failure detector, 1,000 for dlm and 100 for cluster; the
+    /// others ignore it
     #[arg(long, value_name = "M", value_parser = clap::value_parser!(u32).range(3..=100_000))]
     nodes: Option<u32>,
     /// Replay one seed
@@ -186,8 +202,11 @@ fn chosen(args: &[String]) -> Result<Vec<&'static Simulation>, Error> {
         return Ok(ALL.iter().collect());
     }
     let find = |name: &&str| {
-        let known =
-            || format!("no simulation `{name}`; there are replog, membership, dlm, cluster, fs, and all");
+        let known = || {
+            format!(
+                "no simulation `{name}`; there are replog, membership, dlm, cluster, fs, services, address, and all"
+            )
+        };
         ALL.iter().find(|simulation| simulation.name == *name).ok_or_else(|| Error::Usage(known()))
     };
     names.iter().map(find).collect()
@@ -253,8 +272,14 @@ mod tests {
             let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
             chosen(&words).map(|found| found.iter().map(|one| one.name).collect::<Vec<_>>())
         };
-        assert_eq!(names("").unwrap(), ["replog", "membership", "dlm", "cluster", "fs"]);
-        assert_eq!(names("all").unwrap(), ["replog", "membership", "dlm", "cluster", "fs"]);
+        assert_eq!(
+            names("").unwrap(),
+            ["replog", "membership", "dlm", "cluster", "fs", "services", "address"]
+        );
+        assert_eq!(
+            names("all").unwrap(),
+            ["replog", "membership", "dlm", "cluster", "fs", "services", "address"]
+        );
         assert_eq!(names("dlm").unwrap(), ["dlm"]);
         assert!(names("fuse").unwrap_err().to_string().contains("`fuse`"));
     }
