@@ -14,8 +14,10 @@
 
 mod change;
 mod definition;
+mod mark;
 mod model;
 mod plan;
+pub mod runner;
 mod schedule;
 #[cfg(test)]
 mod sim;

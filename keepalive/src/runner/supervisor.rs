@@ -1,0 +1,362 @@
+//! The life of one instance on its node.
+//!
+//! ```text
+//!  Sweeping --> Backoff --> Starting --> Running --> Stopping --> Killing --> Ended
+//!                  ^                                                 |
+//!                  +------------------ after a failure --------------+
+//! ```
+//!
+//! Invariant: the service is started, and reported as ended, only while the runner has no descendants.
+
+use super::log::Log;
+use super::processes::{self, Step};
+use super::{Assignment, backoff};
+use crate::model::{Phase, RecordId, Report};
+use rustix::io::Errno;
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid};
+use std::io::{self, PipeReader, PipeWriter, Read};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// A command without a check is ready once it has lasted this long.
+const SETTLING_TIME: Duration = Duration::from_millis(200);
+/// The longest time between two checks of a service that is starting.
+const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const FAILED_CHECKS_MAX: u32 = 3;
+const KILL_INTERVAL: Duration = Duration::from_millis(20);
+const MESSAGE_CHARS_MAX: usize = 200;
+const OCF_NOT_RUNNING: i32 = 7;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// Killing what an earlier runner has left.
+    Sweeping,
+    Backoff,
+    Starting,
+    Running,
+    /// The service has been asked to stop.
+    Stopping,
+    Killing,
+    Ended,
+}
+
+#[derive(Clone, Copy)]
+enum Check {
+    Off,
+    Due(Instant),
+    Running { pid: Pid, until: Instant },
+}
+
+pub struct Supervisor {
+    id: RecordId,
+    assignment: Assignment,
+    report: Report,
+    stage: Stage,
+    /// When the stage's time is up.
+    until: Option<Instant>,
+    /// The command's main process, or the agent's `start` or `stop`.
+    main: Option<Pid>,
+    check: Check,
+    failed_checks: u32,
+    /// Failures in a row on this node.
+    failures_here: u32,
+    must_stop: bool,
+    output: (PipeReader, PipeWriter),
+    log: Log,
+}
+
+impl Supervisor {
+    pub fn new(id: RecordId, assignment: Assignment, directory: &Path) -> io::Result<Supervisor> {
+        let output = io::pipe()?;
+        rustix::io::ioctl_fionbio(&output.0, true)?;
+        Ok(Supervisor {
+            id,
+            report: Report { pid: 0, ..assignment.report.clone() },
+            stage: Stage::Sweeping,
+            until: Some(Instant::now()),
+            main: None,
+            check: Check::Off,
+            failed_checks: 0,
+            failures_here: 0,
+            must_stop: false,
+            output,
+            log: Log::new(directory.join(&assignment.log)),
+            assignment,
+        })
+    }
+
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Readable when [`Supervisor::advance`] has output to copy.
+    pub fn output(&self) -> BorrowedFd<'_> {
+        self.output.0.as_fd()
+    }
+
+    /// When [`Supervisor::advance`] is due, unless a child exits before.
+    pub fn deadline(&self) -> Option<Instant> {
+        let check = match self.check {
+            Check::Off => None,
+            Check::Due(at) | Check::Running { until: at, .. } => Some(at),
+        };
+        self.until.into_iter().chain(check).min()
+    }
+
+    /// Ends the instance for good.
+    pub fn stop(&mut self) {
+        if std::mem::replace(&mut self.must_stop, true) || self.stage == Stage::Ended {
+            return;
+        }
+        self.log.note("stopping");
+        self.set_phase(Phase::Stopping);
+        match self.stage {
+            Stage::Starting | Stage::Running => self.ask_to_stop(),
+            Stage::Backoff => self.enter(Stage::Killing, Duration::ZERO),
+            _ => {}
+        }
+    }
+
+    /// Handles output, exits and timers.
+    pub fn advance(&mut self) {
+        self.copy_output();
+        let has_children = self.reap();
+        if !has_children && matches!(self.stage, Stage::Stopping | Stage::Killing) {
+            self.copy_output();
+            self.on_all_gone();
+        }
+        if self.until.take_if(|until| *until <= Instant::now()).is_some() {
+            self.on_time_up();
+        }
+        match self.check {
+            Check::Due(at) if at <= Instant::now() => self.start_check(),
+            Check::Running { pid, until } if until <= Instant::now() => {
+                processes::kill_tree(pid);
+                self.on_check_failed("timed out", false);
+            }
+            _ => {}
+        }
+    }
+
+    fn is_agent(&self) -> bool {
+        self.assignment.program.agent.is_some()
+    }
+
+    fn is_scheduled(&self) -> bool {
+        self.assignment.program.cron.is_some()
+    }
+
+    fn check_interval(&self) -> Duration {
+        Duration::from_millis(self.assignment.program.check_interval_ms)
+    }
+
+    fn enter(&mut self, stage: Stage, limit: Duration) {
+        (self.stage, self.until) = (stage, Some(Instant::now() + limit));
+        if stage != Stage::Running
+            && let Check::Running { pid, .. } = std::mem::replace(&mut self.check, Check::Off)
+        {
+            processes::kill_tree(pid);
+        }
+    }
+
+    fn set_phase(&mut self, phase: Phase) {
+        if self.report.phase() != phase {
+            self.report.set_phase(phase);
+            self.report.since = crate::schedule::now();
+        }
+    }
+
+    fn set_main(&mut self, main: Option<Pid>) {
+        self.main = main;
+        self.report.pid = main.filter(|_| !self.is_agent()).map_or(0, |pid| pid.as_raw_pid().cast_unsigned());
+    }
+
+    fn spawn(&self, step: Step) -> Result<Pid, String> {
+        processes::spawn(&self.assignment, step, &self.output.1)
+    }
+
+    fn copy_output(&mut self) {
+        let mut buffer = [0; 64 << 10];
+        if let Ok(length) = self.output.0.read(&mut buffer) {
+            self.log.write(&buffer[..length]);
+        }
+    }
+
+    /// Handles all exits, and returns whether children remain.
+    fn reap(&mut self) -> bool {
+        loop {
+            match rustix::process::wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) => self.on_exit(pid, status),
+                Ok(None) => return true,
+                Err(errno) => return errno != Errno::CHILD,
+            }
+        }
+    }
+
+    fn on_time_up(&mut self) {
+        match self.stage {
+            Stage::Sweeping if !processes::kill_leftovers(self.id) => {
+                self.enter(Stage::Sweeping, KILL_INTERVAL)
+            }
+            Stage::Sweeping if self.assignment.report.phase() != Phase::Pending => {
+                self.fail("its runner was lost".into());
+            }
+            Stage::Sweeping | Stage::Backoff if self.must_stop => self.enter(Stage::Killing, Duration::ZERO),
+            Stage::Sweeping => self.start(),
+            Stage::Backoff => {
+                self.report.restarts = self.report.restarts.saturating_add(1);
+                self.start();
+            }
+            Stage::Starting if self.is_agent() || self.assignment.program.check.is_some() => {
+                self.fail("it was not ready within its start timeout".into());
+            }
+            Stage::Starting => self.on_ready(),
+            Stage::Running => (self.report.failures, self.failures_here) = (0, 0),
+            Stage::Stopping => {
+                self.log.note("not stopped within its stop timeout: killing it");
+                self.enter(Stage::Killing, Duration::ZERO);
+            }
+            Stage::Killing => {
+                processes::children(getpid()).into_iter().for_each(processes::kill_tree);
+                self.enter(Stage::Killing, KILL_INTERVAL);
+            }
+            Stage::Ended => {}
+        }
+    }
+
+    fn start(&mut self) {
+        let pid = match self.spawn(Step::Start) {
+            Ok(pid) => pid,
+            Err(message) => return self.fail(message),
+        };
+        self.log.note(&format!("started as process {pid}"));
+        self.set_main(Some(pid));
+        self.set_phase(Phase::Starting);
+        self.failed_checks = 0;
+        let program = &self.assignment.program;
+        let (has_check, timeout) = (program.check.is_some(), Duration::from_millis(program.start_timeout_ms));
+        self.enter(Stage::Starting, if has_check || self.is_agent() { timeout } else { SETTLING_TIME });
+        if has_check {
+            self.check = Check::Due(Instant::now() + SETTLING_TIME);
+        }
+    }
+
+    fn on_ready(&mut self) {
+        self.enter(Stage::Running, backoff::FORGET_AFTER);
+        self.set_phase(Phase::Running);
+        self.report.is_stuck = false;
+    }
+
+    fn on_exit(&mut self, pid: Pid, status: WaitStatus) {
+        let has_succeeded = status.exit_status() == Some(0);
+        let check = if let Check::Running { pid, .. } = self.check { Some(pid) } else { None };
+        if check == Some(pid) && has_succeeded {
+            (self.check, self.failed_checks) = (Check::Due(Instant::now() + self.check_interval()), 0);
+            if self.stage == Stage::Starting {
+                self.on_ready();
+            }
+        } else if check == Some(pid) {
+            let is_final = self.is_agent() && status.exit_status() == Some(OCF_NOT_RUNNING);
+            self.on_check_failed(&processes::describe(status), is_final);
+        } else if self.main == Some(pid) {
+            self.set_main(None);
+            self.on_main_exit(status, check);
+        } else if let Check::Due(at) = &mut self.check
+            && self.assignment.program.agent.is_some()
+            && status.terminating_signal().is_some()
+        {
+            // This may have been the agent's daemon.
+            *at = (*at).min(Instant::now() + SETTLING_TIME);
+        }
+    }
+
+    fn on_main_exit(&mut self, status: WaitStatus, check: Option<Pid>) {
+        let (has_succeeded, how) = (status.exit_status() == Some(0), processes::describe(status));
+        let others = || processes::children(getpid()).into_iter().filter(|pid| Some(*pid) != check);
+        match self.stage {
+            Stage::Starting if self.is_agent() && has_succeeded => {
+                self.on_ready();
+                self.check = Check::Due(Instant::now() + self.check_interval());
+            }
+            Stage::Starting if self.is_agent() => self.fail(format!("the agent's start {how}")),
+            // A daemon has forked: its oldest remaining process takes over.
+            Stage::Starting | Stage::Running => match others().next().filter(|_| has_succeeded) {
+                Some(heir) => self.set_main(Some(heir)),
+                None => self.fail(format!("it {how}")),
+            },
+            Stage::Stopping if self.is_agent() => {
+                self.log.note(&format!("the agent's stop {how}"));
+                self.enter(Stage::Killing, Duration::ZERO);
+            }
+            Stage::Stopping => others().for_each(|pid| processes::signal(pid, Signal::TERM)),
+            _ => {}
+        }
+    }
+
+    fn start_check(&mut self) {
+        match self.spawn(Step::Check) {
+            Ok(pid) => self.check = Check::Running { pid, until: Instant::now() + self.check_interval() },
+            Err(message) => self.on_check_failed(&format!("did not start: {message}"), false),
+        }
+    }
+
+    fn on_check_failed(&mut self, how: &str, is_final: bool) {
+        if self.stage == Stage::Starting {
+            self.check = Check::Due(Instant::now() + self.check_interval().min(STARTUP_CHECK_INTERVAL));
+            return;
+        }
+        self.check = Check::Due(Instant::now() + self.check_interval());
+        self.failed_checks += 1;
+        let message = format!("{} {how}", if self.is_agent() { "the agent's monitor" } else { "its check" });
+        if is_final || self.failed_checks >= FAILED_CHECKS_MAX {
+            self.fail(message)
+        } else {
+            self.log.note(&message)
+        }
+    }
+
+    /// Records a failure, or the end of a scheduled run, and ends what is left.
+    fn fail(&mut self, message: String) {
+        self.copy_output();
+        self.log.note(&message);
+        self.report.message = message.chars().take(MESSAGE_CHARS_MAX).collect();
+        if !self.must_stop && !self.is_scheduled() {
+            self.report.failures = self.report.failures.saturating_add(1);
+            self.failures_here = self.failures_here.saturating_add(1);
+            self.report.is_stuck = self.failures_here >= backoff::ATTEMPTS_PER_NODE;
+            self.set_phase(Phase::Backoff);
+        }
+        self.ask_to_stop();
+    }
+
+    fn ask_to_stop(&mut self) {
+        self.enter(Stage::Stopping, Duration::from_millis(self.assignment.program.stop_timeout_ms));
+        if self.is_agent() {
+            self.main.into_iter().for_each(|start| processes::signal(start, Signal::KILL));
+            let stop = self.spawn(Step::Stop).inspect_err(|message| self.log.note(message));
+            self.set_main(stop.ok());
+        } else if let Some(main) = self.main {
+            let signal = Signal::from_named_raw(self.assignment.program.stop_signal).unwrap_or(Signal::TERM);
+            processes::signal(main, signal);
+            processes::signal(main, Signal::CONT);
+        }
+        if self.main.is_none() {
+            self.enter(Stage::Killing, Duration::ZERO);
+        }
+    }
+
+    fn on_all_gone(&mut self) {
+        if !self.must_stop && !self.is_scheduled() {
+            return self.enter(Stage::Backoff, backoff::delay(self.report.failures));
+        }
+        if self.must_stop {
+            self.log.note("stopped");
+            if self.is_scheduled() {
+                self.report.message = "it was stopped".into();
+            }
+        }
+        (self.stage, self.until) = (Stage::Ended, None);
+        self.set_phase(Phase::Ended);
+    }
+}
