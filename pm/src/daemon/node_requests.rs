@@ -29,6 +29,12 @@ impl Handle {
         self.shared.notify_init(Request::Lease(until.0));
     }
 
+    /// True once `ssi-init` has handled all earlier requests; false if it does not reply.
+    pub async fn ping_init(&self) -> bool {
+        let probe = Signal { target: 1, number: 0, privileged: true, sender: 1, ..Signal::default() };
+        self.shared.call_init(Request::Signal(probe)).await.errno == 0
+    }
+
     /// Starts acquiring spare pid blocks when this node runs low, and returning them.
     pub fn supply_pids(&self, membership: membership::Handle) {
         self.shared.spawn(crate::daemon::pid_blocks::run(self.shared.clone(), membership));
