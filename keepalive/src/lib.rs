@@ -13,6 +13,8 @@
 //! incarnation has ended.
 
 mod change;
+pub mod client;
+mod daemon;
 mod definition;
 mod mark;
 mod model;
@@ -23,7 +25,9 @@ mod schedule;
 mod sim;
 mod situation;
 mod status;
+mod task;
 pub mod wire;
 
+pub use daemon::{Config, start};
 pub use definition::{Definition, InvalidDefinition, Program};
 pub use model::{Phase, Report, Settings};
