@@ -340,6 +340,7 @@ impl Supervisor {
     fn kill_previous_incarnation(&self) {
         let ended = PidFile::load(&self.state).kill();
         pm::cgroup::sweep(&self.state.0);
+        address::withdraw_all(&self.state.run_dir());
         if ended > 0 {
             note!("ssi-keeper: killed {ended} processes left by this node's previous incarnation");
         }
@@ -435,6 +436,7 @@ impl Supervisor {
             let _ = std::fs::remove_file(socket);
         }
         pm::cgroup::sweep(&self.state.0);
+        address::withdraw_all(&self.state.run_dir());
     }
 }
 

@@ -84,6 +84,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     tokio::spawn(crate::supervisor::tell_lease(state.clone(), incarnation, lease, guarded));
     let copy = |fd: &OwnedFd| fd.try_clone().map_err(Error::step("duplicate a descriptor"));
     let (for_load, for_proc, for_queue) = (copy(&held.procfs)?, copy(&held.procfs)?, copy(&held.procfs)?);
+    let for_services = copy(&held.procfs)?;
     let load = LoadLevel::start(load_config(&config), endpoint.clone(), for_load, membership.watch());
     let processes = pm::Config {
         node: config.node_id(),
@@ -123,6 +124,9 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         &context,
         batch::Config { run_dir: state.run_dir(), registry, procfs: for_queue.into(), cgroups },
     )?;
+    let table = records::Table::start(&context)?;
+    address::start(&context, table.clone(), state.run_dir())?;
+    super::services::supervised::start(&context, &state, table, pm.clone(), for_services, welcome.version)?;
     local.register(pm::migrate::SERVICE, Access::Cluster, move |connection| {
         migration.clone().serve(connection)
     })?;
