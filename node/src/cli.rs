@@ -15,7 +15,7 @@ pub use names::{called_as, normalize};
 pub use crate::compat::cli::*;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
-use commands::{CommandResult, cluster, jobs, openssi, process};
+use commands::{CommandResult, addresses, cluster, jobs, openssi, process};
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
@@ -87,6 +87,9 @@ table::commands! {
     Pbs(jobs::pbs::Pbs) => run(dir) only_prints,
     /// Run a shell command line on a node, as rsh does; mpirun uses it.
     Rsh(jobs::rsh::Rsh) => run(dir),
+    /// Give the cluster IP addresses that outlive their node and level connections.
+    #[command(subcommand)]
+    Address(addresses::Address) => run(dir) only_prints,
     /// Open a shell, or run a command, inside the cluster on one node.
     Shell(process::shell::Shell) => run(dir),
     /// Show, create, start or stop a cluster.

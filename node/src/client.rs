@@ -1,7 +1,9 @@
 //! Requests to a node's daemons that the commands and the monitor share.
 
+pub mod addresses;
 pub mod files;
 pub mod jobs;
+pub mod services;
 
 use crate::Error;
 use crate::error::ClusterError;

@@ -8,6 +8,7 @@ mod local;
 mod mount;
 mod process;
 mod rekey;
+mod services;
 mod setup;
 mod usage;
 
@@ -19,6 +20,7 @@ pub use local::LocalError;
 pub use mount::MountError;
 pub use process::ProcessError;
 pub use rekey::RekeyError;
+pub use services::ServicesError;
 pub use setup::SetupError;
 pub use usage::UsageError;
 
@@ -79,6 +81,15 @@ pub enum Error {
     /// A command of the batch queue failed.
     #[error(transparent)]
     Job(#[from] JobError),
+    /// A command of the supervised services failed.
+    #[error(transparent)]
+    Services(#[from] ServicesError),
+    /// A request about supervised services failed.
+    #[error(transparent)]
+    ServicesRequest(#[from] keepalive::client::Error),
+    /// A request about addresses failed.
+    #[error(transparent)]
+    AddressRequest(#[from] address::client::Error),
     /// A process cannot be started, found or moved.
     #[error(transparent)]
     Process(#[from] ProcessError),
