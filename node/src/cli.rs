@@ -15,7 +15,7 @@ pub use names::{called_as, normalize};
 pub use crate::compat::cli::*;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
-use commands::{CommandResult, addresses, cluster, jobs, openssi, process};
+use commands::{CommandResult, addresses, cluster, jobs, openssi, process, services};
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
@@ -87,9 +87,19 @@ table::commands! {
     Pbs(jobs::pbs::Pbs) => run(dir) only_prints,
     /// Run a shell command line on a node, as rsh does; mpirun uses it.
     Rsh(jobs::rsh::Rsh) => run(dir),
+    /// Keep programs running, whatever happens to them or their nodes.
+    #[command(subcommand)]
+    Service(services::Service) => run(dir) only_prints,
     /// Give the cluster IP addresses that outlive their node and level connections.
     #[command(subcommand)]
     Address(addresses::Address) => run(dir) only_prints,
+    /// Show or switch the cluster's run level, a named set of services.
+    Runlevel(services::Runlevel) => run(dir) only_prints,
+    /// Register, list or remove services as OpenSSI's spawndaemon does.
+    Spawndaemon(services::Spawndaemon) => run(dir) only_prints,
+    /// List the services, under the name of OpenSSI's daemon.
+    #[command(hide = true)]
+    Keepalive(services::List) => run(dir) only_prints,
     /// Open a shell, or run a command, inside the cluster on one node.
     Shell(process::shell::Shell) => run(dir),
     /// Show, create, start or stop a cluster.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// Names under which the binary acts as one subcommand.
-pub const COMMANDS: [&str; 21] = [
+pub const COMMANDS: [&str; 23] = [
     "onnode",
     "onall",
     "fastnode",
@@ -18,6 +18,8 @@ pub const COMMANDS: [&str; 21] = [
     "bash-ll",
     "migrate",
     "loadlevel",
+    "spawndaemon",
+    "keepalive",
     "node_pid",
     "cluster_name",
     "cluster_membership",

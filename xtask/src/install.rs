@@ -30,7 +30,7 @@ pub const LIBRARIES: [(&str, &str); 3] = [
     ("liblibdlm_lt.so", "lib/ssi/libdlm_lt.so.3"),
 ];
 /// Commands that get a link, and completion, under their own name.
-const COMMANDS: [&str; 12] = [
+const COMMANDS: [&str; 13] = [
     "ssirun",
     "onnode",
     "onall",
@@ -43,6 +43,7 @@ const COMMANDS: [&str; 12] = [
     "bash-ll",
     "migrate",
     "loadlevel",
+    "spawndaemon",
 ];
 const PBS_COMMANDS: [&str; 6] = ["qsub", "qstat", "qdel", "qhold", "qrls", "pbsnodes"];
 const HEADERS: [&str; 3] = ["ssi/cluster.h", "ssi/process.h", "sys/cluster.h"];

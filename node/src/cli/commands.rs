@@ -12,6 +12,7 @@ pub mod locks;
 pub mod monitor;
 pub mod openssi;
 pub mod process;
+pub mod services;
 
 use crate::error::ClusterError;
 use crate::{Error, say};

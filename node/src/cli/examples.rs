@@ -15,6 +15,11 @@ const REMOTE_EXIT_CODES: &str =
 const PAGES: &[(&str, &str, &[&str])] = &[
     ("addnode", DEFAULT_EXIT_CODES, &["ssi addnode --uses 8 --ttl 2h", "ssi addnode --list"]),
     (
+        "address",
+        DEFAULT_EXIT_CODES,
+        &["ssi address add 10.0.0.100/24 --port 80,443", "ssi address list", "ssi address remove 10.0.0.100"],
+    ),
+    (
         "cluster",
         DEFAULT_EXIT_CODES,
         &["ssi cluster up --nodes 3", "ssi cluster init --address 10.0.0.1", "ssi cluster voters 5"],
@@ -66,6 +71,19 @@ const PAGES: &[(&str, &str, &[&str])] = &[
     ("onnode", REMOTE_EXIT_CODES, &["onnode 2 hostname", "onnode -P 40000 perf top -p 40000"]),
     ("ps", DEFAULT_EXIT_CODES, &["ssi ps --node 2 --user alice"]),
     ("rmnode", DEFAULT_EXIT_CODES, &["ssi rmnode 3"]),
+    ("runlevel", DEFAULT_EXIT_CODES, &["ssi runlevel", "ssi runlevel maintenance"]),
+    (
+        "service",
+        DEFAULT_EXIT_CODES,
+        &[
+            "ssi service add web --replicas 2 -- /ssi/bin/server --port 8080",
+            "ssi service add db --user postgres --address 10.0.0.100/24 -- postgres -D /ssi/pg",
+            "ssi service show web",
+            "ssi service move web node3 --from node1",
+            "ssi service apply site.toml",
+        ],
+    ),
+    ("spawndaemon", DEFAULT_EXIT_CODES, &["spawndaemon -F 1 -B 2 -r cron", "spawndaemon -L"]),
     ("shell", REMOTE_EXIT_CODES, &["ssi shell --node 2", "ssi shell --memory 2G -- make"]),
     ("transitions", DEFAULT_EXIT_CODES, &["ssi transitions --follow"]),
     ("usage", DEFAULT_EXIT_CODES, &["ssi usage --summary"]),

@@ -32,7 +32,7 @@ impl ResourceLimits {
     }
 }
 
-fn bytes(text: &str) -> Result<u64, String> {
+pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let shift = match text[digits.len()..].to_uppercase().trim_end_matches("IB").trim_end_matches('B') {
         "" => 0,
@@ -47,7 +47,7 @@ fn bytes(text: &str) -> Result<u64, String> {
     if (1_048_576.0..1e18).contains(&bytes) { Ok(bytes as u64) } else { Err("the minimum is 1M".into()) }
 }
 
-fn permille(text: &str) -> Result<u32, String> {
+pub(crate) fn permille(text: &str) -> Result<u32, String> {
     let cores: f64 = text.parse().map_err(|_| format!("invalid number of cores {text:?}"))?;
     if (0.01..=10_000.0).contains(&cores) {
         Ok((cores * 1_000.0) as u32)
