@@ -46,6 +46,7 @@ impl Drain {
         let (table, _) = view(&sockets)?;
         let node = find_node(&table, &self.named.node)?.id;
         crate::cli::commands::change(&sockets, TableChange::Drain(DrainRequest { node, drain: true }))?;
+        crate::cli::commands::services::await_drain(&sockets, node);
         let list = crate::cli::commands::process::ps::process_list::fetch(&sockets, false)?;
         if list.silent.contains(&node) {
             return Err(ClusterError::DrainedNodeSilent { node }.into());

@@ -171,6 +171,9 @@ pub fn drain(named: &NodeArg, drain: bool, dir: Option<&Path>) -> CommandResult 
     let (table, _) = view(&sockets)?;
     let node = find_node(&table, &named.node)?;
     change(&sockets, TableChange::Drain(DrainRequest { node: node.id, drain }))?;
+    if drain {
+        crate::cli::commands::services::await_drain(&sockets, node.id);
+    }
     let what = if drain { "gets no new work; what runs there goes on" } else { "gets work again" };
     say!("node {} ({}) {what}", node.id, node.name)?;
     Ok(0)

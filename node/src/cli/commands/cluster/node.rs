@@ -41,7 +41,7 @@ pub enum Node {
     Join(Box<Join>),
     /// Run this machine's node in the foreground until it is stopped.
     Start,
-    /// Stop this machine's node and kill its processes.
+    /// Move this machine's services away, stop its node and kill its processes.
     Stop {
         /// On a terminal, stop it although the other nodes need its copies of files or of the metadata.
         #[arg(long)]
@@ -51,7 +51,7 @@ pub enum Node {
     OkToStop(crate::cli::commands::fs::OkToStop),
     /// Restart the two daemons from the installed binary; running jobs continue.
     Reload,
-    /// Stop placing new work on a node; running work continues.
+    /// Stop placing new work on a node, and move its services away; other work continues.
     Drain(super::drain::Drain),
     /// Resume placing work on a drained node.
     Undrain(NodeArg),
@@ -153,6 +153,7 @@ impl Node {
                 let sockets = enclosing_view
                     .unwrap_or_else(|| SocketPaths { run_dir: state.run_dir(), in_view: false });
                 crate::cli::commands::fs::check_stop(&sockets, force)?;
+                let _kept_off = crate::cli::commands::services::leave(&sockets);
                 match sockets.ask(RequestKind::Stop(())) {
                     // ssid may exit with its node before it replies. The wait below shows whether the node has stopped.
                     Ok(_) | Err(admin::Error::Closed | admin::Error::Broken(_)) => {}
