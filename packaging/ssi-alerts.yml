@@ -40,6 +40,16 @@ groups:
           time() - (ssi_fs_scrub_finished_timestamp_seconds > 0) > 3 * (ssi_fs_scrub_interval_seconds > 0)
         labels: {severity: warning}
         annotations: {summary: "No scrub has ended for three intervals. Raise `ssi fs config --rebuild-rate`."}
+      - alert: SsiServiceDown
+        expr: ssi_service_running_instances < ssi_service_desired_instances
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "A service lacks instances. `ssi service show` says why."}
+      - alert: SsiAddressDown
+        expr: ssi_address_state{state=~"down|unserved"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "A cluster address has no node or no backend. See `ssi doctor`."}
       - alert: SsiNoQuorum
         expr: ssi_quorum == 0
         for: 1m

@@ -1,6 +1,7 @@
 //! A sample in Prometheus's text format.
 
 use super::sample::{Sample, busy_cores};
+use crate::client::addresses::AddressState;
 use lustre_like_fs::health::{Health, HealthLevel, HealthProblemKind};
 use prometheus::core::{Atomic, GenericCounterVec};
 use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
@@ -44,6 +45,8 @@ pub fn render(sample: &Sample) -> String {
     add(&metrics.gauge("ssi_sample_timestamp_seconds", "When these values were read.", &[]), &[], time);
     add(&metrics.gauge("ssi_quorum", "Whether this node has a quorum.", &[]), &[], sample.quorum);
     nodes(&metrics, sample);
+    services(&metrics, sample);
+    addresses(&metrics, sample);
     jobs(&metrics, sample);
     filesystem(&metrics, sample);
     sample.health.iter().for_each(|health| self::health(&metrics, health));
@@ -71,6 +74,32 @@ fn nodes(metrics: &Metrics, sample: &Sample) {
         let node = sample.view.name_of(load.node);
         add(&busy, &[&node], busy_cores(load));
         add(&used, &[&node], load.memory_used as f64);
+    }
+}
+
+fn services(metrics: &Metrics, sample: &Sample) {
+    let labels = ["service", "state"];
+    let states = metrics.gauge("ssi_service_state", "1 for the state that the service is in.", &labels);
+    let running = metrics.gauge("ssi_service_running_instances", "Instances that are ready.", &["service"]);
+    let desired = metrics.gauge("ssi_service_desired_instances", "Instances that should be.", &["service"]);
+    for service in &sample.services {
+        for state in keepalive::wire::ServiceState::ALL {
+            add(&states, &[&service.name, &state.name()], service.state() == state);
+        }
+        add(&running, &[&service.name], service.running);
+        add(&desired, &[&service.name], service.desired);
+    }
+}
+
+fn addresses(metrics: &Metrics, sample: &Sample) {
+    let labels = ["address", "state"];
+    let states = metrics.gauge("ssi_address_state", "1 for the state that the address is in.", &labels);
+    let backends = metrics.gauge("ssi_address_backends", "Nodes that get its connections.", &["address"]);
+    for address in &sample.addresses {
+        for state in AddressState::ALL {
+            add(&states, &[&address.cidr, &state.name()], AddressState::of(address) == state);
+        }
+        add(&backends, &[&address.cidr], address.backends.len() as u32);
     }
 }
 

@@ -1,6 +1,7 @@
 //! The status page: HTML with inline SVG, no script and no outside asset.
 
 use super::sample::{GraphHistory, POINTS_MAX, Sample, busy_cores};
+use crate::client::addresses::AddressState;
 use crate::client::jobs::JobRow;
 use crate::units::format_bytes;
 use lustre_like_fs::health::HealthLevel;
@@ -65,8 +66,15 @@ pub fn render(sample: &Sample, history: &GraphHistory, interval: Duration) -> St
         .chain(causes)
         .map(|error| format!("<p>{}</p>", status(false, &error).0))
         .collect();
-    let sections =
-        [nodes(sample, history), jobs(sample), filesystem(sample, history), fabric(sample)].concat();
+    let sections = [
+        nodes(sample, history),
+        services(sample),
+        addresses(sample),
+        jobs(sample),
+        filesystem(sample, history),
+        fabric(sample),
+    ]
+    .concat();
     format!(
         "<!doctype html>\n<html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
          <meta http-equiv=refresh content={refresh}><title>{cluster} - SSI</title><style>{STYLE}</style>\n\
@@ -100,6 +108,33 @@ fn nodes(sample: &Sample, history: &GraphHistory) -> String {
         &["node", "state", "arch", "memory", "busy cores", "load"],
         sample.view.nodes.iter().map(row),
     )
+}
+
+/// Nothing in a cluster without services.
+fn services(sample: &Sample) -> String {
+    if sample.services.is_empty() {
+        return String::new();
+    }
+    let row = |service: &keepalive::wire::ServiceStatus| {
+        let mut cells: Vec<_> = crate::client::services::cells(service).iter().map(text).collect();
+        cells[1] = status(!service.state().is_problem(), &service.state().name());
+        cells
+    };
+    section("Services", &crate::client::services::HEAD, sample.services.iter().map(row))
+}
+
+/// Nothing in a cluster without addresses.
+fn addresses(sample: &Sample) -> String {
+    if sample.addresses.is_empty() {
+        return String::new();
+    }
+    let row = |address: &address::wire::AddressStatus| {
+        let mut cells: Vec<_> = crate::client::addresses::cells(address).iter().map(text).collect();
+        let state = AddressState::of(address);
+        cells[1] = status(matches!(state, AddressState::Up | AddressState::Idle), &state.name());
+        cells
+    };
+    section("Addresses", &crate::client::addresses::HEAD, sample.addresses.iter().map(row))
 }
 
 fn jobs(sample: &Sample) -> String {

@@ -21,6 +21,8 @@ pub struct Sample {
     pub quorum: bool,
     pub loads: Vec<Load>,
     pub jobs: Vec<JobRow>,
+    pub services: Vec<keepalive::wire::ServiceStatus>,
+    pub addresses: Vec<address::wire::AddressStatus>,
     pub space: Vec<ObjectServerSpace>,
     pub health: Option<Health>,
     /// Counters of this node's object server.
@@ -47,11 +49,14 @@ impl Sample {
         let stats = files::call(&sockets.data_socket(), Call::Stats(()), Some(STATS_TIMEOUT));
         let stats = record(&mut sources, "ssid-data", stats).map(|response| response.stats);
         let (mut loads, mut jobs, mut space, mut fabrics) = (None, None, None, Vec::new());
+        let (mut services, mut addresses) = (None, None);
         // Each request to an absent daemon would wait for it to restart.
         if nodes.is_some() {
             loads =
                 record(&mut sources, "loads", sockets.ask(RequestKind::Loads(()))).map(|reply| reply.loads);
             jobs = record(&mut sources, "jobs", jobs::current(sockets));
+            services = record(&mut sources, "services", crate::client::services::cached(sockets));
+            addresses = record(&mut sources, "addresses", crate::client::addresses::list(sockets, true));
             fabrics.extend(record(&mut sources, "control fabric", sockets.ask(RequestKind::Fabric(()))));
         }
         let mut health = None;
@@ -69,6 +74,8 @@ impl Sample {
             quorum: nodes.quorum,
             loads: loads.unwrap_or_default(),
             jobs: jobs.unwrap_or_default(),
+            services: services.unwrap_or_default(),
+            addresses: addresses.unwrap_or_default(),
             space: space.unwrap_or_default(),
             health,
             stats,

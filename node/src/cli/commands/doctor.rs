@@ -1,6 +1,7 @@
 //! `ssi doctor`: checks this machine and its paths to the other nodes.
 
 use super::{CommandResult, print_json};
+use crate::client::addresses::AddressState;
 use crate::config::{NodeConfig, StateDir};
 use crate::setup::doctor::network::{self, ProbeReport, ProbeTarget};
 use crate::setup::doctor::{self, CheckStatus, Finding, host};
@@ -127,6 +128,8 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
             "start most of the voters (`ssi cluster voters`), and fix any network failure below",
         ),
     }];
+    findings.extend(services(sockets));
+    findings.extend(addresses(sockets));
     match sockets.ask_data(RequestKind::Fabric(())) {
         Err(error) => findings.push(Finding::failed("node", error.to_string(), "read ssid-data.log")),
         Ok(Response { fabric, .. }) => {
@@ -136,6 +139,58 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
             let problems = problems.filter(|_| !fabric::rdma_devices().is_empty());
             findings.extend(problems.map(|why| Finding::warning("rdma", why, "see `ssi fabric status`")));
             findings.extend(filesystem(sockets));
+        }
+    }
+    findings
+}
+
+/// A service with no running instance fails the check; one that lacks some only warns.
+fn services(sockets: &SocketPaths) -> Vec<Finding> {
+    let services = crate::client::services::cached(sockets).unwrap_or_default();
+    let finding = |service: &keepalive::wire::ServiceStatus| {
+        let detail = format!("{} is {}: {}", service.name, service.state().name(), service.reason);
+        let remedy = format!("see `ssi service show {0}` and `ssi service logs {0}`", service.name);
+        match service.running {
+            0 => Finding::failed("services", detail, remedy),
+            _ => Finding::warning("services", detail, remedy),
+        }
+    };
+    let problems: Vec<_> =
+        services.iter().filter(|service| service.state().is_problem()).map(finding).collect();
+    if problems.is_empty() && !services.is_empty() {
+        return vec![Finding::ok("services", "none is failing or blocked")];
+    }
+    problems
+}
+
+/// The state of each address and, for the administrator, whether the nodes and their network can carry it.
+fn addresses(sockets: &SocketPaths) -> Vec<Finding> {
+    const CHECK: &str = "addresses";
+    const REMEDY: &str = "an address needs root, nft and one layer-2 network on its nodes";
+    let mut findings = Vec::new();
+    for address in crate::client::addresses::list(sockets, true).unwrap_or_default() {
+        let cidr = &address.cidr;
+        findings.push(match (AddressState::of(&address), &address.node) {
+            (AddressState::Down, _) => {
+                Finding::failed(CHECK, format!("no node has {cidr}"), "restore the quorum, and read ssid.log")
+            }
+            (AddressState::Unserved, _) => Finding::warning(
+                CHECK,
+                format!("no node listens on the ports of {cidr}"),
+                "start its servers",
+            ),
+            (_, Some(node)) => Finding::ok(CHECK, format!("{cidr} is on {node}")),
+            (_, None) => Finding::ok(CHECK, format!("{cidr} waits for its service")),
+        });
+        if !rustix::process::geteuid().is_root() {
+            continue;
+        }
+        match address::client::call(&sockets.admin_socket(), address::wire::Operation::Check(cidr.clone())) {
+            Ok(reply) => {
+                let warning = |why| Finding::warning(CHECK, format!("{cidr} cannot be on {why}"), REMEDY);
+                findings.extend(reply.warnings.iter().map(warning));
+            }
+            Err(error) => findings.push(Finding::failed(CHECK, error.to_string(), REMEDY)),
         }
     }
     findings
