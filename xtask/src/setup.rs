@@ -42,6 +42,8 @@ pub enum Prerequisites {
     LongTests,
     /// Running Python programs on a cluster.
     Python,
+    /// Cluster addresses.
+    Addresses,
     /// `bench launch`.
     BenchLaunch,
     /// `bench fs`.
@@ -61,10 +63,10 @@ impl Prerequisites {
     fn requires(self) -> &'static [Self] {
         match self {
             Self::Cluster | Self::Package => &[],
-            Self::Mpi | Self::Python | Self::Verbs => &[Self::Cluster],
+            Self::Mpi | Self::Python | Self::Addresses | Self::Verbs => &[Self::Cluster],
             Self::BenchLaunch | Self::PackageTest | Self::Mixed => &[Self::Mpi],
             Self::BenchFs => &[Self::Python],
-            Self::Tests => &[Self::Mpi, Self::Python],
+            Self::Tests => &[Self::Mpi, Self::Python, Self::Addresses],
             Self::LongTests => &[Self::Tests],
         }
     }
@@ -98,6 +100,8 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("scp", "openssh-client", Prerequisites::Tests),
     // The package installs the rsync daemon disabled.
     ("rsync", "rsync", Prerequisites::Tests),
+    // The package installs its service disabled.
+    ("nft", "nftables", Prerequisites::Addresses),
     ("zsh", "zsh", Prerequisites::Tests),
     ("script", "bsdutils", Prerequisites::Tests),
     ("newuidmap", "uidmap", Prerequisites::Tests),
@@ -147,10 +151,12 @@ pub fn command() -> Result<(), Error> {
     Ok(())
 }
 
-/// Unpacks Debian's `dlm_tool`, `fence_dummy` and `sshd` below cargo's target: installing them would start daemons or pull in
-/// many packages. Without them their tests are skipped.
+/// Unpacks Debian's `dlm_tool`, `fence_dummy`, OCF agents, nginx and `sshd` below cargo's target: installing them would start daemons
+/// or pull in many packages. Without them their tests are skipped.
 pub fn unpack_test_tools() -> Result<(), Error> {
-    const PROGRAMS: [(&str, &str, &[&str]); 2] = [
+    const PROGRAMS: [(&str, &str, &[&str]); 4] = [
+        ("nginx", "nginx", &["nginx"]),
+        ("ocf-tester", "ocf", &["resource-agents"]),
         ("dlm_tool", "debian", &["dlm-controld", "libdlmcontrol3"]),
         (
             "fence_dummy",
@@ -183,6 +189,20 @@ pub fn slurm() -> Result<(), Error> {
         return Ok(());
     }
     apt::unpacked_with_dependencies(&PACKAGES, &paths::target()?.join("slurm"))
+}
+
+/// Unpacks PostgreSQL below cargo's target. Installing it would start a server.
+pub fn postgresql() -> Result<(), Error> {
+    let directory = paths::target()?.join("postgresql");
+    if program("apt-get").is_none() || directory.exists() {
+        return Ok(());
+    }
+    // The unversioned packages only name the current ones, which may be installed already.
+    let named = Cmd::line("apt-cache depends --important postgresql postgresql-client").checked()?.text();
+    let mut packages: Vec<&str> =
+        named.lines().filter_map(|line| line.trim().strip_prefix("Depends: ")).collect();
+    packages.retain(|package| package.starts_with("postgresql-"));
+    apt::unpacked_with_dependencies(&packages, &directory)
 }
 
 /// Installs dask-jobqueue from PyPI into a virtual environment below cargo's target.
