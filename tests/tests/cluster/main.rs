@@ -35,6 +35,7 @@ mod released_api;
 mod released_wire;
 mod remote;
 mod restarts;
+mod services;
 mod shadows;
 mod shells;
 mod ssh;
