@@ -1,6 +1,7 @@
 //! Supervised services: `ssi service`, run levels, schedules and addresses.
 
 mod definitions;
+mod failover;
 mod supervision;
 
 use serde_json::Value;
