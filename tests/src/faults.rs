@@ -4,6 +4,7 @@ use crate::{Cluster, CommandOutput, DAEMONS, all_processes, run, ssi_binary, wai
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -17,6 +18,20 @@ pub struct NetworkNamespace {
     /// The node's number.
     pub node: u32,
     file: File,
+}
+
+impl NetworkNamespace {
+    /// Runs `work` on a thread in this namespace. The sockets that it opens stay there.
+    ///
+    /// # Panics
+    /// If the caller is not root.
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        let inside = || {
+            rustix::thread::move_into_link_name_space(self.file.as_fd(), None).expect("root may enter");
+            work()
+        };
+        std::thread::scope(|scope| scope.spawn(inside).join().expect("the work does not panic"))
+    }
 }
 
 /// Busy loops on the host that load every core until this is dropped.

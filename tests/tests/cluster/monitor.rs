@@ -68,6 +68,15 @@ fn metrics_and_page_follow_the_cluster() {
     monitor.await_metric("ssi_fs_server_up{", "", 2.0);
     monitor.await_metric("ssi_fs_health{", "verdict=\"error\"", 0.0);
     cluster.ok(1, "ssi node drain 2");
+    cluster.sh(1, "ssi service add web --replicas 2 -- sleep 999");
+    monitor.await_metric("ssi_service_state{", "service=\"web\",state=\"blocked\"", 1.0);
+    monitor.await_metric("ssi_service_running_instances{", "", 1.0);
+    assert!(monitor.get("/").contains("<td>web</td><td><span class=bad>blocked</span></td><td>1/2</td>"));
+    if crate::services::addresses::is_possible() {
+        cluster.ok(1, "ssi address add 10.77.0.100/24 --port 80");
+        monitor.await_metric("ssi_address_state{", "state=\"unserved\"", 1.0);
+        assert!(monitor.get("/").contains("<td>10.77.0.100/24</td><td><span class=bad>unserved</span></td>"));
+    }
     monitor.await_metric("ssi_node_drained{", "node=\"node2\"", 1.0);
     wait_until("the page shows the job as text", TIMEOUT, || {
         monitor.get("/").contains("&lt;img id=injected src=x&gt;&amp;amp;")

@@ -1,7 +1,9 @@
 //! Supervised services: `ssi service`, run levels, schedules and addresses.
 
+pub mod addresses;
 mod definitions;
 mod failover;
+mod programs;
 mod supervision;
 
 use serde_json::Value;
