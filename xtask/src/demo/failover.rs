@@ -1,4 +1,5 @@
-//! The demo's failover step: the filesystem's metadata leader is killed, and the job restarts from its checkpoint on the other nodes.
+//! The demo's failover step: the filesystem's metadata leader is killed, the job restarts from its checkpoint on the other nodes,
+//! and a service moves by itself.
 
 use std::time::Instant;
 
@@ -15,6 +16,8 @@ pub fn kill_leader_and_restart(cluster: &Cluster, checksum: &str) -> Result<Vec<
     };
     let victim = leader(&cluster.stdout_of(1, &["ssi", "fs", "status", "--wait"])?)?;
     let others: Vec<u32> = (1..=cluster.nodes()).filter(|node| *node != victim).collect();
+    let add = format!("ssi service add web --nodes {victim},{} -- sleep 1000", others[0]);
+    let before = cluster.stdout_of(1, &["sh", "-c", &add])?;
     let killed = Instant::now();
     cluster.kill_node(victim)?;
     let hosts = others.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
@@ -27,12 +30,18 @@ pub fn kill_leader_and_restart(cluster: &Cluster, checksum: &str) -> Result<Vec<
     if !printed.contains(&format!("checksum {checksum} ")) {
         return Err(Error::check(format!("the restarted job must reach checksum {checksum}"), printed));
     }
+    // Starting a service that is not stopped only waits for it.
+    let after = shell("ssi service start web")?;
+    if after.trim() != format!("web is running on node{}", others[0]) {
+        return Err(Error::check("the service must have moved", after));
+    }
     let status = shell("{ ssi fs status; true; }")?;
     Ok(vec![
         format!("node {victim} is killed; after {pause:.1} s node {} leads the metadata", leader(&status)?),
         format!(
             "the job restarts from its checkpoint on nodes {hosts}, and reaches checksum {checksum} again"
         ),
+        format!("a service comes back by itself: before, {}; now, {}", before.trim(), after.trim()),
         format!("ssi fs status: {}", status.lines().last().unwrap_or_default()),
     ])
 }
