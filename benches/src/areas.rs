@@ -15,6 +15,8 @@ pub mod membership;
 pub mod migrate;
 #[cfg(feature = "cluster")]
 pub mod pm;
+#[cfg(feature = "cluster")]
+pub mod services;
 
 use crate::Error;
 use ssi_benches::{BenchmarkResult, BlockMeasurements, PerformanceGoal, Unit};

@@ -7,7 +7,7 @@ use crate::run::Cmd;
 use crate::setup::{self, Prerequisites};
 use crate::{paths, peers};
 
-const AREAS: [&str; 7] = ["launch", "pm", "migrate", "fs", "membership", "dlm", "fabric"];
+const AREAS: [&str; 8] = ["launch", "pm", "migrate", "fs", "membership", "dlm", "services", "fabric"];
 /// Must enable the same features of all dependencies as the builds of `demo` and `install`, or cargo compiles everything again.
 pub const BUILD: &str = "build --release --package node --package ssi-benches";
 
@@ -17,7 +17,8 @@ pub struct Options {
     #[arg(value_name = "AREA")]
     areas: Vec<String>,
     /// Only these rows. Of fs: stream, interleaved, read4k, metadata, small, tree, encrypted, passthrough, copies, failover, hang,
-    /// repair, mapped, quota, scaling, memory, million, rdma. Of launch: starts, getjobs, array1000, array10000
+    /// repair, mapped, quota, scaling, memory, million, rdma. Of launch: starts, getjobs, array1000, array10000. Of
+    /// services: restart, failover, address, throughput, idle
     #[arg(long, value_name = "ROW,..")]
     only: Option<String>,
 }
@@ -59,6 +60,10 @@ fn set_up(area: &str) -> Result<(), Error> {
         "pm" | "migrate" => setup::ready_for(Prerequisites::Cluster).and_then(|()| peers::IPERF.provide()),
         "fs" => setup::ready_for(Prerequisites::BenchFs).and_then(|()| peers::MOOSEFS.provide()),
         "membership" => setup::ready_for(Prerequisites::Cluster).and_then(|()| peers::COROSYNC.provide()),
+        "services" => {
+            setup::ready_for(Prerequisites::Addresses)?;
+            peers::IPERF.provide().and_then(|()| peers::KEEPALIVED.provide())
+        }
         "fabric" => Ok(()),
         _ => setup::ready_for(Prerequisites::Cluster),
     }

@@ -31,6 +31,8 @@ pub const IPERF: PeerPackages =
     PeerPackages { directory: "iperf3", packages: &["iperf3"], programs: &["iperf3"] };
 pub const COROSYNC: PeerPackages =
     PeerPackages { directory: "corosync", packages: &["corosync"], programs: &["corosync"] };
+pub const KEEPALIVED: PeerPackages =
+    PeerPackages { directory: "keepalived", packages: &["keepalived"], programs: &["keepalived"] };
 pub const MOOSEFS: PeerPackages = PeerPackages {
     directory: "moosefs",
     packages: &["moosefs-master", "moosefs-chunkserver", "moosefs-client"],

@@ -65,6 +65,7 @@ pub fn command(options: &Options) -> Result<(), Error> {
         setup::slurm()?;
         setup::dask()?;
         setup::promtool()?;
+        setup::postgresql()?;
     }
     if !options.no_lint {
         lint::command()?;

@@ -34,3 +34,13 @@ pub fn in_view(cluster: &Cluster, k: u32, args: &[&str]) -> Result<f64, Error> {
     all.extend(args);
     number(cluster.command(k, &all))
 }
+
+/// The run time of a process's threads in nanoseconds. The ticks in /proc/PID/stat miss runs shorter than a tick.
+pub fn ran_ns(pid: i32) -> f64 {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let ran = |thread: std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        stat.split(' ').next()?.parse::<f64>().ok()
+    };
+    threads.filter_map(ran).sum()
+}

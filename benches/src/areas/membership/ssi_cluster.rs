@@ -4,6 +4,7 @@
 
 use crate::Error;
 use crate::areas::cluster::cluster;
+use crate::areas::cluster::ran_ns;
 use admin::wire::{NodeState, View};
 use rustix::process::Signal;
 use ssi_tests::faults::{NetworkNamespace, signal};
@@ -163,16 +164,6 @@ fn all_up(view: &View, nodes: u32) -> bool {
 
 fn micros(took: Duration) -> f64 {
     took.as_secs_f64() * 1e6
-}
-
-/// The run time of a process's threads in nanoseconds. The ticks in /proc/PID/stat miss runs shorter than a tick.
-fn ran_ns(pid: i32) -> f64 {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let ran = |thread: std::fs::DirEntry| {
-        let stat = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
-        stat.split(' ').next()?.parse::<f64>().ok()
-    };
-    threads.filter_map(ran).sum()
 }
 
 fn resident_kib(pid: i32) -> f64 {
