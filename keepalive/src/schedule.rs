@@ -1,8 +1,11 @@
 //! Cron schedules, in the machine's time zone. Times are seconds since 1970.
 
-use chrono::{DateTime, Local, TimeZone};
+use chrono::{DateTime, Datelike, Local, NaiveDate, TimeZone};
 use croner::Cron;
 use std::time::SystemTime;
+
+/// Dates and weekdays repeat after 28 years.
+const CALENDAR_CYCLE_DAYS: usize = 28 * 366;
 
 /// The first due time of a schedule after a given time.
 pub type Calendar = fn(&str, u64) -> Option<u64>;
@@ -16,7 +19,21 @@ fn parse(schedule: &str) -> Result<Cron, String> {
     if !schedule.is_ascii() {
         return Err("it has characters outside ASCII".into());
     }
-    Cron::new(schedule).with_seconds_optional().parse().map_err(|error| error.to_string())
+    let cron = Cron::new(schedule).with_seconds_optional().parse().map_err(|error| error.to_string())?;
+    if is_ever_due(&cron) { Ok(cron) } else { Err("it is never due".into()) }
+}
+
+/// Without this check, the search for a due time would go on to the year 5000, and in the worst case minute by minute.
+fn is_ever_due(cron: &Cron) -> bool {
+    let pattern = &cron.pattern;
+    let matches = |day: NaiveDate| {
+        pattern.month_match(day.month()).unwrap_or(false)
+            && pattern.day_match(day.year(), day.month(), day.day()).unwrap_or(false)
+    };
+    (0..60).any(|second| pattern.second_match(second).unwrap_or(false))
+        && (0..60).any(|minute| pattern.minute_match(minute).unwrap_or(false))
+        && (0..24).any(|hour| pattern.hour_match(hour).unwrap_or(false))
+        && NaiveDate::default().iter_days().take(CALENDAR_CYCLE_DAYS).any(matches)
 }
 
 fn local(seconds: u64) -> Option<DateTime<Local>> {
@@ -25,8 +42,7 @@ fn local(seconds: u64) -> Option<DateTime<Local>> {
 
 /// Checks that a schedule is well-formed and ever due.
 pub fn check(schedule: &str) -> Result<(), String> {
-    parse(schedule)?;
-    next_due(schedule, 0).map(drop).ok_or_else(|| "it is never due".into())
+    parse(schedule).map(drop)
 }
 
 /// The [`Calendar`] of this machine.
@@ -50,7 +66,7 @@ mod tests {
     fn a_schedule_is_due_after_the_given_time_or_refused() {
         assert_eq!(next_due("* * * * *", 1_800_000_000), Some(1_800_000_060));
         assert_eq!(next_due("*/2 * * * * *", 1_800_000_001), Some(1_800_000_002));
-        assert_eq!(check("@daily"), Ok(()));
+        assert_eq!([check("@daily"), check("0 0 29 2 *")], [Ok(()), Ok(())]);
         for bad in ["", "* * *", "61 * * * *", "0 0 30 2 *", "*/0 * * * *"] {
             assert!(check(bad).is_err(), "{bad}");
         }
