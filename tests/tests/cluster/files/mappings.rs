@@ -2,7 +2,7 @@
 
 use super::python::Python;
 use super::{PATIENCE, keep_one_copy};
-use rustix::process::Signal;
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open};
 use ssi_tests::faults::signal;
 use ssi_tests::{cluster, run, scaled, wait_until};
 
@@ -99,31 +99,22 @@ fn a_node_stops_although_a_page_can_never_be_written_back() {
     assert_eq!(run(down).code, 0);
 }
 
+/// The test holds the device open, as does a child of the daemon whose invalidation waits for a page.
 #[test]
-fn a_foreground_cluster_ends_although_an_invalidation_waits_for_a_read() {
-    let cluster = cluster!(2, "--lease=2s", "--failure-timeout=60s");
+fn a_foreground_cluster_leaves_no_process_although_the_fuse_device_stays_open() {
+    let cluster = cluster!(1);
     if !super::is_root() {
         return println!("skipped: aborting a FUSE connection needs root here");
     }
-    cluster.ok(1, "head -c 4M /dev/zero > /ssi/f");
-    let [mut reader, mut writer] = [1, 2].map(|node| Python::on(&cluster, node, "f"));
-    reader.start("all(os.pread(f, 4 << 20, 0) for _ in iter(int, 1))");
-    writer.start("all(os.pwrite(f, b'x', 1 << 20) for _ in iter(int, 1))");
-    let waits_for_page = |pid: &i32| {
-        std::fs::read_to_string(format!("/proc/{pid}/wchan")).is_ok_and(|call| call.starts_with("folio_wait"))
-    };
-    let (daemon, mut blocked) = (cluster.process(1, "ssid-data"), None);
-    // Pause the daemon at a moment when its child waits for a page that is being read. Few attempts hit one, and on some kernels none.
-    for _ in 0..40 {
-        signal(&daemon, Signal::STOP);
-        blocked = cluster.process(1, "fuse-notify").into_iter().find(waits_for_page);
-        if blocked.is_some() {
-            break;
-        }
-        signal(&daemon, Signal::CONT);
-        ssi_tests::sleep_for(std::time::Duration::from_millis(50));
-    }
-    let Some(blocked) = blocked else { return println!("skipped: no invalidation had to wait") };
+    let mut python = Python::on(&cluster, 1, "f");
+    python.eval("os.write(f, b'x')");
+    let (daemon, writer) = (cluster.process(1, "ssid-data")[0], cluster.process(1, "python3")[0]);
+    let descriptors = std::fs::read_dir(format!("/proc/{daemon}/fd")).unwrap().flatten();
+    let mut devices = descriptors.filter(|fd| fd.path().read_link().is_ok_and(|path| path.ends_with("fuse")));
+    let number = devices.next().unwrap().file_name().to_str().unwrap().parse().unwrap();
+    let process = pidfd_open(Pid::from_raw(daemon).unwrap(), PidfdFlags::empty()).unwrap();
+    let _device = pidfd_getfd(process, number, PidfdGetfdFlags::empty()).unwrap();
     drop(cluster);
-    assert!(!std::path::Path::new(&format!("/proc/{blocked}")).exists(), "an unkillable process is left");
+    let status = std::fs::read_to_string(format!("/proc/{writer}/status")).unwrap_or_default();
+    assert!(!status.contains("State:\tD"), "an unkillable process is left: {status}");
 }
