@@ -63,7 +63,8 @@ async fn follow_table(daemon: Arc<Daemon>) {
             continue;
         }
         let is_outdated = |ip: &IpAddr, site: &Site| wanted.0.get(ip) != Some(&site.reservation);
-        let outdated: Vec<_> = agents.extract_if(.., |ip, (site, _)| is_outdated(ip, site)).collect();
+        let outdated: BTreeMap<_, _>;
+        (outdated, agents) = agents.into_iter().partition(|(ip, (site, _))| is_outdated(ip, site));
         let mut stale = host::installed(&daemon.run_dir);
         stale.retain(|ip| !wanted.0.contains_key(ip));
         for (ip, (site, agent)) in outdated {

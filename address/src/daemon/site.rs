@@ -82,7 +82,7 @@ impl Site {
     }
 
     fn store_promise(&self, node: NodeId, mac: Mac) -> std::io::Result<()> {
-        let draft = self.promise_file.with_added_extension("new");
+        let draft = self.run_dir.join(PROMISES).join(format!("{}.new", self.reservation.cidr.ip()));
         fs::create_dir_all(self.run_dir.join(PROMISES))?;
         fs::write(&draft, format!("{} {mac}", node.0))?;
         fs::rename(draft, &self.promise_file)
