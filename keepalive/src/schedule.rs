@@ -19,7 +19,20 @@ fn parse(schedule: &str) -> Result<Cron, String> {
     if !schedule.is_ascii() {
         return Err("it has characters outside ASCII".into());
     }
-    let cron = Cron::new(schedule).with_seconds_optional().parse().map_err(|error| error.to_string())?;
+    let fields: Vec<&str> = schedule.split_whitespace().collect();
+    let mut cron = match fields[..] {
+        ["@reboot"] => {
+            return Err("@reboot has no due time, and an ordinary service starts with the cluster".into());
+        }
+        ["@midnight"] => Cron::new("@daily"),
+        _ => Cron::new(schedule),
+    };
+    // In crontab(5), either of the two day fields is enough only if neither begins with a star.
+    if matches!(fields[..], [.., day, _, weekday] if day.starts_with('*') || weekday.starts_with('*')) {
+        cron.with_dom_and_dow();
+    }
+    let cron = cron.with_seconds_optional().parse();
+    let cron = cron.map_err(|error| error.to_string().trim_end_matches('.').to_owned())?;
     if is_ever_due(&cron) { Ok(cron) } else { Err("it is never due".into()) }
 }
 
@@ -70,6 +83,16 @@ mod tests {
         for bad in ["", "* * *", "61 * * * *", "0 0 30 2 *", "*/0 * * * *"] {
             assert!(check(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn days_and_names_mean_what_they_do_in_a_crontab() {
+        // Noon of Sunday, 27 December 2026.
+        let next = |schedule| format(next_due(schedule, 1_798_372_800).unwrap());
+        assert_eq!(next("0 9 */2 * 1"), "2027-01-11 09:00:00");
+        assert_eq!(next("0 9 29 * 5"), "2026-12-29 09:00:00");
+        assert_eq!(next("@midnight"), next("0 0 * * *"));
+        assert!(check("@reboot").is_err());
     }
 
     #[test]
