@@ -107,7 +107,9 @@ fn explain<'a>(situation: &Situation<'a>, entry: &'a Entry) -> (ServiceState, St
         );
     }
     if let Some(instance) = live.iter().find(|instance| instance.report.phase() != Phase::Running) {
-        return (Starting, format!("not yet ready on {}", at(instance)));
+        let message = &instance.report.message;
+        let why = if message.is_empty() { String::new() } else { format!(": {message}") };
+        return (Starting, format!("not yet ready on {}{why}", at(instance)));
     }
     if situation.missing(entry) == 0 && !live.is_empty() {
         return (Running, String::new());

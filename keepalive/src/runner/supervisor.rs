@@ -246,6 +246,10 @@ impl Supervisor {
         self.enter(Stage::Running, backoff::FORGET_AFTER);
         self.set_phase(Phase::Running);
         self.report.is_stuck = false;
+        if self.report.restarts == 0 {
+            // Checks that fail during the first start are no news.
+            self.report.message.clear();
+        }
     }
 
     fn on_exit(&mut self, pid: Pid, status: WaitStatus) {
@@ -303,6 +307,7 @@ impl Supervisor {
 
     fn on_check_failed(&mut self, how: &str, is_final: bool) {
         if self.stage == Stage::Starting {
+            self.report.message = format!("its check {how}").chars().take(MESSAGE_CHARS_MAX).collect();
             self.check = Check::Due(Instant::now() + self.check_interval().min(STARTUP_CHECK_INTERVAL));
             return;
         }

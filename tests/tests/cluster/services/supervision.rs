@@ -108,7 +108,9 @@ fn a_check_decides_when_a_service_is_ready_and_when_it_is_restarted() {
         ),
     );
     cluster.ok(1, "ssi service add web --no-wait --after db -- sleep 7007");
-    await_state(&cluster, 1, "db", "starting", &[1]);
+    wait_until("db says why it is not ready", LIMIT, || {
+        show(&cluster, 1, "db")["reason"] == "not yet ready on node1: its check exited with code 1"
+    });
     assert_eq!(
         await_state(&cluster, 1, "web", "starting", &[])["reason"],
         "it comes after db, which is not running"
