@@ -7,6 +7,7 @@ use crate::runner::{self, Assignment, Order};
 use crate::task;
 use address::Holding;
 use base::{FrameReader, encode_frame};
+use rustix::process::{Signal, pidfd_send_signal};
 use service::local::next_frame;
 use std::fs::DirBuilder;
 use std::io;
@@ -16,10 +17,13 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// The pause after a runner could not be started.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// A runner that has not reported the end this long after the stop timeout is taken to hang.
+const STOP_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 enum StartError {
@@ -125,6 +129,8 @@ async fn converse(
         // From now on, a further runner must expect leftovers.
         assignment.report.set_phase(Phase::Starting);
     }
+    let (patience, mut kill_at) =
+        (Duration::from_millis(assignment.program.stop_timeout_ms) + STOP_GRACE, None);
     loop {
         let is_dismissed = duties.has_changed().is_err();
         let must_stop = is_dismissed || *duties.borrow_and_update() == Duty::Stop;
@@ -132,9 +138,17 @@ async fn converse(
         if is_dismissed {
             return Ok(());
         }
+        kill_at = kill_at.or(must_stop.then(|| Instant::now() + patience));
         loop {
+            let is_awaited = kill_at.is_some() && assignment.report.phase() != Phase::Ended;
             tokio::select! {
                 _ = duties.changed() => break,
+                () = sleep_until(kill_at.unwrap_or_else(Instant::now)), if is_awaited => {
+                    tracing::warn!("service {} has not stopped in time: killing it and its runner", assignment.name);
+                    let kill = |_, process: &_| _ = pidfd_send_signal(process, Signal::KILL);
+                    crate::mark::scan(&agent.daemon.config.procfs, |mark| mark == id, kill);
+                    return Ok(());
+                }
                 report = next_frame::<Report>(&mut stream, &mut reader) => {
                     let report = report?.ok_or(io::ErrorKind::UnexpectedEof)?;
                     if report.phase() != Phase::Pending {

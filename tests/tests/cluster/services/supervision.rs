@@ -98,6 +98,15 @@ fn a_service_outlives_the_daemons_and_is_not_doubled_by_the_loss_of_its_runner()
 }
 
 #[test]
+fn a_service_stops_although_its_runner_hangs() {
+    let cluster = cluster!(1);
+    cluster.ok(1, "ssi service add a --stop-timeout 100ms -- sleep 7015");
+    ssi_tests::faults::signal(&cluster.process(1, "ssi-service"), rustix::process::Signal::STOP);
+    cluster.ok(1, "ssi service stop a");
+    assert_eq!(count(&cluster, "sleep 7015"), "0");
+}
+
+#[test]
 fn a_check_decides_when_a_service_is_ready_and_when_it_is_restarted() {
     let cluster = cluster!(1);
     let flag = host_file(&cluster, "healthy");
