@@ -13,7 +13,7 @@ pub use netlink::{flows, listening};
 
 use crate::Cidr;
 use crate::levelling::Routes;
-use crate::network::{Mac, octets};
+use crate::network::Mac;
 use crate::rules::{self, DIRECTOR, HELD, Link};
 use base::Time;
 use std::net::IpAddr;
@@ -130,7 +130,7 @@ impl Installed {
         let (ip, now) = (self.ip, membership::now());
         let left = Some(role.until.since(now)).filter(|left| left.as_millis() > 0);
         let sets = [
-            (HELD, left.map(|left| (octets(ip), Some(left)))),
+            (HELD, left.map(|left| (self.link.index.to_ne_bytes().into(), Some(left)))),
             (DIRECTOR, role.director.map(|mac| (mac.0.into(), None))),
         ];
         self.netlink.replace_elements(&rules::table_name(ip), &sets)?;

@@ -10,10 +10,12 @@ use base::{NodeId, Prng};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Has the address while this node may answer for it.
+/// Has the interface while this node may answer for the address.
 pub const HELD: &str = "held";
 /// Has the Ethernet address from which a backend accepts packets.
 pub const DIRECTOR: &str = "director";
+/// The chain that guards the address.
+pub const INGRESS: &str = "ingress";
 const BUCKETS: u64 = 1_024;
 const FLOWS_MAX: usize = 1 << 20;
 
@@ -50,20 +52,16 @@ fn owner(bucket: u64, backends: &BTreeMap<NodeId, Mac>) -> Option<Mac> {
 pub fn script(ip: IpAddr, ports: &[u16], link: &Link, routes: &Routes) -> String {
     let (table, Link { name, own_ip, .. }) = (table_name(ip), link);
     let family = if ip.is_ipv4() { "ip" } else { "ip6" };
-    // nft has no name for the target of a neighbour solicitation. So the IPv6 set holds raw bits, and is asked with raw bits.
-    let (held_type, destination, solicitation) = match ip {
-        IpAddr::V4(_) => ("type ipv4_addr", "ip daddr", format!("arp daddr ip {ip} arp daddr ip")),
-        IpAddr::V6(ip) => {
-            let solicitation =
-                format!("icmpv6 type nd-neighbor-solicit @th,64,128 {:#x} @th,64,128", ip.to_bits());
-            ("typeof @th,64,128", "@nh,192,128", solicitation)
-        }
+    let solicitation = match ip {
+        IpAddr::V4(_) => format!("arp daddr ip {ip}"),
+        // nft has no name for the target of a neighbour solicitation.
+        IpAddr::V6(ip) => format!("icmpv6 type nd-neighbor-solicit @th,64,128 {:#x}", ip.to_bits()),
     };
     let [mut chains, mut level, mut backend, mut pins] = [const { String::new() }; 4];
     if !ports.is_empty() {
         let ports = ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
         chains += &levelling(family, link, routes);
-        level = format!("{family} daddr {ip} {destination} @{HELD} tcp dport {{ {ports} }} goto level");
+        level = format!("{family} daddr {ip} iif @{HELD} tcp dport {{ {ports} }} goto level");
         backend = format!("{family} daddr {ip} tcp dport {{ {ports} }} ether saddr @{DIRECTOR} accept");
         pins = pinning(&table, routes);
     }
@@ -71,15 +69,15 @@ pub fn script(ip: IpAddr, ports: &[u16], link: &Link, routes: &Routes) -> String
         "add table netdev {table}
          flush table netdev {table}
          table netdev {table} {{
-           set {HELD} {{ {held_type}; flags timeout; }}
+           set {HELD} {{ type iface_index; flags timeout; }}
            set {DIRECTOR} {{ type ether_addr; }}
            {chains}
-           chain ingress {{
+           chain {INGRESS} {{
              type filter hook ingress device \"{name}\" priority 100;
-             {solicitation} != @{HELD} drop
+             {solicitation} iif != @{HELD} drop
              {level}
              {backend}
-             {family} daddr {ip} {destination} != @{HELD} drop
+             {family} daddr {ip} iif != @{HELD} drop
            }}
          }}
          {pins}"

@@ -160,6 +160,9 @@ fn the_kernel_withdraws_the_address_of_a_paused_director_and_removal_leaves_noth
     cluster.ok(1, &format!("ssi service add web --everywhere -- {nginx}"));
     let directors = [V4, V6].map(|ip| await_backends(&cluster, 1, ip, &[1, 2, 3]));
     let mut connections: Vec<_> = [V4, V6].iter().flat_map(|ip| open_many(&client, ip, 40)).collect();
+    // Sites save their firewall like this, and a file with an error loads no rule at all.
+    let reload = "(echo flush ruleset; /usr/sbin/nft list ruleset) | /usr/sbin/nft --check -f -";
+    directors.iter().for_each(|node| _ = cluster.inside_ok(Some(&networks[*node as usize - 1]), reload));
     assert!((1..=3).all(|node| connections[40..].iter().any(|(server, _)| *server == node)));
 
     let (paused, other) = (directors[0], directors[0] % 3 + 1);
