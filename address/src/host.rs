@@ -14,7 +14,7 @@ pub use netlink::{flows, listening};
 use crate::Cidr;
 use crate::levelling::Routes;
 use crate::network::Mac;
-use crate::rules::{self, DIRECTOR, HELD, Link};
+use crate::rules::{self, DIRECTOR, HELD, INGRESS, Link};
 use base::Time;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -46,6 +46,8 @@ pub enum Problem {
     NoNft,
     #[error("nft failed: {0}")]
     Nft(String),
+    #[error("its rules were flushed, or its interface has a new Ethernet address")]
+    Outdated,
     #[error("cannot configure the network: {0}")]
     Io(io::Error),
 }
@@ -125,15 +127,19 @@ impl Installed {
         Ok(Installed { ip, link, socket, netlink: netlink::Connection::new(), announced: (0, Time(0)) })
     }
 
-    /// Brings the kernel up to date. It fails if the rules or the interface have gone.
+    /// Brings the kernel up to date. It fails if the rules or the interface have gone or changed.
     pub fn apply(&mut self, role: Role) -> Result<(), Problem> {
+        let table = rules::table_name(self.ip);
+        if self.socket.mac()? != Some(self.link.mac) || !self.netlink.has_rules(&table, INGRESS)? {
+            return Err(Problem::Outdated);
+        }
         let (ip, now) = (self.ip, membership::now());
         let left = Some(role.until.since(now)).filter(|left| left.as_millis() > 0);
         let sets = [
             (HELD, left.map(|left| (self.link.index.to_ne_bytes().into(), Some(left)))),
             (DIRECTOR, role.director.map(|mac| (mac.0.into(), None))),
         ];
-        self.netlink.replace_elements(&rules::table_name(ip), &sets)?;
+        self.netlink.replace_elements(&table, &sets)?;
         self.netlink.set_address(LOOPBACK, ip, role.is_backend.then_some(BACKEND_LIFETIME))?;
         self.netlink.set_address(self.link.index, ip, left)?;
         let (count, due) = self.announced;

@@ -55,6 +55,18 @@ impl Connection {
         Ok(self.netfilter.request_chained(&chain.finalize())?.recv_all()?)
     }
 
+    /// True if this chain of a netdev table exists and is not empty.
+    pub fn has_rules(&mut self, table: &str, chain: &str) -> io::Result<bool> {
+        let header = Nfgenmsg { nfgen_family: libc::NFPROTO_NETDEV as u8, ..Nfgenmsg::new() };
+        let mut request = nftables::Request::new().op_getrule_dump(&header);
+        request.encode().push_table_bytes(table.as_bytes()).push_chain_bytes(chain.as_bytes());
+        let (mut replies, mut has_rules) = (self.netfilter.request(&request)?, false);
+        while replies.recv().transpose()?.is_some() {
+            has_rules = true;
+        }
+        Ok(has_rules)
+    }
+
     /// Gives an interface a host address for at least `lifetime`, or takes it away. It is never chosen as a source.
     pub fn set_address(&mut self, index: u32, ip: IpAddr, lifetime: Option<Duration>) -> io::Result<()> {
         let header = Ifaddrmsg {

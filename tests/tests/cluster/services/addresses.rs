@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use ssi_tests::faults::{NetworkNamespace, signal};
 use ssi_tests::{Cluster, cluster, kill, run, wait_until};
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -183,6 +184,32 @@ fn the_kernel_withdraws_the_address_of_a_paused_director_and_removal_leaves_noth
     wait_until("only the site's table is left", LIMIT, || {
         networks.iter().map(|network| traces(&cluster, network)).eq(["table inet site\n", "", ""])
     });
+}
+
+#[test]
+fn levelling_resumes_after_a_flush_of_its_table_and_a_new_ethernet_address() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let Some(nginx) = nginx(&cluster, "listen 80;") else { return };
+    let client = cluster.plug_in(CLIENT);
+    cluster
+        .ok(1, &format!("ssi address add {V4}/24 --port 80 && ssi service add web --everywhere -- {nginx}"));
+    let director = await_backends(&cluster, 1, V4, &[1, 2]);
+    for (node, change) in [
+        (director, "/usr/sbin/nft flush table netdev ssi_10_77_0_100"),
+        (
+            3 - director,
+            "echo 1 > /proc/sys/net/ipv4/conf/eth0/arp_notify; ip link set eth0 address 02:00:00:00:00:33",
+        ),
+    ] {
+        cluster.inside_ok(Some(&cluster.network(node)), change);
+        wait_until("both nodes serve, and no connection fails", LIMIT, || {
+            let servers: Option<BTreeSet<u32>> = (0..20).map(|_| server(&client, V4)).collect();
+            servers.is_some_and(|servers| servers.len() == 2)
+        });
+    }
 }
 
 #[test]
