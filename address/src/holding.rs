@@ -4,19 +4,22 @@ use crate::host::{self, Installed, Role};
 use crate::{Cidr, Problem};
 use membership::Lease;
 use std::path::PathBuf;
-use std::time::Duration;
-use tokio::sync::oneshot;
+use std::time::{Duration, Instant};
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 const RENEWAL_MIN: Duration = Duration::from_millis(50);
 const RENEWAL_MAX: Duration = Duration::from_millis(750);
 /// A sole voter's lease has no end, but gets one when other nodes join.
 const HORIZON: Duration = Duration::from_secs(3);
+/// A shorter failure, such as a link that flaps, is not worth moving a service.
+const FAILURE_MIN: Duration = Duration::from_secs(3);
 
 /// Keeps an address on this node while the node has its lease. Dropping it releases the address shortly.
 pub struct Holding {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
+    problem: watch::Receiver<Option<String>>,
 }
 
 struct Holder {
@@ -52,6 +55,7 @@ impl Holding {
             (std::sync::Arc::new(Holder { run_dir, cidr, lease }), oneshot::channel());
         let first = holder.clone();
         let mut installed = Some(blocking(move || first.renew(None)).await?);
+        let ((reported, problem), mut renewed_at) = (watch::channel(None), Instant::now());
         let task = tokio::spawn(async move {
             loop {
                 let interval = (holder.lease.left() / 4).clamp(RENEWAL_MIN, RENEWAL_MAX);
@@ -69,10 +73,21 @@ impl Holding {
                 if let Some(problem) = renewed.as_ref().err().filter(|_| had_it) {
                     tracing::warn!("address {cidr}: {problem}");
                 }
+                if renewed.is_ok() {
+                    renewed_at = Instant::now();
+                }
+                let lasting = renewed.as_ref().err().filter(|_| renewed_at.elapsed() >= FAILURE_MIN);
+                let lasting = lasting.map(Problem::to_string);
+                reported.send_if_modified(|known| std::mem::replace(known, lasting) != *known);
                 installed = renewed.ok();
             }
         });
-        Ok(Holding { stop, task })
+        Ok(Holding { stop, task, problem })
+    }
+
+    /// Why the node has been without the address for some seconds; `None` while it has it.
+    pub fn problem(&self) -> watch::Receiver<Option<String>> {
+        self.problem.clone()
     }
 
     /// Returns once the address and its rules are gone.

@@ -46,6 +46,8 @@ pub enum Problem {
     NoNft,
     #[error("nft failed: {0}")]
     Nft(String),
+    #[error("the interface {0} has no carrier")]
+    NoCarrier(String),
     #[error("its rules were flushed, or its interface has a new Ethernet address")]
     Outdated,
     #[error("cannot configure the network: {0}")]
@@ -81,6 +83,9 @@ fn find_link(cidr: Cidr) -> Result<(Link, PacketSocket), Problem> {
     let name = found.name.split(':').next().unwrap_or_default().to_owned();
     let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     let index = found.index.filter(|_| is_plain).ok_or_else(|| Problem::Interface(name.clone()))?;
+    if !found.is_oper_up() {
+        return Err(Problem::NoCarrier(name));
+    }
     let socket = PacketSocket::open(index, 0)?;
     let mac = socket.mac()?.ok_or_else(|| Problem::Interface(name.clone()))?;
     Ok((Link { name, index, mac, own_ip: found.ip() }, socket))
@@ -129,6 +134,10 @@ impl Installed {
 
     /// Brings the kernel up to date. It fails if the rules or the interface have gone or changed.
     pub fn apply(&mut self, role: Role) -> Result<(), Problem> {
+        let is_up = |each: &if_addrs::Interface| each.index == Some(self.link.index) && each.is_oper_up();
+        if !if_addrs::get_if_addrs()?.iter().any(is_up) {
+            return Err(Problem::NoCarrier(self.link.name.clone()));
+        }
         let table = rules::table_name(self.ip);
         if self.socket.mac()? != Some(self.link.mac) || !self.netlink.has_rules(&table, INGRESS)? {
             return Err(Problem::Outdated);

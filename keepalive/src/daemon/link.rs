@@ -131,6 +131,7 @@ async fn converse(
     }
     let (patience, mut kill_at) =
         (Duration::from_millis(assignment.program.stop_timeout_ms) + STOP_GRACE, None);
+    let mut problem = holding.as_ref().map_or_else(|| watch::channel(None).1, Holding::problem);
     loop {
         let is_dismissed = duties.has_changed().is_err();
         let must_stop = is_dismissed || *duties.borrow_and_update() == Duty::Stop;
@@ -143,6 +144,7 @@ async fn converse(
             let is_awaited = kill_at.is_some() && assignment.report.phase() != Phase::Ended;
             tokio::select! {
                 _ = duties.changed() => break,
+                Ok(()) = problem.changed() => agent.report(id, with_problem(assignment.report.clone(), &problem)),
                 () = sleep_until(kill_at.unwrap_or_else(Instant::now)), if is_awaited => {
                     tracing::warn!("service {} has not stopped in time: killing it and its runner", assignment.name);
                     let kill = |_, process: &_| _ = pidfd_send_signal(process, Signal::KILL);
@@ -158,9 +160,18 @@ async fn converse(
                     if let Some(holding) = holding.take_if(|_| report.phase() == Phase::Ended) {
                         holding.release().await;
                     }
-                    agent.report(id, report);
+                    agent.report(id, with_problem(report, &problem));
                 }
             }
         }
     }
+}
+
+/// Marks a service that runs without its address as stuck, so that it moves if it can.
+fn with_problem(mut report: Report, problem: &watch::Receiver<Option<String>>) -> Report {
+    if let Some(problem) = problem.borrow().as_ref().filter(|_| report.phase() == Phase::Running) {
+        (report.message, report.is_stuck) = (format!("the node cannot have its address: {problem}"), true);
+        report.set_phase(Phase::Backoff);
+    }
+    report
 }

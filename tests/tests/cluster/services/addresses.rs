@@ -213,6 +213,31 @@ fn levelling_resumes_after_a_flush_of_its_table_and_a_new_ethernet_address() {
 }
 
 #[test]
+fn addresses_leave_a_node_whose_client_network_has_no_carrier() {
+    if !is_possible() {
+        return;
+    }
+    let cluster = cluster!(2);
+    let plug = "ip link add eth1 link eth0 type macvlan mode bridge && ip link set eth1 up";
+    for node in [1, 2] {
+        let script = format!("{plug} && ip address add 10.88.0.{node}/24 dev eth1");
+        cluster.inside_ok(Some(&cluster.network(node)), &script);
+    }
+    cluster.ok(1, "ssi address add 10.88.0.100/24");
+    let director = listed(&cluster, 1, "10.88.0.100")["node"].as_str().unwrap()[4..].parse().unwrap();
+    let other = 3 - director;
+    cluster.ok(
+        1,
+        &format!("ssi service add a --nodes {director},{other} --address 10.88.0.101/24 -- sleep 999"),
+    );
+    cluster.inside_ok(Some(&cluster.network(director)), "ip link set eth1 down");
+    await_state(&cluster, 1, "a", "running", &[other]);
+    wait_until("the other node directs", LIMIT, || {
+        listed(&cluster, 1, "10.88.0.100")["node"] == format!("node{other}")
+    });
+}
+
+#[test]
 fn a_services_address_is_there_before_it_starts_and_follows_it() {
     if !is_possible() {
         return;
@@ -279,7 +304,7 @@ fn an_unusable_address_is_refused_and_the_doctor_checks_the_network() {
     cluster.ok(1, &format!("ssi service add a --no-wait --nodes 2,1 --address {V6}/64 -- sleep 999"));
     await_state(&cluster, 1, "a", "running", &[1]);
     assert!(cluster.sh(1, "ssi doctor").out.contains("fd77::100/64 cannot be on node2: no interface"));
-    let apart = "ip link add far type veth peer name end && ip link set far up && ip address add fd77::2/64 dev far nodad";
+    let apart = "ip link add far type veth peer name end && ip link set far up && ip link set end up && ip address add fd77::2/64 dev far nodad";
     cluster.inside_ok(Some(&networks[1]), apart);
     assert!(cluster.sh(1, "ssi doctor").out.contains("FAILED   addresses   node1 does not reach node2"));
 
