@@ -47,6 +47,14 @@ pub fn status<'a>(
     }
 }
 
+/// Removes the runner's messages, which name the program, its directory and its user.
+pub fn redact(status: &mut ServiceStatus) {
+    for instance in status.instances.iter_mut().filter(|instance| !instance.report.message.is_empty()) {
+        let message = std::mem::take(&mut instance.report.message);
+        status.reason = status.reason.replace(&message, "its owner sees the details");
+    }
+}
+
 /// True if the service, or the end of the chain of services that it waits for, is starting or moving.
 fn is_on_its_way(situation: &Situation<'_>, name: &str) -> bool {
     let mut next = situation.state.entries.get(name);

@@ -6,7 +6,7 @@ use crate::model::{Entry, State};
 use crate::runner::log;
 use crate::schedule;
 use crate::situation::{Fate, Situation};
-use crate::status::status;
+use crate::status::{redact, status};
 use crate::wire::{List, LogRequest, Operation, Reply, Request, SERVICE};
 use base::NodeId;
 use pm::rights::{Right, Rights};
@@ -130,7 +130,11 @@ fn list(
     let situation = Situation::new(state, &view);
     for entry in state.entries.values().filter(|entry| is_listed(&situation, entry)) {
         let mut status = status(&situation, entry, schedule::now(), schedule::next_due);
-        status.definition = caller.owns(entry).then(|| entry.service.definition.clone());
+        if caller.owns(entry) {
+            status.definition = Some(entry.service.definition.clone());
+        } else {
+            redact(&mut status);
+        }
         services.push(status);
     }
     Reply { services, settings: crate::Settings::clone(&state.settings), ..Reply::default() }

@@ -150,6 +150,11 @@ fn ordinary_users_manage_their_own_services_once_allowed() {
         refused(&cluster, &format!("{user} service {action} site"), "belongs to another user");
     }
     assert!(!cluster.ok(1, &format!("{user} service show site --json")).contains("word"));
+    cluster.ok(1, "cp /bin/sleep /ssi/hidden; ssi service add b -- /ssi/hidden 999; rm /ssi/hidden");
+    assert!(
+        cluster.sh(1, "ssi service restart b; ssi service show b").out.contains("cannot run /ssi/hidden")
+    );
+    assert!(!cluster.ok(1, &format!("{user} service show b --json")).contains("hidden"));
     cluster.ok(1, &format!("ssi service remove site && {user} service remove own"));
 }
 
