@@ -69,7 +69,9 @@ impl Replicated for Records {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no leader. A transaction may still be applied.
-    #[error("the cluster's table of records is unavailable: {0}")]
+    #[error(
+        "the cluster's table of records is unavailable: {0}; they need this release and an intact records/ directory"
+    )]
     Unavailable(#[from] service::group::Error),
     /// The transaction changed nothing.
     #[error(transparent)]

@@ -9,7 +9,16 @@ pub const HEAD: [&str; 6] = ["NAME", "STATE", "READY", "NODES", "OWNER", "REASON
 
 /// All services in the node's own copy of the table, which needs no quorum.
 pub fn cached(sockets: &SocketPaths) -> Result<Vec<ServiceStatus>, Error> {
-    let request = Operation::List(List { names: Vec::new(), is_cached: true });
+    list(sockets, true)
+}
+
+/// All services, as the table's leader confirms them.
+pub fn current(sockets: &SocketPaths) -> Result<Vec<ServiceStatus>, Error> {
+    list(sockets, false)
+}
+
+fn list(sockets: &SocketPaths, is_cached: bool) -> Result<Vec<ServiceStatus>, Error> {
+    let request = Operation::List(List { names: Vec::new(), is_cached });
     Ok(Client::open(&sockets.admin_socket())?.call(request)?.services)
 }
 

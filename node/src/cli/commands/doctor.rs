@@ -128,7 +128,7 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
             "start most of the voters (`ssi cluster voters`), and fix any network failure below",
         ),
     }];
-    findings.extend(services(sockets));
+    findings.extend(services(sockets, reply.quorum));
     findings.extend(addresses(sockets));
     match sockets.ask_data(RequestKind::Fabric(())) {
         Err(error) => findings.push(Finding::failed("node", error.to_string(), "read ssid-data.log")),
@@ -145,8 +145,14 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
 }
 
 /// A service with no running instance fails the check; one that lacks some only warns.
-fn services(sockets: &SocketPaths) -> Vec<Finding> {
-    let services = crate::client::services::cached(sockets).unwrap_or_default();
+fn services(sockets: &SocketPaths, has_quorum: bool) -> Vec<Finding> {
+    let Ok(services) = crate::client::services::cached(sockets) else { return Vec::new() };
+    if has_quorum && let Err(error) = crate::client::services::current(sockets) {
+        // Without any service in this node's copy, the cause may just be voters of an older release.
+        let finding = if services.is_empty() { Finding::warning } else { Finding::failed };
+        let remedy = "read the voters' ssid.log; if most have lost records/, see `ssi cluster recover`";
+        return vec![finding("services", error.to_string(), remedy)];
+    }
     let finding = |service: &keepalive::wire::ServiceStatus| {
         let detail = format!("{} is {}: {}", service.name, service.state().name(), service.reason);
         let remedy = format!("see `ssi service show {0}` and `ssi service logs {0}`", service.name);
