@@ -31,6 +31,8 @@ const OBJECTS_AT_ONCE: usize = 8;
 const BACKLOG_MAX: usize = 1 << 16;
 /// Failures of one object before it waits for the next retry.
 const FAILURES_MAX: usize = 2;
+/// A write that the target refuses cancels the rebuild, and is sent again. It has this long to succeed before the next attempt.
+const CANCELLED_PAUSE: Duration = Duration::from_secs(1);
 /// The minimum and maximum of the exponential backoff before failed work is retried.
 const RETRY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(300)];
 const IDLE_CHECK: Duration = Duration::from_secs(1);
@@ -200,6 +202,9 @@ impl MetadataServer {
                     tracing::warn!(object.ino, object.stripe, %node, %error, "cannot rebuild a copy; it is tried again later");
                     self.backlog.failed.lock().add(object.ino);
                     failed.push(node);
+                    if matches!(error, Error::Errno(crate::rpc::MISDIRECTED)) {
+                        tokio::time::sleep(CANCELLED_PAUSE).await;
+                    }
                 }
             }
         }
