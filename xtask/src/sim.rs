@@ -303,8 +303,8 @@ mod tests {
         let runs = |seeds, nodes, seed| -> Vec<String> {
             ALL.iter().flat_map(|all| all.runs(seeds, nodes, seed)).map(|run| run.description).collect()
         };
-        assert_eq!(runs(None, None, None), ["2000 seeds of each"; 5]);
-        assert_eq!(runs(Some(5), None, Some(9)), ["seed 9"; 5]);
+        assert_eq!(runs(None, None, None), ["2000 seeds of each"; 7]);
+        assert_eq!(runs(Some(5), None, Some(9)), ["seed 9"; 7]);
         let large = [
             "2 seeds of each",
             "10000 nodes, seed 1",
@@ -312,6 +312,8 @@ mod tests {
             "1000 nodes (its most), seed 1",
             "1000 nodes (its most), seed 2",
             "100 nodes, 2 seeds of each",
+            "2 seeds of each",
+            "2 seeds of each",
             "2 seeds of each",
         ];
         assert_eq!(runs(Some(2), Some(10_000), None), large);
