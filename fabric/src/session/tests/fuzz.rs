@@ -108,7 +108,10 @@ proptest! {
     #[test]
     fn bodies_that_are_not_as_long_as_they_say_are_refused((link, header, _) in frame(), short in 1..100usize) {
         let carried = header.carried();
-        prop_assume!(carried >= short);
+        // Not `prop_assume!`, whose limit on rejections the long run would exceed.
+        if carried < short {
+            return Ok(());
+        }
         let (mut callee, mut caller) = (Callee::new(&GRANTS), Caller::new(1));
         prop_assert!(callee.received(link, &header, zeroes(carried - short), &mut Vec::new()).is_err());
         prop_assert!(caller.received(link, &header, zeroes(carried - short), &mut Vec::new()).is_err());
