@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep_until};
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// The pause after a runner could not be started.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// After this many failures to start a runner, another node is tried.
+const ATTEMPTS_MAX: u32 = 3;
 /// A runner that has not reported the end this long after the stop timeout is taken to hang.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
@@ -42,7 +44,7 @@ pub async fn run(
     mut assignment: Assignment,
     mut duties: watch::Receiver<Duty>,
 ) {
-    let mut holding = None;
+    let (mut holding, mut failures) = (None, 0);
     while duties.has_changed().is_ok() {
         let Ok(duty) = duties.wait_for(|duty| *duty != Duty::Wait).await.map(|duty| *duty) else { return };
         let prepared = async {
@@ -55,13 +57,24 @@ pub async fn run(
         };
         match prepared.await {
             Ok(stream) => {
+                failures = 0;
                 // An error means that the runner has gone, or has dropped us.
                 let _ = converse(&agent, id, &mut assignment, &mut duties, &mut holding, stream).await;
                 tokio::time::sleep(RECONNECT_DELAY).await;
             }
+            // A runner that is still on its way starts nothing, since it gets no order.
+            Err(_) if duty == Duty::Stop && !kill_all(&agent, id) => {
+                if let Some(holding) = holding.take() {
+                    holding.release().await;
+                }
+                assignment.report.set_phase(Phase::Ended);
+                agent.report(id, Report { pid: 0, ..assignment.report.clone() });
+                while duties.changed().await.is_ok() {}
+            }
             Err(error) => {
-                // The next node may be on the address's network.
-                let is_stuck = matches!(error, StartError::Address(_));
+                failures += 1;
+                // The next node may be on the address's network, or have a disk that is not full.
+                let is_stuck = matches!(error, StartError::Address(_)) || failures >= ATTEMPTS_MAX;
                 let mut report =
                     Report { message: error.to_string(), pid: 0, is_stuck, ..assignment.report.clone() };
                 report.set_phase(Phase::Backoff);
@@ -70,6 +83,17 @@ pub async fn run(
             }
         }
     }
+}
+
+/// Kills an instance's processes and its runner. False if there were none.
+fn kill_all(agent: &Agent, id: RecordId) -> bool {
+    let mut has_found = false;
+    let kill = |_, process: &_| {
+        let _ = pidfd_send_signal(process, Signal::KILL);
+        has_found = true;
+    };
+    crate::mark::scan(&agent.daemon.config.procfs, |mark| mark == id, kill);
+    has_found
 }
 
 /// Puts the service's address on this node, if it has one. An instance that must stop does so without it too.
@@ -147,8 +171,7 @@ async fn converse(
                 Ok(()) = problem.changed() => agent.report(id, with_problem(assignment.report.clone(), &problem)),
                 () = sleep_until(kill_at.unwrap_or_else(Instant::now)), if is_awaited => {
                     tracing::warn!("service {} has not stopped in time: killing it and its runner", assignment.name);
-                    let kill = |_, process: &_| _ = pidfd_send_signal(process, Signal::KILL);
-                    crate::mark::scan(&agent.daemon.config.procfs, |mark| mark == id, kill);
+                    kill_all(agent, id);
                     return Ok(());
                 }
                 report = next_frame::<Report>(&mut stream, &mut reader) => {

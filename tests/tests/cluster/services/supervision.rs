@@ -107,6 +107,14 @@ fn a_service_stops_although_its_runner_hangs() {
 }
 
 #[test]
+fn a_service_leaves_a_node_on_which_no_runner_can_start() {
+    let cluster = cluster!(2);
+    std::fs::write(cluster.node_dir(1).join("run/services"), "not a directory").unwrap();
+    cluster.ok(1, "ssi service add a --no-wait --nodes 1,2 -- sleep 7016");
+    await_state(&cluster, 1, "a", "running", &[2]);
+}
+
+#[test]
 fn a_check_decides_when_a_service_is_ready_and_when_it_is_restarted() {
     let cluster = cluster!(1);
     let flag = host_file(&cluster, "healthy");
