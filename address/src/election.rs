@@ -23,7 +23,7 @@ const QUERY_INTERVAL: Duration = Duration::from_millis(100);
 const STAGGER: Duration = Duration::from_millis(300);
 const RANK_MAX: usize = 5;
 /// How long an answer to a question counts, and how long a candidate then claims.
-const PATIENCE: Duration = Duration::from_millis(500);
+const CAMPAIGN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What a node asks of the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,9 +101,9 @@ impl Election {
             Some((_, until)) => until + turn,
             None => self.started + turn,
         };
-        if majority(&self.willing, voters).is_some_and(|sent| now < sent + PATIENCE) {
+        if majority(&self.willing, voters).is_some_and(|sent| now < sent + CAMPAIGN_TIMEOUT) {
             self.willing.clear();
-            self.claims_until = now + PATIENCE;
+            self.claims_until = now + CAMPAIGN_TIMEOUT;
         }
         let (ballot, interval) = if now < self.lease_end(voters).max(self.claims_until) {
             (Ballot::Claim, RENEWAL_INTERVAL)

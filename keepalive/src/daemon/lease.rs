@@ -32,8 +32,8 @@ pub async fn guard(daemon: Arc<Daemon>) {
             continue;
         }
         // The node is DOWN half a lease after the lease's end at the earliest.
-        let patience = Duration::from_millis(daemon.context.view().timeouts().lease_ms.into()) / 4;
-        let is_silent = timeout(patience, daemon.config.pm.ping_init()).await != Ok(true);
+        let limit = Duration::from_millis(daemon.context.view().timeouts().lease_ms.into()) / 4;
+        let is_silent = timeout(limit, daemon.config.pm.ping_init()).await != Ok(true);
         if is_silent && !lease.is_held() {
             let kill = |pid, process: &std::os::fd::OwnedFd| {
                 tracing::warn!("killing process {pid} of a service: no lease, and ssi-init does not respond");

@@ -153,8 +153,7 @@ async fn converse(
         // From now on, a further runner must expect leftovers.
         assignment.report.set_phase(Phase::Starting);
     }
-    let (patience, mut kill_at) =
-        (Duration::from_millis(assignment.program.stop_timeout_ms) + STOP_GRACE, None);
+    let (limit, mut kill_at) = (Duration::from_millis(assignment.program.stop_timeout_ms) + STOP_GRACE, None);
     let mut problem = holding.as_ref().map_or_else(|| watch::channel(None).1, Holding::problem);
     loop {
         let is_dismissed = duties.has_changed().is_err();
@@ -163,7 +162,7 @@ async fn converse(
         if is_dismissed {
             return Ok(());
         }
-        kill_at = kill_at.or(must_stop.then(|| Instant::now() + patience));
+        kill_at = kill_at.or(must_stop.then(|| Instant::now() + limit));
         loop {
             let is_awaited = kill_at.is_some() && assignment.report.phase() != Phase::Ended;
             tokio::select! {
