@@ -239,21 +239,30 @@ impl MetadataServer {
         }
     }
 
-    async fn list_quotas(&self, mut subjects: Vec<Subject>) -> Result<Vec<Quota>, Error> {
+    async fn list_quotas(&self, wanted: Vec<Subject>) -> Result<Vec<Quota>, Error> {
         self.count_usage().await?;
-        self.until_walked(|tree| subjects.is_empty() || subjects.contains(tree)).await?;
-        let mut ledger = self.quotas.ledger.lock().await;
-        self.settle(&mut ledger).await?;
-        self.namespace(|namespace| {
-            let index = &namespace.index;
-            if subjects.is_empty() {
-                subjects.extend(index.usage.keys().chain(index.quotas.keys()).collect::<BTreeSet<_>>());
+        let is_wanted = |tree: &Subject| wanted.is_empty() || wanted.contains(tree);
+        let (ledger, subjects) = loop {
+            self.until_walked(is_wanted).await?;
+            let mut ledger = self.quotas.ledger.lock().await;
+            self.settle(&mut ledger).await?;
+            let subjects = self.namespace(|namespace| {
+                let (index, mut subjects) = (&namespace.index, wanted.clone());
+                if subjects.is_empty() {
+                    subjects.extend(index.usage.keys().chain(index.quotas.keys()).collect::<BTreeSet<_>>());
+                }
+                subjects.retain(|subject| {
+                    subject.kind() != SubjectKind::Directory || index.quotas.contains_key(subject)
+                });
+                // A walk may have begun during the wait for the ledger.
+                let is_walking =
+                    index.quotas.iter().any(|(tree, quota)| quota.is_changing && is_wanted(tree));
+                Ok((!is_walking).then_some(subjects))
+            })?;
+            if let Some(subjects) = subjects {
+                break (ledger, subjects);
             }
-            subjects.retain(|subject| {
-                subject.kind() != SubjectKind::Directory || index.quotas.contains_key(subject)
-            });
-            Ok(())
-        })?;
+        };
         let exact = |subject: Subject| {
             let mut quota = self.recorded_quota(subject)?;
             quota.usage = quota.usage.plus(ledger.unrecorded(subject));
