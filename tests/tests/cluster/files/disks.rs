@@ -164,7 +164,14 @@ fn a_node_is_not_removed_while_the_other_copy_cannot_be_read() {
         ["mv node3/ost saved".into(), format!("mv saved node3/ost; rm {}", object(&cluster, 3, "f"))]
     {
         reboot(&cluster, &[3], &damage);
-        assert!(cluster.sh(1, "ssi rmnode --force 2").err.contains("only copy of data of 1 file"));
+        let removal = cluster.sh(1, "ssi rmnode --force 2");
+        // Once the store is back, its missing object may be rebuilt first, and then the removal is safe.
+        if removal.code == 0 && damage.contains("rm ") {
+            println!("the copy was rebuilt first");
+            cluster.ok(1, "seq 50000 | cmp - <(dd if=/ssi/f iflag=direct bs=1M)");
+        } else {
+            assert!(removal.err.contains("only copy of data of 1 file"), "{removal:?}");
+        }
     }
 }
 
