@@ -3,13 +3,16 @@
 
 use crate::model::RecordId;
 use rustix::fs::{Dir, Mode, OFlags, openat};
+use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Rlimit, setrlimit};
+use std::ffi::CStr;
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 
 /// Batch jobs use the next higher bit.
 const TAG: u64 = 1 << 61;
+const FLAGS: OFlags = OFlags::RDONLY.union(OFlags::CLOEXEC);
 
 /// Marks this process and all that it will start.
 pub fn set(instance: RecordId) -> rustix::io::Result<()> {
@@ -23,25 +26,59 @@ fn parse(limits: &str) -> Option<RecordId> {
     (TAG..2 * TAG).contains(&hard).then(|| RecordId(hard - TAG))
 }
 
-/// Calls `visit` with the pid and the directory in `procfs` of each live process whose mark is `wanted`.
-pub fn scan(procfs: &OwnedFd, wanted: impl Fn(RecordId) -> bool, mut visit: impl FnMut(Pid, &OwnedFd)) {
-    let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-    let marked = |entry: rustix::fs::DirEntry| {
-        let pid = Pid::from_raw(entry.file_name().to_str().ok()?.parse().ok()?)?;
-        let directory = openat(procfs, entry.file_name(), flags, Mode::empty()).ok()?;
-        let read = |name: &str| {
-            let mut bytes = Vec::with_capacity(4 << 10);
-            File::from(openat(&directory, name, flags, Mode::empty()).ok()?).read_to_end(&mut bytes).ok()?;
-            Some(String::from_utf8_lossy(&bytes).into_owned())
-        };
-        parse(&read("limits")?).filter(|mark| wanted(*mark))?;
-        // A process whose main thread has exited looks like a zombie too.
-        let status = read("status")?;
-        let has_ended = status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n");
-        (!has_ended).then_some((pid, directory))
+/// The directory of a process, if it is alive and its mark is `wanted`.
+fn marked(procfs: &OwnedFd, name: &CStr, wanted: impl Fn(RecordId) -> bool) -> io::Result<Option<OwnedFd>> {
+    let directory = openat(procfs, name, FLAGS, Mode::empty())?;
+    let read = |name: &str| {
+        let mut bytes = Vec::with_capacity(4 << 10);
+        File::from(openat(&directory, name, FLAGS, Mode::empty())?).read_to_end(&mut bytes)?;
+        Ok::<_, io::Error>(String::from_utf8_lossy(&bytes).into_owned())
     };
-    let entries = openat(procfs, ".", flags, Mode::empty()).and_then(Dir::new).into_iter().flatten();
-    for (pid, directory) in entries.map_while(Result::ok).filter_map(marked) {
-        visit(pid, &directory);
+    if !parse(&read("limits")?).is_some_and(wanted) {
+        return Ok(None);
+    }
+    // A process whose main thread has exited looks like a zombie too.
+    let status = read("status")?;
+    let has_ended = status.contains("\nState:\tZ") && status.contains("\nThreads:\t1\n");
+    Ok((!has_ended).then_some(directory))
+}
+
+/// Calls `visit` with the pid and the directory in `procfs` of each live process whose mark is `wanted`. True only if there
+/// certainly is none: a scan that lacks descriptors or memory proves nothing.
+pub fn scan(
+    procfs: &OwnedFd,
+    wanted: impl Fn(Pid, RecordId) -> bool,
+    mut visit: impl FnMut(Pid, &OwnedFd),
+) -> bool {
+    let Ok(entries) = openat(procfs, ".", FLAGS, Mode::empty()).and_then(Dir::new) else { return false };
+    let mut is_clean = true;
+    for entry in entries {
+        let Ok(entry) = entry else { return false };
+        let number = entry.file_name().to_str().ok().and_then(|name| name.parse().ok());
+        let Some(pid) = number.and_then(Pid::from_raw) else { continue };
+        match marked(procfs, entry.file_name(), |mark| wanted(pid, mark)) {
+            Ok(None) => {}
+            Ok(Some(directory)) => {
+                visit(pid, &directory);
+                is_clean = false;
+            }
+            // Other errors mean that the process has gone, or is not ours.
+            Err(error) => {
+                is_clean &=
+                    !matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM));
+            }
+        }
+    }
+    is_clean
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scan_that_fails_is_not_clean() {
+        let is_clean = |path| scan(&File::open(path).unwrap().into(), |_, _| false, |_, _| ());
+        assert_eq!([is_clean("/proc"), is_clean("/dev/null")], [true, false]);
     }
 }

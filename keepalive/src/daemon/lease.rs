@@ -39,7 +39,7 @@ pub async fn guard(daemon: Arc<Daemon>) {
                 tracing::warn!("killing process {pid} of a service: no lease, and ssi-init does not respond");
                 let _ = rustix::process::pidfd_send_signal(process, rustix::process::Signal::KILL);
             };
-            crate::mark::scan(&daemon.config.procfs, |_| true, kill);
+            crate::mark::scan(&daemon.config.procfs, |_, _| true, kill);
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -63,7 +63,7 @@ pub async fn run(
                 tokio::time::sleep(RECONNECT_DELAY).await;
             }
             // A runner that is still on its way starts nothing, since it gets no order.
-            Err(_) if duty == Duty::Stop && !kill_all(&agent, id) => {
+            Err(_) if duty == Duty::Stop && kill_all(&agent, id) => {
                 if let Some(holding) = holding.take() {
                     holding.release().await;
                 }
@@ -85,15 +85,10 @@ pub async fn run(
     }
 }
 
-/// Kills an instance's processes and its runner. False if there were none.
+/// Kills an instance's processes and its runner. True once nothing is found.
 fn kill_all(agent: &Agent, id: RecordId) -> bool {
-    let mut has_found = false;
-    let kill = |_, process: &_| {
-        let _ = pidfd_send_signal(process, Signal::KILL);
-        has_found = true;
-    };
-    crate::mark::scan(&agent.daemon.config.procfs, |mark| mark == id, kill);
-    has_found
+    let kill = |_, process: &_| _ = pidfd_send_signal(process, Signal::KILL);
+    crate::mark::scan(&agent.daemon.config.procfs, |_, mark| mark == id, kill)
 }
 
 /// Puts the service's address on this node, if it has one. An instance that must stop does so without it too.

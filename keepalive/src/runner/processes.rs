@@ -120,15 +120,8 @@ pub fn kill_leftovers(instance: RecordId) -> bool {
     let Ok(procfs) = rustix::fs::open(PROCFS, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()) else {
         return false;
     };
-    let mut is_clean = true;
-    let kill = |pid, _: &_| {
-        if pid != getpid() {
-            signal(pid, Signal::KILL);
-            is_clean = false;
-        }
-    };
-    crate::mark::scan(&procfs, |mark| mark == instance, kill);
-    is_clean
+    let is_leftover = |pid, mark| mark == instance && pid != getpid();
+    crate::mark::scan(&procfs, is_leftover, |pid, _| signal(pid, Signal::KILL))
 }
 
 /// How a process ended, for people.
