@@ -10,19 +10,26 @@ const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
 /// A process with the given numbers of threads and children. It prints its pid once they all exist.
 const FAMILY: &str = r#"
-import os, signal, sys, threading
+import os, signal, sys, threading, time
 threads, children = int(sys.argv[1]), int(sys.argv[2])
 threading.stack_size(65536)
 hold = threading.Event()
 made, making = os.pipe()
+pids = []
 for _ in range(children):
-    if os.fork() == 0:
+    pids.append(os.fork())
+    if pids[-1] == 0:
         if len(sys.argv) > 3:
             os.execvp("sleep", [sys.argv[3], "1000"])
         os.close(making)
         signal.pause()
 os.close(making)
-os.read(made, 1) # ends when every child has closed its end: exec does
+os.read(made, 1) # ends when every child has closed its end
+# exec closes it before the new program has a command line.
+for name in sys.argv[3:]:
+    for pid in pids:
+        while not open(f"/proc/{pid}/cmdline").read().startswith(name):
+            time.sleep(0.01)
 for _ in range(threads):
     threading.Thread(target=hold.wait, daemon=True).start()
 print(os.getpid(), flush=True)
