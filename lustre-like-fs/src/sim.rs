@@ -183,26 +183,31 @@ fn assert_caught(canary: CanaryBug, symptom: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_fsync_that_hides_a_lost_write_is_caught() {
     assert_caught(CanaryBug::IgnoresLostWrites, "wrong data");
 }
 
 #[test]
+#[ignore = "long"]
 fn a_rebuild_that_destroys_the_good_copy_is_caught() {
     assert_caught(CanaryBug::EmptiesTarget, "damaged");
 }
 
 #[test]
+#[ignore = "long"]
 fn an_old_disk_that_serves_is_caught() {
     assert_caught(CanaryBug::IgnoresRollback, "wrong data");
 }
 
 #[test]
+#[ignore = "long"]
 fn acknowledging_before_the_second_copy_is_caught() {
     assert_caught(CanaryBug::AcknowledgesEarly, "wrong data");
 }
 
 #[test]
+#[ignore = "long"]
 fn reinstating_a_copy_that_has_missed_a_write_is_caught() {
     let is_caught = |seed| {
         run(seed, Some(CanaryBug::ReinstatesChanged)).is_err_and(|output| output.contains("wrong data"))
@@ -211,6 +216,7 @@ fn reinstating_a_copy_that_has_missed_a_write_is_caught() {
 }
 
 #[test]
+#[ignore = "long"]
 fn requiring_an_object_that_only_one_copy_has_is_caught() {
     let is_caught = |seed| {
         run(seed, Some(CanaryBug::TrustsOneCopy)).is_err_and(|output| output.contains("first write fails"))

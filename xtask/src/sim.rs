@@ -220,7 +220,7 @@ fn simulate(simulation: &Simulation, run: &SimRun) -> Result<bool, Error> {
     let begin = Instant::now();
     // Some tests plant a bug and fail on purpose, so a sweep shows only the output of failed tests.
     let shown = if run.replay_flags.is_some() { "--nocapture" } else { "" };
-    let command = cargo(&format!("{test} --quiet -- {shown}")).timeout(TIMEOUT);
+    let command = cargo(&format!("{test} --quiet -- --include-ignored {shown}")).timeout(TIMEOUT);
     let set =
         run.variables.iter().fold(command, |command, (name, value)| command.env(name, value.to_string()));
     let output = set.output()?;

@@ -100,6 +100,7 @@ fn first_failing_seed(kind: ClusterKind, canary: CanaryBug, within: u64) -> Opti
 }
 
 #[test]
+#[ignore = "long"]
 fn the_oracle_hears_every_canary() {
     let small = [
         CanaryBug::GrantsBeyondOwnLease,

@@ -100,6 +100,7 @@ fn caught(canary: CanaryBug, voters: u32, faults: FaultMix) -> (u64, String) {
 }
 
 #[test]
+#[ignore = "long"]
 fn canaries_are_heard() {
     for (canary, voters, faults) in [
         (CanaryBug::RepliesBeforeSync, 3, FaultMix::Faults),

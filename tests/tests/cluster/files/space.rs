@@ -21,6 +21,7 @@ fn used_mib(cluster: &Cluster, node: u32) -> u32 {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_file_outgrows_its_store_and_the_stores_are_evened_out() {
     let cluster = cluster!(3);
     use_small_disks(&cluster, [64, 160, 160]);
