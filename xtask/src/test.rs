@@ -40,7 +40,7 @@ pub struct Options {
     /// Add soak tests and a sweep of fresh seeds
     #[arg(long)]
     long: bool,
-    /// Run each test N times [default: 1; with --long: 20]
+    /// Run each test N times, and the simulations once [default: 1; with --long: 20]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: Option<u32>,
     /// Skip the layer check, rustfmt and clippy
@@ -100,7 +100,8 @@ fn run_tests(options: &Options, packages: &[Package], rounds: u32) -> Result<Tes
     let mut all = TestSummary::default();
     for round in 1..=rounds {
         let length = if long && round == 1 { long_run()? } else { RunLength::Quick };
-        let tests = selected_tests(packages, filters, length)?;
+        let mut tests = selected_tests(packages, filters, length)?;
+        tests.retain(|test| round == 1 || !test.is_simulation());
         println!("test: running {} tests (round {round} of {rounds})", tests.len());
         std::thread::scope(|scope| {
             let examples = (round == 1 && filters.is_empty()).then(|| scope.spawn(doc_examples));

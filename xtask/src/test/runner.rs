@@ -78,6 +78,11 @@ impl Test {
         format!("{} {}", self.package, self.name)
     }
 
+    /// True if the test runs in virtual time, where the same seeds give the same result.
+    pub fn is_simulation(&self) -> bool {
+        self.is_in(BACKGROUND) || self.name.starts_with("sim::") && self.package != "xtask"
+    }
+
     fn is_in(&self, prefixes: &[&str]) -> bool {
         let title = self.title();
         prefixes.iter().any(|prefix| title.starts_with(prefix))
