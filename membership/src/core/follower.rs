@@ -5,6 +5,7 @@
 use super::event::Effect;
 use super::{Core, is_alive_in};
 use crate::path_probe::PADDING;
+use crate::recovery::is_recovered_since;
 use crate::rpc::{DataDaemonState, HeartbeatReply, Hello, MasterHeartbeat, RequestBody};
 use crate::table::TableUpdate;
 use crate::wire::{Node, NodeState};
@@ -95,6 +96,14 @@ impl Core {
         let cluster = update.view.as_ref().map_or(&self.view().cluster, |view| &view.cluster);
         if *cluster != self.view().cluster {
             return;
+        }
+        // As a voter with the old cluster's log, this node could never agree with the others.
+        if let Some(view) = update.view.as_ref().filter(|view| is_recovered_since(self.view(), view)) {
+            let master = view.node(NodeId(view.master)).map_or("ADDRESS:PORT", |row| &row.control_address);
+            self.ended = true;
+            return self.out.push(Effect::Failed(format!(
+                "the cluster was recovered from another node; stop this one and run `ssi cluster recover --from {master}`"
+            )));
         }
         let watched = update.passes_watching(self.view());
         if self.known.take(update) {

@@ -217,3 +217,28 @@ fn a_cluster_is_recovered_from_one_node_and_at_new_addresses() {
     }
     assert_eq!(cluster.ok(other, &format!("{read}; wc -l < new")), "small\n9");
 }
+
+#[test]
+fn a_node_that_has_not_followed_a_recovery_is_refused_until_it_has() {
+    let cluster = cluster!(2);
+    let ssi = |node: u32| format!("{} --dir {}", ssi_binary().display(), cluster.node_dir(node).display());
+    let recover = |network, node: u32, flags: &str| {
+        wait_until("the node is recovered", PATIENCE, || {
+            cluster.inside_sh(Some(network), &format!("{} cluster recover {flags}", ssi(node))).code == 0
+        });
+    };
+    let networks = halt(&cluster, &[1, 2]);
+    recover(&networks[0], 1, "");
+    networks.iter().for_each(|network| cluster.start_node(network));
+    let refusal =
+        format!("grep -q 'recover --from 10.77.0.1:7100' {}/ssid.log", cluster.node_dir(2).display());
+    wait_until("node 2 names the remedy", PATIENCE, || cluster.inside_sh(None, &refusal).code == 0);
+    wait_until("node 1 goes on alone", PATIENCE, || {
+        cluster.sh(1, "ssi nodes").out.contains("the only voter")
+    });
+
+    let network = halt(&cluster, &[2]).remove(0);
+    recover(&network, 2, "--from 10.77.0.1:7100");
+    cluster.start_node(&network);
+    wait_until("both are up", 2 * PATIENCE, || cluster.sh(2, "ssi nodes | grep -cw UP").out == "2\n");
+}
