@@ -147,6 +147,12 @@ impl Supervisor {
         self.assignment.program.cron.is_some()
     }
 
+    /// The likely cause of a SIGKILL. The runner shares the instance's control group, so the kernel may choose either.
+    fn memory_hint(&self) -> &'static str {
+        let is_limited = self.assignment.program.limits.is_some_and(|limits| limits.memory > 0);
+        if is_limited { ", probably for exceeding --memory" } else { "" }
+    }
+
     fn check_interval(&self) -> Duration {
         Duration::from_millis(self.assignment.program.check_interval_ms)
     }
@@ -200,7 +206,7 @@ impl Supervisor {
                 self.enter(Stage::Sweeping, KILL_INTERVAL)
             }
             Stage::Sweeping if self.assignment.report.phase() != Phase::Pending => {
-                self.fail("its runner was lost".into());
+                self.fail(format!("its runner was lost{}", self.memory_hint()));
             }
             Stage::Sweeping | Stage::Backoff if self.must_stop => self.enter(Stage::Killing, Duration::ZERO),
             Stage::Sweeping => self.start(),
@@ -287,6 +293,9 @@ impl Supervisor {
             // A daemon has forked: its oldest remaining process takes over.
             Stage::Starting | Stage::Running => match others().next().filter(|_| has_succeeded) {
                 Some(heir) => self.set_main(Some(heir)),
+                None if status.terminating_signal() == Some(libc::SIGKILL) => {
+                    self.fail(format!("it {how}{}", self.memory_hint()));
+                }
                 None => self.fail(format!("it {how}")),
             },
             Stage::Stopping if self.is_agent() => {

@@ -174,6 +174,7 @@ fn limits_apply_to_a_service() {
         cluster.ok(1, "ssi service logs forks").contains("children 3")
     });
     wait_until("the hog is killed", LIMIT, || {
-        show(&cluster, 1, "hog")["instances"][0]["message"] == "it was killed by signal 9"
+        show(&cluster, 1, "hog")["instances"][0]["message"]
+            == "it was killed by signal 9, probably for exceeding --memory"
     });
 }
