@@ -15,6 +15,7 @@
 mod compat;
 mod error;
 mod gossip;
+mod idle;
 mod leveller;
 mod placement;
 mod policy;

@@ -1,9 +1,10 @@
 //! Reads all processes' statistics from a procfs given as a descriptor. A path would not do, because this daemon itself serves
 //! the node view's /proc.
 
+use crate::idle::TaskCounts;
 use crate::sampler::ProcessStat;
-use procfs_core::FromRead;
 use procfs_core::process::Stat;
+use procfs_core::{FromRead, LoadAverage};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{Dir, Mode, OFlags, openat};
 use std::io;
@@ -37,6 +38,12 @@ pub fn rows(root: impl AsFd, page_bytes: u64) -> io::Result<Vec<ProcessStat>> {
     Ok(rows)
 }
 
+/// The counts of all the machine's tasks.
+pub fn task_counts(root: impl AsFd) -> Option<TaskCounts> {
+    let load: LoadAverage = read_line(root.as_fd(), "loadavg")?;
+    Some(TaskCounts { runnable: load.cur, existing: load.max, newest_pid: load.latest_pid })
+}
+
 fn read_row(root: BorrowedFd<'_>, pid: u32, page_bytes: u64) -> Option<ProcessStat> {
     let stat = read_stat(root, &format!("{pid}/stat"))?;
     let runnable_threads = if stat.num_threads == 1 { 0 } else { runnable_threads(root, pid) };
@@ -56,11 +63,15 @@ fn runnable_threads(root: BorrowedFd<'_>, pid: u32) -> u32 {
 }
 
 fn read_stat(root: BorrowedFd<'_>, path: &str) -> Option<Stat> {
-    let stat = openat(root, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    read_line(root, path)
+}
+
+fn read_line<T: FromRead>(root: BorrowedFd<'_>, path: &str) -> Option<T> {
+    let file = openat(root, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty()).ok()?;
     // One read suffices: the kernel generates the whole line at once. It reports no file size, so `fs::read` would need six.
     let mut line = Vec::with_capacity(STAT_BYTES_MAX);
-    rustix::io::read(stat, spare_capacity(&mut line)).ok()?;
-    Stat::from_read(&line[..]).ok()
+    rustix::io::read(file, spare_capacity(&mut line)).ok()?;
+    T::from_read(&line[..]).ok()
 }
 
 fn to_row(pid: u32, stat: &Stat, page_bytes: u64) -> ProcessStat {
@@ -115,6 +126,7 @@ mod tests {
         let rows = rows(&root, 4_096).unwrap();
         let me = rows.iter().find(|row| row.pid == std::process::id()).expect("this process");
         assert!(me.rss_bytes > 0 && me.start > 0);
+        assert!(task_counts(&root).is_some_and(|tasks| tasks.runnable > 0 && tasks.existing > 1));
     }
 
     proptest! {

@@ -4,6 +4,7 @@
 //! intervals. `gossip` chooses the receivers.
 
 use crate::gossip;
+use crate::idle::IdleSample;
 use crate::procfs;
 use crate::sampler::Sampler;
 use crate::table::{LoadTable, NodeLoad, fastest};
@@ -161,7 +162,7 @@ async fn run(
     let mut prng = Prng::new(u64::from(node.0));
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut complained = false;
+    let (mut idle, mut complained) = (IdleSample::default(), false);
     let mut announced: Option<(u64, crate::Sample)> = None;
     loop {
         // A membership change triggers a sample at once, so that a new node need not wait for the next tick.
@@ -170,21 +171,25 @@ async fn run(
             Ok(()) = views.changed() => {}
         }
         let Some(shared) = shared.upgrade() else { return };
-        let root = procfs.clone();
-        let page_bytes = rustix::param::page_size() as u64;
-        // Reading thousands of processes takes milliseconds, so keep it off the runtime's workers.
-        let read = tokio::task::spawn_blocking(move || procfs::rows(&*root, page_bytes)).await;
-        let rows = match read {
-            Ok(Ok(rows)) => rows,
-            Ok(Err(error)) => {
-                if !std::mem::replace(&mut complained, true) {
-                    tracing::warn!("node {node}: its load is not known, its procfs cannot be read: {error}");
+        let tasks = procfs::task_counts(&*procfs);
+        let mut sample = match tasks.and_then(|tasks| idle.repeat(tasks)) {
+            Some(sample) => sample,
+            None => match read_processes(procfs.clone()).await {
+                Ok(rows) => {
+                    let sample = sampler.sample(shared.now(), &rows);
+                    idle.record(sample, tasks);
+                    sample
                 }
-                continue;
-            }
-            Err(_) => return,
+                Err(error) => {
+                    if !std::mem::replace(&mut complained, true) {
+                        tracing::warn!(
+                            "node {node}: its load is not known, its procfs cannot be read: {error}"
+                        );
+                    }
+                    continue;
+                }
+            },
         };
-        let mut sample = sampler.sample(shared.now(), &rows);
         sample.at_ms = wall_clock_ms();
         let view = shared.view();
         let batch = {
@@ -201,6 +206,12 @@ async fn run(
         }
         send_samples(&endpoint, gossip::receivers(&up_nodes(&view), node, has_changed, &mut prng), &batch);
     }
+}
+
+/// Reading thousands of processes takes milliseconds, so it is kept off the runtime's workers.
+async fn read_processes(procfs: Arc<OwnedFd>) -> std::io::Result<Vec<crate::ProcessStat>> {
+    let page_bytes = rustix::param::page_size() as u64;
+    tokio::task::spawn_blocking(move || procfs::rows(&*procfs, page_bytes)).await?
 }
 
 /// The wall clock orders this node's samples, also across daemon restarts.
