@@ -21,6 +21,11 @@ pub fn has_changed(old: &Sample, new: &Sample) -> bool {
         || old.memory_used.abs_diff(new.memory_used) > new.memory_total / 100
 }
 
+/// Whether to send in this interval. An unchanged sample that needs no relay stays fresh if it is sent in every other one.
+pub fn is_due(nodes_up: usize, has_changed: bool, was_sent_last: bool) -> bool {
+    has_changed || !was_sent_last || nodes_up > DIRECT_NODES_MAX
+}
+
 /// The nodes to which `me` sends its samples. `up` lists the nodes that are UP, in the same order everywhere.
 pub fn receivers(up: &[NodeId], me: NodeId, has_changed: bool, prng: &mut Prng) -> Vec<NodeId> {
     let is_relayed = (DIRECT_NODES_MAX + 1..=RELAYED_NODES_MAX).contains(&up.len());
@@ -59,6 +64,13 @@ mod tests {
                 assert_eq!(reached.len(), up.len());
             }
         }
+    }
+
+    #[test]
+    fn only_an_unchanged_sample_of_a_small_cluster_skips_an_interval() {
+        let due =
+            [is_due(8, false, true), is_due(8, false, false), is_due(8, true, true), is_due(9, false, true)];
+        assert_eq!(due, [false, true, true, true]);
     }
 
     #[test]

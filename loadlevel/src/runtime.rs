@@ -162,7 +162,7 @@ async fn run(
     let mut prng = Prng::new(u64::from(node.0));
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut idle, mut complained) = (IdleSample::default(), false);
+    let (mut idle, mut complained, mut has_sent) = (IdleSample::default(), false, false);
     let mut announced: Option<(u64, crate::Sample)> = None;
     loop {
         // A membership change triggers a sample at once, so that a new node need not wait for the next tick.
@@ -204,7 +204,11 @@ async fn run(
         if has_changed {
             announced = Some((view.epoch, sample));
         }
-        send_samples(&endpoint, gossip::receivers(&up_nodes(&view), node, has_changed, &mut prng), &batch);
+        let up = up_nodes(&view);
+        has_sent = gossip::is_due(up.len(), has_changed, has_sent);
+        if has_sent {
+            send_samples(&endpoint, gossip::receivers(&up, node, has_changed, &mut prng), &batch);
+        }
     }
 }
 
