@@ -151,6 +151,11 @@ impl Fencer {
         Fencer { plan, jobs: BTreeMap::new(), runs: 0 }
     }
 
+    /// True if no node is being fenced, so that [`Event::Tick`] would do nothing.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
     /// True if any device is configured for the node called `name`.
     pub fn can_fence(&self, name: &str) -> bool {
         device::levels(&self.plan, name).iter().any(|level| !level.is_empty())

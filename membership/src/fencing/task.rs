@@ -57,6 +57,7 @@ impl FencingTask {
         mut ends: mpsc::UnboundedReceiver<Event>,
     ) {
         let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut views = self.views.clone();
         loop {
             tokio::select! {
@@ -69,7 +70,7 @@ impl FencingTask {
                     Ok(()) => self.cancel_obsolete(),
                     Err(_) => return,
                 },
-                _ = ticks.tick() => self.handle(Event::Tick),
+                _ = ticks.tick(), if !self.fencer.is_idle() => self.handle(Event::Tick),
             }
         }
     }
