@@ -114,6 +114,8 @@ struct GroupState<M: Replicated> {
     /// Held while the voters change.
     reconfiguring: Mutex<()>,
     changed: Notify,
+    /// Ends the pause of an idle group's upkeep.
+    proposing: Notify,
     interceptor: OnceLock<Interceptor<M>>,
 }
 
@@ -131,6 +133,7 @@ impl<M: Replicated> Group<M> {
             opening: Mutex::default(),
             reconfiguring: Mutex::default(),
             changed: Notify::new(),
+            proposing: Notify::new(),
             interceptor: OnceLock::new(),
         }));
         let server = group.clone();

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// How often the leader resends notifications that may have been lost.
+/// How often the leader schedules, and resends notifications that may have been lost.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The shortest time between two requests to sweep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
@@ -72,7 +72,8 @@ type ActiveJobState = (State, Vec<NodeId>);
 async fn schedule(leader: &Leader<Queue>, router: &Arc<Router>, ended: &Notify) {
     let (mut announced, mut since) = (None::<BTreeMap<u64, ActiveJobState>>, Instant::now());
     loop {
-        leader.changed().await;
+        // Start times pass, and lost requests are retried, without any change.
+        let _ = tokio::time::timeout(INTERVAL, leader.changed()).await;
         let view = router.view();
         let plan = move |queue: &Queue| {
             let mut requests: Vec<Request> =

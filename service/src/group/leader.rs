@@ -11,8 +11,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
-/// How often the leader checks the group's voters, and wakes the service's `while_leading` task so that it retries lost work.
+/// How often the leader checks the group's voters while changes are proposed, or a voter has yet to join.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(2);
+/// Added to that otherwise. A daemon that restarts, and so may have lost its replica, also changes the view.
+const IDLE_TIME: Duration = Duration::from_secs(28);
 
 /// The error of an operation on a node that is not the leader, or not ready yet. A proposed change may still be applied.
 #[derive(Debug, thiserror::Error)]
@@ -48,6 +50,7 @@ impl<M: Replicated> Leader<M> {
     ) -> Result<M::Reply, NotLeader> {
         self.require_replicas()?;
         let id = ClientRequestId { session: id, slot: 0, sequence: 1 };
+        self.group.0.proposing.notify_one();
         let applied =
             self.log.propose(Some(id), request.encode_to_vec().into()).await.map_err(|_| NotLeader)?;
         self.group.0.changed.notify_one();
@@ -66,8 +69,7 @@ impl<M: Replicated> Leader<M> {
         self.log.read(read).await.map_err(|_| NotLeader)
     }
 
-    /// Returns after a change of the state or of the membership view, and every two seconds. Only one task may wait
-    /// here.
+    /// Returns after a change of the state or of the membership view, and sometimes without one. Only one task may wait here.
     pub async fn changed(&self) {
         self.group.0.changed.notified().await;
     }
@@ -94,21 +96,21 @@ impl<M: Replicated> Leader<M> {
         if replicas > view.voters.len() / 2 { Ok(()) } else { Err(NotLeader) }
     }
 
-    /// Reconfigures the group so that its voters are the cluster's voters.
-    async fn follow_voters(&self) {
+    /// Reconfigures the group so that its voters are the cluster's voters. True if this node has nothing to try again.
+    async fn follow_voters(&self) -> bool {
         let _guard = self.group.0.reconfiguring.lock().await;
         // A read succeeds once a leader has committed in its term, which a change of voters needs too.
-        let Ok(version) = self.log.read(M::voter_version).await else { return };
+        let Ok(version) = self.log.read(M::voter_version).await else {
+            return self.log.leadership().borrow().leader != Some(self.log.member());
+        };
         let (view, present) = (self.context().view(), self.voters());
-        let mut invitations = Vec::new();
-        for node in view.voters.iter().copied().map(NodeId) {
-            invitations.push(self.invite(
-                node,
-                present.iter().find(|member| member.node == node).copied(),
-                version,
-            ));
-        }
-        let wanted: BTreeSet<Member> = join_all(invitations).await.into_iter().flatten().collect();
+        let known = |node| present.iter().find(|member| member.node == node).copied();
+        let nodes = || view.voters.iter().copied().map(NodeId);
+        let replies = join_all(nodes().map(|node| self.invite(node, known(node).is_none(), version))).await;
+        // A voter that does not reply keeps its identity.
+        let wanted: BTreeSet<Member> =
+            nodes().zip(&replies).filter_map(|(node, reply)| reply.or_else(|| known(node))).collect();
+        let is_settled = wanted == present && replies.iter().all(Option::is_some);
         if wanted != present
             && wanted.len() > view.voters.len() / 2
             && let Err(error) = self.log.change_voters(wanted, BTreeSet::new()).await
@@ -116,18 +118,18 @@ impl<M: Replicated> Leader<M> {
             tracing::warn!("cannot change the voters of {}: {error}", M::NAME);
         }
         self.group.0.changed.notify_one();
+        is_settled
     }
 
-    /// Asks `node` to join the group, and returns its Raft identity. If it does not reply, its `known` identity is
-    /// kept.
-    async fn invite(&self, node: NodeId, known: Option<Member>, version: u32) -> Option<Member> {
-        if known.is_none() && self.version_of(node).await? < version {
+    /// Asks `node` to join the group, and returns its Raft identity.
+    async fn invite(&self, node: NodeId, is_new: bool, version: u32) -> Option<Member> {
+        if is_new && self.version_of(node).await? < version {
             tracing::warn!("node {node} must be upgraded before it can hold a replica of {}", M::NAME);
             return None;
         }
         let reply = self.group.control(node, ControlRequest::Join(()), self.id).await;
         let disk = reply.and_then(|reply| reply.disk.try_into().ok());
-        disk.map(|disk| Member { node, disk: DiskId(u128::from_le_bytes(disk)) }).or(known)
+        disk.map(|disk| Member { node, disk: DiskId(u128::from_le_bytes(disk)) })
     }
 }
 
@@ -171,11 +173,18 @@ impl<M: Replicated> Group<M> {
         let (mut views, mut leadership, _stop) =
             (self.context().views.clone(), log.leadership(), StopOnDrop(log.clone()));
         while log.ended().borrow().is_none() {
-            leader.follow_voters().await;
+            let is_settled = leader.follow_voters().await;
+            let pause = async {
+                // A proposal whose caller has stopped waiting is announced by the next check.
+                if is_settled {
+                    let _ = tokio::time::timeout(IDLE_TIME, self.0.proposing.notified()).await;
+                }
+                tokio::time::sleep(UPKEEP_INTERVAL).await;
+            };
             tokio::select! {
                 Ok(()) = views.changed() => {}
                 Ok(()) = leadership.changed() => {}
-                () = tokio::time::sleep(UPKEEP_INTERVAL) => {}
+                () = pause => {}
             }
         }
         tracing::error!("this node's replica of {} has stopped: {:?}", M::NAME, *log.ended().borrow());
