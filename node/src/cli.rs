@@ -280,6 +280,31 @@ mod tests {
         Cli::command().debug_assert();
     }
 
+    /// Each line of the file has a subcommand of release 0.1 (commit ad6680d) and its flags.
+    #[test]
+    fn the_released_commands_and_flags_exist() {
+        let mut root = Cli::command();
+        root.build();
+        for line in include_str!("cli/released.txt").lines() {
+            let (flags, path): (Vec<_>, Vec<_>) = line.split(' ').partition(|word| word.starts_with('-'));
+            let command = path.iter().try_fold(&root, |command, name| command.find_subcommand(name));
+            let mut known = Vec::new();
+            for argument in command.unwrap_or_else(|| panic!("{path:?} is gone")).get_arguments() {
+                let long =
+                    argument.get_long().into_iter().chain(argument.get_all_aliases().unwrap_or_default());
+                let short = argument
+                    .get_short()
+                    .into_iter()
+                    .chain(argument.get_all_short_aliases().unwrap_or_default());
+                known.extend(
+                    long.map(|name| format!("--{name}")).chain(short.map(|letter| format!("-{letter}"))),
+                );
+            }
+            let gone: Vec<_> = flags.iter().filter(|flag| !known.iter().any(|own| own == *flag)).collect();
+            assert!(gone.is_empty(), "{path:?} has lost {gone:?}");
+        }
+    }
+
     #[test]
     fn what_follows_the_command_belongs_to_it() {
         let cli = Cli::try_parse_from(words("ssi onnode 2 ls -l --all")).unwrap();
