@@ -33,6 +33,11 @@ impl IdleSample {
         *self = IdleSample { last: tasks.filter(|_| is_idle).map(|tasks| (sample, tasks)), repeats: 0 };
     }
 
+    /// True if the last sample showed no load.
+    pub fn exists(&self) -> bool {
+        self.last.is_some()
+    }
+
     /// The last sample, if it still holds.
     pub fn repeat(&mut self, now: TaskCounts) -> Option<Sample> {
         let (sample, then) = self.last?;

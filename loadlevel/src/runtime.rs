@@ -27,6 +27,8 @@ pub const INTERVAL: Duration = Duration::from_millis(500);
 pub const PEERS_DIRECT: usize = 16;
 /// Timeout for delivering a sample; after it the next one is due anyway.
 const GOSSIP_TIMEOUT: Duration = Duration::from_millis(400);
+/// A task that runs on an idle machine is usually a daemon's thread, which is done within this time.
+const SECOND_LOOK_DELAY: Duration = Duration::from_millis(10);
 
 /// The resources that the node offers to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,7 +173,11 @@ async fn run(
             Ok(()) = views.changed() => {}
         }
         let Some(shared) = shared.upgrade() else { return };
-        let tasks = procfs::task_counts(&*procfs);
+        let mut tasks = procfs::task_counts(&*procfs);
+        if idle.exists() && tasks.is_some_and(|tasks| tasks.runnable > 1) {
+            tokio::time::sleep(SECOND_LOOK_DELAY).await;
+            tasks = procfs::task_counts(&*procfs);
+        }
         let mut sample = match tasks.and_then(|tasks| idle.repeat(tasks)) {
             Some(sample) => sample,
             None => match read_processes(procfs.clone()).await {
