@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::identity::{SetupStage, failed};
 use crate::mds::change::decode;
 use crate::mds::record::{COUNTERS, InodeCounters};
-use crate::mds::store::{Batch, DiskStore, Store};
+use crate::mds::store::{Batch, DiskStore, Store, upkeep};
 use crate::mds::{Namespace, upgrade};
 use base::NodeId;
 use prost::Message;
@@ -44,7 +44,10 @@ pub fn open(
 ) -> Result<(DiskStore, Option<u64>), Error> {
     let generation = generations(directory)?.pop();
     let log = generation.map(|generation| log_dir(directory, generation));
-    let mut disk = salvage::open(directory, log.as_deref(), node, has_failed)?;
+    let mut disk = match (&log, stage) {
+        (None, SetupStage::Create | SetupStage::Join) => create_database(directory)?,
+        _ => salvage::open(directory, log.as_deref(), node, has_failed)?,
+    };
     if generation.is_none() && matches!(stage, SetupStage::Create | SetupStage::Upgrade) {
         if stage == SetupStage::Upgrade {
             if !Namespace::exists_in(&disk)? {
@@ -64,6 +67,20 @@ pub fn open(
         return Ok((disk, Some(wanted)));
     }
     Ok((disk, generation))
+}
+
+/// Creates the database of a store that has never served. fjall cannot open what it leaves when it is killed meanwhile.
+fn create_database(directory: &Path) -> Result<DiskStore, Error> {
+    match DiskStore::open(directory) {
+        Err(Error::Store(error)) if !matches!(error, fjall::Error::Locked) => {
+            let remove =
+                |path: PathBuf| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+            let files = upkeep::files(directory).map_err(failed(directory))?;
+            files.into_iter().try_for_each(remove).map_err(failed(directory))?;
+            DiskStore::open(directory)
+        }
+        opened => opened,
+    }
 }
 
 fn found(
@@ -129,4 +146,23 @@ pub fn recover_metadata(directory: &Path, node: NodeId) -> Result<(), Error> {
 
 pub fn refused(directory: &Path, why: &str) -> Error {
     failed(directory)(std::io::Error::other(why))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_store_that_never_served_is_created_again_from_what_a_kill_has_left() {
+        for left in [&["lock", "0.jnl"][..], &["lock", "0.jnl", "version"]] {
+            for stage in [SetupStage::Create, SetupStage::Join, SetupStage::Ready] {
+                let directory = tempfile::tempdir().unwrap();
+                fs::create_dir(directory.path().join("keyspaces")).unwrap();
+                left.iter().for_each(|name| fs::write(directory.path().join(name), "").unwrap());
+                let opened = open(directory.path(), stage, NodeId(1), 1, false);
+                let wanted = (stage != SetupStage::Ready).then_some(Some(1));
+                assert_eq!(opened.ok().map(|(_, generation)| generation), wanted, "{left:?} {stage:?}");
+            }
+        }
+    }
 }
