@@ -15,6 +15,7 @@ use super::nodes::Nodes;
 use crate::wire::StartedTask;
 use crate::wire::location::{LocationReport, LocationUpdate};
 use base::{NodeId, PidRegions};
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[doc(hidden)]
@@ -45,7 +46,8 @@ struct ReportVersion {
 /// The location directories that this node owns.
 #[derive(Clone, Debug, Default)]
 pub struct LocationDirectory {
-    places: BTreeMap<u32, ProcessLocation>,
+    /// Each process's locations, the newest last. During a move both nodes report it, and their messages arrive in any order.
+    places: BTreeMap<u32, Vec<ProcessLocation>>,
     /// Processes that are being killed. A report from their runner may still list them, and must not bring them back.
     dying: BTreeMap<u32, ProcessLocation>,
     /// The ids that process groups or sessions use, by reporting node.
@@ -57,12 +59,12 @@ pub struct LocationDirectory {
 impl LocationDirectory {
     /// The process's location, if it is recorded.
     pub fn place(&self, pid: u32) -> Option<ProcessLocation> {
-        self.places.get(&pid).copied()
+        self.places.get(&pid)?.last().copied()
     }
 
     /// All recorded processes, by pid.
     pub fn places(&self) -> impl Iterator<Item = (u32, ProcessLocation)> + '_ {
-        self.places.iter().map(|(pid, place)| (*pid, *place))
+        self.places.iter().filter_map(|(pid, places)| Some((*pid, *places.last()?)))
     }
 
     /// The nodes on which a process group or session uses this id.
@@ -87,14 +89,19 @@ impl LocationDirectory {
     pub fn take_roll(&mut self, from: NodeId, report: &LocationReport, nodes: &Nodes, regions: PidRegions) {
         let origin = NodeId(report.origin);
         let belongs = |pid: u32| nodes.origin(regions, pid) == Some(origin);
-        self.places.retain(|pid, place| place.node != from || !belongs(*pid));
         let rows = report.processes.iter().filter(|process| belongs(process.pid));
         let mut listed: BTreeMap<u32, ProcessLocation> =
             rows.map(|process| (process.pid, ProcessLocation::of(from, process))).collect();
         self.dying
             .retain(|pid, place| place.node != from || !belongs(*pid) || listed.get(pid) == Some(place));
         listed.retain(|pid, place| self.dying.get(pid) != Some(place));
-        self.places.extend(listed);
+        self.retain(|pid, place| place.node != from || !belongs(pid) || listed.get(&pid) == Some(place));
+        for (pid, place) in listed {
+            let places = self.places.entry(pid).or_default();
+            if !places.contains(&place) {
+                places.push(place);
+            }
+        }
         let groups = self.groups.entry(from).or_default();
         groups.retain(|number| !belongs(*number));
         groups.extend(report.groups.iter().filter(|number| belongs(**number)));
@@ -110,16 +117,34 @@ impl LocationDirectory {
             self.dying.remove(&process.pid);
         }
         if !moved.ended {
-            self.places.insert(process.pid, place);
-        } else if self.place(process.pid) == Some(place) {
-            self.places.remove(&process.pid);
+            let places = self.places.entry(process.pid).or_default();
+            places.retain(|other| other.node != from);
+            places.push(place);
+        } else {
+            self.remove(process.pid, place);
         }
+    }
+
+    fn remove(&mut self, pid: u32, place: ProcessLocation) {
+        if let Entry::Occupied(mut places) = self.places.entry(pid) {
+            places.get_mut().retain(|other| *other != place);
+            if places.get().is_empty() {
+                places.remove();
+            }
+        }
+    }
+
+    fn retain(&mut self, is_kept: impl Fn(u32, &ProcessLocation) -> bool) {
+        self.places.retain(|pid, places| {
+            places.retain(|place| is_kept(*pid, place));
+            !places.is_empty()
+        });
     }
 
     /// Removes a process that is being killed, before `node` reports its exit. True if it was recorded.
     pub fn strike(&mut self, pid: u32, node: NodeId) -> bool {
         let Some(place) = self.place(pid).filter(|place| place.node == node) else { return false };
-        self.places.remove(&pid);
+        self.remove(pid, place);
         self.dying.insert(pid, place);
         true
     }
@@ -131,7 +156,7 @@ impl LocationDirectory {
 
     /// Removes all entries of a node whose processes have ended.
     pub fn lose_node(&mut self, node: NodeId) {
-        self.places.retain(|_, place| place.node != node);
+        self.retain(|_, place| place.node != node);
         self.forget_struck(node);
         self.groups.remove(&node);
         self.reports.retain(|(_, from), _| *from != node);
@@ -142,9 +167,9 @@ impl LocationDirectory {
     pub fn close_others(&mut self, here: NodeId, nodes: &Nodes, regions: PidRegions) {
         let keeps = |origin| nodes.keeper(origin).is_some_and(|keeper| keeper.node == here);
         self.reports.retain(|(origin, _), told| keeps(*origin) || told.epoch > nodes.epoch());
-        let told = &self.reports;
-        self.places.retain(|pid, place| {
-            nodes.origin(regions, *pid).is_some_and(|origin| told.contains_key(&(origin, place.node)))
+        let told: BTreeSet<(NodeId, NodeId)> = self.reports.keys().copied().collect();
+        self.retain(|pid, place| {
+            nodes.origin(regions, pid).is_some_and(|origin| told.contains(&(origin, place.node)))
         });
     }
 }

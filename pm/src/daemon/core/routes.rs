@@ -241,6 +241,31 @@ mod tests {
         }
     }
 
+    /// The source lists the process in a report before it lets go, and the target's message arrives at any point.
+    #[test]
+    fn a_process_that_moves_between_two_other_nodes_is_found_on_the_target() {
+        let (source, target) = (NodeId(2), NodeId(4));
+        let update = |ended| LocationUpdate { process: Some(started(1030)), ended };
+        let report = |processes| LocationReport { origin: 1, processes, ..LocationReport::default() };
+        for (arrival, is_end_reported) in (0..3).flat_map(|step| [(step, false), (step, true)]) {
+            let mut routes = routes();
+            for step in 0..3 {
+                if step == arrival {
+                    routes.directory.take_moved(target, &update(false));
+                }
+                match step {
+                    0 => routes.take_report(source, &report(vec![started(1030)])),
+                    1 if is_end_reported => routes.take_report(source, &report(Vec::new())),
+                    1 => routes.directory.take_moved(source, &update(true)),
+                    _ => {}
+                }
+                assert!(step < arrival || routes.place(1030) == Some(target), "{arrival} {step}");
+            }
+            routes.directory.take_moved(target, &update(true));
+            assert_eq!(routes.place(1030), None);
+        }
+    }
+
     #[test]
     fn nobody_is_told_that_a_process_does_not_exist_before_all_rolls_are_in() {
         let mut routes = routes();
