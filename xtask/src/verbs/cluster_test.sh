@@ -17,7 +17,7 @@ progress "4 MiB that node 1 wrote are read on every node"
 on 1 mkdir /ssi/history
 programs=
 for node in $(seq "$nodes"); do
-    on "$node" /usr/bin/python3 "$HISTORY" /ssi/history $((node - 1)) "$nodes" 1 > "/tmp/history$node" &
+    on "$node" /usr/bin/python3 "$HISTORY" run /ssi/history $((node - 1)) "$nodes" 1 > "/tmp/history$node" &
     programs="$programs $!"
 done
 operations() { [ "$(cat /tmp/history? | wc -l)" -ge "$1" ]; }
