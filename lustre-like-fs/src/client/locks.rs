@@ -7,6 +7,7 @@ use crate::file_mutex::FileMutex;
 use crate::rpc::{
     FileLock, LockAction, LockOwner, LockRequest, MetadataCall, MetadataResponse, WRITING_HANDLE,
 };
+use base::NodeId;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::HashMap;
@@ -19,6 +20,19 @@ use tokio::time::sleep;
 /// The pause between attempts while a holder is closing its file.
 const PAUSE: Duration = Duration::from_millis(20);
 const CLOSING_ATTEMPTS: u32 = 10;
+
+impl Client {
+    /// A node that holds a flock(2) lock on the file.
+    ///
+    /// # Errors
+    /// The metadata server cannot be reached.
+    pub async fn flock_holder(&self, ino: u64) -> Result<Option<NodeId>, Error> {
+        let lock = FileLock { ino, flock: true, exclusive: true, last: u64::MAX, ..FileLock::default() };
+        let response =
+            self.call(MetadataCall::Lock(LockRequest { action: LockAction::Test.into(), lock })).await?;
+        Ok(response.conflict.map(|held| NodeId(held.owner.node)))
+    }
+}
 
 pub struct Locks {
     client: Client,
