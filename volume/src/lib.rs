@@ -1,0 +1,34 @@
+//! Volumes: block devices whose data is a file on the cluster's filesystem, in use on one node at a time.
+//!
+//! ```text
+//!  mount --> loop device --> open file with an exclusive flock --> /ssi/.volumes/NAME
+//! ```
+//!
+//! The functions block, and are for root's processes in a node view. A daemon uses a [`Mounter`] instead.
+//! docs/design/volumes.md describes the design.
+//!
+//! Invariant: a loop device writes only through the open file that holds the lock. So the lock outlasts the last write, and no
+//! process has to keep it.
+
+mod attachment;
+pub mod catalog;
+mod error;
+mod filesystem;
+pub mod helper;
+mod image;
+mod loop_device;
+mod manage;
+mod mounting;
+mod name;
+mod release;
+mod sys;
+mod users;
+
+pub use error::Error;
+pub use filesystem::{Filesystem, find_program};
+pub use helper::Mounter;
+pub use manage::{create, remove, resize};
+pub use mounting::{attach, is_mounted, mount};
+pub use name::{InvalidName, Name, Owner};
+pub use release::unmount;
+pub use sys::become_io_flusher;

@@ -1,0 +1,89 @@
+//! Takes a volume for this node, as a mount or a bare device.
+
+use crate::attachment::{Attachment, LocalLock};
+use crate::catalog::Label;
+use crate::error::step;
+use crate::image::Store;
+use crate::loop_device::LoopDevice;
+use crate::{Error, Filesystem, Name, Owner, sys};
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::Path;
+
+/// True if this node has the volume mounted at `directory`. It asks no daemon.
+pub fn is_mounted(name: &Name, directory: &Path) -> bool {
+    let Some(Attachment { device, directory: Some(own), .. }) = Attachment::of(name) else { return false };
+    directory.canonicalize().is_ok_and(|path| path == Path::new(&own))
+        && fs::metadata(own).is_ok_and(|found| found.dev() == device.id)
+}
+
+/// Mounts a volume at an absolute path, which is created if it is missing. If `owner` has it there already, nothing changes.
+///
+/// # Errors
+/// [`Error::InUse`] and others.
+pub fn mount(name: &Name, directory: &Path, owner: Option<&Owner>) -> Result<(), Error> {
+    let (lock, owner) = (LocalLock::acquire(name)?, owner.map(|owner| owner.0.clone()));
+    if is_mounted(name, directory) && Attachment::of(name).is_some_and(|own| own.owner == owner) {
+        return Ok(());
+    }
+    let store = Store::open()?;
+    let image = store.lock(name)?;
+    let filesystem = Filesystem::of(&image.0)?;
+    if filesystem == Filesystem::None {
+        return Err(Error::NoFilesystem(name.clone()));
+    }
+    let refusal =
+        |error: io::Error| Error::MountPoint { directory: directory.into(), why: error.to_string() };
+    let point = prepare(directory, &store).map_err(refusal)?;
+    let (device, _open) = LoopDevice::attach(&image.0)?;
+    let path = Some(point.clone());
+    image.set_label(&Label {
+        filesystem: filesystem.into(),
+        is_new: false,
+        path: path.clone(),
+        owner: owner.clone(),
+    })?;
+    lock.record(&Attachment { device, directory: path, owner })?;
+    filesystem.mount(name, &device.path(), point.as_ref())
+}
+
+/// Creates and checks a mount point, and returns its canonical path.
+fn prepare(directory: &Path, store: &Store) -> io::Result<String> {
+    let refuse = |why| Err(io::Error::other(why));
+    let Some(nearest) = directory.ancestors().find_map(|path| fs::metadata(path).ok()) else {
+        return refuse("the path is not absolute");
+    };
+    if nearest.dev() == fs::metadata(&store.directory)?.dev() {
+        return refuse("it is on the cluster's filesystem, where other nodes could remove it");
+    } else if !nearest.is_dir() {
+        return refuse("it is not a directory");
+    }
+    DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
+    let point = directory.canonicalize()?;
+    let attached = Attachment::all();
+    if attached.iter().any(|(name, _)| is_mounted(name, &point)) {
+        return refuse("another volume is mounted there");
+    } else if fs::read_dir(&point)?.next().is_some() {
+        return refuse("the volume would hide its files");
+    }
+    match point.to_str() {
+        Some(text) if !text.contains(char::is_control) => Ok(text.into()),
+        _ => refuse("the path is not printable UTF-8"),
+    }
+}
+
+/// Makes a volume a block device of this node, and returns the device's path. A process keeps it until [`crate::unmount`].
+///
+/// # Errors
+/// [`Error::InUse`] and others.
+pub fn attach(name: &Name) -> Result<String, Error> {
+    let lock = LocalLock::acquire(name)?;
+    let image = Store::open()?.lock(name)?;
+    let (filesystem, (device, _open)) = (Filesystem::of(&image.0)?.into(), LoopDevice::attach(&image.0)?);
+    image.set_label(&Label { filesystem, path: Some(device.path()), ..Label::default() })?;
+    lock.record(&Attachment { device, directory: None, owner: None })?;
+    // Read-only, because a kernel may refuse to mount a device that is open for writing.
+    File::open(device.path()).and_then(|file| sys::keep_open(&file)).map_err(step("keep the device open"))?;
+    Ok(device.path())
+}

@@ -1,0 +1,83 @@
+//! Finds the processes and mounts of the node view that use a device.
+
+use rustix::fs::{AtFlags, CWD, Dev, FileType, StatxFlags, major, makedev, minor, statx};
+use rustix::process::{Signal, pidfd_send_signal};
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+/// The node's own procfs, which needs no daemon.
+const PROCFS: &str = "/run/ssi/localproc";
+
+/// True if `path` leads to the device or to a file on it. It waits for no FUSE or network filesystem.
+pub fn is_on(path: &Path, device: Dev) -> bool {
+    statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::TYPE).is_ok_and(|found| {
+        let is_block = FileType::from_raw_mode(found.stx_mode.into()) == FileType::BlockDevice;
+        makedev(found.stx_dev_major, found.stx_dev_minor) == device
+            || is_block && makedev(found.stx_rdev_major, found.stx_rdev_minor) == device
+    })
+}
+
+pub struct Process {
+    pub pid: u32,
+}
+
+impl Process {
+    /// All but the caller, starting with `ssi-init`.
+    pub fn all() -> impl Iterator<Item = Process> {
+        let own = fs::read_link(Path::new(PROCFS).join("self")).unwrap_or_default();
+        let names = fs::read_dir(PROCFS).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        names
+            .filter(move |name| *name != own)
+            .filter_map(|name| Some(Process { pid: name.to_str()?.parse().ok()? }))
+    }
+
+    pub fn file(&self, name: &str) -> PathBuf {
+        format!("{PROCFS}/{}/{name}", self.pid).into()
+    }
+
+    fn read(&self, name: &str) -> String {
+        String::from_utf8_lossy(&fs::read(self.file(name)).unwrap_or_default()).into_owned()
+    }
+
+    pub fn name(&self) -> String {
+        self.read("comm").replace(char::is_control, "")
+    }
+
+    pub fn namespace(&self) -> Option<PathBuf> {
+        fs::read_link(self.file("ns/mnt")).ok()
+    }
+
+    /// True if it has the device, or a file on it, open or mapped.
+    pub fn uses(&self, device: Dev) -> bool {
+        let descriptors =
+            fs::read_dir(self.file("fd")).into_iter().flatten().flatten().map(|entry| entry.path());
+        let number = format!("{:02x}:{:02x}", major(device), minor(device));
+        descriptors.chain(["cwd", "root"].map(|link| self.file(link))).any(|path| is_on(&path, device))
+            || self.read("maps").lines().any(|line| line.split(' ').nth(3) == Some(&number))
+    }
+
+    /// Where its namespace has the device mounted, the latest first.
+    pub fn mounts_of(&self, device: Dev) -> Vec<PathBuf> {
+        let number = format!("{}:{}", major(device), minor(device));
+        let point = |line: &str| {
+            let mut fields = line.split(' ');
+            let escaped = (fields.nth(2)? == number).then(|| fields.nth(1))??;
+            Some(
+                escaped
+                    .replace(r"\040", " ")
+                    .replace(r"\011", "\t")
+                    .replace(r"\012", "\n")
+                    .replace(r"\134", r"\")
+                    .into(),
+            )
+        };
+        self.read("mountinfo").lines().rev().filter_map(point).collect()
+    }
+
+    /// Works from outside the node's pid namespace too, and spares `ssi-init`.
+    pub fn kill(&self) {
+        if let Some(directory) = File::open(self.file("")).ok().filter(|_| self.pid != 1) {
+            let _ = pidfd_send_signal(directory, Signal::KILL);
+        }
+    }
+}
