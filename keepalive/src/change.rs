@@ -59,6 +59,8 @@ pub enum Refusal {
     Needed(String, String),
     #[error(transparent)]
     Address(#[from] address::InUse),
+    #[error("services {1} and {2} cannot both have volume {0}")]
+    SharedVolume(volume::Name, String, String),
     #[error("there is no node {0}")]
     UnknownNode(u32),
     #[error(
@@ -97,6 +99,9 @@ pub fn define(
             || !definition.levels.is_empty();
         if is_privileged && !caller.is_administrator {
             return Err(Refusal::NotAdministrator("use --user, --address, --fenced and --level"));
+        }
+        if !program.volumes.is_empty() && !caller.is_administrator {
+            return Err(Refusal::NotAdministrator("use --volume"));
         }
         if let Some(node) = definition.nodes.iter().find(|node| situation.view.node(NodeId(**node)).is_none())
         {
@@ -152,6 +157,14 @@ fn check_together(situation: &Situation<'_>, caller: Caller, request: &Define) -
                     return Err(Refusal::ScheduledDependency(name.clone(), other.clone()));
                 }
                 Some(_) => {}
+            }
+        }
+    }
+    let mut owners = BTreeMap::new();
+    for (name, (_, definition)) in &all {
+        for (_, volume) in definition.program.mounts() {
+            if let Some(other) = owners.insert(volume.clone(), *name) {
+                return Err(Refusal::SharedVolume(volume, other.into(), (*name).into()));
             }
         }
     }

@@ -49,12 +49,21 @@ impl Client {
     }
 }
 
-/// Checks that the calling user finds the program and its directory on `node`.
+/// Checks that the calling user finds the program and its directory on `node`, unless they are on its volumes.
 ///
 /// # Errors
 /// What is missing, or why the node cannot tell.
 pub fn probe(socket: &Path, node: NodeId, program: &Program) -> Result<(), ProbeError> {
-    let command =
-        ["/bin/sh", "-c", PROBE, "sh", &program.directory, &program.executable(), program.search_path()];
+    let (mounts, executable) = (program.mounts(), program.executable());
+    let is_on_volume = |path: &str| {
+        mounts.iter().any(|(directory, _)| Path::new(&program.directory).join(path).starts_with(directory))
+    };
+    let is_hidden = match executable.contains('/') {
+        true => is_on_volume(&executable),
+        false => program.search_path().split(':').any(is_on_volume),
+    };
+    let directory = if is_on_volume(".") { "/" } else { &program.directory };
+    let executable = if is_hidden { "/bin/sh" } else { &executable };
+    let command = ["/bin/sh", "-c", PROBE, "sh", directory, executable, program.search_path()];
     crate::task::run(socket, node, &command, None)
 }

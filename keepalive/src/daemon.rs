@@ -5,6 +5,7 @@ mod lease;
 mod link;
 mod planner;
 mod requests;
+mod volumes;
 
 use crate::model::State;
 use parking_lot::Mutex;
@@ -35,6 +36,8 @@ pub struct Config {
     pub binary: PathBuf,
     /// False if `ssi-init` is too old to freeze processes when the lease ends. The node then runs no services.
     pub enforces_lease: bool,
+    /// Mounts the services' volumes.
+    pub mounter: volume::Mounter,
 }
 
 struct Daemon {

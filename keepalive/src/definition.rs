@@ -4,6 +4,7 @@ use crate::schedule;
 use pm::wire::CgroupLimits;
 use prost::Message;
 use std::collections::BTreeMap;
+use std::path::{Component, Path};
 use std::time::Duration;
 
 const NAME_BYTES_MAX: usize = 64;
@@ -58,6 +59,9 @@ pub struct Program {
     /// An IP address with its prefix length, which the instance's node has from before its start until after its end.
     #[prost(string, optional, tag = "14")]
     pub address: Option<String>,
+    /// Volumes as `NAME:DIRECTORY`, which are mounted for as long.
+    #[prost(string, repeated, tag = "15")]
+    pub volumes: Vec<String>,
 }
 
 /// A service's program, and where and when it runs.
@@ -115,6 +119,10 @@ pub enum InvalidDefinition {
     Schedule(String, String),
     #[error("invalid address {0:?}: {1}")]
     Address(String, address::InvalidCidr),
+    #[error("invalid volume {0:?}: give its name and an absolute directory, such as db:/mnt/db")]
+    Volume(String),
+    #[error("{0:?} repeats a volume or a directory")]
+    RepeatedVolume(String),
     #[error(
         "the definition has {0} bytes, and the maximum is {DEFINITION_BYTES_MAX}; move the rest into a script"
     )]
@@ -127,6 +135,14 @@ fn check_name(name: &str) -> Result<(), InvalidDefinition> {
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     if is_valid { Ok(()) } else { Err(InvalidDefinition::Name(name.into())) }
+}
+
+/// Parses `NAME:DIRECTORY`.
+fn parse_mount(text: &str) -> Option<(&Path, volume::Name)> {
+    let (name, directory) = text.split_once(':').filter(|_| !text.contains(char::is_control))?;
+    let directory = Path::new(directory);
+    let is_plain = directory.is_absolute() && directory.components().all(|part| part != Component::ParentDir);
+    (is_plain && directory.parent().is_some()).then_some((directory, name.parse().ok()?))
 }
 
 impl Program {
@@ -146,6 +162,13 @@ impl Program {
     /// The directories in which the command is looked up.
     pub fn search_path(&self) -> &str {
         self.environment.get("PATH").map_or(PATH, String::as_str)
+    }
+
+    /// The mount points with their volumes, outer ones first.
+    pub fn mounts(&self) -> Vec<(&Path, volume::Name)> {
+        let mut mounts: Vec<_> = self.volumes.iter().filter_map(|text| parse_mount(text)).collect();
+        mounts.sort();
+        mounts
     }
 
     pub(crate) fn cidr(&self) -> Option<address::Cidr> {
@@ -212,6 +235,13 @@ impl Program {
         if let Some(text) = &self.address {
             text.parse::<address::Cidr>().map_err(|why| Invalid::Address(text.clone(), why))?;
         }
+        let mounts = self.mounts();
+        for text in &self.volumes {
+            let (directory, name) = parse_mount(text).ok_or_else(|| Invalid::Volume(text.clone()))?;
+            if mounts.iter().filter(|other| other.0 == directory || other.1 == name).count() > 1 {
+                return Err(Invalid::RepeatedVolume(text.clone()));
+            }
+        }
         let check = |cron: &String| schedule::check(cron).map_err(|why| Invalid::Schedule(cron.clone(), why));
         self.cron.iter().try_for_each(check)
     }
@@ -245,6 +275,7 @@ impl Definition {
             (is_cron && program.check.is_some(), "cron", "check"),
             (is_cron && self.replicas != Some(1), "cron", "replicas or everywhere"),
             (is_cron && has_address, "cron", "address"),
+            (!program.volumes.is_empty() && self.replicas != Some(1), "volume", "replicas or everywhere"),
             (
                 has_address && self.replicas != Some(1),
                 "address",

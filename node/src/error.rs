@@ -87,6 +87,9 @@ pub enum Error {
     /// A request about supervised services failed.
     #[error(transparent)]
     ServicesRequest(#[from] keepalive::client::Error),
+    /// An operation on a volume failed.
+    #[error(transparent)]
+    Volume(#[from] volume::Error),
     /// A request about addresses failed.
     #[error(transparent)]
     AddressRequest(#[from] address::client::Error),

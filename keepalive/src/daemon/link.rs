@@ -1,7 +1,7 @@
 //! The agent's connection to the runner of one instance. It starts the runner, and another if that one is killed.
 
 use super::agent::Agent;
-use super::lease;
+use super::{lease, volumes};
 use crate::model::{Duty, Phase, RecordId, Report};
 use crate::runner::{self, Assignment, Order};
 use crate::task;
@@ -35,6 +35,8 @@ enum StartError {
     Task(#[from] task::Error),
     #[error("the node cannot have its address: {0}")]
     Address(#[from] address::Problem),
+    #[error(transparent)]
+    Volume(#[from] volume::Error),
 }
 
 /// Runs until the sender of `duties` is dropped, which means that the table has the instance's end.
@@ -49,6 +51,9 @@ pub async fn run(
         let Ok(duty) = duties.wait_for(|duty| *duty != Duty::Wait).await.map(|duty| *duty) else { return };
         let prepared = async {
             let stream = connect(&agent, id, &assignment, duty).await?;
+            if assignment.report.phase() != Phase::Ended {
+                volumes::mount(&agent.daemon, &assignment, duties.clone()).await?;
+            }
             lease::confirm(&agent.daemon).await;
             if holding.is_none() && assignment.report.phase() != Phase::Ended {
                 holding = hold_address(&agent, &assignment, duty).await?;
@@ -67,6 +72,7 @@ pub async fn run(
                 if let Some(holding) = holding.take() {
                     holding.release().await;
                 }
+                volumes::release(&agent.daemon, &assignment).await;
                 assignment.report.set_phase(Phase::Ended);
                 agent.report(id, Report { pid: 0, ..assignment.report.clone() });
                 while duties.changed().await.is_ok() {}
@@ -176,6 +182,9 @@ async fn converse(
                     // The successor may start as soon as the end is reported.
                     if let Some(holding) = holding.take_if(|_| report.phase() == Phase::Ended) {
                         holding.release().await;
+                    }
+                    if report.phase() == Phase::Ended {
+                        volumes::release(&agent.daemon, assignment).await;
                     }
                     agent.report(id, with_problem(report, &problem));
                 }

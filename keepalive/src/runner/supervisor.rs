@@ -232,6 +232,12 @@ impl Supervisor {
     }
 
     fn start(&mut self) {
+        // Otherwise the service would write to the directory underneath.
+        let mut mounts = self.assignment.program.mounts().into_iter();
+        if let Some((_, name)) = mounts.find(|(directory, name)| !volume::is_mounted(name, directory)) {
+            return self
+                .fail(format!("volume {name} has been unmounted; `ssi service restart` mounts it again"));
+        }
         let pid = match self.spawn(Step::Start) {
             Ok(pid) => pid,
             Err(message) => return self.fail(message),

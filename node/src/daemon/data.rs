@@ -29,6 +29,8 @@ const REPLY_TIME: Duration = Duration::from_millis(300);
 /// # Errors
 /// Start-up failed.
 pub fn run(state: StateDir) -> Result<(), Error> {
+    // Before any thread starts. `ssi doctor` reports a lack of the capability.
+    let _ = volume::become_io_flusher();
     super::run(state, c"ssid-data", (crate::config::default_cpus() / 2).clamp(1, WORKERS_MAX) as usize, serve)
 }
 
@@ -64,7 +66,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     let servers =
         lustre_like_fs::Servers::start_with(servers, options.clone(), endpoint.clone(), views.clone());
     let servers = servers.await?;
-    let client = lustre_like_fs::Client::with_options(endpoint, incarnation, views, &options);
+    let client = lustre_like_fs::Client::with_options(endpoint, incarnation, views.clone(), &options);
     let client = client.under(lease);
     let mut fds = fds.into_iter();
     let mount = fds.next().map(|device| FuseFds { device, journal: fds.next() });
@@ -76,6 +78,7 @@ async fn serve(state: StateDir, config: NodeConfig) -> Result<(), Error> {
     tokio::spawn(restart_when_replaced(files.clone()));
     let registry = Registry::new(super::admin::handlers::sees_cluster);
     server::register(&registry, Arc::new(DataHandler { files: files.clone(), keyed_endpoint, started }))?;
+    volume::catalog::serve(&registry, files.client.clone(), views, &config.mount)?;
     registry.register(local::SERVICE, Access::Anyone, move |connection| files.clone().serve(connection))?;
     registry.run(listener).await;
     Ok(())

@@ -165,6 +165,9 @@ fn define(
         if let Some(cidr) = program.address.clone() {
             super::addresses::call(sockets, address::wire::Operation::CheckForService(cidr))?;
         }
+        for (_, volume) in program.mounts() {
+            volume::catalog::find(sockets, &volume)?;
+        }
         services.insert(name, definition);
     }
     let names: Vec<String> = services.keys().cloned().collect();

@@ -1,7 +1,8 @@
 //! Starts the supervised services' parts in `ssid`.
 
+use crate::Error;
 use crate::config::StateDir;
-use service::{Context, Duplicate};
+use service::Context;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
@@ -16,7 +17,7 @@ pub fn start(
     pm: pm::Handle,
     procfs: OwnedFd,
     init_version: u32,
-) -> Result<(), Duplicate> {
+) -> Result<(), Error> {
     // The view shows the host's files, except for those in its private directories.
     let is_shown = |path: &PathBuf| path.exists() && !path.starts_with("/run") && !path.starts_with("/dev");
     let config = keepalive::Config {
@@ -27,6 +28,7 @@ pub fn start(
         socket: state.admin_socket(),
         binary: std::env::current_exe().ok().filter(is_shown).unwrap_or_else(|| BINARY_IN_VIEW.into()),
         enforces_lease: init_version >= pm::wire::init::LEASE_VERSION,
+        mounter: volume::Mounter::new(crate::daemon::init_pid(state).map_err(Error::step("find ssi-init"))?),
     };
-    keepalive::start(context, config)
+    Ok(keepalive::start(context, config)?)
 }

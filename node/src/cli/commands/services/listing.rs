@@ -72,6 +72,7 @@ fn options(definition: &Definition, table: &View) -> serde_json::Map<String, Val
         ("level", json!(definition.levels)),
         ("fenced", json!(definition.fenced)),
         ("address", json!(program.address)),
+        ("volume", json!(program.volumes)),
         ("cron", json!(program.cron)),
         ("user", json!(program.user)),
         ("directory", json!(program.directory)),

@@ -51,6 +51,10 @@ pub struct Options {
     /// An IP address that is always on the service's node, such as 10.0.0.100/24.
     #[arg(long, value_name = "IP/PREFIX")]
     pub address: Option<String>,
+    /// A volume that is mounted on the service's node, such as db:/mnt/db; may be repeated.
+    #[arg(long, value_name = "NAME:DIR")]
+    #[serde(deserialize_with = "texts")]
+    pub volume: Vec<String>,
     /// Run the command once at each due time, such as "30 2 * * *" or @daily.
     #[arg(long, value_name = "SPEC")]
     pub cron: Option<String>,
@@ -217,6 +221,7 @@ impl Options {
                 .unwrap_or(defaults.stop_signal),
             cron: self.cron,
             address: parse(name, "address", self.address, address)?,
+            volumes: self.volume,
         };
         let mut nodes = Vec::new();
         for node in &self.nodes {
