@@ -122,6 +122,9 @@ table::commands! {
     /// The parallel filesystem: layouts and space.
     #[command(subcommand)]
     Fs(commands::fs::Fs) => run(dir) only_prints,
+    /// Mirrored block devices with a local filesystem, in use on one node at a time.
+    #[command(subcommand)]
+    Volume(commands::volumes::Volume) => run(dir) only_prints,
     /// Mount the parallel filesystem on this host, for programs outside the cluster.
     Mount(commands::fs::mount::Mount) => run(dir),
     /// The helper that mount(8) runs for the type ssi.

@@ -4,6 +4,7 @@ pub mod addresses;
 pub mod files;
 pub mod jobs;
 pub mod services;
+pub mod volumes;
 
 use crate::Error;
 use crate::error::ClusterError;

@@ -13,6 +13,7 @@ pub mod monitor;
 pub mod openssi;
 pub mod process;
 pub mod services;
+pub mod volumes;
 
 use crate::error::ClusterError;
 use crate::{Error, say};

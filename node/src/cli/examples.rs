@@ -87,6 +87,16 @@ const PAGES: &[(&str, &str, &[&str])] = &[
     ("shell", REMOTE_EXIT_CODES, &["ssi shell --node 2", "ssi shell --memory 2G -- make"]),
     ("transitions", DEFAULT_EXIT_CODES, &["ssi transitions --follow"]),
     ("usage", DEFAULT_EXIT_CODES, &["ssi usage --summary"]),
+    (
+        "volume",
+        DEFAULT_EXIT_CODES,
+        &[
+            "ssi volume create db 20G",
+            "ssi volume mount db /mnt/db",
+            "ssi volume resize db 40G",
+            "ssi volume unmount db",
+        ],
+    ),
     ("view", REMOTE_EXIT_CODES, &["ssi view free -h"]),
     ("where_pid", DEFAULT_EXIT_CODES, &["where_pid --name 40000"]),
 ];

@@ -139,6 +139,7 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
             let problems = problems.filter(|_| !fabric::rdma_devices().is_empty());
             findings.extend(problems.map(|why| Finding::warning("rdma", why, "see `ssi fabric status`")));
             findings.extend(filesystem(sockets));
+            findings.extend(super::volumes::findings(sockets));
         }
     }
     findings
