@@ -47,6 +47,7 @@ pub fn render(sample: &Sample) -> String {
     nodes(&metrics, sample);
     services(&metrics, sample);
     addresses(&metrics, sample);
+    volumes(&metrics, sample);
     jobs(&metrics, sample);
     filesystem(&metrics, sample);
     sample.health.iter().for_each(|health| self::health(&metrics, health));
@@ -100,6 +101,25 @@ fn addresses(metrics: &Metrics, sample: &Sample) {
             add(&states, &[&address.cidr, &state.name()], AddressState::of(address) == state);
         }
         add(&backends, &[&address.cidr], address.backends.len() as u32);
+    }
+}
+
+fn volumes(metrics: &Metrics, sample: &Sample) {
+    let states =
+        metrics.gauge("ssi_volume_state", "1 for the state that the volume is in.", &["volume", "state"]);
+    let holder = metrics.gauge("ssi_volume_node", "1 for the node that has the volume.", &["volume", "node"]);
+    let size = metrics.gauge("ssi_volume_size_bytes", "The volume's size.", &["volume"]);
+    let allocated =
+        metrics.gauge("ssi_volume_allocated_bytes", "The space that one copy takes.", &["volume"]);
+    for volume in &sample.volumes {
+        for state in crate::client::volumes::STATES {
+            add(&states, &[&volume.name, state], crate::client::volumes::state(volume) == state);
+        }
+        volume.node.iter().for_each(|node| add(&holder, &[&volume.name, node], true));
+        if !volume.is_unavailable {
+            add(&size, &[&volume.name], volume.size as f64);
+            add(&allocated, &[&volume.name], volume.allocated as f64);
+        }
     }
 }
 

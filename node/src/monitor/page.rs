@@ -70,6 +70,7 @@ pub fn render(sample: &Sample, history: &GraphHistory, interval: Duration) -> St
         nodes(sample, history),
         services(sample),
         addresses(sample),
+        volumes(sample),
         jobs(sample),
         filesystem(sample, history),
         fabric(sample),
@@ -135,6 +136,19 @@ fn addresses(sample: &Sample) -> String {
         cells
     };
     section("Addresses", &crate::client::addresses::HEAD, sample.addresses.iter().map(row))
+}
+
+/// Nothing in a cluster without volumes.
+fn volumes(sample: &Sample) -> String {
+    if sample.volumes.is_empty() {
+        return String::new();
+    }
+    let row = |volume: &volume::catalog::VolumeStatus| {
+        let mut cells: Vec<_> = crate::client::volumes::cells(volume).iter().map(text).collect();
+        cells[1] = status(!volume.is_unavailable, crate::client::volumes::state(volume));
+        cells
+    };
+    section("Volumes", &crate::client::volumes::HEAD, sample.volumes.iter().map(row))
 }
 
 fn jobs(sample: &Sample) -> String {

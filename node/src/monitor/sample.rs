@@ -23,6 +23,7 @@ pub struct Sample {
     pub jobs: Vec<JobRow>,
     pub services: Vec<keepalive::wire::ServiceStatus>,
     pub addresses: Vec<address::wire::AddressStatus>,
+    pub volumes: Vec<volume::catalog::VolumeStatus>,
     pub space: Vec<ObjectServerSpace>,
     pub health: Option<Health>,
     /// Counters of this node's object server.
@@ -59,9 +60,10 @@ impl Sample {
             addresses = record(&mut sources, "addresses", crate::client::addresses::list(sockets, true));
             fabrics.extend(record(&mut sources, "control fabric", sockets.ask(RequestKind::Fabric(()))));
         }
-        let mut health = None;
+        let (mut health, mut volumes) = (None, None);
         if stats.is_some() {
             health = record(&mut sources, "health", crate::client::files::health(sockets, STATS_TIMEOUT));
+            volumes = record(&mut sources, "volumes", volume::catalog::list(sockets, STATS_TIMEOUT));
             space = record(&mut sources, "space", sockets.ask_data(RequestKind::Space(())))
                 .map(|reply| reply.space);
             fabrics.extend(record(&mut sources, "data fabric", sockets.ask_data(RequestKind::Fabric(()))));
@@ -76,6 +78,7 @@ impl Sample {
             jobs: jobs.unwrap_or_default(),
             services: services.unwrap_or_default(),
             addresses: addresses.unwrap_or_default(),
+            volumes: volumes.unwrap_or_default(),
             space: space.unwrap_or_default(),
             health,
             stats,
