@@ -27,6 +27,7 @@ mod lease;
 mod pid_file;
 mod reload;
 mod unfence;
+pub(crate) mod volumes;
 pub mod watchdog;
 
 pub(crate) use daemon::is_traced;
@@ -201,6 +202,7 @@ impl Supervisor {
             }
             let end = self.run_incarnation(signals);
             if matches!(end, EndReason::Signalled) {
+                volumes::sync(&self.state.clone(), || !self.notify_watchdog(Event::Tick));
                 crate::supervisor::flush::sync_nodes(std::slice::from_ref(&self.state));
             }
             self.end_incarnation();

@@ -83,6 +83,7 @@ pub fn stop(dir: &Path) -> Result<(), Error> {
     keep(dir)?;
     if let Some(running) = RunningCluster::find(dir) {
         await_saved_table(&plan);
+        (1..=plan.nodes).for_each(|k| crate::supervisor::volumes::sync(&plan.state(k), || true));
         crate::supervisor::flush::sync_nodes(&(1..=plan.nodes).map(|k| plan.state(k)).collect::<Vec<_>>());
         // On SIGTERM the ssi-local of an earlier release would remove the files.
         end_by(&running, &[Signal::KILL])?;

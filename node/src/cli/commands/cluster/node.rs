@@ -41,7 +41,7 @@ pub enum Node {
     Join(Box<Join>),
     /// Run this machine's node in the foreground until it is stopped.
     Start,
-    /// Move this machine's services away, stop its node and kill its processes.
+    /// Move this machine's services away, kill its node's processes, unmount its volumes and stop it.
     Stop {
         /// On a terminal, stop it although the other nodes need its copies of files or of the metadata.
         #[arg(long)]
@@ -154,7 +154,7 @@ impl Node {
                     .unwrap_or_else(|| SocketPaths { run_dir: state.run_dir(), in_view: false });
                 crate::cli::commands::fs::check_stop(&sockets, force)?;
                 let _kept_off = crate::cli::commands::services::leave(&sockets);
-                match sockets.ask(RequestKind::Stop(())) {
+                match sockets.ask_within(RequestKind::Stop(()), STOP_TIMEOUT) {
                     // ssid may exit with its node before it replies. The wait below shows whether the node has stopped.
                     Ok(_) | Err(admin::Error::Closed | admin::Error::Broken(_)) => {}
                     // An ssid that fails at every start never replies, so signal the supervisor.
