@@ -127,6 +127,8 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     let socket = bind(&config).map_err(starting(&format!("bind {}", config.init_socket.display())))?;
     // The node's mount namespace may hide the state directory.
     let tree = crate::cgroup::CgroupTree::of(&config.state_dir);
+    let mount_namespace =
+        fs::File::open("/proc/self/ns/mnt").map_err(starting("open the mount namespace"))?;
     let NodeView { procfs, proc_fuse, fs_fuse } = view::enter(&ViewConfig {
         scaffold: config.state_dir.join("view"),
         hostname: config.hostname.clone(),
@@ -150,8 +152,15 @@ fn start(config: InitConfig) -> Result<Server, Error> {
     let listener = crate::sys::seccomp::install(&program).map_err(Error::Filter)?;
     let journal = || fuse::new_journal().map_err(starting("make the journal of a mount"));
     let (fuse_states, fuse_journals) = (Default::default(), [journal()?, journal()?]);
-    let retained =
-        RetainedFds { listener, ledger: pending_calls, proc_fuse, fs_fuse, fuse_states, fuse_journals };
+    let retained = RetainedFds {
+        listener,
+        ledger: pending_calls,
+        proc_fuse,
+        fs_fuse,
+        fuse_states,
+        fuse_journals,
+        _mount_namespace: mount_namespace.into(),
+    };
     let server = Server::new(config, Rc::new(Procfs::new(procfs)), retained, socket, signals, limits, tree)?;
     server.listen(DAEMONS_WAITING_MAX)?;
     Ok(server)

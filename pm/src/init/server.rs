@@ -82,6 +82,9 @@ pub(super) struct RetainedFds {
     pub(super) fuse_states: [Vec<u8>; 2],
     /// Each mount's journal of the FUSE requests that its daemon has read.
     pub(super) fuse_journals: [OwnedFd; 2],
+    /// Makes the kernel close the FUSE devices at our exit before it unmounts the view. Otherwise the unmount of a loop device
+    /// on /ssi would wait for them forever.
+    pub(super) _mount_namespace: OwnedFd,
 }
 
 /// The state of `ssi-init`.
