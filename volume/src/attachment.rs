@@ -11,6 +11,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 pub const DIRECTORY: &str = "/run/ssi/volumes";
+/// Exists once the node has begun to release all its volumes.
+pub const STOPPING: &str = "/run/ssi/volumes/.stopping";
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Attachment {

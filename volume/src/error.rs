@@ -18,9 +18,11 @@ pub enum Error {
     BeingCreated(Name),
     #[error("volume {name} is in use {place}; release it first")]
     InUse { name: Name, place: String },
+    #[error("this node is stopping")]
+    Stopping,
     #[error("volume {0} is not in use on this node")]
     NotHere(Name),
-    #[error("volume {name} is mounted for {owner}; stop that, or give --force")]
+    #[error("volume {name} is mounted for {owner}; stop that first")]
     Owned { name: Name, owner: String },
     #[error("service {service} needs volume {name}; remove or change the service first")]
     Needed { name: Name, service: String },

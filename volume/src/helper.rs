@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal};
 use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 /// The first argument with which the `ssi` binary acts as the helper.
@@ -50,21 +50,31 @@ impl Mounter {
         if self.is_used() { run(command).await } else { Ok(()) }
     }
 
-    /// As [`Mounter::release`], for all volumes of the node.
+    /// As [`Mounter::release`], for all volumes of a node that stops. It then mounts no more.
     ///
     /// # Errors
     /// [`Error::Relayed`].
     pub async fn release_all(self) -> Result<(), Error> {
-        if self.is_used() { run(self.command("release")).await } else { Ok(()) }
+        if !self.is_used() {
+            return Ok(());
+        }
+        File::create(self.in_view(attachment::STOPPING))
+            .map_err(step("create a file in /run/ssi/volumes"))?;
+        run(self.command("release")).await
     }
 
-    /// The command that syncs the node's volumes and leaves them mounted; `None` if it has never had one.
+    /// The command that syncs the node's volumes and leaves them mounted; `None` if it has never had one, or after
+    /// [`Mounter::release_all`].
     pub fn sync_command(self) -> Option<Command> {
-        self.is_used().then(|| self.command("sync"))
+        (self.is_used() && !self.in_view(attachment::STOPPING).exists()).then(|| self.command("sync"))
     }
 
     fn is_used(self) -> bool {
-        Path::new(&format!("/proc/{}/root{}", self.init, attachment::DIRECTORY)).exists()
+        self.in_view(attachment::DIRECTORY).exists()
+    }
+
+    fn in_view(self, path: &str) -> PathBuf {
+        format!("/proc/{}/root{path}", self.init).into()
     }
 
     fn command(self, action: &str) -> Command {

@@ -1,6 +1,6 @@
 //! Takes a volume for this node, as a mount or a bare device.
 
-use crate::attachment::{Attachment, LocalLock};
+use crate::attachment::{Attachment, LocalLock, STOPPING};
 use crate::catalog::Label;
 use crate::error::step;
 use crate::image::Store;
@@ -26,6 +26,8 @@ pub fn mount(name: &Name, directory: &Path, owner: Option<&Owner>) -> Result<(),
     let (lock, owner) = (LocalLock::acquire(name)?, owner.map(|owner| owner.0.clone()));
     if is_mounted(name, directory) && Attachment::of(name).is_some_and(|own| own.owner == owner) {
         return Ok(());
+    } else if Path::new(STOPPING).exists() {
+        return Err(Error::Stopping);
     }
     let store = Store::open()?;
     let image = store.lock(name)?;

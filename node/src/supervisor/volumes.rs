@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use volume::Mounter;
 
 /// A node stops after this time, whether its volumes are written or not.
-pub const TIMEOUT: Duration = Duration::from_secs(45);
+const TIMEOUT: Duration = Duration::from_secs(45);
+/// Without a lease nothing can be written, but an election may be under way.
+const TIMEOUT_WITHOUT_LEASE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 fn mounter(state: &StateDir) -> Option<Mounter> {
@@ -14,12 +16,18 @@ fn mounter(state: &StateDir) -> Option<Mounter> {
 }
 
 /// Unmounts the volumes of a node whose processes have been killed.
-pub async fn unmount(state: &StateDir) {
+pub async fn unmount(state: &StateDir, lease: membership::Lease) {
     let Some(mounter) = mounter(state) else { return };
-    match tokio::time::timeout(TIMEOUT, mounter.release_all()).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::warn!("{error}"),
-        Err(_) => tracing::warn!("the volumes were not unmounted in time, and lose their unsynced writes"),
+    let time_up = async {
+        let (start, mut held) = (Instant::now(), Instant::now());
+        while start.elapsed() < TIMEOUT && held.elapsed() < TIMEOUT_WITHOUT_LEASE {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            held = if lease.is_held() { Instant::now() } else { held };
+        }
+    };
+    tokio::select! {
+        released = mounter.release_all() => released.unwrap_or_else(|error| tracing::warn!("{error}")),
+        () = time_up => tracing::warn!("the volumes were not unmounted in time, and lose their unsynced writes"),
     }
 }
 

@@ -13,6 +13,8 @@ use crate::{Error, note, say};
 use admin::SocketPaths;
 use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use keepalive::wire::ServiceStatus;
+use keepalive::{Definition, Phase};
 use serde_json::json;
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -212,7 +214,9 @@ impl Change {
                 Ok(())
             }
             Change::Remove { name, force } => {
-                check_unneeded(sockets, &name)?;
+                if let Some(service) = service_of(sockets, &name)? {
+                    return Err(volume::Error::Needed { name, service: service.name }.into());
+                }
                 with_progress("removing", || volume::remove(&name, force))
             }
             Change::Mount { name, directory, .. } => {
@@ -221,20 +225,29 @@ impl Change {
             }
             Change::Attach { name, .. } => say!("{}", with_progress("attaching", || volume::attach(&name))?),
             Change::Unmount { name, force } => {
+                // Its processes would go on in the directory underneath.
+                let runs = |service: &ServiceStatus| {
+                    service
+                        .instances
+                        .iter()
+                        .any(|own| matches!(own.report.phase(), Phase::Starting | Phase::Running))
+                };
+                if force && let Some(service) = service_of(sockets, &name)?.filter(runs) {
+                    return Err(
+                        volume::Error::Owned { name, owner: format!("service {}", service.name) }.into()
+                    );
+                }
                 with_progress("writing back", || volume::unmount(&name, force))
             }
         }
     }
 }
 
-fn check_unneeded(sockets: &SocketPaths, name: &Name) -> Result<(), Error> {
-    for service in crate::client::services::current(sockets)? {
-        if service.definition.is_some_and(|own| own.program.mounts().iter().any(|(_, volume)| volume == name))
-        {
-            return Err(volume::Error::Needed { name: name.clone(), service: service.name }.into());
-        }
-    }
-    Ok(())
+/// The service whose definition names the volume.
+fn service_of(sockets: &SocketPaths, name: &Name) -> Result<Option<ServiceStatus>, Error> {
+    let names_it = |own: &Definition| own.program.mounts().iter().any(|(_, volume)| volume == name);
+    let mut services = crate::client::services::current(sockets)?.into_iter();
+    Ok(services.find(|service| service.definition.as_ref().is_some_and(names_it)))
 }
 
 /// Runs `work`, and shows on a terminal for how long it has been `doing` that.

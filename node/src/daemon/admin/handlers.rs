@@ -104,9 +104,7 @@ impl ControlHandler {
     /// itself.
     async fn stop(&self) -> Response {
         self.pm.end_processes().await;
-        if self.membership.lease().is_held() {
-            crate::supervisor::volumes::unmount(&self.state).await;
-        }
+        crate::supervisor::volumes::unmount(&self.state, self.membership.lease()).await;
         // Flush before leaving: once the node has left the cluster, the file servers refuse its buffered writes.
         let state = self.state.clone();
         let _ = tokio::task::spawn_blocking(move || crate::supervisor::flush::sync_nodes(&[state])).await;
