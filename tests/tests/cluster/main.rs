@@ -45,4 +45,5 @@ mod terminals;
 mod tracing;
 mod upgrade;
 mod users;
+mod volumes;
 mod watching;

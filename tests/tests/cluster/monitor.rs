@@ -72,6 +72,15 @@ fn metrics_and_page_follow_the_cluster() {
     monitor.await_metric("ssi_service_state{", "service=\"web\",state=\"blocked\"", 1.0);
     monitor.await_metric("ssi_service_running_instances{", "", 1.0);
     assert!(monitor.get("/").contains("<td>web</td><td><span class=bad>blocked</span></td><td>1/2</td>"));
+    if crate::volumes::is_possible() {
+        cluster.ok(1, "ssi volume create v 16M --fs none && ssi volume attach v");
+        monitor.await_metric("ssi_volume_node{", "node=\"node1\",volume=\"v\"", 1.0);
+        monitor.await_metric("ssi_volume_size_bytes{", "", f64::from(16 << 20));
+        wait_until("the page shows it", TIMEOUT, || {
+            monitor.get("/").contains("in-use</span></td><td>16.0M</td>")
+        });
+        cluster.ok(1, "ssi volume detach v && ssi volume remove v --force");
+    }
     if crate::services::addresses::is_possible() {
         cluster.ok(1, "ssi address add 10.77.0.100/24 --port 80");
         monitor.await_metric("ssi_address_state{", "state=\"unserved\"", 1.0);

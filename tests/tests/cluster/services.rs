@@ -21,7 +21,7 @@ fn show(cluster: &Cluster, asked: u32, name: &str) -> Value {
 
 /// Waits until a service has this state, and processes on exactly these nodes.
 #[track_caller]
-fn await_state(cluster: &Cluster, asked: u32, name: &str, state: &str, nodes: &[u32]) -> Value {
+pub fn await_state(cluster: &Cluster, asked: u32, name: &str, state: &str, nodes: &[u32]) -> Value {
     let (nodes, mut shown) = (nodes.iter().map(|node| format!("node{node}")).collect::<Value>(), Value::Null);
     wait_until(&format!("{name} is {state} on {nodes}"), LIMIT, || {
         let previous = std::mem::replace(&mut shown, show(cluster, asked, name));
@@ -34,22 +34,22 @@ fn await_state(cluster: &Cluster, asked: u32, name: &str, state: &str, nodes: &[
 }
 
 /// The main process of a service's first instance.
-fn pid(cluster: &Cluster, name: &str) -> u64 {
+pub fn pid(cluster: &Cluster, name: &str) -> u64 {
     show(cluster, 1, name)["instances"][0]["pid"].as_u64().unwrap_or(0)
 }
 
 /// Runs a script on node 1 that must fail with this message.
 #[track_caller]
-fn refused(cluster: &Cluster, script: &str, message: &str) {
+pub fn refused(cluster: &Cluster, script: &str, message: &str) {
     let ran = cluster.sh(1, script);
     assert!(ran.code != 0 && ran.err.contains(message), "{script}: {ran:?}");
 }
 
 /// A file of the host, which every node can write whatever its lease.
-fn host_file(cluster: &Cluster, name: &str) -> String {
+pub fn host_file(cluster: &Cluster, name: &str) -> String {
     cluster.dir.join(name).display().to_string()
 }
 
-fn lines(path: &str) -> Vec<String> {
+pub fn lines(path: &str) -> Vec<String> {
     std::fs::read_to_string(path).unwrap_or_default().lines().map(str::to_owned).collect()
 }

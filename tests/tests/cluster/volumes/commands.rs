@@ -1,0 +1,103 @@
+//! The life of a volume, and what is refused.
+
+use super::{LIMIT, check_filesystem, listed, on_host, with_volume};
+use crate::services::refused;
+use serde_json::json;
+use ssi_tests::wait_until;
+
+const AS_USER: &str = "setpriv --reuid 4321 --regid 4321 --clear-groups";
+
+#[test]
+fn a_volume_keeps_its_files_through_moves_and_resizes_and_trimming_frees_space() {
+    let (cluster, point) = with_volume!(2);
+    let point = format!("{point}/with space");
+    on_host(&cluster, 1, &["volume", "mount", "v", &point, "--node", "2"]);
+    cluster.ok(2, &format!("cd '{point}' && echo kept > small && head -c 8M /dev/urandom > large"));
+    let volume = listed(&cluster);
+    let shown = ["state", "node", "path", "copies", "filesystem", "size_bytes"].map(|key| &volume[key]);
+    assert_eq!(json!(shown), json!(["in-use", "node2", point, 2, "ext4", 64 << 20]));
+    refused(&cluster, &format!("ssi volume mount v '{point}'"), &format!("in use on node2 at {point}"));
+    refused(&cluster, "ssi volume resize v 32M --force", "in use on node2");
+    cluster
+        .ok(1, &format!("ssi volume unmount v && ssi volume resize v 128M && ssi volume mount v '{point}'"));
+    let blocks: u64 = cluster.ok(1, &format!("stat -f -c %b '{point}'")).parse().unwrap();
+    let allocated = || listed(&cluster)["allocated_bytes"].as_u64().unwrap();
+    let before = allocated();
+    assert!(blocks * 4096 > 100 << 20 && before > 8 << 20, "{blocks} blocks, {before} bytes");
+    wait_until("trimming has freed the file's space", LIMIT, || {
+        cluster.ok(1, &format!("cd '{point}' && rm -f large && sync -f . && /sbin/fstrim ."));
+        allocated() < before - (6 << 20)
+    });
+    cluster.ok(2, "ssi volume unmount v");
+    refused(&cluster, "ssi volume resize v 48M", "--force to shrink");
+    refused(&cluster, "ssi volume remove v", "--force to remove");
+    refused(&cluster, "ssi volume create v 64M", "volume v exists");
+    cluster.ok(2, "ssi volume resize v 48M --force");
+    check_filesystem(&cluster, 2);
+    assert_eq!(listed(&cluster)["size_bytes"], 48 << 20);
+    assert_eq!(
+        cluster.ok(1, &format!("ssi volume mount v '{point}' > /dev/null && cat '{point}/small'")),
+        "kept"
+    );
+    assert_eq!(
+        cluster.ok(1, "ssi volume unmount v && ssi volume remove v --force && ls -A /ssi/.volumes"),
+        ""
+    );
+}
+
+#[test]
+fn bad_input_and_ordinary_users_change_nothing() {
+    let (cluster, point) = with_volume!(1);
+    cluster.ok(1, &format!("mkdir {point} && touch {point}/file && ssi volume create w 16M --fs none"));
+    for (arguments, message) in [
+        ("create ../x 64M", "letters, digits"),
+        ("create x 1M", "between 16M and 15T"),
+        ("create x 16T", "between 16M and 15T"),
+        ("create x 64M --fs xfs", "between 300M"),
+        ("resize v +1G", "the whole size"),
+        ("attach x", "there is no volume x"),
+        ("mount v /ssi/new", "on the cluster's filesystem"),
+        (&format!("mount v {point}"), "would hide its files"),
+        (&format!("mount v {point}/file"), "not a directory"),
+        (&format!("mount w {point}/new"), "neither ext4 nor XFS"),
+    ] {
+        refused(&cluster, &format!("ssi volume {arguments}"), message);
+    }
+    refused(&cluster, &format!("{AS_USER} ssi volume remove v"), "only root");
+    refused(&cluster, &format!("{AS_USER} cat /ssi/.volumes/v"), "Permission denied");
+    // Neither has been used, so this needs no --force.
+    cluster.ok(1, "ssi volume remove v && ssi volume remove w && rmdir /ssi/.volumes");
+    cluster.ok(1, &format!("{AS_USER} mkdir -m 700 /ssi/.volumes"));
+    refused(&cluster, "ssi volume create v 64M", "not a directory of root's");
+}
+
+#[test]
+fn unmounting_names_the_users_and_reaches_other_mount_namespaces() {
+    let (cluster, point) = with_volume!(1);
+    let start = |prefix: &str| {
+        let pid = cluster.ok(1, &format!("{prefix} sleep 999 < /dev/null > /dev/null 2>&1 & echo $!"));
+        wait_until("it sleeps", LIMIT, || cluster.ok(1, &format!("cat /proc/{pid}/comm")) == "sleep");
+        pid
+    };
+    cluster.ok(1, &format!("ssi volume mount v {point}"));
+    let (bystander, user) = (start("unshare -m"), start(&format!("cd {point};")));
+    refused(&cluster, "ssi volume unmount v", &format!("busy with sleep (pid {user})"));
+    cluster.ok(1, &format!("ssi volume unmount v --force && kill -0 {bystander}"));
+    wait_until("it is free", LIMIT, || listed(&cluster)["state"] == "free");
+}
+
+#[test]
+#[ignore = "long"]
+fn xfs_grows_mounted_or_not_and_never_shrinks() {
+    let (cluster, point) = with_volume!(2);
+    let mebibytes = || cluster.ok(2, &format!("stat -f -c %b {point}")).parse::<u64>().unwrap() / 256;
+    cluster.ok(2, &format!("ssi volume create v 320M --fs xfs --force && ssi volume mount v {point}"));
+    let before = mebibytes();
+    cluster.ok(1, "ssi volume resize v 400M");
+    assert_eq!(mebibytes(), before + 80);
+    refused(&cluster, "ssi volume remove v --force", "in use on node2");
+    refused(&cluster, "ssi volume create v 64M --force", "in use on node2");
+    refused(&cluster, "ssi volume unmount v && ssi volume resize v 320M --force", "cannot shrink");
+    cluster.ok(2, &format!("ssi volume resize v 480M && ssi volume mount v {point}"));
+    assert_eq!(mebibytes(), before + 160);
+}
