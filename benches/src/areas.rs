@@ -17,6 +17,8 @@ pub mod migrate;
 pub mod pm;
 #[cfg(feature = "cluster")]
 pub mod services;
+#[cfg(feature = "cluster")]
+pub mod volumes;
 
 use crate::Error;
 use ssi_benches::{BenchmarkResult, BlockMeasurements, PerformanceGoal, Unit};

@@ -44,6 +44,8 @@ pub enum Prerequisites {
     Python,
     /// Cluster addresses.
     Addresses,
+    /// Volumes.
+    Volumes,
     /// `bench launch`.
     BenchLaunch,
     /// `bench fs`.
@@ -63,10 +65,10 @@ impl Prerequisites {
     fn requires(self) -> &'static [Self] {
         match self {
             Self::Cluster | Self::Package => &[],
-            Self::Mpi | Self::Python | Self::Addresses | Self::Verbs => &[Self::Cluster],
+            Self::Mpi | Self::Python | Self::Addresses | Self::Volumes | Self::Verbs => &[Self::Cluster],
             Self::BenchLaunch | Self::PackageTest | Self::Mixed => &[Self::Mpi],
             Self::BenchFs => &[Self::Python],
-            Self::Tests => &[Self::Mpi, Self::Python, Self::Addresses],
+            Self::Tests => &[Self::Mpi, Self::Python, Self::Addresses, Self::Volumes],
             Self::LongTests => &[Self::Tests],
         }
     }
@@ -96,7 +98,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("gdb", "gdb", Prerequisites::Tests),
     ("strace", "strace", Prerequisites::Tests),
     ("busybox", "busybox", Prerequisites::Tests),
-    ("/sbin/mkfs.ext4", "e2fsprogs", Prerequisites::Tests),
+    ("/sbin/mkfs.ext4", "e2fsprogs", Prerequisites::Volumes),
     ("scp", "openssh-client", Prerequisites::Tests),
     // The package installs the rsync daemon disabled.
     ("rsync", "rsync", Prerequisites::Tests),
@@ -112,6 +114,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("/usr/share/doc/libpmix-dev", "libpmix-dev", Prerequisites::Tests),
     ("pkg-config", "pkg-config", Prerequisites::Tests),
     ("xz", "xz-utils", Prerequisites::Tests),
+    ("/sbin/mkfs.xfs", "xfsprogs", Prerequisites::LongTests),
     ("hpcc", "hpcc", Prerequisites::LongTests),
     ("/usr/share/doc/python3-h5py-mpi", "python3-h5py-mpi", Prerequisites::LongTests),
     ("/usr/share/doc/python3-venv", "python3-venv", Prerequisites::LongTests),

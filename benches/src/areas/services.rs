@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 /// The default timeouts of real machines.
-const REAL: [&str; 3] = ["--no-shm", "--lease=3s", "--failure-timeout=15s"];
-const FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
+pub const REAL: [&str; 3] = ["--no-shm", "--lease=3s", "--failure-timeout=15s"];
+pub const FAILURE_TIMEOUT: Duration = Duration::from_secs(15);
 const LIMIT: Duration = Duration::from_secs(120);
 const RESTARTS: usize = 15;
 const SLEEPERS: usize = 300;
 const IDLE_SPAN: Duration = Duration::from_secs(10);
 
-type Row = fn() -> Result<(), Error>;
+pub type Row = fn() -> Result<(), Error>;
 
 const ROWS: [(&str, Row); 5] = [
     ("restart", restart),
@@ -30,10 +30,15 @@ const ROWS: [(&str, Row); 5] = [
 
 /// Measures these rows, or all.
 pub fn run(rows: &[&str]) -> Result<(), Error> {
-    if let Some(unknown) = rows.iter().find(|row| ROWS.iter().all(|(name, _)| name != *row)) {
-        return Err(format!("no row {unknown:?}; there are {}", ROWS.map(|(name, _)| name).join(", ")).into());
+    run_rows(&ROWS, rows)
+}
+
+/// Measures these `rows` of an area, or `all`.
+pub fn run_rows<const N: usize>(all: &[(&str, Row); N], rows: &[&str]) -> Result<(), Error> {
+    if let Some(unknown) = rows.iter().find(|row| all.iter().all(|(name, _)| name != *row)) {
+        return Err(format!("no row {unknown:?}; there are {}", all.map(|(name, _)| name).join(", ")).into());
     }
-    ROWS.iter().filter(|(name, _)| rows.is_empty() || rows.contains(name)).try_for_each(|(_, row)| row())
+    all.iter().filter(|(name, _)| rows.is_empty() || rows.contains(name)).try_for_each(|(_, row)| row())
 }
 
 /// Adds a service that appends its pid and the time to a file whenever it starts, and returns the file.
