@@ -68,14 +68,16 @@ fn pgbench() -> Result<(), Error> {
     let (local, (cluster, point)) = (tempfile::tempdir()?, with_volume()?);
     std::fs::set_permissions(&local, std::fs::Permissions::from_mode(0o755))?;
     // The server refuses to run as root, and another user may be unable to reach these paths.
-    for (name, source) in [("pg", root.as_path()), ("volume", point.as_ref()), ("local", local.path())] {
+    for (name, source) in
+        [("usr", root.join("usr").as_path()), ("volume", point.as_ref()), ("local", local.path())]
+    {
         cluster.ok(1, &format!("mkdir /run/{name} && mount --bind '{}' /run/{name}", source.display()));
     }
     let postgres = |side: &str, command: &str| {
-        let libraries = format!("LD_LIBRARY_PATH=/run/pg/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+        let libraries = format!("LD_LIBRARY_PATH=/run/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
         let variables =
             format!("{libraries} PGDATA=/run/{side}/db PGHOST=/run/{side}/db PGDATABASE=postgres");
-        cluster.ok(1, &format!("cd / && {variables} setpriv --reuid nobody --regid nogroup --clear-groups /run/pg/{bin}/{command}"))
+        cluster.ok(1, &format!("cd / && {variables} setpriv --reuid nobody --regid nogroup --clear-groups /run/{bin}/{command}"))
     };
     for side in ["volume", "local"] {
         cluster.ok(1, &format!("install -d -o nobody -m 700 /run/{side}/db"));
