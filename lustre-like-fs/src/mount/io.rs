@@ -122,6 +122,11 @@ impl RequestTask {
             }
             None => offset..offset + Box::pin(self.write_shared(offset, data.clone(), flags)).await?,
         };
+        // A loop device, like the write-back of a mapping, may take a short write for a whole one.
+        let must_be_whole = urgent || flags & (libc::O_DIRECT | libc::O_APPEND) == libc::O_DIRECT;
+        if must_be_whole && written.end - written.start < length {
+            return Err(Errno::NOSPC.into());
+        }
         Ok((lock, written))
     }
 

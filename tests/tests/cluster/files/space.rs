@@ -103,3 +103,23 @@ fn a_store_without_inodes_counts_as_full() {
     });
     cluster.ok(2, "cd /ssi; for i in 1 2 3 4; do head -c 3M /dev/zero > f$i && sync f$i || exit; done");
 }
+
+#[test]
+fn a_write_to_a_volume_fails_if_only_its_first_stripe_has_room() {
+    if !crate::volumes::is_possible() {
+        return println!("skipped: needs root and loop devices");
+    }
+    let cluster = cluster!(3);
+    use_small_disks(&cluster, [32; 3]);
+    let device = cluster.ok(1, "ssi volume create v 16M --fs none && ssi volume attach v");
+    let write = format!("dd if=/dev/urandom of={device} count=1 oflag=direct,seek_bytes conv=fsync");
+    cluster.ok(1, &format!("{write} bs=3M"));
+    on_host(&cluster, "for disk in m1 m2 m3; do head -c 32M /dev/zero > $disk/filler 2>&1 || true; done");
+    cluster.ok(1, &format!("{write} bs=64K seek=3008K"));
+    let ran = cluster.sh(1, &format!("{write} bs=128K seek=3008K"));
+    assert!(ran.code == 1 && ran.err.contains("error writing"), "{ran:?}");
+    // That must not depend on the loop driver noticing a short write.
+    let direct = "print(os.pwrite(os.open('/ssi/.volumes/v', os.O_WRONLY | os.O_DIRECT), bytes(128 << 10), 3008 << 10))";
+    let ran = cluster.on(1, &["python3", "-c", &format!("import os; {direct}")]);
+    assert!(ran.err.contains("No space left"), "{ran:?}");
+}
