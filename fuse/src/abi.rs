@@ -199,10 +199,12 @@ pub mod init_flags {
     pub const WRITEBACK_CACHE: u64 = 1 << 16;
     pub const NO_OPEN_SUPPORT: u64 = 1 << 17;
     pub const PARALLEL_DIROPS: u64 = 1 << 18;
+    pub const HANDLE_KILLPRIV: u64 = 1 << 19;
     pub const POSIX_ACL: u64 = 1 << 20;
     pub const MAX_PAGES: u64 = 1 << 22;
     pub const CACHE_SYMLINKS: u64 = 1 << 23;
     pub const NO_OPENDIR_SUPPORT: u64 = 1 << 24;
+    pub const HANDLE_KILLPRIV_V2: u64 = 1 << 28;
     pub const SETXATTR_EXT: u64 = 1 << 29;
     pub const INIT_EXT: u64 = 1 << 30;
     pub const DIRECT_IO_ALLOW_MMAP: u64 = 1 << 36;
@@ -225,6 +227,8 @@ pub mod open_flags {
 pub const WRITE_KILL_SUIDGID: u32 = 1 << 2;
 /// `SetXattrExt.setxattr_flags`: the caller is neither in the file's group nor has CAP_FSETID.
 pub const SETXATTR_ACL_KILL_SGID: u32 = 1 << 0;
+/// Notification: a polled file is ready.
+pub const NOTIFY_POLL: i32 = 1;
 /// Notification: drop an inode's attributes and pages.
 pub const NOTIFY_INVAL_INODE: i32 = 2;
 /// Notification: drop a cached directory entry.

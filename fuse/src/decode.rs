@@ -33,6 +33,16 @@ impl From<abi::InHeader> for Header {
     }
 }
 
+impl Operation {
+    /// Decodes a whole request, such as one that another node has forwarded. `None` if it is malformed, unknown or INIT.
+    pub fn decode(message: &Bytes) -> Option<Operation> {
+        match decode(&decode_header(message)?, message.slice(size_of::<abi::InHeader>()..)) {
+            Ok(DecodedRequest::Operation(operation)) => Some(operation),
+            _ => None,
+        }
+    }
+}
+
 /// True if the kernel expects no reply to this opcode.
 pub(crate) fn is_silent(opcode: u32) -> bool {
     matches!(opcode, opcode::FORGET | opcode::BATCH_FORGET | opcode::INTERRUPT)
@@ -292,6 +302,7 @@ mod tests {
         fn garbage_is_malformed_or_an_operation(code in 0u32..60, body in prop::collection::vec(any::<u8>(), 0..300)) {
             let _ = decode(&header(code, 1), Bytes::from(body.clone()));
             let _ = decode_header(&body);
+            let _ = Operation::decode(&body.into());
         }
 
         #[test]

@@ -20,6 +20,19 @@ const CHILD_STACK_BYTES: usize = 64 << 10;
 pub struct Notifier(pub(crate) Arc<OwnedFd>);
 
 impl Notifier {
+    /// A notifier for the mount of `device`.
+    pub fn new(device: Arc<OwnedFd>) -> Notifier {
+        Notifier(device)
+    }
+
+    /// Wakes those who poll the file for which POLL gave the handle `kh`. Never blocks.
+    ///
+    /// # Errors
+    /// The kernel rejects the notification.
+    pub fn wake_pollers(&self, kh: u64) -> Result<(), Errno> {
+        self.send(&message(abi::NOTIFY_POLL, &[kh.as_bytes()]))
+    }
+
     /// Drops an inode's cached attributes and ACLs, and makes the kernel ignore the attributes in replies still in flight. Never
     /// blocks.
     ///
