@@ -350,6 +350,9 @@ fn switch_root(root: &Path) -> Result<(), Error> {
     done("leave the old root", "", rustix::mount::unmount(".", UnmountFlags::DETACH))?;
     done("enter /", "", rustix::process::chdir("/"))?;
     done("unshield the root", "", rustix::mount::mount_change("/", MountPropagationFlags::PRIVATE))?;
+    // Later mounts, such as exports, must reach the copies of the view that `ssi view` and `localview` make.
+    let shared = MountPropagationFlags::SHARED | MountPropagationFlags::REC;
+    done("share the view's mounts", "", rustix::mount::mount_change("/", shared))?;
     let read_only = MountFlags::BIND | MountFlags::RDONLY;
     done("make the root read-only", "", rustix::mount::mount_remount("/", read_only, c""))
 }

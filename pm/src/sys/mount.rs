@@ -10,6 +10,19 @@ pub(super) fn bind(from: &CStr, to: &CStr) -> libc::c_int {
     unsafe { libc::mount(from.as_ptr(), to.as_ptr(), std::ptr::null(), libc::MS_BIND, std::ptr::null()) }
 }
 
+/// Enters a copy of the mount namespace, which receives the original's later mounts and passes none back: 0, or -1 with errno.
+/// Async-signal-safe.
+pub(super) fn copy_namespace() -> libc::c_int {
+    let null = std::ptr::null();
+    // SAFETY: the path is live; the other pointers may be null for a change of propagation.
+    unsafe {
+        match libc::unshare(libc::CLONE_NEWNS) {
+            0 => libc::mount(null, c"/".as_ptr(), null, libc::MS_SLAVE | libc::MS_REC, null.cast()),
+            failed => failed,
+        }
+    }
+}
+
 /// Forks a child that binds `from` over `to`. The child blocks until a daemon serves the filesystem that holds `to`.
 ///
 /// Must be called from a single-threaded process.

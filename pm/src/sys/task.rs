@@ -256,8 +256,7 @@ const RESOURCES: [(&CStr, &CStr); 5] = [
 const PROCESSORS: [&CStr; 2] = [c"/sys/devices/system/cpu/online", c"/sys/devices/system/cpu/possible"];
 
 fn mount_cluster_resources() -> Result<(), LaunchFailure> {
-    // SAFETY: takes flags.
-    checked(LaunchStep::Resources, unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())?;
+    checked(LaunchStep::Resources, super::mount::copy_namespace().into())?;
     for (from, to) in RESOURCES {
         checked(LaunchStep::Resources, bind(from, to).into())?;
     }
@@ -268,8 +267,7 @@ fn mount_cluster_resources() -> Result<(), LaunchFailure> {
 }
 
 fn mount_local_view() -> Result<(), LaunchFailure> {
-    // SAFETY: takes flags.
-    checked(LaunchStep::LocalView, unsafe { libc::unshare(libc::CLONE_NEWNS) }.into())?;
+    checked(LaunchStep::LocalView, super::mount::copy_namespace().into())?;
     checked(LaunchStep::LocalView, bind(LOCAL_PROC, c"/proc").into()).map(drop)
 }
 
