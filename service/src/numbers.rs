@@ -21,6 +21,10 @@ pub const ADDRESS_INSPECTIONS: ServiceId = ServiceId(26);
 pub const MIGRATION: ServiceId = ServiceId(28);
 /// The load leveller.
 pub const LEVELLER: ServiceId = ServiceId(29);
+/// Finds and starts a node's file forwarder.
+pub const FORWARDERS: ServiceId = ServiceId(42);
+/// Checks and states of exports and mounts.
+pub const MOUNT_INSPECTIONS: ServiceId = ServiceId(43);
 /// Callbacks to the filesystem's caches.
 pub const FILE_CALLBACKS: ServiceId = ServiceId(0x100);
 /// The members of the filesystem's metadata group.
