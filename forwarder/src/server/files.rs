@@ -1,0 +1,129 @@
+//! Open files and their data.
+
+use super::devices;
+use super::inodes::{Inode, reopen};
+use super::tree::{Job, Tree, TreeKind};
+use crate::mount::IO_BYTES_MAX;
+use crate::wire::{Credentials, Reply, RunId};
+use fuse::abi;
+use rustix::buffer::spare_capacity;
+use rustix::fs::{self, FileType, OFlags, SeekFrom};
+use rustix::io::{self, Errno, Result};
+use rustix::thread::CapabilitySet;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use zerocopy::{FromBytes, IntoBytes};
+
+/// In the flags of an OPEN for execve(2). No program can pass it.
+const FMODE_EXEC: u32 = 0x20;
+/// The flags that fcntl(2) can change, and that each READ and WRITE repeats.
+const CHANGEABLE: OFlags = OFlags::APPEND.union(OFlags::NONBLOCK).union(OFlags::NOATIME);
+
+/// A client, and its number for the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct FileId(pub RunId, pub u64);
+
+pub struct OpenFile {
+    pub fd: OwnedFd,
+    pub inode: Arc<Inode>,
+    opener: Credentials,
+    flags: AtomicU32,
+}
+
+/// The flags that are passed on. They have the same values on x86-64 and aarch64.
+pub fn open_flags(flags: u32) -> OFlags {
+    OFlags::from_bits_retain(flags) & (OFlags::ACCMODE | OFlags::TRUNC | OFlags::SYNC | CHANGEABLE)
+}
+
+impl Tree {
+    /// EIO if the file was opened at an owner that has been lost.
+    pub fn file(&self, id: FileId) -> Result<Arc<OpenFile>> {
+        self.files.lock().get(&id).cloned().ok_or(Errno::IO)
+    }
+
+    pub fn register(&self, id: FileId, inode: Arc<Inode>, fd: OwnedFd, opener: Credentials) {
+        inode.usage.lock().opens += 1;
+        let flags = AtomicU32::new(u32::MAX);
+        self.files.lock().insert(id, Arc::new(OpenFile { fd, inode, opener, flags }));
+    }
+
+    pub fn open(&self, job: &Job, inode: Arc<Inode>, raw_flags: u32) -> Result<Reply> {
+        let (caller, flags) = (job.caller()?, open_flags(raw_flags));
+        let open = || caller.apply(|| reopen(&inode.fd, flags));
+        let fd = match inode.kind {
+            FileType::Directory => open()?,
+            _ if self.kind == TreeKind::Devices => {
+                devices::check_open(&inode, flags).and_then(|()| open())?
+            }
+            // The client's kernel has checked the permission to execute, which needs none to read.
+            FileType::RegularFile if raw_flags & FMODE_EXEC != 0 => reopen(&inode.fd, OFlags::RDONLY)?,
+            FileType::RegularFile if flags.contains(OFlags::TRUNC) => {
+                let _alone = inode.contents.write();
+                open().and_then(|fd| self.commit(&inode).map(|()| fd))?
+            }
+            FileType::RegularFile => open()?,
+            _ => return Err(Errno::ACCESS),
+        };
+        let is_stream = inode.kind == FileType::CharacterDevice;
+        self.register(FileId(job.client(), job.request.file), inode, fd, caller.clone());
+        Ok(Reply { is_stream, ..Reply::default() })
+    }
+
+    pub fn close(&self, id: FileId) {
+        let Some(file) = self.files.lock().remove(&id) else { return };
+        let inode = file.inode.clone();
+        inode.locks.lock().drop_file(id);
+        // A poll may keep the descriptor open for a moment.
+        let _ = fs::flock(&file.fd, fs::FlockOperation::Unlock);
+        drop(file);
+        self.unlocked.notify_waiters();
+        inode.usage.lock().opens -= 1;
+        self.orphans.iter().for_each(|orphans| orphans.remove_if_closed(&inode));
+        self.free_if_removed(inode);
+    }
+}
+
+impl OpenFile {
+    fn follow_flags(&self, flags: u32) -> Result<()> {
+        let flags = OFlags::from_bits_retain(flags) & CHANGEABLE;
+        if self.flags.load(Relaxed) != flags.bits() {
+            fs::fcntl_setfl(&self.fd, flags)?;
+            self.flags.store(flags.bits(), Relaxed);
+        }
+        Ok(())
+    }
+
+    pub fn read(&self, offset: u64, size: u32, flags: u32) -> Result<Reply> {
+        let mut data = Vec::with_capacity(size.min(IO_BYTES_MAX) as usize);
+        if self.inode.kind == FileType::CharacterDevice {
+            self.follow_flags(flags)?;
+            self.opener.apply(|| io::read(&self.fd, spare_capacity(&mut data)))?;
+        } else {
+            let _shared = self.inode.contents.read();
+            io::pread(&self.fd, spare_capacity(&mut data), offset)?;
+        }
+        Ok(Reply { payload: data.into(), ..Reply::default() })
+    }
+
+    pub fn write(&self, job: &Job, offset: u64, data: &[u8], flags: u32) -> Result<Reply> {
+        let mut writer = self.opener.clone();
+        let arguments = abi::WriteIn::read_from_prefix(&job.message[size_of::<abi::InHeader>()..]);
+        if arguments.is_ok_and(|(write, _)| write.write_flags & abi::WRITE_KILL_SUIDGID != 0) {
+            writer.capabilities &= !CapabilitySet::FSETID.bits();
+        }
+        let is_stream = self.inode.kind == FileType::CharacterDevice;
+        let _alone = (!is_stream).then(|| self.inode.contents.write());
+        self.follow_flags(flags)?;
+        // With `O_APPEND`, Linux ignores the offset.
+        let size = writer.apply(|| {
+            if is_stream { io::write(&self.fd, data) } else { io::pwrite(&self.fd, data, offset) }
+        })?;
+        Ok(Reply::with(abi::WriteOut { size: size as u32, padding: 0 }.as_bytes()))
+    }
+
+    pub fn seek(&self, offset: u64, whence: u32) -> Result<Reply> {
+        let from = if whence.cast_signed() == libc::SEEK_DATA { SeekFrom::Data } else { SeekFrom::Hole };
+        Ok(Reply::with(abi::LseekOut { offset: fs::seek(&self.fd, from(offset))? }.as_bytes()))
+    }
+}

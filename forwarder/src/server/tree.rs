@@ -1,0 +1,179 @@
+//! A served tree, and the dispatch of its operations. All of them block.
+
+use super::files::{FileId, OpenFile};
+use super::inodes::{Inode, Inodes, reopen};
+use super::orphans::Orphans;
+use super::{attributes, devices};
+use crate::wire::{Credentials, FileState, HeldLock, Reply, Request, RunId};
+use bytes::Bytes;
+use fuse::Operation;
+use parking_lot::Mutex;
+use rustix::fs::{FileType, OFlags};
+use rustix::io::{Errno, Result};
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TreeKind {
+    Fixed,
+    /// Another node may take over at any time, so every change is durable before its reply.
+    Movable,
+    Devices,
+}
+
+pub struct Job {
+    pub request: Request,
+    pub operation: Operation,
+    pub message: Bytes,
+}
+
+impl Job {
+    pub fn client(&self) -> RunId {
+        RunId(self.request.client_run)
+    }
+
+    pub fn caller(&self) -> Result<&Credentials> {
+        self.request.credentials.as_ref().ok_or(Errno::PROTO)
+    }
+}
+
+pub struct Tree {
+    pub kind: TreeKind,
+    pub files: Mutex<HashMap<FileId, Arc<OpenFile>>>,
+    pub inodes: Inodes,
+    pub orphans: Option<Orphans>,
+    /// Notified when a lock may have become free.
+    pub unlocked: Notify,
+    sweeping: Mutex<()>,
+    _mounts: [OwnedFd; 2],
+}
+
+impl Tree {
+    pub fn new(root: OwnedFd, mount: OwnedFd, kind: TreeKind) -> io::Result<Tree> {
+        let inodes = Inodes::new(&root, kind != TreeKind::Devices)?;
+        if kind == TreeKind::Movable && !inodes.has_kernel_handles {
+            return Err(io::Error::other("failover needs root, and a filesystem with file handles"));
+        }
+        let orphans = (kind == TreeKind::Movable).then(|| Orphans::open(&mount)).transpose()?;
+        let (files, unlocked, sweeping) = Default::default();
+        Ok(Tree { kind, files, inodes, orphans, unlocked, sweeping, _mounts: [root, mount] })
+    }
+
+    /// Opens and locks what the clients had at the previous owner. A file for which that fails gives EIO from now on.
+    pub fn restore(&self, files: Vec<(RunId, FileState)>) {
+        for (client, FileState { file, inode, flags, credentials, locks }) in files {
+            let id = FileId(client, file);
+            let restore = || {
+                let inode = self.inodes.get(&inode)?;
+                let fd = reopen(&inode.fd, super::files::open_flags(flags) - OFlags::TRUNC)?;
+                self.register(id, inode, fd, credentials);
+                locks.into_iter().try_for_each(|lock| self.file(id)?.set_lock(client, lock))
+            };
+            if let Err(errno) = restore() {
+                tracing::warn!("cannot restore an open file: {errno}");
+                self.close(id);
+            }
+        }
+        self.orphans.iter().for_each(|orphans| orphans.adopt(&self.inodes));
+    }
+
+    pub fn clients(&self) -> HashSet<RunId> {
+        self.files.lock().keys().map(|id| id.0).collect()
+    }
+
+    pub fn sweep(&self, ended: &[RunId]) {
+        let Some(_alone) = self.sweeping.try_lock() else { return };
+        let left: Vec<_> = self.files.lock().keys().filter(|id| ended.contains(&id.0)).copied().collect();
+        left.into_iter().for_each(|id| self.close(id));
+        self.inodes.sweep();
+    }
+
+    /// Makes the changes of an inode durable, if the tree can move.
+    pub fn commit(&self, inode: &Inode) -> Result<()> {
+        match inode.kind {
+            _ if self.kind != TreeKind::Movable => Ok(()),
+            FileType::RegularFile | FileType::Directory => {
+                rustix::fs::fsync(reopen(&inode.fd, OFlags::RDONLY)?)
+            }
+            _ => rustix::fs::syncfs(&self.inodes.root.fd),
+        }
+    }
+
+    pub fn execute(&self, job: &Job) -> Result<Reply> {
+        if self.inodes.needs_trimming() {
+            self.inodes.trim();
+        }
+        let inode = || self.inodes.get(&job.request.inode);
+        let file = |fh| self.file(FileId(job.client(), fh));
+        match job.operation {
+            Operation::Lookup { ref name } => return self.describe(&*self.look_up(&*inode()?, name)?),
+            Operation::GetAttr { .. } => return self.describe(&*inode()?),
+            Operation::ReadLink => {
+                return Ok(Reply::with(rustix::fs::readlinkat(&inode()?.fd, c"", [])?.as_bytes()));
+            }
+            Operation::StatFs => return attributes::statfs(&self.inodes.root),
+            Operation::GetXattr { ref name, size } => return attributes::get_xattr(&*inode()?, name, size),
+            Operation::ListXattr { size } => return attributes::list_xattrs(&*inode()?, job.caller()?, size),
+            Operation::Open { flags } | Operation::OpenDir { flags } => {
+                return self.open(job, inode()?, flags);
+            }
+            Operation::Read { fh, offset, size, flags, .. } => return file(fh)?.read(offset, size, flags),
+            Operation::Write { fh, offset, ref data, flags, .. } => {
+                let file = file(fh)?;
+                let written = file.write(job, offset, data, flags)?;
+                if self.kind == TreeKind::Movable {
+                    rustix::fs::fsync(&file.fd)?;
+                }
+                return Ok(written);
+            }
+            Operation::ReadDir { fh, offset, size } => return self.list(&*file(fh)?, offset, size),
+            Operation::Lseek { fh, offset, whence } => return file(fh)?.seek(offset, whence),
+            Operation::GetLock { fh, owner, lock, flock } => {
+                return file(fh)?.test_lock(job.client(), HeldLock::new(fh, owner, lock, flock));
+            }
+            Operation::Poll { fh, events, .. } => {
+                return devices::poll(&*file(fh)?, events, job.request.waits);
+            }
+            Operation::Ioctl { fh, command, argument, .. } => {
+                return devices::ioctl(&*file(fh)?, job, command, argument);
+            }
+            Operation::Fsync { fh, datasync: true } => rustix::fs::fdatasync(&file(fh)?.fd)?,
+            Operation::Fsync { fh, .. } | Operation::FsyncDir { fh, .. } => rustix::fs::fsync(&file(fh)?.fd)?,
+            Operation::Fallocate { fh, offset, length, mode } => {
+                let (file, mode) = (file(fh)?, rustix::fs::FallocateFlags::from_bits_retain(mode));
+                job.caller()?.apply(|| rustix::fs::fallocate(&file.fd, mode, offset, length))?;
+                self.commit(&file.inode)?;
+            }
+            Operation::SetLock { fh, owner, lock, flock, .. } => {
+                file(fh)?.set_lock(job.client(), HeldLock::new(fh, owner, lock, flock))?;
+                if lock.kind.cast_signed() != libc::F_WRLCK {
+                    self.unlocked.notify_waiters();
+                }
+            }
+            Operation::Flush { lock_owner, .. } => {
+                inode()?.locks.lock().drop_owner(job.client(), lock_owner);
+                self.unlocked.notify_waiters();
+            }
+            Operation::Release { fh, .. } | Operation::ReleaseDir { fh, .. } => {
+                self.close(FileId(job.client(), fh))
+            }
+            Operation::SetAttr(ref change) => return self.set_attributes(job, &*inode()?, change),
+            _ if self.kind == TreeKind::Devices => return Err(Errno::PERM),
+            Operation::SetXattr { ref name, ref value, flags } => {
+                let (inode, flags) = (inode()?, rustix::fs::XattrFlags::from_bits_retain(flags));
+                job.caller()?.apply(|| rustix::fs::setxattr(inode.path(), name, value, flags))?;
+                self.commit(&inode)?;
+            }
+            Operation::RemoveXattr { ref name } => {
+                let inode = inode()?;
+                job.caller()?.apply(|| rustix::fs::removexattr(inode.path(), name))?;
+                self.commit(&inode)?;
+            }
+            _ => return self.change_directory(job, &*inode()?),
+        }
+        Ok(Reply::default())
+    }
+}
