@@ -1,0 +1,174 @@
+//! The client side: one FUSE mount, and the life of its requests.
+
+mod call;
+mod caller;
+mod channel;
+mod files;
+mod inodes;
+mod operations;
+
+pub use channel::Channel;
+
+use crate::cluster_dir::FixedInode;
+use crate::peers::Peers;
+use crate::wire::{FileState, TreeId};
+use bytes::Bytes;
+use call::{Call, CallerState};
+use caller::Status;
+use files::FileTable;
+use fuse::{Errno, Notifier, Operation, Request, abi};
+use inodes::{InodeTable, RemoteInode};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, RwLock, watch};
+use zerocopy::IntoBytes;
+
+/// The longest read or write in one request.
+pub const IO_BYTES_MAX: u32 = 1 << 20;
+/// How often a waiting caller's signals are checked. The kernel reports only the first one.
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const RECENT_AGE_MAX: Duration = Duration::from_millis(1);
+const RECENT_MAX: usize = 1024;
+
+/// What a thread's last request has found out. The kernel follows each lookup with requests for the same inode's attributes and
+/// ACL, in the same system call, and these need not travel.
+struct RecentReply {
+    inode: u64,
+    attributes: Option<abi::AttrOut>,
+    has_xattrs: bool,
+    at: Instant,
+}
+
+pub struct Mount {
+    tree: TreeId,
+    peers: Arc<Peers>,
+    notifier: Notifier,
+    inodes: Mutex<InodeTable>,
+    files: Mutex<FileTable>,
+    /// By thread id.
+    recent: Mutex<HashMap<u32, RecentReply>>,
+    /// By the kernel's id of the request.
+    interrupts: Mutex<HashMap<u64, Arc<Notify>>>,
+    /// The inode of each file whose RELEASE is on its way. close(2) does not wait for that.
+    closing: watch::Sender<HashMap<u64, u64>>,
+    /// Shared by the requests that are on their way to a server or back.
+    in_flight: RwLock<()>,
+}
+
+impl Mount {
+    pub fn new(tree: TreeId, peers: Arc<Peers>, channel: &Channel) -> Arc<Mount> {
+        let notifier = Notifier::new(channel.device());
+        let (inodes, files, recent, interrupts, closing, in_flight) = Default::default();
+        Arc::new(Mount { tree, peers, notifier, inodes, files, recent, interrupts, closing, in_flight })
+    }
+
+    /// Serves until the mount is gone.
+    pub async fn run(self: &Arc<Self>, mut channel: Channel) {
+        while let Some(request) = channel.next().await {
+            self.accept(request);
+        }
+    }
+
+    pub fn is_in_use(&self) -> bool {
+        let closing = self.closing.borrow();
+        self.files.lock().open.keys().any(|file| !closing.contains_key(file))
+    }
+
+    /// The open files, after the requests that are in flight now. A reply is recorded without an await.
+    pub async fn settled_files(&self) -> Vec<FileState> {
+        let _alone = self.in_flight.write().await;
+        self.files.lock().states()
+    }
+
+    fn resolve(&self, id: u64) -> Result<RemoteInode, Errno> {
+        match FixedInode::of(id) {
+            Some(FixedInode::Devices(node)) => Ok(RemoteInode { node: Some(node), handle: Bytes::new() }),
+            Some(_) => Ok(RemoteInode::default()),
+            None => self.inodes.lock().get(id).ok_or(Errno::STALE),
+        }
+    }
+
+    fn accept(self: &Arc<Self>, request: Request) {
+        let header = request.header;
+        let fixed = FixedInode::of(header.nodeid)
+            .filter(|inode| self.tree == TreeId::DEVICES && !matches!(inode, FixedInode::Devices(_)));
+        let recent = self.recent.lock().remove(&header.pid);
+        let recent = recent.filter(|last| last.inode == header.nodeid && last.at.elapsed() < RECENT_AGE_MAX);
+        match (&request.operation, fixed, recent) {
+            (Operation::Forget { forgotten }, ..) => {
+                forgotten.iter().for_each(|each| self.inodes.lock().forget(each.nodeid, each.nlookup));
+            }
+            (Operation::Interrupt { unique }, ..) => {
+                self.interrupts.lock().get(unique).inspect(|interrupt| interrupt.notify_one());
+            }
+            (_, Some(inode), _) => _ = inode.answer(request, &self.peers.map.borrow().view),
+            (Operation::GetAttr { fh: None }, _, Some(last @ RecentReply { attributes: Some(attr), .. })) => {
+                self.note(header.pid, RecentReply { attributes: None, ..last });
+                request.reply.data(abi::AttrReply { attr, ..Default::default() }.as_bytes());
+            }
+            (Operation::GetXattr { name, .. }, _, Some(RecentReply { has_xattrs: false, .. }))
+                if name == "system.posix_acl_access" =>
+            {
+                request.reply.error(Errno::NODATA);
+            }
+            _ => match self.resolve(header.nodeid) {
+                Ok(inode) => {
+                    if let Operation::Release { fh, .. } | Operation::ReleaseDir { fh, .. } =
+                        request.operation
+                    {
+                        self.closing.send_modify(|closing| _ = closing.insert(fh, header.nodeid));
+                    }
+                    let interrupt = self.interrupts.lock().entry(header.unique).or_default().clone();
+                    tokio::spawn(self.clone().attend(request, inode, interrupt));
+                }
+                Err(errno) => request.reply.error(errno),
+            },
+        }
+    }
+
+    fn note(&self, thread: u32, reply: RecentReply) {
+        let mut recent = self.recent.lock();
+        if recent.len() >= RECENT_MAX {
+            recent.clear();
+        }
+        recent.extend((thread != 0).then_some((thread, reply)));
+    }
+
+    /// Runs a request to its end, but lets a caller go that is being killed.
+    async fn attend(self: Arc<Self>, request: Request, inode: RemoteInode, interrupt: Arc<Notify>) {
+        let Request { header, operation, reply } = request;
+        let message = Bytes::from_owner(reply.slot().clone());
+        let call = Call::new(self.clone(), header, inode, message);
+        let mut running = std::pin::pin!(call.run(&operation));
+        let killed = async {
+            loop {
+                // An interrupted request gets a moment to end in order, before the caller's successor starts.
+                let is_overdue =
+                    tokio::time::timeout(SIGNAL_POLL_INTERVAL, interrupt.notified()).await.is_err();
+                let status = Status::of(header.pid);
+                let is_last_close = matches!(operation, Operation::Flush { .. }) && status.is_exiting();
+                if is_overdue && (status.has_fatal_signal() || is_last_close) {
+                    return;
+                }
+                if status.has_signal() {
+                    call.caller.send_replace(CallerState::Signalled);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            result = &mut running => match result {
+                Ok(payload) => reply.data(&payload),
+                Err(errno) => reply.error(errno),
+            },
+            () = killed => {
+                call.caller.send_replace(CallerState::Gone);
+                reply.error(Errno::INTR);
+                let _ = running.await;
+            }
+        }
+        self.interrupts.lock().remove(&header.unique);
+    }
+}

@@ -1,0 +1,122 @@
+//! Takes one request to whichever node serves its inode.
+
+use super::Mount;
+use super::inodes::RemoteInode;
+use crate::peers::{Link, Lost, RETRY_DELAY};
+use crate::wire::{Outcome, Reply, Request};
+use base::NodeId;
+use bytes::Bytes;
+use fabric::Priority;
+use fuse::{Errno, Header};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// An owner that has been silent for longer is pinged before an [`Effect::Once`], which then need not fail if the owner is lost.
+const SILENCE_MAX: Duration = Duration::from_millis(2);
+/// Longer requests go with the bulk data.
+const SMALL_BYTES_MAX: usize = 16 << 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallerState {
+    Waiting,
+    Signalled,
+    /// It was killed, and the kernel has its answer.
+    Gone,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    None,
+    /// The next owner may repeat it.
+    Repeatable,
+    /// Repeatable, and needed even if the caller is gone.
+    CleanUp,
+    /// It fails with EIO if the owner is lost meanwhile.
+    Once,
+}
+
+pub struct Call {
+    pub mount: Arc<Mount>,
+    pub header: Header,
+    pub inode: RemoteInode,
+    pub message: Bytes,
+    pub caller: watch::Sender<CallerState>,
+}
+
+impl Call {
+    pub fn new(mount: Arc<Mount>, header: Header, inode: RemoteInode, message: Bytes) -> Call {
+        Call { mount, header, inode, message, caller: watch::Sender::new(CallerState::Waiting) }
+    }
+
+    /// A call about the same inode, for which nobody waits.
+    pub fn follow_up(&self, message: Bytes) -> Call {
+        Call::new(self.mount.clone(), self.header, self.inode.clone(), message)
+    }
+
+    pub fn is_device(&self) -> bool {
+        self.inode.node.is_some()
+    }
+
+    pub fn is_abandoned(&self) -> bool {
+        *self.caller.borrow() == CallerState::Gone
+    }
+
+    /// The owner, and whether another node would take over.
+    fn owner(&self) -> Result<(NodeId, bool), Errno> {
+        let map = self.mount.peers.map.borrow();
+        let routed = || map.route(self.mount.tree).map(|route| (NodeId(route.owner), route.has_standby));
+        self.inode.node.map(|node| (node, false)).or_else(routed).ok_or(Errno::IO)
+    }
+
+    pub async fn send(&self, effect: Effect, mut request: Request) -> Result<Reply, Errno> {
+        let Mount { peers, tree, in_flight, .. } = &*self.mount;
+        (request.tree, request.inode) = (tree.0, self.inode.handle.clone());
+        loop {
+            let flying = in_flight.read().await;
+            let (owner, has_standby) = self.owner()?;
+            let mut link = peers.link(owner, true).await;
+            match &link {
+                None if !has_standby => return Err(Errno::IO),
+                Some(silent)
+                    if has_standby
+                        && effect == Effect::Once
+                        && silent.heard.lock().elapsed() > SILENCE_MAX =>
+                {
+                    let is_there = peers.ping(silent, *tree).await;
+                    link = link.filter(|_| is_there);
+                }
+                _ => {}
+            }
+            if self.is_abandoned() && effect != Effect::CleanUp {
+                return Err(Errno::INTR);
+            }
+            if let Some(link) = link {
+                request.number = if effect == Effect::None { 0 } else { peers.next_number() };
+                match self.deliver(&link, &mut request).await {
+                    Ok(reply) if reply.outcome() == Outcome::NotServed => {}
+                    Ok(reply @ Reply { errno: 0, .. }) => return Ok(reply),
+                    Ok(Reply { errno: errno @ 1..512, .. }) => return Err(Errno::from_raw_os_error(errno)),
+                    Err(Lost) if effect != Effect::Once => {}
+                    _ => return Err(Errno::IO),
+                }
+            }
+            drop(flying);
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    async fn deliver(&self, link: &Link, request: &mut Request) -> Result<Reply, Lost> {
+        let peers = &self.mount.peers;
+        let priority = if self.message.len() > SMALL_BYTES_MAX { Priority::Data } else { Priority::Meta };
+        if self.is_device() && request.number != 0 {
+            let mut caller = self.caller.subscribe();
+            tokio::select! {
+                result = peers.deliver(link, request, &self.message, priority) => return result,
+                () = async { _ = caller.wait_for(|state| *state != CallerState::Waiting).await } => {}
+            }
+            request.is_interrupted = true;
+        }
+        peers.deliver(link, request, &self.message, priority).await
+    }
+}

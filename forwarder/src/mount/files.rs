@@ -1,0 +1,84 @@
+//! A mount's record of its open files and locks, from which a new owner restores them. Pure.
+
+use crate::wire::{FileState, HeldLock};
+use std::collections::HashMap;
+
+pub struct OpenFile {
+    pub inode: u64,
+    pub state: FileState,
+    /// The poll events for which a task is waiting.
+    pub watched: u32,
+}
+
+#[derive(Default)]
+pub struct FileTable {
+    pub open: HashMap<u64, OpenFile>,
+    /// By inode.
+    locks: HashMap<u64, Vec<HeldLock>>,
+}
+
+impl FileTable {
+    /// Records a lock or an unlock, which replaces the owner's locks in its range.
+    pub fn set_lock(&mut self, inode: u64, new: HeldLock) {
+        let mut kept = Vec::new();
+        for old in self.locks.remove(&inode).unwrap_or_default() {
+            if (old.owner, old.is_flock) != (new.owner, new.is_flock) {
+                kept.push(old);
+                continue;
+            }
+            if old.start < new.start {
+                kept.push(HeldLock { end: old.end.min(new.start - 1), ..old });
+            }
+            if old.end > new.end {
+                kept.push(HeldLock { start: old.start.max(new.end + 1), ..old });
+            }
+        }
+        kept.extend((new.kind != libc::F_UNLCK).then_some(new));
+        self.locks.extend((!kept.is_empty()).then_some((inode, kept)));
+    }
+
+    /// Forgets the matching locks. True if there were any.
+    pub fn drop_locks(&mut self, inode: u64, matches: impl Fn(&HeldLock) -> bool) -> bool {
+        let (dropped, kept): (Vec<_>, Vec<_>) =
+            self.locks.remove(&inode).into_iter().flatten().partition(matches);
+        self.locks.extend((!kept.is_empty()).then_some((inode, kept)));
+        !dropped.is_empty()
+    }
+
+    pub fn states(&self) -> Vec<FileState> {
+        let state = |file: &OpenFile| {
+            let locks = self.locks.get(&file.inode).into_iter().flatten();
+            let locks = locks.filter(|lock| lock.file == file.state.file).copied().collect();
+            FileState { locks, ..file.state.clone() }
+        };
+        self.open.values().map(state).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..Default::default() })]
+        #[test]
+        fn the_recorded_ranges_match_a_model_of_single_bytes(
+            steps in prop::collection::vec((0..2u64, 0..12u64, 0..12u64, 0..3i32), 0..30),
+        ) {
+            let (mut table, mut model) = (FileTable::default(), [[libc::F_UNLCK; 12]; 2]);
+            for (owner, one, other, kind) in steps {
+                let (start, end) = (one.min(other), one.max(other));
+                table.set_lock(1, HeldLock { file: 1, owner, is_flock: false, start, end, kind });
+                model[owner as usize][start as usize..=end as usize].fill(kind);
+            }
+            let mut recorded = [[libc::F_UNLCK; 12]; 2];
+            for lock in table.locks.values().flatten() {
+                for byte in &mut recorded[lock.owner as usize][lock.start as usize..=lock.end as usize] {
+                    prop_assert_eq!(std::mem::replace(byte, lock.kind), libc::F_UNLCK);
+                }
+            }
+            prop_assert_eq!(recorded, model);
+        }
+    }
+}

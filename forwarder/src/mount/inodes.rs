@@ -1,0 +1,45 @@
+//! The inodes that the kernel knows, and the servers' handles for them.
+
+use crate::wire::Handle;
+use base::NodeId;
+use std::collections::HashMap;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct RemoteInode {
+    /// The node of a device. Other inodes are wherever their tree is.
+    pub node: Option<NodeId>,
+    pub handle: Handle,
+}
+
+#[derive(Default)]
+pub struct InodeTable {
+    ids: HashMap<RemoteInode, u64>,
+    /// With the number of the kernel's references.
+    known: HashMap<u64, (RemoteInode, u64)>,
+    created: u64,
+}
+
+impl InodeTable {
+    pub fn get(&self, id: u64) -> Option<RemoteInode> {
+        self.known.get(&id).map(|(inode, _)| inode.clone())
+    }
+
+    /// Counts one reference, and returns the inode's id.
+    pub fn remember(&mut self, inode: RemoteInode) -> u64 {
+        let id = *self.ids.entry(inode.clone()).or_insert_with(|| {
+            self.created += 1;
+            fuse::ROOT_ID + self.created
+        });
+        self.known.entry(id).or_insert((inode, 0)).1 += 1;
+        id
+    }
+
+    pub fn forget(&mut self, id: u64, count: u64) {
+        let Some((inode, references)) = self.known.get_mut(&id) else { return };
+        *references = references.saturating_sub(count);
+        if *references == 0 {
+            self.ids.remove(inode);
+            self.known.remove(&id);
+        }
+    }
+}
