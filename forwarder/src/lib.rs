@@ -1,0 +1,26 @@
+//! Forwards file operations to the node that has the file. docs/design/exports.md describes the design.
+//!
+//! ```text
+//!  program --FUSE--> mount --fabric--> server --system calls, as the caller--> a directory, or /dev
+//!                    '--- ssi-forward, one process on each node ---'  <--orders-- ssid (Forwarder)
+//! ```
+//!
+//! Invariants: nothing is cached beyond one system call. A request that changes something runs at most once in each run of a
+//! server. A server opens only single names below the root of a tree, and follows no link.
+
+mod cluster_dir;
+mod control;
+mod daemon;
+mod ioctls;
+mod mount;
+mod peers;
+pub mod process;
+mod server;
+mod sys;
+mod view;
+mod wire;
+
+pub use control::{Inventory, Route};
+pub use daemon::{Config, Error, Forwarder};
+pub use view::{MountEntry, NodeView};
+pub use wire::TreeId;
