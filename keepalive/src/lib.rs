@@ -25,7 +25,8 @@ mod schedule;
 mod sim;
 mod situation;
 mod status;
-mod task;
+#[doc(hidden)]
+pub mod task;
 pub mod wire;
 
 pub use daemon::{Config, start};

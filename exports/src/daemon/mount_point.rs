@@ -1,0 +1,183 @@
+//! An entry's mount point in this node's view.
+
+use super::{Daemon, storage};
+use crate::error::Error;
+use crate::record::{Definition, Entry, Kind, Stored};
+use forwarder::TreeId;
+use prost::Message;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// In the view, so that the notes end with its mounts.
+const NOTES: &str = "/run/ssi/mounts";
+const RESERVED: [&str; 5] = ["/proc", "/sys", "/dev", "/run/ssi", "/cluster"];
+
+/// What the next daemon needs to undo an entry. It is written before anything is mounted.
+#[derive(Clone, PartialEq, Message)]
+pub struct MountNote {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(message, required, tag = "2")]
+    pub definition: Definition,
+    /// The mounts that were at the path before, such as the host's /mnt.
+    #[prost(uint32, tag = "3")]
+    covered: u32,
+    /// How many of the path's directories did not exist.
+    #[prost(uint32, tag = "4")]
+    missing: u32,
+}
+
+/// The types of the mounts at `path`, from the bottom.
+fn mounts_at(daemon: &Daemon, path: &str) -> io::Result<Vec<String>> {
+    let mounts = daemon.config.view.mounts()?.into_iter();
+    Ok(mounts.filter(|mount| mount.point == Path::new(path)).map(|mount| mount.kind).collect())
+}
+
+impl MountNote {
+    pub fn id(&self) -> TreeId {
+        TreeId(self.id)
+    }
+
+    fn file(&self, daemon: &Daemon) -> PathBuf {
+        daemon.config.view.path(NOTES).join(self.id.to_string())
+    }
+
+    pub fn all(daemon: &Daemon) -> Vec<MountNote> {
+        let files = fs::read_dir(daemon.config.view.path(NOTES)).into_iter().flatten().flatten();
+        let notes = files.filter_map(|file| MountNote::decode(&*fs::read(file.path()).ok()?).ok());
+        notes.filter(|note| note.id != 0).collect()
+    }
+
+    pub async fn create(daemon: &Daemon, stored: &Stored) -> Result<MountNote, Error> {
+        // Options may hold a password.
+        let definition = Definition { options: String::new(), ..stored.entry.definition.clone() };
+        let (view, path) = (daemon.config.view, PathBuf::from(&definition.path));
+        let missing =
+            view.enter(move || Ok(path.ancestors().take_while(|each| !each.exists()).count() as u32)).await?;
+        let covered = mounts_at(daemon, &definition.path)?.len() as u32;
+        let note = MountNote { id: stored.id.0, definition, covered, missing };
+        fs::create_dir_all(view.path(NOTES))?;
+        fs::write(note.file(daemon), note.encode_to_vec())?;
+        Ok(note)
+    }
+
+    /// Also removes the directories that were made for the mount, if they are empty.
+    pub async fn remove(self, daemon: &Daemon) -> io::Result<()> {
+        fs::remove_file(self.file(daemon))?;
+        let made = move || {
+            Path::new(&self.definition.path)
+                .ancestors()
+                .take(self.missing as usize)
+                .try_for_each(fs::remove_dir)
+        };
+        let _ = daemon.config.view.edit(made).await;
+        Ok(())
+    }
+
+    fn is_mounted(&self, daemon: &Daemon) -> io::Result<bool> {
+        let kinds = mounts_at(daemon, &self.definition.path)?;
+        Ok(kinds
+            .iter()
+            .skip(self.covered as usize)
+            .any(|kind| self.definition.kind() == Kind::Mount || kind == "fuse"))
+    }
+}
+
+/// Refuses a filesystem for one machine's disk. Even a read-only mount of one may replay its journal.
+fn check_shareable(Definition { filesystem, source, .. }: &Definition) -> Result<(), Error> {
+    const SHAREABLE: [&str; 5] = ["gfs2", "ocfs2", "squashfs", "erofs", "iso9660"];
+    /// These may be modules that are not loaded yet.
+    const ON_DISK: [&str; 9] = ["auto", "ext2", "ext3", "ext4", "xfs", "btrfs", "vfat", "exfat", "f2fs"];
+    let loaded = fs::read_to_string("/proc/filesystems")?;
+    let needs_disk =
+        |kind| ON_DISK.contains(&kind) || loaded.lines().any(|line| line.strip_prefix('\t') == Some(kind));
+    // With "noTYPE", mount(8) tries all other types.
+    let is_disk = filesystem.starts_with("no")
+        || filesystem.split(',').any(needs_disk)
+        || (source.starts_with("/dev/") && fs::metadata(source).is_ok_and(|found| !found.is_dir()));
+    if is_disk && !SHAREABLE.contains(&filesystem.as_str()) {
+        Err(Error::SingleHost(filesystem.clone()))
+    } else {
+        Ok(())
+    }
+}
+
+/// Fails if a mount at the entry's path would hide something, other than the exported directory itself.
+pub async fn check(daemon: &Daemon, entry: &Entry) -> Result<(), Error> {
+    let (text, identity) = (&entry.definition.path, entry.identity.clone());
+    let path = PathBuf::from(text);
+    if RESERVED
+        .iter()
+        .map(Path::new)
+        .chain([&*daemon.config.shared])
+        .any(|own| crate::paths::overlap(own, &path))
+    {
+        return Err(Error::Reserved(text.clone()));
+    }
+    if entry.definition.kind() == Kind::Mount {
+        check_shareable(&entry.definition)?;
+    }
+    let is_source = entry.definition.kind() == Kind::Directory && entry.definition.directory == *text;
+    let is_owner = entry.owner.node == daemon.context.node.0;
+    let objection = move || {
+        if path.ancestors().any(Path::is_symlink) {
+            return Ok(Some("it leads through a symbolic link"));
+        }
+        match fs::read_dir(&path).map(|mut entries| entries.next().is_none()) {
+            // The nodes of a local cluster all see the owner's directory.
+            Ok(false)
+                if is_source
+                    && (is_owner || storage::identify_directory(fs::File::open(&path)?)? == identity) =>
+            {
+                Ok(None)
+            }
+            Ok(is_empty) => Ok((!is_empty).then_some("it is not empty")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => Ok(Some("it is not a directory")),
+            Err(error) => Err(error),
+        }
+    };
+    let objection = daemon.config.view.enter(objection).await.map_err(Error::at(text))?;
+    objection.map_or(Ok(()), |why| Err(Error::PathInUse(text.clone(), why)))
+}
+
+pub async fn mount(daemon: &Daemon, note: &MountNote, entry: &Entry) -> Result<(), Error> {
+    if note.is_mounted(daemon)? {
+        return Ok(());
+    }
+    check(daemon, entry).await?;
+    let (definition, path) = (entry.definition.clone(), entry.definition.path.clone());
+    daemon.config.view.edit(move || fs::create_dir_all(path)).await.map_err(Error::at(&definition.path))?;
+    if definition.kind() != Kind::Mount {
+        let label = definition.label(&daemon.context.view());
+        return Ok(daemon.config.forwarder.mount(note.id(), definition.path.as_ref(), &label).await?);
+    }
+    // As a process of the view, like the helpers and FUSE daemons that it starts.
+    let (socket, node) = (daemon.config.socket.clone(), daemon.context.node);
+    let run = move || {
+        let Definition { source, path, filesystem, options, .. } = &definition;
+        let mut command = vec!["/bin/mount", "--no-mtab", "--source", source, "--target", path];
+        command.extend(if filesystem == "bind" { ["-o", "bind"] } else { ["-t", filesystem] });
+        command.extend(["-o", options].into_iter().filter(|_| !options.is_empty()));
+        keepalive::task::run(&socket, node, &command, None)
+    };
+    Ok(tokio::task::spawn_blocking(run).await.map_err(io::Error::other)??)
+}
+
+pub async fn unmount(daemon: &Daemon, note: &MountNote) -> Result<(), Error> {
+    let path = &note.definition.path;
+    while note.is_mounted(daemon)? {
+        daemon.config.view.unmount(path.as_ref()).await.map_err(Error::at(path))?;
+    }
+    Ok(())
+}
+
+/// Removes the mount that a dead forwarder has left.
+pub async fn unmount_if_dead(daemon: &Daemon, note: &MountNote) -> Result<(), Error> {
+    if note.definition.kind() == Kind::Mount
+        || daemon.config.forwarder.inventory().await?.mounted.contains(&note.id)
+    {
+        return Ok(());
+    }
+    unmount(daemon, note).await
+}

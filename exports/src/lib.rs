@@ -1,0 +1,18 @@
+//! The cluster's mount tree: exports, which one node serves to all through the `forwarder`, and mounts that every node makes itself.
+//!
+//! Each is a record in the cluster's table, and each node's agent follows them. `ownership` is pure. docs/design/exports.md
+//! describes the design.
+//!
+//! Invariant: a node mounts a shared disk only while the record names its incarnation. That changes only after the node has
+//! unmounted the disk or was fenced.
+
+pub mod client;
+mod daemon;
+mod error;
+mod ownership;
+mod paths;
+mod record;
+pub mod wire;
+
+pub use daemon::{Config, start};
+pub use record::{Definition, Kind};
