@@ -93,6 +93,11 @@ table::commands! {
     /// Give the cluster IP addresses that outlive their node and level connections.
     #[command(subcommand)]
     Address(addresses::Address) => run(dir) only_prints,
+    /// Make a node's directory usable on every node.
+    #[command(subcommand)]
+    Export(commands::exports::Export) => run(dir) only_prints,
+    /// List, add or remove what every node mounts.
+    Mounts(commands::exports::Mounts) => run(dir) only_prints,
     /// Show or switch the cluster's run level, a named set of services.
     Runlevel(services::Runlevel) => run(dir) only_prints,
     /// Register, list or remove services as OpenSSI's spawndaemon does.

@@ -3,6 +3,8 @@
 pub mod admin;
 pub mod control;
 pub mod data;
+#[doc(hidden)]
+pub mod forwarder;
 mod keys;
 mod log;
 pub(crate) mod reserve;

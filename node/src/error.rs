@@ -93,6 +93,9 @@ pub enum Error {
     /// A request about addresses failed.
     #[error(transparent)]
     AddressRequest(#[from] address::client::Error),
+    /// A request about exports or mounts failed.
+    #[error(transparent)]
+    MountsRequest(#[from] exports::client::Error),
     /// A process cannot be started, found or moved.
     #[error(transparent)]
     Process(#[from] ProcessError),

@@ -5,6 +5,7 @@ pub mod cluster;
 pub mod config;
 pub mod daemon;
 pub mod doctor;
+pub mod exports;
 pub mod fabric;
 pub mod fs;
 pub mod jobs;

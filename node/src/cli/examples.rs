@@ -25,6 +25,15 @@ const PAGES: &[(&str, &str, &[&str])] = &[
         &["ssi cluster up --nodes 3", "ssi cluster init --address 10.0.0.1", "ssi cluster voters 5"],
     ),
     ("doctor", DEFAULT_EXIT_CODES, &["ssi doctor", "ssi doctor --json"]),
+    (
+        "export",
+        DEFAULT_EXIT_CODES,
+        &[
+            "ssi export add node2:/srv/data /data",
+            "ssi export add --volume projects /projects",
+            "ssi export move /projects node3",
+        ],
+    ),
     ("fabric", DEFAULT_EXIT_CODES, &["ssi fabric status --interval 5", "ssi fabric dump capture.pcap"]),
     ("fast", REMOTE_EXIT_CODES, &["fast make -j4"]),
     (
@@ -60,6 +69,7 @@ const PAGES: &[(&str, &str, &[&str])] = &[
         DEFAULT_EXIT_CODES,
         &["migrate 40000 2", "migrate 40000 fast", "migrate --check 40000", "migrate --history"],
     ),
+    ("mounts", DEFAULT_EXIT_CODES, &["ssi mounts", "ssi mounts add filer:/apps /apps -t nfs -o ro"]),
     (
         "node",
         DEFAULT_EXIT_CODES,

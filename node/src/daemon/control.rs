@@ -126,6 +126,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     )?;
     let table = records::Table::start(&context)?;
     address::start(&context, table.clone(), state.run_dir())?;
+    super::forwarder::start(&context, &config, table.clone()).await?;
     super::services::supervised::start(&context, &state, table, pm.clone(), for_services, welcome.version)?;
     local.register(pm::migrate::SERVICE, Access::Cluster, move |connection| {
         migration.clone().serve(connection)

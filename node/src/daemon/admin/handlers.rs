@@ -104,6 +104,7 @@ impl ControlHandler {
     /// itself.
     async fn stop(&self) -> Response {
         self.pm.end_processes().await;
+        crate::daemon::forwarder::hand_over(&self.state).await;
         crate::supervisor::volumes::unmount(&self.state, self.membership.lease()).await;
         // Flush before leaving: once the node has left the cluster, the file servers refuse its buffered writes.
         let state = self.state.clone();

@@ -1,0 +1,98 @@
+//! `ssi-forward`, and the parts of `ssid` that use it.
+
+use crate::config::{NodeConfig, StateDir};
+use crate::error::Error;
+use ::forwarder::{Forwarder, NodeView, process};
+use fabric::{Endpoint, Role};
+use service::Context;
+use std::ffi::OsString;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::net::UnixStream;
+
+const NAME: &str = "ssi-forward";
+/// From the node's `port`.
+const PORT_OFFSET: u16 = 2;
+const KEY_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Starts forwarding, exports and mounts in `ssid`.
+pub(super) async fn start(
+    context: &Context,
+    config: &NodeConfig,
+    table: records::Table,
+) -> Result<(), Error> {
+    let state = StateDir(context.state_dir.clone());
+    let view = NodeView(super::init_pid(&state).map_err(Error::step("find ssi-init"))?);
+    let forwarder =
+        Forwarder::start(context, ::forwarder::Config { view, log: state.log_file(NAME) }).await?;
+    let (socket, shared) = (state.admin_socket(), config.mount.clone());
+    Ok(exports::start(context, exports::Config { table, forwarder, view, socket, shared })?)
+}
+
+/// Hands the exports of a stopping node over. Those that stay behind fail over later.
+pub(super) async fn hand_over(state: &StateDir) {
+    let socket = state.admin_socket();
+    let leave = move || exports::client::call(&socket, exports::wire::Operation::Leave(()));
+    let _ = tokio::task::spawn_blocking(leave).await;
+}
+
+/// Acts as the forwarder, given the arguments after [`process::ARGUMENT`].
+pub fn main(arguments: &[OsString]) -> u8 {
+    let run = || {
+        let state = StateDir(arguments.first().cloned().unwrap_or_default().into());
+        let (config, _lock) = (state.load()?, super::lock_state_dir(&state, NAME)?);
+        crate::sys::set_name(c"ssi-forward");
+        let runtime = process::runtime().map_err(Error::step("start a runtime"))?;
+        super::log::start().map_err(Error::step("start the log's thread"))?;
+        runtime.block_on(serve(&state, config))
+    };
+    run().inspect_err(|error: &Error| crate::note!("{NAME}: {error}")).is_err().into()
+}
+
+async fn serve(state: &StateDir, config: NodeConfig) -> Result<(), Error> {
+    // This closes as soon as ssi-init dies. Its pid lasts as long as any process waits for one of our mounts.
+    let mut init = UnixStream::connect(state.init_socket()).await.map_err(Error::step("find ssi-init"))?;
+    let endpoint = bind(state, config).await?;
+    tokio::spawn(follow_keys(state.clone(), endpoint.clone()));
+    tokio::select! {
+        ended = process::run(endpoint, &state.0, state.admin_socket()) => ended.map_err(Error::step("serve")),
+        _ = init.read_u8() => super::log::exit(0),
+    }
+}
+
+/// The forwarders are a fabric of their own, with the data daemon's settings. Peers ask `ssid` for the port.
+async fn bind(state: &StateDir, mut config: NodeConfig) -> Result<Endpoint, Error> {
+    config.cluster.push_str("/forward");
+    config.shm_dir = Some(config.shm_dir.map_or_else(|| state.0.join("fwd"), |dir| dir.join("f")));
+    let (links, rdma) =
+        (config.daemon_endpoint(state, Role::Data, &state.key_ring()?.keys()), config.rdma.settings());
+    let bind = |port| {
+        let mut links = links.clone();
+        links.rails.iter_mut().chain([&mut links.listen]).for_each(|address| address.set_port(port));
+        Endpoint::bind_with_rdma(links, &rdma)
+    };
+    match bind(config.port.checked_add(PORT_OFFSET).unwrap_or(0)).await {
+        Ok(endpoint) => Ok(endpoint),
+        Err(error) => {
+            tracing::warn!("{error}; using any free port");
+            Ok(bind(0).await?)
+        }
+    }
+}
+
+async fn follow_keys(state: StateDir, endpoint: Endpoint) {
+    let mut installed = None;
+    loop {
+        let state = state.clone();
+        if let Ok(Ok(keys)) =
+            tokio::task::spawn_blocking(move || state.key_ring().map(|ring| ring.keys())).await
+            && installed.as_ref() != Some(&keys)
+        {
+            endpoint.set_keys(keys.clone());
+            if installed.replace(keys).is_some() {
+                endpoint.renew_links();
+            }
+        }
+        tokio::time::sleep(KEY_POLL_INTERVAL).await;
+    }
+}
