@@ -4,7 +4,7 @@ mod cache;
 mod clients;
 mod disks;
 mod failover;
-mod history;
+pub mod history;
 mod locks;
 mod mappings;
 mod metadata_disks;
@@ -57,7 +57,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-fn restart_daemon(cluster: &Cluster, node: u32, name: &str) {
+pub fn restart_daemon(cluster: &Cluster, node: u32, name: &str) {
     let old = cluster.process(node, name);
     old.iter().copied().for_each(kill);
     wait_until("a new daemon runs", PATIENCE, || {

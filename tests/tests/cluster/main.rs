@@ -6,6 +6,7 @@ mod cluster_api;
 mod commands;
 mod conformance;
 mod doctor;
+mod exports;
 mod fabric;
 mod faults;
 mod fencing;

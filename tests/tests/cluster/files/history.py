@@ -27,6 +27,11 @@ LISTED = [f"{number:0200}" for number in range(30)]
 RECORD = 10_000
 
 
+def is_export() -> bool:
+    """An export has neither shared mappings nor stripes."""
+    return os.path.exists("../is-export")
+
+
 def number(data: bytes) -> int:
     return struct.unpack("<Q", data[:8])[0]
 
@@ -37,7 +42,8 @@ class Registers:
         # All nodes store into different parts of one page.
         self.shared = os.open("mapped", os.O_RDWR | os.O_CREAT)
         os.pwrite(self.shared, bytes(8), nodes * SLOT)
-        self.mapping = mmap.mmap(self.shared, nodes * SLOT)
+        if "mapped" in KINDS:
+            self.mapping = mmap.mmap(self.shared, nodes * SLOT)
         self.kept_open: dict[str, int] = {}
 
     def create(self) -> None:
@@ -118,7 +124,8 @@ class Races:
                 os.mkdir(name)
             for name in LISTED:
                 open(f"listed/{name}", "w").close()
-            subprocess.run(["ssi", "fs", "setstripe", "-c", "3", "-S", "64K", "journal"], check=True)
+            create = ["touch"] if is_export() else ["ssi", "fs", "setstripe", "-c", "3", "-S", "64K"]
+            subprocess.run([*create, "journal"], check=True)
 
     def claim(self) -> None:
         """Of the renames of one name, exactly one succeeds."""
@@ -170,6 +177,8 @@ class Races:
 
 def run(directory: str, own: int, nodes: int, seed: int) -> None:
     os.chdir(directory)
+    if is_export():
+        KINDS.remove("mapped")
     chance = random.Random(seed * nodes + own)
     registers, written = Registers(nodes, own, chance), dict.fromkeys(KINDS, 0)
     registers.create()

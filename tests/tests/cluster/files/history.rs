@@ -14,13 +14,13 @@ const NODES: u32 = 3;
 /// Operations between two faults, summed over all nodes.
 const OPERATIONS: usize = 300;
 
-fn first_seed() -> u64 {
+pub fn first_seed() -> u64 {
     std::env::var("SSI_TEST_FIRST_SEED").map_or(0, |seed| seed.parse().unwrap())
 }
 
 /// Runs history.py in a new `directory` on three nodes, starting with node `first`. `faults` gets a function that waits until the
 /// programs have made progress. Returns their output lines, and whether all exited successfully.
-fn record(
+pub fn record(
     cluster: &Cluster,
     first: u32,
     directory: &str,
@@ -60,7 +60,7 @@ fn record(
     })
 }
 
-fn check(cluster: &Cluster, seed: u64, lines: &[String], reads_min: usize) {
+pub fn check(cluster: &Cluster, seed: u64, lines: &[String], reads_min: usize) {
     let history = cluster.dir.join("history");
     std::fs::write(&history, lines.join("\n")).unwrap();
     let mut check = Command::new("python3");

@@ -1,0 +1,125 @@
+//! Moves, and the loss of an owner or a client.
+
+use super::{Disk, LIMIT, Program, export_directory};
+use crate::files::restart_daemon;
+use rustix::process::Signal;
+use ssi_tests::faults::signal;
+use ssi_tests::{Cluster, wait_until};
+
+/// A program on node 1 with a locked file, a removed one and its working directory in the export.
+fn hold_files(cluster: &Cluster) -> Program {
+    let mut holder = Program::on(cluster, 1);
+    holder.run(
+        "mkdir('/exported/d'), chdir('/exported/d'), gone := open('gone', O_RDWR | O_CREAT), unlink('gone')",
+    );
+    holder.run("f := open('f', O_RDWR | O_CREAT | O_TRUNC), write(f, b'kept'), write(gone, b'too')");
+    holder.run("flock(f, LOCK_EX), lockf(f, LOCK_EX, 9), lockf(f, LOCK_UN, 1, 4)");
+    holder
+}
+
+#[track_caller]
+fn check_files(cluster: &Cluster, holder: &mut Program) {
+    holder.expect(
+        "pread(f, 9, 0), pread(gone, 9, 0), fstat(gone).st_nlink, listdir()",
+        "(b'kept', b'too', 0, ['f'])",
+    );
+    let mut other = Program::on(cluster, 2);
+    other.expect("flock(f := open('/exported/d/f', O_RDWR), LOCK_SH | LOCK_NB)", "EAGAIN");
+    other.expect("lockf(f, LOCK_EX | LOCK_NB, 1, 5)", "EAGAIN");
+    other.run("lockf(f, LOCK_EX | LOCK_NB, 1, 4), close(f)");
+}
+
+#[test]
+fn a_disk_moves_with_its_open_files_and_locks() {
+    let cluster = root_cluster!(3);
+    let disk = Disk::export(&cluster, "2,3");
+    let mut holder = hold_files(&cluster);
+    assert_eq!(
+        cluster.ok(1, "ssi export move /exported 3"),
+        "/exported is mounted on 3 of 3 nodes, served by node3"
+    );
+    check_files(&cluster, &mut holder);
+    restart_daemon(&cluster, 3, "ssi-forward");
+    check_files(&cluster, &mut holder);
+    assert!(cluster.ssi_on(3).args(["node", "stop", "--force"]).status().unwrap().success());
+    check_files(&cluster, &mut holder);
+    holder.run("close(f), close(gone)");
+    cluster.ok(1, &format!("ssi export remove /exported && /sbin/e2fsck -fy {}", disk.path));
+}
+
+#[test]
+fn without_failover_requests_wait_and_then_fail() {
+    let cluster = root_cluster!(3);
+    export_directory(&cluster);
+    let (mut holder, forwarder) = (hold_files(&cluster), cluster.process(2, "ssi-forward"));
+    signal(&forwarder, Signal::STOP);
+    holder.begin("pread(f, 9, 0)");
+    assert_eq!(cluster.sh(1, "timeout 0.3 cat /exported/d/f").code, 124);
+    signal(&forwarder, Signal::CONT);
+    assert_eq!(holder.result(), "b'kept'");
+    cluster.kill_node(2);
+    holder.expect("pread(f, 9, 0)", "EIO");
+    assert_eq!(cluster.state(1, 2), "DOWN");
+}
+
+#[test]
+#[ignore = "long"]
+fn the_locks_of_a_lost_client_end() {
+    let cluster = root_cluster!(3);
+    export_directory(&cluster);
+    let [mut one, mut two, mut three] = [1, 2, 3].map(|node| Program::on(&cluster, node));
+    let lock = "flock(f := open('/exported/f', O_RDWR | O_CREAT), LOCK_EX) or lockf(f, LOCK_EX)";
+    three.run(lock);
+    cluster.kill_node(3);
+    one.run(lock);
+    restart_daemon(&cluster, 1, "ssi-forward");
+    two.run(lock);
+    one.await_value("listdir('/exported')", "['f']");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_disk_is_taken_over_only_after_fencing() {
+    let cluster = root_cluster!(3);
+    let (agent, gate) = (cluster.dir.join("agent"), cluster.dir.join("gate"));
+    cluster.ok(
+        1,
+        &format!("printf '#!/bin/sh\\ntest -e {}' > {1}; chmod +x {1}", gate.display(), agent.display()),
+    );
+    for node in [1, 2] {
+        let config = cluster.node_dir(node).join("node.toml");
+        let old = std::fs::read_to_string(&config).unwrap();
+        std::fs::write(config, format!("{old}\n[[fence]]\nnode = 'node3'\nagent = {agent:?}\n")).unwrap();
+        assert!(cluster.ssi_on(node).args(["node", "reload"]).status().unwrap().success());
+    }
+    let _disk = Disk::export(&cluster, "3,2");
+    let mut holder = hold_files(&cluster);
+    cluster.kill_node(3);
+    wait_until("it waits", LIMIT, || cluster.sh(1, "ssi mounts").out.contains("until this node is fenced"));
+    assert_eq!(cluster.sh(1, "timeout 3 ls /exported").code, 124);
+    std::fs::write(gate, "").unwrap();
+    check_files(&cluster, &mut holder);
+}
+
+#[test]
+fn a_build_on_a_volume_outlives_the_owner() {
+    const BUILD: &str = "cd /exported; for n in $(seq 40); do seq $n 3000 > $n.c && cp $n.c $n.tmp && mv $n.tmp $n.o || exit; \
+        echo $n >> /dev/shm/built; done";
+    let cluster = root_cluster!(3);
+    cluster.ok(1, "ssi fs status --wait && ssi volume create v 64M --copies 2 && ssi export add 3:/ /exported --volume v");
+    let mut holder = hold_files(&cluster);
+    let build = std::thread::scope(|scope| {
+        let build = scope.spawn(|| cluster.sh(1, BUILD));
+        holder.await_value("path.exists('../3.o')", "True");
+        cluster.kill_node(3);
+        build.join().unwrap()
+    });
+    assert!(
+        build.code == 0 || build.err.contains("Input/output error") || build.err.contains("I/O error"),
+        "{build:?}"
+    );
+    cluster.ok(1, "cd /exported; for n in $(cat /dev/shm/built) *.o; do seq ${n%.o} 3000 | cmp - ${n%.o}.o || exit; done");
+    check_files(&cluster, &mut holder);
+    cluster.ok(1, "ssi export move /exported 2");
+    check_files(&cluster, &mut holder);
+}

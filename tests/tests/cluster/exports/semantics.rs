@@ -1,0 +1,93 @@
+//! An export behaves like one local disk.
+
+use super::{Disk, Program, export_directory, refused};
+use crate::files::{history, restart_daemon};
+use ssi_tests::scaled;
+
+#[test]
+fn callers_have_their_own_rights_and_stay_inside() {
+    let cluster = root_cluster!(2);
+    cluster.ok(
+        2,
+        "cd /dev/shm; echo secret > outside; mount -m -t tmpfs none own/below; touch own/below/hidden",
+    );
+    cluster.ok(2, "ln -s /dev/shm/outside /dev/shm/own/link; ssi export add 2:/dev/shm/own /exported");
+    refused(&cluster, "cat /exported/link", "No such file");
+    assert_eq!(cluster.ok(1, "ls /exported/below"), "");
+    cluster.ok(1, "cd /exported; install -d -m 2770 -g 77 team; install -m 711 /bin/echo .; install -m 4777 /dev/null setuid");
+    let user = |groups, script| {
+        format!("cd /exported; setpriv --reuid 1234 --regid 1234 --groups {groups} sh -c '{script}'")
+    };
+    assert_eq!(
+        cluster.ok(1, &user(77, "umask 27; ./echo hi > team/file; stat -c %u:%g:%a:%s team/file")),
+        "1234:77:640:3"
+    );
+    assert_eq!(cluster.ok(1, &user(78, "echo >> setuid; stat -c %a setuid")), "777");
+    refused(&cluster, &user(78, "cat team/file"), "Permission denied");
+    refused(&cluster, &user(77, "chown 0 team/file"), "not permitted");
+    // u::rwx, u:1234:r-x, g::rwx, m::rwx, o::---
+    let acl = "02000000 01000700ffffffff 02000500d2040000 04000700ffffffff 10000700ffffffff 20000000ffffffff";
+    let mut program = Program::on(&cluster, 2);
+    program.run(&format!("setxattr('/exported/team', 'system.posix_acl_access', bytes.fromhex('{acl}'))"));
+    assert_eq!(cluster.ok(1, &user(78, "cat team/file")), "hi");
+    cluster.ok(1, "cp -a /exported/team /exported/copy");
+    assert_eq!(cluster.ok(1, &user(78, "cat copy/file")), "hi");
+    program.expect("mmap.mmap(f := open('/exported/team/file', O_RDWR), 2)", "ENODEV");
+    program.expect("mmap.mmap(f, 2, mmap.MAP_PRIVATE)[:]", "b'hi'");
+}
+
+#[test]
+fn locks_exclude_nodes_and_the_host_through_daemon_restarts() {
+    let cluster = root_cluster!(2);
+    export_directory(&cluster);
+    let [mut one, mut two, mut host] = [1, 2, 2].map(|node| Program::on(&cluster, node));
+    one.run("f := open('/exported/f', O_RDWR | O_CREAT), flock(f, LOCK_EX), lockf(f, LOCK_EX, 10)");
+    two.run("f := open('/exported/f', O_RDWR)");
+    host.run("f := open('/dev/shm/own/f', O_RDWR)");
+    for (node, daemon) in [(1, "ssid"), (2, "ssid"), (2, "ssid-data")] {
+        restart_daemon(&cluster, node, daemon);
+    }
+    for other in [&mut two, &mut host] {
+        other.expect("flock(f, LOCK_SH | LOCK_NB)", "EAGAIN");
+        other.expect("lockf(f, LOCK_SH | LOCK_NB, 1, 9)", "EAGAIN");
+        other.run("lockf(f, LOCK_SH | LOCK_NB, 1, 10)");
+    }
+    one.expect("system('timeout 0.3 flock /exported/f true') >> 8", "124");
+    two.begin("lockf(f, LOCK_EX, 10), flock(f, LOCK_EX), read(f, 9)");
+    one.run("write(f, b'last'), close(f)");
+    assert_eq!(two.result(), "(None, None, b'last')");
+}
+
+#[test]
+fn sqlite_counts_exactly_from_two_nodes_while_the_export_moves() {
+    let cluster = root_cluster!(2);
+    let _disk = Disk::export(&cluster, "1,2");
+    let mut programs = [1, 2].map(|node| Program::on(&cluster, node));
+    for program in &mut programs {
+        program
+            .run("sql := __import__('sqlite3').connect('/exported/db', 100, isolation_level=None).execute");
+        program.run("sql('create table if not exists t (n unique)')");
+    }
+    programs
+        .iter_mut()
+        .for_each(|each| each.begin("len([sql('insert into t select count(*) from t') for _ in range(40)])"));
+    cluster.ok(1, "ssi export move /exported 2");
+    assert_eq!(programs.each_mut().map(Program::result), ["40", "40"]);
+    programs[0]
+        .expect("next(sql('select max(n) from t')), next(sql('pragma integrity_check'))", "((79,), ('ok',))");
+}
+
+#[test]
+fn nodes_that_race_get_only_results_of_a_local_disk_through_moves() {
+    let (cluster, seed) = (root_cluster!(3, "--no-shm"), history::first_seed());
+    let _disk = Disk::export(&cluster, "1,2,3");
+    cluster.ok(1, "touch /exported/is-export");
+    let (lines, ended_well) = history::record(&cluster, 1, "/exported/history", seed, |progress| {
+        for turn in 1..=scaled(2, 60) {
+            cluster.ok(1, &format!("ssi export move /exported {}", turn % 3 + 1));
+            progress();
+        }
+    });
+    assert!(ended_well, "seed {seed}: a program failed");
+    history::check(&cluster, seed, &lines, 300);
+}
