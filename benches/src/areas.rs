@@ -4,6 +4,8 @@
 mod cluster;
 #[cfg(feature = "cluster")]
 pub mod dlm;
+#[cfg(feature = "cluster")]
+pub mod exports;
 pub mod fabric;
 #[cfg(feature = "cluster")]
 pub mod fs;

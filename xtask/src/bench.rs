@@ -7,8 +7,8 @@ use crate::run::Cmd;
 use crate::setup::{self, Prerequisites};
 use crate::{paths, peers};
 
-const AREAS: [&str; 9] =
-    ["launch", "pm", "migrate", "fs", "membership", "dlm", "services", "volumes", "fabric"];
+const AREAS: [&str; 10] =
+    ["launch", "pm", "migrate", "fs", "membership", "dlm", "services", "volumes", "exports", "fabric"];
 /// Must enable the same features of all dependencies as the builds of `demo` and `install`, or cargo compiles everything again.
 pub const BUILD: &str = "build --release --package node --package ssi-benches";
 
@@ -19,7 +19,7 @@ pub struct Options {
     areas: Vec<String>,
     /// Only these rows. Of fs: stream, interleaved, read4k, metadata, small, tree, encrypted, passthrough, copies, failover, hang,
     /// repair, mapped, quota, scaling, memory, million, rdma. Of launch: starts, getjobs, array1000, array10000. Of
-    /// services: restart, failover, address, throughput, idle. Of volumes: write, pgbench, failover
+    /// services: restart, failover, address, throughput, idle. Of volumes: write, pgbench, failover. Of exports: sshfs, move
     #[arg(long, value_name = "ROW,..")]
     only: Option<String>,
 }
@@ -66,6 +66,11 @@ fn set_up(area: &str) -> Result<(), Error> {
             peers::IPERF.provide().and_then(|()| peers::KEEPALIVED.provide())
         }
         "volumes" => setup::ready_for(Prerequisites::Volumes).and_then(|()| setup::postgresql()),
+        "exports" => {
+            setup::ready_for(Prerequisites::Volumes)?;
+            setup::ready_for(Prerequisites::BenchLaunch)?;
+            peers::OPENSSH.provide().and_then(|()| peers::SSHFS.provide())
+        }
         "fabric" => Ok(()),
         _ => setup::ready_for(Prerequisites::Cluster),
     }

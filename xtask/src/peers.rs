@@ -27,6 +27,8 @@ pub const OPENSSH: PeerPackages = PeerPackages {
     packages: &["openssh-server", "openssh-sftp-server"],
     programs: &["sshd"],
 };
+pub const SSHFS: PeerPackages =
+    PeerPackages { directory: "sshfs", packages: &["sshfs"], programs: &["sshfs"] };
 pub const IPERF: PeerPackages =
     PeerPackages { directory: "iperf3", packages: &["iperf3"], programs: &["iperf3"] };
 pub const COROSYNC: PeerPackages =

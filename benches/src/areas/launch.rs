@@ -3,7 +3,7 @@
 mod arrays;
 mod jobs;
 mod queue;
-mod ssh;
+pub(super) mod ssh;
 
 use super::cluster::{cluster, in_view};
 use super::print;

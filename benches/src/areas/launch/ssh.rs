@@ -21,7 +21,8 @@ mount --bind shadow /etc/shadow
 mount -t tmpfs -o mode=755 tmpfs /run
 mkdir /run/sshd
 exec "$(command -v sshd)" -D -e -f /dev/null -h "$PWD/host_key" -o "AuthorizedKeysFile $PWD/key.pub" \
-    -o 'ListenAddress 10.77.0.2' -o 'PidFile none' -o 'StrictModes no' -o 'PasswordAuthentication no'"#;
+    -o 'ListenAddress 10.77.0.2' -o 'PidFile none' -o 'StrictModes no' -o 'PasswordAuthentication no' \
+    -o 'Subsystem sftp internal-sftp'"#;
 
 /// An sshd on node 2, and the keys with which node 1 logs in there.
 pub struct SshSetup {
@@ -56,6 +57,11 @@ impl SshSetup {
             sleep_for(Duration::from_millis(100));
         }
         Ok(ssh)
+    }
+
+    /// The file of the client's private key.
+    pub fn key(&self) -> std::path::PathBuf {
+        self.dir.path().join("key")
     }
 
     /// The median time of `ssh HOST true`, in microseconds.
