@@ -30,8 +30,9 @@ pub fn unmount(name: &Name, force: bool) -> Result<(), Error> {
         if let Some(owner) = attachment.owner {
             return Err(Error::Owned { name: name.clone(), owner });
         }
-        let users =
-            Process::all().filter(|process| process.uses(attachment.device.id) && !is_holder(process));
+        let device = attachment.device.id;
+        let users = Process::all()
+            .filter(|process| process.uses(device) && !is_holder(process) || process.pins(device));
         let users: Vec<_> = users
             .take(PROCESSES_NAMED_MAX)
             .map(|user| format!("{} (pid {})", user.name(), user.pid))

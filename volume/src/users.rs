@@ -56,6 +56,15 @@ impl Process {
             || self.read("maps").lines().any(|line| line.split(' ').nth(3) == Some(&number))
     }
 
+    /// True if its user namespace has a copy of the device's mount, which the kernel does not let anyone unmount.
+    pub fn pins(&self, device: Dev) -> bool {
+        let [own, view] =
+            [self, &Process { pid: 1 }].map(|process| fs::read_link(process.file("ns/user")).ok());
+        own != view
+            && self.namespace() != Process { pid: 1 }.namespace()
+            && !self.mounts_of(device).is_empty()
+    }
+
     /// Where its namespace has the device mounted, the latest first.
     pub fn mounts_of(&self, device: Dev) -> Vec<PathBuf> {
         let number = format!("{}:{}", major(device), minor(device));

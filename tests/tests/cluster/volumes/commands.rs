@@ -82,6 +82,10 @@ fn unmounting_names_the_users_and_reaches_other_mount_namespaces() {
     cluster.ok(1, &format!("ssi volume mount v {point}"));
     let (bystander, user) = (start("unshare -m"), start(&format!("cd {point};")));
     refused(&cluster, "ssi volume unmount v", &format!("busy with sleep (pid {user})"));
+    if cluster.sh(1, "unshare -Urm true").code == 0 {
+        let container = start("unshare -Urm");
+        refused(&cluster, "ssi volume unmount v", &format!("sleep (pid {container})"));
+    }
     cluster.ok(1, &format!("ssi volume unmount v --force && kill -0 {bystander}"));
     wait_until("it is free", LIMIT, || listed(&cluster)["state"] == "free");
 }
