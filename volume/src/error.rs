@@ -24,8 +24,8 @@ pub enum Error {
     NotHere(Name),
     #[error("volume {name} is mounted for {owner}; stop that first")]
     Owned { name: Name, owner: String },
-    #[error("service {service} needs volume {name}; remove or change the service first")]
-    Needed { name: Name, service: String },
+    #[error("{owner} needs volume {name}; remove or change that first")]
+    Needed { name: Name, owner: String },
     #[error("volume {name} is busy with {processes}; end them, or give --force to kill them")]
     Busy { name: Name, processes: String },
     #[error(

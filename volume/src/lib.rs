@@ -28,7 +28,7 @@ pub use error::Error;
 pub use filesystem::{Filesystem, find_program};
 pub use helper::Mounter;
 pub use manage::{create, remove, resize};
-pub use mounting::{attach, is_mounted, mount};
+pub use mounting::{attach, enter_view, is_mounted, mount};
 pub use name::{InvalidName, Name, Owner};
 pub use release::unmount;
 pub use sys::become_io_flusher;

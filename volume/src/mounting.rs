@@ -5,11 +5,21 @@ use crate::catalog::Label;
 use crate::error::step;
 use crate::image::Store;
 use crate::loop_device::LoopDevice;
+use crate::users::Process;
 use crate::{Error, Filesystem, Name, Owner, sys};
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::Path;
+
+/// Leaves a copy of the node view, such as that of `localview`, in which a mount would be hidden from the node's other processes.
+///
+/// # Errors
+/// The caller is root only in a user namespace of its own.
+pub fn enter_view() -> Result<(), Error> {
+    let namespace = File::open(Process { pid: 1 }.file("ns/mnt"));
+    namespace.and_then(|namespace| sys::enter_mount_namespace(&namespace)).map_err(|_| Error::NotRoot)
+}
 
 /// True if this node has the volume mounted at `directory`. It asks no daemon.
 pub fn is_mounted(name: &Name, directory: &Path) -> bool {

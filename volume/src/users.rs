@@ -56,13 +56,16 @@ impl Process {
             || self.read("maps").lines().any(|line| line.split(' ').nth(3) == Some(&number))
     }
 
-    /// True if its user namespace has a copy of the device's mount, which the kernel does not let anyone unmount.
+    /// True if its user namespace has a private copy of the device's mount, which the kernel does not let anyone unmount.
     pub fn pins(&self, device: Dev) -> bool {
         let [own, view] =
             [self, &Process { pid: 1 }].map(|process| fs::read_link(process.file("ns/user")).ok());
+        let number = format!("{}:{}", major(device), minor(device));
+        let is_private_copy =
+            |line: &str| line.split(' ').nth(2) == Some(&number) && !line.contains(" master:");
         own != view
             && self.namespace() != Process { pid: 1 }.namespace()
-            && !self.mounts_of(device).is_empty()
+            && self.read("mountinfo").lines().any(is_private_copy)
     }
 
     /// Where its namespace has the device mounted, the latest first.

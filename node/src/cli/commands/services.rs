@@ -167,6 +167,7 @@ fn define(
         }
         for (_, volume) in program.mounts() {
             volume::catalog::find(sockets, &volume)?;
+            super::volumes::check_unexported(sockets, &volume)?;
         }
         services.insert(name, definition);
     }

@@ -172,6 +172,7 @@ impl Change {
         // This command's own directory must not keep a volume busy, and may be missing on the other node.
         std::env::set_current_dir("/").map_err(Error::step("enter /"))?;
         if sockets.in_view && node == local {
+            volume::enter_view()?;
             return self.run_here(sockets, &table.name_of(node)).map(|()| 0);
         }
         let mut spec = spec(sockets, self.command_line())?;
@@ -215,8 +216,11 @@ impl Change {
             }
             Change::Remove { name, force } => {
                 if let Some(service) = service_of(sockets, &name)? {
-                    return Err(volume::Error::Needed { name, service: service.name }.into());
+                    return Err(
+                        volume::Error::Needed { name, owner: format!("service {}", service.name) }.into()
+                    );
                 }
+                check_unexported(sockets, &name)?;
                 with_progress("removing", || volume::remove(&name, force))
             }
             Change::Mount { name, directory, .. } => {
@@ -237,6 +241,9 @@ impl Change {
                         volume::Error::Owned { name, owner: format!("service {}", service.name) }.into()
                     );
                 }
+                if force {
+                    check_unexported(sockets, &name)?;
+                }
                 with_progress("writing back", || volume::unmount(&name, force))
             }
         }
@@ -248,6 +255,18 @@ fn service_of(sockets: &SocketPaths, name: &Name) -> Result<Option<ServiceStatus
     let names_it = |own: &Definition| own.program.mounts().iter().any(|(_, volume)| volume == name);
     let mut services = crate::client::services::current(sockets)?.into_iter();
     Ok(services.find(|service| service.definition.as_ref().is_some_and(names_it)))
+}
+
+/// Refuses a volume that an export names.
+pub(super) fn check_unexported(sockets: &SocketPaths, name: &Name) -> Result<(), Error> {
+    let entries = exports::client::call(&sockets.admin_socket(), exports::wire::Operation::List(()))?.entries;
+    let mut definitions = entries.into_iter().map(|entry| entry.definition);
+    match definitions.find(|own| own.kind() == exports::Kind::Volume && own.source == name.as_str()) {
+        Some(export) => {
+            Err(volume::Error::Needed { name: name.clone(), owner: format!("export {}", export.path) }.into())
+        }
+        None => Ok(()),
+    }
 }
 
 /// Runs `work`, and shows on a terminal for how long it has been `doing` that.

@@ -79,7 +79,7 @@ fn unmounting_names_the_users_and_reaches_other_mount_namespaces() {
         wait_until("it sleeps", LIMIT, || cluster.ok(1, &format!("cat /proc/{pid}/comm")) == "sleep");
         pid
     };
-    cluster.ok(1, &format!("ssi volume mount v {point}"));
+    cluster.ok(1, &format!("localview ssi volume mount v {point}"));
     let (bystander, user) = (start("unshare -m"), start(&format!("cd {point};")));
     refused(&cluster, "ssi volume unmount v", &format!("busy with sleep (pid {user})"));
     if cluster.sh(1, "unshare -Urm true").code == 0 {
@@ -104,4 +104,15 @@ fn xfs_grows_mounted_or_not_and_never_shrinks() {
     refused(&cluster, "ssi volume unmount v && ssi volume resize v 320M --force", "cannot shrink");
     cluster.ok(2, &format!("ssi volume resize v 480M && ssi volume mount v {point}"));
     assert_eq!(mebibytes(), before + 160);
+}
+
+#[test]
+#[ignore = "long"]
+fn an_exported_volume_is_left_to_its_export() {
+    let (cluster, point) = with_volume!(1);
+    cluster.ok(1, "ssi export add --volume v /exported");
+    let service = format!("service add s --volume v:{point} -- true");
+    for arguments in ["volume unmount v --force", "volume remove v --force", &service] {
+        refused(&cluster, &format!("ssi {arguments}"), "export /exported needs volume v");
+    }
 }
