@@ -14,12 +14,14 @@ mod kernel;
 mod machine;
 mod monitor;
 mod qemu;
+mod switch;
 
 pub use arch::Arch;
 pub use cable::VirtualCable;
 pub use guest::{GuestScript, ScriptResult, quoted};
-pub use machine::MachineConfig;
+pub use machine::{MachineConfig, RunningMachine};
 pub use qemu::qemu;
+pub use switch::VirtualSwitch;
 
 use crate::error::Error;
 

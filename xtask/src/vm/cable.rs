@@ -13,8 +13,8 @@ pub struct VirtualCable(RunDirectory);
 pub struct CableEnd {
     /// QEMU runs here, because a socket's path is limited to 107 bytes.
     pub(super) directory: PathBuf,
-    own: u8,
-    other: u8,
+    pub(super) own: u8,
+    pub(super) other: u8,
 }
 
 impl VirtualCable {

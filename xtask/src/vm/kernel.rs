@@ -36,11 +36,15 @@ const MODULES: [&str; 14] = [
     "overlay",
 ];
 
+/// The modules that a script can load with `modprobe -d DIRECTORY`.
+const OPTIONAL_MODULES: [&str; 8] =
+    ["virtio_blk", "crc32c_generic", "dm_mod", "dlm", "gfs2", "loop", "ext4", "xfs"];
+
 /// Returns the directory with `vmlinux`, `busybox`, the modules, and `order`, which lists them in loading order. Downloads them
 /// on first use.
 pub fn ready(cache: &Path, arch: Arch) -> Result<PathBuf, Error> {
-    // Raise the number in this name whenever `MODULES` changes.
-    let kernel = cache.join(format!("kernel-2-{}", arch.name()));
+    // Raise the number in this name whenever a list of modules changes.
+    let kernel = cache.join(format!("kernel-3-{}", arch.name()));
     if kernel.join("order").exists() {
         return Ok(kernel);
     }
@@ -68,13 +72,16 @@ fn fetch(stage: &Path, arch: Arch) -> Result<PathBuf, Error> {
         Arch::X86_64 => uncompress(&image, &whole)?,
         Arch::Aarch64 => copy(&image, &whole.join("vmlinux"))?,
     }
-    let depmod = crate::setup::program("depmod").unwrap_or_else(|| "depmod".into());
-    Cmd::new([depmod])
-        .args(["-b".as_ref(), tree.as_os_str(), version.as_ref()])
-        .timeout(UNPACK_TIMEOUT)
-        .checked()?;
-    take_modules(&tree.join("lib/modules").join(version), &whole)?;
+    let modules = Path::new("lib/modules").join(version);
+    depmod(&tree, version)?;
+    take_modules(&tree.join(&modules), &whole, &whole.join(&modules))?;
+    depmod(&whole, version)?;
     Ok(whole)
+}
+
+fn depmod(root: &Path, version: &str) -> Result<(), Error> {
+    let depmod = Cmd::new([crate::setup::program("depmod").unwrap_or_else(|| "depmod".into())]);
+    depmod.args(["-b".as_ref(), root.as_os_str(), version.as_ref()]).timeout(UNPACK_TIMEOUT).checked().map(drop)
 }
 
 /// Downloads the packages and returns the kernel package's name. A failure is `Error::Missing`, so the tests are skipped.
@@ -126,13 +133,17 @@ fn uncompress(packed: &Path, whole: &Path) -> Result<(), Error> {
     copy(packed, &whole.join("vmlinux"))
 }
 
-/// Copies the modules that are needed, and writes the order in which they are loaded.
-fn take_modules(modules: &Path, whole: &Path) -> Result<(), Error> {
+/// Copies the modules that are needed, and writes the order in which they are loaded. Optional ones go to `optional`.
+fn take_modules(modules: &Path, whole: &Path, optional: &Path) -> Result<(), Error> {
     let read = |name: &str| {
         let path = modules.join(name);
         fs::read_to_string(&path).map_err(Error::io(format!("read {}", path.display())))
     };
     let (dep, builtin) = (read("modules.dep")?, read("modules.builtin")?);
+    fs::create_dir_all(optional).map_err(Error::io("make a directory"))?;
+    for path in loading_order(&dep, &builtin, &OPTIONAL_MODULES)?.into_iter().chain(["modules.builtin"]) {
+        copy(&modules.join(path), &optional.join(path.rsplit('/').next().unwrap_or(path)))?;
+    }
     let order = loading_order(&dep, &builtin, &MODULES)?;
     let mut names = String::new();
     for path in order {

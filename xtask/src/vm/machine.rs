@@ -140,11 +140,7 @@ impl MachineConfig {
         timeout: Duration,
         on_line: &mut dyn FnMut(usize, &str),
     ) -> Result<Vec<ScriptResult>, Error> {
-        let run_dir = RunDirectory::new(&self.cache)?;
-        let (root, target) = (paths::root(), paths::target()?);
-        let kept: &[&Path] = if self.root == Path::new("/") { &[&root, &target] } else { &[] };
-        let first = guest::initramfs(&self.kernel, self.nodes, scripts, kept)?;
-        fs::write(run_dir.0.join("first-files"), first).map_err(Error::io("write the first file system"))?;
+        let run_dir = self.run_directory(scripts)?;
         let monitor = QemuMonitor::new(&run_dir.0)?;
         let mut running = self.command(&run_dir.0).args(monitor.arguments()).start()?;
         let begin = Instant::now();
@@ -185,6 +181,27 @@ impl MachineConfig {
                 Ok(outcomes)
             }
         }
+    }
+
+    /// Boots the machine with further arguments for QEMU, and leaves it running.
+    pub fn start(&self, script: GuestScript, arguments: &[String]) -> Result<RunningMachine, Error> {
+        let run_dir = self.run_directory(&[script])?;
+        Ok(RunningMachine { qemu: self.command(&run_dir.0).args(arguments).start()?, run_dir })
+    }
+
+    /// The argument of `modprobe -d` in the guest.
+    pub fn module_root(&self) -> &Path {
+        &self.kernel
+    }
+
+    /// A new directory with the initramfs for these scripts.
+    fn run_directory(&self, scripts: &[GuestScript]) -> Result<RunDirectory, Error> {
+        let run_dir = RunDirectory::new(&self.cache)?;
+        let (root, target) = (paths::root(), paths::target()?);
+        let kept: &[&Path] = if self.root == Path::new("/") { &[&root, &target] } else { &[] };
+        let first = guest::initramfs(&self.kernel, self.nodes, scripts, kept)?;
+        fs::write(run_dir.0.join("first-files"), first).map_err(Error::io("write the first file system"))?;
+        Ok(run_dir)
     }
 
     fn command(&self, run_dir: &Path) -> Cmd {
@@ -231,6 +248,27 @@ impl MachineConfig {
             Some(plug) => run.args(plug.arguments()).directory(&plug.directory),
             None => run,
         }
+    }
+}
+
+/// A machine that loses its power when dropped.
+pub struct RunningMachine {
+    qemu: RunningCmd,
+    run_dir: RunDirectory,
+}
+
+impl RunningMachine {
+    /// Fails with the machine's last output if it has stopped.
+    pub fn check(&mut self) -> Result<(), Error> {
+        if !self.qemu.has_ended()? {
+            return Ok(());
+        }
+        let console = fs::read_to_string(self.run_dir.0.join("console")).unwrap_or_default();
+        Err(Error::Command {
+            why: "the machine has stopped".into(),
+            command: self.qemu.command_line(),
+            output: self.qemu.text() + &last_lines(&console, DUMP_LINES_SHOWN),
+        })
     }
 }
 
