@@ -1,0 +1,98 @@
+//! lvmlockd's surroundings, and what LVM is doing on this machine.
+
+use crate::error::Error;
+use crate::process::Process;
+use crate::state::State;
+use crate::store::{self, names};
+use crate::wire::{Feature, SOCKET_VARIABLE};
+use crate::{Config, prerequisites};
+use base::NodeId;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::Path;
+use tokio::process::Command;
+
+pub const LVMLOCKD: &str = "lvmlockd";
+const RUN_DIRECTORY: &str = "/run/lvm";
+/// What lvmlockd sees as `/sys/kernel`, where it expects dlm_controld's files.
+const KERNEL: &str = "kernel";
+const CLUSTER: &str = "kernel/config/dlm/cluster";
+const START: &str = r#"mount --bind "$1" /sys/kernel && exec "$0" --foreground --gl-type dlm --adopt 1"#;
+
+pub fn start(config: &Config, cluster: &str) -> Result<Process, Error> {
+    let libraries = store::path("lib");
+    for directory in [&store::path(CLUSTER), &libraries, Path::new(RUN_DIRECTORY)] {
+        fs::create_dir_all(directory).map_err(Error::file(directory))?;
+    }
+    fs::write(store::path(CLUSTER).join("cluster_name"), format!("{cluster}\n"))?;
+    let library = prerequisites::library()
+        .ok_or_else(|| Error::Program(LVMLOCKD, "our libdlm_lt is missing".into()))?;
+    let link = libraries.join("libdlm_lt.so.3");
+    let _ = fs::remove_file(&link);
+    std::os::unix::fs::symlink(library, link)?;
+    let mut search = libraries.into_os_string();
+    if let Some(inherited) = std::env::var_os("LD_LIBRARY_PATH").filter(|path| !path.is_empty()) {
+        search.extend([":".into(), inherited]);
+    }
+    let mut command = Command::new(prerequisites::program("unshare")?);
+    command.args(["--mount", "--propagation", "slave", "sh", "-c", START]);
+    command.args([prerequisites::program(LVMLOCKD)?, store::path(KERNEL)]).env("LD_LIBRARY_PATH", search);
+    command.env(SOCKET_VARIABLE, &config.admin_socket).env(dlm::client::SOCKET_VARIABLE, &config.lock_socket);
+    Process::start(LVMLOCKD, &mut command)
+}
+
+pub fn is_listening() -> bool {
+    std::os::unix::net::UnixStream::connect(Path::new(RUN_DIRECTORY).join("lvmlockd.socket")).is_ok()
+}
+
+/// Lists this node's lockspaces, for adoption, and their users, for `vgremove`.
+pub fn publish(state: &State, node: NodeId) -> Result<(), Error> {
+    let spaces = store::path(CLUSTER).join("spaces");
+    let own = || state.spaces_of(Feature::Lvm).filter(|(_, space)| space.members.contains_key(&node.0));
+    set_directories(&spaces, own().map(|(name, _)| name.clone()).collect())?;
+    own().try_for_each(|(name, space)| {
+        set_directories(&spaces.join(name).join("nodes"), space.users().iter().map(u32::to_string).collect())
+    })
+}
+
+fn set_directories(parent: &Path, wanted: Vec<String>) -> Result<(), Error> {
+    fs::create_dir_all(parent)?;
+    let found = names(parent)?;
+    wanted
+        .iter()
+        .filter(|name| !found.contains(name))
+        .try_for_each(|name| fs::create_dir(parent.join(name)))?;
+    Ok(found
+        .iter()
+        .filter(|name| !wanted.contains(name))
+        .try_for_each(|name| fs::remove_dir_all(parent.join(name)))?)
+}
+
+/// Whether an LVM command runs. It may rely on locks from an lvmlockd that has gone.
+pub fn has_commands() -> Result<bool, Error> {
+    let is_lvm = |program: std::path::PathBuf| program.ends_with("lvm") || program.ends_with("lvm (deleted)");
+    Ok(names("/proc")?.iter().any(|pid| fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(is_lvm)))
+}
+
+/// The UUIDs of the device mapper's devices.
+pub struct ActiveVolumes(Vec<String>);
+
+impl ActiveVolumes {
+    pub fn read() -> Result<ActiveVolumes, Error> {
+        let mut uuids = Vec::new();
+        for device in names("/sys/block")? {
+            match fs::read_to_string(format!("/sys/block/{device}/dm/uuid")) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                // A device that is being removed.
+                Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ENODEV)) => {}
+                uuid => uuids.push(uuid?),
+            }
+        }
+        Ok(ActiveVolumes(uuids))
+    }
+
+    pub fn contains(&self, resource: &str) -> bool {
+        let wanted = resource.replace('-', "");
+        super::claims::is_volume(resource) && self.0.iter().any(|uuid| uuid.contains(&wanted))
+    }
+}
