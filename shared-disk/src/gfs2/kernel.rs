@@ -1,0 +1,131 @@
+//! The kernel lock manager's files in configfs and sysfs. Writing to them may block.
+
+use super::controller::{Effect, SpaceId};
+use crate::error::Error;
+use crate::state::Host;
+use crate::store::{self, names};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+const CONFIGFS: &str = "/sys/kernel/config";
+const CLUSTER: &str = "/sys/kernel/config/dlm/cluster";
+const LOCKSPACES: &str = "/sys/kernel/dlm";
+/// The size of `struct sockaddr_storage`.
+const ADDRESS_BYTES: usize = 128;
+
+fn write(path: PathBuf, value: impl AsRef<[u8]>) -> Result<(), Error> {
+    let file = fs::File::options().write(true).open(&path);
+    file.and_then(|mut file| file.write_all(value.as_ref())).map_err(Error::file(path))
+}
+
+fn configuration(name: &str) -> PathBuf {
+    Path::new(CLUSTER).join(name)
+}
+
+fn attribute(space: &str, name: &str) -> PathBuf {
+    Path::new(LOCKSPACES).join(space).join(name)
+}
+
+fn remove(directory: &Path) -> Result<(), Error> {
+    if directory.exists() { fs::remove_dir(directory).map_err(Error::file(directory)) } else { Ok(()) }
+}
+
+pub fn is_configured() -> bool {
+    Path::new(CLUSTER).exists()
+}
+
+/// Lets the kernel create lockspaces. `/dev/dlm-monitor` is never opened: closing it would stop them all.
+pub fn configure(own: &Host, cluster: &str) -> Result<(), Error> {
+    if !Path::new(CONFIGFS).join("dlm").exists() {
+        let mounted =
+            rustix::mount::mount("configfs", CONFIGFS, "configfs", rustix::mount::MountFlags::empty(), None);
+        mounted.map_err(io::Error::from).map_err(Error::file(CONFIGFS))?;
+    }
+    let directory = configuration("comms").join(own.node.to_string());
+    if fs::read(directory.join("local")).is_ok_and(|flag| flag == b"1\n") {
+        return Ok(());
+    }
+    fs::create_dir_all(CLUSTER).map_err(Error::file(CLUSTER))?;
+    write(configuration("cluster_name"), cluster)?;
+    write(configuration("recover_callbacks"), "1")?;
+    remove(&directory)?;
+    add_host(own)?;
+    write(directory.join("local"), "1")
+}
+
+/// Makes further mounts fail.
+pub fn unconfigure() -> Result<(), Error> {
+    names(configuration("spaces"))?.iter().try_for_each(|space| remove_space(space))?;
+    retain(&configuration("comms"), &BTreeSet::new())?;
+    remove(Path::new(CLUSTER))
+}
+
+pub fn lockspaces() -> Result<BTreeMap<String, SpaceId>, Error> {
+    let mut spaces = BTreeMap::new();
+    for name in names(LOCKSPACES)? {
+        match fs::read_to_string(attribute(&name, "id")) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV)) => {}
+            id => drop(spaces.insert(name, SpaceId(id?.trim().parse().map_err(io::Error::other)?))),
+        }
+    }
+    Ok(spaces)
+}
+
+fn add_node(parent: &Path, node: u32) -> Result<PathBuf, Error> {
+    let directory = parent.join(node.to_string());
+    fs::create_dir(&directory).map_err(Error::file(&directory))?;
+    write(directory.join("nodeid"), node.to_string()).map(|()| directory)
+}
+
+fn add_host(host: &Host) -> Result<(), Error> {
+    let (family, offset, octets) = match host.address.parse().map_err(io::Error::other)? {
+        IpAddr::V4(ip) => (libc::AF_INET, 4, ip.octets().to_vec()),
+        IpAddr::V6(ip) => (libc::AF_INET6, 8, ip.octets().to_vec()),
+    };
+    let mut address = [0; ADDRESS_BYTES];
+    address[..2].copy_from_slice(&(family as u16).to_ne_bytes());
+    address[offset..][..octets.len()].copy_from_slice(&octets);
+    write(add_node(&configuration("comms"), host.node)?.join("addr"), address)
+}
+
+fn retain(parent: &Path, kept: &BTreeSet<u32>) -> Result<(), Error> {
+    let mut others =
+        names(parent)?.into_iter().filter(|name| !name.parse().is_ok_and(|node| kept.contains(&node)));
+    others.try_for_each(|name| remove(&parent.join(name)))
+}
+
+fn remove_space(space: &str) -> Result<(), Error> {
+    let directory = configuration("spaces").join(space);
+    retain(&directory.join("nodes"), &BTreeSet::new()).and_then(|()| remove(&directory))
+}
+
+pub fn apply(own: base::NodeId, effect: Effect) -> Result<(), Error> {
+    match effect {
+        Effect::Commit(_) => unreachable!("the caller commits"),
+        Effect::Save(progress) => store::save(super::PROGRESS, &progress),
+        Effect::SetId(space) => write(attribute(&space, "id"), SpaceId::of(&space).0.to_string()),
+        Effect::Stop(space) => write(attribute(&space, "control"), "0"),
+        Effect::Start(space) => write(attribute(&space, "control"), "1"),
+        Effect::Finish(space) => write(attribute(&space, "event_done"), "0"),
+        Effect::Refuse(space, why) => {
+            tracing::warn!("gfs2: refusing to mount {space}: {why}");
+            write(attribute(&space, "event_done"), (-libc::EPERM).to_string())
+        }
+        Effect::SetMembers { space, kept, all } => {
+            tracing::info!("gfs2: the nodes of {space} are {all:?}");
+            let directory = configuration("spaces").join(space);
+            fs::create_dir_all(&directory).map_err(Error::file(&directory))?;
+            retain(&directory.join("nodes"), &kept)?;
+            all.difference(&kept).try_for_each(|node| add_node(&directory.join("nodes"), *node).map(drop))
+        }
+        Effect::RemoveSpace(space) => remove_space(&space),
+        Effect::SetPeers { mut kept, all } => {
+            kept.insert(own.0);
+            retain(&configuration("comms"), &kept)?;
+            all.iter().filter(|host| !kept.contains(&host.node)).try_for_each(add_host)
+        }
+    }
+}
