@@ -135,6 +135,12 @@ table::commands! {
     /// The helper that mount(8) runs for the type ssi.
     #[command(name = commands::fs::mount::HELPER, hide = true)]
     MountHelper(commands::fs::mount::MountHelperArgs) => run(dir),
+    /// Share LVM volume groups between the nodes that see their disks.
+    #[command(subcommand)]
+    Lvm(commands::shared_disks::SharedDisk) => run(shared_disk::wire::Feature::Lvm, dir) only_prints,
+    /// Let the nodes mount GFS2 from a shared disk.
+    #[command(subcommand)]
+    Gfs2(commands::shared_disks::SharedDisk) => run(shared_disk::wire::Feature::Gfs2, dir) only_prints,
     /// The fabric: links, rates, refused connections.
     #[command(subcommand)]
     Fabric(commands::fabric::Fabric) => run(dir) only_prints,

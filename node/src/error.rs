@@ -90,6 +90,9 @@ pub enum Error {
     /// An operation on a volume failed.
     #[error(transparent)]
     Volume(#[from] volume::Error),
+    /// A request about shared disks failed.
+    #[error(transparent)]
+    SharedDiskRequest(#[from] shared_disk::client::Error),
     /// A request about addresses failed.
     #[error(transparent)]
     AddressRequest(#[from] address::client::Error),

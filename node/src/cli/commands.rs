@@ -14,6 +14,7 @@ pub mod monitor;
 pub mod openssi;
 pub mod process;
 pub mod services;
+pub mod shared_disks;
 pub mod volumes;
 
 use crate::error::ClusterError;

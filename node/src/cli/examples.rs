@@ -75,6 +75,8 @@ const PAGES: &[(&str, &str, &[&str])] = &[
         DEFAULT_EXIT_CODES,
         &["ssi node join --token TOKEN --address 10.0.0.2", "ssi node start", "ssi node drain 3"],
     ),
+    ("gfs2", DEFAULT_EXIT_CODES, &["onall ssi gfs2 enable", "ssi gfs2 status"]),
+    ("lvm", DEFAULT_EXIT_CODES, &["onall ssi lvm enable", "ssi lvm status --json"]),
     ("nodes", DEFAULT_EXIT_CODES, &["ssi nodes --json"]),
     ("onall", REMOTE_EXIT_CODES, &["onall --label uptime"]),
     ("onclass", REMOTE_EXIT_CODES, &["onclass big free -h"]),

@@ -125,6 +125,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         batch::Config { run_dir: state.run_dir(), registry, procfs: for_queue.into(), cgroups },
     )?;
     let table = records::Table::start(&context)?;
+    super::services::shared_disks::start(&context, &state, &config, table.clone())?;
     address::start(&context, table.clone(), state.run_dir())?;
     super::forwarder::start(&context, &config, table.clone()).await?;
     super::services::supervised::start(&context, &state, table, pm.clone(), for_services, welcome.version)?;

@@ -38,6 +38,7 @@ mod remote;
 mod restarts;
 mod services;
 mod shadows;
+mod shared_disks;
 mod shells;
 mod ssh;
 mod storms;

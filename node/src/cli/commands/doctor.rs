@@ -128,6 +128,7 @@ fn daemons(sockets: &SocketPaths, reply: &Result<Response, admin::Error>) -> Vec
             "start most of the voters (`ssi cluster voters`), and fix any network failure below",
         ),
     }];
+    findings.extend(super::shared_disks::findings(sockets));
     findings.extend(services(sockets, reply.quorum));
     findings.extend(addresses(sockets));
     match sockets.ask_data(RequestKind::Fabric(())) {

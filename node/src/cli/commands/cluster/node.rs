@@ -154,6 +154,7 @@ impl Node {
                     .unwrap_or_else(|| SocketPaths { run_dir: state.run_dir(), in_view: false });
                 crate::cli::commands::fs::check_stop(&sockets, force)?;
                 let _kept_off = crate::cli::commands::services::leave(&sockets);
+                crate::cli::commands::shared_disks::leave(&sockets)?;
                 match sockets.ask_within(RequestKind::Stop(()), STOP_TIMEOUT) {
                     // ssid may exit with its node before it replies. The wait below shows whether the node has stopped.
                     Ok(_) | Err(admin::Error::Closed | admin::Error::Broken(_)) => {}
