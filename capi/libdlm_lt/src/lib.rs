@@ -20,6 +20,7 @@ mod errno;
 mod flags;
 mod lksb;
 mod lock;
+mod lvm;
 mod registry;
 mod space;
 mod space_calls;

@@ -66,7 +66,7 @@ unsafe fn lock(space: &OpenLockspace, arguments: &LockArguments) -> Result<(), c
         Operation::Convert(wire::Convert { lkid: block.lkid(), mode, flags, value, timeout_ms })
     } else {
         let transaction = arguments.transaction;
-        Operation::Lock(wire::Lock { name, mode, flags, parent, timeout_ms, transaction })
+        Operation::Lock(wire::Lock { name: name.clone(), mode, flags, parent, timeout_ms, transaction })
     };
     let is_function = |callback: &Callback| *callback as usize >= PLACEHOLDERS_END;
     let callbacks = Callbacks {
@@ -78,17 +78,24 @@ unsafe fn lock(space: &OpenLockspace, arguments: &LockArguments) -> Result<(), c
     };
     let is_adoption = Flags(flags).has(Flags::ORPHAN);
     let kind = if is_adoption { CallKind::Adopt } else { CallKind::Lock };
-    let (tag, _) =
-        space.begin(what, PendingCall { kind, lkid: 0, callbacks, is_awaited: waits || is_adoption })?;
-    if is_adoption {
-        space.wait_for(tag);
-        return if block.status() == status::OK { Ok(()) } else { Err(block.status().cast_signed()) };
+    let request = || {
+        let (tag, _) =
+            space.begin(what, PendingCall { kind, lkid: 0, callbacks, is_awaited: waits || is_adoption })?;
+        if is_adoption {
+            space.wait_for(tag);
+            return if block.status() == status::OK { Ok(()) } else { Err(block.status().cast_signed()) };
+        }
+        if waits {
+            space.wait_for(tag);
+            return wait_result::result(Some(block));
+        }
+        Ok(())
+    };
+    match &space.claims {
+        Some(_) if !waits && !is_adoption => Err(libc::ENOSYS),
+        Some(claims) => claims.lock(block, &name, mode, request),
+        None => request(),
     }
-    if waits {
-        space.wait_for(tag);
-        return wait_result::result(Some(block));
-    }
-    Ok(())
 }
 
 /// # Safety
@@ -137,7 +144,8 @@ unsafe fn unlock(
     match space.begin(what, PendingCall { kind: CallKind::Unlock, lkid, callbacks, is_awaited }) {
         Ok((tag, _)) if is_awaited => {
             space.wait_for(tag);
-            wait_result::result(block)
+            wait_result::result(block)?;
+            space.claims.iter().try_for_each(|claims| claims.unlocked(lkid))
         }
         Ok(_) => Ok(()),
         Err(libc::EINPROGRESS) => Err(libc::EBUSY),

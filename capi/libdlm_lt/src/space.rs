@@ -7,6 +7,7 @@
 
 use crate::errno;
 use crate::lksb::LksbPtr;
+use crate::lvm::Claims;
 use dlm::client::wire::{Open, Operation, Release};
 use dlm::client::{CallChannel, Connection, NoticeChannel, default_socket};
 use libc::{c_int, c_void};
@@ -89,6 +90,7 @@ pub struct OpenLockspace {
     pub(crate) worker: Mutex<Option<JoinHandle<()>>>,
     /// A duplicate of the notice socket, for polling and for shutting it down during a read.
     pub(crate) pollable: OwnedFd,
+    pub(crate) claims: Option<Claims>,
 }
 
 /// After a reconnect, moves the new notice socket to the descriptor number that the program polls.
@@ -119,8 +121,16 @@ impl OpenLockspace {
     /// # Errors
     /// An `errno`.
     pub(crate) fn open(open: Open) -> Result<OpenLockspace, c_int> {
-        let space = OpenLockspace::connect()?;
-        space.call(Operation::Open(open))?;
+        let space = OpenLockspace { claims: Claims::of(&open.name), ..OpenLockspace::connect()? };
+        match space.call(Operation::Open(open.clone())) {
+            // An earlier lvmlockd has left it, and this one has not adopted it. Claims cover its orphans.
+            Err(libc::EEXIST) if space.claims.is_some() => {
+                space.call(Operation::Release(Release { name: open.name.clone(), force: true }))?;
+                space.call(Operation::Open(open))?
+            }
+            opened => opened?,
+        };
+        space.claims.iter().try_for_each(Claims::join).inspect_err(|_| space.end())?;
         Ok(space)
     }
 
@@ -142,6 +152,7 @@ impl OpenLockspace {
             changed: Condvar::new(),
             worker: Mutex::new(None),
             pollable,
+            claims: None,
         })
     }
 
@@ -197,7 +208,8 @@ impl OpenLockspace {
     /// # Errors
     /// An `errno`.
     pub(crate) fn release(&self, name: Vec<u8>, force: bool) -> Result<(), c_int> {
-        self.call(Operation::Release(Release { name, force })).map(drop)
+        self.call(Operation::Release(Release { name, force }))?;
+        self.claims.iter().try_for_each(Claims::leave)
     }
 
     /// Closes the connection and stops any callback thread. The locks are released when this returns.
