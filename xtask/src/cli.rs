@@ -3,7 +3,7 @@
 use clap::{Parser, Subcommand};
 
 use crate::error::Error;
-use crate::{audit, bench, demo, dist, install, lint, mixed, setup, sim, test, verbs};
+use crate::{audit, bench, demo, dist, install, lint, mixed, setup, shared_disk, sim, test, verbs};
 
 /// Development tasks.
 #[derive(Debug, Parser)]
@@ -46,6 +46,11 @@ pub enum Task {
     /// private link. The first run downloads the toolchain and a Debian arm64 tree into target/mixed. Part of `test --long`. The
     /// last line is `N passed, N failed, N skipped`.
     TestMixed,
+    /// Test LVM and GFS2 in three virtual machines that share a disk
+    ///
+    /// They run Debian's kernel, lvmlockd and GFS2 tools, which are unpacked under target/. Part of `test --long`. The last line is
+    /// `N passed, N failed, N skipped`.
+    TestSharedDisk(shared_disk::Options),
     /// Run the layer check, rustfmt and clippy, with warnings as errors
     Lint,
     /// Benchmark against peers: launch, pm, migrate, fs, membership, dlm, services, volumes, exports, fabric
@@ -78,6 +83,7 @@ impl Task {
             Self::Sim(options) => sim::command(options),
             Self::TestVerbs(options) => verbs::command(options),
             Self::TestMixed => mixed::command(),
+            Self::TestSharedDisk(options) => shared_disk::command(options),
             Self::Lint => lint::command(),
             Self::Bench(options) => bench::command(options),
             Self::Install(options) => install::command(options),
@@ -108,6 +114,7 @@ mod tests {
             "sim replog dlm --seeds 10 --nodes 100000 --seed 4294967295",
             "test-verbs --bench --count --nodes 2 --long -- ls -l",
             "test-mixed",
+            "test-shared-disk --script s --no-build",
             "lint",
             "bench fs launch --only stream,rdma",
             "install --prefix p --from f",

@@ -23,6 +23,7 @@ mod peers;
 mod picture;
 mod run;
 mod setup;
+mod shared_disk;
 mod sim;
 mod summary;
 mod sys;

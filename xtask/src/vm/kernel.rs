@@ -81,7 +81,11 @@ fn fetch(stage: &Path, arch: Arch) -> Result<PathBuf, Error> {
 
 fn depmod(root: &Path, version: &str) -> Result<(), Error> {
     let depmod = Cmd::new([crate::setup::program("depmod").unwrap_or_else(|| "depmod".into())]);
-    depmod.args(["-b".as_ref(), root.as_os_str(), version.as_ref()]).timeout(UNPACK_TIMEOUT).checked().map(drop)
+    depmod
+        .args(["-b".as_ref(), root.as_os_str(), version.as_ref()])
+        .timeout(UNPACK_TIMEOUT)
+        .checked()
+        .map(drop)
 }
 
 /// Downloads the packages and returns the kernel package's name. A failure is `Error::Missing`, so the tests are skipped.
