@@ -133,6 +133,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c", "libfuse3-dev", Prerequisites::BenchFs),
     ("apt-get", "apt", Prerequisites::Verbs),
     ("dpkg-deb", "dpkg", Prerequisites::Verbs),
+    ("/sbin/mkfs.ext4", "e2fsprogs", Prerequisites::Verbs),
     ("depmod", "kmod", Prerequisites::Verbs),
     ("xz", "xz-utils", Prerequisites::Verbs),
     // The virtual machine runs these from the host's filesystem.

@@ -46,7 +46,7 @@ struct ScaleTest {
 /// Selects the simulations among a crate's unit tests.
 const UNIT_TESTS: &str = "--lib sim::";
 
-const ALL: [Simulation; 8] = [
+const ALL: [Simulation; 9] = [
     Simulation {
         name: "replog",
         package: "replog",
@@ -121,6 +121,14 @@ const ALL: [Simulation; 8] = [
         large: None,
         nodes_max: None,
     },
+    Simulation {
+        name: "shared-disk",
+        package: "shared-disk",
+        selector: UNIT_TESTS,
+        prefix: "SHARED_DISK",
+        large: None,
+        nodes_max: None,
+    },
 ];
 
 /// One invocation of `cargo test`.
@@ -138,7 +146,7 @@ struct SimRun {
 
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// replog, membership, dlm, cluster (whole nodes), fs, services, address, exports, or all [default: all]
+    /// replog, membership, dlm, cluster (whole nodes), fs, services, address, exports, shared-disk, or all [default: all]
     #[arg(value_name = "SIMULATION")]
     simulations: Vec<String>,
     /// The number of seeds for each simulation [default: 2000; with --nodes: 1]
@@ -212,7 +220,7 @@ fn chosen(args: &[String]) -> Result<Vec<&'static Simulation>, Error> {
     let find = |name: &&str| {
         let known = || {
             format!(
-                "no simulation `{name}`; there are replog, membership, dlm, cluster, fs, services, address, exports, and all"
+                "no simulation `{name}`; there are replog, membership, dlm, cluster, fs, services, address, exports, shared-disk, and all"
             )
         };
         ALL.iter().find(|simulation| simulation.name == *name).ok_or_else(|| Error::Usage(known()))
@@ -282,11 +290,11 @@ mod tests {
         };
         assert_eq!(
             names("").unwrap(),
-            ["replog", "membership", "dlm", "cluster", "fs", "services", "address", "exports"]
+            ["replog", "membership", "dlm", "cluster", "fs", "services", "address", "exports", "shared-disk"]
         );
         assert_eq!(
             names("all").unwrap(),
-            ["replog", "membership", "dlm", "cluster", "fs", "services", "address", "exports"]
+            ["replog", "membership", "dlm", "cluster", "fs", "services", "address", "exports", "shared-disk"]
         );
         assert_eq!(names("dlm").unwrap(), ["dlm"]);
         assert!(names("fuse").unwrap_err().to_string().contains("`fuse`"));
