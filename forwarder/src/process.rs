@@ -24,6 +24,7 @@ use tokio::net::UnixStream;
 /// The first argument with which the `ssi` binary acts as the forwarder. The state directory follows.
 pub const ARGUMENT: &str = "file-forwarder";
 const DISK_THREADS_MAX: usize = 128;
+const PAGE_BYTES: usize = 1 << 20;
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Prepares the process, and builds the runtime for [`run`]. It has one thread, so tasks interleave only where they await.
@@ -136,19 +137,27 @@ impl Process {
             Ok(Purpose::Operate) => self.server.answer(from, request, message).await,
             Ok(Purpose::Ping) if self.server.served().contains(&request.tree) => Reply::default(),
             Ok(Purpose::Ping) => Reply::of(Outcome::NotServed),
-            Ok(Purpose::Recover) => self.open_files(TreeId(request.tree), request.epoch).await,
+            Ok(Purpose::Recover) => self.open_files(TreeId(request.tree), request.epoch, request.file).await,
             Err(_) => Reply::failed(Errno::PROTO),
         }
     }
 
-    /// The open files of a tree, once no owner before `epoch` can change them any more.
-    async fn open_files(&self, tree: TreeId, epoch: u64) -> Reply {
+    /// One page of the open files of a tree, once no owner before `epoch` can change them any more.
+    async fn open_files(&self, tree: TreeId, epoch: u64, after: u64) -> Reply {
         let is_current = |map: &ClusterMap| map.route(tree).is_none_or(|route| route.epoch >= epoch);
         let _ = self.peers.map.subscribe().wait_for(is_current).await;
         let (mounts, mut files) = (self.mounts.lock().get(&tree).cloned(), Vec::new());
         for mount in mounts.unwrap_or_default() {
             files.extend(mount.settled_files().await);
         }
+        files.retain(|state| state.file > after);
+        files.sort_by_key(|state| state.file);
+        let mut bytes = 0;
+        files.retain(|state| {
+            let fits = bytes < PAGE_BYTES;
+            bytes += state.encoded_len();
+            fits
+        });
         Reply { files, ..Reply::default() }
     }
 }

@@ -130,9 +130,14 @@ impl Server {
         let mut request =
             Request { purpose: Purpose::Recover.into(), tree: tree.0, epoch, ..Request::default() };
         while let Some(link) = self.peers.link(node, false).await {
-            if let Ok(reply) = self.peers.deliver(&link, &mut request, &Bytes::new(), Priority::Lock).await {
+            let mut files = Vec::new();
+            request.file = 0;
+            while let Ok(reply) = self.peers.deliver(&link, &mut request, &Bytes::new(), Priority::Lock).await
+            {
                 self.clients.lock().entry(link.run).or_insert_with(|| Client::new(node));
-                return reply.files.into_iter().map(|file| (link.run, file)).collect();
+                let Some(last) = reply.files.last() else { return files };
+                request.file = last.file;
+                files.extend(reply.files.into_iter().map(|file| (link.run, file)));
             }
         }
         Vec::new()

@@ -43,7 +43,7 @@ pub(crate) enum Purpose {
     /// Run the FUSE request in the bulk part.
     Operate = 0,
     Ping = 1,
-    /// From a tree's new owner: stop using earlier owners, and list the open files.
+    /// From a tree's new owner: stop using earlier owners, and list further open files.
     Recover = 2,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Request {
     /// The new parent of a rename, or the file to link.
     #[prost(bytes = "bytes", tag = "8")]
     pub other: Handle,
-    /// The client's number for the file that the request opens.
+    /// The client's number for the file that the request opens. For [`Purpose::Recover`], the last one listed so far.
     #[prost(uint64, tag = "9")]
     pub file: u64,
     #[prost(message, optional, tag = "10")]

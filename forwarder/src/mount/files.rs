@@ -37,6 +37,10 @@ impl FileTable {
         self.locks.extend((!kept.is_empty()).then_some((inode, kept)));
     }
 
+    pub fn lock_count(&self, inode: u64) -> usize {
+        self.locks.get(&inode).map_or(0, Vec::len)
+    }
+
     /// Forgets the matching locks. True if there were any.
     pub fn drop_locks(&mut self, inode: u64, matches: impl Fn(&HeldLock) -> bool) -> bool {
         let (dropped, kept): (Vec<_>, Vec<_>) =

@@ -17,7 +17,8 @@ use zerocopy::{FromBytes, Immutable, IntoBytes};
 const POLL_SCHEDULE_NOTIFY: u32 = 1;
 /// `IoctlIn.flags`: the caller is a 32-bit program, whose layouts differ.
 const IOCTL_COMPAT: u32 = 1;
-/// Keeps the list for a new owner within one message.
+/// Of one inode. Keeps a file's state within one message.
+const LOCKS_MAX: usize = 16_384;
 const OPEN_FILES_MAX: usize = 16_384;
 
 fn encode(value: impl IntoBytes + Immutable) -> Bytes {
@@ -201,6 +202,9 @@ impl Call {
         if lock.kind == libc::F_UNLCK {
             record(lock);
             return self.plain(Effect::CleanUp).await;
+        }
+        if self.mount.files.lock().lock_count(self.header.nodeid) >= LOCKS_MAX {
+            return Err(Errno::NOLCK);
         }
         self.await_closes().await;
         loop {
