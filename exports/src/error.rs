@@ -47,6 +47,10 @@ pub enum Error {
         "{0} is no cluster filesystem, and several nodes that mount it would destroy it; use `ssi export add --device`"
     )]
     SingleHost(String),
+    #[error(
+        "{0} is not the directory that was exported; mount its disk, or remove the export and add it again"
+    )]
+    OtherDirectory(String),
     #[error("{0} has not taken the export over; `ssi mounts` shows its state")]
     NotMoved(String),
     #[error("this node has lost contact with the cluster")]

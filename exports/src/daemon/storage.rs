@@ -26,7 +26,16 @@ async fn blocking<T: Send + 'static>(
 }
 
 pub fn identify_directory(directory: impl AsFd) -> io::Result<String> {
-    Ok(format!("{:x}:{}", fs::fstatvfs(&directory)?.f_fsid, fs::fstat(&directory)?.st_ino))
+    let (id, inode) = (fs::fstatvfs(&directory)?.f_fsid, fs::fstat(&directory)?.st_ino);
+    Ok(format!("{id:x}:{inode}/{}", lasting_identity(directory)?))
+}
+
+/// The part of a directory's identity that outlasts a reboot. It tells a disk from the empty mount point below it.
+fn lasting_identity(directory: impl AsFd) -> Result<String, Errno> {
+    let kind = fs::fstatfs(&directory)?.f_type;
+    let keeps_numbers =
+        [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC, libc::BTRFS_SUPER_MAGIC].contains(&kind);
+    Ok(format!("{kind:x}:{}", if keeps_numbers { fs::fstat(directory)?.st_ino } else { 0 }))
 }
 
 /// Opens a directory twice: without the mounts below it, and so that its own mount stays busy.
@@ -157,6 +166,10 @@ pub async fn serve(daemon: &Daemon, Stored { id, entry, .. }: &Stored) -> Result
         Kind::Device => mount_device(daemon, &definition.source, &entry.identity).await?,
         Kind::Directory | Kind::Mount => {
             let (root, mount) = open_directory(daemon, definition).await?;
+            let (found, root) = blocking(move || Ok((lasting_identity(&root)?, root))).await?;
+            if entry.identity.split_once('/').is_some_and(|(_, exported)| exported != found) {
+                return Err(Error::OtherDirectory(definition.directory.clone()));
+            }
             return Ok(forwarder.serve(*id, root, mount, false).await?);
         }
     };

@@ -123,3 +123,38 @@ fn a_build_on_a_volume_outlives_the_owner() {
     cluster.ok(1, "ssi export move /exported 2");
     check_files(&cluster, &mut holder);
 }
+
+#[test]
+#[ignore = "long"]
+fn an_owner_that_returns_without_the_disk_does_not_serve_the_mount_point() {
+    let cluster = root_cluster!(3);
+    let (disk, network) = (Disk::new(&cluster), cluster.network(3));
+    let point = cluster.dir.join("disk").display().to_string();
+    let mount = format!("mount -m {} {point}", disk.path);
+    cluster
+        .ok(3, &format!("/sbin/mkfs.ext4 -q {} && {mount} && ssi export add 3:{point} /exported", disk.path));
+    let mut holder = hold_files(&cluster);
+    cluster.kill_node(3);
+    cluster.wait_state(1, 3, "DOWN", LIMIT);
+    cluster.start_node(&network);
+    wait_until("it says why", LIMIT, || cluster.sh(1, "ssi mounts").out.contains("mount its disk"));
+    holder.expect("mkdir('/exported/new')", "EIO");
+    cluster.ok(3, &mount);
+    holder.await_value("listdir()", "['f']");
+    holder.expect("pread(f, 9, 0)", "EIO");
+}
+
+#[test]
+#[ignore = "long"]
+fn an_owner_that_is_cut_off_loses_no_append() {
+    let cluster = root_cluster!(3, "--no-shm");
+    cluster.ok(1, "ssi fs status --wait && ssi volume create v 64M --copies 2 && ssi export add 3:/ /exported --volume v");
+    let (mut holder, life) = (hold_files(&cluster), cluster.life(1, 3));
+    holder.run("log := open('../log', O_RDWR | O_CREAT | O_APPEND), write(log, b'a')");
+    cluster.lose_packets_while(3, || holder.expect("write(log, b'b')", "1"));
+    wait_until("it is back", LIMIT, || {
+        cluster.life(1, 3) > life && cluster.sh(1, "ssi export move /exported 3").code == 0
+    });
+    holder.expect("pread(log, 9, 0)", "b'ab'");
+    check_files(&cluster, &mut holder);
+}
