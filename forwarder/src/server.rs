@@ -194,6 +194,9 @@ impl Server {
             Some(None) => return Reply::failed(Errno::IO),
             None => return Reply::of(Outcome::NotServed),
         };
+        if let Some(result) = tree.execute_cached(&job) {
+            return result.unwrap_or_else(Reply::failed);
+        }
         let may_wait = tree.kind == TreeKind::Devices && devices::may_wait(&job.operation);
         let Ok(_permit) = may_wait.then(|| self.device_waits.try_acquire()).transpose() else {
             return Reply::failed(Errno::BUSY);

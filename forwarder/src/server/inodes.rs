@@ -13,6 +13,7 @@ use rustix::io::{Errno, Result};
 use std::collections::HashMap;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 /// An inode that has been looked up stays usable this long, even if another node removes it, as it would within one system call.
@@ -29,6 +30,7 @@ pub struct Inode {
     pub identity: (u64, u64),
     /// Makes writes and truncations atomic for readers, which ext4 does not.
     pub contents: RwLock<()>,
+    pub had_no_xattrs: AtomicBool,
     pub usage: Mutex<Usage>,
     pub locks: Mutex<LockOwners>,
 }
@@ -51,9 +53,9 @@ pub fn reopen(fd: &OwnedFd, flags: OFlags) -> Result<OwnedFd> {
 
 impl Inode {
     fn new(fd: OwnedFd, handle: Handle) -> Result<Inode> {
-        let (stat, (contents, usage, locks)) = (fstat(&fd)?, Default::default());
+        let (stat, (contents, usage, locks, had_no_xattrs)) = (fstat(&fd)?, Default::default());
         let (kind, identity) = (FileType::from_raw_mode(stat.st_mode), (stat.st_dev, stat.st_ino));
-        Ok(Inode { fd, handle, kind, identity, contents, usage, locks })
+        Ok(Inode { fd, handle, kind, identity, contents, usage, locks, had_no_xattrs })
     }
 
     pub fn path(&self) -> String {

@@ -39,9 +39,13 @@ impl Tree {
     }
 
     pub fn look_up(&self, parent: &Inode, name: &OsStr) -> Result<Arc<Inode>> {
+        self.look_up_with(parent, name, ResolveFlags::empty())
+    }
+
+    pub fn look_up_with(&self, parent: &Inode, name: &OsStr, resolve: ResolveFlags) -> Result<Arc<Inode>> {
         let name = self.checked(parent, name).map_err(|_| Errno::NOENT)?;
         let is_devices = self.kind == TreeKind::Devices;
-        let resolve = if is_devices { ResolveFlags::empty() } else { ResolveFlags::NO_XDEV };
+        let resolve = if is_devices { resolve } else { resolve | ResolveFlags::NO_XDEV };
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let inode = self.inodes.insert(fs::openat2(&parent.fd, name, flags, Mode::empty(), resolve)?)?;
         if is_devices && devices::shown_type(inode.kind).is_none() { Err(Errno::NOENT) } else { Ok(inode) }

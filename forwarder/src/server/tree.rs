@@ -1,4 +1,4 @@
-//! A served tree, and the dispatch of its operations. All of them block.
+//! A served tree, and the dispatch of its operations.
 
 use super::files::{FileId, OpenFile};
 use super::inodes::{Inode, Inodes, reopen};
@@ -8,12 +8,13 @@ use crate::wire::{Credentials, FileState, HeldLock, Reply, Request, RunId};
 use bytes::Bytes;
 use fuse::Operation;
 use parking_lot::Mutex;
-use rustix::fs::{FileType, OFlags};
+use rustix::fs::{FileType, OFlags, ResolveFlags};
 use rustix::io::{Errno, Result};
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use tokio::sync::Notify;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +48,8 @@ pub struct Tree {
     pub orphans: Option<Orphans>,
     /// Notified when a lock may have become free.
     pub unlocked: Notify,
+    /// The filesystem gives a cached inode's attributes without a lock that is held during I/O.
+    has_quick_stat: bool,
     sweeping: Mutex<()>,
     _mounts: [OwnedFd; 2],
 }
@@ -59,7 +62,10 @@ impl Tree {
         }
         let orphans = (kind == TreeKind::Movable).then(|| Orphans::open(&mount)).transpose()?;
         let (files, unlocked, sweeping) = Default::default();
-        Ok(Tree { kind, files, inodes, orphans, unlocked, sweeping, _mounts: [root, mount] })
+        let is_known =
+            [libc::EXT4_SUPER_MAGIC, libc::TMPFS_MAGIC].contains(&rustix::fs::fstatfs(&root)?.f_type);
+        let has_quick_stat = is_known && kind == TreeKind::Fixed;
+        Ok(Tree { kind, has_quick_stat, files, inodes, orphans, unlocked, sweeping, _mounts: [root, mount] })
     }
 
     /// Opens and locks what the clients had at the previous owner. A file for which that fails gives EIO from now on.
@@ -99,6 +105,27 @@ impl Tree {
                 rustix::fs::fsync(reopen(&inode.fd, OFlags::RDONLY)?)
             }
             _ => rustix::fs::syncfs(&self.inodes.root.fd),
+        }
+    }
+
+    /// Answers the commonest requests from the kernel's caches, without waiting for the disk or for a thread.
+    pub fn execute_cached(&self, job: &Job) -> Option<Result<Reply>> {
+        if !self.has_quick_stat || self.inodes.needs_trimming() {
+            return None;
+        }
+        let inode = self.inodes.cached(&job.request.inode)?;
+        // Reading extended attributes may need the disk, unless there were none a moment ago.
+        let plain = |inode: Arc<Inode>| inode.had_no_xattrs.load(Relaxed).then_some(inode);
+        match job.operation {
+            Operation::GetAttr { .. } => Some(self.describe(&*plain(inode)?)),
+            Operation::GetXattr { ref name, size } => {
+                Some(attributes::get_xattr(&*plain(inode)?, name, size))
+            }
+            Operation::Lookup { ref name } => match self.look_up_with(&inode, name, ResolveFlags::CACHED) {
+                Err(Errno::NOENT) => Some(Err(Errno::NOENT)),
+                found => Some(self.describe(&*plain(found.ok()?)?)),
+            },
+            _ => None,
         }
     }
 
