@@ -90,6 +90,8 @@ async fn follow_keys(state: StateDir, endpoint: Endpoint) {
         {
             endpoint.set_keys(keys.clone());
             if installed.replace(keys).is_some() {
+                // By then the other forwarders have the new key too.
+                tokio::time::sleep(2 * KEY_POLL_INTERVAL).await;
                 endpoint.renew_links();
             }
         }
