@@ -288,7 +288,7 @@ impl Forwarder {
             if path.is_symlink() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()) {
                 return Err(io::Error::other("the host has files there"));
             }
-            if view.mounts()?.iter().any(|mount| mount.point == path && mount.kind == "fuse") {
+            if view.mounts()?.iter().any(|mount| mount.point == path && mount.kind == crate::MOUNT_TYPE) {
                 view.unmount(path).await?;
             } else {
                 view.edit(move || fs::create_dir_all(path)).await?;

@@ -22,5 +22,6 @@ mod wire;
 
 pub use control::{Inventory, Route};
 pub use daemon::{Config, Error, Forwarder};
+pub use pm::procfs::FORWARDED_TYPE as MOUNT_TYPE;
 pub use view::{MountEntry, NodeView};
 pub use wire::TreeId;

@@ -104,6 +104,9 @@ impl NodeView {
             max_read: Some(crate::mount::IO_BYTES_MAX),
             ..Default::default()
         };
-        self.enter(move || fuse::mount(&path, &source, options).map_err(io::Error::other)).await
+        self.enter(move || {
+            fuse::mount_as(crate::MOUNT_TYPE, &path, &source, options).map_err(io::Error::other)
+        })
+        .await
     }
 }

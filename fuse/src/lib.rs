@@ -32,7 +32,7 @@ pub use directory::{DirBuffer, FileType};
 pub use error::Error;
 pub use handshake::{Config, NegotiatedParams};
 pub use journal::{Slot, StateArea, new_journal};
-pub use mounting::{MountOptions, mount};
+pub use mounting::{MountOptions, mount, mount_as};
 pub use notify::Notifier;
 pub use operation::{ForgetEntry, Header, Lock, Operation, SetAttr, SetTime, Timestamp};
 pub use reply::{Attr, EntryOut, Reply, StatFs};

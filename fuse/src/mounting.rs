@@ -56,12 +56,20 @@ impl MountOptions {
 /// # Errors
 /// [`Error::Device`], [`Error::Mount`].
 pub fn mount(target: &Path, fs_name: &str, options: MountOptions) -> Result<OwnedFd, Error> {
+    mount_as("fuse", target, fs_name, options)
+}
+
+/// As [`mount`], with a type of the form `fuse.SUBTYPE`.
+///
+/// # Errors
+/// As [`mount`].
+pub fn mount_as(kind: &str, target: &Path, fs_name: &str, options: MountOptions) -> Result<OwnedFd, Error> {
     let flags = OFlags::RDWR | OFlags::CLOEXEC | OFlags::NONBLOCK;
     let device = rustix::fs::open("/dev/fuse", flags, Mode::empty()).map_err(Error::Device)?;
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let failed = |errno| Error::Mount { target: target.to_owned(), errno };
     let data = CString::new(options.data(device.as_raw_fd(), uid, gid))
         .map_err(|_| failed(rustix::io::Errno::INVAL))?;
-    rustix::mount::mount(fs_name, target, c"fuse", options.flags(), Some(data.as_c_str())).map_err(failed)?;
+    rustix::mount::mount(fs_name, target, kind, options.flags(), Some(data.as_c_str())).map_err(failed)?;
     Ok(device)
 }

@@ -43,7 +43,10 @@ mod table;
 mod tree;
 
 pub(crate) use holders::held_pidfds;
+#[doc(hidden)]
+pub use mounts::FORWARDED_TYPE;
 pub use mounts::HidePid;
+pub(crate) use mounts::is_forwarded;
 pub(crate) use mounts::{shared_filesystem, shared_mount_in};
 pub use resources::read_machine;
 pub(crate) use rows::shown_to;

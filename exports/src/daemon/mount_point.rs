@@ -79,7 +79,7 @@ impl MountNote {
         Ok(kinds
             .iter()
             .skip(self.covered as usize)
-            .any(|kind| self.definition.kind() == Kind::Mount || kind == "fuse"))
+            .any(|kind| self.definition.kind() == Kind::Mount || kind == forwarder::MOUNT_TYPE))
     }
 }
 

@@ -240,6 +240,10 @@ impl DescriptorClassifier {
             _ if kind.is_fifo() => "a named pipe".into(),
             _ if kind.is_char_device() || kind.is_block_device() => "a device".into(),
             _ if !open.path.starts_with(b"/") => "a kernel object".into(),
+            // Its locks are not visible here, and reading a device for a digest would consume its input.
+            _ if !is_shared_file && crate::procfs::is_forwarded(open.metadata.dev()) => {
+                "a file of an export, or another node's device".into()
+            }
             _ if !is_shared_file && kind.is_dir() => "a node-local directory".into(),
             _ if !is_shared_file && open.access() != OFlags::RDONLY => "a writable node-local file".into(),
             Some(pid) => format!("a file whose offset is shared with process {pid}"),

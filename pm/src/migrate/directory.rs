@@ -57,7 +57,11 @@ impl LocalWorkingDirectory {
 
     /// True if the same path on this node names the same directory.
     pub fn is_here(&self, user: &Credentials, is_same_machine: bool) -> bool {
-        LocalWorkingDirectory::at(&self.path, user).is_some_and(|own| self.is_same(&own, is_same_machine))
+        LocalWorkingDirectory::at(&self.path, user).is_some_and(|own| {
+            self.is_same(&own, is_same_machine)
+                || (self.inode, self.filesystem) == (own.inode, own.filesystem)
+                    && crate::procfs::is_forwarded(own.device)
+        })
     }
 
     fn is_same(&self, other: &LocalWorkingDirectory, is_same_machine: bool) -> bool {

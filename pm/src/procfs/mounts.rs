@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 /// The fields that we use of a `mountinfo` line, with their escapes.
 struct MountInfoLine<'a> {
+    device: &'a [u8],
     point: &'a [u8],
     kind: &'a [u8],
     source: &'a [u8],
@@ -21,9 +22,10 @@ impl MountInfoLine<'_> {
     /// Parses a line like `36 35 98:0 /root /point rw,noatime master:1 - ext3 /dev/root rw,errors=continue`.
     fn of_line(line: &[u8]) -> Option<MountInfoLine<'_>> {
         let mut fields = line.split(|&byte| byte == b' ');
-        let point = fields.nth(4)?;
+        let (device, point) = (fields.nth(2)?, fields.nth(1)?);
         fields.find(|field| *field == b"-")?;
         Some(MountInfoLine {
+            device,
             point,
             kind: fields.next()?,
             source: fields.next()?,
@@ -60,6 +62,19 @@ pub(crate) fn shared_filesystem(procfs: BorrowedFd<'_>) -> Option<PathBuf> {
 /// The mount point of the shared filesystem, from the contents of a `mountinfo` file.
 pub(crate) fn shared_mount_in(mountinfo: &[u8]) -> Option<PathBuf> {
     parse(mountinfo).find(|mount| mount.kind == b"fuse" && mount.source == b"ssi").map(|mount| mount.path())
+}
+
+/// The type of the mounts whose files are on another node: exports and /cluster.
+pub const FORWARDED_TYPE: &str = "fuse.ssi-forward";
+
+/// True if the caller's node view has a mount of [`FORWARDED_TYPE`] with this device number.
+pub(crate) fn is_forwarded(device: u64) -> bool {
+    let number = format!("0:{}", rustix::fs::minor(device));
+    let matches = |mount: MountInfoLine<'_>| {
+        mount.kind == FORWARDED_TYPE.as_bytes() && mount.device == number.as_bytes()
+    };
+    rustix::fs::major(device) == 0
+        && std::fs::read(format!("{LOCAL_PROC}/self/mountinfo")).is_ok_and(|text| parse(&text).any(matches))
 }
 
 /// The procfs mount options `hidepid` and `gid`, which hide other users' processes.

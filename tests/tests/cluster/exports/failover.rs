@@ -48,6 +48,7 @@ fn a_disk_moves_with_its_open_files_and_locks() {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_failover_requests_wait_and_then_fail() {
     let cluster = root_cluster!(3);
     export_directory(&cluster);

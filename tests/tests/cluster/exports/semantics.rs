@@ -91,3 +91,20 @@ fn nodes_that_race_get_only_results_of_a_local_disk_through_moves() {
     assert!(ended_well, "seed {seed}: a program failed");
     history::check(&cluster, seed, &lines, 300);
 }
+
+#[test]
+#[cfg(target_arch = "x86_64")]
+fn a_process_migrates_with_its_working_directory_but_not_away_from_a_lock() {
+    let cluster = root_cluster!(2);
+    export_directory(&cluster);
+    let migrate = |prepare| {
+        format!(
+            "cd /exported; touch f; ({prepare}; exec sleep 99) > /dev/null 2>&1 & trap \"kill $!\" EXIT
+            until grep -qx sleep /proc/$!/comm && grep -q ') S' /proc/$!/stat && grep -q libc /proc/$!/maps; do :; done
+            migrate $! 2"
+        )
+    };
+    refused(&cluster, &migrate("exec 3< f; flock 3"), "a file of an export");
+    let moved = cluster.sh(1, &migrate(":"));
+    assert_eq!((moved.code, moved.err.as_str()), (0, ""));
+}
