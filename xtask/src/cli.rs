@@ -3,7 +3,9 @@
 use clap::{Parser, Subcommand};
 
 use crate::error::Error;
-use crate::{audit, bench, demo, dist, install, lint, mixed, setup, shared_disk, sim, test, verbs};
+use crate::{
+    audit, bench, demo, dist, install, lint, low_memory, mixed, setup, shared_disk, sim, test, verbs,
+};
 
 /// Development tasks.
 #[derive(Debug, Parser)]
@@ -51,6 +53,10 @@ pub enum Task {
     /// They run Debian's kernel, lvmlockd and GFS2 tools, which are unpacked under target/. Part of `test --long`. The last line is
     /// `N passed, N failed, N skipped`.
     TestSharedDisk(shared_disk::Options),
+    /// Fill volumes in a virtual machine with 320 MiB of memory
+    ///
+    /// Part of `test --long`. The last line is `N passed, N failed, N skipped`.
+    TestLowMemory,
     /// Run the layer check, rustfmt and clippy, with warnings as errors
     Lint,
     /// Benchmark against peers: launch, pm, migrate, fs, membership, dlm, services, volumes, exports, fabric
@@ -84,6 +90,7 @@ impl Task {
             Self::TestVerbs(options) => verbs::command(options),
             Self::TestMixed => mixed::command(),
             Self::TestSharedDisk(options) => shared_disk::command(options),
+            Self::TestLowMemory => low_memory::command(),
             Self::Lint => lint::command(),
             Self::Bench(options) => bench::command(options),
             Self::Install(options) => install::command(options),

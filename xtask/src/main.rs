@@ -17,6 +17,7 @@ mod install;
 mod layers;
 mod leftovers;
 mod lint;
+mod low_memory;
 mod mixed;
 mod paths;
 mod peers;

@@ -52,6 +52,8 @@ pub enum Prerequisites {
     BenchFs,
     /// Soft-RoCE in a virtual machine.
     Verbs,
+    /// Volumes in a virtual machine.
+    LowMemory,
     /// Building the packages.
     Package,
     /// Testing the packages.
@@ -69,6 +71,7 @@ impl Prerequisites {
             Self::BenchLaunch | Self::PackageTest | Self::Mixed => &[Self::Mpi],
             Self::BenchFs => &[Self::Python],
             Self::Tests => &[Self::Mpi, Self::Python, Self::Addresses, Self::Volumes],
+            Self::LowMemory => &[Self::Verbs, Self::Volumes],
             Self::LongTests => &[Self::Tests],
         }
     }
@@ -121,6 +124,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("clang", "clang", Prerequisites::LongTests),
     // Without dbus-x11, apt would choose a session bus that brings in systemd and the system bus.
     ("chromium", "chromium dbus-x11", Prerequisites::LongTests),
+    ("/sbin/mkfs.xfs", "xfsprogs", Prerequisites::LowMemory),
     ("strip", "binutils", Prerequisites::Package),
     ("dpkg-deb", "dpkg", Prerequisites::Package),
     ("mmdebstrap", "mmdebstrap", Prerequisites::PackageTest),

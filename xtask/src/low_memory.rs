@@ -1,0 +1,74 @@
+//! `cargo xtask test-low-memory`: fills volumes in a virtual machine that has little memory.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use crate::error::Error;
+use crate::run::Cmd;
+use crate::setup::{self, Prerequisites};
+use crate::summary::TestSummary;
+use crate::vm::{GuestScript, MachineConfig, quoted};
+use crate::{paths, verbs};
+
+const TITLE: &str = "vm volumes are filled with 320 MiB of memory";
+const MEMORY_MIB: &str = "320";
+const DISK_BYTES: u64 = 4 << 30;
+const TIMEOUT: Duration = Duration::from_secs(1_800);
+
+/// Runs `cargo xtask test-low-memory`.
+pub fn command() -> Result<(), Error> {
+    let summary = test()?;
+    println!("{}{}", summary.report(), summary.line());
+    if summary.failed == 0 { Ok(()) } else { Err(Error::TestsFailed) }
+}
+
+/// Counts as one test, which is skipped if a prerequisite is unavailable.
+pub fn test() -> Result<TestSummary, Error> {
+    if !cfg!(target_arch = "x86_64") {
+        return Ok(verbs::skipped(TITLE, "the virtual machine needs an x86-64 host"));
+    }
+    let directory = paths::target()?.join("low-memory");
+    let _ = fs::remove_dir_all(&directory);
+    let result = run(&directory);
+    let _ = fs::remove_dir_all(&directory);
+    match result {
+        Err(Error::Missing(why)) => Ok(verbs::skipped(TITLE, &why)),
+        result => result,
+    }
+}
+
+fn run(directory: &Path) -> Result<TestSummary, Error> {
+    setup::packages_for(Prerequisites::LowMemory)?;
+    let config = MachineConfig::ready(0)?.uniprocessor();
+    paths::build("build --workspace --bins --test cluster")?;
+    let (disk, log) = (directory.join("disk"), directory.join("log"));
+    fs::create_dir(directory)
+        .and_then(|()| fs::File::create(&disk)?.set_len(DISK_BYTES))
+        .map_err(Error::io("create the machine's disk"))?;
+    let line = format!(
+        "BUILT={} MODULES={} exec bash {} > /dev/ttyS1 2>&1",
+        quoted(paths::built("")?),
+        quoted(config.module_root()),
+        quoted(paths::root().join("xtask/src/low_memory/guest.sh")),
+    );
+    let drive = format!("file={},format=raw,if=virtio,cache=unsafe", disk.display());
+    let arguments = ["-m", MEMORY_MIB, "-drive", &drive, "-serial", &format!("file:{}", log.display())];
+    let script = GuestScript { title: TITLE.into(), line, timeout: TIMEOUT };
+    let mut machine = config.start(script, &arguments.map(str::to_owned))?;
+    let (deadline, mut printed) = (Instant::now() + TIMEOUT, 0);
+    while Instant::now() < deadline {
+        // Waiting for a command notices ^C.
+        Cmd::line("sleep 1").checked()?;
+        let (state, text) = (machine.check(), fs::read(&log).unwrap_or_default());
+        print!("{}", String::from_utf8_lossy(&text[std::mem::replace(&mut printed, text.len())..]));
+        match state {
+            _ if text.ends_with(b"all done\r\n") => {
+                return Ok(TestSummary { passed: 1, ..TestSummary::default() });
+            }
+            Err(error) => return Ok(TestSummary::failure(TITLE, &error.to_string())),
+            Ok(()) => {}
+        }
+    }
+    Ok(TestSummary::failure(TITLE, &format!("not done after {} s", TIMEOUT.as_secs())))
+}
