@@ -6,6 +6,7 @@ mod channel;
 mod files;
 mod inodes;
 mod operations;
+mod renames;
 
 pub use channel::Channel;
 
@@ -49,6 +50,7 @@ pub struct Mount {
     files: Mutex<FileTable>,
     /// By thread id.
     recent: Mutex<HashMap<u32, RecentReply>>,
+    lookups: Mutex<renames::LookupRuns>,
     /// By the kernel's id of the request.
     interrupts: Mutex<HashMap<u64, Arc<Notify>>>,
     /// The inode of each file whose RELEASE is on its way. close(2) does not wait for that.
@@ -60,8 +62,19 @@ pub struct Mount {
 impl Mount {
     pub fn new(tree: TreeId, peers: Arc<Peers>, channel: &Channel) -> Arc<Mount> {
         let notifier = Notifier::new(channel.device());
-        let (inodes, files, recent, interrupts, closing, in_flight) = Default::default();
-        Arc::new(Mount { tree, peers, notifier, inodes, files, recent, interrupts, closing, in_flight })
+        let (inodes, files, recent, lookups, interrupts, closing, in_flight) = Default::default();
+        Arc::new(Mount {
+            tree,
+            peers,
+            notifier,
+            inodes,
+            files,
+            recent,
+            lookups,
+            interrupts,
+            closing,
+            in_flight,
+        })
     }
 
     /// Serves until the mount is gone.
@@ -94,6 +107,9 @@ impl Mount {
         let header = request.header;
         let fixed = FixedInode::of(header.nodeid)
             .filter(|inode| self.tree == TreeId::DEVICES && !matches!(inode, FixedInode::Devices(_)));
+        if !matches!(request.operation, Operation::Lookup { .. }) {
+            self.lookups.lock().end(header.pid);
+        }
         let recent = self.recent.lock().remove(&header.pid);
         let recent = recent.filter(|last| last.inode == header.nodeid && last.at.elapsed() < RECENT_AGE_MAX);
         match (&request.operation, fixed, recent) {

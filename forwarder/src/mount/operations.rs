@@ -34,8 +34,9 @@ impl Call {
         let attr_reply =
             |reply| Ok(encode(abi::AttrReply { attr: self.attributes(&reply)?, ..Default::default() }));
         match *operation {
-            Operation::Lookup { .. } => {
+            Operation::Lookup { ref name } => {
                 let reply = self.plain(Effect::None).await?;
+                self.check_rename(name, &reply.inode).await?;
                 let entry = self.entry(&reply)?;
                 self.note(entry.nodeid, Some(entry.attr), &reply);
                 Ok(encode(entry))

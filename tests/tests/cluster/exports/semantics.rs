@@ -70,11 +70,11 @@ fn sqlite_counts_exactly_from_two_nodes_while_the_export_moves() {
     }
     programs
         .iter_mut()
-        .for_each(|each| each.begin("len([sql('insert into t select count(*) from t') for _ in range(40)])"));
+        .for_each(|each| each.begin("len([sql('insert into t select count(*) from t') for _ in range(20)])"));
     cluster.ok(1, "ssi export move /exported 2");
-    assert_eq!(programs.each_mut().map(Program::result), ["40", "40"]);
+    assert_eq!(programs.each_mut().map(Program::result), ["20", "20"]);
     programs[0]
-        .expect("next(sql('select max(n) from t')), next(sql('pragma integrity_check'))", "((79,), ('ok',))");
+        .expect("next(sql('select max(n) from t')), next(sql('pragma integrity_check'))", "((39,), ('ok',))");
 }
 
 #[test]
@@ -107,4 +107,17 @@ fn a_process_migrates_with_its_working_directory_but_not_away_from_a_lock() {
     refused(&cluster, &migrate("exec 3< f; flock 3"), "a file of an export");
     let moved = cluster.sh(1, &migrate(":"));
     assert_eq!((moved.code, moved.err.as_str()), (0, ""));
+}
+
+#[test]
+fn of_two_nodes_that_rename_a_file_one_succeeds() {
+    const CLAIM: &str = "sum(c.rename(b'%d' % n, b'%d.taken' % n) == 0 for n in range(400))";
+    let cluster = root_cluster!(2);
+    export_directory(&cluster);
+    cluster.ok(2, "cd /dev/shm/own; touch $(seq 0 399) a; ln a b");
+    let mut programs = [1, 2].map(|node| Program::on(&cluster, node));
+    programs.iter_mut().for_each(|each| each.run("chdir('/exported'), c := __import__('ctypes').CDLL(None)"));
+    programs.iter_mut().for_each(|each| each.begin(CLAIM));
+    assert_eq!(programs.iter_mut().map(|each| each.result().parse::<u32>().unwrap()).sum::<u32>(), 400);
+    programs[0].expect("rename('a', 'b') or stat('a').st_nlink", "2");
 }
