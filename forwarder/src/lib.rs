@@ -5,7 +5,8 @@
 //!                    '--- ssi-forward, one process on each node ---'  <--orders-- ssid (Forwarder)
 //! ```
 //!
-//! Invariants: nothing is cached beyond one system call. A request that changes something runs at most once in each run of a
+//! Invariants: only pages are cached beyond one system call, and a write returns after they are dropped.
+//! A request that changes something runs at most once in each run of a
 //! server. A server opens only single names below the root of a tree, and follows no link.
 
 mod cluster_dir;

@@ -6,9 +6,11 @@ mod channel;
 mod files;
 mod inodes;
 mod operations;
+mod pages;
 mod renames;
 
 pub use channel::Channel;
+pub use inodes::RemoteInode;
 
 use crate::cluster_dir::FixedInode;
 use crate::peers::Peers;
@@ -18,7 +20,7 @@ use call::{Call, CallerState};
 use caller::Status;
 use files::FileTable;
 use fuse::{Errno, Notifier, Operation, Request, abi};
-use inodes::{InodeTable, RemoteInode};
+use inodes::InodeTable;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -157,7 +159,11 @@ impl Mount {
         let Request { header, operation, reply } = request;
         let message = Bytes::from_owner(reply.slot().clone());
         let call = Call::new(self.clone(), header, inode, message);
-        let mut running = std::pin::pin!(call.run(&operation));
+        let mut running = std::pin::pin!(async {
+            let result = call.run(&operation).await;
+            call.invalidate_others().await;
+            result
+        });
         let killed = async {
             loop {
                 // An interrupted request gets a moment to end in order, before the caller's successor starts.
@@ -183,6 +189,7 @@ impl Mount {
                 call.caller.send_replace(CallerState::Gone);
                 reply.error(Errno::INTR);
                 let _ = running.await;
+                call.close_unused_file().await;
             }
         }
         self.interrupts.lock().remove(&header.unique);

@@ -1,7 +1,7 @@
 //! `ssi-forward`. It holds the mounts, open files and locks, and has an endpoint of its own, so it needs no daemon once it runs.
 
 use crate::control::{self, ClusterMap, Inventory, Location, Order, Task};
-use crate::mount::{Channel, Mount};
+use crate::mount::{Channel, Mount, RemoteInode};
 use crate::peers::Peers;
 use crate::server::{DEVICE_WAITS_MAX, Server};
 use crate::wire::{FILES, Outcome, Purpose, Reply, Request, TreeId};
@@ -138,6 +138,14 @@ impl Process {
             Ok(Purpose::Ping) if self.server.served().contains(&request.tree) => Reply::default(),
             Ok(Purpose::Ping) => Reply::of(Outcome::NotServed),
             Ok(Purpose::Recover) => self.open_files(TreeId(request.tree), request.epoch, request.file).await,
+            Ok(Purpose::Invalidate) => {
+                let inode = RemoteInode { node: request.device_node.map(NodeId), handle: request.inode };
+                let mounts = self.mounts.lock().get(&TreeId(request.tree)).cloned();
+                for mount in mounts.unwrap_or_default() {
+                    mount.drop_pages(inode.clone()).await;
+                }
+                Reply::default()
+            }
             Err(_) => Reply::failed(Errno::PROTO),
         }
     }

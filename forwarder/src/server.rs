@@ -208,7 +208,7 @@ impl Server {
                 set_thread(may_wait.then(rustix::thread::gettid));
                 let result = tree.execute(&job);
                 set_thread(None);
-                result
+                result.map(|mut reply| (tree.outdated_clients(&job, &mut reply), reply))
             });
             async { running.await.unwrap_or(Err(Errno::IO)) }
         };
@@ -218,7 +218,11 @@ impl Server {
             let _ = timeout(LOCK_POLL_INTERVAL, unlocked).await;
             result = run().await;
         }
-        result.unwrap_or_else(Reply::failed)
+        result.map_or_else(Reply::failed, |(runs, reply)| {
+            let nodes: HashSet<_> =
+                runs.iter().filter_map(|run| Some(self.clients.lock().get(run)?.node.0)).collect();
+            Reply { outdated: nodes.into_iter().collect(), ..reply }
+        })
     }
 
     /// Closes the files of clients that have ended, and inodes that are no longer in use.

@@ -45,6 +45,8 @@ pub(crate) enum Purpose {
     Ping = 1,
     /// From a tree's new owner: stop using earlier owners, and list further open files.
     Recover = 2,
+    /// From a writer: drop the inode's cached pages.
+    Invalidate = 3,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -84,6 +86,9 @@ pub(crate) struct Request {
     /// For [`Purpose::Recover`].
     #[prost(uint64, tag = "14")]
     pub epoch: u64,
+    /// For [`Purpose::Invalidate`]: the node that has the device.
+    #[prost(uint32, optional, tag = "15")]
+    pub device_node: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
@@ -115,6 +120,9 @@ pub(crate) struct Reply {
     pub is_stream: bool,
     #[prost(message, repeated, tag = "7")]
     pub files: Vec<FileState>,
+    /// The nodes whose cached pages of `inode` the request has outdated.
+    #[prost(uint32, repeated, tag = "8")]
+    pub outdated: Vec<u32>,
 }
 
 impl Reply {
@@ -144,6 +152,9 @@ pub(crate) struct FileState {
     pub credentials: Credentials,
     #[prost(message, repeated, tag = "5")]
     pub locks: Vec<HeldLock>,
+    /// The client has cached pages of the inode since it opened this file.
+    #[prost(bool, tag = "6")]
+    pub has_pages: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -3,11 +3,12 @@
 use super::Mount;
 use super::inodes::RemoteInode;
 use crate::peers::{Link, Lost, RETRY_DELAY};
-use crate::wire::{Outcome, Reply, Request};
+use crate::wire::{Handle, Outcome, Reply, Request};
 use base::NodeId;
 use bytes::Bytes;
 use fabric::Priority;
 use fuse::{Errno, Header};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -42,11 +43,24 @@ pub struct Call {
     pub inode: RemoteInode,
     pub message: Bytes,
     pub caller: watch::Sender<CallerState>,
+    /// An inode that the call has changed, and the nodes that have pages of it.
+    pub outdated: Mutex<Option<(Handle, Vec<u32>)>>,
+    /// The file that the call has opened at the owner.
+    pub opened: Mutex<Option<u64>>,
 }
 
 impl Call {
     pub fn new(mount: Arc<Mount>, header: Header, inode: RemoteInode, message: Bytes) -> Call {
-        Call { mount, header, inode, message, caller: watch::Sender::new(CallerState::Waiting) }
+        let (outdated, opened) = Default::default();
+        Call {
+            mount,
+            header,
+            inode,
+            message,
+            outdated,
+            opened,
+            caller: watch::Sender::new(CallerState::Waiting),
+        }
     }
 
     /// A call about the same inode, for which nobody waits.
@@ -95,7 +109,12 @@ impl Call {
                 request.number = if effect == Effect::None { 0 } else { peers.next_number() };
                 match self.deliver(&link, &mut request).await {
                     Ok(reply) if reply.outcome() == Outcome::NotServed => {}
-                    Ok(reply @ Reply { errno: 0, .. }) => return Ok(reply),
+                    Ok(reply @ Reply { errno: 0, .. }) => {
+                        if !reply.outdated.is_empty() {
+                            *self.outdated.lock() = Some((reply.inode.clone(), reply.outdated.clone()));
+                        }
+                        return Ok(reply);
+                    }
                     Ok(Reply { errno: errno @ 1..512, .. }) => return Err(Errno::from_raw_os_error(errno)),
                     Err(Lost) if effect != Effect::Once => {}
                     _ => return Err(Errno::IO),

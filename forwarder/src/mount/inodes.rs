@@ -24,6 +24,10 @@ impl InodeTable {
         self.known.get(&id).map(|(inode, _)| inode.clone())
     }
 
+    pub fn id_of(&self, inode: &RemoteInode) -> Option<u64> {
+        self.ids.get(inode).copied()
+    }
+
     /// Counts one reference, and returns the inode's id.
     pub fn remember(&mut self, inode: RemoteInode) -> u64 {
         let id = *self.ids.entry(inode.clone()).or_insert_with(|| {

@@ -64,6 +64,10 @@ impl Call {
             Operation::Open { flags } | Operation::OpenDir { flags } => self.open(flags, false).await,
             Operation::Create { flags, .. } => self.open(flags, true).await,
             Operation::Read { .. } if self.is_device() => self.plain(Effect::Once).await.map(payload),
+            // Only a read for the page cache has no lock owner.
+            Operation::Read { lock_owner: None, .. } => {
+                self.plain(Effect::None).await.map(payload).inspect(|_| self.note_page_read())
+            }
             Operation::Write { flags, .. }
                 if self.is_device() || flags.cast_signed() & libc::O_APPEND != 0 =>
             {
@@ -155,13 +159,7 @@ impl Call {
         }
         let credentials = request.credentials.clone().unwrap_or_default();
         let reply = self.send(if creates { Effect::Once } else { Effect::Repeatable }, request).await?;
-        if self.is_abandoned() {
-            let release = abi::ReleaseIn { fh: file, ..Default::default() };
-            return self
-                .follow_up(fuse_message(abi::opcode::RELEASE, release.as_bytes()))
-                .release(file)
-                .await;
-        }
+        *self.opened.lock() = Some(file);
         let entry = creates.then(|| self.entry(&reply)).transpose()?;
         let inode = entry.map_or(self.header.nodeid, |entry| entry.nodeid);
         let state = FileState {
@@ -169,13 +167,20 @@ impl Call {
             inode: self.mount.resolve(inode)?.handle,
             flags,
             credentials,
-            locks: Vec::new(),
+            ..FileState::default()
         };
         self.mount.files.lock().open.insert(file, OpenFile { inode, state, watched: 0 });
         let stream = if reply.is_stream { open_flags::STREAM | open_flags::NONSEEKABLE } else { 0 };
         let open_flags = open_flags::DIRECT_IO | open_flags::PARALLEL_DIRECT_WRITES | stream;
         let opened = encode(abi::OpenOut { fh: file, open_flags, backing_id: 0 });
         Ok([entry.map(encode).unwrap_or_default(), opened].concat().into())
+    }
+
+    /// The kernel sends no RELEASE for an open whose caller was killed.
+    pub async fn close_unused_file(&self) {
+        let Some(file) = self.opened.lock().take() else { return };
+        let release = abi::ReleaseIn { fh: file, ..Default::default() };
+        let _ = self.follow_up(fuse_message(abi::opcode::RELEASE, release.as_bytes())).release(file).await;
     }
 
     async fn release(&self, file: u64) -> Result<Bytes> {

@@ -5,7 +5,7 @@ use super::inodes::{Inode, reopen};
 use super::tree::{Job, Tree, TreeKind};
 use crate::mount::IO_BYTES_MAX;
 use crate::wire::{Credentials, Reply, RunId};
-use fuse::abi;
+use fuse::{Operation, abi};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{self, FileType, OFlags, SeekFrom};
 use rustix::io::{self, Errno, Result};
@@ -43,7 +43,7 @@ impl Tree {
     }
 
     pub fn register(&self, id: FileId, inode: Arc<Inode>, fd: OwnedFd, opener: Credentials) {
-        inode.usage.lock().opens += 1;
+        inode.usage.lock().files.insert(id, false);
         let flags = AtomicU32::new(u32::MAX);
         self.files.lock().insert(id, Arc::new(OpenFile { fd, inode, opener, flags }));
     }
@@ -70,6 +70,21 @@ impl Tree {
         Ok(Reply { is_stream, ..Reply::default() })
     }
 
+    /// The clients with pages that the job has outdated. If there are any, `reply` gets the inode's handle.
+    pub fn outdated_clients(&self, job: &Job, reply: &mut Reply) -> Vec<RunId> {
+        let truncates = |flags| open_flags(flags).contains(OFlags::TRUNC);
+        let changed = match job.operation {
+            Operation::Write { .. } | Operation::Fallocate { .. } => &job.request.inode,
+            Operation::SetAttr(change) if change.size.is_some() => &job.request.inode,
+            Operation::Open { flags } if truncates(flags) => &job.request.inode,
+            Operation::Create { flags, .. } if truncates(flags) => &reply.inode,
+            _ => return Vec::new(),
+        };
+        let Some(inode) = self.inodes.cached(changed) else { return Vec::new() };
+        reply.inode = inode.handle.clone();
+        inode.usage.lock().files.iter().filter(|(_, has_pages)| **has_pages).map(|(file, _)| file.0).collect()
+    }
+
     pub fn close(&self, id: FileId) {
         let Some(file) = self.files.lock().remove(&id) else { return };
         let inode = file.inode.clone();
@@ -78,7 +93,7 @@ impl Tree {
         let _ = fs::flock(&file.fd, fs::FlockOperation::Unlock);
         drop(file);
         self.unlocked.notify_waiters();
-        inode.usage.lock().opens -= 1;
+        inode.usage.lock().files.remove(&id);
         self.orphans.iter().for_each(|orphans| orphans.remove_if_closed(&inode));
         self.free_if_removed(inode);
     }
@@ -92,6 +107,10 @@ impl OpenFile {
             self.flags.store(flags.bits(), Relaxed);
         }
         Ok(())
+    }
+
+    pub fn note_page_read(&self, client: RunId) {
+        self.inode.usage.lock().files.iter_mut().for_each(|(file, has_pages)| *has_pages |= file.0 == client);
     }
 
     pub fn read(&self, offset: u64, size: u32, flags: u32) -> Result<Reply> {

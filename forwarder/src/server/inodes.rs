@@ -37,7 +37,8 @@ pub struct Inode {
 
 #[derive(Default)]
 pub struct Usage {
-    pub opens: usize,
+    /// The open files, and whether their client has cached pages since it opened them.
+    pub files: HashMap<super::files::FileId, bool>,
     /// It has a link in the directory of orphans.
     pub is_orphan: bool,
 }

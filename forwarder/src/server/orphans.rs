@@ -33,7 +33,7 @@ impl Orphans {
     /// If the disk is too full for the link, the removal goes ahead, and the file gives EIO after a move.
     pub fn keep_if_open(&self, inode: &Inode) {
         let mut usage = inode.usage.lock();
-        if usage.opens > 0 && !usage.is_orphan {
+        if !usage.files.is_empty() && !usage.is_orphan {
             usage.is_orphan =
                 fs::linkat(CWD, inode.path(), &self.directory, name(inode), AtFlags::SYMLINK_FOLLOW).is_ok();
         }
@@ -41,7 +41,7 @@ impl Orphans {
 
     pub fn remove_if_closed(&self, inode: &Inode) {
         let mut usage = inode.usage.lock();
-        if usage.opens == 0 && usage.is_orphan {
+        if usage.files.is_empty() && usage.is_orphan {
             usage.is_orphan = fs::unlinkat(&self.directory, name(inode), AtFlags::empty()).is_err();
         }
     }

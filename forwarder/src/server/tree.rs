@@ -70,12 +70,13 @@ impl Tree {
 
     /// Opens and locks what the clients had at the previous owner. A file for which that fails gives EIO from now on.
     pub fn restore(&self, files: Vec<(RunId, FileState)>) {
-        for (client, FileState { file, inode, flags, credentials, locks }) in files {
+        for (client, FileState { file, inode, flags, credentials, locks, has_pages }) in files {
             let id = FileId(client, file);
             let restore = || {
                 let inode = self.inodes.get(&inode)?;
                 let fd = reopen(&inode.fd, super::files::open_flags(flags) - OFlags::TRUNC)?;
-                self.register(id, inode, fd, credentials);
+                self.register(id, inode.clone(), fd, credentials);
+                inode.usage.lock().files.insert(id, has_pages);
                 locks.into_iter().try_for_each(|lock| self.file(id)?.set_lock(client, lock))
             };
             if let Err(errno) = restore() {
@@ -147,7 +148,12 @@ impl Tree {
             Operation::Open { flags } | Operation::OpenDir { flags } => {
                 return self.open(job, inode()?, flags);
             }
-            Operation::Read { fh, offset, size, flags, .. } => return file(fh)?.read(offset, size, flags),
+            Operation::Read { fh, offset, size, flags, lock_owner } => {
+                if lock_owner.is_none() {
+                    file(fh)?.note_page_read(job.client());
+                }
+                return file(fh)?.read(offset, size, flags);
+            }
             Operation::Write { fh, offset, ref data, flags, .. } => {
                 let file = file(fh)?;
                 let written = file.write(job, offset, data, flags)?;

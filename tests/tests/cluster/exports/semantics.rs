@@ -34,6 +34,10 @@ fn callers_have_their_own_rights_and_stay_inside() {
     assert_eq!(cluster.ok(1, &user(78, "cat copy/file")), "hi");
     program.expect("mmap.mmap(f := open('/exported/team/file', O_RDWR), 2)", "ENODEV");
     program.expect("mmap.mmap(f, 2, mmap.MAP_PRIVATE)[:]", "b'hi'");
+    let sent = "sendfile((p := pipe())[1], f, 0, 2) and read(p[0], 2)";
+    program.expect(sent, "b'hi'");
+    cluster.ok(1, "echo ho 1<> /exported/team/file");
+    program.expect(sent, "b'ho'");
 }
 
 #[test]
