@@ -25,8 +25,9 @@ impl Tree {
     }
 
     pub fn describe(&self, inode: &Inode) -> Result<Reply> {
+        let usage = self.orphans.as_ref().map(|_| inode.usage.lock());
         let stat = fs::statx(&inode.fd, c"", AtFlags::EMPTY_PATH, fs::StatxFlags::BASIC_STATS)?;
-        let is_orphan = self.orphans.is_some() && inode.usage.lock().is_orphan;
+        let is_orphan = usage.is_some_and(|usage| usage.is_orphan);
         let mut attr = abi::AttrOut {
             ino: self.inode_number(inode.identity.0, stat.stx_ino),
             size: stat.stx_size,

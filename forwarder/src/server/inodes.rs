@@ -17,7 +17,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 /// An inode that has been looked up stays usable this long, even if another node removes it, as it would within one system call.
-const GRACE: Duration = Duration::from_secs(2);
+pub const GRACE: Duration = Duration::from_secs(2);
 /// How many files, and how many directories, stay cached without being open.
 const KEPT_MAX: usize = 1024;
 
@@ -41,6 +41,8 @@ pub struct Usage {
     pub files: HashMap<super::files::FileId, bool>,
     /// It has a link in the directory of orphans.
     pub is_orphan: bool,
+    /// That link stays for now, even if no file is open.
+    pub lingers: bool,
 }
 
 /// A path to exactly this inode, even if it is a symbolic link.
@@ -61,6 +63,12 @@ impl Inode {
 
     pub fn path(&self) -> String {
         path_of(&self.fd)
+    }
+
+    /// Its blocks are freed as soon as it is removed and closed, without the [`GRACE`].
+    pub fn is_large(&self) -> bool {
+        const SMALL_BLOCKS_MAX: i64 = 1024;
+        fstat(&self.fd).is_ok_and(|stat| stat.st_blocks > SMALL_BLOCKS_MAX)
     }
 
     pub fn is_linked(&self) -> bool {

@@ -13,8 +13,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
-/// A removed file with more blocks of 512 bytes frees them at once, not after the cache's grace period.
-const LINGERING_BLOCKS_MAX: i64 = 1024;
 /// How often a create tries again while others create and remove the same name.
 const CREATE_ATTEMPTS_MAX: usize = 16;
 const LISTING_BYTES_MAX: u32 = 64 << 10;
@@ -139,7 +137,7 @@ impl Tree {
             let displaced =
                 self.look_up(parent, name).ok().filter(|inode| inode.kind == FileType::RegularFile);
             if let Some((orphans, inode)) = self.orphans.as_ref().zip(displaced.as_ref()) {
-                orphans.keep_if_open(inode);
+                orphans.keep(inode);
             }
             (work()?, displaced)
         };
@@ -148,8 +146,7 @@ impl Tree {
     }
 
     pub fn free_if_removed(&self, inode: Arc<Inode>) {
-        if fs::fstat(&inode.fd).is_ok_and(|stat| stat.st_nlink == 0 && stat.st_blocks > LINGERING_BLOCKS_MAX)
-        {
+        if !inode.is_linked() && inode.is_large() {
             let identity = inode.identity;
             drop(inode);
             self.inodes.evict(|cached, _| cached.identity == identity);

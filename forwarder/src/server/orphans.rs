@@ -5,14 +5,20 @@ use parking_lot::Mutex;
 use rustix::fs::{self, AtFlags, CWD, Dir, Mode, OFlags};
 use rustix::io::{Errno, Result};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 /// In the root of the filesystem.
 pub const DIRECTORY: &str = ".ssi-orphans";
+
+const RECENT_MAX: usize = 256;
 
 pub struct Orphans {
     directory: OwnedFd,
     /// Held from the lookup of a name to its removal.
     pub removals: Mutex<()>,
+    /// Removed a moment ago. Another node may be between its lookup and its open.
+    recent: Mutex<Vec<(Instant, Arc<Inode>)>>,
 }
 
 fn name(inode: &Inode) -> String {
@@ -27,13 +33,18 @@ impl Orphans {
         Ok(Orphans {
             directory: fs::openat(root, DIRECTORY, flags, Mode::empty())?,
             removals: Mutex::default(),
+            recent: Mutex::default(),
         })
     }
 
     /// If the disk is too full for the link, the removal goes ahead, and the file gives EIO after a move.
-    pub fn keep_if_open(&self, inode: &Inode) {
+    pub fn keep(&self, inode: &Arc<Inode>) {
         let mut usage = inode.usage.lock();
-        if !usage.files.is_empty() && !usage.is_orphan {
+        if self.recent.lock().len() < RECENT_MAX && !inode.is_large() {
+            self.recent.lock().push((Instant::now(), inode.clone()));
+            usage.lingers = true;
+        }
+        if (usage.lingers || !usage.files.is_empty()) && !usage.is_orphan {
             usage.is_orphan =
                 fs::linkat(CWD, inode.path(), &self.directory, name(inode), AtFlags::SYMLINK_FOLLOW).is_ok();
         }
@@ -41,8 +52,17 @@ impl Orphans {
 
     pub fn remove_if_closed(&self, inode: &Inode) {
         let mut usage = inode.usage.lock();
-        if usage.files.is_empty() && usage.is_orphan {
+        if usage.files.is_empty() && usage.is_orphan && !usage.lingers {
             usage.is_orphan = fs::unlinkat(&self.directory, name(inode), AtFlags::empty()).is_err();
+        }
+    }
+
+    pub fn sweep(&self, age: Duration) {
+        let old: Vec<_> =
+            self.recent.lock().extract_if(.., |(removed, _)| removed.elapsed() >= age).collect();
+        for (_, inode) in old {
+            inode.usage.lock().lingers = false;
+            self.remove_if_closed(&inode);
         }
     }
 
@@ -58,5 +78,11 @@ impl Orphans {
                 self.remove_if_closed(&inode);
             }
         }
+    }
+}
+
+impl Drop for Orphans {
+    fn drop(&mut self) {
+        self.sweep(Duration::ZERO);
     }
 }

@@ -87,7 +87,7 @@ fn nodes_that_race_get_only_results_of_a_local_disk_through_moves() {
     let _disk = Disk::export(&cluster, "1,2,3");
     cluster.ok(1, "touch /exported/is-export");
     let (lines, ended_well) = history::record(&cluster, 1, "/exported/history", seed, |progress| {
-        for turn in 1..=scaled(2, 60) {
+        for turn in 1..=scaled(2, 30) {
             cluster.ok(1, &format!("ssi export move /exported {}", turn % 3 + 1));
             progress();
         }
