@@ -81,11 +81,21 @@ expect 2 'cat /tmp/gfs/counter; lock try /tmp/gfs/held' $'201\nfree free'
 must 2 'ssi nodes | grep FENCED; lvchange -aey san/v11'
 passed "the others go on with all $(wc -l < "$LAB/synced") synced records"
 
-power_on $VICTIM
-start_node $VICTIM
-eventually $VICTIM 'ssi lvm status | grep ready'
-must $VICTIM "lvchange -asy san/gfs; $MOUNT; lock count /tmp/gfs/counter 1"
+return_and_count() {
+    power_on $VICTIM
+    start_node $VICTIM
+    eventually $VICTIM 'ssi lvm status | grep ready'
+    must $VICTIM "lvchange -asy san/gfs; $MOUNT; lock count /tmp/gfs/counter 1"
+}
+return_and_count
+touch "$LAB/no-fencing"
+power_off $VICTIM
+eventually 2 "ssi gfs2 confirm-off node$VICTIM"
 expect 2 'cat /tmp/gfs/counter' 202
+passed "the administrator can stand in for a fencing agent"
+
+return_and_count
+expect 2 'cat /tmp/gfs/counter' 203
 must "$ALL" 'umount /tmp/gfs'
 must $VICTIM 'fsck.gfs2 -n /dev/san/gfs'
 passed "the machine returns, and fsck is clean"
