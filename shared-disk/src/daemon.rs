@@ -24,8 +24,8 @@ pub struct Config {
     pub address: IpAddr,
     /// The kernel's boot id.
     pub boot_id: String,
-    /// How this node is fenced.
-    pub fencing: Fencing,
+    /// The configured fence devices, each with the name of its node or `*`.
+    pub fence_devices: Vec<(String, Fencing)>,
     /// The node shares its kernel with others.
     pub is_local_cluster: bool,
     /// The daemon's socket.
@@ -77,6 +77,7 @@ pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
             Some(daemon.spawn(feature));
     }
     tokio::spawn(expel_dead(daemon.clone()));
+    crate::fencing::serve(&daemon)?;
     requests::serve(&daemon)
 }
 
@@ -99,6 +100,10 @@ async fn expel_dead(daemon: Arc<Daemon>) {
 }
 
 impl Daemon {
+    pub fn fencing(&self) -> Fencing {
+        Fencing::of(self, self.context.node)
+    }
+
     pub fn worker(&self, feature: Feature) -> &Worker {
         &self.workers[feature as usize]
     }

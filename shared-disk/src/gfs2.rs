@@ -55,7 +55,7 @@ async fn control(daemon: &Daemon, uevents: &Uevents) -> Result<(), Error> {
         if holder.is_none() {
             Process::kill(HOLDER).await;
         }
-        let (host, fencing, node) = (&daemon.host, daemon.config.fencing, daemon.context.node);
+        let (host, fencing, node) = (&daemon.host, daemon.fencing(), daemon.context.node);
         let effects =
             Controller { host, fencing, state: &state, progress: &progress, kernel: &spaces }.plan();
         if effects.is_empty() && !has_events {

@@ -8,6 +8,7 @@
 pub mod client;
 mod daemon;
 mod error;
+mod fencing;
 mod gfs2;
 mod lvm;
 mod prerequisites;
@@ -19,4 +20,4 @@ mod sys;
 pub mod wire;
 
 pub use daemon::{Config, start};
-pub use prerequisites::Fencing;
+pub use fencing::Fencing;

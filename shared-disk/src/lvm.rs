@@ -140,7 +140,7 @@ fn apply(daemon: &Daemon, state: &mut State, operation: &Operation) -> Result<Re
     let is_valid = |name: &str| feature_of(name) == Feature::Lvm && !name.contains('/');
     match operation {
         Operation::Join(name) if is_valid(name) => {
-            if let Some(problem) = prerequisites::of_fencing(daemon.config.fencing) {
+            if let Some(problem) = daemon.fencing().problem() {
                 return Err(Error::Missing(Feature::Lvm.name(), vec![problem.to_string()]));
             }
             state.join(name, &daemon.host)?;

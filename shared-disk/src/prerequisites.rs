@@ -1,6 +1,6 @@
 //! What a node needs for LVM and GFS2.
 
-use crate::Config;
+use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::wire::{Feature, Problem};
 use std::path::{Path, PathBuf};
@@ -8,17 +8,6 @@ use tokio::process::Command;
 
 /// The longest cluster name that GFS2 takes.
 const CLUSTER_NAME_MAX: usize = 32;
-
-/// How the node's configuration has it fenced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fencing {
-    /// By no agent.
-    None,
-    /// By an agent that the node undoes at its start.
-    Storage,
-    /// By an agent that resets the machine or switches it off.
-    Power,
-}
 
 /// A program's path. A daemon's `PATH` may lack the administrator's directories.
 pub fn program(name: &'static str) -> Result<PathBuf, Error> {
@@ -56,25 +45,10 @@ pub async fn load_modules(feature: Feature) -> Result<(), Error> {
     Ok(())
 }
 
-pub fn of_fencing(fencing: Fencing) -> Option<Problem> {
-    let what = match fencing {
-        Fencing::Power => return None,
-        Fencing::None => {
-            "no fencing agent is configured, and neither a lease nor a watchdog stops a failed node's kernel from writing"
-        }
-        Fencing::Storage => {
-            "fencing with `unfence` would give the disk back to a kernel that has lost its locks"
-        }
-    };
-    Some(Problem::new(
-        what,
-        "add a [[fence]] table with a power agent to every node.toml, and run `ssi node reload`",
-    ))
-}
-
-pub async fn missing(feature: Feature, config: &Config, cluster: &str) -> Vec<Problem> {
-    let mut missing = Vec::from_iter(of_fencing(config.fencing));
-    if config.is_local_cluster || !rustix::process::geteuid().is_root() {
+pub async fn missing(feature: Feature, daemon: &Daemon) -> Vec<Problem> {
+    let cluster = &daemon.context.view().cluster;
+    let mut missing = Vec::from_iter(daemon.fencing().problem());
+    if daemon.config.is_local_cluster || !rustix::process::geteuid().is_root() {
         missing.push(Problem::new(
             "the node does not have a kernel to itself",
             "run it as root, on a machine of its own",

@@ -50,7 +50,8 @@ fn feature(number: i32) -> Result<Feature, Error> {
 async fn enable(daemon: &Arc<Daemon>, number: i32) -> Result<Reply, Error> {
     let (feature, directory) = (feature(number)?, &daemon.context.state_dir);
     let mut task = daemon.worker(feature).task.lock().await;
-    let missing = prerequisites::missing(feature, &daemon.config, &daemon.context.view().cluster).await;
+    let mut missing = prerequisites::missing(feature, daemon).await;
+    missing.extend(crate::fencing::ask_voters(daemon).await);
     if !missing.is_empty() {
         return Err(Error::Missing(feature.name(), missing.iter().map(Problem::to_string).collect()));
     }
@@ -158,7 +159,7 @@ async fn status(daemon: &Daemon, number: i32) -> Result<Reply, Error> {
             .problems
             .push(Problem::new(format!("{node} keeps its locks until an agent has fenced it"), remedy));
     }
-    reply.missing = prerequisites::missing(feature, &daemon.config, &view.cluster).await;
+    reply.missing = prerequisites::missing(feature, daemon).await;
     reply.is_enabled = daemon.marker(feature).exists();
     if reply.is_enabled {
         match &*daemon.worker(feature).health.borrow() {

@@ -168,7 +168,7 @@ impl Controller<'_> {
     }
 
     fn join(&self, name: &str) -> Result<State, Error> {
-        if let Some(problem) = crate::prerequisites::of_fencing(self.fencing) {
+        if let Some(problem) = self.fencing.problem() {
             return Err(Error::Missing(Feature::Gfs2.name(), vec![problem.to_string()]));
         }
         let clashes = |other: &String| other != name && SpaceId::of(other) == SpaceId::of(name);

@@ -5,7 +5,9 @@ use ssi_tests::cluster;
 
 #[test]
 fn nothing_is_enabled_without_fencing() {
-    let cluster = cluster!(1);
+    let cluster = cluster!(2);
+    let ran = cluster.sh(2, "ssi gfs2 enable");
+    assert!(ran.code == 1 && ran.err.contains("the voter node1 cannot fence this node"), "{ran:?}");
     for feature in ["lvm", "gfs2"] {
         let ran = cluster.sh(1, &format!("ssi {feature} enable"));
         let reasons = ["no fencing agent", "[[fence]]", "a machine of its own"];
