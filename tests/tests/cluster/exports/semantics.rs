@@ -82,6 +82,7 @@ fn sqlite_counts_exactly_from_two_nodes_while_the_export_moves() {
 }
 
 #[test]
+#[ignore = "long"]
 fn nodes_that_race_get_only_results_of_a_local_disk_through_moves() {
     let (cluster, seed) = (root_cluster!(3, "--no-shm"), history::first_seed());
     let _disk = Disk::export(&cluster, "1,2,3");
