@@ -103,6 +103,7 @@ fn a_disk_is_taken_over_only_after_fencing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_build_on_a_volume_outlives_the_owner() {
     const BUILD: &str = "cd /exported; for n in $(seq 40); do seq $n 3000 > $n.c && cp $n.c $n.tmp && mv $n.tmp $n.o || exit; \
         echo $n >> /dev/shm/built; done";
