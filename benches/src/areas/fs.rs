@@ -1,9 +1,11 @@
-//! The filesystem through its mount, beside MooseFS on the same nodes, network and tmpfs, with one copy of data and metadata
-//! unless a row says otherwise.
+//! The filesystem through its mount, beside its peers on the same nodes and network. The row `io500` measures it as shipped. The
+//! others isolate one cost each: on tmpfs, with one copy of data and metadata unless a row says otherwise.
 
 mod client;
 mod copies;
 mod faults;
+mod glusterfs;
+mod io500;
 mod mappings;
 mod moosefs;
 mod passthrough;
@@ -25,6 +27,8 @@ use std::path::Path;
 const MIB: u64 = 1 << 20;
 /// The size of each process's file in the streaming rows.
 const FILE_MIB: u64 = 128;
+/// The size of a record in a shared file, as in IO500's ior-hard.
+const RECORD_BYTES: u64 = 47_008;
 /// Node 1 runs the metadata server; the clients are elsewhere.
 const CLIENT_NODES: [u32; 2] = [2, 3];
 
@@ -84,7 +88,9 @@ const ROWS: [ComparedWorkload; 6] = [
 ];
 /// The benchmarks besides the compared workloads. `encrypted` repeats the chosen workloads on an encrypted cluster,
 /// and `passthrough` on a bare FUSE mount.
-const OTHER_ROWS: [&str; 11] = [
+const OTHER_ROWS: [&str; 13] = [
+    "io500",
+    "profile",
     "encrypted",
     "passthrough",
     "copies",
@@ -105,6 +111,15 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
         return Err(format!("no row {name}; there are {}", known.join(", ")).into());
     }
     let chosen = |name| names.is_empty() || names.contains(&name);
+    if chosen("io500") {
+        io500::compare()?;
+    }
+    if names.contains(&"profile") {
+        io500::profile()?;
+    }
+    if matches!(names, ["io500" | "profile"]) {
+        return Ok(());
+    }
     tempfile::env::override_temp_dir(Path::new("/dev/shm")).map_err(|_| "cannot put the stores on tmpfs")?;
     println!(
         "# TCP, stores on tmpfs, one copy except in fs.copies, .failover, .hang, .repair, .mapped and .quota; ours is authenticated unless a line says encrypted"
@@ -212,14 +227,14 @@ fn stream([writer, reader]: &[ClientMount; 2], file_mib: u64) -> Result<Vec<f64>
 
 /// Two processes write alternate records of one file, as in IO500's ior-hard. The file is verified afterwards.
 fn interleaved(clients: [&ClientMount; 2]) -> Result<f64, Error> {
-    const RECORD: u64 = 47_008;
     const COUNT: u64 = 500;
     let dir = clients[0].scratch()?;
     // MooseFS may fail with EEXIST when two nodes create a file at once.
     clients[0].shell(&format!("touch {dir}/shared"))?;
-    let tasks =
-        |verb| [0, 1].map(|rank| (clients[rank], format!("{verb} {dir}/shared {RECORD} {COUNT} {rank} 2")));
-    let rate = mib_per_second(2 * COUNT * RECORD, &tasks("write"))?;
+    let tasks = |verb| {
+        [0, 1].map(|rank| (clients[rank], format!("{verb} {dir}/shared {RECORD_BYTES} {COUNT} {rank} 2")))
+    };
+    let rate = mib_per_second(2 * COUNT * RECORD_BYTES, &tasks("write"))?;
     run_workers(&tasks("read"))?;
     Ok(rate)
 }

@@ -7,7 +7,7 @@ use ssi_benches::{BenchmarkResult, PerformanceGoal, Unit};
 use ssi_tests::Cluster;
 
 /// The size of a small file, as in IO500's mdtest-hard.
-const SMALL_BYTES: u64 = 3_901;
+pub const SMALL_BYTES: u64 = 3_901;
 /// The source tree: the kernel's user headers.
 const TREE: &str = "-C /usr/include linux asm-generic";
 

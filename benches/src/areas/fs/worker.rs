@@ -5,7 +5,8 @@
 //! | `write FILE SIZE COUNT RANK RANKS` | opens, writes every RANKSth record, fsyncs, closes | start and end, seconds |
 //! | `read FILE SIZE COUNT RANK RANKS` | reads those records and checks their labels | the same |
 //! | `create`, `verify`, `stat` or `unlink PREFIX COUNT SIZE` | that, on numbered files | the same |
-//! | `shell WORD..` | runs the script | the same |
+//! | `fill PREFIX COUNT SIZE MILLIS` | as `create`, for at most that long | their count, start and end |
+//! | `shell WORD..` | runs the script | start and end |
 //! | `commit FILE COUNT` | 4 KiB overwrites, each with fsync | the same |
 //! | `stall DIRECTORY ID SECONDS` | rounds of synced writes to a private and a shared file, and a create | the longest round, seconds |
 //! | `random FILE COUNT` | 4 KiB reads with O_DIRECT | median latency, microseconds |
@@ -40,6 +41,14 @@ pub fn run(words: &[&str]) -> Result<(), Error> {
         ("create", &[count, size]) => {
             names(count).try_for_each(|name| fs::write(&name, contents(&name, size)))?;
             sync_directory()?
+        }
+        ("fill", &[count, size, millis]) => {
+            let mut names = names(count).take_while(|_| now() < start + millis as f64 / 1e3);
+            let write =
+                |count: u64, name: String| fs::write(&name, contents(&name, size)).map(|()| count + 1);
+            let count = names.try_fold(0, write)?;
+            sync_directory()?;
+            print!("{count} ")
         }
         ("verify", &[count, size]) => {
             for name in names(count) {
