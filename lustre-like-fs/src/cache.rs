@@ -7,6 +7,7 @@
 mod background;
 mod inodes;
 mod io;
+mod listings;
 mod log;
 mod names;
 mod records;
@@ -193,7 +194,7 @@ impl Cache {
             revocations: revocations.load(Relaxed),
             flushes: flushes.load(Relaxed),
             locks: state.records.entries.len() as u64,
-            bytes: state.bytes as u64,
+            bytes: state.bytes() as u64,
             dirty_bytes: state.dirty_bytes as u64 + buffered,
         }
     }
@@ -316,7 +317,7 @@ impl Cache {
         if state.dirty_bytes > FLUSH_BYTES {
             self.work_urgent.notify_one();
         }
-        if state.bytes > self.bytes_max {
+        if state.bytes() > self.bytes_max {
             self.too_large.notify_one();
         }
     }

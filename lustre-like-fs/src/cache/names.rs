@@ -5,11 +5,14 @@
 //! and that request is answered only when the names that have changed meanwhile are gone.
 
 use crate::rpc::{KERNEL_DELAY, NamesVersion};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 /// How long a directory stays contended after other nodes were last seen to change its names.
 const CONTENDED_FOR: Duration = Duration::from_secs(10);
+
+/// With more names to check, it pays to ask the server which ones were removed.
+const FEW_NAMES: usize = 4;
 
 /// A directory entry that the kernel has been allowed to cache.
 #[derive(Clone, Copy)]
@@ -81,21 +84,33 @@ impl KernelDentries {
         self.0.entry(directory).and_modify(|directory| _ = directory.right_at.get_or_insert(version));
     }
 
-    /// The names that may be wrong now that the directory has this version.
+    /// The count of removals at which the kernel's names were right, if it has grown since and they are many.
+    pub fn outdated_since(&self, directory: u64, version: NamesVersion) -> Option<u64> {
+        let directory = self.0.get(&directory).filter(|directory| directory.names.len() > FEW_NAMES)?;
+        Some(directory.right_at?.removed).filter(|removed| *removed < version.removed)
+    }
+
+    /// The names that may be wrong now that the directory has this version. `removed` are all names that it has lost since a
+    /// count of removals, if they are known.
     pub fn doubtful(
         &self,
         directory: u64,
         version: NamesVersion,
         now: Duration,
+        removed: Option<(u64, HashSet<Vec<u8>>)>,
     ) -> Vec<(Vec<u8>, KernelDentry)> {
         let Some(DirectoryDentries { names, right_at: Some(old), .. }) = self.0.get(&directory) else {
             return Vec::new();
         };
-        let may_differ = |given: &KernelDentry| match given.ino {
+        let removed = removed.filter(|(since, _)| (*since..=version.removed).contains(&old.removed));
+        let may_differ = |name: &Vec<u8>, given: &KernelDentry| match given.ino {
             0 => old.added != version.added,
-            _ => old.removed != version.removed,
+            _ => {
+                old.removed != version.removed
+                    && removed.as_ref().is_none_or(|(_, names)| names.contains(name))
+            }
         };
-        let doubtful = names.iter().filter(|(_, given)| given.until > now && may_differ(given));
+        let doubtful = names.iter().filter(|(name, given)| given.until > now && may_differ(name, given));
         doubtful.map(|(name, given)| (name.clone(), *given)).collect()
     }
 
@@ -141,6 +156,17 @@ impl KernelDentries {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_removed_names_are_doubtful_if_their_list_reaches_back_far_enough() {
+        let (mut names, now) = (KernelDentries::default(), Duration::ZERO);
+        let version = |removed| NamesVersion { added: 0, removed };
+        (1..=9).for_each(|name| names.give(7, &[name], name.into(), now, CONTENDED_FOR));
+        names.lock_lost(7, version(3));
+        assert_eq!([3, 5].map(|removed| names.outdated_since(7, version(removed))), [None, Some(3)]);
+        let count = |since| names.doubtful(7, version(5), now, Some((since, [vec![2]].into()))).len();
+        assert_eq!([2, 3, 4].map(count), [1, 1, 9]);
+    }
 
     #[test]
     fn a_directory_is_contended_for_as_long_as_other_nodes_remove_its_names() {

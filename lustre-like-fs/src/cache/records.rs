@@ -55,6 +55,10 @@ pub struct CachedInode {
     pub extent_version: u64,
 }
 
+fn row_bytes(key_bytes: usize, value: &Option<Vec<u8>>) -> usize {
+    ROW_BYTES + key_bytes + value.as_ref().map_or(0, Vec::len)
+}
+
 impl CachedInode {
     pub fn new(mode: Mode, now: Duration, extent_version: u64) -> CachedInode {
         CachedInode {
@@ -111,11 +115,54 @@ impl CachedInode {
     }
 
     pub fn set(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
-        let (key_bytes, keeps) = (key.len() + ROW_BYTES, value.is_some() || !self.has_all(&key));
-        let size = |value: &Option<Vec<u8>>| key_bytes + value.as_ref().map_or(0, Vec::len);
-        self.bytes += if keeps { size(&value) } else { 0 };
-        let old = if keeps { self.rows.insert(key, value) } else { self.rows.remove(&key) };
-        self.bytes -= old.as_ref().map_or(0, size);
+        if value.is_none() && self.has_all(&key) {
+            return self.forget(&key);
+        }
+        let key_bytes = key.len();
+        self.bytes += row_bytes(key_bytes, &value);
+        self.bytes -= self.rows.insert(key, value).map_or(0, |old| row_bytes(key_bytes, &old));
+    }
+
+    fn forget(&mut self, key: &[u8]) {
+        self.bytes -= self.rows.remove(key).map_or(0, |old| row_bytes(key.len(), &old));
+    }
+
+    /// Drops all records but the names that are listed without a gap. The directory's cookies end at `last_cookie`.
+    pub fn keep_listing(&mut self, last_cookie: u64) {
+        let listed = self.listed.min(last_cookie);
+        self.rows.retain(|key, value| {
+            let keeps = value.as_deref().is_some_and(|value| match &key[..1] {
+                record::NAMES | record::LISTINGS if listed == last_cookie => true,
+                record::NAMES => DentryRecord::decode(value).is_ok_and(|link| link.cookie <= listed),
+                record::LISTINGS => record::cookie_of(key) <= listed,
+                _ => false,
+            });
+            self.bytes -= if keeps { 0 } else { row_bytes(key.len(), value) };
+            keeps
+        });
+        self.listed = listed;
+    }
+
+    /// Applies the present record of a name to what [`CachedInode::keep_listing`] has left.
+    pub fn update_listed_name(&mut self, directory: u64, rpc::MetadataRow { key, value }: rpc::MetadataRow) {
+        let Some(DentryRecord { cookie, .. }) = self.decoded(&key) else { return };
+        let listing = record::listing_key(directory, cookie);
+        let link = value.as_deref().and_then(|value| DentryRecord::decode(value).ok());
+        // A name that was removed and created again has a later cookie, and comes with the rest of the listing.
+        match link.filter(|link| link.cookie == cookie).zip(self.decoded::<ListingRecord>(&listing)) {
+            Some((DentryRecord { ino, kind, .. }, old)) => {
+                self.set(listing, Some(ListingRecord { ino, kind, ..old }.encode_to_vec()));
+                self.set(key, value);
+            }
+            None => [key, listing].iter().for_each(|key| self.forget(key)),
+        }
+    }
+
+    /// Adds a listing of the same version of the directory.
+    pub fn add_listing(&mut self, names: CachedInode) {
+        let own = std::mem::replace(&mut self.rows, names.rows);
+        (self.bytes, self.listed) = (names.bytes, self.listed.max(names.listed));
+        own.into_iter().for_each(|(key, value)| self.set(key, value));
     }
 
     fn with_prefix<'a>(

@@ -6,7 +6,8 @@ use super::{Cache, now};
 use crate::client::{Client, idempotent, must_retry};
 use crate::error::Error;
 use crate::rpc::{
-    self, Callback, CallbackRequest, CallbackResponse, KeptLock, LockRef, NamesVersion, PROTOCOL,
+    self, Callback, CallbackRequest, CallbackResponse, KeptLock, LockRef, MetadataCall, NamesVersion,
+    PROTOCOL, RemovedSince,
 };
 use crate::wire::{EntryName, NamespaceOp};
 use fabric::{Message, Peer, Reply, Service};
@@ -246,7 +247,13 @@ impl Cache {
 
     /// Drops those of the kernel's names in a directory that have changed since its lock was lost.
     pub async fn check_names(&self, parent: u64, version: NamesVersion) -> Result<(), Error> {
-        let doubtful = self.state().names.doubtful(parent, version, now().steady);
+        let (since, mut removed) = (self.state().names.outdated_since(parent, version), None);
+        if let Some(since) = since {
+            let call = MetadataCall::RemovedSince(RemovedSince { directory: parent, removed: since });
+            let response = Box::pin(self.peers.metadata(call)).await;
+            removed = response.ok().map(|response| (since, response.removed_names.into_iter().collect()));
+        }
+        let doubtful = self.state().names.doubtful(parent, version, now().steady, removed);
         for (name, KernelDentry { ino, until }) in doubtful {
             let Some(rest) = until.checked_sub(now().steady) else { continue };
             let lookup = idempotent(NamespaceOp::Lookup(EntryName { parent, name: name.clone() }));

@@ -12,6 +12,7 @@ pub use revocation::RevocationStep;
 pub use usage::{LockAdmission, LockDemand};
 
 use super::inodes::KernelInodes;
+use super::listings::RetainedListings;
 use super::log::{Log, LogMemory, Record, StoredReply, rows_of};
 use super::names::KernelDentries;
 use super::records::{CachedInode, InodeCache};
@@ -61,12 +62,13 @@ struct VoidedGrants {
 pub struct CacheState {
     node: NodeId,
     pub records: InodeCache,
+    listings: RetainedListings,
     pub log: Log,
     pub names: KernelDentries,
     pub inodes: KernelInodes,
     pub sightings: RecentLookups,
     /// The sum of the entries' sizes.
-    pub bytes: usize,
+    bytes: usize,
     /// Bytes logged since the last flush began, and bytes in the flush under way. Repeated changes of a record count once.
     pub dirty_bytes: usize,
     flushing_bytes: usize,
@@ -90,6 +92,7 @@ impl CacheState {
         CacheState {
             node,
             records: InodeCache::default(),
+            listings: RetainedListings::default(),
             racks: Racks::default(),
             copies: 1,
             log,
@@ -108,6 +111,11 @@ impl CacheState {
             spare_inos: None,
             extent_versions: 0,
         }
+    }
+
+    /// The estimated memory of all cached records.
+    pub fn bytes(&self) -> usize {
+        self.bytes + self.listings.bytes()
     }
 
     pub fn execute(&mut self, now: RequestTime, call: &MetadataCall) -> CacheAttempt {
@@ -198,7 +206,7 @@ impl CacheState {
         }
         self.log.append(Record { rows, replies: Vec::from_iter(reply), ..Record::default() });
         cancelled.iter().for_each(|key| _ = self.log.contents.dirty.remove(key));
-        destroyed.into_iter().for_each(|ino| self.remove(ino));
+        destroyed.into_iter().for_each(|ino| _ = self.remove(ino));
     }
 
     /// The reply that an earlier daemon logged for this request.
@@ -260,10 +268,12 @@ impl CacheState {
         self.requests.insert(self.last_number, VoidedGrants::default());
         let inos = &self.records.inos;
         let creates = call.creates() || (matches!(call, MetadataCall::Flush(_)) && inos.end > 0);
+        let listed = self.records.cached(call.subject()).map_or(0, |entry| entry.listed);
         CacheRequest {
             number: self.last_number,
             released: self.released.split_off(self.released.len().saturating_sub(RELEASES_PER_REQUEST)),
-            listed: self.records.cached(call.subject()).map_or(0, |entry| entry.listed),
+            listed,
+            retained: self.listings.version(call.subject()).filter(|retained| retained.listed > listed),
             wants_inos: creates && inos.end - inos.start < INOS_LOW && self.spare_inos.is_none(),
             ..CacheRequest::default()
         }
@@ -299,7 +309,7 @@ impl CacheState {
         ignored
     }
 
-    fn install(&mut self, now: Duration, grant: LockGrant) -> bool {
+    fn install(&mut self, now: Duration, mut grant: LockGrant) -> bool {
         let ino = grant.ino;
         if !self.records.entries.contains_key(&ino) {
             // The inode was destroyed by a cached change that is not flushed yet.
@@ -312,6 +322,9 @@ impl CacheState {
             return false;
         };
         self.bytes -= entry.bytes;
+        if let Some(update) = grant.update.take() {
+            self.listings.restore(ino, entry, update);
+        }
         entry.merge(grant, self.node.0);
         entry.last_used = now;
         self.bytes += entry.bytes;

@@ -6,6 +6,7 @@
 mod census;
 mod copies;
 mod index;
+mod removals;
 mod usage;
 
 pub(crate) use census::CensusInputs;
@@ -44,6 +45,7 @@ pub struct Namespace<S> {
     keeps_replaced: bool,
     /// The directories that batches have renamed, if those are being recorded.
     pub(super) moved: Option<Vec<MovedDirectory>>,
+    removals: removals::RemovalLog,
 }
 
 impl<S: Store> Namespace<S> {
@@ -89,6 +91,7 @@ impl<S: Store> Namespace<S> {
             index,
             keeps_replaced: false,
             moved: None,
+            removals: Default::default(),
         };
         namespace.reserve_inos()?;
         Ok(namespace)
@@ -271,18 +274,21 @@ impl<S: Store> Namespace<S> {
         Ok(())
     }
 
-    /// Compares the inodes in a batch with those that it replaces, for their usage and for renamed directories.
+    /// Compares the inodes in a batch with those that it replaces, for their usage, removed names and renamed directories.
     fn follow_inodes(&mut self, batch: &mut Batch) -> Result<(), Error> {
         let mut counted = Vec::new();
         for (key, value) in batch.range(record::inode_key(0)..=record::inode_key(u64::MAX)) {
             let new: Option<Inode> =
                 value.as_ref().map(|value| super::change::decode(key, value)).transpose()?;
             let ino = record::lock_of(key).unwrap_or(0);
-            let directory = new.as_ref().filter(|new| new.is_directory() && self.moved.is_some());
+            let directory = new.as_ref().filter(|new| new.is_directory());
             if ino >= self.index.counted && directory.is_none() {
                 continue;
             }
             let old = self.inode(ino)?;
+            if let Some((old, new)) = old.as_ref().zip(directory) {
+                self.removals.follow(old, new, batch);
+            }
             let renamed = directory.zip(old.as_ref()).filter(|(new, old)| new.last_name != old.last_name);
             if let Some((moved, place)) =
                 self.moved.as_mut().zip(renamed.and_then(|(new, _)| new.last_name.clone()))

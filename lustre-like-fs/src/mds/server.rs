@@ -422,6 +422,12 @@ impl MetadataServer {
             MetadataCall::Path(ino) => {
                 response.reply = self.namespace(|namespace| namespace.change(0, |change| change.path(ino)))?
             }
+            MetadataCall::RemovedSince(since) => {
+                response.removed_names = self.namespace(|namespace| {
+                    let directory = namespace.inode(since.directory)?.ok_or(Errno::NOENT)?;
+                    Ok(namespace.removed_since(&directory, since.removed).ok_or(Errno::NODATA)?)
+                })?
+            }
             call => return self.serve(client, sender, cache, call).await,
         }
         Ok(response)

@@ -1,6 +1,6 @@
 //! The cache protocol: what a caching client adds to its metadata requests, the locks it gets, and the server's callbacks.
 
-use super::{Extent, Response, SenderInfo};
+use super::{Extent, NamesVersion, Response, SenderInfo};
 use crate::wire::{EntryName, MetaRequest, OperationId};
 use base::NodeId;
 use dlm::Mode;
@@ -50,6 +50,39 @@ pub struct CacheRequest {
     /// The inodes of the listed names are wanted too.
     #[prost(bool, tag = "6")]
     pub plus: bool,
+    /// The client has more of that directory's names from an earlier lock.
+    #[prost(message, optional, tag = "7")]
+    pub retained: Option<RetainedListing>,
+}
+
+/// A directory's names up to the cookie `listed`, as they were after `removed` removals.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct RetainedListing {
+    #[prost(uint64, tag = "1")]
+    pub removed: u64,
+    #[prost(uint64, tag = "2")]
+    pub listed: u64,
+}
+
+/// Brings a retained listing up to date.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ListingUpdate {
+    #[prost(message, required, tag = "1")]
+    pub from: RetainedListing,
+    #[prost(message, required, tag = "2")]
+    pub to: NamesVersion,
+    /// The present records of all names that were removed or replaced in between.
+    #[prost(message, repeated, tag = "3")]
+    pub names: Vec<MetadataRow>,
+}
+
+/// Asks for the names that a directory has lost since its count of removals was `removed`.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct RemovedSince {
+    #[prost(uint64, tag = "1")]
+    pub directory: u64,
+    #[prost(uint64, tag = "2")]
+    pub removed: u64,
 }
 
 /// Names the client's lock on `ino`, as granted to its requests up to `number`.
@@ -102,6 +135,8 @@ pub struct LockGrant {
     pub listed_after: u64,
     #[prost(uint64, tag = "6")]
     pub listed: u64,
+    #[prost(message, optional, tag = "7")]
+    pub update: Option<ListingUpdate>,
 }
 
 /// The mode with this number; NL, which allows nothing, if there is none.

@@ -2,8 +2,8 @@
 
 use super::{
     Acquire, CacheRequest, CacheResponse, Flush, InlineIo, MountCreate, ObjectRef, ObjectStat, QuotaRequest,
-    QuotaResponse, Registration, RegistrationStatus, Response, ResumeLocks, SenderInfo, StoreReport,
-    WriteVerifier,
+    QuotaResponse, Registration, RegistrationStatus, RemovedSince, Response, ResumeLocks, SenderInfo,
+    StoreReport, WriteVerifier,
 };
 use crate::admin;
 use crate::health::{Health, RebalanceProgress};
@@ -20,7 +20,7 @@ pub struct MetadataRequest {
     pub sender: SenderInfo,
     #[prost(
         oneof = "MetadataCall",
-        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65"
+        tags = "33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 65, 66"
     )]
     pub call: Option<MetadataCall>,
     /// The cache protocol's part of a request from a caching client.
@@ -112,6 +112,9 @@ pub enum MetadataCall {
     /// A quota request. It never waits for a cache lock, unless it sets a directory's quota.
     #[prost(message, tag = "65")]
     Quota(QuotaRequest),
+    /// ENODATA if the names are not known.
+    #[prost(message, tag = "66")]
+    RemovedSince(RemovedSince),
 }
 
 impl MetadataCall {
@@ -399,6 +402,8 @@ pub struct MetadataResponse {
     pub may_have_xattrs: bool,
     #[prost(message, optional, boxed, tag = "51")]
     pub quota: Option<Box<QuotaResponse>>,
+    #[prost(bytes = "vec", repeated, tag = "52")]
+    pub removed_names: Vec<Vec<u8>>,
 }
 
 /// How many names a directory has gained and lost. Replacing one counts as both.

@@ -64,6 +64,7 @@ impl CacheState {
 
     /// The idle locks to be given up so that the cache has at most `bytes`, least recently used first.
     pub fn begin_eviction(&mut self, bytes: usize) -> Vec<u64> {
+        self.listings = Default::default();
         let idle =
             self.records.entries.iter().filter(|(_, entry)| entry.users == 0 && !entry.is_being_revoked);
         let mut idle: Vec<_> = idle.map(|(ino, entry)| (entry.last_used, *ino, entry.bytes)).collect();
@@ -115,8 +116,12 @@ impl CacheState {
         if is_dirty {
             return RevocationStep::Flush;
         }
-        inode.inspect(|inode| self.names.lock_lost(ino, inode.names_version()));
-        self.remove(ino);
+        if let Some((entry, inode)) = self.remove(ino).zip(inode) {
+            self.names.lock_lost(ino, inode.names_version());
+            if !tell {
+                self.listings.retain(&inode, entry);
+            }
+        }
         self.released.extend(tell.then_some(LockRef { ino, number: self.last_number }));
         RevocationStep::Done
     }
@@ -133,11 +138,11 @@ impl CacheState {
     }
 
     /// Drops the inode's entry, and voids the grants for it in replies that are in flight: their records may predate its last changes.
-    pub(super) fn remove(&mut self, ino: u64) {
-        self.bytes -= self.records.entries.remove(&ino).map_or(0, |entry| entry.bytes);
+    pub(super) fn remove(&mut self, ino: u64) -> Option<CachedInode> {
         self.requests.values_mut().for_each(|voided| _ = voided.inos.insert(ino));
         if self.log.contents.page_locks.contains_key(&ino) {
             self.log.append(Record { page_locks: [(ino, 0)].into(), ..Record::default() });
         }
+        self.records.entries.remove(&ino).inspect(|entry| self.bytes -= entry.bytes)
     }
 }

@@ -8,8 +8,8 @@ use crate::mds::ops::acl;
 use crate::mds::record::{self, DentryRecord, Inode, ListingRecord};
 use crate::mds::store::{Batch, Store};
 use crate::rpc::{
-    Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, IoAccessMode, LockGrant, MetadataCall,
-    MetadataResponse, MetadataRow,
+    Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, IoAccessMode, ListingUpdate, LockGrant,
+    MetadataCall, MetadataResponse, MetadataRow, RetainedListing,
 };
 use crate::wire::{Handle, NamespaceOp};
 use dlm::Mode;
@@ -210,12 +210,21 @@ impl<S: Store> Coordinator<S> {
                 || !prefetch.plan.is_empty()
                 || matches!(call, MetadataCall::Make(_))
                 || matches!(call.verb(), Some(NamespaceOp::Readdir(_)));
-            let is_small = self.namespace.inode(ino)?.is_some_and(|inode| inode.entries <= SMALL_DIRECTORY);
-            let after = match call.subject() == ino {
-                true => Some(if lists || is_small { request.listed } else { END_OF_LISTING }),
-                false => None,
-            };
-            grants.extend(self.records(client, ino, mode, &keys, after)?);
+            let (mut after, mut update) = (None, None);
+            if call.subject() == ino
+                && let Some(inode) = self.namespace.inode(ino)?
+            {
+                update =
+                    request.retained.map(|from| self.listing_update(&inode, from)).transpose()?.flatten();
+                after = Some(match &update {
+                    Some(update) => update.from.listed,
+                    None if lists || inode.entries <= SMALL_DIRECTORY => request.listed,
+                    None => END_OF_LISTING,
+                });
+            }
+            grants.extend(
+                self.records(client, ino, mode, &keys, after)?.map(|grant| LockGrant { update, ..grant }),
+            );
         }
         let mut bytes = 0;
         for (&ino, &mode) in prefetch.plan.iter().filter(|(ino, _)| !plan.contains_key(ino)) {
@@ -287,6 +296,20 @@ impl<S: Store> Coordinator<S> {
             grant.rows.extend(rows.map(present));
         }
         Ok(Some(grant))
+    }
+
+    fn listing_update(
+        &self,
+        directory: &Inode,
+        from: RetainedListing,
+    ) -> Result<Option<ListingUpdate>, Error> {
+        let Some(names) = self.namespace.removed_since(directory, from.removed) else { return Ok(None) };
+        let row = |name: Vec<u8>| {
+            let key = record::name_key(directory.ino, &name);
+            self.namespace.store().read(&key).map(|value| MetadataRow { key, value })
+        };
+        let names = names.into_iter().map(row).collect::<Result<_, _>>()?;
+        Ok(Some(ListingUpdate { from, to: directory.names_version(), names }))
     }
 
     fn names_after(
