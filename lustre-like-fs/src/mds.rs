@@ -8,6 +8,7 @@
 
 pub(crate) mod background;
 pub(crate) mod change;
+mod contention;
 pub(crate) mod coordinator;
 mod copies;
 mod departures;

@@ -29,6 +29,9 @@ const SIZE_WAIT: Duration = Duration::from_secs(1);
 /// leader serves no request until all caches have answered.
 const IO_WAIT: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
+/// A turn in a shared directory ends after this time, or when the directory has been idle for the second.
+const TURN_MAX: Duration = Duration::from_millis(50);
+const TURN_IDLE: Duration = Duration::from_millis(2);
 
 /// Handles the callbacks to a client's cache.
 pub struct CallbackService(pub Client, pub Arc<Cache>);
@@ -59,6 +62,7 @@ impl CallbackService {
         }
         cache.resumed.wait().await;
         match request.call.ok_or(Errno::NOSYS)? {
+            Callback::Revoke(rpc::Revoke { turn: Some(directory), .. }) => cache.finish_turn(directory).await,
             Callback::Revoke(revoke) => cache.revoke(client, &revoke.locks).await?,
             Callback::RevokeCaching(()) => return cache.revoke_all(client, true, request.accepts_kept).await,
             Callback::RevokeAll(()) => return cache.revoke_all(client, false, request.accepts_kept).await,
@@ -82,6 +86,13 @@ impl CallbackService {
 }
 
 impl Cache {
+    async fn finish_turn(&self, directory: u64) {
+        let deadline = Instant::now() + TURN_MAX;
+        while Instant::now() < deadline && self.state().is_in_use(directory, now().steady - TURN_IDLE) {
+            sleep(TURN_IDLE).await;
+        }
+    }
+
     async fn revoke(self: &Arc<Self>, client: &Client, locks: &[LockRef]) -> Result<(), Error> {
         self.counters.revocations.fetch_add(locks.len() as u64, Relaxed);
         let has_arrived = || {

@@ -26,6 +26,8 @@ const CLIENTS: usize = 3;
 const NAMES: u64 = 4;
 const STEPS: u64 = 4_000;
 const TICK: Duration = Duration::from_millis(5);
+/// The length of a step in a burst, in which the directory stays contended and the clients take turns.
+const BURST_TICK: Duration = Duration::from_micros(100);
 
 /// What a name stands for: its inode, and that inode's owner, which every change makes unique.
 type Files = BTreeMap<u8, (u64, u32)>;
@@ -65,6 +67,24 @@ struct Client {
     is_cut_off: bool,
 }
 
+/// How often a run has reached the parts of the protocol that only save time.
+#[derive(Clone, Copy, Debug, Default)]
+struct Coverage {
+    /// Operations that needed no server.
+    hits: u64,
+    turns: u64,
+    /// Updates of a retained listing that had lost names.
+    updates: u64,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum CanaryBug {
+    /// One revocation counts as confirmed although it was never sent.
+    SkipsRevocation,
+    /// The update of a retained listing lacks the removed names.
+    KeepsRemovedNames,
+}
+
 struct World {
     random: Prng,
     now: RequestTime,
@@ -77,9 +97,8 @@ struct World {
     network: Vec<(ClientId, Packet)>,
     history: Vec<Files>,
     serial: u32,
-    hits: u64,
-    /// The injected bug: the next revocation counts as confirmed although it was never sent.
-    skips_a_revocation: bool,
+    coverage: Coverage,
+    canary: Option<CanaryBug>,
 }
 
 fn place(name: u64) -> EntryName {
@@ -239,7 +258,7 @@ impl World {
         let runs_here = call.request.is_none() && !call.is_repeated;
         match if runs_here { state.execute(self.now, &call.call) } else { CacheAttempt::Miss } {
             CacheAttempt::Done(result) => {
-                self.hits += 1;
+                self.coverage.hits += 1;
                 result.iter().try_for_each(|response| self.apply(&call.call, response))?;
                 return self.answer(at, &call, result.as_deref().map_err(rpc::code));
             }
@@ -313,6 +332,12 @@ impl World {
         if let Some(mut response) = response {
             let cache = response.cache.get_or_insert_default();
             cache.credit = 1_000;
+            for update in cache.grants.iter_mut().flat_map(|grant| &mut grant.update) {
+                self.coverage.updates += u64::from(!update.names.is_empty());
+                update
+                    .names
+                    .retain(|row| row.value.is_some() || self.canary != Some(CanaryBug::KeepsRemovedNames));
+            }
             if !cache.delegated && response.errno == 0 && matches!(before, Some(Ok(None))) {
                 self.apply(&call, &response)?;
             }
@@ -326,9 +351,11 @@ impl World {
         }
         let first = u64::from(self.serial) + 1;
         for callback in self.server.take_callbacks() {
-            if self.hits > 10
+            self.coverage.turns +=
+                u64::from(matches!(callback.1, Callback::Revoke(rpc::Revoke { turn: Some(_), .. })));
+            if self.coverage.hits > 10
                 && matches!(callback.1, Callback::Revoke(_))
-                && std::mem::take(&mut self.skips_a_revocation)
+                && self.canary.take_if(|bug| *bug == CanaryBug::SkipsRevocation).is_some()
             {
                 self.server.confirmed(callback.0, &callback.1);
                 continue;
@@ -441,8 +468,8 @@ impl World {
         }
     }
 
-    fn step(&mut self, with_faults: bool) -> Result<(), String> {
-        self.now = RequestTime { wall: self.now.wall + 1, steady: self.now.steady + TICK };
+    fn step(&mut self, tick: Duration, with_faults: bool) -> Result<(), String> {
+        self.now = RequestTime { wall: self.now.wall + 1, steady: self.now.steady + tick };
         let at = self.random.below(CLIENTS as u64) as usize;
         match self.random.below(400) {
             0 | 1 if with_faults => self.inject_fault(at),
@@ -458,7 +485,22 @@ impl World {
         let live: Vec<ClientId> = self.clients.iter().map(|client| client.id).collect();
         self.server.expire(self.now, |client| (!live.contains(&client)).then_some(self.now.steady)).unwrap();
         self.callbacks.retain(|_, (client, _)| self.server.has_client(*client));
+        self.check_listing(at)?;
         self.check_kernels()
+    }
+
+    /// Checks that a client that has the whole directory would list the model's names.
+    fn check_listing(&self, at: usize) -> Result<(), String> {
+        let (records, prefix) = (&self.clients[at].state.records, record::listing_prefix(ROOT));
+        if records.cached(ROOT).is_none_or(|root| root.listed != rpc::END_OF_LISTING) {
+            return Ok(());
+        }
+        let rows = records.scan(&prefix, &prefix, usize::MAX).unwrap();
+        let names = rows.iter().map(|(_, value)| record::ListingRecord::decode(&value[..]).unwrap());
+        let mut listed: Vec<_> = names.map(|name| (name.name[0], name.ino)).collect();
+        listed.sort_unstable();
+        let model = self.history.last().unwrap().iter().map(|(name, file)| (*name, file.0));
+        if model.eq(listed.iter().copied()) { Ok(()) } else { Err(format!("stale listing {listed:?}")) }
     }
 
     /// Checks that no kernel has stale attributes, except for an inode that its own node is changing.
@@ -488,8 +530,7 @@ fn sorted(mut inos: Vec<u64>) -> Vec<u64> {
     inos
 }
 
-/// Returns how many operations needed no server.
-fn simulate(seed: u64, skips_a_revocation: bool) -> Result<u64, String> {
+fn simulate(seed: u64, canary: Option<CanaryBug>) -> Result<Coverage, String> {
     let mut world = World {
         random: Prng::new(seed),
         now: RequestTime { wall: 1, steady: Duration::from_secs(1) },
@@ -501,12 +542,13 @@ fn simulate(seed: u64, skips_a_revocation: bool) -> Result<u64, String> {
         network: Vec::new(),
         history: vec![Files::new()],
         serial: 0,
-        hits: 0,
-        skips_a_revocation,
+        coverage: Coverage::default(),
+        canary,
     };
-    (0..STEPS).try_for_each(|_| world.step(true))?;
+    (0..STEPS).try_for_each(|_| world.step(TICK, true))?;
+    (0..STEPS).try_for_each(|step| world.step(BURST_TICK, step > STEPS / 2))?;
     let faults_ended = world.now.steady;
-    (0..STEPS).try_for_each(|_| world.step(false))?;
+    (0..STEPS).try_for_each(|_| world.step(TICK, false))?;
     let is_stuck = |call: &Call| call.began <= faults_ended;
     if let Some(call) = world.clients.iter().flat_map(|client| &client.calls).find(|call| is_stuck(call)) {
         return Err(format!("{:?} never ended", call.call));
@@ -514,7 +556,7 @@ fn simulate(seed: u64, skips_a_revocation: bool) -> Result<u64, String> {
     if world.files() != *world.history.last().unwrap() {
         return Err("a change was lost".into());
     }
-    Ok(world.hits)
+    Ok(world.coverage)
 }
 
 /// The seeds of the long run are fresh. `SSI_TEST_FIRST_SEED` replays one.
@@ -525,13 +567,24 @@ fn seeds() -> std::ops::Range<u64> {
 
 #[test]
 fn no_result_is_stale_and_no_change_is_lost() {
-    let run = |seed| simulate(seed, false).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
-    let hits: u64 = seeds().map(run).sum();
+    let run = |seed| simulate(seed, None).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
+    let runs: Vec<Coverage> = seeds().map(run).collect();
+    assert!(runs.iter().any(|run| run.turns > 0) && runs.iter().any(|run| run.updates > 0), "{runs:?}");
+    let hits: u64 = runs.iter().map(|run| run.hits).sum();
     assert!(hits > 20 * seeds().count() as u64, "only {hits} operations ran on a cache");
 }
 
 #[test]
 fn one_skipped_revocation_is_caught() {
-    let caught = (0..20).find_map(|seed| simulate(seed, true).err());
+    assert_caught(CanaryBug::SkipsRevocation);
+}
+
+#[test]
+fn a_retained_listing_that_keeps_removed_names_is_caught() {
+    assert_caught(CanaryBug::KeepsRemovedNames);
+}
+
+fn assert_caught(bug: CanaryBug) {
+    let caught = (0..20).find_map(|seed| simulate(seed, Some(bug)).err());
     assert!(caught.as_ref().is_some_and(|fault| fault.contains("stale")), "{caught:?}");
 }

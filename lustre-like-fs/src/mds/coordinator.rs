@@ -10,14 +10,13 @@ mod clients;
 mod grants;
 
 use super::change::{MetadataTransaction, ReadSet};
+use super::contention::InodeAccess;
 use super::lock_table::{Holder, LockTable};
 use super::namespace::Namespace;
 use super::record;
 use super::store::{Batch, Store};
 use crate::error::Error;
-use crate::rpc::{
-    self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse, Revoke,
-};
+use crate::rpc::{self, CacheRequest, CacheResponse, Callback, ClientId, MetadataCall, MetadataResponse};
 use clients::Session;
 use dlm::Mode;
 use grants::{DirectoryScans, GrantPlan};
@@ -47,6 +46,11 @@ struct Requester<'a> {
     request: &'a CacheRequest,
 }
 
+/// The directory of each name that a batch changes.
+fn changed_directories(batch: &Batch) -> impl Iterator<Item = u64> {
+    batch.keys().filter(|key| key.starts_with(record::LISTINGS)).filter_map(|key| record::lock_of(key))
+}
+
 impl<S: Store> Coordinator<S> {
     pub fn new(namespace: Namespace<S>) -> Coordinator<S> {
         Coordinator {
@@ -61,7 +65,7 @@ impl<S: Store> Coordinator<S> {
     pub fn take_callbacks(&mut self) -> Vec<(ClientId, Callback)> {
         let revocations = self.table.take_revocations().into_iter();
         let mut callbacks: Vec<_> =
-            revocations.map(|(client, locks)| (client, Callback::Revoke(Revoke { locks }))).collect();
+            revocations.map(|(client, revoke)| (client, Callback::Revoke(revoke))).collect();
         callbacks.extend(self.take_resets());
         callbacks
     }
@@ -69,6 +73,7 @@ impl<S: Store> Coordinator<S> {
     pub fn confirmed(&mut self, client: ClientId, callback: &Callback) {
         match callback {
             Callback::Revoke(revoke) => {
+                revoke.turn.inspect(|ino| self.table.turn_ended(client, *ino));
                 revoke.locks.iter().for_each(|lock| self.table.revoked(client, lock.ino))
             }
             _ => self.reset_confirmed(client, callback),
@@ -159,7 +164,14 @@ impl<S: Store> Coordinator<S> {
             return Ok(None);
         }
         for &ino in &reads.inos {
-            self.table.note_use(now.steady, ino, client, writes.contains_key(&record::inode_key(ino)));
+            let access = match writes.contains_key(&record::inode_key(ino)) {
+                true if changed_directories(&writes).any(|directory| directory == ino) => {
+                    InodeAccess::ChangeNames
+                }
+                true => InodeAccess::Write,
+                false => InodeAccess::Read,
+            };
+            self.table.note_use(now.steady, ino, client, access);
         }
         self.namespace.finish(call, &response.reply, writes)?;
         // The creator is about to use its new inode.

@@ -7,16 +7,12 @@
 //! | PR | cache the inode's records and pages |
 //! | EX | also change them, and buffer writes |
 
-use crate::rpc::{ClientId, LockRef, RequestNumber};
+use super::contention::{Contention, InodeAccess};
+use crate::rpc::{ClientId, LockRef, RequestNumber, Revoke};
 use dlm::Mode;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-/// An inode counts as contended after this many revocations within the time window.
-const REVOCATIONS_MAX: u32 = 4;
-const WINDOW: Duration = Duration::from_millis(500);
-/// An inode stays contended for this long after the last change that followed another client's access.
-const CONTENDED_FOR: Duration = Duration::from_millis(100);
 /// With more locked inodes, only the locks that I/O needs are granted.
 const INODES_MAX: usize = 2_000_000;
 
@@ -27,15 +23,18 @@ pub struct Holder {
     /// The latest request that relies on the lock.
     number: RequestNumber,
     pub is_being_revoked: bool,
+    turn: Option<Turn>,
+    /// The names that the client has changed under the lock, as far as they are flushed.
+    changes: u32,
 }
 
-#[derive(Default)]
-struct Contention {
-    window_start: Duration,
-    revocations: u32,
-    until: Duration,
-    last_user: Option<ClientId>,
-    is_shared: bool,
+/// How far a client's turn in a shared directory has come. The others that take turns revoke its lock only once it is `Over`.
+#[derive(Clone, Copy, PartialEq)]
+enum Turn {
+    Running,
+    /// The client has been asked to end it.
+    Ending,
+    Over,
 }
 
 #[derive(Default)]
@@ -44,11 +43,16 @@ pub struct LockTable {
     contention: HashMap<u64, Contention>,
     /// Revocations to be sent.
     outbox: BTreeMap<ClientId, Vec<LockRef>>,
+    turns_to_end: Vec<(ClientId, u64)>,
 }
 
 impl LockTable {
     pub fn holder(&self, ino: u64, client: ClientId) -> Option<&Holder> {
         self.holders.get(&ino)?.iter().find(|holder| holder.client == client)
+    }
+
+    fn holder_mut(&mut self, ino: u64, client: ClientId) -> Option<&mut Holder> {
+        self.holders.get_mut(&ino)?.iter_mut().find(|holder| holder.client == client)
     }
 
     pub fn is_being_revoked(&self, ino: u64) -> bool {
@@ -58,20 +62,20 @@ impl LockTable {
     /// Whether caching `ino` is worthwhile and there is room.
     pub fn may_cache(&self, now: Duration, ino: u64) -> bool {
         (self.holders.len() < INODES_MAX || self.holders.contains_key(&ino))
-            && self.contention.get(&ino).is_none_or(|contention| contention.until <= now)
+            && self.contention.get(&ino).is_none_or(|contention| !contention.is_contended(now))
     }
 
     /// Starts to revoke the locks on `ino` that `conflict`. True if there are none.
     pub fn clear(&mut self, now: Duration, ino: u64, conflict: impl Fn(&Holder) -> bool) -> bool {
-        let (mut is_clear, mut started) = (true, false);
+        let (mut is_clear, mut counts) = (true, false);
         for holder in self.holders.get_mut(&ino).into_iter().flatten().filter(|holder| conflict(holder)) {
             is_clear = false;
             if !std::mem::replace(&mut holder.is_being_revoked, true) {
                 self.outbox.entry(holder.client).or_default().push(LockRef { ino, number: holder.number });
-                started = true;
+                counts |= holder.turn != Some(Turn::Over);
             }
         }
-        if started {
+        if counts {
             self.count_revocation(now, ino);
         }
         is_clear
@@ -79,25 +83,59 @@ impl LockTable {
 
     fn count_revocation(&mut self, now: Duration, ino: u64) {
         if self.contention.len() == self.contention.capacity() {
-            self.contention.retain(|_, old| now < old.until.max(old.window_start + WINDOW));
+            self.contention.retain(|_, old| !old.has_expired(now));
         }
-        let contention = self.contention.entry(ino).or_default();
-        if contention.revocations == 0 || now >= contention.window_start + WINDOW {
-            (contention.window_start, contention.revocations) = (now, 0);
-        }
-        contention.revocations += 1;
-        if contention.revocations >= REVOCATIONS_MAX {
-            contention.until = now + CONTENDED_FOR;
-        }
+        self.contention.entry(ino).or_default().count_revocation(now);
     }
 
     /// Records an access that the server executed.
-    pub fn note_use(&mut self, now: Duration, ino: u64, client: ClientId, writes: bool) {
-        if let Some(contention) = self.contention.get_mut(&ino).filter(|contention| now < contention.until) {
-            contention.is_shared |= contention.last_user.replace(client) != Some(client);
-            if writes && std::mem::take(&mut contention.is_shared) {
-                contention.until = now + CONTENDED_FOR;
+    pub fn note_use(&mut self, now: Duration, ino: u64, client: ClientId, access: InodeAccess) {
+        self.contention.entry(ino).and_modify(|contention| contention.note_use(now, client, access));
+    }
+
+    pub fn takes_turns(&self, now: Duration, ino: u64, client: ClientId) -> bool {
+        self.contention.get(&ino).is_some_and(|contention| contention.takes_turns(now, client))
+    }
+
+    /// Whether `client` has to wait for the end of another's turn, which is then asked for.
+    pub fn awaits_turn(&mut self, now: Duration, ino: u64, client: ClientId) -> bool {
+        let is_in_turn = |holder: &&mut Holder| {
+            holder.client != client
+                && !holder.is_being_revoked
+                && holder.turn.is_some_and(|turn| turn != Turn::Over)
+        };
+        if self.takes_turns(now, ino, client)
+            && let Some(holder) = self.holders.get_mut(&ino).into_iter().flatten().find(is_in_turn)
+        {
+            if holder.turn.replace(Turn::Ending) == Some(Turn::Running) {
+                self.turns_to_end.push((holder.client, ino));
             }
+            return true;
+        }
+        false
+    }
+
+    /// Makes a new exclusive lock a turn, if its client takes turns.
+    pub fn begin_turn(&mut self, now: Duration, ino: u64, client: ClientId) {
+        if self.takes_turns(now, ino, client)
+            && let Some(holder) =
+                self.holder_mut(ino, client).filter(|held| held.mode == Mode::EX && held.turn.is_none())
+        {
+            holder.turn = Some(Turn::Running);
+            self.contention.entry(ino).and_modify(|contention| contention.prolong_turns(now));
+        }
+    }
+
+    pub fn turn_ended(&mut self, client: ClientId, ino: u64) {
+        if let Some(holder) = self.holder_mut(ino, client).filter(|held| held.turn == Some(Turn::Ending)) {
+            holder.turn = Some(Turn::Over);
+        }
+    }
+
+    /// Counts a name that the client has changed in a directory.
+    pub fn count_change(&mut self, client: ClientId, directory: u64) {
+        if let Some(holder) = self.holder_mut(directory, client) {
+            holder.changes = holder.changes.saturating_add(1);
         }
     }
 
@@ -106,7 +144,9 @@ impl LockTable {
         let holders = self.holders.entry(ino).or_insert_with(|| Vec::with_capacity(1));
         match holders.iter_mut().find(|holder| holder.client == client) {
             Some(held) => (held.mode, held.number) = (mode, held.number.max(number)),
-            None => holders.push(Holder { client, mode, number, is_being_revoked: false }),
+            None => {
+                holders.push(Holder { client, mode, number, is_being_revoked: false, turn: None, changes: 0 })
+            }
         }
     }
 
@@ -118,6 +158,9 @@ impl LockTable {
     }
 
     pub fn revoked(&mut self, client: ClientId, ino: u64) {
+        if let Some(&Holder { turn: Some(_), changes, .. }) = self.holder(ino, client) {
+            self.contention.entry(ino).and_modify(|contention| contention.end_turn(client, changes));
+        }
         self.remove(ino, |held| held.client == client);
     }
 
@@ -144,7 +187,13 @@ impl LockTable {
         });
     }
 
-    pub fn take_revocations(&mut self) -> BTreeMap<ClientId, Vec<LockRef>> {
-        std::mem::take(&mut self.outbox)
+    /// The end of a turn takes time, so it has a callback of its own.
+    pub fn take_revocations(&mut self) -> Vec<(ClientId, Revoke)> {
+        let locks = std::mem::take(&mut self.outbox).into_iter();
+        let turns = self
+            .turns_to_end
+            .drain(..)
+            .map(|(client, ino)| (client, Revoke { locks: Vec::new(), turn: Some(ino) }));
+        locks.map(|(client, locks)| (client, Revoke { locks, turn: None })).chain(turns).collect()
     }
 }

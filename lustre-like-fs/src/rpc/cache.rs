@@ -278,6 +278,9 @@ pub struct MovedDirectory {
 pub struct Revoke {
     #[prost(message, repeated, tag = "1")]
     pub locks: Vec<LockRef>,
+    /// Reply when the client's turn in this directory is over. Its lock stays until it is revoked.
+    #[prost(uint64, optional, tag = "2")]
+    pub turn: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

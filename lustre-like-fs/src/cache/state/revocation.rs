@@ -40,6 +40,12 @@ impl CacheState {
             .is_some_and(|entry| entry.is_being_revoked && entry.invalidations.0 == 0)
     }
 
+    /// Whether a program has used the directory `since` then, or may be waiting for the server in order to go on.
+    pub fn is_in_use(&self, directory: u64, since: Duration) -> bool {
+        !self.requests.is_empty()
+            || self.records.cached(directory).is_some_and(|entry| entry.last_used >= since)
+    }
+
     pub fn begin_revocation(&mut self, lock: LockRef) {
         self.requests.range_mut(..=lock.number).for_each(|(_, voided)| _ = voided.inos.insert(lock.ino));
         self.records.entries.entry(lock.ino).and_modify(|entry| entry.is_being_revoked = true);

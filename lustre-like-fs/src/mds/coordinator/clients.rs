@@ -4,7 +4,7 @@
 //! client caches records it serves only flushes. Until no client has any lock it grants none; but it executes requests,
 //! because the I/O under those locks may need them.
 
-use super::{Coordinator, RequestTime};
+use super::{Coordinator, RequestTime, changed_directories};
 use crate::error::Error;
 use crate::mds::namespace::Namespace;
 use crate::mds::record::{self, NodeRecord};
@@ -148,6 +148,7 @@ impl<S: Store> Coordinator<S> {
         let record = self.namespace.node(client.node);
         if record.flushed < request.number && !flush.rows.is_empty() {
             let rows = flush.rows.into_iter().map(|row| (row.key, row.value)).collect();
+            changed_directories(&rows).for_each(|directory| self.table.count_change(client, directory));
             let record = NodeRecord { flushed: request.number, ..record };
             for (ino, exists) in self.namespace.commit_flush(rows, client.node, record)? {
                 match exists {

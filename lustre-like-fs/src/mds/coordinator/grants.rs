@@ -3,6 +3,7 @@
 use super::{Coordinator, RequestTime, Requester};
 use crate::error::Error;
 use crate::mds::change::ReadSet;
+use crate::mds::contention::InodeAccess;
 use crate::mds::lock_table::Holder;
 use crate::mds::ops::acl;
 use crate::mds::record::{self, DentryRecord, Inode, ListingRecord};
@@ -81,7 +82,10 @@ impl<S: Store> Coordinator<S> {
             _ => {}
         }
         // The last close of a file without a name destroys it.
-        let exclusive = writes || users.own_writer || inode.nlink == 0;
+        let exclusive = writes
+            || users.own_writer
+            || inode.nlink == 0
+            || self.table.takes_turns(now.steady, inode.ino, client);
         let is_free = if exclusive { !users.others } else { !users.other_writer };
         (is_free && self.table.may_cache(now.steady, inode.ino)).then_some(if exclusive {
             Mode::EX
@@ -174,12 +178,15 @@ impl<S: Store> Coordinator<S> {
         plan: GrantPlan,
         reads: &ReadSet,
     ) -> Result<Option<Vec<LockGrant>>, Error> {
+        if plan.keys().any(|&ino| self.table.awaits_turn(now.steady, ino, client)) {
+            return Ok(None);
+        }
         let mut is_clear = true;
         for &ino in reads.inos.iter().filter(|ino| !plan.contains_key(ino)) {
             let hides_changes =
                 |held: &Holder| held.mode == Mode::EX && (held.client != client || held.is_being_revoked);
             is_clear &= self.table.clear(now.steady, ino, hides_changes);
-            self.table.note_use(now.steady, ino, client, false);
+            self.table.note_use(now.steady, ino, client, InodeAccess::Read);
         }
         for (&ino, &mode) in &plan {
             is_clear &= self.clear_for_grant(now, client, ino, mode);
@@ -241,6 +248,7 @@ impl<S: Store> Coordinator<S> {
         grants.iter().for_each(|grant| {
             self.table.grant(grant.ino, client, crate::rpc::mode_of(grant.mode), request.number)
         });
+        plan.keys().for_each(|&ino| self.table.begin_turn(now.steady, ino, client));
         Ok(Some(grants))
     }
 

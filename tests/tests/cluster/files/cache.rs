@@ -275,6 +275,38 @@ fn a_small_cache_stays_within_its_bound_and_a_contended_directory_is_not_cached(
 }
 
 #[test]
+fn nodes_that_fill_and_empty_one_directory_take_turns_and_each_name_has_one_winner() {
+    let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
+    cluster.ok(1, "mkdir /ssi/d");
+    let count = scaled(300, 5_000);
+    // Both nodes try every name, from opposite ends.
+    let race = |call: &str, lost: &str| {
+        let wins = |node, order| {
+            let program = format!(
+                "import os\nfor i in {order}(range({count})):\n try: os.{call}(str(i)); print(i)\n except {lost}: pass"
+            );
+            cluster.ok(node, &format!("cd /ssi/d; python3 -c '{program}'"))
+        };
+        let won = std::thread::scope(|scope| {
+            let other = scope.spawn(|| wins(3, "reversed"));
+            format!("{} {}", wins(2, "list"), other.join().unwrap())
+        });
+        let mut won: Vec<_> = won.split_whitespace().map(|name| name.parse::<u32>().unwrap()).collect();
+        won.sort_unstable();
+        assert_eq!(won, Vec::from_iter(0..count), "{call}");
+    };
+    let listed =
+        || [1, 2, 3].map(|node| cluster.ok(node, "ls -f /ssi/d | wc -l").parse::<u32>().unwrap() - 2);
+    race("mknod", "FileExistsError");
+    assert_eq!(listed(), [count; 3]);
+    let misses = counter(&cluster, 2, "cache_misses");
+    // Contention is detected by its rate, which a starved machine may not reach.
+    assert!(misses < count.into() || !is_long(), "{misses} requests went to the server");
+    race("unlink", "FileNotFoundError");
+    assert_eq!(listed(), [0; 3]);
+}
+
+#[test]
 fn a_host_mount_of_a_node_that_is_cut_off_serves_nothing_stale() {
     if !is_root() {
         return println!("skipped: needs root");
