@@ -17,7 +17,8 @@ pub struct Options {
     /// The areas to measure, or all
     #[arg(value_name = "AREA")]
     areas: Vec<String>,
-    /// Only these rows. Of fs: stream, interleaved, read4k, metadata, small, tree, encrypted, passthrough, copies, failover, hang,
+    /// Only these rows. Of fs: io500, profile (one round of io500 without peers),
+    /// stream, interleaved, read4k, metadata, small, tree, encrypted, passthrough, copies, failover, hang,
     /// repair, mapped, quota, scaling, memory, million, rdma. Of launch: starts, getjobs, array1000, array10000. Of
     /// services: restart, failover, address, throughput, idle. Of volumes: write, pgbench, failover. Of exports: sshfs, move
     #[arg(long, value_name = "ROW,..")]

@@ -135,6 +135,8 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("/usr/share/doc/libopenmpi-dev", "libopenmpi-dev", Prerequisites::BenchLaunch),
     ("ssh", "openssh-client", Prerequisites::BenchLaunch),
     ("/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c", "libfuse3-dev", Prerequisites::BenchFs),
+    ("glusterfs", "glusterfs-client", Prerequisites::BenchFs),
+    ("gluster", "glusterfs-cli", Prerequisites::BenchFs),
     ("apt-get", "apt", Prerequisites::Verbs),
     ("dpkg-deb", "dpkg", Prerequisites::Verbs),
     ("/sbin/mkfs.ext4", "e2fsprogs", Prerequisites::Verbs),
