@@ -319,8 +319,8 @@ mod tests {
         let runs = |seeds, nodes, seed| -> Vec<String> {
             ALL.iter().flat_map(|all| all.runs(seeds, nodes, seed)).map(|run| run.description).collect()
         };
-        assert_eq!(runs(None, None, None), ["2000 seeds of each"; 7]);
-        assert_eq!(runs(Some(5), None, Some(9)), ["seed 9"; 7]);
+        assert_eq!(runs(None, None, None), ["2000 seeds of each"; 9]);
+        assert_eq!(runs(Some(5), None, Some(9)), ["seed 9"; 9]);
         let large = [
             "2 seeds of each",
             "10000 nodes, seed 1",
@@ -328,6 +328,8 @@ mod tests {
             "1000 nodes (its most), seed 1",
             "1000 nodes (its most), seed 2",
             "100 nodes, 2 seeds of each",
+            "2 seeds of each",
+            "2 seeds of each",
             "2 seeds of each",
             "2 seeds of each",
             "2 seeds of each",
