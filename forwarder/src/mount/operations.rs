@@ -37,12 +37,19 @@ impl Call {
                 let reply = self.plain(Effect::None).await?;
                 self.check_rename(name, &reply.inode).await?;
                 let entry = self.entry(&reply)?;
-                self.mount.inodes.lock().set_size(entry.nodeid, entry.attr.size);
-                self.note(entry.nodeid, Some(entry.attr), &reply);
+                // An open file's size comes from GETATTR alone, which also updates the kernel's.
+                let is_tracked = entry.attr.mode & libc::S_IFMT == libc::S_IFREG
+                    && self.mount.files.lock().open.values().any(|file| file.inode == entry.nodeid);
+                if !is_tracked {
+                    self.mount.inodes.lock().set_size(entry.nodeid, entry.attr.size);
+                }
+                self.note(entry.nodeid, (!is_tracked).then_some(entry.attr), &reply);
                 Ok(encode(entry))
             }
             Operation::GetAttr { .. } => {
-                let reply = self.plain(Effect::None).await?;
+                let cached_size = self.mount.inodes.lock().size(self.header.nodeid);
+                let reply = self.send(Effect::None, Request { cached_size, ..Request::default() }).await?;
+                self.invalidate_others().await;
                 self.mount.inodes.lock().set_size(self.header.nodeid, self.attributes(&reply)?.size);
                 self.note(self.header.nodeid, None, &reply);
                 attr_reply(reply)
@@ -75,7 +82,15 @@ impl Call {
                 self.plain(Effect::Once).await.map(payload)
             }
             Operation::Fallocate { .. } => self.send(Effect::Repeatable, self.as_caller()).await.map(payload),
-            Operation::Write { .. } | Operation::Fsync { .. } | Operation::FsyncDir { .. } => {
+            Operation::Write { offset, .. } => {
+                let written = self.plain(Effect::Repeatable).await?.payload;
+                let length = abi::WriteOut::read_from_bytes(&written).map_err(|_| Errno::IO)?.size;
+                let mut inodes = self.mount.inodes.lock();
+                let size = inodes.size(self.header.nodeid).max(offset + u64::from(length));
+                inodes.set_size(self.header.nodeid, size);
+                Ok(written)
+            }
+            Operation::Fsync { .. } | Operation::FsyncDir { .. } => {
                 self.plain(Effect::Repeatable).await.map(payload)
             }
             Operation::Read { .. }

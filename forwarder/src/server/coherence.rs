@@ -18,7 +18,29 @@ fn growth(inode: &Inode, size: u64) -> Option<Invalidation> {
     is_read.then(|| Invalidation { size, last_byte: last[0].into(), ..Default::default() })
 }
 
+/// The file's size, if the client has the file open and has cached another.
+pub fn uncached_size(job: &Job, inode: &Inode) -> Option<u64> {
+    let is_open = || inode.usage.lock().files.keys().any(|file| file.0 == job.client());
+    (inode.kind == FileType::RegularFile && is_open())
+        .then(|| inode.size())
+        .filter(|size| *size != job.request.cached_size)
+}
+
 impl Tree {
+    /// The size may come from a write whose invalidation is still on its way, and a kernel caches no attributes that race with
+    /// another update.
+    fn stat_tracked(&self, job: &Job) -> Result<(Reply, HashMap<RunId, Invalidation>)> {
+        let inode = self.inodes.get(&job.request.inode)?;
+        let reply = Reply { inode: inode.handle.clone(), ..self.execute(job)? };
+        let grown = uncached_size(job, &inode).and_then(|size| growth(&inode, size));
+        let drops_pages =
+            inode.usage.lock().files.iter().any(|(file, has_pages)| file.0 == job.client() && *has_pages);
+        Ok((
+            reply,
+            grown.map(|grown| (job.client(), Invalidation { drops_pages, ..grown })).into_iter().collect(),
+        ))
+    }
+
     /// The file may have grown since the client's lookup.
     fn open_tracked(&self, job: &Job) -> Result<(Reply, HashMap<RunId, Invalidation>)> {
         let inode = self.inodes.get(&job.request.inode)?;
@@ -37,6 +59,7 @@ impl Tree {
             Operation::SetAttr(fuse::SetAttr { size: Some(size), .. }) => size,
             Operation::Open { flags } | Operation::Create { flags, .. } if truncates(flags) => 0,
             Operation::Open { .. } => return self.open_tracked(job),
+            Operation::GetAttr { .. } => return self.stat_tracked(job),
             _ => return Ok((self.execute(job)?, HashMap::new())),
         };
         let creates = matches!(job.operation, Operation::Create { .. });

@@ -134,7 +134,10 @@ impl Tree {
         // Reading extended attributes may need the disk, unless there were none a moment ago.
         let plain = |inode: Arc<Inode>| inode.had_no_xattrs.load(Relaxed).then_some(inode);
         match job.operation {
-            Operation::GetAttr { .. } => Some(self.describe(&*plain(inode)?)),
+            Operation::GetAttr { .. } => {
+                let reply = self.describe(&*plain(inode.clone())?);
+                super::coherence::uncached_size(job, &inode).is_none().then_some(reply)
+            }
             Operation::GetXattr { ref name, size } => {
                 Some(attributes::get_xattr(&*plain(inode)?, name, size))
             }

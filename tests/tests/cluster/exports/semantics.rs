@@ -156,3 +156,27 @@ fn calls_that_use_the_cached_size_see_another_nodes_changes() {
         one.expect(call, result);
     }
 }
+
+#[test]
+fn sendfile_and_mappings_reach_the_size_from_fstat_while_two_nodes_append() {
+    let cluster = root_cluster!(2);
+    export_directory(&cluster);
+    cluster.ok(1, "printf x > /exported/f");
+    let mut writers = [1, 2].map(|node| Program::on(&cluster, node));
+    let mut readers = [1, 1].map(|node| Program::on(&cluster, node));
+    let last_bytes = [
+        "sendfile(p[1], f, size - 1, 1) and read(p[0], 1)",
+        "mmap.mmap(f, size, mmap.MAP_PRIVATE)[size - 1:]",
+    ];
+    for (reader, last_byte) in readers.iter_mut().zip(last_bytes) {
+        reader.run("f := open('/exported/f', O_RDONLY), p := pipe()");
+        reader.begin(&format!(
+            "{{b'x'}} | {{{last_byte} for size in iter(lambda: fstat(f).st_size, 1_800_001)}}"
+        ));
+    }
+    for writer in &mut writers {
+        writer.begin("sum(write(open('/exported/f', O_WRONLY | O_APPEND), b'x' * 3000) for _ in range(300))");
+    }
+    writers.iter_mut().for_each(|writer| assert_eq!(writer.result(), "900000"));
+    readers.iter_mut().for_each(|reader| assert_eq!(reader.result(), "{b'x'}"));
+}
