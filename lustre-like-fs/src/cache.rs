@@ -8,6 +8,7 @@ mod background;
 mod inodes;
 mod io;
 mod listings;
+mod lock_ahead;
 mod log;
 mod names;
 mod records;
@@ -19,6 +20,7 @@ mod state;
 mod writeback;
 
 pub use io::IoGuard;
+pub use state::LockDemand;
 pub use writeback::Write;
 
 use crate::clock::{now_ns, steady_now};
@@ -34,7 +36,7 @@ use crate::wire::NamespaceOp;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 use state::{CacheAttempt, CacheState};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -79,6 +81,8 @@ pub struct Cache {
     peers: Peers,
     notifier: fuse::Notifier,
     writeback: WriteBack,
+    /// By handle.
+    patterns: Mutex<HashMap<u64, lock_ahead::WritePattern>>,
     bytes_max: usize,
     /// Set when the previous daemon's changes and locks have been taken over.
     resumed: SetOnce<()>,
@@ -143,6 +147,7 @@ impl Cache {
             peers,
             notifier,
             writeback: WriteBack::new(options.writeback_buffers()),
+            patterns: Mutex::default(),
             bytes_max: options.cache_mib << 20,
             resumed: SetOnce::new(),
             unanswered: unanswered.iter().map(|unique| unique & !fuse::abi::UNIQUE_RESEND).collect(),

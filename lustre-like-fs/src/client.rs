@@ -19,8 +19,8 @@ pub(crate) use unsynced::UntrackedChanges;
 pub(crate) use quota::QuotaCharge;
 
 use crate::buffers::Pool;
-use crate::cache::{Cache, IoGuard};
-use crate::clock::now_ns;
+use crate::cache::{Cache, IoGuard, LockDemand};
+use crate::clock::{now_ns, steady_now};
 use crate::error::Error;
 use crate::layout::Layout;
 use crate::options::Options;
@@ -137,7 +137,7 @@ impl Client {
     /// The lock for I/O on a file; `None` without a cache.
     pub(crate) async fn io(&self, ino: u64, access: IoAccessMode) -> Result<Option<IoGuard>, Error> {
         match self.cache() {
-            Some(cache) => cache.io(ino, access, false).await.map(Some),
+            Some(cache) => cache.io(&LockDemand::new(steady_now(), ino, access)).await.map(Some),
             None => Ok(None),
         }
     }
@@ -228,6 +228,16 @@ impl Client {
         File::of(&self.call(idempotent(NamespaceOp::Getattr(ino))).await?)
     }
 
+    /// Like [`Client::fetch`], after the writes that are buffered under range locks have reached the servers.
+    async fn fetch_flushed(&self, ino: u64) -> Result<File, Error> {
+        let response = self.call(idempotent(NamespaceOp::Getattr(ino))).await?;
+        if response.buffering.is_empty() {
+            return File::of(&response);
+        }
+        self.flush_writers(ino, &response.buffering).await?;
+        Box::pin(self.fetch(ino)).await
+    }
+
     /// Where the bytes of the regular file `ino` lie.
     ///
     /// # Errors
@@ -255,7 +265,8 @@ impl Client {
     ) -> Result<T, Error> {
         let handle = self.handle(ino, self.handle_number(caller));
         let mut guard = ReleaseOnDrop { client: self, handle: Some(handle.clone()) };
-        self.call(MetadataCall::OpenForWriting(handle.clone())).await?;
+        let buffering = self.call(MetadataCall::OpenForWriting(handle.clone())).await?.buffering;
+        self.flush_writers(ino, &buffering).await?;
         let lock = if held.is_some() { None } else { self.io(ino, IoAccessMode::Write).await? };
         let result = work.await;
         drop(lock);

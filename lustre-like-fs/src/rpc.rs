@@ -9,6 +9,7 @@ mod group;
 mod metadata;
 mod objects;
 mod quota;
+mod ranges;
 mod repair;
 mod stores;
 
@@ -17,6 +18,7 @@ pub use group::*;
 pub use metadata::*;
 pub use objects::*;
 pub use quota::*;
+pub use ranges::*;
 pub use repair::*;
 pub use stores::*;
 

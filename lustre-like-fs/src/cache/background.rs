@@ -1,14 +1,11 @@
 //! A cache's start and end, and its periodic work: flushing, eviction, forgetting expired names.
 
 use super::revoke::CallbackService;
-use super::state::CacheState;
+use super::state::{CacheState, LockDemand};
 use super::{Cache, InstalledReply, checked, now};
 use crate::client::{Client, must_retry};
 use crate::error::Error;
-use crate::rpc::{
-    CALLBACKS, CacheRequest, IoAccessMode, LockGrant, MetadataCall, RequestNumber, ResumeLocks,
-};
-use dlm::Mode;
+use crate::rpc::{CALLBACKS, CacheRequest, IoAccessMode, MetadataCall, RequestNumber};
 use fuse::RetainedWrite;
 use rustix::io::Errno;
 use std::sync::Arc;
@@ -45,21 +42,18 @@ impl Cache {
     }
 
     async fn resume(self: &Arc<Self>, client: &Client, mut writes: Vec<RetainedWrite>) -> Result<(), Error> {
-        let mut modes = self.state().log.contents.page_locks.clone();
-        modes.extend(writes.iter().map(|write| (write.ino(), Mode::EX as u32)));
-        let locks =
-            modes.iter().map(|(&ino, &mode)| LockGrant { ino, mode, ..LockGrant::default() }).collect();
-        let call = MetadataCall::Resume(ResumeLocks { locks });
+        let buffered: Vec<_> = writes.iter().map(|write| (write.ino(), write.range())).collect();
+        let locks = self.state().inherited_locks(&buffered);
+        let call = locks.request().map(MetadataCall::Resume);
         let take_over = |state: &mut CacheState, InstalledReply { response, .. }| {
-            checked(response)?;
-            modes.keys().for_each(|&ino| state.resume_pages(ino));
-            Ok(())
+            checked(response).map(|_| state.resume_locks(&locks, &buffered))
         };
         loop {
-            let result = match self.flush().await {
-                Ok(()) if modes.is_empty() => Ok(()),
-                Ok(()) => self.exchange(&call, false, false, take_over).await.and_then(|result| result),
-                failed => failed,
+            let result = match (self.flush().await, &call) {
+                (Ok(()), Some(call)) => {
+                    self.exchange(call, false, false, take_over).await.and_then(|result| result)
+                }
+                (flushed, _) => flushed,
             };
             if !must_retry(&result).await {
                 break result?;
@@ -72,7 +66,8 @@ impl Cache {
             if self.is_repeated(last) && !self.was_executed(last) {
                 write = write.roll_back();
             }
-            match self.try_io(write.ino(), IoAccessMode::Write, true) {
+            let need = LockDemand::new(now().steady, write.ino(), IoAccessMode::Write);
+            match self.try_io(&LockDemand { is_urgent: true, bytes: Some(write.range()), ..need }) {
                 _ if write.range().is_empty() => write.finish(),
                 Some(lock) => self.resend(client, lock, write),
                 // The server no longer has the file's handle.

@@ -4,7 +4,7 @@ use super::state::{CacheState, LockAdmission, LockDemand};
 use super::{Cache, InstalledReply, checked, now};
 use crate::client::Client;
 use crate::error::Error;
-use crate::rpc::{Acquire, IoAccessMode, MetadataCall};
+use crate::rpc::{IoAccessMode, LockRef, RequestNumber};
 use dlm::Mode;
 use std::ops::Range;
 use std::pin::pin;
@@ -25,6 +25,10 @@ pub struct IoGuard {
 impl IoGuard {
     pub fn is_exclusive(&self) -> bool {
         self.mode == Mode::EX
+    }
+
+    pub fn may_buffer(&self) -> bool {
+        self.is_exclusive() || self.cache.state().has_range_lock(self.ino)
     }
 
     pub fn ino(&self) -> u64 {
@@ -65,7 +69,7 @@ impl Cache {
         IoGuard { cache: self.clone(), ino, mode, turn: None, is_reserved: false }
     }
 
-    fn admit(self: &Arc<Self>, need: LockDemand) -> Result<IoGuard, LockAdmission> {
+    fn admit(self: &Arc<Self>, need: &LockDemand) -> Result<IoGuard, LockAdmission> {
         let mut state = self.state();
         match state.admission(now().steady, need) {
             LockAdmission::Now => Ok(self.used(need.ino, state.admit(now().steady, need))),
@@ -73,20 +77,40 @@ impl Cache {
         }
     }
 
-    /// The lock on a file for I/O, if it can be had at once. See [`LockDemand::is_urgent`].
-    pub fn try_io(self: &Arc<Self>, ino: u64, access: IoAccessMode, is_urgent: bool) -> Option<IoGuard> {
-        self.admit(LockDemand { ino, access, is_urgent, since: now().steady }).ok()
+    /// The demand of a write that bypasses the page cache, with a range lock on the descriptor's next writes if that may pay.
+    pub fn write_demand(&self, ino: u64, handle: u64, bytes: Range<u64>) -> LockDemand {
+        let need = LockDemand {
+            bytes: Some(bytes.clone()),
+            ..LockDemand::new(now().steady, ino, IoAccessMode::Write)
+        };
+        let permission = self.state().write_permission(&need);
+        LockDemand {
+            ahead: self.patterns.lock().entry(handle).or_default().advance(bytes, permission),
+            ..need
+        }
+    }
+
+    /// For a handle that was open for writing. Gives up a range lock, which costs every `stat` a callback.
+    pub async fn end_writing(self: &Arc<Self>, client: &Client, ino: u64, handle: u64) -> Result<(), Error> {
+        self.patterns.lock().remove(&handle);
+        {
+            let mut state = self.state();
+            if !state.has_range_lock(ino) {
+                return Ok(());
+            }
+            state.begin_revocation(LockRef { ino, number: RequestNumber::MAX });
+        }
+        Box::pin(self.give_up(client, vec![ino], true)).await
+    }
+
+    /// The lock on a file for I/O, if it can be had at once.
+    pub fn try_io(self: &Arc<Self>, need: &LockDemand) -> Option<IoGuard> {
+        self.admit(need).ok()
     }
 
     /// Waits for the lock on a file for I/O.
-    pub async fn io(
-        self: &Arc<Self>,
-        ino: u64,
-        access: IoAccessMode,
-        is_urgent: bool,
-    ) -> Result<IoGuard, Error> {
+    pub async fn io(self: &Arc<Self>, need: &LockDemand) -> Result<IoGuard, Error> {
         self.resumed.wait().await;
-        let need = LockDemand { ino, access, is_urgent, since: now().steady };
         loop {
             if let Some(io) = self.admitted(need, true).await {
                 return Ok(io);
@@ -102,7 +126,7 @@ impl Cache {
     }
 
     /// Waits until the cached lock can be used. With `may_end`, returns `None` once the server has to be asked.
-    async fn admitted(self: &Arc<Self>, need: LockDemand, may_end: bool) -> Option<IoGuard> {
+    async fn admitted(self: &Arc<Self>, need: &LockDemand, may_end: bool) -> Option<IoGuard> {
         loop {
             self.peers.lease().await;
             let mut changed = pin!(self.changed.notified());
@@ -117,15 +141,15 @@ impl Cache {
     }
 
     /// Gets a lock from the server and begins to use it; `None` if it has to be tried again.
-    async fn acquire(self: &Arc<Self>, need: LockDemand) -> Result<Option<IoGuard>, Error> {
-        let LockDemand { ino, access, .. } = need;
+    async fn acquire(self: &Arc<Self>, need: &LockDemand) -> Result<Option<IoGuard>, Error> {
+        let &LockDemand { ino, access, .. } = need;
         // One acquisition per file at a time, so that the several requests of a read-ahead take one place in the server's queue.
         let _first = self.acquiring.lock(ino).await;
         if self.state().admission(now().steady, need) != LockAdmission::Acquire {
             return Ok(None);
         }
         self.counters.misses.fetch_add(1, Relaxed);
-        let call = MetadataCall::Acquire(Acquire { ino, access: access.into() });
+        let call = need.call();
         let finish = |state: &mut CacheState, InstalledReply { response, ignored, .. }| {
             checked(response)?;
             if ignored.iter().any(|lock| lock.ino == ino) || state.is_reserved(ino) {
@@ -144,7 +168,7 @@ impl Cache {
     /// Waits until no other read or write of the file is under way on any node, and keeps it so. `None` if the leader runs
     /// a build that cannot grant that.
     pub async fn io_alone(self: &Arc<Self>, client: &Client, ino: u64) -> Result<Option<IoGuard>, Error> {
-        let mut io = self.io(ino, IoAccessMode::Exclusive, false).await?;
+        let mut io = self.io(&LockDemand::new(now().steady, ino, IoAccessMode::Exclusive)).await?;
         if !io.is_exclusive() {
             return Ok(None);
         }

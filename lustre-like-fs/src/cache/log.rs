@@ -20,6 +20,9 @@ const HEADER_BYTES: usize = 16;
 const REPLIES_MAX: usize = 1_024;
 const FAILURES_MAX: usize = 4_096;
 
+/// Stands for a range lock among the modes of [`Record::page_locks`].
+pub const RANGE_LOCK: u32 = 1 << 8;
+
 pub type LogMemory = Box<dyn AsMut<[u8]> + Send>;
 
 #[derive(Clone, PartialEq, Message)]

@@ -5,7 +5,7 @@ use crate::client::UntrackedChanges;
 use crate::error::Error;
 use crate::mds::record::{self, DentryRecord, Inode, InodeCounters, ListingRecord};
 use crate::mds::store::{Batch, Row, Store};
-use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant};
+use crate::rpc::{self, CACHING_HANDLE, END_OF_LISTING, LockGrant, StridedRange};
 use dlm::Mode;
 use prost::Message;
 use std::collections::{BTreeMap, HashMap};
@@ -31,6 +31,8 @@ pub struct LockGeneration(u64);
 /// The cache lock on one inode, and the records cached under it.
 pub struct CachedInode {
     pub mode: Mode,
+    /// Of a range lock: the bytes that may be written. It allows no other I/O.
+    pub ranges: Option<Vec<StridedRange>>,
     /// Records by key; `None` for one that is known to be absent.
     rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// The directory's names are all cached up to this cookie.
@@ -71,6 +73,7 @@ impl CachedInode {
     pub fn new(mode: Mode, now: Duration, extent_version: u64) -> CachedInode {
         CachedInode {
             mode,
+            ranges: None,
             rows: BTreeMap::new(),
             listed: 0,
             all_xattrs: false,
@@ -195,6 +198,9 @@ impl CachedInode {
         let becomes_exclusive = mode == Mode::EX && self.mode != Mode::EX;
         if mode.covers(self.mode) {
             self.mode = mode;
+        }
+        if let Some(range) = grant.range {
+            self.ranges.get_or_insert_default().push(range);
         }
         for rpc::MetadataRow { key, value } in grant.rows {
             let is_new = match record::open_of_key(&key) {

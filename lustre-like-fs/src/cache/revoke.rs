@@ -70,6 +70,7 @@ impl CallbackService {
                 cache.drain_all(client).await;
                 cache.flush().await?
             }
+            Callback::FlushFile(ino) => cache.drain(client, ino).await,
             Callback::Grown(ino) => cache.push_size(client, ino).await,
             Callback::Moved(moved) => {
                 cache.moved.lock().extend(moved.directories);

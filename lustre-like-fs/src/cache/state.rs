@@ -5,6 +5,7 @@
 
 mod failures;
 mod kernel;
+mod resume;
 mod revocation;
 mod syncs;
 mod usage;
@@ -14,7 +15,7 @@ pub use usage::{LockAdmission, LockDemand};
 
 use super::inodes::KernelInodes;
 use super::listings::RetainedListings;
-use super::log::{Log, LogMemory, Record, StoredReply, rows_of};
+use super::log::{Log, LogMemory, RANGE_LOCK, Record, StoredReply, rows_of};
 use super::names::KernelDentries;
 use super::records::{CachedInode, InodeCache};
 use super::sightings::RecentLookups;
@@ -329,7 +330,10 @@ impl CacheState {
         entry.merge(grant, self.node.0);
         entry.last_used = now;
         self.bytes += entry.bytes;
-        if self.log.contents.page_locks.contains_key(&ino) {
+        // A range lock that is being resumed has no ranges yet.
+        if entry.ranges.is_some()
+            || self.log.contents.page_locks.get(&ino).is_some_and(|mode| *mode != RANGE_LOCK)
+        {
             self.log_page_lock(ino);
         }
         true

@@ -1,4 +1,4 @@
-//! Write-back for a file's only writer. A write is answered once it is retained in the FUSE journal; small consecutive
+//! Write-back under an exclusive lock or a range lock. A write is answered once it is retained in the FUSE journal; small consecutive
 //! writes are gathered there. The buffers of a file never overlap, so they can be sent in any order.
 
 use super::{Cache, IoGuard, now};
@@ -21,7 +21,7 @@ const FULL_BYTES: u64 = 512 << 10;
 /// Buffers of one file that wait for more data.
 const GATHERING_MAX: usize = 8;
 
-/// A FUSE write to a file that is locked exclusively.
+/// A FUSE write under a lock that allows buffering.
 pub struct Write<'a> {
     pub unique: u64,
     pub slot: &'a fuse::Slot,

@@ -41,6 +41,9 @@ impl Client {
     pub(crate) async fn attributes(&self, response: &MetadataResponse) -> Result<Attr, Error> {
         let attr = response.reply.attr.as_ref().ok_or(Errno::IO)?;
         let Some(map) = &response.objects else { return Ok(attr.clone()) };
+        if !response.buffering.is_empty() {
+            return Ok(Box::pin(self.current(attr.ino)).await?.attr);
+        }
         let Some(cache) = self.cache() else {
             return Ok(if map.stale {
                 self.stat_objects(File::of(response)?).await?.attr
@@ -71,7 +74,7 @@ impl Client {
     /// The file with its current size and object lengths.
     pub(super) async fn current(&self, ino: u64) -> Result<File, Error> {
         self.drain(ino).await;
-        let file = self.fetch(ino).await?;
+        let file = self.fetch_flushed(ino).await?;
         if file.map.stale { self.stat_objects(file).await } else { Ok(file) }
     }
 

@@ -119,6 +119,9 @@ impl Locks {
         }
         // When the server sees no writer it takes the size from the objects.
         self.client.drain(ino).await;
+        if let Some(cache) = self.client.cache().filter(|_| handle & WRITING_HANDLE != 0) {
+            cache.end_writing(&self.client, ino, handle).await?;
+        }
         loop {
             let result = self.client.call(MetadataCall::Close(self.client.handle(ino, handle))).await;
             if !must_retry(&result).await {

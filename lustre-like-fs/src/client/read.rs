@@ -29,7 +29,7 @@ impl Client {
     /// EIO for corrupt or missing data; a server's errno, or it cannot be reached.
     pub async fn read(&self, ino: u64, offset: u64, size: u32) -> Result<Vec<Bytes>, Error> {
         // Fetching the inode forces any mount with buffered writes to this file to flush them.
-        self.fetch(ino).await?;
+        self.fetch_flushed(ino).await?;
         let mut all = Vec::new();
         for start in (0..size).step_by(TRANSFER_BYTES_MAX) {
             let wanted = (size - start).min(TRANSFER_BYTES_MAX as u32);

@@ -337,11 +337,19 @@ impl Client {
             self.call(MetadataCall::SyncFile(ino))
         );
         let (mut synced, response) = (objects?, metadata?);
-        let current = File::of(&response)?;
+        let mut current = File::of(&response)?;
+        let has_later_writes = response
+            .buffering
+            .iter()
+            .any(|node| self.cache().is_none() || NodeId(*node) != self.peers.local());
+        if has_later_writes {
+            current = Box::pin(self.fetch_flushed(ino)).await?;
+        }
         self.announce_size(ino, &response.servers).await;
         // Other nodes may have added objects.
-        let is_new =
-            |object: ObjectRef| known.object(object.stripe).is_none_or(|old| old.assigned != object.assigned);
+        let is_new = |object: ObjectRef| {
+            has_later_writes || known.object(object.stripe).is_none_or(|old| old.assigned != object.assigned)
+        };
         synced.extend(
             self.call_objects(&current, |object| is_new(object).then_some(ObjectCall::Sync(()))).await?,
         );
@@ -352,6 +360,18 @@ impl Client {
             cache.state().note_full_sync(ino, lock, untracked);
         }
         self.conclude_sync(ino, ticket, &stripes)
+    }
+
+    /// Returns when the servers have what these nodes have buffered for a file, or the nodes are DOWN.
+    pub(super) async fn flush_writers(&self, ino: u64, nodes: &[u32]) -> Result<(), Error> {
+        let writers = nodes.iter().map(|&node| ClientId { node: NodeId(node), incarnation: 0 });
+        let results =
+            join_all(writers.map(|writer| self.peers.callback(writer, Callback::FlushFile(ino)))).await;
+        results
+            .into_iter()
+            .filter_map(Result::err)
+            .find(|error| !matches!(error, Error::Down { .. }))
+            .map_or(Ok(()), Err)
     }
 
     /// Tells the nodes that read a file to look at its size. Their kernels do not, before sendfile(2) or a page fault.

@@ -8,6 +8,7 @@
 
 mod clients;
 mod grants;
+mod ranges;
 
 use super::change::{MetadataTransaction, ReadSet};
 use super::contention::InodeAccess;
@@ -118,6 +119,9 @@ impl<S: Store> Coordinator<S> {
         let Some(mut response) = response else { return Ok(None) };
         if matches!(call, MetadataCall::SyncFile(_) | MetadataCall::Close(_)) {
             response.servers = self.other_readers(client, call.subject());
+        }
+        if let Some(attr) = response.objects.as_ref().and(response.reply.attr.as_ref()) {
+            response.buffering = self.buffering_nodes(attr.ino);
         }
         if let Some(request) = cache {
             self.complete(request, response.cache.get_or_insert_default())?;

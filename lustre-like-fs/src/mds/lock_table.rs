@@ -4,11 +4,12 @@
 //! |---|---|
 //! | CR | read the file's objects |
 //! | CW | also write them |
+//! | CW with ranges | only write those bytes, and buffer the writes |
 //! | PR | cache the inode's records and pages |
 //! | EX | also change them, and buffer writes |
 
 use super::contention::{Contention, InodeAccess};
-use crate::rpc::{ClientId, LockRef, RequestNumber, Revoke};
+use crate::rpc::{ClientId, LockRef, RequestNumber, Revoke, StridedRange};
 use dlm::Mode;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -16,10 +17,11 @@ use std::time::Duration;
 /// With more locked inodes, only the locks that I/O needs are granted.
 const INODES_MAX: usize = 2_000_000;
 
-#[derive(Clone, Copy)]
 pub struct Holder {
     pub client: ClientId,
     pub mode: Mode,
+    /// Empty unless this is a range lock.
+    pub ranges: Vec<StridedRange>,
     /// The latest request that relies on the lock.
     number: RequestNumber,
     pub is_being_revoked: bool,
@@ -144,10 +146,28 @@ impl LockTable {
         let holders = self.holders.entry(ino).or_insert_with(|| Vec::with_capacity(1));
         match holders.iter_mut().find(|holder| holder.client == client) {
             Some(held) => (held.mode, held.number) = (mode, held.number.max(number)),
-            None => {
-                holders.push(Holder { client, mode, number, is_being_revoked: false, turn: None, changes: 0 })
-            }
+            None => holders.push(Holder {
+                client,
+                mode,
+                ranges: Vec::new(),
+                number,
+                is_being_revoked: false,
+                turn: None,
+                changes: 0,
+            }),
         }
+    }
+
+    /// Adds to a lock that is new, or is a range lock already.
+    pub fn add_range(&mut self, ino: u64, client: ClientId, range: StridedRange) {
+        if let Some(holder) = self.holder_mut(ino, client) {
+            holder.ranges.push(range);
+        }
+    }
+
+    pub fn range_holders(&self, ino: u64) -> impl Iterator<Item = ClientId> {
+        let holders = self.holders.get(&ino).into_iter().flatten();
+        holders.filter(|holder| !holder.ranges.is_empty()).map(|holder| holder.client)
     }
 
     /// The client gave a lock up by itself. One that is being revoked stays until that is confirmed.

@@ -3,7 +3,7 @@
 use super::open::opened_by;
 use super::{ReplyResult, RequestTask};
 use crate::buffers::WritePayload;
-use crate::cache::{Cache, IoGuard, Write, now};
+use crate::cache::{Cache, IoGuard, LockDemand, Write, now};
 use crate::error::Error;
 use crate::layout::FILE_BYTES_MAX;
 use crate::rpc::{InlineIo, IoAccessMode, MetadataCall, TRANSFER_BYTES_MAX};
@@ -13,21 +13,22 @@ use std::ops::Range;
 use std::sync::Arc;
 
 impl RequestTask {
-    async fn lock(&self, access: IoAccessMode, urgent: bool) -> Result<Option<IoGuard>, Error> {
+    async fn lock(&self, need: &LockDemand) -> Result<Option<IoGuard>, Error> {
         let Some(cache) = self.client().cache() else { return Ok(None) };
         if cache.is_serving()
-            && let Some(lock) = cache.try_io(self.header.nodeid, access, urgent)
+            && let Some(lock) = cache.try_io(need)
         {
             return Ok(Some(lock));
         }
         let _parked = self.pending.park();
-        Box::pin(cache.io(self.header.nodeid, access, urgent)).await.map(Some)
+        Box::pin(cache.io(need)).await.map(Some)
     }
 
     /// Handles a FUSE read. `paged`: the read fills the page cache.
     pub(super) async fn read(&self, handle: u64, offset: u64, mut size: u32, paged: bool) -> ReplyResult {
         let (client, ino) = (self.client(), self.header.nodeid);
-        let lock = self.lock(if paged { IoAccessMode::Pages } else { IoAccessMode::Read }, false).await?;
+        let access = if paged { IoAccessMode::Pages } else { IoAccessMode::Read };
+        let lock = self.lock(&LockDemand::new(now().steady, ino, access)).await?;
         if let Some(lock) = lock.as_ref().filter(|_| paged) {
             // A mapping gets SIGBUS instead of the old contents of a page whose write-back was lost.
             self.mount.write_error(ino, handle)?;
@@ -64,7 +65,15 @@ impl RequestTask {
         // The kernel writes nothing back beyond the size that it knows, so no write-back overlaps an append.
         let is_direct = !is_write_back && !is_paged && flags & libc::O_APPEND == 0;
         let in_flight = is_direct.then(|| self.mount.direct_writes.begin(ino, offset, data.clone()));
-        let attempt = || self.write_locked(handle, offset, &data, flags, is_write_back);
+        let need = match client.cache().filter(|_| is_direct && flags & (libc::O_DIRECT | libc::O_DSYNC) == 0)
+        {
+            Some(cache) => cache.write_demand(ino, handle, offset..offset + data.len() as u64),
+            None => LockDemand {
+                is_urgent: is_write_back,
+                ..LockDemand::new(now().steady, ino, IoAccessMode::Write)
+            },
+        };
+        let attempt = || self.write_locked(handle, offset, &data, flags, &need);
         // A revocation may be waiting for the write-back, and moving a copy would wait for that revocation.
         let (lock, written) = match is_write_back {
             true => attempt().await.inspect_err(|error| self.record_lost_pages(error))?,
@@ -99,10 +108,10 @@ impl RequestTask {
         offset: u64,
         data: &Bytes,
         flags: i32,
-        urgent: bool,
+        need: &LockDemand,
     ) -> Result<(Option<IoGuard>, Range<u64>), Error> {
         let (client, ino, length) = (self.client(), self.header.nodeid, data.len() as u64);
-        let lock = self.lock(IoAccessMode::Write, urgent).await?;
+        let (lock, urgent) = (self.lock(need).await?, need.is_urgent);
         // Writing back a mapping does not clear set-id bits or capabilities.
         if !urgent {
             self.drop_privileges(self.clears_set_id).await?;
@@ -111,7 +120,7 @@ impl RequestTask {
             client.cache().is_some_and(|cache| cache.was_executed(self.caller.operation.sequence));
         let at = (flags & libc::O_APPEND == 0).then_some(offset);
         let _charge = client.charge_write(ino, at, if was_executed { 0 } else { length }).await?;
-        let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.is_exclusive()) {
+        let written = match client.cache().zip(lock.as_ref()).filter(|(_, lock)| lock.may_buffer()) {
             _ if was_executed => offset..offset + length,
             Some((cache, lock)) => {
                 let has_failed = cache.state().failure(ino, opened_by(handle)).is_some();
@@ -159,7 +168,7 @@ impl RequestTask {
         }
     }
 
-    /// Writes under the exclusive lock. Returns where the data went.
+    /// Writes under the exclusive lock or a range lock. Returns where the data went.
     async fn write_exclusively(
         &self,
         cache: &Arc<Cache>,

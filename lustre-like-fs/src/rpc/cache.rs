@@ -1,6 +1,6 @@
 //! The cache protocol: what a caching client adds to its metadata requests, the locks it gets, and the server's callbacks.
 
-use super::{Extent, NamesVersion, Response, SenderInfo};
+use super::{Extent, NamesVersion, Response, SenderInfo, StridedRange};
 use crate::wire::{EntryName, MetaRequest, OperationId};
 use base::NodeId;
 use dlm::Mode;
@@ -137,6 +137,9 @@ pub struct LockGrant {
     pub listed: u64,
     #[prost(message, optional, tag = "7")]
     pub update: Option<ListingUpdate>,
+    /// With CW: the lock allows only writes to this range and those granted before, and they may be buffered.
+    #[prost(message, optional, tag = "8")]
+    pub range: Option<StridedRange>,
 }
 
 /// The mode with this number; NL, which allows nothing, if there is none.
@@ -167,6 +170,9 @@ pub struct Acquire {
     pub ino: u64,
     #[prost(enumeration = "IoAccessMode", tag = "2")]
     pub access: i32,
+    /// With `Write`: a range lock on these bytes is preferred to CW on the whole file.
+    #[prost(message, optional, tag = "3")]
+    pub range: Option<StridedRange>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
@@ -228,7 +234,7 @@ pub struct CallbackRequest {
     /// The incarnation of the client that the callback is for.
     #[prost(uint64, tag = "33")]
     pub incarnation: u64,
-    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38, 39, 40")]
+    #[prost(oneof = "Callback", tags = "34, 35, 36, 37, 38, 39, 40, 41")]
     pub call: Option<Callback>,
     /// The sender understands [`CallbackResponse::kept`].
     #[prost(bool, tag = "64")]
@@ -257,6 +263,9 @@ pub enum Callback {
     /// Give up all quota credit from before this [`super::Round`], and then as `Flush`.
     #[prost(uint64, tag = "40")]
     Settle(super::Round),
+    /// Send this file's buffered writes to the servers.
+    #[prost(uint64, tag = "41")]
+    FlushFile(u64),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -300,6 +309,8 @@ pub struct KeptLock {
     pub lock: LockRef,
     #[prost(uint32, tag = "2")]
     pub mode: u32,
+    #[prost(bool, tag = "3")]
+    pub has_ranges: bool,
 }
 
 impl Response for CallbackResponse {

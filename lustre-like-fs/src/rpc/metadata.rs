@@ -418,6 +418,9 @@ pub struct MetadataResponse {
     pub quota: Option<Box<QuotaResponse>>,
     #[prost(bytes = "vec", repeated, tag = "52")]
     pub removed_names: Vec<Vec<u8>>,
+    /// The nodes that may have buffered writes to the file in `reply`, under range locks.
+    #[prost(uint32, repeated, tag = "53")]
+    pub buffering: Vec<u32>,
 }
 
 /// How many names a directory has gained and lost. Replacing one counts as both.

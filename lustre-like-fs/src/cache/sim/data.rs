@@ -2,7 +2,7 @@
 //!
 //! As in Linux, a page stays locked while it is read or written back, an invalidation waits for every locked page and writes the
 //! dirty ones back, and nothing is written back during a truncation. Every load must see the latest store, and every operation
-//! must end soon.
+//! must end soon. Some writes are buffered under range locks, which outlast a restart of their daemon.
 
 use super::{CLIENTS, start_server};
 use crate::cache::state::{CacheState, LockAdmission, LockDemand, RevocationStep};
@@ -10,8 +10,8 @@ use crate::mds::coordinator::{Coordinator, RequestTime};
 use crate::mds::record::{REGULAR, ROOT};
 use crate::mds::store::MemoryStore;
 use crate::rpc::{
-    Acquire, CACHING_HANDLE, CacheRequest, CacheResponse, Callback, ClientId, IoAccessMode, MetadataCall,
-    RequestNumber,
+    CACHING_HANDLE, CacheRequest, CacheResponse, Callback, ClientId, FORMAT, IoAccessMode, MetadataCall,
+    RequestNumber, StridedRange,
 };
 use crate::wire::{Create, EntryName, Handle, NamespaceOp};
 use base::{NodeId, Prng};
@@ -29,6 +29,8 @@ enum CanaryBug {
     /// The injected bug: a request that waits for the server does not check the cached lock again.
     WaitsForTheServer,
     TruncatesUnderSharedLock,
+    /// A client takes its range lock for one on the whole file.
+    BuffersOutsideItsRange,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -73,6 +75,8 @@ struct Node {
     /// Each thread's operation, its start time, and whether its request has been sent.
     threads: Vec<(Operation, Duration, bool)>,
     requests: Vec<Request>,
+    /// The page and value of each write that is answered but not stored.
+    buffers: Vec<(usize, u64)>,
     /// The pages that the invalidation under way has yet to drop.
     invalidation: Option<Range<u64>>,
     revocations: Vec<Callback>,
@@ -96,6 +100,8 @@ struct World {
     objects: [u64; PAGES],
     latest: [u64; PAGES],
     finished: u64,
+    /// How often two nodes had buffers at once.
+    shared_buffers: u64,
     canary: Option<CanaryBug>,
 }
 
@@ -116,6 +122,7 @@ impl World {
     fn new(seed: u64, canary: Option<CanaryBug>) -> World {
         let (mut server, now) =
             (start_server(MemoryStore::default()), RequestTime { wall: 1, steady: Duration::from_secs(1) });
+        server.namespace.index.format = FORMAT;
         let ids = (1..=CLIENTS as u32).map(|node| ClientId { node: NodeId(node), incarnation: 1 });
         let mut serve =
             |id, call| server.serve(now, id, None, &call).unwrap().unwrap().reply.attr.unwrap().ino;
@@ -142,6 +149,7 @@ impl World {
                 pages: [Page::Absent; PAGES],
                 threads: vec![],
                 requests: vec![],
+                buffers: vec![],
                 invalidation: None,
                 revocations: vec![],
             }
@@ -158,6 +166,7 @@ impl World {
             objects: [0; PAGES],
             latest: [0; PAGES],
             finished: 0,
+            shared_buffers: 0,
             canary,
         }
     }
@@ -176,12 +185,14 @@ impl World {
         if let KernelRequestKind::Fill(page) | KernelRequestKind::WriteBack(page, _) = kind {
             self.nodes[at].pages[page] = Page::Locked;
         }
-        let need = LockDemand {
-            ino: self.ino,
-            access,
-            is_urgent: matches!(kind, KernelRequestKind::WriteBack(..)),
-            since: self.now.steady,
-        };
+        let mut need = LockDemand::new(self.now.steady, self.ino, access);
+        need.is_urgent = matches!(kind, KernelRequestKind::WriteBack(..));
+        if let KernelRequestKind::Direct(Operation::Write(page), _) = kind {
+            let (start, stride) = (page as u64, [0, 2, 3, 3][self.random.below(4) as usize]);
+            let end = start + 1 + self.random.below(PAGES as u64);
+            need.bytes = Some(start..start + 1);
+            need.ahead = (!self.random.one_in(8)).then_some(StridedRange { start, end, length: 1, stride });
+        }
         self.nodes[at].requests.push(Request { kind, need, acquiring: None, using: None });
     }
 
@@ -202,6 +213,10 @@ impl World {
         let (index, page) = (self.random.below(2) as usize, self.random.below(PAGES as u64) as usize);
         let Some(&(operation, _, is_sent)) = self.nodes[at].threads.get(index) else {
             let operation = match self.random.below(20) {
+                // Every fourth period is mostly one of writes, each node to its own page.
+                3.. if self.finished / 64 % 4 == 3 => {
+                    Operation::Write(if self.random.one_in(4) { page } else { at })
+                }
                 0 | 1 => Operation::Truncate,
                 2 | 3 => Operation::Read(page),
                 4 | 5 => Operation::Write(page),
@@ -256,16 +271,15 @@ impl World {
         if request.using.is_some() {
             return self.execute(at, index);
         }
-        match state.admission(now, request.need) {
+        match state.admission(now, &request.need) {
             _ if request.acquiring.is_some() && self.canary == Some(CanaryBug::WaitsForTheServer) => {}
             LockAdmission::Now => {
                 request.acquiring.take().inspect(|number| _ = state.end_request(now, *number, None));
-                state.admit(now, request.need);
+                state.admit(now, &request.need);
                 request.using = Some((now, false));
             }
             LockAdmission::Acquire if request.acquiring.is_none() => {
-                let call =
-                    MetadataCall::Acquire(Acquire { ino: self.ino, access: request.need.access.into() });
+                let call = request.need.call();
                 let sent = state.begin_request(now, &call);
                 request.acquiring = Some(sent.number);
                 self.network.push((at, Packet::Acquire(sent, call)));
@@ -276,9 +290,9 @@ impl World {
     }
 
     fn execute(&mut self, at: usize, index: usize) -> Result<(), String> {
-        let (now, ino, Node { state, requests, pages, .. }) =
+        let (now, ino, Node { state, requests, pages, buffers, .. }) =
             (self.now.steady, self.ino, &mut self.nodes[at]);
-        let Request { kind, using, need, .. } = requests[index];
+        let Request { kind, using, need: LockDemand { access, .. }, .. } = requests[index];
         match kind {
             KernelRequestKind::Fill(page) => {
                 state.add_pages(ino, page as u64..page as u64 + 1);
@@ -287,12 +301,20 @@ impl World {
             KernelRequestKind::WriteBack(page, value) => {
                 (self.objects[page], pages[page]) = (value, Page::Clean(value))
             }
+            KernelRequestKind::Direct(Operation::Write(page), _) if state.has_range_lock(ino) => {
+                if buffers.iter().any(|buffer| buffer.0 == page) {
+                    return Ok(());
+                }
+                self.latest[page] = self.finished + 1;
+                buffers.push((page, self.latest[page]));
+                state.begin_use(now, ino);
+            }
             KernelRequestKind::Direct(Operation::Write(page), _) => {
                 (self.objects[page], self.latest[page]) = (self.finished + 1, self.finished + 1);
                 pages[page] = if pages[page] == Page::Locked { Page::Locked } else { Page::Absent };
             }
             KernelRequestKind::Direct(Operation::Truncate, next) => {
-                state.set_reserved(ino, need.access == IoAccessMode::Exclusive);
+                state.set_reserved(ino, access == IoAccessMode::Exclusive);
                 if next == 0 && state.users(ino) > 1 {
                     return Ok(());
                 }
@@ -319,6 +341,34 @@ impl World {
         } else {
             Ok(())
         }
+    }
+
+    /// Stores a buffer, of which a `stat` must have been told. Or restarts the daemon, as `Cache::resume` does.
+    fn advance_buffers(&mut self, at: usize) -> Result<(), String> {
+        let others_buffer = self.nodes.iter().filter(|node| !node.buffers.is_empty()).count() > 1;
+        let (now, ino, Node { id, state, buffers, requests, revocations, .. }) =
+            (self.now, self.ino, &mut self.nodes[at]);
+        let Some(&(page, value)) = buffers.first() else { return Ok(()) };
+        if requests.is_empty() && revocations.is_empty() && self.random.one_in(2) {
+            *state = CacheState::new(id.node, state.log.copy_area());
+            let writes: Vec<_> =
+                buffers.iter().map(|&(page, _)| (ino, page as u64..page as u64 + 1)).collect();
+            let locks = state.inherited_locks(&writes);
+            let resume = locks.request().unwrap();
+            let number = state.begin_request(now.steady, &MetadataCall::Resume(resume.clone())).number;
+            state.end_request(now.steady, number, self.server.resume(*id, number, &resume).ok());
+            state.resume_locks(&locks, &writes);
+            writes.iter().for_each(|_| _ = state.begin_use(now.steady, ino));
+            return Ok(());
+        }
+        self.shared_buffers += u64::from(others_buffer);
+        self.objects[page] = value;
+        buffers.remove(0);
+        state.end_use(ino);
+        let stat =
+            self.server.serve(now, *id, None, &crate::client::idempotent(NamespaceOp::Getattr(ino))).unwrap();
+        let is_named = stat.is_some_and(|response| response.buffering.contains(&id.node.0));
+        if is_named { Ok(()) } else { Err("a stat would have found a stale size".into()) }
     }
 
     /// What `Cache::give_up` and the kernel do.
@@ -375,7 +425,11 @@ impl World {
         let (now, Node { id, state, requests, revocations, .. }) = (self.now.steady, &mut self.nodes[at]);
         match packet {
             Packet::Acquire(request, call) => self.serve(at, request, call),
-            Packet::Grant(number, response) => {
+            Packet::Grant(number, mut response) => {
+                if self.canary == Some(CanaryBug::BuffersOutsideItsRange) {
+                    let grants = response.iter_mut().flat_map(|response| &mut response.grants);
+                    grants.flat_map(|grant| &mut grant.range).for_each(|range| *range = (0..u64::MAX).into());
+                }
                 let is_granted =
                     state.end_request(now, number, response).is_empty() && !state.is_reserved(self.ino);
                 let Some(request) = requests.iter_mut().find(|request| request.acquiring == Some(number))
@@ -384,7 +438,7 @@ impl World {
                 };
                 request.acquiring = None;
                 if is_granted {
-                    state.admit(now, request.need);
+                    state.admit(now, &request.need);
                     request.using = Some((now, request.need.access == IoAccessMode::Pages));
                     if request.need.access == IoAccessMode::Pages {
                         state.begin_turn(self.ino);
@@ -415,6 +469,7 @@ impl World {
         match self.random.below(4) {
             0 => self.advance_thread(at)?,
             1 => self.advance_request(at)?,
+            2 if !self.nodes[at].buffers.is_empty() && self.random.one_in(8) => self.advance_buffers(at)?,
             2 => self.advance_revocation(at),
             _ => self.deliver(),
         }
@@ -437,25 +492,28 @@ impl World {
     }
 }
 
-/// Returns how many operations have ended.
-fn simulate(seed: u64, canary: Option<CanaryBug>) -> Result<u64, String> {
+fn simulate(seed: u64, canary: Option<CanaryBug>) -> Result<World, String> {
     let mut world = World::new(seed, canary);
-    (0..STEPS).try_for_each(|_| world.step()).map(|()| world.finished)
+    (0..STEPS).try_for_each(|_| world.step()).map(|()| world)
 }
 
 #[test]
 fn no_page_is_stale_and_every_node_gets_its_turn() {
     for seed in super::seeds() {
-        let finished = simulate(seed, None).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
+        let World { finished, shared_buffers, .. } =
+            simulate(seed, None).unwrap_or_else(|fault| panic!("seed {seed}: {fault}"));
         assert!(finished > 400, "seed {seed}: only {finished} operations");
+        assert!(shared_buffers > 0, "seed {seed}: no two nodes buffered at once");
     }
 }
 
 #[test]
 fn the_canaries_are_caught() {
-    for (canary, sign) in
-        [(CanaryBug::WaitsForTheServer, "no progress"), (CanaryBug::TruncatesUnderSharedLock, "stale")]
-    {
+    for (canary, sign) in [
+        (CanaryBug::WaitsForTheServer, "no progress"),
+        (CanaryBug::TruncatesUnderSharedLock, "stale"),
+        (CanaryBug::BuffersOutsideItsRange, "stale"),
+    ] {
         let mut faults = (0..40).filter_map(|seed| simulate(seed, Some(canary)).err());
         assert!(faults.any(|fault| fault.contains(sign)), "{sign}");
     }

@@ -1,7 +1,7 @@
 //! What the kernel is allowed to cache, and the sizes that go with it.
 
 use super::CacheState;
-use crate::cache::log::Record;
+use crate::cache::log::{RANGE_LOCK, Record};
 use crate::cache::records::{CachedInode, SizeAndMtime};
 use crate::mds::coordinator::RequestTime;
 use crate::mds::record::{self, DentryRecord, Inode};
@@ -166,15 +166,12 @@ impl CacheState {
         }
     }
 
-    /// Takes over the pages that the previous daemon had under this lock. If the lock was not granted again, the file is
-    /// closed.
-    pub fn resume_pages(&mut self, ino: u64) {
-        self.records.entries.entry(ino).and_modify(|entry| entry.pages = Some(0..u64::MAX));
-        self.log_page_lock(ino);
-    }
-
     pub(super) fn log_page_lock(&mut self, ino: u64) {
-        let mode = self.records.entries.get(&ino).map_or(0, |entry| entry.mode as u32);
+        let mode = self
+            .records
+            .entries
+            .get(&ino)
+            .map_or(0, |entry| entry.ranges.as_ref().map_or(entry.mode as u32, |_| RANGE_LOCK));
         let locks = &mut self.log.contents.page_locks;
         if locks.get(&ino) == Some(&mode) {
             return;

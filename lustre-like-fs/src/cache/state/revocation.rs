@@ -64,8 +64,9 @@ impl CacheState {
 
     /// The lock on `ino`, for reporting as kept. The server then counts it as held until a later release.
     pub fn kept(&self, ino: u64) -> Option<KeptLock> {
-        let mode = self.records.entries.get(&ino)?.mode as u32;
-        Some(KeptLock { lock: LockRef { ino, number: self.last_number }, mode })
+        let entry = self.records.entries.get(&ino)?;
+        let (mode, has_ranges) = (entry.mode as u32, entry.ranges.is_some());
+        Some(KeptLock { lock: LockRef { ino, number: self.last_number }, mode, has_ranges })
     }
 
     /// The idle locks to be given up so that the cache has at most `bytes`, least recently used first.

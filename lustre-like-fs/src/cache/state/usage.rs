@@ -4,9 +4,11 @@
 //! which a truncation holds up. So such a request must never wait for the end of the revocation, here or at the server.
 
 use super::CacheState;
+use crate::cache::lock_ahead::WritePermission;
 use crate::mds::record;
-use crate::rpc::IoAccessMode;
+use crate::rpc::{Acquire, IoAccessMode, MetadataCall, StridedRange};
 use dlm::Mode;
+use std::ops::Range;
 use std::time::Duration;
 
 /// A request is admitted under a lock that is being revoked once the page invalidation has written nothing back for this
@@ -19,13 +21,27 @@ const GRACES_MAX: u32 = 500;
 const HOLD: [Duration; 2] = [Duration::from_micros(200), Duration::from_millis(20)];
 
 /// A request that needs a file's lock.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub struct LockDemand {
     pub ino: u64,
     pub access: IoAccessMode,
     /// The request writes pages back, which a revocation waits for.
     pub is_urgent: bool,
     pub since: Duration,
+    /// Of a write for which a range lock will do.
+    pub bytes: Option<Range<u64>>,
+    /// The range lock to ask for, even if the client has CW on the whole file.
+    pub ahead: Option<StridedRange>,
+}
+
+impl LockDemand {
+    pub fn new(since: Duration, ino: u64, access: IoAccessMode) -> LockDemand {
+        LockDemand { ino, access, is_urgent: false, since, bytes: None, ahead: None }
+    }
+
+    pub fn call(&self) -> MetadataCall {
+        MetadataCall::Acquire(Acquire { ino: self.ino, access: self.access.into(), range: self.ahead })
+    }
 }
 
 #[derive(Debug, PartialEq)]
@@ -41,10 +57,16 @@ pub enum LockAdmission {
 
 impl CacheState {
     /// Whether the lock on `ino` allows this access without the server.
-    fn allows(&self, ino: u64, access: IoAccessMode) -> bool {
+    fn allows(&self, &LockDemand { ino, access, ref bytes, ahead, .. }: &LockDemand) -> bool {
         let Some(entry) = self.records.entries.get(&ino) else { return false };
+        if let Some(ranges) = &entry.ranges {
+            return bytes
+                .as_ref()
+                .is_some_and(|bytes| ranges.iter().rev().any(|range| range.contains(bytes)));
+        }
         let least = match access {
             IoAccessMode::Read => Mode::CR,
+            IoAccessMode::Write if ahead.is_some() => Mode::EX,
             IoAccessMode::Write => Mode::CW,
             // The kernel has pages under CR or CW only if some writer of the file takes no cache locks.
             IoAccessMode::Pages if entry.invalidations.0 > 0 => Mode::CR,
@@ -59,13 +81,23 @@ impl CacheState {
         entry.mode.covers(least) && (!entry.caches() || has_data())
     }
 
-    pub fn admission(
-        &self,
-        now: Duration,
-        LockDemand { ino, access, is_urgent, since }: LockDemand,
-    ) -> LockAdmission {
+    pub fn has_range_lock(&self, ino: u64) -> bool {
+        self.records.entries.get(&ino).is_some_and(|entry| entry.ranges.is_some())
+    }
+
+    pub fn write_permission(&self, need: &LockDemand) -> WritePermission {
+        match self.records.entries.get(&need.ino).filter(|entry| !entry.is_being_revoked && self.allows(need))
+        {
+            Some(entry) if entry.mode == Mode::EX || entry.ranges.is_some() => WritePermission::Buffered,
+            Some(_) => WritePermission::Through,
+            None => WritePermission::None,
+        }
+    }
+
+    pub fn admission(&self, now: Duration, need: &LockDemand) -> LockAdmission {
+        let &LockDemand { ino, access, is_urgent, since, .. } = need;
         let Some(entry) = self.records.entries.get(&ino) else { return LockAdmission::Acquire };
-        let (is_allowed, (running, passes)) = (self.allows(ino, access), entry.invalidations);
+        let (is_allowed, (running, passes)) = (self.allows(need), entry.invalidations);
         let grace = GRACE * (1 << passes.min(GRACE_DOUBLINGS_MAX));
         let due = entry.written_back_at.clamp(since, since + GRACES_MAX * grace) + grace;
         // Admit further page faults during the hold time, because one machine instruction may touch several pages.
@@ -82,7 +114,7 @@ impl CacheState {
     }
 
     /// [`CacheState::begin_use`] for a request that is admitted.
-    pub fn admit(&mut self, now: Duration, need: LockDemand) -> Mode {
+    pub fn admit(&mut self, now: Duration, need: &LockDemand) -> Mode {
         if let Some(entry) = self.records.entries.get_mut(&need.ino).filter(|_| need.is_urgent) {
             entry.written_back_at = now;
         }

@@ -77,8 +77,12 @@ impl<S: Store> Coordinator<S> {
 
     /// Registers the locks that a client has kept from an earlier leader, so that they block only requests for those files.
     pub fn adopt(&mut self, client: ClientId, kept: &[KeptLock]) {
-        for KeptLock { lock, mode } in kept.iter().filter(|_| self.sessions.contains_key(&client)) {
+        for KeptLock { lock, mode, has_ranges } in kept.iter().filter(|_| self.sessions.contains_key(&client))
+        {
             self.table.grant(lock.ino, client, rpc::mode_of(*mode), lock.number);
+            if *has_ranges {
+                self.table.add_range(lock.ino, client, (0..u64::MAX).into());
+            }
         }
     }
 

@@ -9,8 +9,8 @@ use crate::mds::ops::acl;
 use crate::mds::record::{self, DentryRecord, Inode, ListingRecord};
 use crate::mds::store::{Batch, Store};
 use crate::rpc::{
-    Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, IoAccessMode, ListingUpdate, LockGrant,
-    MetadataCall, MetadataResponse, MetadataRow, RetainedListing,
+    Acquire, CACHING_HANDLE, CacheResponse, ClientId, END_OF_LISTING, FORMAT, IoAccessMode, ListingUpdate,
+    LockGrant, MetadataCall, MetadataResponse, MetadataRow, RetainedListing,
 };
 use crate::wire::{Handle, NamespaceOp};
 use dlm::Mode;
@@ -145,6 +145,11 @@ impl<S: Store> Coordinator<S> {
         }
         let caching = self.caching_mode(now, client, &inode, least == Mode::CW);
         let mode = caching.filter(|mode| mode.covers(least)).or(held).unwrap_or(least);
+        // Nodes of an older format, like writers without locks, would not ask for the buffers.
+        let may_buffer = mode == Mode::CW && !users.unlocked_writer && self.namespace.index.format >= FORMAT;
+        if let Some(range) = acquire.range.filter(|_| may_buffer) {
+            return Ok(self.grant_range(now, requester, ino, range));
+        }
         let reads = ReadSet { inos: vec![ino], keys: vec![record::inline_key(ino)] };
         let grants = self.grant(
             now,
@@ -160,6 +165,7 @@ impl<S: Store> Coordinator<S> {
     /// Starts revoking the locks that conflict with a lock in `mode`. True if there are none.
     fn clear_for_grant(&mut self, now: RequestTime, client: ClientId, ino: u64, mode: Mode) -> bool {
         let conflicts = |held: &Holder| match held.client == client {
+            _ if !held.ranges.is_empty() => true,
             true => {
                 held.is_being_revoked
                     || (held.mode != mode && (held.mode == Mode::CW || !mode.covers(held.mode)))

@@ -344,3 +344,32 @@ fn a_host_mount_of_a_node_that_is_cut_off_serves_nothing_stale() {
     let late = cluster.inside_sh(None, &format!("timeout -s KILL 0.5 stat -c %s {dir}/m/f"));
     assert_eq!(late.out, "");
 }
+
+#[test]
+fn two_nodes_buffer_interleaved_records_until_another_looks() {
+    let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
+    keep_one_copy(&cluster);
+    cluster.ok(2, "ssi fs setstripe -c 1 -i 3 /ssi/f");
+    if !buffers_writes(&cluster) {
+        return;
+    }
+    let mut writers = [1, 2].map(|node| Python::on(&cluster, node, "f"));
+    let mut write = |rounds: std::ops::Range<usize>| {
+        for record in 2 * rounds.start..2 * rounds.end {
+            let call = format!("os.pwrite(f, bytes([{record}]) * 1000, {record} * 1000)");
+            assert_eq!(writers[record % 2].eval(&call), "1000");
+        }
+    };
+    write(0..8);
+    assert_eq!(cluster.ok(3, "stat -c %s /ssi/f"), "16000");
+    signal(&cluster.process(3, "ssid-data"), Signal::STOP);
+    write(8..12);
+    [2, 3].into_iter().for_each(|node| restart_daemon(&cluster, node, "ssid-data"));
+    write(12..24);
+    assert_eq!(writers[0].eval("os.fstat(f).st_size"), "48000");
+    // One node overwrites what the other has just buffered.
+    writers[1].eval("os.pwrite(f, b'x' * 1000, 49000)");
+    writers[0].eval("os.pwrite(f, bytes([48] * 1000 + [49] * 1000), 48000)");
+    let is_whole = "os.pread(f, 1 << 20, 0) == b''.join(bytes([i]) * 1000 for i in range(50))";
+    assert_eq!(Python::on(&cluster, 3, "f").eval(is_whole), "True");
+}

@@ -20,11 +20,13 @@ import subprocess
 import sys
 import time
 
-KINDS = ["small", "large", "replaced", "mode", "name", "log", "mapped", "link"]
+KINDS = ["small", "large", "replaced", "mode", "name", "log", "mapped", "link", "strided"]
 LARGE_OFFSET = (1 << 20) - 4096
 SLOT = 512
 LISTED = [f"{number:0200}" for number in range(30)]
 RECORD = 10_000
+# A value of a strided register is written to this many slots, after the inline data, which takes a range lock.
+BURST, STRIDED_OFFSET = 8, 1 << 16
 
 
 def is_export() -> bool:
@@ -45,6 +47,8 @@ class Registers:
         if "mapped" in KINDS:
             self.mapping = mmap.mmap(self.shared, nodes * SLOT)
         self.kept_open: dict[str, int] = {}
+        self.strided = os.open("strided", os.O_RDWR | os.O_CREAT)
+        self.stride = nodes * SLOT
 
     def create(self) -> None:
         own = self.own
@@ -52,7 +56,7 @@ class Registers:
         for kind, value in [("mode", b""), ("log", b""), ("small", bytes(8)), ("large", b"")]:
             with open(f"{kind}{own}", "wb") as file:
                 file.write(value)
-        for kind in ["large", "replaced", "mode", "name", "link"]:
+        for kind in ["large", "replaced", "mode", "name", "link", "strided"]:
             self.write(kind, 0)
 
     def write(self, kind: str, value: int) -> None:
@@ -68,6 +72,12 @@ class Registers:
             with open(f"{path}.new", "wb") as new:
                 new.write(data * self.chance.choice([1, 9000]))
             os.rename(f"{path}.new", path)
+        elif kind == "strided":
+            # A new descriptor has wasted no range locks yet.
+            os.close(self.strided)
+            self.strided = os.open("strided", os.O_RDWR)
+            for slot in range(BURST):
+                os.pwrite(self.strided, data, STRIDED_OFFSET + slot * self.stride + self.own * SLOT)
         elif kind == "link":
             os.symlink(str(value), f"{path}.new")
             os.rename(f"{path}.new", path)
@@ -96,6 +106,8 @@ class Registers:
             return value
         if kind == "log":
             return os.stat(path).st_size // 800
+        if kind == "strided":
+            return number(os.pread(self.strided, 8, STRIDED_OFFSET + (BURST - 1) * self.stride + node * SLOT))
         if kind == "mapped":
             at = node * SLOT
             return number(self.mapping[at : at + 8] if self.chance.random() < 0.5 else os.pread(self.shared, 8, at))
