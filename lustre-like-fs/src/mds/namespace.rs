@@ -41,7 +41,7 @@ pub struct Namespace<S> {
     pub(super) census: Option<census::RedundancyCensus>,
     /// The kept replies of each source, oldest first.
     kept: HashMap<(u32, u64), VecDeque<u64>>,
-    pub(super) index: Index,
+    pub(crate) index: Index,
     keeps_replaced: bool,
     /// The directories that batches have renamed, if those are being recorded.
     pub(super) moved: Option<Vec<MovedDirectory>>,

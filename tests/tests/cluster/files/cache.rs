@@ -373,3 +373,23 @@ fn two_nodes_buffer_interleaved_records_until_another_looks() {
     let is_whole = "os.pread(f, 1 << 20, 0) == b''.join(bytes([i]) * 1000 for i in range(50))";
     assert_eq!(Python::on(&cluster, 3, "f").eval(is_whole), "True");
 }
+
+#[test]
+fn a_run_of_large_files_shares_commits_and_leaves_no_spare_files() {
+    let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
+    let [mut writer, mut reader] = two_nodes(&cluster, "f");
+    let inodes =
+        || cluster.ok(1, "ssi fs sync; df --output=iused /ssi | tail -1").trim().parse::<u64>().unwrap();
+    let (before, flushes, started) = (inodes(), counter(&cluster, 2, "flushes"), std::time::Instant::now());
+    writer.ok("[open(f'/ssi/{i}', 'wb').write(bytes([i]) * 40000) for i in range(200)]");
+    // The timer flushes ten times a second, and the server then recalls the closed files.
+    let flushes_max = 40 + started.elapsed().as_millis() / 40;
+    let flushes = counter(&cluster, 2, "flushes") - flushes;
+    assert!(u128::from(flushes) < flushes_max, "{flushes} flushes, limit {flushes_max}");
+    restart_daemon(&cluster, 2, "ssid-data");
+    wait_until("the spare files are gone", PATIENCE, || inodes() == before + 200);
+    assert_eq!(
+        reader.eval("all(open(f'/ssi/{i}', 'rb').read() == bytes([i]) * 40000 for i in range(200))"),
+        "True"
+    );
+}
