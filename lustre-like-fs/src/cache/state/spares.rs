@@ -42,7 +42,9 @@ impl CacheState {
         let request =
             MetaRequest { verb: Some(NamespaceOp::Create(Create::default())), ..Default::default() };
         let call = MetadataCall::Make(MountCreate { request, is_spare: true, ..Default::default() });
-        let wanted = self.spares_wanted();
+        // A new inode is locked from the start. That is safe only beside a lock that no new leader has recalled yet.
+        let has_lock = self.records.entries.values().any(|entry| entry.caches() && !entry.is_being_revoked);
+        let wanted = if has_lock { self.spares_wanted() } else { 0 };
         let create = || match self.execute(now, &call) {
             CacheAttempt::Done(Ok(response)) => self.usable_spare(response.reply.attr?.ino),
             _ => None,

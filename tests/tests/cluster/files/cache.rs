@@ -381,7 +381,10 @@ fn a_run_of_large_files_shares_commits_and_leaves_no_spare_files() {
     let inodes =
         || cluster.ok(1, "ssi fs sync; df --output=iused /ssi | tail -1").trim().parse::<u64>().unwrap();
     let (before, flushes, started) = (inodes(), counter(&cluster, 2, "flushes"), std::time::Instant::now());
-    writer.ok("[open(f'/ssi/{i}', 'wb').write(bytes([i]) * 40000) for i in range(200)]");
+    assert_eq!(
+        writer.eval("sum(open(f'/ssi/{i}', 'wb').write(bytes([i]) * 40000) for i in range(200))"),
+        "8000000"
+    );
     // The timer flushes ten times a second, and the server then recalls the closed files.
     let flushes_max = 40 + started.elapsed().as_millis() / 40;
     let flushes = counter(&cluster, 2, "flushes") - flushes;
