@@ -28,7 +28,7 @@ pub struct Options {
     /// The areas to measure, or all
     #[arg(value_name = "AREA")]
     areas: Vec<String>,
-    /// Only these rows. Of fs: io500, profile (one round of io500 without peers),
+    /// Only these rows. Of fs: io500, ceph (io500 with ceph-fuse too), profile (one round of io500 without peers),
     /// root, import, stream, interleaved, read4k, metadata, small, tree, encrypted, passthrough, copies, failover, hang,
     /// repair, mapped, quota, scaling, memory, million, rdma. Of launch: starts, getjobs, array1000, array10000. Of
     /// services: restart, failover, address, throughput, idle. Of volumes: write, pgbench, failover. Of exports: sshfs, move
@@ -43,6 +43,9 @@ pub fn command(options: &Options) -> Result<(), Error> {
     let took = paths::build(BUILD)?;
     println!("build {:.1} s", took.as_secs_f32());
     let rows: Vec<&str> = options.only.as_ref().map_or(Vec::new(), |rows| rows.split(',').collect());
+    if rows.contains(&"ceph") {
+        peers::CEPH.unpack()?;
+    }
     for area in areas {
         if area == "fabric" {
             crate::verbs::bench_fabric()?;

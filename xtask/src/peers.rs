@@ -35,6 +35,11 @@ pub const COROSYNC: PeerPackages =
     PeerPackages { directory: "corosync", packages: &["corosync"], programs: &["corosync"] };
 pub const KEEPALIVED: PeerPackages =
     PeerPackages { directory: "keepalived", packages: &["keepalived"], programs: &["keepalived"] };
+pub const CEPH: PeerPackages = PeerPackages {
+    directory: "ceph",
+    packages: &["ceph-mon", "ceph-osd", "ceph-mds", "ceph-fuse"],
+    programs: &[],
+};
 pub const MOOSEFS: PeerPackages = PeerPackages {
     directory: "moosefs",
     packages: &["moosefs-master", "moosefs-chunkserver", "moosefs-client"],

@@ -1,6 +1,7 @@
 //! The filesystem through its mount, beside its peers on the same nodes and network. The row `io500` measures it as shipped. The
 //! others isolate one cost each: on tmpfs, with one copy of data and metadata unless a row says otherwise.
 
+mod ceph;
 mod client;
 mod copies;
 mod faults;
@@ -89,8 +90,9 @@ const ROWS: [ComparedWorkload; 6] = [
 ];
 /// The benchmarks besides the compared workloads. `encrypted` repeats the chosen workloads on an encrypted cluster,
 /// and `passthrough` on a bare FUSE mount.
-const OTHER_ROWS: [&str; 15] = [
+const OTHER_ROWS: [&str; 16] = [
     "io500",
+    "ceph",
     "profile",
     "root",
     "import",
@@ -114,8 +116,8 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
         return Err(format!("no row {name}; there are {}", known.join(", ")).into());
     }
     let chosen = |name| names.is_empty() || names.contains(&name);
-    if chosen("io500") {
-        io500::compare()?;
+    if chosen("io500") || chosen("ceph") {
+        io500::compare(names.contains(&"ceph"))?;
     }
     if names.contains(&"profile") {
         io500::profile()?;
@@ -126,7 +128,7 @@ pub fn run(names: &[&str]) -> Result<(), Error> {
     if chosen("import") {
         root::import()?;
     }
-    if matches!(names, ["io500" | "profile" | "root" | "import"]) {
+    if matches!(names, ["io500" | "ceph" | "profile" | "root" | "import"]) {
         return Ok(());
     }
     tempfile::env::override_temp_dir(Path::new("/dev/shm")).map_err(|_| "cannot put the stores on tmpfs")?;

@@ -4,7 +4,7 @@
 
 use super::client::{ClientMount, mib_per_second, per_second, run_workers};
 use super::small::SMALL_BYTES;
-use super::{FILE_MIB, MIB, RECORD_BYTES, clients, glusterfs, moosefs, passthrough};
+use super::{FILE_MIB, MIB, RECORD_BYTES, ceph, clients, glusterfs, moosefs, passthrough};
 use crate::Error;
 use crate::areas::{cluster::cluster, print, print_alone};
 use ssi_benches::PerformanceGoal::{self, AtLeast};
@@ -59,7 +59,7 @@ fn start() -> Result<Cluster, Error> {
 }
 
 /// Measures all filesystems by turns, and prints ours beside the better peer.
-pub fn compare() -> Result<(), Error> {
+pub fn compare(with_ceph: bool) -> Result<(), Error> {
     let cluster = start()?;
     let mut systems = [
         ("ours", clients(&cluster)),
@@ -76,6 +76,8 @@ pub fn compare() -> Result<(), Error> {
         rounds.entry("passthrough").or_default().push(round(&cluster, &bare, passthrough::FILES_MAX)?);
         systems.rotate_left(1);
     }
+    // Last, and once: its daemons are busy even when idle, and a round takes minutes.
+    let ceph = with_ceph.then(|| round(&cluster, &ceph::start(&cluster)?, u64::MAX)).transpose()?;
     for (name, unit, target) in PHASES.into_iter().chain(OTHER_RESULTS) {
         let values = |system: &str| Vec::from_iter(rounds[system].iter().map(|rates| rates[name]));
         let median = |system| MedianAndRange::of(&values(system)).map_or(0.0, |values| values.median);
@@ -87,9 +89,10 @@ pub fn compare() -> Result<(), Error> {
         let blocks = BlockMeasurements { ours: values("ours"), peer: values(best) };
         print(&format!("fs.io500.{name}"), &blocks, best, unit, target);
         println!(
-            "#   {other} {}, passthrough {}",
+            "#   {other} {}, passthrough {}{}",
             unit.shown(median(other)),
-            unit.shown(median("passthrough"))
+            unit.shown(median("passthrough")),
+            ceph.as_ref().map_or(String::new(), |rates| format!(", ceph-fuse {}", unit.shown(rates[name])))
         );
     }
     Ok(())
