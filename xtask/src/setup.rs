@@ -143,6 +143,7 @@ const PREREQUISITES: &[(&str, &str, Prerequisites)] = &[
     ("/usr/share/doc/libfuse3-dev/examples/passthrough_ll.c", "libfuse3-dev", Prerequisites::BenchFs),
     ("glusterfs", "glusterfs-client", Prerequisites::BenchFs),
     ("gluster", "glusterfs-cli", Prerequisites::BenchFs),
+    ("perf", "linux-perf", Prerequisites::BenchFs),
     ("apt-get", "apt", Prerequisites::Verbs),
     ("dpkg-deb", "dpkg", Prerequisites::Verbs),
     ("/sbin/mkfs.ext4", "e2fsprogs", Prerequisites::Verbs),

@@ -176,12 +176,21 @@ pub fn checkpoint_demo(nodes: u32) -> Result<(), Error> {
     )
 }
 
-/// Prints the filesystem's write bandwidth on Soft-RoCE beside `ib_write_bw`.
+/// Prints the filesystem's write bandwidth on Soft-RoCE beside `ib_write_bw`, and its instructions beside those over TCP.
 pub fn bench_fs() -> Result<(), Error> {
     let script =
         format!("{} fs-rdma /tmp/n1 rxe1a rxe2a", quoted(paths::target()?.join("release/ssi-benches")));
     match machine(2)? {
-        Ok(machine) => run_printing(&machine, cluster_test::on_cluster("fs.rdma", &script)?)?,
+        Ok(machine) => {
+            run_printing(&machine, cluster_test::on_cluster("fs.rdma", &script)?)?;
+            let counting = machine.counting();
+            for transport in ["verbs", "tcp"] {
+                let mut script =
+                    cluster_test::on_cluster("fs.instructions", include_str!("verbs/instructions.sh"))?;
+                script.line.insert_str(0, &format!("TRANSPORT={transport}\n"));
+                run_printing(&counting, script)?;
+            }
+        }
         Err(why) => println!("skipped: fs.rdma: {why}"),
     }
     Ok(())

@@ -25,8 +25,10 @@ up() { [ "$("$SSI" --dir "/tmp/n$1" nodes 2> /dev/null | grep -c ' UP ')" = "$2"
 # --- the cluster
 start() {
     # Verbs or, while a device is not ready, TCP: these nodes could share memory, but machines could not.
-    sed -i 's/^providers = .*/providers = ["verbs", "tcp"]/' "/tmp/n$1/node.toml"
-    grep -q '^providers = \["verbs", "tcp"\]' "/tmp/n$1/node.toml" || fail "node.toml has no providers"
+    providers='"verbs", "tcp"'
+    [ "${TRANSPORT:-verbs}" = verbs ] || providers='"tcp"'
+    sed -i "s/^providers = .*/providers = [$providers]/" "/tmp/n$1/node.toml"
+    grep -qxF "providers = [$providers]" "/tmp/n$1/node.toml" || fail "node.toml has no providers"
     "$SSI" --dir "/tmp/n$1" node start > "/tmp/keeper$1" 2>&1 &
     echo $! > "/tmp/pid$1"
 }
