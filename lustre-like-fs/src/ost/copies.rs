@@ -68,7 +68,10 @@ impl ObjectReplicator {
         let _lock = entry.lock(range.clone()).await;
         let known = self.require_primary(&entry, object).await?;
         let placement = &*known.placement;
-        let own = self.store.get(placement.reference(object)).await.ok().flatten();
+        let own = match needs_space {
+            true => self.store.get_or_create(placement.reference(object)).await.ok(),
+            false => self.store.get(placement.reference(object)).await.ok().flatten(),
+        };
         if !matches!(request.call, Some(ObjectCall::Sync(()) | ObjectCall::RecordAppends(_))) {
             request.time = entry.next_time(request.time);
             request.sequence = entry.next_sequence(own.map_or(0, |own| own.stamp().sequence));
@@ -91,11 +94,11 @@ impl ObjectReplicator {
         };
         let mut outcomes: Vec<CopyReply> = Vec::new();
         // A full disk should refuse a write, and not cost a copy. So this copy changes only after the others, unless
-        // the write comes with a sync: then its space is granted, and all disks should work at once.
-        if needs_space && !request.syncs && !others.is_empty() {
-            let is_buffered = request.grant.is_some_and(|grant| grant.is_buffered);
+        // the space is granted, as for a write that was buffered or comes with a sync: then all disks work at once.
+        let is_granted = request.syncs || request.grant.is_some_and(|grant| grant.is_buffered);
+        if needs_space && !is_granted && !others.is_empty() {
             let claim = match self.store.get_or_create(placement.reference(object)).await {
-                Ok(open) => self.store.claim(&open, range, is_buffered).await,
+                Ok(open) => self.store.claim(&open, range, false).await,
                 Err(fault) => Err(fault),
             };
             if let Err(ObjectError::System(Errno::NOSPC)) = claim {
