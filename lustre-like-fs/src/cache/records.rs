@@ -63,6 +63,8 @@ pub struct CachedInode {
     pub generation: LockGeneration,
     /// The count at the start of the last sync of all objects under this lock in exclusive mode.
     pub full_sync: Option<UntrackedChanges>,
+    /// Direct writes since the last fsync, and between that and the one before.
+    pub direct_writes: (u8, u8),
 }
 
 fn row_bytes(key_bytes: usize, value: &Option<Vec<u8>>) -> usize {
@@ -92,6 +94,7 @@ impl CachedInode {
             extent_version,
             generation: LockGeneration(extent_version),
             full_sync: None,
+            direct_writes: (0, 0),
         }
     }
 

@@ -31,6 +31,8 @@ pub struct Write<'a> {
     pub is_append: bool,
     /// Write-through: reply only once the servers have the data.
     pub through: bool,
+    /// With `through`, in granted space: the servers sync the write before they reply.
+    pub syncs: bool,
 }
 
 struct Buffer {
@@ -79,6 +81,7 @@ pub struct WriteBack {
 enum SendMode {
     /// The caller waits for the result.
     Through,
+    ThroughAndSync,
     /// The write has been answered, so an error is kept for fsync and close.
     Back,
     /// As `Back`, and the servers sync the write before they reply.
@@ -199,7 +202,8 @@ impl Cache {
             state.awaits_writes(ino)
         };
         if write.through {
-            return WriteOutcome::Sending(self.send(client, files, buffer, SendMode::Through));
+            let mode = if write.syncs { SendMode::ThroughAndSync } else { SendMode::Through };
+            return WriteOutcome::Sending(self.send(client, files, buffer, mode));
         }
         if !gathers || is_awaited || buffer.write.range().count() as u64 >= FULL_BYTES {
             self.send(client, files, buffer, SendMode::Back);
@@ -233,7 +237,8 @@ impl Cache {
         mode: SendMode,
     ) -> JoinHandle<Result<u64, Error>> {
         let (ino, range) = (buffer.write.ino(), buffer.write.range());
-        let (waits, syncs) = (mode == SendMode::Through, mode == SendMode::BackAndSync);
+        let waits = matches!(mode, SendMode::Through | SendMode::ThroughAndSync);
+        let syncs = matches!(mode, SendMode::ThroughAndSync | SendMode::BackAndSync);
         files.sent += 1;
         let (number, cache, client) = (files.sent, self.clone(), client.clone());
         files.by_ino.entry(ino).or_default().sending.push((number, range.clone()));
@@ -288,6 +293,7 @@ impl Cache {
 
     /// For an fsync: if the file has one buffer, not yet sent, sends it together with the sync. That saves a round trip.
     pub fn start_synced_write(self: &Arc<Self>, client: &Client, ino: u64) {
+        self.state().note_fsync(ino);
         let files = &mut *self.writeback.files.lock();
         let file = files.by_ino.get_mut(&ino).filter(|file| file.ranges().count() == 1);
         if let Some(buffer) = file.and_then(|file| file.gathering.pop()) {

@@ -217,10 +217,14 @@ impl RequestTask {
         flags: i32,
     ) -> Result<u64, Error> {
         let (client, ino) = (self.client(), self.header.nodeid);
-        let through = flags & (libc::O_DIRECT | libc::O_DSYNC) != 0
-            || !client.has_room_for(ino, &(offset..offset + data.len() as u64)).await?;
+        let has_room = client.has_room_for(ino, &(offset..offset + data.len() as u64)).await?;
+        let is_direct = flags & (libc::O_DIRECT | libc::O_DSYNC) != 0;
+        let (through, syncs) =
+            (is_direct || !has_room, is_direct && cache.state().note_direct_write(ino) && has_room);
         let (unique, is_append) = (self.caller.operation.sequence, flags & libc::O_APPEND != 0);
-        cache.write(client, lock, Write { unique, slot: &self.slot, offset, data, is_append, through }).await
+        cache
+            .write(client, lock, Write { unique, slot: &self.slot, offset, data, is_append, through, syncs })
+            .await
     }
 }
 

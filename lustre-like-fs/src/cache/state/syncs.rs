@@ -1,5 +1,5 @@
 //! Tells when an fsync may skip the objects that this node has not changed: once all have been synced under an exclusive lock
-//! that is still held.
+//! that is still held. Also predicts an fsync, so that the write before it can carry it.
 
 use super::CacheState;
 use crate::cache::records::LockGeneration;
@@ -17,6 +17,20 @@ impl CacheState {
         if let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| entry.generation == lock) {
             entry.full_sync = Some(untracked);
         }
+    }
+
+    pub fn note_fsync(&mut self, ino: u64) {
+        if let Some(entry) = self.records.entries.get_mut(&ino).filter(|entry| entry.direct_writes.0 > 0) {
+            entry.direct_writes = (0, entry.direct_writes.0);
+        }
+    }
+
+    /// Counts a direct write. True if an fsync is likely to follow it, as in a database's log.
+    pub fn note_direct_write(&mut self, ino: u64) -> bool {
+        self.records.entries.get_mut(&ino).is_some_and(|entry| {
+            entry.direct_writes.0 = entry.direct_writes.0.saturating_add(1);
+            entry.direct_writes == (1, 1)
+        })
     }
 
     /// Whether the client's table of unsynced writes has every unsynced change of the file.
