@@ -248,10 +248,7 @@ impl World {
     fn flush(&mut self, at: usize) {
         let Client { id, state, flush, spares, .. } = &mut self.clients[at];
         let (request, call) = flush.get_or_insert_with(|| {
-            *spares = if self.random.one_in(4) { state.create_spares(self.now) } else { Vec::new() };
-            if self.canary == Some(CanaryBug::UsesUncommittedSpares) {
-                state.add_spares(&std::mem::take(spares));
-            }
+            *spares = state.create_spares(self.now);
             let call = MetadataCall::Flush(state.begin_flush());
             (state.begin_request(self.now.steady, &call), call)
         });
@@ -271,6 +268,10 @@ impl World {
             && call.call.operation().is_some_and(|op| state.stored_reply(op.sequence).is_some())
         {
             return Ok(());
+        }
+        if self.canary == Some(CanaryBug::UsesUncommittedSpares) {
+            let spares = state.create_spares(self.now);
+            state.add_spares(&spares);
         }
         let runs_here = call.request.is_none() && !call.is_repeated;
         match if runs_here { state.execute(self.now, &call.call) } else { CacheAttempt::Miss } {
