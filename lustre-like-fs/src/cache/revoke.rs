@@ -77,6 +77,8 @@ impl CallbackService {
                 cache.has_moved.notify_one();
             }
             Callback::Settle(round) => {
+                // No lock covers what a shared file's writer knows of it, and the file may be in a new quota tree.
+                client.forget_files();
                 client.credits.revoke(round).await;
                 cache.drain_all(client).await;
                 cache.flush().await?

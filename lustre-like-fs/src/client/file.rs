@@ -131,6 +131,10 @@ enum CopyFailure {
 }
 
 impl Client {
+    pub(crate) fn forget_files(&self) {
+        self.files.files.lock().clear();
+    }
+
     /// The nodes that probably have the current copies of an object, its primary first.
     pub(super) fn copies_of(&self, file: &File, stripe: u32) -> Vec<NodeId> {
         let moved = self.files.moved.lock().get(&ObjectId { ino: file.attr.ino, stripe }).cloned();

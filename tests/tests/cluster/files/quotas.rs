@@ -159,3 +159,13 @@ fn mapped_stores_beyond_a_limit_fail_the_close_and_never_read_back_as_zeros() {
     assert!(["EDQUOT", "EIO"].contains(&&*python.eval("os.close(os.dup(f))")));
     assert_eq!(python.eval("os.close(f)"), "EDQUOT");
 }
+
+#[test]
+fn a_new_directory_quota_stops_the_writers_of_a_shared_file_at_once() {
+    let cluster = cluster!(2);
+    cluster.ok(1, "mkdir /ssi/p");
+    let mut writers = [1, 2].map(|node| Python::on(&cluster, node, "p/f"));
+    writers.iter_mut().for_each(|writer| assert_eq!(writer.eval("os.write(f, bytes(50000))"), "50000"));
+    cluster.ok(1, "ssi fs quota set --dir /ssi/p --bytes 64K");
+    writers.iter_mut().for_each(|writer| assert_eq!(writer.eval("os.write(f, bytes(500000))"), "EDQUOT"));
+}
