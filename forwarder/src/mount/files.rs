@@ -47,6 +47,10 @@ impl FileTable {
         self.locks.extend((!kept.is_empty()).then_some((inode, kept)));
     }
 
+    pub fn open_count(&self, inode: u64) -> usize {
+        self.open.values().filter(|file| file.inode == inode).count()
+    }
+
     pub fn lock_count(&self, inode: u64) -> usize {
         self.locks.get(&inode).map_or(0, Vec::len)
     }

@@ -39,7 +39,7 @@ impl Call {
                 let entry = self.entry(&reply)?;
                 // An open file's size comes from GETATTR alone, which also updates the kernel's.
                 let is_tracked = entry.attr.mode & libc::S_IFMT == libc::S_IFREG
-                    && self.mount.files.lock().open.values().any(|file| file.inode == entry.nodeid);
+                    && self.mount.files.lock().open_count(entry.nodeid) > 0;
                 if !is_tracked {
                     self.mount.inodes.lock().set_size(entry.nodeid, entry.attr.size);
                 }
@@ -82,7 +82,10 @@ impl Call {
                 self.plain(Effect::Once).await.map(payload)
             }
             Operation::Fallocate { .. } => self.send(Effect::Repeatable, self.as_caller()).await.map(payload),
-            Operation::Write { offset, .. } => {
+            // The kernel raises its size only when the writer runs again, which a user of another descriptor could notice.
+            Operation::Write { offset, .. }
+                if self.mount.files.lock().open_count(self.header.nodeid) == 1 =>
+            {
                 let written = self.plain(Effect::Repeatable).await?.payload;
                 let length = abi::WriteOut::read_from_bytes(&written).map_err(|_| Errno::IO)?.size;
                 let mut inodes = self.mount.inodes.lock();
@@ -90,7 +93,7 @@ impl Call {
                 inodes.set_size(self.header.nodeid, size);
                 Ok(written)
             }
-            Operation::Fsync { .. } | Operation::FsyncDir { .. } => {
+            Operation::Write { .. } | Operation::Fsync { .. } | Operation::FsyncDir { .. } => {
                 self.plain(Effect::Repeatable).await.map(payload)
             }
             Operation::Read { .. }
