@@ -32,7 +32,8 @@ impl RequestTask {
             Box::pin(self.before_use(&attr)).await?;
             return self.attributes(attr, Duration::ZERO);
         }
-        self.attributes(attr, valid)
+        let is_unstable = client.cache().is_some_and(|cache| cache.state().has_unstable_size(now(), ino));
+        self.attributes(attr, if is_unstable { Duration::ZERO } else { valid })
     }
 
     fn attributes(&self, attr: Attr, valid: Duration) -> ReplyResult {

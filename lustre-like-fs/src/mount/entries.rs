@@ -26,7 +26,9 @@ impl RequestTask {
                 let thread = Some(self.header.pid).filter(|thread| *thread != 0);
                 state.sightings.add(attr.ino, place, now.steady + KERNEL_DELAY, thread);
             }
-            if let Some(attr) = state.give_attributes(now.steady, attr.ino) {
+            if let Some(attr) = state.give_attributes(now.steady, attr.ino)
+                && !state.has_unstable_size(now, attr.ino)
+            {
                 (entry.attr, entry.attr_valid) = (fuse_attr(&attr), KERNEL_VALID);
             }
         }

@@ -185,6 +185,17 @@ impl CacheState {
         self.log.append(record);
     }
 
+    /// Whether this node has just written a file of which the kernel has pages. Their invalidation makes the kernel drop some replies
+    /// and keep older ones, so a size that it cached could be less than one that it has reported.
+    pub fn has_unstable_size(&self, now: RequestTime, ino: u64) -> bool {
+        let extent = self
+            .records
+            .cached(ino)
+            .filter(|entry| entry.mode == dlm::Mode::EX && entry.pages.is_some())
+            .and_then(|entry| entry.extent);
+        extent.is_some_and(|extent| Duration::from_nanos(extent.mtime.abs_diff(now.wall)) < KERNEL_VALID)
+    }
+
     /// Whether the kernel may have pages in `range`.
     pub fn has_pages(&self, ino: u64, range: &Range<u64>) -> bool {
         self.records.entries.get(&ino).is_some_and(|entry| {

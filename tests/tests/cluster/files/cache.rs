@@ -396,3 +396,18 @@ fn a_run_of_large_files_shares_commits_and_leaves_no_spare_files() {
         "True"
     );
 }
+
+#[test]
+fn the_size_of_a_growing_file_never_falls_beside_cached_reads() {
+    let cluster = cluster!(1);
+    let [mut writer, mut readers @ ..] = [(); 3].map(|()| Python::on(&cluster, 1, "f"));
+    for reader in &mut readers {
+        reader.eval("(sink := os.memfd_create('sink'))");
+        let sizes = "iter(lambda: os.fstat(f).st_size, 300 * 777)";
+        reader.start(&format!(
+            "sorted(seen := [(os.sendfile(sink, f, max(0, s - 1), 1), s)[1] for s in {sizes}]) == seen"
+        ));
+    }
+    assert_eq!(writer.eval("sum(os.write(f, bytes(777)) for _ in range(300))"), "233100");
+    readers.iter_mut().for_each(|reader| assert_eq!(reader.result(), "True"));
+}
