@@ -15,6 +15,7 @@ mod acceptor;
 mod calls;
 mod devices;
 mod dial;
+mod dial_queue;
 mod dispatch;
 mod fallback;
 mod handshake;
@@ -124,6 +125,7 @@ pub struct Engine {
     devices: Devices,
     hotplug: RdmaPortSearch,
     setups: ConnectionSetups,
+    dials: dial_queue::DialQueue,
     links: Links,
     outbound: Slab<OutboundPeer>,
     by_peer: HashMap<Peer, usize>,
@@ -186,6 +188,7 @@ impl Engine {
             devices: Devices::default(),
             hotplug: RdmaPortSearch::default(),
             setups: ConnectionSetups::default(),
+            dials: dial_queue::DialQueue::default(),
             links: Links::default(),
             outbound: Slab::new(),
             by_peer: HashMap::new(),
@@ -240,6 +243,7 @@ impl Engine {
         let again = self.receive_ready(now);
         self.arm_quiet(now);
         self.run_timers(now);
+        self.start_queued_dials(now);
         self.pump(now);
         again || full && !self.ready.is_empty() || self.links.are_busy()
     }
@@ -319,6 +323,8 @@ impl Engine {
                 TimerEvent::Dial(remote) => self.on_redial_timer(remote, now),
                 TimerEvent::Setup(number) => self.setup_timed_out(number, now),
                 TimerEvent::SessionExpiry(session) => self.expire_session(session, now),
+                // Every turn serves the queue after its timers.
+                TimerEvent::DialQueue => {}
                 TimerEvent::Accept => self.resume_accepting(now),
                 TimerEvent::StallCheck => self.close_stalled_links(now),
                 TimerEvent::Hotplug => self.search_ports(now),

@@ -129,6 +129,11 @@ impl PendingCalls {
         self.waiting().map(|(_, info)| info.remote)
     }
 
+    /// The outbound peer of each pending call to `service`.
+    pub fn remotes_of(&self, service: ServiceId) -> impl Iterator<Item = usize> {
+        self.waiting().filter(move |(_, info)| info.service == service).map(|(_, info)| info.remote)
+    }
+
     /// The pending calls to one outbound peer.
     pub fn to_peer(&self, remote: usize) -> Vec<(CallId, CallInfo)> {
         self.waiting().filter(|(_, info)| info.remote == remote).collect()

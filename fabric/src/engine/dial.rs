@@ -84,7 +84,7 @@ impl Engine {
     pub(super) fn dial(&mut self, at: usize, path: usize, lane: Lane, now: Time) {
         let number = self.setups.number();
         self.outbound[at].paths[path].lanes[lane as usize] = LaneState::Setup(number);
-        self.connect_setup(at, number, now);
+        self.queue_dial(at, number, now);
     }
 
     /// Opens the connection for the connection setup with this number, which must already be recorded in one of the peer's paths.

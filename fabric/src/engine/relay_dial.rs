@@ -99,6 +99,10 @@ impl Engine {
         for (at, lane) in waiting {
             let Some(remote) = self.outbound.get(at).filter(|remote| !remote.down) else { continue };
             let carrying: Vec<LinkId> = remote.active_links(lane).collect();
+            let advances = |path: &PeerPath| matches!(path.lanes[lane as usize], LaneState::Setup(number) if self.is_dial_advancing(number));
+            if carrying.is_empty() && remote.paths.iter().any(advances) {
+                continue;
+            }
             let (unresponsive, heard): (Vec<_>, Vec<_>) =
                 carrying.into_iter().partition(|link| self.is_unresponsive(*link));
             if heard.is_empty() {

@@ -173,6 +173,10 @@ impl ConnectionSetups {
         self.setups.insert(setup.number, setup);
     }
 
+    pub fn phase(&self, number: u64) -> Option<&SetupPhase> {
+        self.setups.get(&number).map(|setup| &setup.phase)
+    }
+
     pub fn take(&mut self, number: u64) -> Option<ConnectionSetup> {
         self.setups.remove(&number)
     }

@@ -21,6 +21,8 @@ pub enum TimerEvent {
     Hotplug,
     /// Check for unresponsive links.
     SilenceCheck,
+    /// Start the dials that wait for their turn.
+    DialQueue,
 }
 
 /// Timers ordered by due time.
