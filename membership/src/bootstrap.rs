@@ -68,6 +68,23 @@ pub fn init_table_with(
     Ok(view)
 }
 
+/// Adds nodes to the first view of a cluster that has never run, which spares each a transition. They are numbered in order.
+/// Each needs the returned view: see [`persist_joined`].
+///
+/// # Errors
+/// [`Error::Refused`] if the cluster has run, or for a row that could not join; [`Error::Store`].
+pub fn add_founders(state_dir: &Path, rows: &[Node]) -> Result<View, Error> {
+    let mut view = saved_view(state_dir)?;
+    if view.epoch > 1 {
+        return Err(Error::Refused("the cluster has run already: further nodes must join it".into()));
+    }
+    for row in rows {
+        table::rules::join(&mut view, row).map_err(Error::Refused)?;
+    }
+    table_file::save(state_dir, &Table::from_view(view.clone()))?;
+    Ok(view)
+}
+
 /// Joins the cluster as `row` (its id is ignored), through the member at `seed`. The node is DOWN in the view until its
 /// membership starts. Joining again under the same name gives the same id.
 ///

@@ -12,6 +12,7 @@
 //! learns of it and ends it, [`Effect::Evicted`]), and its lease expired first; votes and acknowledgements are durable before
 //! they are sent (Raft's invariant).
 
+mod arrivals;
 mod canary;
 mod event;
 mod follower;
@@ -64,6 +65,8 @@ pub struct Core {
     /// The published table: everything known to be committed, from the local log or from the master.
     known: Table,
     detector: FailureDetector,
+    /// The epoch of the view whose nodes `detector` tracks.
+    tracked_epoch: Option<u64>,
     observer_node: ObserverNode,
     observer_timings: ObserverTimings,
     /// The first epoch known to record this run of `ssid`.
@@ -127,6 +130,7 @@ impl Core {
             known: disk.table,
             detector: FailureDetector::new(config.timings, now),
             observer_node: ObserverNode::new(config.row.node_id(), config.row.incarnation(), timings, now),
+            tracked_epoch: None,
             observer_timings: timings,
             recorded_in: None,
             root_term: None,
@@ -247,7 +251,7 @@ impl Core {
             return Some(self.me());
         }
         let timeout = match self.view().is_watched() {
-            true => self.observer_timings.lease,
+            true => self.observer_timings.lease + self.observer_timings.slack(),
             false => self.config.timings.master_after,
         };
         self.follower.master.filter(|_| now.since(self.follower.last_heartbeat) < timeout)
@@ -369,6 +373,9 @@ impl Core {
     }
 
     fn track(&mut self) {
+        if self.tracked_epoch.replace(self.known.view().epoch) == Some(self.known.view().epoch) {
+            return;
+        }
         let me = self.me();
         let Core { known, detector, .. } = self;
         detector.track(known.view().nodes.iter().filter(|row| row.node_id() != me));

@@ -113,7 +113,9 @@ impl FailureDetector {
                 peer.probe = PathProbe::default();
             }
         }
-        self.peers.retain(|id, _| rows.clone().any(|row| row.id == id.0));
+        if self.peers.len() > rows.clone().count() {
+            self.peers.retain(|id, _| rows.clone().any(|row| row.id == id.0));
+        }
     }
 
     /// Records that this node became a master candidate. Each `ssi-init` starts sending here once its daemon tells it to.

@@ -27,6 +27,7 @@ mod links;
 mod log_disk;
 mod log_writer;
 pub mod observers;
+mod pace;
 mod path_probe;
 mod peers;
 pub mod ping;
@@ -49,7 +50,9 @@ pub mod wire;
 
 pub use crate::core::{Core, Effect, Event, NodeStatus, RequestId, Status};
 pub use admission::{TokenJoinResult, join_with_token};
-pub use bootstrap::{init_table, init_table_with, join, log_dir, persist_joined, saved_table, saved_view};
+pub use bootstrap::{
+    add_founders, init_table, init_table_with, join, log_dir, persist_joined, saved_table, saved_view,
+};
 pub use clock::{Clock, now};
 pub use command::{Command, CommandOutcome, Operation};
 pub use error::Error;

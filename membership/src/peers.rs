@@ -8,6 +8,11 @@ use std::net::SocketAddr;
 /// Gives `endpoint`, which belongs to node `me`, the addresses that changed between `before` and `view`, and forgets removed
 /// nodes. An unchanged address is not set again, because a rejoining node may have moved ([`reach`]) before any view shows it.
 pub(crate) fn apply(endpoint: &Endpoint, me: NodeId, before: Option<&View>, view: &View) {
+    // Only the master judges nodes by their links, so in a large cluster the others connect on demand.
+    let candidates = crate::candidates::of(view);
+    let needs_link = |other: NodeId| {
+        other != me && (!view.is_large() || candidates.contains(&me) || candidates.contains(&other))
+    };
     for row in &view.nodes {
         let known = before.and_then(|before| before.node(row.node_id()));
         let same = |known: &Node| {
@@ -16,7 +21,7 @@ pub(crate) fn apply(endpoint: &Endpoint, me: NodeId, before: Option<&View>, view
         if !known.is_some_and(same) {
             set_addresses(endpoint, row);
         }
-        if row.node_id() != me && endpoint.local().role == Role::Control {
+        if needs_link(row.node_id()) && endpoint.local().role == Role::Control {
             endpoint.keep_connected(control(row.node_id()));
         }
     }

@@ -146,7 +146,7 @@ impl Membership {
     ) -> Result<crate::Handle, Error> {
         let Config { mut local, state_dir, key, cluster, timings, fencing, on_thread_start } = config;
         let table = table_file::load(&state_dir)?;
-        local.daemon = random_number();
+        local.daemon = crate::pace::marked_run(random_number());
         let id = local.node_id();
         if table.view().node(id).is_none() {
             return Err(Error::NotInTable(id));

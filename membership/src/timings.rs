@@ -58,12 +58,15 @@ impl Timings {
     /// longer for each. The times that leases and elections rely on do not change.
     #[must_use]
     pub fn for_view(self, view: &View) -> Timings {
-        let interval = view.timeouts().heartbeat_interval().min(INTERVAL_MAX);
-        if view.is_watched() || interval < self.lease / 2 {
-            return self;
-        }
+        let direct = view.timeouts().heartbeat_interval().min(INTERVAL_MAX);
+        let (interval, hello) = match view.slowdown() {
+            1 if view.is_watched() || direct < self.lease / 2 => return self,
+            1 => (direct, self.hello),
+            factor => (self.interval * factor, self.hello * factor / 2),
+        };
         Timings {
             interval,
+            hello,
             tick: interval,
             late_after: self.late_after + interval * 2,
             witness: interval * 3,

@@ -237,9 +237,16 @@ impl View {
         is_observer_mode(self.nodes.len(), self.voters.len(), self.direct_max)
     }
 
+    /// True if the table has too many nodes for each to contact all others whenever it likes.
+    pub(crate) fn is_large(&self) -> bool {
+        self.nodes.len() > DIRECT_MAX as usize
+    }
+
     /// The row of `id`.
     pub fn node(&self, id: NodeId) -> Option<&Node> {
-        self.nodes.iter().find(|node| node.id == id.0)
+        // Ids count from 1, so this is the row unless an earlier node was removed.
+        let expected = self.nodes.get((id.0 as usize).wrapping_sub(1));
+        expected.into_iter().chain(&self.nodes).find(|node| node.id == id.0)
     }
 
     /// The row of the node with this name or decimal id.

@@ -13,8 +13,10 @@ use base::{NodeId, Time};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// While no master is known, every Nth hello (`rpc::Hello`) goes to all nodes instead of only the voters.
+/// While no master is known, every Nth hello (`rpc::Hello`) goes to other nodes than the voters too.
 const HELLOS_TO_VOTERS: u32 = 5;
+/// In a large cluster it goes to this many in turn, and in a small one to all.
+const HELLO_FAN_OUT: usize = 8;
 
 /// What this node knows about the master.
 #[derive(Clone, Debug)]
@@ -175,9 +177,12 @@ impl Core {
             return BTreeSet::from([master]);
         }
         let view = self.view();
-        if view.voters.is_empty() || self.follower.hellos.is_multiple_of(HELLOS_TO_VOTERS) {
-            return view.nodes.iter().map(Node::node_id).collect();
+        let mut targets: BTreeSet<NodeId> = view.voters.iter().map(|&id| NodeId(id)).collect();
+        if targets.is_empty() || self.follower.hellos.is_multiple_of(HELLOS_TO_VOTERS) {
+            let count = if view.is_large() { HELLO_FAN_OUT } else { view.nodes.len() };
+            let first = self.me().0 as usize + (self.follower.hellos / HELLOS_TO_VOTERS) as usize * count;
+            targets.extend((first..first + count).map(|at| view.nodes[at % view.nodes.len()].node_id()));
         }
-        view.voters.iter().map(|&id| NodeId(id)).collect()
+        targets
     }
 }

@@ -4,6 +4,7 @@
 //! no lease is granted to an incarnation that is proposed DOWN. A change request gets its reply once it commits, or once its
 //! outcome is unknown.
 
+use super::arrivals::ArrivalBatch;
 use super::event::{Effect, RequestId};
 use super::{Core, is_alive_in};
 use crate::candidates;
@@ -52,6 +53,10 @@ pub(super) struct MasterState {
     pub(super) removals: Vec<(RequestId, u64, NodeId)>,
     /// When the first failure of the pending batch was detected.
     pub(super) batch_since: Option<Time>,
+    /// Restarted nodes whose previous incarnation is to be declared DOWN.
+    pub(super) superseded: ArrivalBatch,
+    /// Nodes that are ready to be UP.
+    pub(super) rejoined: ArrivalBatch,
     /// Since when each failed voter has been DOWN.
     pub(super) lost: BTreeMap<NodeId, Time>,
     pub(super) reconcile_at: Time,
@@ -84,9 +89,18 @@ impl MasterState {
             proposed_down: BTreeSet::new(),
             removals: Vec::new(),
             batch_since: None,
+            superseded: ArrivalBatch::default(),
+            rejoined: ArrivalBatch::default(),
             lost: BTreeMap::new(),
             reconcile_at: now,
             fencing: BTreeMap::new(),
+        }
+    }
+
+    /// Sends the next heartbeats now for a node that has arrived, unless it will have to wait for others anyway.
+    pub(super) fn hasten_heartbeat(&mut self, now: Time) {
+        if !self.superseded.is_gathering() && !self.rejoined.is_gathering() {
+            self.next_heartbeat = now;
         }
     }
 }
@@ -261,11 +275,11 @@ impl Core {
         self.detector.told(&followed.heard);
         self.note_probe_reply(now, from, followed);
         let Some(master_state) = &mut self.master_state else { return };
-        let follower = master_state.followers.entry(from).or_default();
-        let first = follower.incarnation != followed.incarnation;
+        let first = master_state.followers.entry(from).or_default().incarnation != followed.incarnation;
         if first && followed.epoch < self.known.view().epoch {
-            master_state.next_heartbeat = now;
+            master_state.hasten_heartbeat(now);
         }
+        let follower = master_state.followers.entry(from).or_default();
         // Ignore a reply that a later one overtook.
         if first || followed.sent > follower.reply_sent.0 {
             *follower = FollowerProgress {
@@ -321,7 +335,8 @@ impl Core {
             let master = self.master(now).filter(|&id| id != self.me());
             return Some(ReplyBody::NotMaster(master.map_or(0, |id| id.0)));
         }
-        (self.proposed.len() >= CHANGES_MAX)
+        let asked = self.proposed.values().filter(|purpose| !matches!(purpose, ProposalPurpose::Internal));
+        (asked.count() >= CHANGES_MAX)
             .then(|| ReplyBody::Refused("too many cluster changes are in progress; try again".into()))
     }
 

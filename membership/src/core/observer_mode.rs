@@ -45,7 +45,9 @@ impl Core {
         self.observer_node.tree_mut().accept_leases_from(self.recorded_in.unwrap_or(u64::MAX));
         let mut wanted = Vec::new();
         self.observer_node.handle(now, event, &mut wanted);
-        for effect in wanted {
+        let mut wanted = wanted.into_iter().peekable();
+        let mut update = TableUpdate::default();
+        while let Some(effect) = wanted.next() {
             match effect {
                 observer_node::Effect::Send { to, say: body } => {
                     let request = self.request(RequestBody::Note(Bytes::from(body.write())));
@@ -53,8 +55,10 @@ impl Core {
                 }
                 observer_node::Effect::Apply(transition) => {
                     // The transition comes from the master. One that does not decode is treated as lost, and requested later.
-                    if let Ok(step) = crate::Transition::decode(transition.body) {
-                        self.apply_update(now, &TableUpdate { steps: vec![step], view: None });
+                    update.steps.extend(crate::Transition::decode(transition.body));
+                    // Transitions that arrive together make one new view for the rest of the daemon.
+                    if !matches!(wanted.peek(), Some(observer_node::Effect::Apply(_))) {
+                        self.apply_update(now, &std::mem::take(&mut update));
                     }
                 }
                 observer_node::Effect::Lease(until) => {
@@ -118,8 +122,12 @@ impl Core {
         }
         self.config.timings = self.base_timings.for_view(self.view());
         self.detector.set_timings(self.config.timings);
-        self.log.set_heartbeat_interval(self.config.timings.log_interval());
         let is_watched = self.view().is_watched();
+        // The voters are a small part of a large cluster, and an election there is dear.
+        let longest = if is_watched { self.base_timings.lease / 4 } else { Duration::MAX };
+        self.log.set_heartbeat_interval(self.config.timings.log_interval().min(longest));
+        self.observer_timings = ObserverTimings::default().for_view(self.view());
+        self.observer_node.set_timings(now, self.observer_timings);
         if (is_watched || watched) && !self.canary.ignores_mode_switch() {
             self.tree_leases = self.tree_leases.max(now + longest_lease(&self.observer_timings));
         }

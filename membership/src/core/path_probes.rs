@@ -23,7 +23,7 @@ impl Core {
         probe.map(|probe| probe.send(now)).map_or(Bytes::new(), |()| PADDING)
     }
 
-    /// In observer mode most nodes get no message from the master. They are probed in turn, one per master heartbeat, and every
+    /// In observer mode most nodes get no message from the master. They are probed in turn, twenty a second, and every
     /// second while they are STALLED or have not replied.
     pub(super) fn probe_others(&mut self, now: Time, audience: &[Node]) {
         if !self.view().is_watched() {
@@ -31,16 +31,18 @@ impl Core {
         }
         let rows = self.view().nodes.iter().filter(|row| row.is_alive() && row.node_id() != self.me());
         let rows = rows.filter(|row| audience.iter().all(|other| other.id != row.id));
-        let (mut chosen, mut oldest) = (Vec::new(), None);
+        let (mut chosen, mut due) = (Vec::new(), Vec::new());
         for row in rows {
             let probe = self.detector.probe(row.node_id());
             let is_due = !probe.is_pending() && probe.is_due(now, self.timeouts.probe_interval());
             if probe.wants_retry(now) || is_due && row.state() == NodeState::Stalled {
                 chosen.push(row.node_id());
-            } else if is_due && oldest.is_none_or(|(passed, _)| probe.passed() < passed) {
-                oldest = Some((probe.passed(), row.node_id()));
+            } else if is_due {
+                due.push((probe.passed(), row.node_id()));
             }
         }
+        due.sort_unstable();
+        let oldest = due.into_iter().take(self.view().slowdown() as usize);
         for to in chosen.into_iter().chain(oldest.map(|(_, node)| node)) {
             let lead = MasterHeartbeat {
                 term: self.log.term().0,
@@ -55,7 +57,7 @@ impl Core {
     /// Resets the probe of a rejoining node, which must pass a new one first.
     pub(super) fn probe_again(&mut self, now: Time, node: NodeId) {
         self.detector.probe_mut(node).into_iter().for_each(|probe| *probe = Default::default());
-        self.master_state.iter_mut().for_each(|master_state| master_state.next_heartbeat = now);
+        self.master_state.iter_mut().for_each(|master_state| master_state.hasten_heartbeat(now));
     }
 
     /// Records the reply to a path probe. An `ssid` of an older version never pads its replies, so any reply from it passes the probe.

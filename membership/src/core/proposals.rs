@@ -58,6 +58,7 @@ impl Core {
         } else {
             self.batch_failures(now, &mut changes.silent);
         }
+        self.batch_arrivals(now, &mut changes.superseded, &mut changes.rejoined);
         let StateChanges {
             silent,
             superseded,
@@ -83,8 +84,10 @@ impl Core {
             let incarnations = IncarnationList { lives: recovered, why: String::new() };
             self.propose(now, Operation::Recover(incarnations), None, ProposalPurpose::Internal);
         }
-        for row in rejoined {
-            self.propose(now, Operation::Rise(row), None, ProposalPurpose::Internal);
+        if !rejoined.is_empty() {
+            let rise = |row| self.proposal(now, Operation::Rise(row), None, ProposalPurpose::Internal);
+            let together = rejoined.into_iter().map(rise).collect();
+            self.drive(now, replog::Event::Propose(together));
         }
     }
 

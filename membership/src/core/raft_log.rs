@@ -95,12 +95,24 @@ impl Core {
         session: Option<u64>,
         purpose: ProposalPurpose,
     ) {
+        let proposal = self.proposal(now, operation, session, purpose);
+        self.drive(now, replog::Event::Propose(vec![proposal]));
+    }
+
+    /// Encodes an operation for the Raft log, and records its purpose.
+    pub(super) fn proposal(
+        &mut self,
+        now: Time,
+        operation: Operation,
+        session: Option<u64>,
+        purpose: ProposalPurpose,
+    ) -> Proposal {
         let (wall_ms, at) = self.wall;
         let at_ms = wall_ms.saturating_add(u64::try_from(now.since(at).as_millis()).unwrap_or(0));
         let bytes = Bytes::from(Command { at_ms, act: Some(operation) }.encode_to_vec());
         let request = self.expect(purpose);
         let origin = session.map(|session| ClientRequestId { session, slot: 0, sequence: 1 });
-        self.drive(now, replog::Event::Propose(vec![Proposal { request, origin, bytes }]));
+        Proposal { request, origin, bytes }
     }
 
     /// Allocates a Raft request id and records its purpose.

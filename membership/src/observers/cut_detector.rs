@@ -92,6 +92,8 @@ pub struct CutDetector {
     /// No node is declared DOWN before this time.
     not_before: Time,
     unfit: BTreeSet<NodeId>,
+    /// Before this time a node's last acknowledgement may be from a round of other timings.
+    retimed_until: Time,
 }
 
 impl CutDetector {
@@ -109,7 +111,17 @@ impl CutDetector {
             grace: Duration::ZERO,
             not_before: Time(0),
             unfit: BTreeSet::new(),
+            retimed_until: Time(0),
         }
+    }
+
+    pub(super) fn set_timings(&mut self, now: Time, timings: ObserverTimings) {
+        (self.timings, self.retimed_until) = (timings, now + timings.lease);
+    }
+
+    /// True if `node` has acknowledged none of the last few rounds.
+    fn is_out_of_contact(&self, node: NodeId, now: Time) -> bool {
+        now >= (self.leases.end(node) + self.timings.slack()).max(self.retimed_until)
     }
 
     /// Sets the delay between a lease's end and declaring its node DOWN, and the earliest time of any such declaration.
@@ -146,7 +158,7 @@ impl CutDetector {
     /// True if `node` has reached the high watermark, or its `ssid` has not acknowledged a round for the length of a lease. If it is
     /// already known to hang (`was_found`), the `ssid` counts as hung until it acknowledges the latest round.
     pub fn hangs(&self, node: NodeId, was_found: bool, now: Time) -> bool {
-        let silent = if was_found { !self.leases.answers(node) } else { self.leases.is_over(node, now) };
+        let silent = if was_found { !self.leases.answers(node) } else { self.is_out_of_contact(node, now) };
         silent || self.doubts.get(&node).is_some_and(|suspicion| suspicion.sure)
     }
 
@@ -210,7 +222,7 @@ impl CutDetector {
             }
         }
         let Some(roster) = self.roster.clone() else { return };
-        let hushed = |one: &NodeId| self.leases.is_over(*one, now);
+        let hushed = |one: &NodeId| self.is_out_of_contact(*one, now);
         let doubtful: BTreeSet<NodeId> = said
             .iter()
             .filter(|(subject, by)| {
@@ -230,10 +242,10 @@ impl CutDetector {
             let voices = own + implicit;
             let sure = own >= needed && voices >= self.timings.high.min(each);
             let since = self.doubts.get(subject).map_or(now, |known| known.since);
-            if !self.doubts.contains_key(subject) {
-                self.last_new_suspect = now;
-            }
             suspicions.insert(*subject, Suspicion { since, voices, sure });
+        }
+        if suspicions.keys().any(|subject| !self.doubts.contains_key(subject)) {
+            self.last_new_suspect = now;
         }
         self.doubts = suspicions;
         let any = self.doubts.values().any(|suspicion| suspicion.sure);

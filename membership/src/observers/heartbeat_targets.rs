@@ -47,7 +47,11 @@ impl HeartbeatTargets {
             view.node(node).is_some_and(|row| row.is_alive() && row.incarnation() == incarnation);
         if view.is_watched() && incarnations {
             let targets = Roster::of(view, pace).watchers(node).collect();
-            return HeartbeatTargets { listeners: targets, interval: pace.heartbeat, by_turns: true };
+            return HeartbeatTargets {
+                listeners: targets,
+                interval: pace.for_view(view).heartbeat,
+                by_turns: true,
+            };
         }
         let targets = candidates::of(view).into_iter().filter(|other| *other != node).collect();
         HeartbeatTargets { listeners: targets, interval: timings.for_view(view).interval, by_turns: false }

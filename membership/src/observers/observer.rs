@@ -120,6 +120,14 @@ impl Observer {
         }
     }
 
+    /// Changes the timings. Silence counts anew, because the subjects have been sending at the old interval.
+    pub(super) fn set_timings(&mut self, timings: ObserverTimings) {
+        self.timings = timings;
+        for subject in &mut self.subjects {
+            subject.last_heartbeat = subject.last_heartbeat.max(self.drained_at);
+        }
+    }
+
     /// The local health score; 0 is healthy.
     pub fn score(&self) -> u32 {
         self.health.score()
@@ -185,7 +193,7 @@ impl Observer {
             }
             return;
         }
-        if now >= self.lease {
+        if self.lease == Time(0) || now >= self.lease + self.timings.slack() {
             return;
         }
         let suspects = self.suspects();

@@ -128,6 +128,15 @@ impl ObserverNode {
         self.cut.as_ref()
     }
 
+    /// Changes the intervals; see `ObserverTimings::for_view`.
+    pub(crate) fn set_timings(&mut self, now: Time, timings: ObserverTimings) {
+        if std::mem::replace(&mut self.timings, timings) != timings {
+            self.watcher.set_timings(timings);
+            self.tree.set_timings(timings);
+            self.cut.iter_mut().for_each(|cut| cut.set_timings(now, timings));
+        }
+    }
+
     pub(crate) fn tree_mut(&mut self) -> &mut Tree {
         &mut self.tree
     }

@@ -3,6 +3,7 @@
 //! Invariant (checked by [`ObserverTimings::check`] and a test): a node's lease ends before it may be declared DOWN, and an inner
 //! node of the tree stays within [`MESSAGES_PER_SECOND_MAX`].
 
+use crate::wire::View;
 use std::time::Duration;
 
 #[doc(hidden)]
@@ -97,6 +98,30 @@ impl Default for ObserverTimings {
 }
 
 impl ObserverTimings {
+    /// The timings for a cluster with this view. `lease` and `drift` never change, so lease safety does not depend on when each
+    /// node adopts them; `Timeouts::lease_extension` bridges the longer rounds.
+    pub(crate) fn for_view(self, view: &View) -> ObserverTimings {
+        let factor = view.slowdown();
+        ObserverTimings {
+            heartbeat: self.heartbeat * factor,
+            silence: self.silence * factor,
+            repeat: self.repeat * factor,
+            alarm_life: self.alarm_life * factor,
+            settle: self.settle * factor,
+            hold: self.hold * factor,
+            late: self.late * factor,
+            round: self.round * factor,
+            hop: self.hop * factor,
+            report: self.report * factor,
+            ..self
+        }
+    }
+
+    /// How long after the end of `lease` a node still counts as in contact with the master, so that it may miss one slow round.
+    pub(crate) fn slack(&self) -> Duration {
+        (self.round * 13 / 4).saturating_sub(self.lease)
+    }
+
     /// The messages that an inner node with all its children sends and receives per second, without packet loss.
     pub fn messages_per_second(&self) -> u64 {
         let per_second =

@@ -33,9 +33,12 @@ use branch::{ChildReply, RetryAction, RoundState, WHOLE};
 use root::RootState;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The maximum number of parents that a node acknowledges to in one round.
 const PARENTS_MAX: usize = 4;
+/// A node that has just started or returned acknowledges one round, and gets its lease with the next.
+const PROMPT_ROUNDS: u32 = 2;
 
 /// One node's state in the tree.
 #[derive(Clone, Debug)]
@@ -114,6 +117,10 @@ impl Tree {
         self.first_epoch = epoch;
     }
 
+    pub(super) fn set_timings(&mut self, timings: ObserverTimings) {
+        self.timings = timings;
+    }
+
     /// Until when this node may serve.
     pub fn lease_until(&self) -> Time {
         self.lease.until()
@@ -186,10 +193,11 @@ impl Tree {
     fn maybe_start_round(&mut self, now: Time, effects: &mut Vec<Effect>) {
         let (Some(master_state), Some(roster)) = (&self.root, &self.roster) else { return };
         let complete = self.branch.as_ref().is_some_and(RoundState::is_complete);
-        let young =
-            self.branch.as_ref().is_some_and(|branch| now.since(branch.opened) < self.timings.round / 2);
+        let age = self.branch.as_ref().map_or(Duration::MAX, |branch| now.since(branch.opened));
+        let young = age < self.timings.round / 2;
+        let is_prompt = master_state.prompt_rounds > 0 && age >= ObserverTimings::default().round;
         let news = self.epoch > master_state.sent_epoch && roster.epoch.0 == self.epoch;
-        if (news && (complete || !young)) || (complete && master_state.heard == 0) {
+        if (news && (complete || !young)) || (complete && (master_state.heard == 0 || is_prompt)) {
             self.start_round(now, effects);
         }
     }
@@ -204,6 +212,10 @@ impl Tree {
         self.round += 1;
         (master_state.due, master_state.collected) = (now + self.timings.round, now);
         let told = std::mem::replace(&mut master_state.sent_epoch, self.epoch);
+        master_state.prompt_rounds = match told < self.epoch || !master_state.unheard.is_empty() {
+            true => PROMPT_ROUNDS,
+            false => master_state.prompt_rounds.saturating_sub(1),
+        };
         let heartbeat = TreeHeartbeat {
             term: self.term,
             round: self.round,

@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
-/// The timeout of one request to another node's core. The core itself retries.
+/// The shortest timeout of one request to another node's core. The core itself retries.
 const REQUEST_DEADLINE: Duration = Duration::from_millis(500);
 
 /// The channels that publish the lease and the end of membership to the daemon.
@@ -257,9 +257,10 @@ impl EventLoop {
         let endpoint = self.shared.endpoint.clone();
         let inbox = self.shared.inbox.clone();
         let message = Message { head: Bytes::from(request.encode_to_vec()), bulk: Bytes::new() };
+        let deadline = REQUEST_DEADLINE.max(self.core.timings().hello * 2);
         self.shared.endpoint.spawn(async move {
             let peer = Peer { node: to, role: Role::Control };
-            let call = endpoint.call(peer, service::MEMBERSHIP, Priority::Control, message, REQUEST_DEADLINE);
+            let call = endpoint.call(peer, service::MEMBERSHIP, Priority::Control, message, deadline);
             let Ok(reply) = call.await else { return };
             if let Ok(answer) = RpcReply::decode(reply.head) {
                 // A full inbox drops the reply, like a lossy link.

@@ -21,6 +21,8 @@ pub enum ClusterKind {
     Switching,
     /// Switches modes too, and keeps changing the lease and failure timeout.
     Retimed,
+    /// Observer mode, which long leases slow down and older daemons speed up again. Faults outlast the failure timeout.
+    Slowed,
 }
 
 /// Values of `direct_max` that force observer mode, and direct mode.
@@ -30,7 +32,7 @@ const SETTINGS: [u32; 2] = [3, 200];
 pub fn run_with_faults(seed: u64, kind: ClusterKind, canary: CanaryBug) -> World {
     let (sizes, direct_max) = match kind {
         ClusterKind::Direct => ([3, 3, 4, 5], SETTINGS[1]),
-        ClusterKind::Observers => ([4, 5, 7, 9], SETTINGS[0]),
+        ClusterKind::Observers | ClusterKind::Slowed => ([4, 5, 7, 9], SETTINGS[0]),
         ClusterKind::Switching | ClusterKind::Retimed => ([4, 5, 6, 8], SETTINGS[(seed % 2) as usize]),
     };
     let size = sizes[(seed % 4) as usize];
@@ -52,6 +54,9 @@ pub fn run_with_faults(seed: u64, kind: ClusterKind, canary: CanaryBug) -> World
             world.run(1_000);
         }
         inject_fault(&mut world, size);
+        if let ClusterKind::Slowed = kind {
+            change_pace(&mut world, size);
+        }
         if !world.oracle.faults.is_empty() {
             break;
         }
@@ -68,6 +73,16 @@ pub fn run_with_faults(seed: u64, kind: ClusterKind, canary: CanaryBug) -> World
         world.start_daemon(id, 1);
     }
     world
+}
+
+fn change_pace(world: &mut World, size: u32) {
+    let lease = [400, 3_000, 6_000, 12_000, 21_000][world.prng.below(5) as usize];
+    if let Some(master) = world.master() {
+        world.change(master, Operation::Timeouts(crate::Timeouts::new(lease, lease * 3 / 2, 0)));
+    }
+    world.machines.get_mut(&size).unwrap().is_older = world.prng.one_in(3);
+    let length = world.prng.below(u64::from(lease) * 2) as u32;
+    world.run(length);
 }
 
 fn inject_fault(world: &mut World, size: u32) {

@@ -46,6 +46,8 @@ pub struct Machine {
     pub schedule: HeartbeatSchedule,
     /// `ssi-init` hangs and sends no heartbeats.
     pub hangs: bool,
+    /// The next `ssid` announces itself as one of a release that cannot slow down.
+    pub is_older: bool,
     /// The data daemon's state, as reported to each `ssid` that starts on this machine.
     pub data_daemon: DataDaemonState,
     pub inbox: Vec<Heartbeat>,
@@ -78,6 +80,7 @@ impl Machine {
             targets: None,
             schedule: HeartbeatSchedule::new(Time(0)),
             hangs: false,
+            is_older: false,
             data_daemon: DataDaemonState::Working,
             inbox: Vec::new(),
             waiting: BTreeMap::new(),
@@ -124,7 +127,7 @@ impl Machine {
         let (store, log): (_, RecoveredState) = Store::open(disk).unwrap();
         let config = Config {
             row: Node { incarnation: self.incarnation, ..row(id) },
-            daemon: prng.next_u64(),
+            daemon: if self.is_older { prng.next_u64() } else { crate::pace::marked_run(prng.next_u64()) },
             timings: Timings::default(),
             member: Member { node: NodeId(id), disk: self.disk_id },
             fencing,

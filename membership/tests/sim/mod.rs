@@ -4,6 +4,7 @@
 //!
 //! A failure prints its seed. `MEMBERSHIP_SEED=N` runs that seed alone; `MEMBERSHIP_SEEDS=N` runs N seeds of each test.
 
+mod arrivals;
 mod cut_links;
 mod event;
 mod fault_test;
@@ -14,6 +15,7 @@ mod machine;
 mod observer_mode;
 mod restarts;
 mod scenarios;
+mod slow_observers;
 mod timeouts;
 mod tokens;
 mod unfit;

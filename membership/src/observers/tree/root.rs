@@ -22,6 +22,8 @@ pub(super) struct RootState {
     pub(super) proposed_down: BTreeSet<(NodeId, Incarnation)>,
     /// Nodes whose leases are not renewed now.
     pub(super) withheld: BTreeSet<NodeId>,
+    /// The number of coming rounds that are not slowed down, because a node may be waiting for a lease.
+    pub(super) prompt_rounds: u32,
 }
 
 impl RootState {
@@ -34,6 +36,7 @@ impl RootState {
             sent_epoch,
             proposed_down: BTreeSet::new(),
             withheld: BTreeSet::new(),
+            prompt_rounds: 0,
         }
     }
 
