@@ -2,16 +2,23 @@
 //!
 //! A changed sample goes to many nodes at once. An unchanged one only has to stay fresh, so in a cluster of medium size it
 //! is relayed along a de Bruijn graph, which reaches all nodes in four hops with three messages per node.
+//! In a large cluster each node sends its sample to the master alone, which replies with all that it has.
 
 use crate::runtime::PEERS_DIRECT;
 use crate::wire::{SAMPLES_MAX, Sample};
 use base::{NodeId, Prng};
+use membership::View;
 
 /// Up to this many nodes, each sends its own sample to all others.
 pub const DIRECT_NODES_MAX: usize = 8;
 const DEGREE: usize = 3;
 /// One message must hold every sample. Four hops take at most 2 s, which is less than [`crate::STALE_AFTER`].
 const RELAYED_NODES_MAX: usize = SAMPLES_MAX;
+
+/// The node that collects and returns all samples, if they are too many to relay.
+pub fn collector(view: &View) -> Option<NodeId> {
+    (view.nodes.len() > RELAYED_NODES_MAX && view.supports_scaling()).then_some(NodeId(view.master))
+}
 
 /// Whether `new` differs from `old` by enough to affect placement.
 pub fn has_changed(old: &Sample, new: &Sample) -> bool {

@@ -9,6 +9,7 @@ use crate::procfs;
 use crate::sampler::Sampler;
 use crate::table::{LoadTable, NodeLoad, fastest};
 use crate::wire::{AgedSample, SAMPLES_MAX, SampleBatch};
+use base::limits::NODES_MAX;
 use base::{NodeId, Prng, Time};
 use bytes::Bytes;
 use fabric::{Endpoint, Message, Peer, Priority, Reply, Role, Service, service};
@@ -27,6 +28,8 @@ pub const INTERVAL: Duration = Duration::from_millis(500);
 pub const PEERS_DIRECT: usize = 16;
 /// Timeout for delivering a sample; after it the next one is due anyway.
 const GOSSIP_TIMEOUT: Duration = Duration::from_millis(400);
+/// The collector encodes its table at most this often, so the ages in its replies may be too low by as much.
+const REPLY_KEPT: Duration = Duration::from_millis(100);
 /// A task that runs on an idle machine is usually a daemon's thread, which is done within this time.
 const SECOND_LOOK_DELAY: Duration = Duration::from_millis(10);
 
@@ -59,6 +62,7 @@ impl LoadLevel {
         let shared = Arc::new(LoadLevelState {
             start: Instant::now(),
             table: Mutex::default(),
+            reply: Mutex::default(),
             views,
             local: config.node,
             endpoint: endpoint.clone(),
@@ -76,6 +80,8 @@ impl LoadLevel {
 pub(crate) struct LoadLevelState {
     start: Instant,
     table: Mutex<LoadTable>,
+    /// On the collector: the encoded table, and until when it is used.
+    reply: Mutex<(Bytes, Time)>,
     views: watch::Receiver<Arc<View>>,
     pub(crate) local: NodeId,
     pub(crate) endpoint: Endpoint,
@@ -87,6 +93,16 @@ pub(crate) struct LoadLevelState {
 impl LoadLevelState {
     fn now(&self) -> Time {
         Time(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
+    }
+
+    /// All fresh samples, as an encoded `SampleBatch`.
+    fn encoded_table(&self) -> Bytes {
+        let (now, mut reply) = (self.now(), self.reply.lock());
+        if now >= reply.1 {
+            let samples = self.table.lock().newest(now, NODES_MAX).into_iter().map(aged).collect();
+            *reply = (SampleBatch { samples }.encode_to_vec().into(), now + REPLY_KEPT);
+        }
+        reply.0.clone()
     }
 
     pub(crate) fn view(&self) -> Arc<View> {
@@ -129,7 +145,12 @@ struct GossipHandler(Weak<LoadLevelState>);
 impl Service for GossipHandler {
     fn handle(self: Arc<Self>, from: Peer, request: Message) -> Reply {
         match (self.0.upgrade(), SampleBatch::decode(request.head)) {
-            (Some(shared), Ok(batch)) => merge_samples(&shared, &batch),
+            (Some(shared), Ok(batch)) => {
+                merge_samples(&shared, &batch);
+                if gossip::collector(&shared.view()) == Some(shared.local) {
+                    return Reply::Now(Message { head: Bytes::new(), bulk: shared.encoded_table() });
+                }
+            }
             (_, Err(error)) => tracing::debug!("a load sample of {from} does not decode: {error}"),
             (None, _) => {}
         }
@@ -140,7 +161,7 @@ impl Service for GossipHandler {
 fn merge_samples(shared: &LoadLevelState, batch: &SampleBatch) {
     let (now, view) = (shared.now(), shared.view());
     let mut table = shared.table.lock();
-    for AgedSample { sample, age_ms } in batch.samples.iter().take(SAMPLES_MAX) {
+    for AgedSample { sample, age_ms } in batch.samples.iter().take(NODES_MAX) {
         // Ignore relayed samples of this node itself, and of nodes that are not members.
         let known = |sample: &crate::Sample| {
             sample.node_id() != shared.local && view.node(sample.node_id()).is_some()
@@ -205,21 +226,30 @@ async fn run(
         };
         sample.at_ms = wall_clock_ms();
         let view = shared.view();
-        let batch = {
+        {
             let mut table = shared.table.lock();
-            table.keep(&view);
+            if announced.is_none_or(|(epoch, _)| epoch != view.epoch) {
+                table.keep(&view);
+            }
             table.take(shared.now(), sample, Duration::ZERO);
-            samples_to_send(&table, shared.now(), sample, &view)
-        };
+        }
         shared.processes.send_replace((sample, sampler.demands().to_vec()));
         let has_changed =
             announced.is_none_or(|(epoch, old)| epoch != view.epoch || gossip::has_changed(&old, &sample));
         if has_changed {
             announced = Some((view.epoch, sample));
         }
+        if let Some(collector) = gossip::collector(&view) {
+            has_sent = has_changed || !has_sent;
+            if has_sent && collector != node {
+                tokio::spawn(exchange_samples(shared, collector, sample));
+            }
+            continue;
+        }
         let up = up_nodes(&view);
         has_sent = gossip::is_due(up.len(), has_changed, has_sent);
         if has_sent {
+            let batch = samples_to_send(&shared.table.lock(), shared.now(), sample, &view);
             send_samples(&endpoint, gossip::receivers(&up, node, has_changed, &mut prng), &batch);
         }
     }
@@ -241,11 +271,24 @@ fn wall_clock_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
+fn aged((sample, age): (crate::Sample, Duration)) -> AgedSample {
+    AgedSample { sample: Some(sample), age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX) }
+}
+
+/// Sends this node's sample to the collector, and takes those of its reply. After a failure the next sample tries again.
+async fn exchange_samples(shared: Arc<LoadLevelState>, collector: NodeId, own: crate::Sample) {
+    let head = SampleBatch { samples: vec![aged((own, Duration::ZERO))] }.encode_to_vec().into();
+    let (peer, message) =
+        (Peer { node: collector, role: Role::Control }, Message { head, bulk: Bytes::new() });
+    if let Ok(reply) =
+        shared.endpoint.call(peer, service::LOAD, Priority::Meta, message, GOSSIP_TIMEOUT).await
+        && let Ok(batch) = SampleBatch::decode(reply.bulk)
+    {
+        merge_samples(&shared, &batch);
+    }
+}
+
 fn samples_to_send(table: &LoadTable, now: Time, own: crate::Sample, view: &View) -> SampleBatch {
-    let aged = |(sample, age): (crate::Sample, Duration)| AgedSample {
-        sample: Some(sample),
-        age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
-    };
     if view.nodes.len() <= gossip::DIRECT_NODES_MAX {
         return SampleBatch { samples: vec![aged((own, Duration::ZERO))] };
     }

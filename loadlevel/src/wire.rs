@@ -1,4 +1,4 @@
-//! Load gossip: the requests of the LOAD service. Replies are empty.
+//! Load gossip: the requests of the LOAD service. Replies are empty, except that the collector's bulk part is a `SampleBatch`.
 
 use base::NodeId;
 
@@ -59,10 +59,10 @@ pub struct AgedSample {
 /// A gossip message: the sender's sample and, in large clusters, relayed ones.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SampleBatch {
-    /// The samples, at most [`SAMPLES_MAX`].
+    /// The samples, in a request at most [`SAMPLES_MAX`].
     #[prost(message, repeated, tag = "1")]
     pub samples: Vec<AgedSample>,
 }
 
-/// Maximum number of samples in one `SampleBatch`.
+/// Maximum number of samples in one request.
 pub const SAMPLES_MAX: usize = 32;
