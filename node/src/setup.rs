@@ -61,6 +61,18 @@ pub fn become_member(
     store_member(state, &config, key)
 }
 
+/// Writes the state directory of a node that has been in the table since the cluster's first view.
+pub(crate) fn become_founder(
+    state: &StateDir,
+    config: &NodeConfig,
+    view: &membership::View,
+    key: &fabric::ClusterKey,
+) -> Result<u32, Error> {
+    create_state_dir(state)?;
+    membership::persist_joined(&state.0, view)?;
+    store_member(state, config, key)
+}
+
 /// Completes the state directory of a machine that has joined, and returns its number.
 fn store_member(state: &StateDir, config: &NodeConfig, key: &fabric::ClusterKey) -> Result<u32, Error> {
     config.check()?;

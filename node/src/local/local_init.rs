@@ -26,9 +26,11 @@ use std::time::{Duration, Instant};
 #[doc(hidden)]
 pub use crate::compat::local_local_init::*;
 
-/// Timeout for all nodes to be UP, plus an allowance per node, since they join one after another.
+/// Timeout for all nodes to be UP, plus an allowance per node, since they share the cores.
 const UP_TIMEOUT: Duration = Duration::from_secs(30);
 const UP_TIMEOUT_PER_NODE: Duration = Duration::from_secs(2);
+/// The number of nodes that start at the same time. More would starve one another until their timeouts expire.
+const STARTING_MAX: usize = 8;
 /// Timeout for ssi-local to shut the cluster down.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(20);
 /// After this time the FUSE connections are aborted, since remaining processes may be blocked on a mount.
@@ -267,7 +269,12 @@ impl LocalInit {
         let options = std::ffi::CString::new(HidePid::at(&mounts, "/proc").options()).expect("no zero byte");
         mount("proc", "/proc", "proc", flags, options.as_c_str()).map_err(Error::step(OWN_PROC))?;
         network::make_bridge()?;
-        for k in members(&self.plan) {
+        super::member::found(&self.plan)?;
+        let members = members(&self.plan);
+        for (at, &k) in members.iter().enumerate() {
+            if let Some(earlier) = at.checked_sub(STARTING_MAX) {
+                self.wait_for_daemon(members[earlier], &signals)?;
+            }
             self.start_node(k)?;
         }
         self.wait_until_up(&signals)?;
@@ -312,22 +319,36 @@ impl LocalInit {
             .map_err(Error::step("mount the object store"))
     }
 
+    /// Waits until the `ssid` of node `k` listens. If it never does, `wait_until_up` reports that.
+    fn wait_for_daemon(&mut self, k: u32, signals: &SignalFd) -> Result<(), Error> {
+        let (socket, until) = (self.plan.state(k).admin_socket(), Instant::now() + UP_TIMEOUT_PER_NODE);
+        while std::os::unix::net::UnixStream::connect(&socket).is_err() && Instant::now() < until {
+            self.pause(signals, Duration::from_millis(20))?;
+        }
+        Ok(())
+    }
+
+    /// Waits during start-up, which an interruption or the end of a node fails.
+    fn pause(&mut self, signals: &SignalFd, length: Duration) -> Result<(), Error> {
+        if self.wait(signals, Some(length)) {
+            return Err(LocalError::Interrupted.into());
+        }
+        self.lost
+            .map_or(Ok(()), |k| Err(LocalError::NodeFailed { name: node_name(k), log: self.log(k) }.into()))
+    }
+
     fn wait_until_up(&mut self, signals: &SignalFd) -> Result<(), Error> {
         let within = UP_TIMEOUT + UP_TIMEOUT_PER_NODE * self.plan.nodes;
         let until = Instant::now() + within;
         let mut last = String::from("no ssid answered");
+        let mut ready = 0;
         while Instant::now() < until {
-            match self.missing() {
+            match self.missing(&mut ready) {
                 Ok(None) => return Ok(()),
                 Ok(Some(missing)) => last = missing,
                 Err(error) => last = error.to_string(),
             }
-            if self.wait(signals, Some(Duration::from_millis(self.plan.nodes.max(10).into()))) {
-                return Err(LocalError::Interrupted.into());
-            }
-            if let Some(k) = self.lost {
-                return Err(LocalError::NodeFailed { name: node_name(k), log: self.log(k) }.into());
-            }
+            self.pause(signals, Duration::from_millis(self.plan.nodes.max(10).into()))?;
         }
         Err(LocalError::StartTimeout {
             seconds: within.as_secs(),
@@ -338,10 +359,10 @@ impl LocalInit {
     }
 
     /// Why the cluster is not ready, or `None`. Every node must see all nodes UP, and enough voters to survive the loss of one.
-    /// Returns at the first node that does not, because polling all of them would slow down the start.
-    fn missing(&self) -> Result<Option<String>, Error> {
+    /// Returns at the first node that does not, and goes on there (`ready`) next time, because polling all would slow down the start.
+    fn missing(&self, ready: &mut usize) -> Result<Option<String>, Error> {
         let nodes = self.supervisors.len() as u32;
-        for &(k, _) in &self.supervisors {
+        for &(k, _) in &self.supervisors[*ready..] {
             let reply = Client::connect(&self.plan.state(k).admin_socket())?.ask(RequestKind::Nodes(()))?;
             // Until it has a quorum, a restarted node shows the cluster table of its last run.
             if !reply.quorum {
@@ -360,6 +381,7 @@ impl LocalInit {
                 return Ok(Some(format!("all nodes were UP, and {voters} of {wanted} voted")));
             }
             Client::connect(&self.plan.state(k).data_socket())?;
+            *ready += 1;
         }
         Ok(None)
     }

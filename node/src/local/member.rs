@@ -8,6 +8,8 @@ use rustix::event::{Timespec, poll};
 use std::io::Read;
 use std::time::{Duration, Instant};
 
+/// Up to this many nodes join one by one, as machines do. Each join is a transition that all earlier nodes apply.
+const JOINED_NODES_MAX: u32 = 8;
 /// Timeout for becoming a member, plus an allowance for each earlier node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const JOIN_TIMEOUT_PER_NODE: Duration = Duration::from_secs(2);
@@ -27,9 +29,36 @@ pub fn run(plan: &LocalConfig, k: u32) -> Result<(), Error> {
     if state.config_file().exists() {
         return Supervisor::new(state)?.run();
     }
-    let config = NodeConfig {
+    let config = node_config(plan, k);
+    if plan.nodes > JOINED_NODES_MAX {
+        let first = plan.state(1);
+        crate::setup::become_founder(&state, &config, &membership::saved_view(&first.0)?, &first.key()?)?;
+    } else if k == 1 {
+        crate::setup::create(&state, &config, plan.timeouts.over(membership::Timeouts::FAST)?)?;
+    } else {
+        let seed = std::net::SocketAddr::new(network::address(1), crate::config::PORT);
+        let key = wait_for_turn(plan, k)?;
+        crate::setup::become_member(&state, config, seed, &key, JOIN_TIMEOUT)?;
+    }
+    Supervisor::new(state)?.run()
+}
+
+/// For a new cluster too large to grow by joins, creates node 1 with all nodes in its table.
+pub(super) fn found(plan: &LocalConfig) -> Result<(), Error> {
+    let first = plan.state(1);
+    if plan.nodes <= JOINED_NODES_MAX || first.config_file().exists() {
+        return Ok(());
+    }
+    crate::setup::create(&first, &node_config(plan, 1), plan.timeouts.over(membership::Timeouts::FAST)?)?;
+    let row = |k| crate::setup::bootstrap::row(&node_config(plan, k), base::Incarnation(0));
+    membership::add_founders(&first.0, &(2..=plan.nodes).map(row).collect::<Vec<_>>())?;
+    Ok(())
+}
+
+fn node_config(plan: &LocalConfig, k: u32) -> NodeConfig {
+    NodeConfig {
         cluster: "local".into(),
-        id: 1,
+        id: k,
         name: node_name(k),
         address: network::address(k),
         port: crate::config::PORT,
@@ -55,15 +84,7 @@ pub fn run(plan: &LocalConfig, k: u32) -> Result<(), Error> {
         fence: Vec::new(),
         startup_s: crate::config::default_startup(),
         setuid_stub: None,
-    };
-    if k == 1 {
-        crate::setup::create(&state, &config, plan.timeouts.over(membership::Timeouts::FAST)?)?;
-    } else {
-        let seed = std::net::SocketAddr::new(network::address(1), crate::config::PORT);
-        let key = wait_for_turn(plan, k)?;
-        crate::setup::become_member(&state, config, seed, &key, JOIN_TIMEOUT)?;
     }
-    Supervisor::new(state)?.run()
 }
 
 /// Waits until node `k - 1` is a member, so that node numbers match names. Returns the cluster key.
