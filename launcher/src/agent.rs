@@ -11,6 +11,7 @@ mod io;
 mod pmix;
 mod python;
 mod ranks;
+mod relay;
 mod spawn;
 mod stdio;
 mod wireup;
@@ -63,6 +64,8 @@ enum Error {
     Attach(#[from] crate::allocation::CommandError),
     #[error(transparent)]
     Daemon(#[from] crate::rpc::Error),
+    #[error(transparent)]
+    Tasks(#[from] pm::client::Error),
     #[error("malformed message from ssirun: {0}")]
     Malformed(#[from] prost::DecodeError),
     #[error("ssirun is gone")]
@@ -79,6 +82,9 @@ fn detail(error: &dyn std::error::Error) -> String {
 
 /// Runs the agent: `ssi-job-agent JOB NODE-INDEX`. It exits the way its first failed rank did, for the usage record.
 pub fn main(arguments: &[OsString]) -> u8 {
+    if arguments.get(2).is_some_and(|word| word == crate::protocol::relay::ARGUMENT) {
+        return relay::main();
+    }
     let Some(node) = arguments.get(2).and_then(|word| word.to_str()?.parse().ok()) else {
         eprintln!("{NAME}: only ssirun starts this program");
         return 2;

@@ -7,6 +7,7 @@ mod input;
 mod output;
 mod requests;
 mod spawn;
+mod tree;
 mod worlds;
 
 use crate::allocation::{BatchAttachment, BatchNotice};
@@ -22,7 +23,7 @@ use fences::FenceTracker;
 use input::StdinForwarder;
 use libc::{SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2};
 use output::{FileError, OutputMerger};
-use pm::client::{CaughtSignals, PendingAck, PollEntry, TaskEvent, TaskEventKind, TaskOutcome};
+use pm::client::{CaughtSignals, PollEntry, TaskEvent, TaskEventKind, TaskOutcome};
 use pm::wire::{CHANNEL, STDERR, STDOUT, StatusChange, TaskSpec};
 use requests::WaitingSpawn;
 use rustix::event::PollFlags;
@@ -30,6 +31,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
+use tree::TreeEvent;
 use worlds::Worlds;
 
 /// How long our last messages to `ssid` may take.
@@ -96,6 +98,7 @@ impl<'a> Controller<'a> {
         launch: &'a LaunchSpec,
         socket: &'a Path,
         reservation: Option<registry::Client>,
+        direct_max: usize,
     ) -> Result<Self, Error> {
         let here = TaskSpec::from_here(Vec::new())?;
         let (plan, nodes) = launch.plan(&here)?;
@@ -103,7 +106,7 @@ impl<'a> Controller<'a> {
         // Catch signals before the first rank starts, so that ^C always shuts the job down cleanly.
         let signals =
             CaughtSignals::catch(&[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGTSTP, SIGCONT, SIGUSR1, SIGUSR2])?;
-        let mut agents = Agents::open(socket, here)?;
+        let mut agents = Agents::open(socket, here, direct_max)?;
         agents.add_world(&plan, &nodes, 0);
         let info = JobInfo {
             id: plan.job,
@@ -158,7 +161,7 @@ impl<'a> Controller<'a> {
         self.attachment.iter().for_each(|attachment| attachment.extend(&mut plan, nodes));
         self.worlds.add(&plan, (self.agents.links.len() - nodes.len()) as u32);
         match self.output.add_world(self.launch, &plan) {
-            Ok(()) => self.agents.spawn(self.launch, &plan, &self.input)?,
+            Ok(()) => self.agents.spawn(self.launch, &plan, &mut self.input)?,
             failed => self.check_written(failed),
         }
         Ok(())
@@ -220,7 +223,14 @@ impl<'a> Controller<'a> {
         if caught {
             self.signals.take().into_iter().for_each(|number| self.on_signal(number));
         }
-        events.into_iter().for_each(|event| self.on_task(event));
+        for event in events {
+            for event in self.agents.receive(event)? {
+                match event {
+                    TreeEvent::Agent(event) => self.on_task(event),
+                    TreeEvent::RelayLost { agents, is_down } => self.lose_relay(agents, is_down),
+                }
+            }
+        }
         for control in self.registration.poll(&ready) {
             match control {
                 JobControl::Kill(()) => self.fail(128 + SIGTERM as u8, "the job was cancelled".into()),
@@ -365,10 +375,7 @@ impl<'a> Controller<'a> {
         let name = &self.agents.links[node as usize].name;
         match news {
             TaskEventKind::Started(started) => self.input.started(node, &started),
-            TaskEventKind::Output { stream: STDERR, data } => {
-                let credit = PendingAck { index: node, stream: STDERR, bytes: data.len() };
-                self.output.outputs.push(STDERR, data, Some(credit));
-            }
+            TaskEventKind::Output { stream: STDERR, data } => self.output.outputs.push(STDERR, data, None),
             TaskEventKind::Output { stream, data } => {
                 let message = format!("the job agent on {name} sent a malformed message");
                 if self.on_frames(node, stream, &data).is_err() {
@@ -409,10 +416,8 @@ impl<'a> Controller<'a> {
         let link = &mut self.agents.links[node as usize];
         if stream == CHANNEL {
             link.reports.push(data);
-            self.agents.tasks.written(node, CHANNEL, data.len());
         } else {
             link.chunks.push(data);
-            link.unacknowledged += data.len();
         }
         while let Some(mut chunk) = self.agents.links[node as usize].chunks.pop::<OutputChunk>()? {
             chunk.rank += self.agents.links[node as usize].first_rank;
@@ -423,6 +428,21 @@ impl<'a> Controller<'a> {
             report.into_iter().for_each(|report| self.on_report(node, report));
         }
         Ok(())
+    }
+
+    fn lose_relay(&mut self, mut agents: Vec<u32>, is_down: bool) {
+        let name = &self.agents.links[agents[0] as usize].name;
+        let message =
+            if is_down { format!("{name} is DOWN") } else { format!("the job's relay on {name} has ended") };
+        agents.retain(|agent| self.agents.alive.contains(agent));
+        for agent in agents {
+            self.lose_agent(agent, &TaskOutcome::Lost { message: message.clone() });
+        }
+        if self.aborted.is_none() {
+            // The group's ranks had all ended, but their output may not have arrived.
+            self.output.outputs.say(&format!("ssirun: {message}; output of other nodes may be missing"));
+            self.has_lost_output = true;
+        }
     }
 
     fn lose_agent(&mut self, node: u32, ending: &TaskOutcome) {

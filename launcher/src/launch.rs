@@ -13,6 +13,9 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+/// By default, a job on more nodes than this starts through relays.
+const DIRECT_MAX: usize = 32;
+
 /// One program of a job.
 #[derive(Clone, Debug, Default)]
 pub struct App {
@@ -85,10 +88,17 @@ impl LaunchSpec {
     /// Runs the job through the `ssid` at `socket`: writes its output and our messages, forwards input and signals, and
     /// returns the exit code of docs/jobs.md. `reservation` is the connection that placed the ranks, if one did.
     pub fn run(&self, socket: &Path, reservation: Option<registry::Client>) -> u8 {
-        Controller::start(self, socket, reservation).and_then(Controller::run).unwrap_or_else(|error| {
-            eprintln!("ssirun: {error}");
-            255
-        })
+        let given = std::env::var("SSIRUN_DIRECT_MAX").unwrap_or_default();
+        let Ok(direct_max) = (if given.is_empty() { Ok(DIRECT_MAX) } else { given.trim().parse() }) else {
+            eprintln!("ssirun: SSIRUN_DIRECT_MAX is {given:?}; set it to a number of nodes, or unset it");
+            return 2;
+        };
+        Controller::start(self, socket, reservation, direct_max).and_then(Controller::run).unwrap_or_else(
+            |error| {
+                eprintln!("ssirun: {error}");
+                255
+            },
+        )
     }
 
     pub(crate) fn placement(&self) -> impl Iterator<Item = &(NodeId, String)> {

@@ -29,6 +29,7 @@ mod protocol;
 pub mod registry;
 pub mod rpc;
 mod run;
+mod streams;
 mod universe;
 
 pub use binding::{Binding, TopologyLevel};

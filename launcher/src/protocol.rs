@@ -4,6 +4,7 @@
 //! never delays them. A frame is a 32-bit little-endian length and a protobuf message;
 //! a fence can exceed the 4 MiB of `base`'s frames.
 
+pub mod relay;
 mod requests;
 
 pub use requests::{

@@ -1,12 +1,14 @@
-//! The launcher's connections to its job agents. Agent n is task n; those of the first world are in the order of its nodes.
+//! The launcher's connections to its job agents. Those of the first world are in the order of its nodes.
 
 use super::input::StdinForwarder;
-use crate::protocol::{AgentCommand, AgentCommandFrame, Decoder, LaunchPlan, frame};
+use super::tree::{Tree, TreeEvent};
+use crate::protocol::{AgentCommand, AgentCommandFrame, Decoder, LaunchPlan, frame, relay};
 use crate::{Error, LaunchSpec, agent};
-use base::{NodeId, Rope};
+use base::NodeId;
 use bytes::Bytes;
-use pm::client::TaskClient;
-use pm::wire::{CHANNEL, CgroupLimits, JobAgent, STDOUT, StdioMode, TaskSpec};
+use pm::client::{TaskClient, TaskEvent};
+use pm::wire::client::Spawn;
+use pm::wire::{CgroupLimits, JobAgent, StdioMode, TaskSpec};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -28,22 +30,29 @@ pub struct AgentLink {
     pub ranks: Vec<u32>,
     pub reports: Decoder,
     pub chunks: Decoder,
-    /// Output that was received and is not acknowledged yet.
-    pub unacknowledged: usize,
-    unsent: Rope,
 }
 
 pub struct Agents {
     pub tasks: TaskClient,
     pub links: Vec<AgentLink>,
     pub alive: BTreeSet<u32>,
+    tree: Tree,
+    /// A world with more nodes than this starts through relays.
+    direct_max: usize,
     /// What a child of this process would inherit.
     here: TaskSpec,
 }
 
 impl Agents {
-    pub fn open(socket: &Path, here: TaskSpec) -> Result<Agents, Error> {
-        Ok(Agents { tasks: TaskClient::open(socket)?, links: Vec::new(), alive: BTreeSet::new(), here })
+    pub fn open(socket: &Path, here: TaskSpec, direct_max: usize) -> Result<Agents, Error> {
+        Ok(Agents {
+            tasks: TaskClient::open(socket)?,
+            links: Vec::new(),
+            alive: BTreeSet::new(),
+            tree: Tree::default(),
+            direct_max,
+            here,
+        })
     }
 
     /// Adds a link for each node of a world.
@@ -66,7 +75,7 @@ impl Agents {
         &mut self,
         launch: &LaunchSpec,
         plan: &LaunchPlan,
-        input: &StdinForwarder,
+        input: &mut StdinForwarder,
     ) -> Result<(), Error> {
         let here = self.here.clone();
         let is_shared =
@@ -94,26 +103,41 @@ impl Agents {
             blocked_signals: 0,
             ..here
         };
-        let plan_frame = frame(plan);
+        // Relays carry no standard input, and a node's limits apply to the tasks of one client.
+        let is_direct =
+            plan.nodes.len() <= self.direct_max || plan.stdin_to_all || launch.allowance.is_some();
+        let mut relayed = Vec::new();
         let first = self.links.len() - plan.nodes.len();
-        for (index, link) in (0..).zip(&mut self.links[first..]) {
+        for (index, link) in (0..).zip(&self.links[first..]) {
             let spec = TaskSpec {
                 argv: vec![agent::NAME.into(), plan.job.to_string().into(), format!("{index}").into()],
                 agent: Some(JobAgent { launcher: 0, ranks: link.ranks.len() as u32 }),
                 sips: plan.world == 0 && input.sips(index),
                 ..common.clone()
             };
-            self.alive.insert(self.tasks.spawn(link.node, spec)?);
-            link.unsent.push(plan_frame.clone());
+            let (agent, spawn) = (first as u32 + index, Spawn { node: link.node.0, spec: Some(spec) });
+            if is_direct || input.feeds(agent) {
+                input.spawned(agent, self.tree.start(&mut self.tasks, agent, spawn)?);
+                self.alive.insert(agent);
+            } else {
+                relayed.push((agent, spawn));
+            }
         }
+        let relay = TaskSpec {
+            argv: vec![agent::NAME.into(), plan.job.to_string().into(), relay::ARGUMENT.into()],
+            agent: Some(JobAgent { launcher: 0, ranks: 0 }),
+            ..common
+        };
+        for group in relayed.chunks(relayed.len().isqrt() + 1) {
+            self.tree.start_group(&mut self.tasks, relay.clone(), group)?;
+            self.alive.extend(group.iter().map(|(agent, _)| agent));
+        }
+        self.tree.send(first as u32..self.links.len() as u32, &frame(plan));
         Ok(())
     }
 
     pub fn send(&mut self, nodes: impl IntoIterator<Item = u32>, order: AgentCommand) {
-        let frame = frame(&AgentCommandFrame { order: Some(order) });
-        for node in nodes.into_iter().filter(|node| self.alive.contains(node)) {
-            self.links[node as usize].unsent.push(frame.clone());
-        }
+        self.tree.send(nodes, &frame(&AgentCommandFrame { order: Some(order) }));
     }
 
     pub fn broadcast(&mut self, order: AgentCommand) {
@@ -122,22 +146,16 @@ impl Agents {
 
     /// Sends queued orders as far as flow control allows. With `wants_output`, lets the agents send more output.
     pub fn flush(&mut self, wants_output: bool) {
-        for &node in &self.alive {
-            let link = &mut self.links[node as usize];
-            while !link.unsent.is_empty()
-                && let room @ 1.. = self.tasks.input_room(node, CHANNEL)
-            {
-                link.unsent.advance(self.tasks.input(node, CHANNEL, &link.unsent.piece(0, room)));
-            }
-            if wants_output && link.unacknowledged > 0 {
-                self.tasks.written(node, STDOUT, std::mem::take(&mut link.unacknowledged));
-            }
-        }
+        self.tree.flush(&mut self.tasks, wants_output);
+    }
+
+    pub fn receive(&mut self, event: TaskEvent) -> Result<Vec<TreeEvent>, Error> {
+        self.tree.receive(&mut self.tasks, event)
     }
 
     /// Drops an agent. If it still runs, it kills its ranks.
     pub fn forget(&mut self, node: u32) {
         self.alive.remove(&node);
-        self.tasks.forget(node);
+        self.tree.forget(&mut self.tasks, node);
     }
 }

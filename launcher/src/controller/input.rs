@@ -10,7 +10,9 @@ pub struct StdinForwarder {
     input: InputSource,
     /// The agent that `input` feeds.
     first: Option<u32>,
-    /// The other agents that get a copy of the input, each with the bytes that it has not accepted yet.
+    /// The task of `first`.
+    task: Option<u32>,
+    /// The other agents that get a copy of the input, each with the bytes that it has not accepted yet. Agent n is task n then.
     others: Vec<(u32, Bytes)>,
 }
 
@@ -20,12 +22,22 @@ impl StdinForwarder {
             (1..plan.nodes.len() as u32).filter(|_| plan.stdin_to_all).map(|node| (node, Bytes::new()));
         let first =
             plan.stdin_rank.map(|rank| plan.placement[rank as usize]).or(plan.stdin_to_all.then_some(0));
-        StdinForwarder { input: InputSource::here(false), first, others: others.collect() }
+        StdinForwarder { input: InputSource::here(false), first, task: None, others: others.collect() }
     }
 
     /// True if this agent's input is only peeked at until its rank has read it; see [`pm::wire::TaskSpec::sips`].
     pub fn sips(&self, node: u32) -> bool {
         self.first == Some(node) && self.others.is_empty() && self.input.sips()
+    }
+
+    pub fn feeds(&self, node: u32) -> bool {
+        self.first == Some(node)
+    }
+
+    pub fn spawned(&mut self, node: u32, task: u32) {
+        if self.feeds(node) {
+            self.task = Some(task);
+        }
     }
 
     pub fn started(&mut self, node: u32, started: &StartedTask) {
@@ -42,7 +54,7 @@ impl StdinForwarder {
     }
 
     pub fn watch(&self, tasks: &TaskClient) -> Option<PollEntry<'static>> {
-        self.input.watch(tasks, self.first?).filter(|_| self.others.iter().all(|(_, rest)| rest.is_empty()))
+        self.input.watch(tasks, self.task?).filter(|_| self.others.iter().all(|(_, rest)| rest.is_empty()))
     }
 
     pub fn timeout(&self) -> Option<Duration> {
@@ -50,7 +62,7 @@ impl StdinForwarder {
     }
 
     pub fn feed(&mut self, ready: &[i32], tasks: &mut TaskClient) {
-        let Some(first) = self.first else { return };
+        let Some(first) = self.task else { return };
         let new = self.input.feed(ready, tasks, first);
         self.others.retain_mut(|(node, rest)| {
             if !new.is_empty() {

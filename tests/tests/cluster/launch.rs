@@ -6,6 +6,7 @@ mod life_cycle;
 mod mpi;
 mod pmix;
 mod slurm;
+mod tree;
 
 use serde_json::Value;
 use ssi_tests::{Cluster, CommandOutput};

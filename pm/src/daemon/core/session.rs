@@ -136,7 +136,7 @@ impl HomeTask {
 
     /// The number of tasks that this one counts as in usage records.
     pub fn ranks(&self) -> u32 {
-        self.started.as_ref().and_then(|started| started.agent).map_or(1, |agent| agent.ranks.max(1))
+        self.started.as_ref().and_then(|started| started.agent).map_or(1, |agent| agent.ranks)
     }
 
     /// Rewinds the output streams to the offsets that a reconnected client has received, and returns where each resumes.
