@@ -125,7 +125,11 @@ impl Handle {
         loop {
             let view = views.borrow_and_update().clone();
             if let Some((era, members)) = runtime::members(&view, me, own) {
-                self.view(era, members);
+                // Recovery connects every pair of nodes, which a large cluster that takes no locks is spared.
+                match view.is_large() {
+                    true => self.shared.update(|state, now| state.view_on_demand(now, era, members)),
+                    false => self.view(era, members),
+                }
             }
             self.lease(lease.is_held());
             tokio::select! {

@@ -93,6 +93,10 @@ pub(crate) struct RuntimeState {
     incompatible: BTreeMap<NodeId, u8>,
     /// When the timer thread will wake next.
     armed: Option<Time>,
+    /// The core has had a view, or a local owner or a peer needs it to have one.
+    is_in_use: bool,
+    /// The newest view, while the core has had none; see `RuntimeState::view_on_demand`.
+    postponed_view: Option<(Epoch, Vec<Member>)>,
 }
 
 /// Starts a node's lock manager: its service on `endpoint`, and its thread.
@@ -138,6 +142,8 @@ fn serve(config: Config, endpoint: Endpoint, clock: Clock, timer: TimerWaker) ->
         lease_check_at: None,
         incompatible: BTreeMap::new(),
         armed: None,
+        is_in_use: false,
+        postponed_view: None,
     };
     let shared = Arc::new_cyclic(|itself| Runtime {
         weak_self: itself.clone(),
@@ -248,12 +254,28 @@ impl RuntimeState {
 
     /// Applies a membership view.
     pub(crate) fn view(&mut self, now: Time, era: Epoch, members: Vec<Member>) {
+        (self.is_in_use, self.postponed_view) = (true, None);
         self.channels.view(era, &members);
         let incarnations =
             |node: &NodeId| members.iter().any(|member| member.node == *node && member.state.lives());
         self.incompatible.retain(|node, _| incarnations(node));
         self.apply(now, Event::View { epoch: era, members });
         self.admit_deferred(now);
+    }
+
+    /// Applies a view once the lock manager is in use. To its peers that is like a late first view: their reports end the wait.
+    pub(crate) fn view_on_demand(&mut self, now: Time, era: Epoch, members: Vec<Member>) {
+        self.postponed_view = Some((era, members));
+        if self.is_in_use {
+            self.begin_use(now);
+        }
+    }
+
+    fn begin_use(&mut self, now: Time) {
+        self.is_in_use = true;
+        if let Some((era, members)) = self.postponed_view.take() {
+            self.view(now, era, members);
+        }
     }
 
     /// Attaches the store's value file. If the previous run left state, starts the reclaim phase.
@@ -267,6 +289,7 @@ impl RuntimeState {
 
     /// Starts the reclaim phase, for clients that held locks under a previous run in this node incarnation.
     pub(crate) fn begin_reclaim(&mut self) {
+        self.is_in_use = true;
         self.core.resume();
     }
 
@@ -302,6 +325,7 @@ impl RuntimeState {
     }
 
     fn received(&mut self, now: Time, from: NodeId, bytes: Bytes) -> Result<(), Error> {
+        self.begin_use(now);
         if !self.holds_lease() {
             return Ok(());
         }

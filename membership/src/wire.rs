@@ -238,7 +238,7 @@ impl View {
     }
 
     /// True if the table has too many nodes for each to contact all others whenever it likes.
-    pub(crate) fn is_large(&self) -> bool {
+    pub fn is_large(&self) -> bool {
         self.nodes.len() > DIRECT_MAX as usize
     }
 

@@ -89,6 +89,7 @@ impl RuntimeState {
             self.apply(now, NodeEvent::User(event));
             return self.admit_deferred(now);
         }
+        self.begin_use(now);
         if self.may_serve() {
             self.admit_deferred(now);
             return self.apply(now, NodeEvent::User(event));

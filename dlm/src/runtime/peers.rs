@@ -6,7 +6,7 @@
 //! Invariant: between two live incarnations, every message is delivered once and in the order in which it was pushed.
 
 use super::receiver::BatchReceiver;
-use super::sender::BatchSender;
+use super::sender::{BatchSender, RESEND_AFTER};
 use crate::error::Error;
 use crate::message::Message;
 use crate::node::Member;
@@ -18,6 +18,9 @@ use std::time::Duration;
 
 /// The period of the acknowledgement and retransmission timer, which runs only while either is pending.
 const TICK: Duration = Duration::from_millis(20);
+/// With more peers than this retransmissions back off, or those of a recovery would keep slow nodes from ever catching up.
+const SMALL_PEERS_MAX: usize = 32;
+const LARGE_RESEND_MAX: Duration = Duration::from_secs(8);
 /// Maximum incarnations per node from which batches are accepted, including those not yet in a view.
 const INCARNATIONS_MAX: usize = 4;
 
@@ -62,11 +65,11 @@ impl PeerChannels {
             self.senders.entry(member.node).or_insert_with(|| {
                 BatchSender::new(wire::common_version(member.speaks), self.incarnation, member.life)
             });
-            // Drop the receivers of the node's other incarnations, unless they are from a later membership era.
-            self.receivers.retain(|(node, incarnation), receiver| {
-                *node != member.node || *incarnation == member.life || receiver.era > era
-            });
         }
+        // Drop the receivers of a live node's other incarnations, unless they are from a later membership era.
+        self.receivers.retain(|(node, incarnation), receiver| {
+            self.senders.get(node).is_none_or(|line| line.to() == *incarnation) || receiver.era > era
+        });
     }
 
     /// Queues a message for a live node.
@@ -188,8 +191,12 @@ impl PeerChannels {
         out.pop().map(|(_, batch)| batch)
     }
 
+    fn is_large(&self) -> bool {
+        self.senders.len() > SMALL_PEERS_MAX
+    }
+
     fn arm(&mut self, now: Time) {
-        if self.tick_at.is_none() {
+        if self.tick_at.is_none_or(|at| at > now + TICK) {
             self.tick_at = Some(now + TICK);
         }
     }
@@ -212,13 +219,14 @@ impl PeerChannels {
         for node in late.collect::<BTreeSet<_>>() {
             self.send_acks(node, BatchReceiver::has_unacked, &mut out);
         }
+        let longest = if self.is_large() { LARGE_RESEND_MAX } else { RESEND_AFTER };
         for (node, line) in &mut self.senders {
-            out.extend(line.retransmissions(now).into_iter().map(|batch| (*node, batch)));
+            out.extend(line.retransmissions(now, longest).into_iter().map(|batch| (*node, batch)));
         }
-        if self.senders.values().any(BatchSender::has_in_flight)
-            || self.receivers.values().any(BatchReceiver::has_unacked)
-        {
+        if self.receivers.values().any(BatchReceiver::has_unacked) {
             self.arm(now);
+        } else if self.senders.values().any(BatchSender::has_in_flight) {
+            self.tick_at = Some(now + if self.is_large() { RESEND_AFTER / 2 } else { TICK });
         }
         out
     }

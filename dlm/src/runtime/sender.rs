@@ -33,6 +33,7 @@ struct InFlightBatch {
     number: u64,
     bytes: Bytes,
     sent: Time,
+    timeout: Duration,
 }
 
 /// The send state from this incarnation to one peer incarnation.
@@ -97,7 +98,12 @@ impl BatchSender {
         let header = Header { version, life: incarnation, to, era, number, ack, is_urgent };
         header.write(count, &mut bytes);
         let bytes = Bytes::from(bytes);
-        self.in_flight.push_back(InFlightBatch { number, bytes: bytes.clone(), sent: now });
+        self.in_flight.push_back(InFlightBatch {
+            number,
+            bytes: bytes.clone(),
+            sent: now,
+            timeout: RESEND_AFTER,
+        });
         Some(bytes)
     }
 
@@ -113,11 +119,11 @@ impl BatchSender {
         !self.in_flight.is_empty()
     }
 
-    /// The batches whose retransmission timeout has passed. Restarts their timers.
-    pub fn retransmissions(&mut self, now: Time) -> Vec<Bytes> {
-        let late = self.in_flight.iter_mut().filter(|flying| flying.sent + RESEND_AFTER <= now);
+    /// The batches whose retransmission timeout has passed. Their timeouts restart, doubled up to `longest`.
+    pub fn retransmissions(&mut self, now: Time, longest: Duration) -> Vec<Bytes> {
+        let late = self.in_flight.iter_mut().filter(|flying| flying.sent + flying.timeout <= now);
         late.map(|flying| {
-            flying.sent = now;
+            (flying.sent, flying.timeout) = (now, longest.min(flying.timeout * 2));
             flying.bytes.clone()
         })
         .collect()
