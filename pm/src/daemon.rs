@@ -21,6 +21,7 @@ pub mod table;
 pub(crate) mod user_limits;
 
 mod accounting;
+mod admission;
 mod attach;
 mod frames;
 mod init_link;
@@ -87,6 +88,7 @@ pub struct ProcessControl {
     routes: Routes,
     routes_version: u64,
     settled: bool,
+    greetings: core::greetings::Greetings,
     location_reports: LocationReports,
     sessions: BTreeMap<SessionId, Session>,
     clients: BTreeMap<ClientId, SessionId>,
@@ -114,6 +116,7 @@ impl ProcessControl {
             routes: Routes::new(config.node, config.regions),
             routes_version: 0,
             settled: false,
+            greetings: core::greetings::Greetings::default(),
             location_reports: LocationReports::default(),
             sessions: BTreeMap::new(),
             clients: BTreeMap::new(),
@@ -180,6 +183,10 @@ impl ProcessControl {
     fn dispatch(&mut self, event: Event) {
         match event {
             Event::View(view) => self.take_view(&view),
+            Event::Admitted { is_first_run } => {
+                self.greetings.admit(is_first_run);
+                self.greet();
+            }
             Event::Init(report) => self.take_report(report),
             Event::Peer { from, request } => self.take_request(from, request),
             Event::Tick => {}
@@ -306,7 +313,12 @@ impl ProcessControl {
         self.channels.entry((node, class)).or_insert_with(|| {
             // A channel that restarts its numbering takes the next id, so initial ids are spaced apart.
             *used += 1;
-            OrderedChannel::new(incarnation + (*used << 16))
+            let channel = OrderedChannel::new(incarnation + (*used << 16));
+            if self.greetings.is_sparse {
+                channel.with_backoff_max(limits::LARGE_CLUSTER_RETRY_MAX)
+            } else {
+                channel
+            }
         })
     }
 
@@ -368,14 +380,10 @@ impl ProcessControl {
             self.drop_home(node);
         }
         self.routes.close_others();
-        for node in changes.arrived.into_iter().filter(|node| *node != here) {
-            self.post(node, RequestBody::Greet(()));
+        if view.epoch == self.routes.nodes.epoch() {
+            self.greetings.take_view(view, changes.arrived);
         }
-        if self.settled {
-            self.send_reports();
-            self.open();
-        }
-        self.routes_version += 1;
+        self.greet();
     }
 
     fn send_to_init(&mut self, task: TaskId, request: init::Request) {

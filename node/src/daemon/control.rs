@@ -111,6 +111,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     }
     let migration = super::services::migration::start(&pm, &load, &membership, config.node_id());
     load.level(migration.clone());
+    pm.follow_admission(membership.clone());
     pm.supply_pids(membership.clone());
     pm.share_limits(membership.clone(), &state.0);
     let locks = super::services::locks::start(&state, &endpoint, &membership)?;

@@ -2,6 +2,7 @@
 
 pub(super) mod disconnect;
 pub mod event;
+pub(super) mod greetings;
 pub(super) mod home;
 pub mod location_directory;
 pub(super) mod location_reports;

@@ -28,6 +28,8 @@ pub const KILLS_MAX: usize = 4_096;
 pub const RETRY_MIN: Duration = Duration::from_millis(5);
 /// The longest retry backoff.
 pub const RETRY_MAX: Duration = Duration::from_millis(200);
+/// In a large cluster every node may be retrying with many others.
+pub(super) const LARGE_CLUSTER_RETRY_MAX: Duration = Duration::from_secs(4);
 /// The timeout for one attempt of an ordered request.
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often non-urgent messages are flushed to a node without other traffic.

@@ -35,6 +35,11 @@ impl Handle {
         self.shared.call_init(Request::Signal(probe)).await.errno == 0
     }
 
+    /// Waits for this node's admission, without which it greets no node of a large cluster.
+    pub fn follow_admission(&self, membership: membership::Handle) {
+        self.shared.spawn(crate::daemon::admission::run(self.shared.clone(), membership));
+    }
+
     /// Starts acquiring spare pid blocks when this node runs low, and returning them.
     pub fn supply_pids(&self, membership: membership::Handle) {
         self.shared.spawn(crate::daemon::pid_blocks::run(self.shared.clone(), membership));

@@ -31,6 +31,11 @@ pub struct ClientId(pub u64);
 pub enum Event {
     /// A new membership view was committed.
     View(Arc<View>),
+    /// The last view has this incarnation of the node.
+    Admitted {
+        /// No daemon of this node has been in the cluster before this one.
+        is_first_run: bool,
+    },
     /// A client connected and sent `Hello`.
     ClientOpened {
         /// The connection.

@@ -82,7 +82,14 @@ impl LocationDirectory {
     pub fn is_complete(&self, origin: NodeId, here: NodeId, nodes: &Nodes) -> bool {
         let Some(keeper) = nodes.keeper(origin).filter(|keeper| keeper.node == here) else { return false };
         let has_told = |node| self.reports.get(&(origin, node)).is_some_and(|told| told.term == keeper.term);
-        nodes.alive().all(|node| node == here || has_told(node))
+        nodes.needs_no_reports(origin) || nodes.alive().all(|node| node == here || has_told(node))
+    }
+
+    /// Counts `from` as having reported for the directory of `here`, which has had all its updates.
+    pub(super) fn assume_report(&mut self, here: NodeId, from: NodeId, nodes: &Nodes) {
+        if let Some(keeper) = nodes.keeper(here) {
+            self.reports.insert((here, from), ReportVersion { term: keeper.term, epoch: nodes.epoch() });
+        }
     }
 
     /// Applies a report from `from`, ignoring pids of other origins.

@@ -6,7 +6,7 @@
 //!
 //! Until OPEN, clients wait and nothing starts here, so a returning node reuses no pid that still runs elsewhere.
 //!
-//! Invariant: a directory's owner receives the full report before any update.
+//! Invariant: a directory's owner receives the full report before any update, unless it would be empty (see `greetings`).
 
 use super::nodes::DirectoryOwner;
 use crate::daemon::limits::REPORTS_TIMEOUT;
@@ -72,19 +72,35 @@ impl LocationReports {
 impl ProcessControl {
     /// Sends a report to every directory owner that is new in the latest membership view.
     pub(in crate::daemon) fn send_reports(&mut self) {
-        for origin in self.routes.nodes.all().collect::<Vec<_>>() {
+        if self.greetings.must_wait() {
+            return;
+        }
+        // The origin asks for its report if it needs one, and no earlier daemon here has sent one that must be replaced.
+        let has_nothing = self.greetings.is_newcomer()
+            && self.routes.hosted.is_empty()
+            && self.location_reports.groups.is_empty();
+        for origin in self.reported_origins() {
             let keeper = self.routes.nodes.keeper(origin);
             if let Some(keeper) =
                 keeper.filter(|keeper| self.location_reports.reported_to.get(&origin) != Some(keeper))
             {
-                self.send_report(origin, keeper);
+                match has_nothing && keeper.node == origin {
+                    true => _ = self.location_reports.reported_to.insert(origin, keeper),
+                    false => self.send_report(origin, keeper),
+                }
             }
         }
     }
 
+    /// The nodes whose location directories need reports.
+    fn reported_origins(&self) -> Vec<NodeId> {
+        let nodes = &self.routes.nodes;
+        nodes.all().filter(|origin| !(self.greetings.is_sparse && nodes.needs_no_reports(*origin))).collect()
+    }
+
     /// Resends the reports to a node whose daemon has restarted.
     pub(in crate::daemon) fn resend_reports(&mut self, node: NodeId) {
-        for origin in self.routes.nodes.all().collect::<Vec<_>>() {
+        for origin in self.reported_origins() {
             if let Some(keeper) = self.routes.nodes.keeper(origin).filter(|keeper| keeper.node == node) {
                 self.send_report(origin, keeper);
             }

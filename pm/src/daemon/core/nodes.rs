@@ -35,6 +35,7 @@ pub struct Nodes {
     known: BTreeMap<NodeId, NodeInfo>,
     /// Spare blocks of pids beyond the home regions.
     spare: IdRangeTable,
+    is_large: bool,
 }
 
 /// The changes in a new membership view that matter to process control.
@@ -78,6 +79,7 @@ impl Nodes {
         let changes =
             MembershipChanges { ended: ended.copied().collect(), arrived: arrived.copied().collect() };
         (self.epoch, self.known, self.spare) = (view.epoch, new, view.ranges.clone());
+        self.is_large = view.is_large();
         changes
     }
 
@@ -108,6 +110,11 @@ impl Nodes {
     /// True while the node's processes live (UP or STALLED).
     pub fn is_alive(&self, node: NodeId) -> bool {
         self.known.get(&node).is_some_and(|known| known.alive)
+    }
+
+    /// True for a member of a large cluster that has never started, so that none of its pids is in use.
+    pub(super) fn needs_no_reports(&self, node: NodeId) -> bool {
+        self.is_large && self.known.get(&node).is_some_and(|known| !known.alive && known.incarnation == 0)
     }
 
     /// All live nodes.

@@ -87,6 +87,7 @@ pub struct OrderedChannel {
     begun_at: u64,
     retry_at: Option<Time>,
     backoff: Duration,
+    backoff_max: Duration,
     /// The receiver has rejected a request as unknown.
     is_ahead: bool,
 }
@@ -104,8 +105,13 @@ impl OrderedChannel {
             begun_at: 1,
             retry_at: None,
             backoff: RETRY_MIN,
+            backoff_max: RETRY_MAX,
             is_ahead: false,
         }
+    }
+
+    pub(in crate::daemon) fn with_backoff_max(self, backoff_max: Duration) -> OrderedChannel {
+        OrderedChannel { backoff_max, ..self }
     }
 
     /// Appends a request.
@@ -183,7 +189,7 @@ impl OrderedChannel {
 
     fn pause(&mut self, now: Time) {
         self.retry_at = Some(now + self.backoff);
-        self.backoff = (self.backoff * 2).min(RETRY_MAX);
+        self.backoff = (self.backoff * 2).min(self.backoff_max);
     }
 
     /// Renumbers the unacknowledged requests under a new id, because the receiver has lost the channel.
