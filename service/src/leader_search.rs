@@ -12,6 +12,8 @@ use tokio::time::Instant;
 
 /// After this many failed searches among the likely members, the next search asks all nodes.
 const NARROW_SEARCHES: u32 = 15;
+/// In a large cluster that takes this many searches, so that a slow leader does not make every node connect to every other at once.
+const WIDE_PARTS: u32 = 16;
 
 /// One node's reply to a leader search. The default value stands for no reply.
 #[derive(Debug, Default)]
@@ -34,6 +36,8 @@ struct SearchState {
     ended: Option<Instant>,
     members: BTreeSet<NodeId>,
     narrow_left: u32,
+    /// The part of the nodes that the next wide search asks.
+    part: u32,
 }
 
 impl LeaderSearch {
@@ -62,9 +66,11 @@ impl LeaderSearch {
             return;
         }
         let (view, is_wide) = (view(), search.narrow_left == 0 && search.ended.is_some());
+        let parts = if view.is_large() { WIDE_PARTS } else { 1 };
         let mut replies = FuturesUnordered::new();
         for (node, ..) in view.lives() {
-            if is_wide || search.members.contains(&node) || view.voters.contains(&node.0) {
+            let is_in_turn = is_wide && node.0 % parts == search.part % parts;
+            if is_in_turn || search.members.contains(&node) || view.voters.contains(&node.0) {
                 let location = locate(node);
                 replies.push(async move { (node, location.await) });
             }
@@ -77,7 +83,9 @@ impl LeaderSearch {
                 is_found = true;
             }
         }
+        search.part = if is_wide && !is_found { (search.part + 1) % parts } else { 0 };
         search.narrow_left = match members.is_empty() {
+            _ if search.part > 0 => 0,
             _ if is_found || is_wide => NARROW_SEARCHES,
             true => 0,
             false => search.narrow_left.saturating_sub(1),
