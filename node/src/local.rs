@@ -224,14 +224,24 @@ fn claim(dir: &Path) -> Result<(), Error> {
 
 /// Removes what a local cluster has put in `dir`, and `dir` if nothing else is in it.
 fn clear(dir: &Path) {
-    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
-        if is_ours(&entry.file_name()) {
-            batch::remove_spool(&crate::config::StateDir(entry.path()).run_dir());
-            let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            let remove = if is_dir { std::fs::remove_dir_all } else { std::fs::remove_file::<PathBuf> };
-            let _ = remove(entry.path());
+    let entries =
+        std::fs::read_dir(dir).into_iter().flatten().flatten().filter(|entry| is_ours(&entry.file_name()));
+    let (nodes, files): (Vec<_>, Vec<_>) =
+        entries.partition(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    // A node has hundreds of directories, and some disks take milliseconds to free each.
+    std::thread::scope(|scope| {
+        for node in &nodes {
+            let remove = move || {
+                batch::remove_spool(&StateDir(node.path()).run_dir());
+                let _ = std::fs::remove_dir_all(node.path());
+            };
+            if std::thread::Builder::new().spawn_scoped(scope, remove).is_err() {
+                remove();
+            }
         }
-    }
+    });
+    // The files go last: they show that what an interruption leaves is a local cluster's.
+    files.iter().for_each(|file| _ = std::fs::remove_file(file.path()));
     let _ = std::fs::remove_dir(dir);
 }
 
