@@ -7,7 +7,7 @@ use ssi_benches::{BlockMeasurements, PerformanceGoal, Unit};
 use std::time::{Duration, Instant};
 
 const SIZES: [u32; 2] = [13, 133];
-const FLAGS: [&str; 3] = ["--no-shm", "--lease=30s", "--failure-timeout=60s"];
+const FLAGS: [&str; 4] = ["--no-shm", "--ost-mib=256", "--lease=30s", "--failure-timeout=60s"];
 const IDLE_SPAN: Duration = Duration::from_secs(5);
 /// The kernel counts CPU time in hundredths of a second, which is too coarse for one launch.
 const LAUNCHES: u32 = 10;

@@ -79,7 +79,7 @@ fn thirty_two_nodes_bear_what_befalls_some_of_them() {
 #[test]
 #[ignore = "long"]
 fn a_file_that_133_nodes_wrote_is_whole_after_the_loss_of_one_of_its_servers() {
-    let cluster = cluster!(133, "--no-shm", "--lease=30s", "--failure-timeout=60s");
+    let cluster = cluster!(133, "--no-shm", "--ost-mib=256", "--lease=30s", "--failure-timeout=60s");
     let block = "yes $PMI_RANK | head -c 65536";
     let write = "dd of=/ssi/shared bs=64K seek=$PMI_RANK iflag=fullblock conv=notrunc,fsync status=none";
     cluster.ok(1, &format!("touch /ssi/shared && ssirun -ppn 1 sh -c '{block} | {write}'"));
@@ -91,6 +91,28 @@ fn a_file_that_133_nodes_wrote_is_whole_after_the_loss_of_one_of_its_servers() {
     cluster.kill_node(victim);
     cluster.wait_state(1, victim, "DOWN", 3 * WAIT_LIMIT);
     cluster.ok(1, &format!("for PMI_RANK in $(seq 0 132); do {block}; done | cmp - /ssi/shared"));
+}
+
+/// Above 32 nodes, new nodes greet no others and lock managers wait for their first use.
+#[test]
+#[ignore = "long"]
+fn nodes_that_never_met_share_pids_loads_and_locks() {
+    let cluster = cluster!(40, "--no-shm", "--ost-mib=256", "--lease=30s", "--failure-timeout=60s");
+    let links = cluster.ok(30, "ss -Htn state established '( dport = 7100 )' | wc -l");
+    assert!(links.parse::<u32>().unwrap() < 30, "{links} connections");
+    let unused = cluster.sh(20, "kill -0 $((31 * 16384 - 1))");
+    assert!(unused.err.contains("No such process"), "{unused:?}");
+    let pid = cluster.ok(30, "setsid onnode 35 sleep 1000 </dev/null &>/dev/null & echo $!");
+    let is_found = || cluster.sh(20, &format!("cat /proc/{pid}/comm")).out.trim() == "sleep";
+    wait_until("a third node finds the process", WAIT_LIMIT, is_found);
+    signal(&cluster.process(30, "ssid"), Signal::KILL);
+    wait_until("its origin's next daemon finds it", WAIT_LIMIT, is_found);
+    wait_until("all loads are known", WAIT_LIMIT, || {
+        let loads: Vec<serde_json::Value> = serde_json::from_str(&cluster.ok(20, "loads --json")).unwrap();
+        loads.iter().filter(|load| load["age_ms"].as_u64().is_some_and(|age| age < 3_000)).count() == 40
+    });
+    assert_eq!(cluster.ok(20, "ssi lock first sh -c 'onnode 25 ssi lock -n first true; echo $?'"), "1");
+    cluster.ok(25, "ssi lock first true");
 }
 
 /// Four simultaneous node failures make one transition, their locks go to the waiters, and no other node is affected.
