@@ -7,6 +7,8 @@ mod requests;
 mod startup;
 mod storage;
 
+pub use startup::Mounts;
+
 use forwarder::{Forwarder, NodeView};
 use records::Table;
 use service::{Context, Duplicate};
@@ -43,14 +45,10 @@ struct Daemon {
 ///
 /// # Errors
 /// A name or number is in use.
-pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
+pub fn start(context: &Context, config: Config) -> Result<Mounts, Duplicate> {
     let (progress, is_leaving) = Default::default();
     let daemon = Arc::new(Daemon { context: context.clone(), config, progress, is_leaving });
     requests::serve(&daemon)?;
     inspection::serve(&daemon)?;
-    tokio::spawn(async move {
-        daemon.config.view.root_in_place().await;
-        agent::run(daemon).await
-    });
-    Ok(())
+    Ok(Mounts(daemon))
 }

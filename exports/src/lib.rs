@@ -14,5 +14,5 @@ mod paths;
 mod record;
 pub mod wire;
 
-pub use daemon::{Config, start};
+pub use daemon::{Config, Mounts, start};
 pub use record::{Definition, Kind};

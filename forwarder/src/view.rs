@@ -1,6 +1,7 @@
 //! The mounts of the node view, as a daemon outside it reads and changes them.
 
 use crate::sys;
+use pm::init::startup::{PENDING, Stage};
 use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::process::Pid;
 use std::fs::{self, File};
@@ -65,11 +66,9 @@ impl NodeView {
         format!("/proc/{}/root{path}", self.0).into()
     }
 
-    /// Waits until a new view has its root, which would replace earlier mounts.
-    pub async fn root_in_place(self) {
-        while self.path(pm::init::view::root::PENDING).exists() {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
+    /// How far the view's start has got.
+    pub fn stage(self) -> Stage {
+        Stage::read(&self.path(PENDING))
     }
 
     /// All mounts, in the kernel's order.

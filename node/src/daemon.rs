@@ -9,6 +9,7 @@ mod keys;
 mod log;
 pub(crate) mod reserve;
 pub(crate) mod services;
+mod startup;
 pub(crate) mod view;
 
 use crate::config::{NodeConfig, StateDir};

@@ -19,8 +19,6 @@ mod heartbeat;
 mod kill;
 mod lease;
 mod migration;
-#[doc(hidden)]
-pub mod mounts;
 mod pid_cursor;
 mod placeholders;
 mod poller;
@@ -29,6 +27,8 @@ mod reply_cache;
 mod requests;
 mod server;
 pub mod shadows;
+#[doc(hidden)]
+pub mod startup;
 mod streams;
 mod tasks;
 pub mod view;

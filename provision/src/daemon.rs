@@ -42,16 +42,17 @@ pub(crate) struct Daemon {
 ///
 /// # Errors
 /// A name or number is in use.
-pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
+pub fn start(context: &Context, config: Config) -> Result<root::Agent, Duplicate> {
     let daemon = Arc::new(Daemon { context: context.clone(), config, accounts: Arc::default() });
     inquiry::serve(daemon.clone())?;
     tokio::spawn(accounts::agent::run(daemon.clone()));
     tokio::spawn(netboot::report_image(daemon.clone()));
-    tokio::spawn(root::agent::run(daemon.clone()));
+    let root = root::Agent(daemon.clone());
     context.local.register(SERVICE, Access::Cluster, move |connection| {
         let (daemon, is_privileged) = (daemon.clone(), is_administrator(connection.peer.uid()));
         async move { connection.reply_to_each(|request| daemon.reply(request, is_privileged)).await }
-    })
+    })?;
+    Ok(root)
 }
 
 fn find(records: &Records, key: &str) -> Option<Stored> {

@@ -10,6 +10,7 @@ mod refusal;
 mod source;
 mod store;
 
+pub use agent::Agent;
 pub use manage::{Creation, Manager, choose};
 pub use record::{HOST, Name, NodeRoot, Placement, Roots, Tree, TreePath, is_announced};
 pub use refusal::Refusal;

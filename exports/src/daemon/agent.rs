@@ -28,7 +28,6 @@ pub struct Progress {
 }
 
 pub async fn run(daemon: Arc<Daemon>) {
-    tokio::spawn(startup::release_tasks(daemon.clone()));
     tokio::spawn(startup::announce(daemon.clone()));
     let (mut table, mut views) = (daemon.config.table.watch(), daemon.context.views.clone());
     // A restarted daemon's copy is empty at first, which must not be taken for a removal.

@@ -163,7 +163,8 @@ pub async fn mount(daemon: &Daemon, note: &MountNote, entry: &Entry) -> Result<(
     let (socket, node) = (daemon.config.socket.clone(), daemon.context.node);
     let run = move || {
         let Definition { source, path, filesystem, options, .. } = &definition;
-        let mut command = vec![pm::init::mounts::PROGRAM, "--no-mtab", "--source", source, "--target", path];
+        let mut command =
+            vec![pm::init::startup::MOUNT_PROGRAM, "--no-mtab", "--source", source, "--target", path];
         command.extend(if filesystem == "bind" { ["-o", "bind"] } else { ["-t", filesystem] });
         command.extend(["-o", options].into_iter().filter(|_| !options.is_empty()));
         keepalive::task::run(&socket, node, &command, None)

@@ -1,31 +1,37 @@
-//! Lets the tasks of a starting node run once it has its mounts.
+//! Tells a starting node when it has its mounts.
 //!
 //! A property in the membership view says whether there are any, so that other clusters do not wait for the table of records.
 
 use super::Daemon;
 use crate::record;
-use membership::{Node, View};
-use pm::init::mounts::{PENDING, TIMEOUT};
+use membership::Node;
+use pm::init::startup::MOUNTS_TIMEOUT;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const PROPERTY: &str = "ssi.mounts";
-/// A node without a quorum then goes by its saved view.
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 fn announces(node: &Node) -> bool {
     node.info.iter().any(|property| property.key == PROPERTY)
 }
 
-pub async fn release_tasks(daemon: Arc<Daemon>) {
-    let (context, pending) = (&daemon.context, daemon.config.view.path(PENDING));
-    let is_admitted = |view: &Arc<View>| {
-        view.node(context.node).is_some_and(|own| own.incarnation() == context.incarnation)
-    };
-    let _ = timeout(ADMISSION_TIMEOUT, context.views.clone().wait_for(is_admitted)).await;
-    if pending.exists() && context.view().nodes.iter().any(announces) {
+/// This node's exports and mounts.
+pub struct Mounts(pub(super) Arc<Daemon>);
+
+impl Mounts {
+    /// Makes and keeps them from now on. The view must have its root, which would replace them.
+    pub fn follow(&self) {
+        tokio::spawn(super::agent::run(self.0.clone()));
+    }
+
+    /// Waits until each has been tried once, or has taken too long.
+    pub async fn attempted(&self) {
+        let daemon = &self.0;
+        if !daemon.context.view().nodes.iter().any(announces) {
+            return;
+        }
         while daemon.config.table.read().await.is_err() {
             sleep(RETRY_DELAY).await;
         }
@@ -36,9 +42,8 @@ pub async fn release_tasks(daemon: Arc<Daemon>) {
                 .iter()
                 .all(|each| all.get(&each.entry.definition.path).is_some_and(|own| own.is_attempted))
         });
-        let _ = timeout(TIMEOUT, attempted).await;
+        let _ = timeout(MOUNTS_TIMEOUT, attempted).await;
     }
-    let _ = std::fs::remove_file(pending);
 }
 
 /// While this node is the master, keeps the property on one node if there are entries, and on none otherwise.

@@ -61,9 +61,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     super::reserve::adjust(&state);
     let (link, welcome, fds) = super::connect_init(&state, false).await?;
     let held = unpack_fds(fds)?;
-    if welcome.fuse_state.is_empty() {
-        super::services::provision::hold_processes(&state)?;
-    }
+    let gate = super::startup::Gate::new(&state, welcome.fuse_state.is_empty())?;
     let keyed_endpoint = KeyedEndpoint::start(&state, &config, Role::Control).await?;
     let endpoint = keyed_endpoint.endpoint().clone();
     let heartbeats =
@@ -89,9 +87,6 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     let (for_load, for_proc, for_queue) = (copy(&held.procfs)?, copy(&held.procfs)?, copy(&held.procfs)?);
     let for_services = copy(&held.procfs)?;
     let load = LoadLevel::start(load_config(&config), endpoint.clone(), for_load, membership.watch());
-    if welcome.fuse_state.is_empty() {
-        super::forwarder::hold_processes(&state)?;
-    }
     let processes = pm::Config {
         node: config.node_id(),
         regions: config.regions(),
@@ -134,10 +129,11 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
     )?;
     let table = records::Table::start(&context)?;
     system_v.join(&context, locks, table.clone())?;
-    super::services::provision::start(&context, &config, table.clone(), membership.clone())?;
+    let root = super::services::provision::start(&context, &config, table.clone(), membership.clone())?;
     super::services::shared_disks::start(&context, &state, &config, table.clone())?;
     address::start(&context, table.clone(), state.run_dir())?;
-    super::forwarder::start(&context, &config, table.clone(), membership.clone()).await?;
+    let mounts = super::forwarder::start(&context, &config, table.clone(), membership.clone()).await?;
+    tokio::spawn(gate.open(context.clone(), root, mounts));
     super::services::supervised::start(&context, &state, table, pm.clone(), for_services, welcome.version)?;
     local.register(pm::migrate::SERVICE, Access::Cluster, move |connection| {
         migration.clone().serve(connection)

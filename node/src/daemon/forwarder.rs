@@ -12,19 +12,13 @@ use tokio::net::UnixStream;
 
 const NAME: &str = "ssi-forward";
 
-/// Makes the processes of a new node view wait for its exports and mounts.
-pub(super) fn hold_processes(state: &StateDir) -> Result<(), Error> {
-    let view = NodeView(super::init_pid(state).map_err(Error::step("find ssi-init"))?);
-    std::fs::write(view.path(pm::init::mounts::PENDING), "").map_err(Error::step("prepare the node view"))
-}
-
 /// Starts forwarding, exports and mounts in `ssid`.
 pub(super) async fn start(
     context: &Context,
     config: &NodeConfig,
     table: records::Table,
     membership: membership::Handle,
-) -> Result<(), Error> {
+) -> Result<exports::Mounts, Error> {
     let state = StateDir(context.state_dir.clone());
     let view = NodeView(super::init_pid(&state).map_err(Error::step("find ssi-init"))?);
     let forwarder =

@@ -155,8 +155,8 @@ impl ProcessSurvey {
 
 /// The properties of this machine that a process may depend on.
 pub fn machine() -> Result<MachineFeatures, Error> {
-    if std::path::Path::new(crate::init::view::root::PENDING).exists() {
-        return Err(Error::refused("the node has no root yet"));
+    if std::path::Path::new(crate::init::startup::PENDING).exists() {
+        return Err(Error::refused("the node has no root or mounts yet"));
     }
     let range = memory::vdso(&memory::special(Process::own())?)?;
     let mut vdso = vec![0; range.len() as usize];

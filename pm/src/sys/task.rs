@@ -151,9 +151,8 @@ fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> LaunchFailure {
     let prepared = enter_groups(plan)
         .and_then(|()| set_session(plan))
         .and_then(|()| place_streams(plan, error_pipe))
-        .map(|()| wait_for_root())
+        .map(|()| wait_for_view(&params.argv))
         .and_then(|()| if params.cluster_resources { mount_cluster_resources() } else { Ok(()) })
-        .map(|()| crate::init::mounts::wait(&params.argv))
         .and_then(|()| if params.local_view { mount_local_view() } else { Ok(()) })
         .and_then(|()| {
             if let Some(clocks) = &params.clocks {
@@ -181,8 +180,8 @@ fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> LaunchFailure {
 }
 
 /// A task must never run in another root than the one that is chosen for its node.
-fn wait_for_root() {
-    if let Err(reason) = crate::init::view::root::wait() {
+fn wait_for_view(argv: &[u8]) {
+    if let Err(reason) = crate::init::startup::wait(argv) {
         let node = rustix::system::uname().nodename().to_string_lossy().into_owned();
         eprintln!("ssi: {node} has no root yet: {reason}. Run `ssi doctor` on its host");
         exit_at_once(126)

@@ -5,7 +5,7 @@ use crate::daemon::{Daemon, setting};
 use crate::error::{Error, step};
 use crate::system;
 use crate::wire::NodeReport;
-use pm::init::view::root::{NAME, PENDING};
+use pm::init::view::root::NAME;
 use prost::Message;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -75,7 +75,7 @@ pub async fn report(daemon: &Arc<Daemon>, has_cluster: bool) -> NodeReport {
         .unwrap_or_default();
     report.cluster = (has_cluster && accounts.is_enabled).then(|| LocalAccounts::of(&accounts));
     // A shared root is the same on its nodes, and reading it could wait for the filesystem.
-    if view.path(NAME).exists() || view.path(PENDING).exists() {
+    if view.path(NAME).exists() || !view.stage().has_root() {
         return report;
     }
     let read =

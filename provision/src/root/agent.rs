@@ -5,58 +5,49 @@ use super::record::{ERROR_PROPERTY, PROPERTY};
 use super::{HOST, Refusal, Roots, layout};
 use crate::daemon::{Daemon, setting};
 use crate::error::{Error, step};
-use membership::View;
-use pm::init::view::root::{NAME, PENDING};
+use pm::init::view::root::NAME;
 use prost::Message;
 use sha2::{Digest, Sha256};
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-/// How long commands wait on a node that starts without a quorum.
-const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-pub async fn run(daemon: Arc<Daemon>) {
-    let pending = daemon.config.view.path(PENDING);
-    if pending.exists() {
-        if may_have_tree(&daemon).await {
-            while let Err(error) = enter(&daemon).await {
-                refuse_commands(&daemon, &error.to_string());
-                daemon.report(ERROR_PROPERTY, &error.to_string()).await;
-                sleep(CHECK_INTERVAL).await;
-            }
+/// The root of this node's view.
+pub struct Agent(pub(crate) Arc<Daemon>);
+
+impl Agent {
+    /// False if no tree is chosen. It goes by the membership view, so that such a cluster does not wait for the table of records.
+    pub fn is_announced(&self) -> bool {
+        self.0.context.view().nodes.iter().flat_map(|node| &node.info).any(|each| each.key == PROPERTY)
+    }
+
+    /// Gives a new view its chosen root.
+    ///
+    /// # Errors
+    /// The tree is broken. The node's properties say so too.
+    pub async fn mount(&self) -> Result<(), Error> {
+        let result = enter(&self.0).await;
+        if let Err(error) = &result {
+            self.0.report(ERROR_PROPERTY, &error.to_string()).await;
         }
-        let _ = fs::remove_file(pending);
+        result
     }
-    match Plan::of(daemon.config.view) {
-        Ok(plan) if daemon.config.view.path(NAME).exists() => keep_mounted(&daemon, plan).await,
-        _ => report_host(&daemon).await,
+
+    /// Keeps and reports the root that the view has.
+    pub fn follow(self) {
+        match plan_in_use(&self.0) {
+            Some(plan) => tokio::spawn(async move { keep_mounted(&self.0, plan).await }),
+            None => tokio::spawn(async move { report_host(&self.0).await }),
+        };
     }
 }
 
-/// With an empty reason, commands wait instead.
-fn refuse_commands(daemon: &Daemon, reason: &str) {
-    let _ = crate::system::write(&daemon.config.view.path(PENDING), reason.as_bytes(), 0o644);
-}
-
-/// Decides from the membership view alone, so that a cluster without a shared root does not wait for the table of records.
-async fn may_have_tree(daemon: &Daemon) -> bool {
-    let (context, mut views) = (&daemon.context, daemon.context.views.clone());
-    let is_admitted = |view: &Arc<View>| {
-        view.node(context.node).is_some_and(|own| own.incarnation() == context.incarnation)
-    };
-    let is_announced =
-        || context.view().nodes.iter().flat_map(|node| &node.info).any(|each| each.key == PROPERTY);
-    let is_late = timeout(ADMISSION_TIMEOUT, views.wait_for(is_admitted)).await.is_err();
-    if is_late && is_announced() {
-        refuse_commands(daemon, "it waits for a quorum");
-        let _ = views.wait_for(is_admitted).await;
-        refuse_commands(daemon, "");
-    }
-    is_announced()
+fn plan_in_use(daemon: &Daemon) -> Option<Plan> {
+    let view = daemon.config.view;
+    Plan::of(view).ok().filter(|_| view.stage().has_root() && view.path(NAME).exists())
 }
 
 /// Mounts the chosen root. A new choice interrupts it, since it may be waiting for the filesystem.

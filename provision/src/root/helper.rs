@@ -9,7 +9,7 @@ use super::{Placement, Refusal, Tree, chroot};
 use crate::error::{Error, at, step};
 use crate::system::{self, DetachedMount};
 use forwarder::NodeView;
-use pm::init::view::root::{NAME, PENDING};
+use pm::init::view::root::NAME;
 use prost::Message;
 use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::process::{Pid, Signal};
@@ -69,7 +69,7 @@ struct Mounter<'a> {
 
 impl Mounter<'_> {
     fn run(&self) -> Result<(), Error> {
-        let (is_starting, tree) = (self.view.path(PENDING).exists(), &self.plan.tree);
+        let (is_starting, tree) = (!self.view.stage().has_root(), &self.plan.tree);
         fs::metadata(&self.top).map_err(step("find the tree"))?;
         layout::make_mount_points(&self.top, tree)?;
         if is_starting {

@@ -3,21 +3,16 @@
 use crate::Error;
 use crate::config::{NodeConfig, StateDir};
 use forwarder::NodeView;
-use pm::init::view::root::{NAME, PENDING};
+use pm::init::view::root::NAME;
 use service::Context;
 
 fn view(state: &StateDir) -> Result<NodeView, Error> {
     crate::daemon::init_pid(state).map(NodeView).map_err(Error::step("find ssi-init"))
 }
 
-/// Makes the processes of a new node view wait until its root is chosen.
-pub fn hold_processes(state: &StateDir) -> Result<(), Error> {
-    std::fs::write(view(state)?.path(PENDING), "").map_err(Error::step("prepare the node view"))
-}
-
 /// True if the node view is known to keep the host's files.
 pub fn has_host_root(state: &StateDir) -> bool {
-    view(state).is_ok_and(|view| !view.path(PENDING).exists() && !view.path(NAME).exists())
+    view(state).is_ok_and(|view| view.stage().has_root() && !view.path(NAME).exists())
 }
 
 pub fn start(
@@ -25,7 +20,7 @@ pub fn start(
     config: &NodeConfig,
     table: records::Table,
     membership: membership::Handle,
-) -> Result<(), Error> {
+) -> Result<provision::root::Agent, Error> {
     let state = StateDir(context.state_dir.clone());
     let config = provision::Config {
         table,
