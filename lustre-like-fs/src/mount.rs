@@ -20,6 +20,7 @@ mod polling;
 mod privileges;
 mod processes;
 mod races;
+mod submounts;
 
 pub use processes::ProcessAccess;
 

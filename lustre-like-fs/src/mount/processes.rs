@@ -56,7 +56,7 @@ pub(super) fn is_exiting(processes: &dyn ProcessAccess, thread: u32) -> bool {
 }
 
 /// False if the thread is known to be in a system call other than a rename.
-pub(super) fn may_be_renaming(processes: &dyn ProcessAccess, thread: u32) -> bool {
+pub(super) async fn may_be_renaming(processes: &dyn ProcessAccess, thread: u32) -> bool {
     #[cfg(target_arch = "x86_64")]
     // 38, 302 and 353 are rename, renameat and renameat2 of 32-bit programs.
     const RENAMES: [libc::c_long; 6] =
@@ -64,8 +64,17 @@ pub(super) fn may_be_renaming(processes: &dyn ProcessAccess, thread: u32) -> boo
     #[cfg(not(target_arch = "x86_64"))]
     // System call 38 is renameat.
     const RENAMES: [libc::c_long; 2] = [libc::SYS_renameat2, 38];
-    let call =
-        std::fs::read_to_string(processes.procfs().join(format!("{thread}/syscall"))).unwrap_or_default();
+    const ATTEMPTS: usize = 100;
+    let mut call = String::new();
+    for _ in 0..ATTEMPTS {
+        call =
+            std::fs::read_to_string(processes.procfs().join(format!("{thread}/syscall"))).unwrap_or_default();
+        // The call shows only once the thread has gone to sleep for our reply.
+        if !call.starts_with("running") {
+            break;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
     let number = call.split(' ').next().and_then(|number| number.parse().ok());
     number.is_none_or(|number: libc::c_long| number < 0 || RENAMES.contains(&number))
 }

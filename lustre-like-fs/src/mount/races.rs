@@ -1,16 +1,17 @@
 //! A system call is several requests, and another node may remove or rename its file between them. ESTALE makes the kernel
 //! start the call over, but only once, so the second attempt must not fail in the same way.
 
-use super::{RequestTask, processes};
+use super::{RequestTask, processes, submounts};
 use crate::cache::now;
 use crate::client::idempotent;
 use crate::error::Error;
 use crate::mds::record::{self, KIND_MASK, REGULAR};
-use crate::rpc::KERNEL_VALID;
+use crate::rpc::{KERNEL_VALID, MetadataCall};
 use crate::wire::{Attr, EntryName, NamespaceOp};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use std::collections::{HashMap, HashSet};
+use std::path::Path;
 use std::time::Duration;
 
 /// The threads whose system calls start over. Thread 0 stands for all that are outside the mount's pid namespace.
@@ -99,7 +100,10 @@ impl RequestTask {
         };
         retries.entered(attr.ino);
         let other = cache.state().sightings.other_name(began, attr.ino, place, previous == Some(attr.ino));
-        if (other.is_some() || is_unknown) && Box::pin(self.would_rename_in_vain(other, &attr)).await {
+        if (other.is_some() || is_unknown)
+            && Box::pin(self.would_rename_in_vain(other, &attr)).await
+            && !Box::pin(self.leads_to_mount(place)).await
+        {
             cache.state().sightings.remove(began, attr.ino);
             retries.begin(thread, RetryCause::Renamed(place.clone()));
             // Drop the directory's attributes: a call that starts over then reveals itself by asking for them.
@@ -134,10 +138,26 @@ impl RequestTask {
     /// only the previous daemon knew it.
     async fn would_rename_in_vain(&self, source: Option<EntryName>, target: &Attr) -> bool {
         match source {
-            _ if !processes::may_be_renaming(&*self.mount.processes, self.header.pid) => false,
+            _ if !processes::may_be_renaming(&*self.mount.processes, self.header.pid).await => false,
             Some(source) => !self.client().lookup(source).await.is_ok_and(|attr| attr.ino == target.ino),
             None => true,
         }
+    }
+
+    /// Whether a mount relies on this name. A refused lookup makes the kernel detach all mounts at and below its name.
+    async fn leads_to_mount(&self, place: &EntryName) -> bool {
+        let read = |pid| std::fs::read(self.mount.processes.procfs().join(format!("{pid}/mountinfo")));
+        let tables = [1, self.header.pid].map(|pid| read(pid).unwrap_or_default());
+        let paths: Vec<_> = tables.iter().flat_map(|table| submounts::paths(table)).collect();
+        let name = submounts::escaped(&place.name);
+        if !paths.iter().flatten().any(|part| part == name) {
+            return false;
+        }
+        let parent = self.client().peers.metadata(MetadataCall::Path(place.parent)).await;
+        parent.map_or(true, |parent| {
+            let own = Path::new("/").join(submounts::escaped(&parent.reply.data)).join(name);
+            paths.iter().any(|path| path.starts_with(&own))
+        })
     }
 
     /// The attributes of an inode that the servers no longer have. A regular file that may just have been reached by its
