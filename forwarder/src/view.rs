@@ -18,6 +18,8 @@ pub struct NodeView(pub Pid);
 pub struct MountEntry {
     /// The mount point.
     pub point: PathBuf,
+    /// The mounted directory's path in its filesystem, as the kernel spells it.
+    pub root: String,
     /// The filesystem's type.
     pub kind: String,
     /// `MAJOR:MINOR`.
@@ -78,10 +80,11 @@ impl NodeView {
     pub fn mounts(self) -> io::Result<Vec<MountEntry>> {
         let parse = |line: &str| {
             let mut fields = line.split(' ');
-            let (device, point) = (fields.nth(2)?.into(), fields.nth(1)?);
+            let (device, root, point) = (fields.nth(2)?.into(), fields.next()?.into(), fields.next()?);
             let kind = fields.skip_while(|field| *field != "-").nth(1)?.into();
             Some(MountEntry {
                 point: point.replace(r"\040", " ").replace(r"\134", r"\").into(),
+                root,
                 kind,
                 device,
             })

@@ -69,7 +69,15 @@ impl Client {
 
     /// The accounts of every running node. With `refreshes`, each first publishes the cluster's latest.
     pub fn accounts(&self, refreshes: bool) -> Result<Vec<NodeReport>, Error> {
-        let topic = if refreshes { Topic::LatestAccounts } else { Topic::Accounts };
+        self.ask(if refreshes { Topic::LatestAccounts } else { Topic::Accounts })
+    }
+
+    /// Has every running node follow the changes of its shared root, and check it.
+    pub fn check_roots(&self) -> Result<Vec<NodeReport>, Error> {
+        self.ask(Topic::Root)
+    }
+
+    pub(crate) fn ask(&self, topic: Topic) -> Result<Vec<NodeReport>, Error> {
         Ok(self.call(Operation::Ask(Inquiry { topic: topic.into() }))?.reports)
     }
 

@@ -10,6 +10,7 @@ use service::local::{Access, is_administrator};
 use service::{Context, Duplicate};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 const PREFIX: &str = "provision/";
 /// The settings that every user may read.
@@ -36,6 +37,10 @@ pub(crate) struct Daemon {
     pub context: Context,
     pub config: Config,
     pub accounts: Arc<tokio::sync::Mutex<Option<Published>>>,
+    /// Held while the helper for the root runs.
+    pub helper: tokio::sync::Mutex<()>,
+    /// A check on request has failed, which the agent has yet to notice.
+    pub is_root_damaged: AtomicBool,
 }
 
 /// Starts the parts in a daemon.
@@ -43,7 +48,8 @@ pub(crate) struct Daemon {
 /// # Errors
 /// A name or number is in use.
 pub fn start(context: &Context, config: Config) -> Result<root::Agent, Duplicate> {
-    let daemon = Arc::new(Daemon { context: context.clone(), config, accounts: Arc::default() });
+    let (accounts, helper, is_root_damaged) = Default::default();
+    let daemon = Arc::new(Daemon { context: context.clone(), config, accounts, helper, is_root_damaged });
     inquiry::serve(daemon.clone())?;
     tokio::spawn(accounts::agent::run(daemon.clone()));
     tokio::spawn(netboot::report_image(daemon.clone()));

@@ -2,7 +2,7 @@
 
 use crate::daemon::Daemon;
 use crate::wire::{Inquiry, NodeReport, Topic};
-use crate::{accounts, time};
+use crate::{accounts, root, time};
 use base::NodeId;
 use service::Duplicate;
 use service::numbers::PROVISION;
@@ -20,6 +20,7 @@ async fn answer(daemon: Arc<Daemon>, from: NodeId, inquiry: Inquiry) -> NodeRepo
     match inquiry.topic() {
         Topic::Unknown => NodeReport::default(),
         Topic::Clock => NodeReport { clock_s: Some(time::now()), ..NodeReport::default() },
+        Topic::Root => NodeReport { problem: root::agent::check(&daemon).await, ..NodeReport::default() },
         Topic::Accounts => accounts::agent::report(&daemon, from == daemon.context.node).await,
         Topic::LatestAccounts => match daemon.config.table.read().await {
             Ok(_) => accounts::agent::report(&daemon, from == daemon.context.node).await,
@@ -39,7 +40,7 @@ pub async fn ask_all(daemon: &Daemon, inquiry: Inquiry) -> Vec<NodeReport> {
 async fn ask(daemon: &Daemon, node: &membership::Node, inquiry: Inquiry) -> NodeReport {
     let call = |timeout| daemon.context.call::<NodeReport>(node.node_id(), PROVISION, &inquiry, timeout);
     let reply = match inquiry.topic() {
-        Topic::LatestAccounts => call(REFRESH_TIMEOUT).await,
+        Topic::LatestAccounts | Topic::Root => call(REFRESH_TIMEOUT).await,
         Topic::Clock => time::measure(call(time::TIMEOUT)).await,
         _ => call(TIMEOUT).await,
     };

@@ -139,6 +139,17 @@ impl DetachedMount {
     }
 }
 
+pub fn bind_read_only(source: &Path, target: &Path) -> io::Result<()> {
+    use mount::MountFlags as Flags;
+    mount::mount_bind(source, target)?;
+    // A user namespace may add the last three flags but not clear them.
+    Ok(mount::mount_remount(
+        target,
+        Flags::BIND | Flags::RDONLY | Flags::NOSUID | Flags::NODEV | Flags::NOEXEC,
+        "",
+    )?)
+}
+
 /// Shows the view's mount at `path` at `target` in the caller's namespace: writable, private, and with set-user-id in effect.
 pub fn borrow_mount(view: forwarder::NodeView, path: &Path, target: &Path) -> Result<(), Error> {
     let borrow = || {

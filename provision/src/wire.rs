@@ -68,6 +68,8 @@ pub enum Topic {
     /// The same, after the node has published all committed changes.
     LatestAccounts = 2,
     Clock = 3,
+    /// What is wrong with its shared root, after the node has followed all changes of it.
+    Root = 4,
 }
 
 /// What one node has answered.
@@ -79,7 +81,7 @@ pub struct NodeReport {
     /// Its name.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// Why it has not answered, or does not know the cluster's accounts.
+    /// Why it has not answered, or what is wrong with the subject of the question.
     #[prost(string, optional, tag = "3")]
     pub problem: Option<String>,
     /// Its own accounts; none if it has a shared root.

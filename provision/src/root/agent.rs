@@ -1,18 +1,24 @@
 //! The task of `ssid` that gives a new node view its root, keeps it mounted, and reports it in the node's properties.
 
 use super::helper::{ARGUMENT, PLAN, Plan};
-use super::record::{ERROR_PROPERTY, PROPERTY};
+use super::record::{DAMAGE_PROPERTY, ERROR_PROPERTY, PROPERTY};
 use super::{HOST, Refusal, Roots, layout};
 use crate::daemon::{Daemon, setting};
 use crate::error::{Error, step};
+use pm::init::startup::Stage;
 use pm::init::view::root::NAME;
 use prost::Message;
 use sha2::{Digest, Sha256};
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::time::{sleep, timeout};
 
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The root of this node's view.
@@ -30,8 +36,12 @@ impl Agent {
     /// The tree is broken. The node's properties say so too.
     pub async fn mount(&self) -> Result<(), Error> {
         let result = enter(&self.0).await;
-        if let Err(error) = &result {
-            self.0.report(ERROR_PROPERTY, &error.to_string()).await;
+        match &result {
+            Ok(()) => {}
+            Err(error @ Error::Root(Refusal::NeedsRestart)) => {
+                _ = report_errors(&self.0, "", &error.to_string()).await
+            }
+            Err(error) => _ = report_errors(&self.0, &error.to_string(), "").await,
         }
         result
     }
@@ -61,7 +71,7 @@ async fn enter(daemon: &Daemon) -> Result<(), Error> {
             return if view.path(NAME).exists() { Err(Refusal::NeedsRestart.into()) } else { Ok(()) };
         }
         // From here on the tree cannot be removed.
-        daemon.report(PROPERTY, &name).await;
+        report_name(daemon, &name).await;
         let tree = roots.complete(&name.parse()?)?.clone();
         let plan = Plan { name, tree, machine_id: machine_id(daemon) };
         crate::system::write(&view.path(PLAN), &plan.encode_to_vec(), 0o600)?;
@@ -81,6 +91,7 @@ fn machine_id(daemon: &Daemon) -> String {
 }
 
 async fn run_helper(daemon: &Daemon) -> Result<(), Error> {
+    let _turn = daemon.helper.lock().await;
     let mut helper = tokio::process::Command::new("/proc/self/exe");
     helper.arg0("ssi").args([ARGUMENT, &daemon.config.view.0.to_string()]);
     helper.args([&daemon.config.mount, &daemon.context.state_dir]).kill_on_drop(true);
@@ -92,28 +103,65 @@ async fn run_helper(daemon: &Daemon) -> Result<(), Error> {
     }
 }
 
-/// The kernel detaches a mount whose mount point another node has replaced, so the helper runs again when one is gone.
+/// Runs the helper again after `ssi root chroot`, when the kernel has detached a mount because another node replaced its mount point,
+/// and for as long as the tree is damaged.
 async fn keep_mounted(daemon: &Daemon, plan: Plan) {
-    let copy = daemon.config.table.watch();
-    let generation = || Some(setting::<Roots>(&copy.borrow())?.trees.get(&plan.name)?.generation);
-    let mounted = || {
-        let mounts = daemon.config.view.mounts().unwrap_or_default();
-        let paths = plan.tree.paths.keys().map(String::as_str).chain([layout::HOSTS]);
-        paths.filter(|path| mounts.iter().any(|mount| mount.point == Path::new(path))).count()
+    let (view, copy) = (daemon.config.view, daemon.config.table.watch());
+    let is_ours = |point: &Path| {
+        let mut paths = plan.tree.paths.keys().map(String::as_str).chain([layout::HOSTS]);
+        point.parent() == Some("/".as_ref()) || paths.any(|path| point == Path::new(path))
     };
-    let mut settled = (Some(plan.tree.generation), plan.tree.paths.len() + 1);
+    let state = || {
+        let roots = setting::<Roots>(&copy.borrow());
+        let mounts = view.mounts().unwrap_or_default().into_iter().filter(|mount| is_ours(&mount.point));
+        (
+            roots.and_then(|roots| Some(roots.trees.get(&plan.name)?.generation)),
+            Vec::from_iter(mounts.map(|mount| mount.root)),
+        )
+    };
+    #[expect(
+        deprecated,
+        reason = "its replacement is unsafe for descriptors that may be closed, which a File's is not"
+    )]
+    let table = File::open(format!("/proc/{}/mountinfo", view.0))
+        .and_then(|file| AsyncFd::with_interest(file, Interest::PRIORITY));
+    let mut settled = None;
     loop {
-        let (current, mut error) = (generation(), String::new());
-        if (current, mounted()) != settled {
-            match run_helper(daemon).await {
-                Ok(()) => settled = (current, mounted()),
-                Err(failure) => error = failure.to_string(),
-            }
+        let (current, mut damage) = (Some(state()), String::new());
+        if current != settled || daemon.is_root_damaged.swap(false, Relaxed) {
+            let result = run_helper(daemon).await.map_err(|error| damage = error.to_string());
+            settled = current.filter(|_| result.is_ok());
         }
-        daemon.report(PROPERTY, &plan.name).await;
-        daemon.report(ERROR_PROPERTY, &error).await;
-        sleep(CHECK_INTERVAL).await;
+        report_name(daemon, &plan.name).await;
+        report_errors(daemon, "", &damage).await;
+        tokio::select! {
+            Some(mut change) = async { table.as_ref().ok()?.ready(Interest::PRIORITY).await.ok() }, if damage.is_empty() => change.clear_ready(),
+            () = sleep(CHECK_INTERVAL) => {}
+        }
     }
+}
+
+/// Brings a view with a shared root up to date, and returns what is wrong with the root.
+pub async fn check(daemon: &Daemon) -> Option<String> {
+    if let Stage::NoRoot(reason) = daemon.config.view.stage() {
+        return Some(reason);
+    }
+    plan_in_use(daemon)?;
+    let problem = match timeout(CHECK_TIMEOUT, run_helper(daemon)).await {
+        Ok(result) => result.err()?.to_string(),
+        Err(_) => "the filesystem does not answer".into(),
+    };
+    daemon.is_root_damaged.store(true, Relaxed);
+    Some(problem)
+}
+
+async fn report_name(daemon: &Daemon, name: &str) -> bool {
+    let value = format!("{name} {}", daemon.context.incarnation.0);
+    daemon.report(PROPERTY, if name.is_empty() { "" } else { &value }).await
+}
+
+async fn report_errors(daemon: &Daemon, error: &str, damage: &str) -> bool {
+    daemon.report(ERROR_PROPERTY, error).await && daemon.report(DAMAGE_PROPERTY, damage).await
 }
 
 async fn report_host(daemon: &Daemon) {
@@ -121,7 +169,7 @@ async fn report_host(daemon: &Daemon) {
     loop {
         let roots: Option<Roots> = setting(&copy.borrow_and_update());
         if let Some(value) = roots.map(|roots| if roots.has_choice() { HOST } else { "" })
-            && !(daemon.report(PROPERTY, value).await && daemon.report(ERROR_PROPERTY, "").await)
+            && !(report_name(daemon, value).await && report_errors(daemon, "", "").await)
         {
             sleep(CHECK_INTERVAL).await;
         } else if copy.changed().await.is_err() {

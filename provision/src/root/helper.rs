@@ -1,6 +1,6 @@
 //! The process that mounts a tree in the node view, so that `ssid` never waits in the kernel for the cluster's filesystem.
 //!
-//! Invariant: it can be killed and run again at any point. Once the view has processes, it only adds what is missing.
+//! Invariant: it can be killed and run again at any point. Once the view has processes, it only changes what differs from the tree.
 
 use super::layout::{self, HOSTS};
 use super::record::{KEPT, MACHINE_ID};
@@ -11,8 +11,9 @@ use crate::system::{self, DetachedMount};
 use forwarder::NodeView;
 use pm::init::view::root::NAME;
 use prost::Message;
-use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::mount::{UnmountFlags, mount_bind, mount_bind_recursive};
 use rustix::process::{Pid, Signal};
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
@@ -24,6 +25,8 @@ use std::process::Command;
 pub const ARGUMENT: &str = "root-helper";
 /// In the view, so that it lasts as long as the mounts.
 pub(super) const PLAN: &str = "/run/ssi/root-plan";
+/// Has a file for each entry of `/` that comes from the tree, with the entry's inode number. Exports make other entries.
+const SHOWN: &str = "/run/ssi/root-entries";
 
 /// What a view is to show.
 #[derive(Clone, PartialEq, Message)]
@@ -75,67 +78,96 @@ impl Mounter<'_> {
         if is_starting {
             chroot::check(&self.top, std::env::consts::ARCH)?;
         }
-        let sources: Vec<_> =
-            tree.paths.keys().map(|path| self.source(path, is_starting)).collect::<Result<_, _>>()?;
+        let covered = self.cover(is_starting)?;
         // The view's top directory, writable and without the mounts on it.
         let scaffold = Store::stage(self.state).join("top");
         system::borrow_mount(self.view, "/".as_ref(), &scaffold)?;
         if is_starting {
             self.clear(&scaffold)?;
         }
-        for entry in system::entries(&self.top)?.iter().filter(|entry| !self.is_kept(&entry.file_name())) {
-            let (source, path) = (entry.path(), Path::new("/").join(entry.file_name()));
-            let point = scaffold.join(entry.file_name());
-            if point.symlink_metadata().is_err() {
-                make_like(&source, &point).map_err(at(&path))?;
-            }
-            if !source.is_symlink()
-                && !point.is_symlink()
-                && !tree.paths.keys().any(|own| path == Path::new(own))
-            {
-                self.bind(&source, &path)?;
-            }
+        system::own_directory(&self.view.path(SHOWN), 0o700)?;
+        let entries = system::entries(&self.top)?.into_iter().chain(system::entries(&self.view.path(SHOWN))?);
+        let names: BTreeSet<_> = entries.map(|entry| entry.file_name()).collect();
+        for name in names.iter().filter(|name| !self.is_kept(name)) {
+            self.show(&scaffold, name).map_err(at(&Path::new("/").join(name)))?;
         }
-        for (path, source) in tree.paths.keys().zip(sources) {
-            self.bind(&source, path.as_ref())?;
+        covered.iter().try_for_each(|path| self.bind(path).map_err(at(&Path::new("/").join(path))))?;
+        if is_starting { Ok(()) } else { chroot::check(&self.top, std::env::consts::ARCH) }
+    }
+
+    /// Mounts what is not shared on the tree, in this process's namespace. A directory thus enters the view with all its mounts at once.
+    /// Returns the mount points below the top.
+    fn cover(&self, is_starting: bool) -> Result<Vec<&Path>, Error> {
+        let mut points = Vec::from_iter(self.plan.tree.parents());
+        for parent in points.iter().map(|parent| self.top.join(parent)) {
+            mount_bind(&parent, &parent).map_err(at(&parent))?;
+        }
+        for path in self.plan.tree.paths.keys() {
+            mount_bind_recursive(self.source(path, is_starting)?, self.top.join(&path[1..]))
+                .map_err(at(path.as_ref()))?;
+            points.push(path[1..].as_ref());
         }
         let hosts = self.state.join("run/hosts");
-        if hosts.exists() && layout::below(&self.top, HOSTS).is_ok() && self.bind(&hosts, HOSTS.as_ref())? {
-            let flags = MountFlags::BIND
-                | MountFlags::RDONLY
-                | MountFlags::NOSUID
-                | MountFlags::NODEV
-                | MountFlags::NOEXEC;
-            system::in_view(self.view, || Ok(rustix::mount::mount_remount(HOSTS, flags, "")?))
-                .map_err(at(HOSTS.as_ref()))?;
+        let is_free =
+            |point: &PathBuf| hosts.exists() && point.exists() && !self.plan.tree.paths.contains_key(HOSTS);
+        if let Some(point) = layout::below(&self.top, HOSTS).ok().filter(is_free) {
+            system::bind_read_only(&hosts, &point).map_err(at(HOSTS.as_ref()))?;
+            points.push(HOSTS[1..].as_ref());
         }
-        Ok(())
+        Ok(points)
+    }
+
+    /// Makes an entry of the view's `/` like the tree's, which may have been replaced or removed.
+    fn show(&self, scaffold: &Path, name: &OsStr) -> io::Result<()> {
+        let (source, point, note) =
+            (self.top.join(name), scaffold.join(name), self.view.path(SHOWN).join(name));
+        let inode = match source.symlink_metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return remove_point(&point).and_then(|()| remove_point(&note));
+            }
+            found => found?.ino().to_string(),
+        };
+        if fs::read_to_string(&note).is_ok_and(|shown| shown != inode) {
+            if source.is_symlink() && point.is_symlink() {
+                let draft = scaffold.join(".draft");
+                remove_point(&draft).and_then(|()| make_like(&source, &draft))?;
+                fs::rename(draft, &point)?;
+            } else {
+                remove_point(&point)?;
+            }
+        }
+        let draft = self.view.path(SHOWN).with_extension("new");
+        fs::write(&draft, inode).and_then(|()| fs::rename(draft, note))?;
+        if point.symlink_metadata().is_err() {
+            make_like(&source, &point)?;
+        }
+        if source.is_symlink() || point.is_symlink() { Ok(()) } else { self.bind(name.as_ref()) }
     }
 
     fn is_kept(&self, name: &OsStr) -> bool {
         KEPT.iter().any(|kept| name == *kept) || self.mount.file_name() == Some(name)
     }
 
-    /// Takes the host's files out of the view. Removing a mount point detaches what other namespaces have mounted on it.
+    /// Takes the host's files out of the view.
     fn clear(&self, scaffold: &Path) -> Result<(), Error> {
         system::write(&self.view.path(NAME), self.plan.name.as_bytes(), 0o644)?;
         for entry in system::entries(scaffold)?.iter().filter(|entry| !self.is_kept(&entry.file_name())) {
             let point = entry.path();
-            fs::remove_file(&point).or_else(|_| fs::remove_dir(&point)).map_err(at(&point))?;
+            remove_point(&point).map_err(at(&point))?;
         }
         // If the host runs nscd, it would answer with the host's accounts.
         let _ = system::in_view(self.view, || Ok(rustix::mount::unmount("/run/nscd", UnmountFlags::DETACH)?));
         Ok(())
     }
 
-    /// False if something is mounted at `path` already.
-    fn bind(&self, source: &Path, path: &Path) -> Result<bool, Error> {
-        if self.view.mounts().map_err(step("list the view's mounts"))?.iter().any(|mount| mount.point == path)
-        {
-            return Ok(false);
+    /// Shows a path below the tree's top in the view, unless something is mounted there.
+    fn bind(&self, path: &Path) -> io::Result<()> {
+        let point = Path::new("/").join(path);
+        if self.view.mounts()?.iter().any(|mount| mount.point == point) {
+            return Ok(());
         }
-        let mount = DetachedMount::recursive(source).map_err(at(source))?;
-        system::in_view(self.view, || mount.attach(path)).map_err(at(path)).map(|()| true)
+        let mount = DetachedMount::recursive(&self.top.join(path))?;
+        system::in_view(self.view, || mount.attach(&point))
     }
 
     /// The file or directory to show at a path that is not shared.
@@ -172,6 +204,15 @@ impl Mounter<'_> {
             add_directories(template, &own).map_err(at(&own))?;
         }
         Ok(own)
+    }
+}
+
+/// Removes a mount point, if it exists. That detaches what other namespaces have mounted on it.
+fn remove_point(point: &Path) -> io::Result<()> {
+    match point.symlink_metadata() {
+        Ok(found) if found.is_dir() => fs::remove_dir(point),
+        Ok(_) => fs::remove_file(point),
+        Err(_) => Ok(()),
     }
 }
 

@@ -5,9 +5,10 @@ use super::{Placement, Refusal, Tree};
 use crate::error::{Error, at};
 use crate::system;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::Read;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 pub const HOSTS: &str = "/etc/hosts";
@@ -75,8 +76,29 @@ pub fn make_mount_points(top: &Path, tree: &Tree) -> Result<(), Error> {
     Ok(())
 }
 
-/// Adds what a new tree needs in a cluster. `profile` is for login shells.
-pub fn adapt(top: &Path, tree: &Tree, profile: &str) -> Result<(), Error> {
+/// The paths below `top` that the mounts of the tree's nodes rely on.
+pub fn mounted_paths(top: &Path, tree: &Tree) -> Result<BTreeSet<PathBuf>, Error> {
+    let entries = system::entries(top)?.into_iter().filter(|entry| !entry.path().is_symlink());
+    let placed = tree.paths.keys().filter(|path| below(top, path).is_ok());
+    let placed = placed.flat_map(|path| Path::new(&path[1..]).ancestors()).map(PathBuf::from);
+    let all = placed.chain(entries.map(|entry| entry.file_name().into()));
+    Ok(all.filter(|path| path.parent().is_some() && top.join(path).exists()).collect())
+}
+
+/// Checks that excluding `path` leaves out the files that it names.
+pub fn check_excluded(top: &Path, path: &str) -> Result<(), Refusal> {
+    let whole = top.join(&path[1..]);
+    if whole.ancestors().take_while(|each| *each != top).any(Path::is_symlink) {
+        Err(Refusal::Indirect(path.into()))
+    } else if matches!(whole.try_exists(), Ok(false)) {
+        Err(Refusal::NothingToExclude(path.into()))
+    } else {
+        Ok(())
+    }
+}
+
+/// Adds what a new tree needs in a cluster. `profile` is for login shells. SSI's `commands` get links for sudo, which has a PATH of its own.
+pub fn adapt(top: &Path, tree: &Tree, profile: &str, commands: &[&str]) -> Result<(), Error> {
     fs::set_permissions(top, Permissions::from_mode(0o755)).map_err(at(top))?;
     for (path, text, mode) in
         [("/etc/profile.d/ssi.sh", profile, 0o644), ("/usr/sbin/policy-rc.d", POLICY, 0o755)]
@@ -84,6 +106,12 @@ pub fn adapt(top: &Path, tree: &Tree, profile: &str) -> Result<(), Error> {
         if let Some(file) = below(top, path).ok().filter(|file| !file.exists()) {
             make_parents(&file)?;
             system::write(&file, text.as_bytes(), mode)?;
+        }
+    }
+    for name in commands {
+        if let Some(link) = below(top, &format!("/usr/local/bin/{name}")).ok().filter(|link| !link.exists()) {
+            make_parents(&link)?;
+            symlink(Path::new("/run/ssi/bin").join(name), &link).map_err(at(&link))?;
         }
     }
     make_mount_points(top, tree)

@@ -33,6 +33,8 @@ pub struct Creation<'a> {
     pub room: u64,
     /// What login shells must read.
     pub profile: String,
+    /// The names of SSI's commands.
+    pub commands: Vec<&'a str>,
     /// Makes the whole filesystem durable.
     pub sync: &'a dyn Fn() -> Result<(), Error>,
 }
@@ -110,7 +112,7 @@ impl Manager {
         record(&tree)?;
         let unfinished = Refusal::Unfinished(name.clone(), tree.source.clone());
         survey.copy(&top, &target).map_err(|error| Error::Relayed(format!("{error}: {unfinished}")))?;
-        match layout::adapt(&target, &tree, &creation.profile)
+        match layout::adapt(&target, &tree, &creation.profile, &creation.commands)
             .and_then(|()| chroot::check(&target, &tree.arch))
         {
             Err(Error::Root(refusal)) => return self.delete(name).and(Err(refusal.into())),
@@ -146,6 +148,7 @@ impl Manager {
         tree.paths.extend(defaults.map(|path| (path.into(), Placement::PerNode as i32)));
         tree.place(&creation.placements, &self.mount)?;
         tree.paths.keys().try_for_each(|path| layout::below(top, path).map(drop))?;
+        creation.excluded.iter().try_for_each(|path| layout::check_excluded(top, &path.0))?;
         let hidden = tree.placed(Placement::FromHost).into_iter().filter(|_| !is_clone);
         let named =
             creation.excluded.iter().map(|path| &*path.0).chain(hidden).map(|path| top.join(&path[1..]));
@@ -171,7 +174,7 @@ impl Manager {
         })
     }
 
-    /// Runs a program in the tree alone. The nodes that use the tree then show its new top-level entries.
+    /// Runs a program in the tree alone. It cannot replace what nodes have mounted; they follow other changes of `/` afterwards.
     pub fn chroot(
         &self,
         name: &Name,
@@ -184,9 +187,14 @@ impl Manager {
         }
         let (_lock, top) = (self.store.lock(name, false)?, self.store.path(name));
         layout::make_mount_points(&top, &Tree::default())?;
+        let mut roots = self.client.get::<Roots>()?;
+        let pinned = match roots.users(name, &self.client.view()?).is_empty() {
+            true => Default::default(),
+            false => layout::mounted_paths(&top, roots.complete(name)?)?,
+        };
         catch_interrupt()?;
         let status =
-            chroot::command(&top, program)?.args(arguments).status().map_err(at(program.as_ref()))?;
+            chroot::command(&top, program, pinned)?.args(arguments).status().map_err(at(program.as_ref()))?;
         self.client.update(|roots: &mut Roots| {
             roots.complete(name)?.generation += 1;
             Ok(status)
@@ -209,9 +217,13 @@ impl Manager {
 
 /// Chooses a tree for the next start of `nodes`, or of all that can run it. `None` is the host's root, and needs no filesystem.
 pub fn choose(client: &Client, name: Option<&Name>, nodes: &[&Node]) -> Result<(), Error> {
+    let mut _lock = None;
     if let Some(name) = name {
-        let tree = client.get::<Roots>()?.complete(name)?.clone();
-        let top = Manager::open(client)?.store.path(name);
+        let mut roots = client.get::<Roots>()?;
+        let (tree, store) = (roots.complete(name)?.clone(), Manager::open(client)?.store);
+        // A chroot that began while the tree had no nodes could replace what they mount.
+        _lock = Some(store.lock(name, roots.users(name, &client.view()?).is_empty())?);
+        let top = store.path(name);
         layout::architecture(&top)?;
         layout::make_mount_points(&top, &tree)?;
         chroot::check(&top, &tree.arch)?;

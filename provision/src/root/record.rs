@@ -4,16 +4,18 @@ use super::Refusal;
 use crate::client::{is_alive, property};
 use admin::wire::{Node, View};
 use prost::Message;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 use std::str::FromStr;
 
 /// Stands for the host's own root wherever a tree could be named.
 pub const HOST: &str = "host";
-/// The node property with the root that the node has. While any tree is chosen, every running node has it.
+/// The node property with the root that the node has, a space and the node's incarnation. While any tree is chosen, every running node has it.
 pub(crate) const PROPERTY: &str = "ssi.root";
-/// The node property with the reason why the node cannot use its root.
+/// The node property with the reason why a starting node cannot mount its root.
 pub(crate) const ERROR_PROPERTY: &str = "ssi.root.error";
+/// The node property that tells what is wrong with a root that the node keeps until it restarts.
+pub(crate) const DAMAGE_PROPERTY: &str = "ssi.root.damage";
 /// The top-level directories that a node view keeps, besides the cluster's filesystem.
 pub(super) const KEPT: [&str; 5] = ["cluster", "dev", "proc", "run", "sys"];
 pub(super) const MACHINE_ID: &str = "/etc/machine-id";
@@ -86,7 +88,7 @@ pub struct Tree {
     /// The paths that are not shared.
     #[prost(btree_map = "string, enumeration(Placement)", tag = "4")]
     pub(super) paths: BTreeMap<String, i32>,
-    /// Raised to make the nodes look for new top-level entries.
+    /// Raised to make the nodes look for changed top-level entries.
     #[prost(uint64, tag = "5")]
     pub(super) generation: u64,
 }
@@ -95,6 +97,12 @@ impl Tree {
     /// The paths that are placed so.
     pub fn placed(&self, placement: Placement) -> Vec<&str> {
         self.paths.iter().filter(|(_, own)| **own == placement as i32).map(|(path, _)| &**path).collect()
+    }
+
+    /// The directories above the paths that are not shared, relative to the top. Renaming one would take a mount away, so they are mount points too.
+    pub(super) fn parents(&self) -> BTreeSet<&Path> {
+        let parents = self.paths.keys().flat_map(|path| Path::new(&path[1..]).ancestors().skip(1));
+        parents.filter(|parent| parent.parent().is_some()).collect()
     }
 
     /// `mount` is the mount point of the cluster's filesystem.
@@ -145,12 +153,19 @@ pub fn is_announced(view: &View) -> bool {
 pub struct NodeRoot<'a> {
     /// The node's name.
     pub node: &'a str,
-    /// The root that it has; `None` while it is DOWN.
+    /// The root that it has; `None` while it is DOWN, or has only just started.
     pub current: Option<&'a str>,
     /// The root from its next start.
     pub next: &'a str,
     /// Why it cannot use its root.
     pub error: Option<&'a str>,
+    /// It has failed to mount a root, and so follows another choice without a restart.
+    pub is_waiting: bool,
+}
+
+fn current_root(node: &Node) -> Option<&str> {
+    let Some(value) = property(node, PROPERTY) else { return Some(HOST) };
+    value.strip_suffix(&format!(" {}", node.incarnation))
 }
 
 impl Roots {
@@ -166,9 +181,12 @@ impl Roots {
     pub fn nodes<'a>(&'a self, view: &'a View) -> Vec<NodeRoot<'a>> {
         let of = |node: &'a Node| NodeRoot {
             node: &node.name,
-            current: is_alive(node).then(|| property(node, PROPERTY).unwrap_or(HOST)),
+            current: current_root(node).filter(|_| is_alive(node)),
             next: self.chosen(node.id, &node.arch),
-            error: property(node, ERROR_PROPERTY).filter(|_| is_alive(node)),
+            error: property(node, ERROR_PROPERTY)
+                .or(property(node, DAMAGE_PROPERTY))
+                .filter(|_| is_alive(node)),
+            is_waiting: property(node, ERROR_PROPERTY).is_some(),
         };
         view.nodes.iter().map(of).collect()
     }
@@ -207,12 +225,17 @@ impl Roots {
         Ok(())
     }
 
-    /// Marks a tree as incomplete, so that it can no longer be chosen.
-    pub(super) fn retire(&mut self, name: &Name, view: &View) -> Result<(), Refusal> {
+    /// The nodes that have a tree or are to get it.
+    pub(super) fn users<'a>(&'a self, name: &Name, view: &'a View) -> Vec<&'a str> {
         let nodes =
             self.nodes(view).into_iter().filter(|own| own.next == name.0 || own.current == Some(&name.0));
         let is_default = self.defaults.values().any(|own| *own == name.0);
-        let users: Vec<_> = nodes.map(|own| own.node).chain(is_default.then_some("new nodes")).collect();
+        nodes.map(|own| own.node).chain(is_default.then_some("new nodes")).collect()
+    }
+
+    /// Marks a tree as incomplete, so that it can no longer be chosen.
+    pub(super) fn retire(&mut self, name: &Name, view: &View) -> Result<(), Refusal> {
+        let users = self.users(name, view);
         if !users.is_empty() {
             return Err(Refusal::InUse(name.clone(), users.join(", ")));
         }
@@ -249,6 +272,14 @@ mod tests {
         assert_eq!(choose("arm", &[]).unwrap(), "x host arm arm");
         assert_eq!(choose("x", &[]).unwrap(), "x x arm arm");
         assert_eq!(choose("host", &[]).unwrap(), "host host host host");
+    }
+
+    #[test]
+    fn the_root_of_an_earlier_incarnation_does_not_count() {
+        let mut node = Node { incarnation: 11, info: vec![Default::default()], ..Node::default() };
+        (node.info[0].key, node.info[0].value) = (PROPERTY.into(), "main 11".into());
+        assert_eq!(current_root(&node), Some("main"));
+        assert_eq!(current_root(&Node { incarnation: 12, ..node }), None);
     }
 
     proptest! {

@@ -45,6 +45,8 @@ pub enum Refusal {
         "{0} leads through a symbolic link, or a directory that other users can change; name its real place"
     )]
     Indirect(PathBuf),
+    #[error("the source has no {0} to exclude; give a path from its top, without wildcards")]
+    NothingToExclude(String),
     #[error("{0} overlaps {1}, which is not shared either")]
     Overlap(String, String),
     #[error("{0} is a directory in only one of the tree and the node; make them alike")]

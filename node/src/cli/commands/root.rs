@@ -3,7 +3,7 @@
 use super::{CommandResult, find_node, print_json, print_table};
 use crate::client::files;
 use crate::config::StateDir;
-use crate::setup::doctor::Finding;
+use crate::setup::doctor::{self, Finding};
 use crate::{Error, note, say};
 use admin::SocketPaths;
 use admin::wire::RequestKind;
@@ -19,6 +19,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+const CHECK: &str = "root";
 const METADATA_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The subcommands of `ssi root`.
@@ -131,6 +132,10 @@ impl Root {
             Root::Paths { name, paths, json } => return place(client, &name, paths, json),
             Root::Chroot { name, command } => {
                 let status = Manager::open(client)?.chroot(&name, &command[0], &command[1..])?;
+                let (roots, view) = (client.get::<Roots>()?, client.view()?);
+                let mut nodes = roots.nodes(&view);
+                nodes.retain(|own| own.current == Some(&name.to_string()) && !own.is_waiting);
+                doctor::warn(&failures(client, &nodes));
                 return Ok(status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0)) as u8);
             }
             Root::Remove { name } => Manager::open(client)?.remove(&name)?,
@@ -159,6 +164,7 @@ fn create(
         placements: paths.changes(),
         room: space.iter().map(|store| store.free).sum::<u64>() / u64::from(copies.max(1)),
         profile: crate::daemon::view::environment::profile(""),
+        commands: ["ssi"].into_iter().chain(crate::programs::COMMANDS).collect(),
         sync: &|| sync().map(drop).map_err(|error| provision::Error::Relayed(error.to_string())),
     };
     for mount in manager.create(name, &creation)? {
@@ -180,7 +186,7 @@ fn choose(client: &Client, name: &str, nodes: &[String]) -> Result<(), Error> {
 }
 
 fn needs_restart(own: &NodeRoot) -> bool {
-    own.error.is_none() && own.current.is_some_and(|current| current != own.next)
+    !own.is_waiting && own.current.is_some_and(|current| current != own.next)
 }
 
 fn names<'a>(nodes: &[NodeRoot<'a>], is_meant: impl Fn(&NodeRoot) -> bool) -> Vec<&'a str> {
@@ -194,7 +200,7 @@ fn list(client: &Client, as_json: bool) -> CommandResult {
         [(HOST, None)].into_iter().chain(roots.trees.iter().map(|(name, tree)| (&**name, Some(tree))))
     {
         let failed = names(&nodes, |own| own.current == Some(name) && own.error.is_some());
-        let using = names(&nodes, |own| own.current == Some(name) && own.error.is_none());
+        let using = names(&nodes, |own| own.current == Some(name) && !own.is_waiting);
         let next = names(&nodes, |own| own.next == name);
         let state = match tree {
             Some(Tree { is_complete: false, .. }) => "unfinished",
@@ -233,16 +239,24 @@ fn place(client: &Client, name: &Name, paths: Paths, as_json: bool) -> CommandRe
         .map(|()| 0)
 }
 
-/// The checks of `ssi doctor`.
-pub(super) fn findings(client: &Client) -> Vec<Finding> {
-    const CHECK: &str = "root";
-    let (Ok(roots), Ok(view)) = (client.cached::<Roots>(), client.view()) else { return Vec::new() };
-    let nodes = roots.nodes(&view);
+/// Brings the nodes' shared roots up to date, and tells which of `nodes` cannot use theirs.
+fn failures(client: &Client, nodes: &[NodeRoot]) -> Vec<Finding> {
+    let shared: Vec<_> = nodes.iter().filter(|own| own.current.is_some_and(|name| name != HOST)).collect();
+    let reports = if shared.is_empty() { Vec::new() } else { client.check_roots().unwrap_or_default() };
     let failure = |own: &NodeRoot| {
-        let detail = format!("{} cannot use the root {}: {}", own.node, own.current?, own.error?);
+        let report = reports.iter().find(|report| report.name == own.node);
+        let error = report.map_or(own.error, |report| report.problem.as_deref())?;
+        let detail = format!("{} cannot use the root {}: {error}", own.node, own.current?);
         Some(Finding::failed(CHECK, detail, "repair it, or choose another one with `ssi root use`"))
     };
-    let mut findings: Vec<_> = nodes.iter().filter_map(failure).collect();
+    shared.into_iter().filter_map(failure).collect()
+}
+
+/// The checks of `ssi doctor`.
+pub(super) fn findings(client: &Client) -> Vec<Finding> {
+    let (Ok(roots), Ok(view)) = (client.cached::<Roots>(), client.view()) else { return Vec::new() };
+    let nodes = roots.nodes(&view);
+    let mut findings = failures(client, &nodes);
     let late = names(&nodes, needs_restart).join(", ");
     if roots.trees.is_empty() {
         return findings;

@@ -1,7 +1,7 @@
 //! `ssi root`.
 
 use super::{LIMIT, as_root, host, refused, restart, unpacked, view};
-use ssi_tests::wait_until;
+use ssi_tests::{Cluster, wait_until};
 
 /// Makes a small system in `tree`.
 const TREE: &str = r#"
@@ -9,7 +9,7 @@ const TREE: &str = r#"
     programs="$(command -v busybox) /usr/bin/env /usr/bin/id /usr/bin/setpriv"
     cp $programs tree/usr/bin
     cp -L --parents $(ldd $programs $(command -v ssi) | grep -o '/[^ :]* ' | sort -u) tree
-    for name in sh cat cp echo find grep hostname ls mkdir rm sleep sort stat touch true xargs; do ln -s /usr/bin/busybox tree/bin/$name; done
+    for name in sh cat cp echo find grep hostname ln ls mkdir mv rm sleep sort stat touch true xargs; do ln -s /usr/bin/busybox tree/bin/$name; done
     echo root:x:0:0::/:/bin/sh > tree/etc/passwd
     echo one > tree/etc/mark
 "#;
@@ -73,6 +73,12 @@ fn bad_input_changes_nothing_and_an_interrupted_copy_resumes() {
     }
     refused(cluster, "ssi root create a --from tree --per-node /bin/sh", "symbolic link");
     refused(cluster, "ssi root create a --from tree --per-node /ssi/x", "overlaps /ssi");
+    refused(
+        cluster,
+        "ln -s usr/bin tree/sbin; ssi root create a --from tree --exclude /sbin/id",
+        "symbolic link",
+    );
+    refused(cluster, "ssi root create a --from tree --exclude '/etc/m*'", "has no /etc/m*");
     refused(cluster, "ssi root use a", "there is no root a");
     assert_eq!(view(cluster, 1, "ls /ssi/.roots"), "");
     refused(cluster, "ulimit -c 0; ulimit -f 1000; ssi root create a --from tree", "repeat that command");
@@ -84,6 +90,85 @@ fn bad_input_changes_nothing_and_an_interrupted_copy_resumes() {
     );
     refused(cluster, "ssi root create a --from tree", "exists");
     assert_eq!(view(cluster, 1, "ssi root remove a; ls /ssi/.roots"), "");
+}
+
+#[test]
+fn a_chroot_resolves_names_as_its_caller_does() {
+    let cluster = &as_root!(1);
+    let links = "ln -s /run/daemon tree/etc/daemon; ln -s ../etc/daemon/resolv.conf tree/etc";
+    host(cluster, &format!("{TREE} {links}; ssi root create a --from tree"));
+    let show = "cat /etc/hosts /etc/resolv.conf || :";
+    assert_eq!(host(cluster, &format!("ssi root chroot a {show}")), host(cluster, show));
+}
+
+/// Gives node 2 the small system, after `script` has run in it, as the root `a`.
+pub(super) fn use_on_node_2(cluster: &Cluster, script: &str, options: &str) {
+    host(
+        cluster,
+        &format!(
+            "{TREE} (cd tree; {script}); ssi root create a --from tree {options}; ssi root use a --nodes 2"
+        ),
+    );
+    restart(cluster, 2);
+    view(cluster, 2, "PATH=/usr/local/bin ssi --version");
+}
+
+#[test]
+#[ignore = "long"]
+fn the_mounts_outlast_a_reload() {
+    let cluster = &as_root!(2);
+    use_on_node_2(
+        cluster,
+        "cp -L --parents /bin/mv --remove-destination $(ldd /bin/mv | grep -o '/[^ ]* ') .",
+        "",
+    );
+    // A new daemon may refuse the first lookup of a process that renames, or that runs on the host.
+    let work = "while [ ! -e /tmp/stop ]; do : > /tmp/a; /bin/mv /tmp/a /var/log/b 2>> /tmp/errors; done";
+    let mounts = "grep -e per-node -e roots /proc/self/mountinfo";
+    let before = view(cluster, 2, &format!("sh -c '{work}' > /dev/null 2>&1 & {mounts}"));
+    for _ in 0..4 {
+        host(cluster, "ssi --dir node2 node reload; ssi --dir node2 root chroot a true");
+    }
+    assert_eq!(
+        view(cluster, 2, &format!("touch /tmp/stop; cat /tmp/errors; ls /var/log/b >&2; {mounts}")),
+        before
+    );
+    assert_eq!(view(cluster, 1, "find /ssi/.roots/a/var -type f"), "");
+}
+
+#[test]
+#[ignore = "long"]
+fn what_nodes_have_mounted_stays_in_a_chroot_and_other_changes_reach_them() {
+    let cluster = &as_root!(2);
+    use_on_node_2(
+        cluster,
+        "mkdir srv; echo 1 > top; ln -s bin link; ln -s bin gone",
+        "--per-node /etc/mark --per-node /opt/app/own",
+    );
+    for path in ["/etc/mark", "/etc", "/var/log", "/opt/app", "/top", "/srv"] {
+        refused(cluster, &format!("ssi root chroot a mv {path} {path}.old"), "busy");
+    }
+    refused(cluster, "ssi shell --node 2 mv /opt/app /opt/old", "busy");
+    host(cluster, "ssi root chroot a sh -ec 'ln -sfn etc /link; rm /gone; echo two > /etc/mark'");
+    assert_eq!(view(cluster, 2, "[ ! -L /gone ]; cat /link/mark"), "one");
+    let swap = "cd /ssi/.roots/a; rmdir srv; sed -i s/1/2/ top; cp -a etc new; echo 3 > new/file; mv etc old; mv -T new etc";
+    view(cluster, 1, swap);
+    wait_until("the node follows", LIMIT, || {
+        cluster.on(2, &["sh", "-c", "[ ! -e /srv ] && cat /top /etc/file /etc/mark"]).out == "2\n3\none\n"
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn a_root_that_breaks_in_use_is_reported_and_left_by_a_restart() {
+    let cluster = &as_root!(2);
+    use_on_node_2(cluster, ":", "");
+    view(cluster, 1, "find /ssi/.roots/a -name libc.so.6 -delete");
+    refused(cluster, "ssi doctor", "node2 cannot use the root a");
+    wait_until("the list tells", LIMIT, || {
+        host(cluster, "ssi root list | awk '$1 == \"a\" { print $2, $4 }'") == "failing node2"
+    });
+    assert!(host(cluster, "ssi root use host").ends_with("the root host: node2"));
 }
 
 #[test]
@@ -117,10 +202,7 @@ fn jobs_services_and_moved_processes_stay_inside_also_after_the_daemons_restart(
     host(cluster, &format!("{TREE} ssi root create a --from tree; ssi root use a"));
     [2, 1].into_iter().for_each(|node| restart(cluster, node));
     let ids = view(cluster, 1, "onall cat /etc/machine-id | sort");
-    host(cluster, "ssi --dir node2 node reload; ssi root chroot a sh -ec 'mkdir /new; rm /etc/machine-id'");
-    wait_until("the mounts are there", LIMIT, || {
-        cluster.on(1, &["onall", "sh", "-c", "[ -d /new -a -s /etc/machine-id ]"]).code == 0
-    });
+    host(cluster, "ssi --dir node2 node reload; ssi root chroot a sh -ec 'mkdir /new'");
     assert_eq!(view(cluster, 1, "onall cat /etc/machine-id | sort"), ids);
     assert_ne!(view(cluster, 1, "cat /etc/machine-id"), view(cluster, 2, "cat /etc/machine-id"));
     let script = r#"cd /new; ssirun -n 2 -ppn 1 cat /etc/mark > ranks
@@ -155,7 +237,7 @@ fn a_package_and_a_user_of_one_node_work_on_another_and_outlive_the_first() {
         dpkg-deb -b p; apt-get install -y ./p.deb; setcap cap_dac_read_search+ep /usr/bin/peek; cp -a /usr/bin/peek /ssi
         useradd -m ada; echo 'ada ALL=NOPASSWD: ALL' > /etc/sudoers.d/ada; ssi fs sync";
     view(cluster, 1, install);
-    let work = "su - ada -c 'ssirun -hosts node2,node3 greet; sudo greet; peek /etc/shadow | grep -c ^ada; /ssi/peek /etc/shadow || echo no'";
+    let work = "su - ada -c 'ssirun -hosts node2,node3 greet; sudo onnode 2 greet; peek /etc/shadow | grep -c ^ada; /ssi/peek /etc/shadow || echo no'";
     assert_eq!(view(cluster, 3, work), "ada\nada\nroot\n1\nno");
     cluster.kill_node(1);
     cluster.wait_state(3, 1, "DOWN", LIMIT);
