@@ -71,6 +71,11 @@ pub fn init(client: &Client, state: &Path, address: IpAddr, image: &Image) -> Re
     let (directory, (_, network)) = (state.join(DIRECTORY), interface(address)?);
     let machines = client.get::<Netboot>()?.machines;
     machines.iter().map(|own| own.address()).chain(image.gateway).try_for_each(|each| network.check(each))?;
+    if let Some(machine) = machines.iter().find(|own| Some(own.address()) == image.gateway) {
+        return Err(
+            Refusal::Taken(machine.address().to_string(), format!("the machine {}", machine.mac())).into()
+        );
+    }
     let config = dnsmasq_config(plain(&directory.to_string_lossy(), " ")?, address, network);
     let script = ipxe_script(plain(&image.append, " ,")?);
     let gateway = image.gateway.map(|gateway| gateway.to_string()).unwrap_or_default();

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -73,6 +73,8 @@ impl Stage {
         let content = fs::read(path).map_err(at(path))?;
         if self.keys.iter().any(|key| String::from_utf8_lossy(&content).contains(key)) {
             return Err(Refusal::Secret(path.into()).into());
+        } else if path.metadata().map_err(at(path))?.mode() & 0o004 == 0 {
+            return Err(Refusal::Private(path.into()).into());
         } else if content.starts_with(b"\x7fELF") {
             self.libraries_of(path)?;
         }

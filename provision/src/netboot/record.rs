@@ -51,6 +51,8 @@ pub enum Refusal {
     NoModule(String),
     #[error("{0} has the cluster key, and everybody can read the boot files")]
     Secret(PathBuf),
+    #[error("{0} is private, and everybody can read the boot files; leave it out, or `chmod o+r` it")]
+    Private(PathBuf),
     #[error("{0:?} has characters that cannot go into the boot files")]
     Unsafe(String),
 }
@@ -144,7 +146,7 @@ impl Machine {
     fn check_unique(&self, view: &View) -> Result<(), Refusal> {
         let (own, name) = (self.node(view).map(|node| node.id), self.name(view));
         for other in view.nodes.iter().filter(|other| Some(other.id) != own) {
-            if other.name == name {
+            if other.name.eq_ignore_ascii_case(name) {
                 return Err(Refusal::Taken(format!("the name {name}"), format!("node {}", other.id)));
             } else if has_address(other, self.address()) {
                 return Err(Refusal::Taken(self.address().to_string(), other.name.clone()));
@@ -210,8 +212,14 @@ impl Netboot {
         let address =
             address.or_else(|| pool.find(is_free)).ok_or_else(|| Refusal::NoAddress(network.text()))?;
         network.check(address)?;
+        if self.gateway == Some(address.to_bits()) {
+            return Err(Refusal::Taken(address.to_string(), "the gateway".into()));
+        }
         let is_unused = |name: &String| {
-            view.find(name).is_none() && self.machines.iter().all(|other| other.first_name != *name)
+            let nodes = view.nodes.iter().map(|node| &node.name);
+            !nodes
+                .chain(self.machines.iter().map(|other| &other.first_name))
+                .any(|other| other.eq_ignore_ascii_case(name))
         };
         let default = || (1..u32::MAX).map(|number| format!("diskless{number}")).find(is_unused);
         let name = name.map(String::from).or_else(default).ok_or(Refusal::Full)?;
@@ -225,7 +233,7 @@ impl Netboot {
             let clashes = [
                 (other.mac() == mac, mac.to_string()),
                 (other.address() == address, address.to_string()),
-                (other.name(view) == name, format!("the name {name}")),
+                (other.name(view).eq_ignore_ascii_case(&name), format!("the name {name}")),
             ];
             if let Some((_, what)) = clashes.into_iter().find(|clash| clash.0) {
                 return Err(Refusal::Taken(what, format!("the machine {}", other.name(view))));

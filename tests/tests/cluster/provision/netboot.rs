@@ -60,19 +60,24 @@ fn only_root_of_an_admitted_machine_joins_and_its_node_neither_votes_nor_stores(
     };
     refused(cluster, &format!("ssi addnode --mac {MAC}"), "ssi netboot init");
     fails(&cluster.network(1), &init("--module e1000 --include node2/key"), "has the cluster key");
-    serve(cluster, tools, "--module e1000");
+    host(cluster, "umask 077; touch private");
+    fails(&cluster.network(1), &init("--module e1000 --include private"), "is private");
+    serve(cluster, tools, "--module e1000 --gateway 10.77.0.9");
     host(cluster, &format!("ssi addnode --mac {MAC} --address 10.77.0.3"));
     refused(cluster, "ssi addnode --mac 5254.0012.3456", "belongs to the machine diskless1");
     refused(cluster, "ssi addnode --mac 52:54:00:12:34", "12 hexadecimal digits");
+    refused(cluster, "ssi addnode --mac 2:0:0:0:0:1 --name Diskless1", "belongs to the machine diskless1");
+    refused(cluster, "ssi addnode --mac 2:0:0:0:0:1 --address 10.77.0.9", "belongs to the gateway");
+    fails(&cluster.network(1), &init("--gateway 10.77.0.3"), "belongs to the machine");
 
-    let (machine, stranger) = (&cluster.plug_in(3), &cluster.plug_in(4));
+    let (machine, unadmitted) = (&cluster.plug_in(3), &cluster.plug_in(4));
     let download = "for name in boot.ipxe vmlinuz initramfs; do busybox wget -q -Y off http://10.77.0.1:710/$name; cmp $name node1/netboot/public/$name; done
         grep -rlaE \"$(head -c 64 node1/key)|ssi1[[:alnum:]]{100}\" node1/netboot node1/key";
-    assert_eq!(on(stranger, download).out, "node1/key\n");
-    fails(stranger, "busybox wget -Y off http://10.77.0.1:710/../../key", "404");
+    assert_eq!(on(unadmitted, download).out, "node1/key\n");
+    fails(unadmitted, "busybox wget -Y off http://10.77.0.1:710/../../key", "404");
     let join =
         |number| format!("ssi --dir node{number} netboot join --server 10.77.0.1 --address 10.77.0.{number}");
-    fails(stranger, &join(4), "no machine 10.77.0.4");
+    fails(unadmitted, &join(4), "no machine 10.77.0.4");
     fails(
         machine,
         &format!("cp $(command -v ssi) .; setpriv --reuid 4321 --regid 4321 --clear-groups ./{}", join(3)),
