@@ -1,6 +1,6 @@
 //! The part in `ssid`: serves the settings to commands, and starts the tasks that follow them.
 
-use crate::wire::{Operation, Reply, Request, SERVICE, Stored};
+use crate::wire::{Operation, Reply, Request, SERVICE, Stored, Topic};
 use crate::{Error, Setting, accounts, inquiry, netboot, root};
 use forwarder::NodeView;
 use membership::table::rules::INFO_BYTES_MAX;
@@ -113,6 +113,9 @@ impl Daemon {
                 }
             }
             Some(Operation::MountPoint(())) => reply.mount_point = self.config.mount.to_string_lossy().into(),
+            Some(Operation::Ask(question)) if question.topic() == Topic::ActiveUsers && !is_privileged => {
+                return Err(Error::NotRoot);
+            }
             Some(Operation::Ask(question)) => reply.reports = inquiry::ask_all(self, question).await,
             None => reply.error = "this ssid is older than the command; run `ssi node reload`".into(),
         }

@@ -9,7 +9,7 @@ use service::numbers::PROVISION;
 use std::sync::Arc;
 use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(4);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub fn serve(daemon: Arc<Daemon>) -> Result<(), Duplicate> {
@@ -21,6 +21,7 @@ async fn answer(daemon: Arc<Daemon>, from: NodeId, inquiry: Inquiry) -> NodeRepo
         Topic::Unknown => NodeReport::default(),
         Topic::Clock => NodeReport { clock_s: Some(time::now()), ..NodeReport::default() },
         Topic::Root => NodeReport { problem: root::agent::check(&daemon).await, ..NodeReport::default() },
+        Topic::ActiveUsers => accounts::agent::active_users(&daemon).await,
         Topic::Accounts => accounts::agent::report(&daemon, from == daemon.context.node).await,
         Topic::LatestAccounts => match daemon.config.table.read().await {
             Ok(_) => accounts::agent::report(&daemon, from == daemon.context.node).await,

@@ -12,6 +12,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 pub const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -54,12 +56,13 @@ pub fn tie(command: &mut Command) -> &mut Command {
 pub fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
     let replace = || {
         let directory = std::path::absolute(path)?.with_file_name("");
+        let parent = File::open(&directory)?;
         let mut draft = tempfile::NamedTempFile::new_in(&directory)?;
         draft.write_all(bytes)?;
         draft.as_file().set_permissions(Permissions::from_mode(mode))?;
         draft.as_file().sync_all()?;
         draft.persist(path)?;
-        File::open(directory)?.sync_all()
+        parent.sync_all()
     };
     replace().map_err(at(path))
 }
@@ -171,4 +174,12 @@ pub fn wait_until(timeout: std::time::Duration, mut condition: impl FnMut() -> b
         std::thread::park_timeout(std::time::Duration::from_millis(20));
     }
     true
+}
+
+/// Lets ^C end only the running child, so that this process can clean up. Returns whether it was pressed.
+pub fn catch_interrupt() -> Result<Arc<AtomicBool>, Error> {
+    let is_pressed = Arc::new(AtomicBool::new(false));
+    signal_hook::flag::register(libc::SIGINT, is_pressed.clone())
+        .map_err(step("catch ^C"))
+        .map(|_| is_pressed)
 }

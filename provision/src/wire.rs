@@ -70,6 +70,8 @@ pub enum Topic {
     Clock = 3,
     /// What is wrong with its shared root, after the node has followed all changes of it.
     Root = 4,
+    /// Who has processes there. Only root may ask.
+    ActiveUsers = 5,
 }
 
 /// What one node has answered.
@@ -84,7 +86,7 @@ pub struct NodeReport {
     /// Why it has not answered, or what is wrong with the subject of the question.
     #[prost(string, optional, tag = "3")]
     pub problem: Option<String>,
-    /// Its own accounts; none if it has a shared root.
+    /// The accounts in its view's /etc.
     #[prost(message, required, tag = "4")]
     pub accounts: LocalAccounts,
     /// The cluster's accounts, if they are enabled. Only the asking node gives them.
@@ -96,4 +98,9 @@ pub struct NodeReport {
     /// Half the round trip.
     #[prost(double, tag = "7")]
     pub(crate) clock_error_s: f64,
+    /// Its host's accounts, unless the view has those.
+    #[prost(message, optional, tag = "8")]
+    pub host: Option<LocalAccounts>,
+    #[prost(uint32, repeated, tag = "9")]
+    pub(crate) active_uids: Vec<u32>,
 }

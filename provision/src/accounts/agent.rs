@@ -1,19 +1,21 @@
 //! The task of `ssid` that publishes the accounts on its machine. A copy in the state directory serves until there is a quorum.
 
-use super::{Accounts, LocalAccounts, local, userdb};
+use super::{Accounts, LocalAccounts, userdb};
 use crate::daemon::{Daemon, setting};
 use crate::error::{Error, step};
 use crate::system;
 use crate::wire::NodeReport;
 use pm::init::view::root::NAME;
 use prost::Message;
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 const SAVED: &str = "accounts";
 const DIRECTORY: &str = "/run/userdb";
+const TREE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// A new entry of the host's /run shows in the view within this time.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(3);
@@ -74,16 +76,56 @@ pub async fn report(daemon: &Arc<Daemon>, has_cluster: bool) -> NodeReport {
         .inspect_err(|error| report.problem = Some(error.to_string()))
         .unwrap_or_default();
     report.cluster = (has_cluster && accounts.is_enabled).then(|| LocalAccounts::of(&accounts));
-    // A shared root is the same on its nodes, and reading it could wait for the filesystem.
-    if view.path(NAME).exists() || !view.stage().has_root() {
-        return report;
+    let read = |etc: PathBuf| tokio::task::spawn_blocking(move || LocalAccounts::read(&etc));
+    let has_tree = view.path(NAME).exists();
+    if has_tree || !view.stage().has_root() {
+        report.host = read("/etc".into()).await.ok();
     }
-    let read =
-        move || (LocalAccounts::read(&view.path("/etc")), local::text(&view.path("/etc/nsswitch.conf")));
-    let (own, nsswitch) = tokio::task::spawn_blocking(read).await.unwrap_or_default();
-    if accounts.is_enabled && !userdb::is_consulted(&nsswitch) {
+    let own = match has_tree {
+        _ if !view.stage().has_root() => return report,
+        true => read_tree(&view.path("/etc")).await,
+        false => read(view.path("/etc")).await.ok(),
+    };
+    let Some(own) = own else {
+        return NodeReport { problem: Some("its /etc cannot be read".into()), ..report };
+    };
+    if accounts.is_enabled && !own.knows_cluster {
         report.problem =
             Some("/etc/nsswitch.conf lacks systemd for passwd and group; install libnss-systemd".into());
     }
     NodeReport { accounts: own, ..report }
+}
+
+/// Reads in child processes, so that `ssid` never waits in the kernel for the cluster's filesystem.
+async fn read_tree(etc: &Path) -> Option<LocalAccounts> {
+    let [passwd, group, nsswitch] = LocalAccounts::FILES.map(async |name| {
+        let mut cat = tokio::process::Command::new(system::program("cat").ok()?);
+        let output = tokio::time::timeout(TREE_TIMEOUT, cat.arg(etc.join(name)).kill_on_drop(true).output());
+        Some(String::from_utf8_lossy(&output.await.ok()?.ok()?.stdout).into_owned())
+    });
+    let (passwd, group, nsswitch) = tokio::join!(passwd, group, nsswitch);
+    Some(LocalAccounts::parse([passwd?, group?, nsswitch?]))
+}
+
+/// The uids that have processes on this node, or on a host that knows the accounts.
+pub async fn active_users(daemon: &Daemon) -> NodeReport {
+    let config = &daemon.config;
+    let procfs =
+        if config.is_local_cluster { config.view.path("/run/ssi/localproc") } else { "/proc".into() };
+    let scan = move || {
+        let mut uids = BTreeSet::new();
+        for process in std::fs::read_dir(procfs)?.flatten() {
+            let status = super::local::text(&process.path().join("status"));
+            let field =
+                |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
+            if !(field("State:").starts_with('Z') && field("Threads:") == "1") {
+                uids.extend(field("Uid:").split_whitespace().filter_map(|uid| uid.parse::<u32>().ok()));
+            }
+        }
+        io::Result::Ok(uids.into_iter().collect())
+    };
+    match tokio::task::spawn_blocking(scan).await.unwrap_or_else(|error| Err(error.into())) {
+        Ok(active_uids) => NodeReport { active_uids, ..NodeReport::default() },
+        Err(error) => NodeReport { problem: Some(error.to_string()), ..NodeReport::default() },
+    }
 }

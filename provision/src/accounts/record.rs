@@ -29,6 +29,37 @@ pub enum Refusal {
     TooLarge,
     #[error("the cluster keeps no defaults for useradd; give the options each time")]
     Defaults,
+    #[error(
+        "{0}: {1}; the cluster takes no options for other roots, SELinux, subordinate ids or groups' passwords"
+    )]
+    Usage(&'static str, String),
+    #[error("the id {0} belongs to {1} ({2}), and can have only one name; choose another")]
+    IdTaken(u32, String, String),
+    #[error(
+        "the new user {0} would inherit the group {1} from /etc/group of {2}; remove the name there first"
+    )]
+    Listed(String, String, String),
+    #[error("{0} has processes on {1}; end them first")]
+    Busy(String, String),
+    #[error("{0} does not answer, and may have processes of that user; try again")]
+    Silent(String),
+    #[error("cannot work on the home {0}: {1}")]
+    Home(std::path::PathBuf, String),
+    #[error("work on a home needs {0} in the shared root {1}; install the package passwd there")]
+    NoTool(&'static str, String),
+}
+
+impl Refusal {
+    /// The exit code that the standard tools have for it.
+    pub fn exit_code(&self) -> u8 {
+        match self {
+            Refusal::Usage(..) => 2,
+            Refusal::IdTaken(..) => 4,
+            Refusal::Busy(..) | Refusal::Silent(_) => 8,
+            Refusal::Home(..) => 12,
+            _ => 1,
+        }
+    }
 }
 
 /// A user.
@@ -64,7 +95,7 @@ pub struct Accounts {
     pub groups: BTreeMap<String, u32>,
     /// The comma-separated members of each group that has any. A group may be the machines' own, such as `sudo`.
     #[prost(btree_map = "string, string", tag = "4")]
-    members: BTreeMap<String, String>,
+    pub(super) members: BTreeMap<String, String>,
 }
 
 impl crate::Setting for Accounts {
@@ -125,18 +156,20 @@ impl Accounts {
     /// Adds stand-ins for the machines' own accounts, so that a tool knows their names and ids but cannot touch their homes.
     pub(super) fn with_stand_ins<'a>(&self, machines: impl Iterator<Item = &'a LocalAccounts>) -> Accounts {
         let mut all = self.clone();
+        // Where machines disagree on a name, each of its ids is taken.
+        let alias = |name: &String, id, known: Option<u32>| match known {
+            Some(known) if known != id => format!("~{id}"),
+            _ => name.clone(),
+        };
         for machine in machines {
             for (name, &uid) in &machine.users {
+                let name = alias(name, uid, all.users.get(name).map(|user| user.uid));
                 let (home, shadow) = ("/nonexistent".into(), LOCKED.into());
-                all.users.entry(name.clone()).or_insert(User {
-                    uid,
-                    gid: NOBODY,
-                    home,
-                    shadow,
-                    ..User::default()
-                });
+                all.users.entry(name).or_insert(User { uid, gid: NOBODY, home, shadow, ..User::default() });
             }
-            machine.groups.iter().for_each(|(name, &gid)| _ = all.groups.entry(name.clone()).or_insert(gid));
+            for (name, &gid) in &machine.groups {
+                all.groups.entry(alias(name, gid, all.groups.get(name).copied())).or_insert(gid);
+            }
         }
         // The only machine that has such a group may be DOWN.
         self.members.keys().for_each(|name| _ = all.groups.entry(name.clone()).or_insert(NOBODY));
@@ -155,10 +188,36 @@ impl Accounts {
         }
         strip([&self.users, &before.users], &mut after.users)?;
         strip([&self.groups, &before.groups], &mut after.groups)?;
-        after.check().map(|()| Accounts { is_enabled: self.is_enabled, ..after })
+        Ok(Accounts { is_enabled: self.is_enabled, ..after })
     }
 
-    /// Copies a machine's user or group of this name, or both, with the members of the group.
+    /// Applies the change from `old` to `new`; false if one of those entries has changed here meanwhile.
+    pub(super) fn merge(&mut self, old: &Accounts, new: &Accounts) -> bool {
+        fn apply<T: PartialEq + Clone>(
+            own: &mut BTreeMap<String, T>,
+            [old, new]: [&BTreeMap<String, T>; 2],
+        ) -> bool {
+            let names = old.keys().chain(new.keys().filter(|name| !old.contains_key(*name)));
+            names.filter(|name| old.get(*name) != new.get(*name)).all(|name| {
+                let found = own.remove(name);
+                own.extend(new.get(name).map(|entry| (name.clone(), entry.clone())));
+                found.as_ref() == old.get(name)
+            })
+        }
+        apply(&mut self.users, [&old.users, &new.users])
+            && apply(&mut self.groups, [&old.groups, &new.groups])
+            && apply(&mut self.members, [&old.members, &new.members])
+    }
+
+    /// Takes a name out of all groups. A machine's user leaves it there when the machine removes that user.
+    pub(super) fn forget_member(&mut self, name: &str) {
+        self.members.retain(|_, users| {
+            *users = Vec::from_iter(users.split(',').filter(|user| *user != name)).join(",");
+            !users.is_empty()
+        });
+    }
+
+    /// Copies a machine's user or group of this name, or both, with the user's groups and the group's members.
     pub(super) fn import(&mut self, machine: &Accounts, name: &str) -> Result<(), Refusal> {
         let (user, gid) = (machine.users.get(name), machine.groups.get(name));
         if user.is_none() && gid.is_none() {
@@ -172,12 +231,17 @@ impl Accounts {
         }
         self.users.extend(user.map(|user| (name.into(), user.clone())));
         self.groups.extend(gid.map(|gid| (name.into(), *gid)));
-        self.members.extend(machine.members.get(name).map(|members| (name.into(), members.clone())));
+        for (user, group) in machine.memberships().filter(|(user, group)| [*user, *group].contains(&name)) {
+            if !self.memberships().any(|own| own == (user, group)) {
+                let users = self.members.entry(group.into());
+                users.and_modify(|users| *users += &format!(",{user}")).or_insert_with(|| user.into());
+            }
+        }
         self.check()
     }
 
     /// Refuses what nss-systemd would ignore.
-    fn check(&self) -> Result<(), Refusal> {
+    pub(super) fn check(&self) -> Result<(), Refusal> {
         let is_plain = |path: &str| {
             (path.is_empty() || path.starts_with('/')) && path.split('/').all(|part| part != "..")
         };

@@ -30,7 +30,8 @@ fn user_record(name: &str, user: &User) -> Value {
         "homeDirectory": path(&user.home, "/"), "shell": path(&user.shell, "/bin/sh")});
     for (key, days) in AGEING.into_iter().zip(user.shadow.split(':').skip(1)) {
         match days.parse::<u64>() {
-            Ok(0) if key == AGEING[0] => record["passwordChangeNow"] = true.into(),
+            // nss-systemd ignores passwordChangeNow and turns the time 0 into day 1, but rounds other times down to day 0.
+            Ok(0) if key == AGEING[0] => (record[key], record["passwordChangeNow"]) = (1.into(), true.into()),
             Ok(days) => record[key] = days.saturating_mul(DAY_MICROS).into(),
             Err(_) => {}
         }
@@ -92,14 +93,4 @@ pub fn publish(directory: &Path, accounts: &Accounts) -> Result<(), Error> {
         }
     }
     result
-}
-
-/// True if the C library asks nss-systemd, going by this nsswitch.conf(5).
-pub fn is_consulted(nsswitch: &str) -> bool {
-    let lists = |database| {
-        let mut lines =
-            nsswitch.lines().filter_map(|line| line.split('#').next()?.trim().strip_prefix(database));
-        lines.any(|sources| sources.split_whitespace().any(|source| source == "systemd"))
-    };
-    lists("passwd:") && lists("group:")
 }

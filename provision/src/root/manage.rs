@@ -5,6 +5,7 @@ use super::source::{self, Survey};
 use super::store::Store;
 use super::{HOST, Name, Placement, Refusal, Roots, Source, Tree, TreePath, chroot, layout};
 use crate::error::{Error, at, step};
+use crate::system::catch_interrupt;
 use crate::{Client, system};
 use admin::wire::Node;
 use forwarder::NodeView;
@@ -12,8 +13,7 @@ use std::ffi::OsString;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const TREES_MAX: usize = 64;
@@ -44,14 +44,6 @@ pub struct Manager {
     client: Client,
     mount: PathBuf,
     store: Store,
-}
-
-/// Lets ^C end only the running child, so that this process can clean up. Returns whether it was pressed.
-fn catch_interrupt() -> Result<Arc<AtomicBool>, Error> {
-    let is_pressed = Arc::new(AtomicBool::new(false));
-    signal_hook::flag::register(libc::SIGINT, is_pressed.clone())
-        .map_err(step("catch ^C"))
-        .map(|_| is_pressed)
 }
 
 impl Manager {

@@ -6,7 +6,7 @@ use crate::Error;
 use crate::setup::doctor::{self, Finding};
 use admin::SocketPaths;
 use clap::{Args, Subcommand};
-use provision::accounts::{self, Accounts as Database};
+use provision::accounts::{self, Accounts as Database, Invocation, Tool};
 use provision::{Client, NodeReport};
 use serde_json::json;
 use std::ffi::OsString;
@@ -31,36 +31,36 @@ pub enum Accounts {
         #[arg(long)]
         json: bool,
     },
-    /// Make users or groups of this machine the cluster's, with their ids and passwords.
+    /// Make users or groups of this machine the cluster's, with their ids, passwords and memberships.
     Import {
         /// Their names.
         #[arg(required = true)]
         names: Vec<String>,
     },
     /// Add a user, with the options of useradd(8).
-    Useradd(Tool),
+    Useradd(ToolArguments),
     /// Change a user, with the options of usermod(8).
-    Usermod(Tool),
+    Usermod(ToolArguments),
     /// Remove a user, with the options of userdel(8).
-    Userdel(Tool),
+    Userdel(ToolArguments),
     /// Add a group, with the options of groupadd(8).
-    Groupadd(Tool),
+    Groupadd(ToolArguments),
     /// Change a group, with the options of groupmod(8).
-    Groupmod(Tool),
+    Groupmod(ToolArguments),
     /// Remove a group, with the options of groupdel(8).
-    Groupdel(Tool),
+    Groupdel(ToolArguments),
     /// Set or lock a password, with the options of passwd(1).
-    Passwd(Tool),
+    Passwd(ToolArguments),
     /// Set passwords from lines of NAME:PASSWORD, with the options of chpasswd(8).
-    Chpasswd(Tool),
+    Chpasswd(ToolArguments),
 }
 
 /// The command line of a standard tool.
 #[derive(Debug, Args)]
-pub struct Tool {
+pub struct ToolArguments {
     /// The tool's options and arguments.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    arguments: Vec<OsString>,
+    arguments: Vec<String>,
 }
 
 impl Accounts {
@@ -69,50 +69,70 @@ impl Accounts {
         let client = &Client(SocketPaths::find(dir)?);
         let enable = |is_enabled| {
             client.update(|accounts: &mut Database| {
-                accounts.is_enabled = is_enabled;
-                Ok(0)
-            })
+                Ok(std::mem::replace(&mut accounts.is_enabled, is_enabled))
+            })?;
+            publish(client, 0)
         };
-        let code = match self {
-            Accounts::List { groups, json } => return list(&client.get()?, groups, json),
-            Accounts::Enable => enable(true)?,
-            Accounts::Disable => enable(false)?,
-            Accounts::Import { names } => accounts::import(client, &names).map(|()| 0)?,
-            Accounts::Useradd(tool) => tool.run(client, "useradd")?,
-            Accounts::Usermod(tool) => tool.run(client, "usermod")?,
-            Accounts::Userdel(tool) => tool.run(client, "userdel")?,
-            Accounts::Groupadd(tool) => tool.run(client, "groupadd")?,
-            Accounts::Groupmod(tool) => tool.run(client, "groupmod")?,
-            Accounts::Groupdel(tool) => tool.run(client, "groupdel")?,
-            Accounts::Passwd(tool) => tool.run(client, "passwd")?,
-            Accounts::Chpasswd(tool) => tool.run(client, "chpasswd")?,
-        };
-        doctor::warn(&problems(&client.accounts(true)?));
-        Ok(code)
+        match self {
+            Accounts::List { groups, json } => list(&client.get()?, groups, json),
+            Accounts::Enable => enable(true),
+            Accounts::Disable => enable(false),
+            Accounts::Import { names } => {
+                accounts::import(client, &names)?;
+                publish(client, 0)
+            }
+            Accounts::Useradd(line) => line.run(client, Tool::Useradd),
+            Accounts::Usermod(line) => line.run(client, Tool::Usermod),
+            Accounts::Userdel(line) => line.run(client, Tool::Userdel),
+            Accounts::Groupadd(line) => line.run(client, Tool::Groupadd),
+            Accounts::Groupmod(line) => line.run(client, Tool::Groupmod),
+            Accounts::Groupdel(line) => line.run(client, Tool::Groupdel),
+            Accounts::Passwd(line) => line.run(client, Tool::Passwd),
+            Accounts::Chpasswd(line) => line.run(client, Tool::Chpasswd),
+        }
     }
 }
 
-impl Tool {
-    /// On a host the command runs again in the view, which has the home directories.
-    fn run(self, client: &Client, name: &str) -> CommandResult {
-        let sockets = &client.0;
-        if sockets.in_view {
-            return Ok(accounts::run_tool(client, name, &self.arguments)?.code().unwrap_or(1) as u8);
+/// Waits until the running nodes know a change.
+fn publish(client: &Client, code: u8) -> CommandResult {
+    doctor::warn(&problems(&client.accounts(true)?));
+    Ok(code)
+}
+
+impl ToolArguments {
+    fn run(self, client: &Client, tool: Tool) -> CommandResult {
+        let result = match Invocation::parse(tool, &self.arguments).map(Invocation::explicit) {
+            // Only the view has the homes, and only there is the owner of a local cluster root.
+            Ok(call)
+                if !client.0.in_view && (call.touches_home() || !rustix::process::geteuid().is_root()) =>
+            {
+                return run_in_view(&client.0, tool, &call);
+            }
+            Ok(call) => accounts::run_tool(client, &call),
+            Err(refusal) => Err(refusal.into()),
+        };
+        if let Err(provision::Error::Accounts(refusal)) = result {
+            crate::note!("ssi: {refusal}");
+            return Ok(refusal.exit_code());
         }
-        if !name.ends_with("passwd") {
-            // Forwarding would consume the input of the caller's script.
-            let null = std::fs::File::open("/dev/null");
-            null.and_then(|null| Ok(rustix::stdio::dup2_stdin(null)?))
-                .map_err(Error::step("close the input"))?;
+        let (status, overrides) = result?;
+        for text in overrides {
+            crate::note!("ssi: warning: {text}");
         }
-        let words = ["/run/ssi/bin/ssi", "accounts", name, "--"]
-            .map(OsString::from)
-            .into_iter()
-            .chain(self.arguments);
-        let spec = pm::wire::TaskSpec { cwd: b"/".into(), ..spec(sockets, words.collect())? };
-        let (table, local) = crate::client::view(sockets)?;
-        run_spec("ssi accounts", tasks(sockets)?, (local, &table.name_of(local)), spec, false)
+        publish(client, status.code().unwrap_or(1) as u8)
     }
+}
+
+fn run_in_view(sockets: &SocketPaths, tool: Tool, call: &Invocation) -> CommandResult {
+    if !tool.reads_input() {
+        // Forwarding would consume the input of the caller's script.
+        let null = std::fs::File::open("/dev/null");
+        null.and_then(|null| Ok(rustix::stdio::dup2_stdin(null)?)).map_err(Error::step("close the input"))?;
+    }
+    let words = ["/run/ssi/bin/ssi", "accounts", tool.name(), "--"].into_iter().chain(call.arguments());
+    let spec = pm::wire::TaskSpec { cwd: b"/".into(), ..spec(sockets, words.map(OsString::from).collect())? };
+    let (table, local) = crate::client::view(sockets)?;
+    run_spec("ssi accounts", tasks(sockets)?, (local, &table.name_of(local)), spec, false)
 }
 
 fn list(accounts: &Database, of_groups: bool, as_json: bool) -> CommandResult {
@@ -160,7 +180,10 @@ fn problems(nodes: &[NodeReport]) -> Vec<Finding> {
 pub(super) fn findings(client: &Client) -> Vec<Finding> {
     let Ok(nodes) = client.accounts(false) else { return Vec::new() };
     let cluster = nodes.iter().find_map(|node| Some(("the cluster", node.cluster.as_ref()?)));
-    let places: Vec<_> = nodes.iter().map(|node| (&*node.name, &node.accounts)).chain(cluster).collect();
+    let host = |node: &NodeReport| Some((format!("{}'s host", node.name), node.host.as_ref()?.ordinary()));
+    let hosts: Vec<_> = nodes.iter().filter_map(host).collect();
+    let views = nodes.iter().map(|node| (&*node.name, &node.accounts));
+    let places: Vec<_> = views.chain(hosts.iter().map(|(name, own)| (&**name, own))).chain(cluster).collect();
     let mut findings = if cluster.is_some() { problems(&nodes) } else { Vec::new() };
     let mut differences = accounts::differences(&places);
     if differences.len() > DIFFERENCES_MAX {

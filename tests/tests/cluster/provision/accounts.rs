@@ -6,7 +6,7 @@ use std::path::Path;
 
 /// Gives a view nss-systemd, which the host may lack, and runs a script there.
 fn with_module(cluster: &Cluster, module: &Path, node: u32, script: &str) -> String {
-    let prepare = r"for base in passwd group shadow; do echo $base: files systemd; done > /run/nsswitch; mount --bind /run/nsswitch /etc/nsswitch.conf";
+    let prepare = r"printf '%s systemd\n' 'passwd: files' 'shadow: files' 'group: files [SUCCESS=merge]' > /run/nsswitch; mount --bind /run/nsswitch /etc/nsswitch.conf";
     let libraries = format!("{}/usr/lib/{}-linux-gnu", module.display(), std::env::consts::ARCH);
     view(cluster, node, &format!("{prepare}; export LD_LIBRARY_PATH='{libraries}'; {script}"))
 }
@@ -70,6 +70,69 @@ fn the_machines_own_accounts_are_respected_and_compared() {
     let script = "[ -d /ssi/bob ]; ssi accounts import bob; for n in 1 2; do onnode $n ssi accounts useradd -l u$n & done; wait";
     view(cluster, 1, script);
     assert_eq!(host(cluster, "ssi accounts list | awk 'NR > 1 { print $2 }' | sort -u | wc -l"), "3");
+}
+
+/// Runs a script on node 1 with an /etc of its own, in which `A` is `ssi accounts`, and `code` prints a command's exit code.
+fn with_own_etc(cluster: &Cluster, script: &str) -> String {
+    let prepare = r#"mkdir /run/etc; cp -L /etc/passwd /etc/group /etc/login.defs /run/etc; mount --bind /run/etc /etc
+        A() { ssi accounts "$@"; }; code() { "$@" >&2 && echo 0 || echo $?; }; A enable"#;
+    view(cluster, 1, &format!("{prepare}; {script}")).replace('\n', " ")
+}
+
+#[test]
+fn a_refused_change_leaves_the_account_and_its_home_alone() {
+    let script = r"mkdir /etc/skel2; touch /etc/skel2/work; ln -s /etc /ssi/link; cd /etc; A useradd -l -u 20000 -m -k skel2 ada
+        for home in /etc/ada /ssi/link/ada /ssi /no/such /ssi/home/../ada; do code A usermod -m -d $home ada; done
+        code A usermod -u 20001 -s /bin/../bin/sh ada; code A useradd -l -m -d /etc/svc svc; code A useradd -l -m -k none eve
+        code A useradd -l -o -u 20000 twin; code A usermod -v 1-2 ada; A list | wc -l; stat -c %u /ssi/home/ada/work
+        A usermod -u 20002 -md /ssi/ada ada; stat -c %u /ssi/ada/work; A list | grep -c '20002.* /ssi/ada'";
+    assert_eq!(with_own_etc(&as_root!(1), script), "12 12 12 12 1 1 12 1 4 2 2 20000 20002 1");
+}
+
+#[test]
+fn a_machines_user_cannot_be_changed_and_passes_groups_on_only_by_import() {
+    let script = r"for name in loc old; do useradd -l -G video $name; done; A groupadd lab; A usermod -aG lab old
+        code A usermod -L loc; code A passwd -l loc; code A usermod -G '' loc; code A usermod -rG video loc
+        A import loc; A usermod -L loc 2>&1 | grep -c 'own user loc comes first'; userdel loc
+        sed -i /^old:/d /etc/passwd /etc/group; code A useradd -l old; sed -i '/^video/s/old//' /etc/group; A useradd -l old
+        A list | tail -n 2 | while read name uid gid groups rest; do echo $name:$groups; done";
+    assert_eq!(with_own_etc(&as_root!(1), script), "1 1 1 1 1 1 loc:video old:-");
+}
+
+#[test]
+fn a_user_with_a_process_on_another_node_stays() {
+    let script = "A useradd -l -m -u 20000 ada; onnode 2 setpriv --reuid 20000 sh -c 'sleep 60 > /dev/null 2>&1 &'
+        code A userdel -r ada; code A usermod -md /ssi/eve ada; code A usermod -L ada; ls /ssi/home; code A userdel -f ada";
+    assert_eq!(with_own_etc(&as_root!(2), script), "8 8 0 ada 0");
+}
+
+#[test]
+fn a_password_prompt_delays_and_undoes_no_other_change() {
+    let Some(module) = unpacked("nss-systemd") else { return };
+    let cluster = &as_root!(1);
+    let script = "A useradd -l -G video ada 2>&1 | grep -c SUCCESS=merge; A useradd -l bob; touch /etc/nsswitch.conf; mkfifo /run/prompt
+        for other in bob ada; do
+            (head -c 1 > /dev/null; A passwd -e $other >&2; echo secret; echo secret; cat > /dev/null) < /run/prompt |
+                code A passwd ada 2> /run/prompt
+        done";
+    assert_eq!(with_own_etc(cluster, script), "1 0 1");
+    let script =
+        "getent shadow ada | cut -c-7; getent shadow ada bob | cut -d: -f3; getent group video | grep -o ada";
+    assert_eq!(with_module(cluster, &module, 1, script), "ada:$6$\n0\n0\nada");
+}
+
+#[test]
+#[ignore = "long"]
+fn the_ids_of_a_shared_root_and_of_its_hosts_are_taken() {
+    let cluster = &as_root!(2);
+    super::root::use_on_node_2(cluster, "echo tree:x:4444:0::/: >> etc/passwd", "");
+    let added = host(cluster, "ssi accounts enable; ssi --dir node2 accounts useradd -l -u 4445 ada 2>&1");
+    assert!(added.contains("node2 may lack"), "{added}");
+    refused(cluster, "ssi accounts useradd -l -u 4444 eve", "not unique");
+    view(cluster, 1, "head -n 1 /etc/passwd > /run/passwd; mount --bind /run/passwd /etc/passwd");
+    refused(cluster, "ssi shell -- ssi accounts useradd -l -o -u 1 eve", "(node2's host)");
+    view(cluster, 2, "echo late:x:4445:0::/: >> /etc/passwd");
+    assert!(host(cluster, "ssi doctor || :").contains("uid 4445 is ada (the cluster) or late (node2)"));
 }
 
 #[test]
