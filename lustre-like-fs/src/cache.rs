@@ -269,7 +269,7 @@ impl Cache {
                         self.work_due.notify_one();
                     }
                     let response = result?;
-                    if call.is_durable(&response) {
+                    if call.is_durable(&response) && !self.state().is_synced(call) {
                         Box::pin(self.flush()).await?;
                     }
                     return Ok(Some(MetadataResponse { is_local: true, ..*response }));

@@ -75,6 +75,7 @@ pub struct CacheState {
     flushing_bytes: usize,
     /// Dirty records that the server does not have, so that removing them leaves nothing to flush.
     unborn: HashSet<Vec<u8>>,
+    changed: syncs::ChangedInodes,
     credit: u64,
     pub servers: Vec<NodeId>,
     racks: Racks,
@@ -104,6 +105,7 @@ impl CacheState {
             dirty_bytes: 0,
             flushing_bytes: 0,
             unborn: HashSet::new(),
+            changed: Default::default(),
             credit: 0,
             servers: Vec::new(),
             requests: BTreeMap::new(),
@@ -169,6 +171,7 @@ impl CacheState {
             self.records.inos.start += 1;
             self.insert(ino, Mode::EX, now.steady, CachedInode::complete);
         }
+        self.note_changes(call, &writes);
         let stored = |operation: &crate::wire::OperationId| StoredReply {
             sequence: operation.sequence,
             reply: response.reply.clone(),
@@ -341,6 +344,7 @@ impl CacheState {
             self.log.append(Record { flush_started: true, ..Record::default() });
         }
         self.unborn.clear();
+        self.changed.flushing.extend(self.changed.dirty.drain());
         self.flushing_bytes += std::mem::take(&mut self.dirty_bytes);
         Flush { rows: rows_of(&self.log.contents.flushing) }
     }
@@ -349,5 +353,6 @@ impl CacheState {
     pub fn end_flush(&mut self) {
         self.log.append(Record { flush_ended: true, ..Record::default() });
         self.flushing_bytes = 0;
+        self.changed.flushing.clear();
     }
 }

@@ -229,6 +229,8 @@ impl CacheState {
             SizeAndMtime { size, blocks, mtime: time }
         });
         self.set_extent(ino, extent);
+        // As on ext4, the fsync of a write also commits the earlier changes of other files.
+        self.changed.dirty.insert(ino);
     }
 
     pub fn set_extent(&mut self, ino: u64, extent: Option<SizeAndMtime>) {

@@ -1,12 +1,38 @@
 //! Tells when an fsync may skip the objects that this node has not changed: once all have been synced under an exclusive lock
-//! that is still held.
+//! that is still held. It may skip the flush if the file has only been opened and closed since the last one.
 
 use super::CacheState;
 use crate::cache::records::LockGeneration;
 use crate::client::UntrackedChanges;
+use crate::mds::record;
+use crate::mds::store::Batch;
+use crate::rpc::MetadataCall;
+use crate::wire::NamespaceOp;
 use dlm::Mode;
+use std::collections::HashSet;
+
+/// The inodes that have changed, other than in their handles, since the start of the last complete flush.
+#[derive(Default)]
+pub struct ChangedInodes {
+    pub dirty: HashSet<u64>,
+    pub flushing: HashSet<u64>,
+}
 
 impl CacheState {
+    pub(super) fn note_changes(&mut self, call: &MetadataCall, writes: &Batch) {
+        let is_handle = matches!(call, MetadataCall::OpenForWriting(_) | MetadataCall::Close(_))
+            || matches!(call.verb(), Some(NamespaceOp::Open(_)));
+        if !is_handle {
+            self.changed.dirty.extend(writes.keys().filter_map(|key| record::lock_of(key)));
+        }
+    }
+
+    /// Whether the call is an fsync of a file whose changes the server has.
+    pub fn is_synced(&self, call: &MetadataCall) -> bool {
+        let ChangedInodes { dirty, flushing } = &self.changed;
+        matches!(call, MetadataCall::SyncFile(ino) if !dirty.contains(ino) && !flushing.contains(ino))
+    }
+
     /// Identifies the exclusive lock on the file, if this node holds it.
     pub fn exclusive_lock(&self, ino: u64) -> Option<LockGeneration> {
         self.records.entries.get(&ino).filter(|entry| entry.mode == Mode::EX).map(|entry| entry.generation)

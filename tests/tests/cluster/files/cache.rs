@@ -47,6 +47,22 @@ fn work_in_a_private_directory_needs_no_server_and_survives_restarts() {
 }
 
 #[test]
+fn fsync_commits_only_if_its_file_has_changed() {
+    let cluster = cluster!(1);
+    cluster.ok(1, "mkdir /ssi/d; cd /ssi/d; touch {1..40}; sync .");
+    let flushes = |change: &str| {
+        let before = counter(&cluster, 1, "flushes");
+        let each = format!("f = os.open(n, os.O_WRONLY); {change}; os.fsync(f); os.close(f)");
+        cluster.ok(1, &format!("cd /ssi/d; python3 -c 'import os\nfor n in os.listdir(): {each}'"));
+        counter(&cluster, 1, "flushes") - before
+    };
+    for change in ["os.fchmod(f, 0o600)", "os.write(f, bytes(1))", "os.rename(n, n + chr(95))"] {
+        assert!(flushes(change) >= 40, "{change}");
+    }
+    assert!(flushes("pass") < 40);
+}
+
+#[test]
 fn buffered_writes_survive_a_restart_and_keep_their_time() {
     let cluster = cluster!(3, "--lease=2s", "--failure-timeout=15s");
     keep_one_copy(&cluster);
