@@ -15,6 +15,13 @@ pub const HOSTS: &str = "/etc/hosts";
 /// The view shows the host's /run, so a package's scripts would start and stop the host's services.
 const POLICY: &str =
     "#!/bin/sh\n# Packages start no daemons in a shared root: use `ssi service`.\nexit 101\n";
+const PACKAGE: &str = "Package: ssi-root
+Status: install ok installed
+Maintainer: SSI
+Architecture: all
+Version: 1
+Description: keeps the top-level directories of a shared root
+";
 const LOOKUP_ATTEMPTS: usize = 100;
 
 /// The architecture of a tree's shell.
@@ -114,5 +121,30 @@ pub fn adapt(top: &Path, tree: &Tree, profile: &str, commands: &[&str]) -> Resul
             symlink(Path::new("/run/ssi/bin").join(name), &link).map_err(at(&link))?;
         }
     }
-    make_mount_points(top, tree)
+    make_mount_points(top, tree)?;
+    keep_top_directories(top)
+}
+
+/// With a directory's last package, dpkg removes the directory, such as /opt, and fails on the view's read-only `/`.
+/// So an empty package owns them all.
+fn keep_top_directories(top: &Path) -> Result<(), Error> {
+    let [Ok(status), Ok(list)] =
+        ["status", "info/ssi-root.list"].map(|name| below(top, &format!("/var/lib/dpkg/{name}")))
+    else {
+        return Ok(());
+    };
+    if !status.is_file() || !list.with_file_name("").is_dir() {
+        return Ok(());
+    }
+    let directories =
+        system::entries(top)?.into_iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let names = directories.filter_map(|entry| entry.file_name().into_string().ok());
+    let lines: String = names.filter(|name| !name.contains('\n')).map(|name| format!("/{name}\n")).collect();
+    system::write(&list, lines.as_bytes(), 0o644)?;
+    system::write(&list.with_extension("md5sums"), b"", 0o644)?;
+    let known = fs::read(&status).map_err(at(&status))?;
+    if String::from_utf8_lossy(&known).lines().any(|line| Some(line) == PACKAGE.lines().next()) {
+        return Ok(());
+    }
+    system::write(&status, &[&known, &b"\n"[..], PACKAGE.as_bytes()].concat(), 0o644)
 }

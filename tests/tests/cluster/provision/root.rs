@@ -232,7 +232,7 @@ fn a_package_and_a_user_of_one_node_work_on_another_and_outlive_the_first() {
         restart(cluster, node);
         host(cluster, "ssi fs status --wait");
     }
-    let install = r"cd /tmp; mkdir -p p/DEBIAN p/usr/bin; cp /usr/bin/whoami p/usr/bin/greet; cp /bin/cat p/usr/bin/peek
+    let install = r"cd /tmp; mkdir -p p/DEBIAN p/usr/bin p/opt/greet; cp /usr/bin/whoami p/usr/bin/greet; cp /bin/cat p/usr/bin/peek
         printf 'Package: greet\nVersion: 1\nArchitecture: all\nMaintainer: none\nDescription: test\n' > p/DEBIAN/control
         dpkg-deb -b p; apt-get install -y ./p.deb; setcap cap_dac_read_search+ep /usr/bin/peek; cp -a /usr/bin/peek /ssi
         useradd -m ada; echo 'ada ALL=NOPASSWD: ALL' > /etc/sudoers.d/ada; ssi fs sync";
@@ -242,5 +242,5 @@ fn a_package_and_a_user_of_one_node_work_on_another_and_outlive_the_first() {
     cluster.kill_node(1);
     cluster.wait_state(3, 1, "DOWN", LIMIT);
     assert_eq!(view(cluster, 3, work), "ada\nada\nroot\n1\nno");
-    view(cluster, 2, "dpkg --verify greet; dpkg -r greet; onnode 3 test ! -e /usr/bin/greet");
+    view(cluster, 2, "dpkg --verify greet; dpkg -r greet; dpkg --audit; onnode 3 test ! -e /usr/bin/greet");
 }
