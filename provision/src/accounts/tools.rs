@@ -7,12 +7,14 @@ use super::local;
 use super::machines::Machines;
 use super::record::FILES;
 use super::{Accounts, Invocation, Refusal, Tool, private_etc};
-use crate::error::{Error, at};
+use crate::error::{Error, at, step};
 use crate::wire::Topic;
 use crate::{Client, system};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Output};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Nothing can exist below this. It keeps usermod from changing the owner of a home, for which there is no option.
 const NOWHERE: &str = "/dev/null";
@@ -26,6 +28,7 @@ struct Change<'a> {
     call: &'a Invocation,
     machines: Machines,
     homes: PathBuf,
+    is_interrupted: Arc<AtomicBool>,
 }
 
 /// Runs a tool, and commits what it has changed. Returns its exit status, and where machines' own files override the change.
@@ -34,9 +37,9 @@ pub fn run_tool(client: &Client, call: &Invocation) -> Result<(ExitStatus, Vec<S
     system::require_root()?;
     check_enabled(&client.get()?)?;
     // The private /etc must not stay behind.
-    system::catch_interrupt()?;
+    let is_interrupted = system::catch_interrupt()?;
     let (machines, homes) = (Machines::ask(client)?, client.mount_point()?.join("home"));
-    let change = Change { client, call, machines, homes };
+    let change = Change { client, call, machines, homes, is_interrupted };
     let old = client.get()?;
     let status = if call.tool.reads_input() {
         change.check_subject(&old)?;
@@ -60,6 +63,9 @@ impl Change<'_> {
             let (output, new) = self.run_without_homes(&old)?;
             if output.status.success() {
                 self.check_homes(&old, &new)?;
+                if self.is_interrupted.load(Ordering::Relaxed) {
+                    return Err(step("change the accounts")(ErrorKind::Interrupted));
+                }
                 *current = new.clone();
             }
             Ok((output, old, new))
