@@ -1,6 +1,7 @@
 //! The mounts of the node view, as a daemon outside it reads and changes them.
 
 use crate::sys;
+use pm::init::startup::{PENDING, Stage};
 use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::process::Pid;
 use std::fs::{self, File};
@@ -17,6 +18,8 @@ pub struct NodeView(pub Pid);
 pub struct MountEntry {
     /// The mount point.
     pub point: PathBuf,
+    /// The mounted directory's path in its filesystem, as the kernel spells it.
+    pub root: String,
     /// The filesystem's type.
     pub kind: String,
     /// `MAJOR:MINOR`.
@@ -65,11 +68,9 @@ impl NodeView {
         format!("/proc/{}/root{path}", self.0).into()
     }
 
-    /// Waits until a new view has its root, which would replace earlier mounts.
-    pub async fn root_in_place(self) {
-        while self.path(pm::init::view::root::PENDING).exists() {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
+    /// How far the view's start has got.
+    pub fn stage(self) -> Stage {
+        Stage::read(&self.path(PENDING))
     }
 
     /// All mounts, in the kernel's order.
@@ -79,10 +80,11 @@ impl NodeView {
     pub fn mounts(self) -> io::Result<Vec<MountEntry>> {
         let parse = |line: &str| {
             let mut fields = line.split(' ');
-            let (device, point) = (fields.nth(2)?.into(), fields.nth(1)?);
+            let (device, root, point) = (fields.nth(2)?.into(), fields.next()?.into(), fields.next()?);
             let kind = fields.skip_while(|field| *field != "-").nth(1)?.into();
             Some(MountEntry {
                 point: point.replace(r"\040", " ").replace(r"\134", r"\").into(),
+                root,
                 kind,
                 device,
             })

@@ -1,6 +1,6 @@
 //! The part in `ssid`: serves the settings to commands, and starts the tasks that follow them.
 
-use crate::wire::{Operation, Reply, Request, SERVICE, Stored};
+use crate::wire::{Operation, Reply, Request, SERVICE, Stored, Topic};
 use crate::{Error, Setting, accounts, inquiry, netboot, root};
 use forwarder::NodeView;
 use membership::table::rules::INFO_BYTES_MAX;
@@ -10,6 +10,7 @@ use service::local::{Access, is_administrator};
 use service::{Context, Duplicate};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 const PREFIX: &str = "provision/";
 /// The settings that every user may read.
@@ -36,22 +37,28 @@ pub(crate) struct Daemon {
     pub context: Context,
     pub config: Config,
     pub accounts: Arc<tokio::sync::Mutex<Option<Published>>>,
+    /// Held while the helper for the root runs.
+    pub helper: tokio::sync::Mutex<()>,
+    /// A check on request has failed, which the agent has yet to notice.
+    pub is_root_damaged: AtomicBool,
 }
 
 /// Starts the parts in a daemon.
 ///
 /// # Errors
 /// A name or number is in use.
-pub fn start(context: &Context, config: Config) -> Result<(), Duplicate> {
-    let daemon = Arc::new(Daemon { context: context.clone(), config, accounts: Arc::default() });
+pub fn start(context: &Context, config: Config) -> Result<root::Agent, Duplicate> {
+    let (accounts, helper, is_root_damaged) = Default::default();
+    let daemon = Arc::new(Daemon { context: context.clone(), config, accounts, helper, is_root_damaged });
     inquiry::serve(daemon.clone())?;
     tokio::spawn(accounts::agent::run(daemon.clone()));
     tokio::spawn(netboot::report_image(daemon.clone()));
-    tokio::spawn(root::agent::run(daemon.clone()));
+    let root = root::Agent(daemon.clone());
     context.local.register(SERVICE, Access::Cluster, move |connection| {
         let (daemon, is_privileged) = (daemon.clone(), is_administrator(connection.peer.uid()));
         async move { connection.reply_to_each(|request| daemon.reply(request, is_privileged)).await }
-    })
+    })?;
+    Ok(root)
 }
 
 fn find(records: &Records, key: &str) -> Option<Stored> {
@@ -106,6 +113,9 @@ impl Daemon {
                 }
             }
             Some(Operation::MountPoint(())) => reply.mount_point = self.config.mount.to_string_lossy().into(),
+            Some(Operation::Ask(question)) if question.topic() == Topic::ActiveUsers && !is_privileged => {
+                return Err(Error::NotRoot);
+            }
             Some(Operation::Ask(question)) => reply.reports = inquiry::ask_all(self, question).await,
             None => reply.error = "this ssid is older than the command; run `ssi node reload`".into(),
         }

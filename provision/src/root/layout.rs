@@ -5,15 +5,23 @@ use super::{Placement, Refusal, Tree};
 use crate::error::{Error, at};
 use crate::system;
 use rustix::fs::{Mode, OFlags, ResolveFlags};
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io::Read;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 pub const HOSTS: &str = "/etc/hosts";
 /// The view shows the host's /run, so a package's scripts would start and stop the host's services.
 const POLICY: &str =
     "#!/bin/sh\n# Packages start no daemons in a shared root: use `ssi service`.\nexit 101\n";
+const PACKAGE: &str = "Package: ssi-root
+Status: install ok installed
+Maintainer: SSI
+Architecture: all
+Version: 1
+Description: keeps the top-level directories of a shared root
+";
 const LOOKUP_ATTEMPTS: usize = 100;
 
 /// The architecture of a tree's shell.
@@ -75,8 +83,29 @@ pub fn make_mount_points(top: &Path, tree: &Tree) -> Result<(), Error> {
     Ok(())
 }
 
-/// Adds what a new tree needs in a cluster. `profile` is for login shells.
-pub fn adapt(top: &Path, tree: &Tree, profile: &str) -> Result<(), Error> {
+/// The paths below `top` that the mounts of the tree's nodes rely on.
+pub fn mounted_paths(top: &Path, tree: &Tree) -> Result<BTreeSet<PathBuf>, Error> {
+    let entries = system::entries(top)?.into_iter().filter(|entry| !entry.path().is_symlink());
+    let placed = tree.paths.keys().filter(|path| below(top, path).is_ok());
+    let placed = placed.flat_map(|path| Path::new(&path[1..]).ancestors()).map(PathBuf::from);
+    let all = placed.chain(entries.map(|entry| entry.file_name().into()));
+    Ok(all.filter(|path| path.parent().is_some() && top.join(path).exists()).collect())
+}
+
+/// Checks that excluding `path` leaves out the files that it names.
+pub fn check_excluded(top: &Path, path: &str) -> Result<(), Refusal> {
+    let whole = top.join(&path[1..]);
+    if whole.ancestors().take_while(|each| *each != top).any(Path::is_symlink) {
+        Err(Refusal::Indirect(path.into()))
+    } else if matches!(whole.try_exists(), Ok(false)) {
+        Err(Refusal::NothingToExclude(path.into()))
+    } else {
+        Ok(())
+    }
+}
+
+/// Adds what a new tree needs in a cluster. `profile` is for login shells. SSI's `commands` get links for sudo, which has a PATH of its own.
+pub fn adapt(top: &Path, tree: &Tree, profile: &str, commands: &[&str]) -> Result<(), Error> {
     fs::set_permissions(top, Permissions::from_mode(0o755)).map_err(at(top))?;
     for (path, text, mode) in
         [("/etc/profile.d/ssi.sh", profile, 0o644), ("/usr/sbin/policy-rc.d", POLICY, 0o755)]
@@ -86,5 +115,36 @@ pub fn adapt(top: &Path, tree: &Tree, profile: &str) -> Result<(), Error> {
             system::write(&file, text.as_bytes(), mode)?;
         }
     }
-    make_mount_points(top, tree)
+    for name in commands {
+        if let Some(link) = below(top, &format!("/usr/local/bin/{name}")).ok().filter(|link| !link.exists()) {
+            make_parents(&link)?;
+            symlink(Path::new("/run/ssi/bin").join(name), &link).map_err(at(&link))?;
+        }
+    }
+    make_mount_points(top, tree)?;
+    keep_top_directories(top)
+}
+
+/// With a directory's last package, dpkg removes the directory, such as /opt, and fails on the view's read-only `/`.
+/// So an empty package owns them all.
+fn keep_top_directories(top: &Path) -> Result<(), Error> {
+    let [Ok(status), Ok(list)] =
+        ["status", "info/ssi-root.list"].map(|name| below(top, &format!("/var/lib/dpkg/{name}")))
+    else {
+        return Ok(());
+    };
+    if !status.is_file() || !list.with_file_name("").is_dir() {
+        return Ok(());
+    }
+    let directories =
+        system::entries(top)?.into_iter().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let names = directories.filter_map(|entry| entry.file_name().into_string().ok());
+    let lines: String = names.filter(|name| !name.contains('\n')).map(|name| format!("/{name}\n")).collect();
+    system::write(&list, lines.as_bytes(), 0o644)?;
+    system::write(&list.with_extension("md5sums"), b"", 0o644)?;
+    let known = fs::read(&status).map_err(at(&status))?;
+    if String::from_utf8_lossy(&known).lines().any(|line| Some(line) == PACKAGE.lines().next()) {
+        return Ok(());
+    }
+    system::write(&status, &[&known, &b"\n"[..], PACKAGE.as_bytes()].concat(), 0o644)
 }
