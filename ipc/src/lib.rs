@@ -21,4 +21,4 @@ mod wire;
 
 pub use client::RelayClient;
 pub use relays::{RelayConfig, start_relays};
-pub use system_v::{SystemV, cluster_keys};
+pub use system_v::{SystemV, cluster_keys, install_preload};

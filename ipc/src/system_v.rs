@@ -12,12 +12,14 @@ mod directory;
 mod forward;
 mod kernel;
 mod namespace;
+mod preload;
 mod proxy;
 mod setting;
 mod traps;
 pub mod wire;
 
 pub use callers::Callers;
+pub use preload::install_preload;
 pub use proxy::start_proxy;
 pub use setting::cluster_keys;
 pub use traps::SystemV;

@@ -1,9 +1,10 @@
 //! What the node view does for System V IPC: the ids that its filter traps, and the scope of keys. The `ipc` crate serves the calls.
 
-use crate::sys::kernel_file::read_text;
 use crate::sys::limits;
+use crate::wire::ResourceLimit;
 use base::NodeId;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::ffi::{CStr, CString};
 use std::path::Path;
 
 pub use crate::daemon::syscalls::notify::TrappedCall;
@@ -15,6 +16,8 @@ const NODE_MAX: u32 = i32::MAX as u32 >> NODE_SHIFT;
 pub const CLUSTER_KEYS_FILE: &str = "cluster-keys";
 /// This soft `RLIMIT_RSS`, which Linux ignores, gives a process and its descendants on all nodes cluster-wide keys.
 const CLUSTER_KEYS_LIMIT: u64 = 0x5353_4950 << 30;
+/// In the node view: the library that tasks with cluster-wide keys preload.
+pub const PRELOAD: &str = "/run/ssi/libssi-ipc.so";
 
 /// Calls that are trapped for another node's id.
 pub(crate) const USES: [libc::c_long; 4] =
@@ -55,12 +58,35 @@ pub fn use_cluster_keys() -> std::io::Result<()> {
 
 /// Whether a thread in the caller's pid namespace has cluster-wide keys. `run_dir` has the admin socket.
 pub fn has_cluster_keys(thread: u32, run_dir: &Path) -> bool {
-    run_dir.join(CLUSTER_KEYS_FILE).exists()
-        || has_opted_in(&read_text(format!("/proc/{thread}/limits")).unwrap_or_default())
+    run_dir.join(CLUSTER_KEYS_FILE).exists() || has_own_cluster_keys(thread)
+}
+
+/// Whether it has them from [`use_cluster_keys`].
+pub fn has_own_cluster_keys(thread: u32) -> bool {
+    limits::one(thread, libc::RLIMIT_RSS).as_ref().is_some_and(is_opt_in)
 }
 
 pub(crate) fn has_opted_in(limits: &str) -> bool {
-    limits::in_text(limits)
-        .iter()
-        .any(|limit| (limit.resource, limit.soft) == (libc::RLIMIT_RSS, CLUSTER_KEYS_LIMIT))
+    limits::in_text(limits).iter().any(is_opt_in)
+}
+
+fn is_opt_in(limit: &ResourceLimit) -> bool {
+    (limit.resource, limit.soft) == (libc::RLIMIT_RSS, CLUSTER_KEYS_LIMIT)
+}
+
+/// In the node view: adds [`PRELOAD`] to the environment of a task that is about to start with cluster-wide keys.
+pub(crate) fn add_preload(environment: &mut Vec<&CStr>, limits: &[ResourceLimit]) {
+    const NAME: &[u8] = b"LD_PRELOAD=";
+    if !limits.iter().any(is_opt_in) && !Path::new("/run/ssi/admin").join(CLUSTER_KEYS_FILE).exists() {
+        return;
+    }
+    let earlier = environment.iter().find_map(|variable| variable.to_bytes().strip_prefix(NAME));
+    let mut libraries = Vec::from_iter(earlier.unwrap_or_default().split(|byte| b": ".contains(byte)));
+    libraries.retain(|library| !library.is_empty() && *library != PRELOAD.as_bytes());
+    // It comes last, so that fakeroot's library calls it.
+    libraries.push(PRELOAD.as_bytes());
+    if let Ok(variable) = CString::new([NAME, &libraries.join(&b':')].concat()) {
+        environment.retain(|variable| !variable.to_bytes().starts_with(NAME));
+        environment.push(Box::leak(variable.into_boxed_c_str()));
+    }
 }

@@ -100,7 +100,7 @@ async fn serve(state: StateDir, config: NodeConfig, harmless_ms: u64) -> Result<
         ledger: Some(held.ledger),
         accounts: Some(state.usage_file()),
     };
-    let system_v = super::forwarder::system_v(&state, &config)?;
+    let system_v = super::forwarder::system_v(&state, &config, welcome.fuse_state.is_empty())?;
     let traps = Some(system_v.clone().handler());
     let pm = pm::Pm::start_with(processes, endpoint.clone(), link, membership.watch(), traps)?;
     serve_proc(held.fuse, for_proc, &welcome.fuse_state, &pm)?;

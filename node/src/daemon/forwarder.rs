@@ -34,8 +34,15 @@ pub(super) async fn start(
 }
 
 /// The part of `ssid` that serves System V calls.
-pub(super) fn system_v(state: &StateDir, config: &NodeConfig) -> Result<std::sync::Arc<ipc::SystemV>, Error> {
+pub(super) fn system_v(
+    state: &StateDir,
+    config: &NodeConfig,
+    is_new_view: bool,
+) -> Result<std::sync::Arc<ipc::SystemV>, Error> {
     let view = NodeView(super::init_pid(state).map_err(Error::step("find ssi-init"))?);
+    if is_new_view {
+        ipc::install_preload(view, &config.mount).map_err(Error::step("prepare the node view"))?;
+    }
     let relays = ipc::RelayClient::new(config.node_id(), &state.0, state.admin_socket());
     ipc::SystemV::new(config.node_id(), view, relays, state.run_dir())
         .map_err(Error::step("serve System V calls"))

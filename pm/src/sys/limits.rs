@@ -19,8 +19,11 @@ pub fn of(pid: u32) -> Vec<ResourceLimit> {
 
 /// The hard limit of one resource (`RLIMIT_*`); `u64::MAX` is infinity. `None`: the process is gone.
 pub fn hard(pid: u32, resource: u32) -> Option<u64> {
-    let asked = limit(pid, resource).ok();
-    asked.or_else(|| of(pid).into_iter().find(|limit| limit.resource == resource)).map(|limit| limit.hard)
+    one(pid, resource).map(|limit| limit.hard)
+}
+
+pub(crate) fn one(pid: u32, resource: u32) -> Option<ResourceLimit> {
+    limit(pid, resource).ok().or_else(|| of(pid).into_iter().find(|limit| limit.resource == resource))
 }
 
 /// Parses the text of `/proc/PID/limits`: a header, then one line per resource in numerical order.

@@ -87,9 +87,11 @@ impl ExecVectors {
         let end = std::iter::once(std::ptr::null());
         let script = [SHELL.as_ptr(), std::ptr::null()];
         let arguments = strings(&params.argv).map(CStr::as_ptr);
+        let mut environment = strings(&params.env).collect();
+        crate::system_v::add_preload(&mut environment, &params.limits);
         ExecVectors {
             argv: arguments.clone().chain(end.clone()).collect(),
-            env: strings(&params.env).map(CStr::as_ptr).chain(end.clone()).collect(),
+            env: environment.into_iter().map(CStr::as_ptr).chain(end.clone()).collect(),
             script: script.into_iter().chain(arguments.skip(1)).chain(end).collect(),
         }
     }
@@ -146,11 +148,11 @@ fn checked(step: LaunchStep, result: libc::c_long) -> Result<RawFd, LaunchFailur
 
 fn prepare_and_exec(plan: &LaunchPlan, error_pipe: RawFd) -> LaunchFailure {
     let params = &plan.recipe;
-    // Allocate first: the task's resource limits may prevent it later.
+    let placed =
+        enter_groups(plan).and_then(|()| set_session(plan)).and_then(|()| place_streams(plan, error_pipe));
+    // Allocate now: the task's resource limits may prevent it later.
     let mut vectors = ExecVectors::new(params);
-    let prepared = enter_groups(plan)
-        .and_then(|()| set_session(plan))
-        .and_then(|()| place_streams(plan, error_pipe))
+    let prepared = placed
         .map(|()| wait_for_root())
         .and_then(|()| if params.cluster_resources { mount_cluster_resources() } else { Ok(()) })
         .map(|()| crate::init::mounts::wait(&params.argv))

@@ -53,10 +53,7 @@ fn postgresql_authenticates_the_peer() {
 #[test]
 fn a_fakeroot_session_extends_to_another_node() {
     let cluster = cluster!(2);
-    // fakeroot knows a file by its device number, and nodes on one machine cannot have the same for /ssi.
-    let file = cluster.dir.join("null").display().to_string();
-    let session =
-        format!("ssi view --ipc fakeroot-sysv sh -c 'mknod {file} c 1 3; onnode 2 stat -c %F {file}'");
-    assert_eq!(cluster.ok(1, &session), "character special file");
-    assert_eq!(cluster.ok(2, &format!("stat -c %F {file}")), "regular empty file");
+    let steps = "mknod null c 1 3; onnode 2 chown 5 null; stat -c %u null; onnode 2 find null -type c";
+    assert_eq!(cluster.ok(1, &format!("cd /ssi; ssi view --ipc fakeroot-sysv sh -c '{steps}'")), "5\nnull");
+    assert_eq!(cluster.ok(2, "stat -c %F /ssi/null"), "regular empty file");
 }

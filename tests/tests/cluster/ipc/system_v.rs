@@ -164,6 +164,20 @@ fn keys_and_listings_are_per_node_unless_asked_for() {
 }
 
 #[test]
+fn ftok_of_a_shared_file_is_the_same_wherever_keys_are_cluster_wide() {
+    let cluster = cluster!(2);
+    let key = |node, prefix: &str, path: &str| {
+        let script = format!("import ctypes; print(hex(ctypes.CDLL(None).ftok(b'{path}', 7)))");
+        cluster.ok(node, &format!("{prefix} python3 -c \"{script}\""))
+    };
+    assert_eq!([1, 2].map(|node| key(node, "ssi view --ipc", "/ssi")), ["0x7c80001"; 2]);
+    assert_eq!(key(1, "ssi view --ipc", "/usr"), key(1, "", "/usr"));
+    assert_eq!(key(1, "ssi view --ipc", "/ssi/missing"), "-0x1");
+    assert_eq!(cluster.ok(1, "echo $LD_PRELOAD; ssi cluster ipc-keys cluster >/dev/null"), "");
+    assert_eq!(key(2, "", "/ssi"), "0x7c80001");
+}
+
+#[test]
 #[ignore = "long"]
 fn an_idle_proxy_goes_and_a_lost_node_is_undone_and_removed() {
     let cluster = cluster!(3, QUICK_DETECTION);
