@@ -22,12 +22,18 @@ pub struct RelayClient {
     node: NodeId,
     socket: PathBuf,
     admin_socket: PathBuf,
+    runtime: tokio::runtime::Handle,
 }
 
 impl RelayClient {
-    /// Does nothing until the first order.
+    /// Does nothing until the first order. Needs a runtime.
     pub fn new(node: NodeId, state_dir: &Path, admin_socket: PathBuf) -> RelayClient {
-        RelayClient { node, socket: state_dir.join(wire::SOCKET), admin_socket }
+        RelayClient {
+            node,
+            socket: state_dir.join(wire::SOCKET),
+            admin_socket,
+            runtime: tokio::runtime::Handle::current(),
+        }
     }
 
     /// For tasks that may be repeated. Waits while `ssid` restarts.
@@ -44,6 +50,10 @@ impl RelayClient {
                 _ => return Err(Errno::IO),
             }
         }
+    }
+
+    pub(crate) fn order_blocking(&self, task: Task) -> Result<()> {
+        self.runtime.block_on(self.order(task)).map(drop)
     }
 
     pub(crate) fn connect(&self) -> io::Result<base::Client> {

@@ -10,6 +10,7 @@
 mod blocking;
 mod client;
 mod fifo;
+mod injections;
 mod inodes;
 mod peer;
 mod relays;
@@ -17,6 +18,7 @@ mod slots;
 mod socket;
 mod sys;
 mod system_v;
+mod tracee;
 mod wire;
 
 pub use client::RelayClient;

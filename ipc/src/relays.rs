@@ -1,8 +1,9 @@
 //! The part in `ssi-forward`: passes the daemons' orders and other nodes' calls to each kind of IPC.
 
+use crate::injections::Injections;
 use crate::inodes::Inodes;
 use crate::peer::{Answer, Call, Handle, LOST, Peer, Resource};
-use crate::system_v::{Callers, start_proxy};
+use crate::system_v::{Callers, Holds, start_proxy};
 use crate::wire::{self, Operation, Order, Reply, Request, Task};
 use crate::{fifo, socket};
 use base::{FrameReader, NodeId, encode_frame};
@@ -40,6 +41,8 @@ pub(crate) struct Relays {
     pub inodes: Inodes,
     pub sockets: socket::RelayTable,
     pub callers: Callers,
+    pub injections: Injections,
+    holds: Holds,
     fifos: tokio::sync::OnceCell<Arc<fifo::Mount>>,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
 }
@@ -50,9 +53,10 @@ pub(crate) struct Relays {
 /// The socket for the daemons cannot be bound.
 pub fn start_relays(transport: Transport, config: RelayConfig) -> io::Result<Arc<dyn Extension>> {
     let RelayConfig { view, state_dir, shared } = config;
-    let (sockets, callers, fifos, peers) = Default::default();
+    let (sockets, callers, injections, holds, fifos, peers) = Default::default();
     let inodes = Inodes::new(view.path(&shared.to_string_lossy()));
-    let relays = Arc::new(Relays { transport, view, inodes, sockets, callers, fifos, peers });
+    let relays =
+        Arc::new(Relays { transport, view, inodes, sockets, callers, injections, holds, fifos, peers });
     tokio::spawn(relays.clone().accept(listen(&state_dir.join(wire::SOCKET))?));
     Ok(relays)
 }
@@ -104,9 +108,7 @@ impl Relays {
 
     async fn obey(self: &Arc<Self>, task: Task, stream: &mut UnixStream) -> io::Result<()> {
         match task {
-            Task::RelaySocket(inode) => {
-                reply(stream, socket::relay(self, inode).await.map(|()| Reply::default())).await?
-            }
+            Task::RelaySocket(inode) => confirm(stream, socket::relay(self, inode).await).await?,
             Task::FifoPath(inode) => {
                 let mount = self.fifos.get_or_try_init(|| fifo::Mount::start(self.clone())).await;
                 reply(stream, mount.and_then(|mount| mount.add(inode)).map(Reply::data)).await?;
@@ -119,6 +121,22 @@ impl Relays {
             Task::Interrupt(trap) => self.callers.interrupt(trap),
             Task::Delivered(trap) => self.callers.settle(trap, true),
             Task::Abandoned(trap) => self.callers.settle(trap, false),
+            Task::Map(map) => {
+                confirm(stream, self.injections.start(map.thread, move |caller| map.complete(caller)).await)
+                    .await?
+            }
+            Task::Unmap(unmap) => {
+                confirm(
+                    stream,
+                    self.injections.start(unmap.thread, move |caller| unmap.complete(caller)).await,
+                )
+                .await?
+            }
+            Task::Hold(id) => confirm(stream, self.holds.hold(self.view, id).await).await?,
+            Task::Release(id) => {
+                self.holds.release(id);
+                confirm(stream, Ok(())).await?;
+            }
         }
         Ok(())
     }
@@ -126,6 +144,10 @@ impl Relays {
 
 async fn reply(stream: &mut UnixStream, result: Result<Reply>) -> io::Result<()> {
     stream.write_all(&encode_frame(&result.unwrap_or_else(Reply::failed))).await
+}
+
+async fn confirm(stream: &mut UnixStream, result: Result<()>) -> io::Result<()> {
+    reply(stream, result.map(|()| Reply::default())).await
 }
 
 impl Resource for Relays {

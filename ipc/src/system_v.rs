@@ -1,4 +1,4 @@
-//! System V queues and semaphores.
+//! System V queues, semaphores and shared memory.
 //!
 //! ```text
 //!  program --seccomp--> traps (ssid) --> callers (ssi-forward) --fabric--> proxy (the host's ssi-forward) --> kernel
@@ -11,6 +11,7 @@ mod callers;
 mod directory;
 mod forward;
 mod kernel;
+mod memory;
 mod namespace;
 mod preload;
 mod proxy;
@@ -19,6 +20,7 @@ mod traps;
 pub mod wire;
 
 pub use callers::Callers;
+pub use memory::Holds;
 pub use preload::install_preload;
 pub use proxy::start_proxy;
 pub use setting::cluster_keys;

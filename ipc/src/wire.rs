@@ -1,6 +1,6 @@
 //! The messages between forwarders, and from a daemon to its forwarder. Forwarders outlive upgrades, so these may only gain fields.
 
-use crate::system_v::wire::{Forward, SystemCall};
+use crate::system_v::wire::{Forward, Map, SystemCall, Unmap};
 use bytes::Bytes;
 use forwarder::extension::Credentials;
 use prost::{Message, Oneof};
@@ -168,7 +168,7 @@ pub struct FifoIo {
 /// From a daemon to its forwarder, after a `ServiceHello`. The forwarder sends a [`Reply`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Order {
-    #[prost(oneof = "Task", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "Task", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub task: Option<Task>,
 }
 
@@ -189,6 +189,15 @@ pub enum Task {
     /// The caller has died without it.
     #[prost(fixed64, tag = "6")]
     Abandoned(u64),
+    #[prost(message, tag = "7")]
+    Map(Map),
+    #[prost(message, tag = "8")]
+    Unmap(Unmap),
+    /// Attaches the anchor of the segment with this id.
+    #[prost(int32, tag = "9")]
+    Hold(i32),
+    #[prost(int32, tag = "10")]
+    Release(i32),
 }
 
 /// A socket or FIFO of the shared filesystem.

@@ -38,10 +38,12 @@ pub struct Instruction {
 const LOAD: u16 = 0x20; // BPF_LD | BPF_W | BPF_ABS
 const JUMP_EQUAL: u16 = 0x15; // BPF_JMP | BPF_JEQ | BPF_K
 const JUMP_GREATER_EQUAL: u16 = 0x35; // BPF_JMP | BPF_JGE | BPF_K
+const JUMP_SET: u16 = 0x45; // BPF_JMP | BPF_JSET | BPF_K
 const RETURN: u16 = 0x06; // BPF_RET | BPF_K
 
 const ALLOW: u32 = 0x7fff_0000;
 const NOTIFY: u32 = 0x7fc0_0000;
+const INVALID: u32 = 0x0005_0000 | libc::EINVAL as u32;
 
 // struct seccomp_data: nr, arch, instruction pointer, six arguments of 64 bits.
 const NR: u32 = 0;
@@ -148,6 +150,8 @@ pub const NATIVE: u32 = 0x5353_494e;
 pub const NATIVE_ARGUMENT: u32 = 5;
 
 const FOREIGN_ID_STEPS: u8 = 5;
+const SEGMENT_ID_STEPS: u8 = 2;
+const COMPAT_STEPS: u8 = 9 + SEGMENT_ID_STEPS;
 
 /// Where a jump goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -283,9 +287,41 @@ impl ProgramBuilder {
             self.jump(JUMP_GREATER_EQUAL, first, Notify, Next);
             self.foreign_id(node);
         }
-        for number in system_v::GETS {
+        for number in system_v::ALWAYS {
             self.jump(JUMP_EQUAL, number as u32, Notify, Next);
         }
+        const SHM_STAT: u32 = 13;
+        self.jump(JUMP_EQUAL, libc::SYS_shmat as u32, Skip(4), Next);
+        self.jump(JUMP_EQUAL, libc::SYS_shmctl as u32, Next, Skip(4 + SEGMENT_ID_STEPS));
+        self.plain(LOAD, argument(1));
+        self.jump(JUMP_GREATER_EQUAL, SHM_STAT + 3, Skip(1), Next);
+        self.jump(JUMP_GREATER_EQUAL, SHM_STAT, Notify, Next);
+        self.plain(LOAD, argument(0));
+        self.segment_id(Notify);
+    }
+
+    /// Emits `SEGMENT_ID_STEPS` instructions that allow the call unless the loaded id is a cluster-wide segment's.
+    fn segment_id(&mut self, then: JumpTarget) {
+        self.jump(JUMP_GREATER_EQUAL, 1 << system_v::NODE_SHIFT, JumpTarget::Next, JumpTarget::Allow);
+        self.jump(JUMP_SET, system_v::SEGMENT_MARK.cast_unsigned(), then, JumpTarget::Allow);
+    }
+
+    /// Emits `COMPAT_STEPS` instructions that refuse a 32-bit program's `shmat` of a cluster-wide segment, which would get other memory.
+    fn emit_compat(&mut self) {
+        use JumpTarget::{Allow, Next, Skip};
+        const SHMAT: u32 = if cfg!(target_arch = "x86_64") { 397 } else { 305 };
+        const IPC: u32 = 117;
+        const IPC_SHMAT: u32 = 21;
+        self.plain(LOAD, NR);
+        self.jump(JUMP_EQUAL, SHMAT, Skip(5), Next);
+        self.jump(JUMP_EQUAL, IPC, Next, Allow);
+        self.plain(LOAD, argument(0));
+        self.jump(JUMP_EQUAL, IPC_SHMAT, Next, Allow);
+        self.plain(LOAD, argument(1));
+        self.jump(JUMP_EQUAL, 0, Allow, Skip(1));
+        self.plain(LOAD, argument(0));
+        self.segment_id(Next);
+        self.plain(RETURN, INVALID);
     }
 
     /// Emits `FOREIGN_ID_STEPS` instructions that trap the call if its first argument is another node's System V id.
@@ -336,7 +372,8 @@ impl ProgramBuilder {
 pub fn program(regions: PidRegions, node: NodeId) -> Vec<Instruction> {
     let mut draft = ProgramBuilder::default();
     draft.plain(LOAD, ARCH);
-    draft.jump(JUMP_EQUAL, NATIVE_ARCH, JumpTarget::Next, JumpTarget::Allow);
+    draft.jump(JUMP_EQUAL, NATIVE_ARCH, JumpTarget::Skip(COMPAT_STEPS), JumpTarget::Next);
+    draft.emit_compat();
     draft.plain(LOAD, NR);
     draft.jump(JUMP_GREATER_EQUAL, X32_BIT, JumpTarget::Allow, JumpTarget::Next);
     draft.emit_system_v(node);
@@ -383,6 +420,7 @@ mod tests {
                 RETURN => return i.operand,
                 JUMP_EQUAL => a == i.operand,
                 JUMP_GREATER_EQUAL => a >= i.operand,
+                JUMP_SET => a & i.operand != 0,
                 other => panic!("unknown operation {other:#x}"),
             };
             pc += usize::from(if holds { i.when_true } else { i.when_false });
@@ -507,6 +545,22 @@ mod tests {
             assert_eq!(verdict(libc::SYS_semctl, &[0, 0, command]), (18..=20).contains(&command));
         }
         assert!(verdict(libc::SYS_msgget, &[]) && verdict(libc::SYS_semget, &[]));
+    }
+
+    #[test]
+    fn only_cluster_wide_segments_are_trapped_or_refused() {
+        for (id, is_shared) in [(5, false), (1 << 14, false), (3 << 23, false), (2 << 23 | 1 << 14, true)] {
+            assert_eq!(
+                [libc::SYS_shmat, libc::SYS_shmctl].map(|number| verdict(number, &[id])),
+                [is_shared; 2]
+            );
+            let compat = run(&node_two(), 0x4000_0003, 117, [21, id as u64, 0, 0, 0, 0]);
+            assert_eq!(compat, if is_shared { INVALID } else { ALLOW });
+        }
+        assert_eq!(
+            Vec::from_iter((0..24).filter(|command| verdict(libc::SYS_shmctl, &[0, *command]))),
+            [13, 14, 15]
+        );
     }
 
     #[test]

@@ -12,6 +12,8 @@ pub use crate::daemon::syscalls::notify::TrappedCall;
 /// An id has its host's number from this bit on. With 0 there, it is node-local.
 pub const NODE_SHIFT: u32 = 23;
 const NODE_MAX: u32 = i32::MAX as u32 >> NODE_SHIFT;
+/// The id of a cluster-wide segment also has this bit. The kernel reaches such indexes only with over 10,000 segments.
+pub const SEGMENT_MARK: i32 = 1 << 14;
 /// While this file exists beside the admin socket, all processes have cluster-wide keys.
 pub const CLUSTER_KEYS_FILE: &str = "cluster-keys";
 /// This soft `RLIMIT_RSS`, which Linux ignores, gives a process and its descendants on all nodes cluster-wide keys.
@@ -26,14 +28,16 @@ pub(crate) const USES: [libc::c_long; 4] =
 pub(crate) const CONTROLS: [(libc::c_long, u32, u32); 2] =
     [(libc::SYS_msgctl, 1, 11), (libc::SYS_semctl, 2, 18)];
 /// Calls that are always trapped.
-pub(crate) const GETS: [libc::c_long; 2] = [libc::SYS_msgget, libc::SYS_semget];
+pub(crate) const ALWAYS: [libc::c_long; 4] =
+    [libc::SYS_msgget, libc::SYS_semget, libc::SYS_shmget, libc::SYS_shmdt];
 
 /// Takes a trapped call over. It must not block.
 pub type Handler = Box<dyn Fn(TrappedCall) + Send + Sync>;
 
 pub(crate) fn is_call(number: u32) -> bool {
     USES.into_iter()
-        .chain(GETS)
+        .chain(ALWAYS)
+        .chain([libc::SYS_shmat, libc::SYS_shmctl])
         .chain(CONTROLS.map(|(number, ..)| number))
         .any(|known| known == number.into())
 }

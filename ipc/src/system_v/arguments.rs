@@ -10,6 +10,11 @@ pub const SEMAPHORES_MAX: u64 = 65_536;
 pub const MSG_TYPE_BYTES: usize = 8;
 pub const TIMEOUT_BYTES: usize = 16;
 pub const SEM_STAT_ANY: i32 = 20;
+pub const SHM_STAT_ANY: i32 = 15;
+const SHM_STAT: i32 = 13;
+const SHM_INFO: i32 = 14;
+/// Of `shm_info`.
+const SHM_INFO_BYTES: usize = 48;
 const MSG_STAT_ANY: i32 = 13;
 const MSG_COPY: i32 = 0o40_000;
 const OPERATION_BYTES: usize = size_of::<libc::sembuf>();
@@ -42,6 +47,8 @@ impl SystemCall {
                 (Function::Semop, args[1], u64::from(args[2] as u32), 0, 0)
             }
             libc::SYS_semctl => (Function::Semctl, args[3], 0, args[1], args[2]),
+            libc::SYS_shmat => (Function::Shmat, args[1], 0, 0, args[2]),
+            libc::SYS_shmctl => (Function::Shmctl, args[2], 0, 0, args[1]),
             _ => return None,
         };
         let call = SystemCall {
@@ -58,7 +65,11 @@ impl SystemCall {
 
     /// A command that takes no input.
     pub fn control(kind: Kind, id: i32, command: i32) -> SystemCall {
-        let function = if kind == Kind::Queue { Function::Msgctl } else { Function::Semctl };
+        let function = match kind {
+            Kind::Queue => Function::Msgctl,
+            Kind::Semaphores => Function::Semctl,
+            Kind::Memory => Function::Shmctl,
+        };
         SystemCall {
             function: function.into(),
             id,
@@ -70,22 +81,36 @@ impl SystemCall {
 
     /// Asks for the highest index in use.
     pub fn info(kind: Kind) -> SystemCall {
-        SystemCall::control(kind, 0, if kind == Kind::Queue { libc::MSG_INFO } else { libc::SEM_INFO })
+        let command = match kind {
+            Kind::Queue => libc::MSG_INFO,
+            Kind::Semaphores => libc::SEM_INFO,
+            Kind::Memory => SHM_INFO,
+        };
+        SystemCall::control(kind, 0, command)
     }
 
     pub fn kind(&self) -> Kind {
-        if matches!(self.function(), Function::Semop | Function::Semctl) {
-            Kind::Semaphores
-        } else {
-            Kind::Queue
+        match self.function() {
+            Function::Msgsnd | Function::Msgrcv | Function::Msgctl => Kind::Queue,
+            Function::Semop | Function::Semctl => Kind::Semaphores,
+            Function::Shmat | Function::Shmdt | Function::Shmctl => Kind::Memory,
         }
     }
 
     pub fn is_info(&self) -> bool {
-        matches!(
-            (self.function(), self.command),
-            (Function::Msgctl, libc::MSG_INFO) | (Function::Semctl, libc::SEM_INFO)
-        )
+        let info = SystemCall::info(self.kind());
+        (self.function, self.command) == (info.function, info.command)
+    }
+
+    pub fn takes_segment_index(&self) -> bool {
+        self.function() == Function::Shmctl && matches!(self.command, SHM_STAT | SHM_STAT_ANY)
+    }
+
+    /// Whether it may concern a cluster-wide segment.
+    pub fn names_segment(&self) -> bool {
+        let ignores_id =
+            self.is_info() || (self.function(), self.command) == (Function::Shmctl, libc::IPC_INFO);
+        self.kind() == Kind::Memory && self.id > 0 && self.id & pm::system_v::SEGMENT_MARK != 0 && !ignores_id
     }
 
     pub fn covers_all_semaphores(&self) -> bool {
@@ -107,7 +132,7 @@ impl SystemCall {
 
     /// How many bytes the kernel reads, and at most writes.
     pub fn buffer_bytes(&self) -> Result<(usize, usize)> {
-        use Function::{Msgctl, Msgrcv, Msgsnd, Semctl, Semop};
+        use Function::{Msgctl, Msgrcv, Msgsnd, Semctl, Semop, Shmctl};
         let count = self.count as usize;
         Ok(match (self.function(), self.command) {
             (Msgsnd | Msgrcv, _) if self.count > MESSAGE_BYTES_MAX => return Err(Errno::INVAL),
@@ -123,7 +148,11 @@ impl SystemCall {
             (Semctl, libc::IPC_INFO | libc::SEM_INFO) => (0, size_of::<libc::seminfo>()),
             (Semctl, libc::SETALL) => (2 * count, 0),
             (Semctl, libc::GETALL) => (0, 2 * count),
+            (Shmctl, libc::IPC_SET) => (size_of::<libc::shmid_ds>(), 0),
+            (Shmctl, libc::IPC_STAT | SHM_STAT | SHM_STAT_ANY) => (0, size_of::<libc::shmid_ds>()),
+            (Shmctl, SHM_INFO) => (0, SHM_INFO_BYTES),
             (Semctl, libc::GETPID | libc::GETVAL | libc::GETNCNT | libc::GETZCNT | libc::SETVAL)
+            | (Shmctl, libc::SHM_LOCK | libc::SHM_UNLOCK)
             | (_, libc::IPC_RMID) => (0, 0),
             _ => return Err(Errno::INVAL),
         })
@@ -207,7 +236,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn no_argument_asks_for_a_larger_buffer_than_a_message(function in 0..5, count: u64, shift in 0..64, command in 0..24) {
+        fn no_argument_asks_for_a_larger_buffer_than_a_message(function in 0..8, count: u64, shift in 0..64, command in 0..24) {
             let call = SystemCall { function, count: count >> shift, command, ..SystemCall::default() };
             let (input, output) = call.buffer_bytes().unwrap_or_default();
             assert!(input.max(output) <= MSG_TYPE_BYTES + MESSAGE_BYTES_MAX as usize);

@@ -25,6 +25,8 @@ fn status(thread: u32) -> Option<String> {
 pub struct Caller {
     pub thread: u32,
     pub process: i32,
+    /// The process's id in the cluster.
+    pub pid: i32,
     pub credentials: Credentials,
 }
 
@@ -37,11 +39,12 @@ impl Caller {
         let process = field("Tgid:")?.next()?.parse().ok()?;
         let (uid, gid) = (field("Uid:")?.nth(1)?.parse().ok()?, field("Gid:")?.nth(1)?.parse().ok()?);
         let groups = field("Groups:")?.filter_map(|group| group.parse().ok()).collect();
+        let pid = field("NStgid:")?.nth(1).and_then(|pid| pid.parse().ok()).unwrap_or(0);
         let mut capabilities = u64::from_str_radix(field("CapEff:")?.next()?, 16).ok()?;
         if capabilities != 0 && namespace_of(thread, "user") != *USER_NAMESPACE {
             capabilities = 0;
         }
-        Some(Caller { thread, process, credentials: Credentials { uid, gid, groups, capabilities } })
+        Some(Caller { thread, process, pid, credentials: Credentials { uid, gid, groups, capabilities } })
     }
 
     pub fn sees_cluster(&self) -> bool {

@@ -1,6 +1,7 @@
 //! Cluster-wide keys and listings. There is no name server: the nodes' kernels are asked, and a lock keeps two from creating one key.
 
-use super::namespace::Namespace;
+use super::memory::{Attachments, Segments};
+use super::namespace::{Inside, Namespace};
 use super::setting::Setting;
 use super::wire::{Found, Get, Kind, Query};
 use crate::wire::Reply;
@@ -24,65 +25,100 @@ pub struct Directory {
     pub locks: dlm::Handle,
     pub namespace: Arc<Namespace>,
     pub setting: Setting,
+    pub segments: Arc<Segments>,
+    pub attachments: Arc<Attachments>,
 }
 
 impl Directory {
     pub async fn answer(self: Arc<Self>, query: Query) -> Found {
-        let kind = query.list();
-        let ids = match query {
-            Query { find: Some(get), .. } => self.get_here(get).await.map(|id| vec![id]),
-            Query { list: Some(_), .. } => {
-                let namespace = self.namespace.clone();
-                self.namespace
-                    .spawn(move |inside| namespace.list(inside?, kind))
-                    .await
-                    .unwrap_or(Err(Errno::IO))
-            }
-            Query { reloads_setting: true, .. } => {
-                self.setting.reload().await.map(|_| Vec::new()).map_err(|_| Errno::IO)
-            }
-            _ => Err(Errno::AGAIN),
-        };
-        match ids {
-            Ok(ids) => Found {
-                errno: 0,
-                ids: ids.into_iter().filter(|id| self.namespace.is_reachable(*id)).collect(),
-            },
-            Err(errno) => Found { errno: errno.raw_os_error(), ids: Vec::new() },
-        }
+        self.answer_here(query)
+            .await
+            .unwrap_or_else(|errno| Found { errno: errno.raw_os_error(), ..Found::default() })
     }
 
-    async fn get_here(&self, get: Get) -> Result<i32> {
-        let namespace = self.namespace.clone();
-        self.namespace.spawn(move |inside| namespace.get(inside?, &get)).await.map_err(|_| Errno::IO)?
+    async fn answer_here(self: &Arc<Self>, query: Query) -> Result<Found> {
+        let kind = query.find.as_ref().map_or(query.list(), Get::kind);
+        let reachable =
+            |ids: Vec<i32>| ids.into_iter().filter(|id| self.namespace.is_reachable(kind, *id)).collect();
+        let mut found = Found::default();
+        match query {
+            Query { find: Some(get), .. } => {
+                // A node-local object must not fail the call with its size or permissions.
+                found.ids = reachable(vec![
+                    self.get_here(Get { count: 0, bytes: 0, flags: 0, ..get.clone() }).await?,
+                ]);
+                if !found.ids.is_empty() {
+                    found.ids = reachable(vec![self.get_here(get).await?]);
+                }
+            }
+            Query { list: Some(_), .. } => {
+                found.ids = reachable(self.inside(move |own, inside| own.namespace.list(inside, kind)).await?)
+            }
+            Query { reloads_setting: true, .. } => _ = self.setting.reload().await.map_err(|_| Errno::IO)?,
+            Query { segment: Some(call), .. } => {
+                let reply = self.inside(move |own, inside| own.segments.execute(inside, &call)).await?;
+                (found.ids, found.status) = (vec![reply.value as i32], reply.data);
+            }
+            Query { destroy: Some(id), .. } => {
+                self.inside(move |own, inside| own.segments.destroy(inside, id)).await?
+            }
+            Query { lists_attachments: true, .. } => {
+                found.ids = self.inside(|own, _| Ok(own.attachments.all())).await?
+            }
+            _ => return Err(Errno::AGAIN),
+        }
+        Ok(found)
+    }
+
+    /// Runs `work` on a thread in the view's IPC namespace.
+    pub async fn inside<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Directory, Inside) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let own = self.clone();
+        self.namespace.spawn(move |inside| work(&own, inside?)).await.map_err(|_| Errno::IO)?
+    }
+
+    async fn get_here(self: &Arc<Self>, get: Get) -> Result<i32> {
+        self.inside(move |own, inside| match get.kind() {
+            Kind::Memory if get.may_create() => own.segments.create(inside, &get),
+            _ => own.namespace.get(inside, &get),
+        })
+        .await
     }
 
     /// Waits until every other node has replied or is DOWN.
-    pub async fn ask_others(&self, query: Query) -> Vec<Result<Vec<i32>>> {
+    pub async fn ask_others(self: &Arc<Self>, query: Query) -> Vec<Result<Vec<i32>>> {
         let mut others = Vec::from_iter(self.context.view().lives().map(|(node, ..)| node));
         others.retain(|node| *node != self.namespace.node);
         let mut calls = Vec::new();
         for node in others {
             calls.push(self.ask(node, &query));
         }
-        join_all(calls).await
+        join_all(calls).await.into_iter().map(|found| Ok(found?.ids)).collect()
     }
 
-    async fn ask(&self, node: NodeId, query: &Query) -> Result<Vec<i32>> {
-        let mut refused: Option<Instant> = None;
+    /// A node that is DOWN finds nothing.
+    pub async fn ask(self: &Arc<Self>, node: NodeId, query: &Query) -> Result<Found> {
+        if node == self.namespace.node {
+            return self.answer_here(query.clone()).await;
+        }
+        let (mut refused, mut limit) = (None::<Instant>, CALL_TIMEOUT);
         loop {
-            match self.context.call::<Found>(node, SYSTEM_V_OBJECTS, query, CALL_TIMEOUT).await {
+            let start = Instant::now();
+            match self.context.call::<Found>(node, SYSTEM_V_OBJECTS, query, limit).await {
                 Ok(Found { errno: libc::EAGAIN, .. }) => {}
-                Ok(Found { errno, ids }) => {
-                    return Reply { errno, ..Reply::default() }.checked().map(|_| ids);
+                Ok(found) => {
+                    return Reply { errno: found.errno, ..Reply::default() }.checked().map(|_| found);
                 }
-                Err(Error::Down(_)) => return Ok(Vec::new()),
+                Err(Error::Down(_)) => return Ok(Found::default()),
                 Err(Error::Fabric(_, fabric::Error::Refused { why: fabric::Refusal::NoService, .. })) => {
                     if refused.get_or_insert_with(Instant::now).elapsed() > START_UP_MAX {
-                        return Ok(Vec::new());
+                        return Ok(Found::default());
                     }
                 }
-                Err(_) => refused = None,
+                // A node with many processes needs long to list its attachments.
+                Err(_) => (refused, limit) = (None, limit.max(2 * start.elapsed())),
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -94,7 +130,17 @@ impl Directory {
         Ok(lists.into_iter().collect::<Result<Vec<_>>>()?.concat())
     }
 
+    /// A segment's id for each attachment in the cluster.
+    pub async fn attached(self: &Arc<Self>) -> Result<Vec<i32>> {
+        let query = Query { lists_attachments: true, ..Query::default() };
+        let (own, others) = tokio::join!(self.answer_here(query.clone()), self.ask_others(query));
+        Ok(others.into_iter().chain([Ok(own?.ids)]).collect::<Result<Vec<_>>>()?.concat())
+    }
+
     pub async fn get(self: Arc<Self>, get: Get) -> Result<i32> {
+        if get.key == libc::IPC_PRIVATE {
+            return self.get_here(get).await;
+        }
         match self.find(&get).await {
             Err(Errno::NOENT) if get.may_create() => {}
             found => return found,
@@ -110,11 +156,12 @@ impl Directory {
     }
 
     /// Programs with per-node keys may have created the key on several nodes. Then this node's counts, or else the lowest node's.
-    async fn find(&self, get: &Get) -> Result<i32> {
+    async fn find(self: &Arc<Self>, get: &Get) -> Result<i32> {
         const EXCLUSIVE: i32 = libc::IPC_CREAT | libc::IPC_EXCL;
         let is_exclusive = get.flags & EXCLUSIVE == EXCLUSIVE;
-        let (count, flags) = if is_exclusive { (0, 0) } else { (get.count, get.flags & !EXCLUSIVE) };
-        let lookup = Get { count, flags, ..get.clone() };
+        let (count, bytes, flags) =
+            if is_exclusive { (0, 0, 0) } else { (get.count, get.bytes, get.flags & !EXCLUSIVE) };
+        let lookup = Get { count, bytes, flags, ..get.clone() };
         let mut found = self.get_here(lookup.clone()).await;
         if found == Err(Errno::NOENT) {
             let replies = self.ask_others(Query { find: Some(lookup), ..Query::default() }).await;

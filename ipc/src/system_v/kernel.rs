@@ -23,6 +23,7 @@ pub fn get(get: &Get) -> Result<i32> {
         match get.kind() {
             Kind::Queue => libc::msgget(get.key, get.flags),
             Kind::Semaphores => libc::semget(get.key, get.count, get.flags),
+            Kind::Memory => libc::shmget(get.key, get.bytes as usize, get.flags),
         }
     };
     checked(id).map(|_| id)
@@ -56,9 +57,29 @@ pub fn execute(call: &SystemCall) -> Result<Reply> {
                 libc::syscall(libc::SYS_semctl, id, selector, command, call.value)
             }
             Function::Semctl => libc::syscall(libc::SYS_semctl, id, selector, command, pointer),
+            Function::Shmctl => libc::syscall(libc::SYS_shmctl, id, command, pointer),
+            Function::Shmat | Function::Shmdt => return Err(Errno::NOSYS),
         }
     })?;
     let written =
         &buffer[..if function == Function::Msgrcv { MSG_TYPE_BYTES + value as usize } else { output }];
     Ok(Reply { value, ..Reply::data(call.portable(written)) })
+}
+
+/// A segment that is attached to this process, and never read or written.
+pub struct Attachment(u64);
+
+impl Attachment {
+    pub fn new(id: i32, flags: i32) -> Result<Attachment> {
+        let flags = flags & (libc::SHM_RDONLY | libc::SHM_EXEC);
+        // SAFETY: the kernel chooses a free address.
+        checked(unsafe { libc::syscall(libc::SYS_shmat, id, 0u64, flags) }).map(Attachment)
+    }
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        // SAFETY: nothing refers to the memory.
+        unsafe { libc::syscall(libc::SYS_shmdt, self.0) };
+    }
 }

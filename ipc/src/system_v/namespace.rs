@@ -1,5 +1,6 @@
 //! `ssid`'s access to the node view's IPC namespace.
 
+use super::arguments::SHM_STAT_ANY;
 use super::caller::namespace_of;
 use super::kernel;
 use super::wire::{Get, Kind, SystemCall};
@@ -8,7 +9,7 @@ use base::NodeId;
 use forwarder::NodeView;
 use forwarder::extension::Credentials;
 use parking_lot::Mutex;
-use pm::system_v::{first_id, host_of};
+use pm::system_v::{SEGMENT_MARK, first_id, host_of};
 use rustix::io::{Errno, Result};
 use std::cell::OnceCell;
 use std::io;
@@ -16,7 +17,8 @@ use std::path::PathBuf;
 use tokio::task::JoinHandle;
 
 /// The bits of an id below its sequence number.
-const INDEX_BITS: u32 = 15;
+pub const INDEX_BITS: u32 = 15;
+const NEXT_SEGMENT_ID: &str = "/proc/sys/kernel/shm_next_id";
 
 thread_local! {
     static ENTERED: OnceCell<Result<()>> = const { OnceCell::new() };
@@ -67,16 +69,14 @@ impl Namespace {
     }
 
     /// Makes the call for its caller. A new object's id names this node, if the kernel lets us choose it.
-    pub fn get(&self, _: Inside, get: &Get) -> Result<i32> {
+    pub fn get(&self, inside: Inside, get: &Get) -> Result<i32> {
         let mut serial = self.serial.lock();
         let next_id = format!("/proc/sys/kernel/{}_next_id", name(get.kind()));
         // A program such as CRIU may have chosen the id itself.
         let is_chosen = || std::fs::read(&next_id).is_ok_and(|id| id != b"-1\n");
         if let Some(first) = first_id(self.node).filter(|_| get.may_create() && !is_chosen()) {
-            *serial = serial.wrapping_add(1);
             // The kernel takes the first free index from this one on.
-            let [sequence, index] = serial.to_le_bytes().map(u32::from);
-            let id = first | sequence << INDEX_BITS | index;
+            let id = next_id_from(first, &mut serial);
             if let Err(error) = std::fs::write(&next_id, id.to_string()) {
                 static WARNED: std::sync::Once = std::sync::Once::new();
                 WARNED.call_once(|| {
@@ -84,17 +84,46 @@ impl Namespace {
                 });
             }
         }
-        if get.caller == self.own {
-            return kernel::get(get);
+        self.as_caller(inside, &get.caller, || kernel::get(get))
+    }
+
+    pub fn free_segment_id(&self, _: Inside) -> Result<i32> {
+        let start =
+            next_id_from(first_id(self.node).ok_or(Errno::NOSPC)?, &mut self.serial.lock()).cast_signed();
+        let is_free =
+            |id: &i32| kernel::execute(&SystemCall::control(Kind::Memory, *id, SHM_STAT_ANY)).is_err();
+        (start | SEGMENT_MARK..=start | ((1 << INDEX_BITS) - 1)).find(is_free).ok_or(Errno::NOSPC)
+    }
+
+    /// The new segment has another id if a program has created one at the same moment.
+    pub fn create_anchor(&self, inside: Inside, get: &Get, id: i32) -> Result<i32> {
+        std::fs::write(NEXT_SEGMENT_ID, id.to_string()).map_err(|error| {
+            tracing::warn!("cannot choose the id of a cluster-wide segment: {error}");
+            Errno::NOSPC
+        })?;
+        self.as_caller(inside, &get.caller, || kernel::get(get))
+            .inspect_err(|_| _ = std::fs::write(NEXT_SEGMENT_ID, "0"))
+    }
+
+    pub fn as_caller<T>(
+        &self,
+        _: Inside,
+        caller: &Credentials,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        // A change of credentials clears the whole process's flag.
+        static DUMPABLE: Mutex<()> = Mutex::new(());
+        if *caller == self.own {
+            return work();
         }
-        let dumpable = rustix::process::dumpable_behavior()?;
-        let id = assume(&get.caller).and_then(|()| kernel::get(get));
+        let (_alone, dumpable) = (DUMPABLE.lock(), rustix::process::dumpable_behavior()?);
+        let result = assume(caller).and_then(|()| work());
         if let Err(errno) = assume(&self.own) {
             tracing::error!("a thread cannot get its credentials back: {errno}");
             std::process::abort();
         }
         let _ = rustix::process::set_dumpable_behavior(dumpable);
-        id
+        result
     }
 
     pub fn list(&self, _: Inside, kind: Kind) -> Result<Vec<i32>> {
@@ -102,8 +131,8 @@ impl Namespace {
         Ok(table.lines().filter_map(|row| row.split_ascii_whitespace().nth(1)?.parse().ok()).collect())
     }
 
-    pub fn is_reachable(&self, id: i32) -> bool {
-        host_of(id) == Some(self.node)
+    pub fn is_reachable(&self, kind: Kind, id: i32) -> bool {
+        host_of(id) == Some(self.node) && (kind != Kind::Memory || id & SEGMENT_MARK != 0)
     }
 }
 
@@ -113,9 +142,16 @@ impl Get {
     }
 }
 
+fn next_id_from(first: u32, serial: &mut u16) -> u32 {
+    *serial = serial.wrapping_add(1);
+    let [sequence, index] = serial.to_le_bytes().map(u32::from);
+    first | sequence << INDEX_BITS | index
+}
+
 fn name(kind: Kind) -> &'static str {
     match kind {
         Kind::Queue => "msg",
         Kind::Semaphores => "sem",
+        Kind::Memory => "shm",
     }
 }

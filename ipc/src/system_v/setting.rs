@@ -76,7 +76,7 @@ pub async fn serve(directory: Arc<Directory>, mut connection: Connection) {
     let _ = connection.send(&Scope { error, is_cluster: result.ok() }).await;
 }
 
-async fn change(directory: &Directory, wanted: bool) -> io::Result<bool> {
+async fn change(directory: &Arc<Directory>, wanted: bool) -> io::Result<bool> {
     let (table, mut transaction) = (&directory.setting.table, Transaction::default());
     let seen = table.read().await.map_err(io::Error::other)?.version(RECORD);
     transaction.put(RECORD, seen, &wanted);

@@ -3,15 +3,18 @@
 use super::caller::Caller;
 use super::directory::Directory;
 use super::forward::Forwarding;
-use super::namespace::{Inside, Namespace};
+use super::memory::{Attachments, SegmentCalls, Segments, sweep_periodically};
+use super::namespace::{INDEX_BITS, Inside, Namespace};
 use super::setting::{self, Setting};
 use super::wire::{Get, Kind, SystemCall};
 use crate::client::RelayClient;
+use crate::relays::RelayConfig;
 use base::NodeId;
-use forwarder::NodeView;
 use parking_lot::Mutex;
 use pm::sys::notify::Response;
-use pm::system_v::{CLUSTER_KEYS_FILE, Handler, TrappedCall, has_cluster_keys, host_of};
+use pm::system_v::{
+    CLUSTER_KEYS_FILE, Handler, SEGMENT_MARK, TrappedCall, has_cluster_keys, has_own_cluster_keys, host_of,
+};
 use rustix::io::{Errno, Result};
 use service::local::Access;
 use service::{Context, Duplicate};
@@ -42,6 +45,8 @@ struct Listing {
 pub struct SystemV {
     namespace: Arc<Namespace>,
     relays: RelayClient,
+    segments: Arc<Segments>,
+    attachments: Arc<Attachments>,
     run_dir: PathBuf,
     runtime: tokio::runtime::Handle,
     directory: OnceLock<Arc<Directory>>,
@@ -71,19 +76,36 @@ impl SystemV {
     /// The daemon cannot read its own credentials.
     pub fn new(
         node: NodeId,
-        view: NodeView,
+        RelayConfig { view, state_dir, shared }: RelayConfig,
         relays: RelayClient,
         run_dir: PathBuf,
     ) -> io::Result<Arc<SystemV>> {
         let namespace = Arc::new(Namespace::new(node, view, WAITS_MAX + SPARE_THREADS)?);
         let (runtime, waits) = (tokio::runtime::Handle::current(), Semaphore::new(WAITS_MAX));
+        let mount = view.path(&shared.to_string_lossy());
+        let segments = Arc::new(Segments::new(namespace.clone(), relays.clone(), &state_dir, &mount));
+        let attachments = Arc::new(Attachments::new(view, &state_dir, &shared));
         let (directory, listings) = Default::default();
-        Ok(Arc::new(SystemV { namespace, relays, run_dir, runtime, directory, waits, listings }))
+        Ok(Arc::new(SystemV {
+            namespace,
+            relays,
+            segments,
+            attachments,
+            run_dir,
+            runtime,
+            directory,
+            waits,
+            listings,
+        }))
     }
 
     /// For `pm`, which receives the calls.
     pub fn handler(self: Arc<Self>) -> Handler {
         Box::new(move |trap| {
+            if self.is_node_local_memory(&trap) {
+                trap.respond(Response::Continue);
+                return;
+            }
             let own = self.clone();
             self.namespace.spawn(move |inside| match own.serve(inside, &trap) {
                 Ok(Outcome::Native) => _ = trap.respond(Response::Continue),
@@ -111,7 +133,10 @@ impl SystemV {
             locks,
             namespace: self.namespace.clone(),
             setting,
+            segments: self.segments.clone(),
+            attachments: self.attachments.clone(),
         });
+        tokio::spawn(sweep_periodically(directory.clone()));
         let own = self.directory.get_or_init(|| directory.clone()).clone();
         context.serve(service::numbers::SYSTEM_V_OBJECTS, move |_, query| own.clone().answer(query))?;
         context.local.register(setting::SERVICE, Access::Cluster, move |connection| {
@@ -119,7 +144,29 @@ impl SystemV {
         })
     }
 
+    /// A quick test that spares most users of shared memory a thread.
+    fn is_node_local_memory(&self, trap: &TrappedCall) -> bool {
+        let (thread, number, arguments) = (trap.call.pid, trap.call.nr.into(), trap.call.args);
+        match number {
+            libc::SYS_shmdt => !self.attachments.may_exist(),
+            // MPI libraries need their private segments in real memory, so the cluster's setting leaves those alone.
+            libc::SYS_shmget if arguments[0] as i32 == libc::IPC_PRIVATE => !has_own_cluster_keys(thread),
+            libc::SYS_shmget => !has_cluster_keys(thread, &self.run_dir),
+            libc::SYS_shmctl => {
+                arguments[0] as i32 & SEGMENT_MARK == 0 && !has_cluster_keys(thread, &self.run_dir)
+            }
+            _ => false,
+        }
+    }
+
     fn serve(&self, inside: Result<Inside>, trap: &TrappedCall) -> Result<Outcome> {
+        if libc::SYS_shmdt == i64::from(trap.call.nr) {
+            let Some((id, extents)) = self.attachments.at(trap.call.pid, trap.call.args[0]) else {
+                return Ok(Outcome::Native);
+            };
+            let caller = Caller::of(trap.call.pid).ok_or(Errno::SRCH)?;
+            return self.on_segment(trap, &caller, |calls| calls.detach(id, extents));
+        }
         let caller = Caller::of(trap.call.pid).filter(|caller| self.namespace.contains(caller.thread));
         let Some((inside, caller)) = inside.ok().zip(caller) else { return Ok(Outcome::Native) };
         let Some((mut call, pointers)) = SystemCall::from_registers(trap.call.nr.into(), trap.call.args)
@@ -127,7 +174,7 @@ impl SystemV {
             return self.get(inside, trap, &caller);
         };
         if call.is_info() && call.id >= 0 && self.has_cluster_keys(&caller) {
-            let listing = self.list(&caller, call.kind())?;
+            let listing = self.list(inside, &caller, call.kind())?;
             let info = super::kernel::execute(&SystemCall::info(call.kind()))?;
             if trap.is_waiting() {
                 caller.write(pointers.buffer, info.data.into())?;
@@ -136,14 +183,17 @@ impl SystemV {
         }
         // Of the calls without a node in their id, only those that take an index are trapped.
         if host_of(call.id).is_none() && self.has_cluster_keys(&caller) {
-            call.id = self.listed(&caller, call.kind(), call.id)?.unwrap_or(call.id);
+            call.id = self.listed(inside, &caller, call.kind(), call.id)?.unwrap_or(call.id);
         }
         let is_other_node =
             |host| host != self.namespace.node && self.directory.wait().context.view().node(host).is_some();
-        if !host_of(call.id).is_some_and(is_other_node)
-            || !caller.sees_cluster()
-            || self.namespace.has(inside, call.kind(), call.id)
-        {
+        let host = host_of(call.id).unwrap_or(self.namespace.node);
+        let is_remote =
+            is_other_node(host) && caller.sees_cluster() && !self.namespace.has(inside, call.kind(), call.id);
+        if call.names_segment() && (is_remote || host == self.namespace.node) {
+            return self.on_segment(trap, &caller, |calls| calls.run(call, pointers.buffer));
+        }
+        if !is_remote || call.kind() == Kind::Memory {
             return Ok(Outcome::Native);
         }
         let _waiting = self.waits.try_acquire().map_err(|_| Errno::NOMEM)?;
@@ -153,21 +203,42 @@ impl SystemV {
         Ok(Outcome::Answered)
     }
 
+    fn on_segment(
+        &self,
+        trap: &TrappedCall,
+        caller: &Caller,
+        work: impl FnOnce(SegmentCalls) -> Result<Response>,
+    ) -> Result<Outcome> {
+        let _waiting = self.waits.try_acquire().map_err(|_| Errno::NOMEM)?;
+        let (directory, relays, runtime) = (self.directory.wait(), &self.relays, &self.runtime);
+        trap.respond(work(SegmentCalls { directory, relays, runtime, trap, caller })?);
+        Ok(Outcome::Answered)
+    }
+
     fn has_cluster_keys(&self, caller: &Caller) -> bool {
         has_cluster_keys(caller.thread, &self.run_dir) && caller.sees_cluster()
     }
 
     fn get(&self, inside: Inside, trap: &TrappedCall, caller: &Caller) -> Result<Outcome> {
         let [key, second, third, ..] = trap.call.args.map(|argument| argument as i32);
-        let (kind, count, flags) = match libc::c_long::from(trap.call.nr) {
-            libc::SYS_msgget => (Kind::Queue, 0, second),
-            _ => (Kind::Semaphores, second, third),
+        let (kind, count, bytes, flags) = match libc::c_long::from(trap.call.nr) {
+            libc::SYS_msgget => (Kind::Queue, 0, 0, second),
+            libc::SYS_semget => (Kind::Semaphores, second, 0, third),
+            _ => (Kind::Memory, 0, trap.call.args[1], third),
         };
-        let get = Get { kind: kind.into(), key, count, flags, caller: caller.credentials.clone() };
-        let is_shared = key != libc::IPC_PRIVATE && self.has_cluster_keys(caller);
+        let get = Get {
+            kind: kind.into(),
+            key,
+            count,
+            bytes,
+            flags,
+            caller: caller.credentials.clone(),
+            pid: caller.pid,
+        };
+        let is_shared = (key != libc::IPC_PRIVATE || kind == Kind::Memory) && self.has_cluster_keys(caller);
         let id = match trap.is_waiting() {
             true if is_shared => self.wait_for(self.directory.wait().clone().get(get))?,
-            true if get.may_create() => self.namespace.get(inside, &get)?,
+            true if get.may_create() && kind != Kind::Memory => self.namespace.get(inside, &get)?,
             _ => return Ok(Outcome::Native),
         };
         Ok(Outcome::Value(id as u64))
@@ -181,9 +252,14 @@ impl SystemV {
         self.runtime.block_on(self.runtime.spawn(work)).map_err(|_| Errno::IO)?
     }
 
-    fn list(&self, caller: &Caller, kind: Kind) -> Result<Arc<Listing>> {
-        let ids = self.wait_for(self.directory.wait().clone().list(kind))?;
-        let last_local = super::kernel::execute(&SystemCall::info(kind))?.value;
+    fn list(&self, inside: Inside, caller: &Caller, kind: Kind) -> Result<Arc<Listing>> {
+        let mut ids = self.wait_for(self.directory.wait().clone().list(kind))?;
+        // Anchors have high indexes, up to which a reader should not have to count.
+        let is_anchor = |id: &i32| kind == Kind::Memory && self.namespace.is_reachable(kind, *id);
+        let (anchors, local): (Vec<_>, Vec<_>) =
+            self.namespace.list(inside, kind)?.into_iter().partition(is_anchor);
+        let last_local = local.into_iter().map(|id| id as u64 % (1 << INDEX_BITS)).max().unwrap_or(0);
+        ids.extend(anchors);
         let (listing, mut listings) =
             (Arc::new(Listing { reader: (caller.process, kind), last_local, ids }), self.listings.lock());
         listings.retain(|earlier| earlier.reader != listing.reader);
@@ -193,10 +269,10 @@ impl SystemV {
     }
 
     /// The id of another node's object that has this index for the caller.
-    fn listed(&self, caller: &Caller, kind: Kind, index: i32) -> Result<Option<i32>> {
+    fn listed(&self, inside: Inside, caller: &Caller, kind: Kind, index: i32) -> Result<Option<i32>> {
         let known =
             self.listings.lock().iter().find(|listing| listing.reader == (caller.process, kind)).cloned();
-        let listing = known.map_or_else(|| self.list(caller, kind), Ok)?;
+        let listing = known.map_or_else(|| self.list(inside, caller, kind), Ok)?;
         let position = u64::try_from(index).ok().and_then(|index| index.checked_sub(listing.last_local + 1));
         Ok(position.and_then(|position| listing.ids.get(position as usize)).copied())
     }

@@ -44,7 +44,8 @@ pub(super) fn system_v(
         ipc::install_preload(view, &config.mount).map_err(Error::step("prepare the node view"))?;
     }
     let relays = ipc::RelayClient::new(config.node_id(), &state.0, state.admin_socket());
-    ipc::SystemV::new(config.node_id(), view, relays, state.run_dir())
+    let places = ipc::RelayConfig { view, state_dir: state.0.clone(), shared: config.mount.clone() };
+    ipc::SystemV::new(config.node_id(), places, relays, state.run_dir())
         .map_err(Error::step("serve System V calls"))
 }
 

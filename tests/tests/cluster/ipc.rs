@@ -1,6 +1,7 @@
 //! One IPC space.
 
 mod fifos;
+mod memory;
 mod programs;
 mod sockets;
 mod system_v;

@@ -72,6 +72,20 @@ def values(semaphores):
     return struct.unpack_from("2h", buffer)
 
 
+SHM_RDONLY, SHM_RND, SHM_REMAP = 0o10000, 0o20000, 0o40000
+libc.shmat.restype = ctypes.c_long
+
+
+def word(address):
+    return ctypes.c_long.from_address(address)
+
+
+def segment_status(segment):
+    """The size, the creator's and the last user's pid, and the number of attachments."""
+    c("shmctl", segment, IPC_STAT, buffer)
+    return struct.unpack_from("q24x2iq", buffer, 48)
+
+
 def patiently(function, *arguments):
     while True:
         try:

@@ -21,7 +21,7 @@ pub struct View {
     /// Which CPUs, memory and load the command sees.
     #[arg(long, value_enum, default_value_t)]
     resources: ResourceScope,
-    /// Make the keys of System V queues and semaphores cluster-wide; ipcs and `ipcrm -a` then cover all nodes.
+    /// Make System V keys and new shared memory cluster-wide; ipcs and `ipcrm -a` then cover all nodes.
     #[arg(long)]
     ipc: bool,
     /// Name or number of the node to run on [default: the local node].
