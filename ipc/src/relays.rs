@@ -40,6 +40,7 @@ pub(crate) struct Relays {
     pub view: NodeView,
     pub inodes: Inodes,
     pub sockets: socket::RelayTable,
+    pub removals: socket::Removals,
     pub callers: Callers,
     pub injections: Injections,
     holds: Holds,
@@ -53,10 +54,20 @@ pub(crate) struct Relays {
 /// The socket for the daemons cannot be bound.
 pub fn start_relays(transport: Transport, config: RelayConfig) -> io::Result<Arc<dyn Extension>> {
     let RelayConfig { view, state_dir, shared } = config;
-    let (sockets, callers, injections, holds, fifos, peers) = Default::default();
+    let (sockets, removals, callers, injections, holds, fifos, peers) = Default::default();
     let inodes = Inodes::new(view.path(&shared.to_string_lossy()));
-    let relays =
-        Arc::new(Relays { transport, view, inodes, sockets, callers, injections, holds, fifos, peers });
+    let relays = Arc::new(Relays {
+        transport,
+        view,
+        inodes,
+        sockets,
+        removals,
+        callers,
+        injections,
+        holds,
+        fifos,
+        peers,
+    });
     tokio::spawn(relays.clone().accept(listen(&state_dir.join(wire::SOCKET))?));
     Ok(relays)
 }
@@ -154,7 +165,7 @@ impl Resource for Relays {
     fn answer(self: Arc<Self>, call: Call) -> Answer {
         Box::pin(async move {
             match call.operation {
-                Operation::OpenAddress(ino) => socket::open_address(&self, call.handle, ino).await,
+                Operation::OpenAddress(ino) => socket::open_address(self, call.handle, ino).await,
                 Operation::OpenFifo(open) => fifo::open(&self, call.handle, open, call.cancelled).await,
                 Operation::SystemV(_) => start_proxy(self.view, call).await,
                 _ => Err(Errno::BADF),

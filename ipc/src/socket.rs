@@ -4,8 +4,10 @@ mod address;
 mod connection;
 mod messages;
 mod relay;
+mod removals;
 mod substitute;
 mod terminal;
 
 pub use address::open_address;
 pub use relay::{RelayTable, relay};
+pub use removals::Removals;

@@ -22,7 +22,7 @@ pub struct Request {
     pub number: u64,
     #[prost(fixed64, tag = "3")]
     pub handle: u64,
-    #[prost(oneof = "Operation", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
+    #[prost(oneof = "Operation", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18")]
     pub operation: Option<Operation>,
 }
 
@@ -64,6 +64,9 @@ pub enum Operation {
     /// The first creates the handle, for a proxy.
     #[prost(message, tag = "17")]
     SystemV(SystemCall),
+    /// Waits until a datagram socket's server is gone.
+    #[prost(message, tag = "18")]
+    AwaitEnd(()),
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -13,21 +13,28 @@ use rustix::io::{Errno, Result};
 use rustix::net::{self, AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The kernel reports to nobody that a datagram socket is closed while it has its name.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Address {
     inode: OwnedFd,
     kind: SocketType,
     /// Connected to the server, if it takes datagrams.
     datagrams: Option<Socket>,
+    removals: Option<watch::Receiver<()>>,
 }
 
-pub async fn open_address(relays: &Relays, handle: Handle, ino: u64) -> Result<Reply> {
+pub async fn open_address(relays: Arc<Relays>, handle: Handle, ino: u64) -> Result<Reply> {
     let inode = relays.inodes.pin(ino).await?;
-    let address = briefly(|| {
+    let address = briefly(move || {
         let kind = probe(&inode)?;
         let datagrams =
             (kind == SocketType::DGRAM).then(|| Socket::new(connect(&inode, kind)?)).transpose()?;
-        Ok(Address { inode, kind, datagrams })
+        let removals = datagrams.is_some().then(|| relays.removals.watch(&inode));
+        Ok(Address { inode, kind, datagrams, removals })
     });
     let address = Arc::new(address.await?);
     handle.insert(address.clone())?;
@@ -55,11 +62,27 @@ fn connect(inode: &OwnedFd, kind: SocketType) -> Result<OwnedFd> {
     Ok(socket)
 }
 
+impl Address {
+    async fn await_end(self: Arc<Self>) -> Result<()> {
+        let mut removals = self.removals.clone().ok_or(Errno::PROTO)?;
+        loop {
+            let own = self.clone();
+            if let Err(Errno::CONNREFUSED | Errno::NOENT | Errno::STALE) =
+                briefly(move || connect(&own.inode, own.kind)).await
+            {
+                return Ok(());
+            }
+            let _ = tokio::time::timeout(PROBE_INTERVAL, removals.changed()).await;
+        }
+    }
+}
+
 impl Resource for Address {
     fn answer(self: Arc<Self>, call: Call) -> Answer {
         Box::pin(async move {
             match call.operation {
                 Operation::Probe(()) => briefly(move || probe(&self.inode).map(drop)).await?,
+                Operation::AwaitEnd(()) => self.await_end().await?,
                 Operation::Connect(Connect { connection, client }) => {
                     // The client's kernel has checked the permission, with capabilities that a socket does not tell.
                     let client = Credentials { capabilities: u64::MAX, ..client };

@@ -60,6 +60,7 @@ async fn run(relays: Arc<Relays>, inode: Inode, mut waiters: mpsc::UnboundedRece
                 biased;
                 _ = relay.forward() => {}
                 _ = relay.watch_server(&mut waiters) => {}
+                _ = relay.address.call(Operation::AwaitEnd(()), Bytes::new()), if relay.kind == SocketType::DGRAM => {}
             }
         }
         Err(errno) => _ = first.send(Err(errno)),

@@ -50,6 +50,23 @@ fn datagrams_and_packets_keep_their_bounds_and_order() {
 }
 
 #[test]
+fn a_connected_sender_is_refused_once_its_server_has_closed_or_restarted() {
+    let cluster = cluster!(2);
+    let (mut server, mut client) = (Program::on(&cluster, 2), Program::on(&cluster, 1));
+    server.run("d = serve('d', SOCK_DGRAM)");
+    let restart = "os.unlink('d'); d = serve('d', SOCK_DGRAM)";
+    for end in [restart, &format!("d.close(); {restart}"), "d.close()"] {
+        client.run("d = connect('d', SOCK_DGRAM); d.send(b'x')");
+        server.expect("d.recv(9)", "b'x'");
+        server.run(end);
+        ssi_tests::wait_until("the relay ends", std::time::Duration::from_secs(5), || {
+            client.python.eval("'/bind-' in open('/proc/net/unix').read()") == "False"
+        });
+        client.expect("d.send(b'y')", "ECONNREFUSED");
+    }
+}
+
+#[test]
 fn each_side_sees_the_other_user_and_the_mode_applies() {
     if !has_other_users() {
         return;
