@@ -16,7 +16,6 @@ use rustix::net::{self, SocketAddrUnix, SocketType};
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -76,7 +75,8 @@ struct Relay {
     address: Handle,
     socket: Socket,
     kind: SocketType,
-    is_connecting: AtomicBool,
+    /// Held while the host connects.
+    connecting: tokio::sync::Mutex<()>,
 }
 
 impl Relay {
@@ -96,7 +96,7 @@ impl Relay {
             Ok(socket)
         };
         let socket = Socket::new(on_thread(&Event::default(), bind).await?)?;
-        Ok(Relay { address, socket, kind, is_connecting: AtomicBool::new(false) })
+        Ok(Relay { address, socket, kind, connecting: tokio::sync::Mutex::default() })
     }
 
     /// Ends when the server is gone, or the relay is idle. One for datagrams stays, because programs may be connected to it.
@@ -104,14 +104,12 @@ impl Relay {
         loop {
             let mut batch = Vec::new();
             let is_idle = timeout(IDLE_TIME, waiters.recv_many(&mut batch, BACKLOG as usize)).await.is_err();
-            if is_idle && self.kind != SocketType::DGRAM && !self.is_connecting.load(Relaxed) {
+            if is_idle && self.kind != SocketType::DGRAM && self.connecting.try_lock().is_ok() {
                 return Ok(());
             }
             if let Err(errno) = self.address.call(Operation::Probe(()), Bytes::new()).await {
                 // The server may have accepted one last connection, whose reply is still under way.
-                while self.is_connecting.load(Relaxed) {
-                    sleep(ACCEPT_RETRY_DELAY).await;
-                }
+                drop(self.connecting.lock().await);
                 return Err(errno);
             }
             batch.into_iter().for_each(|waiter| _ = waiter.send(Ok(())));
@@ -151,10 +149,9 @@ impl Relay {
             (Credentials { uid, gid, groups, capabilities: 0 }, self.address.peer.new_handle()?);
         // The server may speak before the reply arrives.
         let (connection, closed) = Connection::insert(handle.clone(), socket)?;
-        self.is_connecting.store(true, Relaxed);
+        let _connecting = self.connecting.lock().await;
         let connect = Operation::Connect(Connect { connection: handle.id.0, client });
         let result = self.address.call(connect, Bytes::new()).await;
-        self.is_connecting.store(false, Relaxed);
         match result {
             Ok(_) => connection.start(closed),
             Err(_) => drop(tokio::spawn(handle.close())),

@@ -89,7 +89,8 @@ impl Substitute {
     async fn pump(self: Arc<Self>, disconnected: Event) -> Result<()> {
         while disconnected.unless(self.opened.notified()).await.is_some() {
             while self.flush().await? {
-                let _ = tokio::time::timeout(INPUT_DELAY, sys::ready(&self.master, Interest::READABLE)).await;
+                let limit = if self.told.lock().await.1 { Duration::MAX } else { INPUT_DELAY };
+                let _ = tokio::time::timeout(limit, sys::ready(&self.master, Interest::READABLE)).await;
             }
         }
         Ok(())

@@ -6,6 +6,8 @@ use std::time::Duration;
 /// A caller that has sent its request may not be asleep yet.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 const ATTEMPTS_MAX: usize = 5_000;
+/// It usually only needs the processor back.
+const YIELDS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SystemCall {
@@ -23,8 +25,9 @@ impl SystemCall {
             return SystemCall::Other;
         }
         let path = processes.procfs().join(format!("{thread}/syscall"));
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX {
             match std::fs::read_to_string(&path).unwrap_or_default() {
+                text if text.starts_with("running") && attempt < YIELDS_MAX => std::thread::yield_now(),
                 text if text.starts_with("running") => tokio::time::sleep(RETRY_DELAY).await,
                 text => return SystemCall::parse(&text).unwrap_or(SystemCall::Unknown),
             }
