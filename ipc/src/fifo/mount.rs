@@ -1,8 +1,8 @@
 //! The mount whose files stand in for other nodes' FIFOs. Each open gets a file with a random name, which only a caller that has
 //! reached the FIFO's own name learns.
 
-use super::disguise;
 use super::remote::RemoteFifo;
+use super::{attributes, disguise};
 use crate::peer::{Event, LOST};
 use crate::relays::Relays;
 use crate::sys;
@@ -27,7 +27,9 @@ const OPEN_FLAGS: u32 = open_flags::DIRECT_IO | open_flags::STREAM | open_flags:
 type Respond = Box<dyn FnOnce(Reply) + Send>;
 
 struct Name {
-    fifo: Inode,
+    host: NodeId,
+    /// The FIFO's, as last seen.
+    attr: Attr,
     created: Instant,
     opens: usize,
 }
@@ -77,12 +79,14 @@ impl Mount {
 
     /// Returns the path of a new file for `fifo`.
     pub fn add(&self, fifo: Inode) -> Result<String> {
+        let Inode { ino, host, uid, gid, mode } = fifo;
+        let attr = Attr { ino, uid, gid, mode, nlink: 1, ..Attr::default() };
         let (id, mut names) = (sys::random()?, self.names.lock());
         names.retain(|_, name| name.opens > 0 || name.created.elapsed() < NAME_LIFETIME);
         if names.len() >= NAMES_MAX {
             return Err(Errno::NFILE);
         }
-        names.insert(id, Name { fifo, created: Instant::now(), opens: 0 });
+        names.insert(id, Name { host: NodeId(host), attr, created: Instant::now(), opens: 0 });
         Ok(format!("{PATH}/{id}"))
     }
 
@@ -92,17 +96,34 @@ impl Mount {
         if id == fuse::ROOT_ID {
             return Some(root);
         }
-        let Inode { ino, uid, gid, .. } = self.names.lock().get(&id)?.fifo;
-        Some(Attr { ino, uid, gid, mode: disguise::MODE, size: 1, ..root })
+        Some(Attr {
+            mode: disguise::MODE,
+            size: 1,
+            blksize: root.blksize,
+            ..self.names.lock().get(&id)?.attr
+        })
     }
 
     fn is_open(&self, id: u64) -> bool {
         self.names.lock().get(&id).is_some_and(|name| name.opens > 0)
     }
 
-    fn stat(&self, Header { nodeid, pid, .. }: Header, reply: Reply) {
-        let mode = self.names.lock().get(&nodeid).map(|name| name.fifo.mode);
-        let Some((attr, mode)) = self.attr(nodeid).zip(mode) else { return reply.error(Errno::STALE) };
+    /// Answers GETATTR, or SETATTR with `set`, of an open file.
+    async fn stat(self: Arc<Self>, header: Header, set: Option<fuse::SetAttr>, reply: Reply) {
+        let Header { nodeid, pid, .. } = header;
+        let update = async {
+            let known = self.names.lock().get(&nodeid).ok_or(Errno::STALE)?.attr;
+            let real =
+                attributes::update(&self.relays.inodes, known, set.map(|set| (set, credentials(&header))))
+                    .await?;
+            self.names.lock().get_mut(&nodeid).ok_or(Errno::STALE)?.attr = real;
+            self.attr(nodeid).map(|attr| (attr, real.mode)).ok_or(Errno::STALE)
+        };
+        let (attr, mode) = match update.await {
+            Ok((attr, _)) if set.is_some() => return reply.attr(&attr, Duration::ZERO),
+            Ok(found) => found,
+            Err(errno) => return reply.error(errno),
+        };
         // The kernel then passes the reply on, but keeps its own size.
         let _ = self.notifier.invalidate_attributes(nodeid);
         let (device, reply) = (self.device, move || reply.attr(&Attr { size: 0, ..attr }, Duration::ZERO));
@@ -118,14 +139,15 @@ impl Mount {
                     None => reply.error(Errno::STALE),
                 }
             }
-            Operation::GetAttr { .. } if self.is_open(header.nodeid) => self.stat(header, reply),
-            Operation::GetAttr { .. }
-            | Operation::SetAttr(fuse::SetAttr { mode: None, uid: None, gid: None, .. }) => {
-                match self.attr(header.nodeid) {
-                    Some(attr) => reply.attr(&attr, Duration::ZERO),
-                    None => reply.error(Errno::STALE),
-                }
+            Operation::SetAttr(fuse::SetAttr { size: Some(_), .. }) => reply.error(Errno::INVAL),
+            Operation::SetAttr(set) => _ = tokio::spawn(self.clone().stat(header, Some(set), reply)),
+            Operation::GetAttr { .. } if self.is_open(header.nodeid) => {
+                _ = tokio::spawn(self.clone().stat(header, None, reply))
             }
+            Operation::GetAttr { .. } => match self.attr(header.nodeid) {
+                Some(attr) => reply.attr(&attr, Duration::ZERO),
+                None => reply.error(Errno::STALE),
+            },
             Operation::Open { .. }
             | Operation::Read { .. }
             | Operation::Write { .. }
@@ -145,7 +167,6 @@ impl Mount {
             Operation::StatFs => reply.statfs(&fuse::StatFs::default()),
             Operation::Fsync { .. } => reply.error(Errno::INVAL),
             Operation::GetLock { .. } | Operation::SetLock { .. } => reply.error(Errno::NOLCK),
-            Operation::SetAttr(_) => reply.error(Errno::PERM),
             _ => reply.error(Errno::NOSYS),
         }
     }
@@ -201,14 +222,14 @@ impl Mount {
     }
 
     async fn open(self: &Arc<Self>, header: &Header, flags: u32, interrupted: &Event) -> Result<Respond> {
-        let (fifo, name) = {
+        let (host, ino, name) = {
             let mut names = self.names.lock();
             let name = names.get_mut(&header.nodeid).ok_or(Errno::STALE)?;
             name.opens += 1;
-            (name.fifo, NameGuard(self.clone(), header.nodeid))
+            (name.host, name.attr.ino, NameGuard(self.clone(), header.nodeid))
         };
-        let open = OpenFifo { ino: fifo.ino, flags, caller: credentials(header) };
-        let file = RemoteFifo::open(&self.relays, NodeId(fifo.host), open, interrupted).await?;
+        let open = OpenFifo { ino, flags, caller: credentials(header) };
+        let file = RemoteFifo::open(&self.relays, host, open, interrupted).await?;
         let (mount, fh) = (self.clone(), header.unique);
         Ok(Box::new(move |reply| {
             mount.files.lock().insert(fh, (Arc::new(file), name));

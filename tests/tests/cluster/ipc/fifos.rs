@@ -91,6 +91,18 @@ fn programs_that_look_at_the_type_or_use_sendfile_get_the_data() {
 }
 
 #[test]
+fn a_descriptor_has_the_fifos_attributes() {
+    let cluster = cluster!(2);
+    let (mut host, mut remote) = shared(&cluster);
+    remote.run("os.fchmod(p, 0o640); os.fchown(p, 0, 0); os.utime(p, (5, 6))");
+    host.expect("stat.filemode(os.stat('p').st_mode), os.stat('p').st_mtime", "('prw-r-----', 6.0)");
+    remote.expect("os.fstat(p) == os.stat('p')", "True");
+    remote.expect("os.ftruncate(os.open('p', O_WRONLY), 0)", "EINVAL");
+    host.run("os.unlink('p')");
+    remote.expect("os.fstat(p).st_nlink", "0");
+}
+
+#[test]
 fn the_host_checks_the_callers_permission() {
     if !has_other_users() {
         return;
