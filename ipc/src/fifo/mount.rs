@@ -32,6 +32,8 @@ struct Name {
     attr: Attr,
     created: Instant,
     opens: usize,
+    /// Once the name shows in /proc, it leads only this user to the file. Others may lack access to the FIFO's directory.
+    opener: Option<u32>,
 }
 
 /// Keeps a name, by which `fstat` and `/dev/stdin` reach an open file.
@@ -86,7 +88,7 @@ impl Mount {
         if names.len() >= NAMES_MAX {
             return Err(Errno::NFILE);
         }
-        names.insert(id, Name { host: NodeId(host), attr, created: Instant::now(), opens: 0 });
+        names.insert(id, Name { host: NodeId(host), attr, created: Instant::now(), opens: 0, opener: None });
         Ok(format!("{PATH}/{id}"))
     }
 
@@ -134,7 +136,9 @@ impl Mount {
         match operation {
             Operation::Lookup { name } => {
                 let nodeid = name.to_string_lossy().parse().unwrap_or(0);
+                let opener = self.names.lock().get(&nodeid).and_then(|name| name.opener);
                 match self.attr(nodeid).filter(|_| nodeid != fuse::ROOT_ID) {
+                    Some(_) if opener.is_some_and(|uid| uid != header.uid) => reply.error(Errno::ACCESS),
                     Some(attr) => reply.entry(&EntryOut { nodeid, attr, ..EntryOut::default() }),
                     None => reply.error(Errno::STALE),
                 }
@@ -226,6 +230,7 @@ impl Mount {
             let mut names = self.names.lock();
             let name = names.get_mut(&header.nodeid).ok_or(Errno::STALE)?;
             name.opens += 1;
+            name.opener.get_or_insert(header.uid);
             (name.host, name.attr.ino, NameGuard(self.clone(), header.nodeid))
         };
         let open = OpenFifo { ino, flags, caller: credentials(header) };

@@ -110,8 +110,11 @@ fn the_host_checks_the_callers_permission() {
     let cluster = cluster!(2);
     let (mut host, mut remote) = shared(&cluster);
     host.run("os.chown('p', 700, 802); os.chmod('p', 0o640); os.chmod('.', 0o1777)");
+    remote.run("os.fstat(p); link = os.readlink(f'/proc/self/fd/{p}')");
     remote.run("become(800, 801, [802]); os.open('p', O_RDONLY)");
     remote.expect("os.open('p', O_WRONLY)", "EACCES");
+    remote.expect("os.open(link, O_RDONLY)", "EACCES");
+    remote.expect("os.fchmod(p, 0o666)", "EPERM");
 }
 
 #[test]
