@@ -82,6 +82,11 @@ impl lustre_like_fs::mount::ipc::Relays for RelayClient {
         Box::pin(async { self.order(task).await.map(drop) })
     }
 
+    fn redirect_open(&self, fifo: &Attr, thread: u32) -> BoxFuture<'_, Result<()>> {
+        let task = Task::Redirect(wire::Redirect { fifo: inode(fifo), thread });
+        Box::pin(async { self.order(task).await.map(drop) })
+    }
+
     fn fifo_path(&self, fifo: &Attr) -> BoxFuture<'_, Result<Vec<u8>>> {
         let task = Task::FifoPath(inode(fifo));
         Box::pin(async { Ok(self.order(task).await?.data.into()) })

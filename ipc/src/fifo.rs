@@ -4,6 +4,7 @@ mod attributes;
 mod disguise;
 mod mount;
 mod pipe;
+mod redirect;
 mod remote;
 
 pub use mount::Mount;

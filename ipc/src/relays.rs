@@ -78,6 +78,10 @@ impl Relays {
         self.peer(node).await?.new_handle()
     }
 
+    pub async fn fifos(self: &Arc<Self>) -> Result<&Arc<fifo::Mount>> {
+        self.fifos.get_or_try_init(|| fifo::Mount::start(self.clone())).await
+    }
+
     async fn peer(&self, node: NodeId) -> Result<Arc<Peer>> {
         loop {
             let link = self.transport.link(node).await.ok_or(LOST)?;
@@ -121,8 +125,11 @@ impl Relays {
         match task {
             Task::RelaySocket(inode) => confirm(stream, socket::relay(self, inode).await).await?,
             Task::FifoPath(inode) => {
-                let mount = self.fifos.get_or_try_init(|| fifo::Mount::start(self.clone())).await;
+                let mount = self.fifos().await;
                 reply(stream, mount.and_then(|mount| mount.add(inode)).map(Reply::data)).await?;
+            }
+            Task::Redirect(order) => {
+                confirm(stream, async { self.fifos().await?.redirect(order).await }.await).await?
             }
             Task::Forward(order) => {
                 let trap = order.trap;

@@ -171,7 +171,7 @@ pub struct FifoIo {
 /// From a daemon to its forwarder, after a `ServiceHello`. The forwarder sends a [`Reply`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Order {
-    #[prost(oneof = "Task", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "Task", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub task: Option<Task>,
 }
 
@@ -201,6 +201,8 @@ pub enum Task {
     Hold(i32),
     #[prost(int32, tag = "10")]
     Release(i32),
+    #[prost(message, tag = "11")]
+    Redirect(Redirect),
 }
 
 /// A socket or FIFO of the shared filesystem.
@@ -216,4 +218,13 @@ pub struct Inode {
     pub gid: u32,
     #[prost(uint32, tag = "5")]
     pub mode: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Redirect {
+    #[prost(message, required, tag = "1")]
+    pub fifo: Inode,
+    /// The opener, as the node view numbers it.
+    #[prost(uint32, tag = "2")]
+    pub thread: u32,
 }

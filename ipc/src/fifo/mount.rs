@@ -2,11 +2,12 @@
 //! reached the FIFO's own name learns.
 
 use super::remote::RemoteFifo;
-use super::{attributes, disguise};
+use super::{attributes, disguise, redirect};
+use crate::blocking::briefly;
 use crate::peer::{Event, LOST};
 use crate::relays::Relays;
 use crate::sys;
-use crate::wire::{Inode, OpenFifo};
+use crate::wire::{Inode, OpenFifo, Redirect};
 use base::NodeId;
 use forwarder::extension::{ViewMount, credentials, is_dying};
 use fuse::{Attr, EntryOut, Header, Operation, Reply, Request, open_flags};
@@ -90,6 +91,14 @@ impl Mount {
         }
         names.insert(id, Name { host: NodeId(host), attr, created: Instant::now(), opens: 0, opener: None });
         Ok(format!("{PATH}/{id}"))
+    }
+
+    /// Returns when the opener's request may be failed.
+    pub async fn redirect(&self, Redirect { fifo, thread }: Redirect) -> Result<()> {
+        let view = self.relays.view;
+        let thread = briefly(move || redirect::find_thread(view, thread).ok_or(Errno::SRCH)).await?;
+        let path = self.add(fifo)?;
+        self.relays.injections.start(thread, move |opener| redirect::open_instead(opener, &path)).await
     }
 
     /// With the size 0, the kernel would end sendfile(2) at once. So it asks for a page, and is refused.

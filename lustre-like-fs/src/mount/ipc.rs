@@ -26,6 +26,8 @@ pub const INODE_DIRECTORY: &str = ".ssi-inodes";
 pub const BIND_PREFIX: &str = "bind-";
 /// This and a FIFO's inode number name an extended attribute of that directory: the host, in 4 bytes.
 pub const HOST_PREFIX: &str = "user.host-";
+/// The error of an open after [`Relays::redirect_open`]. No program sees it.
+pub const REDIRECTED: Errno = Errno::REMOTE;
 
 /// Carries sockets and FIFOs to their hosts.
 pub trait Relays: Send + Sync {
@@ -34,6 +36,9 @@ pub trait Relays: Send + Sync {
 
     /// A path in the node view that opens the FIFO on its host.
     fn fifo_path(&self, fifo: &Attr) -> BoxFuture<'_, Result<Vec<u8>, Errno>>;
+
+    /// Has a thread open that path when its present open fails with [`REDIRECTED`].
+    fn redirect_open(&self, fifo: &Attr, thread: u32) -> BoxFuture<'_, Result<(), Errno>>;
 }
 
 pub(super) fn has_host(mode: u32) -> bool {
@@ -69,7 +74,7 @@ impl RequestTask {
 
     pub(super) async fn before_use(&self, attr: &Attr) -> Result<(), Error> {
         if self.is_shared_fifo(attr) {
-            return self.check_host(attr.ino).await;
+            return self.check_host(attr).await;
         }
         match self.mount.processes.relays() {
             Some(relays) if self.system_call().await.may_connect() => Ok(relays.relay_socket(attr).await?),

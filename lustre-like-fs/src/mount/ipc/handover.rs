@@ -123,27 +123,33 @@ impl MountState {
 impl RequestTask {
     /// The reply to a FIFO's lookup. The opener of one that is in use on another node gets a symbolic link to a relay.
     pub(in crate::mount) async fn fifo_entry(&self, name: &EntryName, attr: Attr) -> Result<EntryOut, Error> {
-        if self.system_call().await != SystemCall::Open {
+        let call = self.system_call().await;
+        if !call.is_open() {
             return Ok(self.entry(name, &attr));
         }
         self.mount.fifos.opening.lock().insert(self.header.pid, (attr.ino, Instant::now()));
         let host = self.mount.claim(attr.ino, name).await?;
-        if self.is_remote(host) {
+        if self.is_remote(host) && call == SystemCall::Open {
             self.mount.fifos.opening.lock().remove(&self.header.pid);
             return Ok(self.link_entry(attr.ino));
         }
         Ok(self.entry(name, &Attr { rdev: host, ..attr }))
     }
 
-    /// Makes an open start over if the FIFO has moved since its lookup.
-    pub(super) async fn check_host(&self, ino: u64) -> Result<(), Error> {
+    /// Keeps an opener that has reached the inode of another node's FIFO from opening it in this kernel.
+    pub(super) async fn check_host(&self, attr: &Attr) -> Result<(), Error> {
         self.mount.fifos.opening.lock().remove(&self.header.pid);
-        match self.mount.host(ino).await {
-            Ok(host) if self.is_remote(host) && self.system_call().await == SystemCall::Open => {
-                Err(Errno::STALE.into())
-            }
-            Ok(_) | Err(Error::Errno(Errno::NOENT)) => Ok(()),
-            Err(error) => Err(error),
+        match self.mount.host(attr.ino).await {
+            Ok(host) if self.is_remote(host) && self.system_call().await.is_open() => {}
+            Ok(_) | Err(Error::Errno(Errno::NOENT)) => return Ok(()),
+            Err(error) => return Err(error),
         }
+        let host = self.mount.claim(attr.ino, &EntryName::default()).await?;
+        let Some(relays) = self.mount.processes.relays().filter(|_| self.is_remote(host)) else {
+            return Ok(());
+        };
+        let redirected = relays.redirect_open(&Attr { rdev: host, ..*attr }, self.header.pid).await;
+        // After ESTALE the kernel looks the path up again, which helps a traced opener.
+        Err(redirected.map_or(Errno::STALE, |()| super::REDIRECTED).into())
     }
 }

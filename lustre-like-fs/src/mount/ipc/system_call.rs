@@ -12,6 +12,8 @@ const YIELDS_MAX: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SystemCall {
     Open,
+    /// With `O_NOFOLLOW`.
+    OpenNoLink,
     /// connect(2), or sending to an address.
     Connect,
     /// Also any call from outside the node view.
@@ -40,7 +42,11 @@ impl SystemCall {
         let number = words.next()?.parse().ok()?;
         let mut open = |flags_at| {
             let flags = u64::from_str_radix(words.nth(flags_at)?.strip_prefix("0x")?, 16).ok()?;
-            Some(if flags & libc::O_PATH as u64 == 0 { SystemCall::Open } else { SystemCall::Other })
+            Some(match flags as i32 & (libc::O_PATH | libc::O_NOFOLLOW) {
+                0 => SystemCall::Open,
+                libc::O_NOFOLLOW => SystemCall::OpenNoLink,
+                _ => SystemCall::Other,
+            })
         };
         match number {
             #[cfg(target_arch = "x86_64")]
@@ -57,6 +63,10 @@ impl SystemCall {
         }
     }
 
+    pub fn is_open(self) -> bool {
+        matches!(self, SystemCall::Open | SystemCall::OpenNoLink)
+    }
+
     pub fn may_connect(self) -> bool {
         matches!(self, SystemCall::Connect | SystemCall::Unknown)
     }
@@ -70,7 +80,7 @@ mod tests {
         #[test]
         fn every_open_counts_except_of_a_path(flags: i32, other: u64) {
             let text = format!("{} {other:#x} {other:#x} {flags:#x} {other:#x}\n", libc::SYS_openat);
-            assert_eq!(SystemCall::parse(&text) == Some(SystemCall::Open), flags & libc::O_PATH == 0);
+            assert_eq!(SystemCall::parse(&text).is_some_and(SystemCall::is_open), flags & libc::O_PATH == 0);
         }
     }
 }

@@ -103,6 +103,23 @@ fn a_descriptor_has_the_fifos_attributes() {
 }
 
 #[test]
+fn opens_that_follow_no_link_reach_the_host() {
+    let cluster = cluster!(2);
+    let (mut host, mut remote) = shared(&cluster);
+    cluster.ok(1, "cd /ssi; touch b; unshare -m sh -c 'mount --bind p b; printf a > b'");
+    remote.run("path = '/proc/self/fd/%d' % os.open('p', os.O_PATH); open(path, 'wb', 0).write(b'b')");
+    remote.run("w = os.open('p', O_WRONLY | os.O_NOFOLLOW); os.write(w, b'c'); os.close(w)");
+    host.expect("os.read(p, 9), os.close(p)", "(b'abc', None)");
+    remote.expect("os.read(p, 9)", "b''");
+    remote.run("signal.signal(signal.SIGALRM, lambda *_: None); signal.setitimer(0, 0.1, 0.1)");
+    remote.expect("c('open', path.encode(), O_RDONLY)", "EINTR");
+    remote.block(&cluster, "signal.alarm(0) * '' or is_native(os.open(path, O_RDONLY))");
+    remote.stop_and_continue(&cluster);
+    host.run("os.open('p', O_WRONLY)");
+    remote.ends_with("False");
+}
+
+#[test]
 fn the_host_checks_the_callers_permission() {
     if !has_other_users() {
         return;

@@ -1,0 +1,40 @@
+//! An open that cannot follow a link to the stand-in is failed by the mount, and repeated here with the stand-in's path.
+
+use crate::tracee::Tracee;
+use forwarder::NodeView;
+use lustre_like_fs::mount::ipc::REDIRECTED;
+use rustix::io::{Errno, Result};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const ERESTARTSYS: Errno = Errno::from_raw_os_error(512);
+
+/// Our id for the thread that has this one in the view. Blocks.
+pub fn find_thread(view: NodeView, thread: u32) -> Option<u32> {
+    let namespace = |process: &Path| fs::read_link(process.join("ns/pid")).ok();
+    let wanted = namespace(&view.path(&format!("/run/ssi/localproc/{thread}")))?;
+    let entries = |directory: PathBuf| {
+        fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
+    let processes = entries("/proc".into()).filter(|process| namespace(process).as_ref() == Some(&wanted));
+    processes.flat_map(|process| entries(process.join("task"))).find_map(|task| {
+        let status = fs::read(task.join("status")).ok()?;
+        let status = String::from_utf8_lossy(&status);
+        let ids = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
+        let mut ids = ids.split_ascii_whitespace().filter_map(|id| id.parse().ok());
+        ids.next().filter(|_| ids.next() == Some(thread))
+    })
+}
+
+pub fn open_instead(opener: &Tracee, path: &str) -> Result<u64> {
+    if opener.result() != Err(REDIRECTED) {
+        return opener.result();
+    }
+    let (number, mut arguments) = opener.own_call();
+    let has_directory = matches!(number, libc::SYS_openat | libc::SYS_openat2);
+    arguments[usize::from(has_directory)] = opener.push(&mut [path.as_bytes(), b"\0"].concat())?;
+    match opener.call_and_wait(number, &arguments) {
+        Err(Errno::INTR) if cfg!(target_arch = "x86_64") => Err(ERESTARTSYS),
+        result => result,
+    }
+}
