@@ -7,5 +7,6 @@ mod pipe;
 mod redirect;
 mod remote;
 
-pub use mount::Mount;
-pub use pipe::open;
+pub use mount::{Mount, Stream};
+pub use pipe::{Pipe, open};
+pub use remote::RemoteFifo;

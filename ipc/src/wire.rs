@@ -22,7 +22,7 @@ pub struct Request {
     pub number: u64,
     #[prost(fixed64, tag = "3")]
     pub handle: u64,
-    #[prost(oneof = "Operation", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18")]
+    #[prost(oneof = "Operation", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19")]
     pub operation: Option<Operation>,
 }
 
@@ -67,6 +67,9 @@ pub enum Operation {
     /// Waits until a datagram socket's server is gone.
     #[prost(message, tag = "18")]
     AwaitEnd(()),
+    /// On a connection: creates this handle, for a pipe of the message that is being delivered.
+    #[prost(fixed64, tag = "19")]
+    TakePipe(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -127,13 +130,15 @@ pub struct Envelope {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Descriptor {
-    /// A terminal's [`HandleId`]; none if the descriptor cannot be passed.
+    /// A terminal's [`HandleId`]. With neither it nor a pipe's, the descriptor cannot be passed.
     #[prost(fixed64, optional, tag = "1")]
     pub terminal: Option<u64>,
     #[prost(uint32, tag = "2")]
     pub flags: u32,
     #[prost(message, required, tag = "3")]
     pub state: TerminalState,
+    #[prost(fixed64, optional, tag = "4")]
+    pub pipe: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -12,8 +12,10 @@ use base::NodeId;
 use forwarder::extension::{ViewMount, credentials, is_dying};
 use fuse::{Attr, EntryOut, Header, Operation, Reply, Request, open_flags};
 use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
 use std::collections::HashMap;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,8 +29,23 @@ const OPEN_FLAGS: u32 = open_flags::DIRECT_IO | open_flags::STREAM | open_flags:
 
 type Respond = Box<dyn FnOnce(Reply) + Send>;
 
+/// What an open file stands for.
+#[derive(Clone)]
+pub enum Stream {
+    Pipe(Arc<RemoteFifo>),
+    /// A descriptor that could not be passed. A write fails and sets the event.
+    Unusable(Event),
+}
+
+#[derive(Clone)]
+enum Target {
+    Host(NodeId),
+    /// Until its only open.
+    Passed(Option<Stream>),
+}
+
 struct Name {
-    host: NodeId,
+    target: Target,
     /// The FIFO's, as last seen.
     attr: Attr,
     created: Instant,
@@ -57,7 +74,7 @@ pub struct Mount {
     device: u64,
     /// By node id, which is also the name.
     names: Mutex<HashMap<u64, Name>>,
-    files: Mutex<HashMap<u64, (Arc<RemoteFifo>, NameGuard)>>,
+    files: Mutex<HashMap<u64, (Stream, NameGuard)>>,
     interrupts: Mutex<HashMap<u64, Event>>,
 }
 
@@ -84,13 +101,27 @@ impl Mount {
     pub fn add(&self, fifo: Inode) -> Result<String> {
         let Inode { ino, host, uid, gid, mode } = fifo;
         let attr = Attr { ino, uid, gid, mode, nlink: 1, ..Attr::default() };
+        self.insert(Target::Host(NodeId(host)), attr).map(|id| format!("{PATH}/{id}"))
+    }
+
+    /// A descriptor for a program, in place of one that was passed to it.
+    pub async fn descriptor(&self, stream: Stream, flags: OFlags) -> Result<OwnedFd> {
+        let kind = if let Stream::Pipe(_) = stream { libc::S_IFIFO } else { libc::S_IFSOCK };
+        let attr = Attr { ino: sys::random()?, mode: kind | 0o600, ..Attr::default() };
+        let id = self.insert(Target::Passed(Some(stream)), attr)?;
+        let path = self.relays.view.path(&format!("{PATH}/{id}"));
+        let opened = briefly(move || rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())).await;
+        opened.inspect_err(|_| _ = self.names.lock().remove(&id))
+    }
+
+    fn insert(&self, target: Target, attr: Attr) -> Result<u64> {
         let (id, mut names) = (sys::random()?, self.names.lock());
         names.retain(|_, name| name.opens > 0 || name.created.elapsed() < NAME_LIFETIME);
         if names.len() >= NAMES_MAX {
             return Err(Errno::NFILE);
         }
-        names.insert(id, Name { host: NodeId(host), attr, created: Instant::now(), opens: 0, opener: None });
-        Ok(format!("{PATH}/{id}"))
+        names.insert(id, Name { target, attr, created: Instant::now(), opens: 0, opener: None });
+        Ok(id)
     }
 
     /// Returns when the opener's request may be failed.
@@ -213,7 +244,14 @@ impl Mount {
         operation: Operation,
         interrupted: &Event,
     ) -> Result<Respond> {
-        let file = |fh| self.files.lock().get(&fh).map(|(file, _)| file.clone()).ok_or(Errno::BADF);
+        let stream = |fh| self.files.lock().get(&fh).map(|(stream, _)| stream.clone());
+        let file = |fh| match stream(fh).ok_or(Errno::BADF)? {
+            Stream::Pipe(pipe) => Ok(pipe),
+            Stream::Unusable(used) => {
+                used.set();
+                Err(Errno::BADF)
+            }
+        };
         match operation {
             Operation::Open { flags } => Box::pin(self.open(header, flags, interrupted)).await,
             // Only a read into the page cache has no lock owner.
@@ -225,6 +263,9 @@ impl Mount {
                 let written = file(fh)?.write(data, flags, interrupted).await?;
                 Ok(Box::new(move |reply| reply.written(written)))
             }
+            Operation::Poll { fh, .. } if matches!(stream(fh), Some(Stream::Unusable(_))) => {
+                Ok(Box::new(|reply| reply.polled((libc::POLLIN | libc::POLLOUT) as u32)))
+            }
             Operation::Poll { fh, kh, events, .. } => {
                 let notifier = self.notifier.clone();
                 let ready = file(fh)?.poll(events, move || _ = notifier.wake_pollers(kh)).await;
@@ -235,18 +276,27 @@ impl Mount {
     }
 
     async fn open(self: &Arc<Self>, header: &Header, flags: u32, interrupted: &Event) -> Result<Respond> {
-        let (host, ino, name) = {
+        let (target, ino, name) = {
             let mut names = self.names.lock();
             let name = names.get_mut(&header.nodeid).ok_or(Errno::STALE)?;
             name.opens += 1;
             name.opener.get_or_insert(header.uid);
-            (name.host, name.attr.ino, NameGuard(self.clone(), header.nodeid))
+            let target = match &mut name.target {
+                Target::Passed(stream) => Target::Passed(stream.take()),
+                host => host.clone(),
+            };
+            (target, name.attr.ino, NameGuard(self.clone(), header.nodeid))
         };
         let open = OpenFifo { ino, flags, caller: credentials(header) };
-        let file = RemoteFifo::open(&self.relays, host, open, interrupted).await?;
+        let file = match target {
+            Target::Host(host) => {
+                Stream::Pipe(Arc::new(RemoteFifo::open(&self.relays, host, open, interrupted).await?))
+            }
+            Target::Passed(stream) => stream.ok_or(Errno::NXIO)?,
+        };
         let (mount, fh) = (self.clone(), header.unique);
         Ok(Box::new(move |reply| {
-            mount.files.lock().insert(fh, (Arc::new(file), name));
+            mount.files.lock().insert(fh, (file, name));
             reply.opened(fh, OPEN_FLAGS);
         }))
     }

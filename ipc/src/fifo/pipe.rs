@@ -1,4 +1,4 @@
-//! On the host: a FIFO that a program on another node has open.
+//! On the host: a FIFO or passed pipe that a program on another node has open.
 
 use crate::blocking::on_thread;
 use crate::inodes::path_of;
@@ -15,9 +15,29 @@ use tokio::io::Interest;
 
 const READ_BYTES_MAX: u32 = 1 << 20;
 
-/// Empty while the open waits.
 #[derive(Default)]
-struct Pipe(OnceLock<OwnedFd>);
+pub struct Pipe {
+    /// Empty while the open waits.
+    fd: OnceLock<OwnedFd>,
+    /// A program's own descriptor. Unlike ours, it reports that the writers had left before it was passed.
+    passed: Option<OwnedFd>,
+}
+
+impl Pipe {
+    /// Opens a program's pipe again, so that `O_NONBLOCK` is ours alone. Returns the program's flags. May block.
+    pub fn passed(fd: &OwnedFd) -> Result<(Pipe, OFlags)> {
+        let flags = rustix::fs::fcntl_getfl(fd)?;
+        if flags.contains(OFlags::PATH) || rustix::fs::fstat(fd)?.st_mode & libc::S_IFMT != libc::S_IFIFO {
+            return Err(Errno::BADF);
+        }
+        let own = rustix::fs::open(
+            path_of(fd),
+            flags & OFlags::RWMODE | OFlags::NONBLOCK | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?;
+        Ok((Pipe { fd: own.into(), passed: Some(fd.try_clone().map_err(sys::errno)?) }, flags))
+    }
+}
 
 /// The caller closes the handle, whatever the result.
 pub async fn open(relays: &Relays, handle: Handle, open: OpenFifo, cancelled: Event) -> Result<Reply> {
@@ -30,7 +50,7 @@ pub async fn open(relays: &Relays, handle: Handle, open: OpenFifo, cancelled: Ev
             OFlags::from_bits_retain(open.flags) & (OFlags::RWMODE | OFlags::NONBLOCK) | OFlags::CLOEXEC;
         let as_caller = move || open.caller.apply(|| rustix::fs::open(path_of(&inode), flags, Mode::empty()));
         let fd = on_thread(&cancelled, as_caller).await?;
-        rustix::io::ioctl_fionbio(pipe.0.get_or_init(|| fd), true)?;
+        rustix::io::ioctl_fionbio(pipe.fd.get_or_init(|| fd), true)?;
     }
     Ok(Reply::value(host.0.into()))
 }
@@ -85,11 +105,13 @@ impl PipeCall<'_> {
 impl Resource for Pipe {
     fn answer(self: Arc<Self>, call: Call) -> Answer {
         Box::pin(async move {
-            let (fd, cancelled) = (self.0.get().ok_or(Errno::BADF)?, &call.cancelled);
+            let (fd, cancelled) = (self.fd.get().ok_or(Errno::BADF)?, &call.cancelled);
             match call.operation {
                 Operation::Read(io) => PipeCall { fd, io, cancelled }.read().await,
                 Operation::Write(io) => PipeCall { fd, io, cancelled }.write(&call.data).await,
-                Operation::Poll(io) => PipeCall { fd, io, cancelled }.poll().await,
+                Operation::Poll(io) => {
+                    PipeCall { fd: self.passed.as_ref().unwrap_or(fd), io, cancelled }.poll().await
+                }
                 _ => Err(Errno::PROTO),
             }
         })

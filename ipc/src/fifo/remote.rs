@@ -26,6 +26,11 @@ fn waits(flags: u32) -> bool {
 }
 
 impl RemoteFifo {
+    /// Dropping it closes the handle.
+    pub fn new(handle: Handle) -> RemoteFifo {
+        RemoteFifo { handle, closed: Event::default(), watchers: OnceLock::new() }
+    }
+
     /// ESTALE makes the kernel start over, and so gives a FIFO whose host is gone a new one.
     pub async fn open(
         relays: &Relays,
@@ -36,7 +41,7 @@ impl RemoteFifo {
         let stale = |errno| if errno == LOST { Errno::STALE } else { errno };
         for _ in 0..MOVES_MAX {
             let handle = relays.new_handle(host).await.map_err(stale)?;
-            let fifo = RemoteFifo { handle, closed: Event::default(), watchers: OnceLock::new() };
+            let fifo = RemoteFifo::new(handle);
             let reply =
                 fifo.handle.call_until(Operation::OpenFifo(open.clone()), Bytes::new(), cancelled).await;
             match NodeId(reply.map_err(stale)?.value as u32) {

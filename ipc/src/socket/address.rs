@@ -20,6 +20,7 @@ use tokio::sync::watch;
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Address {
+    relays: Arc<Relays>,
     inode: OwnedFd,
     kind: SocketType,
     /// Connected to the server, if it takes datagrams.
@@ -34,7 +35,7 @@ pub async fn open_address(relays: Arc<Relays>, handle: Handle, ino: u64) -> Resu
         let datagrams =
             (kind == SocketType::DGRAM).then(|| Socket::new(connect(&inode, kind)?)).transpose()?;
         let removals = datagrams.is_some().then(|| relays.removals.watch(&inode));
-        Ok(Address { inode, kind, datagrams, removals })
+        Ok(Address { relays, inode, kind, datagrams, removals })
     });
     let address = Arc::new(address.await?);
     handle.insert(address.clone())?;
@@ -86,11 +87,12 @@ impl Resource for Address {
                 Operation::Connect(Connect { connection, client }) => {
                     // The client's kernel has checked the permission, with capabilities that a socket does not tell.
                     let client = Credentials { capabilities: u64::MAX, ..client };
+                    let relays = self.relays.clone();
                     let as_client =
                         move || sys::assume(&client).and_then(|()| connect(&self.inode, self.kind));
                     let socket = on_thread(&call.cancelled, as_client).await?;
                     let (connection, closed) =
-                        Connection::insert(call.handle.peer.handle(connection), socket)?;
+                        Connection::insert(relays, call.handle.peer.handle(connection), socket)?;
                     connection.start(closed);
                 }
                 Operation::Send(envelope) => {

@@ -1,30 +1,41 @@
 //! One end of a connection between nodes. Both are alike: each sends what its program writes, and reads on only after the other
 //! has delivered that.
 
-use super::messages::{Passed, Socket, unusable_descriptor};
+use super::messages::{Passed, Socket};
 use super::substitute::Substitute;
 use super::terminal::{Terminal, TerminalKey};
 use crate::blocking::on_thread;
+use crate::fifo::{Pipe, RemoteFifo, Stream};
 use crate::peer::{Answer, Call, Event, Handle, Resource};
+use crate::relays::Relays;
 use crate::sys;
 use crate::wire::{Descriptor, Envelope, HandleId, Operation, Reply};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::event::PollFlags;
+use rustix::fs::OFlags;
 use rustix::io::{Errno, Result};
 use rustix::net::{Shutdown, shutdown};
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::io::Interest;
 
+/// A program that has written to an unusable descriptor has this long to report the error itself.
+const REPORT_TIME: Duration = Duration::from_secs(1);
+
 pub struct Connection {
+    relays: Arc<Relays>,
     handle: Handle,
     socket: Socket,
     program: libc::ucred,
     /// The terminals that our program has passed, and the substitutes for those that it was passed.
     terminals: Mutex<HashMap<TerminalKey, Weak<Terminal>>>,
     substitutes: Mutex<HashMap<HandleId, Weak<Substitute>>>,
+    /// The pipes of the message that is under way, until the other end takes them.
+    offered: Mutex<HashMap<HandleId, Pipe>>,
+    misused: Event,
     dropped: Event,
 }
 
@@ -36,16 +47,42 @@ fn alive<K, T>(table: &Mutex<HashMap<K, Weak<T>>>) -> Vec<Arc<T>> {
 
 impl Connection {
     /// Begins to deliver to `socket`. The event is for [`Connection::start`].
-    pub fn insert(handle: Handle, socket: OwnedFd) -> Result<(Arc<Connection>, Event)> {
-        let (terminals, substitutes, dropped) = Default::default();
+    pub fn insert(relays: Arc<Relays>, handle: Handle, socket: OwnedFd) -> Result<(Arc<Connection>, Event)> {
+        let (terminals, substitutes, offered, misused, dropped) = Default::default();
         let (program, socket) = (sys::peer_of(&socket)?, Socket::new(socket)?);
-        let connection = Arc::new(Connection { handle, socket, program, terminals, substitutes, dropped });
+        let connection = Arc::new(Connection {
+            relays,
+            handle,
+            socket,
+            program,
+            terminals,
+            substitutes,
+            offered,
+            misused,
+            dropped,
+        });
         Ok((connection.clone(), connection.handle.insert(connection.clone())?))
     }
 
     /// Begins to send, once the other end exists.
     pub fn start(self: Arc<Self>, closed: Event) {
-        self.handle.clone().spawn(closed, async move { self.pump().await });
+        self.handle.clone().spawn(closed, async move {
+            tokio::select! {
+                biased;
+                _ = self.pump() => {}
+                () = self.misuse() => {}
+            }
+        });
+    }
+
+    /// Ends the connection, because the descriptor's sender would wait for its output for ever.
+    async fn misuse(&self) {
+        self.misused.wait().await;
+        let sender = self.handle.peer.link.id.node;
+        tracing::warn!(
+            "a connection with node {sender} ends: only terminals and pipes can be passed between nodes"
+        );
+        tokio::time::sleep(REPORT_TIME).await;
     }
 
     async fn pump(&self) -> Result<()> {
@@ -74,6 +111,7 @@ impl Connection {
                 Err(Errno::PIPE | Errno::CONNRESET) => shutdown(fd, Shutdown::Read)?,
                 result => drop(result?),
             }
+            self.offered.lock().clear();
         }
         if sys::poll_now(fd, PollFlags::empty()).is_empty() {
             self.handle.call(Operation::Shutdown(()), Bytes::new()).await?;
@@ -96,6 +134,12 @@ impl Connection {
     async fn export(&self, passed: Passed) -> Result<Descriptor> {
         let passed = Arc::new(passed);
         let examined = passed.clone();
+        if let Ok((pipe, flags)) = on_thread(&self.dropped, move || Pipe::passed(examined.fd())).await {
+            let id = self.handle.peer.new_handle()?.id;
+            self.offered.lock().insert(id, pipe);
+            return Ok(Descriptor { pipe: Some(id.0), flags: flags.bits(), ..Descriptor::default() });
+        }
+        let examined = passed.clone();
         let key = on_thread(&self.dropped, move || TerminalKey::of(examined.fd())).await?;
         if let Some(terminal) = self.terminals.lock().get(&key).and_then(Weak::upgrade) {
             return terminal.describe();
@@ -105,8 +149,20 @@ impl Connection {
         terminal.describe()
     }
 
-    fn import(&self, descriptor: &Descriptor) -> Result<OwnedFd> {
-        let Some(id) = descriptor.terminal else { return unusable_descriptor() };
+    async fn import(&self, descriptor: &Descriptor) -> Result<OwnedFd> {
+        let (stream, flags) = match *descriptor {
+            Descriptor { terminal: Some(id), .. } => return self.import_terminal(id, descriptor),
+            Descriptor { pipe: Some(id), flags, .. } => {
+                let pipe = Arc::new(RemoteFifo::new(self.handle.peer.handle(id)));
+                self.handle.call(Operation::TakePipe(id), Bytes::new()).await?;
+                (Stream::Pipe(pipe), OFlags::from_bits_retain(flags) & (OFlags::RWMODE | OFlags::NONBLOCK))
+            }
+            _ => (Stream::Unusable(self.misused.clone()), OFlags::WRONLY),
+        };
+        self.relays.fifos().await?.descriptor(stream, flags).await
+    }
+
+    fn import_terminal(&self, id: u64, descriptor: &Descriptor) -> Result<OwnedFd> {
         let (handle, mut substitutes) = (self.handle.peer.handle(id), self.substitutes.lock());
         let substitute = match substitutes.get(&handle.id).and_then(Weak::upgrade) {
             Some(substitute) => substitute,
@@ -131,9 +187,15 @@ impl Resource for Connection {
         Box::pin(async move {
             match call.operation {
                 Operation::Send(Envelope { uid, gid, descriptors }) => {
-                    let fds: Result<Vec<_>> =
-                        descriptors.iter().map(|descriptor| self.import(descriptor)).collect();
-                    self.socket.send(&call.data, (uid, gid), &fds?).await?;
+                    let mut fds = Vec::new();
+                    for descriptor in &descriptors {
+                        fds.push(Box::pin(self.import(descriptor)).await?);
+                    }
+                    self.socket.send(&call.data, (uid, gid), &fds).await?;
+                }
+                Operation::TakePipe(id) => {
+                    let pipe = self.offered.lock().remove(&HandleId(id)).ok_or(Errno::BADF)?;
+                    self.handle.peer.handle(id).insert(Arc::new(pipe))?;
                 }
                 Operation::Shutdown(()) => shutdown(self.socket.fd(), Shutdown::Write)?,
                 _ => return Err(Errno::PROTO),

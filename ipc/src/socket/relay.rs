@@ -72,6 +72,7 @@ async fn run(relays: Arc<Relays>, inode: Inode, mut waiters: mpsc::UnboundedRece
 }
 
 struct Relay {
+    relays: Arc<Relays>,
     address: Handle,
     socket: Socket,
     kind: SocketType,
@@ -80,7 +81,7 @@ struct Relay {
 }
 
 impl Relay {
-    async fn bind(relays: &Relays, inode: Inode, address: Handle) -> Result<Relay> {
+    async fn bind(relays: &Arc<Relays>, inode: Inode, address: Handle) -> Result<Relay> {
         let kind = address.call(Operation::OpenAddress(inode.ino), Bytes::new()).await?.value;
         let (kind, path) = (SocketType::from_raw(kind as u32), relays.inodes.bind_path(inode.ino).await?);
         let bind = move || {
@@ -96,7 +97,7 @@ impl Relay {
             Ok(socket)
         };
         let socket = Socket::new(on_thread(&Event::default(), bind).await?)?;
-        Ok(Relay { address, socket, kind, connecting: tokio::sync::Mutex::default() })
+        Ok(Relay { relays: relays.clone(), address, socket, kind, connecting: tokio::sync::Mutex::default() })
     }
 
     /// Ends when the server is gone, or the relay is idle. One for datagrams stays, because programs may be connected to it.
@@ -148,7 +149,7 @@ impl Relay {
         let (client, handle) =
             (Credentials { uid, gid, groups, capabilities: 0 }, self.address.peer.new_handle()?);
         // The server may speak before the reply arrives.
-        let (connection, closed) = Connection::insert(handle.clone(), socket)?;
+        let (connection, closed) = Connection::insert(self.relays.clone(), handle.clone(), socket)?;
         let _connecting = self.connecting.lock().await;
         let connect = Operation::Connect(Connect { connection: handle.id.0, client });
         let result = self.address.call(connect, Bytes::new()).await;

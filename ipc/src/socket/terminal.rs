@@ -66,7 +66,12 @@ impl Terminal {
             size: Setting::SIZE.get(fd)?,
             wants_input: false,
         };
-        Ok(Descriptor { terminal: Some(self.handle.id.0), flags: fs::fcntl_getfl(fd)?.bits(), state })
+        Ok(Descriptor {
+            terminal: Some(self.handle.id.0),
+            flags: fs::fcntl_getfl(fd)?.bits(),
+            state,
+            pipe: None,
+        })
     }
 
     pub async fn send_size(&self) -> Result<()> {

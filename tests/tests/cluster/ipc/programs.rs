@@ -24,6 +24,18 @@ fn tmux_attaches_resizes_and_detaches() {
 }
 
 #[test]
+fn tmux_uses_passed_pipes_and_fails_with_a_file() {
+    let cluster = cluster!(2);
+    let tmux = "LC_ALL=C.UTF-8 tmux -f /dev/null -S /ssi/tmux";
+    cluster.ok(2, &format!("{tmux} new -d -s work sh"));
+    let commands = "echo ls; until grep -qs ^work: /ssi/out; do sleep 0.05; done";
+    let output = cluster.ok(1, &format!("({commands}) | {tmux} -C attach | tee /ssi/out"));
+    assert!(output.ends_with("%exit"), "{output}");
+    assert_eq!(cluster.ok(1, &format!("echo unread | ({tmux} has; cat)")), "unread");
+    assert_eq!(cluster.sh(1, &format!("echo ls | {tmux} -C attach > /ssi/out")).code, 1);
+}
+
+#[test]
 fn ssh_agent_keeps_a_key_from_another_node() {
     let cluster = cluster!(2);
     cluster.ok(1, "ssh-keygen -q -t ed25519 -N '' -C mine -f /ssi/key");

@@ -92,7 +92,7 @@ fn a_passed_terminal_works_and_another_descriptor_fails() {
     let (mut server, mut client) = connected(&cluster);
     client.run("keys, t = os.openpty(); send_fds(s, [b'x'], [t, f]); screen = open(keys, 'rb')");
     server.run("t, other = recv_fds(s, 1, 2)[1]; os.write(t, b'name?\\n')");
-    server.expect("os.write(other, b'x')", "EBADF");
+    server.expect("os.read(other, 1)", "EBADF");
     client.expect("screen.readline()", r"b'name?\r\n'");
     client.run(r"os.write(keys, b'ax\x7fb\r')");
     server.expect("os.read(t, 99)", r"b'ab\n'");
@@ -102,6 +102,8 @@ fn a_passed_terminal_works_and_another_descriptor_fails() {
     server.expect("s.recv(1) and termios.tcgetwinsize(t), os.read(t, 9)", r"((11, 22), b'\r')");
     client.run("screen.close()");
     server.await_value("os.write(t, b'x')", "EIO");
+    server.expect("os.write(other, b'x')", "EBADF");
+    client.expect("s.recv(1)", "b''");
 }
 
 #[test]
