@@ -183,10 +183,22 @@ impl SystemCall {
     }
 
     /// Each `sembuf`: index, change and flags.
-    fn operations(&self) -> impl DoubleEndedIterator<Item = [i16; 3]> {
+    pub fn operations(&self) -> impl DoubleEndedIterator<Item = [i16; 3]> {
         let input = self.input.as_deref().filter(|_| self.function() == Function::Semop).unwrap_or_default();
         let operations = input.as_chunks::<OPERATION_BYTES>().0.iter();
         operations.map(|bytes| [0, 2, 4].map(|at| i16::from_le_bytes([bytes[at], bytes[at + 1]])))
+    }
+
+    pub fn takes_message(&self) -> bool {
+        self.function() == Function::Msgrcv && self.command & MSG_COPY == 0
+    }
+
+    pub fn returns_pids(&self) -> bool {
+        matches!(
+            (self.function(), self.command),
+            (Function::Msgctl, libc::IPC_STAT | libc::MSG_STAT | MSG_STAT_ANY)
+                | (Function::Semctl, libc::GETPID)
+        )
     }
 
     pub fn has_undo(&self) -> bool {
@@ -195,8 +207,7 @@ impl SystemCall {
 
     /// The call that returns what this one has taken for a caller that died before it learnt of it.
     pub fn giving_back(&self, output: &[u8]) -> Option<SystemCall> {
-        let (function, count, input) = if self.function() == Function::Msgrcv && self.command & MSG_COPY == 0
-        {
+        let (function, count, input) = if self.takes_message() {
             (Function::Msgsnd, output.len().checked_sub(MSG_TYPE_BYTES)?, output.to_vec())
         } else {
             let lasting = || {

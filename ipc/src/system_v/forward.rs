@@ -60,7 +60,7 @@ impl Forwarding<'_> {
 
     fn exchange(&self, trap: u64, call: SystemCall) -> Result<Reply> {
         let restarts = call.function() != Function::Semop;
-        let call = SystemCall { caller: self.caller.credentials.clone(), ..call };
+        let call = SystemCall { caller: self.caller.credentials.clone(), pid: self.caller.pid, ..call };
         let mut connection =
             self.submit(Task::Forward(Forward { trap, process: self.caller.process, call }))?;
         connection.set_timeout(Some(self.interval)).map_err(crate::sys::errno)?;

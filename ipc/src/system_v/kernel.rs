@@ -17,6 +17,36 @@ pub fn enter(view: NodeView) -> Result<()> {
     rustix::thread::move_into_link_name_space(namespace.as_fd(), None)
 }
 
+/// Makes [`execute_with_pids`] on this thread report the view's pids. The thread cannot start threads afterwards.
+pub fn use_pids_of(view: NodeView) -> Result<()> {
+    let namespace = std::fs::File::open(format!("/proc/{}/ns/pid", view.0)).map_err(crate::sys::errno)?;
+    rustix::thread::move_into_link_name_space(namespace.as_fd(), None)
+}
+
+/// Runs `work` in a child that shares our memory. Only a new process can be in another pid namespace.
+///
+/// # Safety
+/// `work` only makes a system call, because the child has a small stack and may be killed.
+unsafe fn in_child(work: impl Fn() -> Result<u64>) -> Result<u64> {
+    extern "C" fn run(job: *mut libc::c_void) -> libc::c_int {
+        // SAFETY: it points to the parent's `job`, and the parent is suspended.
+        unsafe { (*job.cast::<&mut dyn FnMut()>())() };
+        0
+    }
+    let (mut stack, mut result) = (vec![0u128; 4_096], Err(Errno::INTR));
+    let mut job: &mut dyn FnMut() = &mut || result = work();
+    let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES;
+    // SAFETY: the stack and the job outlive the child, which has exited when `clone` returns.
+    let child =
+        unsafe { libc::clone(run, stack.as_mut_ptr_range().end.cast(), flags, (&raw mut job).cast()) };
+    checked(child).map_err(|_| Errno::NOMEM)?;
+    // SAFETY: no status is asked for.
+    rustix::io::retry_on_intr(|| {
+        checked(unsafe { libc::waitpid(child, std::ptr::null_mut(), libc::__WALL) })
+    })?;
+    result
+}
+
 pub fn get(get: &Get) -> Result<i32> {
     // SAFETY: the calls take numbers.
     let id = unsafe {
@@ -31,6 +61,15 @@ pub fn get(get: &Get) -> Result<i32> {
 
 /// The reply's data is what the call has written.
 pub fn execute(call: &SystemCall) -> Result<Reply> {
+    execute_in(call, false)
+}
+
+/// With the pids that [`use_pids_of`] has chosen.
+pub fn execute_with_pids(call: &SystemCall) -> Result<Reply> {
+    execute_in(call, call.returns_pids())
+}
+
+fn execute_in(call: &SystemCall, needs_child: bool) -> Result<Reply> {
     let function = Function::try_from(call.function).map_err(|_| Errno::NOSYS)?;
     let (&SystemCall { id, count, selector, command, .. }, (input, output)) = (call, call.buffer_bytes()?);
     let mut buffer = call.input.clone().unwrap_or_default();
@@ -46,21 +85,25 @@ pub fn execute(call: &SystemCall) -> Result<Reply> {
     // A null pointer makes the kernel report EFAULT in its own order of errors.
     let pointer = if call.input.is_some() { buffer.as_mut_ptr() } else { std::ptr::null_mut() };
     let timeout = if call.timeout.len() == TIMEOUT_BYTES { call.timeout.as_ptr() } else { std::ptr::null() };
-    // SAFETY: `buffer_bytes` has refused unknown commands, and the buffer has the room that the others need.
-    let value = checked(unsafe {
-        match function {
-            Function::Msgsnd => libc::syscall(libc::SYS_msgsnd, id, pointer, count, command),
-            Function::Msgrcv => libc::syscall(libc::SYS_msgrcv, id, pointer, count, selector, command),
-            Function::Msgctl => libc::syscall(libc::SYS_msgctl, id, command, pointer),
-            Function::Semop => libc::syscall(libc::SYS_semtimedop, id, pointer, count, timeout),
-            Function::Semctl if command == libc::SETVAL => {
-                libc::syscall(libc::SYS_semctl, id, selector, command, call.value)
+    let make_call = || {
+        // SAFETY: `buffer_bytes` has refused unknown commands, and the buffer has the room that the others need.
+        checked(unsafe {
+            match function {
+                Function::Msgsnd => libc::syscall(libc::SYS_msgsnd, id, pointer, count, command),
+                Function::Msgrcv => libc::syscall(libc::SYS_msgrcv, id, pointer, count, selector, command),
+                Function::Msgctl => libc::syscall(libc::SYS_msgctl, id, command, pointer),
+                Function::Semop => libc::syscall(libc::SYS_semtimedop, id, pointer, count, timeout),
+                Function::Semctl if command == libc::SETVAL => {
+                    libc::syscall(libc::SYS_semctl, id, selector, command, call.value)
+                }
+                Function::Semctl => libc::syscall(libc::SYS_semctl, id, selector, command, pointer),
+                Function::Shmctl => libc::syscall(libc::SYS_shmctl, id, command, pointer),
+                Function::Shmat | Function::Shmdt => return Err(Errno::NOSYS),
             }
-            Function::Semctl => libc::syscall(libc::SYS_semctl, id, selector, command, pointer),
-            Function::Shmctl => libc::syscall(libc::SYS_shmctl, id, command, pointer),
-            Function::Shmat | Function::Shmdt => return Err(Errno::NOSYS),
-        }
-    })?;
+        })
+    };
+    // SAFETY: it only makes a system call.
+    let value = if needs_child { unsafe { in_child(make_call) } } else { make_call() }?;
     let written =
         &buffer[..if function == Function::Msgrcv { MSG_TYPE_BYTES + value as usize } else { output }];
     Ok(Reply { value, ..Reply::data(call.portable(written)) })

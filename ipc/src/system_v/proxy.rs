@@ -1,6 +1,7 @@
 //! On the host: the threads that make one remote process's calls. They share a SEM_UNDO list, which the kernel applies when they end.
 
 use super::kernel;
+use super::pids::RemotePids;
 use crate::blocking::{interruptible, spawn_thread};
 use crate::peer::{Answer, Call, Resource};
 use crate::wire::{Operation, Reply};
@@ -9,10 +10,12 @@ use forwarder::extension::Credentials;
 use parking_lot::Mutex;
 use rustix::io::{Errno, Result};
 use std::cell::RefCell;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, LazyLock};
 
 type Job = Box<dyn FnOnce() + Send>;
+
+static PIDS: LazyLock<RemotePids> = LazyLock::new(RemotePids::default);
 
 thread_local! {
     static ASSUMED: RefCell<Option<Credentials>> = const { RefCell::new(None) };
@@ -28,12 +31,19 @@ struct Proxy {
 pub async fn start_proxy(view: NodeView, call: Call) -> Result<Reply> {
     let (parent, queues) = channel::<Receiver<Job>>();
     spawn_thread(move || match kernel::enter(view) {
-        Ok(()) => queues.iter().for_each(|jobs| _ = spawn_thread(move || jobs.iter().for_each(|job| job()))),
+        Ok(()) => queues.iter().for_each(|jobs| _ = spawn_thread(move || work(view, &jobs))),
         Err(errno) => tracing::error!("cannot enter the node view's IPC namespace: {errno}"),
     })?;
     let proxy = Arc::new(Proxy { parent, idle: Mutex::default() });
     call.handle.insert(proxy.clone())?;
     proxy.answer(call).await
+}
+
+fn work(view: NodeView, jobs: &Receiver<Job>) {
+    match kernel::use_pids_of(view) {
+        Ok(()) => jobs.iter().for_each(|job| job()),
+        Err(errno) => tracing::error!("cannot enter the node view's pid namespace: {errno}"),
+    }
 }
 
 fn assume(caller: &Credentials) -> Result<()> {
@@ -53,8 +63,10 @@ impl Resource for Proxy {
                 let _ = self.parent.send(jobs);
                 worker
             });
-            let (job, running) =
-                interruptible(move || assume(&call.caller).and_then(|()| kernel::execute(&call)));
+            let (job, running) = interruptible(move || {
+                assume(&call.caller)?;
+                Ok(PIDS.apply(&call, kernel::execute_with_pids(&call)?))
+            });
             worker.send(Box::new(job)).map_err(|_| Errno::NOMEM)?;
             let result = running.finish(&cancelled).await;
             if result != Err(Errno::NOMEM) {

@@ -48,6 +48,20 @@ fn calls_give_the_same_results_on_every_node() {
 }
 
 #[test]
+fn a_remote_caller_sees_the_last_users_pids() {
+    let cluster = cluster!(2);
+    let mut host = host(&cluster);
+    let mut remote = user(&cluster, 1, &mut host);
+    let pids =
+        "c('msgctl', q, IPC_STAT, buffer) or (*struct.unpack_from('2i', buffer, 96), c('semctl', s, 0, 11))";
+    remote.expect(pids, "(0, 0, 0)");
+    remote.run("send(q, 1, b''); semop(s, 1)");
+    remote.expect(pids, &format!("({0}, 0, {0})", remote.pid));
+    let exited = host.python.eval("os.waitpid(os.fork() or (receive(q), semop(s, 1), os._exit(0)), 0)[0]");
+    remote.expect(pids, &format!("({}, {exited}, {exited})", remote.pid));
+}
+
+#[test]
 fn waits_follow_signals_and_removal_and_survive_the_daemons() {
     let cluster = cluster!(2);
     let mut host = host(&cluster);
