@@ -241,11 +241,19 @@ impl Forwarder {
     }
 
     /// Starts the forwarder if there is none, hands /cluster over, and keeps it informed until it ends.
-    async fn attend(&self, mut idle: Option<Channel>) -> Result<(), Error> {
-        let mut presence = match self.connect().await {
+    async fn attend(&self, idle: Option<Channel>) -> Result<(), Error> {
+        let presence = match self.connect().await {
             Ok(stream) => stream,
             Err(_) => self.spawn().await?,
         };
+        let pid = presence.peer_cred()?.pid();
+        tokio::select! {
+            ended = self.inform(presence, idle) => ended,
+            Some(()) = crate::watchdog::run(pid, || self.inventory()) => Ok(()),
+        }
+    }
+
+    async fn inform(&self, mut presence: UnixStream, mut idle: Option<Channel>) -> Result<(), Error> {
         let (mut views, mut routes) = (self.context.views.clone(), self.routes.subscribe());
         if !self.inventory().await?.mounted.contains(&TreeId::DEVICES.0) && idle.is_none() {
             idle = self.mount_cluster_dir().await;

@@ -21,6 +21,7 @@ pub mod process;
 mod server;
 mod sys;
 mod view;
+mod watchdog;
 mod wire;
 
 pub use control::{Inventory, Route};

@@ -135,3 +135,13 @@ fn an_idle_relay_goes_and_a_lost_server_is_a_dead_one() {
     client.ends_with("b''");
     client.expect("connect('s')", "ECONNREFUSED");
 }
+
+#[test]
+#[ignore = "long"]
+fn a_stopped_forwarder_is_continued() {
+    let cluster = cluster!(2);
+    let (mut server, mut client) = connected(&cluster);
+    ssi_tests::faults::signal(&cluster.process(2, "ssi-forward"), rustix::process::Signal::STOP);
+    server.run("s.send(b'still')");
+    client.expect("s.recv(9)", "b'still'");
+}
