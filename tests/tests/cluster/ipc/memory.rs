@@ -24,6 +24,7 @@ fn a_segment_is_coherent_and_lasts_until_its_last_user_is_gone() {
         remote.run("word(a).value += word(a + 12280).value");
     }
     host.expect("word(a).value, segment_status(m)[2:]", &format!("(6, ({}, 2))", remote.pid));
+    assert!(cluster.sh(1, &format!("migrate {} 2", remote.pid)).err.contains("shared memory"));
     remote.run("child = os.fork() or signal.pause(); c('shmctl', m, IPC_RMID, 0); c('shmdt', a)");
     host.expect("c('shmdt', a), segment_status(m)[3]", "(0, 1)");
     host.expect("word(a := c('shmat', m, 0, 0)).value, c('shmdt', a)", "(6, 0)");
@@ -59,7 +60,6 @@ fn calls_give_the_results_of_a_native_segment() {
         program.run("m = c('shmget', 0, 9000, 0o600); a = c('shmat', m, 0, 0)");
     }
     program.expect(FILES, "1");
-    assert!(cluster.sh(1, &format!("migrate 2 {}", program.pid)).err.contains("shared memory"));
 }
 
 #[test]
