@@ -60,6 +60,23 @@ pub fn assume(who: &Credentials) -> Result<()> {
     enable(CapabilitySet::from_bits_retain(who.capabilities) & sets.permitted)
 }
 
+/// Runs `work`, which must not wait, as `who` on a thread that has the credentials `own`.
+pub fn as_user<T>(who: &Credentials, own: &Credentials, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    // A change of credentials clears the whole process's flag.
+    static DUMPABLE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    if who == own {
+        return work();
+    }
+    let (_alone, dumpable) = (DUMPABLE.lock(), rustix::process::dumpable_behavior()?);
+    let result = assume(who).and_then(|()| work());
+    if let Err(errno) = assume(own) {
+        tracing::error!("a thread cannot get its credentials back: {errno}");
+        std::process::abort();
+    }
+    let _ = rustix::process::set_dumpable_behavior(dumpable);
+    result
+}
+
 /// `SO_PEERCRED`. Unlike rustix's, it allows the pid 0 of a process in another pid namespace.
 pub fn peer_of(socket: &OwnedFd) -> Result<libc::ucred> {
     let (mut peer, mut length) = (libc::ucred { pid: 0, uid: 0, gid: 0 }, size_of::<libc::ucred>() as u32);

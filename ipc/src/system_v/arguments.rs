@@ -205,6 +205,25 @@ impl SystemCall {
         self.operations().any(|[.., flags]| i32::from(flags) & libc::SEM_UNDO != 0)
     }
 
+    /// The call with IPC_NOWAIT, if any thread can make it.
+    pub fn without_waiting(&self) -> Option<SystemCall> {
+        match self.function() {
+            Function::Semop if self.input.is_some() && !self.has_undo() => {
+                let operations = self
+                    .operations()
+                    .flat_map(|[index, change, flags]| [index, change, flags | libc::IPC_NOWAIT as i16]);
+                Some(SystemCall {
+                    input: Some(operations.flat_map(i16::to_le_bytes).collect()),
+                    ..self.clone()
+                })
+            }
+            Function::Msgsnd | Function::Msgrcv if self.command & MSG_COPY == 0 => {
+                Some(SystemCall { command: self.command | libc::IPC_NOWAIT, ..self.clone() })
+            }
+            _ => None,
+        }
+    }
+
     /// The call that returns what this one has taken for a caller that died before it learnt of it.
     pub fn giving_back(&self, output: &[u8]) -> Option<SystemCall> {
         let (function, count, input) = if self.takes_message() {

@@ -4,7 +4,7 @@ use super::arguments::SHM_STAT_ANY;
 use super::caller::namespace_of;
 use super::kernel;
 use super::wire::{Get, Kind, SystemCall};
-use crate::sys::{assume, errno, random};
+use crate::sys::{errno, random};
 use base::NodeId;
 use forwarder::NodeView;
 use forwarder::extension::Credentials;
@@ -111,19 +111,7 @@ impl Namespace {
         caller: &Credentials,
         work: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
-        // A change of credentials clears the whole process's flag.
-        static DUMPABLE: Mutex<()> = Mutex::new(());
-        if *caller == self.own {
-            return work();
-        }
-        let (_alone, dumpable) = (DUMPABLE.lock(), rustix::process::dumpable_behavior()?);
-        let result = assume(caller).and_then(|()| work());
-        if let Err(errno) = assume(&self.own) {
-            tracing::error!("a thread cannot get its credentials back: {errno}");
-            std::process::abort();
-        }
-        let _ = rustix::process::set_dumpable_behavior(dumpable);
-        result
+        crate::sys::as_user(caller, &self.own, work)
     }
 
     pub fn list(&self, _: Inside, kind: Kind) -> Result<Vec<i32>> {

@@ -1,7 +1,9 @@
 //! On the host: the threads that make one remote process's calls. They share a SEM_UNDO list, which the kernel applies when they end.
 
+use super::caller::Caller;
 use super::kernel;
 use super::pids::RemotePids;
+use super::wire::SystemCall;
 use crate::blocking::{interruptible, spawn_thread};
 use crate::peer::{Answer, Call, Resource};
 use crate::wire::{Operation, Reply};
@@ -9,7 +11,7 @@ use forwarder::NodeView;
 use forwarder::extension::Credentials;
 use parking_lot::Mutex;
 use rustix::io::{Errno, Result};
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, LazyLock};
 
@@ -18,10 +20,13 @@ type Job = Box<dyn FnOnce() + Send>;
 static PIDS: LazyLock<RemotePids> = LazyLock::new(RemotePids::default);
 
 thread_local! {
+    /// The runtime thread's credentials, once it is in the view's IPC namespace.
+    static OWN: OnceCell<Option<Credentials>> = const { OnceCell::new() };
     static ASSUMED: RefCell<Option<Credentials>> = const { RefCell::new(None) };
 }
 
 struct Proxy {
+    view: NodeView,
     /// To the thread that starts a worker for each queue of jobs.
     parent: Sender<Receiver<Job>>,
     idle: Mutex<Vec<Sender<Job>>>,
@@ -34,7 +39,7 @@ pub async fn start_proxy(view: NodeView, call: Call) -> Result<Reply> {
         Ok(()) => queues.iter().for_each(|jobs| _ = spawn_thread(move || work(view, &jobs))),
         Err(errno) => tracing::error!("cannot enter the node view's IPC namespace: {errno}"),
     })?;
-    let proxy = Arc::new(Proxy { parent, idle: Mutex::default() });
+    let proxy = Arc::new(Proxy { view, parent, idle: Mutex::default() });
     call.handle.insert(proxy.clone())?;
     proxy.answer(call).await
 }
@@ -54,10 +59,23 @@ fn assume(caller: &Credentials) -> Result<()> {
     Ok(())
 }
 
+/// Most calls need not wait, and a worker would cost them two wake-ups. `None` if the call has had no effect.
+fn try_at_once(view: NodeView, call: &SystemCall) -> Option<Reply> {
+    let call = call.without_waiting()?;
+    let enter = || kernel::enter(view).ok().and(Caller::of(std::process::id())).map(|own| own.credentials);
+    let reply = OWN.with(|own| {
+        crate::sys::as_user(&call.caller, own.get_or_init(enter).as_ref()?, || kernel::execute(&call)).ok()
+    })?;
+    Some(PIDS.apply(&call, reply))
+}
+
 impl Resource for Proxy {
     fn answer(self: Arc<Self>, Call { operation, cancelled, .. }: Call) -> Answer {
         Box::pin(async move {
             let Operation::SystemV(call) = operation else { return Err(Errno::PROTO) };
+            if let Some(reply) = try_at_once(self.view, &call) {
+                return Ok(reply);
+            }
             let worker = self.idle.lock().pop().unwrap_or_else(|| {
                 let (worker, jobs) = channel();
                 let _ = self.parent.send(jobs);
