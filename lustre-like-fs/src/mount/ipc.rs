@@ -5,10 +5,12 @@
 //! first. So attributes that it may not cache bring a GETATTR at that moment, with no directory locked.
 
 mod handover;
+mod hosting;
 mod synthetic;
 mod system_call;
 
-pub(super) use handover::{FifoState, serve_handovers};
+pub(super) use handover::serve_handovers;
+pub(super) use hosting::FifoState;
 
 use super::RequestTask;
 use crate::error::Error;

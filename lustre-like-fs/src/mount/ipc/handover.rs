@@ -1,8 +1,6 @@
-//! A FIFO that nobody has open moves to the node that opens it next, so that use within one node stays in its kernel.
-//!
-//! Invariant: a FIFO is open only on its host. A host gives it up under the FIFO's mutex, and only if its kernel lacks the inode.
-//! An opener holds the inode, and then has the host checked under that mutex.
+//! Joins the protocol in `hosting` to the kernel's requests, the metadata and the other nodes.
 
+use super::hosting::{FifoState, Hosting};
 use super::synthetic::DIRECTORY_ID;
 use super::system_call::SystemCall;
 use crate::error::Error;
@@ -11,40 +9,16 @@ use crate::rpc::{MetadataCall, SetHost};
 use crate::wire::{Attr, EntryName};
 use base::NodeId;
 use fuse::EntryOut;
-use parking_lot::Mutex;
 use prost::Message;
 use rustix::io::Errno;
 use service::numbers::FIFO_HANDOVERS;
-use std::collections::HashMap;
 use std::sync::{Arc, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-const MUTEXES: usize = 32;
 /// The asker's directory is locked meanwhile. After this time it uses the FIFO where it is.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Dropping a name waits for lookups in its directory, and one of those may be waiting for the asker.
 const INVALIDATION_TIMEOUT: Duration = Duration::from_millis(300);
-/// The longest time from an opener's lookup to its permission check.
-const OPENING_TIME: Duration = Duration::from_secs(5);
-
-#[derive(Default)]
-pub struct FifoState {
-    mutexes: [tokio::sync::Mutex<()>; MUTEXES],
-    /// The FIFO that each thread is about to open. It stays here meanwhile, because the kernel starts an open over only once.
-    opening: Mutex<HashMap<u32, (u64, Instant)>>,
-}
-
-impl FifoState {
-    fn mutex(&self, ino: u64) -> &tokio::sync::Mutex<()> {
-        &self.mutexes[ino as usize % MUTEXES]
-    }
-
-    fn is_being_opened(&self, ino: u64) -> bool {
-        let mut opening = self.opening.lock();
-        opening.retain(|_, (_, since)| since.elapsed() < OPENING_TIME);
-        opening.values().any(|(opened, _)| *opened == ino)
-    }
-}
 
 #[derive(Clone, PartialEq, Message)]
 struct Handover {
@@ -65,35 +39,46 @@ impl fabric::Service for HandoverService {
         fabric::Reply::later(async move {
             if let Some((mount, request)) = self.0.upgrade().zip(Handover::decode(message.head).ok()) {
                 // A task of its own keeps the mutex even if the call is cancelled.
-                let _ = tokio::spawn(async move { mount.hand_over(request, from.node).await }).await;
+                let _ = tokio::spawn(
+                    async move { mount.hand_over(request.ino, request.name, from.node.0).await },
+                )
+                .await;
             }
             fabric::Message::default()
         })
     }
 }
 
-impl MountState {
-    /// The FIFO's host, once no hand-over from this node is under way.
-    pub(super) async fn host(&self, ino: u64) -> Result<u32, Error> {
-        let _settled = self.fifos.mutex(ino).lock().await;
-        Ok(self.client.getattr(ino).await?.rdev)
+impl Hosting for MountState {
+    fn fifos(&self) -> &FifoState {
+        &self.fifos
     }
 
-    async fn hand_over(&self, Handover { ino, name }: Handover, to: NodeId) {
+    fn node(&self) -> u32 {
+        self.client.peers.local().0
+    }
+
+    fn is_alive(&self, node: u32) -> bool {
+        self.client.peers.is_alive(NodeId(node))
+    }
+
+    fn kernel_has(&self, ino: u64) -> bool {
+        self.client
+            .cache()
+            .is_none_or(|cache| cache.notifier().invalidate_attributes(ino) != Err(Errno::NOENT))
+    }
+
+    async fn drop_names(&self, ino: u64, name: EntryName) {
         let Some(notifier) = self.client.cache().map(|cache| cache.notifier().clone()) else { return };
-        let kernel_has_it = || notifier.invalidate_attributes(ino) != Err(Errno::NOENT);
-        if kernel_has_it() {
-            let notifier = notifier.clone();
-            let drop_names = tokio::task::spawn_blocking(move || {
-                let _ = notifier.invalidate_name(DIRECTORY_ID, ino.to_string().as_bytes());
-                let _ = notifier.invalidate_name(name.parent, &name.name);
-            });
-            let _ = tokio::time::timeout(INVALIDATION_TIMEOUT, drop_names).await;
-        }
-        let _moving = self.fifos.mutex(ino).lock().await;
-        if !self.fifos.is_being_opened(ino) && !kernel_has_it() {
-            self.set_host(SetHost { ino, from: self.client.peers.local().0, to: to.0 }).await;
-        }
+        let drop_names = tokio::task::spawn_blocking(move || {
+            let _ = notifier.invalidate_name(DIRECTORY_ID, ino.to_string().as_bytes());
+            let _ = notifier.invalidate_name(name.parent, &name.name);
+        });
+        let _ = tokio::time::timeout(INVALIDATION_TIMEOUT, drop_names).await;
+    }
+
+    async fn stored_host(&self, ino: u64) -> Result<u32, Error> {
+        Ok(self.client.getattr(ino).await?.rdev)
     }
 
     async fn set_host(&self, set: SetHost) {
@@ -102,21 +87,15 @@ impl MountState {
         }
     }
 
-    /// Tries to become the FIFO's host, and returns the host.
-    async fn claim(&self, ino: u64, name: &EntryName) -> Result<u32, Error> {
-        let (peers, host) = (&self.client.peers, NodeId(self.host(ino).await?));
-        if host == peers.local() {
-            return Ok(host.0);
-        }
-        if peers.is_alive(host) {
-            let head = Handover { ino, name: name.clone() }.encode_to_vec().into();
-            let (message, priority) =
-                (fabric::Message { head, ..Default::default() }, fabric::Priority::Meta);
-            let _ = peers.transport.call(host, FIFO_HANDOVERS, priority, message, CALL_TIMEOUT).await;
-        } else {
-            self.set_host(SetHost { ino, from: host.0, to: peers.local().0 }).await;
-        }
-        self.host(ino).await
+    async fn ask(&self, host: u32, ino: u64, name: &EntryName) {
+        let head = Handover { ino, name: name.clone() }.encode_to_vec().into();
+        let (message, priority) = (fabric::Message { head, ..Default::default() }, fabric::Priority::Meta);
+        let _ = self
+            .client
+            .peers
+            .transport
+            .call(NodeId(host), FIFO_HANDOVERS, priority, message, CALL_TIMEOUT)
+            .await;
     }
 }
 
@@ -127,10 +106,8 @@ impl RequestTask {
         if !call.is_open() {
             return Ok(self.entry(name, &attr));
         }
-        self.mount.fifos.opening.lock().insert(self.header.pid, (attr.ino, Instant::now()));
-        let host = self.mount.claim(attr.ino, name).await?;
+        let host = self.mount.host_at_lookup(self.header.pid, attr.ino, name).await?;
         if self.is_remote(host) && call == SystemCall::Open {
-            self.mount.fifos.opening.lock().remove(&self.header.pid);
             return Ok(self.link_entry(attr.ino));
         }
         Ok(self.entry(name, &Attr { rdev: host, ..attr }))
@@ -138,8 +115,7 @@ impl RequestTask {
 
     /// Keeps an opener that has reached the inode of another node's FIFO from opening it in this kernel.
     pub(super) async fn check_host(&self, attr: &Attr) -> Result<(), Error> {
-        self.mount.fifos.opening.lock().remove(&self.header.pid);
-        match self.mount.host(attr.ino).await {
+        match self.mount.host_at_check(self.header.pid, attr.ino).await {
             Ok(host) if self.is_remote(host) && self.system_call().await.is_open() => {}
             Ok(_) | Err(Error::Errno(Errno::NOENT)) => return Ok(()),
             Err(error) => return Err(error),

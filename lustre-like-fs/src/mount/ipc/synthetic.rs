@@ -1,6 +1,7 @@
 //! Inodes that only the kernel sees: [`INODE_DIRECTORY`], and the links that lead a FIFO's opener to a relay. Their node ids say
 //! everything about them, so a restarted daemon answers for them too.
 
+use super::hosting::Hosting;
 use super::{BIND_PREFIX, HOST_PREFIX, INODE_DIRECTORY, has_host};
 use crate::error::Error;
 use crate::mount::{ReplyResult, RequestTask};
