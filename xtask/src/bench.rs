@@ -70,7 +70,10 @@ fn set_up(area: &str) -> Result<(), Error> {
             setup::slurm()?;
             peers::OPENSSH.provide()
         }
-        "pm" | "migrate" => setup::ready_for(Prerequisites::Cluster).and_then(|()| peers::IPERF.provide()),
+        "pm" => setup::ready_for(Prerequisites::Mpi)
+            .and_then(|()| peers::IPERF.provide())
+            .and_then(|()| setup::postgresql()),
+        "migrate" => setup::ready_for(Prerequisites::Cluster).and_then(|()| peers::IPERF.provide()),
         "fs" => setup::ready_for(Prerequisites::BenchFs)
             .and_then(|()| peers::MOOSEFS.provide())
             .and_then(|()| crate::provision::debian()),

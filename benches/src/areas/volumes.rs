@@ -54,7 +54,7 @@ fn write() -> Result<(), Error> {
 }
 
 /// The root below which PostgreSQL is unpacked or installed, and the directory of its programs below that.
-fn find_postgresql() -> Option<(PathBuf, String)> {
+pub(super) fn find_postgresql() -> Option<(PathBuf, String)> {
     [ssi_binary().ancestors().nth(2)?.join("postgresql"), "/".into()].into_iter().find_map(|root| {
         let mut versions = root.join("usr/lib/postgresql").read_dir().ok()?.flatten();
         let version = versions.find(|version| version.path().join("bin/initdb").exists())?;

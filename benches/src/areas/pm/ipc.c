@@ -8,6 +8,7 @@
 #include <string.h>
 #include <sys/msg.h>
 #include <sys/sem.h>
+#include <sys/shm.h>
 #include <sys/stat.h>
 #include <sys/un.h>
 #include <time.h>
@@ -74,6 +75,7 @@ int main(int count, char **words) {
     else if (!strcmp(what, "semop")) value = operate(id);
     else if (!strcmp(what, "semget")) value = MICROS_EACH(semctl(MUST(semget(0, 1, 0600)), 0, IPC_RMID));
     else if (!strcmp(what, "msgsnd")) value = MICROS_EACH(MUST(msgsnd(id, message, 8, 0)); MUST(msgrcv(id, message, 8, 0, 0)));
+    else if (!strcmp(what, "shmget")) value = MICROS_EACH(MUST(shmdt(shmat(id = shmget(0, 1, 0600), 0, 0))); shmctl(id, IPC_RMID, 0));
     else errx(2, "no workload %s", what);
     printf("%f\n", value);
 }

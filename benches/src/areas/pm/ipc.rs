@@ -1,9 +1,11 @@
 //! Sockets, FIFOs and System V objects: within a node, and between two over encrypted TCP.
 
+mod local;
+
 use crate::Error;
 use crate::areas::cluster::{cluster, number};
-use crate::areas::{print, print_alone};
-use ssi_benches::PerformanceGoal::{self, AtLeast, AtMost};
+use crate::areas::print;
+use ssi_benches::PerformanceGoal::{AtLeast, AtMost};
 use ssi_benches::{Unit, alternate};
 use std::process::Command;
 
@@ -18,26 +20,17 @@ pub fn run() -> Result<(), Error> {
     if !Command::new("cc").args(["-O2", "-o", &program, &source]).status()?.success() {
         return Err("ipc.c does not compile".into());
     }
+    local::run(&program)?;
     let cluster = cluster(2, &["--no-shm", "--security", "encrypted"])?;
     cluster.ok(
         2,
         &format!("{program} serve /ssi/socket && {program} serve {NODE_2} && {program} drain /ssi/fifo"),
     );
-    let [set, queue] = ["-S 1", "-Q"].map(|kind| cluster.ok(2, &format!("ipcmk {kind} | grep -o '[0-9]*$'")));
+    let set = cluster.ok(2, "ipcmk -S 1 | grep -o '[0-9]*$'");
     let pid = cluster.ok(2, "pgrep -nx ipc");
     let on = |node, workload: &str, argument: &str| {
         number(cluster.command(node, &[program.as_str(), workload, argument]))
     };
-    for (name, workload, argument) in [
-        ("semop", "semop", set.as_str()),
-        ("msgsnd", "msgsnd", queue.as_str()),
-        ("semget", "semget", "-"),
-        ("socket", "ping", "/ssi/socket"),
-        ("fifo", "ping-fifo", "/ssi/own"),
-    ] {
-        let values: Result<Vec<f64>, Error> = (0..BLOCKS).map(|_| on(2, workload, argument)).collect();
-        print_alone(&format!("pm.ipc.local.{name}"), &values?, Unit::Micros, PerformanceGoal::None);
-    }
     let blocks = alternate(BLOCKS, || on(1, "ping", "/ssi/socket"), || on(1, "ping", NODE_2))?;
     print("pm.ipc.socket.roundtrip", &blocks, "tcp", Unit::Micros, AtMost(10.0));
     let blocks = alternate(BLOCKS, || on(1, "semop", &set), || on(1, "kill", &pid))?;
