@@ -48,6 +48,7 @@ const INVALID: u32 = 0x0005_0000 | libc::EINVAL as u32;
 // struct seccomp_data: nr, arch, instruction pointer, six arguments of 64 bits.
 const NR: u32 = 0;
 const ARCH: u32 = 4;
+const FIRST_ARGUMENT_HIGH: u32 = argument(0) ^ 4;
 
 /// The offset of an argument's low half; the kernel takes ids as an int.
 const fn argument(n: u32) -> u32 {
@@ -287,7 +288,7 @@ impl ProgramBuilder {
             self.jump(JUMP_GREATER_EQUAL, first, Notify, Next);
             self.foreign_id(node);
         }
-        for number in system_v::ALWAYS {
+        for number in system_v::GETS {
             self.jump(JUMP_EQUAL, number as u32, Notify, Next);
         }
         const SHM_STAT: u32 = 13;
@@ -298,6 +299,19 @@ impl ProgramBuilder {
         self.jump(JUMP_GREATER_EQUAL, SHM_STAT, Notify, Next);
         self.plain(LOAD, argument(0));
         self.segment_id(Notify);
+    }
+
+    /// Emits the verdict on `shmdt`.
+    fn emit_detach(&mut self) {
+        use JumpTarget::{Allow, Next, Notify, Skip};
+        let high = |address: u64| (address >> 32) as u32;
+        self.jump(JUMP_EQUAL, libc::SYS_shmdt as u32, Next, Skip(6));
+        self.plain(LOAD, argument(1));
+        self.jump(JUMP_EQUAL, system_v::DETACH_MARK, Notify, Next);
+        self.plain(LOAD, FIRST_ARGUMENT_HIGH);
+        self.jump(JUMP_GREATER_EQUAL, high(system_v::SEGMENT_ADDRESSES.end), Allow, Next);
+        self.jump(JUMP_GREATER_EQUAL, high(system_v::SEGMENT_ADDRESSES.start), Notify, Next);
+        self.jump(JUMP_GREATER_EQUAL, high(system_v::CHOSEN_ADDRESSES_END), Allow, Notify);
     }
 
     /// Emits `SEGMENT_ID_STEPS` instructions that allow the call unless the loaded id is a cluster-wide segment's.
@@ -377,6 +391,7 @@ pub fn program(regions: PidRegions, node: NodeId) -> Vec<Instruction> {
     draft.plain(LOAD, NR);
     draft.jump(JUMP_GREATER_EQUAL, X32_BIT, JumpTarget::Allow, JumpTarget::Next);
     draft.emit_system_v(node);
+    draft.emit_detach();
     let (last, others) = CALLS.split_last().expect("calls are looked at");
     for (nr, request) in others {
         draft.jump(JUMP_EQUAL, *nr as u32, JumpTarget::Test(*request), JumpTarget::Next);
@@ -410,6 +425,7 @@ mod tests {
                     a = match i.operand {
                         NR => nr,
                         ARCH => arch,
+                        FIRST_ARGUMENT_HIGH => (args[0] >> 32) as u32,
                         other => {
                             let n = (0..6).find(|n| argument(*n) == other).expect("an argument is loaded");
                             args[n as usize] as u32
@@ -549,6 +565,10 @@ mod tests {
 
     #[test]
     fn only_cluster_wide_segments_are_trapped_or_refused() {
+        for (high, trapped) in [(0, true), (0x1500, false), (0x6800, true), (0x7f00, false)] {
+            assert_eq!(verdict(libc::SYS_shmdt, &[high << 32]), trapped);
+            assert!(verdict(libc::SYS_shmdt, &[high << 32, system_v::DETACH_MARK.into()]));
+        }
         for (id, is_shared) in [(5, false), (1 << 14, false), (3 << 23, false), (2 << 23 | 1 << 14, true)] {
             assert_eq!(
                 [libc::SYS_shmat, libc::SYS_shmctl].map(|number| verdict(number, &[id])),

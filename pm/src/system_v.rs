@@ -14,6 +14,12 @@ pub const NODE_SHIFT: u32 = 23;
 const NODE_MAX: u32 = i32::MAX as u32 >> NODE_SHIFT;
 /// The id of a cluster-wide segment also has this bit. The kernel reaches such indexes only with over 10,000 segments.
 pub const SEGMENT_MARK: i32 = 1 << 14;
+/// Where cluster-wide segments are attached, if the program leaves the choice: between the heap and other mappings. `shmdt` is trapped here.
+pub const SEGMENT_ADDRESSES: std::ops::Range<u64> = 0x6800 << 32..0x6f00 << 32;
+/// And below this address, where only programs place segments.
+pub(crate) const CHOSEN_ADDRESSES_END: u64 = 0x400 << 32;
+/// As a second argument, it has `shmdt` trapped for any address. [`PRELOAD`] passes it.
+pub(crate) const DETACH_MARK: u32 = 0x5353_4944;
 /// While this file exists beside the admin socket, all processes have cluster-wide keys.
 pub const CLUSTER_KEYS_FILE: &str = "cluster-keys";
 /// This soft `RLIMIT_RSS`, which Linux ignores, gives a process and its descendants on all nodes cluster-wide keys.
@@ -28,16 +34,15 @@ pub(crate) const USES: [libc::c_long; 4] =
 pub(crate) const CONTROLS: [(libc::c_long, u32, u32); 2] =
     [(libc::SYS_msgctl, 1, 11), (libc::SYS_semctl, 2, 18)];
 /// Calls that are always trapped.
-pub(crate) const ALWAYS: [libc::c_long; 4] =
-    [libc::SYS_msgget, libc::SYS_semget, libc::SYS_shmget, libc::SYS_shmdt];
+pub(crate) const GETS: [libc::c_long; 3] = [libc::SYS_msgget, libc::SYS_semget, libc::SYS_shmget];
 
 /// Takes a trapped call over. It must not block.
 pub type Handler = Box<dyn Fn(TrappedCall) + Send + Sync>;
 
 pub(crate) fn is_call(number: u32) -> bool {
     USES.into_iter()
-        .chain(ALWAYS)
-        .chain([libc::SYS_shmat, libc::SYS_shmctl])
+        .chain(GETS)
+        .chain([libc::SYS_shmat, libc::SYS_shmdt, libc::SYS_shmctl])
         .chain(CONTROLS.map(|(number, ..)| number))
         .any(|known| known == number.into())
 }

@@ -51,6 +51,9 @@ impl Segments {
 
     /// `shmget`, for a call that may create.
     pub fn create(&self, inside: Inside, get: &Get) -> Result<i32> {
+        if get.flags & libc::SHM_HUGETLB != 0 {
+            return Err(Errno::NOMEM);
+        }
         let records = self.records.lock();
         fs::create_dir_all(&*records).map_err(errno)?;
         for _ in 0..ATTEMPTS_MAX {
@@ -84,7 +87,7 @@ impl Segments {
                 Errno::NOSPC
             }
         })?;
-        let flags = get.flags & !libc::SHM_HUGETLB | libc::IPC_EXCL;
+        let flags = get.flags | libc::IPC_EXCL;
         self.namespace.create_anchor(inside, &Get { flags, ..get.clone() }, id)
     }
 

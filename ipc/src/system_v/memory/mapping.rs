@@ -2,7 +2,11 @@
 
 use crate::system_v::wire::{Extent, Map, Unmap};
 use crate::tracee::Tracee;
+use pm::system_v::SEGMENT_ADDRESSES;
 use rustix::io::{Errno, Result};
+
+const ALIGNMENT: u64 = 2 << 20;
+const PLACES_MAX: usize = 16;
 
 impl Map {
     /// From the arguments of `shmat`. The size is not known yet.
@@ -34,8 +38,18 @@ impl Map {
         if file >> pm::system_v::NODE_SHIFT != 0 {
             return Ok(file);
         }
-        let mapped = caller
-            .call(libc::SYS_mmap, &[address, bytes, self.protection as u64, self.flags as u64, file, 0]);
+        let map = |address, flags| {
+            caller.call(
+                libc::SYS_mmap,
+                &[address, bytes, self.protection as u64, (self.flags | flags) as u64, file, 0],
+            )
+        };
+        let map_in_range = |_| {
+            let offset = crate::sys::random().ok()? % (SEGMENT_ADDRESSES.end - SEGMENT_ADDRESSES.start);
+            map(SEGMENT_ADDRESSES.start + offset - offset % ALIGNMENT, libc::MAP_FIXED_NOREPLACE).ok()
+        };
+        let places = if self.flags == libc::MAP_SHARED { PLACES_MAX } else { 0 };
+        let mapped = (0..places).find_map(map_in_range).map_or_else(|| map(address, 0), Ok);
         let _ = caller.call(libc::SYS_close, &[file]);
         mapped.map_err(|errno| if errno == Errno::EXIST { Errno::INVAL } else { errno })
     }

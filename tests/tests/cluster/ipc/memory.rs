@@ -82,6 +82,15 @@ fn keys_and_listings_cover_the_cluster_when_asked_for() {
 }
 
 #[test]
+fn a_segment_can_replace_another_mapping() {
+    let cluster = cluster!(1);
+    cluster.ok(1, "ssi cluster ipc-keys cluster");
+    let mut program = Program::on(&cluster, 1);
+    program.run("a = c('shmat', c('shmget', 0, 1, 0o600), 0, 0); m = c('shmget', 1, 1, 0o1600)");
+    program.expect("c('shmat', m, a, SHM_REMAP) - a, c('shmdt', a), segment_status(m)[3]", "(0, 0, 0)");
+}
+
+#[test]
 fn the_segments_mode_applies() {
     if !has_other_users() {
         return;
