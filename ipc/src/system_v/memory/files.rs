@@ -37,6 +37,12 @@ impl Files {
         fs::fchown(&file, Some(Uid::from_raw(creator.uid)), Some(Gid::from_raw(creator.gid)))
     }
 
+    /// A store for which the filesystem has no room would be lost.
+    pub fn reserve(&self, id: i32) -> Result<()> {
+        let file = self.open(id, OFlags::WRONLY)?;
+        fs::fallocate(&file, fs::FallocateFlags::empty(), 0, fs::fstat(&file)?.st_size.cast_unsigned())
+    }
+
     pub fn open(&self, id: i32, access: OFlags) -> Result<OwnedFd> {
         fs::openat(self.directory()?, id.to_string(), FLAGS | access, Mode::empty())
     }

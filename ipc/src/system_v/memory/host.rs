@@ -88,7 +88,13 @@ impl Segments {
             }
         })?;
         let flags = get.flags | libc::IPC_EXCL;
-        self.namespace.create_anchor(inside, &Get { flags, ..get.clone() }, id)
+        let created = self.namespace.create_anchor(inside, &Get { flags, ..get.clone() }, id)?;
+        // Only now has the kernel checked the size.
+        if created == id && get.flags & libc::SHM_NORESERVE == 0 && self.files.reserve(id).is_err() {
+            kernel::execute(&SystemCall::control(Kind::Memory, id, libc::IPC_RMID))?;
+            return Err(Errno::NOSPC);
+        }
+        Ok(created)
     }
 
     fn discard(&self, record: &Path, id: i32) {

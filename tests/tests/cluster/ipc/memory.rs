@@ -106,6 +106,19 @@ fn the_segments_mode_applies() {
 }
 
 #[test]
+fn a_segment_beyond_the_quota_is_refused() {
+    if !has_other_users() {
+        return;
+    }
+    let cluster = cluster!(1);
+    cluster.ok(1, "ssi cluster ipc-keys cluster; ssi fs quota set --user 800 --bytes 1M");
+    let mut program = Program::on(&cluster, 1);
+    program.run("become(800, 801, [])");
+    program.expect("c('shmget', 1, 8 << 20, 0o1600)", "ENOSPC");
+    program.run("c('shmget', 1, 4096, 0o3600)");
+}
+
+#[test]
 fn attaching_survives_signals_and_the_daemons() {
     let cluster = cluster!(2);
     let [mut host, mut remote] = attached(&cluster);
