@@ -3,7 +3,7 @@
 use crate::injections::Injections;
 use crate::inodes::Inodes;
 use crate::peer::{Answer, Call, Handle, LOST, Peer, Resource};
-use crate::system_v::{Callers, Holds, start_proxy};
+use crate::system_v::{Attachments, Callers, Holds, start_proxy};
 use crate::wire::{self, Operation, Order, Reply, Request, Task};
 use crate::{fifo, socket};
 use base::{FrameReader, NodeId, encode_frame};
@@ -44,6 +44,7 @@ pub(crate) struct Relays {
     pub callers: Callers,
     pub injections: Injections,
     holds: Holds,
+    attachments: Attachments,
     fifos: tokio::sync::OnceCell<Arc<fifo::Mount>>,
     peers: Mutex<HashMap<NodeId, Arc<Peer>>>,
 }
@@ -56,7 +57,9 @@ pub fn start_relays(transport: Transport, config: RelayConfig) -> io::Result<Arc
     let RelayConfig { view, state_dir, shared } = config;
     let (sockets, removals, callers, injections, holds, fifos, peers) = Default::default();
     let inodes = Inodes::new(view.path(&shared.to_string_lossy()));
+    let attachments = Attachments::new(view, &state_dir, &shared);
     let relays = Arc::new(Relays {
+        attachments,
         transport,
         view,
         inodes,
@@ -76,6 +79,10 @@ impl Relays {
     /// A new handle with the node's present forwarder.
     pub async fn new_handle(&self, node: NodeId) -> Result<Handle> {
         self.peer(node).await?.new_handle()
+    }
+
+    pub fn has_mapped_segments(&self) -> bool {
+        self.attachments.may_exist()
     }
 
     pub async fn fifos(self: &Arc<Self>) -> Result<&Arc<fifo::Mount>> {
@@ -140,6 +147,7 @@ impl Relays {
             Task::Delivered(trap) => self.callers.settle(trap, true),
             Task::Abandoned(trap) => self.callers.settle(trap, false),
             Task::Map(map) => {
+                self.attachments.note();
                 confirm(stream, self.injections.start(map.thread, move |caller| map.complete(caller)).await)
                     .await?
             }

@@ -21,7 +21,7 @@ mod traps;
 pub mod wire;
 
 pub use callers::Callers;
-pub use memory::Holds;
+pub use memory::{Attachments, Holds};
 pub use preload::install_preload;
 pub use proxy::start_proxy;
 pub use setting::cluster_keys;

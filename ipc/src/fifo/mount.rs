@@ -2,7 +2,7 @@
 //! reached the FIFO's own name learns.
 
 use super::remote::RemoteFifo;
-use super::{attributes, disguise, redirect};
+use super::{attributes, delivery, disguise, redirect};
 use crate::blocking::briefly;
 use crate::peer::{Event, LOST};
 use crate::relays::Relays;
@@ -25,6 +25,8 @@ const NAMES_MAX: usize = 16_384;
 const NAME_LIFETIME: Duration = Duration::from_secs(60);
 /// A caller that is being killed waits this long for the host.
 const KILL_DELAY: Duration = Duration::from_secs(1);
+/// Beside such a wait, [`delivery`] costs little.
+const LONG_READ: Duration = Duration::from_millis(2);
 const OPEN_FLAGS: u32 = open_flags::DIRECT_IO | open_flags::STREAM | open_flags::NOFLUSH;
 
 type Respond = Box<dyn FnOnce(Reply) + Send>;
@@ -231,6 +233,7 @@ impl Mount {
                 Err(errno) => fail(reply, header.pid, errno),
             },
             () = killed => {
+                self.interrupts.lock().remove(&header.unique);
                 reply.error(Errno::INTR);
                 drop(work.await);
             }
@@ -255,8 +258,16 @@ impl Mount {
         match operation {
             Operation::Open { flags } => Box::pin(self.open(header, flags, interrupted)).await,
             // Only a read into the page cache has no lock owner.
-            Operation::Read { fh, size, flags, lock_owner: Some(_), .. } => {
+            Operation::Read { fh, offset, size, flags, lock_owner: Some(_), .. } => {
+                let (start, thread) = (Instant::now(), header.pid);
                 let data = file(fh)?.read(size, flags, interrupted).await?;
+                // A caller that was released early may have passed its thread id on.
+                let waits = self.interrupts.lock().contains_key(&header.unique);
+                if (start.elapsed() > LONG_READ || self.relays.has_mapped_segments()) && waits {
+                    let copy = data.clone();
+                    let _ =
+                        tokio::task::spawn_blocking(move || delivery::deliver(thread, offset, &copy)).await;
+                }
                 Ok(Box::new(move |reply| reply.data(&data)))
             }
             Operation::Write { fh, data, flags, .. } => {

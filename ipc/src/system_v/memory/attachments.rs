@@ -58,9 +58,14 @@ impl Attachments {
     pub fn announce(&self) -> Result<()> {
         if !self.may_exist() {
             fs::write(&self.marker, self.view.0.to_string()).map_err(errno)?;
-            self.may_exist.store(true, SeqCst);
+            self.note();
         }
         Ok(())
+    }
+
+    /// For a process that learns of an announcement.
+    pub fn note(&self) {
+        self.may_exist.store(true, SeqCst);
     }
 
     /// `None` if the thread has exited.

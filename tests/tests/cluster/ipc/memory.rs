@@ -119,6 +119,18 @@ fn a_segment_beyond_the_quota_is_refused() {
 }
 
 #[test]
+fn a_read_from_a_remote_fifo_reaches_a_segment_that_has_moved_meanwhile() {
+    let cluster = cluster!(2);
+    let [mut host, mut remote] = attached(&cluster);
+    host.run("os.mkfifo('p'); p = os.open('p', O_RDWR)");
+    remote.run("p = os.open('p', O_RDONLY); word(a).value = 0");
+    remote.block(&cluster, "c('readv', p, struct.pack('4q', a, 1, a + 2, 2), 2)");
+    host.run("word(a + 8).value = 1; os.write(p, b'abc')");
+    remote.ends_with("3");
+    host.expect("ctypes.string_at(a, 4)", r"b'a\x00bc'");
+}
+
+#[test]
 fn attaching_survives_signals_and_the_daemons() {
     let cluster = cluster!(2);
     let [mut host, mut remote] = attached(&cluster);
