@@ -79,6 +79,11 @@ pub(crate) fn has_opted_in(limits: &str) -> bool {
     limits::in_text(limits).iter().any(is_opt_in)
 }
 
+/// For the limits of a task whose client the daemon cannot inspect, as one outside a local cluster.
+pub fn opt_in() -> ResourceLimit {
+    ResourceLimit { resource: libc::RLIMIT_RSS, soft: CLUSTER_KEYS_LIMIT, hard: u64::MAX }
+}
+
 fn is_opt_in(limit: &ResourceLimit) -> bool {
     (limit.resource, limit.soft) == (libc::RLIMIT_RSS, CLUSTER_KEYS_LIMIT)
 }

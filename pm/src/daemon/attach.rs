@@ -193,7 +193,9 @@ impl ClientConnection {
                 // Reread the scheduling attributes: other processes may have changed them since the client connected.
                 spec.standing = self.attributes.map(|attributes| attributes.now(self.host_pid));
                 spec.limits = match self.host_pid {
-                    0 => Vec::new(),
+                    0 => Vec::from_iter(
+                        Some(crate::system_v::opt_in()).filter(|own| spec.limits.contains(own)),
+                    ),
                     pid => Some(limits::of(pid)).filter(|limits| !limits.is_empty()).ok_or_else(gone)?,
                 };
                 if let Some(agent) = &mut spec.agent {

@@ -166,6 +166,9 @@ fn keys_and_listings_are_per_node_unless_asked_for() {
     let count =
         |prefix: &str| cluster.ok(1, &format!("ls -l /proc >/dev/null; {prefix} ipcs -q | grep ^0x | wc -l"));
     assert_eq!([count(""), count("ssi view --ipc"), count("ssi view --ipc onnode 2")], ["1", "3", "3"]);
+    let mut outside = cluster.ssi();
+    outside.args(["view", "--ipc", "sh", "-c", "ipcs -q | grep -c ^0x"]);
+    assert_eq!(ssi_tests::run(outside).out.trim(), "3");
     assert_eq!(count("ipcrm -a; ssi view --ipc"), "2");
     assert_eq!(count("ssi view --ipc ipcrm -a; ssi view --ipc"), "0");
     assert_eq!(cluster.ok(2, "ssi cluster ipc-keys; ssi cluster ipc-keys cluster"), "node\ncluster");

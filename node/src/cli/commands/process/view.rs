@@ -55,6 +55,7 @@ impl View {
             pm::system_v::use_cluster_keys().map_err(crate::Error::step(step))?;
         }
         let mut spec = spec(&sockets, command_or_shell(self.command))?;
+        spec.limits.extend(self.ipc.then(pm::system_v::opt_in));
         let up = table.nodes.iter().filter(|node| node.state() == NodeState::Up);
         let cpus: u32 = up.map(|node| node.cpus).sum();
         let threads = [THREADS, cpus.to_string().as_bytes()].concat();
