@@ -49,6 +49,8 @@ impl Directory {
                 ]);
                 if !found.ids.is_empty() {
                     found.ids = reachable(vec![self.get_here(get).await?]);
+                } else if kind == Kind::Memory {
+                    return Err(Errno::REMOTE);
                 }
             }
             Query { list: Some(_), .. } => {
@@ -165,9 +167,12 @@ impl Directory {
         let mut found = self.get_here(lookup.clone()).await;
         if found == Err(Errno::NOENT) {
             let replies = self.ask_others(Query { find: Some(lookup), ..Query::default() }).await;
-            let mut ids = replies.into_iter().map(|ids| ids?.pop().ok_or(Errno::NOENT));
-            found = ids.find(|id| *id != Err(Errno::NOENT)).unwrap_or(found);
+            let ids = replies.into_iter().map(|ids| ids?.pop().ok_or(Errno::NOENT));
+            found = ids
+                .filter(|id| *id != Err(Errno::NOENT))
+                .min_by_key(|id| *id == Err(Errno::REMOTE))
+                .unwrap_or(found);
         }
-        if is_exclusive { found.and(Err(Errno::EXIST)) } else { found }
+        if is_exclusive && matches!(found, Ok(_) | Err(Errno::REMOTE)) { Err(Errno::EXIST) } else { found }
     }
 }

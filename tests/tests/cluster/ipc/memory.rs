@@ -68,7 +68,8 @@ fn keys_and_listings_cover_the_cluster_when_asked_for() {
     let [mut first, mut second] = [1, 2].map(|node| Program::on(&cluster, node));
     first.run("c('shmget', 7, 1, 0o1600)");
     cluster.ok(1, "ssi cluster ipc-keys cluster");
-    second.expect("c('shmget', 7, 99, 0)", "ENOENT");
+    second.expect("c('shmget', 7, 99, 0o1600)", "EREMOTE");
+    second.expect("c('shmget', 7, 99, 0o3600)", "EEXIST");
     for program in [&mut first, &mut second] {
         program.python.start("[c('shmget', key, 99, 0o1600) for key in range(1, 6)]");
     }
