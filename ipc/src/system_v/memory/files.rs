@@ -18,17 +18,28 @@ impl Files {
         let directory = fs::open(&self.0, FLAGS | OFlags::PATH | OFlags::DIRECTORY, Mode::empty())?;
         let stat = fs::fstat(&directory)?;
         if stat.st_uid != rustix::process::geteuid().as_raw() || stat.st_mode & 0o022 != 0 {
-            tracing::error!(
-                "shared memory is refused while others can write to {DIRECTORY} in the shared filesystem; give it to root, with the mode 700"
-            );
+            tracing::warn!("others can write to {DIRECTORY}; the next new segment takes it back");
             return Err(Errno::ACCESS);
         }
         Ok(directory)
     }
 
+    /// Creates the directory. A user may have taken its name.
+    fn claim(&self) -> Result<()> {
+        if self.0.symlink_metadata().is_ok_and(|found| !found.is_dir()) {
+            fs::rename(&self.0, self.0.with_extension(crate::sys::random()?.to_string()))?;
+        }
+        let _ = fs::mkdir(&self.0, Mode::RWXU);
+        let directory = fs::open(&self.0, FLAGS | OFlags::DIRECTORY, Mode::empty())?;
+        fs::fchown(&directory, Some(rustix::process::geteuid()), None)?;
+        fs::fchmod(&directory, Mode::RWXU)
+    }
+
     /// The file counts against its creator's quota.
     pub fn create(&self, id: i32, bytes: u64, creator: &Credentials) -> Result<()> {
-        let _ = fs::mkdir(&self.0, Mode::RWXU);
+        if self.directory().is_err() {
+            self.claim()?;
+        }
         self.remove(id)?;
         let flags = FLAGS | OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY;
         let file = fs::openat(self.directory()?, id.to_string(), flags, Mode::empty())?;

@@ -97,6 +97,7 @@ fn the_segments_mode_applies() {
         return;
     }
     let cluster = cluster!(2);
+    cluster.ok(1, "install -d -o 800 /ssi/.ssi-segments");
     for mut program in attached(&cluster) {
         program.run("word(a).value = 5; become(800, 801, [])");
         program.expect("word(c('shmat', m, 0, SHM_RDONLY)).value", "5");
