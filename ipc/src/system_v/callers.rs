@@ -27,6 +27,8 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub struct Callers {
     sessions: Mutex<HashMap<(Pid, NodeId), Arc<Session>>>,
+    /// The sessions that are being closed, with their hosts.
+    closing: Mutex<Vec<(NodeId, Event)>>,
     /// By the kernel's id of the trap.
     calls: Mutex<HashMap<u64, Arc<Forwarded>>>,
 }
@@ -101,6 +103,13 @@ impl Callers {
 impl Forwarded {
     async fn run(&self, relays: &Arc<Relays>, Forward { process, call, .. }: Forward) -> Result<()> {
         let key = Pid::from_raw(process).zip(pm::system_v::host_of(call.id)).ok_or(Errno::INVAL)?;
+        // The caller may have seen a process exit, whose wait must not take what this call gives.
+        let closing = relays.callers.closing.lock().clone();
+        for (host, finished) in closing {
+            if host == key.1 {
+                finished.wait().await;
+            }
+        }
         let session = Session::of(relays, key).await?;
         let in_use = session.in_use.try_read().map_err(|_| LOST)?;
         session.was_used.store(true, Relaxed);
@@ -142,9 +151,13 @@ impl Session {
         tokio::spawn(async move {
             closed.unless(own.exit_or_idleness(pidfd)).await;
             relays.callers.sessions.lock().remove(&key);
+            let finished = Event::default();
+            relays.callers.closing.lock().push((host, finished.clone()));
             own.exited.set();
             drop(own.in_use.write().await);
             own.handle.clone().close().await;
+            finished.set();
+            relays.callers.closing.lock().retain(|(_, other)| !other.is_set());
         });
         Ok(session)
     }

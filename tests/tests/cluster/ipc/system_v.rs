@@ -124,6 +124,16 @@ fn a_killed_caller_is_undone_and_takes_nothing_with_it() {
 }
 
 #[test]
+fn a_reaped_child_no_longer_waits() {
+    let cluster = cluster!(2);
+    let mut remote = user(&cluster, 1, &mut host(&cluster));
+    for _ in 0..5 {
+        remote.run("child = os.fork() or semop(s, -1)\nwhile not c('semctl', s, 0, GETNCNT): pass");
+        remote.expect("os.kill(child, 9) or os.wait() and semop(s, 1) or semop(s, -1, IPC_NOWAIT)", "0");
+    }
+}
+
+#[test]
 fn the_death_of_either_forwarder_ends_a_wait_but_not_the_object() {
     let cluster = cluster!(2);
     let mut host = host(&cluster);
