@@ -10,6 +10,7 @@
 mod blocking;
 mod client;
 mod fifo;
+mod injections;
 mod inodes;
 mod peer;
 mod relays;
@@ -17,8 +18,9 @@ mod slots;
 mod socket;
 mod sys;
 mod system_v;
+mod tracee;
 mod wire;
 
 pub use client::RelayClient;
 pub use relays::{RelayConfig, start_relays};
-pub use system_v::{SystemV, cluster_keys};
+pub use system_v::{SystemV, cluster_keys, install_preload};

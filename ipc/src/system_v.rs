@@ -1,4 +1,4 @@
-//! System V queues and semaphores.
+//! System V queues, semaphores and shared memory.
 //!
 //! ```text
 //!  program --seccomp--> traps (ssid) --> callers (ssi-forward) --fabric--> proxy (the host's ssi-forward) --> kernel
@@ -11,13 +11,18 @@ mod callers;
 mod directory;
 mod forward;
 mod kernel;
+mod memory;
 mod namespace;
+mod pids;
+mod preload;
 mod proxy;
 mod setting;
 mod traps;
 pub mod wire;
 
 pub use callers::Callers;
+pub use memory::{Attachments, Holds};
+pub use preload::install_preload;
 pub use proxy::start_proxy;
 pub use setting::cluster_keys;
 pub use traps::SystemV;

@@ -1,6 +1,6 @@
 //! The messages between forwarders, and from a daemon to its forwarder. Forwarders outlive upgrades, so these may only gain fields.
 
-use crate::system_v::wire::{Forward, SystemCall};
+use crate::system_v::wire::{Forward, Map, SystemCall, Unmap};
 use bytes::Bytes;
 use forwarder::extension::Credentials;
 use prost::{Message, Oneof};
@@ -22,7 +22,7 @@ pub struct Request {
     pub number: u64,
     #[prost(fixed64, tag = "3")]
     pub handle: u64,
-    #[prost(oneof = "Operation", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
+    #[prost(oneof = "Operation", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19")]
     pub operation: Option<Operation>,
 }
 
@@ -64,6 +64,12 @@ pub enum Operation {
     /// The first creates the handle, for a proxy.
     #[prost(message, tag = "17")]
     SystemV(SystemCall),
+    /// Waits until a datagram socket's server is gone.
+    #[prost(message, tag = "18")]
+    AwaitEnd(()),
+    /// On a connection: creates this handle, for a pipe of the message that is being delivered.
+    #[prost(fixed64, tag = "19")]
+    TakePipe(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -124,13 +130,15 @@ pub struct Envelope {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Descriptor {
-    /// A terminal's [`HandleId`]; none if the descriptor cannot be passed.
+    /// A terminal's [`HandleId`]. With neither it nor a pipe's, the descriptor cannot be passed.
     #[prost(fixed64, optional, tag = "1")]
     pub terminal: Option<u64>,
     #[prost(uint32, tag = "2")]
     pub flags: u32,
     #[prost(message, required, tag = "3")]
     pub state: TerminalState,
+    #[prost(fixed64, optional, tag = "4")]
+    pub pipe: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -168,7 +176,7 @@ pub struct FifoIo {
 /// From a daemon to its forwarder, after a `ServiceHello`. The forwarder sends a [`Reply`].
 #[derive(Clone, PartialEq, Message)]
 pub struct Order {
-    #[prost(oneof = "Task", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "Task", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub task: Option<Task>,
 }
 
@@ -189,6 +197,17 @@ pub enum Task {
     /// The caller has died without it.
     #[prost(fixed64, tag = "6")]
     Abandoned(u64),
+    #[prost(message, tag = "7")]
+    Map(Map),
+    #[prost(message, tag = "8")]
+    Unmap(Unmap),
+    /// Attaches the anchor of the segment with this id.
+    #[prost(int32, tag = "9")]
+    Hold(i32),
+    #[prost(int32, tag = "10")]
+    Release(i32),
+    #[prost(message, tag = "11")]
+    Redirect(Redirect),
 }
 
 /// A socket or FIFO of the shared filesystem.
@@ -204,4 +223,13 @@ pub struct Inode {
     pub gid: u32,
     #[prost(uint32, tag = "5")]
     pub mode: u32,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Redirect {
+    #[prost(message, required, tag = "1")]
+    pub fifo: Inode,
+    /// The opener, as the node view numbers it.
+    #[prost(uint32, tag = "2")]
+    pub thread: u32,
 }

@@ -1,18 +1,21 @@
 //! The mount whose files stand in for other nodes' FIFOs. Each open gets a file with a random name, which only a caller that has
 //! reached the FIFO's own name learns.
 
-use super::disguise;
 use super::remote::RemoteFifo;
+use super::{attributes, delivery, disguise, redirect};
+use crate::blocking::briefly;
 use crate::peer::{Event, LOST};
 use crate::relays::Relays;
 use crate::sys;
-use crate::wire::{Inode, OpenFifo};
+use crate::wire::{Inode, OpenFifo, Redirect};
 use base::NodeId;
 use forwarder::extension::{ViewMount, credentials, is_dying};
 use fuse::{Attr, EntryOut, Header, Operation, Reply, Request, open_flags};
 use parking_lot::Mutex;
+use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, Result};
 use std::collections::HashMap;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,14 +25,35 @@ const NAMES_MAX: usize = 16_384;
 const NAME_LIFETIME: Duration = Duration::from_secs(60);
 /// A caller that is being killed waits this long for the host.
 const KILL_DELAY: Duration = Duration::from_secs(1);
+/// Beside such a wait, [`delivery`] costs little.
+const LONG_READ: Duration = Duration::from_millis(2);
 const OPEN_FLAGS: u32 = open_flags::DIRECT_IO | open_flags::STREAM | open_flags::NOFLUSH;
 
 type Respond = Box<dyn FnOnce(Reply) + Send>;
 
+/// What an open file stands for.
+#[derive(Clone)]
+pub enum Stream {
+    Pipe(Arc<RemoteFifo>),
+    /// A descriptor that could not be passed. A write fails and sets the event.
+    Unusable(Event),
+}
+
+#[derive(Clone)]
+enum Target {
+    Host(NodeId),
+    /// Until its only open.
+    Passed(Option<Stream>),
+}
+
 struct Name {
-    fifo: Inode,
+    target: Target,
+    /// The FIFO's, as last seen.
+    attr: Attr,
     created: Instant,
     opens: usize,
+    /// Once the name shows in /proc, it leads only this user to the file. Others may lack access to the FIFO's directory.
+    opener: Option<u32>,
 }
 
 /// Keeps a name, by which `fstat` and `/dev/stdin` reach an open file.
@@ -52,7 +76,7 @@ pub struct Mount {
     device: u64,
     /// By node id, which is also the name.
     names: Mutex<HashMap<u64, Name>>,
-    files: Mutex<HashMap<u64, (Arc<RemoteFifo>, NameGuard)>>,
+    files: Mutex<HashMap<u64, (Stream, NameGuard)>>,
     interrupts: Mutex<HashMap<u64, Event>>,
 }
 
@@ -77,13 +101,37 @@ impl Mount {
 
     /// Returns the path of a new file for `fifo`.
     pub fn add(&self, fifo: Inode) -> Result<String> {
+        let Inode { ino, host, uid, gid, mode } = fifo;
+        let attr = Attr { ino, uid, gid, mode, nlink: 1, ..Attr::default() };
+        self.insert(Target::Host(NodeId(host)), attr).map(|id| format!("{PATH}/{id}"))
+    }
+
+    /// A descriptor for a program, in place of one that was passed to it.
+    pub async fn descriptor(&self, stream: Stream, flags: OFlags) -> Result<OwnedFd> {
+        let kind = if let Stream::Pipe(_) = stream { libc::S_IFIFO } else { libc::S_IFSOCK };
+        let attr = Attr { ino: sys::random()?, mode: kind | 0o600, ..Attr::default() };
+        let id = self.insert(Target::Passed(Some(stream)), attr)?;
+        let path = self.relays.view.path(&format!("{PATH}/{id}"));
+        let opened = briefly(move || rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())).await;
+        opened.inspect_err(|_| _ = self.names.lock().remove(&id))
+    }
+
+    fn insert(&self, target: Target, attr: Attr) -> Result<u64> {
         let (id, mut names) = (sys::random()?, self.names.lock());
         names.retain(|_, name| name.opens > 0 || name.created.elapsed() < NAME_LIFETIME);
         if names.len() >= NAMES_MAX {
             return Err(Errno::NFILE);
         }
-        names.insert(id, Name { fifo, created: Instant::now(), opens: 0 });
-        Ok(format!("{PATH}/{id}"))
+        names.insert(id, Name { target, attr, created: Instant::now(), opens: 0, opener: None });
+        Ok(id)
+    }
+
+    /// Returns when the opener's request may be failed.
+    pub async fn redirect(&self, Redirect { fifo, thread }: Redirect) -> Result<()> {
+        let view = self.relays.view;
+        let thread = briefly(move || redirect::find_thread(view, thread).ok_or(Errno::SRCH)).await?;
+        let path = self.add(fifo)?;
+        self.relays.injections.start(thread, move |opener| redirect::open_instead(opener, &path)).await
     }
 
     /// With the size 0, the kernel would end sendfile(2) at once. So it asks for a page, and is refused.
@@ -92,17 +140,34 @@ impl Mount {
         if id == fuse::ROOT_ID {
             return Some(root);
         }
-        let Inode { ino, uid, gid, .. } = self.names.lock().get(&id)?.fifo;
-        Some(Attr { ino, uid, gid, mode: disguise::MODE, size: 1, ..root })
+        Some(Attr {
+            mode: disguise::MODE,
+            size: 1,
+            blksize: root.blksize,
+            ..self.names.lock().get(&id)?.attr
+        })
     }
 
     fn is_open(&self, id: u64) -> bool {
         self.names.lock().get(&id).is_some_and(|name| name.opens > 0)
     }
 
-    fn stat(&self, Header { nodeid, pid, .. }: Header, reply: Reply) {
-        let mode = self.names.lock().get(&nodeid).map(|name| name.fifo.mode);
-        let Some((attr, mode)) = self.attr(nodeid).zip(mode) else { return reply.error(Errno::STALE) };
+    /// Answers GETATTR, or SETATTR with `set`, of an open file.
+    async fn stat(self: Arc<Self>, header: Header, set: Option<fuse::SetAttr>, reply: Reply) {
+        let Header { nodeid, pid, .. } = header;
+        let update = async {
+            let known = self.names.lock().get(&nodeid).ok_or(Errno::STALE)?.attr;
+            let real =
+                attributes::update(&self.relays.inodes, known, set.map(|set| (set, credentials(&header))))
+                    .await?;
+            self.names.lock().get_mut(&nodeid).ok_or(Errno::STALE)?.attr = real;
+            self.attr(nodeid).map(|attr| (attr, real.mode)).ok_or(Errno::STALE)
+        };
+        let (attr, mode) = match update.await {
+            Ok((attr, _)) if set.is_some() => return reply.attr(&attr, Duration::ZERO),
+            Ok(found) => found,
+            Err(errno) => return reply.error(errno),
+        };
         // The kernel then passes the reply on, but keeps its own size.
         let _ = self.notifier.invalidate_attributes(nodeid);
         let (device, reply) = (self.device, move || reply.attr(&Attr { size: 0, ..attr }, Duration::ZERO));
@@ -113,19 +178,22 @@ impl Mount {
         match operation {
             Operation::Lookup { name } => {
                 let nodeid = name.to_string_lossy().parse().unwrap_or(0);
+                let opener = self.names.lock().get(&nodeid).and_then(|name| name.opener);
                 match self.attr(nodeid).filter(|_| nodeid != fuse::ROOT_ID) {
+                    Some(_) if opener.is_some_and(|uid| uid != header.uid) => reply.error(Errno::ACCESS),
                     Some(attr) => reply.entry(&EntryOut { nodeid, attr, ..EntryOut::default() }),
                     None => reply.error(Errno::STALE),
                 }
             }
-            Operation::GetAttr { .. } if self.is_open(header.nodeid) => self.stat(header, reply),
-            Operation::GetAttr { .. }
-            | Operation::SetAttr(fuse::SetAttr { mode: None, uid: None, gid: None, .. }) => {
-                match self.attr(header.nodeid) {
-                    Some(attr) => reply.attr(&attr, Duration::ZERO),
-                    None => reply.error(Errno::STALE),
-                }
+            Operation::SetAttr(fuse::SetAttr { size: Some(_), .. }) => reply.error(Errno::INVAL),
+            Operation::SetAttr(set) => _ = tokio::spawn(self.clone().stat(header, Some(set), reply)),
+            Operation::GetAttr { .. } if self.is_open(header.nodeid) => {
+                _ = tokio::spawn(self.clone().stat(header, None, reply))
             }
+            Operation::GetAttr { .. } => match self.attr(header.nodeid) {
+                Some(attr) => reply.attr(&attr, Duration::ZERO),
+                None => reply.error(Errno::STALE),
+            },
             Operation::Open { .. }
             | Operation::Read { .. }
             | Operation::Write { .. }
@@ -145,7 +213,6 @@ impl Mount {
             Operation::StatFs => reply.statfs(&fuse::StatFs::default()),
             Operation::Fsync { .. } => reply.error(Errno::INVAL),
             Operation::GetLock { .. } | Operation::SetLock { .. } => reply.error(Errno::NOLCK),
-            Operation::SetAttr(_) => reply.error(Errno::PERM),
             _ => reply.error(Errno::NOSYS),
         }
     }
@@ -166,6 +233,7 @@ impl Mount {
                 Err(errno) => fail(reply, header.pid, errno),
             },
             () = killed => {
+                self.interrupts.lock().remove(&header.unique);
                 reply.error(Errno::INTR);
                 drop(work.await);
             }
@@ -179,17 +247,35 @@ impl Mount {
         operation: Operation,
         interrupted: &Event,
     ) -> Result<Respond> {
-        let file = |fh| self.files.lock().get(&fh).map(|(file, _)| file.clone()).ok_or(Errno::BADF);
+        let stream = |fh| self.files.lock().get(&fh).map(|(stream, _)| stream.clone());
+        let file = |fh| match stream(fh).ok_or(Errno::BADF)? {
+            Stream::Pipe(pipe) => Ok(pipe),
+            Stream::Unusable(used) => {
+                used.set();
+                Err(Errno::BADF)
+            }
+        };
         match operation {
             Operation::Open { flags } => Box::pin(self.open(header, flags, interrupted)).await,
             // Only a read into the page cache has no lock owner.
-            Operation::Read { fh, size, flags, lock_owner: Some(_), .. } => {
+            Operation::Read { fh, offset, size, flags, lock_owner: Some(_), .. } => {
+                let (start, thread) = (Instant::now(), header.pid);
                 let data = file(fh)?.read(size, flags, interrupted).await?;
+                // A caller that was released early may have passed its thread id on.
+                let waits = self.interrupts.lock().contains_key(&header.unique);
+                if (start.elapsed() > LONG_READ || self.relays.has_mapped_segments()) && waits {
+                    let copy = data.clone();
+                    let _ =
+                        tokio::task::spawn_blocking(move || delivery::deliver(thread, offset, &copy)).await;
+                }
                 Ok(Box::new(move |reply| reply.data(&data)))
             }
             Operation::Write { fh, data, flags, .. } => {
                 let written = file(fh)?.write(data, flags, interrupted).await?;
                 Ok(Box::new(move |reply| reply.written(written)))
+            }
+            Operation::Poll { fh, .. } if matches!(stream(fh), Some(Stream::Unusable(_))) => {
+                Ok(Box::new(|reply| reply.polled((libc::POLLIN | libc::POLLOUT) as u32)))
             }
             Operation::Poll { fh, kh, events, .. } => {
                 let notifier = self.notifier.clone();
@@ -201,17 +287,27 @@ impl Mount {
     }
 
     async fn open(self: &Arc<Self>, header: &Header, flags: u32, interrupted: &Event) -> Result<Respond> {
-        let (fifo, name) = {
+        let (target, ino, name) = {
             let mut names = self.names.lock();
             let name = names.get_mut(&header.nodeid).ok_or(Errno::STALE)?;
             name.opens += 1;
-            (name.fifo, NameGuard(self.clone(), header.nodeid))
+            name.opener.get_or_insert(header.uid);
+            let target = match &mut name.target {
+                Target::Passed(stream) => Target::Passed(stream.take()),
+                host => host.clone(),
+            };
+            (target, name.attr.ino, NameGuard(self.clone(), header.nodeid))
         };
-        let open = OpenFifo { ino: fifo.ino, flags, caller: credentials(header) };
-        let file = RemoteFifo::open(&self.relays, NodeId(fifo.host), open, interrupted).await?;
+        let open = OpenFifo { ino, flags, caller: credentials(header) };
+        let file = match target {
+            Target::Host(host) => {
+                Stream::Pipe(Arc::new(RemoteFifo::open(&self.relays, host, open, interrupted).await?))
+            }
+            Target::Passed(stream) => stream.ok_or(Errno::NXIO)?,
+        };
         let (mount, fh) = (self.clone(), header.unique);
         Ok(Box::new(move |reply| {
-            mount.files.lock().insert(fh, (Arc::new(file), name));
+            mount.files.lock().insert(fh, (file, name));
             reply.opened(fh, OPEN_FLAGS);
         }))
     }

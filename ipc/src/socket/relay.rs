@@ -16,7 +16,6 @@ use rustix::net::{self, SocketAddrUnix, SocketType};
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
@@ -60,6 +59,7 @@ async fn run(relays: Arc<Relays>, inode: Inode, mut waiters: mpsc::UnboundedRece
                 biased;
                 _ = relay.forward() => {}
                 _ = relay.watch_server(&mut waiters) => {}
+                _ = relay.address.call(Operation::AwaitEnd(()), Bytes::new()), if relay.kind == SocketType::DGRAM => {}
             }
         }
         Err(errno) => _ = first.send(Err(errno)),
@@ -72,14 +72,16 @@ async fn run(relays: Arc<Relays>, inode: Inode, mut waiters: mpsc::UnboundedRece
 }
 
 struct Relay {
+    relays: Arc<Relays>,
     address: Handle,
     socket: Socket,
     kind: SocketType,
-    is_connecting: AtomicBool,
+    /// Held while the host connects.
+    connecting: tokio::sync::Mutex<()>,
 }
 
 impl Relay {
-    async fn bind(relays: &Relays, inode: Inode, address: Handle) -> Result<Relay> {
+    async fn bind(relays: &Arc<Relays>, inode: Inode, address: Handle) -> Result<Relay> {
         let kind = address.call(Operation::OpenAddress(inode.ino), Bytes::new()).await?.value;
         let (kind, path) = (SocketType::from_raw(kind as u32), relays.inodes.bind_path(inode.ino).await?);
         let bind = move || {
@@ -95,7 +97,7 @@ impl Relay {
             Ok(socket)
         };
         let socket = Socket::new(on_thread(&Event::default(), bind).await?)?;
-        Ok(Relay { address, socket, kind, is_connecting: AtomicBool::new(false) })
+        Ok(Relay { relays: relays.clone(), address, socket, kind, connecting: tokio::sync::Mutex::default() })
     }
 
     /// Ends when the server is gone, or the relay is idle. One for datagrams stays, because programs may be connected to it.
@@ -103,14 +105,12 @@ impl Relay {
         loop {
             let mut batch = Vec::new();
             let is_idle = timeout(IDLE_TIME, waiters.recv_many(&mut batch, BACKLOG as usize)).await.is_err();
-            if is_idle && self.kind != SocketType::DGRAM && !self.is_connecting.load(Relaxed) {
+            if is_idle && self.kind != SocketType::DGRAM && self.connecting.try_lock().is_ok() {
                 return Ok(());
             }
             if let Err(errno) = self.address.call(Operation::Probe(()), Bytes::new()).await {
                 // The server may have accepted one last connection, whose reply is still under way.
-                while self.is_connecting.load(Relaxed) {
-                    sleep(ACCEPT_RETRY_DELAY).await;
-                }
+                drop(self.connecting.lock().await);
                 return Err(errno);
             }
             batch.into_iter().for_each(|waiter| _ = waiter.send(Ok(())));
@@ -149,11 +149,10 @@ impl Relay {
         let (client, handle) =
             (Credentials { uid, gid, groups, capabilities: 0 }, self.address.peer.new_handle()?);
         // The server may speak before the reply arrives.
-        let (connection, closed) = Connection::insert(handle.clone(), socket)?;
-        self.is_connecting.store(true, Relaxed);
+        let (connection, closed) = Connection::insert(self.relays.clone(), handle.clone(), socket)?;
+        let _connecting = self.connecting.lock().await;
         let connect = Operation::Connect(Connect { connection: handle.id.0, client });
         let result = self.address.call(connect, Bytes::new()).await;
-        self.is_connecting.store(false, Relaxed);
         match result {
             Ok(_) => connection.start(closed),
             Err(_) => drop(tokio::spawn(handle.close())),

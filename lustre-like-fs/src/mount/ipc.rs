@@ -5,10 +5,12 @@
 //! first. So attributes that it may not cache bring a GETATTR at that moment, with no directory locked.
 
 mod handover;
+mod hosting;
 mod synthetic;
 mod system_call;
 
-pub(super) use handover::{FifoState, serve_handovers};
+pub(super) use handover::serve_handovers;
+pub(super) use hosting::FifoState;
 
 use super::RequestTask;
 use crate::error::Error;
@@ -26,6 +28,8 @@ pub const INODE_DIRECTORY: &str = ".ssi-inodes";
 pub const BIND_PREFIX: &str = "bind-";
 /// This and a FIFO's inode number name an extended attribute of that directory: the host, in 4 bytes.
 pub const HOST_PREFIX: &str = "user.host-";
+/// The error of an open after [`Relays::redirect_open`]. No program sees it.
+pub const REDIRECTED: Errno = Errno::REMOTE;
 
 /// Carries sockets and FIFOs to their hosts.
 pub trait Relays: Send + Sync {
@@ -34,6 +38,9 @@ pub trait Relays: Send + Sync {
 
     /// A path in the node view that opens the FIFO on its host.
     fn fifo_path(&self, fifo: &Attr) -> BoxFuture<'_, Result<Vec<u8>, Errno>>;
+
+    /// Has a thread open that path when its present open fails with [`REDIRECTED`].
+    fn redirect_open(&self, fifo: &Attr, thread: u32) -> BoxFuture<'_, Result<(), Errno>>;
 }
 
 pub(super) fn has_host(mode: u32) -> bool {
@@ -69,7 +76,7 @@ impl RequestTask {
 
     pub(super) async fn before_use(&self, attr: &Attr) -> Result<(), Error> {
         if self.is_shared_fifo(attr) {
-            return self.check_host(attr.ino).await;
+            return self.check_host(attr).await;
         }
         match self.mount.processes.relays() {
             Some(relays) if self.system_call().await.may_connect() => Ok(relays.relay_socket(attr).await?),

@@ -6,10 +6,14 @@ use std::time::Duration;
 /// A caller that has sent its request may not be asleep yet.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 const ATTEMPTS_MAX: usize = 5_000;
+/// It usually only needs the processor back.
+const YIELDS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SystemCall {
     Open,
+    /// With `O_NOFOLLOW`.
+    OpenNoLink,
     /// connect(2), or sending to an address.
     Connect,
     /// Also any call from outside the node view.
@@ -23,8 +27,9 @@ impl SystemCall {
             return SystemCall::Other;
         }
         let path = processes.procfs().join(format!("{thread}/syscall"));
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX {
             match std::fs::read_to_string(&path).unwrap_or_default() {
+                text if text.starts_with("running") && attempt < YIELDS_MAX => std::thread::yield_now(),
                 text if text.starts_with("running") => tokio::time::sleep(RETRY_DELAY).await,
                 text => return SystemCall::parse(&text).unwrap_or(SystemCall::Unknown),
             }
@@ -37,7 +42,11 @@ impl SystemCall {
         let number = words.next()?.parse().ok()?;
         let mut open = |flags_at| {
             let flags = u64::from_str_radix(words.nth(flags_at)?.strip_prefix("0x")?, 16).ok()?;
-            Some(if flags & libc::O_PATH as u64 == 0 { SystemCall::Open } else { SystemCall::Other })
+            Some(match flags as i32 & (libc::O_PATH | libc::O_NOFOLLOW) {
+                0 => SystemCall::Open,
+                libc::O_NOFOLLOW => SystemCall::OpenNoLink,
+                _ => SystemCall::Other,
+            })
         };
         match number {
             #[cfg(target_arch = "x86_64")]
@@ -54,6 +63,10 @@ impl SystemCall {
         }
     }
 
+    pub fn is_open(self) -> bool {
+        matches!(self, SystemCall::Open | SystemCall::OpenNoLink)
+    }
+
     pub fn may_connect(self) -> bool {
         matches!(self, SystemCall::Connect | SystemCall::Unknown)
     }
@@ -67,7 +80,7 @@ mod tests {
         #[test]
         fn every_open_counts_except_of_a_path(flags: i32, other: u64) {
             let text = format!("{} {other:#x} {other:#x} {flags:#x} {other:#x}\n", libc::SYS_openat);
-            assert_eq!(SystemCall::parse(&text) == Some(SystemCall::Open), flags & libc::O_PATH == 0);
+            assert_eq!(SystemCall::parse(&text).is_some_and(SystemCall::is_open), flags & libc::O_PATH == 0);
         }
     }
 }

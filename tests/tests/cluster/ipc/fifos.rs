@@ -91,6 +91,35 @@ fn programs_that_look_at_the_type_or_use_sendfile_get_the_data() {
 }
 
 #[test]
+fn a_descriptor_has_the_fifos_attributes() {
+    let cluster = cluster!(2);
+    let (mut host, mut remote) = shared(&cluster);
+    remote.run("os.fchmod(p, 0o640); os.fchown(p, 0, 0); os.utime(p, (5, 6))");
+    host.expect("stat.filemode(os.stat('p').st_mode), os.stat('p').st_mtime", "('prw-r-----', 6.0)");
+    remote.expect("os.fstat(p) == os.stat('p')", "True");
+    remote.expect("os.ftruncate(os.open('p', O_WRONLY), 0)", "EINVAL");
+    host.run("os.unlink('p')");
+    remote.expect("os.fstat(p).st_nlink", "0");
+}
+
+#[test]
+fn opens_that_follow_no_link_reach_the_host() {
+    let cluster = cluster!(2);
+    let (mut host, mut remote) = shared(&cluster);
+    cluster.ok(1, "cd /ssi; touch b; unshare -m sh -c 'mount --bind p b; printf a > b'");
+    remote.run("path = '/proc/self/fd/%d' % os.open('p', os.O_PATH); open(path, 'wb', 0).write(b'b')");
+    remote.run("w = os.open('p', O_WRONLY | os.O_NOFOLLOW); os.write(w, b'c'); os.close(w)");
+    host.expect("os.read(p, 9), os.close(p)", "(b'abc', None)");
+    remote.expect("os.read(p, 9)", "b''");
+    remote.run("signal.signal(signal.SIGALRM, lambda *_: None); signal.setitimer(0, 0.1, 0.1)");
+    remote.expect("c('open', path.encode(), O_RDONLY)", "EINTR");
+    remote.block(&cluster, "signal.alarm(0) * '' or is_native(os.open(path, O_RDONLY))");
+    remote.stop_and_continue(&cluster);
+    host.run("os.open('p', O_WRONLY)");
+    remote.ends_with("False");
+}
+
+#[test]
 fn the_host_checks_the_callers_permission() {
     if !has_other_users() {
         return;
@@ -98,8 +127,11 @@ fn the_host_checks_the_callers_permission() {
     let cluster = cluster!(2);
     let (mut host, mut remote) = shared(&cluster);
     host.run("os.chown('p', 700, 802); os.chmod('p', 0o640); os.chmod('.', 0o1777)");
+    remote.run("os.fstat(p); link = os.readlink(f'/proc/self/fd/{p}')");
     remote.run("become(800, 801, [802]); os.open('p', O_RDONLY)");
     remote.expect("os.open('p', O_WRONLY)", "EACCES");
+    remote.expect("os.open(link, O_RDONLY)", "EACCES");
+    remote.expect("os.fchmod(p, 0o666)", "EPERM");
 }
 
 #[test]

@@ -50,6 +50,23 @@ fn datagrams_and_packets_keep_their_bounds_and_order() {
 }
 
 #[test]
+fn a_connected_sender_is_refused_once_its_server_has_closed_or_restarted() {
+    let cluster = cluster!(2);
+    let (mut server, mut client) = (Program::on(&cluster, 2), Program::on(&cluster, 1));
+    server.run("d = serve('d', SOCK_DGRAM)");
+    let restart = "os.unlink('d'); d = serve('d', SOCK_DGRAM)";
+    for end in [restart, &format!("d.close(); {restart}"), "d.close()"] {
+        client.run("d = connect('d', SOCK_DGRAM); d.send(b'x')");
+        server.expect("d.recv(9)", "b'x'");
+        server.run(end);
+        ssi_tests::wait_until("the relay ends", std::time::Duration::from_secs(5), || {
+            client.python.eval("'/bind-' in open('/proc/net/unix').read()") == "False"
+        });
+        client.expect("d.send(b'y')", "ECONNREFUSED");
+    }
+}
+
+#[test]
 fn each_side_sees_the_other_user_and_the_mode_applies() {
     if !has_other_users() {
         return;
@@ -75,7 +92,7 @@ fn a_passed_terminal_works_and_another_descriptor_fails() {
     let (mut server, mut client) = connected(&cluster);
     client.run("keys, t = os.openpty(); send_fds(s, [b'x'], [t, f]); screen = open(keys, 'rb')");
     server.run("t, other = recv_fds(s, 1, 2)[1]; os.write(t, b'name?\\n')");
-    server.expect("os.write(other, b'x')", "EBADF");
+    server.expect("os.read(other, 1)", "EBADF");
     client.expect("screen.readline()", r"b'name?\r\n'");
     client.run(r"os.write(keys, b'ax\x7fb\r')");
     server.expect("os.read(t, 99)", r"b'ab\n'");
@@ -85,6 +102,8 @@ fn a_passed_terminal_works_and_another_descriptor_fails() {
     server.expect("s.recv(1) and termios.tcgetwinsize(t), os.read(t, 9)", r"((11, 22), b'\r')");
     client.run("screen.close()");
     server.await_value("os.write(t, b'x')", "EIO");
+    server.expect("os.write(other, b'x')", "EBADF");
+    client.expect("s.recv(1)", "b''");
 }
 
 #[test]
@@ -115,4 +134,14 @@ fn an_idle_relay_goes_and_a_lost_server_is_a_dead_one() {
     cluster.kill_node(2);
     client.ends_with("b''");
     client.expect("connect('s')", "ECONNREFUSED");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_stopped_forwarder_is_continued() {
+    let cluster = cluster!(2);
+    let (mut server, mut client) = connected(&cluster);
+    ssi_tests::faults::signal(&cluster.process(2, "ssi-forward"), rustix::process::Signal::STOP);
+    server.run("s.send(b'still')");
+    client.expect("s.recv(9)", "b'still'");
 }

@@ -48,6 +48,20 @@ fn calls_give_the_same_results_on_every_node() {
 }
 
 #[test]
+fn a_remote_caller_sees_the_last_users_pids() {
+    let cluster = cluster!(2);
+    let mut host = host(&cluster);
+    let mut remote = user(&cluster, 1, &mut host);
+    let pids =
+        "c('msgctl', q, IPC_STAT, buffer) or (*struct.unpack_from('2i', buffer, 96), c('semctl', s, 0, 11))";
+    remote.expect(pids, "(0, 0, 0)");
+    remote.run("send(q, 1, b''); semop(s, 1)");
+    remote.expect(pids, &format!("({0}, 0, {0})", remote.pid));
+    let exited = host.python.eval("os.waitpid(os.fork() or (receive(q), semop(s, 1), os._exit(0)), 0)[0]");
+    remote.expect(pids, &format!("({}, {exited}, {exited})", remote.pid));
+}
+
+#[test]
 fn waits_follow_signals_and_removal_and_survive_the_daemons() {
     let cluster = cluster!(2);
     let mut host = host(&cluster);
@@ -110,6 +124,16 @@ fn a_killed_caller_is_undone_and_takes_nothing_with_it() {
 }
 
 #[test]
+fn a_reaped_child_no_longer_waits() {
+    let cluster = cluster!(2);
+    let mut remote = user(&cluster, 1, &mut host(&cluster));
+    for _ in 0..5 {
+        remote.run("child = os.fork() or semop(s, -1)\nwhile not c('semctl', s, 0, GETNCNT): pass");
+        remote.expect("os.kill(child, 9) or os.wait() and semop(s, 1) or semop(s, -1, IPC_NOWAIT)", "0");
+    }
+}
+
+#[test]
 fn the_death_of_either_forwarder_ends_a_wait_but_not_the_object() {
     let cluster = cluster!(2);
     let mut host = host(&cluster);
@@ -152,6 +176,9 @@ fn keys_and_listings_are_per_node_unless_asked_for() {
     let count =
         |prefix: &str| cluster.ok(1, &format!("ls -l /proc >/dev/null; {prefix} ipcs -q | grep ^0x | wc -l"));
     assert_eq!([count(""), count("ssi view --ipc"), count("ssi view --ipc onnode 2")], ["1", "3", "3"]);
+    let mut outside = cluster.ssi();
+    outside.args(["view", "--ipc", "sh", "-c", "ipcs -q | grep -c ^0x"]);
+    assert_eq!(ssi_tests::run(outside).out.trim(), "3");
     assert_eq!(count("ipcrm -a; ssi view --ipc"), "2");
     assert_eq!(count("ssi view --ipc ipcrm -a; ssi view --ipc"), "0");
     assert_eq!(cluster.ok(2, "ssi cluster ipc-keys; ssi cluster ipc-keys cluster"), "node\ncluster");
@@ -161,6 +188,20 @@ fn keys_and_listings_are_per_node_unless_asked_for() {
     assert!(exclusive.len() == 2 && exclusive.contains("EEXIST"), "{exclusive:?}");
     cluster.ok(3, "ssi cluster ipc-keys node");
     assert_eq!(distinct("c('msgget', 43, 0o1600)").len(), 3);
+}
+
+#[test]
+fn ftok_of_a_shared_file_is_the_same_wherever_keys_are_cluster_wide() {
+    let cluster = cluster!(2);
+    let key = |node, prefix: &str, path: &str| {
+        let script = format!("import ctypes; print(hex(ctypes.CDLL(None).ftok(b'{path}', 7)))");
+        cluster.ok(node, &format!("{prefix} python3 -c \"{script}\""))
+    };
+    assert_eq!([1, 2].map(|node| key(node, "ssi view --ipc", "/ssi")), ["0x7c80001"; 2]);
+    assert_eq!(key(1, "ssi view --ipc", "/usr"), key(1, "", "/usr"));
+    assert_eq!(key(1, "ssi view --ipc", "/ssi/missing"), "-0x1");
+    assert_eq!(cluster.ok(1, "echo $LD_PRELOAD; ssi cluster ipc-keys cluster >/dev/null"), "");
+    assert_eq!(key(2, "", "/ssi"), "0x7c80001");
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub struct View {
     /// Which CPUs, memory and load the command sees.
     #[arg(long, value_enum, default_value_t)]
     resources: ResourceScope,
-    /// Make the keys of System V queues and semaphores cluster-wide; ipcs and `ipcrm -a` then cover all nodes.
+    /// Make System V keys and new shared memory cluster-wide; ipcs and `ipcrm -a` then cover all nodes.
     #[arg(long)]
     ipc: bool,
     /// Name or number of the node to run on [default: the local node].
@@ -55,6 +55,7 @@ impl View {
             pm::system_v::use_cluster_keys().map_err(crate::Error::step(step))?;
         }
         let mut spec = spec(&sockets, command_or_shell(self.command))?;
+        spec.limits.extend(self.ipc.then(pm::system_v::opt_in));
         let up = table.nodes.iter().filter(|node| node.state() == NodeState::Up);
         let cpus: u32 = up.map(|node| node.cpus).sum();
         let threads = [THREADS, cpus.to_string().as_bytes()].concat();
