@@ -69,6 +69,22 @@ impl Locks {
         self.files.is_locked(ino) || self.held.lock().as_ref().is_none_or(|held| held.contains_key(&ino))
     }
 
+    /// The locks that were taken through a handle.
+    pub async fn of_handle(&self, ino: u64, handle: u64) -> Result<Vec<FileLock>, Error> {
+        let _turn = self.files.lock(ino).await;
+        if self.held.lock().is_none() {
+            self.fetch().await?;
+        }
+        let held = self.held.lock();
+        Ok(held
+            .iter()
+            .filter_map(|files| files.get(&ino))
+            .flatten()
+            .filter(|lock| lock.handle == handle)
+            .copied()
+            .collect())
+    }
+
     /// `Test` or `Try`, without waiting. Returns the conflicting lock.
     pub async fn attempt(&self, action: LockAction, lock: FileLock) -> Result<Option<FileLock>, Error> {
         // close(2) returns before the kernel releases flock and OFD locks, and must still seem to have released them.

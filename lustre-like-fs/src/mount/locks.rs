@@ -2,7 +2,7 @@
 
 use super::{ReplyResult, RequestTask, empty_answer};
 use crate::error::Error;
-use crate::rpc::{FileLock, LockAction, LockOwner};
+use crate::rpc::{FileLock, LockAction, LockHeir, LockOwner};
 use base::Pid;
 use rustix::io::Errno;
 use std::time::Duration;
@@ -12,6 +12,13 @@ const WRITE: u32 = libc::F_WRLCK as u32;
 const UNLOCK: u32 = libc::F_UNLCK as u32;
 /// A process that is exiting cannot be killed again, so its unlock goes on without it after this time.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
+/// Root's F_OFD_GETLK at an offset with these top 16 bits is a command of `pm::migrate::locks`. No other request names both the
+/// handle and its lock owner. The next 16 bits are the command, and the rest of the offset and the length less 1 its arguments.
+const MIGRATION_COMMAND: u64 = 0x7551;
+const LIST_FLOCK: u16 = 0;
+const LIST_OFD: u16 = 1;
+const LIST_POSIX: u16 = 2;
+const SET_HEIR: u16 = 3;
 
 impl RequestTask {
     pub(super) fn file_lock(&self, handle: u64, owner: u64, lock: fuse::Lock, flock: bool) -> FileLock {
@@ -25,18 +32,40 @@ impl RequestTask {
             last: lock.end,
             pid: lock.pid,
             handle,
+            heir: None,
         }
     }
 
     pub(super) async fn get_lock(&self, wanted: FileLock) -> ReplyResult {
         let mut found = fuse::Lock { start: 0, end: 0, kind: UNLOCK, pid: 0 };
-        if let Some(held) = self.mount.locks.attempt(LockAction::Test, wanted).await? {
+        let held = match wanted.first >> 48 == MIGRATION_COMMAND && self.header.uid == 0 {
+            true => self.migration_command(wanted).await?,
+            false => self.mount.locks.attempt(LockAction::Test, wanted).await?,
+        };
+        if let Some(held) = held {
             let visible = held.owner.node == wanted.owner.node
                 || self.mount.processes.make_visible(Pid(held.pid)).await;
             let (kind, pid) = (if held.exclusive { WRITE } else { READ }, if visible { held.pid } else { 0 });
             found = fuse::Lock { start: held.first, end: held.last, kind, pid };
         }
         Ok(Box::new(move |reply| reply.lock(found)))
+    }
+
+    async fn migration_command(&self, request: FileLock) -> Result<Option<FileLock>, Error> {
+        let (command, argument) = ((request.first >> 32) as u16, request.first as u32);
+        if command == SET_HEIR {
+            let heir = LockHeir { process: argument, mover: (request.last - request.first) as u32 };
+            let heir = (heir.process != 0 && heir.mover != 0).then_some(heir);
+            return self.mount.locks.attempt(LockAction::SetHeir, FileLock { heir, ..request }).await;
+        }
+        let list_of = |held: &FileLock| match held.flock {
+            true => LIST_FLOCK,
+            false if held.owner.id == request.owner.id => LIST_OFD,
+            false => LIST_POSIX,
+        };
+        let mut held = self.mount.locks.of_handle(request.ino, request.handle).await?;
+        held.sort_by_key(|held| held.first);
+        Ok(held.into_iter().filter(|held| list_of(held) == command).nth(argument as usize))
     }
 
     pub(super) async fn set_lock(&self, lock: FileLock, kind: u32, wait: bool) -> ReplyResult {

@@ -581,6 +581,18 @@ pub struct FileLock {
     /// The handle through which it was taken. It ends with that handle at the latest.
     #[prost(uint64, tag = "8")]
     pub handle: u64,
+    #[prost(message, optional, tag = "9")]
+    pub heir: Option<LockHeir>,
+}
+
+/// The pids that a lock does not exclude while its process migrates, so that the copy can take it before the original lets go.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub struct LockHeir {
+    #[prost(uint32, tag = "1")]
+    pub process: u32,
+    /// The helper that locks on the process's behalf.
+    #[prost(uint32, tag = "2")]
+    pub mover: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
@@ -615,4 +627,6 @@ pub enum LockAction {
     CancelWait = 5,
     /// Unlock all that was taken through the handle.
     Release = 6,
+    /// Set the heir of all that was taken through the handle.
+    SetHeir = 7,
 }

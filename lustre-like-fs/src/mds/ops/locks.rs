@@ -46,8 +46,14 @@ impl<S: Store> MetadataTransaction<'_, S> {
         if wanted.first > wanted.last {
             return Err(Errno::INVAL.into());
         }
-        let (same_kind, mut all): (Vec<_>, Vec<_>) =
-            self.locks(wanted.ino)?.into_iter().partition(|held| held.flock == wanted.flock);
+        let is_inherited = |held: &FileLock| {
+            held.owner != wanted.owner
+                && held.heir.is_some_and(|heir| [heir.process, heir.mover].contains(&wanted.pid))
+        };
+        let (same_kind, mut all): (Vec<_>, Vec<_>) = self
+            .locks(wanted.ino)?
+            .into_iter()
+            .partition(|held| held.flock == wanted.flock && !is_inherited(held));
         let before = RangeLocks::restore(same_kind.iter().map(to_dlm).collect());
         let (mut table, mut conflict) = (before.clone(), None);
         match request.action() {
@@ -63,6 +69,7 @@ impl<S: Store> MetadataTransaction<'_, S> {
                     self.locks(wanted.ino)?.into_iter().filter(|held| held.owner.node == wanted.owner.node);
                 return Ok(MetadataResponse { held: held.collect(), ..MetadataResponse::default() });
             }
+            LockAction::SetHeir => return self.set_heir(&wanted),
             LockAction::Try if same_kind.len() >= LOCKS_MAX => return Err(Errno::NOLCK.into()),
             LockAction::Try => {
                 conflict = table.lock(to_dlm(&wanted)).err();
@@ -82,6 +89,19 @@ impl<S: Store> MetadataTransaction<'_, S> {
             held,
             ..MetadataResponse::default()
         })
+    }
+
+    fn set_heir(&mut self, wanted: &FileLock) -> Result<MetadataResponse, Error> {
+        let (mut all, is_own) =
+            (self.locks(wanted.ino)?, |held: &FileLock| held.owner.node == wanted.owner.node);
+        for held in all.iter_mut().filter(|held| is_own(held) && held.handle == wanted.handle) {
+            held.heir = wanted.heir;
+            held.pid =
+                wanted.heir.filter(|heir| heir.mover == held.pid).map_or(held.pid, |heir| heir.process);
+        }
+        let held = all.iter().copied().filter(is_own).collect();
+        self.put_locks(wanted.ino, all);
+        Ok(MetadataResponse { held, ..MetadataResponse::default() })
     }
 
     pub(crate) fn drop_locks(&mut self, ino: u64, ends: impl Fn(&FileLock) -> bool) -> Result<(), Error> {
