@@ -4,6 +4,7 @@
 use crate::TreeId;
 use base::NodeId;
 use membership::{Node, View};
+pub(crate) use pm::loans::{Locate, SERVICE};
 use prost::{Message, Oneof};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
@@ -17,8 +18,6 @@ use tokio::net::UnixStream;
 
 /// The forwarder's socket in the state directory.
 pub(crate) const SOCKET: &str = "fwd.sock";
-/// The service of `ssid` that answers [`Locate`].
-pub(crate) const SERVICE: &str = "forwarders";
 const DESCRIPTORS_MAX: usize = 2;
 
 /// Where a tree is served.
@@ -107,15 +106,6 @@ pub struct Inventory {
     /// The trees in which this node's programs have open files.
     #[prost(uint64, repeated, tag = "5")]
     pub in_use: Vec<u64>,
-}
-
-/// Asks for a node's forwarder.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Locate {
-    #[prost(uint32, tag = "1")]
-    pub node: u32,
-    #[prost(bool, tag = "2")]
-    pub must_start: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -15,6 +15,7 @@ mod control;
 mod daemon;
 pub mod extension;
 mod ioctls;
+mod loans;
 mod mount;
 mod peers;
 pub mod process;

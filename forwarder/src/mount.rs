@@ -46,6 +46,8 @@ struct RecentReply {
 
 pub struct Mount {
     tree: TreeId,
+    /// The host, if the tree is a loan.
+    lender: Option<base::NodeId>,
     peers: Arc<Peers>,
     notifier: Notifier,
     inodes: Mutex<InodeTable>,
@@ -62,11 +64,17 @@ pub struct Mount {
 }
 
 impl Mount {
-    pub fn new(tree: TreeId, peers: Arc<Peers>, channel: &Channel) -> Arc<Mount> {
+    pub fn new(
+        tree: TreeId,
+        lender: Option<base::NodeId>,
+        peers: Arc<Peers>,
+        channel: &Channel,
+    ) -> Arc<Mount> {
         let notifier = Notifier::new(channel.device());
         let (inodes, files, recent, lookups, interrupts, closing, in_flight) = Default::default();
         Arc::new(Mount {
             tree,
+            lender,
             peers,
             notifier,
             inodes,
@@ -84,6 +92,16 @@ impl Mount {
         while let Some(request) = channel.next().await {
             self.accept(request);
             self.peers.activity.notify_one();
+        }
+    }
+
+    /// Closes the files whose RELEASE the end of the mount has overtaken.
+    pub async fn close_files(self: &Arc<Self>) {
+        let header = fuse::Header { unique: 0, nodeid: 0, uid: 0, gid: 0, pid: 0 };
+        for FileState { file, .. } in self.settled_files().await {
+            let call = Call::new(self.clone(), header, RemoteInode::default(), Bytes::new());
+            *call.opened.lock() = Some(file);
+            call.close_unused_file().await;
         }
     }
 
@@ -162,7 +180,10 @@ impl Mount {
         let call = Call::new(self.clone(), header, inode, message);
         let mut running = std::pin::pin!(async {
             let result = call.run(&operation).await;
-            call.invalidate_others().await;
+            // A lent tree has one mount in use, whose kernel keeps its own pages right. Dropping them would deadlock a writeback.
+            if self.lender.is_none() {
+                call.invalidate_others().await;
+            }
             result
         });
         let killed = async {

@@ -2,6 +2,7 @@
 
 use crate::control::{self, ClusterMap, Inventory, Location, Order, Task};
 use crate::extension::{self, Extension, Transport};
+use crate::loans::Loans;
 use crate::mount::{Channel, Mount, RemoteInode};
 use crate::peers::Peers;
 use crate::server::Server;
@@ -29,7 +30,7 @@ pub const ARGUMENT: &str = "file-forwarder";
 /// More than the server's limits for all trees and devices together.
 const THREADS_MAX: usize = 16_384;
 const PAGE_BYTES: usize = 1 << 20;
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Prepares the process, and builds the runtime for [`run`]. It has one thread, so tasks interleave only where they await.
 ///
@@ -54,10 +55,13 @@ pub async fn run(
     admin_socket: PathBuf,
     extend: impl FnOnce(Transport) -> io::Result<Arc<dyn Extension>>,
 ) -> io::Result<()> {
+    let movers = listen(&admin_socket.with_file_name(pm::loans::SOCKET))?;
     let peers = Arc::new(Peers::new(endpoint.clone(), admin_socket)?);
     let extension = extend(Transport(peers.clone()))?;
+    let server = Server::start(peers.clone())?;
     let process = Arc::new(Process {
-        server: Server::start(peers.clone())?,
+        loans: Loans::start(peers.clone(), server.clone(), movers),
+        server,
         peers,
         extension,
         mounts: Mutex::default(),
@@ -77,6 +81,7 @@ pub async fn run(
 struct Process {
     peers: Arc<Peers>,
     server: Arc<Server>,
+    loans: Arc<Loans>,
     extension: Arc<dyn Extension>,
     /// A tree has a second mount if the first was detached while in use.
     mounts: Mutex<HashMap<TreeId, Vec<Arc<Mount>>>>,
@@ -135,7 +140,7 @@ impl Process {
     }
 
     fn mount(self: &Arc<Self>, tree: TreeId, channel: Channel) {
-        let (process, mount) = (self.clone(), Mount::new(tree, self.peers.clone(), &channel));
+        let (process, mount) = (self.clone(), Mount::new(tree, None, self.peers.clone(), &channel));
         self.mounts.lock().entry(tree).or_default().push(mount.clone());
         tokio::spawn(async move {
             mount.run(channel).await;
@@ -164,6 +169,7 @@ impl Process {
                 }
                 Reply::default()
             }
+            Ok(Purpose::Loan) => self.loans.answer(from, request, message).await,
             Ok(Purpose::Extension) => extension::answer(self.extension.clone(), from, request, message).await,
             Err(_) => Reply::failed(Errno::PROTO),
         }

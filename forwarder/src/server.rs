@@ -6,10 +6,14 @@ mod credentials;
 mod devices;
 mod files;
 mod inodes;
+mod lent;
 mod locks;
 mod names;
 mod orphans;
 mod tree;
+
+pub use inodes::reopen;
+pub use lent::LentTree;
 
 use crate::peers::Peers;
 use crate::wire::{FileState, Invalidation, Outcome, Purpose, Reply, Request, RunId, TreeId};
@@ -101,7 +105,12 @@ impl Server {
     }
 
     pub fn served(&self) -> Vec<u64> {
-        self.trees.lock().iter().filter(|(_, tree)| tree.is_some()).map(|(id, _)| id.0).collect()
+        self.trees
+            .lock()
+            .iter()
+            .filter(|(_, tree)| tree.as_ref().is_some_and(|tree| tree.loan.is_none()))
+            .map(|(id, _)| id.0)
+            .collect()
     }
 
     fn change(&self, id: TreeId) -> impl Future<Output = impl Send + use<>> + use<> {
@@ -193,6 +202,7 @@ impl Server {
         let tree = match self.trees.lock().get(&TreeId(job.request.tree)) {
             Some(Some(tree)) => tree.clone(),
             Some(None) => return Reply::failed(Errno::IO),
+            None if job.request.is_lent => return Reply::failed(Errno::IO),
             None => return Reply::of(Outcome::NotServed),
         };
         if let Some(result) = tree.execute_cached(&job) {

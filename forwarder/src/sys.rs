@@ -135,6 +135,10 @@ pub fn interrupt(thread: rustix::process::Pid) {
 
 /// Registers a descriptor with the runtime, for reading.
 pub fn register(fd: OwnedFd) -> std::io::Result<AsyncFd<Arc<OwnedFd>>> {
+    register_for(fd, tokio::io::Interest::READABLE)
+}
+
+pub fn register_for(fd: OwnedFd, interest: tokio::io::Interest) -> std::io::Result<AsyncFd<Arc<OwnedFd>>> {
     // SAFETY: the `AsyncFd` shares the ownership of the descriptor, and the callers never replace it.
-    Ok(unsafe { AsyncFd::register_with_interest(Arc::new(fd), tokio::io::Interest::READABLE) }?)
+    Ok(unsafe { AsyncFd::register_with_interest(Arc::new(fd), interest) }?)
 }

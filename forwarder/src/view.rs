@@ -5,7 +5,7 @@ use rustix::mount::{MountFlags, UnmountFlags};
 use rustix::process::Pid;
 use std::fs::{self, File};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 /// The node view of the `ssi-init` with this pid.
@@ -99,6 +99,36 @@ impl NodeView {
         let path = path.to_owned();
         self.enter(move || Ok(rustix::mount::unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?))
             .await
+    }
+
+    /// The FUSE device and the root of a mount that is attached nowhere. `kind` is the root's file type.
+    pub(crate) async fn mount_detached(
+        self,
+        source: &'static str,
+        kind: u32,
+    ) -> io::Result<(OwnedFd, OwnedFd)> {
+        use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags};
+        self.enter(move || {
+            let device = File::options().read(true).write(true).open("/dev/fuse")?;
+            let context = mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
+            for (key, value) in [
+                ("source", source.to_owned()),
+                ("subtype", crate::MOUNT_TYPE.replace("fuse.", "")),
+                ("fd", device.as_raw_fd().to_string()),
+                ("rootmode", format!("{kind:o}")),
+                ("user_id", rustix::process::geteuid().as_raw().to_string()),
+                ("group_id", rustix::process::getegid().as_raw().to_string()),
+                ("max_read", crate::mount::IO_BYTES_MAX.to_string()),
+            ] {
+                mount::fsconfig_set_string(&context, key, value)?;
+            }
+            mount::fsconfig_set_flag(&context, "allow_other")?;
+            mount::fsconfig_set_flag(&context, "default_permissions")?;
+            mount::fsconfig_create(&context)?;
+            let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
+            Ok((device.into(), mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?))
+        })
+        .await
     }
 
     pub(crate) async fn mount_fuse(self, path: &Path, source: &str) -> io::Result<OwnedFd> {

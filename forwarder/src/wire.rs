@@ -49,6 +49,8 @@ pub(crate) enum Purpose {
     Recover = 2,
     /// From a writer: update what the kernel has cached of the inode.
     Invalidate = 3,
+    /// About what a moved process has left on a node. The call is in `extension`.
+    Loan = 14,
     /// For the [`crate::extension::Extension`].
     Extension = 15,
 }
@@ -99,6 +101,9 @@ pub(crate) struct Request {
     /// For [`Purpose::Invalidate`]: the node that has the device.
     #[prost(uint32, optional, tag = "15")]
     pub device_node: Option<u32>,
+    /// The tree is a loan, which never comes back once it has ended.
+    #[prost(bool, tag = "30")]
+    pub is_lent: bool,
     #[prost(bytes = "bytes", tag = "31")]
     pub extension: Bytes,
 }

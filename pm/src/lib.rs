@@ -23,6 +23,8 @@ mod eager;
 pub mod filter;
 pub mod init;
 pub mod link;
+#[doc(hidden)]
+pub mod loans;
 pub mod migrate;
 pub mod procfs;
 pub mod rfork;

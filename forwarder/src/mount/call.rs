@@ -80,12 +80,13 @@ impl Call {
     fn owner(&self) -> Result<(NodeId, bool), Errno> {
         let map = self.mount.peers.map.borrow();
         let routed = || map.route(self.mount.tree).map(|route| (NodeId(route.owner), route.has_standby));
-        self.inode.node.map(|node| (node, false)).or_else(routed).ok_or(Errno::IO)
+        self.inode.node.or(self.mount.lender).map(|node| (node, false)).or_else(routed).ok_or(Errno::IO)
     }
 
     pub async fn send(&self, effect: Effect, mut request: Request) -> Result<Reply, Errno> {
         let Mount { peers, tree, in_flight, .. } = &*self.mount;
         (request.tree, request.inode) = (tree.0, self.inode.handle.clone());
+        request.is_lent = self.mount.lender.is_some();
         loop {
             let flying = in_flight.read().await;
             let (owner, has_standby) = self.owner()?;

@@ -39,7 +39,12 @@ pub struct Channel {
 
 impl Channel {
     pub fn new(device: OwnedFd) -> io::Result<Channel> {
-        let config = fuse::Config { flags: FLAGS, max_write: super::IO_BYTES_MAX, ..fuse::Config::default() };
+        Channel::with_flags(device, 0)
+    }
+
+    pub fn with_flags(device: OwnedFd, more: u64) -> io::Result<Channel> {
+        let config =
+            fuse::Config { flags: FLAGS | more, max_write: super::IO_BYTES_MAX, ..fuse::Config::default() };
         let inbox = Arc::new(Inbox::default());
         let session =
             Session::adopt(device.try_clone()?, None, inbox.clone(), config).map_err(io::Error::other)?;

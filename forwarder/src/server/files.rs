@@ -72,7 +72,11 @@ impl Tree {
         };
         let is_stream = inode.kind == FileType::CharacterDevice;
         let id = FileId(job.client(), job.request.file);
-        self.register(id, inode.clone(), fd, caller.clone());
+        let (fd, opener) = match &self.loan {
+            Some(terms) => terms.adapt(fd, caller, inode.handle.is_empty())?,
+            None => (fd, caller.clone()),
+        };
+        self.register(id, inode.clone(), fd, opener);
         if inode.kind == FileType::BlockDevice && flags.contains(OFlags::TRUNC) {
             *self.file(id)?.overwritten.lock() = Some(0);
         }
@@ -83,8 +87,10 @@ impl Tree {
         let Some(file) = self.files.lock().remove(&id) else { return };
         let inode = file.inode.clone();
         inode.locks.lock().drop_file(id);
-        // A poll may keep the descriptor open for a moment.
-        let _ = fs::flock(&file.fd, fs::FlockOperation::Unlock);
+        // A poll may keep the descriptor open for a moment. A lent file keeps its lock for the next node.
+        if self.loan.is_none() {
+            let _ = fs::flock(&file.fd, fs::FlockOperation::Unlock);
+        }
         drop(file);
         self.unlocked.notify_waiters();
         inode.usage.lock().files.remove(&id);

@@ -98,7 +98,8 @@ pub struct Inodes {
 
 impl Inodes {
     pub fn new(root: &OwnedFd, is_one_filesystem: bool) -> Result<Inodes> {
-        let root = reopen(root, OFlags::RDONLY | OFlags::DIRECTORY)?;
+        let is_file = FileType::from_raw_mode(fstat(root)?.st_mode) == FileType::RegularFile;
+        let root = reopen(root, if is_file { OFlags::PATH } else { OFlags::RDONLY | OFlags::DIRECTORY })?;
         let has_kernel_handles =
             is_one_filesystem && sys::handle_of(&root).and_then(|own| sys::open_handle(&root, &own)).is_ok();
         let cache = Mutex::new(Cache { last_serial: crate::peers::random()? >> 1, ..Cache::default() });

@@ -19,6 +19,10 @@ const END_OF_FILE: u64 = i64::MAX as u64;
 pub struct LockOwners(HashMap<(RunId, u64), (OwnedFd, FileId)>);
 
 impl LockOwners {
+    pub fn descriptions(&self, client: RunId) -> impl Iterator<Item = &OwnedFd> {
+        self.0.iter().filter(move |(owner, _)| owner.0 == client).map(|(_, held)| &held.0)
+    }
+
     pub fn drop_owner(&mut self, client: RunId, owner: u64) {
         self.0.remove(&(client, owner));
     }

@@ -2,6 +2,7 @@
 
 use super::files::{FileId, OpenFile};
 use super::inodes::{Inode, Inodes, reopen};
+use super::lent::{self, Terms};
 use super::orphans::Orphans;
 use super::{attributes, devices};
 use crate::wire::{Credentials, FileState, HeldLock, Reply, Request, RunId};
@@ -49,6 +50,7 @@ pub struct Tree {
     pub files: Mutex<HashMap<FileId, Arc<OpenFile>>>,
     pub inodes: Inodes,
     pub orphans: Option<Orphans>,
+    pub loan: Option<Arc<Terms>>,
     /// Notified when a lock may have become free.
     pub unlocked: Notify,
     pub threads: Arc<Semaphore>,
@@ -77,6 +79,7 @@ impl Tree {
             files,
             inodes,
             orphans,
+            loan: None,
             unlocked,
             sweeping,
             _mounts: [root, mount],
@@ -153,7 +156,17 @@ impl Tree {
         let inode = || self.inodes.get(&job.request.inode);
         let file = |fh| self.file(FileId(job.client(), fh));
         match job.operation {
-            Operation::Lookup { ref name } => return self.describe(&*self.look_up(&*inode()?, name)?),
+            _ if self.loan.is_some() && lent::is_mount_point(&job.request.inode) => {
+                return lent::on_mount_point(job);
+            }
+            Operation::Lookup { ref name } => {
+                return match self.look_up(&*inode()?, name) {
+                    Err(Errno::XDEV) if self.loan.is_some() => {
+                        Ok(lent::mount_point(&job.request.inode, name))
+                    }
+                    found => self.describe(&*found?),
+                };
+            }
             Operation::GetAttr { .. } => return self.describe(&*inode()?),
             Operation::ReadLink => {
                 return Ok(Reply::with(rustix::fs::readlinkat(&inode()?.fd, c"", [])?.as_bytes()));
@@ -166,6 +179,7 @@ impl Tree {
             }
             Operation::Read { fh, offset, size, flags, lock_owner } => {
                 if lock_owner.is_none() {
+                    self.loan.iter().try_for_each(|terms| terms.admit_pages(&file(fh)?))?;
                     file(fh)?.note_page_read(job.client());
                 }
                 return file(fh)?.read(offset, size, flags);
@@ -197,7 +211,11 @@ impl Tree {
                 self.commit(&file.inode)?;
             }
             Operation::SetLock { fh, owner, lock, flock, .. } => {
-                file(fh)?.set_lock(job.client(), HeldLock::new(fh, owner, lock, flock))?;
+                let (file, held) = (file(fh)?, HeldLock::new(fh, owner, lock, flock));
+                file.set_lock(
+                    job.client(),
+                    if self.loan.is_some() { Terms::strengthen(&file, held) } else { held },
+                )?;
                 if lock.kind.cast_signed() != libc::F_WRLCK {
                     self.unlocked.notify_waiters();
                 }

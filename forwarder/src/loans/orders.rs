@@ -1,0 +1,189 @@
+//! Executes the orders of this node's movers.
+
+use super::child::{self, LentChild, Reaper};
+use super::host::{Borrower, Host, Lent};
+use super::relay::Relay;
+use super::stream::{LentStream, Pause};
+use super::wire::{Call, CallKind};
+use super::{Hold, Loans, errno_of};
+use crate::NodeView;
+use crate::mount::{Channel, Mount};
+use crate::wire::{Credentials, TreeId};
+use base::NodeId;
+use futures_util::future::BoxFuture;
+use pm::loans::{self, Action, Answer, Loan, LoanKind, ObjectId, Order};
+use rustix::fs::{AtFlags, StatxFlags};
+use rustix::io::{Errno, Result};
+use rustix::process::Pid;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::io::Interest;
+use tokio::net::{UnixListener, UnixStream};
+
+/// Less than a step of a move may take.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub async fn accept(loans: Arc<Loans>, listener: UnixListener) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => drop(tokio::spawn(converse(loans.clone(), stream))),
+            Err(_) => tokio::time::sleep(crate::process::ACCEPT_RETRY_DELAY).await,
+        }
+    }
+}
+
+async fn converse(loans: Arc<Loans>, stream: UnixStream) -> io::Result<()> {
+    let peer = stream.peer_cred()?;
+    let mover = peer.pid().and_then(Pid::from_raw).filter(|_| service::local::is_administrator(peer.uid()));
+    let (view, node) = (NodeView(mover.ok_or(Errno::PERM)?), loans.peers.endpoint.local().node);
+    let _ = loans.peers.map.subscribe().wait_for(|map| map.live(node).is_some()).await;
+    let (holds, prepared, pauses, reaper) = Default::default();
+    let mut session = Session { loans, node, view, holds, prepared, pauses, reaper };
+    loop {
+        let (order, fds) = stream.async_io(Interest::READABLE, || loans::receive(&stream)).await?;
+        let result = tokio::time::timeout(ORDER_TIMEOUT, session.obey(order, fds)).await;
+        let failed = |errno: Errno| (Answer { errno: errno.raw_os_error(), ..Answer::default() }, None);
+        let (answer, fd) = result.unwrap_or(Err(Errno::TIMEDOUT)).unwrap_or_else(failed);
+        loans::send(&stream, &answer, fd.as_ref().map(AsFd::as_fd).as_slice())?;
+    }
+}
+
+/// What lasts as long as one mover's connection.
+struct Session {
+    loans: Arc<Loans>,
+    node: NodeId,
+    view: NodeView,
+    holds: Vec<Arc<Hold>>,
+    prepared: Vec<BoxFuture<'static, ()>>,
+    pauses: Vec<Pause>,
+    reaper: Reaper,
+}
+
+impl Session {
+    async fn obey(&mut self, order: Order, fds: Vec<OwnedFd>) -> Result<(Answer, Option<OwnedFd>)> {
+        let (mut fds, mut answer, loans) = (fds.into_iter(), Answer::default(), self.loans.clone());
+        let mut fd = || fds.next().ok_or(Errno::MFILE);
+        let found = loans.borrowed.lock().get(&order.object).and_then(Weak::upgrade);
+        match Action::try_from(order.action).map_err(|_| Errno::PROTO)? {
+            Action::Find => answer.loan = found.map(|hold| self.keep(hold)),
+            Action::Lend => answer.loan = Some(self.lend(order, fd()?, fd()).await?),
+            Action::Probe => drop(found.ok_or(Errno::HOSTDOWN)?.call(Call::of(CallKind::Probe, 0)).await?),
+            Action::InspectLocks => {
+                let call = Call::of(CallKind::InspectLocks, order.number);
+                answer.number = loans.new_hold(order.loan).await?.call(call).await?.number;
+            }
+            Action::LendOpenFile => {
+                answer.loan = Some(self.derive(order, CallKind::LendOpenFile, LoanKind::File).await?)
+            }
+            Action::LendParent => {
+                answer.loan = Some(self.derive(order, CallKind::LendParent, LoanKind::Directory).await?)
+            }
+            Action::Position => {
+                let relay = found.and_then(|hold| hold.relay.lock().upgrade()).ok_or(Errno::PIPE)?;
+                (answer.start, answer.number) = (relay.start, relay.position()?);
+            }
+            Action::Mount => {
+                return Ok((answer, Some(mount(loans.hold(&order.loan, 0).await?, self.view).await?)));
+            }
+            Action::Relay => {
+                let hold = loans.hold(&order.loan, order.number).await?;
+                self.prepared.push(Box::pin(Relay::new(hold, order.number, &fd()?, &fd()?)?.run()));
+            }
+            Action::Follow => {
+                let (hold, input, proxy) = (loans.hold(&order.loan, 0).await?, fd()?, fd()?);
+                hold.stands_for(order.loan.object);
+                let parent = crate::sys::register(fd()?).map_err(errno_of)?;
+                self.prepared.push(Box::pin(child::follow(hold, input, proxy, parent)));
+            }
+            Action::TakeBack if order.loan.kind() == LoanKind::Child => {
+                self.holds.push(loans.hold(&order.loan, 0).await?)
+            }
+            Action::TakeBack => return Ok((answer, self.take_back(&order)?)),
+            Action::Start => {
+                self.prepared.drain(..).for_each(|work| drop(tokio::spawn(work)));
+                self.pauses.drain(..).for_each(Pause::make_permanent);
+            }
+            Action::ReportReaped => drop(self.reaper.set(fd()?)),
+        }
+        Ok((answer, None))
+    }
+
+    fn keep(&mut self, hold: Arc<Hold>) -> Loan {
+        self.holds.push(hold.clone());
+        hold.loan.clone()
+    }
+
+    async fn lend(
+        &mut self,
+        Order { loan, user, .. }: Order,
+        fd: OwnedFd,
+        stat: Result<OwnedFd>,
+    ) -> Result<Loan> {
+        let lent = match loan.kind() {
+            LoanKind::Directory | LoanKind::File => {
+                Host::tree(fd, Credentials { uid: user.uid, gid: user.gid, ..Credentials::default() }).await?
+            }
+            LoanKind::Input | LoanKind::Output | LoanKind::Socket => {
+                Lent::Stream(Arc::new(LentStream::new(fd)?))
+            }
+            LoanKind::Child => Lent::Child(Arc::new(LentChild::new(
+                loan.object.number as u32,
+                fd,
+                stat?,
+                self.reaper.clone(),
+            )?)),
+        };
+        let hold =
+            self.loans.new_hold(Loan { host: self.node.0, id: crate::peers::random()?, ..loan }).await?;
+        self.loans.host.insert(
+            hold.loan.id,
+            lent,
+            hold.id,
+            Borrower { node: self.node, run: self.loans.peers.run },
+        )?;
+        Ok(self.keep(Arc::new(hold)))
+    }
+
+    async fn derive(&mut self, order: Order, call: CallKind, kind: LoanKind) -> Result<Loan> {
+        let call = Call { origin: order.loan.id, ..Call::of(call, order.number) };
+        let mut hold = self
+            .loans
+            .new_hold(Loan { id: crate::peers::random()?, kind: kind.into(), ..order.loan })
+            .await?;
+        hold.loan.object = hold.call(call).await?.object;
+        Ok(self.keep(Arc::new(hold)))
+    }
+
+    fn take_back(&mut self, order: &Order) -> Result<Option<OwnedFd>> {
+        let original = match self.loans.host.get(order.loan.id)? {
+            Lent::Tree(tree) => Some(tree.original().try_clone()),
+            Lent::Stream(stream) => stream.pause_at(order.number).map(|pause| {
+                self.pauses.push(pause);
+                stream.original.try_clone()
+            }),
+            Lent::Child(_) => None,
+        };
+        original.transpose().map_err(errno_of)
+    }
+}
+
+/// The mount keeps `hold` until its last user has gone.
+async fn mount(hold: Arc<Hold>, view: NodeView) -> Result<OwnedFd> {
+    let kind = if hold.loan.kind() == LoanKind::Directory { libc::S_IFDIR } else { libc::S_IFREG };
+    let (device, root) = view.mount_detached(loans::MOUNT_SOURCE, kind).await.map_err(errno_of)?;
+    let stat =
+        rustix::fs::statx(&root, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
+    hold.stands_for(ObjectId::mount(rustix::fs::makedev(stat.stx_dev_major, stat.stx_dev_minor)));
+    let channel = Channel::with_flags(device, fuse::init_flags::DIRECT_IO_ALLOW_MMAP).map_err(errno_of)?;
+    let mount =
+        Mount::new(TreeId(hold.loan.id), Some(NodeId(hold.loan.host)), hold.loans.peers.clone(), &channel);
+    tokio::spawn(async move {
+        mount.run(channel).await;
+        // The kernel gives the device number to the next mount.
+        hold.loans.borrowed.lock().retain(|_, other| other.as_ptr() != Arc::as_ptr(&hold));
+        mount.close_files().await;
+    });
+    Ok(root)
+}

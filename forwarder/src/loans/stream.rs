@@ -1,0 +1,181 @@
+//! A lent pipe or socket on its host.
+
+use super::errno_of;
+use super::history::{CHUNK_BYTES, History};
+use super::wire::{Call, HoldId};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rustix::fs::{self, FileType, OFlags};
+use rustix::io::{Errno, Result};
+use rustix::net::{self, RecvFlags, ReturnFlags, SendFlags};
+use std::collections::HashMap;
+use std::io::IoSliceMut;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::sync::Notify;
+
+/// An end of a pipe or socket that never blocks. The flags of its open file stay, since others may use that.
+pub struct StreamEnd {
+    pub fd: AsyncFd<Arc<OwnedFd>>,
+    pub is_socket: bool,
+}
+
+impl StreamEnd {
+    pub fn new(fd: &OwnedFd) -> Result<StreamEnd> {
+        let is_socket = FileType::from_raw_mode(fs::fstat(fd)?.st_mode) == FileType::Socket;
+        let own = match is_socket {
+            true => fd.try_clone().map_err(errno_of)?,
+            false => crate::server::reopen(fd, fs::fcntl_getfl(fd)? & OFlags::ACCMODE | OFlags::NONBLOCK)?,
+        };
+        let fd = crate::sys::register_for(own, Interest::READABLE | Interest::WRITABLE).map_err(errno_of)?;
+        Ok(StreamEnd { fd, is_socket })
+    }
+
+    /// Repeats `attempt` while it fails with EAGAIN.
+    pub async fn when<T>(&self, interest: Interest, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        self.fd.async_io(interest | Interest::ERROR, |_| Ok(attempt()?)).await.map_err(errno_of)
+    }
+
+    pub fn read(&self, buffer: &mut [u8]) -> Result<usize> {
+        if !self.is_socket {
+            return rustix::io::read(&self.fd, buffer);
+        }
+        let mut space =
+            [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmCredentials(1), ScmRights(1))];
+        let (mut control, flags) = (net::RecvAncillaryBuffer::new(&mut space), RecvFlags::DONTWAIT);
+        let received = net::recvmsg(&self.fd, &mut [IoSliceMut::new(buffer)], &mut control, flags)?;
+        let has_descriptor =
+            control.drain().any(|part| matches!(part, net::RecvAncillaryMessage::ScmRights(_)));
+        if has_descriptor || received.flags.contains(ReturnFlags::CTRUNC) {
+            tracing::warn!("ending the connection of a moved process: a descriptor cannot be passed on it");
+            let _ = net::shutdown(&self.fd, net::Shutdown::Both);
+            return Err(Errno::CONNRESET);
+        }
+        Ok(received.bytes)
+    }
+
+    pub fn write(&self, data: &[u8]) -> Result<usize> {
+        match self.is_socket {
+            true => net::send(&self.fd, data, SendFlags::DONTWAIT | SendFlags::NOSIGNAL),
+            false => rustix::io::write(&self.fd, data),
+        }
+    }
+}
+
+#[derive(Default)]
+struct State {
+    history: History,
+    ending: Option<Result<()>>,
+    written: HashMap<HoldId, u64>,
+    pauses: usize,
+}
+
+pub struct LentStream {
+    pub original: OwnedFd,
+    end: StreamEnd,
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+/// Keeps a stream from being read, because its process is returning.
+pub struct Pause(Arc<LentStream>);
+
+impl Pause {
+    pub fn make_permanent(self) {
+        self.0.state.lock().pauses += 1;
+    }
+}
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        self.0.state.lock().pauses -= 1;
+        self.0.changed.notify_waiters();
+    }
+}
+
+impl LentStream {
+    /// Nothing is read before a holder asks.
+    pub fn new(original: OwnedFd) -> Result<LentStream> {
+        Ok(LentStream {
+            end: StreamEnd::new(&original)?,
+            original,
+            state: Mutex::default(),
+            changed: Notify::new(),
+        })
+    }
+
+    pub fn attach(&self, hold: HoldId, offset: u64) -> Result<()> {
+        let mut state = self.state.lock();
+        state.history.attach(hold, offset).map(|()| _ = state.written.entry(hold).or_default())
+    }
+
+    pub fn detach(&self, hold: HoldId) {
+        let mut state = self.state.lock();
+        state.history.detach(hold);
+        state.written.remove(&hold);
+    }
+
+    /// `None` if more than `offset` bytes, or an error, have been taken from the kernel.
+    pub fn pause_at(self: &Arc<Self>, offset: u64) -> Option<Pause> {
+        let mut state = self.state.lock();
+        (state.history.end() == offset && !matches!(state.ending, Some(Err(_)))).then(|| {
+            state.pauses += 1;
+            Pause(self.clone())
+        })
+    }
+
+    pub async fn read(&self, hold: HoldId, offset: u64) -> Result<Bytes> {
+        loop {
+            let changed = self.changed.notified();
+            let is_paused = {
+                let mut state = self.state.lock();
+                match (state.history.read(hold, offset)?, state.ending) {
+                    (data, _) if !data.is_empty() => return Ok(data),
+                    (data, Some(ending)) => return ending.map(|()| data),
+                    _ => state.pauses > 0,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = changed => {}
+                result = self.end.when(Interest::READABLE, || self.read_more()), if !is_paused => result?,
+            }
+        }
+    }
+
+    fn read_more(&self) -> Result<()> {
+        let (mut state, mut buffer) = (self.state.lock(), vec![0; CHUNK_BYTES]);
+        if state.pauses == 0 {
+            match self.end.read(&mut buffer) {
+                Err(Errno::AGAIN) => return Err(Errno::AGAIN),
+                Ok(length @ 1..) => state.history.push(&buffer[..length]),
+                ending => state.ending = Some(ending.map(drop)),
+            }
+            self.changed.notify_waiters();
+        }
+        Ok(())
+    }
+
+    /// Writes what earlier copies of the call have left.
+    pub async fn write(&self, hold: HoldId, call: &Call) -> Result<()> {
+        let attempt = || {
+            let mut state = self.state.lock();
+            let written = state.written.get_mut(&hold).ok_or(Errno::STALE)?;
+            loop {
+                let done = written.checked_sub(call.number).ok_or(Errno::PROTO)? as usize;
+                let Some(&end) = call.ends.iter().find(|end| **end as usize > done) else { return Ok(()) };
+                *written += self.end.write(call.data.get(done..end as usize).ok_or(Errno::PROTO)?)? as u64;
+            }
+        };
+        match attempt() {
+            Err(Errno::AGAIN) => self.end.when(Interest::WRITABLE, attempt).await,
+            result => result,
+        }
+    }
+
+    pub fn shut_down(&self) -> Result<()> {
+        net::shutdown(&self.original, net::Shutdown::Write)
+    }
+}

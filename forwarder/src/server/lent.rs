@@ -1,0 +1,181 @@
+//! What is special about a directory or file that is lent to a moved process.
+
+use super::Server;
+use super::files::OpenFile;
+use super::inodes::path_of;
+use super::tree::{Job, Tree, TreeKind};
+use crate::wire::{Credentials, HeldLock, Reply, RunId, TreeId};
+use fuse::{Operation, abi};
+use parking_lot::Mutex;
+use pm::loans::LockUse;
+use rustix::fs::{self, Mode, OFlags};
+use rustix::io::{Errno, Result, fcntl_dupfd_cloexec};
+use std::ffi::OsStr;
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::sync::{Arc, Weak};
+use zerocopy::IntoBytes;
+
+/// Begins the handle of a mount point. A kernel's handle begins with its small length, and a serial number is shorter.
+const MOUNT_POINT: &[u8] = b"mount point:";
+
+/// The files that moved processes may have mapped for writing, with their loans.
+static MAPPED: Mutex<Vec<(Weak<OpenFile>, Weak<Terms>)>> = Mutex::new(Vec::new());
+
+/// What was lent, and for whom.
+pub struct Terms {
+    original: OwnedFd,
+    user: Credentials,
+}
+
+pub struct LentTree {
+    tree: Arc<Tree>,
+    terms: Arc<Terms>,
+}
+
+fn lock_use(fd: &OwnedFd) -> LockUse {
+    std::fs::read_to_string(format!("/proc/self/fdinfo/{}", fd.as_raw_fd()))
+        .map_or(LockUse::Other, |info| LockUse::of(&info))
+}
+
+/// Shows a mount below a lent directory as a directory on which the borrower can mount. Any other use gives EXDEV.
+pub fn mount_point(parent: &[u8], name: &OsStr) -> Reply {
+    let attr = abi::AttrOut { ino: u64::MAX, mode: libc::S_IFDIR | 0o555, nlink: 1, ..Default::default() };
+    Reply { inode: [MOUNT_POINT, parent, name.as_bytes()].concat().into(), ..Reply::with(attr.as_bytes()) }
+}
+
+pub fn is_mount_point(handle: &[u8]) -> bool {
+    handle.starts_with(MOUNT_POINT)
+}
+
+pub fn on_mount_point(job: &Job) -> Result<Reply> {
+    match job.operation {
+        Operation::GetAttr { .. } => Ok(mount_point(&[], "".as_ref())),
+        Operation::GetXattr { .. } => Err(Errno::NODATA),
+        _ => Err(Errno::XDEV),
+    }
+}
+
+impl Server {
+    pub fn lend(&self, id: TreeId, lent: &LentTree) {
+        self.trees.lock().insert(id, Some(lent.tree.clone()));
+    }
+
+    pub fn end_loan(&self, id: TreeId) {
+        self.trees.lock().remove(&id);
+    }
+}
+
+impl LentTree {
+    pub fn new(original: OwnedFd, user: Credentials) -> io::Result<LentTree> {
+        let mut tree = Tree::new(original.try_clone()?, original.try_clone()?, TreeKind::Fixed)?;
+        let terms = tree.loan.insert(Arc::new(Terms { original, user })).clone();
+        Ok(LentTree { tree: Arc::new(tree), terms })
+    }
+
+    pub fn original(&self) -> &OwnedFd {
+        &self.terms.original
+    }
+
+    pub fn user(&self) -> Credentials {
+        self.terms.user.clone()
+    }
+
+    pub fn parent(&self) -> Result<OwnedFd> {
+        fs::openat(self.original(), "..", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())
+    }
+
+    fn files(&self, client: RunId, inode: u64) -> Vec<Arc<OpenFile>> {
+        let is_it =
+            |file: &OpenFile| self.tree.inode_number(file.inode.identity.0, file.inode.identity.1) == inode;
+        let files = self.tree.files.lock();
+        files
+            .iter()
+            .filter(|(id, file)| id.0 == client && is_it(file))
+            .map(|(_, file)| file.clone())
+            .collect()
+    }
+
+    pub fn open_file(&self, client: RunId, inode: u64) -> Result<OwnedFd> {
+        fcntl_dupfd_cloexec(&self.files(client, inode).first().ok_or(Errno::NOENT)?.fd, 0)
+    }
+
+    pub fn locks(&self, client: RunId, inode: u64) -> LockUse {
+        let is_locked = |fd: &OwnedFd| lock_use(fd) != LockUse::Unlocked;
+        match &self.files(client, inode)[..] {
+            [first, ..] if first.inode.locks.lock().descriptions(client).any(is_locked) => LockUse::Other,
+            [only] => lock_use(&only.fd),
+            // The client cannot tell which of them is the process's.
+            files if files.iter().any(|file| is_locked(&file.fd)) => LockUse::Other,
+            _ => LockUse::Unlocked,
+        }
+    }
+}
+
+impl Terms {
+    /// The descriptor and the writer's credentials for a file that `caller` has opened. That may be a mover, whose privileges must
+    /// not lift the user's quota. A lent file's lock is on its original descriptor.
+    pub fn adapt(&self, fd: OwnedFd, caller: &Credentials, is_root: bool) -> Result<(OwnedFd, Credentials)> {
+        let access = |fd| fs::fcntl_getfl(fd).map(|flags| flags & OFlags::ACCMODE);
+        let has_lock = is_root
+            && access(&fd) == access(&self.original)
+            && lock_use(&self.original) == LockUse::WholeFile;
+        let writer = match caller.uid {
+            _ if is_root => self.user.clone(),
+            0 => caller.clone(),
+            _ => Credentials { capabilities: 0, ..caller.clone() },
+        };
+        Ok((if has_lock { fcntl_dupfd_cloexec(&self.original, 0)? } else { fd }, writer))
+    }
+
+    /// Refuses the pages of a file that another process shares as memory, because the two would not see each other's stores.
+    pub fn admit_pages(self: &Arc<Self>, file: &Arc<OpenFile>) -> Result<()> {
+        let is_known = MAPPED.lock().iter().any(|(other, _)| other.as_ptr() == Arc::as_ptr(file));
+        if is_known || fs::fcntl_getfl(&file.fd)? & OFlags::ACCMODE != OFlags::RDWR {
+            return Ok(());
+        }
+        let is_mapped_here = is_shared_memory(file.inode.identity);
+        let mut mapped = MAPPED.lock();
+        mapped.retain(|(other, _)| other.strong_count() > 0);
+        let others = mapped.iter().filter(|(_, terms)| terms.as_ptr() != Arc::as_ptr(self));
+        if is_mapped_here
+            || others
+                .filter_map(|(other, _)| other.upgrade())
+                .any(|other| other.inode.identity == file.inode.identity)
+        {
+            let path = std::fs::read_link(path_of(&file.fd)).unwrap_or_default();
+            tracing::warn!(
+                "a moved process cannot map {path:?}, which another process has mapped; it gets SIGBUS"
+            );
+            return Err(Errno::IO);
+        }
+        mapped.push((Arc::downgrade(file), Arc::downgrade(self)));
+        Ok(())
+    }
+
+    /// SQLite's users of a write-ahead log share its `-shm` file as memory, under read locks. Write locks keep the host's out.
+    pub fn strengthen(file: &OpenFile, lock: HeldLock) -> HeldLock {
+        let is_index = || {
+            std::fs::read_link(path_of(&file.fd))
+                .is_ok_and(|path| path.as_os_str().as_bytes().ends_with(b"-shm"))
+        };
+        if lock.kind == libc::F_RDLCK && is_index() { HeldLock { kind: libc::F_WRLCK, ..lock } } else { lock }
+    }
+}
+
+/// True if a process of this machine has a writable shared mapping of the file. The traced original of a moving one does not count.
+fn is_shared_memory((device, inode): (u64, u64)) -> bool {
+    let file = format!(" {:02x}:{:02x} {inode} ", fs::major(device), fs::minor(device));
+    std::fs::read_dir("/proc").into_iter().flatten().flatten().any(|process| {
+        let read = |name| {
+            String::from_utf8_lossy(&std::fs::read(process.path().join(name)).unwrap_or_default())
+                .into_owned()
+        };
+        let maps_it = || {
+            let maps = read("maps");
+            maps.contains(&file) && maps.lines().any(|line| line.contains(" rw-s ") && line.contains(&file))
+        };
+        maps_it() && read("status").contains("TracerPid:\t0\n") && maps_it()
+    })
+}

@@ -1,0 +1,185 @@
+//! The protocol between a mover and its node's `ssi-forward`.
+//!
+//! A *loan* is a directory, open file, pipe, socket or child that stays on one node, its *host*, while the process that uses it runs
+//! on another. It lasts while a mount, a relay or a mover's connection holds it. Forwarders outlive upgrades, so these messages may
+//! only gain fields.
+#![allow(missing_docs, reason = "plumbing between two crates")]
+
+use crate::wire::Credentials;
+use prost::{Enumeration, Message};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags,
+};
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+
+/// The forwarder's socket, beside the admin socket.
+pub const SOCKET: &str = "loans.sock";
+/// The service of `ssid` that answers [`Locate`].
+pub const SERVICE: &str = "forwarders";
+/// The source of a loan's mount.
+pub const MOUNT_SOURCE: &str = "ssi-home";
+const DESCRIPTORS_MAX: usize = 3;
+const MESSAGE_BYTES_MAX: usize = 16 << 10;
+
+/// Asks for a node's forwarder.
+#[derive(Clone, PartialEq, Message)]
+pub struct Locate {
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    #[prost(bool, tag = "2")]
+    pub must_start: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum LoanKind {
+    Directory = 0,
+    File = 1,
+    /// The reading end of a pipe.
+    Input = 2,
+    /// The writing end of a pipe, or a socket that must not be read.
+    Output = 3,
+    Socket = 4,
+    Child = 5,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Loan {
+    #[prost(uint32, tag = "1")]
+    pub host: u32,
+    /// Random.
+    #[prost(fixed64, tag = "2")]
+    pub id: u64,
+    #[prost(enumeration = "LoanKind", tag = "3")]
+    pub kind: i32,
+    /// What it is to the host's kernel.
+    #[prost(message, required, tag = "4")]
+    pub object: ObjectId,
+    #[prost(string, tag = "5")]
+    pub boot_id: String,
+}
+
+/// An inode, a whole mount or a process of one kernel.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
+pub struct ObjectId {
+    #[prost(uint64, tag = "1")]
+    pub device: u64,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+
+impl ObjectId {
+    pub fn of(file: impl AsFd) -> rustix::io::Result<ObjectId> {
+        rustix::fs::fstat(file).map(|stat| ObjectId { device: stat.st_dev, number: stat.st_ino })
+    }
+
+    pub fn mount(device: u64) -> ObjectId {
+        ObjectId { device, number: 0 }
+    }
+
+    pub fn process(pid: u32) -> ObjectId {
+        ObjectId { device: 0, number: pid.into() }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum Action {
+    /// Returns the loan for which `object` stands on this node, if any, and holds it.
+    Find = 0,
+    /// Makes a loan of the descriptor. A child has two: its pidfd and its `stat` file.
+    Lend = 1,
+    /// Fails if the loan has ended.
+    Probe = 2,
+    /// Returns the [`LockUse`] of the inode `number` in a lent tree.
+    InspectLocks = 3,
+    /// Makes a loan of the open file with the inode `number` in a lent tree.
+    LendOpenFile = 4,
+    /// Makes a loan of a lent directory's parent.
+    LendParent = 5,
+    /// Returns the offset up to which the relay `object` has delivered. EAGAIN while it has bytes to send.
+    Position = 6,
+    /// Returns a detached mount of a directory or file.
+    Mount = 7,
+    /// Prepares a relay from the offset `number`. Takes its end and the process's.
+    Relay = 8,
+    /// Prepares to mirror a child. Takes the proxy's input, its pidfd and its parent's.
+    Follow = 9,
+    /// On the host: returns the lent descriptor, unless it has been read beyond the offset `number`. A child is only held.
+    TakeBack = 10,
+    /// Starts what this connection has prepared. Without it, closing the connection undoes everything.
+    Start = 11,
+    /// Takes a pipe, for the pids of this connection's children once their proxies are reaped.
+    ReportReaped = 12,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum LockUse {
+    Unlocked = 0,
+    /// flock(2), which stays with the open file.
+    WholeFile = 1,
+    Other = 2,
+}
+
+impl LockUse {
+    /// From the text of a descriptor's `fdinfo`.
+    pub fn of(info: &str) -> LockUse {
+        let mut locks = info.lines().filter(|line| line.starts_with("lock:")).peekable();
+        match locks.peek().is_some() {
+            false => LockUse::Unlocked,
+            true if locks.all(|line| line.contains("FLOCK")) => LockUse::WholeFile,
+            true => LockUse::Other,
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Order {
+    #[prost(enumeration = "Action", tag = "1")]
+    pub action: i32,
+    #[prost(message, required, tag = "2")]
+    pub loan: Loan,
+    #[prost(message, required, tag = "3")]
+    pub object: ObjectId,
+    #[prost(uint64, tag = "4")]
+    pub number: u64,
+    /// Whose quota applies to a lent file.
+    #[prost(message, required, tag = "5")]
+    pub user: Credentials,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Answer {
+    #[prost(int32, tag = "1")]
+    pub errno: i32,
+    #[prost(message, optional, tag = "2")]
+    pub loan: Option<Loan>,
+    #[prost(uint64, tag = "3")]
+    pub number: u64,
+    /// The offset at which a relay began.
+    #[prost(uint64, tag = "4")]
+    pub start: u64,
+}
+
+/// Sends a message with descriptors. The two sides take turns, so it arrives in one piece.
+pub fn send(socket: impl AsFd, message: &impl Message, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    assert!(control.push(SendAncillaryMessage::ScmRights(fds)), "the descriptors fit");
+    let bytes = message.encode_length_delimited_to_vec();
+    rustix::net::sendmsg(socket, &[IoSlice::new(&bytes)], &mut control, SendFlags::NOSIGNAL)?;
+    Ok(())
+}
+
+pub fn receive<M: Message + Default>(socket: impl AsFd) -> io::Result<(M, Vec<OwnedFd>)> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
+    let (mut control, mut bytes) = (RecvAncillaryBuffer::new(&mut space), vec![0; MESSAGE_BYTES_MAX]);
+    let buffers = &mut [IoSliceMut::new(&mut bytes)];
+    let length = rustix::net::recvmsg(socket, buffers, &mut control, RecvFlags::CMSG_CLOEXEC)?.bytes;
+    let fds = match control.drain().next() {
+        Some(RecvAncillaryMessage::ScmRights(fds)) => fds.collect(),
+        _ => Vec::new(),
+    };
+    Ok((M::decode_length_delimited(&bytes[..length]).map_err(|_| io::ErrorKind::ConnectionAborted)?, fds))
+}
